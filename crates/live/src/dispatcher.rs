@@ -1,7 +1,7 @@
 //! The dispatcher: a thread that owns the filter index and delivers each committed event to the matching subscribers.
 
 use std::{
-    collections::VecDeque,
+    collections::{HashSet, VecDeque},
     io,
     panic::{AssertUnwindSafe, catch_unwind},
     sync::{Arc, mpsc},
@@ -142,6 +142,7 @@ fn run(queue: &Queue, memory: &Arc<Budget>) {
     let mut commands = VecDeque::new();
     while queue.drain(&mut commands, &mut dispatch.forgotten) {
         commands.drain(..).for_each(|command| dispatch.apply(command));
+        dispatch.index_new_entries();
         if commands.capacity() > KEPT_CAPACITY {
             commands = VecDeque::new();
         }
@@ -158,6 +159,8 @@ struct Dispatch<'a> {
     index: FilterIndex<u32>,
     // By slot.
     entries: Vec<Option<Entry>>,
+    // The slots that are not in the index yet. Those of a query that is closed at once never get there.
+    new: HashSet<u32>,
     // The slots of observers.
     observers: Vec<u32>,
     // Sinks that panicked and observations that lag. They are removed after the lookup, which borrows the index.
@@ -179,6 +182,7 @@ impl<'a> Dispatch<'a> {
             memory,
             index: FilterIndex::new(),
             entries: Vec::new(),
+            new: HashSet::new(),
             observers: Vec::new(),
             failed: Vec::new(),
             forgotten: Vec::new(),
@@ -189,6 +193,7 @@ impl<'a> Dispatch<'a> {
     fn apply(&mut self, command: Command) {
         match command {
             Command::Commit(changes) => {
+                self.index_new_entries();
                 for change in &changes {
                     match change {
                         Change::Accepted(accepted) => self.inserted(accepted),
@@ -210,7 +215,7 @@ impl<'a> Dispatch<'a> {
                 if self.entries.len() <= index {
                     self.entries.resize_with(index + 1, || None);
                 }
-                self.index.register(matcher.filters(), slot);
+                self.new.insert(slot);
                 if let Target::Sink(sink) = &target
                     && catch_unwind(AssertUnwindSafe(|| sink.in_force(self.last))).is_err()
                 {
@@ -230,6 +235,14 @@ impl<'a> Dispatch<'a> {
             Command::Flush(done) => {
                 // An error is a caller that has gone.
                 let _ = done.send(());
+            }
+        }
+    }
+
+    fn index_new_entries(&mut self) {
+        for slot in std::mem::take(&mut self.new) {
+            if let Some(entry) = &self.entries[slot as usize] {
+                self.index.register(entry.matcher.filters(), slot);
             }
         }
     }

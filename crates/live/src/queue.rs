@@ -7,6 +7,7 @@ use std::{
         atomic::{AtomicUsize, Ordering},
         mpsc::SyncSender,
     },
+    time::Duration,
 };
 
 use esker_events_api::{Change, Filters, search::Matcher};
@@ -25,6 +26,20 @@ pub(crate) enum Command {
     Unregister(u32),
     Flush(SyncSender<()>),
 }
+
+impl Command {
+    /// True if somebody waits for it. A new registration has no effect before the next commit, which follows it in the queue.
+    fn is_urgent(&self) -> bool {
+        !matches!(self, Self::Register { replaced: None, .. } | Self::Unregister(_))
+    }
+}
+
+/// The time for which commands that are not urgent gather after one of them. To wake the dispatcher for each would cost as much
+/// as a short query.
+const GATHER: Duration = Duration::from_millis(2);
+
+/// The number of commands that end the gathering.
+const GATHERED: usize = 32;
 
 /// The receiver of a registration's events.
 pub(crate) enum Target {
@@ -50,6 +65,8 @@ struct State {
     commands: VecDeque<Command>,
     // The size of the commits among them.
     bytes: usize,
+    /// Set when one of them is urgent, or when they are many.
+    is_due: bool,
     stopped: bool,
     // Slots are assigned here, so that a registration knows its own at once. They are free again when the
     // dispatcher has removed their entries.
@@ -152,6 +169,11 @@ impl Queue {
             .ready
             .wait_while(state, |state| state.commands.is_empty() && !state.stopped)
             .expect(HELD);
+        (state, _) = self
+            .ready
+            .wait_timeout_while(state, GATHER, |state| !state.is_due && !state.stopped)
+            .expect(HELD);
+        state.is_due = false;
         std::mem::swap(&mut state.commands, into);
         if std::mem::take(&mut state.bytes) > 0 {
             self.room.notify_all();
@@ -165,7 +187,9 @@ impl Queue {
             drop(state);
             return;
         }
-        let wake = state.commands.is_empty();
+        let becomes_due = !state.is_due && (command.is_urgent() || state.commands.len() >= GATHERED);
+        state.is_due |= becomes_due;
+        let wake = becomes_due || state.commands.is_empty();
         state.commands.push_back(command);
         drop(state);
         if wake {

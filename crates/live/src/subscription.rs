@@ -1,7 +1,8 @@
 //! The subscription of one `REQ`. It joins stored and live events so that each arrives once (LIVE-10).
 
 use std::{
-    collections::BTreeSet,
+    cmp::Reverse,
+    collections::BinaryHeap,
     sync::{Arc, Mutex, MutexGuard},
 };
 
@@ -43,7 +44,7 @@ struct State {
     /// The function to call when this is in force.
     then: Option<InForce>,
     /// The offsets of sent stored events that may still be dispatched.
-    sent: BTreeSet<i64>,
+    sent: BinaryHeap<Reverse<i64>>,
     /// All events up to this offset were given as stored ones, if they still existed.
     complete_to: Option<i64>,
     /// The last offset that was dispatched before the subscription was in force; `None` until then.
@@ -78,7 +79,7 @@ impl Subscription {
                 replaced: false,
                 replaces: None,
                 then: None,
-                sent: BTreeSet::new(),
+                sent: BinaryHeap::new(),
                 complete_to: None,
                 last: None,
                 held: Vec::new(),
@@ -139,7 +140,7 @@ impl Subscription {
         let State { sent, last, .. } = &mut *state;
         let pushed = self.outbound.push_all(events.into_iter().map(|(offset, body)| {
             if last.is_none_or(|last| offset > last) {
-                sent.insert(offset);
+                sent.push(Reverse(offset));
             }
             self.frame(Some(offset), body, false)
         }));
@@ -242,9 +243,14 @@ impl State {
         if self.sent.is_empty() || self.complete_to.is_some() {
             return self.complete_to.is_some_and(|end| offset <= end);
         }
-        let later = self.sent.split_off(&offset);
-        self.sent = later;
-        self.sent.remove(&offset)
+        let mut found = false;
+        while self.sent.peek().is_some_and(|smallest| smallest.0 <= offset) {
+            found = self.sent.pop() == Some(Reverse(offset));
+        }
+        if self.sent.is_empty() {
+            self.sent.shrink_to_fit();
+        }
+        found
     }
 }
 
@@ -254,7 +260,8 @@ impl Sink for Subscription {
             let mut state = self.lock();
             state.last = last;
             if let Some(last) = last {
-                state.sent = state.sent.split_off(&last.saturating_add(1));
+                state.sent.retain(|sent| sent.0 > last);
+                state.sent.shrink_to_fit();
             }
             (state.replaces.take(), state.then.take())
         };

@@ -1,6 +1,6 @@
 //! The task of one connection: it reads, writes and answers queries side by side until one of them ends it.
 
-use std::{io, sync::Arc, time::Duration};
+use std::{io, pin::pin, sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use esker_live::{Account, Closing, Frame, Outbound, OutboundLimits};
@@ -9,6 +9,7 @@ use tokio::time::timeout;
 
 use crate::{
     Client, Counters,
+    in_place::in_place,
     relay::{Phase, Relay},
     session::Session,
     transport::{Incoming, Sink, Source, SourceError},
@@ -45,7 +46,7 @@ pub(crate) async fn run(
     let address = client.address();
     let session = Session::new(Arc::clone(&relay), client, Arc::new(outbound));
     let is_open = tokio::select! {
-        is_open = exchange(&relay, &session, &mut source, &mut sink) => is_open,
+        is_open = async { in_place(pin!(exchange(&relay, &session, &mut source, &mut sink))).await } => is_open,
         () = relay.reached(Phase::Ended) => false,
         () = relay.administration.blocks(address) => {
             session.outbound().abort(1008, BLOCKED);
@@ -68,7 +69,7 @@ pub(crate) async fn run(
 /// Reads, writes and answers queries. `true` after the relay's close frame was sent, `false` if the peer is gone.
 async fn exchange(relay: &Relay, session: &Session, source: &mut impl Source, sink: &mut impl Sink) -> bool {
     let writing = write(relay, session.outbound(), sink);
-    let mut writing = std::pin::pin!(writing);
+    let mut writing = pin!(writing);
     tokio::select! {
         ended = read(relay, session, source) => match ended {
             ReadEnd::PeerGone => false,
@@ -90,7 +91,7 @@ enum ReadEnd {
 
 async fn read(relay: &Relay, session: &Session, source: &mut impl Source) -> ReadEnd {
     let outbound = session.outbound();
-    let mut draining = std::pin::pin!(relay.reached(Phase::Draining));
+    let mut draining = pin!(relay.reached(Phase::Draining));
     let mut silent_for = Duration::ZERO;
     loop {
         let next = tokio::select! {
@@ -164,7 +165,7 @@ async fn write(relay: &Relay, outbound: &Outbound, sink: &mut impl Sink) -> bool
         }
         count_sent(&relay.counters, &batch);
         let sending = sink.send(&mut batch);
-        let mut sending = std::pin::pin!(sending);
+        let mut sending = pin!(sending);
         let sent = tokio::select! {
             sent = &mut sending => sent,
             // The frames behind this one were dropped, but this one has to be complete before a close frame can

@@ -23,6 +23,7 @@ mod groups;
 mod health;
 mod hosts;
 mod http;
+mod in_place;
 mod info;
 mod ingest;
 mod leader;

@@ -1,0 +1,87 @@
+//! Lets the parts of one task hand work to each other without a change of thread.
+//!
+//! The runtime takes a task that wakes itself for one that yields, and wakes another thread to share the work. A connection would
+//! do so twice for each query: from reading to the query, and from the query to writing.
+
+use std::{
+    future::poll_fn,
+    pin::Pin,
+    sync::{
+        Arc,
+        atomic::{AtomicU8, Ordering::AcqRel},
+    },
+    task::{Context, Poll, Wake, Waker},
+};
+
+use futures_util::task::AtomicWaker;
+
+/// The most polls before other tasks go on. A busy connection gets at most this many turns in a row.
+const POLLS: usize = 4;
+
+const WAITING: u8 = 0;
+const POLLING: u8 = 1;
+const WOKEN: u8 = 2;
+
+#[derive(Default)]
+struct Wakes {
+    state: AtomicU8,
+    task: AtomicWaker,
+}
+
+impl Wake for Wakes {
+    fn wake(self: Arc<Self>) {
+        if self.state.swap(WOKEN, AcqRel) == WAITING {
+            self.task.wake();
+        }
+    }
+}
+
+/// Runs a future, and polls it again at once if it was woken during a poll.
+pub(crate) fn in_place<F: Future>(mut future: Pin<&mut F>) -> impl Future<Output = F::Output> {
+    let wakes = Arc::new(Wakes::default());
+    let own = Waker::from(Arc::clone(&wakes));
+    poll_fn(move |cx| {
+        wakes.task.register(cx.waker());
+        for _ in 0..POLLS {
+            wakes.state.swap(POLLING, AcqRel);
+            let polled = future.as_mut().poll(&mut Context::from_waker(&own));
+            if polled.is_ready() || wakes.state.swap(WAITING, AcqRel) == POLLING {
+                return polled;
+            }
+        }
+        cx.waker().wake_by_ref();
+        Poll::Pending
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use std::{pin::pin, sync::atomic::Ordering::Acquire};
+
+    use super::*;
+
+    /// Polls a future that wakes itself so many times. Returns its polls, and whether the task was woken.
+    fn run(own_wakes: usize) -> (usize, bool) {
+        let (task, mut polls) = (Arc::new(Wakes::default()), 0);
+        let future = poll_fn(|cx| {
+            polls += 1;
+            if polls <= own_wakes {
+                cx.waker().wake_by_ref();
+            }
+            Poll::<()>::Pending
+        });
+        let waker = Waker::from(Arc::clone(&task));
+        assert!(
+            pin!(in_place(pin!(future)))
+                .poll(&mut Context::from_waker(&waker))
+                .is_pending()
+        );
+        (polls, task.state.load(Acquire) == WOKEN)
+    }
+
+    #[test]
+    fn relay_20_a_connection_keeps_its_thread_for_one_query_but_not_for_ever() {
+        assert_eq!(run(2), (3, false));
+        assert_eq!(run(usize::MAX), (POLLS, true));
+    }
+}
