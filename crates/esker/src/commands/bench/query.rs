@@ -37,6 +37,12 @@ pub(super) struct QueryArgs {
     /// Seconds for each kind of query, once alone and once concurrently
     #[arg(long, value_name = "SECONDS", default_value_t = 3.0)]
     seconds: f64,
+    /// Measure searches too (NIP-50). The relay must have built its search index
+    #[arg(long)]
+    search: bool,
+    /// Measure only the kinds of query that have this text in their name
+    #[arg(long, value_name = "TEXT")]
+    only: Option<String>,
 }
 
 /// The results of one connection, or of all.
@@ -55,10 +61,19 @@ pub(super) async fn run(context: &Context, args: QueryArgs) -> anyhow::Result<Ex
         "`--connections` and `--seconds` must be greater than 0"
     );
     let (corpus, _folder) = corpus::provide(context, &args.source)?;
-    let mut shapes = shapes::of(&corpus)?;
+    let mut shapes = shapes::of(&corpus, args.search)?;
     if args.target.url.is_none() {
         // Many other relays do not support it.
         shapes.push(shapes::reconciliation());
+    }
+    if let Some(only) = &args.only {
+        let names: Vec<_> = shapes.iter().map(|shape| shape.name).collect();
+        shapes.retain(|shape| shape.name.contains(only));
+        ensure!(
+            !shapes.is_empty(),
+            "no kind of query has {only:?} in its name; they are: {}",
+            names.join("; ")
+        );
     }
     let relay = Relay::start(context, &args.target, &[], Some(&corpus)).await?;
     let time = Duration::try_from_secs_f64(args.seconds).context("`--seconds` is too large")?;

@@ -43,6 +43,8 @@ struct Holdings {
     threads: Vec<String>,
     /// Hashtags, the most frequent first.
     hashtags: Vec<String>,
+    /// The words of the first notes, the most frequent first.
+    words: Vec<String>,
     /// The ids of all notes.
     ids: Vec<EventId>,
 }
@@ -50,8 +52,11 @@ struct Holdings {
 /// The number of filters of each shape. A measurement repeats them in turn.
 const FILTERS: usize = 400;
 
+/// The number of notes whose words are counted.
+const NOTES_FOR_WORDS: usize = 10_000;
+
 /// Reads a corpus and makes the shapes. The same corpus gives the same filters.
-pub(super) fn of(corpus: &Path) -> anyhow::Result<Vec<Shape>> {
+pub(super) fn of(corpus: &Path, with_searches: bool) -> anyhow::Result<Vec<Shape>> {
     let holdings = Holdings::read(corpus)?;
     let few = [
         holdings.authors.len(),
@@ -77,9 +82,10 @@ pub(super) fn of(corpus: &Path) -> anyhow::Result<Vec<Shape>> {
         mentioned,
         threads,
         hashtags,
+        words,
         ids,
     } = &holdings;
-    Ok(vec![
+    let mut shapes = vec![
         shape(
             "feed of 100 authors, limit 100",
             &|random| json!({ "authors": some(random, authors, 100), "kinds": [1, 6], "limit": 100 }),
@@ -117,7 +123,31 @@ pub(super) fn of(corpus: &Path) -> anyhow::Result<Vec<Shape>> {
             "metadata of 200 authors",
             &|random| json!({ "authors": some(random, authors, 200), "kinds": [0] }),
         ),
-    ])
+    ];
+    if with_searches {
+        shapes.extend(searches(words));
+    }
+    Ok(shapes)
+}
+
+/// Searches for the 100 most relevant events (NIP-50), as far as there are enough words.
+fn searches(words: &[String]) -> impl Iterator<Item = Shape> {
+    let searches: [(_, &[usize]); 3] = [
+        ("search for the most frequent word", &[0]),
+        ("search for the 50th", &[49]),
+        ("search for the first two and the 500th", &[0, 1, 499]),
+    ];
+    searches.into_iter().filter_map(|(name, ranks)| {
+        let words: Option<Vec<&str>> = ranks
+            .iter()
+            .map(|rank| Some(words.get(*rank)?.as_str()))
+            .collect();
+        Some(Shape {
+            name,
+            filters: vec![json!({ "search": words?.join(" "), "limit": 100 }).to_string()],
+            reconciles: false,
+        })
+    })
 }
 
 /// Picks up to `count` different values, the first ones more often than the last.
@@ -140,6 +170,7 @@ impl Holdings {
         let mut authors: HashMap<PublicKey, u64> = HashMap::new();
         let mut posts = Vec::new();
         let mut values: HashMap<char, HashMap<String, u64>> = HashMap::new();
+        let mut words: HashMap<String, u64> = HashMap::new();
         let mut ids = Vec::new();
         for line in BufReader::with_capacity(1 << 20, input).split(b'\n') {
             let Ok(event) = Event::parse(&line?) else { continue };
@@ -151,6 +182,15 @@ impl Holdings {
             }
             *authors.entry(event.pubkey()).or_default() += 1;
             ids.push(event.id());
+            if ids.len() <= NOTES_FOR_WORDS {
+                let content = event.content();
+                for word in content
+                    .split_whitespace()
+                    .filter(|word| word.chars().all(char::is_alphabetic))
+                {
+                    *words.entry(word.to_lowercase()).or_default() += 1;
+                }
+            }
             let indexed = event.tags().filter_map(|tag| tag.indexed());
             for (name, value) in indexed.filter(|(name, _)| matches!(name, 'e' | 'p' | 't')) {
                 let counts = values.entry(name).or_default();
@@ -173,6 +213,7 @@ impl Holdings {
             mentioned: busiest('p'),
             threads: busiest('e'),
             hashtags: busiest('t'),
+            words: by_count(words),
             ids,
         })
     }

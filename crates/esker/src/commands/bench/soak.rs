@@ -50,13 +50,15 @@ pub(super) struct SoakArgs {
 
 const WRITERS: u32 = 4;
 
-/// The attacks that go on all the time. Those that take all processor time would only show how fast the machine is.
-const ATTACKS: [Attack; 4] = [
-    Attack::Malformed,
-    Attack::Unread,
-    Attack::Unfinished,
-    Attack::Deflate,
-];
+/// The attacks that go on all the time.
+const ATTACKS: [Attack; 2] = [Attack::Unread, Attack::Unfinished];
+
+/// The attacks that would take all processor time. They come in a burst once a second.
+const BURSTS: [Attack; 2] = [Attack::Malformed, Attack::Deflate];
+const BURST: Duration = Duration::from_millis(10);
+
+/// The least memory that a relay accepts. Its caches are then full after minutes, and any later growth is a leak.
+const SMALL_CACHES: &str = "memory_mib=128";
 
 /// The queries that clients send all the time. The pause is that of one client.
 const QUERIES: [&str; 4] = [
@@ -122,7 +124,7 @@ pub(super) async fn run(context: &Context, args: SoakArgs) -> anyhow::Result<Exi
         bail!("this measurement starts its own relays, because it kills one of them");
     }
     let time = Duration::try_from_secs_f64(args.minutes * 60.0).context("`--minutes` is too large")?;
-    let stays = Relay::start(context, &args.target, &[], None).await?;
+    let stays = Relay::start(context, &args.target, &[SMALL_CACHES.to_owned()], None).await?;
     let dies = stays.beside(context).await?;
     let urls = [
         watch::Sender::new(stays.url.clone()),
@@ -151,6 +153,11 @@ pub(super) async fn run(context: &Context, args: SoakArgs) -> anyhow::Result<Exi
     for kind in ATTACKS {
         if let Some(prepared) = Prepared::new(kind, &author, &stays.url).await? {
             clients.spawn(attack::run(stays.url.clone(), Arc::new(prepared)));
+        }
+    }
+    for kind in BURSTS {
+        if let Some(prepared) = Prepared::new(kind, &author, &stays.url).await? {
+            clients.spawn(attack_in_bursts(stays.url.clone(), Arc::new(prepared)));
         }
     }
     let bar = progress::count(Some(time.as_secs()), context.json);
@@ -208,6 +215,7 @@ fn report(
         "queries": queries,
         "killed": killed,
         "memory_mib": [first.0 >> 20, last.0 >> 20],
+        "memory_mib_by_minute": samples.chunks(60).map(|minute| peak(minute).0 >> 20).collect::<Vec<_>>(),
         "files": [first.1, last.1],
     });
     let mut rows = table::new(["", "figure"]);
@@ -239,6 +247,14 @@ fn report(
         bail!("the relay's memory or its open files have grown");
     }
     Ok(Exit::Done)
+}
+
+async fn attack_in_bursts(url: String, prepared: Arc<Prepared>) {
+    loop {
+        // An attack never ends by itself.
+        let _ = tokio::time::timeout(BURST, attack::run(url.clone(), Arc::clone(&prepared))).await;
+        sleep(Duration::from_secs(1)).await;
+    }
 }
 
 /// Publishes events one after the other. One without an answer is sent again.
