@@ -167,7 +167,7 @@ pub(crate) fn open_whole(config: &Config) -> anyhow::Result<Database> {
         return Err(Usage("`backup` copies a SQLite file; PostgreSQL has `pg_dump`".into()).into());
     };
     ensure_exists(config, &path)?;
-    Database::open(&path, options::database(config, true), &[])
+    Database::open(&path, options::database(config, Purpose::Events, true), &[])
         .with_context(|| format!("cannot open the store at {}", path.display()))
 }
 
@@ -204,7 +204,7 @@ fn open_file(config: &Config, path: &Path, purpose: Purpose, read_only: bool) ->
         Purpose::Serving => &[COORDINATION, EVENTS],
         Purpose::Coordination => &[COORDINATION],
     };
-    let database = Database::open(path, options::database(config, read_only), schemas)?;
+    let database = Database::open(path, options::database(config, purpose, read_only), schemas)?;
     let mut store = OpenStore {
         events: None,
         coordination: None,

@@ -1,15 +1,15 @@
 //! Event ids and public keys: 32 bytes each, hexadecimal in text.
 
-use std::fmt;
+use std::{cmp::Ordering, fmt};
 
 use crate::hex;
 
 /// The SHA-256 of an event's canonical form (NIP-01).
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[derive(Clone, Copy, PartialEq, Eq, Hash)]
 pub struct EventId(pub [u8; 32]);
 
 /// An x-only secp256k1 public key (BIP-340).
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[derive(Clone, Copy, PartialEq, Eq, Hash)]
 pub struct PublicKey(pub [u8; 32]);
 
 impl EventId {
@@ -24,6 +24,44 @@ impl PublicKey {
     /// is a point of the curve.
     pub fn from_hex(text: &str) -> Option<Self> {
         hex::decode(text.as_bytes()).map(Self)
+    }
+}
+
+/// The order of the bytes. Two numbers are compared several times faster than 32 bytes.
+#[inline]
+fn compare(one: &[u8; 32], other: &[u8; 32]) -> Ordering {
+    let numbers = |bytes: &[u8; 32]| {
+        let (halves, _) = bytes.as_chunks();
+        (u128::from_be_bytes(halves[0]), u128::from_be_bytes(halves[1]))
+    };
+    numbers(one).cmp(&numbers(other))
+}
+
+impl Ord for EventId {
+    #[inline]
+    fn cmp(&self, other: &Self) -> Ordering {
+        compare(&self.0, &other.0)
+    }
+}
+
+impl PartialOrd for EventId {
+    #[inline]
+    fn partial_cmp(&self, other: &Self) -> Option<Ordering> {
+        Some(self.cmp(other))
+    }
+}
+
+impl Ord for PublicKey {
+    #[inline]
+    fn cmp(&self, other: &Self) -> Ordering {
+        compare(&self.0, &other.0)
+    }
+}
+
+impl PartialOrd for PublicKey {
+    #[inline]
+    fn partial_cmp(&self, other: &Self) -> Option<Ordering> {
+        Some(self.cmp(other))
     }
 }
 

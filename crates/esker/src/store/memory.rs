@@ -2,11 +2,12 @@
 
 use esker_events_sqlite::WAITING_ROW_BYTES;
 
+use super::Purpose;
 use crate::config::Config;
 
 const MIB: u64 = 1 << 20;
 
-/// The memory of the program itself, and of the small things that have bounds of their own, such as the remembered heads.
+/// The memory of the program itself, and of the small things that have bounds of their own.
 const PROGRAM: u64 = 40 * MIB;
 
 /// The memory of the search index's two writers.
@@ -15,7 +16,10 @@ const SEARCH: u64 = esker_events::SEARCH_MEMORY;
 /// SQLite walks through the writer's whole cache after each commit, so a larger one slows down writes.
 const WRITER_CACHE: u64 = 16 * MIB;
 
-/// The shares of `memory_mib`, for the engine that is in use. Sizes are in bytes.
+/// A cache that holds all pages that the batch of an import changes.
+const BATCH_CACHE: u64 = 80 * MIB;
+
+/// The shares of `memory_mib`. Sizes are in bytes.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Shares {
     /// The page cache of SQLite's writer.
@@ -24,37 +28,48 @@ pub(super) struct Shares {
     pub(super) reader_cache: u64,
     /// The number of rows of the tag index that wait to be written.
     pub(super) waiting_rows: u64,
-    /// The events from PostgreSQL.
+    /// The events and index rows that queries have read last.
     pub(super) events: u64,
 }
 
 impl Shares {
-    pub(super) fn of(config: &Config, readers: usize) -> Self {
+    pub(super) fn of(config: &Config, readers: usize, purpose: Purpose) -> Self {
         let search = if config.bool("search.enabled") { SEARCH } else { 0 };
         let caches = config.integer("memory_mib") * MIB - PROGRAM - search;
-        Self::divide(caches, readers as u64, config.integer("sqlite.waiting_tag_rows"))
+        let mut shares = Self::divide(caches, readers as u64, config.integer("sqlite.waiting_tag_rows"));
+        if purpose == Purpose::Events {
+            // Commands read each event once, and write large batches.
+            shares.writer_cache = BATCH_CACHE.min(shares.writer_cache + shares.events);
+            shares.events = 0;
+        }
+        shares
     }
 
     fn divide(caches: u64, readers: u64, most_rows: u64) -> Self {
         let writer_cache = WRITER_CACHE.min(caches / 8);
         let waiting_rows = most_rows.min(caches / 4 / WAITING_ROW_BYTES);
         let left = caches - writer_cache - waiting_rows * WAITING_ROW_BYTES;
+        // Each commit empties the readers' page caches, so most of the rest serves better as the store's own cache.
+        let reader_cache = left / 4 / readers;
         Self {
             writer_cache,
-            reader_cache: left / readers,
+            reader_cache,
             waiting_rows,
-            events: caches,
+            events: left - readers * reader_cache,
         }
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use super::{MIB, Shares, WAITING_ROW_BYTES, WRITER_CACHE};
+    use super::{MIB, Purpose, Shares, WAITING_ROW_BYTES, WRITER_CACHE};
     use crate::config::{Config, Sources};
 
     fn sum(shares: &Shares, readers: u64) -> u64 {
-        shares.writer_cache + readers * shares.reader_cache + shares.waiting_rows * WAITING_ROW_BYTES
+        shares.events
+            + shares.writer_cache
+            + readers * shares.reader_cache
+            + shares.waiting_rows * WAITING_ROW_BYTES
     }
 
     #[test]
@@ -62,13 +77,9 @@ mod tests {
         for caches in [1, 40, 200, 5_000].map(|mib| mib * MIB) {
             for (readers, most_rows) in [(1, 0), (2, 600_000), (7, 10_000_000)] {
                 let shares = Shares::divide(caches, readers, most_rows);
-                let unused = caches - sum(&shares, readers);
-                assert!(unused < readers, "{caches}: {shares:?}");
+                assert_eq!(sum(&shares, readers), caches, "{shares:?}");
                 assert!(shares.writer_cache <= WRITER_CACHE && shares.waiting_rows <= most_rows);
-                assert!(
-                    shares.reader_cache * readers >= caches / 2,
-                    "{caches}: {shares:?}"
-                );
+                assert!(shares.events >= caches * 2 / 5, "{caches}: {shares:?}");
             }
         }
     }
@@ -80,7 +91,7 @@ mod tests {
                 sets: sets.iter().map(|set| (*set).to_owned()).collect(),
                 ..Sources::default()
             };
-            Shares::of(&Config::load(&sources).unwrap(), 2)
+            Shares::of(&Config::load(&sources).unwrap(), 2, Purpose::Serving)
         };
         let least = set(&["memory_mib=128", "search.enabled=true"]);
         assert!(

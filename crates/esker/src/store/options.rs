@@ -24,7 +24,7 @@ pub(super) fn events(config: &Config, purpose: Purpose) -> Options {
             A_YEAR
         },
         removals_kept: Duration::from_hours(24 * config.integer("events.removals_days")),
-        cached_bytes: shares(config).events,
+        cached_bytes: shares(config, purpose).events,
         ..Options::default()
     }
 }
@@ -33,16 +33,16 @@ pub(super) fn events(config: &Config, purpose: Purpose) -> Options {
 /// relay that may serve the same store.
 pub(super) fn rows(config: &Config, purpose: Purpose) -> Settings {
     Settings {
-        waiting_tag_rows: size(shares(config).waiting_rows),
+        waiting_tag_rows: size(shares(config, purpose).waiting_rows),
         background_removal: purpose == Purpose::Serving,
         ..Settings::default()
     }
 }
 
 /// The database handle on SQLite: the section `[sqlite]`.
-pub(super) fn database(config: &Config, read_only: bool) -> sqlite::Options {
+pub(super) fn database(config: &Config, purpose: Purpose, read_only: bool) -> sqlite::Options {
     let max_bytes = config.integer("sqlite.max_bytes");
-    let shares = shares(config);
+    let shares = shares(config, purpose);
     let kib = |bytes| u32::try_from(bytes >> 10).expect("the table of keys bounds it");
     sqlite::Options {
         synchronous: match config.text("sqlite.durability") {
@@ -70,8 +70,8 @@ fn readers(config: &Config) -> usize {
     }
 }
 
-fn shares(config: &Config) -> Shares {
-    Shares::of(config, readers(config))
+fn shares(config: &Config, purpose: Purpose) -> Shares {
+    Shares::of(config, readers(config), purpose)
 }
 
 fn size(number: u64) -> usize {
@@ -80,7 +80,7 @@ fn size(number: u64) -> usize {
 
 #[cfg(test)]
 mod tests {
-    use super::{database, sqlite};
+    use super::{Purpose, database, sqlite};
     use crate::config::{Config, Sources};
 
     #[test]
@@ -90,7 +90,7 @@ mod tests {
                 sets: sets.iter().map(|set| format!("sqlite.{set}")).collect(),
                 ..Sources::default()
             };
-            database(&Config::load(&sources).unwrap(), false)
+            database(&Config::load(&sources).unwrap(), Purpose::Serving, false)
         };
         let unset = set(&[]);
         // `memory.rs` tests the sizes of the caches.

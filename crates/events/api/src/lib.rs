@@ -16,6 +16,7 @@ pub mod keys;
 pub mod log;
 pub mod outcome;
 pub mod query;
+pub mod recent;
 pub mod reconciliation;
 pub mod replacement;
 pub mod search;

@@ -31,7 +31,7 @@ pub struct Options {
     pub query_budget: Duration,
     /// The time for which the change log keeps removals (STORE-L01).
     pub removals_kept: Duration,
-    /// The bytes of events that an engine on a server keeps in this process. SQLite has a cache of its own.
+    /// The bytes that this process keeps of the events and index rows that queries have read last.
     pub cached_bytes: u64,
 }
 

@@ -114,6 +114,13 @@ impl SumChanges {
         }
     }
 
+    /// Adds up the changes from a sort key on, as one change at this key.
+    pub fn merge_from(&mut self, start: RunStart) {
+        let later = self.0.split_off(&start).into_values();
+        self.0
+            .extend(later.reduce(|sum, change| sum + change).map(|sum| (start, sum)));
+    }
+
     /// The changes with the sort keys of their events, in ascending order.
     pub fn iter(&self) -> impl Iterator<Item = (RunStart, RunSum)> {
         let changes = self.0.iter().filter(|(_, change)| **change != RunSum::default());

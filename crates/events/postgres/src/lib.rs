@@ -16,7 +16,6 @@ mod following;
 mod log;
 mod parameters;
 mod queries;
-mod recent;
 mod rows;
 mod schema;
 mod store;

@@ -60,3 +60,8 @@ pub(crate) fn with(parts: &[String]) -> String {
     let named = named.map(|(number, part)| format!("part_{number} AS ({part})"));
     format!("WITH {}", named.collect::<Vec<_>>().join(", "))
 }
+
+/// A subquery with a column for each array. With `unnest` after FROM, the server would first copy each array into a table.
+pub(crate) fn rows_of(arrays: &[String]) -> String {
+    format!("(SELECT unnest({}))", arrays.join("), unnest("))
+}

@@ -14,6 +14,7 @@ use esker_events_api::{
     Progress,
     admission::position,
     keys::{Key, Secret},
+    recent::{Recent, Stored},
 };
 use esker_nostr::{Canonical, EventFields, Filter};
 use tokio_postgres::Row;
@@ -25,7 +26,6 @@ use crate::{
         plan::ways,
         walk::{Range, Walk},
     },
-    recent::{Recent, Stored},
     writing::Writer,
 };
 

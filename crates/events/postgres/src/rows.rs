@@ -8,7 +8,7 @@ use esker_events_api::{
 use esker_nostr::{Event, EventFields, kind};
 use tokio_postgres::Row;
 
-use crate::parameters::Parameters;
+use crate::parameters::{Parameters, rows_of};
 
 /// The target of a vanish request: everything that its author owns.
 pub(crate) const EVERYTHING: i64 = 0;
@@ -90,7 +90,7 @@ impl Table {
             .into_iter()
             .map(|column| parameters.bigints(column))
             .collect();
-        Some((format!("unnest({})", columns.join(", ")), self.columns.join(", ")))
+        Some((rows_of(&columns), self.columns.join(", ")))
     }
 
     fn equal(&self) -> String {
@@ -105,7 +105,7 @@ pub(crate) fn insert(rows: &[IndexRow], parameters: &mut Parameters<'_>) -> Vec<
         let (rows, names) = table.unnest(number, rows, parameters)?;
         let table = table.name;
         Some(format!(
-            "INSERT INTO {{schema}}.{table} ({names}) SELECT * FROM {rows}"
+            "INSERT INTO {{schema}}.{table} ({names}) SELECT * FROM {rows} r"
         ))
     };
     TABLES.iter().enumerate().filter_map(insert).collect()

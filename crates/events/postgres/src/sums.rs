@@ -67,6 +67,16 @@ pub(crate) fn update(changes: &SumChanges, parameters: &mut Parameters<'_>) -> O
     })
 }
 
+/// The beginning of the newest run, to which most new events belong.
+pub(crate) async fn newest_run(transaction: &mut HeldTransaction) -> Result<Option<RunStart>, Error> {
+    let newest = "SELECT time, id_prefix FROM {schema}.event_sums ORDER BY time DESC, id_prefix DESC LIMIT 1";
+    let rows = transaction.query(newest, &[]).await?;
+    Ok(rows.first().map(|row| RunStart {
+        time: row.get(0),
+        id_prefix: row.get(1),
+    }))
+}
+
 /// The columns that follow the RETURNING of a statement, for [`too_large`]. `part` is the name of its [`update`].
 pub(crate) fn returning(part: &str) -> String {
     let column =

@@ -12,12 +12,12 @@ use std::{
 };
 
 use esker_db_postgres::{Database, Error, HeldTransaction};
-use esker_events_api::{Change, Observer, Options, keys::Secret, sums::RunStart};
+use esker_events_api::{Change, Observer, Options, keys::Secret, recent::Recent, sums::RunStart};
 use tokio::sync::{Mutex, MutexGuard};
 
 use self::batch::Batch;
 pub(crate) use self::insert::Insert;
-use crate::{BY_INDEX, following, recent::Recent, sums};
+use crate::{BY_INDEX, following, sums};
 
 /// The parts of a store that every write uses.
 pub(crate) struct Writer {

@@ -22,7 +22,7 @@ impl SqliteStore {
         let index = index::Index::new(self).await?;
         compare(&index, check, report).await?;
         if check.repair {
-            // Queries that remember the heads of authors look them up again.
+            // Queries that remember the heads of walks read them again.
             let writer = self.writer.clone();
             let flush = move |savepoint: &mut Savepoint<'_>| writer.flush(savepoint, SLICES, usize::MAX);
             self.database.write(flush).await.map_err(error)?;

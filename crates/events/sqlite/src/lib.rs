@@ -6,6 +6,7 @@ mod background;
 mod change_log;
 mod check;
 mod columns;
+mod event_cache;
 mod following;
 mod log;
 mod queries;

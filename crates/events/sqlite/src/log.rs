@@ -21,6 +21,26 @@ pub(crate) fn add_removal(sql: &Connection, id: EventId, reason: Reason, now: i6
     Ok(offset)
 }
 
+/// The ids that were removed after an offset. `None` if they are more than `most`, or if the log has forgotten some.
+pub(crate) fn removals_after(
+    sql: &Connection,
+    offset: i64,
+    most: usize,
+) -> Result<Option<Vec<EventId>>, Error> {
+    let ids: Vec<EventId> = sql
+        .prepare_cached("SELECT id FROM esker_event_removals WHERE seq > ?1")?
+        .query_map([offset], |row| row.get(0).map(EventId))?
+        .take(most + 1)
+        .collect::<Result<_, _>>()?;
+    Ok((ids.len() <= most && forgotten_to(sql)? <= offset).then_some(ids))
+}
+
+/// The offset up to which removals are forgotten.
+fn forgotten_to(sql: &Connection) -> Result<i64, Error> {
+    let mut statement = sql.prepare_cached("SELECT forgotten_to FROM esker_event_store")?;
+    Ok(statement.query_one([], |row| row.get(0))?)
+}
+
 /// The rows are deleted from the oldest on, so an earlier time than that of an older row waits for it.
 const FORGET: &str = "DELETE FROM esker_event_removals WHERE seq = ?1 AND time < ?2";
 const OLDEST: &str = "SELECT min(seq) FROM esker_event_removals";
@@ -140,10 +160,7 @@ pub(crate) fn page(
     if position.epoch() != epoch || position.removals_after() > newest {
         return Ok(LogPage::StartAgain(Gap::OtherLog));
     }
-    let forgotten_to: i64 = sql
-        .prepare_cached("SELECT forgotten_to FROM esker_event_store")?
-        .query_one([], |row| row.get(0))?;
-    if position.removals_after() < forgotten_to {
+    if position.removals_after() < forgotten_to(sql)? {
         return Ok(LogPage::StartAgain(Gap::Forgotten));
     }
     let Changes {

@@ -3,7 +3,6 @@
 mod budget;
 pub(crate) mod counting;
 mod feed;
-mod newest;
 mod plan;
 #[cfg(test)]
 mod query_plans;
@@ -14,20 +13,19 @@ use std::{
     time::{Duration, Instant},
 };
 
-use esker_db_sqlite::{Error, rusqlite::params};
-use esker_events_api::{Progress, admission::position};
+use bytes::Bytes;
+use esker_db_sqlite::Error;
+use esker_events_api::{Position, Progress};
 use esker_nostr::{Canonical, EventFields};
 
 use crate::{
-    columns::blob,
     keys::Key,
     queries::{
         feed::{Feed, Refill},
-        newest::Newest,
-        plan::{Plan, Planned, plan},
-        walk::{Cost, Path, Range, Walk},
+        plan::{Plan, Walks, plan},
+        walk::{Cost, Range, Walk},
     },
-    view::View,
+    view::{EVENT, View},
 };
 
 /// The end of an execution.
@@ -39,7 +37,7 @@ pub(crate) enum Ended {
     Full,
     /// The time was over, after some events.
     OutOfTime,
-    /// The snapshot is too old for the tag rows in memory. Continue on a new one.
+    /// The snapshot is too old for the tag rows in memory, or the walks need more statements than allowed. Continue on a new one.
     Stale,
 }
 
@@ -54,69 +52,68 @@ pub(crate) enum Take {
     Full,
 }
 
-pub(crate) const EVENT: &str = "SELECT json, expires FROM esker_events WHERE seq = ?1";
+/// The work that one execution may do.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Allowance {
+    /// The time from the first event on. A query with many walks therefore still makes progress.
+    pub(crate) time: Duration,
+    /// The statements with which walks may begin.
+    pub(crate) statements: u64,
+}
 
-/// Continues a query and gives each event once, in order. `progress` is kept up to date.
-///
-/// It ends after `time`, counted from the start of the first walk, so that a query with many walks still makes
-/// progress.
+impl Allowance {
+    pub(crate) const ALL: Self = Self {
+        time: Duration::MAX,
+        statements: u64::MAX,
+    };
+}
+
+/// Continues a query and gives the JSON of each event once, in order. `progress` is kept up to date.
 pub(crate) fn execute(
     view: &View<'_>,
     progress: &mut Progress,
-    time: Duration,
+    allowance: Allowance,
     cost: &mut Cost,
-    mut take: impl FnMut(i64, Canonical<'_>) -> Take,
+    mut take: impl FnMut(i64, Bytes) -> Take,
 ) -> Result<Ended, Error> {
-    let Some(mut merge) = Merge::begin(view, progress, cost)? else {
-        return Ok(Ended::Stale);
-    };
-    let until = Instant::now().checked_add(time);
+    let mut merge = Merge::begin(view, progress, allowance.statements, cost)?;
+    let until = Instant::now().checked_add(allowance.time);
     let as_of = progress.as_of.unwrap_or(i64::MAX).min(view.last);
-    let mut fetch = view.sql.prepare_cached(EVENT)?;
-    let mut group = Vec::new();
-    let mut same_sort_key = Vec::new();
+    let mut statement = view.sql.prepare_cached(EVENT)?;
+    let (mut group, mut events, mut matched) = (Vec::new(), Vec::new(), Vec::new());
     let mut turns = 0_u32;
     while let Some(key) = merge.next_group(view, progress, &mut group, cost)? {
-        if merge.is_stale {
-            // The group may lack events.
-            return Ok(Ended::Stale);
-        }
-        same_sort_key.clear();
-        for (seq, filters) in &group {
-            if *seq > as_of {
-                continue;
-            }
-            cost.events += 1;
-            let mut rows = fetch.query(params![seq])?;
-            // A row without an event belongs to a removed event, and is removed later.
-            let Some(row) = rows.next()? else { continue };
-            let json = blob(row, 0)?;
-            if view.hides(*seq, row.get(1)?, Canonical::new(json))? {
-                continue;
-            }
-            if group.len() > 1 {
-                same_sort_key.push((*seq, filters.clone(), json.to_vec()));
-                continue;
-            }
-            match offer(progress, *seq, filters, Canonical::new(json), &mut take) {
-                Take::More => {}
-                Take::Enough => {
-                    progress.after = Some(key.position());
-                    return Ok(Ended::Full);
-                }
-                Take::Full => return Ok(Ended::Full),
+        for leads in group.chunk_by(|a, b| a.0 == b.0) {
+            let seq = leads[0].0;
+            if seq <= as_of {
+                let json = view.event(Key { seq, ..key }, &mut statement, &mut cost.events)?;
+                events.extend(json.map(|json| (seq, json)));
             }
         }
         // The ids of these events agree in their first 64 bits. The whole id decides.
-        same_sort_key.sort_by_key(|(_, _, json)| Canonical::new(json).id());
-        for (seq, filters, json) in &same_sort_key {
-            let event = Canonical::new(json);
-            let taken = offer(progress, *seq, filters, event, &mut take);
-            if taken == Take::Full {
-                return Ok(Ended::Full);
+        events.sort_by_key(|(_, json)| Canonical::new(json).id());
+        for (seq, json) in events.drain(..) {
+            let event = Canonical::new(&json);
+            let position = Some(Position {
+                created_at: key.time,
+                id: event.id(),
+            });
+            let filters = group.iter().filter(|lead| lead.0 == seq).map(|lead| lead.1);
+            matched.clear();
+            matched.extend(
+                filters.filter(|&n| progress.remaining[n] > 0 && progress.filters[n].matches(&event)),
+            );
+            if matched.is_empty() || position <= progress.after {
+                continue;
             }
-            progress.after = progress.after.max(Some(position(&event)));
-            if taken == Take::Enough {
+            let taken = take(seq, json);
+            if taken != Take::Full {
+                progress.after = position;
+                for &filter in &matched {
+                    progress.remaining[filter] -= 1;
+                }
+            }
+            if taken != Take::More {
                 return Ok(Ended::Full);
             }
         }
@@ -126,38 +123,11 @@ pub(crate) fn execute(
             return Ok(Ended::OutOfTime);
         }
     }
-    Ok(Ended::Complete)
-}
-
-/// Gives the event to `take` if a filter that led to it matches and may still give one.
-fn offer(
-    progress: &mut Progress,
-    seq: i64,
-    filters: &[usize],
-    event: Canonical<'_>,
-    take: &mut impl FnMut(i64, Canonical<'_>) -> Take,
-) -> Take {
-    if progress.after.is_some_and(|after| position(&event) <= after) {
-        return Take::More;
-    }
-    let matching = |progress: &Progress, index: usize| {
-        progress.remaining[index] > 0 && progress.filters[index].matches(&event)
-    };
-    let matched: Vec<usize> = filters
-        .iter()
-        .copied()
-        .filter(|index| matching(progress, *index))
-        .collect();
-    if matched.is_empty() {
-        return Take::More;
-    }
-    let taken = take(seq, event);
-    if taken != Take::Full {
-        for index in matched {
-            progress.remaining[index] -= 1;
-        }
-    }
-    taken
+    Ok(if merge.is_stale {
+        Ended::Stale
+    } else {
+        Ended::Complete
+    })
 }
 
 /// The sources of all filters, with the newest key on top.
@@ -165,7 +135,8 @@ struct Merge {
     sources: Vec<Source>,
     heads: BinaryHeap<(Key, usize)>,
     feeds: Vec<Feed>,
-    /// True if the snapshot is too old for the tag rows in memory.
+    most_statements: u64,
+    /// True if sources are missing ([`Ended::Stale`]).
     is_stale: bool,
 }
 
@@ -176,28 +147,32 @@ struct Source {
 
 enum From {
     Walk(Walk),
-    /// Keys in ascending order, so that the newest is last.
-    Keys(Vec<Key>),
+    Keys(BinaryHeap<Key>),
     /// One kind of a feed.
     Feed {
         feed: usize,
         slot: usize,
     },
-    Newest(Newest),
     /// A feed that was left.
     Nothing,
 }
 
 impl Merge {
-    fn begin(view: &View<'_>, progress: &Progress, cost: &mut Cost) -> Result<Option<Self>, Error> {
+    fn begin(
+        view: &View<'_>,
+        progress: &Progress,
+        most_statements: u64,
+        cost: &mut Cost,
+    ) -> Result<Self, Error> {
         let mut merge = Self {
             sources: Vec::new(),
             heads: BinaryHeap::new(),
             feeds: Vec::new(),
+            most_statements,
             is_stale: false,
         };
         for (index, filter) in progress.filters.iter().enumerate() {
-            if !progress.is_open(index) {
+            if merge.is_stale || !progress.is_open(index) {
                 continue;
             }
             let mut below = progress.after.map_or(Key::TOP, Key::after);
@@ -212,32 +187,23 @@ impl Merge {
                 since: filter.since.unwrap_or(i64::MIN),
             };
             let wanted = progress.remaining[index];
-            let Planned::Plan(plan) = plan(view, filter, range, wanted, cost)? else {
-                return Ok(None);
-            };
-            match plan {
-                Plan::Keys(keys) => merge.add_keys(index, keys),
-                Plan::Walks { paths, waiting } => {
-                    merge.add_keys(index, waiting);
-                    merge.add_walks(view, index, &paths, range, wanted, cost)?;
-                }
-                Plan::Feed { kinds, authors } => {
+            match plan(view, filter, range, wanted, cost)? {
+                None => merge.is_stale = true,
+                Some(Plan::Walks(walks)) => merge.add_walks(view, index, walks, range, wanted, cost)?,
+                Some(Plan::Feed { kinds, authors }) => {
                     let feed = Feed::new(kinds, authors, range, wanted);
                     merge.add_feed(view, progress, index, feed, cost)?;
                 }
             }
         }
-        Ok((!merge.is_stale).then_some(merge))
+        Ok(merge)
     }
 
-    fn add_keys(&mut self, filter: usize, mut keys: Vec<Key>) {
-        keys.sort_unstable();
-        if let Some(newest) = keys.pop() {
+    /// Adds a source whose newest key was taken from it, unless it had none.
+    fn add(&mut self, filter: usize, newest: Option<Key>, from: From) {
+        if let Some(newest) = newest {
             self.heads.push((newest, self.sources.len()));
-            self.sources.push(Source {
-                filter,
-                from: From::Keys(keys),
-            });
+            self.sources.push(Source { filter, from });
         }
     }
 
@@ -245,11 +211,14 @@ impl Merge {
         &mut self,
         view: &View<'_>,
         filter: usize,
-        paths: &[Path],
+        Walks { paths, mut keys }: Walks,
         range: Range,
         wanted: u64,
         cost: &mut Cost,
     ) -> Result<(), Error> {
+        keys.retain(|key| range.contains(*key));
+        let mut keys = BinaryHeap::from(keys);
+        self.add(filter, keys.pop(), From::Keys(keys));
         let share = wanted.saturating_mul(2) / paths.len().max(1) as u64;
         let first_page = usize::try_from(share).unwrap_or(usize::MAX).clamp(2, 128);
         // A single walk reads one row more than asked, to learn whether it has ended.
@@ -259,14 +228,12 @@ impl Merge {
             first_page
         };
         for path in paths {
-            let mut walk = Walk::new(*path, range, first_page);
-            if let Some(newest) = walk.next(view.sql, cost)? {
-                self.heads.push((newest, self.sources.len()));
-                self.sources.push(Source {
-                    filter,
-                    from: From::Walk(walk),
-                });
+            if cost.statements > self.most_statements {
+                self.is_stale = true;
+                break;
             }
+            let mut walk = Walk::new(view, path, range, first_page)?;
+            self.add(filter, walk.next(view, cost)?, From::Walk(walk));
         }
         Ok(())
     }
@@ -302,7 +269,7 @@ impl Merge {
         Ok(())
     }
 
-    /// Continues below `below` with a search for the newest events of each author.
+    /// Continues below `below` with a walk for each author.
     fn leave_feed(
         &mut self,
         view: &View<'_>,
@@ -317,30 +284,31 @@ impl Merge {
                 source.from = From::Nothing;
             }
         }
-        let newest = self.feeds[feed].leave(view, below, progress.remaining[filter])?;
-        let Some(mut newest) = newest else {
+        let feed = &self.feeds[feed];
+        let range = Range {
+            below,
+            ..feed.range()
+        };
+        let Some(walks) = feed.leave(view, cost)? else {
             self.is_stale = true;
             return Ok(());
         };
-        if let Some(key) = newest.next(view, cost)? {
-            self.heads.push((key, self.sources.len()));
-            self.sources.push(Source {
-                filter,
-                from: From::Newest(newest),
-            });
-        }
-        Ok(())
+        self.add_walks(view, filter, walks, range, progress.remaining[filter], cost)
     }
 
-    /// The events of the next sort key, each with the filters that led to it; `None` at the end.
+    /// The next sort key; `None` at the end, or if sources are missing. `group` gets the `seq` of its events, in order, each with
+    /// a filter that led to it.
     fn next_group(
         &mut self,
         view: &View<'_>,
         progress: &Progress,
-        group: &mut Vec<(i64, Vec<usize>)>,
+        group: &mut Vec<(i64, usize)>,
         cost: &mut Cost,
     ) -> Result<Option<Key>, Error> {
         group.clear();
+        if self.is_stale || progress.remaining.iter().all(|remaining| *remaining == 0) {
+            return Ok(None);
+        }
         let mut group_key: Option<Key> = None;
         while let Some((key, source)) = self.heads.peek().copied() {
             if group_key.is_some_and(|first| !first.same_sort_key(key)) {
@@ -352,14 +320,12 @@ impl Merge {
                 continue;
             }
             group_key = Some(key);
-            match group.iter_mut().find(|(seq, _)| *seq == key.seq) {
-                Some((_, filters)) if filters.contains(&filter) => {}
-                Some((_, filters)) => filters.push(filter),
-                None => group.push((key.seq, vec![filter])),
-            }
+            group.push((key.seq, filter));
             self.advance(view, progress, source, key, cost)?;
         }
-        Ok(group_key)
+        group.sort_unstable();
+        group.dedup();
+        Ok(group_key.filter(|_| !self.is_stale))
     }
 
     fn advance(
@@ -372,9 +338,8 @@ impl Merge {
     ) -> Result<(), Error> {
         let filter = self.sources[source].filter;
         let next = match &mut self.sources[source].from {
-            From::Walk(walk) => walk.next(view.sql, cost)?,
+            From::Walk(walk) => walk.next(view, cost)?,
             From::Keys(keys) => keys.pop(),
-            From::Newest(newest) => newest.next(view, cost)?,
             From::Nothing => None,
             From::Feed { feed, slot } => {
                 let (feed, slot) = (*feed, *slot);

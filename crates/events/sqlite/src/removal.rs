@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use bytes::Bytes;
 use esker_db_sqlite::{Error as DatabaseError, Savepoint, Snapshot};
 use esker_events_api::{Error, PageLimits, Query, Reason};
 use esker_nostr::Canonical;
@@ -23,8 +24,8 @@ impl SqliteStore {
         let mut removed = 0;
         let mut next = Some(query);
         while let Some(query) = next {
-            let find = move |found: &mut Vec<i64>, seq, event: Canonical<'_>| {
-                if test(event) {
+            let find = move |found: &mut Vec<i64>, seq, json: Bytes| {
+                if test(Canonical::new(&json)) {
                     found.push(seq);
                 }
                 if found.len() < SLICE {

@@ -18,6 +18,7 @@ use esker_nostr::{Canonical, Event, EventFields, EventId, Filter, PublicKey, neg
 
 use crate::{
     background::Background,
+    event_cache::EventCache,
     following::Observers,
     queries::{Take, walk::Cost},
     schema::SCHEMA,
@@ -40,7 +41,7 @@ pub struct Settings {
     /// insert looks for them. Otherwise, only [`finish_removals`](EventStore::finish_removals) and the sweeps remove them.
     /// That suits short work beside a relay, whose observers then hear of the removals.
     pub background_removal: bool,
-    /// The time for which a query with few look-ups may run on the thread of its caller, while no other query runs. That saves
+    /// The time for which a query with few look-ups may run on the thread of its caller, while a reader is free. That saves
     /// two changes of thread. A reader continues a query that takes longer. With zero, readers do all the work.
     pub short_read: Duration,
 }
@@ -86,12 +87,15 @@ impl SqliteStore {
         let secret = block_on(database.read(Duration::MAX, upkeep::secret)).map_err(error)?;
         let observers = Arc::new(Observers::new(options.clock.clone()));
         block_on(sums::ensure_built(&database)).map_err(error)?;
+        let head_bytes = options.cached_bytes / 4;
+        let event_bytes = options.cached_bytes - head_bytes;
         Ok(Self {
             database,
             writer: EventWriter {
                 options: Arc::new(options),
                 secret,
-                tag_cache: Arc::new(TagCache::new(secret)),
+                tag_cache: Arc::new(TagCache::new(secret, head_bytes)),
+                event_cache: Arc::new(EventCache::new(event_bytes)),
                 waiting_tag_rows: settings.waiting_tag_rows,
             },
             observers,
@@ -155,6 +159,11 @@ impl SqliteStore {
         Ok(outcomes)
     }
 
+    /// The number of rows of the tag index that wait in the memory of this process.
+    pub fn waiting_tag_rows(&self) -> usize {
+        self.writer.tag_cache.len()
+    }
+
     /// The cost of the last query, count or snapshot that ended: for tests, and to examine a slow filter.
     pub fn last_cost(&self) -> Cost {
         *self.last_cost.lock().unwrap_or_else(PoisonError::into_inner)
@@ -183,8 +192,8 @@ impl SqliteStore {
         ids: impl Iterator<Item = EventId>,
         scope: Scope,
     ) -> Result<HashMap<EventId, i64>, Error> {
-        let note = |offsets: &mut HashMap<_, _>, seq, event: Canonical<'_>| {
-            offsets.entry(event.id()).or_insert(seq);
+        let note = |offsets: &mut HashMap<_, _>, seq, json: Bytes| {
+            offsets.entry(Canonical::new(&json).id()).or_insert(seq);
             Take::More
         };
         let query = Query::new([Filter::default().ids(ids)]);
@@ -285,13 +294,13 @@ impl EventStore for SqliteStore {
                     Some(limits.time),
                     Vec::new(),
                     move |found: &mut Vec<(i64, Bytes)>, seq, event| {
-                        let size = event.json().len();
+                        let size = event.len();
                         let full = found.len() >= limits.events || bytes + size > limits.bytes;
                         if full && !found.is_empty() {
                             return Take::Full;
                         }
                         bytes += size;
-                        found.push((seq, Bytes::copy_from_slice(event.json())));
+                        found.push((seq, event));
                         if found.len() >= limits.events {
                             Take::Enough
                         } else {
@@ -352,7 +361,7 @@ impl EventStore for SqliteStore {
                 None,
                 Vec::new(),
                 move |positions: &mut Vec<_>, _, event| {
-                    positions.push(position(&event));
+                    positions.push(position(&Canonical::new(&event)));
                     if positions.len() > max {
                         Take::Enough
                     } else {

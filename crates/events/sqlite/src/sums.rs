@@ -21,7 +21,7 @@ use esker_nostr::{
 use crate::{
     SqliteStore,
     columns::blob,
-    queries::{Ended, Take, execute, walk::Cost},
+    queries::{Allowance, Ended, Take, execute, walk::Cost},
     store::error,
     vanishing::Unfinished,
     view::{Scope, View},
@@ -319,12 +319,14 @@ fn hidden(
         let view = View::new(
             sql,
             &writer.tag_cache,
+            &writer.event_cache,
             writer.secret,
             Scope::Present,
             &writer.options,
         )?;
         let cost = &mut Cost::default();
-        let ended = execute(&view, &mut progress, Duration::MAX, cost, |_, event| {
+        let ended = execute(&view, &mut progress, Allowance::ALL, cost, |_, json| {
+            let event = Canonical::new(&json);
             if request.removes(event) {
                 hide(&event);
             }

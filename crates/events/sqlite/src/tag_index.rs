@@ -26,9 +26,9 @@ use crate::{
     columns::blob,
     keys::{Key, Secret},
     tag_index::{
-        heads::KnownHeads,
+        heads::Heads,
         rows::TagRows,
-        slices::{Slices, slice_of},
+        slices::{SLICES, Slices, slice_of},
         waiting::{Events, Waiting},
     },
 };
@@ -44,7 +44,7 @@ pub(crate) struct Row {
 #[derive(Debug)]
 pub(crate) struct TagCache {
     secret: Secret,
-    pub(crate) heads: KnownHeads,
+    pub(crate) heads: Heads,
     rows: RwLock<Rows>,
 }
 
@@ -58,19 +58,11 @@ struct Rows {
     slices: Vec<Waiting>,
 }
 
-/// The answer to a reader that needs waiting rows.
-pub(crate) enum Gathered {
-    /// The waiting rows of each requested tag, in no order.
-    Rows(Vec<Vec<Row>>),
-    /// The snapshot is too old for the cache: take a new one.
-    Stale,
-}
-
 impl TagCache {
-    pub(crate) fn new(secret: Secret) -> Self {
+    pub(crate) fn new(secret: Secret, head_bytes: u64) -> Self {
         Self {
             secret,
-            heads: KnownHeads::default(),
+            heads: Heads::new(head_bytes),
             rows: RwLock::default(),
         }
     }
@@ -80,60 +72,40 @@ impl TagCache {
         self.read().slices.iter().map(Waiting::len).sum()
     }
 
-    /// The waiting rows of `tags` for a reader's snapshot, whose newest `seq` is `last`.
+    /// The keys of the waiting rows with these tags and kinds, in no order, for a snapshot whose newest `seq` is `last`. `None` if
+    /// the snapshot is too old for the cache.
     pub(crate) fn gather(
         &self,
-        sql: &Connection,
         last: i64,
         slices: &Slices,
         tags: &[i64],
-    ) -> Result<Gathered, Error> {
-        self.derive(sql, last)?;
+        kinds: Option<&[u16]>,
+    ) -> Option<Vec<Key>> {
         let rows = self.read();
-        if last < rows.oldest_snapshot {
-            return Ok(Gathered::Stale);
-        }
-        let mut found = Vec::with_capacity(tags.len());
+        let mut found = Vec::new();
         for tag in tags {
             let number = slice_of(*tag);
             let slice = &rows.slices[number];
-            if slices.complete_to[number] < slice.given_up_to {
-                return Ok(Gathered::Stale);
+            if last < rows.oldest_snapshot || slices.complete_to[number] < slice.given_up_to {
+                return None;
             }
-            let waiting = slice.of(*tag, &rows.events);
-            found.push(waiting.filter(|row| row.key.seq <= last).collect());
+            found.extend(slice.of(*tag, kinds, &rows.events).filter(|key| key.seq <= last));
         }
-        Ok(Gathered::Rows(found))
+        Some(found)
     }
 
-    /// Fills the cache up to `last`, the newest `seq` of a snapshot.
+    /// Fills the cache up to `last`, the newest `seq` of a snapshot, and drops the rows that other processes have flushed.
     pub(crate) fn derive(&self, sql: &Connection, last: i64) -> Result<(), Error> {
-        while self.is_behind(last) {
-            self.derive_more(sql, last)?;
+        if !self.is_behind(last) {
+            return Ok(());
         }
-        Ok(())
-    }
-
-    fn derive_more(&self, sql: &Connection, last: i64) -> Result<(), Error> {
-        let derived_to = self.read().derived_to;
-        let (from, slices) = match derived_to {
-            Some(derived_to) => (derived_to, None),
-            None => {
-                let slices = Slices::read(sql)?;
-                (slices.least(), Some(slices.complete_to))
-            }
-        };
+        let slices = Slices::read(sql)?;
+        let from = self.read().derived_to.unwrap_or(0).max(slices.least());
         let derived = derive_rows(sql, from, last, self.secret)?;
         let complete = i64::try_from(derived.len()).unwrap_or(i64::MAX) == last - from;
         let mut rows = self.write();
-        if let (None, Some(slices)) = (rows.derived_to, slices) {
-            rows.derived_to = Some(from);
-            rows.slices = slices.into_iter().map(Waiting::new).collect();
-        }
-        if rows.derived_to.is_some_and(|derived_to| derived_to < from) {
-            // Another reader began with an older snapshot, and ended earlier. The next call fills the gap.
-            return Ok(());
-        }
+        rows.slices.resize_with(SLICES, Waiting::default);
+        rows.give_up(slices.complete_to.iter().copied().enumerate());
         if !complete {
             rows.oldest_snapshot = rows.oldest_snapshot.max(last);
         }
@@ -166,8 +138,8 @@ impl TagCache {
         let rows = self.read();
         let slice = rows.slices.get(slice_of(tag));
         slice.map_or(Vec::new(), |slice| {
-            let waiting = slice.of(tag, &rows.events);
-            waiting.map(|row| row.key.seq).collect()
+            let waiting = slice.of(tag, None, &rows.events);
+            waiting.map(|key| key.seq).collect()
         })
     }
 
@@ -184,19 +156,13 @@ impl TagCache {
         };
         (
             derived_to.max(complete),
-            rows.slices[slice].after(complete, &rows.events).collect(),
+            rows.slices[slice].after(complete, &rows.events),
         )
     }
 
     /// Drops the rows of a slice up to `seq`, because the file has them.
     pub(crate) fn flushed(&self, slice: usize, seq: i64) {
-        let mut rows = self.write();
-        let Rows { events, slices, .. } = &mut *rows;
-        if let Some(slice) = slices.get_mut(slice) {
-            slice.give_up_to(seq, events);
-        }
-        let in_file = slices.iter().map(|slice| slice.given_up_to).min();
-        events.forget_up_to(in_file.unwrap_or(i64::MIN));
+        self.write().give_up([(slice, seq)]);
     }
 
     fn read(&self) -> RwLockReadGuard<'_, Rows> {
@@ -209,6 +175,15 @@ impl TagCache {
 }
 
 impl Rows {
+    /// Drops the rows of each of these slices up to its `seq`.
+    fn give_up(&mut self, complete_to: impl IntoIterator<Item = (usize, i64)>) {
+        for (slice, seq) in complete_to {
+            self.slices[slice].give_up_to(seq, &self.events);
+        }
+        let in_file = self.slices.iter().map(|slice| slice.given_up_to).min();
+        self.events.forget_up_to(in_file.unwrap_or(i64::MIN));
+    }
+
     fn add(&mut self, event: &TagRows) {
         if self
             .derived_to
@@ -216,16 +191,12 @@ impl Rows {
         {
             return;
         }
-        let row = Row {
-            kind: event.kind,
-            key: event.key,
-        };
-        let number = self.events.push(row);
+        let number = self.events.push(event.key);
         for &tag in &event.tags {
             let slice = &mut self.slices[slice_of(tag)];
             // The file may have the row, if another process has written it.
             if event.key.seq > slice.given_up_to {
-                slice.add(tag, number);
+                slice.add(tag, number, event.kind);
             }
         }
     }

@@ -2,18 +2,23 @@
 
 use std::cell::OnceCell;
 
+use bytes::Bytes;
 use esker_db_sqlite::{
     Error,
-    rusqlite::{Connection, OptionalExtension},
+    rusqlite::{CachedStatement, Connection, OptionalExtension},
 };
-use esker_events_api::{Options, admission::is_expired};
-use esker_nostr::Canonical;
+use esker_events_api::{Options, admission::is_expired, recent::Stored};
+use esker_nostr::{Canonical, EventId};
 
 use crate::{
-    keys::Secret,
-    tag_index::{Gathered, TagCache, heads::Head, slices::Slices},
+    columns::blob,
+    event_cache::{Cached, EventCache},
+    keys::{Key, Secret},
+    tag_index::{TagCache, heads::Head, slices::Slices},
     vanishing::Vanishing,
 };
+
+pub(crate) const EVENT: &str = "SELECT json, expires FROM esker_events WHERE seq = ?1";
 
 /// The events that an operation sees.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -31,6 +36,8 @@ pub(crate) struct View<'c> {
     pub(crate) sql: &'c Connection,
     pub(crate) secret: Secret,
     tag_cache: &'c TagCache,
+    /// `None` unless the operation is a query.
+    cached: Option<Cached<'c>>,
     /// The newest committed `seq`.
     pub(crate) last: i64,
     /// Events that expire at this time or before are hidden.
@@ -43,15 +50,19 @@ impl<'c> View<'c> {
     pub(crate) fn new(
         sql: &'c Connection,
         tag_cache: &'c TagCache,
+        event_cache: &'c EventCache,
         secret: Secret,
         scope: Scope,
         options: &Options,
     ) -> Result<Self, Error> {
+        let last = newest_offset(sql)?;
+        let cached = (scope == Scope::Visible).then(|| event_cache.at(sql, last));
         Ok(Self {
             sql,
             secret,
             tag_cache,
-            last: newest_offset(sql)?,
+            cached: cached.transpose()?,
+            last,
             expired_by: (scope == Scope::Visible && options.hide_expired).then(|| options.clock.now()),
             vanishing: match scope {
                 Scope::Visible | Scope::Stored => Vanishing::read(sql)?,
@@ -61,15 +72,49 @@ impl<'c> View<'c> {
         })
     }
 
-    /// True if the operation does not see this event.
-    pub(crate) fn hides(&self, seq: i64, expires: Option<i64>, event: Canonical<'_>) -> Result<bool, Error> {
-        Ok(self.expired_by.is_some_and(|now| is_expired(expires, now))
-            || self.vanishing.hides(self.sql, seq, event)?)
+    /// The JSON of an event that the operation sees. `statement` is [`EVENT`], and `reads` counts its uses.
+    pub(crate) fn event(
+        &self,
+        key: Key,
+        statement: &mut CachedStatement<'_>,
+        reads: &mut u64,
+    ) -> Result<Option<Bytes>, Error> {
+        if let Some(stored) = self.cached.and_then(|cached| cached.get(key)) {
+            return Ok(self.sees(key, &stored)?.then_some(stored.json));
+        }
+        *reads += 1;
+        let mut rows = statement.query([key.seq])?;
+        // An index row without an event belongs to a removed event, and is removed later.
+        let Some(row) = rows.next()? else { return Ok(None) };
+        let stored = Stored {
+            json: Bytes::copy_from_slice(blob(row, 0)?),
+            expires: row.get(1)?,
+        };
+        if !self.sees(key, &stored)? {
+            return Ok(None);
+        }
+        if let Some(cached) = self.cached {
+            // The event's own key, which its removal finds even if the index row was damaged.
+            cached.keep(Key::of(&Canonical::new(&stored.json), key.seq), &stored);
+        }
+        Ok(Some(stored.json))
     }
 
-    /// The rows of `tags` that are not in the file yet.
-    pub(crate) fn gather(&self, tags: &[i64]) -> Result<Gathered, Error> {
-        self.tag_cache.gather(self.sql, self.last, self.slices()?, tags)
+    fn sees(&self, key: Key, Stored { json, expires }: &Stored) -> Result<bool, Error> {
+        let has_expired = self.expired_by.is_some_and(|now| is_expired(*expires, now));
+        Ok(!has_expired && !self.vanishing.hides(self.sql, key.seq, Canonical::new(json))?)
+    }
+
+    /// The key of an event that is in memory.
+    pub(crate) fn known_key(&self, id: EventId) -> Option<Key> {
+        self.cached?.key_of(id)
+    }
+
+    /// The keys of the rows with these tags and kinds that are not in the file yet. `None` if the snapshot is too old for the rows
+    /// in memory.
+    pub(crate) fn waiting(&self, tags: &[i64], kinds: Option<&[u16]>) -> Result<Option<Vec<Key>>, Error> {
+        self.tag_cache.derive(self.sql, self.last)?;
+        Ok(self.tag_cache.gather(self.last, self.slices()?, tags, kinds))
     }
 
     /// The state of the tag index. It is read once.
@@ -81,16 +126,14 @@ impl<'c> View<'c> {
         Ok(self.slices.get().expect("it was just set"))
     }
 
-    /// The heads of authors and kinds, as far as they are known.
-    pub(crate) fn heads(&self, authors: &[i64], kinds: &[u16]) -> Result<Vec<Head>, Error> {
-        let flushes = self.slices()?.flushes;
-        Ok(self.tag_cache.heads.of(authors, kinds, flushes))
+    /// The head of a walk through the tag index, if it is known.
+    pub(crate) fn head(&self, tag: i64, kind: u16) -> Result<Option<Head>, Error> {
+        Ok(self.tag_cache.heads.get(self.slices()?, tag, kind))
     }
 
-    /// Remembers heads that were found in this snapshot.
-    pub(crate) fn remember_heads(&self, heads: &[Head]) -> Result<(), Error> {
-        let flushes = self.slices()?.flushes;
-        self.tag_cache.heads.remember(heads, flushes);
+    /// Keeps a head that was read from this snapshot.
+    pub(crate) fn keep_head(&self, tag: i64, kind: u16, head: Head) -> Result<(), Error> {
+        self.tag_cache.heads.keep(self.slices()?, tag, kind, head);
         Ok(())
     }
 }

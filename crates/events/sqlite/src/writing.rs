@@ -18,6 +18,7 @@ use esker_events_api::{
 use esker_nostr::{Canonical, Event, EventFields, PublicKey};
 
 use crate::{
+    event_cache::EventCache,
     keys::Secret,
     rows,
     tag_index::{
@@ -42,12 +43,13 @@ pub(crate) const SLICE: usize = 250;
 /// so there are never many more than those of 32 such writes.
 const FLUSHES_BY_SLICE: usize = 4;
 
-/// The parts of the store that every write uses.
+/// The parts of the store that every write and every query uses.
 #[derive(Clone)]
 pub(crate) struct EventWriter {
     pub(crate) options: Arc<Options>,
     pub(crate) secret: Secret,
     pub(crate) tag_cache: Arc<TagCache>,
+    pub(crate) event_cache: Arc<EventCache>,
     /// The number of tag rows that may wait. Above it, each write flushes as many rows as it adds.
     pub(crate) waiting_tag_rows: usize,
 }
@@ -221,6 +223,7 @@ impl EventWriter {
 
     /// Flushes up to `most` slices of the tag index, until `due` rows are written.
     pub(crate) fn flush(&self, savepoint: &mut Savepoint<'_>, most: usize, due: usize) -> Result<(), Error> {
+        Added::of(savepoint, &self.tag_cache)?;
         let tombstones = Tombstones::read(savepoint.connection())?;
         let mut flushed = 0;
         for _ in 0..most {

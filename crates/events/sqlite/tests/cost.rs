@@ -178,7 +178,7 @@ async fn store_f09_no_shape_grows_with_the_store() {
 }
 
 #[tokio::test]
-async fn store_f09_a_feed_asks_only_authors_who_wrote_lately() {
+async fn store_f09_a_feed_asks_for_each_author_once() {
     // Nothing waits, so authors are looked up in the file.
     let (store, mut events, _folder) = store(2_000, 0).await;
     let others: Vec<Event> = (0..400)
@@ -199,14 +199,67 @@ async fn store_f09_a_feed_asks_only_authors_who_wrote_lately() {
     let feed = format!(r#"{{"authors":[{authors}],"kinds":[1,6],"limit":10}}"#);
     // A page of the newest notes, and a search for each author and kind.
     let first = cost(&store, &events, &feed).await;
-    let most = at_most(41, 200, 10);
+    let most = at_most(41, 208, 10);
     assert!(
         first.statements <= most.statements && first.rows <= most.rows,
         "{first:?}"
     );
-    // The authors of the ten newest events are known now.
+    // Their newest rows and events are in memory now.
     let second = cost(&store, &events, &feed).await;
-    assert!(second.statements <= 13 && second.rows <= first.rows, "{second:?}");
+    assert_eq!(second, at_most(1, 128, 0));
+}
+
+/// Another handle on the file of [`store`], as another process has it.
+fn other_handle(folder: &tempfile::TempDir, waiting_tag_rows: usize) -> SqliteStore {
+    let settings = Settings {
+        waiting_tag_rows,
+        ..Settings::default()
+    };
+    SqliteStore::open(&folder.path().join("cost.db"), Options::default(), settings).unwrap()
+}
+
+#[tokio::test]
+async fn store_f17_a_repeated_query_reads_only_what_has_changed() {
+    let (store, mut events, folder) = store(2_000, 0).await;
+    let author = Keys::from_seed(3);
+    let profile = format!(r#"{{"authors":["{}"],"kinds":[1]}}"#, author.public());
+    assert_eq!(cost(&store, &events, &profile).await.events, 25);
+
+    let other = other_handle(&folder, 1_000_000);
+    let removed = events.remove(3).id();
+    assert_eq!(
+        other
+            .delete([Filter::default().ids([removed])].into())
+            .await
+            .unwrap(),
+        1
+    );
+    events.push(author.sign::<&str>(1, 1_500, &[], "new"));
+    other.insert_batch(vec![Arc::new(events[1_999].clone())]).await;
+    assert_eq!(cost(&store, &events, &profile).await, at_most(0, 0, 2));
+    cost(&store, &events, &format!(r#"{{"ids":["{removed}"]}}"#)).await;
+
+    // This one flushes the new row, so the remembered head lacks it.
+    let flushing = other_handle(&folder, 0);
+    let tags: Vec<_> = (0..2_000).map(|n| vec!["t".to_owned(), n.to_string()]).collect();
+    flushing
+        .insert_batch(vec![Arc::new(author.sign(7, 1, &tags, ""))])
+        .await;
+    assert_eq!(cost(&store, &events, &profile).await, at_most(1, 25, 0));
+}
+
+#[tokio::test]
+async fn store_f17_a_process_that_only_reads_drops_the_rows_that_others_have_flushed() {
+    let (writing, _, folder) = store(0, 200).await;
+    let reading = other_handle(&folder, 200);
+    let author = Keys::from_seed(1);
+    for round in 0..40 {
+        let note = |n| Arc::new(author.sign(1, round * 50 + n, &[vec!["t".to_owned(), n.to_string()]], ""));
+        writing.insert_batch((0..50).map(note).collect()).await;
+        let counted = reading.count([Filter::default().tag('t', ["7"])].into()).await;
+        assert_eq!(counted.unwrap(), round.unsigned_abs() + 1);
+    }
+    assert_eq!(reading.waiting_tag_rows(), writing.waiting_tag_rows());
 }
 
 #[tokio::test]

@@ -39,6 +39,8 @@ impl Reading {
 const BLOCK_LINES: usize = 500;
 /// The size in bytes at which a block is full.
 const BLOCK_BYTES: usize = 1 << 19;
+/// The blocks that are checked while a batch is written. They are more than the next batch needs.
+const BLOCKS_AHEAD: usize = 16;
 const READ_BUFFER: usize = 1 << 18;
 
 /// Starts reading the files, one after the other.
@@ -47,7 +49,7 @@ pub(super) fn start(
     checkers: Checkers,
     bar: ProgressBar,
 ) -> io::Result<(mpsc::Receiver<Item>, Reading)> {
-    let (sender, receiver) = mpsc::channel(2 * check::threads());
+    let (sender, receiver) = mpsc::channel(BLOCKS_AHEAD + check::threads());
     let stopped = Arc::new(AtomicBool::new(false));
     let reading = Reading(Arc::clone(&stopped));
     thread::Builder::new().name("read".into()).spawn(move || {

@@ -8,14 +8,14 @@ use std::{
 use esker_events_api::{
     Accepted, Address, Change, Options, Reason, Removal,
     keys::{self, Key, Secret},
-    sums::SumChanges,
+    sums::{RunStart, SumChanges},
     vanish,
 };
 use esker_nostr::{Event, EventFields, EventId, kind};
 
 use crate::{
     figures,
-    parameters::{Parameters, with},
+    parameters::{Parameters, rows_of, with},
     rows, sums,
 };
 
@@ -29,6 +29,8 @@ pub(super) struct Batch<'w> {
     /// The newest offset before the batch, and after it.
     pub(super) first_offset: i64,
     pub(super) newest_offset: i64,
+    /// The beginning of the newest run of sums, if it is known.
+    pub(super) newest_run: Option<RunStart>,
     /// The `seq` of the stored events that the batch knows.
     known: HashMap<EventId, i64>,
     added: BTreeMap<i64, Arc<Event>>,
@@ -47,6 +49,7 @@ impl<'w> Batch<'w> {
             secret,
             first_offset: newest_offset,
             newest_offset,
+            newest_run: None,
             known: HashMap::new(),
             added: BTreeMap::new(),
             removed: Vec::new(),
@@ -121,7 +124,9 @@ impl<'w> Batch<'w> {
             let rows = |(seq, event): (&i64, &Arc<Event>)| {
                 rows::of(event, *seq, self.secret, vanish::honours(event, relay_url))
             };
-            let added: Vec<_> = self.added.iter().flat_map(rows).collect();
+            let mut added: Vec<_> = self.added.iter().flat_map(rows).collect();
+            // Neighbours in the index are inserted faster.
+            added.sort_unstable_by_key(|row| row.columns[0]);
             parts.extend(rows::insert(&added, &mut parameters));
         }
         if !self.removed.is_empty() {
@@ -214,12 +219,12 @@ impl<'w> Batch<'w> {
             parameters.bigints(ends.iter().map(|(first, _)| place(*first)).collect()),
             parameters.bigints(ends.iter().map(|(_, last)| place(*last)).collect()),
         ];
-        let (columns, lists) = (columns.join(", "), parameters.ints(lists));
+        let (columns, lists) = (rows_of(&columns), parameters.ints(lists));
         let own = "seq, time, id_order, author, kind, expires, address, json";
         format!(
             "INSERT INTO {{schema}}.events ({own}, lists) \
              SELECT {own}, CASE WHEN first <= last THEN ({lists})[first:last] END \
-             FROM unnest({columns}) e ({own}, first, last)"
+             FROM {columns} e ({own}, first, last)"
         )
     }
 
@@ -230,6 +235,9 @@ impl<'w> Batch<'w> {
         self.removed
             .iter()
             .for_each(|(_, event)| changes.remove(&**event));
+        if let Some(start) = self.newest_run {
+            changes.merge_from(start);
+        }
         changes
     }
 

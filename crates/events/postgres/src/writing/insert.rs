@@ -7,6 +7,7 @@ use esker_events_api::{BatchFacts, Decision, Outcome, Refused};
 use esker_nostr::Event;
 
 use super::{Turn, Writer, facts};
+use crate::sums;
 
 /// A batch of one caller.
 pub(crate) struct Insert {
@@ -16,6 +17,9 @@ pub(crate) struct Insert {
 
 /// The bytes of JSON that weigh as much as one event more, so that batches of large events stay small.
 const BYTES: usize = 8 << 10;
+
+/// From this number of events on, one more round trip is cheaper than a search for the run of each.
+const MANY: usize = 32;
 
 impl Call for Insert {
     type Answer = Vec<Outcome>;
@@ -88,6 +92,9 @@ impl Turn<'_> {
     async fn insert(&mut self, events: &[Arc<Event>]) -> Result<Vec<Outcome>, Error> {
         let Writer { options, secret, .. } = self.writer;
         let now = options.clock.now();
+        if events.len() >= MANY {
+            self.batch.newest_run = sums::newest_run(&mut self.transaction).await?;
+        }
         let stored = facts::fetch(&mut self.transaction, events, options, *secret).await?;
         for (seq, event) in &stored {
             self.batch.know(*seq, event);

@@ -5,30 +5,42 @@ use std::{
     time::{Duration, Instant},
 };
 
+use bytes::Bytes;
 use esker_db_sqlite::{Error as DatabaseError, Snapshot};
 use esker_events_api::{Cursor, Error, Filters, Progress, Query};
-use esker_nostr::{Canonical, Filter};
+use esker_nostr::Filter;
 
 use crate::{
     SqliteStore,
-    queries::{Ended, Take, counting::fast_count, execute, walk::Cost},
+    queries::{Allowance, Ended, Take, counting::fast_count, execute, walk::Cost},
     store::error,
     view::{Scope, View},
     writing::EventWriter,
 };
 
-/// The most look-ups of a query that begins on the thread of its caller.
+/// The most look-ups in the file with which a query begins on the thread of its caller.
 const FEW: usize = 64;
+/// The number of remembered heads that take as long as one look-up in the file.
+const HEADS_PER_LOOKUP: usize = 32;
 
-/// True if the query begins with few look-ups.
+/// True if the query may begin with few look-ups. The walks of authors count as remembered: if too many are not, a reader
+/// continues.
 fn is_short(filters: &[Filter]) -> bool {
     let lookups = filters.iter().map(|filter| {
         let ids = filter.ids.iter().map(|ids| ids.len());
         let authors = filter.authors.iter().map(|authors| authors.len());
         let kinds = filter.kinds.iter().map(|kinds| kinds.len());
-        let tags = filter.tags.iter().map(|tag| tag.values.len());
-        let conditions = ids.chain(authors).chain(kinds).chain(tags);
-        conditions.fold(1, usize::saturating_mul)
+        let tags = filter
+            .tags
+            .iter()
+            .chain(&filter.tags_all)
+            .map(|tag| tag.values.len());
+        let others = ids.chain(tags).reduce(usize::saturating_mul);
+        let walks = authors.chain(kinds).fold(1, usize::saturating_mul);
+        match (others, &filter.kinds) {
+            (None, Some(kinds)) => walks.div_ceil(HEADS_PER_LOOKUP).max(kinds.len()),
+            _ => walks.saturating_mul(others.unwrap_or(1)),
+        }
     });
     lookups.fold(0, usize::saturating_add) <= FEW
 }
@@ -54,7 +66,7 @@ struct Work<T, F> {
     ended: Ended,
 }
 
-impl<T, F: FnMut(&mut T, i64, Canonical<'_>) -> Take> Work<T, F> {
+impl<T, F: FnMut(&mut T, i64, Bytes) -> Take> Work<T, F> {
     /// Continues for `time`.
     fn run(mut self, snapshot: &Snapshot<'_>, thread: Thread, time: Duration) -> Result<Self, DatabaseError> {
         let began = Instant::now();
@@ -62,15 +74,28 @@ impl<T, F: FnMut(&mut T, i64, Canonical<'_>) -> Take> Work<T, F> {
             options,
             secret,
             tag_cache,
+            event_cache,
             ..
         } = &self.writer;
-        let view = View::new(snapshot.connection(), tag_cache, *secret, self.scope, options)?;
+        let view = View::new(
+            snapshot.connection(),
+            tag_cache,
+            event_cache,
+            *secret,
+            self.scope,
+            options,
+        )?;
         // To derive the rows of many new events can take long.
         self.ended = if thread == Thread::Caller && tag_cache.is_behind(view.last) {
             Ended::Stale
         } else {
-            let take = |seq, event: Canonical<'_>| (self.take)(&mut self.value, seq, event);
-            execute(&view, &mut self.progress, time, &mut self.cost, take)?
+            let take = |seq, event| (self.take)(&mut self.value, seq, event);
+            let statements = match thread {
+                Thread::Caller => FEW as u64,
+                Thread::Reader => u64::MAX,
+            };
+            let allowance = Allowance { time, statements };
+            execute(&view, &mut self.progress, allowance, &mut self.cost, take)?
         };
         if self.ended != Ended::Stale || self.progress.after.is_some() {
             // Later events are not part of the result.
@@ -100,7 +125,7 @@ impl SqliteStore {
         scope: Scope,
         page_time: Option<Duration>,
         value: T,
-        take: impl FnMut(&mut T, i64, Canonical<'_>) -> Take + Send + 'static,
+        take: impl FnMut(&mut T, i64, Bytes) -> Take + Send + 'static,
     ) -> Result<(T, Option<Query>, i64), Error> {
         let budget = match scope {
             Scope::Visible => self.writer.options.query_budget,

@@ -1,18 +1,14 @@
-//! A feed of many authors: a walk over a kind that picks out their events, while that is cheaper than a search for the newest of each
-//! author (`newest.rs`).
-
-use std::collections::HashSet;
+//! A feed of many authors: a walk over a kind that picks out their events, while that is cheaper than a walk for each
+//! author.
 
 use esker_db_sqlite::{Error, rusqlite::Connection};
 
 use crate::{
     keys::Key,
     queries::{
-        newest::Newest,
-        plan::waiting_keys,
+        plan::Walks,
         walk::{Cost, Range, read_keys_with_author},
     },
-    tag_index::Gathered,
     view::View,
 };
 
@@ -20,7 +16,8 @@ use crate::{
 #[derive(Debug)]
 pub(crate) struct Feed {
     kinds: Vec<u16>,
-    authors: HashSet<i64>,
+    /// Sorted.
+    authors: Vec<i64>,
     range: Range,
     slots: Vec<Slot>,
     wanted: u64,
@@ -51,7 +48,8 @@ const PAGE: usize = 128;
 const ROWS_PER_SEARCH: u64 = 16;
 
 impl Feed {
-    pub(crate) fn new(kinds: Vec<u16>, authors: Vec<i64>, range: Range, wanted: u64) -> Self {
+    pub(crate) fn new(kinds: Vec<u16>, mut authors: Vec<i64>, range: Range, wanted: u64) -> Self {
+        authors.sort_unstable();
         let slots = kinds
             .iter()
             .map(|_| Slot {
@@ -62,7 +60,7 @@ impl Feed {
             .collect();
         Self {
             kinds,
-            authors: authors.into_iter().collect(),
+            authors,
             range,
             slots,
             wanted,
@@ -71,19 +69,9 @@ impl Feed {
         }
     }
 
-    /// The search that gives the same events below a key, or `None` if the snapshot is too old for the rows in memory.
-    pub(crate) fn leave(&self, view: &View<'_>, below: Key, wanted: u64) -> Result<Option<Newest>, Error> {
-        let range = Range {
-            below,
-            since: self.range.since,
-        };
-        let authors: Vec<i64> = self.authors.iter().copied().collect();
-        let Gathered::Rows(waiting) = view.gather(&authors)? else {
-            return Ok(None);
-        };
-        let waiting = waiting_keys(waiting, Some(&self.kinds), range);
-        let heads = view.heads(&authors, &self.kinds)?;
-        Ok(Some(Newest::new(heads, waiting, range, wanted)))
+    /// The walks by author that give the same events, or `None` if the snapshot is too old for the rows in memory.
+    pub(crate) fn leave(&self, view: &View<'_>, cost: &mut Cost) -> Result<Option<Walks>, Error> {
+        Walks::of_tags(view, &self.authors, Some(&self.kinds), cost)
     }
 
     pub(crate) fn range(&self) -> Range {
@@ -119,7 +107,7 @@ impl Feed {
             keys.extend(
                 page.iter()
                     .rev()
-                    .filter(|(_, author)| self.authors.contains(author))
+                    .filter(|(_, author)| self.authors.binary_search(author).is_ok())
                     .map(|(key, _)| *key),
             );
             self.scanned += page.len() as u64;

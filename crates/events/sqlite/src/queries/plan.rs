@@ -21,25 +21,47 @@ use crate::{
     columns::blob,
     keys::{self, Key},
     queries::walk::{Cost, Path, Range, key, kinds_present, read_keys},
-    tag_index::{Gathered, Row},
     view::View,
 };
 
 /// The access path of a filter.
 #[derive(Debug)]
 pub(crate) enum Plan {
-    /// Keys that were looked up already.
-    Keys(Vec<Key>),
-    /// Walks to merge, and keys of tag rows that are not in the file yet.
-    Walks { paths: Vec<Path>, waiting: Vec<Key> },
-    /// Walks per kind that pick out authors. A search for each author is the alternative.
-    Feed { kinds: Vec<u16>, authors: Vec<i64> },
+    Walks(Walks),
+    /// Walks per kind that pick out authors. A walk for each author is the alternative.
+    Feed {
+        kinds: Vec<u16>,
+        authors: Vec<i64>,
+    },
 }
 
-/// A plan, or the finding that the snapshot is too old for the tag rows in memory.
-pub(crate) enum Planned {
-    Plan(Plan),
-    Stale,
+/// Walks and keys that together lead to all matches of a filter.
+#[derive(Debug, Default)]
+pub(crate) struct Walks {
+    pub(crate) paths: Vec<Path>,
+    /// Keys that were looked up, or that wait in memory. Some may be outside of the range.
+    pub(crate) keys: Vec<Key>,
+}
+
+impl Walks {
+    /// A walk for each tag and kind. Without kinds, those that are present count. `None` if the snapshot is too old for the tag
+    /// rows in memory.
+    pub(crate) fn of_tags(
+        view: &View<'_>,
+        tags: &[i64],
+        kinds: Option<&[u16]>,
+        cost: &mut Cost,
+    ) -> Result<Option<Self>, Error> {
+        let mut paths = Vec::new();
+        for &tag in tags {
+            let of_kind = |kind| Path::Tag { tag, kind };
+            match kinds {
+                Some(kinds) => paths.extend(kinds.iter().copied().map(of_kind)),
+                None => paths.extend(kinds_present(view.sql, tag, cost)?.into_iter().map(of_kind)),
+            }
+        }
+        Ok(view.waiting(tags, kinds)?.map(|keys| Self { paths, keys }))
+    }
 }
 
 /// Fewer authors than this are always walked one by one.
@@ -51,42 +73,39 @@ const COMBINED: usize = 1024;
 /// The numbers of rows up to which alternatives are counted, until the smallest is known.
 const PROBES: [usize; 3] = [32, 256, 2048];
 
-/// Chooses the path for a filter that can match something.
+/// Chooses the path for a filter that can match something. `None` if the snapshot is too old for the tag rows in memory.
 pub(crate) fn plan(
     view: &View<'_>,
     filter: &Filter,
     range: Range,
     wanted: u64,
     cost: &mut Cost,
-) -> Result<Planned, Error> {
-    if let Some(ids) = &filter.ids {
-        return by_ids(view, ids, filter.kinds.as_deref(), range, cost);
-    }
-    if let Some(addresses) = Address::named_by(filter, COMBINED) {
-        return Ok(Planned::Plan(Plan::Keys(by_addresses(
-            view, &addresses, range, cost,
-        )?)));
-    }
-    if let (Some(authors), Some(kinds)) = (&filter.authors, &filter.kinds)
+) -> Result<Option<Plan>, Error> {
+    let walks = if let Some(ids) = &filter.ids {
+        by_ids(view, ids, cost)?
+    } else if let Some(addresses) = Address::named_by(filter, COMBINED) {
+        Some(by_addresses(view, &addresses, cost)?)
+    } else if let (Some(authors), Some(kinds)) = (&filter.authors, &filter.kinds)
         && !has_tags(filter)
         && is_feed(authors, kinds, wanted)
     {
-        return Ok(Planned::Plan(Plan::Feed {
+        return Ok(Some(Plan::Feed {
             kinds: kinds.to_vec(),
             authors: author_tags(authors),
         }));
-    }
-    if filter.authors.is_some() || has_tags(filter) {
-        return by_tags(view, filter, range, cost);
-    }
-    let paths = match &filter.kinds {
-        Some(kinds) => kinds.iter().map(|kind| Path::Kind(*kind)).collect(),
-        None => vec![Path::Time],
+    } else if filter.authors.is_some() || has_tags(filter) {
+        by_tags(view, filter, range, cost)?
+    } else {
+        let paths = match &filter.kinds {
+            Some(kinds) => kinds.iter().map(|kind| Path::Kind(*kind)).collect(),
+            None => vec![Path::Time],
+        };
+        Some(Walks {
+            paths,
+            keys: Vec::new(),
+        })
     };
-    Ok(Planned::Plan(Plan::Walks {
-        paths,
-        waiting: Vec::new(),
-    }))
+    Ok(walks.map(Plan::Walks))
 }
 
 fn has_tags(filter: &Filter) -> bool {
@@ -108,51 +127,41 @@ pub(crate) const ADDRESSES: &str = "
     SELECT esker_events.seq, json FROM esker_events_by_address JOIN esker_events USING (seq)
     WHERE address = ?1";
 
-fn by_ids(
-    view: &View<'_>,
-    ids: &[EventId],
-    kinds: Option<&[u16]>,
-    range: Range,
-    cost: &mut Cost,
-) -> Result<Planned, Error> {
-    let tags: Vec<i64> = ids.iter().map(|id| keys::id(*id)).collect();
-    let Gathered::Rows(waiting) = view.gather(&tags)? else {
-        return Ok(Planned::Stale);
+fn by_ids(view: &View<'_>, ids: &[EventId], cost: &mut Cost) -> Result<Option<Walks>, Error> {
+    let (mut found, mut unknown) = (Walks::default(), Vec::new());
+    for &id in ids {
+        match view.known_key(id) {
+            Some(key) => found.keys.push(key),
+            None => unknown.push(keys::id(id)),
+        }
+    }
+    let Some(waiting) = view.waiting(&unknown, None)? else {
+        return Ok(None);
     };
-    let mut found = waiting_keys(waiting, kinds, range);
+    found.keys.extend(waiting);
     let mut statement = view.sql.prepare_cached(IDS)?;
-    for tag in tags {
+    for tag in unknown {
         cost.statements += 1;
         let mut rows = statement.query([tag])?;
         while let Some(row) = rows.next()? {
             cost.rows += 1;
-            let key = key(row)?;
-            if range.contains(key) {
-                found.push(key);
-            }
+            found.keys.push(key(row)?);
         }
     }
-    Ok(Planned::Plan(Plan::Keys(found)))
+    Ok(Some(found))
 }
 
-fn by_addresses(
-    view: &View<'_>,
-    addresses: &[Address],
-    range: Range,
-    cost: &mut Cost,
-) -> Result<Vec<Key>, Error> {
+fn by_addresses(view: &View<'_>, addresses: &[Address], cost: &mut Cost) -> Result<Walks, Error> {
     let mut statement = view.sql.prepare_cached(ADDRESSES)?;
-    let mut found = Vec::new();
+    let mut found = Walks::default();
     for address in addresses {
         cost.statements += 1;
         let mut rows = statement.query(params![view.secret.address(address)])?;
         while let Some(row) = rows.next()? {
             cost.rows += 1;
-            let json = blob(row, 1)?;
-            let key = Key::of(&Canonical::new(json), row.get(0)?);
-            if range.contains(key) {
-                found.push(key);
-            }
+            found
+                .keys
+                .push(Key::of(&Canonical::new(blob(row, 1)?), row.get(0)?));
         }
     }
     Ok(found)
@@ -164,31 +173,6 @@ fn author_tags(authors: &[PublicKey]) -> Vec<i64> {
     let mut tags: Vec<i64> = authors.iter().map(|author| keys::author(*author)).collect();
     tags.dedup();
     tags
-}
-
-/// A path for each tag and kind. Without kinds in the filter, those that are present count.
-fn paths(view: &View<'_>, tags: &[i64], filter: &Filter, cost: &mut Cost) -> Result<Vec<Path>, Error> {
-    let mut paths = Vec::new();
-    for &tag in tags {
-        let of_kind = |kind| Path::Tag { tag, kind };
-        match &filter.kinds {
-            Some(kinds) => paths.extend(kinds.iter().copied().map(of_kind)),
-            None => paths.extend(kinds_present(view.sql, tag, cost)?.into_iter().map(of_kind)),
-        }
-    }
-    Ok(paths)
-}
-
-/// The keys of those waiting rows that have one of the kinds and are within the range.
-pub(crate) fn waiting_keys(
-    rows: impl IntoIterator<Item = Vec<Row>>,
-    kinds: Option<&[u16]>,
-    range: Range,
-) -> Vec<Key> {
-    let is_wanted =
-        |row: &Row| kinds.is_none_or(|kinds| kinds.contains(&row.kind)) && range.contains(row.key);
-    let rows = rows.into_iter().flatten().filter(is_wanted);
-    rows.map(|row| row.key).collect()
 }
 
 /// A path for each replaceable kind that the filter may find. Their events have an empty `d` without a row for it.
@@ -206,33 +190,23 @@ fn replaceable_paths(view: &View<'_>, filter: &Filter, cost: &mut Cost) -> Resul
     Ok(replaceable.map(Path::Kind).collect())
 }
 
-/// One way to answer a filter. Each finds all matches, so the one with the fewest rows is taken.
-struct Alternative {
-    paths: Vec<Path>,
-    /// The tag keys whose waiting rows belong to this alternative.
-    tags: Vec<i64>,
-    waiting: Vec<Key>,
-}
-
-fn by_tags(view: &View<'_>, filter: &Filter, range: Range, cost: &mut Cost) -> Result<Planned, Error> {
-    let mut alternatives = tag_alternatives(view, filter, cost)?;
-    let all: Vec<i64> = alternatives
-        .iter()
-        .flat_map(|alternative| alternative.tags.iter().copied())
-        .collect();
-    let Gathered::Rows(waiting) = view.gather(&all)? else {
-        return Ok(Planned::Stale);
-    };
-    let mut waiting = waiting.into_iter();
-    for alternative in &mut alternatives {
-        let own = waiting.by_ref().take(alternative.tags.len());
-        alternative.waiting = waiting_keys(own, filter.kinds.as_deref(), range);
+/// The walks of the condition with the fewest rows.
+fn by_tags(view: &View<'_>, filter: &Filter, range: Range, cost: &mut Cost) -> Result<Option<Walks>, Error> {
+    let mut alternatives = Vec::new();
+    for (tags, empty_d) in tag_alternatives(view, filter) {
+        let Some(mut walks) = Walks::of_tags(view, &tags, filter.kinds.as_deref(), cost)? else {
+            return Ok(None);
+        };
+        if empty_d {
+            walks.paths.extend(replaceable_paths(view, filter, cost)?);
+        }
+        alternatives.push(walks);
     }
-    let Alternative { paths, waiting, .. } = smallest(view, alternatives, range, cost)?;
-    Ok(Planned::Plan(Plan::Walks { paths, waiting }))
+    smallest(view, alternatives, range, cost).map(Some)
 }
 
-fn tag_alternatives(view: &View<'_>, filter: &Filter, cost: &mut Cost) -> Result<Vec<Alternative>, Error> {
+/// Lists of tag keys, each of which leads to all matches. A list is marked if it has an empty `d`.
+fn tag_alternatives(view: &View<'_>, filter: &Filter) -> Vec<(Vec<i64>, bool)> {
     let conditions = filter
         .tags
         .iter()
@@ -270,36 +244,22 @@ fn tag_alternatives(view: &View<'_>, filter: &Filter, cost: &mut Cost) -> Result
         alternatives.push((tags, empty_d));
     }
     // The rows of an author and a value together are never more than those of either.
-    let tags = if pairs.is_empty() {
-        if filter.authors.is_some() {
-            alternatives.push((author_tags(authors), false));
-        }
-        alternatives
-    } else {
-        pairs
-    };
-    let mut alternatives = Vec::with_capacity(tags.len());
-    for (tags, empty_d) in tags {
-        let mut paths = paths(view, &tags, filter, cost)?;
-        if empty_d {
-            paths.extend(replaceable_paths(view, filter, cost)?);
-        }
-        alternatives.push(Alternative {
-            paths,
-            tags,
-            waiting: Vec::new(),
-        });
+    if !pairs.is_empty() {
+        return pairs;
     }
-    Ok(alternatives)
+    if filter.authors.is_some() {
+        alternatives.push((author_tags(authors), false));
+    }
+    alternatives
 }
 
 /// The alternative with the fewest rows, counted only until it is known.
 fn smallest(
     view: &View<'_>,
-    mut alternatives: Vec<Alternative>,
+    mut alternatives: Vec<Walks>,
     range: Range,
     cost: &mut Cost,
-) -> Result<Alternative, Error> {
+) -> Result<Walks, Error> {
     if alternatives.len() > 1 {
         for probe in PROBES {
             let mut counts = Vec::with_capacity(alternatives.len());
@@ -319,13 +279,17 @@ fn smallest(
 
 fn rows_up_to(
     view: &View<'_>,
-    alternative: &Alternative,
+    alternative: &Walks,
     range: Range,
     most: usize,
     cost: &mut Cost,
 ) -> Result<usize, Error> {
     let mut keys = Vec::new();
-    let mut count = alternative.waiting.len();
+    let mut count = alternative
+        .keys
+        .iter()
+        .filter(|key| range.contains(**key))
+        .count();
     for path in &alternative.paths {
         if count >= most {
             break;

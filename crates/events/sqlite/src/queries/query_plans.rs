@@ -4,7 +4,6 @@ use esker_db_sqlite::rusqlite::Connection;
 
 use crate::{
     queries::{
-        EVENT,
         counting::{COUNT_KIND, COUNT_TIME},
         plan::{ADDRESSES, IDS, KINDS_BELOW_EPHEMERAL},
         walk::{BY_KIND, BY_KIND_WITH_AUTHOR, BY_TAG, BY_TIME, KINDS_OF_TAG},
@@ -12,6 +11,7 @@ use crate::{
     schema::SCHEMA,
     sums::OF_KIND,
     tag_index::slices::{SLICES, Slices},
+    view::EVENT,
 };
 
 fn database() -> Connection {

@@ -3,12 +3,14 @@
 //! Each page is read by a statement that runs to its end. One prepared statement therefore serves any number of walks,
 //! and no walk holds anything while its keys are used.
 
+use std::sync::Arc;
+
 use esker_db_sqlite::{
     Error,
     rusqlite::{self, Connection, Row, params, params_from_iter},
 };
 
-use crate::keys::Key;
+use crate::{keys::Key, tag_index::heads::Head, view::View};
 
 /// A path through one table: equal leading columns, then newest first.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
@@ -55,6 +57,15 @@ impl Range {
     pub(crate) fn contains(&self, key: Key) -> bool {
         key < self.below && key.time >= self.since
     }
+
+    /// The lower bound of its keys.
+    fn floor(&self) -> Key {
+        Key {
+            time: self.since,
+            id_order: i64::MIN,
+            seq: i64::MIN,
+        }
+    }
 }
 
 /// The cost of one query's walks. Tests assert it, so that no query shape grows with the store unnoticed.
@@ -64,7 +75,7 @@ pub struct Cost {
     pub statements: u64,
     /// Index rows read.
     pub rows: u64,
-    /// Events fetched.
+    /// Events read from the file.
     pub events: u64,
 }
 
@@ -161,39 +172,74 @@ pub(crate) const KINDS_OF_TAG: &str =
     "SELECT min(kind) FROM esker_events_by_tag WHERE tag = ?1 AND kind > ?2";
 
 /// A walk over one path. Its pages grow, because most walks end early.
+///
+/// A walk through the tag index begins with the head that earlier walks have left, and leaves a longer one if it reads further.
 #[derive(Debug)]
 pub(crate) struct Walk {
     path: Path,
     range: Range,
     page: usize,
-    /// The keys of the current page that were not given yet, newest last.
-    keys: Vec<Key>,
-    ended: bool,
+    /// The keys at hand, and the place of the next one among them.
+    read: Head,
+    next: usize,
+    /// True while the keys at hand begin with the newest of the path.
+    is_head: bool,
 }
 
 const LARGEST_PAGE: usize = 512;
+/// A head with this many keys grows no further.
+const LONG_HEAD: usize = 512;
 
 impl Walk {
-    pub(crate) fn new(path: Path, range: Range, first_page: usize) -> Self {
-        Self {
+    pub(crate) fn new(view: &View<'_>, path: Path, range: Range, first_page: usize) -> Result<Self, Error> {
+        let head = match path {
+            Path::Tag { tag, kind } => view.head(tag, kind)?.filter(|head| head.floor <= range.below),
+            Path::Time | Path::Kind(_) => None,
+        };
+        let is_head = head.is_some() || range.below == Key::TOP;
+        let read = head.unwrap_or_else(|| Head {
+            keys: Arc::default(),
+            floor: range.below,
+        });
+        Ok(Self {
             path,
             range,
             page: first_page.clamp(1, LARGEST_PAGE),
-            keys: Vec::new(),
-            ended: false,
-        }
+            next: read.keys.iter().take_while(|key| **key >= range.below).count(),
+            read,
+            is_head,
+        })
     }
 
-    pub(crate) fn next(&mut self, sql: &Connection, cost: &mut Cost) -> Result<Option<Key>, Error> {
-        if self.keys.is_empty() && !self.ended {
-            read_keys(sql, self.path, self.range, self.page, &mut self.keys, cost)?;
-            self.ended = self.keys.len() < self.page;
-            if let Some(last) = self.keys.last() {
-                self.range.below = *last;
-            }
-            self.keys.reverse();
-            self.page = (self.page * 4).min(LARGEST_PAGE);
+    pub(crate) fn next(&mut self, view: &View<'_>, cost: &mut Cost) -> Result<Option<Key>, Error> {
+        if self.next == self.read.keys.len() && self.read.floor > self.range.floor() {
+            self.read_page(view, cost)?;
         }
-        Ok(self.keys.pop())
+        let key = self.read.keys.get(self.next).copied();
+        self.next += 1;
+        Ok(key.filter(|key| key.time >= self.range.since))
+    }
+
+    fn read_page(&mut self, view: &View<'_>, cost: &mut Cost) -> Result<(), Error> {
+        self.is_head &= self.next < LONG_HEAD;
+        if !self.is_head {
+            self.next = 0;
+        }
+        let mut keys = self.read.keys[..self.next].to_vec();
+        let rest = Range {
+            below: self.read.floor,
+            ..self.range
+        };
+        read_keys(view.sql, self.path, rest, self.page, &mut keys, cost)?;
+        let end_of_full_page = keys.get(self.next + self.page - 1).copied();
+        self.read = Head {
+            floor: end_of_full_page.unwrap_or(rest.floor()),
+            keys: keys.into(),
+        };
+        self.page = (self.page * 4).min(LARGEST_PAGE);
+        match self.path {
+            Path::Tag { tag, kind } if self.is_head => view.keep_head(tag, kind, self.read.clone()),
+            _ => Ok(()),
+        }
     }
 }

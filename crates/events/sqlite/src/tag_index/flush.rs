@@ -4,7 +4,7 @@ use std::{collections::HashMap, sync::Arc};
 
 use esker_db_sqlite::{
     Error, Savepoint,
-    rusqlite::{Connection, params},
+    rusqlite::{Connection, params, params_from_iter},
 };
 
 use crate::{
@@ -115,12 +115,24 @@ impl Tombstones {
     }
 }
 
+/// The rows that one statement inserts. To begin and end a statement costs as much as a row.
+const ROWS_AT_ONCE: usize = 32;
+
 fn insert_rows(sql: &Connection, rows: &[(i64, Row)]) -> Result<(), Error> {
-    let mut statement = sql.prepare_cached(
-        "INSERT OR IGNORE INTO esker_events_by_tag (tag, kind, time, id_order, seq) VALUES (?1, ?2, ?3, ?4, ?5)",
-    )?;
-    for (tag, Row { kind, key }) in rows {
-        statement.execute(params![tag, kind, key.time, key.id_order, key.seq])?;
+    let (many, rest) = rows.split_at(rows.len() - rows.len() % ROWS_AT_ONCE);
+    for (rows, at_once) in [(many, ROWS_AT_ONCE), (rest, 1)] {
+        if rows.is_empty() {
+            continue;
+        }
+        let values = vec!["(?, ?, ?, ?, ?)"; at_once].join(", ");
+        let mut statement = sql.prepare_cached(&format!(
+            "INSERT OR IGNORE INTO esker_events_by_tag (tag, kind, time, id_order, seq) VALUES {values}"
+        ))?;
+        let columns =
+            |&(tag, Row { kind, key }): &(i64, Row)| [tag, kind.into(), key.time, key.id_order, key.seq];
+        for rows in rows.chunks(at_once) {
+            statement.execute(params_from_iter(rows.iter().flat_map(columns)))?;
+        }
     }
     Ok(())
 }

@@ -57,6 +57,11 @@ impl Slices {
         usize::try_from(self.flushes % SLICES as u64).expect("a slice is below SLICES")
     }
 
+    /// The number of times that the slice of a tag was flushed. Slices take turns.
+    pub(crate) fn flushes_of(&self, tag: i64) -> u64 {
+        (self.flushes + (SLICES - 1 - slice_of(tag)) as u64) / SLICES as u64
+    }
+
     /// The `seq` up to which every slice is complete.
     pub(crate) fn least(&self) -> i64 {
         self.complete_to.iter().copied().min().unwrap_or(0)

@@ -20,7 +20,7 @@ pub(crate) struct Added {
 }
 
 impl Added {
-    /// The events that earlier writes of this transaction have added. Each write that accepts or removes events begins with this: the
+    /// The events that earlier writes of this transaction have added. Each write that changes events or the tag index begins with this: the
     /// first brings the tag cache up to the newest commit.
     pub(crate) fn of(savepoint: &mut Savepoint<'_>, tag_cache: &TagCache) -> Result<Rc<Self>, Error> {
         let added = savepoint.shared::<Self>();
