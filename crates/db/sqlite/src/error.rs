@@ -119,7 +119,7 @@ pub enum Error {
     )]
     NoVersion(&'static str),
     /// The tables must be upgraded, but another program uses the store, such as an older version of this one.
-    #[error("the store must be upgraded, and {0} still uses it with another version: stop it first")]
+    #[error("the store must be upgraded, and {0} still uses it, perhaps with another version: stop it first")]
     InUse(String),
     /// The file must be written anew to become smaller, but other processes have it open.
     #[error(

@@ -32,17 +32,17 @@ pub(crate) fn readers(database: &Path) -> String {
     describe(&readers)
 }
 
-/// Names the processes that have the database open and run another program than this process, for example an older version.
+/// Names the processes that have the database open and may run another program than this process, for example an older version.
 pub(crate) fn other_programs(database: &Path) -> Option<String> {
-    let program = |pid: u32| {
-        fs::metadata(format!("/proc/{pid}/exe"))
-            .map(|program| id(&program))
-            .ok()
-    };
-    let own = program(process::id())?;
-    let mut others = holders(database, &CONNECTION_LOCKS);
-    others.retain(|pid| program(*pid).is_some_and(|program| program != own));
+    let mut others = other_holders(database);
+    others.retain(|pid| !runs_this_program(*pid));
     (!others.is_empty()).then(|| describe(&others))
+}
+
+/// Returns `true` only if the system confirms it. It does not show the program of another user's process.
+fn runs_this_program(pid: u32) -> bool {
+    let program = |pid: u32| fs::metadata(format!("/proc/{pid}/exe")).map(|program| id(&program));
+    matches!((program(pid), program(process::id())), (Ok(other), Ok(own)) if other == own)
 }
 
 /// Names the other processes that have the database open.
@@ -140,7 +140,15 @@ fn describe(pids: &[u32]) -> String {
 
 #[cfg(test)]
 mod tests {
-    use super::{READ_LOCKS, holder};
+    use super::{READ_LOCKS, holder, runs_this_program};
+
+    #[test]
+    fn db_07_a_process_whose_program_is_hidden_counts_as_another_version() {
+        assert!(runs_this_program(std::process::id()));
+        assert!(!runs_this_program(std::os::unix::process::parent_id()));
+        // A hidden process looks like one that does not exist.
+        assert!(!runs_this_program(u32::MAX));
+    }
 
     #[test]
     fn db_03_readers_are_found_among_the_locks_of_the_system() {
