@@ -29,8 +29,8 @@ impl Leadership {
     /// Does this work whenever this node leads, without end. It is dropped when the node no longer does.
     pub(crate) async fn lead<'w>(&self, work: impl Fn() -> BoxFuture<'w, ()>) {
         loop {
-            match self.store.try_lock(LOCK, &self.owner, TTL).await {
-                Ok(Some(lock)) => {
+            match self.store.wait_for_lock(LOCK, &self.owner, TTL).await {
+                Ok(lock) => {
                     tracing::debug!("this node does the work for all");
                     tokio::select! {
                         // It has failed, so another node gets a chance.
@@ -40,7 +40,6 @@ impl Leadership {
                         }
                     }
                 }
-                Ok(None) => {}
                 Err(Error::Closed) => std::future::pending().await,
                 Err(error) => tracing::warn!(error = error.report(), "the leading node cannot be chosen"),
             }
@@ -60,5 +59,34 @@ impl Leadership {
 async fn release(lock: Lock) {
     if let Err(error) = lock.release().await {
         tracing::debug!(error = error.report(), "another node leads in {TTL} seconds");
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::{cell::Cell, future::pending, pin::pin};
+
+    use esker_coord_api::Store;
+    use esker_coord_memory::{MemoryEngine, Options};
+    use esker_events_api::Clock;
+    use futures_util::FutureExt as _;
+
+    use super::{LOCK, Leadership, TTL};
+
+    #[tokio::test]
+    async fn cl_01_a_node_leads_as_soon_as_the_lock_of_a_dead_leader_expires() {
+        let clock = Clock::manual(1_000);
+        let store = Store::new(MemoryEngine::open(Options { clock: clock.clone() }));
+        store.try_lock(LOCK, "dead", TTL).await.unwrap().unwrap();
+        let (node, leads) = (Leadership::new(store), Cell::new(false));
+        let mut leading = pin!(node.lead(|| {
+            leads.set(true);
+            Box::pin(pending())
+        }));
+        for (seconds, expected) in [(0, false), (TTL - 1, false), (1, true)] {
+            clock.advance(seconds);
+            assert!(leading.as_mut().now_or_never().is_none());
+            assert_eq!(leads.get(), expected);
+        }
     }
 }

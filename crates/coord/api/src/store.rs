@@ -1,12 +1,26 @@
 //! The store, from which an application gets everything else.
 
-use std::{any::Any, sync::Arc, time::Instant};
+use std::{
+    any::Any,
+    pin::pin,
+    sync::Arc,
+    time::{Duration, Instant},
+};
+
+use esker_db_api::sleep;
+use futures_util::future::select;
 
 use crate::{
     Effects, Engine, Error, ForeignTransaction, Inspection, LocalName, Lock, LockAttempt, Name, NewJob,
     Outbox, Payload, Queue, QueueOptions, Result, Schedule, Stream, Transaction, WakeReceiver, channels,
     effects::Within, options::positive,
 };
+
+/// The longest time between two attempts to take a lock that another owner holds. A release wakes nobody.
+const LOCK_PAUSE: Duration = Duration::from_secs(1);
+
+/// The time between two attempts to take a lock that is about to expire.
+const EXPIRY_PAUSE: Duration = Duration::from_millis(10);
 
 /// A coordination store. Clones share it, and code that uses it names no engine (CX-01).
 ///
@@ -109,6 +123,25 @@ impl Store {
                 Ok(Some(Lock::new(self.0.clone(), name, fence, asked, until.wait)))
             }
             LockAttempt::HeldByOther(_) => Ok(None),
+        }
+    }
+
+    /// Takes a lock as [`try_lock`](Self::try_lock) does, but waits while another owner holds it: until the moment at which it
+    /// expires, or at most a second after its release (CL-01).
+    pub async fn wait_for_lock(&self, name: &str, owner: &str, ttl: i64) -> Result<Lock> {
+        let (name, owner) = (Name::new(name)?, LocalName::new(owner)?);
+        positive("ttl", ttl)?;
+        loop {
+            let asked = Instant::now();
+            match self.0.try_lock(name.clone(), owner.clone(), ttl).await? {
+                LockAttempt::Held { fence, until } => {
+                    return Ok(Lock::new(self.0.clone(), name, fence, asked, until.wait));
+                }
+                LockAttempt::HeldByOther(expiry) if expiry.wait.is_zero() => sleep(EXPIRY_PAUSE).await,
+                LockAttempt::HeldByOther(expiry) => {
+                    select(self.0.sleep_until(expiry), pin!(sleep(LOCK_PAUSE))).await;
+                }
+            }
         }
     }
 
