@@ -130,6 +130,9 @@ const USES: &[(&str, Use)] = &[
     ("diagnostics.", Nothing),
 ];
 
+/// The sections whose values count only with `enabled = true`.
+const OPTIONAL: [&str; 2] = ["relay.filterValidation.", "pay_to_relay."];
+
 /// A translated configuration.
 #[derive(Debug)]
 pub(crate) struct Translation {
@@ -141,7 +144,7 @@ pub(crate) struct Translation {
 
 /// Translates the text of a configuration file. The error is a text that neither relay could read.
 pub(crate) fn translate(text: &str, path: &Path) -> Result<Translation, String> {
-    let entries = match DeTable::parse(text) {
+    let mut entries = match DeTable::parse(text) {
         Ok(table) => of_toml(text, "", table.get_ref()),
         Err(error) => strfry::parse(text).map_err(|line| {
             let path = path.display();
@@ -151,6 +154,13 @@ pub(crate) fn translate(text: &str, path: &Path) -> Result<Translation, String> 
             )
         })?,
     };
+    for section in OPTIONAL {
+        let enables =
+            |entry: &Entry| entry.name.strip_prefix(section) == Some("enabled") && entry.value == "true";
+        if !entries.iter().any(enables) {
+            entries.retain(|entry| !entry.name.starts_with(section));
+        }
+    }
     let mut config = Config::defaults();
     let (mut problems, mut differences) = (Problems::default(), Vec::new());
     let mut set = |line, name, value: &str| {

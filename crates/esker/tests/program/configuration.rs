@@ -114,3 +114,19 @@ fn the_help_has_exit_codes_and_examples_of_every_command() {
         assert!(folder.ok(&[command, "--help"]).contains("Examples:"), "{command}");
     }
 }
+
+#[test]
+fn the_filter_rules_of_strfry_are_translated_only_if_they_are_enabled() {
+    let folder = Folder::new();
+    for (switch, is_on) in [("enabled = true", true), ("enabled = false", false), ("", false)] {
+        let rules = "allowedKinds = \"7\", requireAuthorOrTag = true, maxKindsPerFilter = 3";
+        folder.write(
+            "old.conf",
+            format!("relay {{ filterValidation {{ {rules}, {switch} }} }}"),
+        );
+        let translated = folder.ok(&["import-config", "--json", "old.conf"]);
+        for name in ["read_kinds", "read_by_address", "maxKindsPerFilter"] {
+            assert_eq!(translated.contains(name), is_on, "{switch}: {translated}");
+        }
+    }
+}
