@@ -71,13 +71,13 @@ pub(crate) fn configured(config: &Config) -> Result<Location, Usage> {
 
 /// The folder of the search index, if search is on. A store in memory has none, and keeps the index in memory too.
 pub(crate) fn search_folder(config: &Config, location: &Location) -> Option<PathBuf> {
-    let file = match location {
+    let usual = match location {
         Location::Memory => return None,
-        Location::Postgres(_) => None,
-        Location::Sqlite { path, .. } => Some(path.as_path()),
+        Location::Postgres(url) => esker_events::search_folder(esker_events::postgres_name(url)),
+        Location::Sqlite { path, .. } => esker_events::search_folder(path),
     };
     let chosen = config.some_text("search.folder").map(PathBuf::from);
-    Some(chosen.unwrap_or_else(|| esker_events::search_folder(file)))
+    Some(chosen.unwrap_or(usual))
 }
 
 /// Opens the store at another location, with the configured options.

@@ -260,7 +260,7 @@ pub(crate) const KEYS: &[Key] = &[
         "search.folder",
         "",
         checks::any,
-        "The folder of the search index. Without one, it is beside the SQLite file, as `esker.db-search`, or `./esker-search` for PostgreSQL. \
+        "The folder of the search index. Without one, it is beside the SQLite file, as `esker.db-search`, or `./esker-…-search` for PostgreSQL, with a number for each store. \
          It can be deleted while nobody uses it, and is then built again.",
     ),
     choice(

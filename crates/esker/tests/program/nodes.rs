@@ -1,14 +1,16 @@
 //! Several relays on one store: each subscriber gets each event once and in order, whatever happens to the others (LIVE-13).
+//! They share their settings, the work of a leader, and perhaps a port.
 
-use std::{iter, time::Duration};
+use std::{io::BufReader, iter, time::Duration};
 
-use esker_nostr::{Event, EventFields as _};
+use esker_events_api::Clock;
+use esker_nostr::{Event, EventFields as _, Keys};
 use esker_testing::postgres::{Database, Server};
 use futures_util::future::{BoxFuture, join_all};
 use serde_json::{Value, json};
 use tokio::{sync::Notify, task::JoinHandle};
 
-use crate::support::{Client, Folder, Relay, note};
+use crate::support::{Client, Folder, Relay, Running, lines, note, until, wait_for_line};
 
 /// The events that one relay is offered between two faults.
 const EVENTS: i64 = 60;
@@ -139,4 +141,89 @@ async fn live_13_relays_on_postgres_tell_of_each_event_once_through_every_outage
         Box::pin(restart("immediate")),
     ];
     survive(&Folder::new(), &["--store", &database.url()], faults).await;
+}
+
+#[test]
+fn relay_12_a_relay_on_postgres_takes_over_the_port_of_one_with_the_same_store() {
+    let (database, folder) = (Database::new(), Folder::new());
+    let url = database.url();
+    let mut first = Relay::start(&folder, &["--store", &url]);
+    let other = format!("{url}?schema=other");
+    let refused = folder.run(&["serve", "--listen", first.address(), "--store", &other]);
+    assert!(refused.stderr.contains("choose another port"), "{refused:?}");
+    let same = format!("{url}?pool_size=5");
+    let mut second = Running::start(&folder, &["serve", "--listen", first.address(), "--store", &same]);
+    wait_for_line(
+        &mut BufReader::new(second.0.stdout.take().unwrap()),
+        "listening on",
+    );
+    first.kill();
+    first.process.wait().unwrap();
+    assert!(first.request("GET /readyz HTTP/1.1", "").ends_with("ok\n"));
+}
+
+#[tokio::test]
+async fn relay_10_a_ban_through_one_node_on_postgres_holds_on_the_other() {
+    let (database, folder) = (Database::new(), Folder::new());
+    let url = database.url();
+    let [one, two] = [(); 2].map(|()| Relay::start(&folder, &["--store", &url]));
+    let mut client = Client::connect(&two).await;
+    let spam = note(1, 0, "spam");
+    client.offer(&spam).await.unwrap();
+    client.offer(&note(2, 0, "hello")).await.unwrap();
+
+    let page = format!("http://{}", one.address());
+    let link = folder.ok(&["admin", "--url", &page, "--store", &url]);
+    let path = link.trim().strip_prefix(&page).unwrap();
+    let answer = one.request(&format!("GET {path} HTTP/1.1"), "");
+    let cookie = answer.lines().find_map(|line| line.strip_prefix("set-cookie: "));
+    let head = format!("POST /admin/change HTTP/1.1\r\nCookie: {}", cookie.unwrap());
+    let answer = one.request(
+        &head,
+        &format!("subject=author&decision=deny&entry={}", spam.pubkey()),
+    );
+    assert!(answer.starts_with("HTTP/1.1 303 "), "{answer}");
+
+    until(async || {
+        client
+            .offer(&spam)
+            .await
+            .is_err_and(|reason| reason.ends_with("of this author"))
+    })
+    .await;
+    until(async || client.count(json!({})).await == 1).await;
+}
+
+#[tokio::test]
+async fn relay_28_a_node_on_postgres_prunes_sweeps_and_mirrors_after_the_leader_was_killed() {
+    let (database, folder) = (Database::new(), Folder::new());
+    let source = Relay::start(&folder, &["--store", "memory:"]);
+    let config = format!(
+        "store = '{}'\n[limits]\nexpiry_sweep_secs = 1\n[[retention]]\ndays = 30\n[[mirror]]\nurl = '{}'\n",
+        database.url(),
+        source.url
+    );
+    folder.write("esker.toml", config);
+    let mut leader = Relay::start(&folder, &[]);
+    // The leader would remove old events again in an hour.
+    wait_for_line(&mut leader.stderr, "old events were removed");
+    let second = Relay::start(&folder, &[]);
+    let mut client = Client::connect(&second).await;
+    folder.write("old.jsonl", lines(&[note(1, 1, "old")]));
+    assert_eq!(folder.json(&["import", "old.jsonl"])["stored"], 1);
+    leader.kill();
+    drop(leader);
+
+    let now = || Clock::system().now();
+    until(async || {
+        let soon = (now() + 2).to_string();
+        let expiring = Keys::from_seed(2).sign(1, now(), &[vec!["expiration", &soon]], "");
+        client.offer(&expiring).await.is_ok()
+    })
+    .await;
+    let mirrored = note(3, now(), "mirrored");
+    Client::connect(&source).await.offer(&mirrored).await.unwrap();
+    until(async || client.count(json!({ "until": 1 })).await == 0).await;
+    until(async || client.count(json!({ "ids": [mirrored.id().to_string()] })).await == 1).await;
+    until(async || second.has_metric("esker_events_expired_total 1")).await;
 }

@@ -1,12 +1,9 @@
 //! Searches: over the wire, on the command line, and the index in its folder.
 
-use std::{
-    fs,
-    io::{Read as _, Write as _},
-    net::TcpStream,
-};
+use std::fs;
 
-use esker_nostr::Event;
+use esker_nostr::{Event, Keys};
+use esker_testing::postgres::Database;
 use serde_json::{Value, json};
 
 use crate::support::{Client, Folder, Relay, lines, note};
@@ -24,11 +21,7 @@ fn with(notes: &[Event]) -> Folder {
 }
 
 fn supported_nips(relay: &Relay) -> Vec<u64> {
-    let mut stream = TcpStream::connect(relay.address()).unwrap();
-    let request = b"GET / HTTP/1.1\r\nHost: x\r\nAccept: application/nostr+json\r\nConnection: close\r\n\r\n";
-    stream.write_all(request).unwrap();
-    let mut response = String::new();
-    stream.read_to_string(&mut response).unwrap();
+    let response = relay.request("GET / HTTP/1.1\r\nAccept: application/nostr+json", "");
     let document: Value = serde_json::from_str(response.split("\r\n\r\n").nth(1).unwrap()).unwrap();
     serde_json::from_value(document["supported_nips"].clone()).unwrap()
 }
@@ -114,4 +107,52 @@ fn store_s05_search_can_be_off() {
     let count = ["count", r#"{"search":"cat"}"#];
     assert_eq!(folder.ok(&[&count[..], &off].concat()).trim(), "0");
     assert!(!folder.path("esker.db-search").exists());
+}
+
+#[tokio::test]
+async fn relay_06_a_search_finds_private_events_only_for_their_parties() {
+    let recipient = Keys::from_seed(2).public().to_string();
+    let private = |at| Keys::from_seed(1).sign(14, at, &[vec!["p", &recipient]], "cat cat");
+    let public = |at| note(1, at, "a cat among so many other words");
+    for (reader, is_party) in [(None, false), (Some(3), false), (Some(2), true)] {
+        let folder = with(&[private(1), public(1)]);
+        let relay = Relay::start(&folder, &["--set", "events.private_kinds=14"]);
+        let mut client = match reader {
+            Some(seed) => Client::connect_as(&relay, &Keys::from_seed(seed)).await,
+            None => Client::connect(&relay).await,
+        };
+        let first = |at| value(&if is_party { private(at) } else { public(at) });
+        assert_eq!(
+            client.count(json!({ "search": "cat" })).await,
+            1 + u64::from(is_party)
+        );
+        // The private event is more relevant, and must not use up the limit of others.
+        client
+            .send(&json!(["REQ", "s", { "search": "cat", "limit": 1 }]))
+            .await;
+        assert_eq!(client.next().await.unwrap()[2], first(1));
+        assert_eq!(client.next().await.unwrap()[0], "EOSE");
+        let mut writer = Client::connect(&relay).await;
+        for event in [private(2), public(2)] {
+            writer.offer(&event).await.unwrap();
+        }
+        assert_eq!(client.next().await.unwrap()[2], first(2));
+    }
+}
+
+#[test]
+fn store_s07_each_store_on_postgres_has_its_own_index() {
+    let (one, two, folder) = (Database::new(), Database::new(), Folder::new());
+    folder.write("in.jsonl", lines(&[note(1, 1, "cat")]));
+    let index = |url: &str| {
+        folder.ok(&["import", "in.jsonl", "--store", url]);
+        folder.json(&["reindex", "--store", url])["index"].clone()
+    };
+    let first = index(&one.url());
+    assert_ne!(first, index(&two.url()));
+    assert_ne!(first, index(&format!("{}?schema=other", one.url())));
+    assert_eq!(first, index(&format!("{}?pool_size=5", one.url())));
+    let [old, new] =
+        ["old", "new"].map(|password| esker_events::postgres_name(&format!("postgres://app:{password}@db")));
+    assert_eq!(old, new);
 }

@@ -4,10 +4,11 @@ use std::{
     io::{BufRead as _, BufReader, Read as _, Write as _},
     path::{Path, PathBuf},
     process::{Child, ChildStderr, Command, ExitStatus, Output, Stdio},
+    time::Duration,
 };
 
-use esker_coord::{Store, sqlite::SqliteEngine};
-use esker_nostr::{Event, Keys};
+use esker_coord::{Clock, Store, sqlite::SqliteEngine};
+use esker_nostr::{Event, Keys, kind};
 use futures_util::{SinkExt as _, StreamExt as _};
 use rustix::process::{Pid, Signal, kill_process};
 use tokio::net::TcpStream;
@@ -133,6 +134,22 @@ pub(crate) fn wait_for_line(stream: &mut impl std::io::BufRead, text: &str) {
     }
 }
 
+/// Fails a test that hangs. No test depends on the time otherwise.
+pub(crate) async fn patiently<T>(future: impl Future<Output = T>) -> T {
+    let limited = tokio::time::timeout(Duration::from_mins(2), future);
+    limited.await.expect("this should have come long ago")
+}
+
+/// Waits for a condition that other processes bring about.
+pub(crate) async fn until(mut condition: impl AsyncFnMut() -> bool) {
+    patiently(async {
+        while !condition().await {
+            tokio::time::sleep(Duration::from_millis(20)).await;
+        }
+    })
+    .await;
+}
+
 /// A long-running command. Dropping it kills the process.
 pub(crate) struct Running(pub(crate) Child);
 
@@ -198,6 +215,24 @@ impl Relay {
         signal(&self.process, Signal::KILL);
     }
 
+    /// Sends an HTTP request, and gives the whole answer.
+    pub(crate) fn request(&self, head: &str, body: &str) -> String {
+        let (host, length) = (self.address(), body.len());
+        let mut stream = std::net::TcpStream::connect(host).unwrap();
+        let request = format!("{head}\r\nHost: {host}\r\nContent-Length: {length}\r\n\r\n{body}");
+        stream.write_all(request.as_bytes()).unwrap();
+        let mut answer = String::new();
+        stream.read_to_string(&mut answer).unwrap();
+        answer
+    }
+
+    /// Returns `true` if `/metrics` has this line.
+    pub(crate) fn has_metric(&self, line: &str) -> bool {
+        self.request("GET /metrics HTTP/1.1", "")
+            .lines()
+            .any(|found| found == line)
+    }
+
     /// The host and port.
     pub(crate) fn address(&self) -> &str {
         self.url.strip_prefix("ws://").unwrap()
@@ -217,10 +252,26 @@ pub(crate) struct Client(WebSocketStream<MaybeTlsStream<TcpStream>>);
 impl Client {
     /// A client that has received its challenge.
     pub(crate) async fn connect(relay: &Relay) -> Self {
+        Self::challenged(relay).await.0
+    }
+
+    /// A client that has authenticated a key.
+    pub(crate) async fn connect_as(relay: &Relay, keys: &Keys) -> Self {
+        let (mut client, challenge) = Self::challenged(relay).await;
+        let tags = [vec!["relay", &relay.url], vec!["challenge", &challenge]];
+        let answer = keys.sign(kind::AUTH, Clock::system().now(), &tags, "");
+        let answer: serde_json::Value = serde_json::from_slice(answer.json()).unwrap();
+        client.send(&serde_json::json!(["AUTH", answer])).await;
+        assert_eq!(client.next().await.unwrap()[2], true);
+        client
+    }
+
+    async fn challenged(relay: &Relay) -> (Self, String) {
         let connecting = Box::pin(tokio_tungstenite::connect_async(&relay.url));
         let mut client = Self(connecting.await.unwrap().0);
-        assert_eq!(client.next().await.unwrap()[0], "AUTH");
-        client
+        let challenge = client.next().await.unwrap();
+        assert_eq!(challenge[0], "AUTH");
+        (client, challenge[1].as_str().unwrap().to_owned())
     }
 
     /// Sends a message.
@@ -235,6 +286,25 @@ impl Client {
             .send(Message::text(format!("[\"EVENT\",{json}]")))
             .await
             .is_ok()
+    }
+
+    /// Sends an event and waits for its `OK`. The error is the reason of a refusal.
+    pub(crate) async fn offer(&mut self, event: &Event) -> Result<(), String> {
+        self.publish(event).await;
+        loop {
+            let answer = self.next().await.unwrap();
+            match answer[2].as_bool() {
+                Some(true) => return Ok(()),
+                Some(false) => return Err(answer[3].as_str().unwrap().to_owned()),
+                None => assert_eq!(answer[0], "AUTH"),
+            }
+        }
+    }
+
+    /// The number of stored events that match a filter.
+    pub(crate) async fn count(&mut self, filter: serde_json::Value) -> u64 {
+        self.send(&serde_json::json!(["COUNT", "count", filter])).await;
+        self.next().await.unwrap()[2]["count"].as_u64().unwrap()
     }
 
     /// The next text message, or `None` at the end of the connection.

@@ -58,7 +58,7 @@ pub use esker_events_sync::{Direction, Figures};
 pub use esker_live::{LiveQuery, Update};
 pub use esker_nostr::{Event, EventFields, EventId, Filter, Keys, PublicKey};
 pub use events::{Error, Events};
-pub use open::{Settings, open, open_with, search_folder};
+pub use open::{Settings, open, open_with, postgres_name, search_folder};
 
 use std::{
     path::{Path, PathBuf},

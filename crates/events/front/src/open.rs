@@ -4,6 +4,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use esker_events_api::{Error as StoreError, EventStore, Options};
+use siphasher::sip::SipHasher13;
 
 use crate::{Error, Events, with_search};
 
@@ -66,22 +67,40 @@ async fn open_engine(store: &str, options: Options) -> Result<(Arc<dyn EventStor
     }
     if store.starts_with("postgres://") || store.starts_with("postgresql://") {
         let events = crate::open_postgres(store, options, true).await?;
-        return Ok((events, Some(search_folder(None))));
+        return Ok((events, Some(search_folder(postgres_name(store)))));
     }
     if store.contains("://") {
         return Err(Error::Url(store.split("://").next().unwrap_or_default().into()));
     }
     let path = PathBuf::from(store.strip_prefix("sqlite:").unwrap_or(store));
-    let folder = search_folder(Some(&path));
+    let folder = search_folder(&path);
     Ok((open_sqlite(path, options).await?, Some(folder)))
 }
 
-/// The usual folder of the search index: beside the file of the store, or in the working directory if the store is on a server.
-pub fn search_folder(file: Option<&Path>) -> PathBuf {
-    let Some(file) = file else {
-        return "esker-search".into();
+/// A short name for the store at a PostgreSQL URL, such as `esker-5e0c38a1f9b2d674`. It depends on the server, the database and
+/// the schema as the URL spells them, and not on the password or other options.
+pub fn postgres_name(url: &str) -> String {
+    let url = url.split_once("://").map_or(url, |(_, rest)| rest);
+    let (base, query) = url.split_once('?').unwrap_or((url, ""));
+    let (login, address) = base.split_once('@').unwrap_or(("", base));
+    let (server, database) = match address.split_once('/').unwrap_or((address, "")) {
+        // The default database has the name of the user.
+        (server, "") => (server, login.split(':').next().unwrap_or_default()),
+        named => named,
     };
-    let mut folder = file.as_os_str().to_owned();
+    let mut parts = vec![server, database];
+    for option in ["host=", "hostaddr=", "port=", "dbname=", "user=", "schema="] {
+        parts.extend(query.split('&').filter(|pair| pair.starts_with(option)));
+    }
+    format!(
+        "esker-{:016x}",
+        SipHasher13::new().hash(parts.join("/").as_bytes())
+    )
+}
+
+/// The usual folder of the search index, for the path of a store or its [`postgres_name`].
+pub fn search_folder(store: impl AsRef<Path>) -> PathBuf {
+    let mut folder = store.as_ref().as_os_str().to_owned();
     folder.push("-search");
     folder.into()
 }

@@ -63,20 +63,23 @@ async fn join(address: SocketAddr, store: &Location) -> anyhow::Result<TcpListen
     ))
 }
 
-/// The begin of the names for this address and store. The store may not exist yet, so its folder identifies it.
+/// The begin of the names for this address and store. A store in memory is shared with nobody.
 fn prefix(address: SocketAddr, store: &Location) -> Option<String> {
-    let Location::Sqlite { path, .. } = store else {
-        return None;
+    let store = match store {
+        Location::Memory => return None,
+        Location::Postgres(url) => esker_events::postgres_name(url),
+        Location::Sqlite { path, .. } => file_name(path)?,
     };
-    let path = fs::canonicalize(path).unwrap_or_else(|_| path.clone());
+    Some(format!("esker {address} {store} "))
+}
+
+/// A name that all paths of a file have in common. The file may not exist yet, so its folder identifies it.
+fn file_name(path: &Path) -> Option<String> {
+    let path = fs::canonicalize(path).unwrap_or_else(|_| path.to_owned());
     let folder = path.parent().filter(|folder| !folder.as_os_str().is_empty());
     let folder = fs::metadata(folder.unwrap_or(Path::new("."))).ok()?;
     let name = path.file_name()?.to_string_lossy();
-    Some(format!(
-        "esker {address} {}:{} {name} ",
-        folder.dev(),
-        folder.ino()
-    ))
+    Some(format!("{}:{} {name}", folder.dev(), folder.ino()))
 }
 
 fn is_marked(prefix: &str) -> bool {
