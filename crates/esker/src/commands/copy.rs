@@ -1,16 +1,17 @@
 //! `esker copy`: the events of the store in another one, while a relay serves the first.
 
+mod settings;
+
 use std::{mem, sync::Arc};
 
 use anyhow::{Context as _, bail};
-use esker_coord::Location;
 use esker_events_api::{Change, EventStore, Gap, LogPage, LogPosition, Outcome, PageLimits, Rejection};
 use esker_nostr::{Event, EventId, Filter};
-use esker_relay::SETTINGS_STREAM;
 use indicatif::ProgressBar;
 use serde_json::json;
 use tokio::sync::Notify;
 
+use self::settings::Settings;
 use crate::{
     context::Context,
     exit::{Exit, Usage},
@@ -18,14 +19,12 @@ use crate::{
     store::{self, Access, OpenStore, Purpose},
 };
 
-/// The settings that are read at once.
-const PAGE: i64 = 1000;
-
 /// Arguments of `copy`.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Copies all events from the store, or from the one that --store names, to another, which is created if it is missing. The bans and other \
-settings of the relay's operators move along, and so does its own key. Relays may use both meanwhile. The next run copies only what has changed since, removals included. So does a run after an interruption.
+settings of the relay's operators move along, and so does its own key. They are copied first, and relays may use both stores from then on. \
+The next run copies only what has changed since, removals included. So does a run after an interruption.
 
 To move a relay to another store without losing an event, copy with --follow, stop the relay, wait until everything is copied, and \
 start the relay on the other store.
@@ -47,47 +46,12 @@ pub(crate) async fn run(context: Context, args: Copy) -> anyhow::Result<Exit> {
     let to = location::parse(&args.to).map_err(Usage)?;
     let source = store::open(&context.config, Purpose::Events, Access::Change).await?;
     let target = store::open_at(&context.config, &to, Purpose::Events, Access::Announce).await?;
-    let exit = copy(&context, &args, &source, &target).await;
-    copy_settings(&context, &to).await?;
+    let mut settings = Settings::open(&context.config, &to).await?;
+    let exit = copy(&context, &args, &source, &target, &mut settings).await;
+    settings.close().await;
     source.close().await;
     target.close().await;
     exit
-}
-
-/// Copies the changes that operators have made, and that the other store does not have yet.
-async fn copy_settings(context: &Context, to: &Location) -> anyhow::Result<()> {
-    let purpose = Purpose::Coordination;
-    let source = store::open(&context.config, purpose, Access::Change).await?;
-    let target = store::open_at(&context.config, to, purpose, Access::Create).await?;
-    let [old, new] = [&source, &target].map(|store| {
-        store
-            .coordination()?
-            .stream(SETTINGS_STREAM)
-            .map_err(anyhow::Error::from)
-    });
-    let (old, new) = (old?, new?);
-    // Both streams begin with the same changes, so the next one has the next offset.
-    let [first, copied] = [old.read_since(0, 1).await?, new.read_since(0, 1).await?];
-    let is_copy = copied
-        .iter()
-        .all(|event| first.iter().any(|first| first.payload == event.payload));
-    if !is_copy {
-        eprintln!("the other store keeps its own settings of operators, because a relay has used it");
-    }
-    let mut last = if is_copy { 0 } else { i64::MAX };
-    while let Some(event) = new.read_since(last, PAGE).await?.pop() {
-        last = event.offset;
-    }
-    loop {
-        let changes = old.read_since(last, PAGE).await?;
-        let Some(newest) = changes.last() else { break };
-        last = newest.offset;
-        new.publish_batch(changes.into_iter().map(|change| change.payload))
-            .await?;
-    }
-    source.close().await;
-    target.close().await;
-    Ok(())
 }
 
 async fn copy(
@@ -95,6 +59,7 @@ async fn copy(
     args: &Copy,
     source: &OpenStore,
     target: &OpenStore,
+    settings: &mut Settings,
 ) -> anyhow::Result<Exit> {
     let (source, target) = (source.events(), target.events());
     let news = Arc::new(Notify::new());
@@ -125,6 +90,8 @@ async fn copy(
     };
     let mut interrupt = context.interrupt.clone();
     loop {
+        // They come first: a relay that finds no key in its store makes a new one.
+        settings.copy().await?;
         let limits = PageLimits {
             events: 2_000,
             bytes: 4 << 20,
@@ -150,6 +117,7 @@ async fn copy(
         if is_end {
             tokio::select! {
                 () = news.notified() => {}
+                () = settings.changed() => {}
                 _ = interrupt.wait() => break,
             }
         } else if interrupt.is_set() {
@@ -157,6 +125,7 @@ async fn copy(
             return Ok(Exit::Interrupted);
         }
     }
+    settings.copy().await?;
     target.finish_removals().await?;
     work.report(context)?;
     Ok(Exit::Done)

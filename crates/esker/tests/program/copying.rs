@@ -6,7 +6,7 @@ use esker_nostr::{Event, EventFields as _, Keys};
 use esker_testing::postgres::Database;
 use rustix::process::Signal;
 
-use crate::support::{Client, Folder, Relay, Running, lines, note, signal};
+use crate::support::{Client, Folder, Relay, Running, lines, note, signal, until};
 
 fn notes(from: i64, to: i64) -> Vec<Event> {
     (from..to)
@@ -79,4 +79,49 @@ async fn a_relay_can_move_to_another_store_without_losing_an_event() {
         printed.starts_with("copied 7") && printed.contains(" events, deleted "),
         "{printed}"
     );
+}
+
+#[tokio::test]
+async fn relay_14_a_busy_relay_moves_to_postgres_and_back_with_its_events_and_settings() {
+    let (database, folder) = (Database::new(), Folder::new());
+    let url = database.url();
+    folder.write("in.jsonl", lines(&notes(0, 500)));
+    folder.ok(&["import", "in.jsonl"]);
+    // A store that does not exist yet has none.
+    let settings = |store: &str| -> Vec<serde_json::Value> {
+        let read = folder.run(&["stream", "read", "relay.settings", "--json", "--store", store]);
+        let payload = |line| serde_json::from_str::<serde_json::Value>(line).unwrap()["payload"].take();
+        read.stdout.lines().map(payload).collect()
+    };
+    for (from, to, first) in [("esker.db", &*url, 500), (&url, "back.db", 600)] {
+        let relay = Relay::start(&folder, &["--store", from]);
+        let mut client = Client::connect(&relay).await;
+        let copying = Running::start(&folder, &["copy", "--follow", "--store", from, to]);
+        for (index, notes) in notes(first, first + 100).chunks(2).enumerate() {
+            let (keys, id, at) = (
+                Keys::from_seed(1),
+                notes[0].id().to_string(),
+                notes[0].created_at(),
+            );
+            let [deletion, version] = [5, 10_001].map(|kind| keys.sign(kind, at, &[vec!["e", &id]], ""));
+            for event in [&notes[0], &version, &notes[1], &deletion] {
+                client.offer(event).await.unwrap();
+            }
+            if index == 25 {
+                // The copy runs during the second half at least.
+                until(async || settings(to) == settings(from)).await;
+            }
+        }
+        drop(client);
+        assert!(relay.stop().success());
+        let all = export(&folder, from);
+        until(async || export(&folder, to) == all).await;
+        // No event follows this change.
+        let ban = r#"{"change":{"subject":"kind","entry":"7","value":{"denied":""},"by":"","at":1}}"#;
+        folder.ok(&["stream", "publish", "relay.settings", ban, "--store", from]);
+        until(async || settings(to) == settings(from)).await;
+        assert_eq!(copying.stop(), Some(0));
+    }
+    assert_eq!(export(&folder, "back.db").lines().count(), 701);
+    assert_eq!(settings("back.db").len(), 3, "one key and two bans");
 }
