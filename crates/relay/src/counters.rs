@@ -33,10 +33,30 @@ pub enum Refusal {
     Deleted,
     /// Its owner has vanished.
     Vanished,
-    /// A policy that was added to the relay refused it.
+    /// A policy of the program that embeds the relay refused it.
     Policy,
-    /// Its sender or author has sent too many.
-    Rate,
+    /// Its sender has not authenticated (NIP-42).
+    Unauthenticated,
+    /// It has too little proof of work (NIP-13).
+    ProofOfWork,
+    /// A list, a group or an operator excludes its kind.
+    DeniedKind,
+    /// An operator has banned it.
+    DeniedEvent,
+    /// Its author may not write.
+    DeniedAuthor,
+    /// Its content has a denied word.
+    DeniedWord,
+    /// Its `created_at` is too far in the past.
+    Age,
+    /// It is older than such events are kept.
+    Retention,
+    /// Too many events have come from its address.
+    AddressRate,
+    /// Its author has sent too many events.
+    AuthorRate,
+    /// A plugin refused it, or did not answer.
+    Plugin,
     /// A policy refused it, and the client is told that it was accepted.
     Hidden,
     /// The store refused it for another reason.
@@ -45,7 +65,7 @@ pub enum Refusal {
 
 impl Refusal {
     /// All reasons, in order.
-    pub const ALL: [Self; 15] = [
+    pub const ALL: [Self; 25] = [
         Self::Malformed,
         Self::Signature,
         Self::Size,
@@ -58,7 +78,17 @@ impl Refusal {
         Self::Deleted,
         Self::Vanished,
         Self::Policy,
-        Self::Rate,
+        Self::Unauthenticated,
+        Self::ProofOfWork,
+        Self::DeniedKind,
+        Self::DeniedEvent,
+        Self::DeniedAuthor,
+        Self::DeniedWord,
+        Self::Age,
+        Self::Retention,
+        Self::AddressRate,
+        Self::AuthorRate,
+        Self::Plugin,
         Self::Hidden,
         Self::Other,
     ];
@@ -78,7 +108,17 @@ impl Refusal {
             Self::Deleted => "deleted",
             Self::Vanished => "vanished",
             Self::Policy => "policy",
-            Self::Rate => "rate",
+            Self::Unauthenticated => "unauthenticated",
+            Self::ProofOfWork => "pow",
+            Self::DeniedKind => "denied_kind",
+            Self::DeniedEvent => "denied_event",
+            Self::DeniedAuthor => "denied_author",
+            Self::DeniedWord => "denied_word",
+            Self::Age => "age",
+            Self::Retention => "retention",
+            Self::AddressRate => "address_rate",
+            Self::AuthorRate => "author_rate",
+            Self::Plugin => "plugin",
             Self::Hidden => "hidden",
             Self::Other => "other",
         }

@@ -1,7 +1,7 @@
 //! The information document (NIP-11): the operator's description, and the limits of the running configuration.
 
 use esker_nostr::{
-    PublicKey,
+    PublicKey, kind,
     message::{MAX_FILTERS, MAX_ID_CHARACTERS},
 };
 use serde::{Deserialize, Serialize};
@@ -86,17 +86,26 @@ impl Info {
     }
 
     /// The NIPs that the relay supports. Without a URL it cannot honour a request to vanish from it alone (NIP-62). With
-    /// every `limit` kept, a result may end inside a second (NIP-67).
-    pub(crate) fn supported_nips(&self, limits: &Limits, demands: &Demands, has_search: bool) -> Vec<u16> {
+    /// every `limit` kept, a result may end inside a second (NIP-67). Private messages need gift wraps to be private (NIPs 17 and 59).
+    pub(crate) fn supported_nips(
+        &self,
+        limits: &Limits,
+        demands: &Demands,
+        private_kinds: &[u16],
+        has_search: bool,
+    ) -> Vec<u16> {
+        let guards_gift_wraps = private_kinds.contains(&kind::GIFT_WRAP);
         let supported = [
             (1, true),
             (9, true),
             (11, true),
             (13, demands.pow_bits > 0),
+            (17, guards_gift_wraps),
             (40, true),
             (42, true),
             (45, true),
             (50, has_search),
+            (59, guards_gift_wraps),
             (62, self.has_url()),
             (67, limits.limit_extra > 0),
             (70, true),

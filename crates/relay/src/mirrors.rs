@@ -1,10 +1,10 @@
 //! Other relays that get the same events, or from which they come (RELAY-29).
 
-use std::sync::Arc;
+use std::sync::{Arc, Mutex, PoisonError};
 
-use esker_events_sync::{Direction, Gate, Mirror};
+use esker_events_sync::{Direction, Gate, Mirror, MirrorState};
 use esker_nostr::{Event, Filter};
-use tokio::task::JoinSet;
+use tokio::{sync::watch, task::JoinSet};
 
 use crate::{
     policy::{Plugin, Source, Verdict},
@@ -26,11 +26,35 @@ pub struct Mirrored {
     pub plugin_up: Option<Arc<Plugin>>,
 }
 
+/// The states of the mirrors, in the order of the configuration.
+#[derive(Default)]
+pub(crate) struct MirrorStates(Mutex<Vec<watch::Receiver<MirrorState>>>);
+
+impl MirrorStates {
+    /// The state of a mirror, if this node runs it.
+    pub(crate) fn get(&self, index: usize) -> Option<MirrorState> {
+        let states = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        // An error means that the mirror has ended.
+        let state = states.get(index).filter(|state| state.has_changed().is_ok());
+        state.map(|state| state.borrow().clone())
+    }
+
+    fn follow(&self, mirrors: &[Mirror]) {
+        let states = mirrors.iter().map(|mirror| mirror.state.subscribe());
+        *self.0.lock().unwrap_or_else(PoisonError::into_inner) = states.collect();
+    }
+}
+
 /// Keeps all of them equal, without end.
 pub(crate) async fn run(relay: &Arc<Relay>) {
     let mut running = JoinSet::new();
-    for mirrored in &relay.mirrors {
-        let mirror = mirror(relay, mirrored);
+    let mirrors: Vec<_> = relay
+        .mirrors
+        .iter()
+        .map(|mirrored| mirror(relay, mirrored))
+        .collect();
+    relay.mirror_states.follow(&mirrors);
+    for mirror in mirrors {
         let store = Arc::clone(&relay.store);
         running.spawn(async move { mirror.run(&store).await });
     }
@@ -55,15 +79,17 @@ fn mirror(relay: &Arc<Relay>, mirrored: &Mirrored) -> Mirror {
             let (plugin, relay, source) = (plugin.clone(), relay.clone(), source.clone());
             Box::pin(async move {
                 // The relay's limits and bans would otherwise end where a mirror begins.
-                if let Some(relay) = relay
+                if let Some(relay) = &relay
                     && !relay.ingest.takes(&event).await
                 {
                     return false;
                 }
-                match plugin {
-                    Some(plugin) => plugin.ask(&event, &source).await == Verdict::Accept,
-                    None => true,
+                let Some(plugin) = plugin else { return true };
+                let verdict = plugin.ask(&event, &source).await;
+                if let (Some(relay), Verdict::Refuse { reason, .. }) = (relay, &verdict) {
+                    relay.counters.refused(*reason).increment();
                 }
+                verdict == Verdict::Accept
             })
         })
     };
@@ -72,6 +98,7 @@ fn mirror(relay: &Arc<Relay>, mirrored: &Mirrored) -> Mirror {
         up: gate(plugin_up, None),
         private_kinds: relay.private_kinds.clone(),
         ephemeral: Arc::clone(&relay.ephemeral),
+        state: watch::Sender::default(),
         url,
         direction,
         // Older events would be fetched and left out at each comparison.

@@ -22,7 +22,7 @@ use crate::{
     info::Facts,
     ingest::Ingest,
     leader::Leadership,
-    mirrors::Mirrored,
+    mirrors::{MirrorStates, Mirrored},
     policy::{Lists, Plugin, Policies},
     query_turns::QueryTurns,
     retention::{NotOver, Pruning},
@@ -76,6 +76,7 @@ pub(crate) struct Relay {
     pub(crate) coordination: Store,
     pub(crate) pruning: Arc<Pruning>,
     pub(crate) mirrors: Vec<Mirrored>,
+    pub(crate) mirror_states: MirrorStates,
     /// The latest ephemeral events, if there are mirrors.
     pub(crate) ephemeral: Arc<Seen>,
     pub(crate) activity: Activity,
@@ -137,7 +138,7 @@ impl Relay {
         }
         store.observe(dispatcher.observer());
         let counters = Arc::new(Counters::default());
-        let nips = info.supported_nips(&limits, &demands, store.has_search());
+        let nips = info.supported_nips(&limits, &demands, &private_kinds, store.has_search());
         let has_added_policies = !policies.is_empty();
         policies.insert(0, Arc::new(NotOver(Arc::clone(&pruning))));
         let ingest = Ingest::start(
@@ -160,6 +161,7 @@ impl Relay {
             coordination,
             pruning,
             mirrors,
+            mirror_states: MirrorStates::default(),
             ephemeral,
             activity: Activity::default(),
             slow_queries: SlowQueries::default(),

@@ -251,12 +251,13 @@ impl Policy for NotOver {
     }
 
     fn check(&self, offered: &OfferedEvent<'_>) -> Answer {
-        match self.0.is_over(offered.event, offered.now) {
-            None => Answer::ACCEPT,
-            Some(days) => Answer::refuse(
-                Refusal::Policy,
-                format!("invalid: this relay keeps such events for {days} days, and this is older"),
-            ),
-        }
+        let Some(days) = self.0.is_over(offered.event, offered.now) else {
+            return Answer::ACCEPT;
+        };
+        let age = offered.now.saturating_sub(offered.event.created_at()) / DAY;
+        Answer::refuse(
+            Refusal::Retention,
+            format!("invalid: this relay keeps such events for {days} days, and this is {age} days old"),
+        )
     }
 }

@@ -75,7 +75,7 @@ impl SlowQueries {
 }
 
 /// The counters that a summary compares, with the words for them.
-fn figures(counters: &Counters, slow: &SlowQueries) -> Vec<(String, u64)> {
+fn figures(counters: &Counters, slow: &SlowQueries, overflows: u64) -> Vec<(String, u64)> {
     let figures = [
         ("connections", counters.connections.get()),
         (
@@ -89,6 +89,7 @@ fn figures(counters: &Counters, slow: &SlowQueries) -> Vec<(String, u64)> {
         ("failed queries", counters.queries_failed.get()),
         ("failed events", counters.events_failed.get()),
         ("disconnected for reading nothing", counters.stalled.get()),
+        ("disconnected for reading too slowly", overflows),
         ("disconnected for silence", counters.idle.get()),
         ("disconnected for broken messages", counters.violations.get()),
         ("disconnected for lack of memory", counters.over_memory.get()),
@@ -113,7 +114,8 @@ fn changes(before: &[(String, u64)], now: &[(String, u64)]) -> String {
 
 /// Writes summaries, without end.
 pub(crate) async fn run(relay: &Relay) {
-    let figures = || figures(&relay.counters, &relay.slow_queries);
+    let overflows = &relay.dispatcher.counters().overflows;
+    let figures = || figures(&relay.counters, &relay.slow_queries, overflows.get());
     let mut before = figures();
     loop {
         sleep(MINUTE).await;
@@ -145,17 +147,17 @@ mod tests {
     #[test]
     fn relay_24_a_summary_names_what_has_changed() {
         let (counters, slow) = (Counters::default(), SlowQueries::default());
-        let before = figures(&counters, &slow);
-        assert_eq!(changes(&before, &figures(&counters, &slow)), "");
+        let before = figures(&counters, &slow, 0);
+        assert_eq!(changes(&before, &figures(&counters, &slow, 0)), "");
         counters.events_stored.add(12);
-        counters.refused(Refusal::Rate).add(3);
+        counters.refused(Refusal::Age).add(3);
         slow.note(Duration::from_millis(249), &[]);
         let filters = [1, 2].map(|kind| Filter::parse(format!("{{\"kinds\":[{kind}]}}").as_bytes()).unwrap());
         slow.note(Duration::from_secs(2), &filters[..1]);
         slow.note(Duration::from_secs(1), &filters[1..]);
         assert_eq!(
-            changes(&before, &figures(&counters, &slow)),
-            "12 events stored, 2 slow queries, 3 events refused (rate)"
+            changes(&before, &figures(&counters, &slow, 1)),
+            "12 events stored, 2 slow queries, 1 disconnected for reading too slowly, 3 events refused (age)"
         );
         let slowest = slow.take(7).unwrap();
         assert_eq!(

@@ -7,7 +7,9 @@ use std::{
     process::Stdio,
 };
 
+use esker_events_api::Clock;
 use esker_nostr::{Event, EventFields as _, Keys};
+use esker_testing::postgres::Database;
 use rustix::process::{Pid, Resource, Rlimit, Signal, getrlimit, prlimit};
 use serde_json::{Value, json};
 
@@ -395,4 +397,93 @@ async fn relay_19_without_free_files_a_client_is_refused_instead_of_left_waiting
     wait_for_line(&mut relay.stderr, "is the limit of open files too low?");
     limit_files(before.current);
     Client::connect(&relay).await;
+}
+
+#[tokio::test]
+async fn relay_24_each_policy_has_its_own_counter_and_names_what_was_sent() {
+    let denied = format!("policy.denied_authors = '{}'", Keys::from_seed(1).public());
+    for (setting, counter, text) in [
+        (
+            "policy.auth_to_write = true",
+            "unauthenticated",
+            "auth-required: ",
+        ),
+        ("policy.pow_bits = 30", "pow", "of 30, this has "),
+        ("policy.denied_kinds = '1'", "denied_kind", "kind 1"),
+        (&denied, "denied_author", "this author"),
+        ("policy.denied_words = 'dice, casino'", "denied_word", "`casino`"),
+        (
+            "policy.created_at_behind_secs = 60",
+            "age",
+            "60 seconds ago, this is 300",
+        ),
+        (
+            "[[retention]]\ndays = 2",
+            "retention",
+            "2 days, and this is 3 days old",
+        ),
+        (
+            "policy.events_per_minute_per_ip = 1",
+            "address_rate",
+            "your address",
+        ),
+        (
+            "policy.events_per_minute_per_author = 1",
+            "author_rate",
+            "an author",
+        ),
+    ] {
+        let folder = Folder::new();
+        folder.write("esker.toml", setting);
+        let relay = Relay::start(&folder, &["--store", "memory:"]);
+        let mut client = Client::connect(&relay).await;
+        let created_at = Clock::system().now() - 300_000;
+        let refusal = async {
+            for number in 0..10 {
+                client
+                    .offer(&note(1, created_at, &format!("casino {number}")))
+                    .await?;
+            }
+            Ok::<_, String>(())
+        };
+        let refusal = refusal.await.unwrap_err();
+        assert!(refusal.contains(text), "{refusal}");
+        let line = format!("esker_events_refused_total{{reason=\"{counter}\"}} 1");
+        assert!(relay.has_metric(&line), "{line}");
+    }
+}
+
+#[tokio::test]
+async fn live_10_each_event_arrives_once_as_stored_or_live_on_every_engine() {
+    const EVENTS: i64 = 100;
+    let (database, folder) = (Database::new(), Folder::new());
+    for store in ["memory:", "esker.db", &database.url()] {
+        let relay = Relay::start(&folder, &["--store", store]);
+        let (mut writer, mut readers) = (Client::connect(&relay).await, Vec::new());
+        for at in 0..EVENTS {
+            // A query begins while an event is on its way to the commit.
+            let (mut reader, event) = (Client::connect(&relay).await, note(1, at, ""));
+            let request = json!(["REQ", "all", { "limit": 2 * EVENTS }]);
+            tokio::join!(writer.offer(&event), reader.send(&request))
+                .0
+                .unwrap();
+            let mut seen = Vec::new();
+            while let Some(at) = reader.next().await.unwrap()[2]["created_at"].as_i64() {
+                seen.push(at);
+            }
+            assert!(
+                (0..at).all(|earlier| seen.contains(&earlier)),
+                "{store}: {seen:?}"
+            );
+            readers.push((reader, seen));
+        }
+        writer.offer(&note(1, EVENTS, "the last")).await.unwrap();
+        for (mut reader, mut seen) in readers {
+            while seen.last() != Some(&EVENTS) {
+                seen.extend(reader.next().await.unwrap()[2]["created_at"].as_i64());
+            }
+            seen.sort_unstable();
+            assert_eq!(seen, (0..=EVENTS).collect::<Vec<_>>(), "{store}");
+        }
+    }
 }

@@ -20,7 +20,7 @@ use self::transfer::{Oversized, Storing};
 pub use self::{
     connection::Connection,
     figures::Figures,
-    mirror::{Gate, Mirror, Seen},
+    mirror::{Gate, Mirror, MirrorState, Seen},
 };
 
 /// The ways that events take.

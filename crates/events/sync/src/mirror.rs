@@ -15,7 +15,7 @@ use esker_events_api::{
 };
 use esker_nostr::{Event, EventFields as _, EventId, Filter, SortedList, kind};
 use tokio::{
-    sync::Notify,
+    sync::{Notify, watch},
     time::{Instant, sleep},
 };
 
@@ -63,6 +63,22 @@ pub struct Mirror {
     pub up: Gate,
     /// The ephemeral events of the store, which all its mirrors share.
     pub ephemeral: Arc<Seen>,
+    /// Receives the mirror's state whenever it changes.
+    pub state: watch::Sender<MirrorState>,
+}
+
+/// The state of a mirror, for its operator.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub enum MirrorState {
+    /// It connects, and transfers the events that only one side has.
+    #[default]
+    Comparing,
+    /// It has compared all events, and transfers each new one.
+    UpToDate,
+    /// It transfers each new event, but the relay has refused the comparison for this reason.
+    OnlyNew(String),
+    /// It has failed with this error, and connects again.
+    Interrupted(String),
 }
 
 /// The state of a mirror that outlives its connections.
@@ -105,6 +121,7 @@ impl Mirror {
                     error,
                     "a mirror was interrupted and connects again"
                 );
+                self.state.send_replace(MirrorState::Interrupted(error));
             }
             // A connection that held for a while is worth another at once.
             pause = if began.elapsed() > LONGEST_PAUSE {
@@ -129,6 +146,8 @@ impl Mirror {
                 .await
                 .map_err(lost)?;
         }
+        self.state.send_replace(MirrorState::Comparing);
+        let mut state = MirrorState::UpToDate;
         let mut position = store.log().end().await?;
         for _ in 0..COMPARISONS {
             match self.compare(store, memory).await {
@@ -137,6 +156,7 @@ impl Mirror {
                 Ok(_) => position = store.log().end().await?,
                 Err(Error::Refused(reason)) => {
                     tracing::warn!(relay = self.url, reason, "older events are not mirrored");
+                    state = MirrorState::OnlyNew(reason);
                     let saved = store.log().position_of(self.consumer()).await?;
                     position = saved.unwrap_or(position);
                     if gets {
@@ -148,6 +168,7 @@ impl Mirror {
             }
         }
         memory.contact.store(Clock::system().now(), Ordering::Relaxed);
+        self.state.send_replace(state);
         tokio::select! {
             result = self.get(store, &mut live, memory), if gets => result,
             result = self.put(store, position, memory), if sends => result,

@@ -13,12 +13,13 @@ use crate::{Counter, Counters, Refusal, relay::Relay};
 
 pub(super) async fn page(State(relay): State<Arc<Relay>>) -> Response {
     let mut text = String::new();
-    write(&mut text, &relay.counters, &relay.slow_queries.count).expect("a string takes any text");
+    let overflows = &relay.dispatcher.counters().overflows;
+    write(&mut text, &relay.counters, &relay.slow_queries.count, overflows).expect("a string takes any text");
     plain(StatusCode::OK, text)
 }
 
 /// Metrics that strfry has too have its names, so that dashboards go on working.
-fn write(text: &mut String, counters: &Counters, slow_queries: &Counter) -> fmt::Result {
+fn write(text: &mut String, counters: &Counters, slow_queries: &Counter, overflows: &Counter) -> fmt::Result {
     let (received, sent) = (counters.received.get(), counters.sent.get());
     let reasons = Refusal::ALL.map(|reason| (reason.name(), counters.refused(reason).get()));
     family(
@@ -70,6 +71,7 @@ fn write(text: &mut String, counters: &Counters, slow_queries: &Counter) -> fmt:
         ("queries_failed_total", &counters.queries_failed),
         ("queries_slow_total", slow_queries),
         ("clients_disconnected_stalled_total", &counters.stalled),
+        ("clients_disconnected_overflow_total", overflows),
         ("clients_disconnected_idle_total", &counters.idle),
         ("clients_disconnected_violation_total", &counters.violations),
         ("clients_disconnected_memory_total", &counters.over_memory),
@@ -106,7 +108,13 @@ mod tests {
     #[test]
     fn relay_24_the_dashboard_shows_metrics_that_exist() {
         let mut text = String::new();
-        write(&mut text, &Counters::default(), &Counter::default()).unwrap();
+        write(
+            &mut text,
+            &Counters::default(),
+            &Counter::default(),
+            &Counter::default(),
+        )
+        .unwrap();
         let dashboard = include_str!("../../../../packaging/grafana.json");
         let words = dashboard.split(|character: char| !character.is_ascii_alphanumeric() && character != '_');
         let shown: Vec<_> = words

@@ -60,15 +60,15 @@ impl Policy for NoWords {
             let joins = |next: Option<char>| next.is_some_and(char::is_alphanumeric);
             !joins(before.chars().next_back()) && !joins(after.chars().next())
         };
-        let has = |word: &String| {
+        let has = |word: &&String| {
             content
                 .match_indices(word.as_str())
                 .any(|(at, _)| is_apart(word, at))
         };
-        if self.0.iter().any(has) {
+        if let Some(word) = self.0.iter().find(has) {
             return Answer::refuse(
-                Refusal::Policy,
-                "blocked: this relay does not take events with a word in this one",
+                Refusal::DeniedWord,
+                format!("blocked: this relay does not take events that contain `{word}`"),
             );
         }
         Answer::ACCEPT
@@ -89,7 +89,7 @@ impl Policy for Authenticated {
             return Answer::ACCEPT;
         }
         Answer::refuse(
-            Refusal::Policy,
+            Refusal::Unauthenticated,
             "auth-required: this relay takes events only from clients that have authenticated (NIP-42)",
         )
     }
@@ -114,7 +114,7 @@ impl Policy for ProofOfWork {
             return Answer::ACCEPT;
         }
         Answer::refuse(
-            Refusal::Policy,
+            Refusal::ProofOfWork,
             format!("pow: an event needs a difficulty of {least}, this has {bits} (NIP-13)"),
         )
     }
@@ -138,9 +138,10 @@ impl Policy for MaxAge {
         {
             return Answer::ACCEPT;
         }
+        let age = offered.now.saturating_sub(event.created_at());
         Answer::refuse(
-            Refusal::Policy,
-            format!("invalid: created_at is more than {max} seconds ago"),
+            Refusal::Age,
+            format!("invalid: created_at may be at most {max} seconds ago, this is {age}"),
         )
     }
 }
@@ -204,13 +205,17 @@ impl Policy for Rate {
             return Answer::ACCEPT;
         };
         let (mut max, now) = (self.per_minute, offered.now);
-        let (sender, name) = match self.stage {
-            Stage::BeforeSignature => (Sender::Address(client.address()), "your address"),
+        let (sender, name, reason) = match self.stage {
+            Stage::BeforeSignature => (
+                Sender::Address(client.address()),
+                "your address",
+                Refusal::AddressRate,
+            ),
             Stage::AfterSignature => {
                 let author = offered.event.pubkey();
                 let own = self.groups.of(&[author], |group| group.events_per_minute);
                 max = own.flatten().unwrap_or(max);
-                (Sender::Author(author), "an author")
+                (Sender::Author(author), "an author", Refusal::AuthorRate)
             }
         };
         if max == 0 {
@@ -229,7 +234,7 @@ impl Policy for Rate {
         let so_far = used.get(&sender).copied().map_or(0, left);
         if so_far + 60 > 60 * max {
             return Answer::refuse(
-                Refusal::Rate,
+                reason,
                 format!("rate-limited: {name} may send {max} events per minute, and this is one more"),
             );
         }

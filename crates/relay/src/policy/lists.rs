@@ -70,15 +70,18 @@ impl Policy for Listed {
                 return Answer::ACCEPT;
             }
             return Answer::refuse(
-                Refusal::Policy,
+                Refusal::DeniedAuthor,
                 "blocked: this relay does not take events of this author",
             );
         }
         if let Err(reason) = administration.check_kind(event.kind(), &event.owner()) {
-            return Answer::refuse(Refusal::Policy, reason);
+            return Answer::refuse(Refusal::DeniedKind, reason);
         }
         if administration.denies_event(&event.id()) {
-            return Answer::refuse(Refusal::Policy, "blocked: this relay does not take this event");
+            return Answer::refuse(
+                Refusal::DeniedEvent,
+                "blocked: this relay does not take this event",
+            );
         }
         Answer::ACCEPT
     }

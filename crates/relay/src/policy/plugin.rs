@@ -133,7 +133,7 @@ impl Plugin {
         Box::pin(async {
             decided.await.map_or_else(
                 |_| Verdict::Refuse {
-                    reason: Refusal::Policy,
+                    reason: Refusal::Plugin,
                     message: "error: the relay's write policy did not answer".into(),
                 },
                 Reply::verdict,
@@ -196,13 +196,13 @@ impl Reply {
         let (reason, message) = match self.action {
             Action::Accept => return Verdict::Accept,
             Action::Reject if self.msg.is_empty() => (
-                Refusal::Policy,
+                Refusal::Plugin,
                 "blocked: the relay's write policy refused this event".into(),
             ),
-            Action::Reject => (Refusal::Policy, self.msg.into()),
+            Action::Reject => (Refusal::Plugin, self.msg.into()),
             Action::ShadowReject => (Refusal::Hidden, "".into()),
             Action::Narrow => (
-                Refusal::Policy,
+                Refusal::Plugin,
                 "error: the relay's write policy gave an answer about reading".into(),
             ),
         };

@@ -4,7 +4,10 @@ use esker_nostr::Event;
 use esker_relay::Limits;
 use tokio::io::AsyncReadExt;
 
-use crate::support::{Raw, TestRelay, note, patiently, text, until};
+use crate::{
+    administration::send,
+    support::{Raw, TestRelay, note, patiently, text, until},
+};
 
 /// Events that are far larger together than the socket buffers of both sides.
 fn large() -> Vec<Event> {
@@ -93,6 +96,11 @@ async fn live_12_a_reader_that_live_events_overflow_is_disconnected_and_others_a
     }
     reader.lives().await;
     writer.lives().await;
+    let (_, metrics) = send(&relay, "GET /metrics HTTP/1.1", "").await;
+    assert!(
+        metrics.contains("\nesker_clients_disconnected_overflow_total 1\n"),
+        "{metrics}"
+    );
 }
 
 #[tokio::test]

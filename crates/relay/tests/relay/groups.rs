@@ -111,7 +111,7 @@ async fn relay_27_a_group_has_its_own_kinds_sizes_and_subscriptions() {
         "{reason}"
     );
     assert_eq!(
-        [Refusal::Size, Refusal::Policy].map(|reason| relay.counters.refused(reason).get()),
+        [Refusal::Size, Refusal::DeniedKind].map(|reason| relay.counters.refused(reason).get()),
         [2, 1]
     );
 

@@ -3,7 +3,7 @@
 use std::sync::{Arc, atomic::Ordering};
 
 use esker_relay::{
-    Limits, Policy,
+    Config, Limits, Policy,
     policy::{Answer, OfferedEvent, Stage},
 };
 use serde_json::{Value, json};
@@ -11,7 +11,7 @@ use tokio::io::AsyncReadExt;
 
 use crate::{
     gated::Gated,
-    support::{Raw, TestRelay, id, memory, note, patiently, until},
+    support::{Raw, TestRelay, config, id, memory, note, patiently, until},
 };
 
 /// Sends a request, and reads the response up to the end of the connection.
@@ -47,7 +47,7 @@ async fn relay_09_the_document_is_true_and_open_to_every_page() {
             assert_eq!(document["name"], "Test relay");
             assert_eq!(
                 document["supported_nips"],
-                json!([1, 9, 11, 40, 42, 45, 67, 70, 77, 86, 98])
+                json!([1, 9, 11, 17, 40, 42, 45, 59, 67, 70, 77, 86, 98])
             );
             assert_eq!(document["limitation"]["max_limit"], 77);
             assert_eq!(document["limitation"]["max_subscriptions"], 5);
@@ -158,9 +158,11 @@ async fn relay_09_the_health_check_fails_while_the_store_cannot_be_written() {
     let store = Gated::new();
     store.failing_inserts.store(true, Ordering::SeqCst);
     let relay = TestRelay::with_store(Limits::default(), store);
-    let (head, body) = get(&relay, "GET /healthz HTTP/1.1").await;
-    assert!(head.starts_with("http/1.1 503 "), "{head}");
-    assert_eq!(body, "the relay cannot store events\n");
+    for path in ["/healthz", "/readyz"] {
+        let (head, body) = get(&relay, &format!("GET {path} HTTP/1.1")).await;
+        assert!(head.starts_with("http/1.1 503 "), "{path}: {head}");
+        assert_eq!(body, "the relay cannot store events\n");
+    }
 }
 
 #[tokio::test]
@@ -378,5 +380,20 @@ async fn relay_24_the_counters_are_metrics_for_prometheus() {
         "# TYPE esker_connections_open gauge",
     ] {
         assert!(body.lines().any(|written| written == line), "{line}: {body}");
+    }
+}
+
+#[tokio::test]
+async fn relay_09_private_messages_are_supported_only_if_gift_wraps_are_private() {
+    for (kind, supported) in [(4, false), (1059, true)] {
+        let config = Config {
+            private_kinds: vec![kind],
+            ..config()
+        };
+        let relay = TestRelay::with_config(config, Arc::new(memory()));
+        let (_, document) = get(&relay, "GET / HTTP/1.1\r\nAccept: application/nostr+json").await;
+        let document: Value = serde_json::from_str(&document).unwrap();
+        let nips = document["supported_nips"].as_array().unwrap();
+        assert_eq!([17, 59].map(|nip| nips.contains(&json!(nip))), [supported; 2]);
     }
 }

@@ -5,10 +5,15 @@ use std::sync::Arc;
 use esker_nostr::{Event, EventFields, Filter, Keys};
 use esker_relay::{
     Config, Direction, Limits, Mirrored, Refusal,
-    policy::{MaxAge, NoWords, Rate},
+    policy::{MaxAge, NoWords, Plugin, Rate},
 };
 
-use crate::support::{NOW, TestRelay, config, memory, note, until};
+use crate::{
+    administration::{OPERATOR, coordination, send},
+    plugins::{PATIENT, PROGRAM, write},
+    support::{NOW, TestRelay, config, memory, note, until},
+    work::sign_in,
+};
 
 fn mirror(of: &TestRelay, direction: Direction, filter: &str) -> Mirrored {
     Mirrored {
@@ -23,6 +28,7 @@ fn mirror(of: &TestRelay, direction: Direction, filter: &str) -> Mirrored {
 fn with_mirror(mirror: Mirrored) -> Config {
     Config {
         mirrors: vec![mirror],
+        operators: vec![Keys::from_seed(OPERATOR).public()],
         ..config()
     }
 }
@@ -30,6 +36,12 @@ fn with_mirror(mirror: Mirrored) -> Config {
 /// Waits until a relay's store has an event.
 async fn gets(relay: &TestRelay, event: &Event) {
     until(async || relay.store.contains(vec![event.id()]).await.unwrap() == [true]).await;
+}
+
+/// Waits until the page for operators shows this state of a mirror.
+async fn shows(relay: &TestRelay, state: &str) {
+    let request = format!("GET /admin/work HTTP/1.1\r\n{}", sign_in(relay, OPERATOR).await);
+    until(async || send(relay, &request, "").await.1.contains(state)).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -91,7 +103,9 @@ async fn relay_29_a_mirror_has_a_direction_a_filter_and_the_relays_own_rules() {
     gets(&relay, &last).await;
     assert_eq!(relay.store.stats().await.unwrap().events, 3);
     // The refusals are counted.
-    assert!(relay.counters.refused(Refusal::Policy).get() >= 4);
+    for reason in [Refusal::DeniedAuthor, Refusal::DeniedWord] {
+        assert!(relay.counters.refused(reason).get() >= 2, "{reason:?}");
+    }
     let [sent] = other.store.contains(vec![mine.id()]).await.unwrap()[..] else {
         panic!("one answer")
     };
@@ -180,4 +194,72 @@ async fn relay_29_an_event_that_the_other_relay_cannot_take_stops_no_other() {
     relay.store(std::slice::from_ref(&live)).await;
     gets(&other, &live).await;
     assert_eq!(other.store.contains(vec![large.id()]).await.unwrap(), [false]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn relay_29_operators_see_the_state_of_a_mirror() {
+    let mut other = TestRelay::start();
+    let config = Config {
+        coordination: Some(coordination()),
+        ..with_mirror(mirror(&other, Direction::Down, "{}"))
+    };
+    let leader = TestRelay::with_config(config.clone(), Arc::new(memory()));
+    shows(&leader, "up to date").await;
+    let second = TestRelay::with_config(config, Arc::clone(&leader.store));
+    shows(&second, "only the leading node").await;
+    other.stop();
+    shows(&leader, "interrupted: ").await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn relay_29_a_relay_that_cannot_compare_gives_its_new_events() {
+    let other = TestRelay::with_limits(Limits {
+        reconciliations: 0,
+        ..Limits::default()
+    });
+    let config = with_mirror(mirror(&other, Direction::Down, "{}"));
+    let relay = TestRelay::with_config(config, Arc::new(memory()));
+    shows(&relay, "older events are not mirrored: ").await;
+    let new = note(1, 0, "new");
+    other.store(std::slice::from_ref(&new)).await;
+    gets(&relay, &new).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn relay_29_each_direction_has_its_plugin_also_after_a_restart() {
+    let folder = tempfile::tempdir().unwrap();
+    // Each accepts only the events whose content is its name.
+    let [plugin_down, plugin_up] = ["down", "up"].map(|name| {
+        let path = folder.path().join(name);
+        write(&path, &PROGRAM.replace("yes", name));
+        Some(Plugin::start(&format!("node {}", path.display()), PATIENT))
+    });
+    let other = TestRelay::start();
+    let config = with_mirror(Mirrored {
+        plugin_down,
+        plugin_up,
+        ..mirror(&other, Direction::Both, "{}")
+    });
+    let mut relay = TestRelay::with_config(config.clone(), Arc::new(memory()));
+    shows(&relay, "up to date").await;
+    for (ago, restarts) in [(1, false), (2, true), (3, false)] {
+        if restarts {
+            relay.stop();
+            (&mut relay.running).await.unwrap();
+        }
+        // The first of each stays where it is.
+        let ours = [note(1, ago, "down"), note(1, ago, "up")];
+        let theirs = [note(2, ago, "up"), note(2, ago, "down")];
+        relay.store(&ours).await;
+        other.store(&theirs).await;
+        if restarts {
+            relay = TestRelay::with_config(config.clone(), Arc::clone(&relay.store));
+            shows(&relay, "up to date").await;
+        }
+        for (to, [refused, accepted]) in [(&other, ours), (&relay, theirs)] {
+            gets(to, &accepted).await;
+            assert_eq!(to.store.contains(vec![refused.id()]).await.unwrap(), [false]);
+        }
+        assert!(relay.counters.refused(Refusal::Plugin).get() > 0);
+    }
 }

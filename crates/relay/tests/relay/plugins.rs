@@ -14,7 +14,7 @@ use serde_json::{Value, json};
 use crate::support::{Client, TestRelay, memory, note, text, until};
 
 /// A program in the style of strfry's documentation. The content of an event tells it what to do.
-const PROGRAM: &str = r#"#!/usr/bin/env node
+pub(crate) const PROGRAM: &str = r#"#!/usr/bin/env node
 console.log("the policy is ready");
 const rl = require("readline").createInterface({ input: process.stdin, output: process.stdout, terminal: false });
 rl.on("line", (line) => {
@@ -37,7 +37,7 @@ rl.on("line", (line) => {
 });
 "#;
 
-fn write(path: &Path, program: &str) {
+pub(crate) fn write(path: &Path, program: &str) {
     fs::write(path, program).unwrap();
     fs::set_permissions(path, fs::Permissions::from_mode(0o755)).unwrap();
 }
@@ -47,7 +47,7 @@ fn relay(command: &str, timeout: Duration) -> TestRelay {
     TestRelay::with_policies(esker_relay::Limits::default(), Arc::new(memory()), vec![plugin])
 }
 
-const PATIENT: Duration = Duration::from_mins(1);
+pub(crate) const PATIENT: Duration = Duration::from_mins(1);
 
 #[tokio::test]
 async fn relay_23_a_program_for_strfry_decides_about_events() {
@@ -101,7 +101,7 @@ async fn recovers(relay: &TestRelay, client: &mut Client, author: u64) {
         ago += 1;
         tokio::task::yield_now().await;
     }
-    assert!(relay.counters.refused(Refusal::Policy).get() > 0);
+    assert!(relay.counters.refused(Refusal::Plugin).get() > 0);
 }
 
 #[tokio::test]

@@ -12,7 +12,7 @@ use crate::{
 };
 
 /// Signs in, and gives the header for further requests.
-async fn sign_in(relay: &TestRelay, signer: u64) -> String {
+pub(crate) async fn sign_in(relay: &TestRelay, signer: u64) -> String {
     let session = format!("http://{}/admin/session", relay.address);
     let authorization = authorization(signer, &session, "POST", "");
     let (head, _) = send(

@@ -4,7 +4,7 @@ use std::{collections::HashMap, fmt::Write, sync::Arc};
 
 use axum::{body::Bytes, extract::State, response::Response};
 use esker_coord_api::{DeadPage, Inspection, Job, Outbox, Queue, QueueInspection, QueueOptions, Result};
-use esker_events_sync::Direction;
+use esker_events_sync::{Direction, MirrorState};
 use hyper::StatusCode;
 
 use super::{
@@ -30,13 +30,20 @@ pub(super) async fn page(State(relay): State<Arc<Relay>>, Operator(by): Operator
 
 async fn body(relay: &Relay, is_admin: bool) -> Result<String> {
     let now = relay.clock.now();
-    let mirrors = relay.mirrors.iter().map(|mirror| {
+    let mirrors = relay.mirrors.iter().enumerate().map(|(index, mirror)| {
         let direction = match mirror.direction {
             Direction::Down => "gets its events",
             Direction::Up => "sends it events",
             Direction::Both => "gets and sends events",
         };
-        row(&mirror.url, direction)
+        let state = match relay.mirror_states.get(index) {
+            None => "only the leading node runs it and shows its state".into(),
+            Some(MirrorState::Comparing) => "catching up".into(),
+            Some(MirrorState::UpToDate) => "up to date".into(),
+            Some(MirrorState::OnlyNew(reason)) => format!("older events are not mirrored: {reason}"),
+            Some(MirrorState::Interrupted(error)) => format!("interrupted: {error}"),
+        };
+        row(&mirror.url, &format!("{direction}; {}", excerpt(&state, 300)))
     });
     let mut html = section("Mirrors", mirrors);
     let slow = relay.slow_queries.past().into_iter().map(|slow| {
