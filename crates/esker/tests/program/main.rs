@@ -8,6 +8,7 @@ mod configuration;
 mod coordination;
 mod copying;
 mod crash;
+mod embedding;
 mod events_on_postgres;
 mod files;
 mod following;

@@ -2,7 +2,7 @@
 
 #![allow(clippy::unwrap_used)]
 
-use std::{collections::HashSet, sync::Arc};
+use std::{env, sync::Arc};
 
 use esker_events_api::{EventStore, Options, Outcome, Rejection};
 use esker_events_postgres::{DatabaseOptions, PostgresStore};
@@ -21,6 +21,11 @@ async fn relay(url: &str) -> (Arc<dyn EventStore>, Arc<Log>) {
 fn event(author: u64, kind: u16, at: i64, tags: &[[&str; 2]]) -> Arc<Event> {
     let tags: Vec<_> = tags.iter().map(|tag| tag.to_vec()).collect();
     Arc::new(Keys::from_seed(author).sign(kind, at, &tags, ""))
+}
+
+/// The rounds of each race: 60, or as many as `ESKER_TEST_RACES` says.
+fn races() -> i64 {
+    env::var("ESKER_TEST_RACES").map_or(60, |rounds| rounds.parse().unwrap())
 }
 
 async fn everything(store: &Arc<dyn EventStore>) -> usize {
@@ -73,27 +78,17 @@ async fn store_w01_relays_that_race_leave_one_version() {
         relay(&database.url()).await.0,
         relay(&database.url()).await.0,
     ];
-    let race = |relay: usize| {
-        let store = relays[relay].clone();
-        async move {
-            for at in 0..60 {
-                // Each relay offers its own version of every second.
-                store
-                    .insert(event(1, 30_000, at, &[["d", "x"], ["t", &relay.to_string()]]))
-                    .await;
-            }
+    for at in 0..races() {
+        // Each relay offers its own version of this second, and the lowest id wins.
+        let versions = ["a", "b", "c"].map(|tag| event(1, 30_000, at, &[["d", "x"], ["t", tag]]));
+        let offer = |relay: usize| relays[relay].insert(versions[relay].clone());
+        tokio::join!(offer(0), offer(1), offer(2));
+        let winner = versions.iter().min_by_key(|version| version.id()).unwrap();
+        for relay in &relays {
+            let left = relay.query(Arc::from([Filter::default()])).await.unwrap();
+            assert_eq!(left, [winner.json().clone()], "round {at}");
         }
-    };
-    tokio::join!(race(0), race(1), race(2));
-    let newest: HashSet<_> = (0..3)
-        .map(|relay| event(1, 30_000, 59, &[["d", "x"], ["t", &relay.to_string()]]).id())
-        .collect();
-    let left = relays[0].query(Arc::from([Filter::default()])).await.unwrap();
-    let [left] = &left[..] else {
-        panic!("{} versions", left.len())
-    };
-    let left = Event::from_canonical(left.clone()).unwrap();
-    assert_eq!(Some(&left.id()), newest.iter().min());
+    }
     assert_eq!(relays[0].stats().await.unwrap().events, 1);
 }
 
@@ -101,7 +96,7 @@ async fn store_w01_relays_that_race_leave_one_version() {
 async fn store_d04_a_deletion_and_its_event_race_and_the_event_loses() {
     let database = Database::new();
     let (one, two) = (relay(&database.url()).await.0, relay(&database.url()).await.0);
-    for at in 0..60 {
+    for at in 0..races() {
         let note = event(1, 1, at, &[]);
         let deletion = event(1, 5, at, &[["e", &note.id().to_string()]]);
         let (stored, deleted) = tokio::join!(one.insert(note.clone()), two.insert(deletion));
@@ -112,8 +107,40 @@ async fn store_d04_a_deletion_and_its_event_race_and_the_event_loses() {
         assert_eq!(deleted, Outcome::Stored);
         assert_eq!(one.contains(vec![note.id()]).await.unwrap(), [false]);
     }
-    let vanish = event(1, 62, 100, &[["relay", "ALL_RELAYS"]]);
-    let late = event(1, 1, 99, &[]);
-    tokio::join!(one.insert(vanish), two.insert(late));
-    assert_eq!(everything(&one).await, 1, "the request alone");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn store_d07_a_request_to_vanish_and_an_event_race_and_the_event_loses() {
+    let database = Database::new();
+    let (one, two) = (relay(&database.url()).await.0, relay(&database.url()).await.0);
+    for author in 1..=races().unsigned_abs() {
+        let vanish = event(author, 62, 100, &[["relay", "ALL_RELAYS"]]);
+        tokio::join!(one.insert(vanish.clone()), two.insert(event(author, 1, 99, &[])));
+        let left = one.query(Arc::from([Filter::default().authors([vanish.pubkey()])]));
+        assert_eq!(left.await.unwrap(), [vanish.json().clone()], "round {author}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn store_l03_a_position_commits_with_the_callers_transaction_or_not_at_all() {
+    let database = Database::new();
+    let store = PostgresStore::open(&database.url(), Options::default(), DatabaseOptions::default())
+        .await
+        .unwrap();
+    store.insert(event(1, 1, 1, &[])).await;
+    let end = store.log().end().await.unwrap();
+    let saved = async || store.log().position_of("bot".into()).await.unwrap();
+    for commits in [false, true] {
+        let mut transaction = store.database().begin().await.unwrap();
+        PostgresStore::save_position_in(&mut transaction, "bot", end)
+            .await
+            .unwrap();
+        assert_eq!(saved().await, None);
+        if commits {
+            transaction.commit().await.unwrap();
+        } else {
+            transaction.rollback().await.unwrap();
+        }
+        assert_eq!(saved().await, commits.then_some(end));
+    }
 }

@@ -235,3 +235,26 @@ async fn tag_rows_are_written_without_a_reader() {
         assert!(began.elapsed() < Duration::from_secs(20), "{time} events, no row");
     }
 }
+
+#[tokio::test]
+async fn store_l03_a_position_commits_with_the_callers_write_or_not_at_all() {
+    let shared = Shared::open(0);
+    shared.events.insert(note(1)).await;
+    let log = shared.events.log();
+    let end = log.end().await.unwrap();
+    for commits in [false, true] {
+        let work = move |savepoint: &mut Savepoint<'_>| -> Result<(), Failure> {
+            SqliteStore::save_position_in(savepoint, "bot", end)?;
+            if commits {
+                Ok(())
+            } else {
+                Err("the work failed".into())
+            }
+        };
+        assert_eq!(shared.database.write(work).await.is_ok(), commits);
+        assert_eq!(
+            log.position_of("bot".into()).await.unwrap(),
+            commits.then_some(end)
+        );
+    }
+}

@@ -468,3 +468,52 @@ async fn relay_10_nothing_of_a_banned_author_is_left_by_events_on_their_way() {
     let mut client = relay.connect().await;
     until(async || client.req("all", "{}").await.is_empty()).await;
 }
+
+#[tokio::test]
+async fn relay_10_decisions_are_listed_until_their_own_method_takes_them_back() {
+    let relay = alone();
+    let event = note(1, 0, "hello");
+    for (subject, field, entry) in [
+        ("event", "id", id(&event)),
+        ("pubkey", "pubkey", event.pubkey().to_string()),
+    ] {
+        let (listed, empty) = (json!([{ field: entry, "reason": "why" }]), json!([]));
+        for (verb, allowed, banned) in [
+            ("allow", &listed, &empty),
+            ("unban", &listed, &empty),
+            ("unallow", &empty, &empty),
+            ("ban", &empty, &listed),
+            ("unallow", &empty, &listed),
+            ("unban", &empty, &empty),
+        ] {
+            ask(&relay, &format!("{verb}{subject}"), json!([entry, "why"])).await;
+            for (list, expected) in [("allowed", allowed), ("banned", banned)] {
+                let method = format!("list{list}{subject}s");
+                assert_eq!(
+                    &ask(&relay, &method, json!([])).await,
+                    expected,
+                    "{method} after {verb}"
+                );
+            }
+            let (is_taken, reason) = relay.connect().await.publish(&event).await;
+            assert!(is_taken || *banned == listed, "{verb}{subject}: {reason}");
+        }
+    }
+    for (method, denied) in [("disallowkind", json!([7])), ("allowkind", json!([]))] {
+        ask(&relay, method, json!([7])).await;
+        assert_eq!(ask(&relay, "listdisallowedkinds", json!([])).await, denied);
+    }
+}
+
+#[tokio::test]
+async fn relay_10_the_document_has_the_changed_description_and_icon() {
+    let relay = alone();
+    for (field, text) in [
+        ("description", "For friends."),
+        ("icon", "https://relay.example/icon.png"),
+    ] {
+        ask(&relay, &format!("changerelay{field}"), json!([text])).await;
+        let (_, document) = send(&relay, "GET / HTTP/1.1\r\nAccept: application/nostr+json", "").await;
+        assert_eq!(serde_json::from_str::<Value>(&document).unwrap()[field], text);
+    }
+}

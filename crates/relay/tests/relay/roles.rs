@@ -8,6 +8,7 @@ use serde_json::{Value, json};
 use crate::{
     administration::{OPERATOR, alone, ask, authorization, call_as, cookie, coordination, node, send},
     support::{TestRelay, memory, note, until},
+    work::sign_in,
 };
 
 const MODERATOR: u64 = 101;
@@ -155,4 +156,21 @@ async fn relay_32_the_pages_have_the_same_rights() {
     assert!(post(&admin, "/admin/undo", "change=2").await.0);
     // Whoever loses the role is out at once.
     assert!(settings(&moderator).await.contains("Sign in"));
+}
+
+#[tokio::test]
+async fn relay_32_an_edited_role_keeps_its_methods_until_they_are_taken() {
+    let relay = alone();
+    ask(&relay, "createrole", json!(["scribe", "Scribe"])).await;
+    ask(&relay, "assignrole", json!([key(1), "scribe"])).await;
+    for holder in ["scribe".to_owned(), key(1)] {
+        ask(&relay, "assignmethod", json!([holder, "allowkind"])).await;
+        ask(&relay, "editrole", json!(["scribe", "Clerk", "Sorts kinds"])).await;
+        assert_eq!(refusal(1, &relay, "allowkind", json!([1])).await, None);
+        ask(&relay, "unassignmethod", json!([holder, "allowkind"])).await;
+        assert!(refusal(1, &relay, "allowkind", json!([1])).await.is_some());
+    }
+    let admin = sign_in(&relay, OPERATOR).await;
+    let (_, page) = send(&relay, &format!("GET /admin/settings HTTP/1.1\r\n{admin}"), "").await;
+    assert!(page.contains("Clerk: Sorts kinds"), "{page}");
 }
