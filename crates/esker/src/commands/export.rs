@@ -19,10 +19,14 @@ use crate::{
 Each line is the canonical JSON of an event, newest first. Ctrl-C ends the file after a whole line. With --json, \
 a report is printed to standard error. Only you can read the file. `esker backup` copies the whole store, queues included.
 
+To continue an interrupted export, write a second file with a filter whose `until` is the `created_at` of the last line. Some events \
+of that second are then in both files, and an import stores them once.
+
 Examples:
   esker export                      all events, to standard output
   esker export events.jsonl.zst     compressed if it ends with .gz or .zst
   esker export --filter '{\"kinds\":[0,3]}' people.jsonl
+  esker export --filter '{\"until\":1700000000}' rest.jsonl
   esker export | esker import --store sqlite:copy.db -")]
 pub(crate) struct Export {
     /// The file to write; `-` is standard output

@@ -24,14 +24,16 @@ use report::Report;
 /// Arguments of `import`.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
-Reads one event per line, as strfry, nostr-rs-relay and `esker export` write them. Invalid lines are reported and \
+Reads one event per line, as `strfry export` and `esker export` write them. Invalid lines are reported and \
 skipped, and the exit code is then 3. Replaced, deleted and expired events are not stored. `removed` counts the events that \
 left the store because a newer version or a deletion was stored after them, also within this import. Ctrl-C stops the import \
-after it has stored what it has read.
+after it has stored what it has read. To continue, run it again: events that are stored already are skipped.
 
 Examples:
   esker import backup.jsonl.zst
   strfry export | esker import -
+  sqlite3 nostr.db 'SELECT content FROM event WHERE hidden IS NOT 1' |
+    esker import -                            from nostr-rs-relay
   esker import --rejects rejects.jsonl a.jsonl b.jsonl.gz
   esker import --no-verify trusted.jsonl      twice as fast, for events that
                                               a relay has already checked")]

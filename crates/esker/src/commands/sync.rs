@@ -20,7 +20,8 @@ use report::Report;
 #[command(after_help = "\
 Both relays compare fingerprints of their events, so little is sent if they are almost equal. The other relay must support \
 NIP-77. Every event is checked before it is stored. A lost connection is made again, and the work continues where it was. \
-The command also works while a relay serves the store. Encrypted messages take part only if a filter names their kinds.
+The command also works while a relay serves the store. Encrypted messages take part only if a filter names their kinds. \
+The command does not authenticate (NIP-42), so it gets only the events that the other relay shows to everybody.
 
 Examples:
   esker sync wss://relay.example.com             get what is missing here
