@@ -53,6 +53,19 @@ impl Keys {
         let json = draft.seal(id, sig.as_byte_array());
         Event::from_canonical(json).expect("a sealed draft is canonical JSON")
     }
+    /// Makes an event as [`sign`](Self::sign) does, with zeros for its signature. That is many times faster, and enough for tests of
+    /// stores, which leave signatures to their callers.
+    pub fn unsigned<S: AsRef<str>>(
+        &self,
+        kind: u16,
+        created_at: i64,
+        tags: &[Vec<S>],
+        content: &str,
+    ) -> Event {
+        let draft = Draft::unsealed(&self.public.0, kind, created_at, tags, content);
+        let id = draft.id();
+        Event::from_canonical(draft.seal(id, &[0; 64])).expect("a sealed draft is canonical JSON")
+    }
 }
 
 /// Shows only the public key.

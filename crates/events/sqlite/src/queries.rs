@@ -37,7 +37,7 @@ pub(crate) enum Ended {
     Full,
     /// The time was over, after some events.
     OutOfTime,
-    /// The snapshot is too old for the tag rows in memory, or the walks need more statements than allowed. Continue on a new one.
+    /// The snapshot is too old for the tag rows in memory, or the work is too much for this thread. Continue on a new one.
     Stale,
 }
 

@@ -17,7 +17,7 @@ mod waiting;
 
 pub use waiting::WAITING_ROW_BYTES;
 
-use std::sync::{PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
+use std::sync::{Mutex, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
 
 use esker_db_sqlite::{Error, rusqlite::Connection};
 use esker_nostr::Canonical;
@@ -46,6 +46,8 @@ pub(crate) struct TagCache {
     secret: Secret,
     pub(crate) heads: Heads,
     rows: RwLock<Rows>,
+    /// Held while rows are derived, so that the first queries after a start do not all do the same work.
+    deriving: Mutex<()>,
 }
 
 #[derive(Debug, Default)]
@@ -64,6 +66,7 @@ impl TagCache {
             secret,
             heads: Heads::new(head_bytes),
             rows: RwLock::default(),
+            deriving: Mutex::default(),
         }
     }
 
@@ -99,10 +102,11 @@ impl TagCache {
         if !self.is_behind(last) {
             return Ok(());
         }
+        let _turn = self.deriving.lock().unwrap_or_else(PoisonError::into_inner);
         let slices = Slices::read(sql)?;
         let from = self.read().derived_to.unwrap_or(0).max(slices.least());
         let derived = derive_rows(sql, from, last, self.secret)?;
-        let complete = i64::try_from(derived.len()).unwrap_or(i64::MAX) == last - from;
+        let complete = i64::try_from(derived.len()).unwrap_or(i64::MAX) >= last - from;
         let mut rows = self.write();
         rows.slices.resize_with(SLICES, Waiting::default);
         rows.give_up(slices.complete_to.iter().copied().enumerate());

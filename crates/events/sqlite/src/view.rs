@@ -38,6 +38,8 @@ pub(crate) struct View<'c> {
     tag_cache: &'c TagCache,
     /// `None` unless the operation is a query.
     cached: Option<Cached<'c>>,
+    /// False on a thread that others wait for, because to derive the tag rows of many new events can take long.
+    pub(crate) may_derive: bool,
     /// The newest committed `seq`.
     pub(crate) last: i64,
     /// Events that expire at this time or before are hidden.
@@ -62,6 +64,7 @@ impl<'c> View<'c> {
             secret,
             tag_cache,
             cached: cached.transpose()?,
+            may_derive: true,
             last,
             expired_by: (scope == Scope::Visible && options.hide_expired).then(|| options.clock.now()),
             vanishing: match scope {
@@ -111,8 +114,11 @@ impl<'c> View<'c> {
     }
 
     /// The keys of the rows with these tags and kinds that are not in the file yet. `None` if the snapshot is too old for the rows
-    /// in memory.
+    /// in memory, or if rows are missing there that this thread may not derive.
     pub(crate) fn waiting(&self, tags: &[i64], kinds: Option<&[u16]>) -> Result<Option<Vec<Key>>, Error> {
+        if !self.may_derive && self.tag_cache.is_behind(self.last) {
+            return Ok(None);
+        }
         self.tag_cache.derive(self.sql, self.last)?;
         Ok(self.tag_cache.gather(self.last, self.slices()?, tags, kinds))
     }

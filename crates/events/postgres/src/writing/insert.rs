@@ -27,9 +27,10 @@ impl Call for Insert {
     /// Writes take turns, so a second batch would only wait, and grow no larger.
     const IN_FLIGHT: usize = 1;
 
+    /// An event counts half, because a turn has several round trips, which more events should share.
     fn weight(&self) -> usize {
         let weights = self.events.iter().map(|event| 1 + event.json().len() / BYTES);
-        weights.sum()
+        weights.sum::<usize>().div_ceil(2)
     }
 
     async fn run(_: &Database, calls: &[&Self]) -> Result<Vec<Vec<Outcome>>, Error> {

@@ -77,7 +77,7 @@ impl<T, F: FnMut(&mut T, i64, Bytes) -> Take> Work<T, F> {
             event_cache,
             ..
         } = &self.writer;
-        let view = View::new(
+        let mut view = View::new(
             snapshot.connection(),
             tag_cache,
             event_cache,
@@ -85,18 +85,14 @@ impl<T, F: FnMut(&mut T, i64, Bytes) -> Take> Work<T, F> {
             self.scope,
             options,
         )?;
-        // To derive the rows of many new events can take long.
-        self.ended = if thread == Thread::Caller && tag_cache.is_behind(view.last) {
-            Ended::Stale
-        } else {
-            let take = |seq, event| (self.take)(&mut self.value, seq, event);
-            let statements = match thread {
-                Thread::Caller => FEW as u64,
-                Thread::Reader => u64::MAX,
-            };
-            let allowance = Allowance { time, statements };
-            execute(&view, &mut self.progress, allowance, &mut self.cost, take)?
+        view.may_derive = thread == Thread::Reader;
+        let statements = match thread {
+            Thread::Caller => FEW as u64,
+            Thread::Reader => u64::MAX,
         };
+        let allowance = Allowance { time, statements };
+        let take = |seq, event| (self.take)(&mut self.value, seq, event);
+        self.ended = execute(&view, &mut self.progress, allowance, &mut self.cost, take)?;
         if self.ended != Ended::Stale || self.progress.after.is_some() {
             // Later events are not part of the result.
             self.progress.as_of.get_or_insert(view.last);

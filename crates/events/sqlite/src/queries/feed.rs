@@ -7,7 +7,7 @@ use crate::{
     keys::Key,
     queries::{
         plan::Walks,
-        walk::{Cost, Range, read_keys_with_author},
+        walk::{Cost, Range, pick_keys},
     },
     view::View,
 };
@@ -28,10 +28,10 @@ pub(crate) struct Feed {
 /// One kind's walk.
 #[derive(Debug)]
 struct Slot {
-    below: Key,
+    /// The walk continues below this key; `None` at its end.
+    below: Option<Key>,
     /// The picked keys that were not given yet, newest last.
     keys: Vec<Key>,
-    ended: bool,
 }
 
 /// The result of a feed's next step.
@@ -53,9 +53,8 @@ impl Feed {
         let slots = kinds
             .iter()
             .map(|_| Slot {
-                below: range.below,
+                below: Some(range.below),
                 keys: Vec::new(),
-                ended: false,
             })
             .collect();
         Self {
@@ -85,35 +84,21 @@ impl Feed {
 
     /// The next key of one kind.
     pub(crate) fn next(&mut self, sql: &Connection, slot: usize, cost: &mut Cost) -> Result<Refill, Error> {
-        let mut page = Vec::new();
         loop {
-            let Slot { below, keys, ended } = &mut self.slots[slot];
+            let Slot { below, keys } = &mut self.slots[slot];
             if let Some(key) = keys.pop() {
                 return Ok(Refill::Key(key));
             }
-            if *ended {
+            let Some(range) = below.map(|below| Range { below, ..self.range }) else {
                 return Ok(Refill::Ended);
-            }
-            page.clear();
-            let range = Range {
-                below: *below,
-                since: self.range.since,
             };
-            read_keys_with_author(sql, self.kinds[slot], range, PAGE, &mut page, cost)?;
-            *ended = page.len() < PAGE;
-            if let Some((last, _)) = page.last() {
-                *below = *last;
-            }
-            keys.extend(
-                page.iter()
-                    .rev()
-                    .filter(|(_, author)| self.authors.binary_search(author).is_ok())
-                    .map(|(key, _)| *key),
-            );
-            self.scanned += page.len() as u64;
+            let rows_before = cost.rows;
+            *below = pick_keys(sql, self.kinds[slot], &self.authors, range, PAGE, keys, cost)?;
+            keys.reverse();
+            self.scanned += cost.rows - rows_before;
             self.picked += keys.len() as u64;
             let searches = self.authors.len().saturating_mul(self.kinds.len());
-            if !*ended && too_expensive(self.scanned, self.picked, self.wanted, searches) {
+            if below.is_some() && too_expensive(self.scanned, self.picked, self.wanted, searches) {
                 return Ok(Refill::TooExpensive);
             }
         }

@@ -99,27 +99,30 @@ pub(crate) fn read_keys(
     }
 }
 
-/// As [`read_keys`] for one kind, with each event's author.
-pub(crate) fn read_keys_with_author(
+/// Reads up to `limit` rows of one kind, and adds the keys of these authors, who are sorted, to `keys`. Gives the key of the last
+/// row, unless there were fewer.
+pub(crate) fn pick_keys(
     sql: &Connection,
     kind: u16,
+    authors: &[i64],
     range: Range,
     limit: usize,
-    keys: &mut Vec<(Key, i64)>,
+    keys: &mut Vec<Key>,
     cost: &mut Cost,
-) -> Result<(), Error> {
-    read(
-        sql,
-        BY_KIND_WITH_AUTHOR,
-        &[kind.into()],
-        range,
-        limit,
-        cost,
-        |row| {
-            keys.push((key(row)?, row.get(3)?));
-            Ok(())
-        },
-    )
+) -> Result<Option<Key>, Error> {
+    let (mut rows, mut last) = (0, None);
+    let each = |row: &Row<'_>| {
+        if authors.binary_search(&row.get(3)?).is_ok() {
+            keys.push(key(row)?);
+        }
+        rows += 1;
+        if rows == limit {
+            last = Some(key(row)?);
+        }
+        Ok(())
+    };
+    read(sql, BY_KIND_WITH_AUTHOR, &[kind.into()], range, limit, cost, each)?;
+    Ok(last)
 }
 
 /// Runs one of the walks' statements to its end; `leading` are the values of its leading columns.

@@ -81,6 +81,9 @@ fn same<T: PartialEq + Debug>(what: &str, engine: &T, memory: &T) -> Verdict {
 }
 
 fn same_events(what: &str, engine: &[Bytes], memory: &[Bytes]) -> Verdict {
+    if engine == memory {
+        return Ok(());
+    }
     let ids = |events: &[Bytes]| {
         events
             .iter()
@@ -88,11 +91,7 @@ fn same_events(what: &str, engine: &[Bytes], memory: &[Bytes]) -> Verdict {
             .collect::<Vec<_>>()
     };
     same(what, &ids(engine), &ids(memory))?;
-    if engine == memory {
-        Ok(())
-    } else {
-        Err(format!("{what}: the bytes differ"))
-    }
+    Err(format!("{what}: the bytes differ"))
 }
 
 fn answered<T>(answer: Result<T, Error>) -> Result<T, String> {

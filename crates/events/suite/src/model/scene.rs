@@ -7,7 +7,7 @@ use esker_nostr::{Event, EventFields, EventId, Filter, SortedList, TagCondition,
 use esker_testing::random::Random;
 
 use crate::{
-    events::{event, key, pubkey},
+    events::{key, keys, pubkey},
     world::{NOW, RELAY},
 };
 
@@ -108,13 +108,8 @@ impl Scene {
             tags.push(vec!["expiration".into(), at.to_string()]);
         }
         let content = random.some(4, |random| random.pick(WORDS)).join(" ");
-        let event = event(
-            random.below(self.authors),
-            kind,
-            self.time(random),
-            &tags,
-            &content,
-        );
+        let event =
+            Arc::new(keys(random.below(self.authors)).unsigned(kind, self.time(random), &tags, &content));
         self.made.push(event.clone());
         event
     }
