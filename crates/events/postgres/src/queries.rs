@@ -138,7 +138,8 @@ impl Selection {
         let texts = self.texts(source, &candidates.keys, wanted).await?;
         let (before, read) = (self.progress.after, texts.len());
         round.more = !self.take(&candidates, texts, wanted, &mut round.events);
-        if round.events.len() * 2 < read {
+        // The candidates of a feed that ended early were not refused, but left for the next round.
+        if round.events.len() * 2 < read && !candidates.are_picked {
             self.factor = self.factor.saturating_mul(4).min(CANDIDATES);
         }
         // A longer walk would not help a feed that was picked out of the newest events.
@@ -162,6 +163,7 @@ impl Selection {
     async fn candidates(&self, source: &mut Source<'_>, wanted: Wanted) -> Result<Option<Candidates>, Error> {
         let mut parameters = Parameters::default();
         let (mut walks, mut limits) = (Vec::new(), Vec::new());
+        let mut are_picked = false;
         let mut ends = vec![None; self.progress.filters.len()];
         for (index, filter) in self.progress.filters.iter().enumerate() {
             let range = Range::after(self.progress.after, filter.since, filter.until);
@@ -174,7 +176,9 @@ impl Selection {
             let limit = self.scaled(wanted.events.min(remaining), CANDIDATES) + 1;
             for walk in self.best_way(source, filter, range).await? {
                 let feed = self.picks.then(|| walk.feed(range, limit, &mut parameters));
-                let keys = feed.flatten().unwrap_or_else(|| {
+                let feed = feed.flatten();
+                are_picked |= feed.is_some();
+                let keys = feed.unwrap_or_else(|| {
                     let newest = walk.newest(range, limit, &mut parameters);
                     format!(
                         "SELECT array_agg(time), array_agg(id_order), array_agg(seq), NULL::bigint, NULL::bigint \
@@ -209,6 +213,7 @@ impl Selection {
             newest_offset: rows.first().map_or(0, |row| row.get(1)),
             keys,
             ends,
+            are_picked,
         }))
     }
 
@@ -287,6 +292,7 @@ impl Selection {
             newest_offset,
             keys,
             ends,
+            ..
         } = candidates;
         let as_of = *self.progress.as_of.get_or_insert(*newest_offset);
         let next = keys.get(texts.len());
@@ -354,6 +360,8 @@ struct Candidates {
     /// For each filter, the sort key at which its walks ended for now. Later ones may be missing, and others with this one. `None` if
     /// the filter can give no more events.
     ends: Vec<Option<(i64, i64)>>,
+    /// True if some were picked out of the events of all authors.
+    are_picked: bool,
 }
 
 /// The end of a walk that has found everything.

@@ -61,12 +61,16 @@ impl Range {
     }
 }
 
-/// From this number of paths on, a first pass over their newest rows finds the time from which the second one reads.
+/// From this number of paths on, a first pass over their two newest rows finds the time from which the second one reads. The second
+/// leaves out the paths that have no two rows from then on.
 const TWO_PASSES: usize = 9;
 
 /// The rows that a feed reads for each author, and in all. A first look at an author costs as much as some 16 rows.
 const FEED_ROWS: usize = 25;
 const MOST_FEED_ROWS: usize = 10_000;
+
+/// The rows by which a feed judges whether it would find enough. On a public relay they are mostly by other authors.
+const SAMPLE: usize = 48;
 
 /// The kinds under a leading value, with one search for each.
 const KINDS_PRESENT: &str = "
@@ -99,12 +103,19 @@ impl Walk {
                 "SELECT DISTINCT w.* FROM ({paths}) p CROSS JOIN LATERAL ({rows} LIMIT {limit}) w {order} LIMIT {limit}"
             );
         }
+        let columns = match self {
+            Self::Kinds(_) | Self::Replaceable => "kind",
+            _ => "value, kind",
+        };
         let recent = self.rows(&format!("{condition} AND x.time >= f.time"), range, parameters);
         format!(
-            "WITH paths AS MATERIALIZED ({paths}), floor AS MATERIALIZED (\
+            "WITH heads AS MATERIALIZED (SELECT p.*, w.* FROM ({paths}) p CROSS JOIN LATERAL ({rows} LIMIT 2) w), \
+             floor AS MATERIALIZED (\
              SELECT CASE WHEN count(*) = {limit} THEN min(time) ELSE -9223372036854775808 END AS time FROM (\
-             SELECT DISTINCT w.* FROM paths p CROSS JOIN LATERAL ({rows} LIMIT 2) w {order} LIMIT {limit}) best) \
-             SELECT DISTINCT w.* FROM floor f CROSS JOIN paths p \
+             SELECT DISTINCT time, id_order, seq FROM heads {order} LIMIT {limit}) best), \
+             new AS MATERIALIZED (SELECT * FROM heads WHERE time >= (SELECT time FROM floor)) \
+             SELECT time, id_order, seq FROM new UNION SELECT w.* FROM floor f \
+             CROSS JOIN (SELECT {columns} FROM new GROUP BY {columns} HAVING count(*) = 2) p \
              CROSS JOIN LATERAL ({recent} LIMIT {limit}) w {order} LIMIT {limit}"
         )
     }
@@ -164,12 +175,15 @@ impl Walk {
             parameters,
         );
         let kinds = parameters.kinds(kinds.iter().copied());
+        let is_picked = format!("(author IN (SELECT unnest({authors}))) IS TRUE");
+        let enough = limit.saturating_mul(SAMPLE).div_ceil(2 * most);
         Some(format!(
             "SELECT f.times, f.id_orders, f.seqs, e.time, e.id_order FROM unnest({kinds}) AS k (kind) CROSS JOIN LATERAL (\
+             SELECT CASE WHEN count(*) = {enough} THEN {most} ELSE {SAMPLE} END AS most FROM (\
+             SELECT FROM ({rows} LIMIT {SAMPLE}) s WHERE {is_picked} LIMIT {enough}) s) sample CROSS JOIN LATERAL (\
              SELECT array_agg(time) AS times, array_agg(id_order) AS id_orders, array_agg(seq) AS seqs, count(*) AS found FROM (\
-             SELECT * FROM ({rows} LIMIT {most}) s WHERE (author IN (SELECT unnest({authors}))) IS TRUE LIMIT {limit}) s) f \
-             LEFT JOIN LATERAL ({last} OFFSET {} LIMIT 1) e ON true",
-            most - 1
+             SELECT * FROM ({rows} LIMIT sample.most) s WHERE {is_picked} LIMIT {limit}) s) f \
+             LEFT JOIN LATERAL ({last} OFFSET sample.most - 1 LIMIT 1) e ON true"
         ))
     }
 
