@@ -35,6 +35,9 @@ const YIELD: Duration = LOCK_POLL.saturating_mul(2);
 /// because a process can miss one on a loaded machine.
 const CONTENDED: Duration = Duration::from_millis(100);
 
+/// The changed rows from which a commit takes no further write. Its flush then runs beside the next write.
+const MANY_ROWS: u64 = 10_000;
+
 pub(crate) struct Writer {
     shared: Arc<Shared>,
     db: WriterConnection,
@@ -164,11 +167,15 @@ impl Writer {
         let mut done: Vec<Box<dyn Write>> = Vec::with_capacity(self.pending.len() + 1);
         let mut after = AfterCommit::default();
         let mut next = Some(first);
+        let full_at = self.db.conn.total_changes() + MANY_ROWS;
         let result = self.begin().and_then(|()| {
             while let Some(mut write) = next.take() {
                 let result = self.run_write(&mut *write, &mut after);
                 done.push(write);
                 result?;
+                if self.db.conn.total_changes() >= full_at {
+                    break;
+                }
                 // Writes that arrived in the meantime join this commit.
                 if self.pending.is_empty() {
                     self.take_waiting(most.saturating_sub(done.len()));

@@ -4,11 +4,12 @@ mod check;
 mod read;
 mod report;
 
-use std::{fs, path::PathBuf, sync::Arc};
+use std::{fs, future::ready, mem::take, path::PathBuf, sync::Arc};
 
 use anyhow::{Context as _, bail};
-use esker_events_api::{EventStore, Outcome};
+use esker_events_api::{BoxFuture, EventStore, Outcome};
 use esker_nostr::Event;
+use futures_util::FutureExt as _;
 use tokio::sync::mpsc::{self, error::TryRecvError};
 
 use crate::{
@@ -151,7 +152,7 @@ async fn commit(
                     }
                 }
                 if batch.events.len() >= BATCH {
-                    batch.commit(store, report).await?;
+                    batch.send(store, report).await?;
                 }
             }
         }
@@ -160,19 +161,52 @@ async fn commit(
 
 /// Events to commit together, and the source and line of each.
 #[derive(Default)]
-struct Batch {
+struct Batch<'s> {
     events: Vec<Arc<Event>>,
+    origins: Vec<(Arc<str>, u64)>,
+    /// The batch before this one. The store flushes it while it writes the next.
+    sent: Option<Sent<'s>>,
+}
+
+/// A batch in the store's queue.
+struct Sent<'s> {
+    outcomes: BoxFuture<'s, Vec<Outcome>>,
     origins: Vec<(Arc<str>, u64)>,
 }
 
-impl Batch {
-    async fn commit(&mut self, store: &dyn EventStore, report: &mut Report) -> anyhow::Result<()> {
-        if self.events.is_empty() {
-            return Ok(());
+impl<'s> Batch<'s> {
+    /// Gives the events to the store, and waits for the batch before them.
+    async fn send(&mut self, store: &'s dyn EventStore, report: &mut Report) -> anyhow::Result<()> {
+        let mut outcomes = store.insert_batch(take(&mut self.events));
+        // The first poll puts the batch into the queue.
+        if let Some(done) = (&mut outcomes).now_or_never() {
+            outcomes = Box::pin(ready(done));
         }
-        let outcomes = store.insert_batch(std::mem::take(&mut self.events)).await;
+        let origins = take(&mut self.origins);
+        let earlier = self.finish(report).await;
+        self.sent = Some(Sent { outcomes, origins });
+        if earlier.is_err() {
+            // The report counts this batch too, and the first failure is the one to tell.
+            let _ = self.finish(report).await;
+        }
+        earlier
+    }
+
+    /// Commits all events so far.
+    async fn commit(&mut self, store: &'s dyn EventStore, report: &mut Report) -> anyhow::Result<()> {
+        if !self.events.is_empty() {
+            self.send(store, report).await?;
+        }
+        self.finish(report).await
+    }
+
+    /// Waits for the batch that was sent, and reports its outcomes.
+    async fn finish(&mut self, report: &mut Report) -> anyhow::Result<()> {
+        let Some(Sent { outcomes, origins }) = self.sent.take() else {
+            return Ok(());
+        };
         let mut failure = None;
-        for ((source, line), outcome) in self.origins.drain(..).zip(outcomes) {
+        for ((source, line), outcome) in origins.into_iter().zip(outcomes.await) {
             match outcome {
                 Outcome::Stored => report.stored += 1,
                 Outcome::Ephemeral => report.ephemeral += 1,

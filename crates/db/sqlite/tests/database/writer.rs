@@ -40,6 +40,20 @@ async fn foundation_a_group_commit_is_bounded() {
 }
 
 #[tokio::test]
+async fn foundation_a_write_of_many_rows_ends_its_group_commit() {
+    let fx = Fixture::new();
+    let gate = fx.block_writer().await;
+    let many = submit(&fx.db, |savepoint| {
+        (1..=10_000).try_for_each(|n| note(savepoint, n))
+    });
+    let next = submit_note(&fx.db, 0);
+    gate.open().await.unwrap();
+    many.await.unwrap();
+    next.await.unwrap();
+    assert_eq!(fx.db.stats().commits, 2);
+}
+
+#[tokio::test]
 async fn foundation_callers_wait_while_the_queue_is_full() {
     let fx = Fixture::with(Options {
         write_queue: 2,
