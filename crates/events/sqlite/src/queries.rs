@@ -52,32 +52,18 @@ pub(crate) enum Take {
     Full,
 }
 
-/// The work that one execution may do.
-#[derive(Debug, Clone, Copy)]
-pub(crate) struct Allowance {
-    /// The time from the first event on. A query with many walks therefore still makes progress.
-    pub(crate) time: Duration,
-    /// The statements with which walks may begin.
-    pub(crate) statements: u64,
-}
-
-impl Allowance {
-    pub(crate) const ALL: Self = Self {
-        time: Duration::MAX,
-        statements: u64::MAX,
-    };
-}
-
-/// Continues a query and gives the JSON of each event once, in order. `progress` is kept up to date.
+/// Continues a query and gives the JSON of each event once, in order. `progress` is kept up to date, also after an error.
+///
+/// It ends after `time`, counted from the first event, so that a query with many walks still makes progress.
 pub(crate) fn execute(
     view: &View<'_>,
     progress: &mut Progress,
-    allowance: Allowance,
+    time: Duration,
     cost: &mut Cost,
     mut take: impl FnMut(i64, Bytes) -> Take,
 ) -> Result<Ended, Error> {
-    let mut merge = Merge::begin(view, progress, allowance.statements, cost)?;
-    let until = Instant::now().checked_add(allowance.time);
+    let mut merge = Merge::begin(view, progress, cost)?;
+    let until = Instant::now().checked_add(time);
     let as_of = progress.as_of.unwrap_or(i64::MAX).min(view.last);
     let mut statement = view.sql.prepare_cached(EVENT)?;
     let (mut group, mut events, mut matched) = (Vec::new(), Vec::new(), Vec::new());
@@ -135,7 +121,6 @@ struct Merge {
     sources: Vec<Source>,
     heads: BinaryHeap<(Key, usize)>,
     feeds: Vec<Feed>,
-    most_statements: u64,
     /// True if sources are missing ([`Ended::Stale`]).
     is_stale: bool,
 }
@@ -158,17 +143,11 @@ enum From {
 }
 
 impl Merge {
-    fn begin(
-        view: &View<'_>,
-        progress: &Progress,
-        most_statements: u64,
-        cost: &mut Cost,
-    ) -> Result<Self, Error> {
+    fn begin(view: &View<'_>, progress: &Progress, cost: &mut Cost) -> Result<Self, Error> {
         let mut merge = Self {
             sources: Vec::new(),
             heads: BinaryHeap::new(),
             feeds: Vec::new(),
-            most_statements,
             is_stale: false,
         };
         for (index, filter) in progress.filters.iter().enumerate() {
@@ -228,10 +207,6 @@ impl Merge {
             first_page
         };
         for path in paths {
-            if cost.statements > self.most_statements {
-                self.is_stale = true;
-                break;
-            }
             let mut walk = Walk::new(view, path, range, first_page)?;
             self.add(filter, walk.next(view, cost)?, From::Walk(walk));
         }

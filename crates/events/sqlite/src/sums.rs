@@ -21,7 +21,7 @@ use esker_nostr::{
 use crate::{
     SqliteStore,
     columns::blob,
-    queries::{Allowance, Ended, Take, execute, walk::Cost},
+    queries::{Ended, Take, execute, walk::Cost},
     store::error,
     vanishing::Unfinished,
     view::{Scope, View},
@@ -325,7 +325,7 @@ fn hidden(
             &writer.options,
         )?;
         let cost = &mut Cost::default();
-        let ended = execute(&view, &mut progress, Allowance::ALL, cost, |_, json| {
+        let ended = execute(&view, &mut progress, Duration::MAX, cost, |_, json| {
             let event = Canonical::new(&json);
             if request.removes(event) {
                 hide(&event);

@@ -253,8 +253,9 @@ async fn store_f17_a_process_that_only_reads_drops_the_rows_that_others_have_flu
     let (writing, _, folder) = store(0, 200).await;
     let reading = other_handle(&folder, 200);
     let author = Keys::from_seed(1);
-    for round in 0..40 {
-        let note = |n| Arc::new(author.sign(1, round * 50 + n, &[vec!["t".to_owned(), n.to_string()]], ""));
+    for round in 0..40_i64 {
+        let note =
+            |n: i64| Arc::new(author.sign(1, round * 50 + n, &[vec!["t".to_owned(), n.to_string()]], ""));
         writing.insert_batch((0..50).map(note).collect()).await;
         let counted = reading.count([Filter::default().tag('t', ["7"])].into()).await;
         assert_eq!(counted.unwrap(), round.unsigned_abs() + 1);
@@ -309,4 +310,48 @@ async fn store_k05_a_long_count_is_read_in_parts() {
     }
     assert_eq!(counted, events.len() as u64);
     assert!(parts > 50, "{parts}");
+}
+
+#[tokio::test]
+async fn store_f09_a_feed_does_not_read_a_whole_kind_that_only_others_write() {
+    let (store, mut events, _folder) = store(2_000, 0).await;
+    let other = Keys::from_seed(100);
+    let others: Vec<Event> = (0..5_000)
+        .map(|time| other.unsigned::<&str>(9, time, &[], ""))
+        .collect();
+    store
+        .insert_batch(others.iter().cloned().map(Arc::new).collect())
+        .await;
+    events.extend(others);
+    let authors = list((0..AUTHORS).map(|number| Keys::from_seed(number).public().to_string()));
+    let feed = format!(r#"{{"authors":[{authors}],"kinds":[1,9],"limit":10}}"#);
+    let cost = cost(&store, &events, &feed).await;
+    assert!(cost.rows <= 1_500, "{cost:?}");
+}
+
+#[tokio::test]
+async fn store_f09_two_long_lists_do_not_cost_their_product() {
+    let (store, events, _folder) = store(2_000, 0).await;
+    let topics = list((0..200).map(|number| number.to_string()));
+    let kinds: Vec<u16> = (2..200).collect();
+    let filter = format!(r##"{{"#t":["topic",{topics}],"kinds":{kinds:?},"limit":5}}"##);
+    let cost = cost(&store, &events, &filter).await;
+    assert!(cost.statements <= 220, "{cost:?}");
+}
+
+#[tokio::test]
+async fn store_k05_a_query_leaves_the_thread_of_its_caller_in_time_even_if_it_finds_nothing() {
+    let (_store, _, folder) = store(2_000, 0).await;
+    let strangers = (100..300).map(|number| Keys::from_seed(number).public());
+    let feed = Filter::default().authors(strangers).kinds([1]).limit(1);
+    for (short_read, reads) in [(Duration::from_hours(1), 1), (Duration::from_nanos(1), 2)] {
+        let settings = Settings {
+            short_read,
+            ..Settings::default()
+        };
+        let store = SqliteStore::open(&folder.path().join("cost.db"), Options::default(), settings).unwrap();
+        let before = store.database().stats().reads;
+        assert!(store.query([feed.clone()].into()).await.unwrap().is_empty());
+        assert_eq!(store.database().stats().reads - before, reads);
+    }
 }

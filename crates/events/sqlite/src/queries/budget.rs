@@ -12,7 +12,7 @@ use esker_nostr::Filter;
 
 use crate::{
     SqliteStore,
-    queries::{Allowance, Ended, Take, counting::fast_count, execute, walk::Cost},
+    queries::{Ended, Take, counting::fast_count, execute, walk::Cost},
     store::error,
     view::{Scope, View},
     writing::EventWriter,
@@ -70,6 +70,21 @@ impl<T, F: FnMut(&mut T, i64, Bytes) -> Take> Work<T, F> {
     /// Continues for `time`.
     fn run(mut self, snapshot: &Snapshot<'_>, thread: Thread, time: Duration) -> Result<Self, DatabaseError> {
         let began = Instant::now();
+        self.ended = match self.read(snapshot, thread, time) {
+            // SQLite was interrupted, and a reader continues.
+            Err(_) if thread == Thread::Caller && snapshot.check().is_err() => Ended::Stale,
+            ended => ended?,
+        };
+        self.spent += began.elapsed();
+        Ok(self)
+    }
+
+    fn read(
+        &mut self,
+        snapshot: &Snapshot<'_>,
+        thread: Thread,
+        time: Duration,
+    ) -> Result<Ended, DatabaseError> {
         let EventWriter {
             options,
             secret,
@@ -86,19 +101,13 @@ impl<T, F: FnMut(&mut T, i64, Bytes) -> Take> Work<T, F> {
             options,
         )?;
         view.may_derive = thread == Thread::Reader;
-        let statements = match thread {
-            Thread::Caller => FEW as u64,
-            Thread::Reader => u64::MAX,
-        };
-        let allowance = Allowance { time, statements };
         let take = |seq, event| (self.take)(&mut self.value, seq, event);
-        self.ended = execute(&view, &mut self.progress, allowance, &mut self.cost, take)?;
-        if self.ended != Ended::Stale || self.progress.after.is_some() {
+        let ended = execute(&view, &mut self.progress, time, &mut self.cost, take);
+        if self.progress.after.is_some() || ended.as_ref().is_ok_and(|ended| *ended != Ended::Stale) {
             // Later events are not part of the result.
             self.progress.as_of.get_or_insert(view.last);
         }
-        self.spent += began.elapsed();
-        Ok(self)
+        ended
     }
 
     /// True if the page is not over after a part that may have been shorter.
@@ -156,7 +165,9 @@ impl SqliteStore {
             let result = if thread == Thread::Caller {
                 let time = time.min(self.short_read);
                 let part = move |snapshot: &mut Snapshot<'_>| work.run(snapshot, thread, time);
-                self.database.read_short(left, part).await
+                // The planning and the first pages of the walks may take as long as the events.
+                let both = self.short_read.saturating_mul(2);
+                self.database.read_short(left.min(both), part).await
             } else {
                 let part = move |snapshot: &mut Snapshot<'_>| work.run(snapshot, thread, time);
                 self.database.read(left, part).await

@@ -6,7 +6,7 @@ use esker_db_sqlite::{Error, rusqlite::Connection};
 use crate::{
     keys::Key,
     queries::{
-        plan::Walks,
+        plan::{FEW_KINDS, Walks},
         walk::{Cost, Range, pick_keys},
     },
     view::View,
@@ -97,7 +97,7 @@ impl Feed {
             keys.reverse();
             self.scanned += cost.rows - rows_before;
             self.picked += keys.len() as u64;
-            let searches = self.authors.len().saturating_mul(self.kinds.len());
+            let searches = self.authors.len().saturating_mul(self.kinds.len().min(FEW_KINDS));
             if below.is_some() && too_expensive(self.scanned, self.picked, self.wanted, searches) {
                 return Ok(Refill::TooExpensive);
             }
@@ -106,10 +106,11 @@ impl Feed {
 }
 
 /// True if the rest of the feed, at the rate so far, costs more than a search for each author and kind. One more event counts as
-/// picked, so that there is a rate from the beginning.
+/// picked, so that there is a rate from the beginning. The rows so far have a bound too, because one kind may have
+/// enough events while another has none.
 fn too_expensive(scanned: u64, picked: u64, wanted: u64, searches: usize) -> bool {
     let to_scan = wanted.saturating_sub(picked).saturating_mul(scanned) / (picked + 1);
-    to_scan > (searches as u64).saturating_mul(ROWS_PER_SEARCH)
+    to_scan.max(scanned / 2) > (searches as u64).saturating_mul(ROWS_PER_SEARCH)
 }
 
 #[cfg(test)]

@@ -44,7 +44,7 @@ pub(crate) struct Walks {
 }
 
 impl Walks {
-    /// A walk for each tag and kind. Without kinds, those that are present count. `None` if the snapshot is too old for the tag
+    /// A walk for each tag and kind. Of all or many kinds, those that are present count. `None` if the snapshot is too old for the tag
     /// rows in memory.
     pub(crate) fn of_tags(
         view: &View<'_>,
@@ -56,14 +56,20 @@ impl Walks {
         for &tag in tags {
             let of_kind = |kind| Path::Tag { tag, kind };
             match kinds {
-                Some(kinds) => paths.extend(kinds.iter().copied().map(of_kind)),
-                None => paths.extend(kinds_present(view.sql, tag, cost)?.into_iter().map(of_kind)),
+                Some(kinds) if kinds.len() <= FEW_KINDS => paths.extend(kinds.iter().copied().map(of_kind)),
+                _ => {
+                    let is_asked = |kind: &u16| kinds.is_none_or(|kinds| kinds.binary_search(kind).is_ok());
+                    let present = kinds_present(view.sql, tag, cost)?;
+                    paths.extend(present.into_iter().filter(is_asked).map(of_kind));
+                }
             }
         }
         Ok(view.waiting(tags, kinds)?.map(|keys| Self { paths, keys }))
     }
 }
 
+/// For more kinds than this, a tag has no walk for each, so that the work does not grow with the product of two long lists.
+pub(crate) const FEW_KINDS: usize = 16;
 /// Fewer authors than this are always walked one by one.
 const FEED_AUTHORS: usize = 8;
 /// A filter with a higher limit is no feed. A relay asks for one event more than its largest limit.
