@@ -53,9 +53,8 @@ const WRITERS: u32 = 4;
 /// The attacks that go on all the time.
 const ATTACKS: [Attack; 2] = [Attack::Unread, Attack::Unfinished];
 
-/// The attacks that would take all processor time. They come in a burst once a second.
+/// The attacks that would take all processor time. They come once a second.
 const BURSTS: [Attack; 2] = [Attack::Malformed, Attack::Deflate];
-const BURST: Duration = Duration::from_millis(10);
 
 /// The least memory that a relay accepts. Its caches are then full after minutes, and any later growth is a leak.
 const SMALL_CACHES: &str = "memory_mib=128";
@@ -157,7 +156,7 @@ pub(super) async fn run(context: &Context, args: SoakArgs) -> anyhow::Result<Exi
     }
     for kind in BURSTS {
         if let Some(prepared) = Prepared::new(kind, &author, &stays.url).await? {
-            clients.spawn(attack_in_bursts(stays.url.clone(), Arc::new(prepared)));
+            clients.spawn(attack::each_second(stays.url.clone(), Arc::new(prepared)));
         }
     }
     let bar = progress::count(Some(time.as_secs()), context.json);
@@ -247,14 +246,6 @@ fn report(
         bail!("the relay's memory or its open files have grown");
     }
     Ok(Exit::Done)
-}
-
-async fn attack_in_bursts(url: String, prepared: Arc<Prepared>) {
-    loop {
-        // An attack never ends by itself.
-        let _ = tokio::time::timeout(BURST, attack::run(url.clone(), Arc::clone(&prepared))).await;
-        sleep(Duration::from_secs(1)).await;
-    }
 }
 
 /// Publishes events one after the other. One without an answer is sent again.

@@ -198,6 +198,18 @@ pub(in crate::commands::bench) async fn run(url: String, prepared: std::sync::Ar
     }
 }
 
+/// Sends the bytes of an attack once a second, each time on a new connection, without end.
+pub(in crate::commands::bench) async fn each_second(url: String, prepared: std::sync::Arc<Prepared>) {
+    loop {
+        let mut connection = prepared.connect(&url).await;
+        if let Ok(Some(stream)) = &mut connection {
+            // An error is a relay that has ended the connection.
+            let _ = stream.write_all(&prepared.bytes).await;
+        }
+        tokio::time::sleep(std::time::Duration::from_secs(1)).await;
+    }
+}
+
 /// A note that differs from others of its author by its number.
 pub(in crate::commands::bench) fn note(author: &Keys, created_at: i64, number: usize) -> Event {
     let tags = [vec!["t".to_owned(), format!("topic{}", number % 100)]];
