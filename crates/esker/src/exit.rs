@@ -26,7 +26,7 @@ Exit codes:
   1    failed: an error of the disk, network or store, an unknown name, or
        something wrong that `check` has not mended
   2    the command line or the configuration is wrong; nothing was done
-  3    done, but some of the input was invalid and was skipped
+  3    done, but some of the input was invalid or could not be copied
   130  stopped by Ctrl-C or SIGTERM; completed work is kept
        (`serve`, `follow` and `schedule run` end with 0 then)
 `lock run` ends with the exit code of its command.";

@@ -172,7 +172,8 @@ pub(crate) fn open_whole(config: &Config) -> anyhow::Result<Database> {
 }
 
 fn ensure_exists(config: &Config, path: &Path) -> anyhow::Result<()> {
-    if path.exists() {
+    let exists = path.try_exists();
+    if exists.with_context(|| format!("cannot look for the store at {}", path.display()))? {
         return Ok(());
     }
     let remedy = if config.is_chosen("store") {

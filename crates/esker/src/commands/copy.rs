@@ -23,11 +23,10 @@ use crate::{
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Copies all events from the store, or from the one that --store names, to another, which is created if it is missing. The bans and other \
-settings of the relay's operators move along, and so does its own key. They are copied first, and relays may use both stores from then on. \
+settings of the relay's operators move along, and so does its own key. They are copied until a relay changes those of the other store. \
 The next run copies only what has changed since, removals included. So does a run after an interruption.
 
-To move a relay to another store without losing an event, copy with --follow, stop the relay, wait until everything is copied, and \
-start the relay on the other store.
+To move a relay to another store without losing an event, copy, stop the relay, copy once more, and start the relay on the other store.
 
 Examples:
   esker copy postgres://app@db/app
@@ -128,7 +127,11 @@ async fn copy(
     settings.copy().await?;
     target.finish_removals().await?;
     work.report(context)?;
-    Ok(Exit::Done)
+    Ok(if settings.are_copied() {
+        Exit::Done
+    } else {
+        Exit::Partly
+    })
 }
 
 /// A copy without the removals in between would keep events that are gone.

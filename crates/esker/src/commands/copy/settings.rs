@@ -44,7 +44,10 @@ impl Settings {
             let Some(newest) = changes.last() else { break };
             let present = target.read_since(offset, PAGE).await?;
             if zip(&changes, &present).any(|(change, present)| change.payload != present.payload) {
-                eprintln!("the other store keeps its own settings of operators, because a relay has used it");
+                eprintln!(
+                    "the bans and other settings are not all copied, because a relay has changed those of the other store; \
+                     repeat the missing ones there, or copy to a new store"
+                );
                 self.equal_to = None;
             } else if let Some(last) = present.last() {
                 self.equal_to = Some(last.offset.min(newest.offset));
@@ -56,6 +59,11 @@ impl Settings {
             }
         }
         Ok(())
+    }
+
+    /// False if changes of the source are left out.
+    pub(super) fn are_copied(&self) -> bool {
+        self.equal_to.is_some()
     }
 
     /// Returns when the source may have new changes.
