@@ -32,7 +32,7 @@ pub(crate) const KEYS: &[Key] = &[
         "memory_mib",
         250,
         (128, 1 << 20),
-        "Memory of the program and of all that it keeps to be fast, in MiB: the page caches of SQLite or events from PostgreSQL, index rows \
+        "Memory of the program and of all that it keeps to be fast, in MiB: what queries have read last, page caches, index rows \
          that wait to be written, and the writers of the search index. `limits.memory_bytes` is for clients, and comes on top.",
     ),
     text(
