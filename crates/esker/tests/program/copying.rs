@@ -125,19 +125,3 @@ async fn relay_14_a_busy_relay_moves_to_postgres_and_back_with_its_events_and_se
     assert_eq!(export(&folder, "back.db").lines().count(), 701);
     assert_eq!(settings("back.db").len(), 3, "one key and two bans");
 }
-
-#[test]
-fn relay_14_a_copy_that_leaves_out_settings_says_so_in_its_exit_code() {
-    let folder = Folder::new();
-    folder.write("in.jsonl", lines(&notes(0, 3)));
-    folder.ok(&["import", "in.jsonl"]);
-    folder.ok(&["copy", "new.db"]);
-    for (change, store) in [("1", "esker.db"), ("2", "new.db")] {
-        folder.ok(&["stream", "publish", "relay.settings", change, "--store", store]);
-    }
-    let copy = folder.run(&["copy", "new.db"]);
-    assert!(
-        copy.code == Some(3) && copy.stderr.contains("not all copied"),
-        "{copy:?}"
-    );
-}

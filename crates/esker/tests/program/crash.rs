@@ -103,12 +103,9 @@ async fn store_w11_twenty_kills_during_ingest_lose_no_accepted_event() {
     // Accepted notes without a deletion. They must be stored from now on.
     let mut promised: Vec<EventId> = Vec::new();
     let mut random = SEED;
-    for round in 0..ROUNDS {
-        // Alternates between a tag index that waits in memory and one that is always written.
-        let waiting = format!(
-            "sqlite.waiting_tag_rows={}",
-            if round % 2 == 0 { 200_000 } else { 50 }
-        );
+    // All rows of the tag index wait in memory, some, or none.
+    for (round, rows) in (0..ROUNDS).zip([200_000, 50, 0].iter().cycle()) {
+        let waiting = format!("sqlite.waiting_tag_rows={rows}");
         let relay = Relay::start(&folder, &["--set", "log.level=warn", "--set", &waiting]);
         random = random
             .wrapping_mul(6_364_136_223_846_793_005)

@@ -122,7 +122,11 @@ async fn survive(folder: &Folder, args: &[&str], faults: Vec<BoxFuture<'_, ()>>)
 
 #[tokio::test(flavor = "multi_thread")]
 async fn live_13_relays_on_one_file_tell_of_each_event_once_after_one_was_killed() {
-    survive(&Folder::new(), &[], Vec::new()).await;
+    for rows in [200_000, 50, 0] {
+        let (folder, waiting) = (Folder::new(), format!("sqlite.waiting_tag_rows={rows}"));
+        survive(&folder, &["--set", &waiting], Vec::new()).await;
+        folder.ok(&["check"]);
+    }
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -60,7 +60,10 @@ fn relay_14_the_settings_and_the_key_of_a_relay_move_along() {
     // A store whose relay has its own settings keeps them.
     folder.ok(&["stream", "publish", "relay.settings", ban, "--store", "other.db"]);
     let copied = folder.run(&["copy", "other.db"]);
-    assert!(copied.stderr.contains("keeps its own settings"), "{copied:?}");
+    assert!(
+        copied.code == Some(3) && copied.stderr.contains("not all copied"),
+        "{copied:?}"
+    );
     assert_eq!(settings("other.db").lines().count(), 1);
 }
 
