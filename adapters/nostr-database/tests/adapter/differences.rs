@@ -145,17 +145,18 @@ pub(crate) async fn a_search_needs_an_index(databases: &Databases) {
 
 /// With a limit, LMDB reads ids in no order, and events by author, kind and tag in the order of their ids.
 pub(crate) async fn the_newest_events_count_against_a_limit(databases: &Databases) {
-    let notes: Vec<_> = (0..20)
+    // So many that a random half is never the newer one.
+    let notes: Vec<_> = (0..80)
         .map(|n| event(1, 1, 1000 + n, &[&["t", "a"]], ""))
         .collect();
     databases.save_all(&notes).await;
     let by_id = Filter::new().ids(notes.iter().map(|note| note.id));
     let by_tag = Filter::new().author(key(1)).kind(Kind::TextNote).hashtag("a");
-    for filter in [by_id.limit(1), by_tag.limit(1)] {
+    for filter in [by_id.limit(40), by_tag.limit(40)] {
         let mut newest = Vec::new();
         for database in databases.all() {
             let found = database.query(filter.clone()).await.unwrap();
-            newest.push(found.first() == notes.last());
+            newest.push(found.iter().eq(notes[40..].iter().rev()));
         }
         assert_eq!(newest, [true, true, false], "{filter:?}");
     }
