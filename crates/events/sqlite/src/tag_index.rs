@@ -155,9 +155,7 @@ impl TagCache {
     /// The rows of a slice that wait above `complete`, and the `seq` up to which they are all here.
     pub(crate) fn waiting(&self, slice: usize, complete: i64) -> (i64, Vec<(i64, Row)>) {
         let rows = self.read();
-        let Some(derived_to) = rows.derived_to else {
-            return (complete, Vec::new());
-        };
+        let derived_to = rows.derived_to.expect("a flush derives the rows first");
         (
             derived_to.max(complete),
             rows.slices[slice].after(complete, &rows.events),

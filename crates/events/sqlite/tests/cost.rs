@@ -15,17 +15,30 @@ use esker_nostr::{Event, EventFields, Filter, Keys};
 const AUTHORS: u64 = 20;
 const THREADS: i64 = 40;
 
-/// A store of `count` events: 20 authors take turns at notes, reactions, messages and reposts, each about one of
-/// 40 threads, each to the next author, one in ten with a topic; times go up by one.
-async fn store(count: i64, waiting_tag_rows: usize) -> (SqliteStore, Vec<Event>, tempfile::TempDir) {
-    let folder = tempfile::tempdir().unwrap();
+/// A new handle on the folder's store, as another process has it. Its caches are empty.
+fn handle(folder: &tempfile::TempDir, waiting_tag_rows: usize) -> SqliteStore {
     let settings = Settings {
         waiting_tag_rows,
         // A query that moves to another thread begins its walks again.
         short_read: Duration::ZERO,
         ..Settings::default()
     };
-    let store = SqliteStore::open(&folder.path().join("cost.db"), Options::default(), settings).unwrap();
+    SqliteStore::open(&folder.path().join("cost.db"), Options::default(), settings).unwrap()
+}
+
+/// Adds events to the store, and to the list of its events.
+async fn add(store: &SqliteStore, events: &mut Vec<Event>, new: Vec<Event>) {
+    store
+        .insert_batch(new.iter().cloned().map(Arc::new).collect())
+        .await;
+    events.extend(new);
+}
+
+/// A store of `count` events: 20 authors take turns at notes, reactions, messages and reposts, each about one of
+/// 40 threads, each to the next author, one in ten with a topic; times go up by one.
+async fn store(count: i64, waiting_tag_rows: usize) -> (SqliteStore, Vec<Event>, tempfile::TempDir) {
+    let folder = tempfile::tempdir().unwrap();
+    let store = handle(&folder, waiting_tag_rows);
     let keys: Vec<Keys> = (0..AUTHORS).map(Keys::from_seed).collect();
     let mut events = Vec::new();
     for number in 0..count {
@@ -161,10 +174,12 @@ fn shapes() -> Vec<(&'static str, String, Cost)> {
 async fn store_f09_no_shape_grows_with_the_store() {
     for waiting_tag_rows in [0, 1_000_000] {
         for count in [2_000, 6_000] {
-            let (store, events, _folder) = store(count, waiting_tag_rows).await;
+            let (store, events, folder) = store(count, waiting_tag_rows).await;
             for (shape, filter, most) in shapes() {
                 let filter = filter.replace("ID", &events[500].id().to_string());
-                let cost = cost(&store, &events, &filter).await;
+                let cold = handle(&folder, waiting_tag_rows);
+                let cost = cost(&cold, &events, &filter).await;
+                cold.close().await;
                 assert!(
                     cost.statements <= most.statements
                         && cost.rows <= most.rows
@@ -191,10 +206,7 @@ async fn store_f09_a_feed_asks_for_each_author_once() {
             )
         })
         .collect();
-    store
-        .insert_batch(others.iter().cloned().map(Arc::new).collect())
-        .await;
-    events.extend(others);
+    add(&store, &mut events, others).await;
     let authors = list((0..AUTHORS).map(|number| Keys::from_seed(number).public().to_string()));
     let feed = format!(r#"{{"authors":[{authors}],"kinds":[1,6],"limit":10}}"#);
     // A page of the newest notes, and a search for each author and kind.
@@ -209,15 +221,6 @@ async fn store_f09_a_feed_asks_for_each_author_once() {
     assert_eq!(second, at_most(1, 128, 0));
 }
 
-/// Another handle on the file of [`store`], as another process has it.
-fn other_handle(folder: &tempfile::TempDir, waiting_tag_rows: usize) -> SqliteStore {
-    let settings = Settings {
-        waiting_tag_rows,
-        ..Settings::default()
-    };
-    SqliteStore::open(&folder.path().join("cost.db"), Options::default(), settings).unwrap()
-}
-
 #[tokio::test]
 async fn store_f17_a_repeated_query_reads_only_what_has_changed() {
     let (store, mut events, folder) = store(2_000, 0).await;
@@ -225,7 +228,7 @@ async fn store_f17_a_repeated_query_reads_only_what_has_changed() {
     let profile = format!(r#"{{"authors":["{}"],"kinds":[1]}}"#, author.public());
     assert_eq!(cost(&store, &events, &profile).await.events, 25);
 
-    let other = other_handle(&folder, 1_000_000);
+    let other = handle(&folder, 1_000_000);
     let removed = events.remove(3).id();
     assert_eq!(
         other
@@ -240,7 +243,7 @@ async fn store_f17_a_repeated_query_reads_only_what_has_changed() {
     cost(&store, &events, &format!(r#"{{"ids":["{removed}"]}}"#)).await;
 
     // This one flushes the new row, so the remembered head lacks it.
-    let flushing = other_handle(&folder, 0);
+    let flushing = handle(&folder, 0);
     let tags: Vec<_> = (0..2_000).map(|n| vec!["t".to_owned(), n.to_string()]).collect();
     flushing
         .insert_batch(vec![Arc::new(author.sign(7, 1, &tags, ""))])
@@ -251,7 +254,7 @@ async fn store_f17_a_repeated_query_reads_only_what_has_changed() {
 #[tokio::test]
 async fn store_f17_a_process_that_only_reads_drops_the_rows_that_others_have_flushed() {
     let (writing, _, folder) = store(0, 200).await;
-    let reading = other_handle(&folder, 200);
+    let reading = handle(&folder, 200);
     let author = Keys::from_seed(1);
     for round in 0..40_i64 {
         let note =
@@ -265,7 +268,7 @@ async fn store_f17_a_process_that_only_reads_drops_the_rows_that_others_have_flu
 
 #[tokio::test]
 async fn store_f15_a_subscription_costs_one_event_more_than_it_gets() {
-    let (store, events, _folder) = store(2_000, 1_000_000).await;
+    let (store, events, folder) = store(2_000, 1_000_000).await;
     let one = Keys::from_seed(3).public();
     for (filter, most) in [
         (r#"{"kinds":[1],"limit":20}"#.to_owned(), at_most(1, 22, 21)),
@@ -279,10 +282,12 @@ async fn store_f15_a_subscription_costs_one_event_more_than_it_gets() {
         let expected = matching.take(usize::try_from(filter.limit.unwrap()).unwrap());
         let expected: Vec<_> = expected.map(|event| event.json().clone()).collect();
         let mut selection = Selection::new([filter].into(), PageLimits::default(), 500);
-        let found = selection.next_page(&store).await.unwrap();
+        let cold = handle(&folder, 1_000_000);
+        let found = selection.next_page(&cold).await.unwrap();
         assert!(found.into_iter().map(|(_, event)| event).eq(expected));
         assert!(selection.has_ended(), "one page is enough");
-        let cost = store.last_cost();
+        let cost = cold.last_cost();
+        cold.close().await;
         assert!(
             cost.statements <= most.statements && cost.rows <= most.rows && cost.events <= most.events,
             "{cost:?} is more than {most:?}"
@@ -319,10 +324,7 @@ async fn store_f09_a_feed_does_not_read_a_whole_kind_that_only_others_write() {
     let others: Vec<Event> = (0..5_000)
         .map(|time| other.unsigned::<&str>(9, time, &[], ""))
         .collect();
-    store
-        .insert_batch(others.iter().cloned().map(Arc::new).collect())
-        .await;
-    events.extend(others);
+    add(&store, &mut events, others).await;
     let authors = list((0..AUTHORS).map(|number| Keys::from_seed(number).public().to_string()));
     let feed = format!(r#"{{"authors":[{authors}],"kinds":[1,9],"limit":10}}"#);
     let cost = cost(&store, &events, &feed).await;
