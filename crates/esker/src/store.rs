@@ -144,7 +144,9 @@ async fn open_postgres(
 ) -> anyhow::Result<OpenStore> {
     let (mut events, mut coordination) = (None, None);
     if purpose != Purpose::Coordination {
-        events = Some(esker_events::open_postgres(url, options::events(config, purpose), creates).await?);
+        events = Some(
+            esker_events::open_postgres(url, options::events_on_postgres(config, purpose), creates).await?,
+        );
     }
     if purpose != Purpose::Events {
         let opened = if creates {

@@ -19,7 +19,13 @@ const WRITER_CACHE: u64 = 16 * MIB;
 /// A cache that holds all pages that the batch of an import changes.
 const BATCH_CACHE: u64 = 80 * MIB;
 
-/// The shares of `memory_mib`. Sizes are in bytes.
+/// The bytes of `memory_mib` that are left for caches.
+pub(super) fn caches(config: &Config) -> u64 {
+    let search = if config.bool("search.enabled") { SEARCH } else { 0 };
+    config.integer("memory_mib") * MIB - PROGRAM - search
+}
+
+/// The shares of `memory_mib` on SQLite. Sizes are in bytes.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Shares {
     /// The page cache of SQLite's writer.
@@ -34,9 +40,11 @@ pub(super) struct Shares {
 
 impl Shares {
     pub(super) fn of(config: &Config, readers: usize, purpose: Purpose) -> Self {
-        let search = if config.bool("search.enabled") { SEARCH } else { 0 };
-        let caches = config.integer("memory_mib") * MIB - PROGRAM - search;
-        let mut shares = Self::divide(caches, readers as u64, config.integer("sqlite.waiting_tag_rows"));
+        let mut shares = Self::divide(
+            caches(config),
+            readers as u64,
+            config.integer("sqlite.waiting_tag_rows"),
+        );
         if purpose == Purpose::Events {
             // Commands read each event once, and write large batches.
             shares.writer_cache = BATCH_CACHE.min(shares.writer_cache + shares.events);

@@ -6,7 +6,10 @@ use esker_coord::sqlite;
 use esker_events_api::Options;
 use esker_events_sqlite::Settings;
 
-use super::{Purpose, memory::Shares};
+use super::{
+    Purpose,
+    memory::{Shares, caches},
+};
 use crate::config::Config;
 
 const A_YEAR: Duration = Duration::from_hours(365 * 24);
@@ -26,6 +29,18 @@ pub(super) fn events(config: &Config, purpose: Purpose) -> Options {
         removals_kept: Duration::from_hours(24 * config.integer("events.removals_days")),
         cached_bytes: shares(config, purpose).events,
         ..Options::default()
+    }
+}
+
+/// As [`events`]. A relay on PostgreSQL keeps no pages and no waiting rows, so its queries get all of the memory.
+pub(super) fn events_on_postgres(config: &Config, purpose: Purpose) -> Options {
+    Options {
+        cached_bytes: if purpose == Purpose::Serving {
+            caches(config)
+        } else {
+            0
+        },
+        ..events(config, purpose)
     }
 }
 
@@ -80,8 +95,18 @@ fn size(number: u64) -> usize {
 
 #[cfg(test)]
 mod tests {
-    use super::{Purpose, database, sqlite};
+    use super::{Purpose, database, events_on_postgres, sqlite};
     use crate::config::{Config, Sources};
+
+    #[test]
+    fn a_relay_on_postgres_keeps_no_memory_for_sqlite() {
+        let sources = Sources {
+            sets: vec!["search.enabled=false".into()],
+            ..Sources::default()
+        };
+        let options = events_on_postgres(&Config::load(&sources).unwrap(), Purpose::Serving);
+        assert_eq!(options.cached_bytes, 210 << 20);
+    }
 
     #[test]
     fn the_database_options_follow_the_configuration() {

@@ -15,6 +15,10 @@ use crate::{
     writing::{LOCK, Writer},
 };
 
+/// Lets every relay forget the index rows that it remembers.
+const NEW_ERA: &str =
+    "INSERT INTO {schema}.event_era DEFAULT VALUES ON CONFLICT (one) DO UPDATE SET number = DEFAULT";
+
 pub(crate) async fn check(writer: &Writer, check: Check, report: Reporter<'_>) -> Result<(), Error> {
     log::check(writer, check.repair, report).await.map_err(error)?;
     compare(&index::Index(writer), check, report).await?;
@@ -28,6 +32,7 @@ async fn begin(writer: &Writer, for_repair: bool) -> Result<HeldTransaction, Dat
     }
     let mut transaction = writer.database.begin_with(BY_INDEX).await?;
     transaction.query(LOCK, &[]).await?;
+    transaction.query(NEW_ERA, &[]).await?;
     Ok(transaction)
 }
 

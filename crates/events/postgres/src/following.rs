@@ -37,13 +37,16 @@ impl Writer {
 
     /// Tells the observers of the next changes up to an offset. `known` is the newest offset that they know.
     pub(crate) async fn tell_next(&self, known: &mut i64, until: i64) -> Result<(), Error> {
-        if !self.has_observers() {
+        if !self.has_observers() && self.heads.followed().is_none() {
+            // A query may have begun to follow just now.
+            self.remember(until, until, &[]);
             *known = until;
             return Ok(());
         }
-        let (changes, up_to) = log::tell(&self.database, *known, until).await?;
-        *known = up_to;
-        self.call_observers(&changes);
+        let next = log::tell(&self.database, *known, until).await?;
+        *known = next.up_to;
+        self.remember(next.after, next.up_to, &next.changes);
+        self.call_observers(&next.changes);
         Ok(())
     }
 }

@@ -2,7 +2,7 @@
 --
 -- The index gives them without an order. That is fast for up to 10,000. A tag with more is so frequent that a look at the newest events
 -- finds enough, and `IS TRUE` keeps that look from using the index.
-CREATE FUNCTION {schema}.events_with_list(
+CREATE OR REPLACE FUNCTION {schema}.events_with_list(
     of_kind int, tags int[], from_time bigint, from_order bigint, since bigint, most bigint
 ) RETURNS TABLE (at bigint, id_order bigint, seq bigint) LANGUAGE plpgsql STABLE SET enable_bitmapscan = on AS $$
 #variable_conflict use_column

@@ -13,6 +13,7 @@ mod change_log;
 mod check;
 mod figures;
 mod following;
+mod heads;
 mod log;
 mod parameters;
 mod queries;

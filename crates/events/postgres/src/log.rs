@@ -49,14 +49,18 @@ struct State {
 
 impl State {
     fn of(rows: &[Row]) -> Result<Self, Error> {
-        let row = rows
-            .first()
-            .ok_or_else(|| Error::Damaged("the log has no row".to_owned()))?;
+        let row = only_row(rows)?;
         Ok(Self {
             end: LogPosition::new(row.get::<_, i64>(0).cast_unsigned(), row.get(1)),
             forgotten_to: row.get(2),
         })
     }
+}
+
+/// The row of the log in an answer.
+pub(crate) fn only_row(rows: &[Row]) -> Result<&Row, Error> {
+    rows.first()
+        .ok_or_else(|| Error::Damaged("the log has no row".to_owned()))
 }
 
 /// The position after the newest change.
@@ -65,11 +69,13 @@ pub(crate) async fn end(database: &Database) -> Result<LogPosition, Error> {
 }
 
 /// The next changes, as the log has them.
-struct Next {
+pub(crate) struct Next {
     state: State,
-    changes: Vec<Change>,
+    pub(crate) changes: Vec<Change>,
+    /// The offset after which no change is missing. Earlier removals may be forgotten.
+    pub(crate) after: i64,
     /// The offset up to which these are all changes.
-    up_to: i64,
+    pub(crate) up_to: i64,
 }
 
 /// Reads the next changes up to an offset. Without `removals_after`, removals are left out.
@@ -98,6 +104,7 @@ async fn next(
         || changes.iter().map(Change::json_bytes).sum::<usize>() >= limits.bytes.max(1);
     let last = rows.last().and_then(|row| row.get(3));
     Ok(Next {
+        after: after.max(state.forgotten_to),
         up_to: last.filter(|_| is_full).unwrap_or(until.min(state.end.offset())),
         state,
         changes,
@@ -126,8 +133,8 @@ fn change(row: &Row) -> Result<Change, Error> {
     }))
 }
 
-/// Reads the next changes for observers, ephemeral events too. Gives the offset up to which these are all.
-pub(crate) async fn tell(database: &Database, after: i64, until: i64) -> Result<(Vec<Change>, i64), Error> {
+/// Reads the next changes for observers, ephemeral events too.
+pub(crate) async fn tell(database: &Database, after: i64, until: i64) -> Result<Next, Error> {
     let changes = format!("{ACCEPTED_AND_REMOVED} {EPHEMERAL}");
     let next = next(
         database,
@@ -137,7 +144,7 @@ pub(crate) async fn tell(database: &Database, after: i64, until: i64) -> Result<
         until,
         PageLimits::default(),
     );
-    next.await.map(|next| (next.changes, next.up_to))
+    next.await
 }
 
 /// Reads a page of the log for a reader at this position.
@@ -160,6 +167,7 @@ pub(crate) async fn page(
         state: State { end, forgotten_to },
         changes,
         up_to,
+        ..
     } = next.await?;
     let position = after.unwrap_or_else(|| LogPosition::start(end.epoch(), end.offset()));
     if position.epoch() != end.epoch() || position.removals_after() > end.offset() {

@@ -1,67 +1,29 @@
-//! Answers queries in rounds. One statement finds the keys of the newest candidates of every filter, all in one snapshot. Their texts
-//! come from memory, or from a second statement; each candidate is then compared with the filters.
+//! Answers queries in rounds. The keys of the newest candidates of every filter come from remembered heads or from one statement, all as
+//! of one moment. Their texts come from memory, or from a further statement; each candidate is then compared with the filters.
 
 mod plan;
 #[cfg(test)]
 mod query_plans;
+mod remembered;
+mod source;
 mod walk;
 
-use std::{sync::Arc, time::Duration};
-
 use bytes::Bytes;
-use esker_db_postgres::{Database, Error, HeldTransaction};
-use esker_events_api::{
-    Progress,
-    admission::position,
-    keys::{Key, Secret},
-    recent::{Recent, Stored},
-};
+use esker_db_postgres::Error;
+use esker_events_api::{Progress, admission::position, keys::Key, recent::Stored};
 use esker_nostr::{Canonical, EventFields, Filter};
-use tokio_postgres::Row;
 
+pub(crate) use self::source::Source;
 use crate::{
-    BY_INDEX,
+    heads::{Merge, SortKey, WHOLE, sort_key},
     parameters::Parameters,
     queries::{
         plan::ways,
+        source::read_keys,
         walk::{Range, Walk},
     },
     writing::Writer,
 };
-
-/// The connection that a query reads from.
-pub(crate) enum Source<'s> {
-    /// The connections of the pool, for the time that is left to the query.
-    Pool(&'s Database, &'s mut Duration),
-    /// The transaction of a write, with its own changes.
-    Write(&'s mut HeldTransaction),
-}
-
-/// The microseconds that the server has worked on a statement that is a transaction of its own. A wait for this process or
-/// the network does not count as the work of a query (STORE-K05).
-const WORKED: &str = "(extract(epoch FROM clock_timestamp() - now()) * 1e6)::bigint";
-
-impl Source<'_> {
-    /// Runs a query for these columns, which follow [`WORKED`] in the answer.
-    async fn select(&mut self, columns: &str, parameters: &Parameters<'_>) -> Result<Vec<Row>, Error> {
-        let sql = format!("SELECT {WORKED}, {columns}");
-        match self {
-            Self::Pool(database, left) => {
-                let rows = database
-                    .read_with(BY_INDEX, **left, &sql, &parameters.list())
-                    .await;
-                let worked = match &rows {
-                    Ok(rows) => rows.last().map_or(0, |row| row.get(0)),
-                    Err(Error::Timeout { .. }) => i64::MAX,
-                    Err(_) => 0,
-                };
-                **left = left.saturating_sub(Duration::from_micros(worked.unsigned_abs()));
-                rows
-            }
-            Self::Write(transaction) => transaction.query(&sql, &parameters.list()).await,
-        }
-    }
-}
 
 /// The most events that a round should give.
 #[derive(Debug, Clone, Copy)]
@@ -81,10 +43,9 @@ pub(crate) struct Round {
 }
 
 /// The query of one caller, and the size of its next statement.
-pub(crate) struct Selection {
+pub(crate) struct Selection<'w> {
     pub(crate) progress: Progress,
-    secret: Secret,
-    recent: Arc<Recent>,
+    writer: &'w Writer,
     /// Events that expire at this time or before are hidden.
     expired_by: Option<i64>,
     /// The candidates to read for each event that is wanted. It grows while few of them match.
@@ -93,6 +54,8 @@ pub(crate) struct Selection {
     stretch: usize,
     /// True while the events of many authors are picked out of those of all.
     picks: bool,
+    /// True while the keys come from heads.
+    remembers: bool,
 }
 
 /// The most candidates that a statement finds for a filter, unless they all share a sort key.
@@ -101,6 +64,8 @@ const CANDIDATES: usize = 2048;
 const BYTES: usize = 4 << 20;
 /// The number of rows up to which ways to answer a filter are counted.
 const PROBE: usize = 1000;
+/// The most paths of a query that are merged from heads.
+const MOST_PATHS: usize = 8192;
 
 const NEWEST_OFFSET: &str = "last_offset FROM {schema}.event_log";
 
@@ -112,16 +77,16 @@ const TEXTS: &str = "t.number, t.expires, CASE WHEN t.before < $2 THEN t.json EN
     FROM unnest($1) WITH ORDINALITY k (seq, number) CROSS JOIN LATERAL (\
     SELECT expires, json FROM {schema}.events WHERE seq = k.seq LIMIT 1) e) t";
 
-impl Selection {
-    pub(crate) fn new(writer: &Writer, progress: Progress, expired_by: Option<i64>) -> Self {
+impl<'w> Selection<'w> {
+    pub(crate) fn new(writer: &'w Writer, progress: Progress, expired_by: Option<i64>) -> Self {
         Self {
             progress,
-            secret: writer.secret,
-            recent: Arc::clone(&writer.recent),
+            writer,
             expired_by,
             factor: 1,
             stretch: 1,
             picks: true,
+            remembers: writer.uses_heads,
         }
     }
 
@@ -160,61 +125,97 @@ impl Selection {
     }
 
     /// Finds the newest candidates of all filters; `None` if no filter can give any.
-    async fn candidates(&self, source: &mut Source<'_>, wanted: Wanted) -> Result<Option<Candidates>, Error> {
-        let mut parameters = Parameters::default();
-        let (mut walks, mut limits) = (Vec::new(), Vec::new());
-        let mut are_picked = false;
-        let mut ends = vec![None; self.progress.filters.len()];
+    async fn candidates(
+        &mut self,
+        source: &mut Source<'_>,
+        wanted: Wanted,
+    ) -> Result<Option<Candidates>, Error> {
+        let mut parts = Vec::new();
         for (index, filter) in self.progress.filters.iter().enumerate() {
             let range = Range::after(self.progress.after, filter.since, filter.until);
             let Some(range) = range.filter(|_| self.progress.is_open(index)) else {
                 continue;
             };
-            ends[index] = Some(WHOLE);
             let remaining = usize::try_from(self.progress.remaining[index]).unwrap_or(usize::MAX);
             // One more than wanted tells whether there are more.
             let limit = self.scaled(wanted.events.min(remaining), CANDIDATES) + 1;
-            for walk in self.best_way(source, filter, range).await? {
-                let feed = self.picks.then(|| walk.feed(range, limit, &mut parameters));
-                let feed = feed.flatten();
-                are_picked |= feed.is_some();
-                let keys = feed.unwrap_or_else(|| {
-                    let newest = walk.newest(range, limit, &mut parameters);
-                    format!(
-                        "SELECT array_agg(time), array_agg(id_order), array_agg(seq), NULL::bigint, NULL::bigint \
-                         FROM ({newest}) w"
-                    )
-                });
-                walks.push(format!("SELECT {} AS walk, k.* FROM ({keys}) k", limits.len()));
-                limits.push((index, limit));
-            }
+            let walks = self.best_way(source, filter, range).await?.into_iter();
+            parts.extend(walks.map(|walk| Part {
+                filter: index,
+                walk,
+                range,
+                limit,
+            }));
         }
-        if walks.is_empty() {
+        if parts.is_empty() {
             return Ok(None);
+        }
+        let mut candidates = Candidates {
+            ends: vec![None; self.progress.filters.len()],
+            ..Candidates::default()
+        };
+        if let Some(merges) = self.merges(source, &parts)
+            && let Some((newest_offset, keys)) = remembered::keys(self.writer, source, &merges).await?
+        {
+            candidates.newest_offset = newest_offset;
+            for (part, keys) in parts.iter().zip(keys) {
+                candidates.add(part, keys, WHOLE);
+            }
+        } else {
+            self.remembers = false;
+            self.walk(source, &parts, &mut candidates).await?;
+        }
+        candidates.keys.sort_unstable_by(|a, b| b.cmp(a));
+        candidates.keys.dedup();
+        Ok(Some(candidates))
+    }
+
+    /// The parts as requests to the heads, if these can answer all. They do not know the changes of an open transaction.
+    fn merges(&self, source: &Source<'_>, parts: &[Part]) -> Option<Vec<Merge>> {
+        let paths: usize = parts.iter().map(|part| part.walk.count_paths()).sum();
+        if !self.remembers || paths > MOST_PATHS || matches!(source, Source::Write(_)) {
+            return None;
+        }
+        parts
+            .iter()
+            .map(|part| part.walk.merge(part.range, part.limit))
+            .collect()
+    }
+
+    /// Lets the server walk through its indexes, with one statement.
+    async fn walk(
+        &self,
+        source: &mut Source<'_>,
+        parts: &[Part],
+        candidates: &mut Candidates,
+    ) -> Result<(), Error> {
+        let mut parameters = Parameters::default();
+        let mut walks = Vec::new();
+        for Part {
+            walk, range, limit, ..
+        } in parts
+        {
+            let feed = self.picks.then(|| walk.feed(*range, *limit, &mut parameters));
+            let feed = feed.flatten();
+            candidates.are_picked |= feed.is_some();
+            let keys = feed.unwrap_or_else(|| {
+                let newest = walk.newest(*range, *limit, &mut parameters);
+                format!(
+                    "SELECT array_agg(time), array_agg(id_order), array_agg(seq), NULL::bigint, NULL::bigint \
+                     FROM ({newest}) w"
+                )
+            });
+            walks.push(format!("SELECT {} AS walk, k.* FROM ({keys}) k", walks.len()));
         }
         let walks = walks.join(" UNION ALL ");
         let sql = format!("l.last_offset, w.* FROM {{schema}}.event_log l CROSS JOIN ({walks}) w");
-        let rows = source.select(&sql, &parameters).await?;
-        let mut keys = Vec::new();
-        for row in &rows {
-            let (filter, limit) = limits[usize::try_from(row.get::<_, i32>(2)).unwrap_or_default()];
-            let found = keys.len();
-            keys.extend(read_keys(row));
-            let end = if keys.len() - found < limit {
-                row.get::<_, Option<i64>>(6).zip(row.get(7))
-            } else {
-                keys[found..].iter().map(|key| sort_key(*key)).min()
-            };
-            ends[filter] = ends[filter].max(end);
+        for row in source.select(&sql, &parameters).await? {
+            let part = &parts[usize::try_from(row.get::<_, i32>(2)).unwrap_or_default()];
+            let end = row.get::<_, Option<i64>>(6).zip(row.get(7));
+            candidates.newest_offset = row.get(1);
+            candidates.add(part, read_keys(&row, 3).collect(), end.unwrap_or(WHOLE));
         }
-        keys.sort_unstable_by(|a, b| b.cmp(a));
-        keys.dedup();
-        Ok(Some(Candidates {
-            newest_offset: rows.first().map_or(0, |row| row.get(1)),
-            keys,
-            ends,
-            are_picked,
-        }))
+        Ok(())
     }
 
     /// The texts of the next candidates: of as many as are wanted, or as fit into an answer. An event that was removed meanwhile has
@@ -227,7 +228,7 @@ impl Selection {
     ) -> Result<Vec<Option<Stored>>, Error> {
         let most = self.scaled(wanted.events, CANDIDATES) + 1;
         let keys = &keys[..keys.len().min(most)];
-        let mut texts: Vec<_> = keys.iter().map(|key| self.recent.get(*key)).collect();
+        let mut texts: Vec<_> = keys.iter().map(|key| self.writer.recent.get(*key)).collect();
         let missing = texts.iter().enumerate().filter(|(_, text)| text.is_none());
         let missing: Vec<usize> = missing.map(|(index, _)| index).collect();
         if missing.is_empty() {
@@ -248,7 +249,7 @@ impl Selection {
                 json: Bytes::copy_from_slice(json),
                 expires: row.get(2),
             };
-            self.recent.keep(keys[index], stored.clone());
+            self.writer.recent.keep(keys[index], stored.clone());
             texts[index] = Some(stored);
         }
         texts.truncate(end);
@@ -262,7 +263,7 @@ impl Selection {
         filter: &Filter,
         range: Range,
     ) -> Result<Vec<Walk>, Error> {
-        let mut ways = ways(filter, self.secret);
+        let mut ways = ways(filter, self.writer.secret);
         if ways.len() == 1 {
             return Ok(ways.swap_remove(0));
         }
@@ -352,32 +353,33 @@ impl Selection {
     }
 }
 
-/// The candidates that one statement has found.
+/// A walk for one of the filters.
+struct Part {
+    filter: usize,
+    walk: Walk,
+    range: Range,
+    limit: usize,
+}
+
+/// The candidates of one round.
+#[derive(Default)]
 struct Candidates {
     newest_offset: i64,
     /// The newest first.
     keys: Vec<Key>,
     /// For each filter, the sort key at which its walks ended for now. Later ones may be missing, and others with this one. `None` if
     /// the filter can give no more events.
-    ends: Vec<Option<(i64, i64)>>,
+    ends: Vec<Option<SortKey>>,
     /// True if some were picked out of the events of all authors.
     are_picked: bool,
 }
 
-/// The end of a walk that has found everything.
-const WHOLE: (i64, i64) = (i64::MIN, i64::MIN);
-
-fn sort_key(key: Key) -> (i64, i64) {
-    (key.time, key.id_order)
-}
-
-/// The keys that a walk has found: a column for each part of them, empty if there are none.
-fn read_keys(row: &Row) -> impl Iterator<Item = Key> {
-    let column = |index| {
-        row.get::<_, Option<Vec<i64>>>(index)
-            .unwrap_or_default()
-            .into_iter()
-    };
-    let columns = column(3).zip(column(4)).zip(column(5));
-    columns.map(|((time, id_order), seq)| Key { time, id_order, seq })
+impl Candidates {
+    /// Adds the keys of a walk. If they are fewer than its limit, it has read everything before `end`.
+    fn add(&mut self, part: &Part, keys: Vec<Key>, end: SortKey) {
+        let oldest = keys.iter().min().filter(|_| keys.len() >= part.limit);
+        let end = oldest.map_or(end, |key| sort_key(*key));
+        self.ends[part.filter] = self.ends[part.filter].max(Some(end));
+        self.keys.extend(keys);
+    }
 }

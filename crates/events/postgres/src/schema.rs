@@ -9,6 +9,7 @@ pub const SCHEMA: Schema = Schema {
     upgrades: &[
         include_str!("upgrades/1_to_2.sql"),
         include_str!("upgrades/2_to_3.sql"),
+        include_str!("upgrades/3_to_4.sql"),
     ],
     functions: include_str!("functions.sql"),
     indexes: &[],
@@ -56,7 +57,7 @@ mod tests {
         }
         for statement in [
             "ALTER TABLE {schema}.events DROP lists",
-            "DROP FUNCTION {schema}.events_with_list",
+            "DROP TABLE {schema}.event_era",
             "ALTER TABLE {schema}.event_sums DROP private_events, DROP private_total",
             "UPDATE {schema}.schema SET version = 1 WHERE component = 'events'",
         ] {
@@ -66,7 +67,7 @@ mod tests {
 
     #[tokio::test(flavor = "multi_thread")]
     async fn store_k04_a_store_of_version_1_is_brought_up_to_date() {
-        assert_eq!(SCHEMA.upgrades.len(), 2);
+        assert_eq!(SCHEMA.upgrades.len(), 3);
         let server = postgres::Database::new();
         let store = open(&server).await;
         let [ann, ben, eve] = [1, 2, 3].map(Keys::from_seed);

@@ -55,8 +55,15 @@ impl PostgresStore {
         let wakes = database.listen(following::channel()).await.map_err(error)?;
         let newest_offset = log::end(&database).await.map_err(error)?.offset();
         let secret = figures::secret(&database).await.map_err(error)?;
+        let is_read_only = figures::is_read_only(&database).await.map_err(error)?;
         let inserts = Arc::new(Batcher::new(&database));
-        let writer = Arc::new(Writer::new(database, options, secret, newest_offset));
+        let writer = Arc::new(Writer::new(
+            database,
+            options,
+            secret,
+            newest_offset,
+            is_read_only,
+        ));
         tokio::spawn(following::follow(Arc::downgrade(&writer), wakes, interval));
         Ok(Self { writer, inserts })
     }
@@ -78,7 +85,7 @@ impl PostgresStore {
         Box::pin(async move { self.database().run(|_| work(writer)).await.map_err(error) })
     }
 
-    fn selection(&self, progress: Progress) -> Selection {
+    fn selection(&self, progress: Progress) -> Selection<'_> {
         Selection::new(&self.writer, progress, self.expired_by())
     }
 
@@ -93,7 +100,7 @@ impl PostgresStore {
     /// Reads the next events of a query, within the time that is `left` to it.
     async fn next(
         &self,
-        selection: &mut Selection,
+        selection: &mut Selection<'_>,
         left: &mut Duration,
         wanted: Wanted,
     ) -> Result<Round, Error> {

@@ -17,6 +17,14 @@ CREATE TABLE {schema}.event_log (
 ) WITH (fillfactor = 20, autovacuum_vacuum_scale_factor = 0, autovacuum_vacuum_threshold = 1000);
 INSERT INTO {schema}.event_log (last_offset, secret, epoch) VALUES (0, uuid_send(gen_random_uuid()), hashtextextended(gen_random_uuid()::text, 0));
 
+-- One row, or none. Relays forget the index rows that they remember when its number changes. The server empties the table after a crash
+-- and at a fail-over, which may both lose commits.
+CREATE UNLOGGED TABLE {schema}.event_era (
+    one boolean PRIMARY KEY DEFAULT true CHECK (one),
+    number bigint NOT NULL DEFAULT hashtextextended(gen_random_uuid()::text, 0)
+);
+INSERT INTO {schema}.event_era DEFAULT VALUES;
+
 CREATE TABLE {schema}.events (
     seq bigint PRIMARY KEY,
     time bigint NOT NULL,

@@ -8,7 +8,7 @@ pub(crate) mod stored;
 
 use std::{
     mem,
-    sync::{Arc, PoisonError, RwLock},
+    sync::{PoisonError, RwLock},
 };
 
 use esker_db_postgres::{Database, Error, HeldTransaction};
@@ -17,14 +17,19 @@ use tokio::sync::{Mutex, MutexGuard};
 
 use self::batch::Batch;
 pub(crate) use self::insert::Insert;
-use crate::{BY_INDEX, following, sums};
+use crate::{BY_INDEX, following, heads::Heads, sums};
 
 /// The parts of a store that every write uses.
 pub(crate) struct Writer {
     pub(crate) database: Database,
     pub(crate) options: Options,
     pub(crate) secret: Secret,
-    pub(crate) recent: Arc<Recent>,
+    pub(crate) recent: Recent,
+    pub(crate) heads: Heads,
+    /// False without memory for heads, and on a replica, which cannot tell the era.
+    pub(crate) uses_heads: bool,
+    /// Held by the query that lets the heads follow the log.
+    pub(crate) catching_up: Mutex<()>,
     pub(crate) observers: RwLock<Vec<Observer>>,
     /// The newest offset that the observers know. Its lock is held from before a turn until they know the turn's changes, so
     /// that they hear of commits in their order.
@@ -50,9 +55,19 @@ struct Turn<'w> {
 }
 
 impl Writer {
-    pub(crate) fn new(database: Database, options: Options, secret: Secret, newest_offset: i64) -> Self {
+    pub(crate) fn new(
+        database: Database,
+        options: Options,
+        secret: Secret,
+        newest_offset: i64,
+        is_read_only: bool,
+    ) -> Self {
+        let head_bytes = options.cached_bytes / 4;
         Self {
-            recent: Arc::new(Recent::new(options.cached_bytes)),
+            recent: Recent::new(options.cached_bytes - head_bytes),
+            heads: Heads::new(head_bytes, secret),
+            uses_heads: head_bytes > 0 && !is_read_only,
+            catching_up: Mutex::default(),
             database,
             options,
             secret,
@@ -90,11 +105,16 @@ impl Writer {
         !observers.unwrap_or_else(PoisonError::into_inner).is_empty()
     }
 
+    /// Brings what queries remember up to date with the changes after one offset and up to another.
+    pub(crate) fn remember(&self, after: i64, up_to: i64, changes: &[Change]) {
+        self.recent.keep_accepted(changes);
+        self.heads.follow(after, up_to, changes);
+    }
+
     pub(crate) fn call_observers(&self, changes: &[Change]) {
         if changes.is_empty() {
             return;
         }
-        self.recent.keep_accepted(changes);
         for observer in self
             .observers
             .read()
@@ -155,6 +175,8 @@ impl Turn<'_> {
                 return Ok(());
             }
         }
+        self.writer
+            .remember(self.first_offset, self.batch.newest_offset, &changes);
         self.writer.call_observers(&changes);
         *self.known_offset = self.batch.newest_offset;
         Ok(())

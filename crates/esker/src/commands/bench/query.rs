@@ -83,6 +83,7 @@ pub(super) async fn run(context: &Context, args: QueryArgs) -> anyhow::Result<Ex
         "",
         "events",
         "KiB",
+        "first time, p50 ms",
         "p50 ms",
         "p99 ms",
         &format!("queries/s at {}", args.connections),
@@ -92,7 +93,7 @@ pub(super) async fn run(context: &Context, args: QueryArgs) -> anyhow::Result<Ex
         let name = shape.name;
         let shape = Arc::new(shape);
         // Each filter once, so that both measurements find the same caches.
-        ask_all(&relay.url, &shape).await?;
+        let first = ask_all(&relay.url, &shape).await?.percentile(50.0);
         let mut alone = ask(&relay.url, &shape, 1, time).await?.0;
         let (together, took) = ask(&relay.url, &shape, args.connections, time).await?;
         let rate = measure::rate(together.queries, took);
@@ -103,12 +104,14 @@ pub(super) async fn run(context: &Context, args: QueryArgs) -> anyhow::Result<Ex
             name.to_owned(),
             events.to_string(),
             kib.to_string(),
+            first.to_string(),
             p50.to_string(),
             p99.to_string(),
             rate.to_string(),
         ]);
         figures.push(json!({
-            "shape": name, "events": events, "kib": kib, "p50_ms": p50, "p99_ms": p99, "queries_per_second": rate,
+            "shape": name, "events": events, "kib": kib, "first_p50_ms": first,
+            "p50_ms": p50, "p99_ms": p99, "queries_per_second": rate,
         }));
         bar.inc(1);
     }
@@ -124,13 +127,13 @@ pub(super) async fn run(context: &Context, args: QueryArgs) -> anyhow::Result<Ex
 }
 
 /// Sends every filter of the shape once.
-async fn ask_all(url: &str, shape: &Shape) -> anyhow::Result<()> {
+async fn ask_all(url: &str, shape: &Shape) -> anyhow::Result<Latencies> {
     let mut socket = Socket::connect(url).await?;
     let mut tally = Tally::default();
     for filter in &shape.filters {
         tally.ask(&mut socket, shape, filter).await?;
     }
-    Ok(())
+    Ok(tally.latencies)
 }
 
 /// Sends the filters over concurrent connections. Returns the sum of their results and the time it took.

@@ -7,7 +7,7 @@ use esker_testing::postgres;
 
 use super::{
     plan::ways,
-    walk::{Range, Walk},
+    walk::{Range, Walk, heads},
 };
 use crate::{BY_INDEX, SCHEMA, parameters::Parameters};
 
@@ -89,6 +89,10 @@ async fn store_f09_each_walk_is_a_search_of_its_own_index() {
             let mut parameters = Parameters::default();
             if let Some(feed) = walk.feed(range, limit, &mut parameters) {
                 statements.push((feed, parameters));
+            }
+            let mut parameters = Parameters::default();
+            if let Some(merge) = walk.merge(range, limit) {
+                statements.push((heads(&merge.paths, limit, (100, 0), &mut parameters), parameters));
             }
             let mut parameters = Parameters::default();
             let count = walk.count(range, limit, &mut parameters);

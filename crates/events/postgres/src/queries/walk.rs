@@ -6,7 +6,11 @@
 
 use esker_events_api::{Position, keys::Key};
 
-use crate::{parameters::Parameters, rows::list_entry};
+use crate::{
+    heads::{Index, Merge, Path, SortKey},
+    parameters::Parameters,
+    rows::list_entry,
+};
 
 /// The index and the values that a walk begins at.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -33,7 +37,7 @@ pub(crate) enum Walk {
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Range {
     /// The time and the [`id_order`](Key::id_order) of the newest event.
-    from: (i64, i64),
+    from: SortKey,
     since: i64,
 }
 
@@ -71,6 +75,11 @@ const MOST_FEED_ROWS: usize = 10_000;
 
 /// The rows by which a feed judges whether it would find enough. On a public relay they are mostly by other authors.
 const SAMPLE: usize = 48;
+
+/// The conditions that a row `x` is on the path `p`.
+const BY_AUTHOR: &str = "x.author = p.value AND x.kind = p.kind";
+const BY_TAG: &str = "x.tag = p.value AND x.kind = p.kind";
+const BY_ID: &str = "x.id_order = p.value";
 
 /// The kinds under a leading value, with one search for each.
 const KINDS_PRESENT: &str = "
@@ -187,6 +196,25 @@ impl Walk {
         ))
     }
 
+    /// The walk as a request to the heads, if its index has some.
+    pub(crate) fn merge(&self, Range { from, since }: Range, limit: usize) -> Option<Merge> {
+        let (index, values, kinds) = match self {
+            Self::Ids(ids) => (Index::Ids, ids, &[0][..]),
+            Self::Authors(authors, Some(kinds)) => (Index::Authors, authors, &kinds[..]),
+            Self::Tags(tags, Some(kinds)) => (Index::Tags, tags, &kinds[..]),
+            _ => return None,
+        };
+        let paths = values
+            .iter()
+            .flat_map(|&value| kinds.iter().map(move |&kind| Path { index, value, kind }));
+        Some(Merge {
+            paths: paths.collect(),
+            from,
+            since,
+            limit,
+        })
+    }
+
     fn table(&self) -> &'static str {
         match self {
             Self::Tags(..) => "event_tags",
@@ -213,18 +241,9 @@ impl Walk {
         };
         let (paths, condition) = match self {
             Self::Time | Self::Lists(..) => return None,
-            Self::Authors(authors, kinds) => (
-                with_kinds("author", authors, kinds),
-                "x.author = p.value AND x.kind = p.kind",
-            ),
-            Self::Tags(tags, kinds) => (
-                with_kinds("tag", tags, kinds),
-                "x.tag = p.value AND x.kind = p.kind",
-            ),
-            Self::Ids(ids) => (
-                format!("SELECT l.value FROM {}", leading(parameters, ids)),
-                "x.id_order = p.value",
-            ),
+            Self::Authors(authors, kinds) => (with_kinds("author", authors, kinds), BY_AUTHOR),
+            Self::Tags(tags, kinds) => (with_kinds("tag", tags, kinds), BY_TAG),
+            Self::Ids(ids) => (format!("SELECT l.value FROM {}", leading(parameters, ids)), BY_ID),
             Self::Addresses(addresses) => (
                 format!("SELECT l.value FROM {}", leading(parameters, addresses)),
                 "x.address = p.value",
@@ -242,7 +261,7 @@ impl Walk {
     }
 
     /// The number of paths. Without kinds, an author or a tag has a few.
-    fn count_paths(&self) -> usize {
+    pub(crate) fn count_paths(&self) -> usize {
         match self {
             Self::Time => 1,
             Self::Ids(keys) | Self::Addresses(keys) => keys.len(),
@@ -263,6 +282,25 @@ impl Walk {
             _ => false,
         }
     }
+}
+
+/// A query for the newest keys of some paths of one index, each with the number of its path, as one row of arrays.
+pub(crate) fn heads(paths: &[Path], depth: usize, end: SortKey, parameters: &mut Parameters<'_>) -> String {
+    let (table, condition) = match paths.first().map(|path| path.index) {
+        Some(Index::Authors) => ("events", BY_AUTHOR),
+        Some(Index::Tags) => ("event_tags", BY_TAG),
+        Some(Index::Ids) | None => ("events", BY_ID),
+    };
+    let values = parameters.bigints(paths.iter().map(|path| path.value).collect());
+    let kinds = parameters.kinds(paths.iter().map(|path| path.kind));
+    let [time, id_order, depth] =
+        [end.0, end.1, i64::try_from(depth).unwrap_or(i64::MAX)].map(|number| parameters.bigint(number));
+    format!(
+        "SELECT array_agg(w.time), array_agg(w.id_order), array_agg(w.seq), array_agg(p.number) \
+         FROM unnest({values}, {kinds}) WITH ORDINALITY p (value, kind, number) CROSS JOIN LATERAL (\
+         SELECT x.time, x.id_order, x.seq FROM {{schema}}.{table} x WHERE {condition} \
+         AND (x.time, x.id_order) >= ({time}, {id_order}) ORDER BY x.time DESC, x.id_order DESC LIMIT {depth}) w"
+    )
 }
 
 /// A query for the newest events of each kind with one of the tags in their lists.

@@ -124,7 +124,7 @@ impl Turn<'_> {
     /// Removes the next events of a selection whose owner passes the test. Gives their number, and whether there are more.
     async fn remove_next(
         &mut self,
-        selection: &mut Selection,
+        selection: &mut Selection<'_>,
         reason: Reason,
         test: impl Fn(PublicKey) -> bool,
     ) -> Result<(u64, bool), Error> {

@@ -1,0 +1,359 @@
+//! The newest index rows of authors, tags and ids, as far as queries have read them (STORE-F17).
+//!
+//! A head is valid until its path gets a new event or one of its events is removed. The change log tells of both, whichever relay has
+//! written. So a query whose heads are known only asks the server for the newest offset.
+
+use std::{
+    collections::{BinaryHeap, binary_heap::PeekMut},
+    sync::{Arc, PoisonError, RwLock},
+};
+
+use esker_events_api::{
+    Accepted, Change,
+    keys::{self, Key, Secret, id_order},
+};
+use esker_nostr::{Event, EventFields as _, kind};
+use quick_cache::{Weighter, sync::Cache};
+
+/// An index that has heads.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+pub(crate) enum Index {
+    Ids,
+    Authors,
+    Tags,
+}
+
+/// The rows of an index with one value and one kind. Ids have the kind 0.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+pub(crate) struct Path {
+    pub(crate) index: Index,
+    pub(crate) value: i64,
+    pub(crate) kind: u16,
+}
+
+impl Path {
+    fn all_of(event: &Event, secret: Secret) -> impl Iterator<Item = Self> {
+        let kind = event.kind();
+        let tags = (!kind::is_replaceable(kind)).then(|| secret.tags(event));
+        let tags = tags
+            .into_iter()
+            .flatten()
+            .map(move |tag| (Index::Tags, tag, kind));
+        let others = [
+            (Index::Ids, id_order(event.id()), 0),
+            (Index::Authors, keys::author(event.pubkey()), kind),
+        ];
+        tags.chain(others)
+            .map(|(index, value, kind)| Self { index, value, kind })
+    }
+
+    fn number(self) -> i64 {
+        self.value ^ i64::from(self.kind)
+    }
+}
+
+/// A state of the database.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct Moment {
+    /// This number changes when rows may have changed without an entry in the log: after a repair, a crash, a restart or a fail-over.
+    pub(crate) era: i64,
+    /// The newest offset.
+    pub(crate) offset: i64,
+}
+
+impl Moment {
+    /// True if this state has all changes of the other.
+    pub(crate) fn includes(self, other: Self) -> bool {
+        self.era == other.era && self.offset >= other.offset
+    }
+}
+
+/// A time and an [`id_order`].
+pub(crate) type SortKey = (i64, i64);
+
+/// The end of a walk that has found everything.
+pub(crate) const WHOLE: SortKey = (i64::MIN, i64::MIN);
+
+pub(crate) fn sort_key(key: Key) -> SortKey {
+    (key.time, key.id_order)
+}
+
+/// The beginning of a path.
+#[derive(Debug, Clone)]
+pub(crate) struct Head {
+    pub(crate) read: Moment,
+    /// The keys, newest first.
+    pub(crate) keys: Arc<[Key]>,
+    /// The path may have further keys from this one on.
+    pub(crate) end: SortKey,
+}
+
+/// A request for the newest keys of some paths of one index.
+pub(crate) struct Merge {
+    pub(crate) paths: Vec<Path>,
+    pub(crate) from: SortKey,
+    pub(crate) since: i64,
+    pub(crate) limit: usize,
+}
+
+/// The reason for which the heads cannot answer.
+#[derive(Debug)]
+pub(crate) enum Lack {
+    /// These paths have no valid head.
+    Unknown(Vec<Path>),
+    /// These heads may end too early. They need at most `depth` keys, and none below `end`.
+    Short {
+        paths: Vec<Path>,
+        depth: usize,
+        end: SortKey,
+    },
+    /// The request begins below the end of a head, or takes too many steps.
+    Unsuited,
+}
+
+/// The offset of the last change of each value. Values share places, so a change may be reported for others too.
+struct Changes(Box<[i64]>);
+
+impl Changes {
+    #[expect(
+        clippy::cast_possible_truncation,
+        reason = "the values are hashes, so any bits will do"
+    )]
+    fn place(&self, value: i64) -> usize {
+        value.cast_unsigned() as usize % self.0.len()
+    }
+
+    fn note(&mut self, value: i64, offset: i64) {
+        self.0[self.place(value)] = offset;
+    }
+
+    fn last(&self, value: i64) -> i64 {
+        self.0[self.place(value)]
+    }
+}
+
+/// The changes of the log up to a moment.
+struct Followed {
+    to: Moment,
+    /// The new events of paths, for each index.
+    added: [Changes; 3],
+    /// The removals, by id.
+    removed: Changes,
+}
+
+impl Followed {
+    /// Begins at a moment. Anything may have changed before.
+    fn new(to: Moment, places: usize) -> Self {
+        let changes = || Changes(vec![to.offset; places].into());
+        Self {
+            to,
+            added: [changes(), changes(), changes()],
+            removed: changes(),
+        }
+    }
+
+    fn note(&mut self, change: &Change, secret: Secret) {
+        match change {
+            Change::Removed(removal) => self.removed.note(id_order(removal.id), removal.offset),
+            Change::Accepted(Accepted {
+                offset: Some(offset),
+                event,
+            }) => {
+                for path in Path::all_of(event, secret) {
+                    self.added[path.index as usize].note(path.number(), *offset);
+                }
+            }
+            Change::Accepted(_) => {}
+        }
+    }
+
+    fn has_all_events(&self, path: Path, head: &Head) -> bool {
+        self.to.includes(head.read) && self.added[path.index as usize].last(path.number()) <= head.read.offset
+    }
+
+    /// The newest keys of the heads together, each once.
+    fn newest(&self, heads: &[(Path, Head)], merge: &Merge, steps: &mut usize) -> Result<Vec<Key>, Lack> {
+        let entry = |number: usize, place: usize| {
+            let key = heads[number].1.keys.get(place)?;
+            (key.time >= merge.since).then_some((*key, number, place))
+        };
+        let first = |number: usize| entry(number, heads[number].1.newer_than(merge.from));
+        let mut next: BinaryHeap<_> = (0..heads.len()).filter_map(first).collect();
+        let (mut keys, mut outdated) = (Vec::new(), Vec::new());
+        while keys.len() < merge.limit
+            && let Some(mut newest) = next.peek_mut()
+        {
+            *steps = steps.checked_sub(1).ok_or(Lack::Unsuited)?;
+            let (key, number, place) = *newest;
+            let (path, head) = &heads[number];
+            let is_stored = self.removed.last(key.id_order) <= head.read.offset;
+            if !is_stored {
+                outdated.push(*path);
+            } else if keys.last() != Some(&key) {
+                keys.push(key);
+            }
+            if is_stored && let Some(older) = entry(number, place + 1) {
+                *newest = older;
+            } else {
+                PeekMut::pop(newest);
+            }
+        }
+        if outdated.is_empty() {
+            Ok(keys)
+        } else {
+            Err(Lack::Unknown(outdated))
+        }
+    }
+}
+
+impl Head {
+    fn newer_than(&self, from: SortKey) -> usize {
+        self.keys.partition_point(|key| sort_key(*key) > from)
+    }
+}
+
+/// The keys that a query may look at without yielding. An event with many tags is in many heads.
+const MOST_STEPS: usize = 20_000;
+
+/// The bytes that a head takes beside its keys.
+const ENTRY: u64 = 180;
+
+#[derive(Clone)]
+struct Size;
+
+impl Weighter<Path, Head> for Size {
+    fn weight(&self, _: &Path, head: &Head) -> u64 {
+        ENTRY + size_of_val(&*head.keys) as u64
+    }
+}
+
+/// The heads of one handle.
+pub(crate) struct Heads {
+    known: Cache<Path, Head, Size>,
+    /// `None` until a query needs heads.
+    log: RwLock<Option<Followed>>,
+    /// The size of each table of changes.
+    places: usize,
+    secret: Secret,
+}
+
+impl Heads {
+    /// Keeps heads up to a number of bytes. An eighth of them is for the four tables of changes.
+    pub(crate) fn new(bytes: u64, secret: Secret) -> Self {
+        let count = |size: u64| usize::try_from(bytes / size).unwrap_or(usize::MAX).max(1);
+        Self {
+            known: Cache::with_weighter(count(ENTRY), bytes - bytes / 8, Size),
+            log: RwLock::default(),
+            places: count(8 * 4 * size_of::<i64>() as u64),
+            secret,
+        }
+    }
+
+    /// The moment up to which the log was followed.
+    pub(crate) fn followed(&self) -> Option<Moment> {
+        let log = self.log.read().unwrap_or_else(PoisonError::into_inner);
+        log.as_ref().map(|log| log.to)
+    }
+
+    /// Follows the log from this moment on. Older heads become invalid.
+    pub(crate) fn begin_at(&self, moment: Moment) {
+        *self.log.write().unwrap_or_else(PoisonError::into_inner) = Some(Followed::new(moment, self.places));
+    }
+
+    /// Takes the changes after one offset and up to another.
+    pub(crate) fn follow(&self, after: i64, up_to: i64, changes: &[Change]) {
+        let mut followed = self.log.write().unwrap_or_else(PoisonError::into_inner);
+        followed.take_if(|log| log.to.offset < after);
+        let Some(log) = &mut *followed else { return };
+        let known = log.to.offset;
+        for change in changes.iter().filter(|change| change.offset() > Some(known)) {
+            log.note(change, self.secret);
+        }
+        log.to.offset = known.max(up_to);
+    }
+
+    pub(crate) fn keep(&self, path: Path, head: Head) {
+        self.known.insert(path, head);
+    }
+
+    /// The keys for each request, all as of one moment.
+    pub(crate) fn merge(&self, merges: &[Merge]) -> (Option<Moment>, Vec<Result<Vec<Key>, Lack>>) {
+        let log = self.log.read().unwrap_or_else(PoisonError::into_inner);
+        let mut steps = MOST_STEPS;
+        let keys = |merge: &Merge| match &*log {
+            Some(log) => self.keys(log, merge, &mut steps),
+            None => Err(Lack::Unknown(merge.paths.clone())),
+        };
+        (log.as_ref().map(|log| log.to), merges.iter().map(keys).collect())
+    }
+
+    fn keys(&self, log: &Followed, merge: &Merge, steps: &mut usize) -> Result<Vec<Key>, Lack> {
+        let (mut heads, mut unknown) = (Vec::with_capacity(merge.paths.len()), Vec::new());
+        for path in &merge.paths {
+            match self.known.get(path) {
+                Some(head) if head.end > merge.from => return Err(Lack::Unsuited),
+                Some(head) if log.has_all_events(*path, &head) => heads.push((*path, head)),
+                _ => unknown.push(*path),
+            }
+        }
+        if !unknown.is_empty() {
+            return Err(Lack::Unknown(unknown));
+        }
+        let keys = log.newest(&heads, merge, steps)?;
+        let before_since = merge.since.checked_sub(1).map_or(WHOLE, |time| (time, i64::MAX));
+        let end = keys
+            .get(merge.limit - 1)
+            .map_or(before_since, |key| sort_key(*key));
+        heads.retain(|(_, head)| head.end > end);
+        match heads.iter().map(|(_, head)| head.newer_than(merge.from)).max() {
+            None => Ok(keys),
+            Some(newer) => Err(Lack::Short {
+                paths: heads.iter().map(|(path, _)| *path).collect(),
+                depth: newer + merge.limit,
+                end,
+            }),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn store_k05_heads_with_the_same_events_take_a_bounded_number_of_steps() {
+        let (heads, read) = (
+            Heads::new(64 << 20, Secret::from([7; 16])),
+            Moment { era: 1, offset: 500 },
+        );
+        heads.begin_at(read);
+        let keys = (0..500).rev().map(|time| Key {
+            time,
+            id_order: 0,
+            seq: time,
+        });
+        let head = Head {
+            read,
+            keys: keys.collect(),
+            end: WHOLE,
+        };
+        let paths: Vec<_> = (0..30)
+            .map(|value| Path {
+                index: Index::Tags,
+                value,
+                kind: 1,
+            })
+            .collect();
+        for path in &paths {
+            heads.keep(*path, head.clone());
+        }
+        let merge = || Merge {
+            paths: paths.clone(),
+            from: (500, 0),
+            since: 0,
+            limit: 500,
+        };
+        let (_, merged) = heads.merge(&[merge(), merge()]);
+        assert!(matches!(&merged[..], [Ok(keys), Err(Lack::Unsuited)] if keys[..] == head.keys[..]));
+    }
+}

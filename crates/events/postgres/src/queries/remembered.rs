@@ -1,0 +1,163 @@
+//! Finds keys in the [heads](crate::heads), and reads those heads from the server that are unknown or too short.
+
+use esker_db_postgres::Error;
+use esker_events_api::keys::Key;
+use tokio_postgres::Row;
+
+use super::{
+    source::{Source, read_keys},
+    walk,
+};
+use crate::{
+    heads::{Head, Heads, Lack, Merge, Moment, Path, SortKey, WHOLE, sort_key},
+    log,
+    parameters::Parameters,
+    writing::Writer,
+};
+
+const BEGIN_ERA: &str = "INSERT INTO {schema}.event_era DEFAULT VALUES ON CONFLICT DO NOTHING";
+
+/// The columns of a [`Moment`]. A backup has the number of its era, but comes back in other tables or with a new start of the server.
+const MOMENT: &str = "(SELECT number # tableoid::bigint FROM {schema}.event_era WHERE one) \
+    # (date_part('epoch', pg_postmaster_start_time()) * 1e6)::bigint, l.last_offset";
+
+/// Two statements read all heads. Writes may make some invalid meanwhile.
+const STATEMENTS: usize = 3;
+
+/// The most rows that one statement may read for heads.
+const MOST_ROWS: usize = 100_000;
+
+/// The most keys of a head.
+const DEEPEST: usize = 1_100;
+
+/// The most changes that a query reads from the log. After more, it does without heads until the handle has followed.
+const MOST_CHANGES: i64 = 64;
+
+/// The keys for each request, and the newest offset that they include. `None` if walks on the server are the better way.
+pub(super) async fn keys(
+    writer: &Writer,
+    source: &mut Source<'_>,
+    merges: &[Merge],
+) -> Result<Option<(i64, Vec<Vec<Key>>)>, Error> {
+    let (mut followed, mut found) = writer.heads.merge(merges);
+    for _ in 0..STATEMENTS {
+        let Some(reads) = Read::plan(merges, &found) else {
+            break;
+        };
+        let Some(now) = read(&writer.heads, source, &reads).await? else {
+            // A role that may only read does without heads until another has done this.
+            let _refused = writer.database.write(BEGIN_ERA, &[]).await;
+            break;
+        };
+        let is_current = |followed: &Moment| followed.includes(now);
+        if !reads.is_empty() || !followed.as_ref().is_some_and(is_current) {
+            catch_up(writer, now).await;
+            (followed, found) = writer.heads.merge(merges);
+        }
+        let Some(followed) = followed.filter(is_current) else {
+            break;
+        };
+        if found.iter().all(Result::is_ok) {
+            return Ok(Some((followed.offset, found.into_iter().flatten().collect())));
+        }
+    }
+    Ok(None)
+}
+
+/// Lets the heads follow the log up to a moment, if that is near. The task that follows the log reports failures.
+async fn catch_up(writer: &Writer, now: Moment) {
+    let _alone = writer.catching_up.lock().await;
+    match writer.heads.followed().filter(|followed| followed.era == now.era) {
+        None => writer.heads.begin_at(now),
+        Some(followed) if (1..=MOST_CHANGES).contains(&(now.offset - followed.offset)) => {
+            if let Ok(next) = log::tell(&writer.database, followed.offset, now.offset).await {
+                writer.remember(next.after, next.up_to, &next.changes);
+            }
+        }
+        Some(_) => {}
+    }
+}
+
+/// Some heads of one index to read: at most `depth` keys of each, and none below `end`.
+struct Read<'p> {
+    paths: &'p [Path],
+    depth: usize,
+    end: SortKey,
+}
+
+impl<'p> Read<'p> {
+    /// The reads for all that is lacking; `None` if they would be too large.
+    fn plan(merges: &[Merge], found: &'p [Result<Vec<Key>, Lack>]) -> Option<Vec<Self>> {
+        let mut reads = Vec::new();
+        for (merge, found) in merges.iter().zip(found) {
+            // Most paths give less than four times their share.
+            let depth = (4 * merge.limit / merge.paths.len().max(1))
+                .max(2)
+                .min(merge.limit);
+            reads.push(match found {
+                Ok(_) => continue,
+                Err(Lack::Unsuited) => return None,
+                Err(Lack::Unknown(paths)) => Self {
+                    paths,
+                    depth,
+                    end: WHOLE,
+                },
+                Err(Lack::Short { paths, depth, end }) => Self {
+                    paths,
+                    depth: *depth,
+                    end: *end,
+                },
+            });
+        }
+        let rows: usize = reads.iter().map(|read| read.paths.len() * read.depth).sum();
+        (rows <= MOST_ROWS && reads.iter().all(|read| read.depth <= DEEPEST)).then_some(reads)
+    }
+
+    /// Keeps the heads in the server's answer.
+    fn keep(&self, heads: &Heads, read: Moment, row: &Row) {
+        let mut of_paths = vec![Vec::new(); self.paths.len()];
+        let numbers = row.get::<_, Option<Vec<i64>>>(7).unwrap_or_default();
+        for (key, number) in read_keys(row, 4).zip(numbers) {
+            of_paths[usize::try_from(number - 1).unwrap_or_default()].push(key);
+        }
+        for (path, mut keys) in self.paths.iter().zip(of_paths) {
+            keys.sort_unstable_by(|a, b| b.cmp(a));
+            let end = keys.get(self.depth - 1).map_or(self.end, |key| sort_key(*key));
+            heads.keep(
+                *path,
+                Head {
+                    read,
+                    keys: keys.into(),
+                    end,
+                },
+            );
+        }
+    }
+}
+
+/// Reads heads, or only the moment, with one statement. `None` if no era has begun.
+async fn read(heads: &Heads, source: &mut Source<'_>, reads: &[Read<'_>]) -> Result<Option<Moment>, Error> {
+    let mut parameters = Parameters::default();
+    let parts = reads
+        .iter()
+        .enumerate()
+        .map(|(number, Read { paths, depth, end })| {
+            let keys = walk::heads(paths, *depth, *end, &mut parameters);
+            format!("SELECT {number} AS part, k.* FROM ({keys}) k")
+        });
+    let sql = match parts.collect::<Vec<_>>().join(" UNION ALL ").as_str() {
+        "" => format!("{MOMENT} FROM {{schema}}.event_log l"),
+        parts => format!("{MOMENT}, h.* FROM {{schema}}.event_log l CROSS JOIN ({parts}) h ORDER BY h.part"),
+    };
+    let rows = source.select(&sql, &parameters).await?;
+    let first = log::only_row(&rows)?;
+    let Some(era) = first.get(1) else { return Ok(None) };
+    let now = Moment {
+        era,
+        offset: first.get(2),
+    };
+    for (read, row) in reads.iter().zip(&rows) {
+        read.keep(heads, now, row);
+    }
+    Ok(Some(now))
+}

@@ -1,0 +1,172 @@
+//! The index rows that a relay remembers: they save the server's work, and no answer shows them.
+
+#![allow(clippy::unwrap_used)]
+
+use std::sync::Arc;
+
+use esker_events_api::{Check, EventStore, Filters, Options};
+use esker_events_postgres::{DatabaseOptions, PostgresStore};
+use esker_nostr::{Event, EventFields, Filter, Keys};
+use esker_testing::postgres::{Database, Server};
+
+const MEMORY: u64 = 64 << 20;
+
+async fn relay(database: &Database, cached_bytes: u64) -> PostgresStore {
+    let options = Options {
+        cached_bytes,
+        ..Options::default()
+    };
+    PostgresStore::open(&database.url(), options, DatabaseOptions::default())
+        .await
+        .unwrap()
+}
+
+fn event(author: u64, kind: u16, at: i64) -> Arc<Event> {
+    let tags = [at % 3, at % 5].map(|topic| vec!["t".to_owned(), topic.to_string()]);
+    Arc::new(Keys::from_seed(author).sign(kind, at, &tags, ""))
+}
+
+/// Notes by 30 authors. The first has written half of them, so that a feed needs more than its share.
+fn notes() -> Vec<Arc<Event>> {
+    (0..600)
+        .map(|at: i64| event((at % 2 * (at % 29 + 1)).unsigned_abs(), 1, at))
+        .collect()
+}
+
+fn of_authors(authors: u64, kind: u16) -> Filter {
+    Filter::default()
+        .authors((0..authors).map(|seed| Keys::from_seed(seed).public()))
+        .kinds([kind])
+}
+
+fn shapes(notes: &[Arc<Event>]) -> [Filters; 6] {
+    [
+        of_authors(25, 1).limit(40),
+        Filter {
+            until: Some(580),
+            ..of_authors(25, 1).limit(40)
+        },
+        Filter {
+            since: Some(400),
+            ..of_authors(30, 1)
+        },
+        of_authors(30, 0),
+        Filter::parse(br##"{"#t":["0","1","2"],"kinds":[1,7],"limit":30}"##).unwrap(),
+        Filter::default().ids(notes[560..].iter().map(|note| note.id())),
+    ]
+    .map(|filter| [filter].into())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn store_f17_a_repeated_query_reads_no_event_and_no_index() {
+    let (database, notes) = (Database::new(), notes());
+    let store = relay(&database, MEMORY).await;
+    store.insert_batch(notes.clone()).await;
+    let mut answers = Vec::new();
+    for filters in shapes(&notes) {
+        answers.push(store.query(filters).await.unwrap());
+    }
+    let hide =
+        "ALTER TABLE esker.events RENAME TO hidden; ALTER TABLE esker.event_tags RENAME TO hidden_tags";
+    database.client().await.batch_execute(hide).await.unwrap();
+    for (filters, answer) in shapes(&notes).into_iter().zip(answers) {
+        assert_eq!(store.query(filters).await.unwrap(), answer);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn store_f17_a_query_shows_each_write_of_another_relay_at_once() {
+    let (database, notes) = (Database::new(), notes());
+    let writer = relay(&database, 0).await;
+    let readers = [relay(&database, MEMORY).await, relay(&database, 40_000).await];
+    let compare = async || {
+        for filters in shapes(&notes) {
+            for reader in &readers {
+                let answer = reader.query(filters.clone()).await.unwrap();
+                assert!(
+                    answer == writer.query(filters.clone()).await.unwrap(),
+                    "{}",
+                    filters[0]
+                );
+            }
+        }
+    };
+    compare().await;
+    writer.insert_batch(notes[..570].to_vec()).await;
+    for (at, pair) in (0..).zip(notes[570..].chunks(2)) {
+        compare().await;
+        writer.insert_batch([pair, &[event(3, 0, at)]].concat()).await;
+        compare().await;
+        let removed = Filter::default().ids([pair[usize::from(at % 2 == 0)].id()]);
+        assert_eq!(writer.delete([removed].into()).await.unwrap(), 1);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn store_f17_a_relay_learns_of_a_repair_by_another_process() {
+    let database = Database::new();
+    let store = relay(&database, MEMORY).await;
+    store.insert(event(0, 1, 1)).await;
+    let found = async || store.query([of_authors(1, 1)].into()).await.unwrap().len();
+    database
+        .client()
+        .await
+        .batch_execute("UPDATE esker.events SET author = 0")
+        .await
+        .unwrap();
+    assert_eq!(found().await, 0);
+    let repair = Check {
+        repair: true,
+        signatures: false,
+    };
+    relay(&database, 0)
+        .await
+        .check(repair, &mut |_| {})
+        .await
+        .unwrap();
+    assert_eq!(found().await, 1);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn store_f17_a_relay_forgets_its_heads_if_it_has_missed_removals() {
+    let database = Database::new();
+    let store = relay(&database, MEMORY).await;
+    store.insert(event(0, 1, 1)).await;
+    let found = async || store.query([of_authors(1, 1)].into()).await.unwrap().len();
+    assert_eq!(found().await, 1);
+    let forget = "DELETE FROM esker.events; UPDATE esker.event_log SET last_offset = 2, forgotten_to = 2";
+    database.client().await.batch_execute(forget).await.unwrap();
+    assert_eq!(found().await, 0);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn store_f17_a_relay_forgets_the_commits_that_a_server_has_lost() {
+    let server = Server::start();
+    let database = Database::on(&server.admin());
+    let store = relay(&database, MEMORY).await;
+    store.insert(event(0, 1, 1)).await;
+    let found = async || store.query([of_authors(1, 1)].into()).await.unwrap().len();
+    assert_eq!(found().await, 1);
+    let lose = "DELETE FROM esker.events; UPDATE esker.event_log SET last_offset = 0";
+    database.client().await.batch_execute(lose).await.unwrap();
+    server.stop("fast");
+    server.start_again();
+    assert_eq!(found().await, 0);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn store_f17_a_relay_forgets_its_heads_after_a_crash_recovery() {
+    let database = Database::new();
+    let store = relay(&database, MEMORY).await;
+    store.insert(event(0, 1, 1)).await;
+    let found = async || store.query([of_authors(1, 1)].into()).await.unwrap().len();
+    assert_eq!(found().await, 1);
+    let client = database.client().await;
+    // A recovery empties the unlogged tables, and the server keeps the time of its start.
+    client
+        .batch_execute("TRUNCATE esker.events, esker.event_era")
+        .await
+        .unwrap();
+    assert_eq!([found().await, found().await], [0, 0]);
+    assert_eq!(client.execute("TABLE esker.event_era", &[]).await.unwrap(), 1);
+}
