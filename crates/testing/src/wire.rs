@@ -188,7 +188,9 @@ fn publishes(mut messages: &[u8], publishing: &mut HashSet<Vec<u8>>) -> bool {
         let (first, second) = (texts.next().unwrap_or_default(), texts.next().unwrap_or_default());
         match kind {
             // Parse: a name and a statement.
-            b'P' if contains(second, b".publish(") => drop(publishing.insert(first.to_vec())),
+            b'P' if contains(second, b".publish(") || contains(second, b".stream_events (") => {
+                publishing.insert(first.to_vec());
+            }
             b'P' => drop(publishing.remove(first)),
             // Bind: a portal, and the name of a statement.
             b'B' if publishing.contains(second) => return true,

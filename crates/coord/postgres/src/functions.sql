@@ -4,7 +4,7 @@
 
 -- The time in seconds: the given one, which is a test's, or the database's. Every other time derives from it.
 CREATE OR REPLACE FUNCTION {schema}.exact_clock(given bigint) RETURNS double precision LANGUAGE sql VOLATILE
-AS $$ SELECT coalesce(given::double precision, extract(epoch FROM clock_timestamp())::double precision) $$;
+AS $$ SELECT coalesce(given::double precision, date_part('epoch', clock_timestamp())) $$;
 
 -- The time in whole seconds.
 CREATE OR REPLACE FUNCTION {schema}.clock(given bigint) RETURNS bigint LANGUAGE sql VOLATILE
@@ -79,8 +79,11 @@ BEGIN
             {schema}.after(r.run_at, j.expires), j.priority, j.attempts, j.visibility, j.backoff, j.retention, now_s,
             j.boundary, j.payload, j.unique_key, j.repeat = 'skip_until_done', j.serial_key, j.serial_limit,
             journals[j.queue], j.trace_context
-        FROM unnest(ids, job_queues, delays, run_ats, priorities, expiries, attempts_allowed, visibilities, backoffs,
-                retentions, boundaries, payloads, unique_keys, repeats, serial_keys, serial_limits, trace_contexts)
+        -- With `unnest` after FROM, the server would first copy each array into a table.
+        FROM (SELECT unnest(ids), unnest(job_queues), unnest(delays), unnest(run_ats), unnest(priorities), unnest(expiries),
+                unnest(attempts_allowed), unnest(visibilities), unnest(backoffs), unnest(retentions), unnest(boundaries),
+                unnest(payloads), unnest(unique_keys), unnest(repeats), unnest(serial_keys), unnest(serial_limits),
+                unnest(trace_contexts))
             AS j (id, queue, delay, run_at, priority, expires, attempts, visibility, backoff, retention, boundary,
                 payload, unique_key, repeat, serial_key, serial_limit, trace_context),
             LATERAL (SELECT coalesce({schema}.after(now_s, j.delay), j.run_at, now_s) AS run_at) r;
@@ -273,6 +276,25 @@ BEGIN
                 RETURN NEXT;
             END IF;
         END IF;
+        -- One job is mostly the first of the index. It needs no lists.
+        IF wanted = 1 THEN
+            RETURN QUERY UPDATE {schema}.jobs j SET
+                    state = CASE WHEN j.attempts + 1 < j.max_attempts THEN 'processing' ELSE 'final_attempt' END,
+                    attempts = j.attempts + 1, token = request_tokens[current_request],
+                    worker = request_workers[current_request], claimed_at = now_s,
+                    claim_expires_at = {schema}.after(now_s, j.visibility_timeout_s)
+                WHERE j.ctid = (SELECT c.ctid FROM {schema}.jobs c
+                    WHERE c.ctid = (SELECT f.ctid FROM {schema}.jobs f
+                            WHERE f.queue = queue_name AND f.state IN ('pending', 'expired_claim')
+                            ORDER BY f.priority DESC, f.run_at, f.id LIMIT 1)
+                        AND c.run_at <= now_s AND c.token IS NULL AND c.expires_at IS NULL AND c.unique_key IS NULL
+                    FOR UPDATE SKIP LOCKED)
+                RETURNING current_request, 1::bigint, j.id, j.state, j.payload, j.priority, j.run_at, j.attempts,
+                    j.max_attempts, j.visibility_timeout_s, j.backoff_base_s, j.dead_letter_retention_s, j.worker,
+                    j.claimed_at, j.claim_expires_at, j.created_at, j.expires_at, j.boundary, j.last_error,
+                    NULL::bigint, j.trace_context;
+            CONTINUE WHEN FOUND;
+        END IF;
         picked := '{}';
         picked_count := 0;
         below := 9223372036854775807;
@@ -340,6 +362,17 @@ BEGIN
         WHERE j.id = c.id AND j.queue = c.queue AND j.token = c.token AND j.worker = c.worker
             AND j.claim_expires_at >= now_s
         RETURNING c.rank;
+END $$;
+
+-- As `ack`, for one claim. Returns whether it was valid.
+CREATE OR REPLACE FUNCTION {schema}.ack_one(given_now bigint, queue_name text, job bigint, claim bigint, claimed_by text)
+RETURNS boolean LANGUAGE plpgsql
+SET enable_seqscan = off SET plan_cache_mode = force_generic_plan
+AS $$
+BEGIN
+    DELETE FROM {schema}.jobs j WHERE j.id = job AND j.queue = queue_name AND j.token = claim AND j.worker = claimed_by
+        AND j.claim_expires_at >= {schema}.clock(given_now);
+    RETURN FOUND;
 END $$;
 
 -- Ends a claim by `retry`, `fail` or `release`. Returns whether the job is pending again, and null if the claim had expired.

@@ -22,6 +22,7 @@
 //! # }
 //! ```
 
+mod alone;
 mod engine;
 mod error;
 mod inspect;

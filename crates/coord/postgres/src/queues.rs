@@ -9,7 +9,7 @@ use esker_db_postgres::{Call, Database, Error as DatabaseError, Parameter};
 use tokio_postgres::{Row, types::Type};
 
 use crate::{
-    Error,
+    Error, alone,
     job::{self, NewJobs, dead_columns, live_columns, one},
     streams::{BYTES_PER_ITEM, MAX_BYTES},
     text::escape,
@@ -46,6 +46,13 @@ impl Call for Enqueue {
         database: &Database,
         calls: &[&Self],
     ) -> Result<Vec<Option<Vec<i64>>>, DatabaseError> {
+        if let [call] = calls
+            && let [job] = &call.jobs[..]
+            && let Some(id) = alone::enqueue(database, &call.queue, job).await?
+        {
+            database.wake([channels::queue(&call.queue)]);
+            return Ok(vec![Some(vec![id])]);
+        }
         let jobs = Self::jobs(database, calls);
         let rows = database.write(NewJobs::UNLESS_HELD, &jobs.parameters()).await?;
         if let Some(ids) = one::<Option<Vec<i64>>>(&rows)? {
@@ -181,6 +188,13 @@ impl Call for Ack {
     }
 
     async fn run(database: &Database, calls: &[&Self]) -> Result<Vec<Vec<bool>>, DatabaseError> {
+        if let [call] = calls
+            && let [claim] = &call.claims[..]
+        {
+            let is_acked = alone::ack(database, &call.queue, claim).await?;
+            database.note_dead_rows("jobs", u64::from(is_acked));
+            return Ok(vec![vec![is_acked]]);
+        }
         let all = calls
             .iter()
             .flat_map(|call| call.claims.iter().map(|claim| (&call.queue, claim)));

@@ -12,6 +12,7 @@ pub const SCHEMA: Schema = Schema {
         include_str!("upgrades/3_to_4.sql"),
         include_str!("upgrades/4_to_5.sql"),
         include_str!("upgrades/5_to_6.sql"),
+        include_str!("upgrades/6_to_7.sql"),
     ],
     functions: concat!(
         include_str!("functions.sql"),
@@ -65,7 +66,7 @@ mod tests {
             });
         assert_eq!(
             (SCHEMA.upgrades.len(), sum),
-            (5, 15_696_429_733_468_254_666),
+            (6, 13_350_409_255_944_089_022),
             "functions.sql has changed: add an upgrade, which drops the functions whose arguments or results changed"
         );
     }

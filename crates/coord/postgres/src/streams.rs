@@ -14,7 +14,7 @@ use esker_db_postgres::{Call, Database, Error as DatabaseError, Parameter};
 use tokio_postgres::{Row, types::Type};
 
 use crate::{
-    Error,
+    Error, alone,
     job::one,
     text::{escape, key, unescape},
 };
@@ -60,6 +60,12 @@ impl Call for Publish {
         database: &Database,
         calls: &[&Self],
     ) -> Result<Vec<Option<Vec<i64>>>, DatabaseError> {
+        if let [call] = calls
+            && let [event] = &call.events[..]
+            && let Some(offset) = alone::publish(database, &call.stream, event).await?
+        {
+            return Ok(answers(database, calls, vec![Some(offset)]));
+        }
         let append = append(database, calls, Mode::Skip);
         let rows = database.write(Append::SQL, &append.parameters()).await?;
         Ok(answers(database, calls, append.offsets(&rows)?))

@@ -45,7 +45,7 @@ CREATE TABLE {schema}.queues (
     -- True if new jobs are in the queue's journal.
     keeps_journal boolean
 );
-CREATE INDEX queues_name ON {schema}.queues (name);
+CREATE INDEX queues_name ON {schema}.queues (name, keeps_journal);
 
 CREATE SEQUENCE {schema}.job_id;
 

@@ -8,9 +8,10 @@ use std::{
     sync::{Arc, Mutex, MutexGuard, PoisonError},
 };
 
+use futures_util::future::BoxFuture;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
 
-use crate::{Database, Error};
+use crate::{Database, Error, eager};
 
 /// A call that can share its commit with others of its kind.
 pub trait Call: Send + Sync + Sized + 'static {
@@ -113,7 +114,9 @@ impl<C: Call> Batcher<C> {
                 break name;
             }
         };
-        batches.start(lane);
+        if let Some(batch) = batches.next(lane) {
+            eager::spawn(&batches.database.shared().runtime, batch);
+        }
         answer.await.unwrap_or(Err(Error::Lost))
     }
 }
@@ -148,15 +151,19 @@ impl<C: Call> Lane<C> {
 }
 
 impl<C: Call> Batches<C> {
-    /// Starts a batch if calls wait in this lane and fewer than the allowed batches are under way.
     fn start(self: &Arc<Self>, lane: Option<String>) {
+        if let Some(batch) = self.next(lane) {
+            self.database.shared().runtime.spawn(batch);
+        }
+    }
+
+    /// The work of a batch, if calls wait in this lane and fewer than the allowed batches are under way.
+    fn next(self: &Arc<Self>, lane: Option<String>) -> Option<BoxFuture<'static, ()>> {
         let most = if lane.is_some() { 1 } else { C::IN_FLIGHT };
         let mut lanes = self.lanes();
-        let Some(found) = lanes.get(lane.as_deref()) else {
-            return;
-        };
+        let found = lanes.get(lane.as_deref())?;
         if found.waiting.is_empty() || found.in_flight == most {
-            return;
+            return None;
         }
         found.in_flight += 1;
         let is_crowded = found.is_crowded;
@@ -166,7 +173,7 @@ impl<C: Call> Batches<C> {
             lane,
             started: false,
         };
-        self.database.shared().runtime.spawn(async move {
+        Some(Box::pin(async move {
             slot.started = true;
             if is_crowded {
                 // Callers that were answered just now may submit their next call first.
@@ -176,7 +183,7 @@ impl<C: Call> Batches<C> {
             if !batch.is_empty() {
                 slot.run(batch).await;
             }
-        });
+        }))
     }
 
     /// Lets a call wait in a lane of its own kind until the transaction has ended that it met.

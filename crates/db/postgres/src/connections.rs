@@ -9,7 +9,7 @@ use std::{
 };
 
 use deadpool_postgres::{
-    ClientWrapper, HookError, Manager, ManagerConfig, Object, Pool, PoolError, RecyclingMethod,
+    ClientWrapper, HookError, Manager, ManagerConfig, Object, Pool, PoolError, QueueMode, RecyclingMethod,
 };
 use esker_db_api::{Channel, Clock, Outcome};
 use futures_util::future::join3;
@@ -89,7 +89,10 @@ impl Connections {
             None => (target.config.clone(), None),
         };
         let manager = Manager::from_config(config, target.tls.maker(), recycling);
-        let mut pool = Pool::builder(manager).max_size(options.pool_size);
+        // The connection that was used last has its statements prepared.
+        let mut pool = Pool::builder(manager)
+            .max_size(options.pool_size)
+            .queue_mode(QueueMode::Lifo);
         if let Some(find) = find_mark {
             pool = pool.post_create(find);
         }
@@ -233,7 +236,7 @@ impl Connections {
                     rows
                 }
             };
-            match rows.map_err(|error| Error::statement(error, Phase::BeforeCommit)) {
+            match rows.map_err(|error| failed(connection, error, Phase::BeforeCommit)) {
                 Err(error) if error.is_lost_connection() && !is_second => is_second = true,
                 other => return other,
             }
@@ -275,7 +278,7 @@ impl Connections {
         let deadline = self.deadline();
         let connection = self.connection_by(deadline).await?;
         match self.query(&connection, template, parameters, deadline).await {
-            Some(answer) => answer.map_err(|error| Error::statement(error, phase)),
+            Some(answer) => answer.map_err(|error| failed(connection, error, phase)),
             None => Err(self.give_up(connection, phase)),
         }
     }
@@ -375,4 +378,13 @@ impl Connections {
         self.waits.close();
         self.pool.close();
     }
+}
+
+/// The error of a statement. A lost connection leaves the pool now, because the driver may notice the loss only later.
+fn failed(connection: Object, error: tokio_postgres::Error, phase: Phase) -> Error {
+    let error = Error::statement(error, phase);
+    if error.is_lost_connection() {
+        drop(Object::take(connection));
+    }
+    error
 }

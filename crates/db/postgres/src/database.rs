@@ -162,7 +162,7 @@ impl Database {
 
     /// As [`wake`](Self::wake), for the listeners of other handles only.
     pub fn wake_others(&self, channel: Channel) {
-        self.shared().wakes.wake_others(channel);
+        self.shared().wakes.wake_others([channel]);
     }
 
     /// Notifies a channel with a payload, which other programs receive by `LISTEN` (CW-04). Text is sent as it is, other bytes

@@ -40,6 +40,7 @@ mod channel;
 mod compact;
 mod connections;
 mod database;
+mod eager;
 mod error;
 mod indexes;
 mod listener;

@@ -8,7 +8,11 @@ use std::{
 };
 
 use esker_db_api::{Channel, WakeHub};
-use tokio::{sync::Notify, time::sleep};
+use futures_util::future::join;
+use tokio::{
+    sync::Notify,
+    time::{sleep, timeout},
+};
 use tokio_postgres::types::Type;
 use tokio_util::sync::CancellationToken;
 
@@ -16,6 +20,10 @@ use crate::{connections::Connections, stats::Counters};
 
 /// The pause after a notification. Where commits are more frequent, a notification for each would cost as much as they do.
 const PAUSE: Duration = Duration::from_millis(1);
+
+/// The commits in a pause that add a [`PAUSE`] to the next one, up to [`LONGEST_PAUSE`]. So pauses grow from some 2,000 commits a second on.
+const BUSY: u32 = 2;
+const LONGEST_PAUSE: Duration = Duration::from_millis(10);
 
 /// Notifies other processes, in a transaction of its own that need not be flushed: a wake is a hint.
 const NOTIFY: &str = "SELECT set_config('synchronous_commit', 'off', true), pg_notify(channel, $2) \
@@ -33,9 +41,39 @@ pub(crate) struct Wakes {
     pub(crate) origin: String,
     connections: Connections,
     stats: Arc<Counters>,
-    /// Channels that other processes have not been notified of yet.
-    unsent: Mutex<BTreeSet<Channel>>,
+    unsent: Mutex<Unsent>,
     ready: Notify,
+    /// Ends a long pause, because a channel is woken that is not among the busy ones.
+    news: Notify,
+}
+
+/// The wakes that other processes have not been notified of yet.
+#[derive(Default)]
+struct Unsent {
+    channels: BTreeSet<Channel>,
+    commits: u32,
+    /// The channels of the last notification.
+    busy: BTreeSet<Channel>,
+}
+
+impl Unsent {
+    /// Adds the wakes of a commit. True if one of them should not wait for a long pause.
+    fn add(&mut self, channels: impl IntoIterator<Item = Channel>) -> bool {
+        self.commits = self.commits.saturating_add(1);
+        let mut is_news = false;
+        for channel in channels {
+            is_news |= !self.busy.contains(&channel);
+            self.channels.insert(channel);
+        }
+        is_news
+    }
+
+    /// The channels of the next notification, and the pause after it.
+    fn take(&mut self) -> (BTreeSet<Channel>, Duration) {
+        self.busy = mem::take(&mut self.channels);
+        let pause = PAUSE * (mem::take(&mut self.commits) / BUSY);
+        (self.busy.clone(), pause.clamp(PAUSE, LONGEST_PAUSE))
+    }
 }
 
 impl Wakes {
@@ -47,46 +85,40 @@ impl Wakes {
             stats,
             unsent: Mutex::default(),
             ready: Notify::new(),
+            news: Notify::new(),
         }
     }
 
     /// Wakes the channels' listeners.
     pub(crate) fn wake(&self, channels: impl IntoIterator<Item = Channel>) {
-        let mut unsent = self.unsent();
-        for channel in channels {
-            self.hub.wake(&channel);
-            unsent.insert(channel);
+        self.wake_others(channels.into_iter().inspect(|channel| {
+            self.hub.wake(channel);
+        }));
+    }
+
+    /// Wakes the channels' listeners in other processes only.
+    pub(crate) fn wake_others(&self, channels: impl IntoIterator<Item = Channel>) {
+        if self.unsent().add(channels) {
+            self.news.notify_one();
         }
-        drop(unsent);
         self.ready.notify_one();
     }
 
-    /// Wakes the channel's listeners in other processes only.
-    pub(crate) fn wake_others(&self, channel: Channel) {
-        self.unsent().insert(channel);
-        self.ready.notify_one();
-    }
-
-    /// Notifies other processes until the handle ends. Wakes that gather meanwhile share the next notification.
+    /// Notifies other processes until the handle ends. Wakes that gather meanwhile share the next notification, and closing the handle
+    /// sends the rest.
     pub(crate) async fn run(self: Arc<Self>, stop: CancellationToken) {
-        loop {
-            tokio::select! {
-                () = self.ready.notified() => self.send().await,
-                () = stop.cancelled() => return,
-            }
-            tokio::select! {
-                () = sleep(PAUSE) => {}
-                // Closing the handle sends the rest.
-                () = stop.cancelled() => return,
-            }
+        while stop.run_until_cancelled(self.ready.notified()).await.is_some() {
+            let pause = self.send().await;
+            let pause = join(sleep(PAUSE), timeout(pause, self.news.notified()));
+            stop.run_until_cancelled(pause).await;
         }
     }
 
-    /// Notifies other processes of the wakes so far.
-    pub(crate) async fn send(&self) {
-        let channels = mem::take(&mut *self.unsent());
+    /// Notifies other processes of the wakes so far. Returns the pause that should follow.
+    pub(crate) async fn send(&self) -> Duration {
+        let (channels, pause) = self.unsent().take();
         if channels.is_empty() {
-            return;
+            return pause;
         }
         let names: Vec<String> = channels
             .iter()
@@ -100,10 +132,11 @@ impl Wakes {
         if let Err(error) = sent {
             tracing::warn!(%error, "other processes were not woken; they read again at their safety interval");
         }
+        pause
     }
 
     /// A panic elsewhere cannot leave the set half changed.
-    fn unsent(&self) -> MutexGuard<'_, BTreeSet<Channel>> {
+    fn unsent(&self) -> MutexGuard<'_, Unsent> {
         self.unsent.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
@@ -111,4 +144,22 @@ impl Wakes {
 /// Tells whether a payload could be the origin of some handle.
 pub(crate) fn is_origin(payload: &str) -> bool {
     payload.len() == ORIGIN.len() + 32 && payload.starts_with(ORIGIN)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{Channel, LONGEST_PAUSE, PAUSE, Unsent};
+
+    #[test]
+    fn cw_05_only_the_wakes_of_a_busy_channel_wait_for_a_long_pause() {
+        let mut unsent = Unsent::default();
+        assert!(unsent.add([Channel::new("busy")]));
+        assert_eq!(unsent.take().1, PAUSE);
+        for _ in 0..100 {
+            assert!(!unsent.add([Channel::new("busy")]));
+        }
+        assert_eq!(unsent.take().1, LONGEST_PAUSE);
+        assert!(unsent.add([Channel::new("quiet")]));
+        assert_eq!(unsent.take(), ([Channel::new("quiet")].into(), PAUSE));
+    }
 }
