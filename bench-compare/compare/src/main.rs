@@ -52,7 +52,7 @@ fn main() -> Result<()> {
     let root = Path::new(env!("CARGO_MANIFEST_DIR"))
         .parent()
         .expect("it is in the workspace");
-    build(root)?;
+    build(root, &args)?;
     let mut out = args.out.as_ref().map(File::create).transpose()?;
     let (mut values, mut units) = (Values::new(), BTreeMap::new());
     for round in 0..args.rounds {
@@ -127,13 +127,18 @@ fn begins_with_any(text: &str, beginnings: &[String]) -> bool {
             .any(|beginning| text.starts_with(beginning.as_str()))
 }
 
-/// Builds the workspaces, each in its own target folder.
-fn build(root: &Path) -> Result<()> {
+/// Builds the workspaces of the chosen tables, each in its own target folder.
+fn build(root: &Path, args: &Args) -> Result<()> {
+    let tables = TABLES.iter().filter(|table| args.wants_table(table));
+    let columns: Vec<_> = tables.flat_map(|table| table.columns).collect();
     for (manifest, target) in [
         ("Cargo.toml", "target"),
         ("peers/Cargo.toml", "target/peers"),
         ("jobs/Cargo.toml", "target/jobs"),
     ] {
+        if !columns.iter().any(|column| column.folder.starts_with(target)) {
+            continue;
+        }
         // Runs in the repository, whose `.cargo/config.toml` sets the same options of SQLite for all.
         let status = Command::new("cargo")
             .current_dir(root)

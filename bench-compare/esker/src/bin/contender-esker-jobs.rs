@@ -86,6 +86,8 @@ impl JobLibrary for Esker {
     async fn work(&self, workers: usize) -> Result<()> {
         let options = WorkOptions {
             concurrency: workers,
+            // As many as the local queue of graphile_worker has.
+            prefetch: 100,
             ..WorkOptions::default()
         };
         let handler = async move |job: &esker_coord::Attempt| {

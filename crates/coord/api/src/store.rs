@@ -12,8 +12,8 @@ use futures_util::future::select;
 
 use crate::{
     Effects, Engine, Error, ForeignTransaction, Inspection, LocalName, Lock, LockAttempt, Name, NewJob,
-    Outbox, Payload, Queue, QueueOptions, Result, Schedule, Stream, Transaction, WakeReceiver, channels,
-    effects::Within, options::positive,
+    NextTime, Outbox, Payload, Queue, QueueOptions, Result, Schedule, Stream, Transaction, WakeReceiver,
+    channels, effects::Within, options::positive,
 };
 
 /// The longest time between two attempts to take a lock that another owner holds. A release wakes nobody.
@@ -115,30 +115,30 @@ impl Store {
     ///
     /// An owner that already holds the lock gets it again, but its ttl does not start again (CL-02).
     pub async fn try_lock(&self, name: &str, owner: &str, ttl: i64) -> Result<Option<Lock>> {
+        Ok(self.lock_or_expiry(name, owner, ttl).await?.ok())
+    }
+
+    /// Takes a lock, or returns the time at which another owner loses it.
+    async fn lock_or_expiry(&self, name: &str, owner: &str, ttl: i64) -> Result<Result<Lock, NextTime>> {
         let (name, owner) = (Name::new(name)?, LocalName::new(owner)?);
         positive("ttl", ttl)?;
         let asked = Instant::now();
-        match self.0.try_lock(name.clone(), owner, ttl).await? {
+        Ok(match self.0.try_lock(name.clone(), owner, ttl).await? {
             LockAttempt::Held { fence, until } => {
-                Ok(Some(Lock::new(self.0.clone(), name, fence, asked, until.wait)))
+                Ok(Lock::new(self.0.clone(), name, fence, asked, until.wait))
             }
-            LockAttempt::HeldByOther(_) => Ok(None),
-        }
+            LockAttempt::HeldByOther(expiry) => Err(expiry),
+        })
     }
 
     /// Takes a lock as [`try_lock`](Self::try_lock) does, but waits while another owner holds it: until the moment at which it
     /// expires, or at most a second after its release (CL-01).
     pub async fn wait_for_lock(&self, name: &str, owner: &str, ttl: i64) -> Result<Lock> {
-        let (name, owner) = (Name::new(name)?, LocalName::new(owner)?);
-        positive("ttl", ttl)?;
         loop {
-            let asked = Instant::now();
-            match self.0.try_lock(name.clone(), owner.clone(), ttl).await? {
-                LockAttempt::Held { fence, until } => {
-                    return Ok(Lock::new(self.0.clone(), name, fence, asked, until.wait));
-                }
-                LockAttempt::HeldByOther(expiry) if expiry.wait.is_zero() => sleep(EXPIRY_PAUSE).await,
-                LockAttempt::HeldByOther(expiry) => {
+            match self.lock_or_expiry(name, owner, ttl).await? {
+                Ok(lock) => return Ok(lock),
+                Err(expiry) if expiry.wait.is_zero() => sleep(EXPIRY_PAUSE).await,
+                Err(expiry) => {
                     select(self.0.sleep_until(expiry), pin!(sleep(LOCK_PAUSE))).await;
                 }
             }

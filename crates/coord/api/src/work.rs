@@ -40,6 +40,13 @@ pub struct WorkOptions {
     pub worker: String,
     /// The number of handlers that run at the same time: 1 to 65,536. Default 10.
     pub concurrency: usize,
+    /// The number of further jobs that the worker may hold: claimed before a handler is free, or done and not yet acknowledged. 0 to
+    /// 65,536, default 0.
+    ///
+    /// With a value such as 100, short jobs share their commits and run many times as fast. In return, other workers cannot have the
+    /// jobs that wait here, an urgent job waits behind them, and a crash costs each an attempt. The stop gives them back. A job may
+    /// start after its expiry if it was claimed before.
+    pub prefetch: usize,
     /// The number of times that a claim is renewed within its visibility timeout while the handler runs. At least 2,
     /// default 3.
     pub heartbeats: u32,
@@ -53,6 +60,7 @@ impl Default for WorkOptions {
         Self {
             worker: format!("worker-{}-{:08x}", process::id(), fastrand::u32(..)),
             concurrency: 10,
+            prefetch: 0,
             heartbeats: 3,
             grace: Duration::from_secs(20),
         }
@@ -65,6 +73,10 @@ impl WorkOptions {
         if !(1..=MOST_CONCURRENT).contains(&self.concurrency) {
             let reason = format!("it must be from 1 to {MOST_CONCURRENT}, not {}", self.concurrency);
             return Err(Error::option("concurrency", reason));
+        }
+        if self.prefetch > MOST_CONCURRENT {
+            let reason = format!("it must be from 0 to {MOST_CONCURRENT}, not {}", self.prefetch);
+            return Err(Error::option("prefetch", reason));
         }
         if self.heartbeats < 2 {
             let reason = format!("it must be 2 or more, not {}", self.heartbeats);
@@ -158,15 +170,17 @@ impl Queue {
         stop: CancellationToken,
     ) -> Result<WorkReport> {
         options.check()?;
+        let most_held = options.concurrency + options.prefetch;
         let worker = Worker {
             queue: self,
             taken: watch::Sender::new(()),
-            slots: Arc::new(Semaphore::new(options.concurrency)),
+            slots: Arc::new(Semaphore::new(most_held)),
+            handlers: Semaphore::new(options.concurrency),
             stopping: stop.child_token(),
             over: CancellationToken::new(),
             options: &options,
         };
-        let (sender, receiver) = mpsc::channel(options.concurrency);
+        let (sender, receiver) = mpsc::channel(most_held);
         let work = join(worker.run(&handler, receiver), worker.feed(sender));
         let grace = async {
             worker.stopping.cancelled().await;
@@ -215,6 +229,7 @@ impl Queue {
         let never = CancellationToken::new();
         let pace = Pace {
             heartbeats: WorkOptions::default().heartbeats,
+            handlers: &Semaphore::new(1),
             stopping: &never,
             over: &never,
         };
@@ -222,7 +237,7 @@ impl Queue {
     }
 }
 
-/// A claimed job, the permit of its handler, and a receiver that is older than the claim.
+/// A claimed job, its permit, and a receiver that is older than the claim.
 type Held = (JobHandle, OwnedSemaphorePermit, watch::Receiver<()>);
 
 struct Worker<'w> {
@@ -231,6 +246,8 @@ struct Worker<'w> {
     /// Changes when jobs were taken from their workers.
     taken: watch::Sender<()>,
     /// One permit for each handler that may run.
+    handlers: Semaphore,
+    /// One permit for each job that the worker may hold.
     slots: Arc<Semaphore>,
     /// Cancelled at the stop: nothing more is claimed.
     stopping: CancellationToken,
@@ -289,7 +306,9 @@ impl Worker<'_> {
         let mut pause = Pause::default();
         let mut waiting: Option<Waiting> = None;
         loop {
-            let Some(slots) = self.stopping.run_until_cancelled(self.free_slots()).await else {
+            let slots = self.stopping.run_until_cancelled(self.free_slots()).await;
+            // The stop itself may have freed them.
+            let Some(slots) = slots.filter(|_| !self.stopping.is_cancelled()) else {
                 return Ok(());
             };
             let next = match self.take(&mut waiting, slots, &running).await {
@@ -385,6 +404,7 @@ impl Worker<'_> {
     ) -> Ending {
         let pace = Pace {
             heartbeats: self.options.heartbeats,
+            handlers: &self.handlers,
             stopping: &self.stopping,
             over: &self.over,
         };

@@ -260,6 +260,9 @@ macro_rules! all_rules {
                 cj_14_a_handler_that_does_not_ask_is_dropped_at_once,
                 cj_16_a_job_carries_its_trace_until_it_ends,
                 cj_17_a_queue_is_run_until_nothing_is_ready,
+                cj_18_jobs_that_are_claimed_ahead_wait_for_a_handler_and_return_at_the_stop,
+                cj_18_jobs_that_are_claimed_ahead_start_in_order,
+                cj_18_a_job_that_is_cancelled_while_it_waits_does_not_start,
             ],
             keys: [
                 cj_12_a_job_is_skipped_while_another_with_its_key_waits,

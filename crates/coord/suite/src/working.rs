@@ -136,6 +136,84 @@ pub async fn cj_14_a_handler_that_does_not_ask_is_dropped_at_once(world: World) 
     assert_eq!((report.claimed, report.lost), (1, 1));
 }
 
+pub async fn cj_18_jobs_that_are_claimed_ahead_wait_for_a_handler_and_return_at_the_stop(world: World) {
+    let jobs = world.queue_with("q", options(MONTHS, 3));
+    let ids = jobs.enqueue_batch(batch(6)).await.unwrap();
+    let states = async || {
+        let mut states = Vec::new();
+        for id in &ids[1..] {
+            let job = job(&jobs, *id).await;
+            states.push((job.state, job.attempts));
+        }
+        states
+    };
+    let (held, free) = ((JobState::Processing, 1), (JobState::Pending, 0));
+    let stop = CancellationToken::new();
+    let handler = async |job: &Attempt| {
+        let _stop = stop.clone().drop_guard();
+        // The other jobs would start now.
+        tokio::task::yield_now().await;
+        assert_eq!(job.id, ids[0]);
+        assert_eq!(states().await, [held, held, held, free, free]);
+        Ok(())
+    };
+    let ahead = WorkOptions {
+        concurrency: 1,
+        prefetch: 3,
+        ..WorkOptions::default()
+    };
+    let report = jobs.work(ahead, handler, stop.clone()).await.unwrap();
+    assert_eq!((report.claimed, report.acked, report.released), (4, 1, 3));
+    assert_eq!(states().await, [free; 5]);
+}
+
+pub async fn cj_18_jobs_that_are_claimed_ahead_start_in_order(world: World) {
+    let jobs = world.queue_with("q", options(MONTHS, 3));
+    let ids = jobs.enqueue_batch(batch(700)).await.unwrap();
+    let (stop, started) = (CancellationToken::new(), std::sync::Mutex::new(Vec::new()));
+    let handler = async |job: &Attempt| {
+        tokio::task::yield_now().await;
+        let mut started = started.lock().unwrap();
+        started.push(job.id);
+        if started.len() == ids.len() {
+            stop.cancel();
+        }
+        Ok(())
+    };
+    let ahead = WorkOptions {
+        concurrency: 1,
+        prefetch: 300,
+        ..WorkOptions::default()
+    };
+    jobs.work(ahead, handler, stop.clone()).await.unwrap();
+    assert_eq!(started.into_inner().unwrap(), ids);
+}
+
+pub async fn cj_18_a_job_that_is_cancelled_while_it_waits_does_not_start(world: World) {
+    let jobs = world.queue_with("q", options(MONTHS, 3));
+    let ids = jobs.enqueue_batch(batch(3)).await.unwrap();
+    let stop = CancellationToken::new();
+    let started = AtomicBool::new(false);
+    let handler = async |job: &Attempt| {
+        started.fetch_or(job.id == ids[1], SeqCst);
+        if job.id == ids[0] {
+            tokio::task::yield_now().await;
+            jobs.cancel(ids[1]).await?;
+            jobs.cancel(ids[0]).await?;
+            std::future::pending::<()>().await;
+        }
+        stop.cancel();
+        Ok(())
+    };
+    let ahead = WorkOptions {
+        concurrency: 1,
+        prefetch: 2,
+        ..WorkOptions::default()
+    };
+    let report = jobs.work(ahead, handler, stop.clone()).await.unwrap();
+    assert_eq!((started.into_inner(), report.lost, report.acked), (false, 2, 1));
+}
+
 pub async fn cj_16_a_job_carries_its_trace_until_it_ends(world: World) {
     const TRACE: &str = "00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-01";
     let queue = world.queue_with("q", options(10, 1));

@@ -7,9 +7,8 @@ use metrics::{counter, histogram};
 use super::run::Ending;
 use crate::Result;
 
-/// Runs a job and records its result and duration.
+/// Runs a job and records its result.
 pub(super) async fn measured(queue: String, job: impl Future<Output = Result<Ending>>) -> Result<Ending> {
-    let begun = Instant::now();
     let ending = job.await;
     let result = match ending {
         Ok(Ending::Acked) => "done",
@@ -18,7 +17,18 @@ pub(super) async fn measured(queue: String, job: impl Future<Output = Result<End
         Ok(Ending::Released) => "released",
         Ok(Ending::Lost) | Err(_) => "lost",
     };
-    histogram!("esker_job_seconds", "queue" => queue.clone()).record(begun.elapsed());
     counter!("esker_jobs_total", "queue" => queue, "result" => result).increment(1);
     ending
+}
+
+/// Records the duration of a handler when it is dropped.
+pub(super) struct Timer<'q> {
+    pub(super) queue: &'q str,
+    pub(super) begun: Instant,
+}
+
+impl Drop for Timer<'_> {
+    fn drop(&mut self) {
+        histogram!("esker_job_seconds", "queue" => self.queue.to_owned()).record(self.begun.elapsed());
+    }
 }

@@ -8,7 +8,7 @@ use std::{
 };
 
 use futures_util::{FutureExt as _, select_biased};
-use tokio::sync::watch;
+use tokio::sync::{Semaphore, SemaphorePermit, watch};
 use tokio_util::sync::CancellationToken;
 use tracing::Instrument as _;
 
@@ -22,6 +22,8 @@ use crate::{Error, Job, JobHandle, Outcome, Result, lease::Lease, pause::Pause};
 pub(crate) struct Pace<'w> {
     /// The number of renewals of a claim within its visibility timeout.
     pub(crate) heartbeats: u32,
+    /// One permit for each handler that may run.
+    pub(crate) handlers: &'w Semaphore,
     /// Cancelled when no handler may start any more.
     pub(crate) stopping: &'w CancellationToken,
     /// Cancelled when handlers are dropped and failed calls are not repeated.
@@ -83,15 +85,21 @@ async fn attempt(
 ) -> Result<Ending> {
     let attempt = Attempt::new(handle);
     let (handle, job) = (&attempt.handle, attempt.handle.job());
-    let lease =
-        Lease::of_claim(handle.asked, job.options.visibility_timeout_s, pace.heartbeats).doubted_by(taken);
-    let verdict = if pace.stopping.is_cancelled() {
-        Verdict::Release
-    } else {
+    let lease = Lease::of_claim(handle.asked, job.options.visibility_timeout_s, pace.heartbeats)
+        .doubted_by(taken.clone());
+    let verdict = {
         let span = tracing::info_span!("job", queue = %job.queue, id = job.id, attempt = job.attempts);
         #[cfg(feature = "opentelemetry")]
         crate::telemetry::follow(&span, job.trace_context.as_deref());
-        let work = async { handler(&attempt).await }.instrument(span);
+        let work = async {
+            let _permit = turn(handle, taken, pace).await.ok_or_else(JobError::release)?;
+            #[cfg(feature = "metrics")]
+            let _timer = super::measured::Timer {
+                queue: job.queue.as_str(),
+                begun: std::time::Instant::now(),
+            };
+            async { handler(&attempt).await }.instrument(span).await
+        };
         let mut work = Box::pin(AssertUnwindSafe(work).catch_unwind());
         let mut over = pin!(pace.over.cancelled().fuse());
         let verdict = select_biased! {
@@ -123,6 +131,32 @@ async fn attempt(
     };
     let held = finish(handle, &verdict, &lease, pace.over).await?;
     Ok(verdict.ending(handle.job(), held))
+}
+
+/// Waits until a handler is free (CJ-18). `None` if the job should not start: the worker stops, or the job was cancelled meanwhile.
+async fn turn<'w>(
+    handle: &JobHandle,
+    taken: Option<watch::Receiver<()>>,
+    pace: Pace<'w>,
+) -> Option<SemaphorePermit<'w>> {
+    let mut permit = pace.handlers.try_acquire().ok();
+    if permit.is_none() {
+        permit = pace
+            .stopping
+            .run_until_cancelled(pace.handlers.acquire())
+            .await?
+            .ok();
+        let is_doubted = taken.is_some_and(|taken| taken.has_changed().unwrap_or(false));
+        if is_doubted
+            && !handle
+                .heartbeat(handle.job().options.visibility_timeout_s)
+                .await
+                .ok()?
+        {
+            return None;
+        }
+    }
+    permit.filter(|_| !pace.stopping.is_cancelled())
 }
 
 /// Renews the claim until it is lost. A job that has ended with the handler's transaction is not.
