@@ -17,6 +17,7 @@ mod coordination;
 mod event_lines;
 mod exit;
 mod filters;
+mod hosts;
 mod interrupt;
 mod job_options;
 mod lines;

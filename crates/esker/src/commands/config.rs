@@ -1,6 +1,6 @@
 //! `esker config`: the effective configuration, with the origin of each value.
 
-use crate::{config, context::Context, exit::Exit, output};
+use crate::{config, context::Context, exit::Exit, hosts, output};
 
 /// Arguments of `config`.
 #[derive(Debug, clap::Args)]
@@ -16,8 +16,9 @@ pub(crate) struct ConfigArgs {
     reference: bool,
 }
 
-/// Runs the command.
+/// Runs the command. It fails if a file is wrong that `serve` would read.
 pub(crate) fn run(context: &Context, args: &ConfigArgs) -> anyhow::Result<Exit> {
+    hosts::load(&context.config)?;
     if args.reference {
         output::line(config::reference().trim_end())?;
     } else if context.json {

@@ -1,6 +1,5 @@
 //! `esker serve`: the relay, until Ctrl-C or SIGTERM.
 
-mod hosts;
 pub(crate) mod policies;
 mod port;
 mod reload;
@@ -17,7 +16,7 @@ use crate::{
     config::Config,
     context::Context,
     exit::Exit,
-    open_files, output,
+    hosts, open_files, output,
     store::{self, Access, OpenStore, Purpose},
 };
 

@@ -65,9 +65,7 @@ async fn a_relay_can_move_to_another_store_without_losing_an_event() {
     assert!(relay.stop().success());
     let all = export(&folder, "esker.db");
     // It has everything soon after the relay has ended.
-    while export(&folder, "new.db") != all {
-        std::thread::sleep(std::time::Duration::from_millis(20));
-    }
+    until(async || export(&folder, "new.db") == all).await;
     signal(&copying.0, Signal::INT);
     assert_eq!(copying.0.wait().unwrap().code(), Some(0));
     let mut printed = String::new();

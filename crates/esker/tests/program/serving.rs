@@ -258,8 +258,9 @@ async fn relay_33_a_process_can_have_a_second_relay_with_its_own_file_and_store(
         ("stroe = 'two.db'", "did you mean `store`"),
     ] {
         folder.write("two.toml", two);
-        let done = folder.run(&start);
-        assert!(done.code == Some(2) && done.stderr.contains(reason), "{done:?}");
+        for done in [folder.run(&start), folder.run(&["config"])] {
+            assert!(done.code == Some(2) && done.stderr.contains(reason), "{done:?}");
+        }
     }
     let two = "store = 'two.db'\n[relay]\nurl = 'wss://two.example'\n";
     folder.write("two.toml", two);

@@ -11,7 +11,7 @@ use crate::{
 };
 
 /// Loads their configurations.
-pub(super) fn load(first: &Config) -> Result<Vec<(Config, Sources)>, Usage> {
+pub(crate) fn load(first: &Config) -> Result<Vec<(Config, Sources)>, Usage> {
     let mut stores = vec![store::configured(first)?];
     let mut load = |table: &Config| {
         let path = table.text("config");
