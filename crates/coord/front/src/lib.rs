@@ -300,6 +300,27 @@
 //! A job can be done twice if its process dies before the acknowledgement. To have its effects on the database exactly once,
 //! acknowledge it in the transaction that makes them: [`Attempt::ack_in`].
 //!
+//! For many short jobs, set [`WorkOptions::prefetch`].
+//!
+//! ## Outboxes and schedules
+//!
+//! An outbox is a queue with fixed options for calls to other systems. A schedule enqueues its job while some process runs the schedules.
+//!
+//! ```
+//! # use esker_coord::{Attempt, CancellationToken, Effects, Store, WorkOptions};
+//! # async fn run(store: Store, mut transaction: Effects<'_>, stop: CancellationToken) -> esker_coord::Result<()> {
+//! // In a transaction:
+//! let hooks = store.outbox("hooks")?;
+//! hooks.enqueue_in(&mut transaction, "order 7").await?;
+//!
+//! // At each start:
+//! store.schedule("digest", "0 3 * * * Europe/Berlin", "mails", "the digest").await?;
+//! let call = async |job: &Attempt| Ok(println!("{:?}", job.payload));
+//! tokio::try_join!(hooks.run(WorkOptions::default(), call, stop.clone()), store.run_schedules(stop))?;
+//! # Ok(())
+//! # }
+//! ```
+//!
 //! ## Following jobs
 //!
 //! A queue can [keep a journal](Queue::keep_journal). Each change of a job is then appended to a stream, also the progress that a
@@ -419,6 +440,7 @@
 //! | `postgres` | the engine on PostgreSQL |
 //! | `tls` | `postgres` with TLS |
 //! | `memory` | the engine in memory |
+//! | `metrics`, `opentelemetry`, `tower` | see [Around handlers](#around-handlers) |
 //!
 //! The modules `sqlite`, `postgres` and `memory` contain the engines' own options and statistics. You do not need
 //! them to use a store.

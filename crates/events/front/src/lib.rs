@@ -4,7 +4,7 @@
 //! requests delete, expired events disappear. Several processes may use the store at the same time.
 //!
 //! ```
-//! use esker_events::{Filter, Keys, Outcome, Update};
+//! use esker_events::{EventFields, Filter, Keys, Outcome, Update};
 //!
 //! # #[tokio::main]
 //! # async fn main() -> Result<(), esker_events::Error> {
@@ -15,6 +15,7 @@
 //!
 //! // Signatures are checked. The outcome says whether the event was stored.
 //! let ada = Keys::from_secret([7; 32]).expect("a valid key");
+//! // The kind (1 is a note), the time in Unix seconds, the tags and the content.
 //! let hello = ada.sign(1, 1_700_000_000, &[vec!["t", "nostr"]], "hello");
 //! assert_eq!(events.insert(hello.clone()).await?, Outcome::Stored);
 //!
@@ -34,6 +35,12 @@
 //! let relays = ada.sign(10_002, 1_700_000_120, &[vec!["r", "wss://relay.example"]], "");
 //! events.insert_together([profile, relays]).await?;
 //! assert_eq!(events.count([Filter::default().authors([ada.public()])]).await?, 4);
+//!
+//! // `delete` removes events from this store only. To tell relays too, sign an event of kind 5 with the tag ["e", id].
+//! let id = notes.events()[0].id(); // From the trait `EventFields`. `EventId::from_hex` reads one.
+//! events.delete([Filter::default().ids([id])]).await?;
+//! notes.next().await?;
+//! assert_eq!(notes.events().len(), 1);
 //! # events.close().await;
 //! # Ok(())
 //! # }

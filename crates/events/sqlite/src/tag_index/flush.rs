@@ -115,7 +115,7 @@ impl Tombstones {
     }
 }
 
-/// The rows that one statement inserts. To begin and end a statement costs as much as a row.
+/// The rows that one statement inserts.
 const ROWS_AT_ONCE: usize = 32;
 
 fn insert_rows(sql: &Connection, rows: &[(i64, Row)]) -> Result<(), Error> {
