@@ -67,7 +67,9 @@ pub(crate) async fn is_read_only(database: &Database) -> Result<bool, Error> {
 /// Those of the ids whose events are stored.
 pub(crate) async fn stored(database: &Database, ids: &[EventId]) -> Result<HashSet<EventId>, Error> {
     let keys: Vec<i64> = ids.iter().map(|id| id_order(*id)).collect();
-    let rows = database.read(IDS, &[(&keys, Type::INT8_ARRAY)]).await?;
+    let rows = database
+        .read_with(BY_INDEX, Duration::MAX, IDS, &[(&keys, Type::INT8_ARRAY)])
+        .await?;
     Ok(rows.iter().map(|row| Canonical::new(row.get(0)).id()).collect())
 }
 

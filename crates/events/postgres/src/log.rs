@@ -1,23 +1,27 @@
 //! The change log: the events themselves, and a row for each removal. One counter numbers both.
 
+use std::time::Duration;
+
 use bytes::Bytes;
 use esker_db_postgres::{Database, Error, HeldTransaction};
 use esker_events_api::{Accepted, Change, Gap, LogPage, LogPosition, PageLimits, Reason, Removal};
 use esker_nostr::{EventFields, EventId, kind};
 use tokio_postgres::{Row, types::Type};
 
-use crate::writing::stored;
+use crate::{BY_INDEX, writing::stored};
 
 /// The log's number, its newest offset, and the offset up to which removals are forgotten. A database that was restored from a
 /// dump has other table numbers.
 const STATE: &str = "SELECT epoch # tableoid::bigint, last_offset, forgotten_to FROM {schema}.event_log";
 
-const ACCEPTED_AND_REMOVED: &str = "SELECT seq, NULL::bytea AS id, NULL::text AS reason, json FROM {schema}.events WHERE seq > $1 AND seq <= $3 \
-    UNION ALL SELECT seq, id, reason, NULL FROM {schema}.event_removals \
-    WHERE seq > coalesce($2, l.last_offset) AND seq <= $3";
+/// Each part has a limit of its own. Otherwise the server would sort the whole rest of the log for each page.
+const ACCEPTED_AND_REMOVED: &str = "(SELECT seq, NULL::bytea AS id, NULL::text AS reason, json FROM {schema}.events \
+    WHERE seq > $1 AND seq <= $3 ORDER BY seq LIMIT $4) \
+    UNION ALL (SELECT seq, id, reason, NULL::bytea FROM {schema}.event_removals \
+    WHERE seq > coalesce($2, l.last_offset) AND seq <= $3 ORDER BY seq LIMIT $4)";
 
-const EPHEMERAL: &str =
-    "UNION ALL SELECT seq, NULL, NULL, json FROM {schema}.ephemeral_events WHERE seq > $1 AND seq <= $3";
+const EPHEMERAL: &str = "UNION ALL (SELECT seq, NULL::bytea, NULL::text, json FROM {schema}.ephemeral_events \
+    WHERE seq > $1 AND seq <= $3 ORDER BY seq LIMIT $4)";
 
 /// The next changes after the offset `$1`, with the removals after `$2`, up to `$3`: at most `$4`, and as many as it takes to
 /// reach `$5` bytes. The log's state is of the same moment. Without changes, it comes alone.
@@ -96,7 +100,9 @@ async fn next(
         (&events as _, Type::INT8),
         (&bytes as _, Type::INT8),
     ];
-    let rows = database.read(&next_changes(changes), &parameters).await?;
+    let rows = database
+        .read_with(BY_INDEX, Duration::MAX, &next_changes(changes), &parameters)
+        .await?;
     let state = State::of(&rows)?;
     let found = rows.iter().filter(|row| row.get::<_, Option<i64>>(3).is_some());
     let changes = found.map(change).collect::<Result<Vec<_>, _>>()?;
@@ -212,4 +218,46 @@ pub(crate) async fn save_position(
 pub(crate) async fn forget_consumer(database: &Database, consumer: &str) -> Result<bool, Error> {
     let forgotten = database.write(FORGET, &[(&consumer, Type::TEXT)]).await?;
     Ok(!forgotten.is_empty())
+}
+
+#[cfg(test)]
+mod tests {
+    use esker_db_postgres::Options;
+    use esker_testing::postgres;
+
+    use super::*;
+    use crate::SCHEMA;
+
+    #[tokio::test]
+    async fn store_l02_a_page_of_the_log_does_not_read_the_rest() {
+        let server = postgres::Database::new();
+        let database = Database::open(&server.url(), Options::default(), &[SCHEMA])
+            .await
+            .unwrap();
+        let mut transaction = database.begin_with(BY_INDEX).await.unwrap();
+        let page = next_changes(&format!("{ACCEPTED_AND_REMOVED} {EPHEMERAL}"));
+        for statement in [
+            "INSERT INTO {schema}.events SELECT s, s, s, s, 1, NULL, NULL, 'x' FROM generate_series(1, 3000, 3) s",
+            "INSERT INTO {schema}.event_removals SELECT seq + 1, 'x', 'erased', 0 FROM {schema}.events",
+            "INSERT INTO {schema}.ephemeral_events SELECT seq + 2, 0, 'x' FROM {schema}.events",
+            &format!("PREPARE page (bigint, bigint, bigint, bigint, bigint) AS {page}"),
+        ] {
+            transaction.query(statement, &[]).await.unwrap();
+        }
+        let explain = "EXPLAIN (ANALYZE, COSTS OFF) EXECUTE page (0, 0, 3000, 10, 1000)";
+        let plan = transaction.query(explain, &[]).await.unwrap();
+        let plan: Vec<&str> = plan.iter().map(|row| row.get(0)).collect();
+        let rows = |line: &&str| {
+            line.split("rows=")
+                .nth(1)?
+                .split([' ', '.'])
+                .next()?
+                .parse::<u32>()
+                .ok()
+        };
+        assert!(
+            matches!(plan.iter().filter_map(rows).max(), Some(10..=30)),
+            "{plan:#?}"
+        );
+    }
 }
