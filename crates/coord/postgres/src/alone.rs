@@ -4,54 +4,93 @@
 //!
 //! The server may read all names of queues or streams while it believes that they are few. Its next `ANALYZE` corrects that.
 
-use esker_coord_api::{CheckedJob, Claim, Name, NewEvent, Start};
+use esker_coord_api::{CheckedJob, Claim, Claimed, LocalName, Name, NewEvent, Start};
 use esker_db_postgres::{Database, Error};
 use tokio_postgres::types::Type;
 
-use crate::{job::one, text::escape};
+use crate::{
+    job::{self, live_columns, one},
+    text::escape,
+};
 
-/// The statement is a transaction of its own, so `now()` is the present.
-const ENQUEUE: &str = "INSERT INTO {schema}.jobs (id, queue, run_at, created_at, priority, max_attempts, visibility_timeout_s, \
-        backoff_base_s, dead_letter_retention_s, payload, trace_context, in_journal) \
-    SELECT nextval('{schema}.job_id'), $2, now_s, now_s, $3, $4, $5, $6, $7, $8, $9, keeps_journal \
-    FROM (SELECT keeps_journal, coalesce($1, floor(date_part('epoch', now()))::bigint) AS now_s \
-        FROM {schema}.queues WHERE name = $2 ORDER BY keeps_journal LIMIT 1) q RETURNING id";
+/// The statement that stores a [plain](is_plain) job in a queue that exists. Its numbers may be given as text.
+macro_rules! insert_job {
+    ($payload:literal, $returning:literal) => {
+        concat!(
+            "INSERT INTO {schema}.jobs (id, queue, run_at, created_at, priority, max_attempts, visibility_timeout_s, \
+                backoff_base_s, dead_letter_retention_s, payload, trace_context, in_journal) \
+            SELECT nextval('{schema}.job_id'), $2, now_s, now_s, $3::bigint, $4::bigint, $5::bigint, $6::bigint, $7::bigint, ",
+            $payload,
+            ", $9, keeps_journal FROM (SELECT keeps_journal, {schema}.clock($1::bigint) AS now_s \
+                FROM {schema}.queues WHERE name = $2 ORDER BY keeps_journal LIMIT 1) q RETURNING ",
+            $returning
+        )
+    };
+}
 
-/// Stores a job without times and keys in a queue that exists, and returns its id.
+const ENQUEUE: &str = insert_job!("$8", "id");
+
+/// The same in a joined transaction, whose commit wakes the workers.
+pub(crate) const ENQUEUE_JOINED: &str = insert_job!(
+    "decode($8, 'hex')",
+    "id::text || {schema}.wake_own('queue:' || $2)::text"
+);
+
+/// True if a job has no times and no keys.
+pub(crate) fn is_plain(job: &CheckedJob) -> bool {
+    let has_keys = job.keys.unique().is_some() || job.keys.serial().is_some();
+    matches!(job.start, Start::Now) && job.expires_after.is_none() && job.boundary.is_none() && !has_keys
+}
+
+/// Stores a plain job in a queue that exists, and returns its id.
 pub(crate) async fn enqueue(
     database: &Database,
     queue: &Name,
     job: &CheckedJob,
 ) -> Result<Option<i64>, Error> {
-    let CheckedJob {
-        start: Start::Now,
-        expires_after: None,
-        boundary: None,
-        keys,
-        priority,
-        options,
-        payload,
-        trace_context,
-    } = job
-    else {
-        return Ok(None);
-    };
-    if keys.unique().is_some() || keys.serial().is_some() {
+    if !is_plain(job) {
         return Ok(None);
     }
+    let options = &job.options;
     let parameters = [
         (&database.now() as _, Type::INT8),
         (&queue.as_str() as _, Type::TEXT),
-        (priority as _, Type::INT8),
+        (&job.priority as _, Type::INT8),
         (&options.max_attempts as _, Type::INT8),
         (&options.visibility_timeout_s as _, Type::INT8),
         (&options.backoff_base_s as _, Type::INT8),
         (&options.dead_letter_retention_s as _, Type::INT8),
-        (&payload.as_bytes() as _, Type::BYTEA),
-        (trace_context as _, Type::TEXT),
+        (&job.payload.as_bytes() as _, Type::BYTEA),
+        (&job.trace_context as _, Type::TEXT),
     ];
     let rows = database.write(ENQUEUE, &parameters).await?;
     Ok(rows.first().map(|row| row.get(0)))
+}
+
+const CLAIM: &str = concat!(
+    "SELECT ",
+    live_columns!(),
+    " FROM {schema}.claim_first($1, $2, $3, $4) j WHERE j.id IS NOT NULL"
+);
+
+/// Claims the first job of a queue, if it is free and nothing has expired.
+pub(crate) async fn claim(
+    database: &Database,
+    queue: &Name,
+    worker: &LocalName,
+    token: i64,
+) -> Result<Option<Claimed>, Error> {
+    let parameters = [
+        (&database.now() as _, Type::INT8),
+        (&queue.as_str() as _, Type::TEXT),
+        (&token as _, Type::INT8),
+        (&escape(worker.as_str()) as _, Type::TEXT),
+    ];
+    let rows = database.write(CLAIM, &parameters).await?;
+    Ok(rows.first().map(|row| Claimed {
+        job: job::read(row, 0, queue),
+        token,
+    }))
 }
 
 const ACK: &str = "SELECT {schema}.ack_one($1, $2, $3, $4, $5)";

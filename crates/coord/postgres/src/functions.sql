@@ -216,6 +216,14 @@ BEGIN
     RETURN died;
 END $$;
 
+-- Has a row for each claim and job of a queue that has expired, and for each key that is unsettled.
+CREATE OR REPLACE FUNCTION {schema}.overdue(now_s bigint, queue_name text) RETURNS SETOF int LANGUAGE sql STABLE
+AS $$ SELECT 1 FROM {schema}.jobs j WHERE j.queue = queue_name AND j.state = 'processing' AND j.claim_expires_at < now_s
+    UNION ALL SELECT 1 FROM {schema}.jobs j WHERE j.queue = queue_name AND j.state = 'final_attempt' AND j.claim_expires_at < now_s
+    UNION ALL SELECT 1 FROM {schema}.jobs j WHERE j.queue = queue_name AND j.state IN ('pending', 'expired_claim', 'waiting')
+        AND j.expires_at IS NOT NULL AND j.expires_at <= now_s
+    UNION ALL SELECT 1 FROM {schema}.unsettled_keys u WHERE u.queue = queue_name $$;
+
 -- Claims jobs for several requests. The requests must be sorted by queue; those for one queue share its jobs, and the first
 -- request gets the first jobs in the order of claims. It has enough when it has its number of jobs, or `max_bytes` of their
 -- payloads. Within a priority the due jobs come first in the index. Each priority is therefore read from its first job to the
@@ -259,15 +267,7 @@ BEGIN
             wanted := {schema}.after(wanted, request_counts[next_request]);
             next_request := next_request + 1;
         END LOOP;
-        PERFORM FROM {schema}.jobs j
-            WHERE j.queue = queue_name AND j.state = 'processing' AND j.claim_expires_at < now_s
-            UNION ALL SELECT FROM {schema}.jobs j
-            WHERE j.queue = queue_name AND j.state = 'final_attempt' AND j.claim_expires_at < now_s
-            UNION ALL SELECT FROM {schema}.jobs j
-            WHERE j.queue = queue_name AND j.state IN ('pending', 'expired_claim', 'waiting')
-                AND j.expires_at IS NOT NULL AND j.expires_at <= now_s
-            UNION ALL SELECT FROM {schema}.unsettled_keys u WHERE u.queue = queue_name
-            LIMIT 1;
+        PERFORM FROM {schema}.overdue(now_s, queue_name) LIMIT 1;
         IF FOUND THEN
             rank := {schema}.expire_claims(now_s, queue_name, max_expired, wanted);
             PERFORM {schema}.settle_keys(queue_name);
@@ -275,25 +275,6 @@ BEGIN
                 request := 0;
                 RETURN NEXT;
             END IF;
-        END IF;
-        -- One job is mostly the first of the index. It needs no lists.
-        IF wanted = 1 THEN
-            RETURN QUERY UPDATE {schema}.jobs j SET
-                    state = CASE WHEN j.attempts + 1 < j.max_attempts THEN 'processing' ELSE 'final_attempt' END,
-                    attempts = j.attempts + 1, token = request_tokens[current_request],
-                    worker = request_workers[current_request], claimed_at = now_s,
-                    claim_expires_at = {schema}.after(now_s, j.visibility_timeout_s)
-                WHERE j.ctid = (SELECT c.ctid FROM {schema}.jobs c
-                    WHERE c.ctid = (SELECT f.ctid FROM {schema}.jobs f
-                            WHERE f.queue = queue_name AND f.state IN ('pending', 'expired_claim')
-                            ORDER BY f.priority DESC, f.run_at, f.id LIMIT 1)
-                        AND c.run_at <= now_s AND c.token IS NULL AND c.expires_at IS NULL AND c.unique_key IS NULL
-                    FOR UPDATE SKIP LOCKED)
-                RETURNING current_request, 1::bigint, j.id, j.state, j.payload, j.priority, j.run_at, j.attempts,
-                    j.max_attempts, j.visibility_timeout_s, j.backoff_base_s, j.dead_letter_retention_s, j.worker,
-                    j.claimed_at, j.claim_expires_at, j.created_at, j.expires_at, j.boundary, j.last_error,
-                    NULL::bigint, j.trace_context;
-            CONTINUE WHEN FOUND;
         END IF;
         picked := '{}';
         picked_count := 0;
@@ -346,6 +327,29 @@ BEGIN
                     NULL::bigint, j.trace_context;
         END IF;
     END LOOP;
+END $$;
+
+-- As `claim`, for one job and without lists. It takes the first job of the index, and nothing if that job is not free or the queue has
+-- claims, jobs or keys that `claim` must change first.
+CREATE OR REPLACE FUNCTION {schema}.claim_first(given_now bigint, queue_name text, claim bigint, claimed_by text)
+RETURNS {schema}.jobs LANGUAGE plpgsql
+SET jit = off SET enable_seqscan = off SET enable_bitmapscan = off SET plan_cache_mode = force_generic_plan
+AS $$
+DECLARE
+    now_s bigint := {schema}.clock(given_now);
+    claimed {schema}.jobs;
+BEGIN
+    UPDATE {schema}.jobs j SET state = CASE WHEN j.attempts + 1 < j.max_attempts THEN 'processing' ELSE 'final_attempt' END,
+            attempts = j.attempts + 1, token = claim, worker = claimed_by, claimed_at = now_s,
+            claim_expires_at = {schema}.after(now_s, j.visibility_timeout_s),
+            unique_key = CASE WHEN j.key_until_done THEN j.unique_key END
+        WHERE NOT EXISTS (SELECT FROM {schema}.overdue(now_s, queue_name)) AND j.ctid = (SELECT c.ctid FROM {schema}.jobs c
+            WHERE c.run_at <= now_s AND c.token IS NULL AND c.ctid = (SELECT f.ctid FROM {schema}.jobs f
+                WHERE f.queue = queue_name AND f.state IN ('pending', 'expired_claim')
+                ORDER BY f.priority DESC, f.run_at, f.id LIMIT 1)
+            FOR UPDATE SKIP LOCKED)
+        RETURNING j.* INTO claimed;
+    RETURN claimed;
 END $$;
 
 -- Deletes the jobs whose claims have not expired. Returns the positions of those claims in the arguments.

@@ -15,7 +15,7 @@ use esker_db_postgres::Database;
 use tokio_postgres::{Transaction, types::Type};
 
 use crate::{
-    Error as EngineError, job, queues,
+    Error as EngineError, alone, job, queues,
     streams::MAX_BYTES,
     text::{escape, key, unescape},
 };
@@ -95,6 +95,29 @@ impl<'t> Joined<'t> {
         self.database.now().map(|now| now.to_string())
     }
 
+    /// Stores a plain job, if its queue exists.
+    async fn enqueue_plain(&mut self, queue: &Name, job: &CheckedJob) -> Result<Option<i64>> {
+        let number = |number: i64| Some(number.to_string());
+        let parameters = [
+            self.now(),
+            Some(queue.to_string()),
+            number(job.priority),
+            number(job.options.max_attempts),
+            number(job.options.visibility_timeout_s),
+            number(job.options.backoff_base_s),
+            job.options.dead_letter_retention_s.and_then(number),
+            Some(const_hex::encode(job.payload.as_bytes())),
+            job.trace_context.clone(),
+        ];
+        let id = self
+            .ask(
+                alone::ENQUEUE_JOINED,
+                &parameters.each_ref().map(Option::as_deref),
+            )
+            .await?;
+        id.map(|id| from_json(Some(id))).transpose()
+    }
+
     async fn publish_with(
         &mut self,
         template: &str,
@@ -110,6 +133,12 @@ impl<'t> Joined<'t> {
 impl EngineEffects for Joined<'_> {
     fn enqueue(&mut self, queue: Name, jobs: Vec<CheckedJob>) -> BoxFuture<'_, Result<Vec<i64>>> {
         Box::pin(async move {
+            if let [job] = &jobs[..]
+                && alone::is_plain(job)
+                && let Some(id) = self.enqueue_plain(&queue, job).await?
+            {
+                return Ok(vec![id]);
+            }
             let (now, jobs) = (self.now(), jobs_to_json(&jobs));
             let parameters = [now.as_deref(), Some(queue.as_str()), Some(&jobs)];
             from_json(self.ask(ENQUEUE, &parameters).await?)

@@ -120,6 +120,13 @@ impl Call for ClaimRequest {
 
     /// A batch that finds no job writes nothing, so that nothing is flushed.
     async fn run(database: &Database, calls: &[&Self]) -> Result<Vec<Vec<Claimed>>, DatabaseError> {
+        if let [call] = calls
+            && call.n == 1
+            && let Some(claimed) = alone::claim(database, &call.queue, &call.worker, call.token).await?
+        {
+            database.note_dead_rows("jobs", 1);
+            return Ok(vec![vec![claimed]]);
+        }
         // Sorted by queue, so that the requests for one queue share its search.
         let mut order: Vec<usize> = (0..calls.len()).collect();
         order.sort_by_key(|index| &calls[*index].queue);

@@ -66,7 +66,7 @@ mod tests {
             });
         assert_eq!(
             (SCHEMA.upgrades.len(), sum),
-            (6, 13_350_409_255_944_089_022),
+            (6, 16_779_288_536_823_313_655),
             "functions.sql has changed: add an upgrade, which drops the functions whose arguments or results changed"
         );
     }
