@@ -9,7 +9,7 @@ use esker_db_postgres::{Database, Error};
 use tokio_postgres::types::Type;
 
 use crate::{
-    job::{self, live_columns, one},
+    job::{self, live_columns, one, with_claim},
     text::escape,
 };
 
@@ -97,14 +97,7 @@ const ACK: &str = "SELECT {schema}.ack_one($1, $2, $3, $4, $5)";
 
 /// Acknowledges a job, and returns whether its claim was valid.
 pub(crate) async fn ack(database: &Database, queue: &Name, claim: &Claim) -> Result<bool, Error> {
-    let parameters = [
-        (&database.now() as _, Type::INT8),
-        (&queue.as_str() as _, Type::TEXT),
-        (&claim.id as _, Type::INT8),
-        (&claim.token as _, Type::INT8),
-        (&escape(claim.worker.as_str()) as _, Type::TEXT),
-    ];
-    one(&database.write(ACK, &parameters).await?)
+    one(&with_claim(database, ACK, queue, claim, &[]).await?)
 }
 
 /// `streams.sql` explains the locks.

@@ -1,13 +1,13 @@
 //! Jobs as rows of the database.
 
-use esker_coord_api::{CheckedJob, Job, JobState, LocalName, Name, Payload, QueueOptions, Start};
-use esker_db_postgres::{Error, Parameter};
+use esker_coord_api::{CheckedJob, Claim, Job, JobState, LocalName, Name, Payload, QueueOptions, Start};
+use esker_db_postgres::{Database, Error, Parameter};
 use tokio_postgres::{
     Row,
     types::{FromSql, Type},
 };
 
-use crate::text::unescape;
+use crate::text::{escape, unescape};
 
 /// The columns that [`read`] needs, of a live job `j`.
 macro_rules! live_columns {
@@ -186,6 +186,24 @@ fn add_optional<T: Clone>(column: &mut Option<Vec<Option<T>>>, before: usize, va
     if column.is_some() || value.is_some() {
         column.get_or_insert_with(|| vec![None; before]).push(value);
     }
+}
+
+/// Runs a statement about a claim. Its parameters are the time, the queue, the job, the token and the worker, and then `more`.
+pub(crate) async fn with_claim(
+    database: &Database,
+    template: &str,
+    queue: &Name,
+    claim: &Claim,
+    more: &[Parameter<'_>],
+) -> Result<Vec<Row>, Error> {
+    let first = [
+        (&database.now() as _, Type::INT8),
+        (&queue.as_str() as _, Type::TEXT),
+        (&claim.id as _, Type::INT8),
+        (&claim.token as _, Type::INT8),
+        (&escape(claim.worker.as_str()) as _, Type::TEXT),
+    ];
+    database.write(template, &[&first, more].concat()).await
 }
 
 /// The only value of an answer with one row and one column.

@@ -10,7 +10,7 @@ use tokio_postgres::{Row, types::Type};
 
 use crate::{
     Error, alone,
-    job::{self, NewJobs, dead_columns, live_columns, one},
+    job::{self, NewJobs, dead_columns, live_columns, one, with_claim},
     streams::{BYTES_PER_ITEM, MAX_BYTES},
     text::escape,
 };
@@ -287,21 +287,12 @@ pub(crate) async fn end(
         Ending::Release => ("release", None, None),
     };
     let error = error.as_deref().map(escape);
-    let rows = database
-        .write(
-            END,
-            &[
-                (&database.now(), Type::INT8),
-                (&queue.as_str(), Type::TEXT),
-                (&claim.id, Type::INT8),
-                (&claim.token, Type::INT8),
-                (&escape(claim.worker.as_str()), Type::TEXT),
-                (&verb, Type::TEXT),
-                (&error, Type::TEXT),
-                (&delay, Type::INT8),
-            ],
-        )
-        .await?;
+    let more = [
+        (&verb as _, Type::TEXT),
+        (&error as _, Type::TEXT),
+        (&delay as _, Type::INT8),
+    ];
+    let rows = with_claim(database, END, queue, claim, &more).await?;
     let pending: Option<bool> = one(&rows)?;
     if pending.is_some() {
         database.note_dead_rows("jobs", 1);
@@ -328,19 +319,7 @@ pub(crate) async fn heartbeat(
     claim: &Claim,
     extend: i64,
 ) -> Result<bool, Error> {
-    let rows = database
-        .write(
-            HEARTBEAT,
-            &[
-                (&database.now(), Type::INT8),
-                (&queue.as_str(), Type::TEXT),
-                (&claim.id, Type::INT8),
-                (&claim.token, Type::INT8),
-                (&escape(claim.worker.as_str()), Type::TEXT),
-                (&extend, Type::INT8),
-            ],
-        )
-        .await?;
+    let rows = with_claim(database, HEARTBEAT, queue, claim, &[(&extend, Type::INT8)]).await?;
     let Some(row) = rows.first() else {
         return Ok(false);
     };
@@ -389,15 +368,8 @@ pub(crate) async fn report(
     claim: &Claim,
     report: &str,
 ) -> Result<bool, Error> {
-    let parameters = [
-        (&database.now() as _, Type::INT8),
-        (&queue.as_str() as _, Type::TEXT),
-        (&claim.id as _, Type::INT8),
-        (&claim.token as _, Type::INT8),
-        (&escape(claim.worker.as_str()) as _, Type::TEXT),
-        (&report as _, Type::TEXT),
-    ];
-    Ok(one(&database.write(REPORT, &parameters).await?)?)
+    let rows = with_claim(database, REPORT, queue, claim, &[(&report, Type::TEXT)]).await?;
+    Ok(one(&rows)?)
 }
 
 /// A job by queue and id.

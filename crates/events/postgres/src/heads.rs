@@ -12,8 +12,10 @@ use esker_events_api::{
     Accepted, Change,
     keys::{self, Key, Secret, id_order},
 };
-use esker_nostr::{Event, EventFields as _, kind};
+use esker_nostr::{Event, EventFields as _};
 use quick_cache::{Weighter, sync::Cache};
+
+use crate::rows;
 
 /// An index that has heads.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
@@ -34,10 +36,8 @@ pub(crate) struct Path {
 impl Path {
     fn all_of(event: &Event, secret: Secret) -> impl Iterator<Item = Self> {
         let kind = event.kind();
-        let tags = (!kind::is_replaceable(kind)).then(|| secret.tags(event));
-        let tags = tags
+        let tags = rows::tags(event, secret)
             .into_iter()
-            .flatten()
             .map(move |tag| (Index::Tags, tag, kind));
         let others = [
             (Index::Ids, id_order(event.id()), 0),

@@ -47,16 +47,20 @@ pub(crate) const fn list_entry(tag: i64) -> i32 {
     tag as i32
 }
 
+/// The keys of the tags that have rows. Those of a replaceable event are in its [`lists`].
+pub(crate) fn tags(event: &Event, secret: Secret) -> Vec<i64> {
+    if kind::is_replaceable(event.kind()) {
+        Vec::new()
+    } else {
+        secret.tags(event)
+    }
+}
+
 /// The rows of an event. A request to vanish has one more if it is honoured.
 pub(crate) fn of(event: &Event, seq: i64, secret: Secret, is_honoured: bool) -> Vec<IndexRow> {
     let Key { time, id_order, .. } = Key::of(event, seq);
     let (of_kind, author) = (event.kind().into(), keys::author(event.pubkey()));
-    let tags = if kind::is_replaceable(event.kind()) {
-        Vec::new()
-    } else {
-        secret.tags(event)
-    };
-    let mut rows: Vec<_> = tags
+    let mut rows: Vec<_> = tags(event, secret)
         .into_iter()
         .map(|tag| IndexRow::new(0, seq, [tag, of_kind, time, id_order]))
         .collect();

@@ -1,4 +1,4 @@
-//! The contract's suite on Postgres.
+//! The contract's suite on Postgres: with remembered events and heads, and without, so that the server answers every query.
 
 #![allow(clippy::unwrap_used)]
 
@@ -9,7 +9,7 @@ use esker_events_postgres::{DatabaseOptions, PostgresStore};
 use esker_events_suite::Engine;
 use esker_testing::postgres::Database;
 
-struct Postgres {
+struct Postgres<const REMEMBERS: bool> {
     store: PostgresStore,
     options: Options,
     database: Database,
@@ -26,7 +26,7 @@ async fn open(database: &Database, options: &Options) -> PostgresStore {
         .unwrap()
 }
 
-impl Engine for Postgres {
+impl<const REMEMBERS: bool> Engine for Postgres<REMEMBERS> {
     const DAMAGES: &'static [(Part, &'static str)] = &[
         (Part::Index, "DELETE FROM esker.event_tags"),
         (Part::Index, "UPDATE esker.event_tags SET tag = tag + 1"),
@@ -64,7 +64,10 @@ impl Engine for Postgres {
         "UPDATE esker.events SET address = NULL",
     ];
 
-    async fn open(options: Options) -> Self {
+    async fn open(mut options: Options) -> Self {
+        if !REMEMBERS {
+            options.cached_bytes = 0;
+        }
         let database = Database::new();
         Self {
             store: open(&database, &options).await,
@@ -101,4 +104,10 @@ impl Engine for Postgres {
     }
 }
 
-esker_events_suite::suite!(Postgres);
+mod with_heads {
+    esker_events_suite::suite!(crate::Postgres<true>);
+}
+
+mod without_heads {
+    esker_events_suite::suite!(crate::Postgres<false>);
+}

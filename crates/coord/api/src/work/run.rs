@@ -87,46 +87,44 @@ async fn attempt(
     let (handle, job) = (&attempt.handle, attempt.handle.job());
     let lease = Lease::of_claim(handle.asked, job.options.visibility_timeout_s, pace.heartbeats)
         .doubted_by(taken.clone());
-    let verdict = {
-        let span = tracing::info_span!("job", queue = %job.queue, id = job.id, attempt = job.attempts);
-        #[cfg(feature = "opentelemetry")]
-        crate::telemetry::follow(&span, job.trace_context.as_deref());
-        let work = async {
-            let _permit = turn(handle, taken, pace).await.ok_or_else(JobError::release)?;
-            #[cfg(feature = "metrics")]
-            let _timer = super::measured::Timer {
-                queue: job.queue.as_str(),
-                begun: std::time::Instant::now(),
-            };
-            async { handler(&attempt).await }.instrument(span).await
+    let span = tracing::info_span!("job", queue = %job.queue, id = job.id, attempt = job.attempts);
+    #[cfg(feature = "opentelemetry")]
+    crate::telemetry::follow(&span, job.trace_context.as_deref());
+    let work = async {
+        let _permit = turn(handle, taken, pace).await.ok_or_else(JobError::release)?;
+        #[cfg(feature = "metrics")]
+        let _timer = super::measured::Timer {
+            queue: job.queue.as_str(),
+            begun: std::time::Instant::now(),
         };
-        let mut work = Box::pin(AssertUnwindSafe(work).catch_unwind());
-        let mut over = pin!(pace.over.cancelled().fuse());
-        let verdict = select_biased! {
-            done = pin!(lease.during(work.as_mut()).fuse()) => done.map(Verdict::of).ok_or(None),
-            lost = pin!(keep(&attempt, &lease).fuse()) => Err(lost.err()),
-            () = over => Ok(Verdict::Release),
-        };
-        // A handler that knows of the cancellation may clean up.
-        if attempt.cancel() && matches!(verdict, Err(None)) {
-            select_biased! {
-                _ = pin!(lease.during(work.as_mut()).fuse()) => {}
-                () = pin!(lease.ended().fuse()) => {}
-                () = over => {}
-            }
+        async { handler(&attempt).await }.instrument(span).await
+    };
+    let mut work = Box::pin(AssertUnwindSafe(work).catch_unwind());
+    let mut over = pin!(pace.over.cancelled().fuse());
+    let verdict = select_biased! {
+        done = pin!(lease.during(work.as_mut()).fuse()) => done.map(Verdict::of).ok_or(None),
+        lost = pin!(keep(&attempt, &lease).fuse()) => Err(lost.err()),
+        () = over => Ok(Verdict::Release),
+    };
+    // A handler that knows of the cancellation may clean up.
+    if attempt.cancel() && matches!(verdict, Err(None)) {
+        select_biased! {
+            _ = pin!(lease.during(work.as_mut()).fuse()) => {}
+            () = pin!(lease.ended().fuse()) => {}
+            () = over => {}
         }
-        // Drop the handler before its job is given back. Dropping can panic too.
-        if let Err(panic) = catch_unwind(AssertUnwindSafe(|| drop(work))) {
-            tracing::error!(queue = %job.queue, job = job.id, panic = panic_message(&*panic), "dropping a handler panicked");
-        }
-        match verdict {
-            Ok(Verdict::Ack) if attempt.in_transaction.load(Relaxed) => Verdict::InTransaction,
-            Ok(verdict) => verdict,
-            Err(error) => {
-                let error = error.map(|error| error.report());
-                tracing::warn!(queue = %job.queue, job = job.id, error, "a claim is lost; its handler was dropped");
-                return Ok(Ending::Lost);
-            }
+    }
+    // Drop the handler before its job is given back. Dropping can panic too.
+    if let Err(panic) = catch_unwind(AssertUnwindSafe(|| drop(work))) {
+        tracing::error!(queue = %job.queue, job = job.id, panic = panic_message(&*panic), "dropping a handler panicked");
+    }
+    let verdict = match verdict {
+        Ok(Verdict::Ack) if attempt.in_transaction.load(Relaxed) => Verdict::InTransaction,
+        Ok(verdict) => verdict,
+        Err(error) => {
+            let error = error.map(|error| error.report());
+            tracing::warn!(queue = %job.queue, job = job.id, error, "a claim is lost; its handler was dropped");
+            return Ok(Ending::Lost);
         }
     };
     let held = finish(handle, &verdict, &lease, pace.over).await?;
