@@ -4,6 +4,12 @@
 mod async_connection;
 #[cfg(any(feature = "postgres", feature = "sqlite"))]
 mod blocking;
+#[cfg(any(
+    feature = "postgres",
+    feature = "sqlite",
+    feature = "async-postgres",
+    feature = "async-sqlite"
+))]
 mod statement;
 
 #[cfg(any(feature = "async-postgres", feature = "async-sqlite"))]

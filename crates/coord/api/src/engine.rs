@@ -27,6 +27,9 @@ pub trait Engine: Any + Send + Sync {
     /// Makes a receiver of a channel's wakes. It misses none from the moment at which this resolves.
     fn listen(&self, channel: Channel) -> BoxFuture<'_, Result<WakeReceiver>>;
 
+    /// Wakes the receivers that this engine has made for a channel, without the database (CJ-03).
+    fn wake_here(&self, channel: &Channel);
+
     /// Appends events, in order, and returns their offsets (CS-01, CS-03, CS-04).
     fn publish(&self, stream: Name, events: Vec<NewEvent>) -> BoxFuture<'_, Result<Vec<i64>>>;
 

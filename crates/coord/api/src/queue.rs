@@ -167,6 +167,14 @@ impl Queue {
         self.engine.listen(channels::queue(&self.name)).await
     }
 
+    /// Wakes the queue's workers that use this store or a clone of it, at once (CJ-03).
+    ///
+    /// Workers also wake without it. Call it after the commit of a joined transaction to save them a wait where the store must poll:
+    /// behind a transaction pooler, or on SQLite without notifications about files.
+    pub fn wake(&self) {
+        self.engine.wake_here(&channels::queue(&self.name));
+    }
+
     /// Dead jobs, ordered by id (CI-02).
     pub async fn dead_jobs(&self, page: DeadPage) -> Result<Vec<Job>> {
         if page.limit <= 0 {
@@ -235,6 +243,12 @@ impl JobHandle {
             .ack(self.queue(), vec![self.claim.clone()])
             .await?;
         Ok(acked.first() == Some(&true))
+    }
+
+    /// The number with which another program or a stored procedure acknowledges the job: `ack_job` in SQL takes it with the job's id
+    /// (CJ-04). Each claim of the job has another.
+    pub fn token(&self) -> i64 {
+        self.claim.token
     }
 
     /// Reports that the job failed and may be tried again after `delay` seconds, or after the usual back-off (CQ-04).

@@ -190,6 +190,11 @@ impl Stream {
         self.engine.listen(channels::stream(&self.name)).await
     }
 
+    /// Wakes the stream's subscribers that use this store or a clone of it, as [`Queue::wake`](crate::Queue::wake) wakes workers (CJ-03).
+    pub fn wake(&self) {
+        self.engine.wake_here(&channels::stream(&self.name));
+    }
+
     /// Follows the stream from the consumer's saved offset (CS-07). It saves an offset only on request.
     pub async fn subscribe(&self, consumer: &str) -> Result<EventReceiver> {
         let consumer = LocalName::new(consumer)?;

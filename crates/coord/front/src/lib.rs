@@ -184,6 +184,8 @@
 //! | sea-orm 2 | `esker-coord-sea-orm` |
 //! | rusqlite, tokio-postgres | `esker_coord::sqlite`, `esker_coord::postgres` |
 //!
+//! The commit wakes workers and subscribers. Where the store must poll for that, [`Queue::wake`] saves the wait.
+//!
 //! For another library, implement [`engine::ForeignTransaction`]. Programs in other languages, and triggers, do the same in SQL:
 //! `docs/sql.md` in the repository describes it.
 //!

@@ -145,6 +145,10 @@ impl Engine for MemoryEngine {
         self.view(|_, _| self.hub.listen(channel))
     }
 
+    fn wake_here(&self, channel: &Channel) {
+        self.hub.wake(channel);
+    }
+
     fn publish(&self, stream: Name, events: Vec<NewEvent>) -> BoxFuture<'_, Result<Vec<i64>>> {
         let part = Part::Stream(stream.clone());
         self.write_holding(vec![part], channels::stream(&stream), move |state, now| {

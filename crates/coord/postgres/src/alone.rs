@@ -9,7 +9,8 @@ use esker_db_postgres::{Database, Error};
 use tokio_postgres::types::Type;
 
 use crate::{
-    job::{self, live_columns, one, with_claim},
+    job::{self, one, with_claim},
+    record::Record,
     text::escape,
 };
 
@@ -17,7 +18,7 @@ use crate::{
 macro_rules! insert_job {
     ($payload:literal, $returning:literal) => {
         concat!(
-            "INSERT INTO {schema}.jobs (id, queue, run_at, created_at, priority, max_attempts, visibility_timeout_s, \
+            "INSERT INTO {schema}.jobs AS j (id, queue, run_at, created_at, priority, max_attempts, visibility_timeout_s, \
                 backoff_base_s, dead_letter_retention_s, payload, trace_context, in_journal) \
             SELECT nextval('{schema}.job_id'), $2, now_s, now_s, $3::bigint, $4::bigint, $5::bigint, $6::bigint, $7::bigint, ",
             $payload,
@@ -28,12 +29,12 @@ macro_rules! insert_job {
     };
 }
 
-const ENQUEUE: &str = insert_job!("$8", "id");
+const ENQUEUE: &str = insert_job!("$8", "{schema}.changed(j)");
 
 /// The same in a joined transaction, whose commit wakes the workers.
 pub(crate) const ENQUEUE_JOINED: &str = insert_job!(
     "decode($8, 'hex')",
-    "id::text || {schema}.wake_own('queue:' || $2)::text"
+    "{schema}.changed(j)::text || {schema}.wake_own('queue:' || $2)::text"
 );
 
 /// True if a job has no times and no keys.
@@ -67,11 +68,7 @@ pub(crate) async fn enqueue(
     Ok(rows.first().map(|row| row.get(0)))
 }
 
-const CLAIM: &str = concat!(
-    "SELECT ",
-    live_columns!(),
-    " FROM {schema}.claim_first($1, $2, $3, $4) j WHERE j.id IS NOT NULL"
-);
+const CLAIM: &str = "SELECT {schema}.claim_first($1, $2, $3, $4)";
 
 /// Claims the first job of a queue, if it is free and nothing has expired.
 pub(crate) async fn claim(
@@ -87,8 +84,8 @@ pub(crate) async fn claim(
         (&escape(worker.as_str()) as _, Type::TEXT),
     ];
     let rows = database.write(CLAIM, &parameters).await?;
-    Ok(rows.first().map(|row| Claimed {
-        job: job::read(row, 0, queue),
+    Ok(one::<Option<Record<'_>>>(&rows)?.map(|record| Claimed {
+        job: job::read(&record, 0, queue),
         token,
     }))
 }

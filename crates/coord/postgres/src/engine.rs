@@ -88,6 +88,10 @@ impl Engine for PostgresEngine {
         Box::pin(async move { Ok(self.database.listen(channel).await.map_err(Error::from)?) })
     }
 
+    fn wake_here(&self, channel: &Channel) {
+        self.database.wake_here(channel);
+    }
+
     fn publish(&self, stream: Name, events: Vec<NewEvent>) -> BoxFuture<'_, Result<Vec<i64>>> {
         share(&self.publishes, Publish { stream, events })
     }

@@ -1,6 +1,6 @@
 -- Coordination's functions. They are replaced after each upgrade, so an upgrade drops only those whose arguments or results
 -- changed. Generic plans that must use indexes stay right when the tables fill, while statistics of tables that change this
--- fast are never up to date.
+-- fast are never up to date. A join with a list of jobs also says `= ANY`, or a plan for an empty table would read the whole index.
 
 -- The time in seconds: the given one, which is a test's, or the database's. Every other time derives from it.
 CREATE OR REPLACE FUNCTION {schema}.exact_clock(given bigint) RETURNS double precision LANGUAGE sql VOLATILE
@@ -87,13 +87,24 @@ BEGIN
             AS j (id, queue, delay, run_at, priority, expires, attempts, visibility, backoff, retention, boundary,
                 payload, unique_key, repeat, serial_key, serial_limit, trace_context),
             LATERAL (SELECT coalesce({schema}.after(now_s, j.delay), j.run_at, now_s) AS run_at) r;
+    IF true = ANY (journals) THEN
+        PERFORM {schema}.changed(j) FROM {schema}.jobs j WHERE j.id = ANY (ids) ORDER BY j.id;
+    END IF;
     IF serial_keys IS NOT NULL THEN
-        INSERT INTO {schema}.unsettled_keys (queue, serial_key, serial_limit)
+        INSERT INTO {schema}.changed_keys (queue, serial_key, serial_limit)
             SELECT DISTINCT queue_names[k.queue], k.key, k.most
             FROM unnest(job_queues, serial_keys, serial_limits) AS k (queue, key, most) WHERE k.key IS NOT NULL;
     END IF;
     RETURN ids;
 END $$;
+
+-- Return a job by its id.
+CREATE OR REPLACE FUNCTION {schema}.live_job(job bigint) RETURNS SETOF {schema}.jobs LANGUAGE plpgsql STABLE
+SET enable_seqscan = off
+AS $$ BEGIN RETURN QUERY SELECT * FROM {schema}.jobs j WHERE j.id = job; END $$;
+CREATE OR REPLACE FUNCTION {schema}.dead_job(job bigint) RETURNS SETOF {schema}.dead_jobs LANGUAGE plpgsql STABLE
+SET enable_seqscan = off
+AS $$ BEGIN RETURN QUERY SELECT * FROM {schema}.dead_jobs d WHERE d.id = job; END $$;
 
 -- Deletes a live job. Returns whether a worker has claimed it, and null if there is none.
 CREATE OR REPLACE FUNCTION {schema}.cancel(queue_name text, job bigint) RETURNS boolean LANGUAGE plpgsql
@@ -102,10 +113,8 @@ AS $$
 DECLARE
     was_claimed boolean;
 BEGIN
-    -- The state tells the journal why the job is deleted.
-    UPDATE {schema}.jobs j SET state = 'cancelled' WHERE j.id = job AND j.queue = queue_name AND j.in_journal;
     DELETE FROM {schema}.jobs j WHERE j.id = job AND j.queue = queue_name
-        RETURNING j.worker IS NOT NULL INTO was_claimed;
+        RETURNING {schema}.ended(j, 'cancelled'), j.worker IS NOT NULL INTO job, was_claimed;
     RETURN was_claimed;
 END $$;
 
@@ -117,7 +126,8 @@ AS $$
 DECLARE
     moved bigint;
 BEGIN
-    WITH dead AS (DELETE FROM {schema}.jobs j WHERE j.id = ANY (ids) RETURNING j.*)
+    WITH dead AS (DELETE FROM {schema}.jobs j WHERE j.id = ANY (ids)
+        RETURNING j.*, {schema}.ended(j, 'dead', coalesce(reason, j.last_error, 'max attempts exceeded')))
     INSERT INTO {schema}.dead_jobs (id, queue, priority, run_at, attempts, max_attempts, visibility_timeout_s,
             backoff_base_s, dead_letter_retention_s, created_at, expires_at, boundary, died_at, delete_at, last_error,
             payload, serial_key, serial_limit, in_journal)
@@ -157,9 +167,9 @@ BEGIN
                 ORDER BY f.priority DESC, f.run_at, f.id LIMIT wanted);
         EXIT WHEN cardinality(found_jobs) = 0;
         UPDATE {schema}.jobs j SET state = 'expired_claim', run_at = least(j.run_at, now_s)
-            WHERE j.id IN (SELECT c.id FROM {schema}.jobs c
+            WHERE j.id = ANY (ARRAY(SELECT c.id FROM {schema}.jobs c
                 WHERE c.id = ANY (found_jobs) AND c.state = 'processing' AND c.claim_expires_at < now_s
-                FOR UPDATE SKIP LOCKED);
+                FOR UPDATE SKIP LOCKED));
         GET DIAGNOSTICS changed = ROW_COUNT;
         wanted := wanted - changed;
         seen := seen || found_jobs;
@@ -238,7 +248,7 @@ CREATE OR REPLACE FUNCTION {schema}.claim(
     dead_letter_retention_s bigint, worker text, claimed_at bigint, claim_expires_at bigint, created_at bigint,
     expires_at bigint, boundary bigint, last_error text, died_at bigint, trace_context text
 ) LANGUAGE plpgsql
-SET jit = off SET enable_seqscan = off SET enable_bitmapscan = off SET plan_cache_mode = force_generic_plan
+SET jit = off SET enable_seqscan = off SET enable_bitmapscan = off SET plan_cache_mode = force_generic_plan SET enable_nestloop = off
 AS $$
 #variable_conflict use_column
 DECLARE
@@ -270,7 +280,7 @@ BEGIN
         PERFORM FROM {schema}.overdue(now_s, queue_name) LIMIT 1;
         IF FOUND THEN
             rank := {schema}.expire_claims(now_s, queue_name, max_expired, wanted);
-            PERFORM {schema}.settle_keys(queue_name);
+            PERFORM {schema}.settle_changed_keys(), {schema}.settle_keys(queue_name);
             IF rank > 0 THEN
                 request := 0;
                 RETURN NEXT;
@@ -320,8 +330,8 @@ BEGIN
                     claim_expires_at = {schema}.after(now_s, j.visibility_timeout_s),
                     unique_key = CASE WHEN j.key_until_done THEN j.unique_key END
                 FROM unnest(ids, requests) WITH ORDINALITY AS p (id, request, rank)
-                WHERE j.id = p.id
-                RETURNING p.request, p.rank, j.id, j.state, j.payload, j.priority, j.run_at, j.attempts,
+                WHERE j.id = ANY (ids) AND j.id = p.id
+                RETURNING p.request, p.rank, {schema}.changed(j), j.state, j.payload, j.priority, j.run_at, j.attempts,
                     j.max_attempts, j.visibility_timeout_s, j.backoff_base_s, j.dead_letter_retention_s, j.worker,
                     j.claimed_at, j.claim_expires_at, j.created_at, j.expires_at, j.boundary, j.last_error,
                     NULL::bigint, j.trace_context;
@@ -330,14 +340,14 @@ BEGIN
 END $$;
 
 -- As `claim`, for one job and without lists. It takes the first job of the index, and nothing if that job is not free or the queue has
--- claims, jobs or keys that `claim` must change first.
+-- claims, jobs or keys that `claim` must change first. The job is one value, because the server takes 30 us to make columns of it.
 CREATE OR REPLACE FUNCTION {schema}.claim_first(given_now bigint, queue_name text, claim bigint, claimed_by text)
-RETURNS {schema}.jobs LANGUAGE plpgsql
+RETURNS record LANGUAGE plpgsql
 SET jit = off SET enable_seqscan = off SET enable_bitmapscan = off SET plan_cache_mode = force_generic_plan
 AS $$
 DECLARE
     now_s bigint := {schema}.clock(given_now);
-    claimed {schema}.jobs;
+    claimed record;
 BEGIN
     UPDATE {schema}.jobs j SET state = CASE WHEN j.attempts + 1 < j.max_attempts THEN 'processing' ELSE 'final_attempt' END,
             attempts = j.attempts + 1, token = claim, worker = claimed_by, claimed_at = now_s,
@@ -348,7 +358,14 @@ BEGIN
                 WHERE f.queue = queue_name AND f.state IN ('pending', 'expired_claim')
                 ORDER BY f.priority DESC, f.run_at, f.id LIMIT 1)
             FOR UPDATE SKIP LOCKED)
-        RETURNING j.* INTO claimed;
+        RETURNING j.id, j.state, j.payload, j.priority, j.run_at, j.attempts, j.max_attempts,
+            j.visibility_timeout_s, j.backoff_base_s, j.dead_letter_retention_s, j.worker, j.claimed_at, j.claim_expires_at,
+            j.created_at, j.expires_at, j.boundary, j.last_error, NULL::bigint, j.trace_context, j.in_journal INTO claimed;
+    IF NOT FOUND THEN
+        RETURN NULL;
+    ELSIF claimed.in_journal THEN
+        PERFORM {schema}.changed(j) FROM {schema}.jobs j WHERE j.id = claimed.id;
+    END IF;
     RETURN claimed;
 END $$;
 
@@ -356,16 +373,16 @@ END $$;
 CREATE OR REPLACE FUNCTION {schema}.ack(
     given_now bigint, queues text[], ids bigint[], tokens bigint[], workers text[]
 ) RETURNS SETOF bigint LANGUAGE plpgsql
-SET jit = off SET enable_seqscan = off SET enable_bitmapscan = off SET plan_cache_mode = force_generic_plan
+SET jit = off SET enable_seqscan = off SET enable_bitmapscan = off SET plan_cache_mode = force_generic_plan SET enable_nestloop = off
 AS $$
 DECLARE
     now_s bigint := {schema}.clock(given_now);
 BEGIN
-    RETURN QUERY DELETE FROM {schema}.jobs j
+    RETURN QUERY WITH acked AS (DELETE FROM {schema}.jobs j
         USING unnest(queues, ids, tokens, workers) WITH ORDINALITY AS c (queue, id, token, worker, rank)
-        WHERE j.id = c.id AND j.queue = c.queue AND j.token = c.token AND j.worker = c.worker
+        WHERE j.id = ANY (ids) AND j.id = c.id AND j.queue = c.queue AND j.token = c.token AND j.worker = c.worker
             AND j.claim_expires_at >= now_s
-        RETURNING c.rank;
+        RETURNING c.rank, {schema}.ended(j, 'done')) SELECT a.rank FROM acked a;
 END $$;
 
 -- As `ack`, for one claim. Returns whether it was valid.
@@ -375,8 +392,33 @@ SET enable_seqscan = off SET plan_cache_mode = force_generic_plan
 AS $$
 BEGIN
     DELETE FROM {schema}.jobs j WHERE j.id = job AND j.queue = queue_name AND j.token = claim AND j.worker = claimed_by
-        AND j.claim_expires_at >= {schema}.clock(given_now);
+        AND j.claim_expires_at >= {schema}.clock(given_now) AND j.in_journal IS NOT TRUE AND j.serial_key IS NULL;
+    IF NOT FOUND THEN
+        PERFORM {schema}.ack(given_now, ARRAY[queue_name], ARRAY[job], ARRAY[claim], ARRAY[claimed_by]);
+    END IF;
     RETURN FOUND;
+END $$;
+
+-- Sets the deadline of a claim. Returns whether it is earlier than before, and null if the claim had expired.
+CREATE OR REPLACE FUNCTION {schema}.heartbeat(
+    given_now bigint, queue_name text, job bigint, claim bigint, claimed_by text, extend bigint
+) RETURNS boolean LANGUAGE plpgsql
+SET jit = off SET enable_seqscan = off SET enable_bitmapscan = off SET plan_cache_mode = force_generic_plan
+AS $$
+DECLARE
+    now_s bigint := {schema}.clock(given_now);
+    deadline bigint := {schema}.after(now_s, extend);
+    former bigint;
+BEGIN
+    SELECT j.claim_expires_at INTO former FROM {schema}.jobs j
+        WHERE j.id = job AND j.queue = queue_name AND j.token = claim AND j.worker = claimed_by
+            AND j.claim_expires_at >= now_s
+        FOR UPDATE;
+    IF FOUND THEN
+        UPDATE {schema}.jobs j SET claim_expires_at = deadline,
+            state = CASE WHEN j.attempts < j.max_attempts THEN 'processing' ELSE 'final_attempt' END WHERE j.id = job;
+    END IF;
+    RETURN deadline < former;
 END $$;
 
 -- Ends a claim by `retry`, `fail` or `release`. Returns whether the job is pending again, and null if the claim had expired.
@@ -408,9 +450,9 @@ BEGIN
             attempts = CASE verb WHEN 'release' THEN j.attempts - 1 ELSE j.attempts END,
             run_at = CASE verb WHEN 'release' THEN j.run_at ELSE {schema}.after(now_s, delay) END,
             last_error = coalesce(error, j.last_error)
-            WHERE j.id = job;
+            WHERE j.id = job RETURNING {schema}.changed(j) INTO job;
         IF verb = 'release' THEN
-            INSERT INTO {schema}.unsettled_keys (queue, serial_key, serial_limit)
+            INSERT INTO {schema}.changed_keys (queue, serial_key, serial_limit)
                 SELECT j.queue, j.serial_key, j.serial_limit FROM {schema}.jobs j
                 WHERE j.id = job AND j.serial_key IS NOT NULL;
         END IF;
@@ -560,15 +602,16 @@ BEGIN
         -- Bounds on the index, so that one plan serves both cases.
         WHERE d.queue = queue_name AND d.id >= coalesce(job, -9223372036854775807 - 1)
             AND d.id <= coalesce(job, 9223372036854775807) RETURNING d.*),
-        settled AS (INSERT INTO {schema}.unsettled_keys (queue, serial_key, serial_limit)
-            SELECT DISTINCT r.queue, r.serial_key, r.serial_limit FROM redriven r WHERE r.serial_key IS NOT NULL)
-    INSERT INTO {schema}.jobs (id, queue, state, run_at, priority, max_attempts, visibility_timeout_s, backoff_base_s,
-            dead_letter_retention_s, created_at, boundary, last_error, payload, serial_key, serial_limit, in_journal)
-        SELECT r.id, r.queue, CASE WHEN r.serial_key IS NULL THEN 'pending' ELSE 'waiting' END, now_s, r.priority,
-            r.max_attempts, r.visibility_timeout_s, r.backoff_base_s, r.dead_letter_retention_s, r.created_at, r.boundary,
-            r.last_error, r.payload, r.serial_key, r.serial_limit, r.in_journal
-        FROM redriven r;
-    GET DIAGNOSTICS moved = ROW_COUNT;
+        keys AS (INSERT INTO {schema}.changed_keys (queue, serial_key, serial_limit)
+            SELECT DISTINCT r.queue, r.serial_key, r.serial_limit FROM redriven r WHERE r.serial_key IS NOT NULL),
+        pending AS (INSERT INTO {schema}.jobs AS j (id, queue, state, run_at, priority, max_attempts, visibility_timeout_s,
+                backoff_base_s, dead_letter_retention_s, created_at, boundary, last_error, payload, serial_key, serial_limit,
+                in_journal)
+            SELECT r.id, r.queue, CASE WHEN r.serial_key IS NULL THEN 'pending' ELSE 'waiting' END, now_s, r.priority,
+                r.max_attempts, r.visibility_timeout_s, r.backoff_base_s, r.dead_letter_retention_s, r.created_at, r.boundary,
+                r.last_error, r.payload, r.serial_key, r.serial_limit, r.in_journal
+            FROM redriven r RETURNING {schema}.changed(j))
+    SELECT count(*) INTO moved FROM pending;
     RETURN moved;
 END $$;
 

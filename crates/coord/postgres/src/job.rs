@@ -7,7 +7,10 @@ use tokio_postgres::{
     types::{FromSql, Type},
 };
 
-use crate::text::{escape, unescape};
+use crate::{
+    record::Columns,
+    text::{escape, unescape},
+};
 
 /// The columns that [`read`] needs, of a live job `j`.
 macro_rules! live_columns {
@@ -47,13 +50,13 @@ pub(crate) fn state(name: &str) -> JobState {
 }
 
 /// Reads a job from a row whose first column of the job is `from`.
-pub(crate) fn read(row: &Row, from: usize, queue: &Name) -> Job {
-    let text = |column| row.get::<_, Option<String>>(from + column).map(unescape);
+pub(crate) fn read(row: &impl Columns, from: usize, queue: &Name) -> Job {
+    let text = |column| row.get::<Option<String>>(from + column).map(unescape);
     Job {
         id: row.get(from),
         queue: queue.clone(),
         state: state(row.get(from + 1)),
-        payload: Payload::from(row.get::<_, Vec<u8>>(from + 2)),
+        payload: Payload::from(row.get::<Vec<u8>>(from + 2)),
         priority: row.get(from + 3),
         run_at: row.get(from + 4),
         attempts: row.get(from + 5),

@@ -1,5 +1,8 @@
--- The journals of queues (CJ-15): triggers add each change of a job to a stream. The commit appends it, as it does with the events
+-- The journals of queues (CJ-15): each change of a job is added to a stream. The commit appends it, as it does with the events
 -- of `publish_event_at_commit`.
+--
+-- Each statement that adds a job, or begins or ends its claim, passes it to `changed`. Each that deletes one passes it to `ended`.
+-- Triggers would cost jobs without a journal or a key some 10 us for each statement.
 
 -- Adds a change to the journal of a queue.
 CREATE OR REPLACE FUNCTION {schema}.add_change(queue_name text, job bigint, change json) RETURNS void LANGUAGE plpgsql
@@ -10,33 +13,34 @@ BEGIN
     PERFORM {schema}.wake_own('stream:__alkstore_journal:' || queue_name);
 END $$;
 
-CREATE OR REPLACE FUNCTION {schema}.note_change() RETURNS trigger LANGUAGE plpgsql
+CREATE OR REPLACE FUNCTION {schema}.note_change(job {schema}.jobs) RETURNS bigint LANGUAGE plpgsql
 AS $$
-DECLARE
-    job {schema}.jobs := CASE WHEN TG_OP = 'DELETE' THEN OLD ELSE NEW END;
-    state text := CASE WHEN job.token IS NULL THEN 'pending' ELSE 'processing' END;
-    error text := job.last_error;
 BEGIN
-    IF TG_OP = 'DELETE' THEN
-        SELECT d.last_error INTO error FROM {schema}.dead_jobs d WHERE d.id = job.id;
-        state := CASE WHEN FOUND THEN 'dead' WHEN job.state = 'cancelled' THEN 'cancelled' ELSE 'done' END;
-        error := coalesce(error, job.last_error);
-        PERFORM {schema}.wake_own('ended:' || job.id);
-    END IF;
-    PERFORM {schema}.add_change(job.queue, job.id, json_build_object('job', job.id, 'state', state, 'attempts', job.attempts,
-        'worker', CASE WHEN TG_OP <> 'DELETE' THEN job.worker END, 'error', error));
-    RETURN NULL;
+    PERFORM {schema}.add_change(job.queue, job.id, json_build_object('job', job.id,
+        'state', CASE WHEN job.token IS NULL THEN 'pending' ELSE 'processing' END, 'attempts', job.attempts,
+        'worker', job.worker, 'error', job.last_error));
+    RETURN job.id;
 END $$;
-DROP TRIGGER IF EXISTS jobs_begin_in_journal ON {schema}.jobs;
-DROP TRIGGER IF EXISTS jobs_change_in_journal ON {schema}.jobs;
-DROP TRIGGER IF EXISTS jobs_end_in_journal ON {schema}.jobs;
-CREATE TRIGGER jobs_begin_in_journal AFTER INSERT ON {schema}.jobs
-    FOR EACH ROW WHEN (NEW.in_journal) EXECUTE FUNCTION {schema}.note_change();
--- Each claim has another token, and a pending job has none.
-CREATE TRIGGER jobs_change_in_journal AFTER UPDATE OF token ON {schema}.jobs
-    FOR EACH ROW WHEN (NEW.in_journal) EXECUTE FUNCTION {schema}.note_change();
-CREATE TRIGGER jobs_end_in_journal AFTER DELETE ON {schema}.jobs
-    FOR EACH ROW WHEN (OLD.in_journal) EXECUTE FUNCTION {schema}.note_change();
+
+CREATE OR REPLACE FUNCTION {schema}.note_end(job {schema}.jobs, state text, error text) RETURNS bigint LANGUAGE plpgsql
+AS $$
+BEGIN
+    IF job.serial_key IS NOT NULL THEN
+        PERFORM {schema}.leave_key(job);
+    END IF;
+    IF job.in_journal THEN
+        PERFORM {schema}.add_change(job.queue, job.id, json_build_object('job', job.id, 'state', state,
+                'attempts', job.attempts, 'worker', NULL, 'error', coalesce(error, job.last_error))),
+            {schema}.wake_own('ended:' || job.id);
+    END IF;
+    RETURN job.id;
+END $$;
+
+-- Both return the job's id. The planner puts their text into the statement, so that other jobs cause no call.
+CREATE OR REPLACE FUNCTION {schema}.changed(job {schema}.jobs) RETURNS bigint LANGUAGE sql
+AS $$ SELECT CASE WHEN job.in_journal THEN {schema}.note_change(job) ELSE job.id END $$;
+CREATE OR REPLACE FUNCTION {schema}.ended(job {schema}.jobs, state text, error text DEFAULT NULL) RETURNS bigint LANGUAGE sql
+AS $$ SELECT CASE WHEN job.in_journal OR job.serial_key IS NOT NULL THEN {schema}.note_end(job, state, error) ELSE job.id END $$;
 
 -- Lets new jobs of a queue be in its journal, or not.
 CREATE OR REPLACE FUNCTION {schema}.keep_journal(queue_name text, keep boolean) RETURNS void LANGUAGE plpgsql
@@ -54,6 +58,7 @@ END $$;
 CREATE OR REPLACE FUNCTION {schema}.report(
     given_now bigint, queue_name text, job bigint, claim bigint, claimed_by text, report json
 ) RETURNS boolean LANGUAGE plpgsql
+SET jit = off SET enable_seqscan = off SET enable_bitmapscan = off SET plan_cache_mode = force_generic_plan
 AS $$
 DECLARE
     found_job {schema}.jobs;

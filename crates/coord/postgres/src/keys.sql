@@ -36,71 +36,105 @@ BEGIN
     ELSIF repeat = 'postpone' THEN
         UPDATE {schema}.jobs j SET run_at = new_start, expires_at = new_expiry WHERE j.id = standing;
     END IF;
-    INSERT INTO {schema}.unsettled_keys (queue, serial_key, serial_limit)
+    INSERT INTO {schema}.changed_keys (queue, serial_key, serial_limit)
         SELECT j.queue, j.serial_key, j.serial_limit FROM {schema}.jobs j
         WHERE j.id = standing AND j.serial_key IS NOT NULL;
     RETURN standing;
 END $$;
 
 -- The end of a job lets the next one with its serial key go.
-CREATE OR REPLACE FUNCTION {schema}.leave_key() RETURNS trigger LANGUAGE plpgsql
+CREATE OR REPLACE FUNCTION {schema}.leave_key(job {schema}.jobs) RETURNS void LANGUAGE plpgsql
 AS $$
 BEGIN
-    INSERT INTO {schema}.unsettled_keys (queue, serial_key, serial_limit)
-        VALUES (OLD.queue, OLD.serial_key, OLD.serial_limit);
-    PERFORM {schema}.wake_own('queue:' || OLD.queue);
-    RETURN NULL;
+    INSERT INTO {schema}.changed_keys (queue, serial_key, serial_limit)
+        VALUES (job.queue, job.serial_key, job.serial_limit);
+    PERFORM {schema}.wake_own('queue:' || job.queue);
 END $$;
-DROP TRIGGER IF EXISTS jobs_leave_key ON {schema}.jobs;
-CREATE TRIGGER jobs_leave_key AFTER DELETE ON {schema}.jobs
-    FOR EACH ROW WHEN (OLD.serial_key IS NOT NULL) EXECUTE FUNCTION {schema}.leave_key();
 
 -- Decides which jobs with a serial key can be claimed: the first ones, as many as may run at the same time. A job that was started
--- keeps its place until it ends. Jobs that others have locked are being claimed, or the key will be settled again.
+-- keeps its place until it ends.
+--
+-- It waits for nobody: if the key is locked, or a job that must gain or lose its place, the key stays unsettled. The keys of a queue
+-- share 256 locks, because the server has room for some thousand only.
 CREATE OR REPLACE FUNCTION {schema}.settle_key(queue_name text, key text, most bigint) RETURNS void LANGUAGE plpgsql
 SET jit = off SET enable_seqscan = off SET enable_bitmapscan = off SET plan_cache_mode = force_generic_plan
 AS $$
 DECLARE
-    open_jobs bigint[];
-    next_jobs bigint[];
-    free bigint;
+    misplaced bigint[];
+    locked bigint;
 BEGIN
-    PERFORM pg_advisory_xact_lock(hashtextextended('{schema}' || E'\n' || queue_name || E'\n' || key || E'\n' || most, 2));
-    open_jobs := ARRAY(SELECT j.id FROM {schema}.jobs j
-        WHERE j.queue = queue_name AND j.serial_key = key AND j.serial_limit = most AND j.state <> 'waiting'
-            AND j.token IS NULL AND j.attempts = 0 FOR UPDATE SKIP LOCKED);
-    free := greatest(0, most - (SELECT count(*) FROM {schema}.jobs j
-        WHERE j.queue = queue_name AND j.serial_key = key AND j.serial_limit = most AND j.state <> 'waiting'
-            AND j.id <> ALL (open_jobs)));
-    next_jobs := ARRAY(SELECT j.id FROM {schema}.jobs j
-        WHERE j.queue = queue_name AND j.serial_key = key AND j.serial_limit = most AND j.state = 'waiting'
-        ORDER BY j.run_at, j.id LIMIT free FOR UPDATE SKIP LOCKED);
-    -- The transaction that has locked a job may be rolled back, so the key stays unsettled.
-    IF cardinality(next_jobs) < free THEN
-        INSERT INTO {schema}.unsettled_keys (queue, serial_key, serial_limit)
-            SELECT queue_name, key, most WHERE EXISTS (SELECT FROM {schema}.jobs j
-                WHERE j.queue = queue_name AND j.serial_key = key AND j.serial_limit = most AND j.state = 'waiting'
-                    AND j.id <> ALL (next_jobs));
+    IF pg_try_advisory_xact_lock(hashtextextended('{schema}' || E'\n' || queue_name, 2) # (hashtext(key) & 255)) THEN
+        misplaced := ARRAY(SELECT r.id FROM (
+            SELECT k.*, row_number() OVER (ORDER BY k.attempts = 0, k.run_at, k.id) AS place FROM (
+                SELECT j.id, j.run_at, j.attempts, false AS waits FROM {schema}.jobs j
+                    WHERE j.queue = queue_name AND j.serial_key = key AND j.serial_limit = most AND j.state <> 'waiting'
+                UNION ALL (SELECT j.id, j.run_at, j.attempts, true FROM {schema}.jobs j
+                    WHERE j.queue = queue_name AND j.serial_key = key AND j.serial_limit = most AND j.state = 'waiting'
+                    ORDER BY j.run_at, j.id LIMIT most)) k) r
+            WHERE r.attempts = 0 AND r.waits = (r.place <= most));
+        IF misplaced = '{}' THEN
+            RETURN;
+        END IF;
+        PERFORM FROM {schema}.jobs j WHERE j.id = ANY (misplaced) AND j.attempts = 0 FOR UPDATE SKIP LOCKED;
+        GET DIAGNOSTICS locked = ROW_COUNT;
     END IF;
-    next_jobs := ARRAY(SELECT j.id FROM {schema}.jobs j WHERE j.id = ANY (open_jobs || next_jobs)
-        ORDER BY j.run_at, j.id LIMIT free);
-    -- A condition on the state would let an old plan read all jobs that wait.
-    UPDATE {schema}.jobs j SET state = 'waiting' WHERE j.id = ANY (open_jobs) AND j.id <> ALL (next_jobs);
-    UPDATE {schema}.jobs j SET state = 'pending' WHERE j.id = ANY (next_jobs) AND j.id <> ALL (open_jobs);
+    IF locked = cardinality(misplaced) THEN
+        UPDATE {schema}.jobs j SET state = CASE j.state WHEN 'waiting' THEN 'pending' ELSE 'waiting' END
+            WHERE j.id = ANY (misplaced);
+    ELSE
+        INSERT INTO {schema}.unsettled_keys (queue, serial_key, serial_limit) VALUES (queue_name, key, most);
+    END IF;
 END $$;
 
--- Settles the keys of a queue whose jobs have changed, at most 250 changes at a time, so that no claim pays for many.
+-- Settles the keys that this transaction has changed, up to 10,000 in four queues, and leaves the others to claims. A transaction that
+-- does not see the commits since its start leaves all.
+CREATE OR REPLACE FUNCTION {schema}.settle_changed_keys() RETURNS void LANGUAGE plpgsql
+SET jit = off SET enable_seqscan = off SET enable_bitmapscan = off SET plan_cache_mode = force_generic_plan
+AS $$
+DECLARE
+    room int := CASE current_setting('transaction_isolation') WHEN 'read committed' THEN 10000 ELSE 0 END;
+    changed record;
+BEGIN
+    FOR changed IN WITH taken AS (DELETE FROM {schema}.changed_keys c WHERE c.transaction_id = pg_current_xact_id_if_assigned()
+            RETURNING c.queue, c.serial_key, c.serial_limit)
+        SELECT *, dense_rank() OVER (ORDER BY k.queue) AS queues FROM (SELECT DISTINCT * FROM taken) k
+    LOOP
+        IF room > 0 AND changed.queues <= 4 THEN
+            PERFORM {schema}.settle_key(changed.queue, changed.serial_key, changed.serial_limit);
+        ELSE
+            INSERT INTO {schema}.unsettled_keys (queue, serial_key, serial_limit)
+                VALUES (changed.queue, changed.serial_key, changed.serial_limit);
+        END IF;
+        room := room - 1;
+    END LOOP;
+END $$;
+
+-- The first row of the transaction settles all, and the others find that they are gone. Events come first, because they may have to wait.
+-- The role that commits may have fewer rights than the function that enqueued.
+CREATE OR REPLACE FUNCTION {schema}.settle_at_commit() RETURNS trigger LANGUAGE plpgsql
+SECURITY DEFINER SET search_path = pg_catalog, pg_temp SET enable_seqscan = off
+AS $$
+BEGIN
+    PERFORM {schema}.append_late('wait', NULL), {schema}.settle_changed_keys() FROM {schema}.changed_keys c WHERE c.ctid = NEW.ctid;
+    RETURN NULL;
+END $$;
+DROP TRIGGER IF EXISTS changed_keys_settle ON {schema}.changed_keys;
+CREATE CONSTRAINT TRIGGER changed_keys_settle AFTER INSERT ON {schema}.changed_keys
+    DEFERRABLE INITIALLY DEFERRED FOR EACH ROW EXECUTE FUNCTION {schema}.settle_at_commit();
+ALTER TABLE {schema}.changed_keys ENABLE ALWAYS TRIGGER changed_keys_settle;
+
+-- Settles the keys of a queue that commits have left, at most 250 at a time, so that no claim pays for many.
 CREATE OR REPLACE FUNCTION {schema}.settle_keys(queue_name text) RETURNS void LANGUAGE plpgsql
 SET jit = off SET enable_seqscan = off SET enable_bitmapscan = off SET plan_cache_mode = force_generic_plan
 AS $$
 DECLARE
     changed record;
 BEGIN
-    FOR changed IN WITH taken AS (DELETE FROM {schema}.unsettled_keys u WHERE u.queue = queue_name
-                AND u.id IN (SELECT k.id FROM {schema}.unsettled_keys k WHERE k.queue = queue_name
-                    ORDER BY k.id LIMIT 250 FOR UPDATE SKIP LOCKED)
+    FOR changed IN WITH taken AS (DELETE FROM {schema}.unsettled_keys u
+                WHERE u.ctid = ANY (ARRAY(SELECT k.ctid FROM {schema}.unsettled_keys k WHERE k.queue = queue_name
+                    ORDER BY k.id LIMIT 250 FOR UPDATE SKIP LOCKED))
                 RETURNING u.serial_key, u.serial_limit)
-            SELECT DISTINCT t.serial_key, t.serial_limit FROM taken t ORDER BY t.serial_key, t.serial_limit
+            SELECT DISTINCT t.serial_key, t.serial_limit FROM taken t
     LOOP
         PERFORM {schema}.settle_key(queue_name, changed.serial_key, changed.serial_limit);
     END LOOP;

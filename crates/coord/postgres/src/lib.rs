@@ -30,6 +30,7 @@ mod job;
 mod joined;
 mod locks;
 mod queues;
+mod record;
 mod schedules;
 mod schema;
 mod streams;

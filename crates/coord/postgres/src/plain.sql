@@ -116,6 +116,19 @@ CREATE OR REPLACE FUNCTION {schema}.enqueue_delivery(
 AS $$ SELECT {schema}.enqueue_job('__alkstore_outbox:' || outbox, payload, delay => delay, max_attempts => 5,
     visibility_timeout_s => 60, given_now => given_now) $$;
 
+-- Ends a claimed job with the transaction, or raises an error if the claim is not valid (CJ-11).
+CREATE OR REPLACE FUNCTION {schema}.ack_job(id bigint, token bigint, given_now bigint DEFAULT NULL) RETURNS void
+LANGUAGE plpgsql VOLATILE
+AS $$
+BEGIN
+    IF (SELECT {schema}.ack_one(given_now, j.queue, j.id, ack_job.token, j.worker) FROM {schema}.live_job(ack_job.id) j)
+        IS NOT TRUE
+    THEN
+        RAISE EXCEPTION 'the job % was not acknowledged: it has no valid claim with this token; roll the transaction back', id
+            USING ERRCODE = 'object_not_in_prerequisite_state';
+    END IF;
+END $$;
+
 -- Appends the events that this transaction has left for its commit: those of one stream, or all. Returns whether there were
 -- any. `mode` is as for `publish`.
 CREATE OR REPLACE FUNCTION {schema}.append_late(mode text, only_stream text) RETURNS boolean
@@ -186,10 +199,11 @@ BEGIN
 END $$;
 
 CREATE OR REPLACE FUNCTION {schema}.append_at_commit() RETURNS trigger LANGUAGE plpgsql VOLATILE
+SECURITY DEFINER SET search_path = pg_catalog, pg_temp SET enable_seqscan = off
 AS $$
 BEGIN
     -- The first event of the transaction appends all of them. `wait` is short, as for publishers that commit at once.
-    PERFORM {schema}.append_late('wait', NULL);
+    PERFORM {schema}.append_late('wait', NULL) FROM {schema}.late_events l WHERE l.ctid = NEW.ctid;
     RETURN NULL;
 END $$;
 DROP TRIGGER IF EXISTS late_events_append ON {schema}.late_events;

@@ -303,14 +303,7 @@ pub(crate) async fn end(
     Ok(pending.is_some())
 }
 
-/// Tells whether the new deadline is earlier than the old one.
-const HEARTBEAT: &str = "WITH held AS (SELECT j.id, j.claim_expires_at, c.now_s FROM {schema}.jobs j, \
-        (SELECT {schema}.clock($1) AS now_s OFFSET 0) c \
-        WHERE j.id = $3 AND j.queue = $2 AND j.token = $4 AND j.worker = $5 AND j.claim_expires_at >= c.now_s \
-        FOR UPDATE OF j) \
-    UPDATE {schema}.jobs j SET claim_expires_at = {schema}.after(h.now_s, $6), \
-        state = CASE WHEN j.attempts < j.max_attempts THEN 'processing' ELSE 'final_attempt' END \
-    FROM held h WHERE j.id = h.id RETURNING j.claim_expires_at < h.claim_expires_at";
+const HEARTBEAT: &str = "SELECT {schema}.heartbeat($1, $2, $3, $4, $5, $6)";
 
 /// Sets the deadline of a claim that has not expired.
 pub(crate) async fn heartbeat(
@@ -320,12 +313,12 @@ pub(crate) async fn heartbeat(
     extend: i64,
 ) -> Result<bool, Error> {
     let rows = with_claim(database, HEARTBEAT, queue, claim, &[(&extend, Type::INT8)]).await?;
-    let Some(row) = rows.first() else {
+    let Some(is_earlier) = one(&rows)? else {
         return Ok(false);
     };
     database.note_dead_rows("jobs", 1);
     // Listeners that wait for the old deadline would wait too long.
-    if row.get(0) {
+    if is_earlier {
         database.wake([channels::queue(queue)]);
     }
     Ok(true)
@@ -376,9 +369,9 @@ pub(crate) async fn report(
 pub(crate) const GET: &str = concat!(
     "SELECT ",
     live_columns!(),
-    " FROM {schema}.jobs j WHERE j.id = $2 AND j.queue = $1 UNION ALL SELECT ",
+    " FROM {schema}.live_job($2) j WHERE j.queue = $1 UNION ALL SELECT ",
     dead_columns!(),
-    " FROM {schema}.dead_jobs d WHERE d.id = $2 AND d.queue = $1"
+    " FROM {schema}.dead_job($2) d WHERE d.queue = $1"
 );
 
 const SWEEP: &str = "SELECT {schema}.sweep($1, $2)";

@@ -13,6 +13,7 @@ pub const SCHEMA: Schema = Schema {
         include_str!("upgrades/4_to_5.sql"),
         include_str!("upgrades/5_to_6.sql"),
         include_str!("upgrades/6_to_7.sql"),
+        include_str!("upgrades/7_to_8.sql"),
     ],
     functions: concat!(
         include_str!("functions.sql"),
@@ -66,7 +67,7 @@ mod tests {
             });
         assert_eq!(
             (SCHEMA.upgrades.len(), sum),
-            (6, 16_779_288_536_823_313_655),
+            (7, 1_039_556_444_049_587_793),
             "functions.sql has changed: add an upgrade, which drops the functions whose arguments or results changed"
         );
     }

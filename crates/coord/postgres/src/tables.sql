@@ -109,8 +109,17 @@ CREATE INDEX jobs_with_place ON {schema}.jobs (queue, serial_key, serial_limit)
 CREATE INDEX jobs_last_of_key ON {schema}.jobs (queue, claim_expires_at)
     WHERE state = 'final_attempt' AND serial_key IS NOT NULL;
 
--- Serial keys whose jobs have changed. The next claim decides which of their jobs can be claimed, and deletes the rows. An open
--- transaction therefore makes nobody wait.
+-- Serial keys whose jobs an open transaction has changed. Its commit decides which of their jobs can be claimed, and deletes the
+-- rows. An open transaction therefore makes nobody wait.
+CREATE UNLOGGED TABLE {schema}.changed_keys (
+    transaction_id xid8 NOT NULL DEFAULT pg_current_xact_id(),
+    queue text COLLATE "C" NOT NULL,
+    serial_key text COLLATE "C" NOT NULL,
+    serial_limit bigint NOT NULL
+) WITH (autovacuum_vacuum_scale_factor = 0, autovacuum_vacuum_threshold = 1000);
+CREATE INDEX changed_keys_transaction ON {schema}.changed_keys (transaction_id);
+
+-- Serial keys that a commit could not settle. The next claims do it.
 CREATE TABLE {schema}.unsettled_keys (
     id bigint GENERATED ALWAYS AS IDENTITY,
     queue text COLLATE "C" NOT NULL,

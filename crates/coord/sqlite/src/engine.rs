@@ -186,6 +186,10 @@ impl Engine for SqliteEngine {
         Box::pin(async move { Ok(self.database.listen(channel).await.map_err(Error::from)?) })
     }
 
+    fn wake_here(&self, channel: &Channel) {
+        self.database.wake_here(channel);
+    }
+
     fn publish(&self, stream: Name, events: Vec<NewEvent>) -> BoxFuture<'_, Result<Vec<i64>>> {
         self.write_at(move |tx, now| streams::publish(tx, &stream, &events, now))
     }

@@ -1,6 +1,6 @@
 //! Coordination's side effects in a transaction that an application has opened with its own driver (CJ-01, CJ-02).
 //!
-//! New jobs, events and wakes go through the views of `plain.sql`.
+//! New jobs, events and wakes go through the views of `plain.sql`, and acknowledgements through that of `ack.sql`.
 
 use std::ops::RangeInclusive;
 
@@ -14,7 +14,7 @@ use esker_db_sqlite::Database;
 use rusqlite::{Connection, OptionalExtension, params_from_iter};
 
 use crate::{
-    jobs::{DELETE_PAYLOAD, live_payload},
+    jobs::live_payload,
     streams::{SAVE, event_key},
 };
 
@@ -30,14 +30,9 @@ const ENQUEUE: &str = "INSERT INTO esker_enqueue_job (queue, payload, priority, 
      value ->> 'serial_key', iif(value ->> 'serial_key' IS NULL, NULL, value ->> 'serial_limit'), value ->> 'trace_context' \
      FROM json_each(?2) ORDER BY key";
 const NEWEST_JOB: &str = "SELECT CAST(id AS TEXT) FROM esker_newest_job";
-const ACK: &str = "DELETE FROM esker_jobs WHERE id = ?1 AND queue_id = (SELECT id FROM esker_queues WHERE name = ?2) \
-     AND token = ?3 AND worker = ?4 AND claim_expires_at >= CAST(?5 AS INTEGER) \
-     RETURNING ifnull((SELECT json_array(queue_id, serial_key, serial_limit) FROM esker_job_keys WHERE job_id = id), '')";
-const DELETE_KEYS: &str = "DELETE FROM esker_job_keys WHERE job_id = ?1";
-const SETTLE: &str = "INSERT INTO esker_settle_key (queue_id, serial_key, serial_limit) \
-     SELECT ?1 ->> 0, ?1 ->> 1, ?1 ->> 2 WHERE ?1 ->> 1 IS NOT NULL";
-/// Wakes the workers, who may wait for the next job with a serial key.
-const WAKE_WORKERS: &str = "INSERT INTO esker_wakes (origin, channel) SELECT 0, '__alkstore_queue:' || ?1";
+const ACK: &str = "INSERT INTO esker_ack_job (id, token, acked_at) SELECT id, token, CAST(?5 AS INTEGER) FROM esker_jobs \
+     WHERE id = ?1 AND queue_id = (SELECT id FROM esker_queues WHERE name = ?2) \
+     AND token = ?3 AND worker = ?4 AND claim_expires_at >= CAST(?5 AS INTEGER) RETURNING 'done'";
 const PUBLISH: &str = "INSERT INTO esker_publish_event (stream, payload, key, created_at) \
      SELECT ?1, unhex(value ->> 'payload'), CAST(unhex(value ->> 'key') AS TEXT), CAST(?3 AS INTEGER) \
      FROM json_each(?2) ORDER BY key";
@@ -161,16 +156,7 @@ impl EngineEffects for Joined<'_> {
             for claim in &claims {
                 let [id, token] = [claim.id, claim.token].map(|number| number.to_string());
                 let parameters = [&*id, queue.as_str(), &*token, claim.worker.as_str(), &now];
-                let deleted = self.ask(ACK, &parameters).await?;
-                if let Some(keys) = &deleted {
-                    self.ask(DELETE_PAYLOAD, &[&id]).await?;
-                    if !keys.is_empty() {
-                        self.ask(DELETE_KEYS, &[&id]).await?;
-                        self.ask(SETTLE, &[keys]).await?;
-                        self.ask(WAKE_WORKERS, &[queue.as_str()]).await?;
-                    }
-                }
-                acked.push(deleted.is_some());
+                acked.push(self.ask(ACK, &parameters).await?.is_some());
             }
             Ok(acked)
         })

@@ -11,7 +11,7 @@ CREATE TABLE esker_job_keys (
     serial_limit INTEGER,
     -- The start of the job, as long as it has not begun.
     run_at INTEGER NOT NULL,
-    -- 1 while others with the serial key come first, and 2 while the job is being replaced.
+    -- 1 while others with the serial key come first, and 2 while the job is being deleted.
     waits INTEGER NOT NULL
 ) STRICT;
 CREATE UNIQUE INDEX esker_job_keys_unique ON esker_job_keys (queue_id, unique_key) WHERE unique_key IS NOT NULL;

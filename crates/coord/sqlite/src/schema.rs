@@ -18,6 +18,7 @@ pub const SCHEMA: Schema = Schema {
             include_str!("keys.sql"),
             include_str!("plain.sql")
         ),
+        include_str!("ack.sql"),
     ],
 };
 
@@ -158,7 +159,7 @@ const TABLES: &str = concat!(
     CREATE INDEX esker_schedules_next ON esker_schedules (next_at);
 ",
     include_str!("keys.sql"),
-    include_str!("plain.sql")
+    include_str!("plain.sql"), include_str!("ack.sql")
 );
 
 /// The tables in memory, with the one for wakes that the database handle has.

@@ -251,6 +251,10 @@ impl<E: Engine> Engine for Joining<E> {
         inspect() -> Inspection;
     }
 
+    fn wake_here(&self, channel: &Channel) {
+        self.engine.wake_here(channel);
+    }
+
     fn sleep_until(&self, time: NextTime) -> BoxFuture<'static, ()> {
         self.engine.sleep_until(time)
     }

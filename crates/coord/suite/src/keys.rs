@@ -322,3 +322,15 @@ pub async fn cj_12_keys_that_cannot_work_are_refused(world: World) {
     assert!(matches!(refused, Err(Error::InvalidOption { option: found, .. }) if found == option));
     assert_eq!(world.store().inspect().await.unwrap().queues.len(), 0);
 }
+
+pub async fn cj_12_a_hot_key_keeps_its_priority_among_many_new_keys(world: World) {
+    let jobs = world.queue("q");
+    let others = (0..1000).map(|key| NewJob::new("x").serial(key.to_string(), 1));
+    jobs.enqueue_batch(others).await.unwrap();
+    let hot = vec![NewJob::new("y").serial("hot", 1).priority(1); 3];
+    for id in jobs.enqueue_batch(hot).await.unwrap() {
+        let claimed = jobs.claim_one("w").await.unwrap().unwrap();
+        assert_eq!(claimed.job().id, id);
+        assert!(claimed.ack().await.unwrap());
+    }
+}

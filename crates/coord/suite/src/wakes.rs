@@ -434,3 +434,13 @@ pub async fn cw_06_listeners_come_and_go_and_the_others_are_woken(world: World) 
         woken(receiver, channel).await;
     }
 }
+
+pub async fn cj_03_a_call_wakes_the_waiters_of_the_store_at_once(world: World) {
+    let (jobs, events) = (world.queue("same"), world.stream("same"));
+    let mut receivers = [jobs.listen().await.unwrap(), events.listen().await.unwrap()];
+    let mut woken = || receivers.each_mut().map(|one| one.try_recv().unwrap().is_some());
+    jobs.wake();
+    assert_eq!(woken(), [true, false]);
+    events.wake();
+    assert_eq!(woken(), [false, true]);
+}

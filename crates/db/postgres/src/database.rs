@@ -160,6 +160,11 @@ impl Database {
         self.shared().wakes.wake(channels);
     }
 
+    /// As [`wake`](Self::wake), for the listeners of this handle only.
+    pub fn wake_here(&self, channel: &Channel) {
+        self.shared().wakes.hub.wake(channel);
+    }
+
     /// As [`wake`](Self::wake), for the listeners of other handles only.
     pub fn wake_others(&self, channel: Channel) {
         self.shared().wakes.wake_others([channel]);

@@ -11,8 +11,8 @@ use tokio_util::sync::CancellationToken;
 
 use crate::{Error, connections::Connections, error::Phase, stats::Counters};
 
-/// An index that only maintenance or inspection needs. It is built after the handle was opened, without blocking writers;
-/// until then the work that needs it reads more.
+/// An index that only maintenance or inspection needs. New tables get it at once. For others it is built after the handle was opened,
+/// without blocking writers; until then the work that needs it reads more.
 #[derive(Debug, Clone, Copy)]
 pub struct DeferredIndex {
     /// The index's name.

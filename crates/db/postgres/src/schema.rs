@@ -228,6 +228,12 @@ impl Migration<'_> {
                     cause: cause.into(),
                 })?;
         }
+        if from == 0 {
+            for DeferredIndex { name, on } in schema.indexes {
+                self.execute(&format!("CREATE INDEX {name} ON {{schema}}.{on}"))
+                    .await?;
+            }
+        }
         self.set_version(schema, to).await?;
         let schema = self.connections.schema();
         if from > 0 {

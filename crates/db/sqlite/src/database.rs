@@ -114,6 +114,11 @@ impl Database {
         HeldTransaction::begin(self.handle.clone()).await
     }
 
+    /// Wakes the listeners of this handle only, without a commit.
+    pub fn wake_here(&self, channel: &Channel) {
+        self.handle.shared.hub.wake(channel);
+    }
+
     /// Listens to a channel. The receiver gets every wake after this resolves, from this process and from others
     /// (CW-06), and none that was committed before the call (CW-01). It ends when the handle is closed, when the file is replaced, or when the watcher fails (CW-03).
     pub async fn listen(&self, channel: Channel) -> Result<WakeReceiver, Error> {

@@ -78,6 +78,16 @@ impl Attempt {
         Ok(())
     }
 
+    /// Leaves the acknowledgement to another program or a stored procedure, and returns the [token](JobHandle::token) for its
+    /// `ack_job` in SQL (CJ-04).
+    ///
+    /// Return `Ok` after that transaction has ended. If it has not acknowledged the job, the job is tried again. From this call on, the
+    /// worker cannot tell a cancellation from the acknowledgement, so the handler goes on; `ack_job` refuses a cancelled job.
+    pub fn leave_ack_to_sql(&self) -> i64 {
+        self.in_transaction.store(true, Relaxed);
+        self.handle.token()
+    }
+
     /// Adds a value to the journal of the job's queue (CJ-15): progress, or the job's result, which
     /// [`Queue::outcome`](crate::Queue::outcome) returns. Without a journal, nothing is written.
     pub async fn report<T: Serialize + ?Sized>(&self, value: &T) -> Result<bool> {

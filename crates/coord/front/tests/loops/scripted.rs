@@ -152,6 +152,10 @@ impl<E: Engine> Engine for Scripted<E> {
         fn begin() -> Box<dyn EngineTransaction>;
     }
 
+    fn wake_here(&self, channel: &Channel) {
+        self.engine.wake_here(channel);
+    }
+
     fn sleep_until(&self, time: NextTime) -> BoxFuture<'static, ()> {
         self.engine.sleep_until(time)
     }

@@ -202,14 +202,16 @@ fn cx_05_options_that_cannot_work_are_refused_before_anything_is_asked() {
                 .await;
             worked.unwrap_err()
         };
-        for (concurrency, heartbeats, named) in [
-            (0, 3, "concurrency"),
-            (65_537, 3, "concurrency"),
-            (1, 0, "heartbeats"),
-            (1, 1, "heartbeats"),
+        for (concurrency, prefetch, heartbeats, named) in [
+            (0, 0, 3, "concurrency"),
+            (65_537, 0, 3, "concurrency"),
+            (1, 65_537, 3, "prefetch"),
+            (1, 0, 0, "heartbeats"),
+            (1, 0, 1, "heartbeats"),
         ] {
             let options = WorkOptions {
                 concurrency,
+                prefetch,
                 heartbeats,
                 ..WorkOptions::default()
             };

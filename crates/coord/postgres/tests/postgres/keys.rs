@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use esker_coord_api::{NewJob, Queue, QueueOptions, Repeat};
+use esker_coord_api::{NewJob, Queue, QueueOptions, Repeat, Start};
 use esker_coord_postgres::Options;
 use futures_util::future::join_all;
 
@@ -149,5 +149,128 @@ async fn ct_06_callers_of_many_held_unique_keys_delay_no_free_one() {
     transaction.commit().await.unwrap();
     for caller in callers {
         caller.await.unwrap();
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn cj_12_a_commit_that_cannot_see_all_jobs_of_its_key_leaves_the_key_to_claims() {
+    // The first misses a later commit. The second holds the key, as a commit under way does.
+    for begin in [
+        "BEGIN ISOLATION LEVEL REPEATABLE READ",
+        "BEGIN; SET CONSTRAINTS ALL IMMEDIATE",
+    ] {
+        let database = Database::new();
+        let (store, client) = (database.open().await, database.client().await);
+        let queue = store.queue("q", QueueOptions::default()).unwrap();
+        let first = format!("{begin}; SELECT esker.enqueue_job('q', 'x', serial_key => 'key')");
+        client.batch_execute(&first).await.unwrap();
+        let second = queue.enqueue(NewJob::new("y").serial("key", 1)).await.unwrap();
+        client.batch_execute("COMMIT").await.unwrap();
+        assert_eq!(
+            [claim(&queue).await, claim(&queue).await],
+            [Some(1), None],
+            "{begin}"
+        );
+        queue.cancel(1).await.unwrap();
+        assert_eq!(claim(&queue).await, Some(second), "{begin}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn cj_15_a_commit_reads_each_of_its_changes_and_keys_a_few_times() {
+    let database = Database::new();
+    let (store, client) = (database.open().await, database.client().await);
+    let queue = store.queue("q", QueueOptions::default()).unwrap();
+    queue.keep_journal(true).await.unwrap();
+    let work = "BEGIN; SELECT esker.enqueue_job('q', 'x', serial_key => n::text) FROM generate_series(1, 500) n; \
+        SET CONSTRAINTS ALL IMMEDIATE";
+    client.batch_execute(work).await.unwrap();
+    for table in ["late_events", "changed_keys"] {
+        let read = format!("SELECT pg_stat_get_xact_tuples_returned('esker.{table}_transaction'::regclass)");
+        let read: i64 = client.query_one(&read, &[]).await.unwrap().get(0);
+        assert!((500..1500).contains(&read), "{table}: {read} index entries");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn cj_15_jobs_without_keys_and_journal_call_no_function_of_those() {
+    let database = Database::new();
+    let (store, client) = (database.open().await, database.client().await);
+    store
+        .queue("other", QueueOptions::default())
+        .unwrap()
+        .keep_journal(true)
+        .await
+        .unwrap();
+    let work = "BEGIN; SET track_functions = 'all'; SELECT esker.enqueue_job('q', 'x') FROM generate_series(1, 3); \
+        SELECT esker.claim_first(NULL, 'q', 7, 'w'), esker.ack_one(NULL, 'q', 1, 7, 'w'); \
+        SELECT esker.claim(NULL, '{q}', '{w}', '{7}', '{2}', 1000, 1000); SELECT esker.ack(NULL, '{q}', '{2}', '{7}', '{w}')";
+    client.batch_execute(work).await.unwrap();
+    let called = "SELECT string_agg(funcname, ' ' ORDER BY funcname) FROM pg_stat_xact_user_functions \
+        WHERE funcname ~ 'ack|claim|change|end|key|settle'";
+    let called: String = client.query_one(called, &[]).await.unwrap().get(0);
+    assert_eq!(called, "ack ack_one claim claim_first");
+    let triggers = "SELECT FROM pg_trigger WHERE tgrelid = 'esker.jobs'::regclass";
+    assert_eq!(client.execute(triggers, &[]).await.unwrap(), 0);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn cj_12_a_job_that_a_transaction_has_met_neither_loses_its_turn_nor_keeps_that_of_another() {
+    let database = Database::new();
+    let store = database.open().await;
+    for delay in [0, 3600] {
+        let queue = store.queue(&delay.to_string(), QueueOptions::default()).unwrap();
+        let job = || NewJob::new("x").serial("key", 1);
+        let unique = || job().unique("only", Repeat::Skip).start(Start::After(delay));
+        let first = queue.enqueue(job()).await.unwrap();
+        let met = queue.enqueue(unique()).await.unwrap();
+        if delay > 0 {
+            queue.cancel(first).await.unwrap();
+        }
+        let mut transaction = store.begin().await.unwrap();
+        queue.enqueue_in(&mut transaction, unique()).await.unwrap();
+        let last = queue.enqueue(job()).await.unwrap();
+        queue.cancel(first).await.unwrap();
+        assert_eq!(claim(&queue).await, None);
+        transaction.rollback().await.unwrap();
+        assert_eq!(claim(&queue).await, Some(if delay > 0 { last } else { met }));
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn cj_12_a_commit_settles_its_keys_whatever_its_role() {
+    let database = Database::new();
+    let (store, client) = (database.open().await, database.client().await);
+    let queue = store.queue("q", QueueOptions::default()).unwrap();
+    queue.keep_journal(true).await.unwrap();
+    for (id, role) in [(1, "ROLE pg_monitor"), (2, "session_replication_role = replica")] {
+        let work = format!(
+            "BEGIN; SET LOCAL {role}; SET LOCAL ROLE NONE; \
+            SELECT esker.enqueue_job('q', 'x', serial_key => '{id}'); SET LOCAL {role}; COMMIT"
+        );
+        client.batch_execute(&work).await.unwrap();
+        assert_eq!(claim(&queue).await, Some(id), "{role}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn cq_08_a_commit_and_a_claim_settle_a_limited_number_of_keys() {
+    let database = Database::new();
+    let (_store, client) = (database.open().await, database.client().await);
+    let settle = "SELECT esker.settle_keys('4')";
+    let enqueue =
+        "SELECT esker.enqueue_job((n % 5)::text, 'x', serial_key => n::text) FROM generate_series(1, 1500) n";
+    for (work, left) in [
+        ("VACUUM ANALYZE esker.unsettled_keys", 0),
+        (settle, 0),
+        (enqueue, 300),
+        (settle, 50),
+    ] {
+        client.batch_execute(work).await.unwrap();
+        let found = client
+            .execute("SELECT FROM esker.unsettled_keys", &[])
+            .await
+            .unwrap();
+        assert_eq!(found, left, "{work}");
     }
 }

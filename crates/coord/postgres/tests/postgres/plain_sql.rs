@@ -100,6 +100,19 @@ async fn cj_04_what_the_functions_refuse_changes_nothing() {
     assert!(inspection.queues.is_empty() && inspection.streams.is_empty());
 }
 
+#[tokio::test]
+async fn cj_04_a_job_ends_with_the_transaction_of_another_program() {
+    let database = Database::new();
+    let (store, client) = (database.open().await, database.client().await);
+    let run = async |sql: &str| {
+        client
+            .batch_execute(sql)
+            .await
+            .map_err(|error| format!("{error:?}"))
+    };
+    documented::check_ack(&store, "SELECT esker.ack_job", run).await;
+}
+
 /// The effects of a joined transaction, with the documented functions wherever they do the same.
 struct InPlainSql {
     engine: Arc<PostgresEngine>,

@@ -130,13 +130,17 @@ async fn cq_08_plans_that_were_made_for_empty_tables_stay_right_when_they_fill()
     let change =
         "INSERT INTO esker.unsettled_keys (queue, serial_key, serial_limit) VALUES ('full', 'hot', 2);";
     let after_change = format!("{change} {claim}");
+    let of_one_job = "SELECT esker.claim_first(NULL, 'full', 7, 'w'), esker.heartbeat(NULL, 'full', 0, 7, 'w', 9), \
+        esker.report(NULL, 'full', 0, 7, 'w', '1'), esker.ack_one(NULL, 'full', 0, 7, 'w'), \
+        (SELECT count(*) FROM esker.live_job(0)), (SELECT count(*) FROM esker.dead_job(0))";
     for _ in 0..10 {
+        assert_eq!(cost(&mut client, of_one_job).await, (0, 0));
         assert_eq!(cost(&mut client, claim).await, (0, 0));
         assert_eq!(cost(&mut client, &after_change).await, (0, 0));
     }
     fill(&filler, "full").await;
     fill_with_a_key(&filler, "full").await;
-    for claim in [claim, &after_change] {
+    for claim in [claim, &after_change, of_one_job] {
         let (scans, looked) = cost(&mut client, claim).await;
         assert!(
             scans == 0 && looked < 150,

@@ -198,3 +198,11 @@ async fn cj_03_a_commit_of_another_program_wakes_workers_and_listeners() {
     assert!(prices.recv().await.is_some());
     assert_eq!(orders.recv().await.unwrap().unwrap().offset, 1);
 }
+
+#[tokio::test]
+async fn cj_04_a_job_ends_with_the_transaction_of_another_program() {
+    let fixture = Fixture::new();
+    let conn = connect(&fixture);
+    let run = async |sql: &str| conn.execute_batch(sql).map_err(|error| error.to_string());
+    documented::check_ack(&fixture.store, "INSERT INTO esker_ack_job", run).await;
+}

@@ -324,6 +324,10 @@ impl<F: Fault> Engine for Inner<F> {
             })
         })
     }
+    fn wake_here(&self, channel: &Channel) {
+        self.memory.wake_here(channel);
+    }
+
     fn sleep_until(&self, time: NextTime) -> BoxFuture<'static, ()> {
         self.memory.sleep_until(time)
     }

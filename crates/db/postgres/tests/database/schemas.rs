@@ -199,3 +199,14 @@ async fn cx_02_a_missing_schema_is_created_only_if_that_is_allowed() {
     open(&database, Options::default()).await.close().await;
     open(&database, existing()).await.close().await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn cx_09_new_tables_are_created_together_with_all_their_indexes() {
+    let database = postgres::Database::new();
+    let _handle = Database::open(&database.url(), Options::default(), &[NEXT])
+        .await
+        .unwrap();
+    let together =
+        "SELECT FROM pg_class c, esker.schema s WHERE c.relname = 'notes_stars' AND c.xmin = s.xmin";
+    assert_eq!(database.client().await.execute(together, &[]).await.unwrap(), 1);
+}

@@ -44,6 +44,8 @@ enum Others {
     Delayed,
     Claimed,
     Waiting,
+    /// A tenth has the serial key of the timed jobs, and each other job has its own.
+    Keyed,
     Dead,
 }
 
@@ -83,6 +85,7 @@ pub(super) async fn run(context: &Context, args: QueueArgs) -> anyhow::Result<Ex
         Others::Delayed,
         Others::Claimed,
         Others::Waiting,
+        Others::Keyed,
         Others::Dead,
     ] {
         let (queue, mut present) = (queue(&measured)?, 0);
@@ -120,7 +123,8 @@ async fn claim(queue: &Queue, workers: usize, n: i64, time: Duration) -> anyhow:
 /// Times claims of single jobs, without their acknowledgement.
 async fn time_claims(queue: &Queue, others: Others, time: Duration) -> anyhow::Result<Latencies> {
     // Claims may take the other jobs if those are ready. These replace them.
-    fill(queue, TIMED, |job| job).await?;
+    let is_keyed = matches!(others, Others::Keyed);
+    fill(queue, TIMED, if is_keyed { with_hot_key } else { |job| job }).await?;
     let (began, mut latencies) = (Instant::now(), Latencies::default());
     let mut claims = 0;
     while claims < TIMED && began.elapsed() < time {
@@ -137,7 +141,7 @@ async fn time_claims(queue: &Queue, others: Others, time: Duration) -> anyhow::R
         claims += 1;
     }
     // Removes the jobs that were not timed, as they do not count as other jobs.
-    if !matches!(others, Others::Ready) {
+    if !matches!(others, Others::Ready | Others::Keyed) {
         while claims < TIMED {
             let jobs = queue.claim_batch("worker", 128).await?;
             ensure!(!jobs.is_empty(), "ready jobs were not claimed");
@@ -154,6 +158,7 @@ impl Others {
             Self::Delayed => "delayed at a higher priority",
             Self::Claimed => "claimed",
             Self::Waiting => "waiting for one key",
+            Self::Keyed => "with keys, a tenth under a hot one",
             Self::Dead => "dead",
         }
     }
@@ -165,15 +170,18 @@ impl Others {
         let options: fn(NewJob) -> NewJob = match self {
             Self::Ready | Self::Claimed => |job| job,
             Self::Delayed => |job| job.start(Start::After(DAY)).priority(1),
-            Self::Waiting => |job| job.serial("key", 1).priority(1),
+            Self::Waiting => with_hot_key,
+            Self::Keyed => |job| job.serial(coord::unique("key"), 1),
             Self::Dead => |job| job.expires_after(0),
         };
         let mut left = count;
         while left > 0 {
             let now = left.min(MOVED);
-            fill(queue, now, options).await?;
+            let hot = if matches!(self, Self::Keyed) { now / 10 } else { 0 };
+            fill(queue, hot, with_hot_key).await?;
+            fill(queue, now - hot, options).await?;
             match self {
-                Self::Ready | Self::Delayed => {}
+                Self::Ready | Self::Delayed | Self::Keyed => {}
                 Self::Claimed => {
                     let mut claimed = 0;
                     while claimed < now {
@@ -194,6 +202,10 @@ impl Others {
         }
         Ok(())
     }
+}
+
+fn with_hot_key(job: NewJob) -> NewJob {
+    job.serial("key", 1).priority(1)
 }
 
 /// A new queue, whose claims do not expire during the measurement.
