@@ -24,6 +24,7 @@ pub fn statements(database: &str) -> Vec<Statement> {
 /// Checks the page's statement that acknowledges a job, which begins with `start`. `run` runs SQL on a connection of its own.
 pub async fn check_ack(store: &Store, start: &str, run: impl AsyncFn(&str) -> Result<(), String>) {
     let documented = PAGE.split('`').find(|code| code.starts_with(start)).unwrap();
+    let documented = documented.replace("?, ?", "$1, $2");
     let ack = async |id: i64, token: i64| {
         run(&documented
             .replace("$1", &id.to_string())

@@ -81,8 +81,18 @@ impl Attempt {
     /// Leaves the acknowledgement to another program or a stored procedure, and returns the [token](JobHandle::token) for its
     /// `ack_job` in SQL (CJ-04).
     ///
-    /// Return `Ok` after that transaction has ended. If it has not acknowledged the job, the job is tried again. From this call on, the
-    /// worker cannot tell a cancellation from the acknowledgement, so the handler goes on; `ack_job` refuses a cancelled job.
+    /// Return `Ok` if that transaction was committed, and an error otherwise. A job that was not acknowledged is tried again either way.
+    ///
+    /// From this call on, the worker cannot tell a cancellation from the acknowledgement. The handler goes on, and its result decides whether the
+    /// [`WorkReport`](crate::WorkReport) counts the job as done or lost. `ack_job` refuses a cancelled job.
+    ///
+    /// ```
+    /// # use esker_coord_api::{Attempt, JobError};
+    /// # async fn run_script(_: &str, _: [i64; 2]) -> std::io::Result<()> { Ok(()) }
+    /// async fn bill(job: &Attempt) -> Result<(), JobError> {
+    ///     Ok(run_script("bill.py", [job.id, job.leave_ack_to_sql()]).await?)
+    /// }
+    /// ```
     pub fn leave_ack_to_sql(&self) -> i64 {
         self.in_transaction.store(true, Relaxed);
         self.handle.token()
@@ -90,6 +100,8 @@ impl Attempt {
 
     /// Adds a value to the journal of the job's queue (CJ-15): progress, or the job's result, which
     /// [`Queue::outcome`](crate::Queue::outcome) returns. Without a journal, nothing is written.
+    ///
+    /// Returns `false` if the claim has ended, so report a result before the job is acknowledged.
     pub async fn report<T: Serialize + ?Sized>(&self, value: &T) -> Result<bool> {
         self.handle.report(value).await
     }
