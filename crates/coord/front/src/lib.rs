@@ -1,8 +1,8 @@
 //! Durable queues, streams, locks, schedules and notifications in the database that your application already has.
 //!
-//! A [`Store`] keeps them on SQLite (one host, one file, many processes), on PostgreSQL (many hosts) or in memory
+//! A [`Store`] keeps them in SQLite (one host, one file, many processes), in PostgreSQL (many hosts) or in memory
 //! (one process, for tests). [`open()`] takes a path or a URL, and the rest of your code is the same for all three.
-//! Jobs and events can commit in one transaction with your own tables.
+//! Jobs and events can commit in the same transaction as writes to your own tables.
 //!
 //! # A first tour
 //!
@@ -56,9 +56,9 @@
 //! | Do something once, on any free worker, and retry it after a failure | a [`Queue`] |
 //! | Call another system if and only if a transaction commits | an [`Outbox`] |
 //! | Let several parts of an application follow the same events, each at its own pace | a [`Stream`] |
-//! | Do something at regular intervals or times of day, once for all processes | [`Store::schedule`] and [`Store::run_schedules`] |
+//! | Run a job at fixed intervals or times of day, once across all processes | [`Store::schedule`] and [`Store::run_schedules`] |
 //! | Let only one process do something at a time | a [`Lock`] |
-//! | Tell other processes to read again, where a lost message does no harm | [`Store::notify`] and [`Store::listen`] |
+//! | Signal other processes to re-read, when a lost message is harmless | [`Store::notify`] and [`Store::listen`] |
 //!
 //! # Guarantees
 //!
@@ -67,20 +67,19 @@
 //! | queue, outbox | yes | at least once, to one worker at a time | by priority, then start time, then id | until the job is done |
 //! | stream | yes | at least once to every consumer; exactly once if the offset is saved in the same transaction | offset | from any offset |
 //! | lock | until it expires | one owner at a time | – | – |
-//! | schedule | yes | at least one job for each boundary | time | the newest 64 missed times of each schedule |
-//! | notification | no | at least once while connected; several may become one | – | – |
+//! | schedule | yes | at least one job for each boundary (due time) | time | the latest 64 missed boundaries of each schedule |
+//! | notification | no | at least once while connected; several may be coalesced | – | – |
 //!
-//! A change is durable when its call returns. "At least once" means that a handler can see a job or an event twice,
-//! if the process dies between the work and its acknowledgement. Write handlers that tolerate this, or save the work
+//! A change is durable when its call returns. "At least once" means that a handler can see a job or an event twice
+//! if the process dies between doing the work and acknowledging it. Make handlers idempotent, or commit the work
 //! and the offset in one transaction.
 //!
-//! The documentation names rules by ids such as CQ-03. `docs/contracts/coordination.md` in the repository lists them
-//! all.
+//! Ids such as CQ-03 refer to the rules in `docs/contracts/coordination.md` in the repository.
 //!
 //! # Transactions with your own SQL
 //!
-//! A [`Transaction`] commits jobs, events, notifications and offsets together, or none of them. It also gives access
-//! to the engine's transaction, which runs your own SQL:
+//! A [`Transaction`] commits jobs, events, notifications and offsets atomically. It also exposes the engine's
+//! transaction, in which you can run your own SQL:
 //!
 //! ```
 //! use esker_coord::{QueueOptions, sqlite::SqliteTransaction};
@@ -113,37 +112,38 @@
 //! # }
 //! ```
 //!
-//! - **Inside, write through `tx` only.** A call such as `shipping.enqueue(item)` is not part of the transaction, and
-//!   on SQLite it would wait for the transaction's end.
-//! - **Offsets.** [`Effects::publish`] returns the event's offset, and other publishers of that stream then wait for
-//!   the end of the transaction. [`Effects::publish_at_commit`] makes nobody wait, and returns nothing.
-//! - **Conflicts.** Two transactions can wait for each other. One of them is then undone with [`Error::Conflict`]: run it
-//!   again.
-//! - **Queue options.** [`Queue::enqueue_in`] uses the options of its queue. [`Effects::enqueue`] knows only the
+//! - **Write only through `tx` inside the closure.** A call such as `shipping.enqueue(item)` is not part of the
+//!   transaction, and on SQLite it would block until the transaction ends.
+//! - **Offsets.** [`Effects::publish`] returns the event's offset, and blocks other publishers to that stream until
+//!   the transaction ends. [`Effects::publish_at_commit`] does not block them, but returns no offset.
+//! - **Conflicts.** Two transactions can deadlock. One of them is then rolled back with [`Error::Conflict`], and
+//!   you should retry it.
+//! - **Queue options.** [`Queue::enqueue_in`] uses the options of its queue. [`Effects::enqueue`] takes only the
 //!   queue's name and uses the default options.
-//! - **Errors.** The closure's error type must implement `From<Error>`. An error of a database driver does not become an
-//!   [`Error`] by `?`. If you run your own SQL, use an error type of your application that converts from
-//!   all of them, or `Box<dyn std::error::Error + Send + Sync>`, and end the closure with `Ok::<_,
-//!   YourError>(value)`.
+//! - **Errors.** The closure's error type must implement `From<Error>`. `?` does not convert a database driver's
+//!   error into an [`Error`]. If you run your own SQL, use an application error type that converts from all the
+//!   errors involved, or `Box<dyn std::error::Error + Send + Sync>`, and end the closure with
+//!   `Ok::<_, YourError>(value)`.
 //!
-//! On **SQLite**, an open transaction makes all other writers of the file wait, so keep it short.
-//! With `sqlite::SqliteEngine::write`, your SQL, jobs and events commit together, and other writes do not wait.
-//! `SqliteEngine::database().read` reads your own tables. [`Store::engine`] gives you the engine.
+//! On **SQLite**, an open transaction blocks all other writers to the file, so keep it short.
+//! `sqlite::SqliteEngine::write` commits your SQL, jobs and events together without holding up other writes. Use
+//! `SqliteEngine::database().read` to read your own tables. [`Store::engine`] returns the engine.
 //!
-//! Your application can also keep its own connections to the file, for example a pool of sqlx or diesel. See [In your
-//! own database](#in-your-own-database).
+//! Your application can also keep its own connections to the file, for example an sqlx or diesel pool. See
+//! [In your own database](#in-your-own-database).
 //!
-//! On **PostgreSQL**, an open transaction makes others wait only for what it has used: the streams that it has published
-//! to, and the consumers whose offsets it has read. `postgres::PostgresTransaction::of(tx)` has a `client()`, which is a `tokio_postgres::Client`
-//! inside the transaction. After a failed statement the transaction can only be rolled back, unless you have set a
-//! `SAVEPOINT` before it. Use your own connection pool for other reads.
+//! On **PostgreSQL**, an open transaction locks only what it has used: the streams it has published to, and the
+//! consumers whose offsets it has read. `postgres::PostgresTransaction::of(tx)` has a `client()` method, which
+//! returns a `tokio_postgres::Client` inside the transaction. After a statement fails, the transaction can only be
+//! rolled back, unless you set a `SAVEPOINT` before the statement. Use your own connection pool for other reads.
 //!
-//! The drivers are available as `sqlite::rusqlite` and `postgres::tokio_postgres`. The engine in memory has no SQL.
+//! The drivers are re-exported as `sqlite::rusqlite` and `postgres::tokio_postgres`. The in-memory engine does not
+//! support SQL.
 //!
-//! # Transactions of your own database library
+//! # Transactions from your own database library
 //!
-//! If your application already opens its transactions with another library, the store joins them. Jobs and events then commit
-//! with your rows:
+//! If your application already opens transactions with another library, the store can join them. Jobs and events
+//! then commit together with your rows:
 //!
 //! ```
 //! use std::time::Duration;
@@ -184,35 +184,36 @@
 //! | sea-orm 2 | `esker-coord-sea-orm` |
 //! | rusqlite, tokio-postgres | `esker_coord::sqlite`, `esker_coord::postgres` |
 //!
-//! The commit wakes workers and subscribers. Where the store must poll for that, [`Queue::wake`] saves the wait.
+//! The commit wakes workers and subscribers. Where the store has to poll for commits, call [`Queue::wake`] to avoid
+//! the delay.
 //!
-//! For another library, implement [`engine::ForeignTransaction`]. Programs in other languages, and triggers, do the same in SQL:
-//! `docs/sql.md` in the repository describes it.
+//! To support another library, implement [`engine::ForeignTransaction`]. Triggers and programs in other languages
+//! can do the same in SQL: see `docs/sql.md` in the repository.
 //!
 //! # In your own database
 //!
-//! [`adopt`] takes the URL that your application already has, and adds the store's tables to its database.
+//! [`adopt`] takes your application's existing database URL, and adds the store's tables to that database.
 //!
-//! On **SQLite**, your tables, the `application_id` and the `user_version` stay as they are. The file uses a write-ahead log from
-//! then on.
+//! On **SQLite**, your tables, the `application_id` and the `user_version` are left unchanged. The file is switched
+//! to write-ahead logging.
 //!
 //! | Access to the file while the store is open | Safe |
 //! |---|---|
-//! | another process, with any SQLite library of 3.51.3 or newer | yes |
-//! | another process, with an older one, after `PRAGMA wal_autocheckpoint = 0` | yes |
-//! | this process, through sqlx, diesel, sea-orm or rusqlite in the same Cargo build: all use one SQLite library | yes |
-//! | this process, through a second SQLite library, such as one that a C library brings along | **no** |
-//! | this process, by opening the file itself, for example to copy it | **no** |
+//! | another process, with SQLite 3.51.3 or newer | yes |
+//! | another process, with an older SQLite, after `PRAGMA wal_autocheckpoint = 0` | yes |
+//! | this process, through sqlx, diesel, sea-orm or rusqlite in the same Cargo build (they share one SQLite library) | yes |
+//! | this process, through a second SQLite library, such as one bundled with a C library | **no** |
+//! | this process, by opening the file directly, for example to copy it | **no** |
 //!
-//! The unsafe ones drop the store's locks when they close the file, and two writers can then damage it. Give your own
-//! connections a busy timeout, because they wait for the store's writes and it waits for theirs. While a
+//! In the unsafe cases, closing the file releases the store's file locks, and two writers can then corrupt it. Set
+//! a busy timeout on your own connections, because they and the store wait for each other's writes. While a
 //! [`Transaction`] is open, write only through it.
 //!
-//! On **PostgreSQL**, the store's tables are in a schema of their own, `esker`.
+//! On **PostgreSQL**, the store's tables live in a separate schema, `esker`.
 //!
-//! Cargo allows only one SQLite library in a build. With the feature `sqlite`, this crate fits sqlx 0.9, diesel 2.4, sea-orm 2
-//! and rusqlite 0.43 and 0.44. If you use PostgreSQL alone, leave the default features out. The crate then contains no
-//! SQLite, and fits every version of these libraries:
+//! Cargo allows only one SQLite library in a build. With the `sqlite` feature, this crate is compatible with sqlx
+//! 0.9, diesel 2.4, sea-orm 2, and rusqlite 0.43 and 0.44. If you use only PostgreSQL, disable the default
+//! features. The crate then does not link SQLite, and is compatible with any version of these libraries:
 //!
 //! ```toml
 //! esker-coord = { version = "0.1", default-features = false, features = ["postgres"] }
@@ -222,15 +223,16 @@
 //!
 //! [`Queue::work`] claims jobs and runs an async handler for each:
 //!
-//! - `Ok` means that the job is done, and deletes it.
-//! - An error retries the job after a delay that doubles with each attempt. [`JobError`] offers other choices.
-//! - A job without attempts left becomes dead. [`Queue::dead_jobs`] lists dead jobs, and [`Queue::redrive`] makes one
-//!   pending again.
-//! - When a job is cancelled, its handler is dropped at once. To clean up first, or to stop threads that it has started, it
-//!   asks for a [token](Attempt::cancellation).
+//! - Returning `Ok` acknowledges the job, which deletes it.
+//! - Returning an error retries the job after a delay that doubles with each attempt. [`JobError`] offers other
+//!   choices.
+//! - A job that runs out of attempts becomes dead. [`Queue::dead_jobs`] lists dead jobs, and [`Queue::redrive`]
+//!   makes one pending again.
+//! - When a job is cancelled, its handler is dropped immediately. A handler that needs to clean up first, or to
+//!   stop threads it has started, can request a [token](Attempt::cancellation).
 //!
-//! [`Outbox::run`] does the same for deliveries. Both run until a [`CancellationToken`] is cancelled, and then give
-//! back the jobs that they have not finished. To control each step yourself, use [`Queue::claim_batch`] and
+//! [`Outbox::run`] does the same for deliveries. Both run until a [`CancellationToken`] is cancelled, and then
+//! release their unfinished jobs back to the queue. To control each step yourself, use [`Queue::claim_batch`] and
 //! [`JobHandle`].
 //!
 //! To spawn a worker, make the handler an `async move` closure that owns its data, for example a clone of an `Arc`.
@@ -260,7 +262,7 @@
 //! # fn main() {}
 //! ```
 //!
-//! A [`Task`] is a type of jobs: it names the queue and its options once, and workers receive its value:
+//! A [`Task`] is a typed job. The type declares its queue and options once, and workers receive the decoded value:
 //!
 //! ```
 //! use esker_coord::{QueueOptions, Task};
@@ -297,16 +299,17 @@
 //! # }
 //! ```
 //!
-//! A job whose payload is not of this type becomes dead, with the reason.
+//! A job whose payload does not decode as this type becomes dead, and the reason is stored with it.
 //!
-//! A job can be done twice if its process dies before the acknowledgement. To have its effects on the database exactly once,
-//! acknowledge it in the transaction that makes them: [`Attempt::ack_in`].
+//! A job can run twice if its process dies before acknowledging it. To apply its database writes exactly once,
+//! acknowledge it in the same transaction with [`Attempt::ack_in`].
 //!
-//! For many short jobs, set [`WorkOptions::prefetch`].
+//! If you have many short jobs, set [`WorkOptions::prefetch`].
 //!
 //! ## Outboxes and schedules
 //!
-//! An outbox is a queue with fixed options for calls to other systems. A schedule enqueues its job while some process runs the schedules.
+//! An outbox is a queue with fixed options, meant for calls to other systems. A schedule enqueues its job as long
+//! as at least one process is running the schedules.
 //!
 //! ```
 //! # use esker_coord::{Attempt, CancellationToken, Effects, Store, WorkOptions};
@@ -323,15 +326,17 @@
 //! # }
 //! ```
 //!
-//! ## Following jobs
+//! ## Tracking jobs
 //!
-//! A queue can [keep a journal](Queue::keep_journal). Each change of a job is then appended to a stream, also the progress that a
-//! handler [reports](Attempt::report). [`Queue::outcome`] waits for the result of a job, in any process, and [`Queue::history`]
-//! returns its changes. Begin the journal before the first job that it should have.
+//! A queue can [keep a journal](Queue::keep_journal). Every change to a job is then appended to a stream, including
+//! any progress that a handler [reports](Attempt::report). [`Queue::outcome`] waits for a job's result from any
+//! process, and [`Queue::history`] returns its changes. Enable the journal before you enqueue the first job you
+//! want to track.
 //!
 //! ## Around handlers
 //!
-//! A function around the handler can prepare, limit or refuse its jobs. Workers that share the function share the rule:
+//! Middleware is a plain function that wraps the handler. It can prepare, limit or reject jobs, and several workers
+//! can share it:
 //!
 //! ```
 //! use esker_coord::{Attempt, JobError, Queue, WorkReport};
@@ -353,15 +358,16 @@
 //! # fn main() {}
 //! ```
 //!
-//! Each handler runs in a [`tracing`](https://docs.rs/tracing) span `job` with the queue, the id and the attempt. With the
-//! feature `metrics`, the counter `esker_jobs_total` and the histogram `esker_job_seconds` go to the recorder that the
-//! application has chosen for the crate [`metrics`](https://docs.rs/metrics). With the feature `tower`, `serve` passes jobs to
-//! a service and its layers.
+//! Each handler runs in a [`tracing`](https://docs.rs/tracing) span named `job`, which records the queue, the id
+//! and the attempt. With the `metrics` feature, the counter `esker_jobs_total` and the histogram
+//! `esker_job_seconds` are reported to the recorder that your application has installed for the
+//! [`metrics`](https://docs.rs/metrics) crate. With the `tower` feature, `serve` passes jobs to a service and its
+//! layers.
 //!
 //! # Tests
 //!
-//! With the feature `memory`, a test needs no files, and has the time in its own hands. [`Queue::work_ready`] runs the jobs
-//! that are ready, and returns when there are none:
+//! With the `memory` feature, tests need no files and can control the clock. [`Queue::work_ready`] runs the jobs
+//! that are ready, and returns when none are left:
 //!
 //! ```
 //! # use esker_coord_memory as memory;
@@ -386,9 +392,9 @@
 //!
 //! # Locks
 //!
-//! A lock expires by itself, so it becomes free again when its owner dies. For longer work, run [`Lock::keep`] at
-//! the same time: it renews the lock. Stop the work when `keep` returns. Store the lock's [fence](Lock::fence) with your
-//! writes: it grows with each owner, so you can refuse a late write of a former owner.
+//! A lock expires automatically, so it is freed if its owner dies. For longer work, run [`Lock::keep`] concurrently
+//! to renew the lock, and stop the work when `keep` returns. Store the lock's [fence](Lock::fence) with your
+//! writes. This fencing token increases with each new owner, so you can reject a late write from a previous owner.
 //!
 //! ```
 //! # #[tokio::main(flavor = "current_thread")]
@@ -412,39 +418,40 @@
 //!
 //! # Errors
 //!
-//! All operations return [`Error`]. An empty queue, a lock that another owner holds and a late acknowledgement are
-//! not errors but values such as `None` and `false`.
+//! All operations fail with [`Error`]. An empty queue, a lock held by another owner and a late acknowledgement are
+//! not errors: they are reported as values such as `None` and `false`.
 //!
-//! After [`Error::Conflict`], run the transaction again. When the database fails, the error is [`Error::Database`], and its [`outcome`](Error::outcome) says what to do
-//! next. After [`Outcome::Aborted`] the work was undone, so repeat the call. After [`Outcome::Unknown`] the work may
-//! have been done, because the answer to the commit was lost: check before you repeat it.
+//! After [`Error::Conflict`], retry the transaction. A database failure is an [`Error::Database`], and its
+//! [`outcome`](Error::outcome) tells you what to do next. [`Outcome::Aborted`] means that the work was rolled back,
+//! so retry the call. [`Outcome::Unknown`] means that the response to the commit was lost and the work may have
+//! been committed, so check before you retry.
 //!
-//! An error's text does not include its cause. [`Error::report`] returns the text with all causes on one line, as
-//! `anyhow` prints it with `{:#}`. The source of [`Error::Database`] is the engine's `sqlite::Error` or
-//! `postgres::Error`, which contains the driver's error.
+//! An error's message does not include its cause. [`Error::report`] returns the message and all causes on one line,
+//! like `{:#}` in `anyhow`. The source of [`Error::Database`] is the engine's `sqlite::Error` or `postgres::Error`,
+//! which wraps the driver's error.
 //!
 //! # Examples
 //!
 //! `cargo run -p esker-coord --example NAME` runs one of these:
 //!
 //! - `order`: jobs and events that commit with a row of your own table
-//! - `webhook`: an outbox that calls a web hook
-//! - `schedule`: two runners of schedules; one takes over from the other
+//! - `webhook`: an outbox that calls a webhook
+//! - `schedule`: two schedule runners, where one takes over from the other
 //! - `projection`: a consumer that processes each event exactly once
 //!
-//! `examples/shop` in the repository is a web shop with axum and sqlx, which has a live page of its jobs.
+//! `examples/shop` in the repository is a web shop built with axum and sqlx, with a live view of its jobs.
 //!
 //! # Features
 //!
-//! | Feature | Contains |
+//! | Feature | Enables |
 //! |---|---|
-//! | `sqlite` (default) | the engine on SQLite |
-//! | `postgres` | the engine on PostgreSQL |
+//! | `sqlite` (default) | the SQLite engine |
+//! | `postgres` | the PostgreSQL engine |
 //! | `tls` | `postgres` with TLS |
-//! | `memory` | the engine in memory |
+//! | `memory` | the in-memory engine |
 //! | `metrics`, `opentelemetry`, `tower` | see [Around handlers](#around-handlers) |
 //!
-//! The modules `sqlite`, `postgres` and `memory` contain the engines' own options and statistics. You do not need
+//! The `sqlite`, `postgres` and `memory` modules contain engine-specific options and statistics. You do not need
 //! them to use a store.
 
 mod location;

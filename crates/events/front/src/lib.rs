@@ -1,7 +1,8 @@
-//! The Nostr events of an app in a database of its own.
+//! A Nostr event store for apps.
 //!
-//! [`open()`] takes a path, and the file is created. All rules of the protocol are kept: newer versions replace older ones, deletion
-//! requests delete, expired events disappear. Several processes may use the store at the same time.
+//! [`open()`] takes a path and creates the file if needed. The store enforces all the rules of the protocol: newer
+//! versions replace older ones, deletion requests remove events, and expired events disappear. Several processes
+//! can use the store at the same time.
 //!
 //! ```
 //! use esker_events::{EventFields, Filter, Keys, Outcome, Update};
@@ -48,12 +49,14 @@
 //!
 //! # Features
 //!
-//! - `sqlite` (default): stores in a file.
-//! - `postgres`, and `tls` for encrypted connections: stores that several machines share.
-//! - `search`: filters with a `search` find events by their text (NIP-50). It takes minutes to compile.
-//! - `sync`: `Events::sync` compares the events with those of a relay, and transfers what only one side has (NIP-77).
+//! - `sqlite` (default): keeps the store in a file.
+//! - `postgres`, plus `tls` for encrypted connections: lets several machines share a store.
+//! - `search`: full-text search for filters with a `search` field (NIP-50). It takes minutes to compile.
+//! - `sync`: `Events::sync` compares the store with a relay, and transfers the events that only one side has
+//!   (NIP-77).
 //!
-//! A build without a feature says so when it is asked for it, so a program needs no conditions of its own.
+//! Asking for a feature that was not compiled in is reported at run time, so your program needs no conditional
+//! compilation of its own.
 
 mod events;
 mod open;
