@@ -3,7 +3,7 @@
 /// The longest delay, in seconds.
 const LONGEST: i64 = 3600;
 
-/// A random delay in seconds for the attempt after `attempts` claims.
+/// Returns a random delay, in seconds, before retrying a job that has been claimed `attempts` times.
 ///
 /// It is uniform over the integers from half of `d = min(base * 2^(attempts - 1), 3600)`, rounded up, to `d`, and at
 /// least 1.

@@ -2,10 +2,10 @@
 
 use std::iter;
 
-/// The room that an answer or a transaction still has.
+/// The remaining capacity of a response or a transaction.
 ///
-/// It takes whole items until its room is used up. Each answer therefore has at least one item, however large, and a
-/// short answer is not the end of what there is.
+/// It accepts whole items until the capacity is used up. A response therefore has at least one item, however large,
+/// and a short response does not mean that there are no more items.
 #[derive(Debug, Clone, Copy)]
 pub struct Budget {
     items: usize,
@@ -13,10 +13,10 @@ pub struct Budget {
 }
 
 impl Budget {
-    /// The payload bytes after which nothing more is added.
+    /// The payload size, in bytes, after which no more items are added.
     pub const BYTES: usize = 4 << 20;
 
-    /// Room for so many items, and for [`BYTES`](Self::BYTES) of their payloads.
+    /// Creates a budget for `items` items and [`BYTES`](Self::BYTES) of payload.
     pub fn new(items: usize) -> Self {
         Self {
             items,
@@ -35,7 +35,7 @@ impl Budget {
         self.bytes = self.bytes.saturating_sub(bytes);
     }
 
-    /// The first of these items, while there is room. `bytes` returns the size of an item's payload.
+    /// Takes items from the front while there is room. `bytes` returns the size of an item's payload.
     pub fn take<T>(
         &mut self,
         items: impl IntoIterator<Item = T>,

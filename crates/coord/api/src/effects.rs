@@ -7,8 +7,8 @@ use crate::{
 
 /// Changes that commit with a transaction, and reads that include them.
 ///
-/// The transaction is a [`Transaction`](crate::Transaction), which has all these methods, or one that the application has opened
-/// with its own driver and a store has joined.
+/// The transaction is either a [`Transaction`](crate::Transaction), which has all these methods, or an
+/// application's own transaction that a store has joined.
 pub struct Effects<'t>(pub(crate) Within<'t>);
 
 /// The transaction that the changes belong to.
@@ -18,14 +18,14 @@ pub(crate) enum Within<'t> {
 }
 
 impl Effects<'_> {
-    /// Stores a job with the default queue options (CT-04) and returns its id. [`Queue::enqueue_in`](crate::Queue::enqueue_in)
-    /// stores one with the options of a queue's handle.
+    /// Enqueues a job with the default queue options (CT-04) and returns its id. To use the options of a queue
+    /// handle, call [`Queue::enqueue_in`](crate::Queue::enqueue_in).
     pub async fn enqueue(&mut self, queue: &str, job: impl Into<NewJob>) -> Result<i64> {
         let ids = self.enqueue_batch(queue, [job]).await?;
         Ok(ids[0])
     }
 
-    /// Stores many jobs with the default queue options (CT-04) and returns their ids, in order.
+    /// Enqueues several jobs with the default queue options (CT-04) and returns their ids, in order.
     pub async fn enqueue_batch(
         &mut self,
         queue: &str,
@@ -35,7 +35,7 @@ impl Effects<'_> {
         self.store(&queue, QueueOptions::default(), jobs).await
     }
 
-    /// Stores a delivery with the options of outboxes (CO-01) and returns its id.
+    /// Enqueues a delivery with the fixed outbox options (CO-01) and returns its id.
     pub async fn outbox_enqueue(&mut self, outbox: &str, delivery: impl Into<NewJob>) -> Result<i64> {
         let queue = outbox::queue_name(&Name::new(outbox)?);
         let ids = self.store(&queue, QueueOptions::OUTBOX, [delivery]).await?;
@@ -44,17 +44,17 @@ impl Effects<'_> {
 
     /// Appends an event to a stream and returns its offset.
     ///
-    /// From here on, other publishers of this stream wait for the end of the transaction, so that offsets are in commit
-    /// order (CS-04). To make nobody wait, use [`publish_at_commit`](Self::publish_at_commit).
+    /// Other publishers to this stream then block until the transaction ends, which keeps offsets in commit order
+    /// (CS-04). To avoid blocking them, use [`publish_at_commit`](Self::publish_at_commit).
     ///
-    /// Two transactions that publish to the same streams in opposite order can wait for each other. One of them is then
-    /// undone with [`Error::Conflict`](crate::Error::Conflict): run it again.
+    /// Two transactions that publish to the same streams in opposite order can deadlock. One of them is then rolled
+    /// back with [`Error::Conflict`](crate::Error::Conflict), and you should retry it.
     pub async fn publish(&mut self, stream: &str, event: impl Into<NewEvent>) -> Result<i64> {
         let offsets = self.publish_batch(stream, [event]).await?;
         Ok(offsets[0])
     }
 
-    /// Appends many events, in order, as [`publish`](Self::publish) appends one, and returns their offsets.
+    /// Like [`publish`](Self::publish), but appends several events in order and returns their offsets.
     pub async fn publish_batch(
         &mut self,
         stream: &str,
@@ -68,15 +68,16 @@ impl Effects<'_> {
         self.engine().publish(stream, events).await
     }
 
-    /// Appends an event whose offset is assigned by the commit, so that no publisher waits for the transaction.
+    /// Appends an event whose offset is assigned at commit, so that the transaction does not block other
+    /// publishers.
     ///
-    /// The events of a transaction have the order of its calls in each stream, also if it uses
-    /// [`publish`](Self::publish) too.
+    /// Within each stream, a transaction's events keep the order of its calls, even when this is mixed with
+    /// [`publish`](Self::publish).
     pub async fn publish_at_commit(&mut self, stream: &str, event: impl Into<NewEvent>) -> Result<()> {
         self.publish_batch_at_commit(stream, [event]).await
     }
 
-    /// Appends many events, in order, as [`publish_at_commit`](Self::publish_at_commit) appends one.
+    /// Like [`publish_at_commit`](Self::publish_at_commit), but appends several events in order.
     pub async fn publish_batch_at_commit(
         &mut self,
         stream: &str,
@@ -97,9 +98,9 @@ impl Effects<'_> {
 
     /// Saves a consumer's offset.
     ///
-    /// Committed together with the work for the events, this gives exactly-once processing (CS-06). Read the events
-    /// or the offset in the same transaction, not before it. An offset beyond the newest event is refused:
-    /// [`OffsetBeyondNewest`](crate::Error::OffsetBeyondNewest).
+    /// Committing the offset together with the work done for the events gives exactly-once processing (CS-06). Read
+    /// the events or the offset inside the same transaction, not before it. An offset beyond the newest event fails
+    /// with [`OffsetBeyondNewest`](crate::Error::OffsetBeyondNewest).
     pub async fn save_offset(&mut self, stream: &str, consumer: &str, offset: i64) -> Result<()> {
         let (stream, consumer) = (Name::new(stream)?, LocalName::new(consumer)?);
         let lower = SavedOffset::below(offset);
@@ -110,25 +111,26 @@ impl Effects<'_> {
         saved.check(&stream, offset).map(drop)
     }
 
-    /// A consumer's saved offset, or 0. Other transactions that read it wait for the end of this one (CS-06).
+    /// Returns a consumer's saved offset, or 0 if it has none. Other transactions that read the offset block until
+    /// this one ends (CS-06).
     pub async fn get_offset(&mut self, stream: &str, consumer: &str) -> Result<i64> {
         let (stream, consumer) = (Name::new(stream)?, LocalName::new(consumer)?);
         self.engine().get_offset(stream, consumer).await
     }
 
-    /// A job of the queue, dead or not.
+    /// Looks up a live or dead job in the queue.
     pub async fn get_job(&mut self, queue: &str, id: i64) -> Result<Option<Job>> {
         self.engine().get_job(Name::new(queue)?, id).await
     }
 
-    /// At most `limit` events after `offset`, ascending. Without a positive limit there are none.
+    /// Reads up to `limit` events after `offset`, in ascending order. A zero or negative limit returns none.
     pub async fn read_since(&mut self, stream: &str, offset: i64, limit: i64) -> Result<Vec<StreamEvent>> {
         self.read(Name::new(stream)?, ReadFrom::After(offset), limit)
             .await
     }
 
-    /// At most `limit` events after the consumer's saved offset. Other transactions that read them wait for the end
-    /// of this one. Each therefore continues after the events of the other (CS-06).
+    /// Reads up to `limit` events after the consumer's saved offset. Other transactions that read for the same
+    /// consumer block until this one ends, so each continues where the previous one left off (CS-06).
     pub async fn read_from_consumer(
         &mut self,
         stream: &str,

@@ -9,35 +9,36 @@ use crate::{
 
 /// A coordination engine. Applications use it through a [`Store`](crate::Store).
 ///
-/// Each operation is atomic, is durable when it resolves (CX-08), reads the clock once (CX-04), and goes on if its
-/// future is dropped (CX-10). The [`outcome`](crate::Error::outcome) of an error says whether the work was undone.
+/// Each operation is atomic, is durable when it resolves (CX-08), reads the clock once (CX-04), and continues if
+/// its future is dropped (CX-10). An error's [`outcome`](crate::Error::outcome) says whether the work was rolled
+/// back.
 pub trait Engine: Any + Send + Sync {
     /// The engine's name, as in URLs: `sqlite`, `postgres` or `memory`.
     fn kind(&self) -> &'static str;
 
-    /// The counters of the engine's work since it was opened, by name.
+    /// Returns the engine's named counters, accumulated since it was opened.
     fn counters(&self) -> Vec<(&'static str, u64)> {
         Vec::new()
     }
 
-    /// Wakes the listeners of a channel in all processes (CW-01). If the payload does not fit, nothing is sent:
-    /// [`PayloadTooLarge`](crate::Error::PayloadTooLarge).
+    /// Wakes the listeners of a channel in all processes (CW-01). If the payload is too large, sends nothing and
+    /// returns [`PayloadTooLarge`](crate::Error::PayloadTooLarge).
     fn notify(&self, channel: Name, payload: Payload) -> BoxFuture<'_, Result<()>>;
 
-    /// Makes a receiver of a channel's wakes. It misses none from the moment at which this resolves.
+    /// Returns a receiver for a channel's wakes. Once this resolves, the receiver misses none.
     fn listen(&self, channel: Channel) -> BoxFuture<'_, Result<WakeReceiver>>;
 
-    /// Wakes the receivers that this engine has made for a channel, without the database (CJ-03).
+    /// Wakes this engine's own receivers for a channel, bypassing the database (CJ-03).
     fn wake_here(&self, channel: &Channel);
 
     /// Appends events, in order, and returns their offsets (CS-01, CS-03, CS-04).
     fn publish(&self, stream: Name, events: Vec<NewEvent>) -> BoxFuture<'_, Result<Vec<i64>>>;
 
-    /// At most `limit` events, ascending (CS-05), within a [`Budget`](crate::Budget).
+    /// Reads up to `limit` events in ascending order (CS-05), within a [`Budget`](crate::Budget).
     fn read(&self, stream: Name, from: ReadFrom, limit: usize) -> BoxFuture<'_, Result<Vec<StreamEvent>>>;
 
-    /// Saves a consumer's offset if the one that was saved before is in `from`, or if there is none (CS-06). A negative
-    /// offset counts as 0.
+    /// Saves a consumer's offset if the previously saved offset is in `from`, or if there is none (CS-06). A
+    /// negative offset is treated as 0.
     fn save_offset(
         &self,
         stream: Name,
@@ -49,14 +50,14 @@ pub trait Engine: Any + Send + Sync {
     /// A consumer's saved offset, or 0 (CS-06).
     fn get_offset(&self, stream: Name, consumer: LocalName) -> BoxFuture<'_, Result<i64>>;
 
-    /// Deletes the events up to and including `horizon`, and returns their number (CS-08).
+    /// Deletes the events up to and including `horizon`, and returns how many were deleted (CS-08).
     fn trim_to(&self, stream: Name, horizon: i64) -> BoxFuture<'_, Result<u64>>;
 
     /// Stores jobs and returns their ids, in order (CQ-09).
     fn enqueue(&self, queue: Name, jobs: Vec<CheckedJob>) -> BoxFuture<'_, Result<Vec<i64>>>;
 
-    /// Claims at most `n` jobs within a [`Budget`](crate::Budget), in the contract's order (CQ-02), and marks them with
-    /// `token`. Before that, it moves jobs to dead that have a [reason](crate::death_reason) for it.
+    /// Claims up to `n` jobs within a [`Budget`](crate::Budget), in the contract's order (CQ-02), and marks them
+    /// with `token`. Before claiming, it marks jobs as dead where a [reason](crate::death_reason) applies.
     fn claim(
         &self,
         queue: Name,
@@ -65,8 +66,8 @@ pub trait Engine: Any + Send + Sync {
         n: usize,
     ) -> BoxFuture<'_, Result<Vec<Claimed>>>;
 
-    /// Deletes the jobs whose claims are still valid, in one transaction. The answer says for each claim whether it
-    /// was (CQ-03, CQ-06).
+    /// Deletes the jobs whose claims are still valid, in one transaction. Returns whether each claim was valid
+    /// (CQ-03, CQ-06).
     fn ack(&self, queue: Name, claims: Vec<Claim>) -> BoxFuture<'_, Result<Vec<bool>>>;
 
     /// Ends a valid claim: the job is pending again and can be claimed after `delay` seconds. If no attempt is left,
@@ -92,43 +93,44 @@ pub trait Engine: Any + Send + Sync {
     /// has claimed it.
     fn cancel(&self, queue: Name, id: i64) -> BoxFuture<'_, Result<bool>>;
 
-    /// A job of this queue, dead or not (CQ-05).
+    /// Looks up a live or dead job in the queue (CQ-05).
     fn get_job(&self, queue: Name, id: i64) -> BoxFuture<'_, Result<Option<Job>>>;
 
-    /// Moves all jobs of the queue to dead that have a [reason](crate::death_reason) for it, and returns their
-    /// number. Deletes dead jobs whose retention has ended (CQ-05, CQ-06). Wakes
-    /// [`channels::taken`](crate::channels::taken) if it has moved any.
+    /// Marks all of the queue's jobs as dead where a [reason](crate::death_reason) applies, and returns the count.
+    /// Deletes dead jobs that are past their retention period (CQ-05, CQ-06). Wakes
+    /// [`channels::taken`](crate::channels::taken) if it marked any job.
     fn sweep_expired(&self, queue: Name) -> BoxFuture<'_, Result<u64>>;
 
-    /// Lets jobs that are enqueued from now on be in the queue's journal, or not (CJ-15).
+    /// Turns the queue's journal on or off for jobs that are enqueued from now on (CJ-15).
     fn keep_journal(&self, queue: Name, keep: bool) -> BoxFuture<'_, Result<()>>;
 
-    /// The changes of a job in the queue's journal after this offset, ascending, within a [`Budget`](crate::Budget). Only an empty
-    /// answer is the end.
+    /// Reads a job's changes from the queue's journal after this offset, in ascending order, within a
+    /// [`Budget`](crate::Budget). Only an empty result marks the end.
     fn job_changes(&self, queue: Name, job: i64, after: i64) -> BoxFuture<'_, Result<Vec<StreamEvent>>>;
 
-    /// Adds a report to the journal, if the job is in one. `report` is JSON. Returns whether the claim is valid.
+    /// Appends a report to the journal, if the job is journaled. `report` is JSON. Returns whether the claim is
+    /// valid.
     fn report(&self, queue: Name, claim: Claim, report: String) -> BoxFuture<'_, Result<bool>>;
 
-    /// The time of the next claimable job: now if there is one already, `None` if there is nothing to wait for
-    /// (CQ-07). Jobs without attempts, and jobs that will expire before, do not count.
+    /// Returns when the next job can be claimed: now if one is already claimable, or `None` if there is nothing to
+    /// wait for (CQ-07). Ignores jobs with no attempts left, and jobs that will expire first.
     fn next_ready(&self, queue: Name) -> BoxFuture<'_, Result<Option<NextTime>>>;
 
     /// Dead jobs, ordered by id (CI-02), within a [`Budget`](crate::Budget).
     fn dead_jobs(&self, queue: Name, page: DeadPage) -> BoxFuture<'_, Result<Vec<Job>>>;
 
-    /// Makes a dead job pending again, and returns whether the job was there (CI-02). It can be claimed at once, with
-    /// all attempts and no expiry, and keeps its id and `last_error`.
+    /// Makes a dead job pending again, and returns whether the job existed (CI-02). The job can be claimed
+    /// immediately, has its attempts reset and no expiry, and keeps its id and `last_error`.
     fn redrive(&self, queue: Name, id: i64) -> BoxFuture<'_, Result<bool>>;
 
-    /// Redrives all dead jobs of the queue and returns their number (CI-02).
+    /// Redrives all dead jobs in the queue and returns how many there were (CI-02).
     fn redrive_all(&self, queue: Name) -> BoxFuture<'_, Result<u64>>;
 
-    /// Deletes all dead jobs of the queue and returns their number (CI-02).
+    /// Deletes all dead jobs in the queue and returns how many there were (CI-02).
     fn purge_dead(&self, queue: Name) -> BoxFuture<'_, Result<u64>>;
 
-    /// Takes a lock that nobody holds, with a fence greater than every earlier one of this name. If this owner
-    /// already holds the lock, nothing changes (CL-01 to CL-03).
+    /// Acquires a free lock, with a fence greater than every earlier fence for this name. If this owner already
+    /// holds the lock, nothing changes (CL-01 to CL-03).
     fn try_lock(&self, name: Name, owner: LocalName, ttl: i64) -> BoxFuture<'_, Result<LockAttempt>>;
 
     /// Gives a lock a full new ttl, if it is still held under this fence (CL-01).
@@ -142,7 +144,7 @@ pub trait Engine: Any + Send + Sync {
     /// [`channels::schedules`](crate::channels::schedules).
     fn schedule(&self, schedule: CheckedSchedule) -> BoxFuture<'_, Result<i64>>;
 
-    /// Removes a schedule and returns whether it was there. Wakes
+    /// Removes a schedule and returns whether it existed. Wakes
     /// [`channels::schedules`](crate::channels::schedules).
     fn unschedule(&self, name: Name) -> BoxFuture<'_, Result<bool>>;
 
@@ -150,21 +152,21 @@ pub trait Engine: Any + Send + Sync {
     /// nothing unless this lock is still held under this fence.
     fn fire_schedules(&self, lock: Name, fence: i64) -> BoxFuture<'_, Result<Firing>>;
 
-    /// The contents of the store, counted (CI-01).
+    /// Returns a summary of the store's contents (CI-01).
     fn inspect(&self) -> BoxFuture<'_, Result<Inspection>>;
 
     /// Begins a transaction (CT-01).
     fn begin(&self) -> BoxFuture<'_, Result<Box<dyn EngineTransaction>>>;
 
-    /// Works in a transaction that an application has opened with its own driver (CJ-01).
+    /// Joins a transaction that an application has opened with its own driver (CJ-01).
     fn join<'t>(&self, transaction: Box<dyn ForeignTransaction + 't>) -> Result<Box<dyn EngineEffects + 't>> {
         Err(Error::not_joined(self.kind(), transaction.database()))
     }
 
-    /// Resolves when the store's clock shows this time.
+    /// Resolves when the store's clock reaches this time.
     fn sleep_until(&self, time: NextTime) -> BoxFuture<'static, ()>;
 
-    /// The interval at which waiting code reads again without a wake, if wakes can be lost (CW-05).
+    /// The interval at which waiting code polls as a fallback, if wakes can be lost (CW-05).
     fn safety_interval(&self) -> Option<Duration> {
         None
     }
@@ -175,24 +177,26 @@ pub trait Engine: Any + Send + Sync {
     /// Returns `true` if all later calls will fail, because the store was closed or its database is gone.
     fn is_closed(&self) -> bool;
 
-    /// Closes the store. Submitted work is finished and answered, receivers end, and later calls return
-    /// [`Closed`](crate::Error::Closed).
+    /// Closes the store. Work that was already submitted completes and returns its result, receivers end, and later
+    /// calls return [`Closed`](crate::Error::Closed).
     fn close(&self) -> BoxFuture<'_, ()>;
 }
 
-/// The work of an engine within a transaction: its own, or one that an application has opened (CJ-01).
+/// The operations that an engine performs inside a transaction, either its own or one that an application has
+/// opened (CJ-01).
 pub trait EngineEffects: Send {
     /// Stores jobs, which become visible with the commit, and returns their ids, in order.
     fn enqueue(&mut self, queue: Name, jobs: Vec<CheckedJob>) -> BoxFuture<'_, Result<Vec<i64>>>;
 
-    /// Like [`Engine::ack`]. No other worker gets the jobs unless the transaction is undone.
+    /// Like [`Engine::ack`]. No other worker gets the jobs unless the transaction is rolled back.
     fn ack(&mut self, queue: Name, claims: Vec<Claim>) -> BoxFuture<'_, Result<Vec<bool>>>;
 
-    /// Appends events, in order, and returns their offsets. Other publishers of the stream wait for the end of the
-    /// transaction, so that the order of commits is the order of offsets (CS-04).
+    /// Appends events, in order, and returns their offsets. Other publishers to the stream block until the
+    /// transaction ends, which keeps offsets in commit order (CS-04).
     fn publish(&mut self, stream: Name, events: Vec<NewEvent>) -> BoxFuture<'_, Result<Vec<i64>>>;
 
-    /// Appends events, in order. The commit assigns their offsets, so that nobody waits for the transaction (CS-04).
+    /// Appends events, in order. Their offsets are assigned at commit, so the transaction does not block other
+    /// publishers (CS-04).
     fn publish_at_commit(&mut self, stream: Name, events: Vec<NewEvent>) -> BoxFuture<'_, Result<()>>;
 
     /// Wakes the listeners of a channel after the commit (CW-01).
@@ -207,18 +211,18 @@ pub trait EngineEffects: Send {
         from: RangeInclusive<i64>,
     ) -> BoxFuture<'_, Result<SavedOffset>>;
 
-    /// Like [`Engine::get_offset`], with the transaction's own writes.
+    /// Like [`Engine::get_offset`], but sees the transaction's own writes.
     fn get_offset(&mut self, stream: Name, consumer: LocalName) -> BoxFuture<'_, Result<i64>>;
 
-    /// Like [`Engine::get_job`], with the transaction's own writes.
+    /// Like [`Engine::get_job`], but sees the transaction's own writes.
     fn get_job(&mut self, queue: Name, id: i64) -> BoxFuture<'_, Result<Option<Job>>>;
 
-    /// Like [`Engine::read`], with the transaction's own writes.
+    /// Like [`Engine::read`], but sees the transaction's own writes.
     fn read(&mut self, stream: Name, from: ReadFrom, limit: usize)
     -> BoxFuture<'_, Result<Vec<StreamEvent>>>;
 }
 
-/// A transaction of an engine. Dropping it rolls back (CT-03).
+/// An engine's transaction. Dropping it rolls it back (CT-03).
 pub trait EngineTransaction: EngineEffects + Any {
     /// Wakes the listeners of one of the store's own channels after the commit.
     fn wake(&mut self, channel: Channel) -> BoxFuture<'_, Result<()>>;
@@ -226,7 +230,7 @@ pub trait EngineTransaction: EngineEffects + Any {
     /// Commits. The writes are durable when this resolves.
     fn commit(self: Box<Self>) -> BoxFuture<'static, Result<()>>;
 
-    /// Undoes the transaction, and resolves when others no longer wait for it.
+    /// Rolls the transaction back, and resolves once it no longer blocks others.
     fn rollback(self: Box<Self>) -> BoxFuture<'static, Result<()>>;
 }
 
@@ -235,17 +239,18 @@ pub trait EngineTransaction: EngineEffects + Any {
 pub enum SavedOffset {
     /// The offset that is saved now.
     Now(i64),
-    /// The offset is beyond the newest one of the stream, which this is. Nothing was saved.
+    /// The offset is beyond the stream's newest offset, which this variant holds. Nothing was saved.
     BeyondNewest(i64),
 }
 
 impl SavedOffset {
-    /// The range for [`Engine::save_offset`] by which offsets never go back: the lower ones.
+    /// Returns the range of lower offsets. Pass it to [`Engine::save_offset`] so that a saved offset never
+    /// decreases.
     pub fn below(offset: i64) -> RangeInclusive<i64> {
         0..=offset.saturating_sub(1)
     }
 
-    /// The offset that is saved now, or the error for `offset`, which was refused.
+    /// Returns the offset that is now saved, or an error if `offset` was rejected.
     pub fn check(self, stream: &Name, offset: i64) -> Result<i64> {
         match self {
             Self::Now(saved) => Ok(saved),
@@ -258,17 +263,17 @@ impl SavedOffset {
     }
 }
 
-/// A time in the future, as an engine answers it.
+/// A future time, as reported by an engine.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct NextTime {
     /// The time, in unix seconds of the store's clock.
     pub at: i64,
-    /// The distance from the engine's answer to that time. Needed when the store's clock is another host's.
+    /// How far away that time was when the engine responded. Needed when the store's clock is on another host.
     pub wait: Duration,
 }
 
 impl NextTime {
-    /// A time by a clock of this host that shows `now`.
+    /// Creates a time from a local clock that currently reads `now`.
     pub fn new(at: i64, now: i64) -> Self {
         let wait = u64::try_from(at.saturating_sub(now)).unwrap_or(0);
         Self {
@@ -285,8 +290,7 @@ pub enum LockAttempt {
     Held {
         /// The lock's fence.
         fence: i64,
-        /// The time at which the lock expires. If the same owner held the lock before, its ttl does not start again
-        /// (CL-02).
+        /// When the lock expires. If the same owner already held the lock, its ttl is not reset (CL-02).
         until: NextTime,
     },
     /// Another owner holds the lock, which expires at this time unless it is renewed.
@@ -296,7 +300,7 @@ pub enum LockAttempt {
 /// The result of firing the schedules.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Firing {
-    /// The lock is not held any more. Nothing was done.
+    /// The lock is no longer held. Nothing was done.
     LockLost,
     /// A job was enqueued for each boundary that had passed.
     Fired {
@@ -304,8 +308,8 @@ pub enum Firing {
         jobs: u64,
         /// The earliest next boundary of all schedules, without the unknown ones.
         next: Option<NextTime>,
-        /// Schedules that are due but did not fire, because this host cannot read their specifications. It may not know
-        /// their time zones (CJ-13).
+        /// Schedules that are due but did not fire, because this host cannot parse their specifications. For
+        /// example, it may not know their time zones (CJ-13).
         unknown: Vec<String>,
     },
 }

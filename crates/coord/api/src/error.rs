@@ -7,20 +7,20 @@ use esker_db_api::{Closed, Outcome};
 /// The result of the store's operations.
 pub type Result<T, E = Error> = result::Result<T, E>;
 
-/// An error of a store.
+/// An error from a store.
 ///
-/// Each variant is one that a caller can act on. An empty queue, a lost lock and a late acknowledgement are values,
-/// not errors.
+/// Each variant is something a caller can act on. An empty queue, a lost lock and a late acknowledgement are
+/// reported as values, not errors.
 ///
-/// The text does not repeat the [`source`](error::Error::source). Print both, as `anyhow` does with `{:#}`, or use
-/// [`report`](Self::report).
+/// The message does not repeat the [`source`](error::Error::source). Print both, as `anyhow` does with `{:#}`, or
+/// use [`report`](Self::report).
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum Error {
     /// The engine cannot send a notification of this size (CW-04). Nothing was sent.
     #[error("the payload is too large: at most {limit} bytes fit")]
     PayloadTooLarge {
-        /// The most bytes that fit.
+        /// The maximum size, in bytes.
         limit: usize,
     },
     /// The name starts with the prefix that the store reserves for itself (CX-06).
@@ -53,18 +53,18 @@ pub enum Error {
         /// The rule that the value breaks.
         reason: String,
     },
-    /// The offset is beyond the newest one of the stream, so that the consumer would never receive the events between
-    /// them (CS-06). Nothing was saved.
+    /// The offset is beyond the stream's newest offset, so saving it would make the consumer skip the events in
+    /// between (CS-06). Nothing was saved.
     #[error("the offset {offset} is beyond the newest one of the stream {stream:?}, which is {newest}")]
     OffsetBeyondNewest {
         /// The name of the stream.
         stream: String,
-        /// The refused offset.
+        /// The rejected offset.
         offset: i64,
         /// The offset of the newest event that was ever published, or 0.
         newest: i64,
     },
-    /// This runner has lost the lead of the schedules (CD-02).
+    /// This schedule runner is no longer the leader (CD-02).
     #[error("another runner leads the schedules")]
     LeadershipLost,
     /// The store was closed, or its database is gone.
@@ -73,8 +73,7 @@ pub enum Error {
     /// A value cannot be encoded, or a payload cannot be decoded (CX-03).
     #[error("the payload cannot be encoded or decoded")]
     Codec(#[source] Box<dyn error::Error + Send + Sync>),
-    /// The work was undone because it and a concurrent transaction waited for each other. A retry helps: run the whole
-    /// transaction again.
+    /// The work was rolled back because it deadlocked with a concurrent transaction. Retry the whole transaction.
     #[error("the work was undone because of a concurrent transaction; run it again")]
     Conflict(#[source] Box<dyn error::Error + Send + Sync>),
     /// The database failed. The source is the engine's error, whose own source is the driver's.
@@ -83,7 +82,7 @@ pub enum Error {
         /// The engine's error, for example `esker_coord_sqlite::Error`.
         #[source]
         source: Box<dyn error::Error + Send + Sync>,
-        /// The state of the failed call's work.
+        /// Whether the failed call was rolled back or may have taken effect.
         outcome: Outcome,
     },
 }
@@ -95,7 +94,7 @@ impl From<Closed> for Error {
 }
 
 impl Error {
-    /// The state of the work after this error: undone, or possibly done (CX-07).
+    /// Returns whether the work was rolled back or may have taken effect (CX-07).
     pub fn outcome(&self) -> Outcome {
         match self {
             Self::Database { outcome, .. } => *outcome,
@@ -103,7 +102,7 @@ impl Error {
         }
     }
 
-    /// The error with all its causes on one line, for logs.
+    /// Formats the error and all its causes on one line, for logging.
     pub fn report(&self) -> String {
         with_sources(self)
     }
@@ -137,7 +136,7 @@ fn failed(outcome: Outcome) -> &'static str {
     }
 }
 
-/// An error's text with the texts of its sources. Text that an error repeats from its source appears once.
+/// Formats an error together with its sources. Text that an error repeats from its source appears only once.
 pub fn with_sources(error: &(dyn error::Error + 'static)) -> String {
     let mut text = error.to_string();
     let mut source = error.source();

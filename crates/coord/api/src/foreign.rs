@@ -32,12 +32,12 @@ pub trait ForeignTransaction: Send {
     ) -> BoxFuture<'a, Result<Option<String>, ForeignError>>;
 }
 
-/// The error of an application's driver.
+/// An error from the application's driver.
 #[derive(Debug)]
 pub struct ForeignError {
     /// The driver's error.
     pub source: Box<dyn error::Error + Send + Sync>,
-    /// The SQLSTATE of Postgres or the result code of SQLite, if the driver knows it.
+    /// The Postgres SQLSTATE or the SQLite result code, if the driver provides it.
     pub code: Option<String>,
 }
 

@@ -4,35 +4,35 @@ use serde::Serialize;
 
 use crate::Name;
 
-/// The contents of a store at one moment. Each list is ordered by name.
+/// A snapshot of a store's contents. Each list is ordered by name.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize)]
 pub struct Inspection {
     /// The queues that have or had jobs.
     pub queues: Vec<QueueInspection>,
     /// The streams that have or had events.
     pub streams: Vec<StreamInspection>,
-    /// The locks that are held.
+    /// The locks that are currently held.
     pub locks: Vec<LockInspection>,
     /// The schedules.
     pub schedules: Vec<ScheduleInspection>,
-    /// The size on disk in bytes, if the store is on a disk.
+    /// The size on disk in bytes, if the store is on disk.
     pub size_bytes: Option<u64>,
 }
 
-/// A queue's jobs.
+/// Job counts for a queue.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize)]
 pub struct QueueInspection {
-    /// The queue's name. An outbox appears with the name of its queue.
+    /// The queue's name. An outbox appears under the name of its underlying queue.
     pub name: String,
-    /// Pending jobs that can start now. Expired ones count until a claim or a sweep finds them.
+    /// Pending jobs that can start now. Expired jobs are included until a claim or a sweep finds them.
     pub ready: u64,
     /// Pending jobs that start later.
     pub scheduled: u64,
-    /// Processing jobs, also those whose claim has expired.
+    /// Claimed jobs, including those whose claim has expired.
     pub running: u64,
     /// Dead jobs.
     pub dead: u64,
-    /// Seconds since the oldest ready job could start.
+    /// How long the oldest ready job has been ready, in seconds.
     pub oldest_ready_s: Option<i64>,
 }
 
@@ -56,18 +56,18 @@ pub struct ConsumerInspection {
     pub name: String,
     /// Its saved offset.
     pub offset: i64,
-    /// The number of offsets from the saved one to the newest, at least 0.
+    /// How far the saved offset is behind the newest one. Never negative.
     pub lag: i64,
 }
 
-/// A lock that is held.
+/// A lock that is currently held.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize)]
 pub struct LockInspection {
     /// The lock's name.
     pub name: String,
     /// The owner's name.
     pub owner: String,
-    /// The lock's fence.
+    /// The lock's fencing token.
     pub fence: i64,
     /// Seconds until the lock expires.
     pub expires_in_s: i64,
@@ -80,14 +80,14 @@ pub struct ScheduleInspection {
     pub name: String,
     /// The specification, as [`Spec`](crate::Spec) formats it.
     pub spec: String,
-    /// The queue of the schedule's jobs.
+    /// The queue that receives the schedule's jobs.
     pub queue: String,
     /// The next boundary, in unix seconds.
     pub next: i64,
 }
 
 impl Inspection {
-    /// The lock of the runner that leads the schedules, or `None` if there is no runner (CD-02).
+    /// Returns the lock held by the leading schedule runner, or `None` if there is no runner (CD-02).
     pub fn scheduler(&self) -> Option<&LockInspection> {
         let name = Name::scheduler();
         self.locks.iter().find(|lock| lock.name == name.as_str())
@@ -95,7 +95,7 @@ impl Inspection {
 }
 
 impl ConsumerInspection {
-    /// A consumer of a stream whose newest event is `last`.
+    /// Creates the entry for a consumer of a stream whose newest offset is `last`.
     pub fn new(name: String, offset: i64, last: i64) -> Self {
         Self {
             name,

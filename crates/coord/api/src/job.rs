@@ -4,25 +4,25 @@ use serde::de::DeserializeOwned;
 
 use crate::{LocalName, Name, Payload, QueueOptions, Result, last_error};
 
-/// The most jobs that one claim moves to dead for each [reason](death_reason). The next claim goes on, so that no
-/// single claim pays for a large backlog.
+/// The maximum number of jobs that one claim marks as dead for each [reason](death_reason). The next claim
+/// continues the work, so no single claim pays for a large backlog.
 pub const MAX_EXPIRED_PER_CLAIM: usize = 1000;
 
 /// The state of a job.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum JobState {
-    /// Nobody has claimed it. It can be claimed from its `run_at` on.
+    /// The job is unclaimed. It can be claimed once its `run_at` is reached.
     Pending,
-    /// A worker has claimed it. The claim may have expired.
+    /// A worker has claimed the job. The claim may have expired.
     Processing,
-    /// It failed for good, or it expired.
+    /// The job failed permanently or expired.
     Dead,
 }
 
 /// A job, live or dead.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Job {
-    /// The job's id. Ids are unique in the store and grow.
+    /// The job's id. Ids are increasing, and unique within the store.
     pub id: i64,
     /// The name of the job's queue.
     pub queue: Name,
@@ -32,34 +32,35 @@ pub struct Job {
     pub payload: Payload,
     /// Jobs with a higher priority are claimed first.
     pub priority: i64,
-    /// The unix time from which the job can be claimed, in seconds.
+    /// The earliest time at which the job can be claimed, in unix seconds.
     pub run_at: i64,
-    /// The number of claims so far, with the current one.
+    /// The number of claims so far, including the current one.
     pub attempts: i64,
-    /// The options for the job's whole life; [`max_attempts`](QueueOptions::max_attempts) is the job's own.
+    /// The options that apply for the job's lifetime; [`max_attempts`](QueueOptions::max_attempts) is the job's
+    /// own.
     pub options: QueueOptions,
     /// The worker that has claimed the job. `None` unless the job is processing.
     pub worker: Option<LocalName>,
-    /// The time of the claim. `None` unless the job is processing.
+    /// When the job was claimed. `None` unless the job is processing.
     pub claimed_at: Option<i64>,
     /// The last second in which the claim is valid. `None` unless the job is processing.
     pub claim_expires_at: Option<i64>,
-    /// The time of the enqueue.
+    /// When the job was enqueued.
     pub created_at: i64,
-    /// The first second in which the job cannot be claimed any more.
+    /// The first second in which the job can no longer be claimed.
     pub expires_at: Option<i64>,
     /// The boundary of the schedule that enqueued the job.
     pub boundary: Option<i64>,
-    /// The last error that a worker gave, or the [reason](crate::last_error) of the job's death.
+    /// The last error that a worker reported, or the [reason](crate::last_error) why the job is dead.
     pub last_error: Option<String>,
-    /// The time at which the job became dead.
+    /// When the job became dead.
     pub died_at: Option<i64>,
-    /// The trace to which the job belongs, as a `traceparent` of W3C Trace Context. A dead job has none.
+    /// The job's trace context, as a W3C Trace Context `traceparent`. A dead job has none.
     pub trace_context: Option<String>,
 }
 
 impl Job {
-    /// Decodes the payload's JSON.
+    /// Decodes the payload as JSON.
     pub fn payload_as<T: DeserializeOwned>(&self) -> Result<T> {
         self.payload.decode()
     }
@@ -72,11 +73,11 @@ pub struct Claim {
     pub id: i64,
     /// The worker that claimed the job.
     pub worker: LocalName,
-    /// A number that no other claim of the job has, not even of the same worker.
+    /// A number that is unique among the job's claims, even those by the same worker.
     pub token: i64,
 }
 
-/// A job right after its claim.
+/// A job immediately after it was claimed.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Claimed {
     /// The job, which is processing.
@@ -85,19 +86,20 @@ pub struct Claimed {
     pub token: i64,
 }
 
-/// The `last_error` of a job that dies because no attempt is left: the error that the worker gives now, else an earlier
-/// one, else [`last_error::MAX_ATTEMPTS`] (CQ-05).
+/// Returns the `last_error` for a job that has run out of attempts: the error that the worker just reported,
+/// otherwise an earlier one, otherwise [`last_error::MAX_ATTEMPTS`] (CQ-05).
 pub fn last_attempt_error(given: Option<String>, before: Option<String>) -> String {
     given
         .or(before)
         .unwrap_or_else(|| last_error::MAX_ATTEMPTS.to_owned())
 }
 
-/// The reason for which a live job must become dead at `now`, or `None`: [`last_error::EXPIRED`], or
-/// [`last_error::MAX_ATTEMPTS`], for which [`last_attempt_error`] gives the text.
+/// Returns why a live job must become dead at `now`, or `None` if it stays live. The reason is
+/// [`last_error::EXPIRED`] or [`last_error::MAX_ATTEMPTS`]; for the latter, [`last_attempt_error`] provides the
+/// message.
 ///
-/// A claim applies this to at most [`MAX_EXPIRED_PER_CLAIM`] jobs for each reason, and leaves jobs alone that another worker
-/// holds. A `sweep` applies it to all jobs, and takes expired ones from their workers too (CQ-06).
+/// A claim applies this to at most [`MAX_EXPIRED_PER_CLAIM`] jobs for each reason, and skips jobs held by another
+/// worker. A `sweep` applies it to all jobs, and also takes expired jobs away from their workers (CQ-06).
 pub fn death_reason(job: &Job, now: i64, sweep: bool) -> Option<&'static str> {
     let claim_expired = is_claim_expired(job, now);
     if job.expires_at.is_some_and(|expires| expires <= now)

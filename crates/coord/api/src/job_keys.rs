@@ -4,23 +4,24 @@ use serde::{Deserialize, Serialize};
 
 use crate::{Name, Result, options::positive};
 
-/// The fate of a new job if another job of the queue has the same unique key.
+/// What happens to a new job when another job in the queue has the same unique key.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Repeat {
-    /// It is not stored while the other waits for a worker.
+    /// The new job is discarded if the existing job is waiting for a worker.
     #[default]
     Skip,
-    /// It is not stored while the other waits or runs: until that is done or dead.
+    /// The new job is discarded if the existing job is waiting or running, that is, until that job is done or dead.
     SkipUntilDone,
-    /// It replaces the other, unless that runs.
+    /// The new job replaces the existing job, unless that job is running.
     Replace,
-    /// It is not stored. The other keeps its payload and gets the start and the expiry of the new job, unless it runs.
+    /// The new job is discarded, and the existing job keeps its payload but takes on the new start time and expiry.
+    /// This does not apply if the existing job is running.
     Postpone,
 }
 
 impl Repeat {
-    /// The value in SQL.
+    /// Returns the value used in SQL.
     pub fn as_str(self) -> &'static str {
         match self {
             Self::Skip => "skip",
@@ -31,16 +32,16 @@ impl Repeat {
     }
 }
 
-/// The keys of a new job, with the names that they have in SQL (CJ-04).
+/// The keys of a new job, named as in SQL (CJ-04).
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct JobKeys {
-    /// One job of the queue has this key.
+    /// A key that only one job in the queue can hold.
     pub unique_key: Option<String>,
-    /// The fate of a job whose unique key is taken.
+    /// What happens if the unique key is already taken.
     pub on_repeat: Repeat,
     /// Jobs with this key and this limit run in order.
     pub serial_key: Option<String>,
-    /// The number of them that may run at the same time.
+    /// How many jobs with the serial key may run concurrently.
     pub serial_limit: i64,
 }
 
@@ -72,7 +73,8 @@ impl JobKeys {
         any.then(|| serde_json::to_string(self).expect("text and numbers can be encoded"))
     }
 
-    /// The keys that [`to_json`](Self::to_json) gave. `None` if a newer version has written others.
+    /// Parses the output of [`to_json`](Self::to_json). Returns `None` if a newer version has written different
+    /// keys.
     pub fn from_json(json: Option<&str>) -> Option<Self> {
         json.map_or(Some(Self::default()), |json| serde_json::from_str(json).ok())
     }

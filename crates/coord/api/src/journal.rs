@@ -8,12 +8,12 @@ use crate::{
     wait::{Waiting, Woken},
 };
 
-/// A change of a job, in the journal of its queue.
+/// A change to a job, as recorded in its queue's journal.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct JobChange {
     /// The job's id.
     pub job: i64,
-    /// The state that the job has since this change.
+    /// The job's state after this change.
     pub state: ChangedTo,
     /// The number of claims so far.
     pub attempts: i64,
@@ -32,39 +32,40 @@ pub struct JobChange {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum ChangedTo {
-    /// It was enqueued, or it is to be tried again.
+    /// The job was enqueued, or is waiting for a retry.
     Pending,
-    /// A worker has claimed it, or reports on it.
+    /// A worker has claimed the job, or has reported a value for it.
     Processing,
-    /// Its worker has acknowledged it.
+    /// The job's worker has acknowledged it.
     Done,
-    /// It was cancelled, or another job has replaced it.
+    /// The job was cancelled, or replaced by another job.
     Cancelled,
-    /// It failed for good, or it expired.
+    /// The job failed permanently or expired.
     Dead,
 }
 
 /// The result of a job, from [`Queue::outcome`].
 #[derive(Debug, Clone, PartialEq)]
 pub enum JobOutcome {
-    /// It is done. The value is the last one that its handler has [reported](crate::Attempt::report).
+    /// The job is done. The value is the last one that its handler [reported](crate::Attempt::report).
     Done(Option<Value>),
-    /// It was cancelled, or another job has replaced it.
+    /// The job was cancelled, or replaced by another job.
     Cancelled,
-    /// It is dead, with this error.
+    /// The job is dead, with this error.
     Dead(String),
 }
 
 impl Queue {
-    /// Lets the queue keep a journal of the jobs that are enqueued from now on, or no longer (CJ-15).
+    /// Turns the queue's journal on or off for jobs that are enqueued from now on (CJ-15).
     ///
-    /// Each change of such a job is appended to a stream, in the same commit. The stream grows until you
-    /// [trim](Stream::trim_to) it. Call this when the application starts: without a change it costs one read.
+    /// Every change to a journaled job is appended to a stream in the same commit. The stream grows until you
+    /// [trim](Stream::trim_to) it. Call this at application startup; if the setting is unchanged, it costs one
+    /// read.
     pub async fn keep_journal(&self, keep: bool) -> Result<()> {
         self.engine.keep_journal(self.name.clone(), keep).await
     }
 
-    /// The journal. The payloads of its events decode to [`JobChange`].
+    /// Returns the journal stream. Its event payloads decode to [`JobChange`].
     ///
     /// ```
     /// # use esker_coord_api::{JobChange, Queue, Result};
@@ -82,8 +83,8 @@ impl Queue {
         Stream::new(self.engine.clone(), Name::journal(&self.name))
     }
 
-    /// The changes of a job, oldest first. There are none if the queue kept no journal when the job was enqueued, or if they were
-    /// trimmed.
+    /// Returns a job's changes, oldest first. The result is empty if the journal was off when the job was enqueued,
+    /// or if the changes were trimmed.
     pub async fn history(&self, job: i64) -> Result<Vec<JobChange>> {
         let (mut changes, mut after) = (Vec::new(), 0);
         loop {
@@ -98,10 +99,10 @@ impl Queue {
         }
     }
 
-    /// Waits until a job has ended, in whichever process, and returns its result (CJ-15). If the job ended earlier, it returns at
-    /// once.
+    /// Waits for a job to finish in any process, and returns its result (CJ-15). Returns immediately if the job has
+    /// already finished.
     ///
-    /// [`Error::InvalidOption`] if the journal does not have the job: see [`keep_journal`](Self::keep_journal).
+    /// Returns [`Error::InvalidOption`] if the job is not in the journal: see [`keep_journal`](Self::keep_journal).
     pub async fn outcome(&self, job: i64) -> Result<JobOutcome> {
         // Listen before the first read, so that no end is missed between them.
         let wakes = self.engine.listen(channels::ended(job)).await?;
@@ -132,8 +133,8 @@ impl Queue {
 }
 
 impl JobHandle {
-    /// Adds a value to the journal of the job's queue: progress, or the job's result. Returns `false` if the claim is not valid any
-    /// more. Without a journal, nothing is written.
+    /// Appends a value, such as progress or the job's result, to the queue's journal. Returns `false` if the claim
+    /// is no longer valid. If the queue has no journal, nothing is written.
     pub async fn report<T: Serialize + ?Sized>(&self, value: &T) -> Result<bool> {
         let value = serde_json::to_string(value).map_err(|error| Error::Codec(error.into()))?;
         self.engine.report(self.queue(), self.claim.clone(), value).await

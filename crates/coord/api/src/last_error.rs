@@ -1,6 +1,6 @@
 //! The texts that the store itself writes to [`Job::last_error`](crate::Job::last_error) (CQ-05).
 
-/// No attempt is left, and no worker gave an error.
+/// The job ran out of attempts, and no worker reported an error.
 pub const MAX_ATTEMPTS: &str = "max attempts exceeded";
 /// A worker failed the job without an error.
 pub const FAILED: &str = "failed";

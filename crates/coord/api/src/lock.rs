@@ -13,8 +13,8 @@ use crate::{
     options::{positive, renewable},
 };
 
-/// A lock that its owner holds until it expires. [`release`](Self::release) ends it earlier. Dropping it does
-/// nothing.
+/// A lock that its owner holds until it expires or is released with [`release`](Self::release). Dropping this value
+/// does not release the lock.
 pub struct Lock {
     engine: Arc<dyn Engine>,
     pub(crate) name: Name,
@@ -44,17 +44,17 @@ impl Lock {
         self.name.as_str()
     }
 
-    /// The fence: a number that grows each time the lock is taken (CL-03).
+    /// Returns the fencing token, a number that increases each time the lock is acquired (CL-03).
     ///
-    /// Store it with your writes. They can then refuse a late write of an owner whose lock has expired.
+    /// Store it with your writes, so that you can reject a late write from an owner whose lock has expired.
     pub fn fence(&self) -> i64 {
         self.fence
     }
 
-    /// Lets the lock expire in `ttl` seconds from now, and returns `false` if it is lost already (CL-02). `ttl` must
-    /// be positive.
+    /// Sets the lock to expire `ttl` seconds from now. Returns `false` if the lock is already lost (CL-02). `ttl`
+    /// must be positive.
     ///
-    /// Times are whole seconds. Therefore a lock can expire up to a second earlier than its ttl says.
+    /// Times are in whole seconds, so a lock can expire up to a second early.
     pub async fn renew(&self, ttl: i64) -> Result<bool> {
         positive("ttl", ttl)?;
         let asked = Instant::now();
@@ -65,17 +65,17 @@ impl Lock {
         Ok(held)
     }
 
-    /// The time that is left to stop the guarded work when [`keep`](Self::keep) returns: a third of the ttl, less a
-    /// part of a second for rounding.
+    /// Returns the time left to stop the guarded work when [`keep`](Self::keep) returns: a third of the ttl, minus
+    /// a fraction of a second for rounding.
     pub fn margin(ttl: i64) -> Duration {
         shortest(seconds(ttl)) / 3
     }
 
-    /// Renews the lock three times within each `ttl` seconds, for as long as it is held. `ttl` must be at least 2.
+    /// Renews the lock three times every `ttl` seconds for as long as it is held. `ttl` must be at least 2.
     ///
-    /// Run it beside the guarded work, and stop that work when this returns. It returns `Ok` when the lock is lost,
-    /// and an error when the store has failed or has not answered for too long. A third of the ttl is then left
-    /// before the lock expires: see [`margin`](Self::margin).
+    /// Run this concurrently with the guarded work, and stop that work when it returns. It returns `Ok` if the lock
+    /// is lost, and an error if the store has been failing or unresponsive for too long. After an error, a third of
+    /// the ttl remains before the lock expires: see [`margin`](Self::margin).
     pub async fn keep(&self, ttl: i64) -> Result<()> {
         renewable("ttl", ttl)?;
         let third = Self::margin(ttl);

@@ -9,14 +9,14 @@ use crate::{Error, Result};
 /// The most bytes of a shared name.
 const LONGEST: usize = 200;
 
-/// The checked name of a channel, stream, queue, outbox, lock or schedule.
+/// The validated name of a channel, stream, queue, outbox, lock or schedule.
 ///
 /// It is not blank, has at most 200 bytes and no control characters, and does not start with the reserved prefix.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Name(Arc<str>);
 
 impl Name {
-    /// Checks a name.
+    /// Validates a name.
     pub fn new(name: &str) -> Result<Self> {
         if name.starts_with(RESERVED) {
             return Err(Error::ReservedName {
@@ -41,7 +41,7 @@ impl Name {
         Ok(Self(name.into()))
     }
 
-    /// Wraps a name that was checked before, for example one that an engine has stored.
+    /// Wraps a name that was already validated, such as one that an engine has stored.
     pub fn trusted(name: impl Into<Arc<str>>) -> Self {
         Self(name.into())
     }
@@ -51,7 +51,7 @@ impl Name {
         Self(format!("{RESERVED}{rest}").into())
     }
 
-    /// The stream with the journal of a queue (CJ-15).
+    /// Returns the name of the stream that holds a queue's journal (CJ-15).
     pub fn journal(queue: &Self) -> Self {
         Self::reserved(&format!("journal:{queue}"))
     }
@@ -61,18 +61,18 @@ impl Name {
         Self::reserved("scheduler")
     }
 
-    /// The text.
+    /// Returns the name as a string slice.
     pub fn as_str(&self) -> &str {
         &self.0
     }
 }
 
-/// The checked name of a consumer, owner or worker. It is not blank.
+/// The validated name of a consumer, owner or worker. It is not blank.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct LocalName(Arc<str>);
 
 impl LocalName {
-    /// Checks a name.
+    /// Validates a name.
     pub fn new(name: &str) -> Result<Self> {
         if name.trim().is_empty() {
             return Err(Error::InvalidName {
@@ -83,12 +83,12 @@ impl LocalName {
         Ok(Self(name.into()))
     }
 
-    /// Wraps a name that was checked before, for example one that an engine has stored.
+    /// Wraps a name that was already validated, such as one that an engine has stored.
     pub fn trusted(name: impl Into<Arc<str>>) -> Self {
         Self(name.into())
     }
 
-    /// The text.
+    /// Returns the name as a string slice.
     pub fn as_str(&self) -> &str {
         &self.0
     }

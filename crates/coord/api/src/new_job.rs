@@ -4,8 +4,9 @@ use crate::{JobKeys, Name, Payload, QueueOptions, Repeat, Result, options::posit
 
 /// A job to enqueue: a payload and the job's own options.
 ///
-/// Everything that makes a [`Payload`] also makes a job with the default options, so `queue.enqueue("text")` works. Every
-/// value of `start` and `expires_after` is valid; sums saturate (CX-05).
+/// Anything that converts into a [`Payload`] also converts into a job with the default options, so
+/// `queue.enqueue("text")` works. All values of `start` and `expires_after` are valid, because the arithmetic
+/// saturates (CX-05).
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct NewJob {
     payload: Payload,
@@ -17,20 +18,20 @@ pub struct NewJob {
     trace_context: Option<String>,
 }
 
-/// The time from which a job can be claimed.
+/// The earliest time at which a job can be claimed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum Start {
-    /// At once.
+    /// Immediately.
     #[default]
     Now,
-    /// This many seconds after the enqueue.
+    /// This many seconds after the job is enqueued.
     After(i64),
     /// At this unix time, in seconds.
     At(i64),
 }
 
 impl NewJob {
-    /// A job with the default options.
+    /// Creates a job with the default options.
     pub fn new(payload: impl Into<Payload>) -> Self {
         Self {
             payload: payload.into(),
@@ -38,50 +39,52 @@ impl NewJob {
         }
     }
 
-    /// Sets the time from which the job can be claimed. Default [`Start::Now`].
+    /// Sets the earliest time at which the job can be claimed. Default [`Start::Now`].
     #[must_use]
     pub fn start(mut self, start: Start) -> Self {
         self.start = start;
         self
     }
 
-    /// Sets the priority: jobs with a higher one are claimed first. Default 0.
+    /// Sets the priority. Jobs with a higher priority are claimed first. Default 0.
     ///
-    /// Use a handful of different priorities. A claim searches each one that has waiting jobs (CQ-08).
+    /// Use only a handful of distinct priorities, because a claim searches every priority that has waiting jobs
+    /// (CQ-08).
     #[must_use]
     pub fn priority(mut self, priority: i64) -> Self {
         self.priority = priority;
         self
     }
 
-    /// Sets the number of attempts, instead of the queue's [`max_attempts`](QueueOptions::max_attempts).
+    /// Sets the maximum number of attempts, overriding the queue's [`max_attempts`](QueueOptions::max_attempts).
     #[must_use]
     pub fn max_attempts(mut self, attempts: i64) -> Self {
         self.max_attempts = Some(attempts);
         self
     }
 
-    /// Lets the job expire this many seconds after its start: it is not claimed from then on. By default a job never
-    /// expires.
+    /// Makes the job expire this many seconds after its start time. An expired job cannot be claimed. By default, a
+    /// job never expires.
     #[must_use]
     pub fn expires_after(mut self, seconds: i64) -> Self {
         self.expires_after = Some(seconds);
         self
     }
 
-    /// Sets the trace to which the job belongs: a `traceparent` of W3C Trace Context, which its worker finds in
-    /// [`Job::trace_context`](crate::Job::trace_context). With the feature `opentelemetry`, the current span sets it, and the span
-    /// of the handler follows it.
+    /// Sets the job's trace context, a W3C Trace Context `traceparent` that the worker can read from
+    /// [`Job::trace_context`](crate::Job::trace_context). With the `opentelemetry` feature, it defaults to the
+    /// current span, which becomes the parent of the handler's span.
     #[must_use]
     pub fn trace_context(mut self, traceparent: impl Into<String>) -> Self {
         self.trace_context = Some(traceparent.into());
         self
     }
 
-    /// Gives the job a key that no other job of the queue has. `repeat` is the fate of this job if the key is taken.
+    /// Gives the job a key that is unique within its queue. `repeat` decides what happens if the key is already
+    /// taken.
     ///
-    /// The key is free again when a worker claims the job, or with [`Repeat::SkipUntilDone`] when the job is done or dead. An
-    /// enqueue returns the id of the job that has the key, whichever that is.
+    /// The key is freed when a worker claims the job or, with [`Repeat::SkipUntilDone`], when the job is done or
+    /// dead. Enqueuing returns the id of whichever job holds the key.
     ///
     /// ```
     /// # use esker_coord_api::{NewJob, Repeat, Start};
@@ -95,10 +98,10 @@ impl NewJob {
         self
     }
 
-    /// Lets at most `limit` jobs of the queue with this key run at the same time, in the order of their starts.
+    /// Allows at most `limit` jobs with this key to run concurrently in the queue, in order of start time.
     ///
-    /// A job that has failed keeps its place until it is done or dead. Jobs that name another limit for the key are counted
-    /// apart.
+    /// A failed job keeps its place until it is done or dead. Jobs that use the same key with a different limit are
+    /// counted separately.
     #[must_use]
     pub fn serial(mut self, key: impl Into<String>, limit: i64) -> Self {
         self.keys.serial_key = Some(key.into());
@@ -113,14 +116,14 @@ impl<P: Into<Payload>> From<P> for NewJob {
     }
 }
 
-/// A new job as an engine stores it: checked, and with its queue's options.
+/// A new job as an engine stores it: validated, and combined with its queue's options.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct CheckedJob {
     /// The bytes for the worker.
     pub payload: Payload,
     /// Jobs with a higher priority are claimed first.
     pub priority: i64,
-    /// The time from which the job can be claimed.
+    /// The earliest time at which the job can be claimed.
     pub start: Start,
     /// Seconds from the start until the job expires.
     pub expires_after: Option<i64>,
@@ -130,13 +133,13 @@ pub struct CheckedJob {
     pub boundary: Option<i64>,
     /// The job's keys (CJ-12).
     pub keys: JobKeys,
-    /// The trace to which the job belongs (CJ-16).
+    /// The job's trace context (CJ-16).
     pub trace_context: Option<String>,
 }
 
 impl CheckedJob {
-    /// Checks a job for a queue with these options. [`Error::InvalidOption`](crate::Error::InvalidOption) if its attempts or
-    /// its limit are not positive.
+    /// Validates a job for a queue with these options. Returns
+    /// [`Error::InvalidOption`](crate::Error::InvalidOption) if its attempts or its limit are not positive.
     pub fn new(job: impl Into<NewJob>, queue: QueueOptions) -> Result<Self> {
         let job = job.into();
         let max_attempts = job.max_attempts.unwrap_or(queue.max_attempts);
@@ -160,8 +163,8 @@ impl CheckedJob {
         })
     }
 
-    /// Checks many jobs for a queue with these options. With the feature `opentelemetry`, those without a trace belong to the current
-    /// one.
+    /// Validates several jobs for a queue with these options. With the `opentelemetry` feature, jobs without a
+    /// trace context get the current one.
     pub fn batch(
         jobs: impl IntoIterator<Item = impl Into<NewJob>>,
         queue: QueueOptions,

@@ -2,19 +2,19 @@
 
 use crate::{Error, Result};
 
-/// The options of a queue's jobs.
+/// Options for a queue's jobs.
 ///
-/// Each job keeps the options that its queue had when it was enqueued. A change affects later jobs only.
-/// [`Store::queue`](crate::Store::queue) refuses values that are zero or negative (CX-05).
+/// Each job keeps the options that its queue had when it was enqueued, so a change affects only later jobs.
+/// [`Store::queue`](crate::Store::queue) rejects zero and negative values (CX-05).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct QueueOptions {
     /// Seconds until a claim expires without a heartbeat. Default 300.
     pub visibility_timeout_s: i64,
-    /// The number of times that a job can be claimed. Default 3.
+    /// The maximum number of times a job can be claimed. Default 3.
     pub max_attempts: i64,
     /// Seconds before the first retry. The delay doubles with each attempt (CQ-04). Default 5.
     pub backoff_base_s: i64,
-    /// Seconds for which a dead job is kept. `None`, the default, keeps it until it is purged.
+    /// How long a dead job is kept, in seconds. `None`, the default, keeps it until it is purged.
     pub dead_letter_retention_s: Option<i64>,
 }
 
@@ -30,7 +30,7 @@ impl Default for QueueOptions {
 }
 
 impl QueueOptions {
-    /// The options of every outbox (CO-01).
+    /// The options that every outbox uses (CO-01).
     pub const OUTBOX: Self = Self {
         visibility_timeout_s: 60,
         max_attempts: 5,
@@ -47,7 +47,7 @@ impl QueueOptions {
     }
 }
 
-/// A caller's limit as a count: 0 if it is not positive (CX-05).
+/// Converts a caller's limit to a count. A zero or negative limit becomes 0 (CX-05).
 pub fn clamp_limit(n: i64) -> usize {
     usize::try_from(n.max(0)).unwrap_or(usize::MAX)
 }

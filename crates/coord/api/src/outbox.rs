@@ -9,8 +9,8 @@ use crate::{
     Attempt, Effects, Engine, JobError, Name, NewJob, Queue, QueueOptions, Result, WorkOptions, WorkReport,
 };
 
-/// An outbox of a store: a queue of deliveries with its own options. Applications cannot reach the queue by name.
-/// Clones are cheap.
+/// A handle to an outbox: a queue of deliveries with its own options. Applications cannot open the underlying queue
+/// by name. Cloning is cheap.
 #[derive(Clone)]
 pub struct Outbox {
     name: Name,
@@ -46,27 +46,28 @@ impl Outbox {
         self.name.as_str()
     }
 
-    /// Stores a delivery and returns its id.
+    /// Enqueues a delivery and returns its id.
     pub async fn enqueue(&self, delivery: impl Into<NewJob>) -> Result<i64> {
         self.queue.enqueue(delivery).await
     }
 
-    /// Stores a delivery in a transaction of the same store, or in one that it has [joined](crate::Store::join_foreign), and
-    /// returns its id. [`Effects::outbox_enqueue`] does the same by the outbox's name.
+    /// Enqueues a delivery inside a transaction, and returns its id. The transaction must belong to the same store,
+    /// or be one that the store has [joined](crate::Store::join_foreign). [`Effects::outbox_enqueue`] does the same
+    /// given only the outbox's name.
     pub async fn enqueue_in(&self, effects: &mut Effects<'_>, delivery: impl Into<NewJob>) -> Result<i64> {
         self.queue.enqueue_in(effects, delivery).await
     }
 
-    /// The outbox's queue, for its dead jobs and for inspection.
+    /// Returns the underlying queue, for managing dead jobs and for inspection.
     pub fn queue(&self) -> &Queue {
         &self.queue
     }
 
-    /// Makes the next delivery, and returns whether there was one (CO-01).
+    /// Runs the next delivery, and returns whether there was one (CO-01).
     ///
-    /// `Ok` acknowledges the delivery. After an error or a panic it is tried again with the usual back-off, unless a
-    /// [`JobError`] says otherwise. The claim is renewed while `delivery` runs. If the claim is lost nevertheless,
-    /// the future is dropped.
+    /// Returning `Ok` acknowledges the delivery. After an error or a panic, it is retried with the default
+    /// back-off, unless a [`JobError`] says otherwise. The claim is renewed while `delivery` runs. If the claim is
+    /// lost anyway, the future is dropped.
     pub async fn run_once(
         &self,
         worker: &str,
@@ -75,7 +76,7 @@ impl Outbox {
         Ok(self.queue.work_one(worker, delivery).await?.is_some())
     }
 
-    /// Makes deliveries until `stop`, in the way of [`Queue::work`] (CO-02).
+    /// Runs deliveries until `stop` is cancelled, like [`Queue::work`] (CO-02).
     pub async fn run(
         &self,
         options: WorkOptions,

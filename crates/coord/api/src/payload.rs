@@ -18,8 +18,8 @@ impl Payload {
     /// Encodes a value as JSON. Returns [`Error::Codec`] if that fails, or if the JSON is nested deeper than 127
     /// levels and could not be decoded again.
     ///
-    /// JSON has no infinite numbers and no NaN. They are written as `null`, which decodes only as an `Option`. To
-    /// keep them, use another encoding and store its [bytes](Self::new).
+    /// JSON cannot represent infinity or NaN. These values are written as `null`, which decodes only as an
+    /// `Option`. To preserve them, use another encoding and store its [bytes](Self::new).
     pub fn json<T: Serialize + ?Sized>(value: &T) -> Result<Self> {
         let bytes = serde_json::to_vec(value).map_err(|error| Error::Codec(error.into()))?;
         if depth(&bytes) > DEEPEST {
@@ -40,12 +40,12 @@ impl Payload {
         &self.0
     }
 
-    /// The bytes, without a copy.
+    /// Returns the bytes without copying them.
     pub fn into_bytes(self) -> Bytes {
         self.0
     }
 
-    /// Decodes JSON. Returns [`Error::Codec`] if the bytes do not fit the type.
+    /// Decodes the payload as JSON. Returns [`Error::Codec`] if the bytes do not match the type.
     pub fn decode<T: DeserializeOwned>(&self) -> Result<T> {
         serde_json::from_slice(&self.0).map_err(|error| Error::Codec(error.into()))
     }

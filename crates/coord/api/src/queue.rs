@@ -12,7 +12,7 @@ use crate::{
     options::{clamp_limit, positive},
 };
 
-/// A queue of a store, with the options for new jobs. Clones are cheap.
+/// A handle to a queue, with the options for new jobs. Cloning is cheap.
 #[derive(Clone)]
 pub struct Queue {
     pub(crate) engine: Arc<dyn Engine>,
@@ -20,13 +20,13 @@ pub struct Queue {
     options: QueueOptions,
 }
 
-/// A page of dead jobs (CI-02). The default is the first 100.
+/// Selects a page of dead jobs (CI-02). The default is the first 100.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct DeadPage {
-    /// Only jobs with greater ids. 0 starts at the beginning.
+    /// Only jobs with an id greater than this are returned. 0 starts at the beginning.
     pub after: i64,
-    /// The most jobs to return. Without a positive limit there are none. There are fewer if their payloads are large
-    /// (CX-05), so only an empty page is the end.
+    /// The maximum number of jobs to return. A zero or negative limit returns none. A page may be shorter if the
+    /// payloads are large (CX-05), so only an empty page marks the end.
     pub limit: i64,
 }
 
@@ -56,13 +56,13 @@ impl Queue {
         self.options
     }
 
-    /// Stores a job and returns its id. A payload alone is a job with the default options.
+    /// Enqueues a job and returns its id. A bare payload becomes a job with the default options.
     pub async fn enqueue(&self, job: impl Into<NewJob>) -> Result<i64> {
         let ids = self.enqueue_batch([job]).await?;
         Ok(ids[0])
     }
 
-    /// Stores many jobs in one transaction and returns their ids, in order (CQ-09).
+    /// Enqueues several jobs in one transaction and returns their ids, in order (CQ-09).
     pub async fn enqueue_batch(&self, jobs: impl IntoIterator<Item = impl Into<NewJob>>) -> Result<Vec<i64>> {
         let jobs = CheckedJob::batch(jobs, self.options)?;
         if jobs.is_empty() {
@@ -71,16 +71,17 @@ impl Queue {
         self.engine.enqueue(self.name.clone(), jobs).await
     }
 
-    /// Stores a job in a transaction of the same store, or in one that it has [joined](crate::Store::join_foreign), with this queue's
-    /// options, and returns its id.
+    /// Enqueues a job with this queue's options inside a transaction, and returns its id. The transaction must
+    /// belong to the same store, or be one that the store has [joined](crate::Store::join_foreign).
     ///
-    /// [`Effects::enqueue`] does the same by the queue's name, with the default queue options (CT-04).
+    /// [`Effects::enqueue`] does the same given only the queue's name, and uses the default queue options (CT-04).
     pub async fn enqueue_in(&self, effects: &mut Effects<'_>, job: impl Into<NewJob>) -> Result<i64> {
         let ids = self.enqueue_batch_in(effects, [job]).await?;
         Ok(ids[0])
     }
 
-    /// Stores many jobs in a transaction of the same store, with this queue's options, and returns their ids, in order.
+    /// Enqueues several jobs with this queue's options inside a transaction of the same store, and returns their
+    /// ids, in order.
     pub async fn enqueue_batch_in(
         &self,
         effects: &mut Effects<'_>,
@@ -89,13 +90,13 @@ impl Queue {
         effects.store(&self.name, self.options, jobs).await
     }
 
-    /// Claims the next job, if there is one to claim (CQ-02).
+    /// Claims the next job, or returns `None` if no job is ready (CQ-02).
     pub async fn claim_one(&self, worker: &str) -> Result<Option<JobHandle>> {
         Ok(self.claim_batch(worker, 1).await?.pop())
     }
 
-    /// Claims the next `n` jobs, or fewer if there are fewer to claim (CQ-02) or their payloads are large (CX-05). Without a
-    /// positive `n` there are none.
+    /// Claims up to `n` jobs. Returns fewer if fewer are ready (CQ-02) or their payloads are large (CX-05), and
+    /// none if `n` is zero or negative.
     pub async fn claim_batch(&self, worker: &str, n: i64) -> Result<Vec<JobHandle>> {
         let worker = LocalName::new(worker)?;
         let n = clamp_limit(n);
@@ -122,8 +123,8 @@ impl Queue {
         Ok(claimed.into_iter().map(handle).collect())
     }
 
-    /// Acknowledges many jobs of this queue in one transaction, and returns the number of claims that were still
-    /// valid (CQ-06).
+    /// Acknowledges several jobs from this queue in one transaction, and returns the number of claims that were
+    /// still valid (CQ-06).
     pub async fn ack_batch<'h>(&self, handles: impl IntoIterator<Item = &'h JobHandle>) -> Result<usize> {
         let claims: Vec<Claim> = handles
             .into_iter()
@@ -137,45 +138,45 @@ impl Queue {
         Ok(acked.into_iter().filter(|acked| *acked).count())
     }
 
-    /// Deletes a job that is not dead, even while a worker has claimed it, and returns whether the job was there
+    /// Deletes a job that is not dead, even if a worker has claimed it, and returns whether the job existed
     /// (CQ-06). The worker's next call for this job returns `false`.
     pub async fn cancel(&self, id: i64) -> Result<bool> {
         self.engine.cancel(self.name.clone(), id).await
     }
 
-    /// A job of this queue, dead or not (CQ-05).
+    /// Looks up a live or dead job in this queue (CQ-05).
     pub async fn get_job(&self, id: i64) -> Result<Option<Job>> {
         self.engine.get_job(self.name.clone(), id).await
     }
 
-    /// Moves all expired jobs to dead and deletes dead jobs whose retention has ended. Returns how many jobs it moved
-    /// (CQ-06).
+    /// Marks all expired jobs as dead, and deletes dead jobs that are past their retention period. Returns the
+    /// number of jobs marked as dead (CQ-06).
     ///
-    /// The store never does this by itself. A claim only moves the expired jobs that it meets.
+    /// The store never sweeps automatically. A claim only marks the expired jobs that it encounters.
     pub async fn sweep_expired(&self) -> Result<u64> {
         self.engine.sweep_expired(self.name.clone()).await
     }
 
-    /// The time of the next claimable job, in unix seconds: now or earlier if there is one already, `None` if there
-    /// is nothing to wait for (CQ-07).
+    /// Returns the time at which the next job can be claimed, in unix seconds. This is now or earlier if a job is
+    /// already claimable, and `None` if there is nothing to wait for (CQ-07).
     pub async fn next_ready_at(&self) -> Result<Option<i64>> {
         Ok(self.next_ready().await?.map(|time| time.at))
     }
 
-    /// Makes a receiver that wakes when jobs are enqueued.
+    /// Returns a receiver that wakes when jobs are enqueued.
     pub async fn listen(&self) -> Result<WakeReceiver> {
         self.engine.listen(channels::queue(&self.name)).await
     }
 
-    /// Wakes the queue's workers that use this store or a clone of it, at once (CJ-03).
+    /// Immediately wakes the queue's workers that use this store or a clone of it (CJ-03).
     ///
-    /// Workers also wake without it. Call it after the commit of a joined transaction to save them a wait where the store must poll:
-    /// behind a transaction pooler, or on SQLite without notifications about files.
+    /// Calling this is optional. After committing a joined transaction, it avoids a delay where the store has to
+    /// poll: behind a transaction pooler, or on SQLite without file change notifications.
     pub fn wake(&self) {
         self.engine.wake_here(&channels::queue(&self.name));
     }
 
-    /// Dead jobs, ordered by id (CI-02).
+    /// Returns a page of dead jobs, ordered by id (CI-02).
     pub async fn dead_jobs(&self, page: DeadPage) -> Result<Vec<Job>> {
         if page.limit <= 0 {
             return Ok(Vec::new());
@@ -183,18 +184,18 @@ impl Queue {
         self.engine.dead_jobs(self.name.clone(), page).await
     }
 
-    /// Makes a dead job pending again, and returns whether the job was there (CI-02). The job has all its attempts
-    /// again, can be claimed at once and never expires.
+    /// Makes a dead job pending again, and returns whether the job existed (CI-02). Its attempts are reset, it can
+    /// be claimed immediately, and it never expires.
     pub async fn redrive(&self, id: i64) -> Result<bool> {
         self.engine.redrive(self.name.clone(), id).await
     }
 
-    /// Redrives all dead jobs and returns their number (CI-02).
+    /// Redrives all dead jobs and returns how many there were (CI-02).
     pub async fn redrive_all(&self) -> Result<u64> {
         self.engine.redrive_all(self.name.clone()).await
     }
 
-    /// Deletes all dead jobs and returns their number (CI-02).
+    /// Deletes all dead jobs and returns how many there were (CI-02).
     pub async fn purge_dead(&self) -> Result<u64> {
         self.engine.purge_dead(self.name.clone()).await
     }
@@ -206,8 +207,8 @@ impl Queue {
 
 /// A claimed job.
 ///
-/// Each call does its work only while the claim is valid: until the deadline passes, or the job is cancelled. After
-/// that it changes nothing and returns `false` (CQ-03).
+/// Its methods take effect only while the claim is valid, that is, until the deadline passes or the job is
+/// cancelled. After that, they change nothing and return `false` (CQ-03).
 pub struct JobHandle {
     pub(crate) engine: Arc<dyn Engine>,
     job: Job,
@@ -222,21 +223,22 @@ impl JobHandle {
         &self.job
     }
 
-    /// Decodes the payload's JSON. A payload that cannot be decoded does not end the claim: [`fail`](Self::fail) the
-    /// job (CQ-10).
+    /// Decodes the payload as JSON. A decoding error does not end the claim, so call [`fail`](Self::fail) in that
+    /// case (CQ-10).
     pub fn payload_as<T: DeserializeOwned>(&self) -> Result<T> {
         self.job.payload_as()
     }
 
-    /// Reports the job as done, which deletes it.
+    /// Acknowledges the job as done, which deletes it.
     pub async fn ack(&self) -> Result<bool> {
         let acked = self.engine.ack(self.queue(), vec![self.claim.clone()]).await?;
         Ok(acked.first() == Some(&true))
     }
 
-    /// Reports the job as done in a transaction (CJ-01): the job ends if the transaction commits.
+    /// Acknowledges the job inside a transaction (CJ-01). The job is done only if the transaction commits.
     ///
-    /// Returns `false` if the claim is not valid any more. Then undo the transaction: another worker may do the job again.
+    /// Returns `false` if the claim is no longer valid. Roll the transaction back in that case, because another
+    /// worker may run the job again.
     pub async fn ack_in(&self, effects: &mut Effects<'_>) -> Result<bool> {
         let acked = effects
             .engine()
@@ -245,14 +247,14 @@ impl JobHandle {
         Ok(acked.first() == Some(&true))
     }
 
-    /// The number with which another program or a stored procedure acknowledges the job: `ack_job` in SQL takes it with the job's id
-    /// (CJ-04). Each claim of the job has another.
+    /// Returns the claim token, which lets another program or a stored procedure acknowledge the job: pass it with
+    /// the job's id to `ack_job` in SQL (CJ-04). Each claim of the job has a different token.
     pub fn token(&self) -> i64 {
         self.claim.token
     }
 
-    /// Reports that the job failed and may be tried again after `delay` seconds, or after the usual back-off (CQ-04).
-    /// If no attempt is left, the job becomes dead.
+    /// Reports a failure, and retries the job after `delay` seconds or after the default back-off (CQ-04). If no
+    /// attempts are left, the job becomes dead.
     ///
     /// The error is stored with the job. For an [`Error`](crate::Error), pass its [`report`](crate::Error::report),
     /// which includes the cause.
@@ -264,14 +266,14 @@ impl JobHandle {
             .await
     }
 
-    /// Reports that the job can never succeed: it becomes dead. For an [`Error`](crate::Error), pass its
+    /// Reports a permanent failure, which makes the job dead. For an [`Error`](crate::Error), pass its
     /// [`report`](crate::Error::report), which includes the cause.
     pub async fn fail(&self, error: Option<&str>) -> Result<bool> {
         let error = error.map(str::to_owned);
         self.engine.fail(self.queue(), self.claim.clone(), error).await
     }
 
-    /// Gives the job back. It is pending again, and the attempt does not count.
+    /// Releases the job back to the queue. It becomes pending again, and the attempt does not count.
     pub async fn release(&self) -> Result<bool> {
         self.engine.release(self.queue(), self.claim.clone()).await
     }

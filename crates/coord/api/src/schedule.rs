@@ -2,11 +2,11 @@
 
 use crate::{Budget, CatchUp, CheckedJob, Name, NewJob, Queue, Result, Spec, Store};
 
-/// The jobs after which a transaction fires no further schedule. It fires whole schedules, because the rest of a split one
-/// could lose its oldest boundaries to newer ones.
+/// The number of jobs after which a transaction stops firing further schedules. A schedule is always fired in full,
+/// because a partly fired one could lose its oldest boundaries to newer ones.
 pub const MAX_FIRED: usize = 1024;
 
-/// A schedule that was added or changed. Made by [`Store::schedule`]. Dropping it changes nothing.
+/// A handle to a schedule, returned by [`Store::schedule`]. Dropping it has no effect on the schedule.
 #[derive(Clone)]
 pub struct Schedule {
     store: Store,
@@ -24,20 +24,20 @@ impl Schedule {
         self.name.as_str()
     }
 
-    /// The boundary that fires next, in unix seconds, as of the call that made this handle. A schedule that was added again
-    /// without a change keeps its boundary (CD-03).
+    /// Returns the next boundary in unix seconds, as of the call that created this handle. Adding an unchanged
+    /// schedule again keeps its next boundary (CD-03).
     pub fn next_at(&self) -> i64 {
         self.next
     }
 
-    /// Removes the schedule and returns whether it was there, as [`Store::unschedule`] does.
+    /// Removes the schedule and returns whether it existed, like [`Store::unschedule`].
     pub async fn remove(&self) -> Result<bool> {
         self.store.unschedule(self.name()).await
     }
 }
 
 impl Queue {
-    /// Adds a schedule for jobs of this queue, which have its options, or changes the one of this name. See
+    /// Creates or updates the named schedule, which enqueues jobs in this queue with the queue's options. See
     /// [`Store::schedule`].
     pub async fn schedule(&self, name: &str, spec: &str, job: impl Into<NewJob>) -> Result<Schedule> {
         let schedule = CheckedSchedule {
@@ -52,15 +52,15 @@ impl Queue {
     }
 }
 
-/// A schedule as an engine stores it, with a checked job.
+/// A schedule as an engine stores it, with a validated job.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct CheckedSchedule {
     /// The schedule's name. A schedule with the same name is replaced.
     pub name: Name,
-    /// Its boundaries. If the specification stays the same, a replaced schedule keeps its next boundary. Otherwise it starts again
-    /// from now (CD-03).
+    /// The schedule's boundaries. A replaced schedule keeps its next boundary if the specification is unchanged,
+    /// and otherwise restarts from now (CD-03).
     pub spec: Spec,
-    /// The queue of the schedule's jobs.
+    /// The queue that receives the schedule's jobs.
     pub queue: Name,
     /// The job to enqueue. Each boundary sets its [`start`](CheckedJob::start) and
     /// [`boundary`](CheckedJob::boundary).
@@ -68,8 +68,8 @@ pub struct CheckedSchedule {
 }
 
 impl CheckedSchedule {
-    /// The boundaries of this schedule that fire `now`, if `next` is the first that has not fired. Their jobs count in the
-    /// budget of the transaction.
+    /// Returns the boundaries that fire at `now`, given that `next` is the first one that has not fired. Their jobs
+    /// count against the transaction's budget.
     pub fn fire(&self, next: i64, now: i64, budget: &mut Budget) -> CatchUp {
         let passed = self.spec.catch_up(next, now);
         let jobs = passed.fire.len();

@@ -17,7 +17,7 @@ use crate::{
     wait::{Waiting, Woken},
 };
 
-/// The options of a runner of schedules. [`Store::run_schedules_with`] refuses values that are not allowed (CX-05).
+/// Options for a schedule runner. [`Store::run_schedules_with`] rejects invalid values (CX-05).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct SchedulerOptions {
     /// Seconds after which another runner takes over from a leader that died. At least 2, default 15. The leader
@@ -32,21 +32,21 @@ impl Default for SchedulerOptions {
 }
 
 impl Store {
-    /// Fires the schedules until `stop`, with the default options. See
+    /// Fires the schedules with the default options until `stop` is cancelled. See
     /// [`run_schedules_with`](Self::run_schedules_with).
     pub async fn run_schedules(&self, stop: CancellationToken) -> Result<()> {
         self.run_schedules_with(SchedulerOptions::default(), stop).await
     }
 
-    /// Fires the schedules until `stop`: enqueues a job at each boundary (CD-02). After downtime, it first fires the
-    /// missed boundaries, at most the newest 64 of each schedule (CD-03).
+    /// Fires the schedules until `stop` is cancelled, enqueuing a job at each boundary (CD-02). After downtime, it
+    /// first catches up on missed boundaries, up to the latest 64 of each schedule (CD-03).
     ///
-    /// Run one in each process. One of the runners leads, and the others wait. Another takes over as soon as the
-    /// leader stops, or after the ttl if it died.
+    /// Start one runner in each process. One runner becomes the leader and the others stand by. Another runner
+    /// takes over as soon as the leader stops, or after the ttl if the leader died.
     ///
-    /// Returns `Ok` after the stop. Returns [`Error::LeadershipLost`] if the runner has lost its lead, for example
-    /// because the process was suspended, and [`Error::Database`] if the database failed. After either error, run it
-    /// again.
+    /// Returns `Ok` once stopped. Returns [`Error::LeadershipLost`] if the runner is no longer the leader, for
+    /// example because the process was suspended, and [`Error::Database`] if the database failed. After either
+    /// error, call it again.
     pub async fn run_schedules_with(&self, options: SchedulerOptions, stop: CancellationToken) -> Result<()> {
         renewable("ttl_s", options.ttl_s)?;
         // Listen before the first read, so that no change is missed between them.

@@ -4,10 +4,10 @@ use std::{fmt, str::FromStr};
 
 use crate::{Error, Result, cron::Cron, options::clamp_limit};
 
-/// The most missed boundaries of a schedule that fire after downtime.
+/// The maximum number of missed boundaries that a schedule fires after downtime.
 pub const MAX_REPLAYED: i64 = 64;
 
-/// The boundaries of a schedule (CD-01). Engines store its text.
+/// The specification of a schedule's boundaries (CD-01). Engines store it as text.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Spec(Kind);
 
@@ -36,7 +36,8 @@ impl Spec {
         Ok(Self(Kind::Every(seconds)))
     }
 
-    /// The first boundary of a schedule that is added `now`: one interval later, or the next time of the cron expression.
+    /// Returns the first boundary of a schedule added at `now`: one interval later, or the next time that matches
+    /// the cron expression.
     pub fn first(&self, now: i64) -> i64 {
         match &self.0 {
             Kind::Every(seconds) => now.saturating_add(*seconds),
@@ -44,7 +45,7 @@ impl Spec {
         }
     }
 
-    /// The boundaries that fire `now`, if `next` is the first that has not fired.
+    /// Returns the boundaries that fire at `now`, given that `next` is the first one that has not fired.
     pub fn catch_up(&self, next: i64, now: i64) -> CatchUp {
         if next > now || next == i64::MAX {
             return CatchUp {

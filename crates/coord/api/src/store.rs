@@ -22,16 +22,16 @@ const LOCK_PAUSE: Duration = Duration::from_secs(1);
 /// The time between two attempts to take a lock that is about to expire.
 const EXPIRY_PAUSE: Duration = Duration::from_millis(10);
 
-/// A coordination store. Clones share it, and code that uses it names no engine (CX-01).
+/// A coordination store. Clones share the same store, and code that uses it is independent of the engine (CX-01).
 ///
-/// Names and options are checked before the engine is called. The errors are
-/// [`InvalidName`](crate::Error::InvalidName), [`ReservedName`](crate::Error::ReservedName) and
+/// Names and options are validated before the engine is called. Validation fails with
+/// [`InvalidName`](crate::Error::InvalidName), [`ReservedName`](crate::Error::ReservedName) or
 /// [`InvalidOption`](crate::Error::InvalidOption).
 #[derive(Clone)]
 pub struct Store(pub(crate) Arc<dyn Engine>);
 
 impl Store {
-    /// Makes a store of this engine.
+    /// Creates a store backed by `engine`.
     pub fn new(engine: impl Engine) -> Self {
         Self(Arc::new(engine))
     }
@@ -41,28 +41,28 @@ impl Store {
         self.0.kind()
     }
 
-    /// The engine, if it has this type.
+    /// Returns the engine if it is of type `T`.
     pub fn engine<T: Engine>(&self) -> Option<&T> {
         let engine: &dyn Any = &*self.0;
         engine.downcast_ref()
     }
 
-    /// The counters of the engine's work since it was opened, by name.
+    /// Returns the engine's named counters, accumulated since it was opened.
     pub fn counters(&self) -> Vec<(&'static str, u64)> {
         self.0.counters()
     }
 
-    /// The stream with this name. It need not exist yet.
+    /// Returns a handle to the named stream, which need not exist yet.
     pub fn stream(&self, name: &str) -> Result<Stream> {
         Ok(Stream::new(self.0.clone(), Name::new(name)?))
     }
 
-    /// The queue with this name, and the options for new jobs (CQ-01). It need not exist yet.
+    /// Returns a handle to the named queue, which need not exist yet. `options` apply to new jobs (CQ-01).
     pub fn queue(&self, name: &str, options: QueueOptions) -> Result<Queue> {
         Queue::new(self.0.clone(), Name::new(name)?, options)
     }
 
-    /// The outbox with this name (CO-01). It need not exist yet.
+    /// Returns a handle to the named outbox, which need not exist yet (CO-01).
     pub fn outbox(&self, name: &str) -> Result<Outbox> {
         Outbox::new(self.0.clone(), Name::new(name)?)
     }
@@ -72,11 +72,12 @@ impl Store {
         Ok(Transaction::new(self.0.begin().await?))
     }
 
-    /// Runs `work` in a transaction and commits it. An error or a panic rolls back (CT-03).
+    /// Runs `work` in a transaction and commits it. An error or a panic rolls the transaction back (CT-03).
     ///
-    /// Inside, write through the transaction only. Calls of a [`Queue`] or a [`Stream`] are not part of it. On SQLite
-    /// they wait for its end, and on other engines so does a publish to a stream that the transaction has published to:
-    /// the two would wait for each other until the transaction has been idle for too long and is rolled back.
+    /// Inside `work`, write only through the transaction. Calls on a [`Queue`] or a [`Stream`] are not part of it.
+    /// On SQLite, they block until the transaction ends. On other engines, so does publishing to a stream that the
+    /// transaction has published to. The call and the transaction then deadlock until the idle timeout rolls the
+    /// transaction back.
     pub async fn with_transaction<T, E: From<crate::Error>>(
         &self,
         work: impl AsyncFnOnce(&mut Transaction) -> Result<T, E>,
@@ -87,10 +88,11 @@ impl Store {
         Ok(value)
     }
 
-    /// Joins a transaction that the application has opened with its own driver, on the same database (CJ-01). Its jobs, events
-    /// and offsets commit with that transaction, or not at all.
+    /// Joins a transaction that the application has opened on the same database with its own driver (CJ-01). Jobs,
+    /// events and offsets commit atomically with that transaction.
     ///
-    /// The adapters `esker-coord-sqlx`, `esker-coord-diesel` and others offer this as `join` for the types of their library.
+    /// Adapters such as `esker-coord-sqlx` and `esker-coord-diesel` expose this as `join` for their library's
+    /// types.
     pub fn join_foreign<'t>(&self, transaction: impl ForeignTransaction + 't) -> Result<Effects<'t>> {
         if transaction.database() != self.kind() {
             return Err(Error::not_joined(self.kind(), transaction.database()));
@@ -100,20 +102,21 @@ impl Store {
 
     /// Wakes the listeners of a channel in all processes (CW-01).
     ///
-    /// Nothing is stored. Listeners of this store receive no payload (CW-02); on Postgres, other clients that
-    /// `LISTEN` do.
+    /// Nothing is stored. Listeners on this store do not receive the payload (CW-02), but on Postgres, other
+    /// clients that `LISTEN` do.
     pub async fn notify(&self, channel: &str, payload: impl Into<Payload>) -> Result<()> {
         self.0.notify(Name::new(channel)?, payload.into()).await
     }
 
-    /// Makes a receiver of the channel's wakes from now on (CW-01).
+    /// Returns a receiver for the channel's future wakes (CW-01).
     pub async fn listen(&self, channel: &str) -> Result<WakeReceiver> {
         self.0.listen(channels::notify(&Name::new(channel)?)).await
     }
 
-    /// Takes a lock for `ttl` seconds, or returns `None` if another owner holds it (CL-01). `ttl` must be positive.
+    /// Acquires a lock for `ttl` seconds, or returns `None` if another owner holds it (CL-01). `ttl` must be
+    /// positive.
     ///
-    /// An owner that already holds the lock gets it again, but its ttl does not start again (CL-02).
+    /// If `owner` already holds the lock, the call succeeds but does not reset the ttl (CL-02).
     pub async fn try_lock(&self, name: &str, owner: &str, ttl: i64) -> Result<Option<Lock>> {
         Ok(self.lock_or_expiry(name, owner, ttl).await?.ok())
     }
@@ -131,8 +134,8 @@ impl Store {
         })
     }
 
-    /// Takes a lock as [`try_lock`](Self::try_lock) does, but waits while another owner holds it: until the moment at which it
-    /// expires, or at most a second after its release (CL-01).
+    /// Like [`try_lock`](Self::try_lock), but waits while another owner holds the lock. The wait ends as soon as
+    /// the lock expires, or at most a second after it is released (CL-01).
     pub async fn wait_for_lock(&self, name: &str, owner: &str, ttl: i64) -> Result<Lock> {
         loop {
             match self.lock_or_expiry(name, owner, ttl).await? {
@@ -145,14 +148,14 @@ impl Store {
         }
     }
 
-    /// Adds a schedule, or changes the one of this name (CD-01, CD-03): at each boundary it enqueues this job, with the
-    /// default queue options. [`Queue::schedule`] gives it those of the queue.
+    /// Creates or updates the named schedule (CD-01, CD-03). At each boundary (due time), it enqueues `job` with
+    /// the default queue options. To use a queue's own options, call [`Queue::schedule`].
     ///
-    /// The specification is an interval such as `@every 5m`, with the unit s, m, h or d, or a cron expression with a time
-    /// zone, such as `0 3 * * * Europe/Berlin` (CJ-13). Without a zone it means UTC.
+    /// The specification is an interval such as `@every 5m`, with the unit s, m, h or d, or a cron expression with
+    /// a time zone, such as `0 3 * * * Europe/Berlin` (CJ-13). The default time zone is UTC.
     ///
-    /// The job starts at its boundary, whatever [`start`](NewJob::start) says. Schedules need a runner: see
-    /// [`run_schedules`](Self::run_schedules).
+    /// The job starts at its boundary, regardless of [`start`](NewJob::start). Schedules fire only while a runner
+    /// is active: see [`run_schedules`](Self::run_schedules).
     pub async fn schedule(
         &self,
         name: &str,
@@ -164,12 +167,12 @@ impl Store {
         queue.schedule(name, spec, job).await
     }
 
-    /// Removes a schedule and returns whether it was there.
+    /// Removes a schedule and returns whether it existed.
     pub async fn unschedule(&self, name: &str) -> Result<bool> {
         self.0.unschedule(Name::new(name)?).await
     }
 
-    /// The contents of the store: queues, streams, locks, schedules and size (CI-01).
+    /// Returns a summary of the store: its queues, streams, locks, schedules and size (CI-01).
     pub async fn inspect(&self) -> Result<Inspection> {
         self.0.inspect().await
     }
@@ -179,8 +182,8 @@ impl Store {
         self.0.is_closed()
     }
 
-    /// Closes the store for all its clones. Submitted work is finished, receivers end, and later calls return
-    /// [`Error::Closed`].
+    /// Closes the store and all its clones. Work that was already submitted completes, receivers end, and later
+    /// calls return [`Error::Closed`].
     pub async fn close(&self) {
         self.0.close().await;
     }

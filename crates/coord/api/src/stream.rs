@@ -13,10 +13,10 @@ use crate::{
 /// The most events that a subscription holds in memory (CS-07).
 const PAGE: usize = 256;
 
-/// An event of a stream (CS-02).
+/// An event in a stream (CS-02).
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct StreamEvent {
-    /// The event's offset. The first is 1, and none is used twice.
+    /// The event's offset. Offsets start at 1 and are never reused.
     pub offset: i64,
     /// The name of the event's stream.
     pub stream: Name,
@@ -24,18 +24,18 @@ pub struct StreamEvent {
     pub key: Option<String>,
     /// The bytes, exactly as they were published.
     pub payload: Payload,
-    /// The time of the publish, in unix seconds. It says nothing about the order.
+    /// When the event was published, in unix seconds. It does not determine the order.
     pub created_at: i64,
 }
 
 impl StreamEvent {
-    /// Decodes the payload's JSON.
+    /// Decodes the payload as JSON.
     pub fn payload_as<T: DeserializeOwned>(&self) -> Result<T> {
         self.payload.decode()
     }
 }
 
-/// An event to publish: a payload, and a key if it has one.
+/// An event to publish: a payload and an optional key.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct NewEvent {
     key: Option<String>,
@@ -43,7 +43,7 @@ pub struct NewEvent {
 }
 
 impl NewEvent {
-    /// An event without a key.
+    /// Creates an event without a key.
     pub fn new(payload: impl Into<Payload>) -> Self {
         Self {
             key: None,
@@ -51,8 +51,8 @@ impl NewEvent {
         }
     }
 
-    /// An event with a key. Consumers receive the key; the store gives it no meaning (CS-01). [`Error::InvalidName`] if it
-    /// is empty.
+    /// Creates an event with a key. Consumers receive the key, but the store does not interpret it (CS-01). Returns
+    /// [`Error::InvalidName`] if the key is empty.
     pub fn with_key(key: &str, payload: impl Into<Payload>) -> Result<Self> {
         if key.is_empty() {
             return Err(Error::InvalidName {
@@ -66,7 +66,7 @@ impl NewEvent {
         })
     }
 
-    /// The key, which is not empty.
+    /// The key, if any. It is never empty.
     pub fn key(&self) -> Option<&str> {
         self.key.as_deref()
     }
@@ -76,7 +76,7 @@ impl NewEvent {
         &self.payload
     }
 
-    /// The key and the payload.
+    /// Splits the event into its key and payload.
     pub fn into_parts(self) -> (Option<String>, Payload) {
         (self.key, self.payload)
     }
@@ -88,7 +88,7 @@ impl<P: Into<Payload>> From<P> for NewEvent {
     }
 }
 
-/// The start of a read.
+/// Where a read starts.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum ReadFrom {
     /// After this offset.
@@ -97,7 +97,7 @@ pub enum ReadFrom {
     Saved(LocalName),
 }
 
-/// A stream of a store. Clones are cheap.
+/// A handle to a stream. Cloning is cheap.
 #[derive(Clone)]
 pub struct Stream {
     engine: Arc<dyn Engine>,
@@ -114,13 +114,13 @@ impl Stream {
         self.name.as_str()
     }
 
-    /// Appends an event and returns its offset (CS-01). A payload alone is an event without a key.
+    /// Appends an event and returns its offset (CS-01). A bare payload becomes an event without a key.
     pub async fn publish(&self, event: impl Into<NewEvent>) -> Result<i64> {
         let offsets = self.publish_batch([event]).await?;
         Ok(offsets[0])
     }
 
-    /// Appends many events in one transaction and returns their offsets, in order.
+    /// Appends several events in one transaction and returns their offsets, in order.
     pub async fn publish_batch(
         &self,
         events: impl IntoIterator<Item = impl Into<NewEvent>>,
@@ -132,31 +132,33 @@ impl Stream {
         self.engine.publish(self.name.clone(), events).await
     }
 
-    /// At most `limit` events after `offset`, ascending (CS-05). Without a positive limit there are none.
+    /// Reads up to `limit` events after `offset`, in ascending order (CS-05). A zero or negative limit returns
+    /// none.
     ///
-    /// There are fewer if their payloads are large (CX-05), so read on until the answer is empty.
+    /// Fewer events are returned if their payloads are large (CX-05), so keep reading until the result is empty.
     pub async fn read_since(&self, offset: i64, limit: i64) -> Result<Vec<StreamEvent>> {
         self.read(ReadFrom::After(offset), limit).await
     }
 
-    /// At most `limit` events after the consumer's saved offset (CS-05), as [`read_since`](Self::read_since) returns them.
+    /// Like [`read_since`](Self::read_since), but reads up to `limit` events after the consumer's saved offset
+    /// (CS-05).
     pub async fn read_from_consumer(&self, consumer: &str, limit: i64) -> Result<Vec<StreamEvent>> {
         self.read(ReadFrom::Saved(LocalName::new(consumer)?), limit).await
     }
 
-    /// Saves a consumer's offset. A lower offset than the saved one changes nothing, and one beyond the newest event is
-    /// refused: [`OffsetBeyondNewest`](Error::OffsetBeyondNewest) (CS-06).
+    /// Saves a consumer's offset. An offset below the saved one is ignored, and one beyond the newest event fails
+    /// with [`OffsetBeyondNewest`](Error::OffsetBeyondNewest) (CS-06).
     pub async fn save_offset(&self, consumer: &str, offset: i64) -> Result<()> {
         let consumer = LocalName::new(consumer)?;
         self.save(consumer, offset, SavedOffset::below(offset)).await?;
         Ok(())
     }
 
-    /// Moves a consumer to an offset, also to a lower one, and returns its offset before (CS-09). The consumer continues
-    /// with the event after it: 0 is the beginning.
+    /// Moves a consumer forward or back to an offset, and returns its previous offset (CS-09). The consumer resumes
+    /// with the event after that offset, so 0 rewinds it to the beginning.
     ///
-    /// A transaction that has read the consumer's offset ends first. A [subscription](Self::subscribe) that runs follows
-    /// a move back. It does not follow a move forward: start it again.
+    /// This waits for any transaction that has read the consumer's offset. A running
+    /// [subscription](Self::subscribe) follows a move back, but must be restarted after a move forward.
     pub async fn seek(&self, consumer: &str, offset: i64) -> Result<i64> {
         let consumer = LocalName::new(consumer)?;
         let mut transaction = self.engine.begin().await?;
@@ -173,19 +175,19 @@ impl Stream {
         Ok(before)
     }
 
-    /// A consumer's saved offset, or 0 (CS-06).
+    /// Returns a consumer's saved offset, or 0 if it has none (CS-06).
     pub async fn get_offset(&self, consumer: &str) -> Result<i64> {
         let consumer = LocalName::new(consumer)?;
         self.engine.get_offset(self.name.clone(), consumer).await
     }
 
-    /// Deletes the events up to and including `horizon`, and returns their number (CS-08). The other events and all
-    /// saved offsets stay as they are.
+    /// Deletes the events up to and including `horizon`, and returns how many were deleted (CS-08). Later events
+    /// and all saved offsets are unaffected.
     pub async fn trim_to(&self, horizon: i64) -> Result<u64> {
         self.engine.trim_to(self.name.clone(), horizon).await
     }
 
-    /// Makes a receiver that wakes when events are published.
+    /// Returns a receiver that wakes when events are published.
     pub async fn listen(&self) -> Result<WakeReceiver> {
         self.engine.listen(channels::stream(&self.name)).await
     }
@@ -195,7 +197,7 @@ impl Stream {
         self.engine.wake_here(&channels::stream(&self.name));
     }
 
-    /// Follows the stream from the consumer's saved offset (CS-07). It saves an offset only on request.
+    /// Subscribes to the stream from the consumer's saved offset (CS-07). Offsets are not saved automatically.
     pub async fn subscribe(&self, consumer: &str) -> Result<EventReceiver> {
         let consumer = LocalName::new(consumer)?;
         // Listen before the first read, so that no event is missed between them.
@@ -207,8 +209,9 @@ impl Stream {
         Ok(self.receiver(Some(consumer), wakes, position))
     }
 
-    /// Follows the stream after an offset that the caller keeps, such as the last event of a page in a browser (CS-07). 0 is the
-    /// beginning. There is no consumer, so [`EventReceiver::save_offset`] does nothing.
+    /// Subscribes to the stream after an offset that the caller tracks, such as that of the last event shown in a
+    /// browser (CS-07). 0 starts at the beginning. There is no consumer, so [`EventReceiver::save_offset`] does
+    /// nothing.
     pub async fn subscribe_after(&self, offset: i64) -> Result<EventReceiver> {
         let wakes = self.listen().await?;
         Ok(self.receiver(None, wakes, offset))
@@ -241,12 +244,12 @@ impl Stream {
     }
 }
 
-/// A consumer that follows a stream: first the stored events, then the new ones. Made by [`Stream::subscribe`] and
-/// [`Stream::subscribe_after`].
+/// A subscription that yields a stream's stored events, then new ones as they are published. Created by
+/// [`Stream::subscribe`] and [`Stream::subscribe_after`].
 ///
-/// It reads one page at a time, which is limited in events and in bytes, so a slow consumer needs no more memory. Dropping it
-/// saves nothing. If the consumer is [moved back](Stream::seek), it continues from there when it has no more events, or at the
-/// next [`save_offset`](Self::save_offset).
+/// It reads one page at a time, and pages are limited in both events and bytes, so a slow consumer uses no extra
+/// memory. Dropping it does not save the offset. If the consumer is [moved back](Stream::seek), the receiver
+/// resumes from there once it runs out of events, or at the next [`save_offset`](Self::save_offset).
 pub struct EventReceiver {
     stream: Stream,
     consumer: Option<LocalName>,
@@ -260,8 +263,8 @@ pub struct EventReceiver {
 }
 
 impl EventReceiver {
-    /// Waits for the next event. `None` means that the store was closed or its source has ended. After an error, the
-    /// next call tries again.
+    /// Waits for the next event. Returns `None` if the store was closed or its source has ended. After an error,
+    /// the next call retries.
     pub async fn recv(&mut self) -> Option<Result<StreamEvent>> {
         let mut woken = false;
         loop {
@@ -282,18 +285,18 @@ impl EventReceiver {
         }
     }
 
-    /// The next event, if there is one already.
+    /// Returns the next event if one is available, without waiting for new ones.
     pub async fn try_recv(&mut self) -> Result<Option<StreamEvent>> {
         while self.page.is_empty() && self.fill(true).await? {}
         Ok(self.next())
     }
 
-    /// At most `limit` events of the stream after `offset`. This receiver does not move.
+    /// Reads up to `limit` events after `offset`, without changing this receiver's position.
     pub async fn read_since(&self, offset: i64, limit: i64) -> Result<Vec<StreamEvent>> {
         self.stream.read_since(offset, limit).await
     }
 
-    /// Saves the offset of the last received event. Before the first event it does nothing.
+    /// Saves the offset of the last received event. Does nothing if no event has been received yet.
     ///
     /// If the consumer was [moved back](Stream::seek), this saves nothing, and the next event is the one after the
     /// consumer's new offset.

@@ -10,7 +10,7 @@ use crate::{
     WorkReport,
 };
 
-/// A type of jobs. Its value is the payload, as JSON, and the type names the queue and its options.
+/// A typed job. The value is the payload, encoded as JSON, and the type declares the queue and its options.
 ///
 /// ```
 /// # use esker_coord_api::{Attempt, CancellationToken, QueueOptions, Result, Store, Task, WorkOptions};
@@ -50,21 +50,21 @@ pub trait Task: Serialize + DeserializeOwned {
         QueueOptions::default()
     }
 
-    /// The job that is stored. Implement this to give all jobs of the type a priority or an expiry. For a single job, change
-    /// the result, and enqueue that in the [`queue`](Tasks::queue).
+    /// Builds the job to enqueue. Override this to give all jobs of this type a priority or an expiry. To customise
+    /// a single job, modify the result and enqueue it on the [`queue`](Tasks::queue).
     fn job(&self) -> Result<NewJob> {
         Payload::json(self).map(NewJob::new)
     }
 }
 
-/// The queue of a [`Task`]. Made by [`Store::tasks`]. Clones are cheap.
+/// A typed handle to the queue of a [`Task`]. Created by [`Store::tasks`]. Cloning is cheap.
 pub struct Tasks<T> {
     pub(crate) queue: Queue,
     task: PhantomData<fn(T) -> T>,
 }
 
 impl Store {
-    /// The queue for jobs of this type (CJ-10). It need not exist yet.
+    /// Returns a handle to the queue for jobs of type `T` (CJ-10). The queue need not exist yet.
     pub fn tasks<T: Task>(&self) -> Result<Tasks<T>> {
         Ok(Tasks {
             queue: self.queue(T::QUEUE, T::options())?,
@@ -74,28 +74,29 @@ impl Store {
 }
 
 impl<T: Task> Tasks<T> {
-    /// Stores a job and returns its id.
+    /// Enqueues a job and returns its id.
     pub async fn enqueue(&self, task: impl Borrow<T>) -> Result<i64> {
         let job = task.borrow().job()?;
         drop(task);
         self.queue.enqueue(job).await
     }
 
-    /// Stores a job in a transaction of the same store, or in one that it has joined, and returns its id.
+    /// Enqueues a job inside a transaction, and returns its id. The transaction must belong to the same store, or
+    /// be one that the store has joined.
     pub async fn enqueue_in(&self, effects: &mut Effects<'_>, task: impl Borrow<T>) -> Result<i64> {
         let job = task.borrow().job()?;
         drop(task);
         self.queue.enqueue_in(effects, job).await
     }
 
-    /// Adds a schedule, or changes the one of this name: at each boundary it enqueues this job. See [`Store::schedule`].
+    /// Creates or updates the named schedule, which enqueues this job at each boundary. See [`Store::schedule`].
     pub async fn schedule(&self, name: &str, spec: &str, task: impl Borrow<T>) -> Result<Schedule> {
         let job = task.borrow().job()?;
         drop(task);
         self.queue.schedule(name, spec, job).await
     }
 
-    /// Claims the jobs and runs `handler` for each, until `stop`, in the way of [`Queue::work`].
+    /// Claims jobs and runs `handler` for each until `stop` is cancelled, like [`Queue::work`].
     ///
     /// A job whose payload cannot be decoded becomes dead, with the reason as its last error.
     pub async fn work(
@@ -109,7 +110,7 @@ impl<T: Task> Tasks<T> {
         self.queue.work(options, typed, stop).await
     }
 
-    /// Runs `handler` for each job that is ready, in the way of [`Queue::work_ready`].
+    /// Runs `handler` for each ready job, like [`Queue::work_ready`].
     pub async fn work_ready(
         &self,
         handler: impl AsyncFn(T, &Attempt) -> Result<(), JobError>,
@@ -118,7 +119,7 @@ impl<T: Task> Tasks<T> {
         self.queue.work_ready(typed).await
     }
 
-    /// The queue, for everything else: delays, batches, dead jobs.
+    /// Returns the underlying queue, for everything else, such as delays, batches and dead jobs.
     pub fn queue(&self) -> &Queue {
         &self.queue
     }

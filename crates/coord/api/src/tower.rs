@@ -6,7 +6,7 @@ use tower_service::Service;
 
 use crate::{Attempt, Job, JobError};
 
-/// Passes a job to a [tower](https://docs.rs/tower) service, which may have layers, and returns its answer.
+/// Passes a job to a [tower](https://docs.rs/tower) service, which may have layers, and returns its response.
 ///
 /// The service's future is dropped when the job is cancelled. An error retries the job, unless it is a [`JobError`] that says
 /// otherwise.

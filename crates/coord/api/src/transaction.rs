@@ -7,34 +7,35 @@ use std::{
 
 use crate::{Effects, EngineTransaction, Result, effects::Within};
 
-/// A transaction of a store. Its changes become visible with the commit. Dropping it undoes them (CT-02, CT-03). Its
-/// reads include its own writes.
+/// A transaction on a store. Its changes become visible when it commits, and dropping it rolls them back (CT-02,
+/// CT-03). Reads see the transaction's own writes.
 ///
-/// [`engine_mut`](Self::engine_mut) gives access to the engine's transaction, which runs the caller's SQL. On SQLite,
-/// an open transaction makes all other writers of the file wait (CT-05).
+/// [`engine_mut`](Self::engine_mut) exposes the engine's transaction, in which you can run your own SQL. On SQLite,
+/// an open transaction blocks all other writers to the file (CT-05).
 pub struct Transaction(Effects<'static>);
 
 impl Transaction {
-    /// A transaction that was begun on an engine's own database handle, so that other components can write in it too.
+    /// Wraps a transaction that was begun on an engine's own database handle, so that other components can write in
+    /// it too.
     pub fn new(transaction: Box<dyn EngineTransaction>) -> Self {
         Self(Effects(Within::Own(transaction)))
     }
 
-    /// Commits. The changes are durable when this resolves. After an error whose outcome is
+    /// Commits the transaction. The changes are durable when this resolves. After an error whose outcome is
     /// [`Unknown`](crate::Outcome::Unknown), they may have been committed.
     pub async fn commit(self) -> Result<()> {
         self.own().commit().await
     }
 
-    /// Undoes the transaction, and resolves when others no longer wait for it. Dropping the transaction undoes it too, but
-    /// in the background.
+    /// Rolls the transaction back, and resolves once it no longer blocks others. Dropping the transaction also
+    /// rolls it back, but in the background.
     ///
-    /// Returns an error if the transaction had ended before (CT-05). Nothing remains of it then either.
+    /// Returns an error if the transaction had already ended (CT-05). Its changes are discarded in that case too.
     pub async fn rollback(self) -> Result<()> {
         self.own().rollback().await
     }
 
-    /// The engine's own transaction, if it has this type. It runs the caller's SQL (CT-02).
+    /// Returns the engine's own transaction if it is of type `T`. Use it to run your own SQL (CT-02).
     pub fn engine_mut<T: EngineTransaction>(&mut self) -> Option<&mut T> {
         match &mut self.0.0 {
             Within::Own(transaction) => (&mut **transaction as &mut dyn Any).downcast_mut(),

@@ -33,25 +33,26 @@ use crate::{
 /// The most handlers that one worker runs at the same time.
 const MOST_CONCURRENT: usize = 65_536;
 
-/// The options of a worker. [`Queue::work`] refuses values that are not allowed (CX-05).
+/// Options for a worker. [`Queue::work`] rejects invalid values (CX-05).
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct WorkOptions {
-    /// The worker's name, which its jobs show. It need not be unique. The default contains the process id.
+    /// The worker's name, which is recorded on the jobs it claims. It need not be unique. The default contains the
+    /// process id.
     pub worker: String,
-    /// The number of handlers that run at the same time: 1 to 65,536. Default 10.
+    /// The number of handlers that run concurrently: 1 to 65,536. Default 10.
     pub concurrency: usize,
-    /// The number of further jobs that the worker may hold: claimed before a handler is free, or done and not yet acknowledged. 0 to
-    /// 65,536, default 0.
+    /// The number of extra jobs that the worker may hold, either claimed and waiting for a free handler, or done
+    /// but not yet acknowledged: 0 to 65,536. Default 0.
     ///
-    /// With a value such as 100, short jobs share their commits and run many times as fast. In return, other workers cannot have the
-    /// jobs that wait here, an urgent job waits behind them, and a crash costs each an attempt. The stop gives them back. A job may
-    /// start after its expiry if it was claimed before.
+    /// With a value such as 100, short jobs share commits and run many times faster. The trade-off is that
+    /// prefetched jobs are unavailable to other workers, an urgent job waits behind them, and a crash costs each of
+    /// them an attempt. Stopping the worker releases them. A job that was claimed before its expiry may start after
+    /// it.
     pub prefetch: usize,
-    /// The number of times that a claim is renewed within its visibility timeout while the handler runs. At least 2,
-    /// default 3.
+    /// How many times a claim is renewed per visibility timeout while its handler runs. At least 2. Default 3.
     pub heartbeats: u32,
-    /// The time that running handlers have after the stop. Then they are dropped, and their jobs are given back.
-    /// Default 20 s.
+    /// How long running handlers have to finish once the worker is told to stop. After that, they are dropped and
+    /// their jobs are released. Default 20 s.
     pub grace: Duration,
 }
 
@@ -92,16 +93,16 @@ impl WorkOptions {
 pub struct WorkReport {
     /// Claimed jobs.
     pub claimed: u64,
-    /// Jobs that were done.
+    /// Jobs that completed successfully.
     pub acked: u64,
     /// Jobs that failed and are pending again.
     pub retried: u64,
-    /// Jobs that became dead because they failed for good or had no attempt left.
+    /// Jobs that became dead because they failed permanently or ran out of attempts.
     pub failed: u64,
-    /// Jobs that were given back without counting the attempt, at the stop or by their handler.
+    /// Jobs that were released without counting the attempt, either at shutdown or by their handler.
     pub released: u64,
-    /// Jobs whose claim was lost before the handler ended, or whose result could not be stored. Another worker gets
-    /// them.
+    /// Jobs whose claim was lost before the handler finished, or whose result could not be stored. Another worker
+    /// will pick them up.
     pub lost: u64,
     /// Handlers that panicked. Their jobs also count in `retried` or `failed`.
     pub panicked: u64,
@@ -123,23 +124,23 @@ impl WorkReport {
 }
 
 impl Queue {
-    /// Claims the queue's jobs and runs `handler` for each, until `stop` (CQ-07).
+    /// Claims jobs from the queue and runs `handler` for each, until `stop` is cancelled (CQ-07).
     ///
-    /// - `Ok` acknowledges the job. After an error or a panic it is tried again with the usual back-off, unless a
-    ///   [`JobError`] says otherwise.
-    /// - When the job is cancelled, the handler is dropped at once. One that wants to clean up asks for the
-    ///   [token](Attempt::cancellation).
-    /// - The claim is renewed while the handler runs. If it is lost nevertheless, because the store does not answer, the handler
-    ///   is dropped before another worker can have the job.
-    /// - After the stop, running handlers have the [grace period](WorkOptions::grace) to finish. The remaining jobs are given
-    ///   back.
-    /// - While the database fails, the worker keeps trying.
+    /// - Returning `Ok` acknowledges the job. After an error or a panic, the job is retried with the default
+    ///   back-off, unless a [`JobError`] says otherwise.
+    /// - When the job is cancelled, the handler is dropped immediately. A handler that needs to clean up can
+    ///   request the [token](Attempt::cancellation).
+    /// - The claim is renewed while the handler runs. If the claim is lost anyway because the store is
+    ///   unresponsive, the handler is dropped before another worker can claim the job.
+    /// - Once the worker is told to stop, running handlers have the [grace period](WorkOptions::grace) to finish.
+    ///   The remaining jobs are released.
+    /// - If the database fails, the worker keeps retrying.
     ///
-    /// All handlers run within this one future. Spawn work that computes or blocks for long, because it would delay the
-    /// renewal of all claims. To spawn the future itself, make the handler an `async move` closure. Dropping the future drops
-    /// the handlers, and their claims expire.
+    /// All handlers run inside this one future. Spawn long computations and blocking work separately, or they will
+    /// delay the renewal of every claim. To spawn the future itself, make the handler an `async move` closure.
+    /// Dropping the future drops the handlers, and their claims expire.
     ///
-    /// Returns [`Error::Closed`] when the store was closed and the running handlers have ended.
+    /// If the store is closed, returns [`Error::Closed`] once the running handlers have finished.
     ///
     /// ```
     /// # use esker_coord_api::{CancellationToken, JobError, Queue, Result, WorkOptions};
@@ -197,12 +198,12 @@ impl Queue {
 }
 
 impl Queue {
-    /// Runs `handler` for each job that is ready, one after the other, until there is none. Jobs that a handler enqueues in this
-    /// queue are also run, if they are ready (CJ-17).
+    /// Runs `handler` for each ready job, one at a time, until none are left. This includes ready jobs that a
+    /// handler adds to this queue (CJ-17).
     ///
-    /// This is for tests, which set the time themselves: with a manual [`Clock`](crate::Clock), days of delays, retries and
-    /// schedules pass in no time. Jobs end as they do in [`work`](Self::work), but a job that its handler gives back ends the
-    /// run, because it is ready again.
+    /// This is meant for tests that control time: with a manual [`Clock`](crate::Clock), days of delays, retries
+    /// and schedules pass instantly. Results are handled as in [`work`](Self::work), except that a handler that
+    /// releases its job ends the run, because the job would be ready again.
     pub async fn work_ready(
         &self,
         handler: impl AsyncFn(&Attempt) -> Result<(), JobError>,

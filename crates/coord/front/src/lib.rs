@@ -132,10 +132,11 @@
 //! Your application can also keep its own connections to the file, for example an sqlx or diesel pool. See
 //! [In your own database](#in-your-own-database).
 //!
-//! On **PostgreSQL**, an open transaction locks only what it has used: the streams it has published to, and the
-//! consumers whose offsets it has read. `postgres::PostgresTransaction::of(tx)` has a `client()` method, which
-//! returns a `tokio_postgres::Client` inside the transaction. After a statement fails, the transaction can only be
-//! rolled back, unless you set a `SAVEPOINT` before the statement. Use your own connection pool for other reads.
+//! On **PostgreSQL**, an open transaction locks only what it has used: the streams it has published to, the
+//! consumers whose offsets it has read, and the unique keys of its jobs. `postgres::PostgresTransaction::of(tx)`
+//! has a `client()` method, which returns a `tokio_postgres::Client` inside the transaction. After a statement
+//! fails, the transaction can only be rolled back, unless you set a `SAVEPOINT` before the statement. Use your own
+//! connection pool for other reads.
 //!
 //! The drivers are re-exported as `sqlite::rusqlite` and `postgres::tokio_postgres`. The in-memory engine does not
 //! support SQL.
@@ -335,8 +336,8 @@
 //!
 //! ## Around handlers
 //!
-//! Middleware is a plain function that wraps the handler. It can prepare, limit or reject jobs, and several workers
-//! can share it:
+//! Middleware is a plain function that wraps the handler. It can prepare, limit or reject jobs, and workers that
+//! share the function share its rules:
 //!
 //! ```
 //! use esker_coord::{Attempt, JobError, Queue, WorkReport};
@@ -359,10 +360,10 @@
 //! ```
 //!
 //! Each handler runs in a [`tracing`](https://docs.rs/tracing) span named `job`, which records the queue, the id
-//! and the attempt. With the `metrics` feature, the counter `esker_jobs_total` and the histogram
-//! `esker_job_seconds` are reported to the recorder that your application has installed for the
-//! [`metrics`](https://docs.rs/metrics) crate. With the `tower` feature, `serve` passes jobs to a service and its
-//! layers.
+//! and the attempt. With the `opentelemetry` feature, that span belongs to the trace that enqueued the job. With
+//! the `metrics` feature, the counter `esker_jobs_total` and the histogram `esker_job_seconds` are reported to the
+//! recorder that your application has installed for the [`metrics`](https://docs.rs/metrics) crate. With the
+//! `tower` feature, `serve` passes jobs to a service and its layers.
 //!
 //! # Tests
 //!

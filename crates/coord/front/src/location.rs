@@ -5,8 +5,8 @@ use std::{fmt, path::PathBuf};
 use esker_coord_api::{Error, Result};
 use percent_encoding::percent_decode_str;
 
-/// The location of a store. [`open`](crate::open()) parses its URL into one. Programs that open an engine themselves can accept
-/// the same URLs.
+/// The location of a store, which [`open`](crate::open()) parses from its URL. Programs that open an engine
+/// themselves can use it to accept the same URLs.
 #[derive(Clone, PartialEq, Eq)]
 pub enum Location {
     /// A file: `sqlite:…`.
@@ -18,7 +18,7 @@ pub enum Location {
     },
     /// A database, with the whole URL: `postgres://…` or `postgresql://…`.
     Postgres(String),
-    /// A store in memory: `memory:`.
+    /// An in-memory store: `memory:`.
     Memory,
 }
 
@@ -40,11 +40,11 @@ impl fmt::Debug for Location {
 const KNOWN: &str = "use `sqlite:path.db`, `postgres://user@host/database` or `memory:`";
 
 impl Location {
-    /// Parses a URL, whatever engines this build contains. Returns `None` for text without a scheme, such as a path. A drive letter
-    /// is not a scheme.
+    /// Parses a URL, regardless of which engines this build contains. Returns `None` for text without a scheme,
+    /// such as a path. A drive letter is not a scheme.
     ///
-    /// Returns [`Error::InvalidOption`] for a URL that is no location of a store. The error shows only the scheme or the file's
-    /// path, because a URL may contain a password.
+    /// Returns [`Error::InvalidOption`] if the URL is not a valid store location. The error shows only the scheme
+    /// or the file's path, because a URL may contain a password.
     pub fn parse(url: &str) -> Result<Option<Self>> {
         let Some((scheme, rest)) = url
             .split_once(':')

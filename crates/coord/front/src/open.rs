@@ -4,35 +4,35 @@ use esker_coord_api::{Error, Result, Store};
 
 use crate::location::Location;
 
-/// Opens a store. The path or URL picks the engine, each of which is a cargo feature of this crate:
+/// Opens a store. The path or URL selects the engine, and each engine is a Cargo feature of this crate:
 ///
-/// - `app.db` or any other path: a SQLite file, which is created if it does not exist. `sqlite:app.db` is the same file, and
-///   can have options.
-/// - `postgres://user@host/database` or `postgresql://…`: a database, in which a schema is created if it does not exist. Call
-///   this on a tokio runtime. The store uses that runtime from then on.
-/// - `memory:`: a new store in memory, which lives until its last clone is dropped.
+/// - `app.db` or any other path: a SQLite file, which is created if it does not exist. `sqlite:app.db` names the
+///   same file and also accepts options.
+/// - `postgres://user@host/database` or `postgresql://…`: a PostgreSQL database. The store's schema is created if
+///   it does not exist. Call this from a tokio runtime, which the store then keeps using.
+/// - `memory:`: a new in-memory store, which lives until its last clone is dropped.
 ///
-/// Options follow after the `?` of a URL, as `name=value` joined by `&`. Special characters in the URL's path and values are
-/// percent-encoded: `%3F` is a question mark. PostgreSQL takes the options of libpq and `schema`, `pool_size` and `listener`.
-/// SQLite takes these:
+/// Options go in the URL's query string, after the `?`, as `name=value` pairs joined by `&`. Percent-encode special
+/// characters in the path and in values; for example, `%3F` is a question mark. PostgreSQL accepts the libpq
+/// options, plus `schema`, `pool_size` and `listener`. SQLite accepts these:
 ///
 /// | Name | Value |
 /// |---|---|
 /// | `adopt` | `true` adds the store's tables to another program's database, such as your application's |
-/// | `synchronous` | `full` (default): a commit is durable at once. `normal`: a power cut can lose the last commits |
+/// | `synchronous` | `full` (default): commits are durable immediately. `normal`: a power cut can lose the latest commits |
 /// | `readers` | the number of reader threads |
-/// | `busy_timeout_ms` | the longest wait for another process's lock on the file |
-/// | `read_budget_ms` | the longest time of a read |
+/// | `busy_timeout_ms` | how long to wait for another process's lock on the file |
+/// | `read_budget_ms` | the time limit for a read |
 /// | `idle_transaction_ms` | the time after which an idle transaction is rolled back |
 /// | `inotify` | `false` if the file system does not report changes. Default `true` |
 /// | `watch_interval_ms`, `safety_poll_ms` | the intervals at which the store checks for other processes' commits |
 /// | `writer_cache_kib`, `reader_cache_kib` | the sizes of the page caches |
-/// | `wal_limit_bytes` | the size at which the write-ahead log starts again |
-/// | `max_pages` | the largest size of the file, in pages of 4 KiB |
-/// | `mode` | `rwc`, which changes nothing: libraries that create a file only if they are asked to have it in their URLs |
+/// | `wal_limit_bytes` | the size at which the write-ahead log is reset |
+/// | `max_pages` | the maximum file size, in 4 KiB pages |
+/// | `mode` | `rwc`, which has no effect. It is accepted because some libraries need it in the URL to create the file |
 ///
-/// `esker_coord::sqlite::Settings` and `esker_coord::postgres::Options` explain all options and their defaults. To set what a URL
-/// cannot, open the engine with them and pass it to [`Store::new`].
+/// `esker_coord::sqlite::Settings` and `esker_coord::postgres::Options` document all options and their defaults.
+/// For settings that a URL cannot express, open the engine with one of those types and pass it to [`Store::new`].
 ///
 /// Returns [`Error::InvalidOption`] if the URL is malformed, has an unknown option, or names an engine that this build does not
 /// contain.
@@ -40,15 +40,15 @@ pub async fn open(location: &str) -> Result<Store> {
     open_as(location, Opening::Create).await
 }
 
-/// Opens a store in your application's own database, as [`open`] does with `adopt=true`. The tables of the application stay as
-/// they are.
+/// Opens a store in your application's own database, like [`open`] with `adopt=true`. The application's tables are
+/// left unchanged.
 ///
 /// The URL can be the one that your database library uses, such as `sqlite:app.db?mode=rwc` or `postgres://app@localhost/app`.
 pub async fn adopt(location: &str) -> Result<Store> {
     open_as(location, Opening::Adopt).await
 }
 
-/// Opens a store as [`open`] does, but fails if it does not exist.
+/// Like [`open`], but fails if the store does not exist.
 pub async fn open_existing(location: &str) -> Result<Store> {
     open_as(location, Opening::Existing).await
 }

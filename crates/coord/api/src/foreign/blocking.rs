@@ -78,9 +78,10 @@ impl ForeignTransaction for Counter {
 }
 
 impl Store {
-    /// Joins a transaction of a driver that blocks, as [`join_foreign`](Self::join_foreign) joins one of an async driver.
+    /// Like [`join_foreign`](Self::join_foreign), but joins a transaction of a blocking driver.
     ///
-    /// `work` runs on this thread, which waits for it. `run` is as [`ForeignTransaction::run`].
+    /// `work` runs on the current thread, which blocks until it finishes. `run` has the same contract as
+    /// [`ForeignTransaction::run`].
     pub fn join_blocking<T, E: From<Error>>(
         &self,
         database: &'static str,

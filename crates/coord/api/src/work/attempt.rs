@@ -13,7 +13,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::{Effects, Job, JobError, JobHandle, Result};
 
-/// An attempt at a job: the job, which this dereferences to, and the token by which its handler learns that it should stop.
+/// One attempt at running a job. It dereferences to the job, and provides the token that tells the handler to stop.
 pub struct Attempt {
     pub(super) handle: JobHandle,
     /// Made when the handler asks for it.
@@ -31,11 +31,11 @@ impl Attempt {
         }
     }
 
-    /// The token that is cancelled at once when the job is cancelled or its claim is lost (CJ-14).
+    /// Returns a token that is cancelled as soon as the job is cancelled or its claim is lost (CJ-14).
     ///
-    /// A handler that never calls this is dropped at that moment. One that has called it can clean up. It is dropped when its
-    /// claim would have expired. The token is also cancelled when the handler ends or is dropped, so that threads and tasks
-    /// which it has started can follow.
+    /// A handler that never calls this is dropped at that point. A handler that has called it gets time to clean
+    /// up, and is dropped when its claim would have expired. The token is also cancelled when the handler returns
+    /// or is dropped, so that any threads and tasks it started can stop too.
     ///
     /// ```
     /// # use esker_coord_api::{Attempt, JobError};
@@ -53,10 +53,11 @@ impl Attempt {
         self.cancellation.get_or_init(CancellationToken::new)
     }
 
-    /// Acknowledges the job in a transaction of the handler (CJ-11). The handler's rows and events, the jobs that follow and the
-    /// end of this one then commit together, so the job has its effects exactly once.
+    /// Acknowledges the job inside the handler's transaction (CJ-11). The handler's rows, events and follow-up jobs
+    /// then commit together with the acknowledgement, so the job takes effect exactly once.
     ///
-    /// Call it right before the commit, and return `Ok` after it. If the transaction is not committed, the job is tried again.
+    /// Call this right before committing, and return `Ok` afterwards. If the transaction does not commit, the job
+    /// is retried.
     ///
     /// ```
     /// # use esker_coord_api::{Attempt, JobError, Store};
@@ -78,13 +79,15 @@ impl Attempt {
         Ok(())
     }
 
-    /// Leaves the acknowledgement to another program or a stored procedure, and returns the [token](JobHandle::token) for its
-    /// `ack_job` in SQL (CJ-04).
+    /// Delegates the acknowledgement to another program or a stored procedure, and returns the
+    /// [token](JobHandle::token) to pass to `ack_job` in SQL (CJ-04).
     ///
-    /// Return `Ok` if that transaction was committed, and an error otherwise. A job that was not acknowledged is tried again either way.
+    /// Return `Ok` if that program's transaction committed, and an error otherwise. Either way, a job that was not
+    /// acknowledged is retried.
     ///
-    /// From this call on, the worker cannot tell a cancellation from the acknowledgement. The handler goes on, and its result decides whether the
-    /// [`WorkReport`](crate::WorkReport) counts the job as done or lost. `ack_job` refuses a cancelled job.
+    /// After this call, the worker cannot distinguish a cancellation from the acknowledgement. The handler keeps
+    /// running, and its result decides whether the [`WorkReport`](crate::WorkReport) counts the job as done or
+    /// lost. `ack_job` rejects a cancelled job.
     ///
     /// ```
     /// # use esker_coord_api::{Attempt, JobError};
@@ -98,8 +101,8 @@ impl Attempt {
         self.handle.token()
     }
 
-    /// Adds a value to the journal of the job's queue (CJ-15): progress, or the job's result, which
-    /// [`Queue::outcome`](crate::Queue::outcome) returns. Without a journal, nothing is written.
+    /// Appends a value to the queue's journal (CJ-15). Use it for progress, or for the job's result, which
+    /// [`Queue::outcome`](crate::Queue::outcome) returns. If the queue has no journal, nothing is written.
     ///
     /// Returns `false` if the claim has ended, so report a result before the job is acknowledged.
     pub async fn report<T: Serialize + ?Sized>(&self, value: &T) -> Result<bool> {

@@ -4,10 +4,10 @@ use std::{error::Error as StdError, fmt::Display};
 
 use crate::{Error, error::with_sources};
 
-/// The reason for which a handler did not do its job, and the next state of the job.
+/// An error from a handler. It says why the job was not done, and what happens to the job next.
 ///
-/// `?` converts any error into one that retries the job with the usual back-off (CQ-04). A payload that cannot be
-/// decoded is the exception: its job becomes dead, because another attempt would fail too (CQ-10).
+/// `?` converts any error into one that retries the job with the default back-off (CQ-04). The exception is a
+/// payload that cannot be decoded: that job becomes dead, because a retry would fail too (CQ-10).
 #[derive(Debug)]
 pub struct JobError {
     pub(super) text: Option<String>,
@@ -26,9 +26,9 @@ pub(super) enum Fate {
 }
 
 impl JobError {
-    /// Retries the job after the usual back-off.
+    /// Retries the job after the default back-off.
     ///
-    /// The text does not include the error's sources. For an [`Error`], pass its [`report`](Error::report).
+    /// The message does not include the error's sources. For an [`Error`], pass its [`report`](Error::report).
     pub fn retry(error: impl Display) -> Self {
         Self::new(error, Fate::Retry(None))
     }
@@ -39,15 +39,15 @@ impl JobError {
         Self::new(error, Fate::Retry(Some(delay)))
     }
 
-    /// Makes the job dead, because it can never succeed. For an [`Error`], pass its [`report`](Error::report), which
+    /// Fails the job permanently, which makes it dead. For an [`Error`], pass its [`report`](Error::report), which
     /// includes the cause.
     pub fn fail(error: impl Display) -> Self {
         Self::new(error, Fate::Fail)
     }
 
-    /// Gives the job back without counting the attempt.
+    /// Releases the job back to the queue without counting the attempt.
     ///
-    /// The job can be claimed again at once, even by the same worker. To wait for something, use
+    /// The job can be claimed again immediately, even by the same worker. To wait for something, use
     /// [`retry_after`](Self::retry_after).
     pub fn release() -> Self {
         Self {
