@@ -16,8 +16,8 @@ use crate::{Dispatcher, Ended, Observation, Observed};
 /// The changes that may wait for a live query. Beyond that, it asks the store again.
 const CAPACITY: usize = 4096;
 
-/// The result of a query, newest first, which follows the store. The filters keep their limits: when an event leaves a limited
-/// result, the next one moves up.
+/// A query result, newest first, that stays up to date as the store changes. The filters' limits still apply: when
+/// an event is removed from a limited result, the next one moves up.
 ///
 /// ```
 /// # use std::sync::Arc;
@@ -49,14 +49,14 @@ pub struct LiveQuery {
     events: Vec<Arc<Event>>,
 }
 
-/// One change of a live query's events. Indexes are those at the time of the change.
+/// One change to a live query's events. Indexes refer to the list at the time of the change.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Update {
-    /// An event came, and has this index.
+    /// An event was inserted at this index.
     Inserted(usize),
-    /// The event at this index left. A new version of an event is a removal and an insertion.
+    /// The event at this index was removed. A new version of an event is reported as a removal and an insertion.
     Removed(usize),
-    /// Everything may have changed, because there were more changes than could wait.
+    /// The whole list may have changed, because more changes arrived than could be buffered.
     Reset,
 }
 
@@ -79,8 +79,8 @@ impl List {
 }
 
 impl LiveQuery {
-    /// Reads the result, and follows it from then on. The dispatcher observes this store. A search has no live result, since its
-    /// order is not that of time.
+    /// Runs the query and keeps its result up to date. The dispatcher must be observing this store. Searches are
+    /// not supported, because their results are not ordered by time.
     pub async fn open(
         store: Arc<dyn EventStore>,
         dispatcher: &Dispatcher,
@@ -108,8 +108,8 @@ impl LiveQuery {
         &self.events
     }
 
-    /// Waits for the next change, applies it to [`events`](Self::events), and tells what it did. An empty answer means that the
-    /// dispatcher has stopped. A dropped future loses nothing.
+    /// Waits for the next change, applies it to [`events`](Self::events), and returns the updates. An empty result
+    /// means that the dispatcher has stopped. This method is cancel safe: dropping the future loses no updates.
     pub async fn next(&mut self) -> Result<Vec<Update>, Error> {
         loop {
             let mut updates = Vec::new();

@@ -8,10 +8,10 @@ use esker_coord::{
 
 use crate::statement::{answer, statement};
 
-/// Joins transactions of diesel-async.
+/// Lets a store join diesel-async transactions.
 pub trait JoinAsync {
-    /// Joins the transaction that is open on this connection, in the store's database. Its jobs, events and offsets commit with
-    /// the transaction, or not at all.
+    /// Joins the open transaction on this connection, which must be to the store's database. Jobs, events and
+    /// offsets commit atomically with the transaction.
     fn join_async<'t, C: AsyncConnection>(&self, connection: &'t mut C) -> Result<Effects<'t>>;
 }
 
@@ -21,7 +21,7 @@ impl JoinAsync for Store {
     }
 }
 
-/// A connection of diesel-async to SQLite or PostgreSQL.
+/// A diesel-async connection to SQLite or PostgreSQL.
 pub trait AsyncConnection {
     #[doc(hidden)]
     fn join<'t>(&'t mut self, store: &Store) -> Result<Effects<'t>>;

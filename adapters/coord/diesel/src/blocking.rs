@@ -5,10 +5,10 @@ use esker_coord::{Effects, Error, Store, engine::ForeignError};
 
 use crate::statement::{answer, statement};
 
-/// Joins transactions of diesel.
+/// Lets a store join diesel transactions.
 pub trait Join {
-    /// Lets `work` use the transaction that is open on this connection, in the store's database. Its jobs, events and offsets
-    /// commit with the transaction, or not at all. This thread waits for `work`.
+    /// Runs `work` in the open transaction on this connection, which must be to the store's database. Jobs, events
+    /// and offsets commit atomically with the transaction. Blocks the current thread until `work` finishes.
     fn join<C: Connection, T, E: From<Error>>(
         &self,
         connection: &mut C,
@@ -30,7 +30,7 @@ impl Join for Store {
     }
 }
 
-/// A connection of diesel to SQLite or PostgreSQL.
+/// A diesel connection to SQLite or PostgreSQL.
 pub trait Connection {
     #[doc(hidden)]
     const DATABASE: &'static str;

@@ -8,30 +8,30 @@ use esker_nostr::{Event, EventId};
 /// An accepted event with its offset.
 #[derive(Clone)]
 pub struct Accepted {
-    /// Its offset, which is also called its sequence number: offsets increase in commit order and are never reused. An
-    /// ephemeral event has `None`, because it is not stored and never part of a query's result.
+    /// The event's offset, also called its sequence number. Offsets increase in commit order and are never reused.
+    /// This is `None` for an ephemeral event, which is not stored and never appears in a query's result.
     pub offset: Option<i64>,
     /// The event.
     pub event: Arc<Event>,
 }
 
-/// An event that left the store.
+/// An event that was removed from the store.
 #[derive(Debug, Clone)]
 pub struct Removal {
-    /// The offset of this removal, from the counter that also numbers accepted events.
+    /// The offset of this removal. Removals and accepted events share one counter.
     pub offset: i64,
     /// The event's id.
     pub id: EventId,
-    /// The reason.
+    /// Why the event was removed.
     pub reason: Reason,
-    /// The canonical JSON, if this handle removed the event. Nothing is kept of it for others.
+    /// The event's canonical JSON, if this handle removed it. The JSON is not kept for other handles.
     pub event: Option<Bytes>,
 }
 
-/// The reason for which an event left the store.
+/// Why an event was removed from the store.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum Reason {
-    /// A newer version took its address (STORE-W01, W02).
+    /// A newer version replaced it at the same address (STORE-W01, W02).
     Replaced,
     /// A deletion request named it (STORE-D01, D02).
     Deleted,
@@ -52,7 +52,7 @@ impl Reason {
         Self::Erased,
     ];
 
-    /// The reason's name, as stores keep it.
+    /// The reason's name, as it is stored.
     pub fn name(self) -> &'static str {
         match self {
             Self::Replaced => "replaced",
@@ -63,20 +63,22 @@ impl Reason {
         }
     }
 
-    /// The reason with this name.
+    /// Looks up a reason by name.
     pub fn named(name: &str) -> Option<Self> {
         Self::ALL.into_iter().find(|reason| reason.name() == name)
     }
 }
 
-/// One change of a commit. The events that an event removes come before it, in no particular order, so that an observer
-/// never holds two versions of one address. Only a vanish request's may follow in later commits, but before any event that
-/// takes the id or the address of one of them.
+/// One change in a commit.
+///
+/// The removals that an event causes come before that event, in no particular order, so an observer never holds two
+/// versions of one address. Only the removals caused by a vanish request may follow in later commits, and they
+/// still come before any event that reuses the id or address of a removed event.
 #[derive(Clone)]
 pub enum Change {
     /// An event was accepted.
     Accepted(Accepted),
-    /// An event left the store. Each removal is reported once.
+    /// An event was removed from the store. Each removal is reported once.
     Removed(Removal),
 }
 
@@ -89,7 +91,7 @@ impl Change {
         }
     }
 
-    /// The bytes of the event's JSON, as far as the change has it.
+    /// The size of the event's JSON in bytes, if the change carries it.
     pub fn json_bytes(&self) -> usize {
         match self {
             Self::Accepted(accepted) => accepted.event.json().len(),
@@ -98,5 +100,5 @@ impl Change {
     }
 }
 
-/// A function that gets the changes of each commit, in commit order; see [`crate::EventStore::observe`].
+/// A callback that receives the changes of each commit, in commit order; see [`crate::EventStore::observe`].
 pub type Observer = Arc<dyn Fn(&[Change]) + Send + Sync>;

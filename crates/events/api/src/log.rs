@@ -4,9 +4,9 @@ use std::{fmt, str::FromStr};
 
 use crate::{BoxFuture, Change, Error, PageLimits};
 
-/// A position in the change log of one store. Whoever follows the log keeps it, and continues there.
+/// A position in one store's change log. A reader saves it in order to resume from there.
 ///
-/// As text it has one or two offsets: `5f3c8a90b1d2e4f6-1204` or `5f3c8a90b1d2e4f6-1204-9000`.
+/// Its text form has one or two offsets: `5f3c8a90b1d2e4f6-1204` or `5f3c8a90b1d2e4f6-1204-9000`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub struct LogPosition {
     epoch: u64,
@@ -33,28 +33,31 @@ impl LogPosition {
         }
     }
 
-    /// The number of the log. A copy of a store has another one, so that nobody continues there.
+    /// The number that identifies the log. A copy of a store has a different epoch, so readers cannot resume in the
+    /// copy.
     pub fn epoch(&self) -> u64 {
         self.epoch
     }
 
-    /// The offset up to which the changes are known.
+    /// The offset up to which the reader has seen the changes.
     pub fn offset(&self) -> i64 {
         self.offset
     }
 
-    /// The offset after which removals matter. Whoever reads a log from its start never saw the events that were removed
-    /// before, so those removals are left out, and may be forgotten meanwhile.
+    /// The offset after which removals are relevant. A reader that starts at the beginning of a log never saw the
+    /// events that were removed earlier, so those removals are omitted, and the store may drop them in the
+    /// meantime.
     pub fn removals_after(&self) -> i64 {
         self.offset.max(self.began)
     }
 
-    /// True if a consumer that has saved `earlier` may save this position: it is further in the same log, or in another one.
+    /// Returns `true` if a consumer that has saved `earlier` may save this position, because it is later in the
+    /// same log or belongs to a different log.
     pub fn continues(&self, earlier: &Self) -> bool {
         self.epoch != earlier.epoch || self.offset > earlier.offset
     }
 
-    /// The position of a reader that needs no removals before the end of the log.
+    /// Returns this position for a reader that does not need the removals before the end of the log.
     #[must_use]
     pub fn without_removals(self, end: Self) -> Self {
         Self {
@@ -63,7 +66,8 @@ impl LogPosition {
         }
     }
 
-    /// The same position in a copy of the store, whose log has another epoch. It must have been saved before the copy was made.
+    /// Returns the same position in a copy of the store, whose log has a different epoch. The position must have
+    /// been saved before the copy was made.
     #[must_use]
     pub fn in_copy(self, epoch: u64) -> Self {
         Self { epoch, ..self }
@@ -90,7 +94,7 @@ impl fmt::Display for LogPosition {
     }
 }
 
-/// A text that is no [`LogPosition`].
+/// The error for text that is not a valid [`LogPosition`].
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{0:?} is no position in a change log; one looks like 5f3c8a90b1d2e4f6-1204")]
 pub struct NoPosition(String);
@@ -117,37 +121,38 @@ impl FromStr for LogPosition {
     }
 }
 
-/// A part of the change log.
+/// One page of the change log.
 #[derive(Clone)]
 pub enum LogPage {
     /// The next changes.
     Changes {
-        /// They are in order. An event that was removed before it was read is left out, and ephemeral events are never in the
-        /// log.
+        /// The changes, in order. An event that was removed before it was read is omitted, and ephemeral events
+        /// never appear in the log.
         changes: Vec<Change>,
-        /// The position after them.
+        /// The position after these changes.
         next: LogPosition,
         /// True if these were the newest changes.
         is_end: bool,
     },
-    /// Nothing can be read from this position. The reader starts again, with a new copy of what it needs.
+    /// The log cannot be read from this position. The reader must start over with a fresh copy of the data it
+    /// needs.
     StartAgain(Gap),
 }
 
-/// The reason for which a reader of the log has to start again.
+/// Why a reader of the log has to start over.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum Gap {
-    /// The position is older than the removals that the store still knows.
+    /// The position is older than the removals that the store still keeps.
     #[error("the position is older than the change log, which forgets removals after some time")]
     Forgotten,
-    /// The position is of another store, or of the one that this is a copy of.
+    /// The position belongs to another store, or to the store that this one was copied from.
     #[error("the position is of another store, or the store was restored from a copy")]
     OtherLog,
 }
 
 /// The change log of a store (STORE-L01 to L03).
 pub trait ChangeLog: Send + Sync {
-    /// Reads the change log after a position, or from its start (STORE-L02). Of the limits, those for events and bytes count.
+    /// Reads the change log after a position, or from its start (STORE-L02). Only the event and byte limits apply.
     fn changes(
         &self,
         after: Option<LogPosition>,
@@ -160,10 +165,11 @@ pub trait ChangeLog: Send + Sync {
     /// The position that a consumer has saved (STORE-L03).
     fn position_of(&self, consumer: String) -> BoxFuture<'_, Result<Option<LogPosition>, Error>>;
 
-    /// Saves the position of a consumer. Within a log it never goes back: an earlier position changes nothing (STORE-L03).
+    /// Saves a consumer's position. Within a log, the position never moves back: saving an earlier one has no
+    /// effect (STORE-L03).
     fn save(&self, consumer: String, position: LogPosition) -> BoxFuture<'_, Result<(), Error>>;
 
-    /// Forgets a consumer, and tells whether there was one.
+    /// Removes a consumer and returns whether it existed.
     fn forget(&self, consumer: String) -> BoxFuture<'_, Result<bool, Error>>;
 }
 

@@ -1,46 +1,46 @@
 //! The outcome of an offered event (STORE-W09).
 
-/// The outcome of an offered event. It is decided from the stored events, never from a driver's message.
+/// The outcome of inserting an event. It is determined from the stored events, never from a driver's error message.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Outcome {
     /// The event is stored and durable.
     Stored,
     /// The event was accepted and broadcast, and is never stored (STORE-W03).
     Ephemeral,
-    /// The same event is stored already.
+    /// The same event is already stored.
     Duplicate,
-    /// A stored version of the same replaceable or addressable event wins (STORE-W01, W02).
+    /// A stored version of the same replaceable or addressable event takes precedence (STORE-W01, W02).
     Replaced,
-    /// The event is refused for good.
+    /// The event is permanently rejected.
     Rejected(Rejection),
-    /// The store failed, and a retry may succeed. The text says why.
+    /// The store failed, and a retry may succeed. The string gives the cause.
     Failed(String),
 }
 
-/// The reason for refusing an event for good.
+/// Why an event was permanently rejected.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Rejection {
-    /// The event had expired on arrival (STORE-W04).
+    /// The event had already expired when it arrived (STORE-W04).
     Expired,
-    /// A stored deletion request of its owner names it (STORE-D04).
+    /// A stored deletion request from the event's owner names it (STORE-D04).
     Deleted,
-    /// Its owner has vanished (STORE-D07).
+    /// The event's owner has requested to vanish (STORE-D07).
     Vanished,
 }
 
-/// The first event of a group that was not accepted. None of the group was stored (STORE-W13).
+/// The first event in a group that was not accepted. None of the group's events were stored (STORE-W13).
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("none of the events was stored, because of event {index}: {}", outcome.reply().1)]
 pub struct Refused {
-    /// Its place in the group. If the store itself failed, this is the first event.
+    /// The event's index in the group. If the store itself failed, this refers to the first event.
     pub index: usize,
-    /// Its outcome.
+    /// The event's outcome.
     pub outcome: Outcome,
 }
 
 impl Refused {
-    /// Checks the outcomes of a group. A duplicate is stored already, which is as good.
+    /// Checks the outcomes of a group. A duplicate counts as success, because it is already stored.
     pub fn check(outcomes: &[Outcome]) -> Result<(), Self> {
         let is_refused =
             |outcome: &Outcome| !matches!(outcome, Outcome::Stored | Outcome::Ephemeral | Outcome::Duplicate);
@@ -53,7 +53,7 @@ impl Refused {
         }
     }
 
-    /// The failure of the store for a whole group.
+    /// Creates the error for a store failure that affects the whole group.
     pub fn failed(error: &impl ToString) -> Self {
         Self {
             index: 0,
@@ -63,7 +63,8 @@ impl Refused {
 }
 
 impl Outcome {
-    /// The `OK` message of NIP-01: whether the relay has the event, and the text with its standard prefix.
+    /// Returns the fields of the NIP-01 `OK` message: whether the relay has the event, and the text with its
+    /// standard prefix.
     pub fn reply(&self) -> (bool, String) {
         match self {
             Self::Stored | Self::Ephemeral => (true, String::new()),

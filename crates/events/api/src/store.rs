@@ -16,27 +16,27 @@ use crate::{
 /// A boxed future, so that the trait is object safe and needs no runtime.
 pub type BoxFuture<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;
 
-/// The options that every engine takes.
+/// Options common to all engines.
 #[derive(Debug, Clone)]
 pub struct Options {
-    /// The relay URL that vanish requests may name (STORE-D06). Without one, only `ALL_RELAYS` counts.
+    /// The relay URL that vanish requests may name (STORE-D06). Without one, only `ALL_RELAYS` is honoured.
     pub relay_url: Option<String>,
     /// Hides expired events before the sweep removes them (STORE-W05).
     pub hide_expired: bool,
-    /// Lets a kind 5 delete and block events of kind 5 and 62 too (STORE-D05).
+    /// Allows a kind 5 event to also delete and block events of kinds 5 and 62 (STORE-D05).
     pub revocable_deletions: bool,
-    /// The clock of the store.
+    /// The store's clock.
     pub clock: Clock,
-    /// The working time of one query in all, without the pauses between pages (STORE-K05).
+    /// The total time that one query may run, excluding the pauses between pages (STORE-K05).
     pub query_budget: Duration,
-    /// The time for which the change log keeps removals (STORE-L01).
+    /// How long the change log keeps removals (STORE-L01).
     pub removals_kept: Duration,
-    /// The bytes that this process keeps of the events and index rows that queries have read last.
+    /// The size, in bytes, of this process's cache of recently queried events and index rows.
     pub cached_bytes: u64,
 }
 
 impl Options {
-    /// The time before which removals are forgotten at `now`.
+    /// Returns the cutoff at `now`: removals older than this are dropped from the change log.
     pub fn forgets_before(&self, now: i64) -> i64 {
         now.saturating_sub(i64::try_from(self.removals_kept.as_secs()).unwrap_or(i64::MAX))
     }
@@ -56,11 +56,11 @@ impl Default for Options {
     }
 }
 
-/// The reason why the store did not answer. A refused event is an [`Outcome`], not an error.
+/// An error from the store. A refused event is an [`Outcome`], not an error.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum Error {
-    /// A query worked longer than its budget (STORE-K05). The text names the filter.
+    /// A query exceeded its time budget (STORE-K05). The message names the filter.
     #[error("the query took longer than {budget:?}: {filter}")]
     OverBudget {
         /// The query's budget.
@@ -68,19 +68,19 @@ pub enum Error {
         /// The filter, as JSON.
         filter: String,
     },
-    /// A query's cursor was made by another kind of engine.
+    /// A query's cursor was created by a different kind of engine.
     #[error("the query was begun on another kind of store; begin it again")]
     ForeignCursor,
     /// A search has too many words (STORE-S04).
     #[error(transparent)]
     Search(#[from] TooManyWords),
-    /// The other side of a reconciliation sent a message that is not understood.
+    /// The peer in a reconciliation sent a message that could not be understood.
     #[error(transparent)]
     Negentropy(#[from] NegentropyError),
     /// The store was closed.
     #[error("the store is closed")]
     Closed,
-    /// The disk is full. Nothing was written, and reads continue.
+    /// The disk is full. Nothing was written, and reads still work.
     #[error("the disk is full")]
     DiskFull,
     /// The engine failed. The source is the driver's error.
@@ -89,7 +89,7 @@ pub enum Error {
 }
 
 impl Error {
-    /// The error for a query that has used up its budget, with its filters as JSON.
+    /// Creates the error for a query that has exceeded its budget, with its filters as JSON.
     pub fn over_budget(budget: Duration, filters: &[Filter]) -> Self {
         let filters: Vec<_> = filters.iter().map(ToString::to_string).collect();
         Self::OverBudget {
@@ -101,17 +101,20 @@ impl Error {
 
 /// An event store (STORE-*), shared as `Arc<dyn EventStore>`.
 ///
-/// A dropped future undoes nothing: the call is completed, and only its answer is lost. The calls that remove many events
-/// may work in slices, between which others write, and then stop after a slice.
+/// Dropping a future does not cancel the call: it runs to completion, and only its result is lost. The exceptions
+/// are calls that remove many events. These may work in slices, with other writes in between, and then stop after
+/// the current slice.
 pub trait EventStore: Send + Sync + 'static {
-    /// Inserts events in one transaction, each in a savepoint (STORE-W08). Outcomes are in input order. The caller has
-    /// checked the signatures. Calls take effect in the order in which their futures were first polled.
+    /// Inserts events in one transaction, each in its own savepoint (STORE-W08). Outcomes are in input order. The
+    /// caller must have verified the signatures. Calls take effect in the order in which their futures were first
+    /// polled.
     fn insert_batch(&self, events: Vec<Arc<Event>>) -> BoxFuture<'_, Vec<Outcome>>;
 
-    /// Inserts events of which all are stored, or none (STORE-W13). Earlier events count for the later ones, as in a batch.
+    /// Inserts events atomically: either all are stored or none (STORE-W13). As in a batch, each event sees the
+    /// effects of the earlier ones.
     fn insert_together(&self, events: Vec<Arc<Event>>) -> BoxFuture<'_, Result<(), Refused>>;
 
-    /// Inserts one event. Its commit is shared with the other writes that wait (STORE-W11).
+    /// Inserts one event. It shares a commit with any other pending writes (STORE-W11).
     fn insert(&self, event: Arc<Event>) -> BoxFuture<'_, Outcome> {
         Box::pin(async move {
             self.insert_batch(vec![event])
@@ -121,7 +124,7 @@ pub trait EventStore: Send + Sync + 'static {
         })
     }
 
-    /// Tells for each id whether it is stored, in input order. Relays ask before they verify a signature.
+    /// Returns whether each id is stored, in input order. Relays call this before verifying a signature.
     fn contains(&self, ids: Vec<EventId>) -> BoxFuture<'_, Result<Vec<bool>, Error>>;
 
     /// Reads one page of a query's result. The page contains the query for the next one (STORE-F07, F08).
@@ -141,65 +144,68 @@ pub trait EventStore: Send + Sync + 'static {
         })
     }
 
-    /// Counts the events that the query would return, limits included, each once (STORE-C01).
+    /// Counts the distinct events that the query would return, respecting limits (STORE-C01).
     fn count(&self, filters: Filters) -> BoxFuture<'_, Result<u64, Error>>;
 
-    /// Counts a part of a query's result, in about the time of [`PageLimits`](crate::PageLimits), so that long counts take
-    /// turns with other queries. The query that continues counts the rest; it is `None` at the end.
+    /// Counts part of a query's result, within roughly the time set by [`PageLimits`](crate::PageLimits), so that a
+    /// long count yields to other queries. The returned query counts the rest, and is `None` at the end.
     fn count_page(&self, query: Query) -> BoxFuture<'_, Result<(u64, Option<Query>), Error>> {
         Box::pin(async move { Ok((self.count(query.filters).await?, None)) })
     }
 
-    /// The number of queries that the store answers at the same time. Others wait in the order in which they came.
+    /// The number of queries that the store runs concurrently. Further queries wait in arrival order.
     fn readers(&self) -> usize {
         std::thread::available_parallelism().map_or(2, std::num::NonZero::get)
     }
 
-    /// The positions of the events that the query would return, newest first, at most `max + 1` (STORE-N01).
+    /// Returns the positions of up to `max + 1` events that the query would return, newest first (STORE-N01).
     fn snapshot(&self, filters: Filters, max: usize) -> BoxFuture<'_, Result<Vec<Position>, Error>>;
 
-    /// Answers a message of a reconciliation that covers all events, or those of a range of time (STORE-N02).
+    /// Answers one message of a reconciliation that covers all events, or all events in a time range (STORE-N02).
     fn reconcile(&self, step: Reconcile) -> BoxFuture<'_, Result<Answer, Error>> {
         Box::pin(async move { step.with_all_positions(self).await })
     }
 
-    /// Removes the events that the filters match, limits included, and gives their number (STORE-D08). Hidden events
-    /// are removed too, but none that is accepted after the call began. A filter without a condition removes nothing
-    /// (STORE-F10, see [`Query::may_delete`]). A removed event can be stored again.
+    /// Removes the events that match the filters, respecting limits, and returns how many were removed (STORE-D08).
+    /// Hidden events are removed too, but events accepted after the call began are not. A filter without conditions
+    /// removes nothing (STORE-F10, see [`Query::may_delete`]). A removed event can be stored again.
     fn delete(&self, filters: Filters) -> BoxFuture<'_, Result<u64, Error>>;
 
-    /// Removes the events that have expired by now, and gives their number (STORE-W05). The change log forgets removals
-    /// that are older than [`Options::removals_kept`].
+    /// Removes expired events and returns how many were removed (STORE-W05). Also drops removals older than
+    /// [`Options::removals_kept`] from the change log.
     fn delete_expired(&self) -> BoxFuture<'_, Result<u64, Error>>;
 
-    /// Resolves when nothing is left of the events that were removed by vanish requests before the call (STORE-D07). An
-    /// engine may remove their rows in the background. Programs call this to await the last
-    /// [`Change::Removed`](crate::Change::Removed), or exact [`stats`](Self::stats).
+    /// Resolves once the events removed by earlier vanish requests are completely gone (STORE-D07). An engine may
+    /// delete their rows in the background. Call this to wait for the last
+    /// [`Change::Removed`](crate::Change::Removed), or for exact [`stats`](Self::stats).
     fn finish_removals(&self) -> BoxFuture<'_, Result<(), Error>> {
         Box::pin(async { Ok(()) })
     }
 
-    /// The authors who have a stored event other than a gift wrap but no kind 10002, in key order (STORE-K03). Hidden
-    /// events count.
+    /// Returns the authors who have a stored event other than a gift wrap but no kind 10002 event, in key order
+    /// (STORE-K03). Hidden events are included.
     fn authors_missing_outbox(&self) -> BoxFuture<'_, Result<Vec<PublicKey>, Error>>;
 
-    /// Figures of all stored events, hidden or not, cheap enough for a dashboard (STORE-K01). Vanished events may count
-    /// until their rows are removed (see [`finish_removals`](Self::finish_removals)).
+    /// Returns statistics for all stored events, including hidden ones. This is cheap enough for a dashboard
+    /// (STORE-K01). Vanished events may be counted until their rows are deleted (see
+    /// [`finish_removals`](Self::finish_removals)).
     fn stats(&self) -> BoxFuture<'_, Result<Stats, Error>>;
 
-    /// Fails if events cannot be stored now, for example on a full disk. It is cheap, and normally writes nothing.
+    /// Fails if events cannot currently be stored, for example because the disk is full. It is cheap, and normally
+    /// writes nothing.
     fn check_writable(&self) -> BoxFuture<'_, Result<(), Error>> {
         Box::pin(async { Ok(()) })
     }
 
-    /// Compares everything that the store keeps beside its events with them, and reports the disagreements (STORE-K06). It
-    /// works in slices, while others write. Events that are accepted after it began are left out.
+    /// Verifies the store's indexes and other derived data against its events, and reports any inconsistencies
+    /// (STORE-K06). It works in slices, so other writes continue. Events accepted after the check began are
+    /// skipped.
     fn check<'c>(&'c self, _check: Check, _report: Reporter<'c>) -> BoxFuture<'c, Result<(), Error>> {
         Box::pin(async { Ok(()) })
     }
 
-    /// Gives the space of removed events back to the disk, while others read and write (STORE-K07). `report` gets the number of steps
-    /// that are done, and that of all. Returns the bytes on disk before and after.
+    /// Reclaims the disk space of removed events, while reads and writes continue (STORE-K07). `report` receives
+    /// the number of completed steps and the total. Returns the size on disk before and after, in bytes.
     fn compact<'c>(
         &'c self,
         _report: &'c mut (dyn FnMut(u64, u64) + Send),
@@ -207,33 +213,36 @@ pub trait EventStore: Send + Sync + 'static {
         Box::pin(async { Ok((0, 0)) })
     }
 
-    /// Calls `observer` after each commit with its changes, in commit order, one call at a time. The writer waits for
-    /// it, so it must be quick. Commits of other processes on the same store are told too, in the same order (LIVE-13).
+    /// Calls `observer` with the changes of each commit, in commit order, one call at a time. It blocks the writer,
+    /// so it must be fast. Commits by other processes on the same store are reported too, in the same order
+    /// (LIVE-13).
     fn observe(&self, observer: Observer);
 
-    /// The change log: everything that was accepted and removed, for readers that continue where they were (STORE-L01).
+    /// Returns the change log, which records every accepted and removed event so that readers can resume where they
+    /// left off (STORE-L01).
     fn log(&self) -> &dyn ChangeLog;
 
-    /// True if the store answers filters with a `search` (NIP-50). Otherwise they match nothing (STORE-S05).
+    /// Returns `true` if the store supports filters with a `search` (NIP-50). Otherwise such filters match nothing
+    /// (STORE-S05).
     fn has_search(&self) -> bool {
         false
     }
 
-    /// Closes the store after completing, reporting and answering all earlier calls. Later calls give
-    /// [`Error::Closed`].
+    /// Closes the store once all earlier calls have completed, been reported and returned their results. Later
+    /// calls return [`Error::Closed`].
     fn close(&self) -> BoxFuture<'_, ()>;
 }
 
-/// The figures of a store.
+/// Statistics for a store.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Stats {
     /// The number of stored events.
     pub events: u64,
-    /// Bytes of their canonical JSON.
+    /// The total size of their canonical JSON, in bytes.
     pub json_bytes: u64,
     /// The number of bytes on disk, if the store has a file.
     pub disk_bytes: u64,
-    /// The figures of each kind, in kind order.
+    /// Statistics for each kind, in kind order.
     pub kinds: Vec<KindStats>,
     /// `created_at` of the oldest event.
     pub oldest: Option<i64>,
@@ -241,13 +250,13 @@ pub struct Stats {
     pub newest: Option<i64>,
 }
 
-/// The figures of one kind.
+/// Statistics for one kind.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct KindStats {
     /// The kind.
     pub kind: u16,
     /// The number of stored events.
     pub events: u64,
-    /// Bytes of their canonical JSON.
+    /// The total size of their canonical JSON, in bytes.
     pub json_bytes: u64,
 }

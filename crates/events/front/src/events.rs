@@ -7,29 +7,29 @@ use esker_events_api::{Error as StoreError, EventStore, Filters, Outcome, Refuse
 use esker_live::{Dispatcher, LiveQuery};
 use esker_nostr::{Event, EventError, Filter};
 
-/// The reason for which a call failed.
+/// An error from an operation on the event store.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum Error {
-    /// The event is malformed, or its signature is wrong.
+    /// The event is malformed, or its signature is invalid.
     #[error("the event is invalid: {0}")]
     Invalid(#[from] EventError),
-    /// An event of a group was refused, so none was stored.
+    /// One event in a group was refused, so none of them were stored.
     #[error(transparent)]
     Refused(#[from] Refused),
     /// The store failed.
     #[error(transparent)]
     Store(#[from] StoreError),
-    /// The synchronisation with a relay ended early. The events that have arrived are stored.
+    /// Synchronisation with a relay ended early. The events received so far are stored.
     #[cfg(feature = "sync")]
     #[error(transparent)]
     Sync(#[from] esker_events_sync::Error),
-    /// There is no store of this kind.
+    /// The URL's scheme is not supported.
     #[error("there is no store on `{0}`; name a path, `memory:` or `postgres://…`")]
     Url(String),
 }
 
-/// The events of an app. Clones share the store.
+/// A handle to an app's event store. Clones share the same store.
 #[derive(Clone)]
 pub struct Events {
     store: Arc<dyn EventStore>,
@@ -37,7 +37,7 @@ pub struct Events {
 }
 
 impl Events {
-    /// Puts the handle on a store that is open already.
+    /// Creates a handle to a store that is already open.
     pub fn on(store: Arc<dyn EventStore>) -> Result<Self, Error> {
         let options = esker_live::Options {
             search: store.has_search(),
@@ -51,25 +51,26 @@ impl Events {
         })
     }
 
-    /// Checks the signature of an event and stores it. The outcome tells whether the store has it now, and why not otherwise.
+    /// Verifies an event's signature and stores the event. The outcome says whether it was stored and, if not, why.
     pub async fn insert(&self, event: Event) -> Result<Outcome, Error> {
         event.verify()?;
         Ok(self.store.insert(Arc::new(event)).await)
     }
 
-    /// Reads an event from its JSON, checks its id and signature, and stores it.
+    /// Parses an event from JSON, verifies its id and signature, and stores it.
     pub async fn insert_json(&self, json: impl AsRef<[u8]>) -> Result<Outcome, Error> {
         self.insert(Event::parse(json.as_ref())?).await
     }
 
-    /// Stores all of these events or none, after checking their signatures.
+    /// Verifies the events' signatures, then stores either all of the events or none.
     pub async fn insert_together(&self, events: impl IntoIterator<Item = Event>) -> Result<(), Error> {
         let events: Vec<_> = events.into_iter().map(Arc::new).collect();
         events.iter().try_for_each(|event| event.verify())?;
         Ok(self.store.insert_together(events).await?)
     }
 
-    /// The events that match any of the filters, newest first, or the most relevant first if all of them search.
+    /// Returns the events that match any of the filters, newest first. If every filter has a search, the most
+    /// relevant come first.
     pub async fn query(&self, filters: impl IntoIterator<Item = Filter>) -> Result<Vec<Event>, Error> {
         let events = self.query_json(filters).await?;
         let parsed = events
@@ -79,30 +80,31 @@ impl Events {
         Ok(parsed.map_err(|error| StoreError::Engine(Box::new(error)))?)
     }
 
-    /// As [`query`](Self::query), with the JSON of each event as it is stored.
+    /// Like [`query`](Self::query), but returns each event's JSON as it is stored.
     pub async fn query_json(&self, filters: impl IntoIterator<Item = Filter>) -> Result<Vec<Bytes>, Error> {
         Ok(self.store.query(filters.into_iter().collect()).await?)
     }
 
-    /// The number of events that match any of the filters.
+    /// Counts the events that match any of the filters.
     pub async fn count(&self, filters: impl IntoIterator<Item = Filter>) -> Result<u64, Error> {
         Ok(self.store.count(filters.into_iter().collect()).await?)
     }
 
-    /// Deletes the events that match any of the filters, and gives their number. A filter without a condition deletes nothing. This is
-    /// no request to others: the events may be stored again.
+    /// Deletes the events that match any of the filters, and returns how many were deleted. A filter without
+    /// conditions deletes nothing. This is a local deletion, not a deletion request, so the events can be stored
+    /// again.
     pub async fn delete(&self, filters: impl IntoIterator<Item = Filter>) -> Result<u64, Error> {
         Ok(self.store.delete(filters.into_iter().collect()).await?)
     }
 
-    /// A sorted list of events that stays up to date, whoever changes the store.
+    /// Returns a sorted list of events that stays up to date, no matter which process changes the store.
     pub async fn live(&self, filters: impl IntoIterator<Item = Filter>) -> Result<LiveQuery, Error> {
         let filters: Filters = filters.into_iter().collect();
         Ok(LiveQuery::open(Arc::clone(&self.store), &self.dispatcher, filters).await?)
     }
 
-    /// Compares the events of each filter with a relay, and transfers those that only one side has (NIP-77). Without a filter it
-    /// compares all events.
+    /// Compares the events that match each filter with those on a relay, and transfers the events that only one
+    /// side has (NIP-77). With no filters, it compares all events.
     #[cfg(feature = "sync")]
     pub async fn sync(
         &self,
@@ -124,12 +126,12 @@ impl Events {
         Ok(sync.figures().clone())
     }
 
-    /// The store, with everything else that it can do: queries in pages, the change log, reconciliation with others.
+    /// Returns the underlying store, which also offers paged queries, the change log and reconciliation.
     pub fn store(&self) -> &Arc<dyn EventStore> {
         &self.store
     }
 
-    /// Completes all earlier calls and closes the store. Later calls fail.
+    /// Waits for all earlier calls to complete, then closes the store. Later calls fail.
     pub async fn close(&self) {
         self.store.close().await;
     }
