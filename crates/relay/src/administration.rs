@@ -34,7 +34,7 @@ use crate::{
     text::excerpt,
 };
 
-/// The name of the stream with all changes.
+/// The name of the stream that records all changes to the relay's settings.
 pub const STREAM: &str = "relay.settings";
 
 /// The consumer that has removed the events of denied authors.

@@ -11,7 +11,7 @@ use esker_nostr::{PublicKey, RelayMessage, SortedList, hex};
 /// The most keys that a connection can authenticate.
 pub(crate) const KEYS_MAX: usize = 64;
 
-/// The peer of one connection. Its session, its offers and its queries share it.
+/// The peer of one connection, shared by its session, its incoming events and its queries.
 #[derive(Debug)]
 pub struct Client {
     address: IpAddr,
@@ -37,7 +37,7 @@ impl Client {
         self.address
     }
 
-    /// The keys that the client has proven to hold (NIP-42).
+    /// The keys that the client has authenticated with (NIP-42).
     pub fn keys(&self) -> SortedList<PublicKey> {
         self.keys.read().unwrap_or_else(PoisonError::into_inner).clone()
     }

@@ -7,59 +7,59 @@ use std::{
 
 use esker_db_api::Counter;
 
-/// The reason for which an event was refused.
+/// Why an event was refused.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[repr(usize)]
 pub enum Refusal {
-    /// It is not an event, or its id is not its hash.
+    /// The event is malformed, or its id does not match its hash.
     Malformed,
-    /// Its signature is wrong.
+    /// The signature is invalid.
     Signature,
-    /// It is too long.
+    /// The event is too large.
     Size,
-    /// It has too many tags.
+    /// The event has too many tags.
     Tags,
-    /// Its `created_at` is too far in the future.
+    /// The event's `created_at` is too far in the future.
     Future,
-    /// It is of a kind that is never stored.
+    /// The event's kind is never stored.
     Kind,
-    /// It is protected, or a repost of a protected event (NIP-70).
+    /// The event is protected, or is a repost of a protected event (NIP-70).
     Protected,
-    /// It is a request to vanish that the relay could not honour (NIP-62).
+    /// The event is a request to vanish that the relay could not honour (NIP-62).
     Vanish,
-    /// It had expired on arrival.
+    /// The event had already expired when it arrived.
     Expired,
-    /// Its owner deleted it.
+    /// The event's owner deleted it.
     Deleted,
-    /// Its owner has vanished.
+    /// The event's owner has requested to vanish.
     Vanished,
-    /// A policy of the program that embeds the relay refused it.
+    /// A policy added by the embedding program refused the event.
     Policy,
-    /// Its sender has not authenticated (NIP-42).
+    /// The sender has not authenticated (NIP-42).
     Unauthenticated,
-    /// It has too little proof of work (NIP-13).
+    /// The event has too little proof of work (NIP-13).
     ProofOfWork,
-    /// A list, a group or an operator excludes its kind.
+    /// A list, a group or an operator excludes the event's kind.
     DeniedKind,
-    /// An operator has banned it.
+    /// An operator has banned the event.
     DeniedEvent,
-    /// Its author may not write.
+    /// The author is not allowed to write.
     DeniedAuthor,
-    /// Its content has a denied word.
+    /// The content contains a denied word.
     DeniedWord,
-    /// Its `created_at` is too far in the past.
+    /// The event's `created_at` is too far in the past.
     Age,
-    /// It is older than such events are kept.
+    /// The event is older than its retention period.
     Retention,
-    /// Too many events have come from its address.
+    /// The sender's IP address has exceeded its rate limit.
     AddressRate,
-    /// Its author has sent too many events.
+    /// The author has exceeded their rate limit.
     AuthorRate,
-    /// A plugin refused it, or did not answer.
+    /// A plugin refused the event, or did not answer.
     Plugin,
-    /// A policy refused it, and the client is told that it was accepted.
+    /// A policy refused the event, but the client is told that it was accepted.
     Hidden,
-    /// The store refused it for another reason.
+    /// The store refused the event for another reason.
     Other,
 }
 
@@ -129,51 +129,51 @@ impl Refusal {
 #[derive(Debug, Default)]
 #[non_exhaustive]
 pub struct Counters {
-    /// Connections that are open now, HTTP and WebSocket.
+    /// Currently open connections, both HTTP and WebSocket.
     pub connections_open: Counter,
     /// Connections that were accepted.
     pub connections: Counter,
-    /// Connections refused because of the limit on all connections.
+    /// Connections refused because of the total connection limit.
     pub connections_over_total: Counter,
-    /// Connections refused because of the limit per address.
+    /// Connections refused because of the per-address limit.
     pub connections_over_ip: Counter,
-    /// Connections refused because the system could not accept them. The usual reason is a lack of file descriptors.
+    /// Connections that the operating system could not accept, usually because it ran out of file descriptors.
     pub accept_errors: Counter,
-    /// WebSocket connections that are open now.
+    /// Currently open WebSocket connections.
     pub sessions_open: Counter,
     /// Messages from clients.
     pub messages: Counter,
     /// Messages that were malformed or refused as a whole.
     pub messages_refused: Counter,
-    /// Connections ended because the client broke the protocol or sent too long a message.
+    /// Connections closed because the client violated the protocol or sent an oversized message.
     pub violations: Counter,
-    /// Connections ended because the client read nothing for too long.
+    /// Connections closed because the client stopped reading for too long.
     pub stalled: Counter,
-    /// Connections ended because all together held too much memory, and these the most.
+    /// Connections closed because they used the most memory when the memory budget was exceeded.
     pub over_memory: Counter,
-    /// Connections ended because the client was silent for too long.
+    /// Connections closed because the client was idle for too long.
     pub idle: Counter,
     /// Frames sent, including pings and pongs.
     pub frames_sent: Counter,
-    /// Events offered.
+    /// Events received.
     pub events: Counter,
     /// Events stored.
     pub events_stored: Counter,
     /// Ephemeral events accepted.
     pub events_ephemeral: Counter,
-    /// Events that were stored already.
+    /// Events that were already stored.
     pub events_duplicate: Counter,
-    /// Events that lost to a newer version.
+    /// Events that were not stored because a newer version exists.
     pub events_replaced: Counter,
     /// Events that the store failed to insert.
     pub events_failed: Counter,
     /// Signatures checked.
     pub verifications: Counter,
-    /// Subscriptions that are open now.
+    /// Currently open subscriptions.
     pub subscriptions_open: Counter,
     /// REQs answered or being answered.
     pub queries: Counter,
-    /// Pages read for them.
+    /// Pages read for REQs.
     pub pages: Counter,
     /// COUNTs answered or being answered.
     pub counts: Counter,

@@ -2,16 +2,16 @@
 
 use std::{io, net::SocketAddr};
 
-/// An error that stops a relay from starting. Once it runs, only its shutdown ends it.
+/// An error that prevents a relay from starting. Once started, a relay runs until it is shut down.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum Error {
-    /// The address cannot be listened on.
+    /// The relay cannot listen on the address.
     #[error("cannot listen on {address}: {source}")]
     Listen {
         /// The address.
         address: SocketAddr,
-        /// The system's reason.
+        /// The error from the operating system.
         source: io::Error,
     },
     /// A limit is too small for a relay to work.
@@ -19,16 +19,16 @@ pub enum Error {
     Limit {
         /// The name of the limit.
         name: &'static str,
-        /// The smallest value that it may have.
+        /// The minimum value.
         least: u64,
     },
-    /// Several relays need a host name each.
+    /// Each relay on a shared server needs its own host name.
     #[error("a relay beside others needs a URL with a host of its own, and this has {url:?}")]
     Host {
         /// The relay's URL.
         url: String,
     },
-    /// The system refused to start a thread.
+    /// The operating system could not start a thread.
     #[error("cannot start a thread: {0}")]
     Thread(#[source] io::Error),
 }

@@ -22,25 +22,25 @@ const AUTHORS_MAX: usize = 1_000_000;
 /// A group of authors.
 #[derive(Debug, Clone, Default)]
 pub struct Group {
-    /// The name, by which rules mean it.
+    /// The name that rules use to refer to the group.
     pub name: String,
-    /// Authors who belong to it.
+    /// The group's members.
     pub authors: SortedList<PublicKey>,
-    /// Authors who belong to it with their contacts, as their lists in the store say.
+    /// Authors who are members together with the people they follow, according to their follow lists in the store.
     pub follows_of: SortedList<PublicKey>,
-    /// The number of follows that may lead from these to an author.
+    /// The maximum number of hops in the follow graph from these authors to a member.
     pub steps: usize,
-    /// True if its authors may write, and false if not. `None` leaves that to the lists.
+    /// Whether members may write. `None` defers to the lists.
     pub writes: Option<bool>,
-    /// The events per minute that each of its authors may send, if it is not the usual number.
+    /// Overrides the number of events that each member may send per minute.
     pub events_per_minute: Option<u32>,
-    /// The bytes that an event of theirs may have, if it is not the usual number.
+    /// Overrides the maximum size of a member's events, in bytes.
     pub event_bytes: Option<usize>,
-    /// The kinds that they may send, or empty to leave that to the lists.
+    /// The kinds that members may send. Empty defers to the lists.
     pub kinds: SortedList<u16>,
-    /// The subscriptions that a client may have open if it has authenticated one of their keys, if it is not the usual number.
+    /// Overrides the maximum number of open subscriptions for a client that has authenticated as a member.
     pub subscriptions: Option<usize>,
-    /// The largest `limit` of its filters, if it is not the usual number.
+    /// Overrides the maximum `limit` of such a client's filters.
     pub limit_max: Option<u64>,
 }
 

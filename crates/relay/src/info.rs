@@ -13,7 +13,7 @@ use crate::{Demands, Limits};
 /// none.
 const HOMEPAGE: &str = env!("CARGO_PKG_HOMEPAGE");
 
-/// The operator's description of the relay. The document leaves out empty fields.
+/// The operator's description of the relay. Empty fields are omitted from the information document.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct Info {
@@ -21,17 +21,17 @@ pub struct Info {
     pub name: String,
     /// The relay's purpose.
     pub description: String,
-    /// The relay's public URL, the same as the store's
-    /// [`relay_url`](esker_events_api::Options::relay_url). Clients connect at its path only, by default at `/`. Without a
-    /// URL, a request to vanish must name `ALL_RELAYS`.
+    /// The relay's public URL, the same as the store's [`relay_url`](esker_events_api::Options::relay_url). Clients
+    /// can connect only at its path, which defaults to `/`. Without a URL, a request to vanish must name
+    /// `ALL_RELAYS`.
     pub url: String,
     /// Other URLs at which clients reach the relay.
     pub other_urls: Vec<String>,
-    /// The URL of a square picture.
+    /// The URL of a square icon.
     pub icon: String,
-    /// The URL of a wide picture.
+    /// The URL of a wide banner image.
     pub banner: String,
-    /// The colour of links and buttons on the relay's pages, as `#rrggbb`. Without one, it is green.
+    /// The colour of links and buttons on the relay's pages, as `#rrggbb`. The default is green.
     pub color: String,
     /// The operator's public key in hexadecimal.
     pub pubkey: String,

@@ -13,87 +13,90 @@ const REQUEST_HEAD_MIN: u64 = 8 << 10;
 const MEMORY_MIN: u64 = 64 << 20;
 const MEMORY_MAX: u64 = 512 << 20;
 
-/// The limits of a relay. Reaching one has a defined, counted outcome.
+/// A relay's limits. Reaching a limit has a defined outcome, and is counted.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct Limits {
-    /// Open connections. Further ones are refused with HTTP status 503. Default 20,000.
+    /// Maximum number of open connections. Further connections are refused with HTTP status 503. Default 20,000.
     pub connections: u32,
-    /// Open connections from one IP address, or from one IPv6 network of 64 bits. Further ones are refused with status
-    /// 429. Connections from this machine do not count, since they come from a proxy. Behind a proxy on another machine,
-    /// all connections have the proxy's address. Default 500.
+    /// Maximum number of open connections from one IP address or one IPv6 /64 network. Further connections are
+    /// refused with status 429. Loopback connections are exempt, since they come from a proxy. Behind a trusted
+    /// proxy, connections count against the client's address; behind any other proxy on another machine, they all
+    /// share the proxy's address. Default 500.
     pub connections_per_ip: u32,
-    /// Bytes of memory that all connections may hold together: incomplete messages, filters, and events and answers
-    /// that wait. Above it, the connections that hold the most are closed. 0 means an eighth of the memory of the
-    /// machine or container, but at least 64 MiB and at most 512 MiB. Default 0.
+    /// Memory budget for all connections together, in bytes. It covers incomplete messages, filters, and queued
+    /// events and responses. When it is exceeded, the connections that use the most memory are closed. 0 means an
+    /// eighth of the machine's or container's memory, but at least 64 MiB and at most 512 MiB. Default 0.
     pub memory_bytes: usize,
-    /// Bytes of one message from a client, both on the wire and inflated. A longer message ends the connection with
-    /// close code 1009 before it is read. Default 1 MiB.
+    /// Maximum size of a client message in bytes, both on the wire and after decompression. A larger message is not
+    /// read, and closes the connection with code 1009. Default 1 MiB.
     pub message_bytes: usize,
-    /// Bytes of one event as the client sent it. Default 512 KiB.
+    /// Maximum size of an event as the client sent it, in bytes. Default 512 KiB.
     pub event_bytes: usize,
-    /// Tags of one event. Default 10,000.
+    /// Maximum number of tags in an event. Default 10,000.
     pub event_tags: usize,
-    /// Seconds that an event's `created_at` may be ahead of the relay's clock. Default 900.
+    /// How far an event's `created_at` may be ahead of the relay's clock, in seconds. Default 900.
     pub created_at_ahead_secs: u32,
-    /// Open subscriptions of one connection. Default 300.
+    /// Maximum number of open subscriptions per connection. Default 300.
     pub subscriptions: usize,
-    /// COUNTs of one connection that wait for their answer. Default 20.
+    /// Maximum number of pending COUNTs per connection. Default 20.
     pub counts: usize,
-    /// Open reconciliations of a connection (NIP-77). Default 20.
+    /// Maximum number of open reconciliations per connection (NIP-77). Default 20.
     pub reconciliations: usize,
-    /// Events that all reconciliations of a connection keep in memory together, 40 bytes each. Only those with other conditions
-    /// than `since` and `until` keep any. Default 1,000,000.
+    /// Maximum number of events that a connection's reconciliations keep in memory in total, at 40 bytes each. Only
+    /// reconciliations with conditions other than `since` and `until` keep any. Default 1,000,000.
     pub reconciliation_events: usize,
-    /// Filters of one REQ or COUNT. Default 100.
+    /// Maximum number of filters in a REQ or COUNT. Default 100.
     pub filters: usize,
-    /// Values in all filters of one REQ or COUNT together. Default 20,000.
+    /// Maximum number of values across all filters of a REQ or COUNT. Default 20,000.
     pub filter_values: usize,
-    /// The largest `limit` of a filter in a REQ. Larger ones are reduced to it. Default 5,000.
+    /// Maximum `limit` of a filter in a REQ. Larger values are clamped to it. Default 5,000.
     pub limit_max: u64,
-    /// The `limit` of a filter in a REQ that has none. A COUNT without a `limit` counts everything. Default 500.
+    /// The `limit` for a REQ filter that does not set one. A COUNT without a `limit` counts everything. Default
+    /// 500.
     pub limit_default: u64,
-    /// Events that a REQ with one filter may get beyond its `limit`, so that the last second is complete and a client that
-    /// continues with `until` misses nothing (NIP-67). A `limit` of 1 is always kept. With 0 every `limit` is kept; a
-    /// few clients disconnect from relays that send more. Default 500.
+    /// How many events beyond its `limit` a single-filter REQ may receive. The extra events complete the last
+    /// second, so that a client that pages with `until` misses nothing (NIP-67). A `limit` of 1 is never exceeded.
+    /// Set this to 0 to enforce every `limit` exactly; a few clients disconnect from relays that send more. Default
+    /// 500.
     pub limit_extra: u64,
-    /// Memory for the filters of one connection's open subscriptions, in bytes. Default 4 MiB.
+    /// Maximum memory for the filters of a connection's open subscriptions, in bytes. Default 4 MiB.
     pub subscription_bytes: usize,
-    /// Events of one connection that wait for their OK. At this number the relay stops reading from the connection.
-    /// Default 1,000.
+    /// Maximum number of events awaiting their OK, per connection. At this limit, the relay stops reading from the
+    /// connection. Default 1,000.
     pub pending_events: u32,
-    /// Bytes of all events that wait for their OK, on all connections together. At this size the relay stops reading
-    /// events. An event counts as at least 1 KiB. Default 64 MiB.
+    /// Maximum total size of the events awaiting their OK across all connections, in bytes. At this limit, the
+    /// relay stops reading events. An event counts as at least 1 KiB. Default 64 MiB.
     pub intake_bytes: u32,
-    /// Threads that check signatures. 0 means one per core. Default 0.
+    /// Number of threads that verify signatures. 0 means one per core. Default 0.
     pub verify_threads: usize,
-    /// Milliseconds that a query may work before other queries get their turn. Default 10.
+    /// How long a query may run before it yields to other queries, in milliseconds. Default 10.
     pub query_slice_ms: u64,
-    /// Bytes that wait to be sent to one connection. Default 4 MiB.
+    /// Maximum number of bytes queued for sending to one connection. Default 4 MiB.
     pub outbound_bytes: usize,
-    /// Frames that wait to be sent to one connection. Default 20,000.
+    /// Maximum number of frames queued for sending to one connection. Default 20,000.
     pub outbound_frames: usize,
-    /// Milliseconds after which a client is disconnected if it reads less than 32 KiB of the data that waits for it.
-    /// Default 30,000.
+    /// A client is disconnected if it reads less than 32 KiB of its queued data in this many milliseconds. Default
+    /// 30,000.
     pub stall_timeout_ms: u64,
-    /// Milliseconds in which a client must complete a message that it has begun to send. Default 60,000.
+    /// How long a client has to finish sending a message once it has started, in milliseconds. Default 60,000.
     pub message_timeout_ms: u64,
     /// Milliseconds of silence after which a client is pinged. Default 50,000.
     pub ping_interval_ms: u64,
     /// Milliseconds of silence after which a client is disconnected. Default 120,000.
     pub idle_timeout_ms: u64,
-    /// Milliseconds in which a client must send the head of an HTTP request, and again to receive the answer. Default
-    /// 10,000.
+    /// How long a client has to send the head of an HTTP request, and again to receive the response, in
+    /// milliseconds. Default 10,000.
     pub request_timeout_ms: u64,
-    /// Milliseconds in which a client must answer the relay's close frame. Default 2,000.
+    /// How long a client has to answer the relay's close frame, in milliseconds. Default 2,000.
     pub close_timeout_ms: u64,
-    /// Milliseconds in which connections must end when the relay shuts down. Default 9,000.
+    /// How long connections have to finish when the relay shuts down, in milliseconds. Default 9,000.
     pub drain_timeout_ms: u64,
-    /// Bytes of the head of an HTTP request, at least 8 KiB. Default 16 KiB.
+    /// Maximum size of the head of an HTTP request, in bytes. Must be at least 8 KiB. Default 16 KiB.
     pub request_head_bytes: usize,
-    /// The smallest message, in bytes, that is compressed for clients that offer it. Default 512.
+    /// Minimum size, in bytes, at which a message is compressed for clients that support compression. Default 512.
     pub deflate_from_bytes: usize,
-    /// Seconds between two removals of expired events (NIP-40). Default 60.
+    /// The interval between sweeps for expired events, in seconds (NIP-40). Default 60.
     pub expiry_sweep_secs: u64,
 }
 

@@ -12,14 +12,14 @@ use crate::Error;
 /// Connections that the kernel may hold until they are accepted.
 const BACKLOG: i32 = 1024;
 
-/// Listens on an address on which nobody else listens. Port 0 takes a free port. From then on, other processes of the same
-/// user may [join](listen_beside).
+/// Listens on an address that is not yet in use. Port 0 picks a free port. Other processes of the same user may
+/// then [join](listen_beside).
 pub fn listen(address: SocketAddr) -> Result<TcpListener, Error> {
     open(address, false).map_err(|source| Error::Listen { address, source })
 }
 
-/// Listens on an address on which relays listen that began with [`listen`]. The system spreads the connections among them, so
-/// they must serve the same store.
+/// Listens on an address that a relay has already opened with [`listen`]. The operating system distributes
+/// connections among the listeners, so they must all serve the same store.
 pub fn listen_beside(address: SocketAddr) -> Result<TcpListener, Error> {
     open(address, true).map_err(|source| Error::Listen { address, source })
 }

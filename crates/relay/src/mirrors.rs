@@ -11,18 +11,18 @@ use crate::{
     relay::Relay,
 };
 
-/// A relay that is kept equal.
+/// Another relay that is kept in sync with this one.
 #[derive(Debug, Clone)]
 pub struct Mirrored {
-    /// Its URL.
+    /// The other relay's URL.
     pub url: String,
-    /// The ways that events take.
+    /// The direction in which events are transferred.
     pub direction: Direction,
-    /// The events. Those of private kinds are sent only if it names their kinds.
+    /// Selects the events to mirror. Events of private kinds are sent only if the filter names their kinds.
     pub filter: Filter,
-    /// Decides about events from the relay.
+    /// Accepts or refuses events received from the other relay.
     pub plugin_down: Option<Arc<Plugin>>,
-    /// Decides about events for the relay.
+    /// Accepts or refuses events to be sent to the other relay.
     pub plugin_up: Option<Arc<Plugin>>,
 }
 

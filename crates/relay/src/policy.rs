@@ -1,4 +1,4 @@
-//! Policies: the rules that accept or refuse offers, as one ordered list in two stages.
+//! Policies: rules that accept or refuse incoming events. They form one ordered list with two stages.
 
 mod demands;
 mod event_limits;
@@ -26,35 +26,36 @@ pub use self::{
 use self::{lists::Listed, protected::ProtectedEvents, vanishing::HonourableVanishRequests};
 use crate::{Client, Limits, administration::Administration, counters::Refusal};
 
-/// A rule that accepts or refuses offered events.
+/// A rule that accepts or refuses incoming events.
 ///
-/// The relay asks its policies in order until one refuses. Its own come first, those of [`crate::Config::policies`]
-/// after them.
+/// The relay runs its policies in order until one refuses the event. The built-in policies run first, followed by
+/// those in [`crate::Config::policies`].
 pub trait Policy: fmt::Debug + Send + Sync {
-    /// The stage at which the policy is asked; always the same.
+    /// Returns the stage at which the policy runs. It must always return the same value.
     fn stage(&self) -> Stage;
 
-    /// Decides about an event, on a thread that checks signatures: it must not block. A policy that has to look
-    /// something up returns [`Answer::Pending`].
+    /// Decides whether to accept an event. This runs on a signature verification thread, so it must not block. A
+    /// policy that has to look something up returns [`Answer::Pending`].
     fn check(&self, offered: &OfferedEvent<'_>) -> Answer;
 }
 
-/// The two points at which policies are asked.
+/// The two points at which policies run.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Stage {
-    /// Before the signature check, which costs far more than a cheap policy. The event may be forged, so this stage
-    /// is for rules that need only the connection and the event itself: its size, kind, tags or words.
+    /// Before the signature check, which costs far more than a cheap policy. The event may be forged, so use this
+    /// stage for rules that need only the connection and the event itself, such as its size, kind, tags or words.
     BeforeSignature,
-    /// After the signature check, for rules that concern the author's key. Forged events and duplicates never get
-    /// here.
+    /// After the signature check, for rules about the author's key. Forged and duplicate events never reach this
+    /// stage.
     AfterSignature,
 }
 
-/// An event that a policy decides about.
+/// An incoming event for a policy to check.
 #[derive(Clone, Copy)]
 #[non_exhaustive]
 pub struct OfferedEvent<'a> {
-    /// The client that sent the event. `None` for events from other relays (RELAY-29), which no demand on senders concerns.
+    /// The client that sent the event. `None` for events from other relays (RELAY-29), which are exempt from
+    /// requirements on senders.
     pub client: Option<&'a Arc<Client>>,
     /// The event. Its id is the hash of its content.
     pub event: &'a Event,
@@ -66,33 +67,32 @@ pub struct OfferedEvent<'a> {
 
 /// A policy's answer.
 pub enum Answer {
-    /// The decision. It costs neither an allocation nor a task.
+    /// An immediate decision. It needs neither an allocation nor a task.
     Decided(Verdict),
-    /// A lookup that ends with the decision. Only the events that the same connection sent later wait for it. The
-    /// event counts against `pending_events` and `intake_bytes` meanwhile, so the lookup needs a timeout of its
-    /// own.
+    /// A lookup that resolves to the decision. It delays only later events from the same connection. Meanwhile, the
+    /// event counts against `pending_events` and `intake_bytes`, so the lookup needs its own timeout.
     Pending(BoxFuture<'static, Verdict>),
 }
 
 /// A policy's decision.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Verdict {
-    /// The next policy is asked.
+    /// The event passes on to the next policy.
     Accept,
     /// The event is refused.
     Refuse {
         /// The reason under which the refusal is counted.
         reason: Refusal,
-        /// The text of the client's `OK`. It begins with a standard prefix such as `blocked:`.
+        /// The text of the `OK` sent to the client. It begins with a standard prefix such as `blocked:`.
         message: Cow<'static, str>,
     },
 }
 
 impl Answer {
-    /// Accepts the event at once.
+    /// Accepts the event immediately.
     pub const ACCEPT: Self = Self::Decided(Verdict::Accept);
 
-    /// Refuses the event at once.
+    /// Refuses the event immediately.
     pub fn refuse(reason: Refusal, message: impl Into<Cow<'static, str>>) -> Self {
         Self::Decided(Verdict::Refuse {
             reason,

@@ -5,7 +5,7 @@ use std::net::{IpAddr, SocketAddr};
 use hyper::{HeaderMap, header::HeaderName};
 use ipnet::IpNet;
 
-/// The proxies whose header counts.
+/// The reverse proxies that are trusted to report the client's address in a header.
 #[derive(Debug, Clone)]
 pub struct Proxies {
     trusted: Vec<IpNet>,
@@ -22,7 +22,8 @@ impl Default for Proxies {
 }
 
 impl Proxies {
-    /// Proxies at these addresses and networks, which use this header. The error says what is wrong with the text.
+    /// Trusts the proxies at these addresses and networks to set `header`. The error describes which input is
+    /// invalid.
     pub fn new<'a>(trusted: impl IntoIterator<Item = &'a str>, header: &str) -> Result<Self, String> {
         let network = |text: &str| {
             let address = text.parse::<IpAddr>().map(IpNet::from);

@@ -20,35 +20,35 @@ const PAUSE: Duration = Duration::from_hours(1);
 /// The rounds until the events are small enough. Only the average size of an event is known before it is removed.
 const ROUNDS: u32 = 5;
 
-/// The time for which some events are kept.
+/// A retention rule, which says how long matching events are kept.
 #[derive(Debug, Clone, Default)]
 pub struct Keep {
-    /// The days after their `created_at`. `None` stands for good.
+    /// How many days events are kept after their `created_at`. `None` keeps them forever.
     pub days: Option<u32>,
-    /// Their kinds; all kinds if it is empty.
+    /// The kinds that the rule applies to. Empty means all kinds.
     pub kinds: SortedList<u16>,
-    /// The name of the group of their authors, if not everybody is meant.
+    /// The name of the author group that the rule applies to. `None` means all authors.
     pub group: Option<String>,
 }
 
-/// The rules for the events that are kept. The first one counts that fits an event.
+/// The retention rules. The first rule that matches an event applies.
 #[derive(Debug, Clone, Default)]
 pub struct Retention {
-    /// The rules in order. Other events are kept for good.
+    /// The rules, in order. Events that match no rule are kept forever.
     pub rules: Vec<Keep>,
-    /// The size of the events, in bytes, above which the oldest are removed. Profiles and others of which only the newest version is kept
-    /// stay, and do not count.
+    /// The total size of events, in bytes, above which the oldest are removed. Profiles and other events that keep
+    /// only their newest version are exempt, and do not count towards the total.
     pub max_bytes: Option<u64>,
 }
 
-/// The removal of old events from a store.
+/// Removes old events from a store.
 pub struct Pruning {
     retention: Retention,
     groups: Arc<Groups>,
 }
 
 impl Pruning {
-    /// With these rules, and the groups that they name.
+    /// Creates a pruner from the rules and the groups that they name.
     pub fn new(retention: Retention, groups: Vec<Group>) -> Self {
         Self::of(retention, Arc::new(Groups::new(groups)))
     }
@@ -74,8 +74,8 @@ impl Pruning {
         }
     }
 
-    /// Removes the events that are too old, and gives their number for each rule, and for the size. With `only_count`, it removes
-    /// nothing.
+    /// Removes the events that are too old, and returns how many were removed by each rule and by the size limit.
+    /// With `only_count`, this is a dry run that removes nothing.
     pub async fn prune(&self, store: &dyn EventStore, now: i64, only_count: bool) -> Result<Vec<u64>, Error> {
         self.groups.read(store).await?;
         let mut removed = Vec::new();

@@ -55,7 +55,7 @@ const PRIVATE_KINDS: [u16; 3] = [kind::DIRECT_MESSAGE, kind::GIFT_WRAP, kind::EP
 /// The configuration of a relay.
 #[derive(Clone)]
 pub struct Config {
-    /// The address for [`Server::bind`]. Port 0 takes a free port.
+    /// The address for [`Server::bind`]. Port 0 picks a free port.
     pub listen: SocketAddr,
     /// The relay's limits.
     pub limits: Limits,
@@ -63,28 +63,28 @@ pub struct Config {
     pub info: Info,
     /// The clock that `created_at` is checked against, normally the store's.
     pub clock: Clock,
-    /// Rules for offered events, asked in this order after the relay's own.
+    /// Policies for incoming events. They run in this order, after the built-in ones.
     pub policies: Vec<Arc<dyn Policy>>,
-    /// The demands that clients learn from the information document.
+    /// The requirements that are advertised to clients in the information document.
     pub demands: Demands,
-    /// A program that decides about the filters of each client, if there is one (RELAY-31).
+    /// An optional program that accepts or refuses each client's filters (RELAY-31).
     pub read_plugin: Option<Arc<Plugin>>,
-    /// The authors and kinds that the relay takes.
+    /// The authors and kinds that the relay accepts.
     pub lists: Lists,
-    /// Groups of authors with rights and limits of their own. The first one counts that an author belongs to.
+    /// Groups of authors with their own permissions and limits. The first matching group applies.
     pub groups: Vec<Group>,
-    /// The rules for old events.
+    /// The rules for removing old events.
     pub retention: Retention,
-    /// Other relays that get the same events, or from which they come.
+    /// Other relays to mirror events to or from.
     pub mirrors: Vec<Mirrored>,
-    /// The keys that may change the relay's settings while it runs (RELAY-10), beside that of [`Info::pubkey`].
+    /// The keys that may change the relay's settings at run time (RELAY-10), in addition to [`Info::pubkey`].
     pub operators: Vec<PublicKey>,
-    /// The store of these settings, normally in the same database as the events. All nodes that serve the same events must share it.
-    /// Without one, the settings are lost when the relay ends.
+    /// The store for these settings, normally in the same database as the events. All nodes that serve the same
+    /// events must share it. Without one, the settings are lost when the relay stops.
     pub coordination: Option<Store>,
-    /// The proxies that name their clients.
+    /// The proxies that are trusted to report their clients' addresses.
     pub proxies: Proxies,
-    /// The kinds whose events only their author and their recipients get (RELAY-06).
+    /// The kinds whose events are served only to their author and recipients (RELAY-06).
     pub private_kinds: Vec<u16>,
 }
 
@@ -110,7 +110,7 @@ impl Default for Config {
     }
 }
 
-/// A relay that listens, perhaps with others. It serves while it [runs](Self::run).
+/// A listening server for one or more relays. It serves clients while it [runs](Self::run).
 pub struct Server {
     /// The first one is for requests that name the host of no other, and its limits hold for all connections.
     relays: Vec<Arc<Relay>>,
@@ -118,12 +118,12 @@ pub struct Server {
     address: SocketAddr,
 }
 
-/// The parts of the configuration that a running relay can take over.
+/// The parts of the configuration that can be reloaded while the relay runs.
 #[derive(Debug, Clone, Default)]
 pub struct Reloaded {
-    /// The operator's description. Its URLs are not changed.
+    /// The operator's description of the relay. Changes to its URLs are ignored.
     pub info: Info,
-    /// The authors and kinds that the relay takes.
+    /// The authors and kinds that the relay accepts.
     pub lists: Lists,
     /// Groups of authors.
     pub groups: Vec<Group>,
@@ -131,18 +131,18 @@ pub struct Reloaded {
     pub operators: Vec<PublicKey>,
 }
 
-/// Changes the configuration of a relay that runs.
+/// A handle for changing the configuration of a running relay.
 #[derive(Clone)]
 pub struct Reloader(Arc<Relay>);
 
 impl Reloader {
-    /// Uses these values from now on.
+    /// Applies the new configuration.
     pub fn reload(&self, reloaded: Reloaded) {
         self.0.reload(reloaded);
     }
 }
 
-/// Listens and serves until `shutdown` completes: [`Server::bind`] and [`Server::run`] in one.
+/// Listens and serves until `shutdown` completes. This combines [`Server::bind`] and [`Server::run`].
 pub async fn serve(
     config: Config,
     store: Arc<dyn EventStore>,
@@ -153,13 +153,13 @@ pub async fn serve(
 }
 
 impl Server {
-    /// Listens and starts the relay's threads. It must be called within a tokio runtime.
+    /// Binds the listening socket and starts the relay's threads. Must be called from a tokio runtime.
     pub fn bind(config: Config, store: Arc<dyn EventStore>) -> Result<Self, Error> {
         Self::on(listen(config.listen)?, config, store)
     }
 
-    /// Starts the relay's threads on a socket that listens, for example one of [`listen`](crate::listen()). It must be called
-    /// within a tokio runtime.
+    /// Starts the relay's threads on a socket that is already listening, such as one from
+    /// [`listen`](crate::listen()). Must be called from a tokio runtime.
     pub fn on(listener: net::TcpListener, config: Config, store: Arc<dyn EventStore>) -> Result<Self, Error> {
         let failed = |source| Error::Listen {
             address: config.listen,
@@ -177,8 +177,8 @@ impl Server {
         Ok(server)
     }
 
-    /// Adds another relay, with a store of its own, for requests that name the host of its URL (RELAY-33). It shares the port, the
-    /// connections and the memory of the first one.
+    /// Adds another relay with its own store, as a virtual host: it serves the requests for the host name in its
+    /// URL (RELAY-33). It shares the first relay's port, connection limits and memory budget.
     pub fn add(&mut self, config: Config, store: Arc<dyn EventStore>) -> Result<Reloader, Error> {
         let hosts: Vec<String> = OwnUrls::of(&config.info).hosts().collect();
         let shares_host = |relay: &Arc<Relay>| relay.urls.hosts().any(|host| hosts.contains(&host));
@@ -207,7 +207,7 @@ impl Server {
         &self.relays[0]
     }
 
-    /// The address that it listens on.
+    /// Returns the address that the server is listening on.
     pub fn local_addr(&self) -> SocketAddr {
         self.address
     }
@@ -217,7 +217,7 @@ impl Server {
         format!("ws://{}{}", self.address, self.first().endpoint.suffix())
     }
 
-    /// Changes the configuration while the relay runs.
+    /// Returns a handle for changing the configuration while the relay runs.
     pub fn reloader(&self) -> Reloader {
         Reloader(Arc::clone(self.first()))
     }
@@ -227,10 +227,11 @@ impl Server {
         Arc::clone(&self.first().counters)
     }
 
-    /// Serves until `shutdown` completes, then drains: it accepts no more connections, answers the events that it has
-    /// read, sends what waits, and closes each connection with code 1001, all within the drain timeout.
+    /// Serves until `shutdown` completes, then drains. The relay stops accepting connections, answers the events
+    /// that it has already read, flushes pending output, and closes each connection with code 1001, all within the
+    /// drain timeout.
     ///
-    /// The store stays open; the caller closes it.
+    /// The store stays open, and the caller is responsible for closing it.
     pub async fn run(self, shutdown: impl Future<Output = ()> + Send) {
         self.run_until(Box::pin(shutdown)).await;
     }

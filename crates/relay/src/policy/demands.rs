@@ -11,18 +11,18 @@ use esker_nostr::{EventFields, PublicKey, SortedList};
 use super::{Answer, OfferedEvent, Policy, Stage};
 use crate::{counters::Refusal, groups::Groups};
 
-/// The demands that clients learn from the information document (NIP-11).
+/// The relay's requirements, which are advertised to clients in the information document (NIP-11).
 #[derive(Debug, Clone, Default)]
 pub struct Demands {
-    /// Clients must authenticate before they get events (NIP-42).
+    /// Clients must authenticate before they can read events (NIP-42).
     pub auth_to_read: bool,
-    /// Clients must authenticate before they send events (NIP-42).
+    /// Clients must authenticate before they can publish events (NIP-42).
     pub auth_to_write: bool,
-    /// The events that each author may send per minute. 0 stands for no limit. A group can have another number.
+    /// How many events each author may send per minute. 0 means no limit. A group can override this.
     pub events_per_minute: u32,
-    /// The proof of work that an event needs, in bits (NIP-13).
+    /// The proof of work required of each event, in bits (NIP-13).
     pub pow_bits: u32,
-    /// The kinds that filters may ask for, or empty for all. Each filter must then name its kinds.
+    /// The kinds that filters may request. Empty allows all kinds; otherwise, every filter must list its kinds.
     pub read_kinds: SortedList<u16>,
     /// Each filter must name ids, authors or a tag, so that nobody can read everything.
     pub read_by_address: bool,
@@ -37,12 +37,13 @@ impl Demands {
     }
 }
 
-/// Takes only events whose content has none of these words. Each stands between other characters than letters and digits.
+/// Refuses events whose content contains any of these words. Only whole words match: there must be no letter or
+/// digit directly before or after the match.
 #[derive(Debug)]
 pub struct NoWords(Vec<String>);
 
 impl NoWords {
-    /// The words may be phrases. Their case does not matter.
+    /// Creates the policy. Entries may be phrases, and matching is case-insensitive.
     pub fn new(words: impl IntoIterator<Item = String>) -> Self {
         Self(words.into_iter().map(|word| word.to_lowercase()).collect())
     }
@@ -120,8 +121,8 @@ impl Policy for ProofOfWork {
     }
 }
 
-/// Takes only events whose `created_at` is at most this many seconds ago. Gift wraps may be older, since their time is invented, and so
-/// may events from other relays.
+/// Refuses events whose `created_at` is more than this many seconds in the past. Gift wraps are exempt, because
+/// their timestamps are randomised, and so are events from other relays.
 #[derive(Debug)]
 pub struct MaxAge(pub i64);
 
@@ -146,7 +147,8 @@ impl Policy for MaxAge {
     }
 }
 
-/// Takes a limited number of events per minute from each sender, after a pause all at once.
+/// Limits the number of events per minute from each sender. After a pause, the whole allowance can be used in one
+/// burst.
 #[derive(Debug)]
 pub struct Rate {
     /// Addresses are counted before the signature check, authors after it.
@@ -174,7 +176,7 @@ struct Senders {
 const SENDERS: usize = 10_000;
 
 impl Rate {
-    /// For each address. Forged events count too.
+    /// Creates a rate limit per IP address. Forged events count against it too.
     pub fn per_address(events_per_minute: u32) -> Self {
         Self::new(Stage::BeforeSignature, events_per_minute, Arc::default())
     }

@@ -7,10 +7,11 @@ use esker_nostr::{EventFields, PublicKey, SortedList};
 use super::{Answer, OfferedEvent, Policy, Stage};
 use crate::{administration::Administration, counters::Refusal};
 
-/// The values that are taken: all, or the allowed ones alone, but never the denied ones.
+/// An allow list and a deny list. Denied values are never accepted. If the allow list is not empty, only the values
+/// on it are accepted.
 #[derive(Debug, Clone)]
 pub struct List<T> {
-    /// Empty if everything else is taken.
+    /// Allowed values. If this is empty, every value that is not denied is accepted.
     pub allowed: SortedList<T>,
     /// Denied values.
     pub denied: SortedList<T>,
@@ -32,14 +33,14 @@ impl<T: Ord> List<T> {
     }
 }
 
-/// The lists of the configuration. Operators can decide otherwise while the relay runs (RELAY-10).
+/// The configured allow and deny lists. Operators can override them at run time (RELAY-10).
 #[derive(Debug, Clone, Default)]
 pub struct Lists {
-    /// Authors. Anybody can send a gift wrap, so it counts for its recipient.
+    /// Authors. Anyone can send a gift wrap, so a gift wrap is checked by its recipient.
     pub authors: List<PublicKey>,
-    /// Kinds of events.
+    /// Event kinds.
     pub kinds: List<u16>,
-    /// Takes events only of authors whom a list, a group or an operator allows.
+    /// Accepts events only from authors allowed by a list, a group or an operator.
     pub only_allowed: bool,
 }
 

@@ -32,7 +32,7 @@ use crate::{Client, counters::Refusal};
 /// The pause after a program that could not start or ended. Meanwhile events are refused.
 const PAUSE: Duration = Duration::from_secs(1);
 
-/// A policy that asks a program.
+/// A policy that delegates its decisions to an external program.
 #[derive(Debug)]
 pub struct Plugin(mpsc::UnboundedSender<Question>);
 
@@ -54,8 +54,9 @@ pub(crate) struct Reading {
 }
 
 impl Plugin {
-    /// Asks this command, on the runtime that this is called in. A text without spaces is the path of a program, which is started again
-    /// when its file changes. Any other text is a line for the shell. An event is refused if there is no answer within `timeout`.
+    /// Starts a plugin for `command` on the current runtime. A command without spaces is the path of a program,
+    /// which is restarted when its file changes. Any other command is run by the shell. An event is refused if the
+    /// program does not answer within `timeout`.
     pub fn start(command: &str, timeout: Duration) -> Arc<Self> {
         let (questions, asked) = mpsc::unbounded_channel();
         let program = Program {

@@ -109,7 +109,8 @@ fn check(administration: &Administration, token: &str, purpose: &str, now: i64) 
     (is_valid && administration.is_operator(&key)).then_some(key)
 }
 
-/// Makes a path, with a query, that signs in at any node of a relay with this store, once and within ten minutes.
+/// Creates a sign-in link, as a path with a query string. It works once, on any node of a relay that uses this
+/// store, and expires in ten minutes.
 pub async fn sign_in_path(store: &Store, clock: Clock) -> String {
     let until = clock.now().saturating_add(LINK_LASTS);
     let administration = Administration::start(store, clock, Rules::default(), Arc::default());
