@@ -14,7 +14,7 @@ use crate::{
 pub struct Canonical<'a>(&'a [u8]);
 
 impl<'a> Canonical<'a> {
-    /// A view of bytes from [`crate::Event::json`]. Other bytes give wrong answers, but no panic.
+    /// Creates a view of bytes from [`crate::Event::json`]. Any other bytes give wrong results, but never panic.
     pub fn new(json: &'a [u8]) -> Self {
         Self(json)
     }
@@ -22,7 +22,7 @@ impl<'a> Canonical<'a> {
     pub fn json(&self) -> &'a [u8] {
         self.0
     }
-    /// The owner (STORE-W06), as [`crate::Event::owner`].
+    /// Returns the owner (STORE-W06), like [`crate::Event::owner`].
     pub fn owner(&self) -> PublicKey {
         if self.kind() != kind::GIFT_WRAP {
             return self.pubkey();
@@ -32,13 +32,13 @@ impl<'a> Canonical<'a> {
             .find_map(|(_, value)| hex::decode(value))
             .map_or_else(|| self.pubkey(), PublicKey)
     }
-    /// The expiration (NIP-40), as [`crate::Event::expiration`].
+    /// Returns the expiration (NIP-40), like [`crate::Event::expiration`].
     pub fn expiration(&self) -> Option<i64> {
         let mut values = self.values().filter(|(name, _)| *name == b"expiration");
         values.find_map(|(_, value)| event::expiration(std::str::from_utf8(value).ok()?))
     }
 
-    /// The first `d` value, or the empty string, as [`crate::Event::identifier`].
+    /// Returns the first `d` value or the empty string, like [`crate::Event::identifier`].
     pub fn identifier(&self) -> Cow<'a, str> {
         self.values()
             .find(|(name, _)| *name == b"d")

@@ -1,4 +1,4 @@
-//! Counts of distinct authors that several relays can add up (NIP-45): `HyperLogLog` registers.
+//! `HyperLogLog` registers for counting distinct authors across several relays (NIP-45).
 
 use std::fmt;
 
@@ -6,9 +6,11 @@ use sha2::{Digest, Sha256};
 
 use crate::{Filter, PublicKey, hex};
 
-/// The registers of a filter's distinct authors. Those of several relays are joined by taking the larger value of each.
+/// The registers that count a filter's distinct authors. To merge the results of several relays, take the maximum
+/// of each register.
 ///
-/// Everybody has to read the same bytes of an author's key, so the filter decides which: it must ask for one value of one tag.
+/// Every relay must read the same bytes of an author's key, so the filter determines which bytes. It must ask for
+/// exactly one value of one tag.
 #[derive(Clone, PartialEq, Eq)]
 pub struct DistinctAuthors {
     /// The first byte of a key that counts.
@@ -20,7 +22,8 @@ pub struct DistinctAuthors {
 const COUNTED: usize = 7;
 
 impl DistinctAuthors {
-    /// Empty registers for a filter; `None` if it does not ask for exactly one value of one tag.
+    /// Creates empty registers for a filter. Returns `None` unless the filter asks for exactly one value of one
+    /// tag.
     pub fn of(filter: &Filter) -> Option<Self> {
         let mut conditions = filter.tags.iter().chain(&filter.tags_all);
         let (Some(condition), None) = (conditions.next(), conditions.next()) else {

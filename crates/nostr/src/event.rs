@@ -19,26 +19,28 @@ pub use crate::ids::{EventId, PublicKey};
 
 /// The fields of an event that the matcher reads.
 ///
-/// [`Event`] has them parsed. [`crate::Canonical`] reads them from stored bytes.
+/// [`Event`] holds them already parsed, while [`crate::Canonical`] reads them from stored bytes.
 pub trait EventFields {
     /// The event's id.
     fn id(&self) -> EventId;
     /// The author's key.
     fn pubkey(&self) -> PublicKey;
-    /// Unix seconds.
+    /// The event's timestamp, in unix seconds.
     fn created_at(&self) -> i64;
     /// The kind.
     fn kind(&self) -> u16;
-    /// True if any *indexed* tag (STORE-F04: a name of one ASCII letter, and a value) passes the test.
+    /// Returns `true` if any *indexed* tag passes the test. A tag is indexed if its name is one ASCII letter and it
+    /// has a value (STORE-F04).
     ///
-    /// An addressable event has exactly one `d` tag here, its identifier, even if its JSON has none or several. A
-    /// replaceable event has an empty `d` tag beside its own (STORE-F05).
+    /// For this purpose, an addressable event has exactly one `d` tag, its identifier, even if its JSON has none or
+    /// several. A replaceable event has an empty `d` tag in addition to its own (STORE-F05).
     fn any_tag(&self, test: &mut dyn FnMut(char, &str) -> bool) -> bool;
 }
 
 /// A well-formed event whose id is the hash of its canonical form.
 ///
-/// [`Event::verify`] checks the signature separately, because that costs forty times as much as the rest.
+/// [`Event::verify`] checks the signature separately, because that costs forty times as much as all the other
+/// checks.
 #[derive(Clone)]
 pub struct Event {
     json: Bytes,
@@ -61,21 +63,21 @@ struct TagTexts {
     tags: Box<[u32]>,
 }
 
-/// The reason why bytes are not an event. The text names the field (RELAY-02).
+/// Why the input is not a valid event. The message names the field (RELAY-02).
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum EventError {
-    /// Not JSON, or not of the type that the field needs.
+    /// The input is not JSON, or a field has the wrong type.
     #[error("{field}: expected {expected} at byte {at}")]
     Syntax {
-        /// The field, or `event` outside all fields.
+        /// The field, or `event` if the error is outside any field.
         field: &'static str,
         /// The expected value.
         expected: &'static str,
         /// The byte offset in the parsed text.
         at: usize,
     },
-    /// The field cannot have this value.
+    /// A field has an invalid value.
     #[error("{field} must be {expected}")]
     Field {
         /// The field.
@@ -86,7 +88,7 @@ pub enum EventError {
     /// A field is missing.
     #[error("{0} is missing")]
     Missing(&'static str),
-    /// The key occurs twice; it is cut to 32 characters.
+    /// A key occurs twice. The key is truncated to 32 characters.
     #[error("{0} occurs twice")]
     Repeated(String),
     /// The JSON is larger than 4 GiB.
@@ -95,13 +97,13 @@ pub enum EventError {
     /// The id is not the hash of the event.
     #[error("id must be the hash of the event, {0}")]
     Id(EventId),
-    /// The pubkey is not a point of the curve.
+    /// The pubkey is not a point on the curve.
     #[error("pubkey must be a point of the curve")]
     Pubkey,
-    /// The signature does not belong to this id and pubkey.
+    /// The signature is not valid for this id and pubkey.
     #[error("sig must be a signature of the id by the pubkey")]
     Signature,
-    /// The bytes are not what [`Event::json`] gives.
+    /// The bytes are not in the form that [`Event::json`] returns.
     #[error("event must be canonical JSON")]
     NotCanonical,
 }
@@ -118,7 +120,7 @@ impl Event {
         .map_err(|_| EventError::Signature)
     }
 
-    /// The canonical JSON. A clone shares it.
+    /// Returns the canonical JSON. Clones share the same buffer.
     pub fn json(&self) -> &Bytes {
         &self.json
     }
@@ -146,16 +148,16 @@ impl Event {
         hex::decode(digits).expect("the signature's digits were checked when the event was made")
     }
 
-    /// The first `d` value, or the empty string: the identifier of an addressable event (STORE-F05). A `d` tag without
-    /// a value does not count.
+    /// Returns the identifier of an addressable event: the first `d` value, or the empty string (STORE-F05). A `d`
+    /// tag without a value is ignored.
     pub fn identifier(&self) -> &str {
         self.values()
             .find(|(name, _)| *name == "d")
             .map_or("", |(_, value)| value)
     }
 
-    /// The expiration in unix seconds (NIP-40): the first `expiration` tag that is an integer above 0. Integers beyond 64
-    /// bits count as the nearest.
+    /// Returns the expiration in unix seconds (NIP-40), from the first `expiration` tag whose value is an integer
+    /// above 0. Values that overflow 64 bits saturate.
     pub fn expiration(&self) -> Option<i64> {
         self.values()
             .filter(|(name, _)| *name == "expiration")
@@ -242,7 +244,7 @@ pub struct Tag<'a> {
 }
 
 impl<'a> Tag<'a> {
-    /// Element `n`, the name being element 0.
+    /// Returns element `n`. The name is element 0.
     pub fn get(&self, n: usize) -> Option<&'a str> {
         let TagTexts { text, elements, tags } = &self.event.tags;
         let first = self
@@ -272,7 +274,7 @@ impl<'a> Tag<'a> {
     pub fn value(&self) -> Option<&'a str> {
         self.get(1)
     }
-    /// Name and value if the tag is indexed (STORE-F04).
+    /// Returns the name and value if the tag is indexed (STORE-F04).
     pub fn indexed(&self) -> Option<(char, &'a str)> {
         Some((letter(self.name().as_bytes())?, self.value()?))
     }

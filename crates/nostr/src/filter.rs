@@ -1,4 +1,4 @@
-//! Filters (NIP-01, and `&x` as proposed in nostr-protocol/nips#2252) and the one matcher (STORE-F13).
+//! Filters (NIP-01, plus `&x` as proposed in nostr-protocol/nips#2252) and the single matcher for them (STORE-F13).
 
 use std::{fmt, sync::Arc};
 
@@ -9,7 +9,7 @@ use crate::{
 
 mod parse;
 
-/// A sorted list without repetitions, in which a lookup is a binary search. Clones share it.
+/// A sorted list without duplicates, which uses binary search for lookups. Clones share the same storage.
 #[derive(Debug, PartialEq, Eq, Hash)]
 pub struct SortedList<T>(Arc<[T]>);
 
@@ -52,11 +52,11 @@ impl<T: Ord> SortedList<T> {
 pub struct TagCondition {
     /// The tag's name, an ASCII letter (STORE-F04).
     pub name: char,
-    /// The values: any of them for a plain condition (`#x`), every one for `&x` (STORE-F03).
+    /// The values. A plain condition (`#x`) needs any one of them, and `&x` needs all of them (STORE-F03).
     pub values: SortedList<Box<str>>,
 }
 
-/// The condition of a subscription, a query, a count or a deletion.
+/// Selects events for a subscription, a query, a count or a deletion.
 ///
 /// `None` constrains nothing; an empty list matches nothing (STORE-F11).
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Default)]
@@ -67,31 +67,33 @@ pub struct Filter {
     pub authors: Option<SortedList<PublicKey>>,
     /// Kinds.
     pub kinds: Option<SortedList<u16>>,
-    /// `#x`: one condition per name; each needs one of its values. Those that `&x` names too do not count (STORE-F03).
+    /// `#x` conditions, one per tag name. Each needs one of its values. Values that also appear in `&x` are ignored
+    /// (STORE-F03).
     pub tags: Vec<TagCondition>,
-    /// `&x`: one condition per name; each needs all its values.
+    /// `&x` conditions, one per tag name. Each needs all of its values.
     pub tags_all: Vec<TagCondition>,
-    /// The oldest time, in unix seconds, inclusive.
+    /// The earliest time, in unix seconds, inclusive.
     pub since: Option<i64>,
-    /// The newest time, in unix seconds, inclusive.
+    /// The latest time, in unix seconds, inclusive.
     pub until: Option<i64>,
-    /// The largest number of stored events, newest first. Matching ignores it.
+    /// The maximum number of stored events to return, newest first. Matching ignores it.
     pub limit: Option<u64>,
     /// The search text of NIP-50. Matching ignores it.
     pub search: Option<String>,
     /// True if the filter names a tag that is not indexed, because its name is not an ASCII letter. Such a filter matches
     /// nothing (STORE-F04).
     pub unindexed_tag: bool,
-    /// The reader, who does not see the private events of others (STORE-F16). Without one, all events count.
+    /// The reader, who cannot see other people's private events (STORE-F16). Without a reader, all events are
+    /// visible.
     pub reader: Option<Reader>,
 }
 
-/// A reader, who sees private events only as their author or recipient.
+/// A reader, who can see a private event only as its author or recipient.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub struct Reader {
     /// The kinds whose events are private.
     pub private_kinds: SortedList<u16>,
-    /// The keys of the reader.
+    /// The reader's keys.
     pub keys: SortedList<PublicKey>,
 }
 
@@ -106,32 +108,33 @@ impl Reader {
     }
 }
 
-/// The reason why JSON is not a filter. The text names the field.
+/// Why the input is not a valid filter. The message names the field.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum FilterError {
-    /// Not JSON, or not of the type that the field needs.
+    /// The input is not JSON, or a field has the wrong type.
     #[error("{field}: expected {expected} at byte {at}")]
     Syntax {
-        /// The field, or `filter` outside all fields.
+        /// The field, or `filter` if the error is outside any field.
         field: String,
         /// The expected value.
         expected: &'static str,
         /// The byte offset in the parsed text.
         at: usize,
     },
-    /// The field cannot have this value.
+    /// A field has an invalid value.
     #[error("{field} must be {expected}")]
     Field {
-        /// The field, cut to 32 characters.
+        /// The field, truncated to 32 characters.
         field: String,
         /// The expected value.
         expected: &'static str,
     },
-    /// The key is unknown; it is cut to 32 characters. Ignoring a mistyped condition would widen the filter.
+    /// A key is unknown. This is an error because ignoring a mistyped condition would widen the filter. The key is
+    /// truncated to 32 characters.
     #[error("unknown field \"{0}\"")]
     Unknown(String),
-    /// The key occurs twice; it is cut to 32 characters.
+    /// A key occurs twice. The key is truncated to 32 characters.
     #[error("{0} occurs twice")]
     Repeated(String),
 }
@@ -140,28 +143,29 @@ impl Filter {
     /// The fields that a filter may have besides `#x` and `&x`.
     pub const FIELDS: [&str; 7] = ["ids", "authors", "kinds", "since", "until", "limit", "search"];
 
-    /// Adds a condition: one of these ids.
+    /// Matches only events with one of these ids.
     #[must_use]
     pub fn ids(mut self, ids: impl IntoIterator<Item = EventId>) -> Self {
         self.ids = Some(ids.into_iter().collect());
         self
     }
 
-    /// Adds a condition: one of these authors.
+    /// Matches only events from one of these authors.
     #[must_use]
     pub fn authors(mut self, authors: impl IntoIterator<Item = PublicKey>) -> Self {
         self.authors = Some(authors.into_iter().collect());
         self
     }
 
-    /// Adds a condition: one of these kinds.
+    /// Matches only events of one of these kinds.
     #[must_use]
     pub fn kinds(mut self, kinds: impl IntoIterator<Item = u16>) -> Self {
         self.kinds = Some(kinds.into_iter().collect());
         self
     }
 
-    /// Adds a condition: a tag of this name, an ASCII letter, with one of these values. Other names match nothing (STORE-F04).
+    /// Matches only events that have a tag with this name and one of these values. The name must be an ASCII
+    /// letter; any other name matches nothing (STORE-F04).
     #[must_use]
     pub fn tag<V: Into<Box<str>>>(mut self, name: char, values: impl IntoIterator<Item = V>) -> Self {
         self.unindexed_tag |= !name.is_ascii_alphabetic();
@@ -173,21 +177,21 @@ impl Filter {
         self
     }
 
-    /// Adds a condition: not before this time, in seconds since 1970.
+    /// Matches only events created at or after this time, in unix seconds.
     #[must_use]
     pub fn since(mut self, time: i64) -> Self {
         self.since = Some(time);
         self
     }
 
-    /// Adds a condition: not after this time, in seconds since 1970.
+    /// Matches only events created at or before this time, in unix seconds.
     #[must_use]
     pub fn until(mut self, time: i64) -> Self {
         self.until = Some(time);
         self
     }
 
-    /// Limits the number of stored events.
+    /// Limits the number of stored events returned.
     #[must_use]
     pub fn limit(mut self, limit: u64) -> Self {
         self.limit = Some(limit);
@@ -224,7 +228,8 @@ impl Filter {
                 .is_some_and(|(since, until)| since > until)
     }
 
-    /// The only matcher (STORE-F13). It checks everything except `limit` and `search`.
+    /// Returns `true` if the event matches every condition except `limit` and `search`. This is the only matcher
+    /// (STORE-F13).
     pub fn matches<E: EventFields>(&self, event: &E) -> bool {
         // Numbers are compared first, because most candidates of a live event fail there.
         !self.unindexed_tag

@@ -1,6 +1,6 @@
 //! Strict lowercase hexadecimal: no upper case, no odd length, no prefix.
 
-/// Exactly `N` bytes from exactly `2 * N` lowercase digits; `None` for anything else.
+/// Decodes exactly `2 * N` lowercase digits into `N` bytes. Returns `None` for any other input.
 pub fn decode<const N: usize>(text: &[u8]) -> Option<[u8; N]> {
     if text.len() != 2 * N || !is_lowercase(text) {
         return None;
@@ -8,13 +8,13 @@ pub fn decode<const N: usize>(text: &[u8]) -> Option<[u8; N]> {
     const_hex::decode_to_array(text).ok()
 }
 
-/// The bytes of any number of lowercase digits; `None` for anything else.
+/// Decodes lowercase digits into bytes, with no fixed length. Returns `None` for any other input.
 pub fn decode_all(text: &str) -> Option<Vec<u8>> {
     let is_hex = is_lowercase(text.as_bytes());
     is_hex.then(|| const_hex::decode(text).ok()).flatten()
 }
 
-/// Two lowercase digits for each byte.
+/// Encodes each byte as two lowercase digits.
 pub fn encode(bytes: &[u8]) -> String {
     const_hex::encode(bytes)
 }

@@ -13,15 +13,15 @@ pub struct EventId(pub [u8; 32]);
 pub struct PublicKey(pub [u8; 32]);
 
 impl EventId {
-    /// An id from its 64 lowercase hex digits; `None` for anything else.
+    /// Parses an id from 64 lowercase hex digits. Returns `None` for any other input.
     pub fn from_hex(text: &str) -> Option<Self> {
         hex::decode(text.as_bytes()).map(Self)
     }
 }
 
 impl PublicKey {
-    /// A key from its 64 lowercase hex digits; `None` for anything else. The check of a signature finds out whether it
-    /// is a point of the curve.
+    /// Parses a key from 64 lowercase hex digits. Returns `None` for any other input. Whether the key is a point on
+    /// the curve is checked only when a signature is verified.
     pub fn from_hex(text: &str) -> Option<Self> {
         hex::decode(text.as_bytes()).map(Self)
     }

@@ -18,13 +18,13 @@ pub struct Keys {
 }
 
 impl Keys {
-    /// Keys from a secret; `None` for zero or a number beyond the group order.
+    /// Creates a key pair from a secret key. Returns `None` if the secret is zero or not below the group order.
     pub fn from_secret(secret: [u8; 32]) -> Option<Self> {
         let pair = Keypair::from_secret_bytes(secret).ok()?;
         let public = PublicKey(pair.x_only_public_key().0.to_byte_array());
         Some(Self { pair, public })
     }
-    /// Keys derived from a seed, for tests and generated corpora. They are not secret.
+    /// Derives a key pair from a seed, for tests and generated corpora. These keys are not secret.
     pub fn from_seed(seed: u64) -> Self {
         let mut secret = Sha256::digest(seed.to_le_bytes());
         loop {
@@ -38,10 +38,10 @@ impl Keys {
     pub fn public(&self) -> PublicKey {
         self.public
     }
-    /// Makes and signs an event. The signature is deterministic (BIP-340 without auxiliary randomness).
+    /// Creates and signs an event. The signature is deterministic (BIP-340 without auxiliary randomness).
     ///
-    /// It checks nothing: relays refuse an event with an empty tag or with a `created_at` below 0, as [`Event::parse`]
-    /// does.
+    /// The input is not validated. Relays refuse an event with an empty tag or a `created_at` below 0, as
+    /// [`Event::parse`] does.
     ///
     /// # Panics
     ///
@@ -53,8 +53,8 @@ impl Keys {
         let json = draft.seal(id, sig.as_byte_array());
         Event::from_canonical(json).expect("a sealed draft is canonical JSON")
     }
-    /// Makes an event as [`sign`](Self::sign) does, with zeros for its signature. That is many times faster, and enough for tests of
-    /// stores, which leave signatures to their callers.
+    /// Like [`sign`](Self::sign), but fills the signature with zeros. This is many times faster, and is enough for
+    /// testing stores, which leave signature verification to their callers.
     pub fn unsigned<S: AsRef<str>>(
         &self,
         kind: u16,

@@ -1,4 +1,5 @@
-//! The messages between client and relay (NIP-01, 42, 45, 77): parses those of clients, writes those of the relay.
+//! Messages between client and relay (NIP-01, 42, 45, 77). This module parses client messages and serialises relay
+//! messages.
 
 use std::borrow::Cow;
 
@@ -6,13 +7,13 @@ use crate::{DistinctAuthors, escape::quoted, event::EventId, filter::Filter};
 
 mod parse;
 
-/// The longest subscription id in characters (RELAY-03), which is 256 bytes at most.
+/// The maximum length of a subscription id in characters (RELAY-03), which is at most 256 bytes.
 pub const MAX_ID_CHARACTERS: usize = 64;
 
-/// The number of filters that one message may carry.
+/// The maximum number of filters in one message.
 pub const MAX_FILTERS: usize = 256;
 
-/// A message from a client. Events stay raw bytes, because another thread parses and checks them.
+/// A message from a client. Events are left as raw bytes, because another thread parses and verifies them.
 #[derive(Debug, Clone, PartialEq)]
 #[non_exhaustive]
 pub enum ClientMessage<'a> {
@@ -22,21 +23,21 @@ pub enum ClientMessage<'a> {
     Req {
         /// The subscription id.
         id: Cow<'a, str>,
-        /// At least one.
+        /// The filters. There is at least one.
         filters: Vec<Filter>,
     },
     /// `["COUNT", <id>, <filter>, …]` (NIP-45).
     Count {
         /// The query id.
         id: Cow<'a, str>,
-        /// At least one.
+        /// The filters. There is at least one.
         filters: Vec<Filter>,
     },
     /// `["CHANGES", <id>, <object>]` (proposed in nips#2196), with the object's unparsed bytes.
     Changes {
         /// The subscription id.
         id: Cow<'a, str>,
-        /// The conditions of a filter, and where to begin.
+        /// The filter conditions, and where to begin.
         query: &'a [u8],
     },
     /// `["CLOSE", <id>]`.
@@ -49,14 +50,14 @@ pub enum ClientMessage<'a> {
         id: Cow<'a, str>,
         /// The events to reconcile.
         filter: Box<Filter>,
-        /// The first message, hex.
+        /// The first message, in hex.
         message: &'a str,
     },
     /// `["NEG-MSG", <id>, <message>]`.
     NegMsg {
         /// The session id.
         id: Cow<'a, str>,
-        /// The message, hex.
+        /// The message, in hex.
         message: &'a str,
     },
     /// `["NEG-CLOSE", <id>]`.
@@ -64,7 +65,7 @@ pub enum ClientMessage<'a> {
 }
 
 impl ClientMessage<'_> {
-    /// The first word of the message.
+    /// The message type, which is its first element.
     pub fn verb(&self) -> &'static str {
         match self {
             Self::Event(_) => "EVENT",
@@ -80,52 +81,52 @@ impl ClientMessage<'_> {
     }
 }
 
-/// The reason why a message was not understood, and the subject of the answer.
+/// Why a message could not be parsed, and what the reply should refer to.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{reason}")]
 pub struct MessageError {
-    /// The text for people, with its prefix `invalid:` or `unsupported:`.
+    /// A human-readable reason, prefixed with `invalid:` or `unsupported:`.
     pub reason: String,
-    /// The subject of the message, so that the answer can carry its id.
+    /// The subject of the message, so that the reply can carry its id.
     pub subject: Subject,
 }
 
-/// The subject of a refused message, as far as it could be read.
+/// The subject of a refused message, as far as it could be parsed.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Subject {
     /// A message without an id, answered by NOTICE.
     None,
     /// An EVENT or AUTH with this event, answered by OK (RELAY-02).
     Event(EventId),
-    /// A REQ or COUNT with this id, cut to [`MAX_ID_CHARACTERS`], answered by CLOSED.
+    /// A REQ or COUNT with this id, truncated to [`MAX_ID_CHARACTERS`], answered by CLOSED.
     Subscription(String),
-    /// A CHANGES with this id, cut likewise, answered by an error of its own.
+    /// A CHANGES with this id, truncated likewise, answered by a CHANGES error.
     Changes(String),
-    /// A negentropy session with this id, cut likewise, answered by NEG-ERR.
+    /// A negentropy session with this id, truncated likewise, answered by NEG-ERR.
     Negentropy(String),
 }
 
-/// A message from the relay, written by [`RelayMessage::to_json`]. Events are not part of it, because their body is a
-/// shared slice (see [`event_head`]).
+/// A message from the relay, serialised by [`RelayMessage::to_json`]. There is no variant for events, because an
+/// event's body is a shared slice (see [`event_head`]).
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum RelayMessage<'a> {
     /// `["OK", <id>, <accepted>, <text>]`.
     Ok {
-        /// The event.
+        /// The event's id.
         id: EventId,
         /// True if the relay has the event.
         accepted: bool,
-        /// Empty, or prefix and text.
+        /// A prefix followed by text, or empty.
         message: &'a str,
     },
-    /// `["EOSE", <id>]`, and whether these were all stored events, if that is known (NIP-67).
+    /// `["EOSE", <id>]`, with a hint that says whether all stored events were sent, if that is known (NIP-67).
     Eose(&'a str, Option<Completeness>),
     /// `["CLOSED", <id>, <text>]`.
     Closed(&'a str, &'a str),
     /// `["NOTICE", <text>]`.
     Notice(&'a str),
-    /// `["COUNT", <id>, {"count": n}]`, and the registers of the distinct authors, if the filter has them.
+    /// `["COUNT", <id>, {"count": n}]`, with the distinct-author registers if the filter supports them.
     Count(&'a str, u64, Option<&'a DistinctAuthors>),
     /// `["CHANGES", <id>, "EOSE", <offset>]`: all stored events up to this offset were sent.
     ChangesEnd(&'a str, i64),
@@ -133,23 +134,23 @@ pub enum RelayMessage<'a> {
     ChangesError(&'a str, &'a str),
     /// `["NEG-MSG", <id>, <message>]`, the message in hex.
     NegMsg(&'a str, &'a str),
-    /// `["NEG-ERR", <id>, <text>]`, and the most events that a reconciliation may cover, if it covers too many.
+    /// `["NEG-ERR", <id>, <text>]`. If the reconciliation covers too many events, this includes the maximum.
     NegErr(&'a str, &'a str, Option<usize>),
     /// `["AUTH", <challenge>]`.
     Auth(&'a str),
 }
 
-/// The hint of an EOSE (NIP-67).
+/// The completeness hint in an EOSE (NIP-67).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Completeness {
-    /// Every stored event that matches was sent.
+    /// Every matching stored event was sent.
     Finish,
-    /// There are more.
+    /// More stored events match.
     More,
 }
 
 impl RelayMessage<'_> {
-    /// The message as one line of JSON, whatever characters its texts hold.
+    /// Serialises the message as one line of JSON, whatever characters its strings contain.
     pub fn to_json(&self) -> String {
         match self {
             Self::Ok {

@@ -1,8 +1,8 @@
 //! Negentropy, version 1 (NIP-77): two sides find out which events only one of them has.
 //!
-//! They compare fingerprints of time ranges, and divide those that differ until the ids of a range are few enough to be
-//! listed. Both sides answer each message with [`Set::answer`], which remembers nothing. The items of a large set are read
-//! only where they are needed: see [`Step`].
+//! They compare fingerprints of time ranges, and split the ranges that differ until each has few enough ids to
+//! list. Both sides answer each message with [`Set::answer`], which is stateless. The items of a large set are
+//! loaded on demand: see [`Step`].
 
 mod answer;
 mod items;

@@ -2,7 +2,7 @@
 
 use crate::{EventId, PublicKey};
 
-/// The kind of thing that a text names.
+/// What a NIP-19 string refers to.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Entity {
     /// An event.
@@ -13,12 +13,12 @@ pub enum Entity {
 
 const ALPHABET: &[u8] = b"qpzry9x8gf2tvdw0s3jn54khce6mua7l";
 
-/// A public key as `npub1…`.
+/// Encodes a public key as `npub1…`.
 pub fn npub(key: PublicKey) -> String {
     encode("npub", &key.0)
 }
 
-/// An event's id as `note1…`.
+/// Encodes an event id as `note1…`.
 pub fn note(id: EventId) -> String {
     encode("note", &id.0)
 }
@@ -40,7 +40,7 @@ fn encode(prefix: &str, bytes: &[u8; 32]) -> String {
     format!("{prefix}1{}", letters.collect::<String>())
 }
 
-/// Decodes a text of NIP-19 to the 32 bytes of its id or key. `None` for any other text.
+/// Decodes a NIP-19 string to the 32 bytes of its id or key. Returns `None` for any other input.
 pub fn decode(text: &str) -> Option<(Entity, [u8; 32])> {
     let (prefix, data) = text.rsplit_once('1')?;
     let (entity, in_fields) = match prefix {

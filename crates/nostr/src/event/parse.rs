@@ -40,10 +40,10 @@ struct Tags<'a> {
 impl Event {
     /// Parses an event strictly (RELAY-02) and checks that its id is the hash of its canonical form.
     ///
-    /// The JSON may have any layout: white space, any order of the fields, any escapes. The event keeps the canonical
-    /// form (STORE-W10), `{"id":…,"pubkey":…,"created_at":…,"kind":…,"tags":…,"content":…,"sig":…}` with no white space
-    /// and NIP-01's escapes. Unknown fields are dropped. Each tag has at least its name, and `created_at` is a time that
-    /// every client can read.
+    /// The JSON may use any whitespace, field order and escapes. The event keeps the canonical form (STORE-W10),
+    /// `{"id":…,"pubkey":…,"created_at":…,"kind":…,"tags":…,"content":…,"sig":…}`, with no whitespace and with
+    /// NIP-01's escapes. Unknown fields are dropped. Each tag must have at least a name, and `created_at` must be
+    /// in the range that every client can read.
     pub fn parse(json: &[u8]) -> Result<Self, EventError> {
         let fields = Fields::read(json)?;
         let id = fields.id.ok_or(EventError::Missing("id"))?;
@@ -82,8 +82,8 @@ impl Event {
         })
     }
 
-    /// Reads canonical JSON that this library wrote earlier, such as a row of a store, without hashing or copying it.
-    /// Older stores may hold events that [`parse`](Self::parse) refuses today.
+    /// Reads canonical JSON that this library wrote earlier, such as a row from a store, without hashing or copying
+    /// it. Older stores may hold events that [`parse`](Self::parse) now rejects.
     pub fn from_canonical(json: Bytes) -> Result<Self, EventError> {
         Self::read_canonical(json).ok_or(EventError::NotCanonical)
     }
@@ -283,10 +283,11 @@ impl TagTexts {
     }
 }
 
-/// Finds the id that bytes claim to have, even if they are no event, so that a refusal can name it (RELAY-02).
+/// Extracts the id that the input claims to have, even if it is not a valid event, so that a refusal can name it
+/// (RELAY-02).
 ///
-/// This is the first `id` of the outermost object that has 64 lowercase hex digits. The rest may be wrong or incomplete
-/// JSON.
+/// This is the first `id` in the outermost object that has 64 lowercase hex digits. The rest may be invalid or
+/// incomplete JSON.
 pub fn peek_id(json: &[u8]) -> Option<EventId> {
     let mut depth = 0_usize;
     let mut at = 0;

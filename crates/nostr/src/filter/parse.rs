@@ -12,10 +12,10 @@ use crate::{
 impl Filter {
     /// Parses one filter object.
     ///
-    /// A wrong type is an error. A value of the right type that no event can have matches nothing and is dropped, such
-    /// as an author without 64 lowercase hex digits or a kind above 65535 (STORE-F02, F12). The same holds for the
-    /// values of `#e` and `#p`; in `&e` or `&p` one such value leaves the list empty. A field that is neither one of
-    /// [`Self::FIELDS`] nor a tag is an error.
+    /// A value of the wrong type is an error. A value of the right type that no event can have matches nothing and
+    /// is dropped. Examples are an author that is not 64 lowercase hex digits, or a kind above 65535 (STORE-F02,
+    /// F12). The same applies to the values of `#e` and `#p`; in `&e` or `&p`, one such value empties the list. A
+    /// field that is neither one of [`Self::FIELDS`] nor a tag is an error.
     pub fn parse(json: &[u8]) -> Result<Self, FilterError> {
         let mut scanner = Scanner::new(scan::text(json).map_err(within("filter"))?);
         let filter = Self::read(&mut scanner)?;

@@ -9,7 +9,7 @@ use super::{
 };
 use crate::EventId;
 
-/// The side that a set is on.
+/// Which side of a reconciliation a set is on.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Role {
     /// The client, which sends the first message and learns the differences.
@@ -18,21 +18,21 @@ pub enum Role {
     Responder,
 }
 
-/// An answer, or the runs that it needs.
+/// An answer, or the runs that must be loaded to produce it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Step {
     /// The answer.
     Done(Answer),
-    /// [Load](Set::load) the items of these runs, and ask again.
+    /// [Load](Set::load) the items of these runs, then call again.
     Load(Vec<usize>),
 }
 
 /// The answer to a message.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Answer {
-    /// The next message to the other side. An initiator that has none is done.
+    /// The next message for the other side. If an initiator has none, it is done.
     pub message: Option<Vec<u8>>,
-    /// The ids that only the initiator has, as far as this message has shown.
+    /// The ids that only the initiator has, as revealed by this message.
     pub have: Vec<EventId>,
     /// The ids that only the responder has.
     pub need: Vec<EventId>,
@@ -52,14 +52,15 @@ const COMPARED: u64 = 50_000;
 const ROOM: usize = 1500;
 
 impl Set {
-    /// The first message of an initiator. A `message` has at most `max` bytes, and `max` is at least [`MESSAGE_MIN`].
+    /// Creates an initiator's first message. A `message` has at most `max` bytes, and `max` is at least
+    /// [`MESSAGE_MIN`].
     pub fn begin(&self, max: usize) -> Step {
         let mut answer = Answering::new(self, Role::Initiator, max);
         answer.divide(Item::START, Item::END);
         answer.end()
     }
 
-    /// The answer to a message of the other side.
+    /// Answers a message from the other side.
     pub fn answer(&self, role: Role, message: &[u8], max: usize) -> Result<Step, NegentropyError> {
         let ranges = match message.split_first() {
             Some((&VERSION, ranges)) => ranges,

@@ -4,13 +4,13 @@ use sha2::{Digest, Sha256};
 
 use crate::{EventFields, EventId};
 
-/// An event as it is reconciled, or the bound of a range: the first item that is no longer in it. The order is that of the
-/// protocol, by time and then by id, both ascending.
+/// An event in a reconciliation, or the exclusive upper bound of a range. Items are ordered as the protocol
+/// specifies: by time and then by id, both ascending.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Item {
     /// `created_at`.
     pub time: i64,
-    /// The id. That of a bound is a prefix, followed by zeros.
+    /// The id. For a bound, this is a prefix padded with zeros.
     pub id: EventId,
 }
 
@@ -28,7 +28,7 @@ impl Item {
         }
     }
 
-    /// The item of an event.
+    /// Creates the item for an event.
     pub fn of(event: &impl EventFields) -> Self {
         Self {
             time: event.created_at(),
@@ -48,13 +48,13 @@ impl Item {
     }
 }
 
-/// The number of some items, and the sum of their ids modulo 2²⁵⁶. The difference of two sums is a sum too, and may stand
-/// for a change that removes more than it adds.
+/// A count of items, and the sum of their ids modulo 2²⁵⁶. The difference of two sums is also a sum, and can
+/// represent a change that removes more items than it adds.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Sum {
     /// The number of items, modulo 2⁶⁴.
     pub count: u64,
-    /// The ids as one number, the lowest 64 bits first.
+    /// The sum of the ids, least significant 64 bits first.
     total: [u64; 4],
 }
 
@@ -64,7 +64,7 @@ impl Sum {
         Self::from_parts(1, &id.0)
     }
 
-    /// A sum that was stored as its parts.
+    /// Rebuilds a sum from its stored parts.
     pub fn from_parts(count: u64, total: &[u8; 32]) -> Self {
         let (limbs, _) = total.as_chunks::<8>();
         Self {
@@ -73,7 +73,7 @@ impl Sum {
         }
     }
 
-    /// The sum of the ids as bytes, the lowest first.
+    /// Returns the sum of the ids as little-endian bytes.
     pub fn total(&self) -> [u8; 32] {
         let mut bytes = [0; 32];
         for (bytes, limb) in bytes.as_chunks_mut::<8>().0.iter_mut().zip(self.total) {

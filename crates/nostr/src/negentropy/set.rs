@@ -2,11 +2,11 @@
 
 use super::{Item, Sum};
 
-/// The usual number of items in a run. Few enough to be read at once, and many enough that the sums of a hundred million
-/// items fit in some megabytes.
+/// The typical number of items in a run. It is small enough to read a run at once, and large enough that the sums
+/// of a hundred million items fit in a few megabytes.
 pub const RUN: usize = 750;
 
-/// The items of one side. Of a run whose items are not [loaded](Self::load), the set knows only the sum.
+/// The items on one side. For a run whose items are not [loaded](Self::load), the set knows only the sum.
 #[derive(Debug, Clone)]
 pub struct Set {
     runs: Vec<Run>,
@@ -67,7 +67,7 @@ fn sum(items: &[Item]) -> Sum {
 }
 
 impl Set {
-    /// A set of these items, all loaded. Those with a negative time are left out.
+    /// Creates a fully loaded set from these items. Items with a negative time are omitted.
     pub fn of_items(mut items: Vec<Item>) -> Self {
         items.retain(|item| (Item::START..Item::END).contains(item));
         items.sort_unstable();
@@ -81,8 +81,8 @@ impl Set {
         set
     }
 
-    /// A set of runs, of which each begins at its bound and ends at the next. The bounds ascend. The sums contain the
-    /// `hidden` items, which count as absent. Some may be named twice.
+    /// Creates a set from runs, each of which begins at its bound and ends at the next. The bounds must be
+    /// ascending. The sums include the `hidden` items, which are treated as absent and may be listed twice.
     pub fn of_sums(sums: impl IntoIterator<Item = (Item, Sum)>, mut hidden: Vec<Item>) -> Self {
         hidden.retain(|item| (Item::START..Item::END).contains(item));
         hidden.sort_unstable();
@@ -111,7 +111,7 @@ impl Set {
         }
     }
 
-    /// Restricts the set to the seconds from `since` to `until`, both included.
+    /// Restricts the set to the seconds from `since` to `until`, inclusive.
     #[must_use]
     pub fn within(mut self, since: Option<i64>, until: Option<i64>) -> Self {
         self.from = since.map_or(Item::START, Item::at).max(Item::START);
@@ -132,7 +132,7 @@ impl Set {
         self.runs[run].items = Some(Items::new(items.into()));
     }
 
-    /// The bytes that the set takes, without its hidden items.
+    /// Returns the set's memory use in bytes, excluding its hidden items.
     pub fn memory(&self) -> usize {
         let items = self.runs.iter().filter_map(|run| run.items.as_ref());
         let items = items.map(|items| size_of_val(&*items.sorted) + size_of_val(&*items.sums));
@@ -257,8 +257,8 @@ impl<'s> View<'s> {
     }
 }
 
-/// Cuts sorted items into runs of about `size`, each with the bound at which it begins. A bound has at most the first 64 bits
-/// of an id, so that a database can order runs by a number. Ids that share them stay together.
+/// Splits sorted items into runs of about `size`, each with its starting bound. A bound uses at most the first 64
+/// bits of an id, so that a database can order runs by a number. Ids that share those bits stay in the same run.
 pub fn cut(items: &[Item], size: usize) -> Vec<(Item, &[Item])> {
     let same_key = |a: &Item, b: &Item| a.time == b.time && a.id.0[..8] == b.id.0[..8];
     let mut runs = Vec::with_capacity(items.len().div_ceil(size));
