@@ -52,13 +52,13 @@ pub struct Limits {
     pub filter_values: usize,
     /// Maximum `limit` of a filter in a REQ. Larger values are clamped to it. Default 5,000.
     pub limit_max: u64,
-    /// The `limit` for a REQ filter that does not set one. A COUNT without a `limit` counts everything. Default
-    /// 500.
+    /// The default `limit` for a REQ filter that does not set its own. A COUNT without a `limit` counts everything.
+    /// Default 500.
     pub limit_default: u64,
     /// How many events beyond its `limit` a single-filter REQ may receive. The extra events complete the last
     /// second, so that a client that pages with `until` misses nothing (NIP-67). A `limit` of 1 is never exceeded.
-    /// Set this to 0 to enforce every `limit` exactly; a few clients disconnect from relays that send more. Default
-    /// 500.
+    /// A few clients disconnect from relays that send more than requested; set this to 0 to enforce every `limit`
+    /// exactly. Default 500.
     pub limit_extra: u64,
     /// Maximum memory for the filters of a connection's open subscriptions, in bytes. Default 4 MiB.
     pub subscription_bytes: usize,

@@ -65,8 +65,8 @@ impl Lock {
         Ok(held)
     }
 
-    /// Returns the time left to stop the guarded work when [`keep`](Self::keep) returns: a third of the ttl, minus
-    /// a fraction of a second for rounding.
+    /// Returns the time left to stop the guarded work when [`keep`](Self::keep) returns an error: a third of the
+    /// ttl, minus a fraction of a second for rounding.
     pub fn margin(ttl: i64) -> Duration {
         shortest(seconds(ttl)) / 3
     }
