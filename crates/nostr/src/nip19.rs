@@ -59,6 +59,51 @@ pub fn decode(text: &str) -> Option<(Entity, [u8; 32])> {
     Some((entity, id.try_into().ok()?))
 }
 
+/// The error message for a text that is neither the hexadecimal nor the NIP-19 form of `entity`.
+pub fn explain_invalid(text: &str, entity: Entity) -> String {
+    let (name, forms) = match entity {
+        Entity::Event => ("event id", "`note1…` or `nevent1…`"),
+        Entity::Key => ("public key", "`npub1…` or `nprofile1…`"),
+    };
+    let cause = cause(text, entity).unwrap_or_else(|| format!("expected 64 hexadecimal digits, {forms}"));
+    format!("`{text}` is not a valid {name}: {cause}")
+}
+
+/// What is wrong with a text, if it is close enough to a known form to tell.
+fn cause(text: &str, entity: Entity) -> Option<String> {
+    if !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_hexdigit()) {
+        return Some(format!("expected 64 hexadecimal digits, found {}", text.len()));
+    }
+    let (prefix, data) = text.split_once('1')?;
+    let has_fixed_length = match (prefix, entity) {
+        ("nsec", _) => return Some("it is a secret key, which you should never share".to_owned()),
+        ("note" | "nevent", Entity::Key) => return Some("it is an event id".to_owned()),
+        ("npub" | "nprofile", Entity::Event) => return Some("it is a public key".to_owned()),
+        ("note" | "npub", _) => true,
+        ("nevent" | "nprofile", _) => false,
+        _ => return None,
+    };
+    let is_known = |letter: char| u8::try_from(letter).is_ok_and(|byte| ALPHABET.contains(&byte));
+    if let Some(letter) = data.chars().find(|letter| !is_known(*letter)) {
+        return Some(format!("{letter:?} is not allowed after `{prefix}1`"));
+    }
+    let difference = data.len().abs_diff(FIXED_LENGTH);
+    if has_fixed_length && difference > 0 {
+        let plural = if difference == 1 { "" } else { "s" };
+        let side = if data.len() < FIXED_LENGTH {
+            "short"
+        } else {
+            "long"
+        };
+        return Some(format!("it is {difference} character{plural} too {side}"));
+    }
+    let values: Vec<u8> = data.bytes().filter_map(value).collect();
+    (!is_intact(prefix, &values)).then(|| "its checksum does not match; check for a typo".to_owned())
+}
+
+/// The number of characters after `npub1` or `note1`.
+const FIXED_LENGTH: usize = 52 + CHECKSUM;
+
 /// The length of the checksum at the end, in characters.
 const CHECKSUM: usize = 6;
 
@@ -118,8 +163,29 @@ fn first_field(mut fields: &[u8]) -> Option<&[u8]> {
 
 #[cfg(test)]
 mod tests {
-    use super::{Entity, decode, note, npub};
+    use super::{Entity, decode, explain_invalid, note, npub};
     use crate::{EventId, PublicKey, hex};
+
+    #[test]
+    fn an_invalid_key_or_id_is_explained() {
+        let key = "npub10elfcs4fr0l0r8af98jlmgdh9c8tcxjvz9qkw038js35mp4dma8qzvjptg";
+        let (long, mistyped) = (format!("{key}q"), format!("{}q", &key[..62]));
+        for (text, cause) in [
+            (&key[..60], "it is 3 characters too short"),
+            (long.as_str(), "it is 1 character too long"),
+            (mistyped.as_str(), "its checksum does not match; check for a typo"),
+            ("npub1ö", "'ö' is not allowed after `npub1`"),
+            ("nsec1abc", "it is a secret key, which you should never share"),
+            ("note1qq", "it is an event id"),
+            ("7e7e", "expected 64 hexadecimal digits, found 4"),
+            ("", "expected 64 hexadecimal digits, `npub1…` or `nprofile1…`"),
+        ] {
+            let expected = format!("`{text}` is not a valid public key: {cause}");
+            assert_eq!(explain_invalid(text, Entity::Key), expected);
+        }
+        let expected = format!("`{key}` is not a valid event id: it is a public key");
+        assert_eq!(explain_invalid(key, Entity::Event), expected);
+    }
 
     #[test]
     fn the_examples_of_nip_19_are_decoded() {

@@ -59,3 +59,5 @@ pub use policy::{Demands, Policy};
 pub use proxies::Proxies;
 pub use retention::{Keep, Pruning, Retention};
 pub use server::{Config, Reloaded, Reloader, Server, serve};
+#[doc(hidden)]
+pub use text::duration;

@@ -18,3 +18,39 @@ pub(crate) fn excerpt(text: &str, most: usize) -> String {
     }
     start
 }
+
+/// A number of seconds for people to read, such as `7 h 39 min`. It is rounded down to two adjacent units.
+pub fn duration(seconds: i64) -> String {
+    let (large, large_unit, small, small_unit) = match seconds {
+        ..60 => return format!("{seconds} s"),
+        60..3600 => (seconds / 60, "min", seconds % 60, "s"),
+        3600..86_400 => (seconds / 3600, "h", seconds % 3600 / 60, "min"),
+        _ => (seconds / 86_400, "d", seconds % 86_400 / 3600, "h"),
+    };
+    if small == 0 {
+        format!("{large} {large_unit}")
+    } else {
+        format!("{large} {large_unit} {small} {small_unit}")
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::duration;
+
+    #[test]
+    fn a_duration_has_at_most_two_units() {
+        assert_eq!(
+            [0, 59, 60, 61, 27_547, 86_400, 90_061].map(duration),
+            [
+                "0 s",
+                "59 s",
+                "1 min",
+                "1 min 1 s",
+                "7 h 39 min",
+                "1 d",
+                "1 d 1 h"
+            ]
+        );
+    }
+}
