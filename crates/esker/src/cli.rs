@@ -17,9 +17,9 @@ use crate::{
     logging,
 };
 
-/// A Nostr relay on one SQLite file, and the tools around it.
+/// A Nostr relay on one SQLite file, with tools to manage it.
 ///
-/// `esker serve` needs no configuration: it keeps events in ./esker.db and listens on port 7447 of this machine.
+/// `esker serve` needs no configuration: it stores events in ./esker.db and listens on 127.0.0.1:7447.
 #[derive(Debug, Parser)]
 #[command(version, after_help = exit::HELP, after_long_help = exit::HELP, max_term_width = 100)]
 pub(crate) struct Cli {
@@ -58,39 +58,40 @@ struct Global {
 enum Command {
     /// Run the relay
     Serve(serve::Serve),
-    /// Print an address that signs in to the relay's pages for operators
+    /// Print a sign-in link for the relay's admin console
     Admin(admin::Admin),
-    /// Store events from files of JSON lines
+    /// Import events from JSON Lines files
     Import(import::Import),
-    /// Write stored events as JSON lines
+    /// Export stored events as JSON Lines
     Export(export::Export),
     /// Exchange events with another relay
     Sync(sync::Sync),
-    /// Copy the whole store to a new file, while it is in use
+    /// Back up the whole store to a new file, even while it is in use
     Backup(backup::BackupArgs),
-    /// Compare everything that the store keeps with its events, and mend it
+    /// Verify the store's indexes, and optionally repair them
     Check(check::CheckArgs),
-    /// Give the space of deleted events back to the disk
+    /// Reclaim the disk space of deleted events
     Compact(compact::Compact),
-    /// Copy all events to another store, while both are in use
+    /// Copy all events to another store, even while both are in use
     Copy(copy::Copy),
     /// Print the events that match filters, newest first
     Query(query::QueryArgs),
-    /// Print each event that arrives, or run a command for it
+    /// Print each new event, or run a command for it
     Follow(follow::Follow),
     /// Count the events that match filters
     Count(count::Count),
     /// Delete events by filter or id
     Delete(delete::Delete),
-    /// Remove events that are too old
+    /// Remove old events according to the retention rules
     Prune(prune::Prune),
     /// Show the number and size of the stored events
     #[command(after_help = "Examples:\n  esker stats\n  esker stats --json | jq '.kinds[0]'")]
     Stats,
-    /// Build the search index again
-    #[command(after_help = "\
-The index follows the store by itself, so this is needed only if it was damaged. Stop the relay first. An interrupted run is \
-continued by the next one.")]
+    /// Rebuild the search index
+    #[command(
+        after_help = "The index is updated automatically, so you only need this if it is damaged. Stop the relay first. \
+         If a run is interrupted, the next one resumes it."
+    )]
     Reindex,
     /// Enqueue jobs, inspect queues and handle dead jobs
     Queue(queue::QueueArgs),
@@ -100,11 +101,11 @@ continued by the next one.")]
     Lock(lock::LockArgs),
     /// Enqueue jobs at regular intervals
     Schedule(schedule::ScheduleArgs),
-    /// Show the effective configuration and the origin of each value
+    /// Show the effective configuration and where each value comes from
     Config(config::ConfigArgs),
-    /// Translate the configuration of strfry or nostr-rs-relay
+    /// Convert a strfry or nostr-rs-relay configuration
     ImportConfig(import_config::ImportConfig),
-    /// Measure a relay or a coordination store
+    /// Benchmark a relay or a coordination store
     Bench(bench::Bench),
 }
 

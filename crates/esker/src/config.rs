@@ -117,7 +117,7 @@ impl Config {
             if !name.is_empty() && !names.contains(&name) {
                 let near = nearest(name, names.iter().map(|&name| name.to_owned()));
                 let problem = format!(
-                    "{origin}: there is no `[[group]]` with the name {value}{}",
+                    "{origin}: there is no `[[group]]` named {value}{}",
                     did_you_mean(near)
                 );
                 problems.0.push(problem);
@@ -312,7 +312,7 @@ impl Config {
                 // Unknown variables are no errors: container platforms set some for a service named `esker`, such as
                 // `ESKER_SERVICE_HOST`.
                 if let Some(near) = nearest(&name, KEYS.iter().map(keys::Key::variable)) {
-                    eprintln!("warning: {name} sets no configuration key; did you mean {near}?");
+                    eprintln!("warning: {name} does not match any configuration key; did you mean {near}?");
                 }
                 continue;
             };

@@ -30,7 +30,7 @@ pub(crate) async fn pause_before_retry(store: &Store, error: Error) -> Result<()
     if store.is_closed() || !matches!(error, Error::Database { .. }) {
         return Err(error);
     }
-    tracing::warn!(error = error.report(), "the database failed; trying again");
+    tracing::warn!(error = error.report(), "the database failed; retrying");
     tokio::time::sleep(PAUSE).await;
     Ok(())
 }

@@ -23,13 +23,13 @@ pub(crate) enum Exit {
 pub(crate) const HELP: &str = "\
 Exit codes:
   0    done
-  1    failed: an error of the disk, network or store, an unknown name, or
-       something wrong that `check` has not mended
-  2    the command line or the configuration is wrong; nothing was done
+  1    failed: a disk, network or store error, an unknown name, or
+       a problem that `check` found and did not repair
+  2    invalid command line or configuration; nothing was done
   3    done, but some of the input was invalid or could not be copied
   130  stopped by Ctrl-C or SIGTERM; completed work is kept
-       (`serve`, `follow` and `schedule run` end with 0 then)
-`lock run` ends with the exit code of its command.";
+       (`serve`, `follow` and `schedule run` exit with 0 instead)
+`lock run` returns the exit code of its command.";
 
 /// A mistake on the command line or in the configuration.
 #[derive(Debug, thiserror::Error)]

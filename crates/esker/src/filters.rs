@@ -20,7 +20,8 @@ pub(crate) fn parse<S: AsRef<str>>(texts: &[S]) -> Result<Vec<Filter>, Usage> {
         let search = Search::parse(search).map_err(|error| Usage(error.to_string()))?;
         if search.is_some() && !esker_events::HAS_SEARCH {
             eprintln!(
-                "warning: a filter with `search` matches nothing, because this build has no search; build it with --features search"
+                "warning: a filter with `search` matches nothing because this build has no search; rebuild \
+                 without --no-default-features, or add --features search"
             );
         }
     }
@@ -49,12 +50,13 @@ fn parse_each<S: AsRef<str>>(texts: &[S]) -> Result<Vec<Filter>, Usage> {
 
 /// Parses the id of an event.
 pub(crate) fn event_id(text: &str) -> Result<EventId, String> {
-    EventId::from_hex(&hex_of(text, Entity::Event)?).ok_or_else(|| expected(text, Entity::Event))
+    EventId::from_hex(&hex_of(text, Entity::Event)?)
+        .ok_or_else(|| nip19::explain_invalid(text, Entity::Event))
 }
 
 /// Parses a public key.
 pub(crate) fn public_key(text: &str) -> Result<PublicKey, String> {
-    PublicKey::from_hex(&hex_of(text, Entity::Key)?).ok_or_else(|| expected(text, Entity::Key))
+    PublicKey::from_hex(&hex_of(text, Entity::Key)?).ok_or_else(|| nip19::explain_invalid(text, Entity::Key))
 }
 
 /// Replaces the ids and keys of NIP-19 by their hexadecimal digits. Returns whether there were any.
@@ -85,16 +87,8 @@ fn hex_of(text: &str, entity: Entity) -> Result<String, String> {
     }
     match nip19::decode(text) {
         Some((found, id)) if found == entity => Ok(const_hex::encode(id)),
-        _ => Err(expected(text, entity)),
+        _ => Err(nip19::explain_invalid(text, entity)),
     }
-}
-
-fn expected(text: &str, entity: Entity) -> String {
-    let forms = match entity {
-        Entity::Event => "an event's id has 64 hexadecimal digits, or begins with `note1` or `nevent1`",
-        Entity::Key => "a public key has 64 hexadecimal digits, or begins with `npub1` or `nprofile1`",
-    };
-    format!("`{text}` is none of the accepted forms: {forms}")
 }
 
 /// Describes the error, and suggests a field for an unknown one.
@@ -131,7 +125,7 @@ mod tests {
         for (text, remedy) in [
             (
                 "{\"authors\":[\"7e7e\"]}",
-                "authors: `7e7e` is none of the accepted forms: a public key has 64",
+                "authors: `7e7e` is not a valid public key: expected 64 hexadecimal digits, found 4",
             ),
             (
                 "{\"#e\":[\"npub10elfcs4fr0l0r8af98jlmgdh9c8tcxjvz9qkw038js35mp4dma8qzvjptg\"]}",

@@ -22,17 +22,19 @@ pub(crate) fn load(first: &Config) -> Result<Vec<(Config, Sources)>, Usage> {
         };
         let config = Config::load(&sources)?;
         if let Some(name) = ["store", "relay.url"].iter().find(|name| !config.is_chosen(name)) {
-            return Err(Usage(format!("{path}: a relay beside another needs `{name}`")));
+            return Err(Usage(format!(
+                "{path}: `{name}` must be set when a process serves several relays"
+            )));
         }
         if config.tables("host").next().is_some() {
             return Err(Usage(format!(
-                "{path}: only the first file can have a `[[host]]`"
+                "{path}: `[[host]]` is only allowed in the main configuration file"
             )));
         }
         let store = store::configured(&config)?;
         if store != Location::Memory && stores.contains(&store) {
             return Err(Usage(format!(
-                "{path}: another relay of this process has the same `store`"
+                "{path}: another relay in this process has the same `store`; give each relay its own"
             )));
         }
         stores.push(store);

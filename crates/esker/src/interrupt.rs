@@ -55,7 +55,7 @@ impl Interrupt {
             };
             sender.send_replace(Some(next().await));
             if !silent {
-                eprintln!("stopping; a second Ctrl-C ends it at once");
+                eprintln!("stopping; press Ctrl-C again to exit immediately");
             }
             next().await;
             if let Some(work) = lock(&before_exit).take() {

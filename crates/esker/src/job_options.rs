@@ -8,7 +8,7 @@ pub(crate) struct JobOptions {
     /// Jobs with a higher priority are claimed first
     #[arg(long, value_name = "N", default_value_t = 0, allow_negative_numbers = true)]
     priority: i64,
-    /// Number of attempts before the job is dead [default: 3; options that your programs set for the queue do not apply]
+    /// Maximum attempts before the job is dead [default: 3; queue options set in your programs do not apply]
     #[arg(long, value_name = "N")]
     attempts: Option<i64>,
     /// Seconds until a ready job expires if no worker claims it

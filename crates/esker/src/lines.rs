@@ -120,7 +120,7 @@ impl Output {
             )));
         }
         if !overwrite && is_existing_file(path) {
-            return Err(io::Error::other("it exists already; name another file"));
+            return Err(io::Error::other("it already exists; choose another file"));
         }
         let mut options = OpenOptions::new();
         options.write(true).create(true).truncate(true).mode(0o600);

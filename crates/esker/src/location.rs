@@ -10,7 +10,8 @@ pub(crate) fn parse(text: &str) -> Result<Location, String> {
         Ok(None) if text.is_empty() => Err("it is empty; use `sqlite:PATH`".into()),
         Ok(None) => Ok(file(text.into())),
         Ok(Some(Location::Sqlite { options, .. })) if !options.is_empty() => Err(
-            "it has options after `?`; set them with the `sqlite.*` keys (a `?` in the file's name is written `%3F`)"
+            "options after `?` are not supported; use the `sqlite.*` keys instead (write a `?` in a file \
+             name as `%3F`)"
                 .into(),
         ),
         Ok(Some(location)) => Ok(location),
@@ -19,7 +20,7 @@ pub(crate) fn parse(text: &str) -> Result<Location, String> {
             Err(reason)
         }
         Err(Error::InvalidOption { reason, .. }) => {
-            Err(format!("{reason} (`./{text}` is a file of that name)"))
+            Err(format!("{reason} (for a file with that name, write `./{text}`)"))
         }
         Err(error) => Err(error.report()),
     }

@@ -54,7 +54,7 @@ pub(crate) struct OpenStore {
 }
 
 const NOT_IN_MEMORY: &str =
-    "a store in memory works only with `serve` and `import`: use `--store sqlite:PATH`";
+    "an in-memory store works only with `serve` and `import`; use `--store sqlite:PATH`";
 
 /// The time between two checks that the files of a store are still there.
 const FILE_CHECK: Duration = Duration::from_secs(1);
@@ -115,7 +115,7 @@ async fn open_engine(
         }),
         Location::Postgres(url) => open_postgres(config, url, purpose, creates)
             .await
-            .context("cannot open the store on PostgreSQL"),
+            .context("cannot open the PostgreSQL store"),
         Location::Sqlite { path, .. } => {
             let exists = path.exists();
             if !creates {
@@ -166,7 +166,7 @@ async fn open_postgres(
 /// Opens the configured file for a copy of everything in it, whatever the versions of its tables.
 pub(crate) fn open_whole(config: &Config) -> anyhow::Result<Database> {
     let Location::Sqlite { path, .. } = configured(config)? else {
-        return Err(Usage("`backup` copies a SQLite file; PostgreSQL has `pg_dump`".into()).into());
+        return Err(Usage("`backup` only supports SQLite; use `pg_dump` for PostgreSQL".into()).into());
     };
     ensure_exists(config, &path)?;
     Database::open(&path, options::database(config, Purpose::Events, true), &[])
@@ -175,13 +175,13 @@ pub(crate) fn open_whole(config: &Config) -> anyhow::Result<Database> {
 
 fn ensure_exists(config: &Config, path: &Path) -> anyhow::Result<()> {
     let exists = path.try_exists();
-    if exists.with_context(|| format!("cannot look for the store at {}", path.display()))? {
+    if exists.with_context(|| format!("cannot access the store at {}", path.display()))? {
         return Ok(());
     }
     let remedy = if config.is_chosen("store") {
         ""
     } else {
-        "; name one with --store, or change to the folder of the relay"
+        "; specify one with --store, or change to the relay's folder"
     };
     bail!("there is no store at {}{remedy}", path.display())
 }

@@ -48,9 +48,9 @@ fn describe_existing(kind: &str, name: &str, names: &[&str]) -> String {
     let listed: Vec<String> = listed.map(|name| format!("`{}`", printable(name))).collect();
     match names.len() {
         0 => format!("there are no {kind}s"),
-        1 => format!("there is {}", listed[0]),
-        all if all <= LISTED => format!("there are {}", listed.join(", ")),
-        all => format!("there are {} and {} more", listed.join(", "), all - LISTED),
+        1 => format!("the only one is {}", listed[0]),
+        all if all <= LISTED => format!("available: {}", listed.join(", ")),
+        all => format!("available: {} and {} more", listed.join(", "), all - LISTED),
     }
 }
 
@@ -75,10 +75,10 @@ mod tests {
             unknown("did you mean `box:mials`?")
         );
         assert_eq!(found("mials", &[]), unknown("there are no queues"));
-        assert_eq!(found("mials", &["work"]), unknown("there is `work`"));
+        assert_eq!(found("mials", &["work"]), unknown("the only one is `work`"));
         assert_eq!(
             found("mials", &["work", "play"]),
-            unknown("there are `work`, `play`")
+            unknown("available: `work`, `play`")
         );
         let many: Vec<String> = (10..23).map(|n| format!("work-{n}")).collect();
         let many: Vec<&str> = many.iter().map(String::as_str).collect();

@@ -88,7 +88,7 @@ impl LiveQuery {
     ) -> Result<Self, Error> {
         let filters = filters.into();
         if filters.iter().any(searches) {
-            return Err(Error::Engine("a live query cannot search".into()));
+            return Err(Error::Engine("live queries do not support search".into()));
         }
         let mut query = Self {
             store,

@@ -43,7 +43,7 @@ pub struct Closing {
 /// The close of a connection that does not read its events: policy violation.
 const SLOW_READER: Closing = Closing {
     code: 1008,
-    reason: Cow::Borrowed("slow reader: too much is waiting to be sent"),
+    reason: Cow::Borrowed("slow reader: too much data is waiting to be sent"),
 };
 
 /// The frames that wait to be sent on one connection, in order.

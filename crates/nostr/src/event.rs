@@ -98,7 +98,7 @@ pub enum EventError {
     #[error("id must be the hash of the event, {0}")]
     Id(EventId),
     /// The pubkey is not a point on the curve.
-    #[error("pubkey must be a point of the curve")]
+    #[error("pubkey must be a point on the curve")]
     Pubkey,
     /// The signature is not valid for this id and pubkey.
     #[error("sig must be a signature of the id by the pubkey")]

@@ -198,11 +198,11 @@ impl<'a> Scanner<'a> {
             Some(b'u') => {
                 let rest = &self.text.as_bytes()[self.at..];
                 let Some(length) = escape::unicode(rest).map(|(_, length)| length) else {
-                    return self.error("a whole \\u escape (four digits, no lone surrogate)");
+                    return self.error("a complete \\u escape (four digits, no lone surrogate)");
                 };
                 self.at += length;
             }
-            _ => return self.error("an escape that JSON knows"),
+            _ => return self.error("a valid JSON escape"),
         }
         Ok(())
     }

@@ -46,7 +46,9 @@ impl Activity {
                 };
                 match store.count(Filters::from([filter])).await {
                     Ok(events) => drop(self.lock().insert(hour, events)),
-                    Err(error) => tracing::debug!(%error, "the events of an hour were not counted"),
+                    Err(error) => {
+                        tracing::debug!(%error, "cannot count the events for an hour of the activity chart")
+                    }
                 }
             }
             self.lock()

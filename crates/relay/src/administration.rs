@@ -148,12 +148,14 @@ impl Administration {
             Some(kinds) => {
                 let kinds: Vec<_> = kinds.iter().map(u16::to_string).collect();
                 Err(format!(
-                    "blocked: this relay does not take events of kind {kind} of this author, but of {}",
+                    "blocked: this relay does not accept kind {kind} from this author; allowed kinds: {}",
                     kinds.join(", ")
                 ))
             }
             None if self.takes_kind(kind) => Ok(()),
-            None => Err(format!("blocked: this relay does not take events of kind {kind}")),
+            None => Err(format!(
+                "blocked: this relay does not accept events of kind {kind}"
+            )),
         }
     }
 
@@ -301,7 +303,11 @@ impl Administration {
                 state.apply(event.offset, record);
             }
             Err(error) => {
-                tracing::warn!(offset = event.offset, %error, "a change of the settings was not understood");
+                tracing::warn!(
+                    offset = event.offset,
+                    %error,
+                    "ignoring a settings change that cannot be parsed"
+                );
             }
         }
         self.applied.send_replace(event.offset);
@@ -501,7 +507,7 @@ async fn follow(administration: Weak<Administration>, stream: Stream) {
 async fn pause(error: &Error) {
     tracing::warn!(
         error = error.report(),
-        "the relay's settings cannot be read; the last ones hold"
+        "cannot read the relay's settings; keeping the previous ones"
     );
     sleep(PAUSE).await;
 }

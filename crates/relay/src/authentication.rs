@@ -54,7 +54,7 @@ impl OwnUrls {
         Err(if self.0.is_empty() {
             "error: this relay does not know its own URL; its operator must set `relay.url`".into()
         } else {
-            format!("invalid: the tag `relay` names `{named}`, which is not this relay")
+            format!("invalid: the `relay` tag is `{named}`, which is not this relay")
         })
     }
 
@@ -75,7 +75,7 @@ impl OwnUrls {
         Err(if self.0.is_empty() && !is_local(named) {
             "this relay does not know its own URL; its operator must set `relay.url`".into()
         } else {
-            format!("the tag `u` names `{named}`, which is not the address of this request")
+            format!("the `u` tag is `{named}`, which is not the URL of this request")
         })
     }
 
@@ -87,17 +87,18 @@ impl OwnUrls {
         };
         if event.kind() != kind::AUTH {
             return Err(format!(
-                "invalid: an AUTH message carries an event of kind {}",
+                "invalid: an AUTH message must contain an event of kind {}",
                 kind::AUTH
             ));
         }
         if event.created_at().abs_diff(now) > TOLERANCE {
             return Err(
-                "invalid: `created_at` differs by more than ten minutes from the relay's time".into(),
+                "invalid: `created_at` is more than ten minutes off the relay's time; check your clock"
+                    .into(),
             );
         }
         if value("challenge") != Some(challenge) {
-            return Err("invalid: the tag `challenge` is not the challenge of this connection".into());
+            return Err("invalid: the `challenge` tag does not match this connection's challenge".into());
         }
         self.check(value("relay").unwrap_or_default())?;
         event.verify().map_err(|error| format!("invalid: {error}"))?;

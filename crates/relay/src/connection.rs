@@ -19,10 +19,10 @@ use crate::{
 const BATCH_BYTES: usize = 128 << 10;
 
 /// The reason for which a connection is closed when all together hold too much memory.
-const OVER_MEMORY: &str = "the relay is short of memory, and this connection held much of it";
+const OVER_MEMORY: &str = "the relay is low on memory, and this connection was among the largest users";
 
 /// The reason for which a connection from a blocked address is closed.
-const BLOCKED: &str = "the relay does not serve this address";
+const BLOCKED: &str = "this IP address is blocked";
 
 /// Serves a connection until it has ended.
 ///
@@ -99,7 +99,7 @@ async fn read(relay: &Relay, session: &Session, source: &mut impl Source) -> Rea
             () = &mut draining => {
                 session.end();
                 session.all_answered().await;
-                outbound.close(1001, "the relay is going away");
+                outbound.close(1001, "the relay is shutting down");
                 return ReadEnd::Closing;
             }
             next = timeout(relay.limits.ping_interval(), source.next()) => next,
@@ -108,7 +108,7 @@ async fn read(relay: &Relay, session: &Session, source: &mut impl Source) -> Rea
             silent_for += relay.limits.ping_interval();
             if silent_for >= relay.limits.idle_timeout() {
                 relay.counters.idle.increment();
-                outbound.abort(1008, "the client was silent for too long");
+                outbound.abort(1008, "the client was idle for too long");
                 return ReadEnd::Closing;
             }
             outbound.push(Frame::Ping(Bytes::new()));
@@ -132,7 +132,7 @@ async fn read(relay: &Relay, session: &Session, source: &mut impl Source) -> Rea
                 relay.counters.violations.increment();
                 if code == 1009 {
                     let max = relay.limits.message_bytes;
-                    let notice = format!("invalid: a message may have at most {max} bytes");
+                    let notice = format!("invalid: message too large: the limit is {max} bytes");
                     outbound.push(Frame::Text(RelayMessage::Notice(&notice).to_json()));
                 }
                 outbound.close(code, reason);
@@ -178,7 +178,7 @@ async fn write(relay: &Relay, outbound: &Outbound, sink: &mut impl Sink) -> bool
             if error.kind() == io::ErrorKind::TimedOut {
                 relay.counters.stalled.increment();
             }
-            outbound.abort(1008, "the client read nothing for too long");
+            outbound.abort(1008, "the client stopped reading for too long");
             return false;
         }
     };

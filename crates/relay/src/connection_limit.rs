@@ -110,7 +110,8 @@ impl ConnectionLimit {
             tracing::warn!(
                 %address,
                 connections = self.per_address,
-                "an address has as many connections as limits.connections_per_ip allows; raise it if this is a proxy"
+                "an IP address has reached limits.connections_per_ip; if it is a proxy, add it to \
+                 proxy.trusted or raise the limit"
             );
         }
         self.counters.connections_over_ip.increment();

@@ -23,7 +23,7 @@ pub enum Error {
         least: u64,
     },
     /// Each relay on a shared server needs its own host name.
-    #[error("a relay beside others needs a URL with a host of its own, and this has {url:?}")]
+    #[error("each relay in a process needs a URL with its own hostname, but this one has {url:?}")]
     Host {
         /// The relay's URL.
         url: String,

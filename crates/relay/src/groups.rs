@@ -112,7 +112,7 @@ impl Groups {
         }));
         loop {
             if let Err(error) = self.read(store).await {
-                tracing::warn!(%error, "the contact lists of groups could not be read");
+                tracing::warn!(%error, "cannot read the contact lists for groups");
             }
             self.changed.notified().await;
             // One more pause for all lists that change now.

@@ -93,7 +93,7 @@ async fn name_client(
         if peer.permit.count_for(address).is_err() {
             return pages::plain(
                 StatusCode::TOO_MANY_REQUESTS,
-                "there are too many connections from your address\n",
+                "too many connections from your IP address\n",
             );
         }
         let client = Arc::new(Client::new(address));
@@ -107,7 +107,10 @@ async fn name_client(
             .state()
             .blocks(address.unwrap_or(own_address))
     {
-        return pages::plain(StatusCode::FORBIDDEN, "the relay does not serve your address\n");
+        return pages::plain(
+            StatusCode::FORBIDDEN,
+            "your IP address is blocked on this relay\n",
+        );
     }
     next.run(request).await
 }

@@ -209,7 +209,7 @@ impl Shared {
         while let Some(chunk) = self.next_chunk() {
             // The threads must survive any event. The offers that a panic drops are answered by that.
             if catch_unwind(AssertUnwindSafe(|| self.process(chunk))).is_err() {
-                tracing::error!("checking events panicked");
+                tracing::error!("event verification panicked");
             }
         }
     }

@@ -31,17 +31,20 @@ impl Leadership {
         loop {
             match self.store.wait_for_lock(LOCK, &self.owner, TTL).await {
                 Ok(lock) => {
-                    tracing::debug!("this node does the work for all");
+                    tracing::debug!("this node is now the leader");
                     tokio::select! {
                         // It has failed, so another node gets a chance.
                         () = work() => release(lock).await,
                         lost = lock.keep(TTL) => {
-                            tracing::warn!(error = ?lost.err(), "another node may do the work for all");
+                            tracing::warn!(
+                                error = ?lost.err(),
+                                "lost the leader lock; another node may take over"
+                            );
                         }
                     }
                 }
                 Err(Error::Closed) => std::future::pending().await,
-                Err(error) => tracing::warn!(error = error.report(), "the leading node cannot be chosen"),
+                Err(error) => tracing::warn!(error = error.report(), "leader election failed"),
             }
             sleep(Lock::margin(TTL)).await;
         }
@@ -58,7 +61,10 @@ impl Leadership {
 
 async fn release(lock: Lock) {
     if let Err(error) = lock.release().await {
-        tracing::debug!(error = error.report(), "another node leads in {TTL} seconds");
+        tracing::debug!(
+            error = error.report(),
+            "cannot release the leader lock; another node can take over within {TTL} seconds"
+        );
     }
 }
 

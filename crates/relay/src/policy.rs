@@ -208,7 +208,7 @@ impl Policies {
                 tracing::error!(?policy, "a policy panicked");
                 Answer::refuse(
                     Refusal::Policy,
-                    "error: the relay could not decide about this event",
+                    "error: the relay could not check this event against its policies",
                 )
             });
             match answer {

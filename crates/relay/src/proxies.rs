@@ -28,13 +28,15 @@ impl Proxies {
         let network = |text: &str| {
             let address = text.parse::<IpAddr>().map(IpNet::from);
             let network = address.or_else(|_| text.parse());
-            network.map_err(|_| format!("`{text}` is no address or network, such as `10.0.0.0/8`"))
+            network.map_err(|_| {
+                format!("`{text}` is not a valid IP address or network; use a form such as `10.0.0.0/8`")
+            })
         };
         Ok(Self {
             trusted: trusted.into_iter().map(network).collect::<Result<_, _>>()?,
             header: header
                 .parse()
-                .map_err(|_| format!("`{header}` is not the name of a header"))?,
+                .map_err(|_| format!("`{header}` is not a valid header name"))?,
         })
     }
 

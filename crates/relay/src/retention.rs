@@ -68,7 +68,7 @@ impl Pruning {
                     let events: u64 = removed.iter().sum();
                     tracing::info!(events, "old events were removed");
                 }
-                Err(error) => tracing::warn!(%error, "old events were not removed"),
+                Err(error) => tracing::warn!(%error, "cannot remove old events"),
             }
             sleep(PAUSE).await;
         }
@@ -257,7 +257,9 @@ impl Policy for NotOver {
         let age = offered.now.saturating_sub(offered.event.created_at()) / DAY;
         Answer::refuse(
             Refusal::Retention,
-            format!("invalid: this relay keeps such events for {days} days, and this is {age} days old"),
+            format!(
+                "invalid: this event is {age} days old, and this relay keeps such events for {days} days"
+            ),
         )
     }
 }

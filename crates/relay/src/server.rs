@@ -279,7 +279,7 @@ impl Server {
             .await
             .is_err()
         {
-            tracing::warn!("some connections did not end in time and are cut");
+            tracing::warn!("some connections did not close in time and were dropped");
         }
         for relay in &relays {
             relay.phase.send_replace(Phase::Ended);
@@ -369,7 +369,7 @@ impl Reserve {
     async fn accept(&mut self, listener: &TcpListener, error: &io::Error) -> Option<(TcpStream, SocketAddr)> {
         if self.warned.is_none_or(|warned| warned.elapsed() > WARNING_PAUSE) {
             self.warned = Some(Instant::now());
-            tracing::warn!(%error, "connections are refused; is the limit of open files too low?");
+            tracing::warn!(%error, "cannot accept connections; is the open file limit too low?");
         }
         drop(self.socket.take());
         let accepted = timeout(ACCEPT_PAUSE, listener.accept()).await;
@@ -411,7 +411,7 @@ async fn save_memory(relay: &Relay) {
 async fn work_for_all(relay: &Arc<Relay>) {
     let removal = async {
         if let Err(error) = relay.administration.remove_denied(&*relay.store).await {
-            tracing::warn!(error = error.report(), "denied events were not removed");
+            tracing::warn!(error = error.report(), "cannot remove denied events");
         }
     };
     tokio::select! {
@@ -431,7 +431,7 @@ async fn sweep(relay: &Relay) {
         timer.tick().await;
         match relay.store.delete_expired().await {
             Ok(removed) => relay.counters.expired.add(removed),
-            Err(error) => tracing::warn!(%error, "expired events were not removed"),
+            Err(error) => tracing::warn!(%error, "cannot remove expired events"),
         }
     }
 }

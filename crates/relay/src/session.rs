@@ -133,7 +133,7 @@ impl Session {
     pub(crate) async fn refuse_binary(&self) {
         self.relay.counters.messages.increment();
         self.wait_for_room().await;
-        self.notice("invalid: messages are text frames");
+        self.notice("invalid: messages must be sent as text frames");
     }
 
     /// Ends all subscriptions and reconciliations. Later ones are ignored.
@@ -216,7 +216,7 @@ impl Session {
             let (max, are_open) = (subscriptions, state.open.len());
             if replaced.is_none() && are_open >= max {
                 return Err(format!(
-                    "rate-limited: you may have {max} subscriptions, and {are_open} are open already"
+                    "rate-limited: too many subscriptions: {are_open} are open, the limit is {max}"
                 ));
             }
             let held =
@@ -307,9 +307,7 @@ impl Session {
     fn restrict(&self, filters: &mut [Filter]) -> Result<(), String> {
         let keys = self.client.keys();
         if self.relay.demands.auth_to_read && keys.is_empty() {
-            return Err(
-                "auth-required: this relay answers only clients that have authenticated (NIP-42)".into(),
-            );
+            return Err("auth-required: this relay serves only authenticated clients (NIP-42)".into());
         }
         filters::restrict(filters, &self.relay.private_kinds, &keys);
         if !filters.is_empty() && filters.iter().all(Filter::needs_key) {
@@ -333,7 +331,10 @@ impl Session {
                 .count();
             if waiting >= self.relay.limits.counts {
                 drop(state);
-                return self.refuse(id, &format!("rate-limited: {waiting} counts are waiting already"));
+                return self.refuse(
+                    id,
+                    &format!("rate-limited: too many COUNT requests: {waiting} are already pending"),
+                );
             }
             state.jobs.push_back(Job::Count(Count {
                 id: id.into(),

@@ -88,10 +88,10 @@ fn figures(counters: &Counters, slow: &SlowQueries, overflows: u64) -> Vec<(Stri
         ("slow queries", slow.count.get()),
         ("failed queries", counters.queries_failed.get()),
         ("failed events", counters.events_failed.get()),
-        ("disconnected for reading nothing", counters.stalled.get()),
+        ("disconnected for not reading", counters.stalled.get()),
         ("disconnected for reading too slowly", overflows),
-        ("disconnected for silence", counters.idle.get()),
-        ("disconnected for broken messages", counters.violations.get()),
+        ("disconnected for inactivity", counters.idle.get()),
+        ("disconnected for malformed messages", counters.violations.get()),
         ("disconnected for lack of memory", counters.over_memory.get()),
     ];
     let refused = Refusal::ALL.map(|reason| {

@@ -41,7 +41,7 @@ impl Cron {
         };
         let pattern = parse_fields(&pattern.join(" ")).ok_or_else(|| broken_rule(pattern))?;
         let zone = TimeZone::get(zone)
-            .map_err(|_| "the last field must be a time zone with a known name, such as Europe/Berlin")?;
+            .map_err(|_| "the last field must be a known time zone, such as Europe/Berlin")?;
         let cron = Self { pattern, zone };
         match cron.after(SEARCHED.0) {
             i64::MAX => Err("no date matches it"),
@@ -283,9 +283,9 @@ mod tests {
             ("0 3 0 * *", "a day of the month"),
             ("0 3 * FOO *", "a month, from 1 to 12"),
             ("0 3 * * 8", "a day of the week"),
-            ("0 0 3 * * *", "a time zone"),
-            ("0 3 * * * Europe/Atlantis", "a time zone"),
-            ("@daily 3", "a time zone"),
+            ("0 0 3 * * *", "a known time zone"),
+            ("0 3 * * * Europe/Atlantis", "a known time zone"),
+            ("@daily 3", "a known time zone"),
             ("0 3 30 2 *", "no date matches it"),
             ("0 3 * *", "a cron expression such as"),
             ("@reboot", "a cron expression such as"),

@@ -18,7 +18,7 @@ pub type Result<T, E = Error> = result::Result<T, E>;
 #[non_exhaustive]
 pub enum Error {
     /// The engine cannot send a notification of this size (CW-04). Nothing was sent.
-    #[error("the payload is too large: at most {limit} bytes fit")]
+    #[error("the payload is too large: the limit is {limit} bytes")]
     PayloadTooLarge {
         /// The maximum size, in bytes.
         limit: usize,
@@ -55,7 +55,7 @@ pub enum Error {
     },
     /// The offset is beyond the stream's newest offset, so saving it would make the consumer skip the events in
     /// between (CS-06). Nothing was saved.
-    #[error("the offset {offset} is beyond the newest one of the stream {stream:?}, which is {newest}")]
+    #[error("offset {offset} is past the end of the stream {stream:?}, whose latest offset is {newest}")]
     OffsetBeyondNewest {
         /// The name of the stream.
         stream: String,
@@ -65,7 +65,7 @@ pub enum Error {
         newest: i64,
     },
     /// This schedule runner is no longer the leader (CD-02).
-    #[error("another runner leads the schedules")]
+    #[error("another runner is the scheduler leader")]
     LeadershipLost,
     /// The store was closed, or its database is gone.
     #[error("the store is closed")]
@@ -74,7 +74,7 @@ pub enum Error {
     #[error("the payload cannot be encoded or decoded")]
     Codec(#[source] Box<dyn error::Error + Send + Sync>),
     /// The work was rolled back because it deadlocked with a concurrent transaction. Retry the whole transaction.
-    #[error("the work was undone because of a concurrent transaction; run it again")]
+    #[error("the transaction was rolled back because of a concurrent transaction; retry it")]
     Conflict(#[source] Box<dyn error::Error + Send + Sync>),
     /// The database failed. The source is the engine's error, whose own source is the driver's.
     #[error("{}", failed(*outcome))]
@@ -117,7 +117,7 @@ impl Error {
 
     /// A store on one kind of database cannot join a transaction of another (CJ-01).
     pub(crate) fn not_joined(store: &str, transaction: &str) -> Self {
-        let reason = format!("its database is of the kind {transaction:?}, and the store's is {store:?}");
+        let reason = format!("its database is {transaction:?}, but the store's is {store:?}");
         Self::option("the transaction", reason)
     }
 

@@ -136,7 +136,7 @@ fn json<T: Serialize>(value: &T) -> String {
 /// Decodes an answer in JSON.
 pub fn from_json<T: DeserializeOwned>(answer: Option<String>) -> Result<T> {
     let malformed = |error: Box<dyn error::Error + Send + Sync>| Error::database(error, Outcome::Aborted);
-    let text = answer.ok_or_else(|| malformed("the database gave no answer".into()))?;
+    let text = answer.ok_or_else(|| malformed("the database returned no result".into()))?;
     serde_json::from_str(&text).map_err(|error| malformed(error.into()))
 }
 

@@ -81,7 +81,7 @@ impl Lock {
         let third = Self::margin(ttl);
         let expires = *self.expires.lock().unwrap_or_else(PoisonError::into_inner);
         let failed = |error: &Error| {
-            tracing::warn!(lock = %self.name, error = error.report(), "could not renew a lock; trying again");
+            tracing::warn!(lock = %self.name, error = error.report(), "could not renew a lock; retrying");
         };
         let lease = Lease::new(expires, shortest(seconds(ttl)), third, third).at_once();
         lease.keep(|| self.renew(ttl), failed).await

@@ -24,7 +24,7 @@ impl Payload {
         let bytes = serde_json::to_vec(value).map_err(|error| Error::Codec(error.into()))?;
         if depth(&bytes) > DEEPEST {
             return Err(Error::Codec(
-                "JSON nested deeper than 127 could not be decoded again".into(),
+                "JSON nested more than 127 levels deep cannot be decoded".into(),
             ));
         }
         Ok(Self(bytes.into()))

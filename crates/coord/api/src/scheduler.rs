@@ -65,7 +65,7 @@ impl Store {
         {
             tracing::warn!(
                 error = error.report(),
-                "could not release the lead of the schedules; it will expire"
+                "could not release the scheduler's leader lock; it will expire"
             );
         }
         led
@@ -112,7 +112,8 @@ impl Store {
                 if !unknown.is_empty() {
                     tracing::warn!(
                         schedules = ?unknown,
-                        "this host does not know the time zones of some schedules; they wait until another host leads"
+                        "this host does not know the time zones of some schedules; they will not run until \
+                         another host becomes the leader"
                     );
                 }
                 reported = unknown;

@@ -107,7 +107,8 @@ impl FromStr for Spec {
 
 /// The seconds of `<n><unit>`, or the rule that it breaks.
 fn seconds(interval: &str) -> Result<i64, &'static str> {
-    const GRAMMAR: &str = "it must be \"@every <n><unit>\", n a positive number, unit s, m, h or d";
+    const GRAMMAR: &str =
+        "it must be \"@every <n><unit>\", where n is a positive number and the unit is s, m, h or d";
     let unit = match interval.as_bytes().last() {
         Some(b's') => 1,
         Some(b'm') => 60,
@@ -123,7 +124,7 @@ fn seconds(interval: &str) -> Result<i64, &'static str> {
         .parse::<i64>()
         .ok()
         .and_then(|number| number.checked_mul(unit))
-        .ok_or("the interval is longer than can be counted in seconds")?;
+        .ok_or("the interval is too long")?;
     if seconds == 0 {
         return Err(NOT_POSITIVE);
     }

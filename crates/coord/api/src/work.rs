@@ -318,7 +318,7 @@ impl Worker<'_> {
                     tracing::warn!(
                         queue = self.queue.name(),
                         error = error.report(),
-                        "could not claim jobs; trying again"
+                        "could not claim jobs; retrying"
                     );
                     self.stopping.run_until_cancelled(pause.take()).await;
                     continue;

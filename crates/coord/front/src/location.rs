@@ -73,7 +73,8 @@ impl Location {
             Some(location) => Ok(location),
             // A file with such a name would be a surprise to those who mean options.
             None if text.contains('?') => Err(invalid(
-                "a path has no options; write `sqlite:path.db?name=value` (a `?` in the name of a file is written `%3F` there)",
+                "a plain path cannot have options; write `sqlite:path.db?name=value` (there, write a `?` in \
+                 a file name as `%3F`)",
             )),
             None => Self::file(text.to_owned(), ""),
         }
@@ -81,8 +82,8 @@ impl Location {
 
     fn file(path: String, options: &str) -> Result<Self> {
         match path.as_str() {
-            "" | "/" => Err(invalid(format!("it names no file; {KNOWN}"))),
-            ":memory:" => Err(invalid("for a store in memory, write `memory:`")),
+            "" | "/" => Err(invalid(format!("the file path is missing; {KNOWN}"))),
+            ":memory:" => Err(invalid("for an in-memory store, write `memory:`")),
             _ if path.contains('\0') => Err(invalid("its path contains a zero byte")),
             _ => Ok(Self::Sqlite {
                 path: path.into(),

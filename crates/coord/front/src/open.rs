@@ -101,7 +101,7 @@ async fn open_as(location: &str, opening: Opening) -> Result<Store> {
 #[cfg(not(all(feature = "sqlite", feature = "postgres", feature = "memory")))]
 fn left_out(engine: &str) -> Error {
     crate::location::invalid(format!(
-        "names an engine that this build leaves out: build it with the feature `{engine}`"
+        "needs an engine that is not in this build: enable the feature `{engine}`"
     ))
 }
 

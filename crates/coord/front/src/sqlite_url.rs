@@ -71,7 +71,7 @@ pub(crate) fn settings(options: &str) -> Result<Settings> {
         let Some((_, set)) = OPTIONS.iter().find(|(known, _)| *known == name) else {
             let known: Vec<&str> = OPTIONS.iter().map(|(known, _)| *known).collect();
             return Err(invalid(format!(
-                "the option `{name}` is unknown; the options are {}",
+                "unknown option `{name}`; the options are {}",
                 known.join(", ")
             )));
         };
@@ -136,7 +136,7 @@ mod tests {
         for (options, hint) in [
             (
                 "reader=2",
-                "`reader` is unknown; the options are adopt, synchronous, readers",
+                "unknown option `reader`; the options are adopt, synchronous, readers",
             ),
             ("cache=shared", "`cache`"),
             ("readers=many", "`readers` takes a whole number, not `many`"),

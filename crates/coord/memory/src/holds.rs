@@ -166,7 +166,7 @@ impl Table {
 
 /// The error of a transaction that was rolled back because of a deadlock.
 pub(crate) fn deadlock() -> Error {
-    Error::Conflict("it and another transaction waited for each other".into())
+    Error::Conflict("it deadlocked with another transaction".into())
 }
 
 #[cfg(test)]

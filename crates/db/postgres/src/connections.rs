@@ -169,7 +169,7 @@ impl Connections {
             match timeout(limit, client.cancel_token().cancel_query(maker)).await {
                 Ok(Ok(())) => {}
                 Ok(Err(error)) => tracing::warn!(%error, "a statement could not be cancelled"),
-                Err(_) => tracing::warn!("a statement could not be cancelled: the server does not answer"),
+                Err(_) => tracing::warn!("a statement could not be cancelled: the server is not responding"),
             }
         });
     }

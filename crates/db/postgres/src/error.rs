@@ -24,7 +24,7 @@ pub enum Error {
         reason: &'static str,
     },
     /// The URL asks for TLS, and this build has none: it lacks the feature `tls`.
-    #[error("the URL asks for TLS, which this build does not have: enable the feature `tls`")]
+    #[error("the URL requires TLS, but this build has no TLS support: enable the feature `tls`")]
     NoTls,
     /// The authorities' certificates cannot be read.
     #[error("{path}: {reason}")]
@@ -38,7 +38,7 @@ pub enum Error {
     #[error("connecting to Postgres: {}", text(.0))]
     Connect(Arc<tokio_postgres::Error>),
     /// A connection leads to a pooler, while those at the start led to the server.
-    #[error("a pooler has come between this process and Postgres; start the process again")]
+    #[error("a connection pooler now sits between this process and Postgres; restart the process")]
     Pooler,
     /// Neither a free connection nor an answer came within
     /// [`Options::operation_timeout`](crate::Options::operation_timeout).
@@ -58,7 +58,7 @@ pub enum Error {
         outcome: Outcome,
     },
     /// An upgrade failed. The schema is as it was.
-    #[error("bringing the {component} tables of schema {schema} to version {version}: {}", text(.cause))]
+    #[error("upgrading the {component} tables in schema {schema} to version {version}: {}", text(.cause))]
     Migration {
         /// The schema.
         schema: String,
@@ -70,21 +70,21 @@ pub enum Error {
         cause: Arc<tokio_postgres::Error>,
     },
     /// The server is older than Postgres 14.
-    #[error("the server is Postgres {0}; 14 or newer is needed")]
+    #[error("the server is Postgres {0}; version 14 or newer is required")]
     ServerTooOld(String),
     /// The schema has no tables of Esker, and [`Options::create`](crate::Options::create) is false.
     #[error("there is no store in the schema {0} of this database")]
     NoSchema(String),
     /// The schema has tables, and none of them is Esker's. Nothing was changed.
     #[error(
-        "the schema {0} has tables of another program; choose another schema with the option `schema` \
+        "the schema {0} contains another program's tables; choose another schema with the option `schema` \
          (`?schema=NAME` in the URL)"
     )]
     ForeignSchema(String),
     /// A newer build made the tables.
     #[error(
-        "the {component} tables in schema {schema} have version {found}, this build knows up to {known}; use a newer \
-         build"
+        "the {component} tables in schema {schema} are at version {found}, but this build supports only up \
+         to {known}; use a newer build"
     )]
     NewerSchema {
         /// The schema.
@@ -97,13 +97,13 @@ pub enum Error {
         known: i32,
     },
     /// The notification is longer than Postgres accepts (CW-04). Nothing was sent.
-    #[error("the payload is too large: at most {limit} bytes fit")]
+    #[error("the payload is too large: the limit is {limit} bytes")]
     PayloadTooLarge {
         /// The largest payload of this kind, in bytes.
         limit: usize,
     },
     /// A component cannot read a value that it finds in its tables.
-    #[error("the tables hold a damaged value: {0}")]
+    #[error("the tables contain a corrupt value: {0}")]
     Damaged(String),
     /// The handle was closed.
     #[error("the store is closed")]

@@ -45,7 +45,10 @@ pub(crate) async fn build(
                 Ok(false) => {}
                 Err(error) if error.is_conflict() => {}
                 Err(error) => {
-                    return tracing::warn!(%error, "an index was not built; the next process that opens the database tries again");
+                    return tracing::warn!(
+                        %error,
+                        "cannot build an index; the next process that opens the database will retry"
+                    );
                 }
             }
             sleep(PAUSE * fastrand::u32(1..=8)).await;

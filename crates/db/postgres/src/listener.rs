@@ -210,7 +210,8 @@ impl Task {
             self.mode.send_replace(WakeMode::Polling);
             tracing::warn!(
                 ?limit,
-                "no notification arrived, so waiters poll; set `listener` to a URL that leads to Postgres directly"
+                "no notification arrived, so waiters fall back to polling; set `listener` to a URL that \
+                 connects directly to Postgres"
             );
             return Ok(None);
         }
@@ -255,7 +256,7 @@ impl Task {
             };
             match connected {
                 Ok(session) => return session,
-                Err(error) => tracing::warn!(%error, "the listening connection cannot be made"),
+                Err(error) => tracing::warn!(%error, "cannot open the listening connection"),
             }
             wait = (wait * 2).clamp(BACK_OFF.0, BACK_OFF.1);
         }
@@ -287,7 +288,7 @@ impl Task {
                     match listening {
                         Ok(Ok(())) => {}
                         Ok(Err(error)) => return tracing::warn!(%error, "the listening connection failed"),
-                        Err(_) => return tracing::warn!("the listening connection does not answer"),
+                        Err(_) => return tracing::warn!("the listening connection is not responding"),
                     }
                 }
                 _ = beats.tick() => {
@@ -299,7 +300,7 @@ impl Task {
                     match timeout(heartbeat, beat).await {
                         Ok(Ok(())) => {}
                         Ok(Err(error)) => return tracing::warn!(%error, "the listening connection failed"),
-                        Err(_) => return tracing::warn!("the listening connection does not answer"),
+                        Err(_) => return tracing::warn!("the listening connection is not responding"),
                     }
                 }
             }

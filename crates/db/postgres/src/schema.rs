@@ -240,7 +240,7 @@ impl Migration<'_> {
             tracing::warn!(
                 schema,
                 component,
-                "the tables were upgraded; older versions of Esker cannot use them any more"
+                "the tables were upgraded; older versions of Esker can no longer use them"
             );
         } else {
             tracing::debug!(schema, component, "the tables were created");
@@ -278,7 +278,7 @@ mod tests {
         let refused = check_server(130_014, "13.14 (Debian)").unwrap_err();
         assert_eq!(
             refused.to_string(),
-            "the server is Postgres 13.14 (Debian); 14 or newer is needed"
+            "the server is Postgres 13.14 (Debian); version 14 or newer is required"
         );
     }
 }

@@ -53,7 +53,7 @@ impl Sessions {
                     return Ok(());
                 }
                 Err(HookError::message(
-                    "a pooler is between this process and the server",
+                    "there is a connection pooler between this process and the server",
                 ))
             })
         });

@@ -106,7 +106,7 @@ mod with_rustls {
     /// A verifier for the authorities in `path`, or for those that browsers trust.
     fn chain(path: Option<&str>, provider: &Arc<CryptoProvider>) -> Result<Arc<WebPkiServerVerifier>, Error> {
         let mut roots = RootCertStore::empty();
-        let label = path.unwrap_or("the built-in authorities");
+        let label = path.unwrap_or("the built-in root certificates");
         let unusable = |reason: String| Error::Certificates {
             path: label.to_owned(),
             reason,

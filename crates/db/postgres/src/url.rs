@@ -49,7 +49,7 @@ pub(crate) fn parse(url: &str, options: &mut Options) -> Result<Target, Error> {
                     "verify-full" => Verify::Full,
                     _ => {
                         let known = "disable, prefer, require, verify-ca, verify-full";
-                        return Err(bad(format!("has an unknown sslmode; there are: {known}")));
+                        return Err(bad(format!("has an unknown sslmode; expected one of: {known}")));
                     }
                 };
             }
@@ -66,7 +66,7 @@ pub(crate) fn parse(url: &str, options: &mut Options) -> Result<Target, Error> {
         bad(format!("cannot be used: {cause}"))
     })?;
     if config.get_hosts().is_empty() && config.get_hostaddrs().is_empty() {
-        return Err(bad("names no host: postgres://user@host/database".to_owned()));
+        return Err(bad("has no host; use postgres://user@host/database".to_owned()));
     }
     if config.get_connect_timeout().is_none() {
         config.connect_timeout(options.connect_timeout);

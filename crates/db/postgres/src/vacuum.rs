@@ -72,7 +72,7 @@ pub(crate) async fn run(
         match vacuum(&connections, table, &stop).await {
             Ok(()) => stats.vacuums.increment(),
             Err(Error::Closed) => return,
-            Err(error) => tracing::warn!(%error, table, "the table was not vacuumed"),
+            Err(error) => tracing::warn!(%error, table, "cannot vacuum the table"),
         }
         tokio::select! {
             () = sleep(begun.elapsed() * PAUSE) => {}

@@ -130,7 +130,10 @@ impl Wakes {
             .write(NOTIFY, &[(&names, Type::TEXT_ARRAY), (&self.origin, Type::TEXT)])
             .await;
         if let Err(error) = sent {
-            tracing::warn!(%error, "other processes were not woken; they read again at their safety interval");
+            tracing::warn!(
+                %error,
+                "cannot wake other processes; they will see the change at their next safety poll"
+            );
         }
         pause
     }

@@ -20,7 +20,7 @@ pub enum Error {
     Commit(Arc<rusqlite::Error>),
     /// The log could not be flushed to the disk. The commit may be lost in a power cut. The handle writes nothing more:
     /// open the store again when the disk works.
-    #[error("{path} could not be flushed to the disk: {cause}")]
+    #[error("{path} could not be flushed to disk: {cause}")]
     Flush {
         /// The write-ahead log.
         path: PathBuf,
@@ -33,7 +33,7 @@ pub enum Error {
     DiskFull,
     /// Another process kept the file locked for longer than [`Options::busy_timeout`](crate::Options::busy_timeout).
     /// Nothing was done.
-    #[error("another process keeps the database locked")]
+    #[error("the database is locked by another process")]
     Busy,
     /// SQLite rolled back the shared transaction because another write in it failed, for example on a full disk.
     /// Nothing was written, and the call can be repeated.
@@ -47,7 +47,7 @@ pub enum Error {
     #[error("the store was opened before this process was forked; open it again in this process")]
     Forked,
     /// The handle's thread ended before it answered. The work may have been done.
-    #[error("the database thread ended before it answered; the work may have been done")]
+    #[error("the database thread exited before it answered; the work may have been done")]
     Lost,
     /// The closure panicked with this message. Its work was undone.
     #[error("the work panicked: {0}")]
@@ -57,8 +57,8 @@ pub enum Error {
     OverBudget(Duration),
     /// A held transaction was idle for longer than this and was rolled back (CT-05).
     #[error(
-        "the transaction was idle for longer than {0:?} and was rolled back; a write outside of it waits until it ends, so \
-         do not wait for one inside"
+        "the transaction was idle for longer than {0:?} and was rolled back; writes outside the transaction \
+         block until it ends, so do not wait for one while it is open"
     )]
     IdleTransaction(Duration),
     /// The database file, its write-ahead log or the log's index was replaced or removed while the store was open
@@ -68,20 +68,21 @@ pub enum Error {
     /// The database file was copied without its write-ahead log, or the log was removed, so the newest writes are missing
     /// (DB-02).
     #[error(
-        "the newest writes of {0} are missing: it was copied while it was in use, or its write-ahead log ({0}-wal) was \
-         removed. Copy it with `esker backup` or after its processes have ended, or put the log back. To use it as it is, \
-         open it once with `accept_missing_log`"
+        "the newest writes to {0} are missing: it was copied while in use, or its write-ahead log ({0}-wal) \
+         was removed. Copy it with `esker backup` or after its processes have stopped, or restore the log. \
+         To use it as it is, open it once with `accept_missing_log`"
     )]
     MissingLog(PathBuf),
     /// The file is a backup that was put in the place of another, whose log is still there (DB-08). Nothing was changed.
     #[error(
-        "{0} is a backup, and {0}-wal belongs to the file that it has replaced: remove {0}-wal and {0}-shm, and open the store \
-         again"
+        "{0} is a backup, but {0}-wal belongs to the file that it replaced: remove {0}-wal and {0}-shm, and \
+         open the store again"
     )]
     ForeignLog(PathBuf),
     /// Another process has opened the file by another name, or its log was removed (DB-08). Two logs would damage the file.
     #[error(
-        "{path} is open by another name, with a log elsewhere, in {holders}: stop that, or open the store by the same name"
+        "{path} is already open under another name, with a different write-ahead log, in {holders}: stop \
+         that process, or open the store under the same name"
     )]
     OtherName {
         /// The file.
@@ -91,18 +92,20 @@ pub enum Error {
     },
     /// SQLite has found pages that are damaged, so writes fail.
     #[error(
-        "{0} is damaged: stop its processes and restore it from a backup, or `esker export` what can be read"
+        "{0} is damaged: stop the processes that use it and restore it from a backup, or save what is \
+         readable with `esker export`"
     )]
     Damaged(PathBuf),
     /// The handle was opened with [`Options::read_only`](crate::Options::read_only).
-    #[error("the store was opened for reading only")]
+    #[error("the store was opened read-only")]
     ReadOnly,
     /// The store has no tables of this component, and they are not created for reading only.
     #[error("the store has no {0} tables yet")]
     NoTables(&'static str),
     /// The tables have an older version, and they are not upgraded for reading only.
     #[error(
-        "the store's {component} tables have version {found}, and reading them needs version {known}: upgrade the store first"
+        "the store's {component} tables are at version {found}, but reading them requires version {known}: \
+         upgrade the store first"
     )]
     OldTables {
         /// The component, see [`Schema`](crate::Schema).
@@ -114,23 +117,27 @@ pub enum Error {
     },
     /// The file has tables of a component, but their version is missing.
     #[error(
-        "the store has {0} tables, but `esker_schema` has no version of them; nothing was changed: restore the file from a \
-         backup"
+        "the store has {0} tables, but `esker_schema` records no version for them; nothing was changed: \
+         restore the file from a backup"
     )]
     NoVersion(&'static str),
     /// The tables must be upgraded, but another program uses the store, such as an older version of this one.
-    #[error("the store must be upgraded, and {0} still uses it, perhaps with another version: stop it first")]
+    #[error(
+        "the store must be upgraded, but {0} is still using it, possibly with another version: stop that \
+         process first"
+    )]
     InUse(String),
     /// The file must be written anew to become smaller, but other processes have it open.
     #[error(
-        "{0} has the store open, which an older version has created: stop it, and try again; later, that will not be necessary"
+        "{0} has the store open: stop that process and try again; this is only needed once, because an \
+         older version created the store"
     )]
     OthersUse(String),
     /// A backup does not replace a file.
-    #[error("{0} exists; name another file, or remove it first")]
+    #[error("{0} already exists; choose another file, or remove it first")]
     Exists(PathBuf),
     /// A backup was found damaged and was removed.
-    #[error("the copy is damaged, and so may be the store itself: {0}")]
+    #[error("the copy is damaged, and the store itself may be too: {0}")]
     DamagedCopy(String),
     /// An option has an invalid value.
     #[error("option {option}: {reason}")]
@@ -141,7 +148,7 @@ pub enum Error {
         reason: &'static str,
     },
     /// The folder of the file does not exist. Nothing was created.
-    #[error("the folder {0} does not exist: make it, or name a file in one that does")]
+    #[error("the folder {0} does not exist: create it, or choose a file in an existing folder")]
     NoFolder(PathBuf),
     /// The path leads to something that is no regular file, such as a folder.
     #[error("{path} {is}; {instead}")]
@@ -155,25 +162,24 @@ pub enum Error {
     },
     /// The user of this process may not write the file, or not create files in its folder.
     #[error(
-        "{0} cannot be written by the user of this process; a store needs write access to its file and to the folder, \
-         which holds the write-ahead log"
+        "{0} is not writable by this process's user; a store needs write access to its file and to the \
+         folder, which holds the write-ahead log"
     )]
     NotWritable(PathBuf),
     /// The file system is mounted for reading only.
     #[error("{0} is on a read-only file system, where stores can only be read")]
     ReadOnlyFileSystem(PathBuf),
     /// The user of this process may not read the file.
-    #[error("{0} cannot be read by the user of this process; its owner can read the store")]
+    #[error("{0} is not readable by this process's user; run as the file's owner, or change its permissions")]
     NotReadable(PathBuf),
     /// The file has a write-ahead log, and its index cannot be created here.
     #[error(
-        "reading {0} needs the file {0}-shm, which cannot be created here: copy {0} and {0}-wal to a folder that can be written"
+        "reading {0} requires the file {0}-shm, which cannot be created here: copy {0} and {0}-wal to a \
+         writable folder"
     )]
     NoIndex(PathBuf),
     /// SQLite cannot create or open the file, and the system gives no reason.
-    #[error(
-        "{path} cannot be made or opened; name a file in a folder that can hold one (SQLite says {code})"
-    )]
+    #[error("{path} cannot be created or opened; choose a file in a writable folder (SQLite reports {code})")]
     CannotOpen {
         /// The file.
         path: PathBuf,
@@ -192,7 +198,7 @@ pub enum Error {
         cause: Arc<io::Error>,
     },
     /// The SQLite library is older than 3.51.3. Such a version can corrupt the write-ahead log (CX-09).
-    #[error("SQLite {found} can corrupt the write-ahead log; {needed} or newer is needed")]
+    #[error("SQLite {found} can corrupt the write-ahead log; {needed} or newer is required")]
     Library {
         /// The version of the library.
         found: String,
@@ -208,12 +214,12 @@ pub enum Error {
         kind: &'static str,
     },
     /// The file exists and is not a SQLite database.
-    #[error("{0} is not a SQLite database; it was left alone: name another file")]
+    #[error("{0} is not a SQLite database and was not changed; choose another file")]
     NotADatabase(PathBuf),
     /// The file is another program's SQLite database.
     #[error(
-        "{path} is a database of another program (application id {application_id:#010x}); it was left alone. To add Esker's \
-         tables to it, open it once with `adopt`"
+        "{path} is another program's database (application id {application_id:#010x}) and was not changed. \
+         To add Esker's tables to it, open it once with `adopt`"
     )]
     ForeignFile {
         /// The file.
@@ -231,7 +237,8 @@ pub enum Error {
     },
     /// A newer version of Esker has written the file (CX-09).
     #[error(
-        "the file's {component} tables have version {found}, this build knows up to {known}; use a newer build"
+        "the file's {component} tables are at version {found}, but this build supports only up to {known}; \
+         use a newer build"
     )]
     NewerSchema {
         /// The component, see [`Schema`](crate::Schema).

@@ -36,7 +36,7 @@ impl FileChanges {
             match inotify::Inotify::new(database) {
                 // Common on a host where many programs watch files.
                 Err(error) if inotify::is_used_up(&error) => {
-                    tracing::warn!(%error, "no inotify instance is left; the watcher polls the file");
+                    tracing::warn!(%error, "no inotify instances are left; polling the file instead");
                 }
                 done => return done.map(Self::Inotify),
             }

@@ -139,7 +139,7 @@ fn flush_once(
         return Err(error.clone());
     }
     flush().inspect_err(|error| {
-        tracing::error!(%error, "the log could not be flushed; nothing more is written");
+        tracing::error!(%error, "cannot flush the write-ahead log; all further writes will fail");
         drop(failed.set(error.clone()));
     })?;
     counters.flushes.increment();

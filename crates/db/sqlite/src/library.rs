@@ -37,7 +37,7 @@ mod tests {
         let error = check(3_051_002).unwrap_err();
         assert_eq!(
             error.to_string(),
-            "SQLite 3.51.2 can corrupt the write-ahead log; 3.51.3 or newer is needed"
+            "SQLite 3.51.2 can corrupt the write-ahead log; 3.51.3 or newer is required"
         );
         assert!(check(3_050_007).is_err());
     }

@@ -103,7 +103,7 @@ fn add(conn: &Connection, size: u64) {
     let added =
         set_chunk(1).and_then(|()| conn.file_control(DEFAULT_NAME, FileControl::SizeHint(&mut marked)));
     if let Err(error) = added.and(set_chunk(0)) {
-        tracing::debug!(%error, "the database file was not marked as behind its log");
+        tracing::debug!(%error, "cannot mark the database file as behind its write-ahead log");
     }
 }
 

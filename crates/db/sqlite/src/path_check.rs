@@ -19,7 +19,7 @@ pub(crate) fn check(file: &Path) -> Result<(), Error> {
             return Err(Error::NotAFile {
                 path: folder.to_owned(),
                 is: "is not a folder",
-                instead: "name a file in one".to_owned(),
+                instead: "choose a file inside a folder".to_owned(),
             });
         }
         Err(error) => return Err(inaccessible(folder, folder, error)),
@@ -29,12 +29,12 @@ pub(crate) fn check(file: &Path) -> Result<(), Error> {
         Ok(found) if found.is_dir() => Err(Error::NotAFile {
             path: file.to_owned(),
             is: "is a folder",
-            instead: format!("name a file, for example {}", file.join("esker.db").display()),
+            instead: format!("specify a file, for example {}", file.join("esker.db").display()),
         }),
         Ok(_) => Err(Error::NotAFile {
             path: file.to_owned(),
             is: "is not a regular file",
-            instead: "name a regular file or a new one".to_owned(),
+            instead: "specify a regular file or a new one".to_owned(),
         }),
         // SQLite will create it.
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
@@ -133,20 +133,23 @@ mod tests {
         assert_eq!(
             refusal(here),
             format!(
-                "{0} is a folder; name a file, for example {0}/esker.db",
+                "{0} is a folder; specify a file, for example {0}/esker.db",
                 here.display()
             )
         );
         assert_eq!(
             refusal(&here.join("none/a.db")),
             format!(
-                "the folder {}/none does not exist: make it, or name a file in one that does",
+                "the folder {}/none does not exist: create it, or choose a file in an existing folder",
                 here.display()
             )
         );
         assert_eq!(
             refusal(&here.join("notes/a.db")),
-            format!("{}/notes is not a folder; name a file in one", here.display())
+            format!(
+                "{}/notes is not a folder; choose a file inside a folder",
+                here.display()
+            )
         );
         assert!(refusal(Path::new("/dev/null")).starts_with("/dev/null is not a regular file"));
         check(&here.join("a.db")).unwrap();
@@ -177,7 +180,7 @@ mod tests {
             .chain(refusals.map(|code| (code, folder.path())))
         {
             let text = explained(code, refused);
-            let expected = format!("{} cannot be written by the user", refused.display());
+            let expected = format!("{} is not writable by this process's user", refused.display());
             assert!(text.starts_with(&expected), "{text}");
         }
         // The user has access to everything.
@@ -185,11 +188,11 @@ mod tests {
         for (code, expected) in [
             (
                 ffi::SQLITE_CANTOPEN,
-                format!("{} cannot be made or opened", file.display()),
+                format!("{} cannot be created or opened", file.display()),
             ),
             (
                 ffi::SQLITE_READONLY_DIRECTORY,
-                format!("{} cannot be written", folder.path().display()),
+                format!("{} is not writable", folder.path().display()),
             ),
             (ffi::SQLITE_READONLY, "SQLite: ".to_owned()),
             (ffi::SQLITE_PERM, "SQLite: ".to_owned()),
@@ -208,7 +211,7 @@ mod tests {
         let explained = |refused: &Path| explain_reading(&file, |path, _| path != refused).to_string();
         for name in ["a.db", "a.db-wal", "a.db-shm"].map(|name| folder.path().join(name)) {
             fs::write(&name, "").unwrap();
-            let expected = format!("{} cannot be read by the user", name.display());
+            let expected = format!("{} is not readable by this process's user", name.display());
             assert!(explained(&name).starts_with(&expected), "{}", explained(&name));
         }
         assert!(explained(Path::new("")).contains("which cannot be created here"));

@@ -113,7 +113,7 @@ pub(crate) fn migrate(
     if is_new {
         tracing::info!(%path, adopted = adopt, "a new store was created");
     } else if is_upgrade {
-        tracing::warn!(%path, "the store was upgraded; older versions of Esker cannot use it any more");
+        tracing::warn!(%path, "the store was upgraded; older versions of Esker can no longer use it");
     }
     Ok(())
 }

@@ -137,7 +137,10 @@ impl Shared {
 
     fn note_replaced(&self, path: &Path) -> Error {
         if self.replaced.set(path.to_owned()).is_ok() {
-            tracing::error!(path = %path.display(), "a file of the store was replaced or removed; nothing more is written");
+            tracing::error!(
+                path = %path.display(),
+                "one of the store's files was replaced or removed; all further writes will fail"
+            );
             self.hub.close();
         }
         Error::Replaced(path.to_owned())

@@ -158,7 +158,7 @@ impl Checkpoints {
         shared.counters.checkpoints.increment();
         shared.counters.wal_pages.set(0);
         if self.warn_at > 2 * self.limit {
-            tracing::info!("the write-ahead log is used from its beginning again");
+            tracing::info!("the write-ahead log was reset");
         }
         self.warn_at = 2 * self.limit;
         self.held_up = None;
@@ -193,10 +193,14 @@ fn warn(error: &Error, pages: u64, shared: &Shared) {
         let readers = lock_holders::readers(&shared.location.path);
         tracing::warn!(
             %path,
-            "the write-ahead log has grown to {mib} MiB, because {readers} reads an old state of the database; writes \
-             continue, and the log grows until that read ends"
+            "the write-ahead log has grown to {mib} MiB because {readers} is reading an old snapshot of the \
+             database; writes continue, and the log grows until that read ends"
         );
     } else {
-        tracing::warn!(%path, %error, "the write-ahead log has grown to {mib} MiB, because it cannot be copied to the database file");
+        tracing::warn!(
+            %path,
+            %error,
+            "the write-ahead log has grown to {mib} MiB because it cannot be checkpointed"
+        );
     }
 }

@@ -94,7 +94,11 @@ impl Watcher {
     fn run(mut self) {
         let _guard = EndReceivers(self.shared.clone());
         if let Err(error) = self.watch() {
-            tracing::error!(%error, path = %self.shared.location.path.display(), "the watcher failed; all listeners end");
+            tracing::error!(
+                %error,
+                path = %self.shared.location.path.display(),
+                "the watcher failed; closing all listeners"
+            );
         }
     }
 

@@ -329,13 +329,19 @@ impl Writer {
         let changes = self.db.conn.total_changes();
         if full {
             if !self.disk_full {
-                tracing::warn!(path = %self.shared.location.path.display(), "the disk or the database file is full; writes fail until there is room");
+                tracing::warn!(
+                    path = %self.shared.location.path.display(),
+                    "the disk or the database file is full; writes will fail until space is freed"
+                );
             }
             self.disk_full = true;
             self.changes_when_full = changes;
         } else if self.disk_full && changes != self.changes_when_full {
             self.disk_full = false;
-            tracing::info!(path = %self.shared.location.path.display(), "there is room again; writes succeed");
+            tracing::info!(
+                path = %self.shared.location.path.display(),
+                "space is available again; writes have resumed"
+            );
         }
     }
 

@@ -49,7 +49,7 @@ async fn foundation_a_full_disk_is_logged_once_and_so_is_its_end() {
     let log = log.text();
     let levels: Vec<&str> = log
         .lines()
-        .filter(|line| line.contains("full") || line.contains("room again"))
+        .filter(|line| line.contains("full") || line.contains("space is available again"))
         .map(|line| if line.contains(" WARN ") { "warn" } else { "info" })
         .collect();
     assert_eq!(levels, ["warn", "info", "warn", "info"], "{log}");

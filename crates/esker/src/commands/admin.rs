@@ -15,15 +15,15 @@ use crate::{
 /// Arguments of `admin`.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
-Whoever can read the store may sign in this way. Operators whose Nostr key is in their browser need no such address: they open /admin and \
-sign in with the key in relay.pubkey, or one of relay.operators.
+Anyone who can read the store can sign in this way. Operators with a Nostr key in their browser do not need \
+a link: they open /admin and sign in with a key from relay.pubkey or relay.operators.
 
 Examples:
   esker admin
   xdg-open \"$(esker admin)\"
   esker admin --url https://relay.example.com")]
 pub(crate) struct Admin {
-    /// The address of the relay's pages, if it is not the one that the configuration names
+    /// The base URL of the relay's pages, if it differs from the configured one
     #[arg(long, value_name = "URL")]
     url: Option<String>,
 }
@@ -44,7 +44,7 @@ pub(crate) async fn run(context: Context, Admin { url }: Admin) -> anyhow::Resul
         (None, None) => format!("http://{}", config.text("listen")),
     };
     let Some((scheme, rest)) = relay.split_once("://") else {
-        bail!("`{relay}` is no URL, such as `https://relay.example.com`");
+        bail!("`{relay}` is not a valid URL; pass one such as `https://relay.example.com` with --url");
     };
     // The pages are at the root, also if clients connect at another path.
     let host = rest.split('/').next().unwrap_or_default();

@@ -9,12 +9,12 @@ use crate::{context::Context, exit::Exit, output, progress, store, table};
 /// Arguments of `backup`.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
-Copies everything in the file: events, queues, streams, locks, schedules, and tables of your own. Relays and other programs \
-may read and write meanwhile; the copy has the state at the beginning. It is checked, and gets its name when it is complete. \
-Only you can read it.
+Copies everything in the file: events, queues, streams, locks, schedules and your own tables. Relays and \
+other programs can keep reading and writing; the backup is a snapshot taken at the start. It is verified, \
+and gets its final name only once it is complete. Only your user can read it.
 
-A backup is a store. To restore it, stop the programs that use the store, remove the files esker.db-wal and esker.db-shm if \
-they are still there, and put the backup in the place of esker.db.
+A backup is an ordinary store. To restore it, stop all programs that use the store, remove esker.db-wal and \
+esker.db-shm if they still exist, and replace esker.db with the backup.
 
 Examples:
   esker backup backup.db

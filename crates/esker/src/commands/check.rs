@@ -17,20 +17,20 @@ use crate::{
 /// Arguments of `check`.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
-Compares the events with everything that the store keeps beside them: index tables, sums for reconciliations, figures, \
-the change log and the search index. It also checks each event, and the structure of a SQLite file. The relay may run \
-meanwhile.
+Checks all derived data against the stored events: index tables, reconciliation sums, statistics, the \
+change log and the search index. It also validates each event and the structure of a SQLite file. The relay \
+can keep running.
 
---repair mends what follows from the events. It never removes an event: the output has the command for that. The exit \
-code is 1 if something is still wrong at the end.
+--repair fixes everything that can be rebuilt from the events. It never removes an event; the output shows \
+the command that does. The exit code is 1 if any problem remains.
 
 Examples:
   esker check
-  esker check --no-verify          leaves the signatures out, which is faster
+  esker check --no-verify          skips signatures, which is faster
   esker check --repair
   esker check --json | jq .findings")]
 pub(crate) struct CheckArgs {
-    /// Mend everything that can be derived from the events again
+    /// Repair everything that can be rebuilt from the events
     #[arg(long)]
     repair: bool,
     /// Do not check signatures
@@ -123,7 +123,7 @@ impl Findings {
                     self.shown.push(finding);
                     return;
                 }
-                let mended = if finding.is_mended { "mended: " } else { "" };
+                let mended = if finding.is_mended { "repaired: " } else { "" };
                 let text = output::printable(&finding.text);
                 // A closed output is noticed at the end.
                 let _ = self
@@ -156,20 +156,20 @@ impl Findings {
 
     fn summary(&self, repair: bool) -> String {
         if self.parts.is_empty() {
-            return "everything agrees".to_owned();
+            return "no problems found".to_owned();
         }
         let (mut parts, mut can_be_mended) = (Vec::new(), false);
         for (part, (found, mended)) in &self.parts {
             let (name, number) = (part.name(), table::number(*found as u64));
             parts.push(match mended {
                 0 => format!("{name} {number}"),
-                mended if mended == found => format!("{name} {number} (mended)"),
-                mended => format!("{name} {number} ({} mended)", table::number(*mended as u64)),
+                mended if mended == found => format!("{name} {number} (repaired)"),
+                mended => format!("{name} {number} ({} repaired)", table::number(*mended as u64)),
             });
             can_be_mended |= !repair && !matches!(part, Part::File | Part::Events | Part::Rules);
         }
         let hint = if can_be_mended {
-            "; `esker check --repair` mends what it can"
+            "; run `esker check --repair` to fix what can be rebuilt"
         } else {
             ""
         };

@@ -13,15 +13,15 @@ use crate::{
 /// Arguments of `compact`.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
-The space of deleted events is used for new ones, so this is needed only after many were deleted for good. The relay may \
-run meanwhile, and other programs may write.
+New events reuse the space of deleted ones, so you only need this to shrink the store after a large \
+deletion. The relay can keep running, and other programs can keep writing.
 
-On SQLite the last pages of the file move to the free places, and the file is cut. A store that an older version has created \
-is written anew the first time: stop the relay for that. It takes up to twice the size of the events on disk, and \
-others cannot write meanwhile.
+On SQLite, this moves the last pages of the file into free space and truncates the file. A store created by \
+an older version is rewritten in full the first time, so stop the relay for that run. The rewrite needs up \
+to twice the size of the events on disk and blocks other writers.
 
-On PostgreSQL this vacuums the tables and builds their indexes anew. Free space in the middle of a table stays \
-for new events; VACUUM FULL gives it back, but locks the table.
+On PostgreSQL, this vacuums the tables and rebuilds their indexes. Free space in the middle of a table is \
+kept for new events; VACUUM FULL reclaims it, but locks the table.
 
 Examples:
   esker compact

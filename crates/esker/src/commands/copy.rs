@@ -22,11 +22,13 @@ use crate::{
 /// Arguments of `copy`.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
-Copies all events from the store, or from the one that --store names, to another, which is created if it is missing. The bans and other \
-settings of the relay's operators move along, and so does its own key. They are copied until a relay changes those of the other store. \
-The next run copies only what has changed since, removals included. So does a run after an interruption.
+Copies all events from the configured store (or --store) to a destination store, which is created if it \
+does not exist. It also copies the relay's own key and the operators' bans and other settings, as long as \
+no relay has changed the settings in the destination. Later runs copy only what has changed, including \
+removals, and an interrupted run is resumed.
 
-To move a relay to another store without losing an event, copy, stop the relay, copy once more, and start the relay on the other store.
+To move a relay to another store without losing events: copy, stop the relay, copy again, and start the \
+relay on the new store.
 
 Examples:
   esker copy postgres://app@db/app
@@ -35,7 +37,7 @@ pub(crate) struct Copy {
     /// The store to copy to: sqlite:PATH, a path, or postgres://…
     #[arg(value_name = "STORE")]
     to: String,
-    /// Go on with the changes of the first store until Ctrl-C
+    /// Keep copying changes from the source store until Ctrl-C
     #[arg(long)]
     follow: bool,
 }
@@ -71,7 +73,9 @@ async fn copy(
     let end = log.end().await?;
     if to == end.epoch() {
         return Err(Usage(
-            "both are the same store, or one is a plain copy of the other; name another one".into(),
+            "the source and destination are the same store, or one is a file copy of the other; choose a \
+             different destination"
+                .into(),
         )
         .into());
     }
@@ -136,7 +140,7 @@ async fn copy(
 
 /// A copy without the removals in between would keep events that are gone.
 fn refuse(gap: Gap) -> anyhow::Result<Exit> {
-    bail!("the copy cannot go on where it was: {gap}; copy to a new store")
+    bail!("cannot resume the copy: {gap}; copy to a new store")
 }
 
 /// The copying, with its figures.
@@ -182,7 +186,7 @@ impl Work<'_> {
                 // An earlier run has copied it, or it has just expired.
                 Outcome::Duplicate | Outcome::Ephemeral | Outcome::Rejected(Rejection::Expired) => {}
                 Outcome::Replaced | Outcome::Rejected(_) => self.refused += 1,
-                Outcome::Failed(reason) => bail!("cannot store an event in the other store: {reason}"),
+                Outcome::Failed(reason) => bail!("cannot store an event in the destination store: {reason}"),
             }
         }
         Ok(())
@@ -197,7 +201,7 @@ impl Work<'_> {
             ..Filter::default()
         };
         let deleted = self.target.delete([removed].into()).await;
-        self.deleted += deleted.context("cannot remove events from the other store")?;
+        self.deleted += deleted.context("cannot remove events from the destination store")?;
         Ok(())
     }
 
@@ -222,7 +226,8 @@ impl Work<'_> {
         }
         if *refused > 0 {
             eprintln!(
-                "the other store refused {refused} events, because it has newer versions, or requests to delete them or to vanish"
+                "the destination store refused {refused} events because it has newer versions, deletion \
+                 requests or requests to vanish for them"
             );
         }
         Ok(())

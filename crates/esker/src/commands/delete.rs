@@ -14,11 +14,11 @@ use crate::{
 /// Arguments of `delete`.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
-Deleted events may be published again. A filter without a condition is refused. A filter with a limit deletes only \
-the newest events that it matches.
+Deleted events can be published again. A filter without conditions is refused. A filter with a limit \
+deletes only the newest matching events.
 
 Examples:
-  esker delete --dry-run '{\"kinds\":[4]}'            counts, and deletes nothing
+  esker delete --dry-run '{\"kinds\":[4]}'            only counts the matches
   esker delete '{\"kinds\":[4]}'
   esker delete --id <64 hex digits> --id <64 hex digits>
   esker delete '{\"authors\":[\"<64 hex digits>\"],\"until\":1700000000}'")]
@@ -60,7 +60,7 @@ fn filters_of(args: &Delete) -> Result<Filters, Usage> {
     for (filter, text) in filters.iter().zip(&args.filters) {
         if !Query::may_delete(filter) {
             return Err(Usage(format!(
-                "the filter {text} has no condition, so it deletes nothing; add one, such as `kinds`"
+                "the filter {text} has no condition, so nothing was deleted; add one, such as `kinds`"
             )));
         }
     }

@@ -16,11 +16,12 @@ use crate::{
 /// Arguments of `export`.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
-Each line is the canonical JSON of an event, newest first. Ctrl-C ends the file after a whole line. With --json, \
-a report is printed to standard error. Only you can read the file. `esker backup` copies the whole store, queues included.
+Writes one event per line as canonical JSON, newest first. Ctrl-C stops after a complete line. With --json, \
+a report is printed to standard error. Only your user can read the file. To copy the whole store, including \
+queues, use `esker backup`.
 
-To continue an interrupted export, write a second file with a filter whose `until` is the `created_at` of the last line. Some events \
-of that second are then in both files, and an import stores them once.
+To resume an interrupted export, write a second file with a filter whose `until` is the `created_at` of the \
+last line. Some events from that second will be in both files; an import stores them only once.
 
 Examples:
   esker export                      all events, to standard output
@@ -50,14 +51,14 @@ pub(crate) async fn run(context: Context, args: Export) -> anyhow::Result<Exit> 
     if !args.overwrite && lines::is_existing_file(&args.file) {
         let file = args.file.display();
         return Err(Usage(format!(
-            "{file} exists; name another file, or replace it with --overwrite"
+            "{file} already exists; choose another file, or replace it with --overwrite"
         ))
         .into());
     }
     if lines::is_database(&args.file)? {
         let file = args.file.display();
         return Err(Usage(format!(
-            "{file} is a database or belongs to one, and an export would destroy it; name another file"
+            "{file} is a database or part of one, and an export would destroy it; choose another file"
         ))
         .into());
     }

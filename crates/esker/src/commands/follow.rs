@@ -22,14 +22,16 @@ use crate::{
 /// Arguments of `follow`.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
-Prints each event that the store accepts as a line of canonical JSON, in the order of arrival, whatever its created_at. \
-Several relays on one store are followed together. Ephemeral events are not stored, so they are not among them.
+Prints each event that the store accepts as a line of canonical JSON, in order of arrival rather than by \
+created_at. This covers all relays that share the store. Ephemeral events are not stored, so they do not \
+appear.
 
-A consumer's position is kept in the store. The next run continues there, so no event is missed between two runs.
+With --consumer, the position is saved in the store. The next run resumes from it, so no event is missed \
+between runs.
 
-With --exec, a shell runs the command once for each event, which it reads from its standard input. The position moves on \
-when the command ends with 0. Otherwise it is run again for the same event, after a pause. One process at a time should \
-follow as a consumer; `esker lock run` makes a second one wait.
+With --exec, a shell runs the command once per event, with the event on standard input. The position \
+advances when the command exits with 0. Otherwise the same event is retried after a pause. Run only one \
+process per consumer at a time; `esker lock run` makes a second one wait.
 
 Examples:
   esker follow                               events from now on
@@ -37,28 +39,28 @@ Examples:
   esker follow --from start --consumer mirror >> events.jsonl
   esker lock run shop --wait -- esker follow --consumer shop --exec ./book.sh")]
 pub(crate) struct Follow {
-    /// Give only events that match this filter; may be repeated
+    /// Follow only events that match this filter; may be repeated
     #[arg(long, value_name = "JSON")]
     filter: Vec<String>,
-    /// Continue where the consumer of this name was, and keep its position
+    /// Resume from this consumer's saved position, and keep saving it
     #[arg(long, value_name = "NAME")]
     consumer: Option<String>,
-    /// The place to begin at without a kept position [default: now]
+    /// Where to start if there is no saved position [default: now]
     #[arg(long, value_name = "PLACE")]
     from: Option<From>,
-    /// Forget the kept position first
+    /// Discard the saved position first
     #[arg(long, requires = "consumer")]
     restart: bool,
-    /// The command that handles each event
+    /// The command to run for each event
     #[arg(long, value_name = "COMMAND")]
     exec: Option<String>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
 enum From {
-    /// With the next event that is accepted
+    /// At the next accepted event
     Now,
-    /// With the first event that is stored
+    /// At the first stored event
     Start,
 }
 
@@ -73,7 +75,12 @@ pub(crate) async fn run(context: Context, args: Follow) -> anyhow::Result<Exit> 
         filters::parse(&args.filter)?
     };
     if filters.iter().any(|filter| filter.limit.is_some()) {
-        return Err(Usage("`limit` has no meaning here: events are given as they arrive".into()).into());
+        return Err(Usage(
+            "`limit` is not supported here because events are delivered as they arrive; remove it from \
+             --filter"
+                .into(),
+        )
+        .into());
     }
     if let Some(consumer) = &args.consumer {
         Name::new(consumer)?;
@@ -173,7 +180,7 @@ impl Follower<'_> {
             if let Some(kept) = self.log().position_of(consumer.clone()).await? {
                 if self.args.from.is_some() {
                     eprintln!(
-                        "`{}` continues where it was; --restart makes it begin again",
+                        "`{}` resumes from its saved position; use --restart to start over",
                         printable(consumer)
                     );
                 }
@@ -202,7 +209,8 @@ impl Follower<'_> {
         match gap {
             Gap::Forgotten => Ok(position.without_removals(self.log().end().await?)),
             Gap::OtherLog => bail!(
-                "cannot continue: {gap}; begin again with --restart, and with --from start to get every stored event"
+                "cannot resume: {gap}; start over with --restart, and add --from start to get every stored \
+                 event"
             ),
         }
     }
@@ -226,7 +234,7 @@ impl Follower<'_> {
                 return Ok(Handled::Stopped);
             }
             eprintln!(
-                "`{}` {problem} for the event {}; it is run again in {} s",
+                "`{}` {problem} for event {}; retrying in {} s",
                 printable(command),
                 event.id(),
                 pause.as_secs()
@@ -257,5 +265,5 @@ async fn execute(command: &str, event: &Event) -> std::io::Result<Option<String>
         }
     }
     let ended = child.wait().await?;
-    Ok((!ended.success()).then(|| format!("ended with {ended}")))
+    Ok((!ended.success()).then(|| format!("failed with {ended}")))
 }

@@ -39,13 +39,13 @@ Examples:
   esker import --no-verify trusted.jsonl      twice as fast, for events that
                                               a relay has already checked")]
 pub(crate) struct Import {
-    /// Files of JSON lines, also .gz and .zst; `-` is standard input
+    /// JSON Lines files, optionally compressed (.gz, .zst); `-` is standard input
     #[arg(value_name = "FILE", required = true)]
     files: Vec<PathBuf>,
     /// Do not check signatures; ids are still checked
     #[arg(long)]
     no_verify: bool,
-    /// Write the source, number and reason of each refused line to this file, as JSON lines
+    /// Write the source, line number and reason for each refused line to this file, as JSON Lines
     #[arg(long, value_name = "FILE")]
     rejects: Option<PathBuf>,
 }
@@ -139,7 +139,7 @@ async fn commit(
                 return Err(failure);
             }
             Some(Item::Block(block)) => {
-                let checked = block.await.context("a thread that checks events ended early")?;
+                let checked = block.await.context("an event verification thread exited early")?;
                 for (line, verdict) in checked.verdicts {
                     report.read += 1;
                     match verdict {

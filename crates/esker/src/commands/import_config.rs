@@ -10,8 +10,8 @@ use crate::{config, exit::Exit, output};
 /// Arguments of `import-config`.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
-Reads the configuration of strfry or nostr-rs-relay. Each line of the result names the line that it comes from. \
-Values without an equivalent are listed on standard error.
+Reads a strfry or nostr-rs-relay configuration and prints the Esker equivalent. Each output line names its \
+source line. Settings without an equivalent are listed on standard error.
 
 Examples:
   esker import-config /etc/strfry.conf > esker.toml

@@ -17,8 +17,8 @@ use crate::{
 /// Arguments of `lock`.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
-A released lock is free at once. A holder that still runs notices when it next renews the lock; until then, only the \
-lock's fence keeps its writes out.
+A released lock is free immediately. A holder that is still running finds out when it next renews the lock; \
+until then, only the lock's fence blocks its writes.
 
 Examples:
   esker lock list
@@ -78,7 +78,7 @@ async fn release(store: &Store, name: &str, json: bool) -> anyhow::Result<Exit> 
         output::line(json!({ "released": name, "owner": owner }))?;
     } else {
         output::line(format_args!(
-            "released {}, which {} held",
+            "released {}, which was held by {}",
             printable(name),
             printable(&owner)
         ))?;
@@ -99,7 +99,7 @@ async fn list(store: &Store, json: bool) -> anyhow::Result<Exit> {
             printable(&lock.name),
             printable(&lock.owner),
             lock.fence.to_string(),
-            format!("{} s", lock.expires_in_s),
+            esker_relay::duration(lock.expires_in_s),
         ]);
     }
     output::line(rows.trim_fmt())?;

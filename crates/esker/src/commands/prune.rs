@@ -15,13 +15,14 @@ use crate::{
 /// Arguments of `prune`.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
-A relay does this every hour, by the tables [[retention]] and events.kept_bytes in its configuration.
+Applies the [[retention]] rules and events.kept_bytes from the configuration. A running relay does this \
+every hour.
 
 Examples:
   esker prune --dry-run
   esker prune --dry-run --json -s events.kept_bytes=1000000000")]
 pub(crate) struct Prune {
-    /// Only tell how many events would be removed
+    /// Only report how many events would be removed
     #[arg(long)]
     dry_run: bool,
 }
@@ -47,7 +48,7 @@ pub(crate) async fn run(context: Context, Prune { dry_run }: Prune) -> anyhow::R
     let rules = config.tables("retention");
     for (rule, events) in rules.zip(&removed) {
         let days = match rule.integer("days") {
-            0 => "kept for good".to_owned(),
+            0 => "kept forever".to_owned(),
             days => format!("older than {days} days"),
         };
         let kinds = rule
@@ -55,7 +56,7 @@ pub(crate) async fn run(context: Context, Prune { dry_run }: Prune) -> anyhow::R
             .map_or("all kinds".to_owned(), |kinds| format!("kinds {kinds}"));
         let group = rule
             .some_text("group")
-            .map(|group| format!(" of the group {group}"))
+            .map(|group| format!(" from group {group}"))
             .unwrap_or_default();
         output::line(format_args!("{events} events {verb}: {kinds}{group}, {days}"))?;
     }

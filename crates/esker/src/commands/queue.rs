@@ -20,8 +20,8 @@ use crate::{
 /// Arguments of `queue`.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
---store names the SQLite file or PostgreSQL database that has the queues. An outbox is a queue, too: `queue list` \
-shows its name.
+--store selects the SQLite file or PostgreSQL database that holds the queues. An outbox is also a queue; \
+`queue list` shows its name.
 
 Examples:
   esker queue list
@@ -39,7 +39,7 @@ pub(crate) struct QueueArgs {
 
 #[derive(Debug, clap::Subcommand)]
 enum Command {
-    /// List the queues, with their number of jobs by state
+    /// List the queues and their job counts by state
     List,
     /// Enqueue jobs and print their ids
     Enqueue(Enqueue),
@@ -47,13 +47,13 @@ enum Command {
     Show(OneJob),
     /// List the dead jobs
     Dead(Dead),
-    /// Make dead jobs pending again, with all their attempts
+    /// Make dead jobs pending again and reset their attempts
     Redrive(Redrive),
     /// Delete all dead jobs
     Purge(Name),
-    /// Delete jobs that are not dead, even while a worker has them
+    /// Delete jobs that are not dead, even if a worker has claimed them
     Cancel(Jobs),
-    /// Mark expired jobs as dead, and delete dead jobs whose retention has ended
+    /// Mark expired jobs as dead, and delete dead jobs past their retention
     Sweep(Name),
 }
 
@@ -101,7 +101,7 @@ struct Enqueue {
 struct Dead {
     /// The queue
     queue: String,
-    /// Show only jobs with greater ids
+    /// Show only jobs after this id
     #[arg(long, value_name = "ID", default_value_t = 0)]
     after: i64,
     /// Maximum number of jobs
@@ -124,7 +124,7 @@ struct Which {
     /// The jobs' ids
     #[arg(value_name = "ID")]
     ids: Vec<i64>,
-    /// All dead jobs of the queue
+    /// All dead jobs in the queue
     #[arg(long)]
     all: bool,
 }
@@ -292,7 +292,7 @@ fn list(queues: &[QueueInspection], json: bool) -> anyhow::Result<()> {
             table::number(queue.dead),
             queue
                 .oldest_ready_s
-                .map_or_else(String::new, |age| format!("{age} s")),
+                .map_or_else(String::new, esker_relay::duration),
         ]);
     }
     output::line(rows.trim_fmt())?;

@@ -13,7 +13,7 @@ use crate::{
 pub(crate) async fn run(context: Context) -> anyhow::Result<Exit> {
     let location = store::configured(&context.config)?;
     let Some(folder) = store::search_folder(&context.config, &location) else {
-        return Err(Usage("a store in memory keeps no search index".into()).into());
+        return Err(Usage("an in-memory store has no search index on disk to rebuild".into()).into());
     };
     let store = store::open(&context.config, Purpose::Events, Access::Read).await?;
     let bar = progress::count(Some(0), context.json);
@@ -25,13 +25,13 @@ pub(crate) async fn run(context: Context) -> anyhow::Result<Exit> {
     let rebuilt = context.unless_interrupted(rebuilt).await;
     bar.finish_and_clear();
     let Some(is_ours) = rebuilt? else {
-        eprintln!("stopped; `esker reindex` continues, and so does `esker serve`");
+        eprintln!("stopped; `esker reindex` or `esker serve` will resume the rebuild");
         return Ok(Exit::Interrupted);
     };
     store.close().await;
     anyhow::ensure!(
         is_ours,
-        "another process keeps the search index in {}: stop the relay first",
+        "another process is using the search index in {}; stop the relay first",
         folder.display()
     );
     if context.json {

@@ -17,8 +17,9 @@ use crate::{
 /// Arguments of `schedule`.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
-Jobs are enqueued only while `esker schedule run` or a scheduler in your own program runs. Several may run; one of \
-them leads. After downtime, each schedule catches up on its newest 64 boundaries.
+Jobs are enqueued only while `esker schedule run` or a scheduler in your own program is running. You can \
+run several; one becomes the leader. After downtime, each schedule catches up on at most its 64 most recent \
+missed runs.
 
 Examples:
   esker schedule add tidy '@every 1h' chores '{}'
@@ -44,7 +45,7 @@ enum Command {
     },
     /// Enqueue jobs when they are due, until Ctrl-C or SIGTERM
     Run {
-        /// Seconds until another process takes over from a leader that died
+        /// Seconds until another process takes over if the leader dies
         #[arg(long, value_name = "SECONDS", default_value_t = SchedulerOptions::default().ttl_s)]
         ttl: i64,
     },
@@ -54,8 +55,8 @@ enum Command {
 struct Add {
     /// The schedule
     name: String,
-    /// An interval such as `@every 5m`, with unit s, m, h or d, or a cron expression with a time zone, such as `0 3 * * *
-    /// Europe/Berlin`. Without a zone it means UTC
+    /// An interval such as `@every 5m`, with unit s, m, h or d, or a cron expression with a time zone, such
+    /// as `0 3 * * * Europe/Berlin`. The default time zone is UTC
     spec: String,
     /// The queue for its jobs
     queue: String,
@@ -93,7 +94,10 @@ async fn remove(store: &Store, name: &str, json: bool) -> anyhow::Result<Exit> {
     if !store.unschedule(name).await? {
         let schedules = store.inspect().await?.schedules;
         unknown_name::find("schedule", name, schedules, |schedule| &schedule.name)?;
-        anyhow::bail!("the schedule `{}` was added just now; try again", printable(name));
+        anyhow::bail!(
+            "another process has just added the schedule `{}`; try again",
+            printable(name)
+        );
     }
     report("removed", name, json)
 }
@@ -111,7 +115,7 @@ async fn run_schedules(context: &Context, store: &Store, options: SchedulerOptio
     loop {
         match store.run_schedules_with(options, stop.clone()).await {
             Err(Error::LeadershipLost) => {
-                tracing::warn!("another process leads the schedules now; waiting to take over");
+                tracing::warn!("another process is now the scheduler leader; waiting to take over");
             }
             Err(error) => pause_before_retry(store, error).await?,
             Ok(()) => return Ok(Exit::Done),
@@ -146,7 +150,7 @@ async fn list(store: &Store, json: bool) -> anyhow::Result<Exit> {
     }
     output::line(rows.trim_fmt())?;
     if !found.schedules.is_empty() && found.scheduler().is_none() {
-        eprintln!("no process runs these schedules; start one with `esker schedule run`");
+        eprintln!("no process is running these schedules; start one with `esker schedule run`");
     }
     Ok(Exit::Done)
 }

@@ -23,9 +23,10 @@ use crate::{
 /// Arguments of `serve`.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
-Prints its address when it is ready; logs go to standard error. On SIGTERM or Ctrl-C it accepts no new connections, \
-answers what it has received, and ends within ten seconds; a second signal ends it at once. On SIGHUP it loads its \
-configuration again, and the log tells which changes need a restart. Several processes with the same store may listen on one address and share its connections.
+Prints the relay's URL when it is ready; logs go to standard error. On SIGTERM or Ctrl-C, the relay stops \
+accepting connections, answers what it has received, and exits within ten seconds; a second signal stops it \
+immediately. On SIGHUP, it reloads its configuration and logs any changes that need a restart. Several \
+processes with the same store can listen on one address and share its connections.
 
 Examples:
   esker serve                              ./esker.db, ws://127.0.0.1:7447
@@ -36,7 +37,7 @@ pub(crate) struct Serve {
     /// The address and port to listen on; port 0 picks a free one
     #[arg(long, value_name = "ADDR:PORT")]
     listen: Option<String>,
-    /// The relay's public URL, which requests to vanish name
+    /// The relay's public URL, used to match requests to vanish
     #[arg(long, value_name = "URL")]
     url: Option<String>,
     /// The relay's name
@@ -77,7 +78,7 @@ pub(crate) async fn run(context: Context) -> anyhow::Result<Exit> {
         .text("listen")
         .to_socket_addrs()?
         .next()
-        .context("`listen` has no address")?;
+        .context("`listen` does not resolve to an address")?;
     let others = hosts::load(&config)?;
     // The port comes first, so that a failed start creates no store.
     let port = port::listen(listen, &store::configured(&config)?).await?;
@@ -160,7 +161,7 @@ fn proxies(config: &Config) -> Proxies {
 /// Tells the service manager the state of the relay, if there is one.
 fn tell_systemd(state: NotifyState<'_>) {
     if let Err(error) = sd_notify::notify(&[state]) {
-        tracing::warn!(%error, "systemd could not be told the state of the relay");
+        tracing::warn!(%error, "cannot notify systemd of the relay's state");
     }
 }
 
@@ -170,8 +171,8 @@ fn limits(config: &Config) -> Limits {
     let room = u32::try_from(open_files::room()).unwrap_or(u32::MAX).max(1);
     if room < limits.connections {
         tracing::warn!(
-            "the relay accepts only {room} connections, not {} (limits.connections), because of the limit of open \
-             files; raise it with `ulimit -n`, or LimitNOFILE= in a systemd unit",
+            "the open file limit allows only {room} connections, not {} (limits.connections); raise it with \
+             `ulimit -n`, or with LimitNOFILE= in a systemd unit",
             limits.connections
         );
         limits.connections = room;

@@ -32,7 +32,7 @@ Examples:
   esker stream publish orders '{\"item\":\"tea\"}' --key customer-7
   esker stream read orders --after 1000 --limit 10
   esker stream tail orders --consumer billing   from the consumer's offset,
-                                                which stays as it is
+                                                without advancing it
   esker stream trim orders 5000                 deletes up to offset 5000
   esker stream seek orders billing --start      lets billing read all events
                                                 again; --end skips them")]
@@ -55,10 +55,10 @@ enum Command {
     Trim(Trim),
     /// List the consumers of a stream with their saved offsets
     Offsets(Name),
-    /// Move a consumer back or forward
+    /// Move a consumer backward or forward
     ///
-    /// A subscription that runs follows a move back. After a move forward, start it again. Stop a consumer first if it reads
-    /// from offsets that it keeps itself.
+    /// A running subscription picks up a move backward. After a move forward, restart it. If a consumer
+    /// tracks its own offsets, stop it first.
     Seek(Seek),
 }
 
@@ -84,10 +84,10 @@ struct Publish {
 struct Read {
     /// The stream
     stream: String,
-    /// Begin after this offset
+    /// Start after this offset
     #[arg(long, value_name = "OFFSET", default_value_t = 0)]
     after: i64,
-    /// Begin after the saved offset of this consumer
+    /// Start after this consumer's saved offset
     #[arg(long, value_name = "NAME", conflicts_with = "after")]
     consumer: Option<String>,
     /// Maximum number of events
@@ -99,10 +99,10 @@ struct Read {
 struct Tail {
     /// The stream
     stream: String,
-    /// Begin after this offset [default: the last one]
+    /// Start after this offset [default: the latest]
     #[arg(long, value_name = "OFFSET")]
     after: Option<i64>,
-    /// Begin after the saved offset of this consumer
+    /// Start after this consumer's saved offset
     #[arg(long, value_name = "NAME", conflicts_with = "after")]
     consumer: Option<String>,
 }
@@ -250,7 +250,7 @@ async fn saved_offset(store: &Store, stream: &Stream, consumer: &str) -> anyhow:
         && let Ok(found) = find(store, stream.name()).await
         && let Err(unknown) = unknown_name::find("consumer", consumer, found.consumers, |one| &one.name)
     {
-        eprintln!("{unknown}\nbeginning with the first event");
+        eprintln!("{unknown}\nstarting at the first event");
     }
     Ok(offset)
 }

@@ -18,10 +18,11 @@ use report::Report;
 /// Arguments of `sync`.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
-Both relays compare fingerprints of their events, so little is sent if they are almost equal. The other relay must support \
-NIP-77. Every event is checked before it is stored. A lost connection is made again, and the work continues where it was. \
-The command also works while a relay serves the store. Encrypted messages take part only if a filter names their kinds. \
-The command does not authenticate (NIP-42), so it gets only the events that the other relay shows to everybody.
+The two sides compare fingerprints of their events, so little data is sent if they are nearly in sync. The \
+other relay must support NIP-77. Every event is verified before it is stored. If the connection drops, the \
+command reconnects and resumes. It also works while a relay is serving the store. Encrypted messages are \
+included only if a filter lists their kinds. The command does not authenticate (NIP-42), so it gets only \
+the other relay's public events.
 
 Examples:
   esker sync wss://relay.example.com             get what is missing here
@@ -33,10 +34,10 @@ pub(crate) struct Sync {
     /// The other relay, as ws://… or wss://…
     #[arg(value_name = "URL")]
     url: String,
-    /// Filters as in a REQ; each is compared by itself
+    /// Filters as in a REQ; each is synced separately
     #[arg(value_name = "FILTER", default_value = "{}")]
     filters: Vec<String>,
-    /// Get events, send them, or both
+    /// Download events, upload them, or both
     #[arg(long, value_enum, default_value_t = Direction::Down)]
     direction: Direction,
     /// Only list the ids of the events that would be transferred
@@ -71,7 +72,7 @@ pub(crate) async fn run(context: Context, args: Sync) -> anyhow::Result<Exit> {
     if !args.url.starts_with("ws://") && !args.url.starts_with("wss://") {
         let url = &args.url;
         return Err(Usage(format!(
-            "`{url}` is no relay: its URL begins with wss:// or ws://"
+            "`{url}` is not a relay URL: it must start with wss:// or ws://"
         ))
         .into());
     }

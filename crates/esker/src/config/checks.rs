@@ -21,7 +21,7 @@ pub(super) fn address(value: &str) -> Result<(), String> {
     value
         .to_socket_addrs()
         .map(|_| ())
-        .map_err(|_| "it is not an address with a port, such as `127.0.0.1:7447`".into())
+        .map_err(|_| "expected an address and port, such as `127.0.0.1:7447`".into())
 }
 
 pub(super) fn websocket_url(value: &str) -> Result<(), String> {
@@ -31,7 +31,7 @@ pub(super) fn websocket_url(value: &str) -> Result<(), String> {
     match host {
         _ if value.is_empty() => Ok(()),
         Some(host) if !host.is_empty() && !host.contains(char::is_whitespace) => Ok(()),
-        _ => Err("it is not a URL that begins with `wss://` or `ws://`".into()),
+        _ => Err("expected a URL that starts with `wss://` or `ws://`".into()),
     }
 }
 
@@ -51,7 +51,7 @@ pub(crate) fn entries(value: &str) -> impl Iterator<Item = &str> {
 
 pub(crate) fn parse_kinds(value: &str) -> Result<Vec<u16>, String> {
     let parse = |kind: &str| {
-        let wrong = |_| format!("`{kind}` is not a kind, a number up to 65535");
+        let wrong = |_| format!("`{kind}` is not a valid kind: expected a number from 0 to 65535");
         kind.parse().map_err(wrong)
     };
     entries(value).map(parse).collect()
@@ -75,7 +75,7 @@ pub(super) fn header(value: &str) -> Result<(), String> {
 
 pub(super) fn some(value: &str) -> Result<(), String> {
     if value.trim().is_empty() {
-        return Err("it is missing".into());
+        return Err("a value is required".into());
     }
     Ok(())
 }
@@ -96,14 +96,14 @@ pub(super) fn color(value: &str) -> Result<(), String> {
     if value.is_empty() || is_color {
         Ok(())
     } else {
-        Err("it is no colour, such as `#0b6e5f`".into())
+        Err("expected a hexadecimal colour, such as `#0b6e5f`".into())
     }
 }
 
 pub(super) fn public_key(value: &str) -> Result<(), String> {
     match parse_authors(value)?.len() {
         ..=1 => Ok(()),
-        _ => Err("it is more than one public key".into()),
+        _ => Err("expected one public key, but found several".into()),
     }
 }
 
@@ -113,8 +113,8 @@ pub(super) fn log_level(value: &str) -> Result<(), String> {
         let bare = !word.contains(['=', ':']);
         if bare && (word.is_empty() || word.parse::<LevelFilter>().is_err()) {
             return Err(format!(
-                "`{word}` is no level; use `error`, `warn`, `info`, `debug` or `trace`, or levels per module as in \
-                 `warn,esker_relay=debug`"
+                "`{word}` is not a log level; use `error`, `warn`, `info`, `debug` or `trace`, or \
+                 per-module levels such as `warn,esker_relay=debug`"
             ));
         }
     }

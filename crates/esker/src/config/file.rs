@@ -131,8 +131,7 @@ impl Reader<'_> {
         };
         for table in tables {
             let DeValue::Table(table) = table else {
-                let problem =
-                    format!("{origin}: `{name}` is a table that may occur several times; write `[[{name}]]`");
+                let problem = format!("{origin}: `{name}` is a repeatable table; write `[[{name}]]`");
                 return self.problems.0.push(problem);
             };
             let mut read = Config::of(keys);

@@ -149,7 +149,7 @@ pub(crate) fn translate(text: &str, path: &Path) -> Result<Translation, String> 
         Err(error) => strfry::parse(text).map_err(|line| {
             let path = path.display();
             format!(
-                "{path}:{line}: this is neither a configuration of strfry nor one of nostr-rs-relay ({})",
+                "{path}:{line}: this is not a strfry or nostr-rs-relay configuration ({})",
                 error.message()
             )
         })?,
@@ -345,7 +345,7 @@ ping_interval_ms = 55000"#;
             panic!("{differences:?}");
         };
         assert!(first.contains("`limits.subscriptions_per_min = 10`"), "{first}");
-        assert!(second.contains("`70202` is not a kind"), "{second}");
+        assert!(second.contains("`70202` is not a valid kind"), "{second}");
     }
 
     #[test]

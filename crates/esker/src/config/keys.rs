@@ -19,8 +19,9 @@ pub(crate) const KEYS: &[Key] = &[
         "store",
         "sqlite:esker.db",
         checks::store,
-        "The store: a path, or a URL. In `sqlite:PATH`, `%20` stands for a space. `memory:` keeps events only until the process ends. \
-         `postgres://USER@HOST/DATABASE` is a PostgreSQL database, which several relays can share.",
+        "The store, as a path or a URL. In `sqlite:PATH`, write a space as `%20`. `memory:` keeps events \
+         only until the process exits. `postgres://USER@HOST/DATABASE` is a PostgreSQL database, which \
+         several relays can share.",
     ),
     text(
         "listen",
@@ -32,20 +33,23 @@ pub(crate) const KEYS: &[Key] = &[
         "memory_mib",
         250,
         (128, 1 << 20),
-        "Memory of the program and of all that it keeps to be fast, in MiB: what queries have read last, page caches, index rows \
-         that wait to be written, and the writers of the search index. `limits.memory_bytes` is for clients, and comes on top.",
+        "Memory budget in MiB, including caches: recent query results, page caches, buffered index rows and \
+         the search index writers. Memory for clients is additional; see `limits.memory_bytes`.",
     ),
     text(
         "relay.url",
         "",
         checks::websocket_url,
-        "The public URL of the relay, such as `wss://relay.example.com`. Clients connect at its path, which a proxy must pass on unchanged. Requests to vanish name it (NIP-62).",
+        "The public URL of the relay, such as `wss://relay.example.com`. Clients connect at this URL's \
+         path, so a proxy must forward the path unchanged. Requests to vanish are matched against this URL \
+         (NIP-62).",
     ),
     text(
         "relay.other_urls",
         "",
         checks::websocket_urls,
-        "Other URLs at which clients reach the relay, separated by commas, such as an onion address. Clients that authenticate may name them (NIP-42).",
+        "Other URLs of the relay, such as an onion address, separated by commas. Clients can use them when \
+         they authenticate (NIP-42).",
     ),
     text(
         "relay.name",
@@ -69,7 +73,8 @@ pub(crate) const KEYS: &[Key] = &[
         "relay.operators",
         "",
         checks::authors,
-        "Other public keys that may change the relay's settings while it runs, at `/admin` and by NIP-86. That in `relay.pubkey` always may.",
+        "Public keys of additional operators, who can change the relay's settings at runtime through \
+         `/admin` and NIP-86. The key in `relay.pubkey` is always an operator.",
     ),
     text(
         "relay.contact",
@@ -77,8 +82,18 @@ pub(crate) const KEYS: &[Key] = &[
         checks::any,
         "A URL to contact the operator, such as `mailto:admin@example.com`.",
     ),
-    text("relay.icon", "", checks::any, "The URL of a square picture."),
-    text("relay.banner", "", checks::any, "The URL of a wide picture."),
+    text(
+        "relay.icon",
+        "",
+        checks::any,
+        "The URL of the relay's icon, a square image.",
+    ),
+    text(
+        "relay.banner",
+        "",
+        checks::any,
+        "The URL of the relay's banner, a wide image.",
+    ),
     text(
         "relay.color",
         "",
@@ -112,14 +127,15 @@ pub(crate) const KEYS: &[Key] = &[
         "events.private_kinds",
         "4,1059,21059",
         checks::kinds,
-        "Kinds of events that only their author and their recipients get, after they have authenticated (NIP-42), separated by commas. The default has encrypted messages and gift wraps.",
+        "Event kinds that are served only to their authenticated author and recipients (NIP-42), separated \
+         by commas. The default covers encrypted messages and gift wraps.",
     ),
     integer(
         "events.kept_bytes",
         0,
         (0, i64::MAX),
-        "Size of the stored events, in bytes, above which the oldest are removed. Events of which only the newest version is kept, such as profiles, \
-         stay. 0 stands for no limit.",
+        "Maximum total size of stored events, in bytes. Above it, the oldest events are removed. \
+         Replaceable and addressable events, such as profiles, are kept. 0 means no limit.",
     ),
     bool(
         "events.revocable_deletions",
@@ -130,150 +146,162 @@ pub(crate) const KEYS: &[Key] = &[
         "events.query_secs",
         5,
         (1, 3600),
-        "The time limit of one query, in seconds. Pauses for a slow client do not count.",
+        "Time limit for one query, in seconds. Time spent waiting for a slow client does not count.",
     ),
     integer(
         "events.removals_days",
         30,
         (1, 36_500),
-        "Number of days for which the change log knows which events were removed. A copy of the store that is kept up to date by the log must be updated more often. `esker follow` needs no removals.",
+        "Number of days that the change log remembers removals. A copy of the store that follows the log \
+         must be updated more often than this. `esker follow` does not depend on removals.",
     ),
     text(
         "policy.allowed_authors",
         "",
         checks::authors,
-        "Authors whose events the relay takes, as public keys (`npub1…` or hexadecimal), separated by spaces, lines or commas. Without any, it takes those \
-         of everybody. A gift wrap counts for its recipient.",
+        "Authors whose events the relay accepts, as public keys (`npub1…` or hexadecimal) separated by \
+         spaces, newlines or commas. If empty, all authors are accepted. A gift wrap is checked against its \
+         recipient.",
     ),
     text(
         "policy.denied_authors",
         "",
         checks::authors,
-        "Authors whose events the relay does not take.",
+        "Authors whose events the relay refuses.",
     ),
     choice(
         "policy.writers",
         "all",
         &["all", "allowed"],
-        "`allowed` takes events only of authors whom a list, a group or an operator allows.",
+        "`allowed` accepts events only from authors allowed by a list, a group or an operator.",
     ),
     text(
         "policy.allowed_kinds",
         "",
         checks::kinds,
-        "Kinds of events that the relay takes. Without any, it takes all.",
+        "Event kinds that the relay accepts. If empty, all kinds are accepted.",
     ),
     text(
         "policy.denied_kinds",
         "",
         checks::kinds,
-        "Kinds of events that the relay does not take.",
+        "Event kinds that the relay refuses.",
     ),
     text(
         "policy.denied_words",
         "",
         checks::any,
-        "Words and phrases, separated by commas or lines. Events whose content has one are refused.",
+        "Words and phrases, separated by commas or newlines. An event is refused if its content contains \
+         any of them.",
     ),
     text(
         "policy.read_kinds",
         "",
         checks::kinds,
-        "Kinds that clients may ask for. Each filter must then name its kinds. Without any, they may ask for all.",
+        "Kinds that clients may query. If set, every filter must list its kinds. If empty, clients may \
+         query all kinds.",
     ),
     bool(
         "policy.read_by_address",
         false,
-        "Refuse filters that name no ids, authors or tags, so that nobody can read everything. This suits relays for wallets.",
+        "Refuse filters without ids, authors or tags, so that no client can read everything. This is useful \
+         for wallet relays.",
     ),
     bool(
         "policy.auth_to_read",
         false,
-        "Give events only to clients that have authenticated a key (NIP-42).",
+        "Serve events only to authenticated clients (NIP-42).",
     ),
     bool(
         "policy.auth_to_write",
         false,
-        "Take events only from clients that have authenticated a key (NIP-42).",
+        "Accept events only from authenticated clients (NIP-42).",
     ),
     integer(
         "policy.pow_bits",
         0,
         (0, 256),
-        "Proof of work that an event needs, in bits (NIP-13).",
+        "Minimum proof of work for an event, in bits (NIP-13).",
     ),
     integer(
         "policy.created_at_behind_secs",
         0,
         (0, U32),
-        "Maximum age of a new event by its `created_at`, in seconds. Gift wraps may be older. 0 stands for no limit.",
+        "Maximum age of a new event, in seconds, based on its `created_at`. Gift wraps may be older. 0 \
+         means no limit.",
     ),
     integer(
         "policy.events_per_minute_per_ip",
         0,
         (0, 1_000_000),
-        "Maximum number of events per minute from one address. 0 stands for no limit.",
+        "Maximum number of events per minute from one IP address. 0 means no limit.",
     ),
     integer(
         "policy.events_per_minute_per_author",
         0,
         (0, 1_000_000),
-        "Maximum number of events per minute of one author. 0 stands for no limit.",
+        "Maximum number of events per minute from one author. 0 means no limit.",
     ),
     text(
         "policy.plugin",
         "",
         checks::any,
-        "A program that decides about each event, by the protocol of strfry's write policies. A text with spaces is a line for the shell.",
+        "A program that accepts or refuses each event, using strfry's write policy protocol. A value that \
+         contains spaces is run as a shell command.",
     ),
     text(
         "policy.read_plugin",
         "",
         checks::any,
-        "A program that decides about the filters of each client, and may narrow them (RELAY-31).",
+        "A program that accepts, refuses or narrows each client's filters (RELAY-31).",
     ),
     integer(
         "policy.plugin_secs",
         10,
         (1, 3600),
-        "Seconds in which the program must answer. Otherwise the event is refused, and the program is started again.",
+        "Time limit for a plugin to answer, in seconds. On a timeout, the event is refused and the plugin \
+         is restarted.",
     ),
     text(
         "proxy.trusted",
         "",
         checks::proxies,
-        "Addresses and networks of proxies, such as `127.0.0.1 10.0.0.0/8`. The header of a proxy names the address of its client, for which \
-         the limits per address then count.",
+        "IP addresses and networks of trusted proxies, such as `127.0.0.1 10.0.0.0/8`. For connections from \
+         these, per-address limits apply to the client address in the proxy's header.",
     ),
     text(
         "proxy.header",
         "x-forwarded-for",
         checks::header,
-        "The header in which proxies name their clients. They must set it, or add to it, so that no client can choose its address.",
+        "The header in which proxies pass the client's IP address. Proxies must set or append to it, so \
+         that clients cannot spoof their address.",
     ),
     bool(
         "search.enabled",
         true,
-        "Answer filters with a `search` (NIP-50). The program must be built with the feature `search`.",
+        "Answer filters that have a `search` field (NIP-50). A build with `--no-default-features` needs the \
+         `search` feature for this.",
     ),
     text(
         "search.folder",
         "",
         checks::any,
-        "The folder of the search index. Without one, it is beside the SQLite file, as `esker.db-search`, or `./esker-…-search` for PostgreSQL, with a number for each store. \
-         It can be deleted while nobody uses it, and is then built again.",
+        "The folder of the search index. By default it is `esker.db-search` next to the SQLite file, or \
+         `./esker-…-search` for PostgreSQL, with a different number for each store. You can delete it while \
+         it is not in use; it is then rebuilt.",
     ),
     choice(
         "sqlite.durability",
         "full",
         &["full", "normal"],
-        "The state in which an event counts as stored. With `full`, it is flushed to the disk. With `normal`, the operating system has it, and a power cut can lose the newest events.",
+        "When an event counts as stored. With `full`, it has been flushed to disk. With `normal`, it has \
+         been handed to the operating system, so a power failure can lose the newest events.",
     ),
     integer(
         "sqlite.readers",
         0,
         (0, 256),
-        "Number of reader threads. 0 stands for one per core, but at least two.",
+        "Number of reader threads. 0 means one per core, but at least two.",
     ),
     integer(
         "sqlite.wal_bytes",
@@ -284,57 +312,61 @@ pub(crate) const KEYS: &[Key] = &[
     bool(
         "sqlite.inotify",
         true,
-        "Use inotify to notice commits of other processes. With `false`, the file is checked every 2 ms, for file systems without such events.",
+        "Use inotify to detect commits by other processes. With `false`, the file is polled every 2 ms, for \
+         file systems that do not support inotify.",
     ),
     bool(
         "sqlite.accept_missing_log",
         false,
-        "Open a store that was copied without its write-ahead log, or whose log was removed. Its newest writes are lost then.",
+        "Open a store even if its write-ahead log was removed or not copied with it. The newest writes are \
+         lost.",
     ),
     bool(
         "sqlite.adopt",
         false,
-        "Add Esker's tables to another program's SQLite database. Later starts do not need this.",
+        "Add Esker's tables to another program's SQLite database. This is only needed on the first start.",
     ),
     integer(
         "sqlite.max_bytes",
         0,
         (0, 1 << 43),
-        "Maximum size of the database file, in bytes. A full store accepts no more events. 0 stands for no limit.",
+        "Maximum size of the database file, in bytes. A full store accepts no more events. 0 means no limit.",
     ),
     integer(
         "sqlite.waiting_tag_rows",
         600_000,
         (0, 10_000_000),
-        "Maximum number of rows of the tag index that wait in memory to be written, if `memory_mib` has room for them.",
+        "Maximum number of tag index rows buffered in memory before they are written, as far as \
+         `memory_mib` allows.",
     ),
     integer(
         "limits.connections",
         20_000,
         (1, 1_000_000),
-        "Maximum number of open connections. Further ones get HTTP status 503.",
+        "Maximum number of open connections. Additional connections get HTTP status 503.",
     ),
     integer(
         "limits.connections_per_ip",
         500,
         (1, 1_000_000),
-        "Maximum number of open connections from one IP address, or from one IPv6 network of 64 bits. Further ones get HTTP status 429. \
-         Connections from this machine do not count, as they come from a proxy. With `proxy.trusted`, connections count for the client \
-         behind the proxy.",
+        "Maximum number of open connections from one IP address or IPv6 /64 network. Additional connections \
+         get HTTP status 429. Connections from this machine are exempt, because they are assumed to come \
+         from a proxy. With `proxy.trusted`, the limit applies to the client behind the proxy.",
     ),
     integer(
         "limits.memory_bytes",
         0,
         (0, 1 << 40),
-        "Maximum memory that all connections hold together, in bytes: incomplete messages, filters, and events and answers that wait. \
-         Above it, the relay closes the connections that hold the most. 0 stands for an eighth of the memory of the machine or \
-         container, but at least 64 MiB and at most 512 MiB.",
+        "Memory budget for all connections together, in bytes. It covers incomplete messages, filters, and \
+         queued events and replies. Above it, the relay closes the connections that use the most. 0 means \
+         one eighth of the machine's or container's memory, but at least 64 MiB and at most 512 MiB.",
     ),
     integer(
         "limits.message_bytes",
         1 << 20,
         (1 << 10, 1 << 28),
-        "Maximum size of a message from a client, compressed and uncompressed, in bytes. A larger one ends the connection.",
+        "Maximum size of a client message, both compressed and uncompressed, in bytes. A larger message \
+         closes the connection.",
     ),
     integer(
         "limits.event_bytes",
@@ -352,7 +384,7 @@ pub(crate) const KEYS: &[Key] = &[
         "limits.created_at_ahead_secs",
         900,
         (0, U32),
-        "Maximum time by which an event's `created_at` may be in the future, in seconds.",
+        "How far in the future an event's `created_at` may be, in seconds.",
     ),
     integer(
         "limits.subscriptions",
@@ -376,7 +408,8 @@ pub(crate) const KEYS: &[Key] = &[
         "limits.reconciliation_events",
         1_000_000,
         (0, 1_000_000_000),
-        "Maximum number of events that all reconciliations of a connection keep in memory together, 40 bytes each. Only those with other conditions than `since` and `until` keep any.",
+        "Maximum number of events that a connection's reconciliations hold in memory in total, at 40 bytes \
+         each. Only filters with conditions other than `since` and `until` hold any.",
     ),
     integer(
         "limits.filters",
@@ -388,7 +421,7 @@ pub(crate) const KEYS: &[Key] = &[
         "limits.filter_values",
         20_000,
         (1, 10_000_000),
-        "Maximum number of values in all filters of a REQ or COUNT together.",
+        "Maximum total number of values in the filters of a REQ or COUNT.",
     ),
     integer(
         "limits.subscription_bytes",
@@ -400,85 +433,92 @@ pub(crate) const KEYS: &[Key] = &[
         "limits.limit_max",
         5_000,
         (1, 10_000_000),
-        "The largest `limit` of a filter in a REQ. A larger one is reduced to it.",
+        "Maximum `limit` of a filter in a REQ. Larger values are capped.",
     ),
     integer(
         "limits.limit_default",
         500,
         (1, 10_000_000),
-        "The `limit` of a filter without one in a REQ. A COUNT has no such limit.",
+        "Default `limit` for a REQ filter that has none. It does not apply to COUNT.",
     ),
     integer(
         "limits.limit_extra",
         500,
         (0, 10_000_000),
-        "Maximum number of events beyond the `limit` of a REQ with one filter. They complete the last second, so that clients which continue with `until` miss nothing (NIP-67). A `limit` of 1 is always kept. 0 keeps every `limit`, for clients that disconnect from relays which send more.",
+        "Maximum number of extra events sent beyond the `limit` of a single-filter REQ. They complete the \
+         last second, so that clients that paginate with `until` miss nothing (NIP-67). A `limit` of 1 is \
+         never exceeded. 0 enforces every `limit` exactly, for clients that disconnect when a relay sends \
+         more.",
     ),
     integer(
         "limits.pending_events",
         1_000,
         (1, 1_000_000),
-        "Maximum number of unanswered events per connection. The relay then stops reading from it until it has answered some.",
+        "Maximum number of unanswered events per connection. At the limit, the relay stops reading from the \
+         connection until it has answered some.",
     ),
     integer(
         "limits.intake_bytes",
         64 << 20,
         (1 << 20, U32),
-        "Maximum size of all unanswered events of all connections together, in bytes. The relay then stops reading events until it has answered some. An event counts as at least 1 KiB.",
+        "Maximum total size of unanswered events across all connections, in bytes. At the limit, the relay \
+         stops reading events until it has answered some. Each event counts as at least 1 KiB.",
     ),
     integer(
         "limits.verify_threads",
         0,
         (0, 256),
-        "Number of threads that check signatures. 0 stands for one per core.",
+        "Number of threads that verify signatures. 0 means one per core.",
     ),
     integer(
         "limits.query_slice_ms",
         10,
         (1, 10_000),
-        "Time that a query works before it lets others go on, in milliseconds.",
+        "How long a query runs before it yields to others, in milliseconds.",
     ),
     integer(
         "limits.outbound_bytes",
         4 << 20,
         (1 << 16, 1 << 30),
-        "Maximum size of the data that waits for one client to receive it, in bytes.",
+        "Maximum size of the outgoing data queued for one client, in bytes.",
     ),
     integer(
         "limits.outbound_frames",
         20_000,
         (1, 10_000_000),
-        "Maximum number of frames that wait for one client to receive them.",
+        "Maximum number of outgoing frames queued for one client.",
     ),
     integer(
         "limits.stall_timeout_ms",
         30_000,
         (100, DAY_MS),
-        "Time after which a client is disconnected if it receives less than 32 KiB of the data that waits for it, in milliseconds.",
+        "A client is disconnected if it receives less than 32 KiB of its queued data within this time, in \
+         milliseconds.",
     ),
     integer(
         "limits.message_timeout_ms",
         60_000,
         (100, DAY_MS),
-        "Time limit for a client to complete a message that it has begun to send, in milliseconds.",
+        "Time limit for a client to finish sending a message, in milliseconds.",
     ),
     integer(
         "limits.ping_interval_ms",
         50_000,
         (100, DAY_MS),
-        "Time without data from a client after which the relay sends it a ping, in milliseconds.",
+        "Time without data from a client before the relay pings it, in milliseconds.",
     ),
     integer(
         "limits.idle_timeout_ms",
         120_000,
         (100, DAY_MS),
-        "Time without data from a client after which the relay disconnects it, in milliseconds.",
+        "Time without data from a client before the relay disconnects it, in milliseconds.",
     ),
     integer(
         "limits.request_timeout_ms",
         10_000,
         (100, DAY_MS),
-        "Time limit for a client to send the head of an HTTP request, and again to receive the answer, in milliseconds.",
+        "Time limit for a client to send its HTTP request headers, and separately to receive the response, \
+         in milliseconds.",
     ),
     integer(
         "limits.close_timeout_ms",
@@ -490,25 +530,25 @@ pub(crate) const KEYS: &[Key] = &[
         "limits.drain_timeout_ms",
         9_000,
         (1, DAY_MS),
-        "Time limit for all connections to end when the relay stops, in milliseconds.",
+        "Time limit for all connections to close at shutdown, in milliseconds.",
     ),
     integer(
         "limits.request_head_bytes",
         16 << 10,
         (8 << 10, 1 << 20),
-        "Maximum size of the head of an HTTP request, in bytes.",
+        "Maximum size of an HTTP request line and headers, in bytes.",
     ),
     integer(
         "limits.deflate_from_bytes",
         512,
         (0, 1 << 30),
-        "Minimum size of a message that is compressed, for clients that support it, in bytes.",
+        "Minimum size of a message to compress, in bytes, for clients that support compression.",
     ),
     integer(
         "limits.expiry_sweep_secs",
         60,
         (1, 86_400),
-        "Time between two removals of expired events, in seconds (NIP-40).",
+        "Interval between sweeps that remove expired events, in seconds (NIP-40).",
     ),
     choice(
         "log.format",
@@ -520,7 +560,8 @@ pub(crate) const KEYS: &[Key] = &[
         "log.level",
         "info",
         checks::log_level,
-        "The log level: `error`, `warn`, `info`, `debug` or `trace`, or levels per module as in `warn,esker_relay=debug`. The default of commands other than `serve` is `warn`.",
+        "The log level: `error`, `warn`, `info`, `debug` or `trace`, or per-module levels such as \
+         `warn,esker_relay=debug`. Commands other than `serve` default to `warn`.",
     ),
 ];
 

@@ -102,10 +102,7 @@ pub(crate) fn reference() -> String {
         );
     }
     for (name, doc, keys) in TABLES {
-        let _ = writeln!(
-            text,
-            "\n## `[[{name}]]`\n\n{doc} The file may have several such tables."
-        );
+        let _ = writeln!(text, "\n## `[[{name}]]`\n\n{doc} This table can be repeated.");
         for Key {
             name,
             kind,
@@ -127,12 +124,12 @@ pub(crate) fn reference() -> String {
 const REFERENCE_HEAD: &str = "\
 # Configuration
 
-Flags override environment variables, which override the configuration file and then the defaults. The file is the one
-that `--config` names, or `./esker.toml` if it exists. `--set KEY=VALUE` sets any key on the command line; the key includes
+Flags override environment variables, which override the configuration file, which overrides the defaults. Esker reads the file
+given with `--config`, or `./esker.toml` if it exists. `--set KEY=VALUE` sets any key on the command line; the key includes
 its section, as in `--set relay.name=Home`.
 
-`esker config` prints the effective values and the origin of each. An unknown key or an invalid value is an error, which
-names its line in the file.
+`esker config` prints the effective values and where each comes from. An unknown key or an invalid value is an error, reported
+with its line in the file.
 
 `esker config --reference` prints this page. It lists each key with its default.
 

@@ -291,7 +291,7 @@ fn an_error_in_a_table_names_its_line() {
     for (text, expected) in [
         (
             "[[mirror]]\ndirection = 'down'",
-            "esker.toml:1: `url` in `[[mirror]]`: it is missing",
+            "esker.toml:1: `url` in `[[mirror]]`: a value is required",
         ),
         (
             "[[mirror]]\nurl = 'wss://x'\nfiltre = '{}'",
@@ -303,7 +303,7 @@ fn an_error_in_a_table_names_its_line() {
         ),
         (
             "group = 3",
-            "esker.toml:1: `group` is a table that may occur several times; write `[[group]]`",
+            "esker.toml:1: `group` is a repeatable table; write `[[group]]`",
         ),
     ] {
         assert_eq!(read(text).1, [expected], "{text}");

@@ -64,7 +64,7 @@ try {
   await page.getByRole('link', { name: 'Cheap watches' }).click();
   await see('author');
   await page.getByLabel('Reason').fill('spam');
-  await page.getByRole('button', { name: 'Ban, and remove all events' }).click();
+  await page.getByRole('button', { name: 'Ban and remove all events' }).click();
   await page.getByText('26 events removed').waitFor();
   await see('banned');
   assert.equal(await page.getByText('0 events stored').count(), 1);
@@ -72,7 +72,7 @@ try {
   await page.getByRole('link', { name: 'Changes' }).click();
   await see('changes');
   await page.getByRole('button', { name: 'Undo' }).click();
-  await page.getByText('took back').waitFor();
+  await page.getByText('cleared the decision').waitFor();
   await relay.publish(sign(spammer, 1, 'I am sorry.', 0));
   await page.getByRole('link', { name: 'Settings' }).click();
   await page.getByLabel('Name', { exact: true }).fill('The harbour');

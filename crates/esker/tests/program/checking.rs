@@ -42,7 +42,7 @@ async fn store_k06_a_healthy_store_can_be_checked_beside_a_relay() {
         client.publish(&note(n, 1_700_100_000, "another cat")).await;
         assert_eq!(client.next().await.unwrap()[2], true);
         let text = folder.ok(&["check"]);
-        assert!(text.ends_with("everything agrees\n"), "{text}");
+        assert!(text.ends_with("no problems found\n"), "{text}");
     }
     let found = folder.json(&["check", "--repair", "--no-verify"]);
     assert_eq!((&found["events"], &found["found"]), (&42.into(), &0.into()));
@@ -57,15 +57,15 @@ fn store_k06_what_is_wrong_is_named_and_mended() {
     let found = folder.run(&["check"]);
     assert_eq!(found.code, Some(1), "{found:?}");
     assert!(
-        found.stdout.contains("lacks rows in esker_events_by_kind\n"),
+        found.stdout.contains("is missing rows in esker_events_by_kind\n"),
         "{found:?}"
     );
-    let summary = "found index 39, figures 1; `esker check --repair` mends what it can\n";
+    let summary = "found index 39, figures 1; run `esker check --repair` to fix what can be rebuilt\n";
     assert!(found.stdout.ends_with(summary), "{found:?}");
     let mended = folder.json(&["check", "--repair"]);
     assert_eq!((&mended["found"], &mended["mended"]), (&40.into(), &40.into()));
     assert_eq!(mended["findings"].as_array().unwrap().len(), 21);
-    assert!(folder.ok(&["check"]).ends_with("everything agrees\n"));
+    assert!(folder.ok(&["check"]).ends_with("no problems found\n"));
     assert_eq!(folder.json(&["stats"])["events"], 39);
     let of_author = format!(
         r#"{{"authors":["{}"]}}"#,
@@ -109,7 +109,7 @@ fn store_k06_a_damaged_search_index_is_named_and_built_again() {
     let mended = folder.json(&["check", "--repair"]);
     assert_eq!(mended["findings"][0]["part"], "search");
     assert_eq!(mended["mended"], 1);
-    assert!(folder.ok(&["check"]).ends_with("everything agrees\n"));
+    assert!(folder.ok(&["check"]).ends_with("no problems found\n"));
 }
 
 #[test]
@@ -147,5 +147,5 @@ fn store_k07_a_store_becomes_smaller_beside_a_relay() {
     assert!(relay.stop().success());
     assert!(fs::metadata(folder.path("esker.db")).unwrap().len() < 1_000_000);
     assert_eq!(folder.json(&["count"])["count"], 9);
-    assert!(folder.ok(&["check"]).ends_with("everything agrees\n"));
+    assert!(folder.ok(&["check"]).ends_with("no problems found\n"));
 }

@@ -57,7 +57,7 @@ fn mistakes_on_the_command_line_exit_with_code_2_and_are_explained() {
         (&["stats", "--config", "none.toml"][..], "none.toml"),
         (
             &["stats", "--store", "memory:"],
-            "a store in memory works only with `serve` and `import`",
+            "an in-memory store works only with `serve` and `import`",
         ),
         (
             &["serve", "--listen", "nowhere"],
@@ -70,7 +70,7 @@ fn mistakes_on_the_command_line_exit_with_code_2_and_are_explained() {
         ),
         (
             &["import", "--store", "mysql:foo", "none.jsonl"],
-            "`mysql:` is not supported; use `sqlite:path.db`, `postgres://user@host/database` or `memory:` (`./mysql:foo` is",
+            "`mysql:` is not supported; use `sqlite:path.db`, `postgres://user@host/database` or `memory:` (for a file with that name, write `./mysql:foo`)",
         ),
         (&["query", "{\"kinds\":1}"], "{\"kinds\":1}"),
         (
@@ -78,7 +78,7 @@ fn mistakes_on_the_command_line_exit_with_code_2_and_are_explained() {
             "unknown field \"kindss\"; did you mean `kinds`?",
         ),
         (&["count", "{\"completely_unheard_of\":1}"], "unknown field"),
-        (&["delete", "{}"], "deletes nothing"),
+        (&["delete", "{}"], "nothing was deleted"),
         (&["frobnicate"], "frobnicate"),
     ] {
         let done = folder.run(args);

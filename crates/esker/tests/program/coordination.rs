@@ -232,16 +232,13 @@ fn cs_09_a_consumer_is_moved_and_the_effect_is_told() {
     );
     for (to, told) in [
         (&["--end", "--new"][..], "from offset 0 to 5; events skipped: 5"),
+        (&["--after", "2"], "from offset 5 to 2; events to replay: 3"),
         (
             &["--after", "2"],
-            "from offset 5 to 2; events to be read again: 3",
-        ),
-        (
-            &["--after", "2"],
-            "from offset 2 to 2; no event is read again or skipped",
+            "from offset 2 to 2; no events are replayed or skipped",
         ),
         (&["--time", "4000000000"], "from offset 2 to 5; events skipped: 3"),
-        (&["--time", "1"], "from offset 5 to 0; events to be read again: 5"),
+        (&["--time", "1"], "from offset 5 to 0; events to replay: 5"),
     ] {
         let done = seek(to);
         assert_eq!(done.stdout, format!("moved billing {told}\n"), "{done:?}");
@@ -251,7 +248,7 @@ fn cs_09_a_consumer_is_moved_and_the_effect_is_told() {
         beyond.code == Some(2)
             && beyond
                 .stderr
-                .contains("newest one of the stream \"orders\", which is 5"),
+                .contains("past the end of the stream \"orders\", whose latest offset is 5"),
         "{beyond:?}"
     );
     assert_eq!(seek(&[]).code, Some(2));
@@ -303,7 +300,7 @@ fn an_unknown_name_is_an_error_and_an_empty_queue_or_stream_is_not() {
         (&["queue", "redrive", "mial", "--all"], "did you mean `mails`?"),
         (&["queue", "purge", "mial"], "did you mean `mails`?"),
         (&["queue", "cancel", "mial", "1"], "did you mean `mails`?"),
-        (&["queue", "sweep", "somewhere else"], "there is `mails`"),
+        (&["queue", "sweep", "somewhere else"], "the only one is `mails`"),
         (
             &["stream", "read", "order"],
             "no stream `order` in the store; did you mean `orders`?",
@@ -364,12 +361,12 @@ fn a_path_that_cannot_be_a_store_is_explained() {
     folder.write("notes", "these are notes, and no database at all\n".repeat(9));
     std::fs::create_dir(folder.path("data")).unwrap();
     for (store, message) in [
-        ("data", "data is a folder; name a file"),
-        ("notes", "notes is not a SQLite database; it was left alone"),
-        ("none/a.db", "none does not exist: make it"),
+        ("data", "data is a folder; specify a file"),
+        ("notes", "notes is not a SQLite database and was not changed"),
+        ("none/a.db", "none does not exist: create it"),
         ("notes/a.db", "notes is not a folder"),
         ("/dev/null", "/dev/null is not a regular file"),
-        ("/proc/a.db", "/proc/a.db cannot be made or opened"),
+        ("/proc/a.db", "/proc/a.db cannot be created or opened"),
     ] {
         for command in [
             &["serve", "--listen", "127.0.0.1:0"][..],
@@ -404,7 +401,7 @@ fn schedules_are_added_run_and_removed() {
     );
     let unrun = folder.run(&["schedule", "list"]);
     assert!(
-        unrun.stdout.contains("@every 1s") && unrun.stderr.contains("no process runs these schedules"),
+        unrun.stdout.contains("@every 1s") && unrun.stderr.contains("no process is running these schedules"),
         "{unrun:?}"
     );
 
@@ -470,7 +467,7 @@ fn mistakes_are_reported_before_anything_is_done() {
         (&["stream", "offsets", ""], "must not be blank"),
         (
             &["schedule", "add", "s", "0 3 * * * Europe/Atlantis", "q", "x"],
-            "a time zone with a known name",
+            "a known time zone",
         ),
         (
             // The jobs of a schedule are ready at their boundaries.

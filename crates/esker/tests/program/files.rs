@@ -41,7 +41,7 @@ async fn db_06_a_backup_of_a_serving_relay_is_a_store() {
 
     let again = folder.run(&["backup", "copy.db"]);
     assert_eq!(again.code, Some(1), "{again:?}");
-    assert!(again.stderr.contains("copy.db exists"), "{again:?}");
+    assert!(again.stderr.contains("copy.db already exists"), "{again:?}");
     assert_eq!(
         folder.run(&["backup", "x", "--store", "postgres://h/d"]).code,
         Some(2)
@@ -85,7 +85,7 @@ async fn db_02_a_copy_of_a_busy_store_can_be_read_and_is_not_served() {
             break done;
         }
     };
-    assert!(refused.stderr.contains("the newest writes of"), "{refused:?}");
+    assert!(refused.stderr.contains("the newest writes to"), "{refused:?}");
     let read = folder.run(&["count", "--store", "copy.db"]);
     assert_eq!(read.code, Some(0), "{read:?}");
     assert!(read.stderr.contains("the newest writes are missing"), "{read:?}");
@@ -192,7 +192,7 @@ fn a_command_names_a_store_that_does_not_exist_and_one_that_it_creates() {
     let missing = folder.run(&["count", "--store", "none.db"]);
     assert_eq!(missing.code, Some(1));
     assert_eq!(missing.stderr, "error: there is no store at none.db\n");
-    assert!(folder.run(&["count"]).stderr.contains("name one with --store"));
+    assert!(folder.run(&["count"]).stderr.contains("specify one with --store"));
     folder.write("in.jsonl", lines([&note(1, 1_700_000_000, "one")]));
     let created = folder.run(&["import", "in.jsonl"]);
     assert!(
@@ -211,7 +211,10 @@ async fn db_08_a_store_cannot_be_opened_by_two_names() {
     for command in [&["count"][..], &["import", "in.jsonl"]] {
         let refused = folder.run(&[command, &["--store", "other.db"]].concat());
         assert_eq!(refused.code, Some(1), "{refused:?}");
-        assert!(refused.stderr.contains("is open by another name"), "{refused:?}");
+        assert!(
+            refused.stderr.contains("is already open under another name"),
+            "{refused:?}"
+        );
     }
     assert!(relay.stop().success());
     assert_eq!(folder.ok(&["count", "--store", "other.db"]).trim(), "1");

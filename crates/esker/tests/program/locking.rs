@@ -28,7 +28,7 @@ fn a_held_lock_is_listed_and_can_be_released() {
     assert!(folder.ok(&["lock", "list"]).contains("host-1"));
     assert_eq!(
         folder.ok(&["lock", "release", "report"]),
-        "released report, which host-1 held\n"
+        "released report, which was held by host-1\n"
     );
     assert_eq!(folder.json(&["lock", "list"]), serde_json::json!([]));
     let again = folder.run(&["lock", "release", "report"]);
@@ -219,7 +219,7 @@ fn signals_are_passed_on_and_the_second_one_ends_everything() {
     wait_for_line(&mut out, "ready");
     let mut errors = BufReader::new(running.0.stderr.take().unwrap());
     signal(&running.0, Signal::INT);
-    wait_for_line(&mut errors, "a second Ctrl-C");
+    wait_for_line(&mut errors, "press Ctrl-C again");
     signal(&running.0, Signal::INT);
     assert_eq!(ended(running, out), (Some(130), String::new()));
 }

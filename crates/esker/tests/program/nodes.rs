@@ -192,7 +192,7 @@ async fn relay_10_a_ban_through_one_node_on_postgres_holds_on_the_other() {
         client
             .offer(&spam)
             .await
-            .is_err_and(|reason| reason.ends_with("of this author"))
+            .is_err_and(|reason| reason.ends_with("from this author"))
     })
     .await;
     until(async || client.count(json!({})).await == 1).await;

@@ -61,7 +61,7 @@ fn relay_14_the_settings_and_the_key_of_a_relay_move_along() {
     folder.ok(&["stream", "publish", "relay.settings", ban, "--store", "other.db"]);
     let copied = folder.run(&["copy", "other.db"]);
     assert!(
-        copied.code == Some(3) && copied.stderr.contains("not all copied"),
+        copied.code == Some(3) && copied.stderr.contains("settings were not copied"),
         "{copied:?}"
     );
     assert_eq!(settings("other.db").lines().count(), 1);

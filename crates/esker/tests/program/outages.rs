@@ -11,7 +11,7 @@ use esker_testing::{postgres::Database, wire::Wire};
 use crate::support::{Folder, Running, wait_for_line};
 
 /// The log line of a command whose database failed.
-const FAILED: &str = "the database failed; trying again";
+const FAILED: &str = "the database failed; retrying";
 
 #[test]
 fn after_an_outage_tail_continues_with_the_next_event() {

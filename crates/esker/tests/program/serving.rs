@@ -65,24 +65,24 @@ async fn relay_25_the_configuration_decides_who_may_write() {
         (sign(1, 1, "first"), ""),
         (
             sign(2, 1, ""),
-            "blocked: this relay does not take events of this author",
+            "blocked: this relay does not accept events from this author",
         ),
         (
             sign(3, 1, ""),
-            "blocked: this relay does not take events of this author",
+            "blocked: this relay does not accept events from this author",
         ),
         (
             sign(1, 7, ""),
-            "blocked: this relay does not take events of kind 7",
+            "blocked: this relay does not accept events of kind 7",
         ),
         (
             sign(1, 3, ""),
-            "blocked: this relay does not take events of kind 3",
+            "blocked: this relay does not accept events of kind 3",
         ),
         (sign(1, 6, "second"), ""),
         (
             sign(1, 1, "third"),
-            "rate-limited: an author may send 2 events per minute, and this is one more",
+            "rate-limited: limit exceeded: an author may send 2 events per minute",
         ),
     ] {
         client.publish(&event).await;
@@ -395,7 +395,7 @@ async fn relay_19_without_free_files_a_client_is_refused_instead_of_left_waiting
         }
     };
     assert!(refusal.to_string().contains("503"), "{refusal}");
-    wait_for_line(&mut relay.stderr, "is the limit of open files too low?");
+    wait_for_line(&mut relay.stderr, "is the open file limit too low?");
     limit_files(before.current);
     Client::connect(&relay).await;
 }
@@ -409,24 +409,24 @@ async fn relay_24_each_policy_has_its_own_counter_and_names_what_was_sent() {
             "unauthenticated",
             "auth-required: ",
         ),
-        ("policy.pow_bits = 30", "pow", "of 30, this has "),
+        ("policy.pow_bits = 30", "pow", " is less than the required 30"),
         ("policy.denied_kinds = '1'", "denied_kind", "kind 1"),
         (&denied, "denied_author", "this author"),
         ("policy.denied_words = 'dice, casino'", "denied_word", "`casino`"),
         (
             "policy.created_at_behind_secs = 60",
             "age",
-            "60 seconds ago, this is 300",
+            "60 seconds in the past, but it is 300",
         ),
         (
             "[[retention]]\ndays = 2",
             "retention",
-            "2 days, and this is 3 days old",
+            "3 days old, and this relay keeps such events for 2 days",
         ),
         (
             "policy.events_per_minute_per_ip = 1",
             "address_rate",
-            "your address",
+            "your IP address",
         ),
         (
             "policy.events_per_minute_per_author = 1",

@@ -126,7 +126,7 @@ fn relay_11_sync_continues_after_a_lost_connection() {
     let here = Folder::new();
     let done = here.run(&["sync", &cutting_proxy(&relay, 500_000), "--json"]);
     assert_eq!(done.code, Some(0), "{done:?}");
-    assert!(done.stderr.contains("connecting again"), "{}", done.stderr);
+    assert!(done.stderr.contains("reconnecting in"), "{}", done.stderr);
     assert_eq!(count(&here), 2_000);
 }
 
@@ -192,7 +192,7 @@ fn relay_11_sync_ends_when_a_relay_leads_nowhere() {
         // The fingerprint of all events, which never fits.
         (
             r#"["NEG-MSG","sync","6100000100112233445566778899aabbccddeeff"]"#,
-            "led to no event",
+            "yielded no events",
         ),
     ] {
         let here = with_events(&notes(0..40));

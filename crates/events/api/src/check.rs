@@ -110,13 +110,13 @@ pub fn removal_problem(
     is_stored_before: bool,
 ) -> Option<&'static str> {
     if id.len() != 32 {
-        Some("has no whole id")
+        Some("has an incomplete id")
     } else if Reason::named(reason).is_none() {
         Some("has an unknown reason")
     } else if has_offset_of_event {
         Some("has the offset of an event")
     } else {
-        is_stored_before.then_some("names an event that is stored")
+        is_stored_before.then_some("refers to an event that is still stored")
     }
 }
 
@@ -368,7 +368,7 @@ async fn name_extra<T: Tables>(
     }
     for row in tables.extra(rows, repair).await? {
         let name = T::NAMES[row.table];
-        let text = format!("{name} has a row of event {} that does not belong to it", row.seq);
+        let text = format!("{name} has a stray row for event {}", row.seq);
         found(report, Part::Index, text, repair);
     }
     Ok(())
@@ -378,5 +378,5 @@ fn missing<T: Tables>(event: &Incomplete) -> String {
     let mut names: Vec<_> = event.missing.iter().map(|row| T::NAMES[row.table]).collect();
     names.dedup();
     let (id, names) = (event.id, names.join(", "));
-    format!("event {id} lacks rows in {names}")
+    format!("event {id} is missing rows in {names}")
 }

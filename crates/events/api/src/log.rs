@@ -96,7 +96,7 @@ impl fmt::Display for LogPosition {
 
 /// The error for text that is not a valid [`LogPosition`].
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("{0:?} is no position in a change log; one looks like 5f3c8a90b1d2e4f6-1204")]
+#[error("{0:?} is not a valid change log position; expected a value such as 5f3c8a90b1d2e4f6-1204")]
 pub struct NoPosition(String);
 
 impl FromStr for LogPosition {
@@ -143,10 +143,10 @@ pub enum LogPage {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum Gap {
     /// The position is older than the removals that the store still keeps.
-    #[error("the position is older than the change log, which forgets removals after some time")]
+    #[error("the position is too old: the change log keeps removals only for a limited time")]
     Forgotten,
     /// The position belongs to another store, or to the store that this one was copied from.
-    #[error("the position is of another store, or the store was restored from a copy")]
+    #[error("the position is from another store, or the store was restored from a backup")]
     OtherLog,
 }
 

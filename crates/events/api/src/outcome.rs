@@ -31,7 +31,7 @@ pub enum Rejection {
 
 /// The first event in a group that was not accepted. None of the group's events were stored (STORE-W13).
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("none of the events was stored, because of event {index}: {}", outcome.reply().1)]
+#[error("no events were stored because of event {index}: {}", outcome.reply().1)]
 pub struct Refused {
     /// The event's index in the group. If the store itself failed, this refers to the first event.
     pub index: usize,

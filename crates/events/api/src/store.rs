@@ -69,7 +69,7 @@ pub enum Error {
         filter: String,
     },
     /// A query's cursor was created by a different kind of engine.
-    #[error("the query was begun on another kind of store; begin it again")]
+    #[error("the query was started on another kind of store; start it again")]
     ForeignCursor,
     /// A search has too many words (STORE-S04).
     #[error(transparent)]
@@ -120,7 +120,7 @@ pub trait EventStore: Send + Sync + 'static {
             self.insert_batch(vec![event])
                 .await
                 .pop()
-                .unwrap_or_else(|| Outcome::Failed("the store gave no outcome".into()))
+                .unwrap_or_else(|| Outcome::Failed("the store returned no outcome".into()))
         })
     }
 

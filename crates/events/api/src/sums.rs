@@ -169,7 +169,7 @@ pub fn problem(start: RunStart, sum: &RunSum, events: &mut RunEvents) -> Option<
     }
     let (time, counted, stored) = (start.time, sum.all.count, events.all.len());
     Some(format!(
-        "the sum of the ids from time {time} on is wrong; it counts {counted} events, and {stored} are stored"
+        "the id sum starting at time {time} is wrong; it counts {counted} events, but {stored} are stored"
     ))
 }
 

@@ -25,7 +25,7 @@ pub enum Error {
     #[error(transparent)]
     Sync(#[from] esker_events_sync::Error),
     /// The URL's scheme is not supported.
-    #[error("there is no store on `{0}`; name a path, `memory:` or `postgres://…`")]
+    #[error("`{0}` is not a supported store; use a path, `memory:` or `postgres://…`")]
     Url(String),
 }
 

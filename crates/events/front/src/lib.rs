@@ -101,7 +101,7 @@ pub async fn open_postgres(
 #[expect(clippy::unused_async, reason = "the signature is the same in every build")]
 pub async fn open_postgres(_: &str, _: Options, _: bool) -> Result<Arc<dyn EventStore>, StoreError> {
     Err(StoreError::Engine(
-        "this build leaves PostgreSQL out: build it with the feature `postgres`".into(),
+        "this build has no PostgreSQL support: enable the feature `postgres`".into(),
     ))
 }
 
@@ -187,7 +187,7 @@ pub async fn rebuild_search(
     _: impl FnMut(i64, i64),
 ) -> Result<bool, StoreError> {
     Err(StoreError::Engine(
-        "this build leaves search out: build it with the feature `search`".into(),
+        "this build has no search support: enable the feature `search`".into(),
     ))
 }
 

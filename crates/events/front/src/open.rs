@@ -120,6 +120,6 @@ async fn open_sqlite(path: PathBuf, options: Options) -> Result<Arc<dyn EventSto
 #[cfg(not(feature = "sqlite"))]
 #[expect(clippy::unused_async, reason = "the signature is the same in every build")]
 async fn open_sqlite(_: PathBuf, _: Options) -> Result<Arc<dyn EventStore>, Error> {
-    let text = "this build leaves SQLite out: build it with the feature `sqlite`";
+    let text = "this build has no SQLite support: enable the feature `sqlite`";
     Err(StoreError::Engine(text.into()).into())
 }

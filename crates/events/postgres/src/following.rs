@@ -16,7 +16,7 @@ pub(crate) async fn follow(writer: Weak<Writer>, mut wakes: WakeReceiver, interv
     while wakes.recv_timeout(interval).await.is_ok() {
         let Some(writer) = writer.upgrade() else { return };
         if let Err(error) = writer.catch_up().await {
-            tracing::warn!(%error, "live subscribers get the events of other relays later");
+            tracing::warn!(%error, "events from other relays will reach live subscribers late");
         }
     }
 }

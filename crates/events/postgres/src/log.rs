@@ -124,7 +124,7 @@ fn change(row: &Row) -> Result<Change, Error> {
         let id = row
             .get::<_, &[u8]>(4)
             .try_into()
-            .map_err(|_| damaged("no whole id"))?;
+            .map_err(|_| damaged("an incomplete id"))?;
         return Ok(Change::Removed(Removal {
             offset,
             id: EventId(id),

@@ -284,7 +284,7 @@ impl EventStore for PostgresStore {
     fn check_writable(&self) -> BoxFuture<'_, Result<(), Error>> {
         Box::pin(async move {
             if figures::is_read_only(self.database()).await.map_err(error)? {
-                return Err(Error::Engine("this database can only be read".into()));
+                return Err(Error::Engine("this database is read-only".into()));
             }
             Ok(())
         })

@@ -171,7 +171,7 @@ impl Turn<'_> {
         while *self.known_offset < self.first_offset {
             let told = self.writer.tell_next(&mut self.known_offset, self.first_offset);
             if let Err(error) = told.await {
-                tracing::warn!(%error, "live subscribers get the events of this commit later");
+                tracing::warn!(%error, "events from this commit will reach live subscribers late");
                 return Ok(());
             }
         }

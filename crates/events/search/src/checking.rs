@@ -138,7 +138,7 @@ async fn compare(
     }
     let mut problems = Vec::new();
     if missing > 0 {
-        problems.push(format!("the search index lacks {missing} events"));
+        problems.push(format!("the search index is missing {missing} events"));
     }
     if searcher.num_docs() > present {
         let extra = extra(store, searcher, at).await?;

@@ -77,9 +77,15 @@ impl EventIndex {
             return Err(failed(error));
         }
         Self::open_files(folder).or_else(|error| match error {
-            TantivyError::LockFailure(..) | TantivyError::IoError(_) | TantivyError::SystemError(_) => Err(failed(error)),
+            TantivyError::LockFailure(..) | TantivyError::IoError(_) | TantivyError::SystemError(_) => {
+                Err(failed(error))
+            }
             unreadable => {
-                tracing::warn!(folder = %folder.display(), error = %unreadable, "the search index is built again, because it cannot be read");
+                tracing::warn!(
+                    folder = %folder.display(),
+                    error = %unreadable,
+                    "rebuilding the search index because it cannot be read"
+                );
                 remove_files(folder).map_err(failed)?;
                 Self::open_files(folder).map_err(failed)
             }
@@ -141,7 +147,7 @@ impl EventIndex {
             if index.is_intact() {
                 return Ok((index, Some(writer)));
             }
-            tracing::warn!(folder = %folder.display(), "the search index is built again, because it is damaged");
+            tracing::warn!(folder = %folder.display(), "rebuilding the search index because it is damaged");
             remove_files(folder).map_err(failed)?;
             drop(writer);
             let index = Self::open(folder)?;

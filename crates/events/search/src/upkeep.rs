@@ -88,7 +88,10 @@ impl Upkeep {
             Some(path) => match blocking(move || EventIndex::open_to_write(&path, FOLDER_MEMORY)).await {
                 Ok(opened) => Some(opened),
                 Err(error) => {
-                    tracing::warn!(%error, "the search index is built in memory, because its folder cannot be used");
+                    tracing::warn!(
+                        %error,
+                        "building the search index in memory because its folder cannot be used"
+                    );
                     None
                 }
             },
@@ -124,7 +127,7 @@ impl Upkeep {
                 match self.write_folder(writer).await {
                     Err(Error::Closed) => return,
                     Err(error) => {
-                        tracing::warn!(%error, "the search index could not be written; it is opened again");
+                        tracing::warn!(%error, "the search index could not be written; reopening it");
                     }
                 }
             }
@@ -156,7 +159,7 @@ impl Upkeep {
             self.news.notified().await;
             sleep(PAUSE).await;
             if self.folder().state()? != writer.committed() {
-                return Err(Error::Engine("somebody has replaced the search index".into()));
+                return Err(Error::Engine("the search index was replaced externally".into()));
             }
         }
     }
@@ -173,7 +176,7 @@ impl Upkeep {
                 }
                 Err(Error::Closed) => return,
                 Err(error) => {
-                    tracing::warn!(%error, "the search index could not be read; it is tried again");
+                    tracing::warn!(%error, "the search index could not be read; retrying");
                     // Its files may be lost.
                     self.news.notify_one();
                     sleep(RETRY).await;

@@ -148,7 +148,10 @@ async fn store_k06_an_index_that_differs_from_the_store_is_named_and_built_again
     assert_eq!(check(&*inner, folder.path(), false).await, []);
 
     // The index of another store, as if it belonged to this one.
-    for (events, problem) in [(20, "lacks 8 events"), (40, "has 12 events that are not stored")] {
+    for (events, problem) in [
+        (20, "is missing 8 events"),
+        (40, "has 12 events that are not stored"),
+    ] {
         let other = store(events).await;
         assert!(rebuild(&*other, folder.path(), |_, _| ()).await.unwrap());
         let (from, to) = (other.log().end().await.unwrap(), inner.log().end().await.unwrap());

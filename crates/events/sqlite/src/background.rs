@@ -34,7 +34,7 @@ impl Background {
             }
         };
         if let Err(error) = thread::Builder::new().name(name.to_owned()).spawn(until_done) {
-            tracing::warn!(%error, name, "no thread could be started; its work is left for later");
+            tracing::warn!(%error, name, "cannot start a background thread; its work is postponed");
             self.calls.store(0, SeqCst);
         }
     }

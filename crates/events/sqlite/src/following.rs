@@ -171,7 +171,10 @@ impl Observers {
         let (observers, database) = (Arc::clone(self), database.downgrade());
         let thread = thread::Builder::new().name("esker-follower".to_owned());
         if let Err(error) = thread.spawn(move || block_on(observers.follow_wakes(&database, wakes))) {
-            tracing::warn!(%error, "no thread could be started; live subscribers get only the events that this process stores");
+            tracing::warn!(
+                %error,
+                "cannot start a thread; live subscribers get only the events that this process stores"
+            );
         }
     }
 
@@ -188,7 +191,7 @@ impl Observers {
                 if matches!(error, Error::Closed) {
                     return;
                 }
-                tracing::warn!(%error, "live subscribers get the events of other processes later");
+                tracing::warn!(%error, "events from other processes will reach live subscribers late");
             }
         }
     }

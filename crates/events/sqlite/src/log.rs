@@ -133,7 +133,7 @@ fn change(row: &Row<'_>) -> Result<Change, Error> {
         }));
     };
     let unknown = || {
-        let text = format!("{reason:?} is no reason for a removal");
+        let text = format!("{reason:?} is not a valid removal reason");
         Error::from(rusqlite::Error::FromSqlConversionFailure(
             2,
             Type::Text,

@@ -253,7 +253,9 @@ impl SqliteStore {
         match answer.await.map_err(error)? {
             Some(answer) => Ok(answer?),
             None => Err(Error::Engine(
-                "the file has no sums yet; open it once for writing, for example with `esker serve`".into(),
+                "the file has no reconciliation sums yet; open it once for writing, for example with `esker \
+                 serve`"
+                    .into(),
             )),
         }
     }

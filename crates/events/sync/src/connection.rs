@@ -67,7 +67,7 @@ impl Connection {
                 });
             }
             Ok(Err(tungstenite::Error::Url(UrlError::TlsFeatureNotEnabled))) => {
-                "this build has no TLS; build it with the feature `tls`".to_owned()
+                "this build has no TLS support; enable the feature `tls`".to_owned()
             }
             Ok(Err(error)) => error.to_string(),
             Err(_) => "it did not answer in time".to_owned(),
@@ -204,7 +204,7 @@ impl Connection {
                 }
                 Ok(Some(Ok(_))) => {}
                 Ok(Some(Err(error))) => return Err(Failure::Lost(lost(&error))),
-                Err(_) if has_asked => return Err(Failure::Lost("the relay does not answer".into())),
+                Err(_) if has_asked => return Err(Failure::Lost("the relay is not responding".into())),
                 Err(_) => {
                     has_asked = true;
                     let ping = self.socket.send(Message::Ping(Bytes::new()));

@@ -47,7 +47,7 @@ pub enum Error {
         reason: String,
     },
     /// The connection was lost, and no new one led further.
-    #[error("{reason}; gave up after {ATTEMPTS} attempts to continue")]
+    #[error("{reason}; gave up after {ATTEMPTS} attempts to resume")]
     Lost {
         /// The reason of the last attempt.
         reason: String,

@@ -116,11 +116,7 @@ impl Mirror {
                     Error::Lost { reason } => reason,
                     other => other.to_string(),
                 };
-                tracing::warn!(
-                    relay = self.url,
-                    error,
-                    "a mirror was interrupted and connects again"
-                );
+                tracing::warn!(relay = self.url, error, "a mirror was interrupted; reconnecting");
                 self.state.send_replace(MirrorState::Interrupted(error));
             }
             // A connection that held for a while is worth another at once.

@@ -115,7 +115,8 @@ impl Synchronisation<'_> {
             fruitless = if is_fruitful { 0 } else { fruitless + 1 };
             if fruitless == FRUITLESS {
                 return Err(Failure::refused(format!(
-                    "the last {FRUITLESS} answers of the relay led to no event; it does not compare them correctly"
+                    "the relay's last {FRUITLESS} answers yielded no events; its reconciliation appears to \
+                     be faulty"
                 )));
             }
         }
@@ -134,7 +135,7 @@ async fn next_message(relay: &mut Connection) -> Result<Vec<u8>, Failure> {
             }
             Answer::NegErr(reason, true) => {
                 return Err(Failure::TooMany(format!(
-                    "the relay refuses to compare its events: {reason}"
+                    "the relay refused the reconciliation: {reason}"
                 )));
             }
             // The relay has forgotten the reconciliation, and another can begin.
@@ -145,7 +146,7 @@ async fn next_message(relay: &mut Connection) -> Result<Vec<u8>, Failure> {
             }
             Answer::NegErr(reason, false) | Answer::Closed(reason) => {
                 return Err(Failure::refused(format!(
-                    "the relay refuses to compare its events: {reason}"
+                    "the relay refused the reconciliation: {reason}"
                 )));
             }
             // Late answers to earlier messages.

@@ -147,7 +147,7 @@ async fn ask(relay: &mut Connection, missing: &mut HashSet<EventId>) -> Result<V
             Answer::Eose => break,
             Answer::Closed(reason) => {
                 return Err(Failure::refused(format!(
-                    "the relay refuses to send events: {reason}"
+                    "the relay refused to send events: {reason}"
                 )));
             }
             _ => {}

@@ -123,5 +123,11 @@ async fn live_16_a_live_query_that_lags_begins_again() {
 async fn live_16_a_live_query_cannot_search() {
     let (store, dispatcher) = observed();
     let refused = LiveQuery::open(store, &dispatcher, filters(&[r#"{"search":"word"}"#])).await;
-    assert!(refused.err().unwrap().to_string().contains("cannot search"));
+    assert!(
+        refused
+            .err()
+            .unwrap()
+            .to_string()
+            .contains("do not support search")
+    );
 }

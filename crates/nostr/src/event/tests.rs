@@ -133,20 +133,23 @@ fn relay_02_strings_are_whole_unicode_with_escapes_for_controls() {
     for (bad, expected) in [
         ("\"a\nb\"", "no control character inside a string (escape it)"),
         ("\"a\u{0}b\"", "no control character inside a string (escape it)"),
-        ("\"\\x\"", "an escape that JSON knows"),
+        ("\"\\x\"", "a valid JSON escape"),
         (
             "\"\\ud800\"",
-            "a whole \\u escape (four digits, no lone surrogate)",
+            "a complete \\u escape (four digits, no lone surrogate)",
         ),
         (
             "\"\\udc00\\ud800\"",
-            "a whole \\u escape (four digits, no lone surrogate)",
+            "a complete \\u escape (four digits, no lone surrogate)",
         ),
         (
             "\"\\ud83d\\ue000\"",
-            "a whole \\u escape (four digits, no lone surrogate)",
+            "a complete \\u escape (four digits, no lone surrogate)",
         ),
-        ("\"\\u00\"", "a whole \\u escape (four digits, no lone surrogate)"),
+        (
+            "\"\\u00\"",
+            "a complete \\u escape (four digits, no lone surrogate)",
+        ),
     ] {
         let text = refusal(with("content", bad));
         assert!(
@@ -278,7 +281,7 @@ fn relay_02_the_id_is_the_hash_and_the_signature_is_checked() {
     let lost = testing::unsigned(PublicKey([0xff; 32]), 1, 1, &[] as &[Vec<&str>], "");
     assert_eq!(
         lost.verify().unwrap_err().to_string(),
-        "pubkey must be a point of the curve"
+        "pubkey must be a point on the curve"
     );
     // A valid signature, but of another event.
     let another = Keys::from_seed(1).sign(1, 1, &[] as &[Vec<&str>], "");

@@ -71,7 +71,7 @@ impl Set {
                     ..Answer::default()
                 }));
             }
-            Some((0x60..=0x6F, _)) => return Err(NegentropyError("is of another version of the protocol")),
+            Some((0x60..=0x6F, _)) => return Err(NegentropyError("uses an unsupported protocol version")),
             _ => return Err(NegentropyError("has no version")),
         };
         let mut answer = Answering::new(self, role, max);

@@ -22,7 +22,7 @@ const SKIP: u64 = 0;
 const FINGERPRINT: u64 = 1;
 const IDS: u64 = 2;
 
-const CUT_OFF: NegentropyError = NegentropyError("ends too early");
+const CUT_OFF: NegentropyError = NegentropyError("is truncated");
 
 /// Reads the ranges of a message, without its version.
 pub(super) struct Reader<'m> {
@@ -46,7 +46,7 @@ impl<'m> Reader<'m> {
         }
         let upper = self.bound()?;
         if upper < self.end {
-            return Err(NegentropyError("has ranges that do not ascend"));
+            return Err(NegentropyError("has ranges that are not in ascending order"));
         }
         self.end = upper;
         let claim = match self.number()? {
@@ -62,7 +62,7 @@ impl<'m> Reader<'m> {
                     .and_then(|count| count.checked_mul(32));
                 Claim::Ids(self.take(length.ok_or(CUT_OFF)?)?.as_chunks().0)
             }
-            _ => return Err(NegentropyError("has a range of an unknown mode")),
+            _ => return Err(NegentropyError("has a range with an unknown mode")),
         };
         Ok(Some((upper, claim)))
     }
@@ -76,7 +76,7 @@ impl<'m> Reader<'m> {
         let length = usize::try_from(self.number()?)
             .ok()
             .filter(|length| *length <= 32);
-        let prefix = self.take(length.ok_or(NegentropyError("has a bound with too long an id"))?)?;
+        let prefix = self.take(length.ok_or(NegentropyError("has a bound whose id is too long"))?)?;
         if time == i64::MAX {
             return Ok(Item::END);
         }
@@ -91,7 +91,7 @@ impl<'m> Reader<'m> {
             let (byte, rest) = self.rest.split_first().ok_or(CUT_OFF)?;
             self.rest = rest;
             if number > u64::MAX >> 7 {
-                return Err(NegentropyError("has a number above 64 bits"));
+                return Err(NegentropyError("has a number larger than 64 bits"));
             }
             number = number << 7 | u64::from(byte & 0x7F);
             if byte & 0x80 == 0 {

@@ -115,7 +115,9 @@ impl Change {
             }
             Subject::Role => {
                 if entry.is_empty() || entry.contains(char::is_whitespace) {
-                    return Err(format!("`{entry}` is no id of a role: it is one word"));
+                    return Err(format!(
+                        "`{entry}` is not a valid role id: it must be a single word"
+                    ));
                 }
                 entry.to_owned()
             }
@@ -132,7 +134,7 @@ impl Change {
             .map_or(0, |value| value.text().chars().count());
         if length > TEXT_MAX {
             return Err(format!(
-                "a text may have at most {TEXT_MAX} characters, this has {length}"
+                "the text is too long: {length} characters, the limit is {TEXT_MAX}"
             ));
         }
         Ok(self)
@@ -151,21 +153,21 @@ fn bytes(text: &str, entity: Entity) -> Option<[u8; 32]> {
 
 /// The public key that a text means.
 pub(crate) fn author(text: &str) -> Result<PublicKey, String> {
-    bytes(text, Entity::Key).map(PublicKey).ok_or_else(|| {
-        format!("`{text}` is no public key: it has 64 hexadecimal digits, or begins with `npub1`")
-    })
+    bytes(text, Entity::Key)
+        .map(PublicKey)
+        .ok_or_else(|| nip19::explain_invalid(text, Entity::Key))
 }
 
 /// The id that a text means.
 pub(crate) fn event(text: &str) -> Result<EventId, String> {
-    bytes(text, Entity::Event).map(EventId).ok_or_else(|| {
-        format!("`{text}` is no event's id: it has 64 hexadecimal digits, or begins with `note1`")
-    })
+    bytes(text, Entity::Event)
+        .map(EventId)
+        .ok_or_else(|| nip19::explain_invalid(text, Entity::Event))
 }
 
 pub(crate) fn kind(text: &str) -> Result<u16, String> {
     text.parse()
-        .map_err(|_| format!("`{text}` is no kind: it is a number from 0 to 65535"))
+        .map_err(|_| format!("`{text}` is not a valid kind: expected a number from 0 to 65535"))
 }
 
 pub(crate) fn network(text: &str) -> Result<IpNet, String> {
@@ -173,8 +175,12 @@ pub(crate) fn network(text: &str) -> Result<IpNet, String> {
         .parse::<IpAddr>()
         .map(|address| IpNet::from(address.to_canonical()));
     let network = address.or_else(|_| text.parse::<IpNet>().map(|network| canonical(network.trunc())));
-    network
-        .map_err(|_| format!("`{text}` is no address or network, such as `203.0.113.7` or `203.0.113.0/24`"))
+    network.map_err(|_| {
+        format!(
+            "`{text}` is not a valid IP address or network; use a form such as `203.0.113.7` or \
+             `203.0.113.0/24`"
+        )
+    })
 }
 
 /// A network of IPv4 addresses in IPv6 form is one of IPv4, as the addresses of clients are.

@@ -144,8 +144,8 @@ impl State {
     pub(crate) fn roles(&self) -> impl Iterator<Item = (&str, &str)> {
         let own = self.entries(Subject::Role).map(|(id, value)| (id, value.text()));
         [
-            (MODERATOR, "decides about authors, events and addresses"),
-            (ADMIN, "may do everything, also give roles"),
+            (MODERATOR, "moderates authors, events and IP addresses"),
+            (ADMIN, "can do everything, including assigning roles"),
         ]
         .into_iter()
         .chain(own)
@@ -166,15 +166,13 @@ impl State {
             }
             (Subject::Right, Some((holder, right))) if change.value.is_some() => {
                 if author(holder).is_err() && self.get(Subject::Role, holder).is_none() {
-                    return Err(format!(
-                        "`{holder}` is neither a public key nor a role that can be changed"
-                    ));
+                    return Err(format!("`{holder}` is not a public key or an editable role"));
                 }
                 if is_method(right) || author(holder).is_ok() && is_role(right) {
                     return Ok(());
                 }
                 Err(format!(
-                    "there is no role or method `{right}` that can be given to `{holder}`"
+                    "`{right}` is not a role or method that can be granted to `{holder}`"
                 ))
             }
             _ => Ok(()),
@@ -222,8 +220,8 @@ impl Administration {
             return Ok(());
         }
         Err(METHODS.iter().find(makes).map_or_else(
-            || "only admins of the relay may do this".to_owned(),
-            |(name, _)| format!("your role does not allow this; an admin can give you the right `{name}`"),
+            || "only relay admins may do this".to_owned(),
+            |(name, _)| format!("your role does not allow this; ask an admin to grant you `{name}`"),
         ))
     }
 }

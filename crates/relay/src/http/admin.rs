@@ -64,11 +64,11 @@ fn framed(relay: &Relay, title: &str, body: &str) -> Response {
         &format!("{title} – {}", info.name),
         &info.color,
         &format!(
-            "<nav><a href=/admin>Overview</a><a href=/admin/settings>Settings</a><a href=/admin/changes>Changes</a>\
-             <a href=/admin/work>Work</a>\
+            "<nav><a href=/admin>Overview</a><a href=/admin/settings>Settings</a>\
+             <a href=/admin/changes>Changes</a><a href=/admin/work>Work</a>\
              <form method=post action=/admin/session/end><button>Sign out</button></form></nav>\
              <form class=line action=/admin/find role=search><input type=search name=q required \
-             aria-label=\"Find an author, an event or a word\" placeholder=\"npub1…, note1…, or a word\">\
+             aria-label=\"Search by author, event or word\" placeholder=\"npub1…, note1…, or a word\">\
              <button>Find</button></form><main><h1>{}</h1>{body}</main>",
             Text(title)
         ),
@@ -76,10 +76,10 @@ fn framed(relay: &Relay, title: &str, body: &str) -> Response {
 }
 
 fn failed(error: &dyn std::error::Error) -> Response {
-    tracing::warn!(%error, "a page for operators failed");
+    tracing::warn!(%error, "an admin page failed");
     html::problem(
         StatusCode::SERVICE_UNAVAILABLE,
-        &format!("The store has failed: {error}"),
+        &format!("The store reported an error: {error}"),
     )
 }
 
@@ -97,18 +97,15 @@ fn figures_of(relay: &Relay, stats: &Stats) -> String {
     let mut body = String::from("<div class=figures>");
     for (label, figure) in [
         ("stored events", number(stats.events)),
-        (
-            "on the disk",
-            format!("{} MB", number(stats.disk_bytes / 1_000_000)),
-        ),
+        ("on disk", format!("{} MB", number(stats.disk_bytes / 1_000_000))),
         ("connections", number(counters.sessions_open.get())),
         ("subscriptions", number(counters.subscriptions_open.get())),
-        ("events of the last day", number(hours.iter().sum())),
-        ("refused since the start", number(counters.refused_in_all())),
+        ("events in the last 24 hours", number(hours.iter().sum())),
+        ("refused since startup", number(counters.refused_in_all())),
     ] {
         let _ = write!(body, "<div><b>{figure}</b>{label}</div>");
     }
-    let chart = chart(&hours, "Events of the last 24 hours, by hour");
+    let chart = chart(&hours, "Events per hour in the last 24 hours");
     let _ = write!(body, "</div><p>{chart}</p>");
     body
 }
@@ -127,7 +124,7 @@ async fn overview(State(relay): State<Arc<Relay>>, _: Operator) -> Response {
         "<div data-live=/admin/figures>{}</div>",
         figures_of(&relay, &stats)
     );
-    body.push_str("<h2>The authors who wrote most today</h2>");
+    body.push_str("<h2>Most active authors today</h2>");
     authors_list(&mut body, &authors);
     body.push_str("<h2>Reported events</h2>");
     let shown = &reports[..reports.len().min(REPORTED)];
@@ -140,7 +137,7 @@ async fn overview(State(relay): State<Arc<Relay>>, _: Operator) -> Response {
 
 fn authors_list(body: &mut String, authors: &[Author]) {
     if authors.is_empty() {
-        body.push_str("<p>There are none.</p>");
+        body.push_str("<p>None.</p>");
     }
     body.push_str("<ul class=list>");
     for Author {
@@ -184,7 +181,8 @@ async fn find(State(relay): State<Arc<Relay>>, _: Operator, RawQuery(query): Raw
     if !relay.store.has_search() {
         return html::problem(
             StatusCode::NOT_FOUND,
-            "This relay cannot search for words. Enter a public key (npub1…) or the id of an event (note1…).",
+            "Text search is not available on this relay. Enter a public key (npub1…) or an event id \
+             (note1…).",
         );
     }
     match look::with_words(&relay, &text).await {
@@ -196,7 +194,7 @@ async fn find(State(relay): State<Arc<Relay>>, _: Operator, RawQuery(query): Raw
 /// Events with the reasons for which others have reported them.
 fn events_list(relay: &Relay, events: &[Event], reports: &[Report]) -> String {
     let mut body = String::from(if events.is_empty() {
-        "<p>There are none.</p>"
+        "<p>None.</p>"
     } else {
         "<ul class=list>"
     });
@@ -292,14 +290,19 @@ async fn of_author(State(relay): State<Arc<Relay>>, _: Operator, Path(key): Path
     if decided != Some(false) {
         let _ = write!(
             body,
-            "<form class=line method=post action=/admin/change>{}\
-             <input class=wide name=reason maxlength=200 aria-label=Reason placeholder=\"Reason, for your own list\">\
-             <button class=danger>Ban, and remove all events</button></form>",
+            "<form class=line method=post action=/admin/change>{}<input class=wide name=reason \
+             maxlength=200 aria-label=Reason placeholder=\"Reason, for your records\">\
+             <button class=danger>Ban and remove all events</button></form>",
             setting(Subject::Author, &entry, "deny")
         );
     }
     if decided.is_none() {
-        body.push_str(&decide(Subject::Author, &entry, "allow", "Always allow to write"));
+        body.push_str(&decide(
+            Subject::Author,
+            &entry,
+            "allow",
+            "Always allow this author",
+        ));
     }
     body.push_str("<h2>Latest events</h2>");
     body.push_str(&events_list(&relay, &events, &[]));
@@ -330,7 +333,7 @@ async fn of_event(State(relay): State<Arc<Relay>>, _: Operator, Path(id): Path<S
                 ago(relay.clock.now() - event.created_at()),
                 short(key),
                 decide(Subject::Event, &entry, "deny", "Remove"),
-                decide(Subject::Event, &entry, "allow", "Keep, whatever others report"),
+                decide(Subject::Event, &entry, "allow", "Keep despite reports"),
                 Text(&excerpt(&String::from_utf8_lossy(event.json()), 20_000))
             );
         }
@@ -344,7 +347,7 @@ async fn changes(State(relay): State<Arc<Relay>>, _: Operator) -> Response {
     let mut body = String::new();
     let state = relay.administration.state();
     if state.made.is_empty() {
-        body.push_str("<p>There are none.</p>");
+        body.push_str("<p>None.</p>");
     }
     body.push_str("<ul class=list>");
     for made in state.made.iter().rev().take(CHANGES) {
@@ -368,7 +371,7 @@ fn described(state: &Settings, made: &Made, now: i64) -> String {
         Some(Value::Allowed(reason)) => ("allowed", reason.as_str()),
         Some(Value::Denied(reason)) => ("denied", reason.as_str()),
         Some(Value::Text(text)) => ("set", text.as_str()),
-        None => ("took back the decision about", ""),
+        None => ("cleared the decision on", ""),
     };
     let by = PublicKey::from_hex(&made.by).map_or_else(|| "The relay".to_owned(), short);
     let mut html = format!("<li><div class=row><span>{by} {verb} {thing}");

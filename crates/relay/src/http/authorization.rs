@@ -24,15 +24,15 @@ pub(super) fn signer(
     body: &[u8],
 ) -> Result<PublicKey, String> {
     let header = headers.get(AUTHORIZATION).and_then(|value| value.to_str().ok());
-    let header = header.ok_or("the request needs the header `Authorization: Nostr …` (NIP-98)")?;
+    let header = header.ok_or("the request needs an `Authorization: Nostr …` header (NIP-98)")?;
     let encoded = header
         .strip_prefix("Nostr ")
-        .ok_or("the header `Authorization` must begin with `Nostr ` (NIP-98)")?;
+        .ok_or("the `Authorization` header must start with `Nostr ` (NIP-98)")?;
     let json = STANDARD
         .decode(encoded.trim())
-        .map_err(|_| "the event in the header `Authorization` is not in base64")?;
-    let event =
-        Event::parse(&json).map_err(|error| format!("the event in the header `Authorization`: {error}"))?;
+        .map_err(|_| "the event in the `Authorization` header is not valid base64")?;
+    let event = Event::parse(&json)
+        .map_err(|error| format!("the event in the `Authorization` header is invalid: {error}"))?;
     let value = |name| {
         let mut tags = event.tags();
         tags.find(|tag| tag.name() == name)
@@ -41,15 +41,15 @@ pub(super) fn signer(
     };
     if event.kind() != HTTP_AUTH {
         return Err(format!(
-            "an event of kind {HTTP_AUTH} signs a request, not one of kind {}",
+            "the authorization event must be of kind {HTTP_AUTH}, not {}",
             event.kind()
         ));
     }
     if event.created_at().abs_diff(relay.clock.now()) > TOLERANCE {
-        return Err("`created_at` differs by more than a minute from the relay's time".into());
+        return Err("`created_at` is more than a minute off the relay's time; check your clock".into());
     }
     if !value("method").eq_ignore_ascii_case(method.as_str()) {
-        return Err(format!("the tag `method` must be {method}"));
+        return Err(format!("the `method` tag must be {method}"));
     }
     let host = headers.get(HOST).and_then(|host| host.to_str().ok());
     relay
@@ -57,7 +57,7 @@ pub(super) fn signer(
         .check_page(value("u"), path, host.unwrap_or_default())?;
     // Without the hash, the signature would hold for any body.
     if !body.is_empty() && value("payload") != hex::encode(&Sha256::digest(body)) {
-        return Err("the tag `payload` is not the SHA-256 of the request's body".into());
+        return Err("the `payload` tag does not match the SHA-256 of the request body".into());
     }
     event.verify().map_err(|error| error.to_string())?;
     Ok(event.pubkey())

@@ -71,7 +71,7 @@ async fn begin(
         peer.streams.send_replace(false);
     });
     let begun = stream.begun.await;
-    begun.map_err(|_| "error: the relay is going away")??;
+    begun.map_err(|_| "error: the relay is shutting down")??;
     let mut response = Response::new(Body::new(stream.body));
     let headers = response.headers_mut();
     headers.insert(CONTENT_TYPE, HeaderValue::from_static("text/event-stream"));
@@ -90,7 +90,7 @@ fn question(query: &str, last_record: Option<&str>) -> Result<Value, String> {
         match &*name {
             "filter" => {
                 question = serde_json::from_str(&value)
-                    .map_err(|error| format!("invalid: `filter` is not a filter in JSON: {error}"))?;
+                    .map_err(|error| format!("invalid: `filter` is not a valid JSON filter: {error}"))?;
             }
             "since" => since = Some(value.into_owned()),
             "live" => {
@@ -100,7 +100,7 @@ fn question(query: &str, last_record: Option<&str>) -> Result<Value, String> {
             }
             _ => {
                 return Err(format!(
-                    "invalid: there is no parameter `{name}`; there are `filter`, `since` and `live`"
+                    "invalid: unknown parameter `{name}`; expected `filter`, `since` or `live`"
                 ));
             }
         }

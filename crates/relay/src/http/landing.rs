@@ -20,7 +20,7 @@ fn write(html: &mut String, relay: &Relay, info: &Info) -> fmt::Result {
     takes(html, relay)?;
     write!(
         html,
-        "<h2>The last day</h2><div data-live=/figures>{}</div>",
+        "<h2>Last 24 hours</h2><div data-live=/figures>{}</div>",
         figures(relay)
     )?;
     about(html, info, relay)
@@ -30,7 +30,7 @@ fn write(html: &mut String, relay: &Relay, info: &Info) -> fmt::Result {
 pub(super) fn figures(relay: &Relay) -> String {
     let hours = relay.activity.hours();
     let counters = &relay.counters;
-    let mut html = chart(&hours, "Events of the last 24 hours, by hour") + "<p class=figures>";
+    let mut html = chart(&hours, "Events per hour in the last 24 hours") + "<p class=figures>";
     for (figure, label) in [
         (hours.iter().sum(), "events"),
         (counters.sessions_open.get(), "open connections"),
@@ -63,12 +63,12 @@ fn address(html: &mut String, info: &Info) -> fmt::Result {
         let url = Text(&info.url);
         write!(
             html,
-            "this address to your client:</p><div class=address><code>{url}</code>\
+            "this URL to your client:</p><div class=address><code>{url}</code>\
              <button data-copy=\"{url}\" hidden>Copy</button></div>"
         )
     } else {
         html.push_str(
-            "this page's address to your client. Write <code>wss://</code> instead of <code>https://</code>, or \
+            "this page's URL to your client. Use <code>wss://</code> instead of <code>https://</code>, or \
              <code>ws://</code> instead of <code>http://</code>.</p>",
         );
         Ok(())
@@ -79,12 +79,12 @@ fn address(html: &mut String, info: &Info) -> fmt::Result {
 fn takes(html: &mut String, relay: &Relay) -> fmt::Result {
     let (limits, demands) = (&relay.limits, &relay.demands);
     let writers = match (relay.administration.restricts_authors(), demands.auth_to_write) {
-        (true, _) => "chosen authors",
-        (false, true) => "everybody who has authenticated",
+        (true, _) => "allowed authors only",
+        (false, true) => "authenticated users",
         (false, false) => "everybody",
     };
     let readers = if demands.auth_to_read {
-        "everybody who has authenticated"
+        "authenticated users"
     } else {
         "everybody"
     };
@@ -196,7 +196,7 @@ mod tests {
             address(&mut html, &info).unwrap();
             html
         };
-        assert!(page("").contains("add this page's address to your client"));
+        assert!(page("").contains("add this page's URL to your client"));
         assert!(
             page("wss://relay.example/nostr?a&b").contains("<code>wss://relay.example/nostr?a&amp;b</code>")
         );

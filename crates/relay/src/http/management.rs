@@ -76,17 +76,19 @@ async fn answer(relay: &Relay, request: Request) -> Result<Json, (StatusCode, St
     let (parts, body) = request.into_parts();
     let refuse = |status| move |error: String| (status, error);
     let body = to_bytes(body, CALL_MAX).await;
-    let body = body.map_err(|_| format!("a call may have at most {CALL_MAX} bytes"));
+    let body = body.map_err(|_| format!("the request is too large: the limit is {CALL_MAX} bytes"));
     let body = body.map_err(refuse(StatusCode::PAYLOAD_TOO_LARGE))?;
     let target = (&parts.method, parts.uri.path());
     let by = authorization::signer(relay, target, &parts.headers, &body);
     let by = by.map_err(refuse(StatusCode::UNAUTHORIZED))?;
     if !relay.administration.is_operator(&by) {
-        let error = "this key is no operator of the relay: an admin can give it a role";
+        let error = "this key is not an operator of this relay; ask an admin to give it a role";
         return Err((StatusCode::FORBIDDEN, error.into()));
     }
     let question: Question = serde_json::from_slice(&body)
-        .map_err(|error| format!("the call is not `{{\"method\":\"…\",\"params\":[…]}}`: {error}"))
+        .map_err(|error| {
+            format!("the request must have the form `{{\"method\":\"…\",\"params\":[…]}}`: {error}")
+        })
         .map_err(refuse(StatusCode::BAD_REQUEST))?;
     // A refused call is an answer too.
     call(relay, by, &question).await.map_err(refuse(StatusCode::OK))
@@ -96,7 +98,7 @@ async fn call(relay: &Relay, by: PublicKey, question: &Question) -> Result<Json,
     let Question { method, params } = question;
     let known = METHODS.iter().find(|(name, _)| name == method);
     let (_, call) =
-        known.ok_or_else(|| format!("there is no method `{method}`; `supportedmethods` lists them"))?;
+        known.ok_or_else(|| format!("unknown method `{method}`; call `supportedmethods` for a list"))?;
     let parameter = |index: usize| match params.get(index) {
         Some(Json::String(text)) => Some(text.clone()),
         Some(Json::Number(number)) => Some(number.to_string()),

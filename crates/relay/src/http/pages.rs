@@ -63,7 +63,7 @@ pub(super) async fn health(State(relay): State<Arc<Relay>>) -> Response {
 /// `/readyz`: whether a load balancer may send clients here.
 pub(super) async fn ready(State(relay): State<Arc<Relay>>) -> Response {
     if *relay.phase.borrow() > Phase::Running {
-        return plain(StatusCode::SERVICE_UNAVAILABLE, "the relay is going away\n");
+        return plain(StatusCode::SERVICE_UNAVAILABLE, "the relay is shutting down\n");
     }
     // Nobody is served before the settings are read, so this waits no longer than a client.
     relay.administration.ready().await;
@@ -83,7 +83,7 @@ pub(super) fn no_relay_here(relay: &Relay) -> Response {
     let path = relay.endpoint.path();
     plain(
         StatusCode::NOT_FOUND,
-        format!("there is no relay at this address; the relay's path is {path}\n"),
+        format!("there is no relay at this path; connect to {path}\n"),
     )
 }
 
@@ -92,12 +92,12 @@ pub(super) async fn not_served(method: Method) -> Response {
     if matches!(method, Method::GET | Method::HEAD) {
         return plain(
             StatusCode::NOT_FOUND,
-            "there is no page at this address; the relay's page is at /\n",
+            "page not found; the relay's page is at /\n",
         );
     }
     let mut response = plain(
         StatusCode::METHOD_NOT_ALLOWED,
-        "this relay answers GET, HEAD and OPTIONS\n",
+        "method not allowed; use GET, HEAD or OPTIONS\n",
     );
     response
         .headers_mut()

@@ -50,7 +50,7 @@ pub(super) async fn websocket(
         Some(Err(HandshakeError::Version)) => {
             let mut response = plain(
                 StatusCode::UPGRADE_REQUIRED,
-                "this relay speaks WebSocket, version 13\n",
+                "this relay supports only WebSocket version 13\n",
             );
             let headers = response.headers_mut();
             headers.insert(UPGRADE, HeaderValue::from_static("websocket"));

@@ -182,7 +182,7 @@ impl Offer {
 impl Drop for Offer {
     fn drop(&mut self) {
         if !self.answered {
-            self.refuse("error: the relay could not take this event");
+            self.refuse("error: the relay could not process this event");
         }
         if self.waits {
             self.publisher.insertions.pass(self.number);

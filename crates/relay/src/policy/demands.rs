@@ -69,7 +69,7 @@ impl Policy for NoWords {
         if let Some(word) = self.0.iter().find(has) {
             return Answer::refuse(
                 Refusal::DeniedWord,
-                format!("blocked: this relay does not take events that contain `{word}`"),
+                format!("blocked: this relay does not accept events that contain `{word}`"),
             );
         }
         Answer::ACCEPT
@@ -91,7 +91,7 @@ impl Policy for Authenticated {
         }
         Answer::refuse(
             Refusal::Unauthenticated,
-            "auth-required: this relay takes events only from clients that have authenticated (NIP-42)",
+            "auth-required: this relay accepts events only from authenticated clients (NIP-42)",
         )
     }
 }
@@ -116,7 +116,7 @@ impl Policy for ProofOfWork {
         }
         Answer::refuse(
             Refusal::ProofOfWork,
-            format!("pow: an event needs a difficulty of {least}, this has {bits} (NIP-13)"),
+            format!("pow: difficulty {bits} is less than the required {least} (NIP-13)"),
         )
     }
 }
@@ -142,7 +142,7 @@ impl Policy for MaxAge {
         let age = offered.now.saturating_sub(event.created_at());
         Answer::refuse(
             Refusal::Age,
-            format!("invalid: created_at may be at most {max} seconds ago, this is {age}"),
+            format!("invalid: created_at may be at most {max} seconds in the past, but it is {age}"),
         )
     }
 }
@@ -210,7 +210,7 @@ impl Policy for Rate {
         let (sender, name, reason) = match self.stage {
             Stage::BeforeSignature => (
                 Sender::Address(client.address()),
-                "your address",
+                "your IP address",
                 Refusal::AddressRate,
             ),
             Stage::AfterSignature => {
@@ -237,7 +237,7 @@ impl Policy for Rate {
         if so_far + 60 > 60 * max {
             return Answer::refuse(
                 reason,
-                format!("rate-limited: {name} may send {max} events per minute, and this is one more"),
+                format!("rate-limited: limit exceeded: {name} may send {max} events per minute"),
             );
         }
         used.insert(sender, (so_far + 60, now));

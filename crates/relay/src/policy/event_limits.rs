@@ -35,7 +35,7 @@ impl Policy for MaxSize {
         }
         Answer::refuse(
             Refusal::Size,
-            format!("invalid: an event may have at most {max} bytes, this has {size}"),
+            format!("invalid: event too large: {size} bytes, the limit is {max}"),
         )
     }
 }
@@ -56,7 +56,7 @@ impl Policy for MaxTags {
         }
         Answer::refuse(
             Refusal::Tags,
-            format!("invalid: an event may have at most {max} tags, this has {tags}"),
+            format!("invalid: too many tags: {tags}, the limit is {max}"),
         )
     }
 }
@@ -95,7 +95,7 @@ impl Policy for MaxTimeAhead {
         }
         Answer::refuse(
             Refusal::Future,
-            format!("invalid: created_at may be at most {max} seconds ahead, this is {ahead}"),
+            format!("invalid: created_at may be at most {max} seconds in the future, but it is {ahead}"),
         )
     }
 }

@@ -72,7 +72,7 @@ impl Policy for Listed {
             }
             return Answer::refuse(
                 Refusal::DeniedAuthor,
-                "blocked: this relay does not take events of this author",
+                "blocked: this relay does not accept events from this author",
             );
         }
         if let Err(reason) = administration.check_kind(event.kind(), &event.owner()) {
@@ -81,7 +81,7 @@ impl Policy for Listed {
         if administration.denies_event(&event.id()) {
             return Answer::refuse(
                 Refusal::DeniedEvent,
-                "blocked: this relay does not take this event",
+                "blocked: this relay does not accept this event",
             );
         }
         Answer::ACCEPT

@@ -69,7 +69,7 @@ impl Plugin {
             paused_until: None,
         };
         if program.file().is_some_and(|file| !file.exists()) {
-            tracing::error!(command, "there is no such program, so events are refused");
+            tracing::error!(command, "the plugin program was not found, so events are refused");
         }
         tokio::spawn(program.answer(asked));
         Arc::new(Self(questions))
@@ -204,7 +204,7 @@ impl Reply {
             Action::ShadowReject => (Refusal::Hidden, "".into()),
             Action::Narrow => (
                 Refusal::Plugin,
-                "error: the relay's write policy gave an answer about reading".into(),
+                "error: the relay's write policy answered as if it were a read policy".into(),
             ),
         };
         Verdict::Refuse { reason, message }
@@ -217,7 +217,7 @@ impl Reply {
             Action::Narrow => match self.filters.iter().map(parse).collect() {
                 Ok(filters) => Ok(Some(filters)),
                 Err(error) => Err(format!(
-                    "error: the relay's read policy gave a wrong filter: {error}"
+                    "error: the relay's read policy returned an invalid filter: {error}"
                 )),
             },
             // There is nothing that it could pretend to have taken.
@@ -283,7 +283,7 @@ impl Program {
         {
             tracing::info!(
                 command = self.command,
-                "the write policy has changed and is started again"
+                "the write policy has changed; restarting it"
             );
             self.running = None;
             // The new program gets the questions that the old one has not answered.
@@ -386,7 +386,7 @@ async fn step(running: Option<&mut Running>, unsent: &[u8]) -> io::Result<Step> 
     tokio::select! {
         line = answers.next_line() => match line? {
             Some(line) => Ok(Step::Answer(line)),
-            None => Err(io::Error::new(io::ErrorKind::UnexpectedEof, "the program has ended")),
+            None => Err(io::Error::new(io::ErrorKind::UnexpectedEof, "the program exited")),
         },
         written = input.write(unsent), if !unsent.is_empty() => written.map(Step::Written),
     }

@@ -28,7 +28,8 @@ impl Policy for ProtectedEvents {
         } else if keys.is_empty() {
             "auth-required: only its author may publish a protected event (NIP-70)"
         } else {
-            "restricted: only its author may publish a protected event, and you have authenticated another key (NIP-70)"
+            "restricted: only its author may publish a protected event, and you authenticated with a \
+             different key (NIP-70)"
         };
         Answer::refuse(Refusal::Protected, message)
     }

@@ -382,7 +382,7 @@ fn relay_26_demands_refuse_with_their_reason() {
         .unwrap();
     assert_eq!(ask(&ProofOfWork(9), &worked, NOW), "");
     assert!(
-        ask(&ProofOfWork(10), &worked, NOW).starts_with("pow: an event needs a difficulty of 10, this has 9")
+        ask(&ProofOfWork(10), &worked, NOW).starts_with("pow: difficulty 9 is less than the required 10")
     );
 
     assert_eq!(ask(&MaxAge(60), &sign(1, NOW - 60), NOW), "");

@@ -15,8 +15,8 @@ use tokio::sync::oneshot;
 use super::{Session, filters, queries::Job};
 use crate::text::shorten;
 
-const OTHER_EPOCH: &str = "invalid: the offset is not of this store, or of a time before it was restored; begin again with \
-                           since 0";
+const OTHER_EPOCH: &str = "invalid: the offset is from another store, or from before this store was restored; start over with \
+     since 0";
 
 /// The place at which a client begins.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -185,17 +185,17 @@ fn parse(query: &[u8]) -> Result<(Filter, Start), String> {
     let epoch = fields.remove("epoch");
     let live = fields.remove("live").unwrap_or_else(|| false.into());
     if fields.contains_key("limit") {
-        return Err("invalid: `limit` has no meaning in CHANGES".into());
+        return Err("invalid: `limit` is not supported in CHANGES".into());
     }
     let start = Start {
         since: since
             .as_i64()
             .filter(|since| *since >= 0)
-            .ok_or("invalid: `since` must be an offset, which the events and EOSE have")?,
+            .ok_or("invalid: `since` must be an offset from an earlier event or EOSE")?,
         epoch: epoch
             .map(|epoch| {
                 let number = epoch.as_str().and_then(|text| u64::from_str_radix(text, 16).ok());
-                number.ok_or("invalid: `epoch` must be that of the information document")
+                number.ok_or("invalid: `epoch` must be the value from the relay's information document")
             })
             .transpose()?,
         is_live: live.as_bool().ok_or("invalid: `live` must be true or false")?,

@@ -9,14 +9,12 @@ use crate::{Demands, Limits};
 pub(super) fn check(filters: &[Filter], limits: &Limits, demands: &Demands) -> Result<(), String> {
     let (max, sent) = (limits.filters, filters.len());
     if sent > max {
-        return Err(format!(
-            "invalid: there may be at most {max} filters, these are {sent}"
-        ));
+        return Err(format!("invalid: too many filters: {sent}, the limit is {max}"));
     }
     let (max, sent) = (limits.filter_values, filters.iter().map(values).sum::<usize>());
     if sent > max {
         return Err(format!(
-            "invalid: the filters may have at most {max} values together, these have {sent}"
+            "invalid: too many filter values: {sent}, the limit is {max}"
         ));
     }
     for search in filters.iter().filter_map(|filter| filter.search.as_deref()) {
@@ -28,13 +26,13 @@ pub(super) fn check(filters: &[Filter], limits: &Limits, demands: &Demands) -> R
         if !allowed.is_empty() && (kinds.is_empty() || kinds.iter().any(|kind| !allowed.contains(kind))) {
             let allowed: Vec<_> = allowed.iter().map(u16::to_string).collect();
             return Err(format!(
-                "restricted: on this relay, a filter must name its kinds, which may be {}",
+                "restricted: on this relay, a filter must specify kinds; allowed kinds: {}",
                 allowed.join(", ")
             ));
         }
         let is_addressed = filter.ids.is_some() || filter.authors.is_some() || !filter.tags.is_empty();
         if demands.read_by_address && !is_addressed {
-            return Err("restricted: on this relay, a filter must name ids, authors or a tag".into());
+            return Err("restricted: on this relay, a filter must specify ids, authors or a tag".into());
         }
     }
     Ok(())

@@ -100,7 +100,7 @@ impl Session {
             }
             if state.reconciliations.len() >= max {
                 drop(state);
-                let reason = format!("rate-limited: {max} reconciliations are open already");
+                let reason = format!("rate-limited: too many reconciliations: {max} are already open");
                 return self.refuse_reconciliation(id, &reason);
             }
             state.reconciliations_begun += 1;
@@ -123,7 +123,7 @@ impl Session {
             let mut state = self.lock();
             match state.reconciliations.get_mut(id).map(|open| open.waiting.take()) {
                 None => "closed: there is no such reconciliation",
-                Some(None) => "invalid: the relay has not answered the message before",
+                Some(None) => "invalid: wait for the relay to answer the previous message",
                 Some(Some(mut reconciliation)) => {
                     reconciliation.message = decode(message);
                     state.jobs.push_back(Job::Reconciliation(reconciliation));
@@ -254,8 +254,8 @@ impl Session {
             Refusal::Closed => {}
             Refusal::TooLarge(max) => {
                 let reason = format!(
-                    "blocked: a reconciliation with such a filter may cover at most {max} events; \
-                     divide it by since and until"
+                    "blocked: a reconciliation with this filter may cover at most {max} events; split it \
+                     with since and until"
                 );
                 self.relay.counters.messages_refused.increment();
                 self.send(&RelayMessage::NegErr(id, &reason, Some(*max)));

@@ -175,7 +175,7 @@ impl WebSocketSource {
                 .await
                 .map_err(|_| SourceError::Violation {
                     code: 1008,
-                    reason: "a message was not complete in time",
+                    reason: "timed out waiting for the rest of a message",
                 })?
         };
         result.map_err(|_| SourceError::Gone)

@@ -306,7 +306,7 @@ async fn relay_10_an_operator_finds_a_spammer_and_sees_what_was_removed() {
     assert!(
         page(&format!("/admin/author/{spammer}"))
             .await
-            .contains("Ban, and remove all events")
+            .contains("Ban and remove all events")
     );
 
     let form = format!("subject=author&entry={spammer}&decision=deny&reason=watches");

@@ -117,7 +117,7 @@ async fn relay_15_an_offset_of_another_store_is_refused() {
             refused[3]
                 .as_str()
                 .unwrap()
-                .starts_with("invalid: the offset is not of this store")
+                .starts_with("invalid: the offset is from another store")
         );
     }
     let refused = client.ask(r#"["CHANGES","c",{"since":-1}]"#).await;

@@ -135,12 +135,12 @@ async fn relay_15_a_stream_that_cannot_begin_is_refused_with_a_reason() {
     relay.store(&[note(1, 10, "one")]).await;
     for (query, reason) in [
         ("?since=-1", "400 invalid: `since`"),
-        ("?kinds=1", "400 invalid: there is no parameter `kinds`"),
+        ("?kinds=1", "400 invalid: unknown parameter `kinds`"),
         ("?filter=%7B%22kind%22%3A1%7D", "400 invalid: "),
-        ("?since=2", "400 invalid: the offset is not of this store"),
+        ("?since=2", "400 invalid: the offset is from another store"),
         (
             "?since=1@0000000000000001",
-            "400 invalid: the offset is not of this store",
+            "400 invalid: the offset is from another store",
         ),
     ] {
         let refused = Stream::open(&relay, query, "").await.err().unwrap();

@@ -162,7 +162,7 @@ async fn relay_01_a_panic_while_checking_is_an_error_and_the_checking_goes_on() 
     let mut client = relay.connect().await;
     let event = note(1, 0, "x");
     store.panicking.store(true, Ordering::SeqCst);
-    let refused = (false, "error: the relay could not take this event".into());
+    let refused = (false, "error: the relay could not process this event".into());
     assert_eq!(client.publish(&event).await, refused);
     assert_eq!(client.publish(&event).await, refused);
     store.panicking.store(false, Ordering::SeqCst);

@@ -107,7 +107,7 @@ async fn relay_27_a_group_has_its_own_kinds_sizes_and_subscriptions() {
     assert!(client.publish(&sign(2, 30023)).await.0 && client.publish(&sign(1, 7)).await.0);
     let (_, reason) = client.publish(&sign(1, 30023)).await;
     assert!(
-        reason.contains("30023") && reason.ends_with("of 1, 7"),
+        reason.contains("30023") && reason.ends_with("allowed kinds: 1, 7"),
         "{reason}"
     );
     assert_eq!(

@@ -231,7 +231,7 @@ async fn relay_09_the_relay_is_at_one_path() {
     let refused = get(&relay, "GET / HTTP/1.1\r\nAccept: application/nostr+json")
         .await
         .1;
-    assert!(refused.contains("the relay's path is /nostr\n"), "{refused}");
+    assert!(refused.contains("connect to /nostr\n"), "{refused}");
 }
 
 #[tokio::test]

@@ -87,7 +87,7 @@ async fn relay_18_a_message_has_a_time_limit_but_no_pause_between_messages_does(
         let (code, reason) = client.closed().await;
         assert_eq!(
             (code, reason.as_str()),
-            (1008, "a message was not complete in time")
+            (1008, "timed out waiting for the rest of a message")
         );
     }
     assert_eq!(relay.counters.violations.get(), 3);

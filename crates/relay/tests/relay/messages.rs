@@ -254,7 +254,7 @@ async fn relay_12_a_binary_message_gets_a_notice_and_the_connection_lives() {
     client.send(Message::binary(&b"[\"REQ\",\"s\",{}]"[..])).await;
     assert_eq!(
         client.hear().await,
-        json!(["NOTICE", "invalid: messages are text frames"])
+        json!(["NOTICE", "invalid: messages must be sent as text frames"])
     );
     client.lives().await;
 }

@@ -260,7 +260,7 @@ async fn relay_02_a_lookup_that_panics_is_an_error_and_later_events_go_on() {
         offer(&mut client, &slow).await;
         offer(&mut client, &next).await;
         drop(begun.next("slow").await);
-        let error = "error: the relay could not take this event";
+        let error = "error: the relay could not process this event";
         assert_eq!(client.hear().await, json!(["OK", id(&slow), false, error]));
         assert_eq!(client.hear().await, json!(["OK", id(&next), true, ""]));
     }

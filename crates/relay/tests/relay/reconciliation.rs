@@ -157,7 +157,10 @@ async fn relay_11_a_refusal_names_the_maximum_and_ends_the_reconciliation() {
 
     let answer = client.ask(open("c", "{}")).await;
     assert!(
-        answer[2].as_str().unwrap().starts_with("rate-limited: 2 "),
+        answer[2]
+            .as_str()
+            .unwrap()
+            .starts_with("rate-limited: too many reconciliations: 2 "),
         "{answer}"
     );
     // The same id replaces the open one.

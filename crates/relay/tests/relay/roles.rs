@@ -98,7 +98,7 @@ async fn relay_32_methods_are_given_to_keys_and_roles() {
         ("assignrole", json!(["scribe", "admin"]), "`admin`"),
         ("createrole", json!(["admin"]), "`admin`"),
         ("deleterole", json!(["admin"]), "`admin`"),
-        ("createrole", json!(["two words"]), "one word"),
+        ("createrole", json!(["two words"]), "a single word"),
     ] {
         let refused = refusal(OPERATOR, &relay, method, params).await.unwrap();
         assert!(refused.contains(reason), "{method}: {refused}");

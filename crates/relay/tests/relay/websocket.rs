@@ -72,7 +72,7 @@ async fn relay_12_an_oversize_message_is_refused_before_it_is_sent() {
     let notice = raw.hear().await;
     assert_eq!(
         notice,
-        json!(["NOTICE", "invalid: a message may have at most 1000 bytes"])
+        json!(["NOTICE", "invalid: message too large: the limit is 1000 bytes"])
     );
     assert_eq!(raw.closed().await.0, 1009);
     // The longest allowed message.

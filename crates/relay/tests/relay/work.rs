@@ -52,7 +52,7 @@ async fn relay_10_an_admin_tries_failed_jobs_again() {
         "mails",
         "no &lt;route&gt; to host. one",
         "nightly copy",
-        "Try all again",
+        "Retry all",
     ] {
         assert!(page.contains(part), "{part}: {page}");
     }
@@ -64,10 +64,7 @@ async fn relay_10_an_admin_tries_failed_jobs_again() {
     .await;
     let moderator = sign_in(&relay, 7).await;
     let (_, page) = send(&relay, &format!("GET /admin/work HTTP/1.1\r\n{moderator}"), "").await;
-    assert!(
-        page.contains("mails") && !page.contains("Try all again"),
-        "{page}"
-    );
+    assert!(page.contains("mails") && !page.contains("Retry all"), "{page}");
 
     let first = mails.dead_jobs(DeadPage::default()).await.unwrap()[0].id;
     let hooks = outbox.queue().name();

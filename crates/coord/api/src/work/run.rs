@@ -123,7 +123,12 @@ async fn attempt(
         Ok(verdict) => verdict,
         Err(error) => {
             let error = error.map(|error| error.report());
-            tracing::warn!(queue = %job.queue, job = job.id, error, "a claim is lost; its handler was dropped");
+            tracing::warn!(
+                queue = %job.queue,
+                job = job.id,
+                error,
+                "a claim was lost; its handler was dropped"
+            );
             return Ok(Ending::Lost);
         }
     };
@@ -165,7 +170,12 @@ async fn keep(attempt: &Attempt, lease: &Lease) -> Result<()> {
         Ok(held || attempt.in_transaction.load(Relaxed))
     };
     let failed = |error: &Error| {
-        tracing::warn!(queue = %job.queue, job = job.id, error = error.report(), "could not renew a claim; trying again");
+        tracing::warn!(
+            queue = %job.queue,
+            job = job.id,
+            error = error.report(),
+            "could not renew a claim; retrying"
+        );
     };
     lease.keep(renew, failed).await
 }
@@ -191,7 +201,12 @@ async fn finish(
             return Err(error);
         }
         unknown |= error.outcome() == Outcome::Unknown;
-        tracing::warn!(queue = %job.queue, job = job.id, error = error.report(), "could not store the result of a job; trying again");
+        tracing::warn!(
+            queue = %job.queue,
+            job = job.id,
+            error = error.report(),
+            "could not store the result of a job; retrying"
+        );
         over.run_until_cancelled(pause.take()).await;
     }
 }

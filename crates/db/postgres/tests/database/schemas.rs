@@ -80,7 +80,7 @@ async fn cx_09_a_schema_that_is_newer_is_refused() {
         "{refused:?}"
     );
     assert!(
-        refused.to_string().contains("esker have version 1000"),
+        refused.to_string().contains("esker are at version 1000"),
         "{refused}"
     );
 }

@@ -116,7 +116,7 @@ async fn cx_09_newer_tables_are_refused_with_both_versions() {
     let error = open(&path, &[V1]).unwrap_err();
     assert_eq!(
         error.to_string(),
-        "the file's things tables have version 2, this build knows up to 1; use a newer build"
+        "the file's things tables are at version 2, but this build supports only up to 1; use a newer build"
     );
 }
 

@@ -45,8 +45,8 @@ impl Settings {
             let present = target.read_since(offset, PAGE).await?;
             if zip(&changes, &present).any(|(change, present)| change.payload != present.payload) {
                 eprintln!(
-                    "the bans and other settings are not all copied, because a relay has changed those of the other store; \
-                     repeat the missing ones there, or copy to a new store"
+                    "some bans and other settings were not copied because a relay has changed the settings \
+                     in the destination store; add the missing ones there, or copy to a new store"
                 );
                 self.equal_to = None;
             } else if let Some(last) = present.last() {

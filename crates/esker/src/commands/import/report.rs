@@ -113,7 +113,9 @@ impl Report {
             self.bar.suspend(|| eprintln!("{source}:{line}: {reason}"));
         } else if self.shown == SHOWN + 1 {
             self.bar.suspend(|| {
-                eprintln!("further refused lines are only counted; `--rejects FILE` writes them all");
+                eprintln!(
+                    "further refused lines are counted but not shown; use `--rejects FILE` to list them all"
+                );
             });
         }
         match &mut self.rejects {

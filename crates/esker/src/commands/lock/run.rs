@@ -26,19 +26,19 @@ use crate::{
 /// Arguments of `lock run`.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
-The command starts when the lock is acquired. The lock is renewed while the command runs, and released at its end. The \
-variable ESKER_FENCE has the lock's fence, a number that grows with each holder: a database can refuse writes with an \
-older one.
+The command starts once the lock is acquired. The lock is renewed while the command runs and released when \
+it exits. ESKER_FENCE holds the lock's fence, a number that increases with each holder, so a database can \
+reject writes that carry an older one.
 
-If the lock is lost, the command is stopped with SIGTERM, and with SIGKILL if it does not end. If this program itself is \
-suspended or killed, the command may outlast the lock; only the fence protects then.
+If the lock is lost, the command gets SIGTERM, then SIGKILL if it does not exit. If esker itself is \
+suspended or killed, the command may outlive the lock, and only the fence protects your data.
 
-SIGTERM, SIGINT and SIGHUP are passed on to the command. On a terminal, only the command answers Ctrl-C.
+SIGTERM, SIGINT and SIGHUP are forwarded to the command. On a terminal, Ctrl-C is left to the command.
 
 Exit codes:
   1      the lock was not acquired, or was lost
   126    the command could not be started (127: it does not exist)
-  128+n  signal n ended the command
+  128+n  the command was killed by signal n
   else   the exit code of the command
 
 Examples:
@@ -48,13 +48,13 @@ Examples:
 pub(super) struct Run {
     /// The lock
     name: String,
-    /// Wait until the lock is free, for at most this many seconds if given
+    /// Wait for the lock, optionally for at most this many seconds
     #[arg(long, value_name = "SECONDS", num_args = 0..=1, default_missing_value = FOREVER, value_parser = seconds)]
     wait: Option<u32>,
-    /// Seconds until the lock of a holder that died expires
+    /// Seconds until the lock expires if its holder dies
     #[arg(long, value_name = "SECONDS", default_value_t = 30, value_parser = clap::value_parser!(u32).range(2..=86_400))]
     ttl: u32,
-    /// The name of the holder, to which the process id is added [default: the host's name]
+    /// The holder's name; the process id is appended [default: the hostname]
     #[arg(long, value_name = "NAME")]
     owner: Option<String>,
     /// The command and its arguments
@@ -67,7 +67,7 @@ const FOREVER: &str = "4294967295";
 
 fn seconds(text: &str) -> Result<u32, String> {
     text.parse()
-        .map_err(|_| "it is no number of seconds; write `--` before the command".to_owned())
+        .map_err(|_| "expected a number of seconds; put `--` before the command".to_owned())
 }
 
 /// The pause between attempts to acquire a held lock, as no wake announces its release.
@@ -127,7 +127,7 @@ pub(super) async fn run(context: &Context, store: &Store, args: Run) -> anyhow::
     context.interrupt.before_exit(|| {});
     anyhow::ensure!(
         release(&lock, args.ttl).await,
-        "the lock `{}` was lost before the command ended",
+        "the lock `{}` was lost before the command exited",
         printable(&args.name)
     );
     Ok(Exit::Command(code(ended)))

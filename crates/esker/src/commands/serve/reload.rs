@@ -36,7 +36,7 @@ pub(super) fn on_hangup(mut config: Config, sources: Sources, relay: Reloader) -
                     config = new;
                 }
                 Err(error) => {
-                    tracing::error!(%error, "the configuration stays as it was, because the new one is wrong");
+                    tracing::error!(%error, "the new configuration is invalid; keeping the current one");
                 }
             }
         }
@@ -55,7 +55,7 @@ fn reload(old: &Config, new: &Config, relay: &Reloader) {
         groups: policies::groups(new),
         operators: new.authors("relay.operators"),
     });
-    tracing::info!(changed = changed.join(", "), "the configuration was loaded again");
+    tracing::info!(changed = changed.join(", "), "the configuration was reloaded");
     if !fixed.is_empty() {
         tracing::warn!(unchanged = fixed.join(", "), "these changes need a restart");
     }

@@ -25,16 +25,16 @@ pub(super) struct Seek {
 #[derive(Debug, clap::Args)]
 #[group(required = true, multiple = false)]
 struct Position {
-    /// Continue after this offset
+    /// Resume after this offset
     #[arg(long, value_name = "OFFSET")]
     after: Option<i64>,
-    /// Continue with the first event
+    /// Resume at the first event
     #[arg(long)]
     start: bool,
-    /// Skip all events that exist
+    /// Skip all existing events
     #[arg(long)]
     end: bool,
-    /// Continue with the first event of this time or later, in Unix seconds
+    /// Resume at the first event at or after this time, in Unix seconds
     #[arg(long, value_name = "TIME")]
     time: Option<i64>,
 }
@@ -47,7 +47,7 @@ pub(super) async fn run(store: &Store, args: Seek, json: bool) -> anyhow::Result
     if !args.new
         && let Err(unknown) = unknown_name::find("consumer", &args.consumer, consumers, |one| &one.name)
     {
-        anyhow::bail!("{unknown}\nfor a consumer that has saved no offset yet, add --new");
+        anyhow::bail!("{unknown}\nif this consumer has not saved an offset yet, add --new");
     }
     let to = args.to.offset(&stream, &found).await?;
     let from = stream.seek(&args.consumer, to).await?;
@@ -57,9 +57,9 @@ pub(super) async fn run(store: &Store, args: Seek, json: bool) -> anyhow::Result
         return Ok(());
     }
     let effect = match (again, skipped) {
-        (0, 0) => "no event is read again or skipped".to_owned(),
+        (0, 0) => "no events are replayed or skipped".to_owned(),
         (0, skipped) => format!("events skipped: {}", table::number(skipped)),
-        (again, _) => format!("events to be read again: {}", table::number(again)),
+        (again, _) => format!("events to replay: {}", table::number(again)),
     };
     let consumer = printable(&args.consumer);
     output::line(format_args!(

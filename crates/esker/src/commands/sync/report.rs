@@ -49,7 +49,7 @@ impl Report {
                 let seconds = pause.as_secs_f64();
                 let reason = output::printable(reason);
                 self.bar
-                    .suspend(|| eprintln!("{reason}; connecting again in {seconds:.1} s"));
+                    .suspend(|| eprintln!("{reason}; reconnecting in {seconds:.1} s"));
             }
         }
         Ok(())
@@ -101,7 +101,7 @@ impl Report {
             output::line(format_args!("{name:width$}  {:>11}", table::number(count)))?;
         }
         if interrupted {
-            output::line("stopped early; what was transferred is kept")?;
+            output::line("stopped early; transferred events are kept")?;
         }
         Ok(())
     }

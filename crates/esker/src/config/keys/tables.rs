@@ -6,23 +6,25 @@ use super::{Key, checks, choice, integer, text};
 pub(crate) const TABLES: &[(&str, &str, &[Key])] = &[
     (
         "group",
-        "A group of authors with rights and limits of its own. The first group counts that an author belongs to.",
+        "A group of authors with its own permissions and limits. The first matching group applies.",
         GROUP,
     ),
     (
         "retention",
-        "The time for which some events are kept. The first one counts that fits an event, and other events are kept for good. \
-         `esker prune --dry-run` tells what would be removed.",
+        "A rule for how long events are kept. The first matching rule applies, and events that match no \
+         rule are kept forever. `esker prune --dry-run` shows what would be removed.",
         RETENTION,
     ),
     (
         "mirror",
-        "Another relay that gets the same events, or from which they come. Of several relays with one store, one does this.",
+        "Another relay to copy events to or from. If several relays share a store, only the leader runs the \
+         mirror.",
         MIRROR,
     ),
     (
         "host",
-        "Another relay in the same process, for clients that name the host of its `relay.url`. It has a configuration file and a store of its own.",
+        "An additional relay in the same process (a virtual host), for clients that connect to the hostname \
+         in its `relay.url`. It has its own configuration file and store.",
         HOST,
     ),
 ];
@@ -31,8 +33,8 @@ const HOST: &[Key] = &[text(
     "config",
     "",
     checks::some,
-    "The path of its configuration file, which sets at least `store` and `relay.url`. The port, `[proxy]`, `[log]`, and the limits of connections \
-     and memory are those of this file.",
+    "The path of the host's configuration file, which must set at least `store` and `relay.url`. The port, \
+     `[proxy]`, `[log]`, and the connection and memory limits come from the main file.",
 )];
 
 const GROUP: &[Key] = &[
@@ -41,55 +43,63 @@ const GROUP: &[Key] = &[
         "authors",
         "",
         checks::authors,
-        "Public keys of authors in the group (`npub1…` or hexadecimal), separated by spaces, lines or commas.",
+        "Public keys of authors in the group (`npub1…` or hexadecimal), separated by spaces, newlines or \
+         commas.",
     ),
     text(
         "follows_of",
         "",
         checks::authors,
-        "Public keys that are in the group with those whom they follow, as their contact lists in the store say.",
+        "Public keys that belong to the group along with everyone they follow, according to their stored \
+         contact lists.",
     ),
     integer(
         "steps",
         1,
         (1, 3),
-        "The number of follows that may lead from `follows_of` to an author. 2 adds those whom the followed ones follow.",
+        "Maximum number of follow hops from `follows_of` to an author. 2 includes follows of follows.",
     ),
     choice(
         "write",
         "",
         &["", "allow", "deny"],
-        "Whether authors in the group may write, whatever the lists in `[policy]` say. Without a value, these decide.",
+        "Whether authors in the group may write, overriding the lists in `[policy]`. If unset, those lists \
+         apply.",
     ),
     integer(
         "events_per_minute",
         0,
         (0, 1_000_000),
-        "Maximum number of events per minute of each author in the group. 0 stands for `policy.events_per_minute_per_author`.",
+        "Maximum number of events per minute from each author in the group. 0 uses \
+         `policy.events_per_minute_per_author`.",
     ),
     integer(
         "event_bytes",
         0,
         (0, 1 << 28),
-        "Maximum size of their events, in bytes. 0 stands for `limits.event_bytes`. A message can have no more than `limits.message_bytes`.",
+        "Maximum size of an event from an author in the group, in bytes. 0 uses `limits.event_bytes`. \
+         `limits.message_bytes` still applies.",
     ),
     text(
         "kinds",
         "",
         checks::kinds,
-        "Kinds of events that they may send, whatever the lists in `[policy]` say. Without any, these decide.",
+        "Event kinds that authors in the group may publish, overriding the lists in `[policy]`. If empty, \
+         those lists apply.",
     ),
     integer(
         "subscriptions",
         0,
         (0, 1_000_000),
-        "Maximum number of open subscriptions of a client that has authenticated a key in the group (NIP-42). 0 stands for `limits.subscriptions`.",
+        "Maximum number of open subscriptions for a client authenticated as a group member (NIP-42). 0 uses \
+         `limits.subscriptions`.",
     ),
     integer(
         "limit_max",
         0,
         (0, 10_000_000),
-        "Maximum number of stored events for one of its filters. 0 stands for `limits.limit_max`.",
+        "Maximum number of stored events returned per filter to a client authenticated as a group member. 0 \
+         uses `limits.limit_max`.",
     ),
 ];
 
@@ -98,19 +108,19 @@ const RETENTION: &[Key] = &[
         "days",
         0,
         (0, 36_500),
-        "Days after their `created_at` for which the events are kept. 0 stands for good.",
+        "Number of days to keep matching events, counted from their `created_at`. 0 keeps them forever.",
     ),
     text(
         "kinds",
         "",
         checks::kinds,
-        "The kinds of these events. Without any, all kinds.",
+        "The kinds that the rule applies to. If empty, it applies to all kinds.",
     ),
     text(
         "group",
         "",
         checks::any,
-        "The `name` of the group of their authors. Without one, everybody.",
+        "The `name` of the group that the rule applies to. If empty, it applies to all authors.",
     ),
 ];
 
@@ -125,24 +135,25 @@ const MIRROR: &[Key] = &[
         "direction",
         "down",
         &["down", "up", "both"],
-        "`down` gets events from the other relay, `up` sends them there.",
+        "`down` downloads events from the other relay, and `up` uploads events to it.",
     ),
     text(
         "filter",
         "{}",
         checks::filter,
-        "The events, as a filter in JSON. Events of private kinds are sent only if it names their kinds.",
+        "A JSON filter that selects the events to mirror. Events of private kinds are sent only if the \
+         filter lists those kinds.",
     ),
     text(
         "plugin_down",
         "",
         checks::any,
-        "A program that decides about each event from the other relay, like `policy.plugin`.",
+        "A program that accepts or refuses each event from the other relay, like `policy.plugin`.",
     ),
     text(
         "plugin_up",
         "",
         checks::any,
-        "A program that decides about each event that would be sent.",
+        "A program that accepts or refuses each event before it is sent to the other relay.",
     ),
 ];

@@ -55,7 +55,7 @@ impl Examined {
         let why = match reason {
             Reason::Replaced => "a newer version is stored",
             Reason::Vanished => "its owner asked to vanish",
-            _ => "a stored request deletes it",
+            _ => "a stored deletion request covers it",
         };
         let text = format!(
             "event {id} should not be stored, because {why}; remove it with `esker delete --id {id}`"

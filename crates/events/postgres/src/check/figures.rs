@@ -25,7 +25,7 @@ pub(super) async fn check(writer: &Writer, repair: bool, report: Reporter<'_>) -
     for row in rows.await? {
         let (kind, events, bytes): (i32, i64, i64) = (row.get(0), row.get(1), row.get(2));
         if (events, bytes) != (0, 0) {
-            let text = format!("the figures of kind {kind} lack {events} events and {bytes} bytes");
+            let text = format!("the statistics for kind {kind} are off by {events} events and {bytes} bytes");
             found(report, Part::Figures, text, repair);
             kinds.insert(u16::try_from(kind).unwrap_or_default(), (events, bytes));
         }

@@ -34,7 +34,7 @@ pub(super) async fn check(writer: &Writer, repair: bool, report: Reporter<'_>) -
     let rows = writer.database.read(COUNTER, &[]).await?;
     let (counter, last): (i64, i64) = rows.first().map_or((0, 0), |row| (row.get(0), row.get(1)));
     if counter < last {
-        let text = format!("the counter of offsets is at {counter}, but {last} is in use");
+        let text = format!("the offset counter is at {counter}, but offset {last} is in use");
         found(report, Part::Log, text, repair);
         if repair {
             change(writer, SET_COUNTER, last).await?;

@@ -13,7 +13,7 @@ impl SqliteStore {
     pub(super) async fn check_figures(&self, repair: bool, report: Reporter<'_>) -> Result<(), Error> {
         let differences = self.read_or_write(false, differences).await?;
         for (kind, (events, bytes)) in &differences {
-            let text = format!("the figures of kind {kind} lack {events} events and {bytes} bytes");
+            let text = format!("the statistics for kind {kind} are off by {events} events and {bytes} bytes");
             found(report, Part::Figures, text, repair);
         }
         if repair && !differences.is_empty() {

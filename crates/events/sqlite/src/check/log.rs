@@ -28,7 +28,7 @@ impl SqliteStore {
     pub(super) async fn check_log(&self, repair: bool, report: Reporter<'_>) -> Result<(), Error> {
         let (counter, last) = self.read_or_write(false, counter).await?;
         if counter < last {
-            let text = format!("the counter of offsets is at {counter}, but {last} is in use");
+            let text = format!("the offset counter is at {counter}, but offset {last} is in use");
             found(report, Part::Log, text, repair);
             if repair {
                 self.read_or_write(true, mend_counter).await?;

@@ -34,10 +34,10 @@ pub(super) async fn change(
         "deny" => Some(Value::Denied(reason)),
         "text" => Some(Value::Text(reason)),
         "clear" => None,
-        _ => return html::problem(StatusCode::BAD_REQUEST, "The form has no such decision."),
+        _ => return html::problem(StatusCode::BAD_REQUEST, "The form contains an unknown decision."),
     };
     let Some(subject) = Subject::named(&subject) else {
-        return html::problem(StatusCode::BAD_REQUEST, "The form has no such subject.");
+        return html::problem(StatusCode::BAD_REQUEST, "The form contains an unknown subject.");
     };
     let entry = match subject {
         // The two parts have fields of their own in the form for a new one.

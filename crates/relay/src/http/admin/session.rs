@@ -47,7 +47,7 @@ impl FromRequestParts<Arc<Relay>> for Operator {
         if parts.method != Method::GET && !is_from_own_page(&parts.headers) {
             return Err(html::problem(
                 StatusCode::FORBIDDEN,
-                "Another site has sent this request.",
+                "This request came from another site and was refused.",
             ));
         }
         let now = relay.clock.now();
@@ -127,13 +127,11 @@ fn sign_in_page() -> Response {
     let mut page = html::page(
         "Sign in",
         "",
-        "<header><h1>Sign in</h1></header><main>\
-         <p>This page is for the operators of the relay: the owner of the key in <code>relay.pubkey</code>, those in \
-         <code>relay.operators</code>, and those who have a role.</p>\
-         <p><button class=main data-sign-in>Sign in with your Nostr key</button></p>\
-         <p class=problem role=alert data-problem hidden></p>\
-         <p class=small>Without a key in this browser, run <code>esker admin</code> on the relay's machine. It prints an address that signs \
-         you in.</p></main>",
+        "<header><h1>Sign in</h1></header><main><p>This page is for the relay's operators: anyone whose key \
+         is in <code>relay.pubkey</code> or <code>relay.operators</code>, or who has a role.</p><p>\
+         <button class=main data-sign-in>Sign in with your Nostr key</button></p>\
+         <p class=problem role=alert data-problem hidden></p><p class=small>If this browser has no key, run \
+         <code>esker admin</code> on the relay's machine. It prints a sign-in link.</p></main>",
     );
     *page.status_mut() = StatusCode::UNAUTHORIZED;
     page
@@ -149,7 +147,7 @@ pub(super) async fn sign_in(
     let refuse = |error: String| pages::plain(StatusCode::FORBIDDEN, error);
     match authorization::signer(&relay, (&method, uri.path()), &headers, &[]) {
         Ok(key) if relay.administration.is_operator(&key) => begin(&relay, key, &headers),
-        Ok(_) => refuse("This key is no operator of the relay. An admin can give it a role.".into()),
+        Ok(_) => refuse("This key is not an operator of this relay. Ask an admin to give it a role.".into()),
         Err(error) => refuse(error),
     }
 }
@@ -179,7 +177,8 @@ pub(super) async fn open_link(
 fn outdated() -> Response {
     html::problem(
         StatusCode::FORBIDDEN,
-        "This address is good for once and for ten minutes. Run `esker admin` on the relay's machine for a new one.",
+        "This link works once and expires in ten minutes. Run `esker admin` on the relay's machine to get a \
+         new one.",
     )
 }
 
@@ -188,7 +187,7 @@ fn begin(relay: &Relay, key: PublicKey, headers: &HeaderMap) -> Response {
     let Some(token) = token(&relay.administration, key, NAME, until) else {
         return html::problem(
             StatusCode::SERVICE_UNAVAILABLE,
-            "The relay has not read its settings yet.",
+            "The relay has not loaded its settings yet. Try again in a moment.",
         );
     };
     let host = headers.get(HOST).and_then(|host| host.to_str().ok());

@@ -14,7 +14,7 @@ use crate::{
 /// The subjects with a list, with their heading and an example.
 const LISTS: [(Subject, &str, &str); 4] = [
     (Subject::Author, "Authors", "npub1…"),
-    (Subject::Kind, "Kinds of events", "30023"),
+    (Subject::Kind, "Event kinds", "30023"),
     (Subject::Address, "Addresses", "203.0.113.7 or 203.0.113.0/24"),
     (Subject::Event, "Events", "note1…"),
 ];
@@ -33,7 +33,7 @@ pub(super) async fn page(State(relay): State<Arc<Relay>>, Operator(by): Operator
     let mut texts = vec![
         ("name", "Name", &info.name),
         ("description", "Description", &info.description),
-        ("icon", "Address of the icon", &info.icon),
+        ("icon", "Icon URL", &info.icon),
     ];
     texts.retain(|(name, ..)| may(Subject::Relay, name, Value::Text));
     if !texts.is_empty() {
@@ -87,10 +87,10 @@ pub(super) async fn page(State(relay): State<Arc<Relay>>, Operator(by): Operator
 /// The choice between all authors and the allowed ones.
 fn writers(relay: &Relay) -> String {
     let (now, other, label) = if relay.administration.restricts_authors() {
-        ("Only allowed authors may write.", "all", "Let everybody write")
+        ("Only allowed authors may write.", "all", "Let everyone write")
     } else {
         (
-            "Everybody may write, except banned authors.",
+            "Everyone except banned authors may write.",
             ALLOWED,
             "Let only allowed authors write",
         )
@@ -114,7 +114,7 @@ fn list(body: &mut String, relay: &Relay, subject: Subject, heading: &str, is_al
         let path = link(subject, entry);
         let reason = Text(value.text());
         let back = if is_allowed {
-            decide(subject, entry, "clear", "Take back")
+            decide(subject, entry, "clear", "Clear")
         } else {
             String::new()
         };
@@ -132,16 +132,17 @@ fn new_operator(relay: &Relay) -> String {
     for (id, text) in relay.administration.state().roles() {
         let _ = write!(rights, "<option value=\"{0}\">{0}: {1}", Text(id), Text(text));
     }
-    rights.push_str("<optgroup label=\"Methods of NIP-86\">");
+    rights.push_str("<optgroup label=\"NIP-86 methods\">");
     for (method, _) in METHODS.iter().filter(|(_, call)| call.can_be_given()) {
         let _ = write!(rights, "<option>{method}");
     }
     format!(
         "<form class=line method=post action=/admin/change><input type=hidden name=subject value={}>\
-         <input type=hidden name=decision value=allow>\
-         <input class=wide name=entry required aria-label=\"Public key or role\" placeholder=\"npub1… or a role\">\
-         <select name=right aria-label=Right>{rights}</select><button>Add</button></form>\
-         <p class=small>The keys in <code>relay.pubkey</code> and <code>relay.operators</code> may do everything.</p>",
+         <input type=hidden name=decision value=allow><input class=wide name=entry required \
+         aria-label=\"Public key or role\" placeholder=\"npub1… or a role\">\
+         <select name=right aria-label=Permission>{rights}</select><button>Add</button></form><p \
+         class=small>The keys in <code>relay.pubkey</code> and <code>relay.operators</code> have full \
+         access.</p>",
         Subject::Right.name()
     )
 }

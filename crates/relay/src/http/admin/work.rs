@@ -14,7 +14,7 @@ use super::{
 use crate::{
     http::html::{self, Text, ago, number},
     relay::Relay,
-    text::excerpt,
+    text::{duration, excerpt},
 };
 
 /// The failed jobs that are shown of a queue.
@@ -32,12 +32,12 @@ async fn body(relay: &Relay, is_admin: bool) -> Result<String> {
     let now = relay.clock.now();
     let mirrors = relay.mirrors.iter().enumerate().map(|(index, mirror)| {
         let direction = match mirror.direction {
-            Direction::Down => "gets its events",
-            Direction::Up => "sends it events",
-            Direction::Both => "gets and sends events",
+            Direction::Down => "downloads events",
+            Direction::Up => "uploads events",
+            Direction::Both => "downloads and uploads events",
         };
         let state = match relay.mirror_states.get(index) {
-            None => "only the leading node runs it and shows its state".into(),
+            None => "runs on the leader node, which shows its state".into(),
             Some(MirrorState::Comparing) => "catching up".into(),
             Some(MirrorState::UpToDate) => "up to date".into(),
             Some(MirrorState::OnlyNew(reason)) => format!("older events are not mirrored: {reason}"),
@@ -64,7 +64,7 @@ async fn body(relay: &Relay, is_admin: bool) -> Result<String> {
 fn section(heading: &str, rows: impl IntoIterator<Item = String>) -> String {
     let rows: String = rows.into_iter().collect();
     match &*rows {
-        "" => format!("<h2>{heading}</h2><p>There are none.</p>"),
+        "" => format!("<h2>{heading}</h2><p>None.</p>"),
         rows => format!("<h2>{heading}</h2><ul class=list>{rows}</ul>"),
     }
 }
@@ -90,7 +90,8 @@ async fn queue_with_failed_jobs(relay: &Relay, queue: &QueueInspection, is_admin
         buttons.collect::<String>()
     };
     let mut html = format!(
-        "<li><div class=row><span>{}</span><span class=small>{} ready, {} later, {} running, {} failed</span></div>",
+        "<li><div class=row><span>{}</span>\
+         <span class=small>{} ready, {} scheduled, {} running, {} failed</span></div>",
         Text(name),
         number(queue.ready),
         number(queue.scheduled),
@@ -108,10 +109,10 @@ async fn queue_with_failed_jobs(relay: &Relay, queue: &QueueInspection, is_admin
                 html,
                 "<div class=row><span class=small>{}</span>{}</div>",
                 Text(&described(&job)),
-                buttons(&id, &[("retry", "Try again")])
+                buttons(&id, &[("retry", "Retry")])
             );
         }
-        let all = [("retry", "Try all again"), ("delete", "Delete all failed jobs")];
+        let all = [("retry", "Retry all"), ("delete", "Delete all failed jobs")];
         let _ = write!(html, "<div class=row>{}</div>", buttons("\"\"", &all));
     }
     Ok(html + "</li>")
@@ -132,7 +133,7 @@ fn described(job: &Job) -> String {
         job.id,
         job.attempts,
         job.options.max_attempts,
-        excerpt(job.last_error.as_deref().unwrap_or("no error was given"), 300),
+        excerpt(job.last_error.as_deref().unwrap_or("no error message"), 300),
         excerpt(&payload, 200)
     )
 }
@@ -142,27 +143,31 @@ fn others(inspection: &Inspection, now: i64) -> String {
     let streams = inspection.streams.iter().map(|stream| {
         let consumers = stream.consumers.iter();
         let behind = consumers.map(|consumer| match consumer.lag {
-            0 => format!("{} has all", consumer.name),
-            lag => format!("{} has {} to go", consumer.name, number(lag.unsigned_abs())),
+            0 => format!("{} is up to date", consumer.name),
+            lag => format!("{} is {} behind", consumer.name, number(lag.unsigned_abs())),
         });
-        let parts: Vec<_> = [format!("up to offset {}", stream.last)]
+        let parts: Vec<_> = [format!("latest offset {}", stream.last)]
             .into_iter()
             .chain(behind)
             .collect();
         row(&stream.name, &parts.join("; "))
     });
     let locks = inspection.locks.iter().map(|lock| {
-        let about = format!("{}, for {} more seconds", lock.owner, lock.expires_in_s);
+        let about = format!(
+            "held by {}, expires in {}",
+            lock.owner,
+            duration(lock.expires_in_s)
+        );
         row(&lock.name, &about)
     });
     let schedules = inspection.schedules.iter().map(|schedule| {
         let due = match schedule.next - now {
             ..=0 => "due".into(),
-            seconds => format!("due in {} seconds", number(seconds.unsigned_abs())),
+            seconds => format!("due in {}", duration(seconds)),
         };
         row(
             &schedule.name,
-            &format!("{} to {}, {due}", schedule.spec, schedule.queue),
+            &format!("{} into queue {}, {due}", schedule.spec, schedule.queue),
         )
     });
     section("Streams", streams) + &section("Locks", locks) + &section("Schedules", schedules)
@@ -175,7 +180,7 @@ pub(super) async fn change_jobs(
     body: Bytes,
 ) -> Response {
     if !relay.administration.is_admin(&by) {
-        return html::problem(StatusCode::FORBIDDEN, "Only admins of the relay may do this.");
+        return html::problem(StatusCode::FORBIDDEN, "Only relay admins may do this.");
     }
     let fields: HashMap<String, String> = form_urlencoded::parse(&body).into_owned().collect();
     let field = |name| fields.get(name).map_or("", String::as_str);

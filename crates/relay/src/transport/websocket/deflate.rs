@@ -183,7 +183,7 @@ fn inflate_part(
         let (taken, given) = (state.total_in(), out.len());
         let status = state
             .decompress_vec(input, out, FlushDecompress::Sync)
-            .map_err(|_| Violation::Payload("the message is not deflated"))?;
+            .map_err(|_| Violation::Payload("the message is not valid deflate data"))?;
         let taken =
             usize::try_from(state.total_in() - taken).expect("no more was taken than the slice holds");
         input = &input[taken..];
@@ -191,7 +191,9 @@ fn inflate_part(
         match status {
             // A final block ends the stream, but another stream may follow in the same message (RFC 7692).
             Status::StreamEnd => state.reset(false),
-            _ if stuck && !input.is_empty() => return Err(Violation::Payload("the message is not deflated")),
+            _ if stuck && !input.is_empty() => {
+                return Err(Violation::Payload("the message is not valid deflate data"));
+            }
             _ => {}
         }
         if input.is_empty() && out.len() < out.capacity() {

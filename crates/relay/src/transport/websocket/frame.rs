@@ -28,7 +28,7 @@ impl Opcode {
             0x8 => Self::Close,
             0x9 => Self::Ping,
             0xA => Self::Pong,
-            _ => return Err(Violation::Protocol("a reserved opcode")),
+            _ => return Err(Violation::Protocol("the frame has a reserved opcode")),
         })
     }
 
@@ -100,7 +100,7 @@ impl Header {
             short => (u64::from(short), rest, 0),
         };
         if len >> 63 != 0 {
-            return Err(Violation::Protocol("a length has its highest bit set"));
+            return Err(Violation::Protocol("the frame length has its highest bit set"));
         }
         let Some(mask) = rest.first_chunk() else {
             return Ok(None);

@@ -53,11 +53,11 @@ impl Handshake {
                 return Err(HandshakeError::Version);
             }
             if method != Method::GET {
-                return Err(HandshakeError::Malformed("a WebSocket begins with GET"));
+                return Err(HandshakeError::Malformed("a WebSocket handshake must use GET"));
             }
             if !has_token(headers, CONNECTION, "upgrade") {
                 return Err(HandshakeError::Malformed(
-                    "the Connection header does not name the upgrade",
+                    "the Connection header must include Upgrade",
                 ));
             }
             if headers
@@ -183,7 +183,7 @@ mod tests {
             (("sec-websocket-version", "8"), HandshakeError::Version),
             (
                 ("connection", "close"),
-                HandshakeError::Malformed("the Connection header does not name the upgrade"),
+                HandshakeError::Malformed("the Connection header must include Upgrade"),
             ),
             (
                 ("sec-websocket-key", "c2hvcnQ="),

@@ -110,10 +110,14 @@ impl Decoder {
             return Ok(());
         }
         let before = match (&self.message, header.opcode) {
-            (None, Opcode::Continuation) => return Err(Violation::Protocol("nothing to continue")),
+            (None, Opcode::Continuation) => return Err(Violation::Protocol("unexpected continuation frame")),
             (None, _) => 0,
             (Some(message), Opcode::Continuation) => message.payload.len(),
-            (Some(_), _) => return Err(Violation::Protocol("a message inside another one")),
+            (Some(_), _) => {
+                return Err(Violation::Protocol(
+                    "a new message started before the previous one ended",
+                ));
+            }
         };
         if header.compressed && (header.opcode == Opcode::Continuation || self.deflate.is_none()) {
             return Err(Violation::Protocol("a reserved bit is set"));
@@ -194,12 +198,12 @@ fn closing(payload: &[u8]) -> Result<Incoming, Violation> {
         return if payload.is_empty() {
             Ok(Incoming::Close(None))
         } else {
-            Err(Violation::Protocol("a close code of one byte"))
+            Err(Violation::Protocol("the close code is truncated"))
         };
     };
     let code = u16::from_be_bytes(*code);
     if !matches!(code, 1000..=1003 | 1007..=1014 | 3000..=4999) {
-        return Err(Violation::Protocol("a close code that may not be sent"));
+        return Err(Violation::Protocol("the close code is not allowed"));
     }
     if std::str::from_utf8(reason).is_err() {
         return Err(Violation::Payload("a close reason is not UTF-8"));
