@@ -2,6 +2,7 @@
 
 pub(crate) mod admin;
 pub(crate) mod backup;
+#[cfg_attr(not(feature = "bench"), path = "commands/no_bench.rs")]
 pub(crate) mod bench;
 pub(crate) mod check;
 pub(crate) mod compact;

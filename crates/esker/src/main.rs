@@ -1,4 +1,4 @@
-//! The program `esker`: a Nostr relay on one SQLite file, and the tools around it.
+//! The program `esker`: a Nostr relay on one SQLite file, with tools to manage it.
 
 /// Prints a line to standard error, as the macro of the standard library does, but without a panic if nobody reads it: work goes
 /// on when the terminal or the pipe is gone.
@@ -20,21 +20,18 @@ mod filters;
 mod hosts;
 mod interrupt;
 mod job_options;
-mod lines;
 mod location;
 mod logging;
 mod open_files;
-mod output;
 mod payloads;
-mod progress;
 mod store;
 mod suggestion;
-mod table;
 mod unknown_name;
 
 use std::process::ExitCode;
 
 use clap::Parser;
+use esker_terminal::{lines, output, progress, table};
 
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;

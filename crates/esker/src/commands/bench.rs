@@ -1,98 +1,66 @@
-//! `esker bench`: measures the speed of a relay, this one or another, and of a coordination store.
+//! `esker bench`: runs the benchmarks of `esker-bench` with this program's configuration.
 
-mod broadcast;
-mod client;
-mod coord;
-mod corpus;
-mod fanout;
-mod hostile;
-mod ingest;
-mod measure;
-mod query;
-mod queue;
-mod random;
-mod relay;
-mod shapes;
-mod soak;
-mod stream;
-mod wake;
+use std::{path::Path, sync::Arc};
 
-use clap::{Args, Subcommand};
+pub(crate) use esker_bench::Bench;
+use esker_bench::Program;
+use esker_coord::Store;
+use esker_events_api::EventStore;
+use futures_util::future::LocalBoxFuture;
 
-use crate::{context::Context, exit::Exit, open_files};
-
-/// Arguments of `bench`.
-#[derive(Debug, Args)]
-#[command(after_help = "\
-`ingest`, `query`, `fanout`, `broadcast`, `hostile` and `soak` measure a relay. Without --url, they start this program on a new store in a \
-temporary folder, with the keys that --set gives; client and relay then share the machine.
-
-`queue`, `stream` and `wake` measure a coordination store: a new SQLite file in a temporary folder, or the one that \
---store names. Their jobs and events stay there, so name a store that has no other use.
-
-Results vary: quote the median of several runs.
-
-Examples:
-  esker bench corpus --events 100000 corpus.jsonl
-  esker bench ingest --corpus corpus.jsonl
-  esker bench query --corpus corpus.jsonl --out query.json
-  esker bench fanout --subscriptions 50000
-  esker bench broadcast --connections 10000
-  esker bench hostile
-  esker bench soak --minutes 60
-  esker bench ingest --corpus corpus.jsonl --url ws://127.0.0.1:7777
-                                        another relay, the same client
-  esker bench queue
-  esker bench wake --store postgres://user@host/scratch")]
-pub(crate) struct Bench {
-    #[command(subcommand)]
-    command: Command,
-}
-
-#[derive(Debug, Subcommand)]
-enum Command {
-    /// Write a corpus of signed events as JSON lines
-    Corpus(corpus::CorpusArgs),
-    /// Publish events: OKs per second and latency
-    Ingest(ingest::IngestArgs),
-    /// Send typical queries: latency of one client, queries per second of many
-    Query(query::QueryArgs),
-    /// Publish events that match one of many subscriptions: latency to the subscriber
-    Fanout(fanout::FanoutArgs),
-    /// Publish events to all subscribers: deliveries per second
-    Broadcast(broadcast::BroadcastArgs),
-    /// Attack the relay: latency of a well-behaved client, and memory of the relay
-    Hostile(hostile::HostileArgs),
-    /// Run two relays under mixed load, and kill one again and again
-    Soak(soak::SoakArgs),
-    /// Enqueue, claim and acknowledge jobs: rates, and latency in a long queue
-    Queue(queue::QueueArgs),
-    /// Publish, read and follow events of a stream: rates and latency
-    Stream(stream::StreamArgs),
-    /// Wake another process: latency, and the cost of idle listeners
-    Wake(wake::WakeArgs),
-}
+use crate::{
+    context::Context,
+    exit::{Exit, Usage},
+    location, open_files,
+    store::{self, Access, Purpose},
+};
 
 /// Runs the command.
 pub(crate) async fn run(context: Context, args: Bench) -> anyhow::Result<Exit> {
     open_files::raise();
-    let mut interrupt = context.interrupt.clone();
-    let work = async {
-        match args.command {
-            Command::Corpus(args) => corpus::run(&context, &args),
-            Command::Ingest(args) => ingest::run(&context, args).await,
-            Command::Query(args) => query::run(&context, args).await,
-            Command::Fanout(args) => fanout::run(&context, args).await,
-            Command::Broadcast(args) => broadcast::run(&context, args).await,
-            Command::Hostile(args) => hostile::run(&context, args).await,
-            Command::Soak(args) => soak::run(&context, args).await,
-            Command::Queue(args) => queue::run(&context, args).await,
-            Command::Stream(args) => stream::run(&context, args).await,
-            Command::Wake(args) => wake::run(&context, args).await,
-        }
-    };
-    tokio::select! {
-        exit = work => exit,
-        _ = interrupt.wait() => Ok(Exit::Interrupted),
+    context.unless_interrupted(args.run(&context)).await?;
+    Ok(if context.is_interrupted() {
+        Exit::Interrupted
+    } else {
+        Exit::Done
+    })
+}
+
+impl Program for Context {
+    fn json(&self) -> bool {
+        self.json
+    }
+
+    fn is_interrupted(&self) -> bool {
+        self.interrupt.is_set()
+    }
+
+    fn chosen_store(&self) -> Option<&str> {
+        self.config.is_chosen("store").then(|| self.config.text("store"))
+    }
+
+    fn config_file(&self) -> Option<&Path> {
+        self.config.file()
+    }
+
+    fn set_by_flags(&self) -> Vec<String> {
+        self.config.set_by_flags().collect()
+    }
+
+    fn open_coordination<'a>(&'a self, store: &'a str) -> LocalBoxFuture<'a, anyhow::Result<Store>> {
+        Box::pin(async move {
+            let location = location::parse(store).map_err(Usage)?;
+            let store =
+                store::open_at(&self.config, &location, Purpose::Coordination, Access::Create).await?;
+            Ok(store.coordination()?.clone())
+        })
+    }
+
+    fn open_events<'a>(&'a self, file: &'a Path) -> LocalBoxFuture<'a, anyhow::Result<Arc<dyn EventStore>>> {
+        Box::pin(async move {
+            let location = location::file(file.to_owned());
+            let store = store::open_at(&self.config, &location, Purpose::Events, Access::Create).await?;
+            Ok(Arc::clone(store.events()))
+        })
     }
 }

@@ -218,7 +218,7 @@ impl Follower<'_> {
     /// Prints an event, or runs the command for it until that succeeds.
     async fn handle(&self, event: &Event) -> anyhow::Result<Handled> {
         let Some(command) = &self.args.exec else {
-            return match output::event(event) {
+            return match output::event(event.json()) {
                 Err(error) if error.kind() == ErrorKind::BrokenPipe => Ok(Handled::Stopped),
                 written => written.map(|()| Handled::Done).context("cannot write an event"),
             };

@@ -1,6 +1,7 @@
 //! `esker import`: stores the events of JSON lines, checked and in batches. Memory stays constant.
 
 mod check;
+mod line;
 mod read;
 mod report;
 

@@ -14,8 +14,11 @@ use anyhow::Context as _;
 use indicatif::ProgressBar;
 use tokio::sync::{mpsc, oneshot};
 
-use super::check::{self, Block, Checked, Checkers, LINE_BYTES};
-use crate::lines::{self, Line};
+use super::{
+    check::{self, Block, Checked, Checkers, LINE_BYTES},
+    line::{Line, read_line},
+};
+use crate::lines;
 
 /// An item from the reading thread, in the order of the input.
 pub(super) enum Item {
@@ -101,7 +104,7 @@ impl Reader {
         let mut number = 0;
         loop {
             let start = block.text.len();
-            let line = lines::read_line(&mut input, LINE_BYTES, &mut block.text);
+            let line = read_line(&mut input, LINE_BYTES, &mut block.text);
             let line = match line {
                 Ok(line) => line,
                 Err(error) => {

@@ -11,19 +11,20 @@ use std::{
 use anyhow::{Context as _, ensure};
 use esker_events_api::Clock;
 use esker_nostr::Keys;
+use esker_terminal::{progress, table};
 use serde_json::json;
 use tokio::{sync::Notify, task::JoinSet};
 
-use super::{
+use crate::{
+    Program,
     client::{Reply, Socket},
     measure,
     relay::{Relay, Target},
 };
-use crate::{context::Context, exit::Exit, progress, table};
 
 /// Arguments of `bench broadcast`.
 #[derive(Debug, clap::Args)]
-pub(super) struct BroadcastArgs {
+pub(crate) struct BroadcastArgs {
     #[command(flatten)]
     target: Target,
     /// Number of connections, each with one subscription
@@ -51,7 +52,7 @@ struct Deliveries {
 const TIMEOUT: Duration = Duration::from_mins(5);
 
 /// Runs the command.
-pub(super) async fn run(context: &Context, args: BroadcastArgs) -> anyhow::Result<Exit> {
+pub(crate) async fn run(program: &dyn Program, args: BroadcastArgs) -> anyhow::Result<()> {
     ensure!(
         args.connections > 0 && args.messages > 0,
         "`--connections` and `--messages` must be greater than 0"
@@ -60,9 +61,9 @@ pub(super) async fn run(context: &Context, args: BroadcastArgs) -> anyhow::Resul
         "limits.connections={}",
         args.connections.max(20_000) + 10
     )];
-    let relay = Relay::start(context, &args.target, &settings, None).await?;
+    let relay = Relay::start(program, &args.target, &settings, None).await?;
     let author = Keys::from_seed(u64::MAX);
-    let bar = progress::count(Some(args.connections as u64), context.json);
+    let bar = progress::count(Some(args.connections as u64), program.json());
     bar.set_message("subscribing");
     let deliveries = Arc::new(Deliveries {
         count: AtomicU64::new(0),
@@ -131,8 +132,7 @@ pub(super) async fn run(context: &Context, args: BroadcastArgs) -> anyhow::Resul
             &figures["relay_cpu_us_per_delivery"].to_string(),
         ]);
     }
-    measure::report(context, args.target.out.as_deref(), &figures, &rows)?;
-    Ok(Exit::Done)
+    measure::report(program, args.target.out.as_deref(), &figures, &rows)
 }
 
 /// Counts the events that a connection receives, until the measurement ends.

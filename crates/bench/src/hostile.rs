@@ -1,6 +1,6 @@
 //! `esker bench hostile`: the latency of a well-behaved client while others attack the relay from the same address.
 
-pub(super) mod attack;
+pub(crate) mod attack;
 mod visitor;
 
 use std::{
@@ -12,21 +12,22 @@ use anyhow::{Context as _, ensure};
 use bytes::Bytes;
 use esker_events_api::Clock;
 use esker_nostr::Keys;
+use esker_terminal::{progress, table};
 use serde_json::{Value, json};
 use tokio::{
     sync::{mpsc, oneshot},
     task::JoinSet,
 };
 
-pub(super) use self::attack::{Attack, Prepared, note};
+pub(crate) use self::attack::{Attack, Prepared, note};
 use self::visitor::Experience;
-use super::{
+use crate::{
+    Program,
     client::{self, Socket},
     ingest::{self, Lines},
     measure::{self, Latencies},
     relay::{Relay, Target},
 };
-use crate::{context::Context, exit::Exit, progress, table};
 
 /// Arguments of `bench hostile`.
 #[derive(Debug, clap::Args)]
@@ -42,7 +43,7 @@ Examples:
   esker bench hostile
   esker bench hostile --attack unread --connections 1500 --seconds 15
   esker bench hostile --url ws://127.0.0.1:7777")]
-pub(super) struct HostileArgs {
+pub(crate) struct HostileArgs {
     #[command(flatten)]
     target: Target,
     /// The attacks to run [default: all]
@@ -66,7 +67,7 @@ const BEFORE_SIGNAL: Duration = Duration::from_millis(500);
 const SAMPLE: Duration = Duration::from_millis(50);
 
 /// Runs the command.
-pub(super) async fn run(context: &Context, args: HostileArgs) -> anyhow::Result<Exit> {
+pub(crate) async fn run(program: &dyn Program, args: HostileArgs) -> anyhow::Result<()> {
     ensure!(
         args.connections > 0 && args.seconds > 0.0 && args.events > 0,
         "`--connections`, `--seconds` and `--events` must be greater than 0"
@@ -77,9 +78,9 @@ pub(super) async fn run(context: &Context, args: HostileArgs) -> anyhow::Result<
     } else {
         args.attack
     };
-    let relay = Relay::start(context, &args.target, &[], None).await?;
+    let relay = Relay::start(program, &args.target, &[], None).await?;
     let author = Keys::from_seed(fastrand::u64(..));
-    let bar = progress::count(Some(attacks.len() as u64 + 1), context.json);
+    let bar = progress::count(Some(attacks.len() as u64 + 1), program.json());
     bar.set_message("publishing events");
     publish(&relay.url, &author, args.events).await?;
     let has_health_page = client::get(&relay.url, "/healthz").await? == 200;
@@ -126,8 +127,7 @@ pub(super) async fn run(context: &Context, args: HostileArgs) -> anyhow::Result<
         "attacks": figures,
         "sigterm_ms": stop,
     });
-    measure::report(context, args.target.out.as_deref(), &figures, &rows)?;
-    Ok(Exit::Done)
+    measure::report(program, args.target.out.as_deref(), &figures, &rows)
 }
 
 /// Ends a relay that this program started, during an attack. Returns the milliseconds from the signal until it accepts no

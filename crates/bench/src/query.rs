@@ -9,24 +9,25 @@ use std::{
 };
 
 use anyhow::{Context as _, bail, ensure};
+use esker_terminal::{progress, table};
 use serde_json::json;
 use tokio::task::JoinSet;
 
-use super::{
+use crate::{
+    Program,
     client::{Reply, Socket},
     corpus::{self, Source},
     measure::{self, Latencies},
     relay::{Relay, Target},
     shapes::{self, Shape},
 };
-use crate::{context::Context, exit::Exit, progress, table};
 
 /// Arguments of `bench query`.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 The queries are made from the corpus. The relay of --url and the store of --store must have its events already: use \
 `bench ingest` or `import` first. Without both, the corpus is imported into a new store.")]
-pub(super) struct QueryArgs {
+pub(crate) struct QueryArgs {
     #[command(flatten)]
     target: Target,
     #[command(flatten)]
@@ -55,12 +56,12 @@ struct Tally {
 }
 
 /// Runs the command.
-pub(super) async fn run(context: &Context, args: QueryArgs) -> anyhow::Result<Exit> {
+pub(crate) async fn run(program: &dyn Program, args: QueryArgs) -> anyhow::Result<()> {
     ensure!(
         args.connections > 0 && args.seconds > 0.0,
         "`--connections` and `--seconds` must be greater than 0"
     );
-    let (corpus, _folder) = corpus::provide(context, &args.source)?;
+    let (corpus, _folder) = corpus::provide(program, &args.source)?;
     let mut shapes = shapes::of(&corpus, args.search)?;
     if args.target.url.is_none() {
         // Many other relays do not support it.
@@ -75,9 +76,9 @@ pub(super) async fn run(context: &Context, args: QueryArgs) -> anyhow::Result<Ex
             names.join("; ")
         );
     }
-    let relay = Relay::start(context, &args.target, &[], Some(&corpus)).await?;
+    let relay = Relay::start(program, &args.target, &[], Some(&corpus)).await?;
     let time = Duration::try_from_secs_f64(args.seconds).context("`--seconds` is too large")?;
-    let bar = progress::count(Some(shapes.len() as u64), context.json);
+    let bar = progress::count(Some(shapes.len() as u64), program.json());
     let mut figures = Vec::new();
     let mut rows = table::new([
         "",
@@ -122,8 +123,7 @@ pub(super) async fn run(context: &Context, args: QueryArgs) -> anyhow::Result<Ex
         "bench": "query", "url": args.target.url, "connections": args.connections, "shapes": figures,
         "relay_memory": usage,
     });
-    measure::report(context, args.target.out.as_deref(), &figures, &rows)?;
-    Ok(Exit::Done)
+    measure::report(program, args.target.out.as_deref(), &figures, &rows)
 }
 
 /// Sends every filter of the shape once.

@@ -8,7 +8,7 @@ use esker_nostr::{Event, Keys};
 use tokio::time::{sleep, timeout};
 
 use super::attack::note;
-use crate::commands::bench::{
+use crate::{
     client::{self, Reply, Socket},
     measure::Latencies,
 };

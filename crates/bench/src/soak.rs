@@ -12,16 +12,17 @@ use std::{
 use anyhow::{Context as _, bail};
 use esker_events_api::Clock;
 use esker_nostr::Keys;
+use esker_terminal::{progress, table};
 use serde_json::{Value, json};
 use tokio::{sync::watch, task::JoinSet, time::sleep};
 
-use super::{
+use crate::{
+    Program,
     client::{Reply, Socket, event_key},
     hostile::{Attack, Prepared, attack, note},
     measure,
     relay::{Relay, Target},
 };
-use crate::{context::Context, exit::Exit, progress, table};
 
 /// Arguments of `bench soak`.
 #[derive(Debug, clap::Args)]
@@ -34,7 +35,7 @@ It fails if an event is lost or comes twice, or if the memory or the files of th
 Examples:
   esker bench soak --minutes 60
   esker bench soak --store postgres://app@db/scratch")]
-pub(super) struct SoakArgs {
+pub(crate) struct SoakArgs {
     #[command(flatten)]
     target: Target,
     /// Duration of the load
@@ -118,13 +119,13 @@ impl Book {
 }
 
 /// Runs the command.
-pub(super) async fn run(context: &Context, args: SoakArgs) -> anyhow::Result<Exit> {
+pub(crate) async fn run(program: &dyn Program, args: SoakArgs) -> anyhow::Result<()> {
     if args.target.url.is_some() {
         bail!("this measurement starts its own relays, because it kills one of them");
     }
     let time = Duration::try_from_secs_f64(args.minutes * 60.0).context("`--minutes` is too large")?;
-    let stays = Relay::start(context, &args.target, &[SMALL_CACHES.to_owned()], None).await?;
-    let dies = stays.beside(context).await?;
+    let stays = Relay::start(program, &args.target, &[SMALL_CACHES.to_owned()], None).await?;
+    let dies = stays.beside(program).await?;
     let urls = [
         watch::Sender::new(stays.url.clone()),
         watch::Sender::new(dies.url.clone()),
@@ -159,7 +160,7 @@ pub(super) async fn run(context: &Context, args: SoakArgs) -> anyhow::Result<Exi
             clients.spawn(attack::each_second(stays.url.clone(), Arc::new(prepared)));
         }
     }
-    let bar = progress::count(Some(time.as_secs()), context.json);
+    let bar = progress::count(Some(time.as_secs()), program.json());
     let (began, mut dies, mut killed) = (Instant::now(), dies, 0);
     let mut samples = Vec::new();
     while began.elapsed() < time {
@@ -169,7 +170,7 @@ pub(super) async fn run(context: &Context, args: SoakArgs) -> anyhow::Result<Exi
         if began.elapsed().as_secs() / args.deaths.max(1) > killed {
             killed += 1;
             dies.kill().await?;
-            dies = stays.beside(context).await?;
+            dies = stays.beside(program).await?;
             urls[1].send_replace(dies.url.clone());
         }
     }
@@ -184,16 +185,16 @@ pub(super) async fn run(context: &Context, args: SoakArgs) -> anyhow::Result<Exi
     clients.abort_all();
     dies.stop().await?;
     stays.stop().await?;
-    report(context, &args, &book, killed, &samples)
+    report(program, &args, &book, killed, &samples)
 }
 
 fn report(
-    context: &Context,
+    program: &dyn Program,
     args: &SoakArgs,
     book: &Book,
     killed: u64,
     samples: &[(u64, usize)],
-) -> anyhow::Result<Exit> {
+) -> anyhow::Result<()> {
     let third = samples.len() / 3;
     let peak = |part: &[(u64, usize)]| {
         let memory = part.iter().map(|(memory, _)| *memory).max().unwrap_or_default();
@@ -235,7 +236,7 @@ fn report(
     ] {
         rows.add_row([name, &figure]);
     }
-    measure::report(context, args.target.out.as_deref(), &figures, &rows)?;
+    measure::report(program, args.target.out.as_deref(), &figures, &rows)?;
     if missing + doubled > 0 || accepted == 0 {
         bail!("events were lost or came twice");
     }
@@ -245,7 +246,7 @@ fn report(
     if grows {
         bail!("the relay's memory or its open files have grown");
     }
-    Ok(Exit::Done)
+    Ok(())
 }
 
 /// Publishes events one after the other. One without an answer is sent again.

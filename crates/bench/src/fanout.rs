@@ -5,22 +5,23 @@ use std::time::Instant;
 use anyhow::{Context as _, ensure};
 use esker_events_api::Clock;
 use esker_nostr::{EventFields as _, Keys};
+use esker_terminal::{progress, table};
 use serde_json::json;
 use tokio::{sync::mpsc, task::JoinSet};
 
-use super::{
+use crate::{
+    Program,
     client::{self, Reply, Socket},
     measure::{self, Latencies},
     random::Random,
     relay::{Relay, Target, Usage},
 };
-use crate::{context::Context, exit::Exit, progress, table};
 
 /// Arguments of `bench fanout`.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Without --url, it also shows the relay's memory per connection and per subscription.")]
-pub(super) struct FanoutArgs {
+pub(crate) struct FanoutArgs {
     #[command(flatten)]
     target: Target,
     /// Number of subscriptions, each to one author
@@ -38,7 +39,7 @@ pub(super) struct FanoutArgs {
 type Delivery = (u64, Instant);
 
 /// Runs the command.
-pub(super) async fn run(context: &Context, args: FanoutArgs) -> anyhow::Result<Exit> {
+pub(crate) async fn run(program: &dyn Program, args: FanoutArgs) -> anyhow::Result<()> {
     ensure!(
         args.connections > 0 && args.subscriptions > 0,
         "`--connections` and `--subscriptions` must be greater than 0"
@@ -49,9 +50,9 @@ pub(super) async fn run(context: &Context, args: FanoutArgs) -> anyhow::Result<E
         format!("limits.subscription_bytes={}", (each * 4096).max(4 << 20)),
         format!("limits.connections={}", args.connections.max(20_000) + 10),
     ];
-    let relay = Relay::start(context, &args.target, &settings, None).await?;
+    let relay = Relay::start(program, &args.target, &settings, None).await?;
     let at_start = relay.usage();
-    let bar = progress::count(Some(args.subscriptions as u64), context.json);
+    let bar = progress::count(Some(args.subscriptions as u64), program.json());
     bar.set_message("subscribing");
     let mut sockets = Vec::new();
     for _ in 0..args.connections {
@@ -120,8 +121,7 @@ pub(super) async fn run(context: &Context, args: FanoutArgs) -> anyhow::Result<E
             rows.add_row([name.to_owned(), figures[figure].to_string()]);
         }
     }
-    measure::report(context, args.target.out.as_deref(), &figures, &rows)?;
-    Ok(Exit::Done)
+    measure::report(program, args.target.out.as_deref(), &figures, &rows)
 }
 
 /// Publishes events of random authors one after the other, and times each until its subscriber receives it.

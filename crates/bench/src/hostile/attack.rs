@@ -9,11 +9,11 @@ use tokio::{
     net::TcpStream,
 };
 
-use crate::commands::bench::client::{COMPRESSED_FRAME, MESSAGE_FRAME, Socket, write_frame};
+use crate::client::{COMPRESSED_FRAME, MESSAGE_FRAME, Socket, write_frame};
 
 /// One kind of attack.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
-pub(in crate::commands::bench) enum Attack {
+pub(crate) enum Attack {
     /// REQs of everything, without pause
     Req,
     /// Subscriptions that are opened, replaced and closed without pause
@@ -135,18 +135,14 @@ impl Attack {
 }
 
 /// An attack with its bytes.
-pub(in crate::commands::bench) struct Prepared {
+pub(crate) struct Prepared {
     attack: Attack,
     bytes: Vec<u8>,
 }
 
 impl Prepared {
     /// Prepares an attack. `None` if the relay does not support the compression that it needs.
-    pub(in crate::commands::bench) async fn new(
-        attack: Attack,
-        author: &Keys,
-        url: &str,
-    ) -> anyhow::Result<Option<Self>> {
+    pub(crate) async fn new(attack: Attack, author: &Keys, url: &str) -> anyhow::Result<Option<Self>> {
         if attack == Attack::Deflate && Socket::connect_compressed(url).await?.is_none() {
             return Ok(None);
         }
@@ -188,7 +184,7 @@ impl Prepared {
 }
 
 /// Attacks on one connection at a time, without end.
-pub(in crate::commands::bench) async fn run(url: String, prepared: std::sync::Arc<Prepared>) {
+pub(crate) async fn run(url: String, prepared: std::sync::Arc<Prepared>) {
     loop {
         match prepared.connect(&url).await {
             Ok(Some(stream)) => prepared.attack(stream).await,
@@ -199,7 +195,7 @@ pub(in crate::commands::bench) async fn run(url: String, prepared: std::sync::Ar
 }
 
 /// Sends the bytes of an attack once a second, each time on a new connection, without end.
-pub(in crate::commands::bench) async fn each_second(url: String, prepared: std::sync::Arc<Prepared>) {
+pub(crate) async fn each_second(url: String, prepared: std::sync::Arc<Prepared>) {
     loop {
         let mut connection = prepared.connect(&url).await;
         if let Ok(Some(stream)) = &mut connection {
@@ -211,7 +207,7 @@ pub(in crate::commands::bench) async fn each_second(url: String, prepared: std::
 }
 
 /// A note that differs from others of its author by its number.
-pub(in crate::commands::bench) fn note(author: &Keys, created_at: i64, number: usize) -> Event {
+pub(crate) fn note(author: &Keys, created_at: i64, number: usize) -> Event {
     let tags = [vec!["t".to_owned(), format!("topic{}", number % 100)]];
     author.sign(
         1,

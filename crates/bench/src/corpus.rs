@@ -2,27 +2,26 @@
 
 use std::{
     fmt::Write as _,
+    io::{self, Write as _},
     path::{Path, PathBuf},
     thread,
 };
 
 use anyhow::Context as _;
 use esker_nostr::{Event, EventFields as _, EventId, Keys, PublicKey, kind};
-
-use super::random::Random;
-use crate::{
-    context::Context,
-    exit::Exit,
+use esker_terminal::{
     lines::{self, Output},
     progress, table,
 };
 
+use crate::{Program, random::Random};
+
 /// The events that a measurement uses.
 #[derive(Debug, clap::Args)]
-pub(super) struct Source {
+pub(crate) struct Source {
     /// JSON lines of events [default: a generated corpus]
     #[arg(long, value_name = "FILE")]
-    pub(super) corpus: Option<PathBuf>,
+    pub(crate) corpus: Option<PathBuf>,
     /// Number of events in the generated corpus
     #[arg(long, value_name = "N", default_value_t = 100_000)]
     events: u64,
@@ -33,7 +32,7 @@ pub(super) struct Source {
 
 /// Arguments of `bench corpus`.
 #[derive(Debug, clap::Args)]
-pub(super) struct CorpusArgs {
+pub(crate) struct CorpusArgs {
     /// The file to write, compressed if it ends with .gz or .zst; `-` is standard output
     #[arg(value_name = "FILE", default_value = "-")]
     file: PathBuf,
@@ -46,23 +45,22 @@ pub(super) struct CorpusArgs {
 }
 
 /// Runs the command.
-pub(super) fn run(context: &Context, args: &CorpusArgs) -> anyhow::Result<Exit> {
-    if !write(context, &args.file, args.events, args.seed)? {
-        return Ok(Exit::Interrupted);
-    }
-    if !lines::is_pipe(&args.file) {
-        eprintln!(
+pub(crate) fn run(program: &dyn Program, args: &CorpusArgs) -> anyhow::Result<()> {
+    if write(program, &args.file, args.events, args.seed)? && !lines::is_pipe(&args.file) {
+        // The corpus is complete even if nobody reads standard error.
+        let _ = writeln!(
+            io::stderr(),
             "wrote {} events to {}",
             table::number(args.events),
             args.file.display()
         );
     }
-    Ok(Exit::Done)
+    Ok(())
 }
 
 /// The user's corpus, or a generated one in a temporary folder. Dropping the returned folder deletes it.
-pub(super) fn provide(
-    context: &Context,
+pub(crate) fn provide(
+    program: &dyn Program,
     source: &Source,
 ) -> anyhow::Result<(PathBuf, Option<tempfile::TempDir>)> {
     if let Some(file) = &source.corpus {
@@ -70,19 +68,19 @@ pub(super) fn provide(
     }
     let folder = tempfile::tempdir().context("cannot make a temporary folder")?;
     let file = folder.path().join("corpus.jsonl");
-    write(context, &file, source.events, source.seed)?;
+    write(program, &file, source.events, source.seed)?;
     Ok((file, Some(folder)))
 }
 
 /// Writes a corpus. Returns `false` if it was interrupted.
-fn write(context: &Context, file: &Path, events: u64, seed: u64) -> anyhow::Result<bool> {
+fn write(program: &dyn Program, file: &Path, events: u64, seed: u64) -> anyhow::Result<bool> {
     let failed = || format!("cannot write {}", file.display());
-    let bar = progress::count(Some(events), context.json);
+    let bar = progress::count(Some(events), program.json());
     bar.set_message("generating the corpus");
     let mut output = Output::create(file, false).with_context(failed)?;
     let mut world = World::new(seed, events);
     let mut next = 0;
-    while next < events && !context.interrupt.is_set() {
+    while next < events && !program.is_interrupted() {
         let end = (next + CHUNK).min(events);
         let chunk = world.generate(next, end);
         for event in &chunk {

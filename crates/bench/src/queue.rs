@@ -3,20 +3,21 @@
 use std::time::{Duration, Instant};
 
 use anyhow::ensure;
-use esker_coord::{NewJob, Queue, QueueOptions, Start};
+use esker_coord_api::{NewJob, Queue, QueueOptions, Start};
+use esker_terminal::table;
 
-use super::{
+use crate::{
+    Program,
     coord::{self, Effort, Figures, Measured, Work},
     measure::Latencies,
 };
-use crate::{context::Context, exit::Exit, table};
 
 /// Arguments of `bench queue`.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Rates of claims count jobs that were claimed and acknowledged. Latencies are those of single claims, without the \
 acknowledgement. A claim waits for the disk unless the store has `--set sqlite.durability=normal`.")]
-pub(super) struct QueueArgs {
+pub(crate) struct QueueArgs {
     #[command(flatten)]
     effort: Effort,
     /// Concurrent workers
@@ -50,11 +51,11 @@ enum Others {
 }
 
 /// Runs the command.
-pub(super) async fn run(context: &Context, args: QueueArgs) -> anyhow::Result<Exit> {
+pub(crate) async fn run(program: &dyn Program, args: QueueArgs) -> anyhow::Result<()> {
     ensure!(args.workers > 0, "`--workers` must be greater than 0");
     let time = args.effort.time()?;
-    let measured = Measured::open(context).await?;
-    let mut figures = Figures::new(context, "jobs");
+    let measured = Measured::open(program).await?;
+    let mut figures = Figures::new(program, "jobs");
     let new_queue = || queue(&measured);
     let enqueue = |queue: Queue, count| async move {
         if count == 1 {
@@ -97,9 +98,9 @@ pub(super) async fn run(context: &Context, args: QueueArgs) -> anyhow::Result<Ex
             figures.latency(&name, time_claims(&queue, others, time).await?);
         }
     }
-    figures.report(context, &args.effort, "queue", &measured)?;
+    figures.report(program, &args.effort, "queue", &measured)?;
     measured.store.close().await;
-    Ok(Exit::Done)
+    Ok(())
 }
 
 async fn claim(queue: &Queue, workers: usize, n: i64, time: Duration) -> anyhow::Result<Work> {

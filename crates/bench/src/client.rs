@@ -10,7 +10,7 @@ use tokio::{
 };
 
 /// One connection.
-pub(super) struct Socket {
+pub(crate) struct Socket {
     stream: TcpStream,
     outgoing: Vec<u8>,
     incoming: Vec<u8>,
@@ -21,9 +21,9 @@ pub(super) struct Socket {
 }
 
 /// The first byte of a message in one frame.
-pub(super) const MESSAGE_FRAME: u8 = FIN | TEXT;
+pub(crate) const MESSAGE_FRAME: u8 = FIN | TEXT;
 /// The first byte of a compressed message in one frame (RFC 7692).
-pub(super) const COMPRESSED_FRAME: u8 = FIN | 0x40 | TEXT;
+pub(crate) const COMPRESSED_FRAME: u8 = FIN | 0x40 | TEXT;
 const FIN: u8 = 0x80;
 const TEXT: u8 = 0x1;
 const CLOSE: u8 = 0x8;
@@ -34,16 +34,16 @@ const READ: usize = 1 << 16;
 /// The largest accepted message, in bytes.
 const MESSAGE: usize = 64 << 20;
 /// The time limit for an answer of a relay.
-pub(super) const ANSWER_TIMEOUT: Duration = Duration::from_mins(1);
+pub(crate) const ANSWER_TIMEOUT: Duration = Duration::from_mins(1);
 
 impl Socket {
     /// Connects to a `ws://host:port/path` URL.
-    pub(super) async fn connect(url: &str) -> anyhow::Result<Self> {
+    pub(crate) async fn connect(url: &str) -> anyhow::Result<Self> {
         Ok(Self::handshake(url, "").await?.0)
     }
 
     /// Connects and offers permessage-deflate. `None` if the relay declines it.
-    pub(super) async fn connect_compressed(url: &str) -> anyhow::Result<Option<Self>> {
+    pub(crate) async fn connect_compressed(url: &str) -> anyhow::Result<Option<Self>> {
         let offer = "Sec-WebSocket-Extensions: permessage-deflate; client_no_context_takeover\r\n";
         let (socket, response) = Self::handshake(url, offer).await?;
         Ok(response.contains("permessage-deflate").then_some(socket))
@@ -85,30 +85,30 @@ impl Socket {
     }
 
     /// The stream, for bytes that a well-behaved client would not send.
-    pub(super) fn into_stream(self) -> TcpStream {
+    pub(crate) fn into_stream(self) -> TcpStream {
         self.stream
     }
 
     /// Queues a text message for the next [`Socket::flush`].
-    pub(super) fn queue(&mut self, parts: &[&[u8]]) {
+    pub(crate) fn queue(&mut self, parts: &[&[u8]]) {
         write_frame(&mut self.outgoing, MESSAGE_FRAME, parts);
     }
 
     /// Sends all queued messages.
-    pub(super) async fn flush(&mut self) -> anyhow::Result<()> {
+    pub(crate) async fn flush(&mut self) -> anyhow::Result<()> {
         self.stream.write_all(&self.outgoing).await?;
         self.outgoing.clear();
         Ok(())
     }
 
     /// Sends one text message.
-    pub(super) async fn send(&mut self, parts: &[&[u8]]) -> anyhow::Result<()> {
+    pub(crate) async fn send(&mut self, parts: &[&[u8]]) -> anyhow::Result<()> {
         self.queue(parts);
         self.flush().await
     }
 
     /// The next text message. Dropping the future loses nothing.
-    pub(super) async fn next(&mut self) -> anyhow::Result<&[u8]> {
+    pub(crate) async fn next(&mut self) -> anyhow::Result<&[u8]> {
         loop {
             if let Some(found) = self.take()? {
                 return Ok(match found {
@@ -128,14 +128,14 @@ impl Socket {
     }
 
     /// The next text message, or an error that names the expected one after [`ANSWER_TIMEOUT`].
-    pub(super) async fn answer(&mut self, expected: &str) -> anyhow::Result<&[u8]> {
+    pub(crate) async fn answer(&mut self, expected: &str) -> anyhow::Result<&[u8]> {
         tokio::time::timeout(ANSWER_TIMEOUT, self.next())
             .await
             .with_context(|| format!("the relay did not send an {expected} in time"))?
     }
 
     /// Reads up to the end of a subscription's stored events.
-    pub(super) async fn eose(&mut self) -> anyhow::Result<()> {
+    pub(crate) async fn eose(&mut self) -> anyhow::Result<()> {
         loop {
             let message = self.answer("EOSE").await?;
             match Reply::of(message) {
@@ -152,7 +152,7 @@ impl Socket {
     }
 
     /// A text message that has already arrived.
-    pub(super) fn ready(&mut self) -> anyhow::Result<Option<&[u8]>> {
+    pub(crate) fn ready(&mut self) -> anyhow::Result<Option<&[u8]>> {
         Ok(match self.take()? {
             Some(Found::Whole(from, to)) => Some(&self.incoming[from..to]),
             Some(Found::Parts) => Some(&self.partial),
@@ -220,7 +220,7 @@ impl Socket {
 }
 
 /// Appends a frame with this first byte.
-pub(super) fn write_frame(out: &mut Vec<u8>, first: u8, parts: &[&[u8]]) {
+pub(crate) fn write_frame(out: &mut Vec<u8>, first: u8, parts: &[&[u8]]) {
     let length: usize = parts.iter().map(|part| part.len()).sum();
     out.push(first);
     match (u8::try_from(length), u16::try_from(length)) {
@@ -241,7 +241,7 @@ pub(super) fn write_frame(out: &mut Vec<u8>, first: u8, parts: &[&[u8]]) {
 }
 
 /// Sends a GET request for a path beside the relay's URL, and returns the status of the response.
-pub(super) async fn get(url: &str, path: &str) -> anyhow::Result<u16> {
+pub(crate) async fn get(url: &str, path: &str) -> anyhow::Result<u16> {
     let host = Address::of(url)?.host;
     let request = format!("GET {path} HTTP/1.1\r\nHost: {host}\r\nConnection: close\r\n\r\n");
     let mut response = Vec::new();
@@ -295,7 +295,7 @@ enum Found {
 
 /// The type of a relay's message.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Reply<'a> {
+pub(crate) enum Reply<'a> {
     /// `["EVENT",…`
     Event,
     /// `["EOSE",…`
@@ -313,7 +313,7 @@ pub(super) enum Reply<'a> {
 
 impl<'a> Reply<'a> {
     /// Reads only the first bytes.
-    pub(super) fn of(message: &'a [u8]) -> Self {
+    pub(crate) fn of(message: &'a [u8]) -> Self {
         let text = message.trim_ascii_start();
         if text.starts_with(b"[\"EVENT\"") {
             Self::Event
@@ -335,7 +335,7 @@ impl<'a> Reply<'a> {
 }
 
 /// The text after the first occurrence of `mark`.
-pub(super) fn after<'a>(text: &'a [u8], mark: &[u8]) -> Option<&'a [u8]> {
+pub(crate) fn after<'a>(text: &'a [u8], mark: &[u8]) -> Option<&'a [u8]> {
     text.windows(mark.len())
         .position(|window| window == mark)
         .map(|at| &text[at + mark.len()..])
@@ -343,12 +343,12 @@ pub(super) fn after<'a>(text: &'a [u8], mark: &[u8]) -> Option<&'a [u8]> {
 
 /// The first 16 digits of the id in an event's JSON, which tell the events of a measurement apart. The search finds only
 /// the field: inside a string, its quotes would be escaped.
-pub(super) fn event_key(json: &[u8]) -> Option<u64> {
+pub(crate) fn event_key(json: &[u8]) -> Option<u64> {
     key(after(json, b"\"id\":")?.trim_ascii_start().get(1..)?)
 }
 
 /// The first 16 digits of an id.
-pub(super) fn key(id: &[u8]) -> Option<u64> {
+pub(crate) fn key(id: &[u8]) -> Option<u64> {
     u64::from_str_radix(std::str::from_utf8(id.get(..16)?).ok()?, 16).ok()
 }
 

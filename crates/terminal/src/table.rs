@@ -3,7 +3,7 @@
 use comfy_table::{CellAlignment, Table};
 
 /// A plain table. The first column is aligned to the left, the others to the right, as they have numbers.
-pub(crate) fn new<S: ToString>(header: impl IntoIterator<Item = S>) -> Table {
+pub fn new<S: ToString>(header: impl IntoIterator<Item = S>) -> Table {
     let mut table = Table::new();
     table.load_style(comfy_table::presets::NOTHING);
     table.set_header(header.into_iter().map(|name| name.to_string()));
@@ -16,7 +16,7 @@ pub(crate) fn new<S: ToString>(header: impl IntoIterator<Item = S>) -> Table {
 }
 
 /// Aligns columns of text to the left.
-pub(crate) fn left(table: &mut Table, columns: impl IntoIterator<Item = usize>) {
+pub fn left(table: &mut Table, columns: impl IntoIterator<Item = usize>) {
     for index in columns {
         if let Some(column) = table.column_mut(index) {
             column.set_cell_alignment(CellAlignment::Left);
@@ -25,7 +25,7 @@ pub(crate) fn left(table: &mut Table, columns: impl IntoIterator<Item = usize>) 
 }
 
 /// A whole number with commas between thousands.
-pub(crate) fn number(value: u64) -> String {
+pub fn number(value: u64) -> String {
     let digits = value.to_string();
     let mut text = String::with_capacity(digits.len() * 4 / 3);
     for (index, digit) in digits.chars().enumerate() {
@@ -39,7 +39,7 @@ pub(crate) fn number(value: u64) -> String {
 
 /// A size in bytes, in a fitting unit.
 #[expect(clippy::cast_precision_loss, reason = "three digits are shown")]
-pub(crate) fn bytes(value: u64) -> String {
+pub fn bytes(value: u64) -> String {
     const UNITS: [&str; 5] = ["B", "KiB", "MiB", "GiB", "TiB"];
     let mut scaled = value as f64;
     let mut unit = 0;
@@ -55,7 +55,7 @@ pub(crate) fn bytes(value: u64) -> String {
 }
 
 /// Unix seconds as a date and time in UTC. Times outside the years 1 to 9999 stay numbers.
-pub(crate) fn time(seconds: i64) -> String {
+pub fn time(seconds: i64) -> String {
     let days = seconds.div_euclid(86_400);
     if !(-719_162..=2_932_896).contains(&days) {
         return seconds.to_string();

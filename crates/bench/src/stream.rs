@@ -9,21 +9,22 @@ use std::{
 };
 
 use anyhow::{Context as _, ensure};
-use esker_coord::{Payload, Stream};
+use esker_coord_api::{Payload, Stream};
+use esker_terminal::table;
 use tokio::sync::mpsc;
 
-use super::{
+use crate::{
+    Program,
     coord::{self, Effort, Figures, Measured},
     measure::Latencies,
 };
-use crate::{context::Context, exit::Exit, table};
 
 /// Arguments of `bench stream`.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 The latency is the time from publishing an event until a subscriber in the same process receives it, one event after \
 the other.")]
-pub(super) struct StreamArgs {
+pub(crate) struct StreamArgs {
     #[command(flatten)]
     effort: Effort,
     /// Events in the stream that is read
@@ -37,11 +38,11 @@ pub(super) struct StreamArgs {
 const EVENT_TIMEOUT: Duration = Duration::from_mins(1);
 
 /// Runs the command.
-pub(super) async fn run(context: &Context, args: StreamArgs) -> anyhow::Result<Exit> {
+pub(crate) async fn run(program: &dyn Program, args: StreamArgs) -> anyhow::Result<()> {
     let time = args.effort.time()?;
     ensure!(args.events > 0, "`--events` must be greater than 0");
-    let measured = Measured::open(context).await?;
-    let mut figures = Figures::new(context, "events");
+    let measured = Measured::open(program).await?;
+    let mut figures = Figures::new(program, "events");
     let new_stream = || stream(&measured);
     let publish = |stream: Stream, count| async move {
         if count == 1 {
@@ -65,9 +66,9 @@ pub(super) async fn run(context: &Context, args: StreamArgs) -> anyhow::Result<E
     }
     read(&stream, &args.effort, time, &mut figures).await?;
     follow(&stream, args.events, args.messages, &mut figures).await?;
-    figures.report(context, &args.effort, "stream", &measured)?;
+    figures.report(program, &args.effort, "stream", &measured)?;
     measured.store.close().await;
-    Ok(Exit::Done)
+    Ok(())
 }
 
 /// Reads the stream from its first event to its last, again and again.

@@ -5,7 +5,7 @@ use std::time::Duration;
 use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
 
 /// A bar for bytes of input, or a spinner without a total.
-pub(crate) fn bytes(total: Option<u64>, json: bool) -> ProgressBar {
+pub fn bytes(total: Option<u64>, json: bool) -> ProgressBar {
     start(
         total,
         json,
@@ -15,7 +15,7 @@ pub(crate) fn bytes(total: Option<u64>, json: bool) -> ProgressBar {
 }
 
 /// A bar for a number of items, or a spinner without a total.
-pub(crate) fn count(total: Option<u64>, json: bool) -> ProgressBar {
+pub fn count(total: Option<u64>, json: bool) -> ProgressBar {
     start(
         total,
         json,

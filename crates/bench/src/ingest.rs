@@ -13,26 +13,21 @@ use std::{
 use anyhow::{Context as _, ensure};
 use bytes::Bytes;
 use esker_nostr::Event;
+use esker_terminal::{lines, progress, table};
 use serde_json::json;
 use tokio::{sync::mpsc, task::JoinSet};
 
-use super::{
+use crate::{
+    Program,
     client::{self, Reply, Socket},
     corpus::{self, Source},
     measure::{self, Latencies},
     relay::{Relay, Target},
 };
-use crate::{
-    context::Context,
-    exit::Exit,
-    lines, location, progress,
-    store::{self, Access, Purpose},
-    table,
-};
 
 /// Arguments of `bench ingest`.
 #[derive(Debug, clap::Args)]
-pub(super) struct IngestArgs {
+pub(crate) struct IngestArgs {
     #[command(flatten)]
     target: Target,
     #[command(flatten)]
@@ -50,31 +45,31 @@ pub(super) struct IngestArgs {
 
 /// The replies to one connection, or to all.
 #[derive(Default)]
-pub(super) struct Tally {
-    pub(super) accepted: u64,
+pub(crate) struct Tally {
+    pub(crate) accepted: u64,
     refused: BTreeMap<String, u64>,
     latencies: Latencies,
 }
 
 /// Blocks of lines of the corpus, which the connections share.
-pub(super) type Lines = Arc<tokio::sync::Mutex<mpsc::Receiver<Vec<Bytes>>>>;
+pub(crate) type Lines = Arc<tokio::sync::Mutex<mpsc::Receiver<Vec<Bytes>>>>;
 
 /// Runs the command.
-pub(super) async fn run(context: &Context, args: IngestArgs) -> anyhow::Result<Exit> {
+pub(crate) async fn run(program: &dyn Program, args: IngestArgs) -> anyhow::Result<()> {
     ensure!(
         args.connections > 0 && args.window > 0,
         "`--connections` and `--window` must be greater than 0"
     );
-    let (corpus, _folder) = corpus::provide(context, &args.source)?;
+    let (corpus, _folder) = corpus::provide(program, &args.source)?;
     let alone = verification_alone(&corpus)?;
-    let (lines, bar) = read(&corpus, context.json)?;
+    let (lines, bar) = read(&corpus, program.json())?;
 
     let (mut tally, time, cpu, resident) = if args.direct {
         let began = Instant::now();
-        let tally = direct(context, &args, lines).await?;
+        let tally = direct(program, &args, lines).await?;
         (tally, began.elapsed(), None, None)
     } else {
-        let relay = Relay::start(context, &args.target, &[], None).await?;
+        let relay = Relay::start(program, &args.target, &[], None).await?;
         let before = relay.usage();
         let began = Instant::now();
         let tally = over_sockets(&relay.url, &args, lines).await?;
@@ -138,8 +133,7 @@ pub(super) async fn run(context: &Context, args: IngestArgs) -> anyhow::Result<E
         rows.add_row(["relay resident".to_owned(), table::bytes(resident.resident)]);
         rows.add_row(["relay anonymous".to_owned(), table::bytes(resident.anonymous)]);
     }
-    measure::report(context, args.target.out.as_deref(), &figures, &rows)?;
-    Ok(Exit::Done)
+    measure::report(program, args.target.out.as_deref(), &figures, &rows)
 }
 
 /// The events per second that all cores could parse and verify if they did nothing else.
@@ -203,7 +197,7 @@ async fn over_sockets(url: &str, args: &IngestArgs, lines: Lines) -> anyhow::Res
 }
 
 /// Publishes lines on one connection until there are none. At most `window` events are unanswered at a time.
-pub(super) async fn publish(mut socket: Socket, lines: Lines, window: usize) -> anyhow::Result<Tally> {
+pub(crate) async fn publish(mut socket: Socket, lines: Lines, window: usize) -> anyhow::Result<Tally> {
     let mut tally = Tally::default();
     let mut unanswered: HashMap<u64, Instant> = HashMap::with_capacity(window);
     let mut waiting = Vec::new();
@@ -266,20 +260,13 @@ impl Tally {
 }
 
 /// Inserts into a store in this process with `connections` times `window` callers, each one event at a time.
-async fn direct(context: &Context, args: &IngestArgs, lines: Lines) -> anyhow::Result<Tally> {
+async fn direct(program: &dyn Program, args: &IngestArgs, lines: Lines) -> anyhow::Result<Tally> {
     let folder = tempfile::tempdir().context("cannot make a temporary folder")?;
-    let store = store::open_at(
-        &context.config,
-        &location::file(folder.path().join("bench.db")),
-        Purpose::Events,
-        Access::Create,
-    )
-    .await?;
-    let events = store.events();
+    let events = program.open_events(&folder.path().join("bench.db")).await?;
     let all = Arc::new(Mutex::new(Tally::default()));
     let mut tasks = JoinSet::new();
     for _ in 0..args.connections * args.window {
-        let (events, lines, all) = (Arc::clone(events), Arc::clone(&lines), Arc::clone(&all));
+        let (events, lines, all) = (Arc::clone(&events), Arc::clone(&lines), Arc::clone(&all));
         tasks.spawn(async move {
             loop {
                 let block = lines.lock().await.recv().await;
@@ -303,7 +290,7 @@ async fn direct(context: &Context, args: &IngestArgs, lines: Lines) -> anyhow::R
     while let Some(task) = tasks.join_next().await {
         task??;
     }
-    store.close().await;
+    events.close().await;
     let tally = std::mem::take(&mut *all.lock().unwrap_or_else(PoisonError::into_inner));
     Ok(tally)
 }

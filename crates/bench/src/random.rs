@@ -2,18 +2,18 @@
 
 /// A generator (`SplitMix64`).
 #[derive(Debug, Clone)]
-pub(super) struct Random(u64);
+pub(crate) struct Random(u64);
 
 impl Random {
     /// The generator for a seed and a position. Neighbouring positions give unrelated numbers.
-    pub(super) fn at(seed: u64, position: u64) -> Self {
+    pub(crate) fn at(seed: u64, position: u64) -> Self {
         let mut random = Self(seed ^ position.wrapping_mul(0xD129_0B26_69AE_7C4D));
         random.0 = random.next();
         random
     }
 
     /// The next number.
-    pub(super) fn next(&mut self) -> u64 {
+    pub(crate) fn next(&mut self) -> u64 {
         self.0 = self.0.wrapping_add(0x9E37_79B9_7F4A_7C15);
         let mut mixed = self.0;
         mixed = (mixed ^ (mixed >> 30)).wrapping_mul(0xBF58_476D_1CE4_E5B9);
@@ -22,23 +22,23 @@ impl Random {
     }
 
     /// A number below `bound`, which must not be 0.
-    pub(super) fn below(&mut self, bound: usize) -> usize {
+    pub(crate) fn below(&mut self, bound: usize) -> usize {
         let wide = u128::from(self.next()) * bound as u128;
         usize::try_from(wide >> 64).expect("less than `bound`")
     }
 
     /// Returns `true` with this probability.
-    pub(super) fn percent(&mut self, percent: usize) -> bool {
+    pub(crate) fn percent(&mut self, percent: usize) -> bool {
         self.below(100) < percent
     }
 
     /// A number from `from` up to but without `to`.
-    pub(super) fn range(&mut self, from: usize, to: usize) -> usize {
+    pub(crate) fn range(&mut self, from: usize, to: usize) -> usize {
         from + self.below(to - from)
     }
 
     /// A rank below `bound`. Rank r has a probability of about 1/(r+1), like real authors and hashtags (Zipf's law).
-    pub(super) fn zipf(&mut self, bound: usize) -> usize {
+    pub(crate) fn zipf(&mut self, bound: usize) -> usize {
         // All octaves of ranks are equally likely. Floating point could differ between machines.
         let octaves = usize::try_from(bound.ilog2()).expect("a small number") + 1;
         let octave = self.below(octaves);

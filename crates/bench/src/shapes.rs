@@ -9,21 +9,21 @@ use std::{
 
 use anyhow::{Context as _, ensure};
 use esker_nostr::{Event, EventFields as _, EventId, PublicKey, kind};
+use esker_terminal::lines;
 use serde_json::{Value, json};
 
-use super::random::Random;
-use crate::lines;
+use crate::random::Random;
 
 /// A typical query, with many filters of its kind.
-pub(super) struct Shape {
-    pub(super) name: &'static str,
-    pub(super) filters: Vec<String>,
+pub(crate) struct Shape {
+    pub(crate) name: &'static str,
+    pub(crate) filters: Vec<String>,
     /// Each filter begins a reconciliation (NIP-77) instead of a subscription.
-    pub(super) reconciles: bool,
+    pub(crate) reconciles: bool,
 }
 
 /// The beginning of a reconciliation of everything.
-pub(super) fn reconciliation() -> Shape {
+pub(crate) fn reconciliation() -> Shape {
     Shape {
         name: "first answer to a NEG-OPEN of everything",
         filters: vec!["{}".to_owned()],
@@ -56,7 +56,7 @@ const FILTERS: usize = 400;
 const NOTES_FOR_WORDS: usize = 10_000;
 
 /// Reads a corpus and makes the shapes. The same corpus gives the same filters.
-pub(super) fn of(corpus: &Path, with_searches: bool) -> anyhow::Result<Vec<Shape>> {
+pub(crate) fn of(corpus: &Path, with_searches: bool) -> anyhow::Result<Vec<Shape>> {
     let holdings = Holdings::read(corpus)?;
     let few = [
         holdings.authors.len(),

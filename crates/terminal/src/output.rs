@@ -7,7 +7,6 @@ use std::{
     thread,
 };
 
-use esker_nostr::Event;
 use rustix::{
     event::{PollFd, PollFlags, poll},
     io::Errno,
@@ -15,23 +14,23 @@ use rustix::{
 use tokio::sync::oneshot;
 
 /// Prints a line to standard output.
-pub(crate) fn line(text: impl Display) -> io::Result<()> {
+pub fn line(text: impl Display) -> io::Result<()> {
     match writeln!(io::stdout(), "{text}") {
         Err(error) if error.kind() == io::ErrorKind::BrokenPipe => Ok(()),
         result => result,
     }
 }
 
-/// Prints an event as a line. Unlike [`line()`], it fails if nobody reads it.
-pub(crate) fn event(event: &Event) -> io::Result<()> {
+/// Prints an event's JSON as a line. Unlike [`line()`], it fails if nobody reads it.
+pub fn event(json: &[u8]) -> io::Result<()> {
     let mut output = io::stdout().lock();
-    output.write_all(event.json())?;
+    output.write_all(json)?;
     output.write_all(b"\n")?;
     output.flush()
 }
 
 /// Escapes control characters, so that a text cannot change the terminal or begin a new line.
-pub(crate) fn printable(text: &str) -> String {
+pub fn printable(text: &str) -> String {
     let mut shown = String::with_capacity(text.len());
     for letter in text.chars() {
         if letter.is_control() {
@@ -44,7 +43,7 @@ pub(crate) fn printable(text: &str) -> String {
 }
 
 /// Resolves when the reader of standard output has closed it, for a command that has nothing to print for long.
-pub(crate) async fn closed() {
+pub async fn closed() {
     let (sender, closed) = oneshot::channel();
     // The runtime cannot poll every kind of standard output, so a thread does. The thread ends with the process.
     thread::spawn(move || {

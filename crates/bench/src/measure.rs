@@ -4,28 +4,29 @@ use std::{fs, path::Path, time::Duration};
 
 use anyhow::Context as _;
 use comfy_table::Table;
+use esker_terminal::output;
 
-use crate::{context::Context, output};
+use crate::Program;
 
 /// Latencies of one kind of operation.
 #[derive(Debug, Default, Clone)]
-pub(super) struct Latencies(Vec<Duration>);
+pub(crate) struct Latencies(Vec<Duration>);
 
 impl Latencies {
-    pub(super) fn push(&mut self, latency: Duration) {
+    pub(crate) fn push(&mut self, latency: Duration) {
         self.0.push(latency);
     }
 
-    pub(super) fn extend(&mut self, others: Self) {
+    pub(crate) fn extend(&mut self, others: Self) {
         self.0.extend(others.0);
     }
 
-    pub(super) fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.0.is_empty()
     }
 
     /// A percentile of the latencies, in milliseconds.
-    pub(super) fn percentile(&mut self, percent: f64) -> f64 {
+    pub(crate) fn percentile(&mut self, percent: f64) -> f64 {
         self.0.sort_unstable();
         #[expect(
             clippy::cast_possible_truncation,
@@ -40,25 +41,25 @@ impl Latencies {
 }
 
 /// Rounds to three decimals, for readable JSON.
-pub(super) fn round(value: f64) -> f64 {
+pub(crate) fn round(value: f64) -> f64 {
     (value * 1e3).round() / 1e3
 }
 
 /// The number per second.
 #[expect(clippy::cast_precision_loss, reason = "figures have three digits")]
-pub(super) fn rate(count: u64, time: Duration) -> f64 {
+pub(crate) fn rate(count: u64, time: Duration) -> f64 {
     round(count as f64 / time.as_secs_f64().max(1e-9))
 }
 
 /// The average per item.
 #[expect(clippy::cast_precision_loss, reason = "figures have three digits")]
-pub(super) fn per(total: u64, count: u64) -> f64 {
+pub(crate) fn per(total: u64, count: u64) -> f64 {
     round(total as f64 / count.max(1) as f64)
 }
 
 /// Prints the table, or the figures as JSON, and writes the figures to the file `out`.
-pub(super) fn report(
-    context: &Context,
+pub(crate) fn report(
+    program: &dyn Program,
     out: Option<&Path>,
     figures: &serde_json::Value,
     table: &Table,
@@ -67,7 +68,7 @@ pub(super) fn report(
         fs::write(path, format!("{figures:#}\n"))
             .with_context(|| format!("cannot write {}", path.display()))?;
     }
-    if context.json {
+    if program.json() {
         output::line(format_args!("{figures:#}"))?;
     } else {
         output::line(table.trim_fmt())?;

@@ -3,28 +3,29 @@
 use std::{env, fs, path::PathBuf, process::Stdio, time::Duration};
 
 use anyhow::{Context as _, bail};
+use esker_terminal::progress;
 use tokio::{
     io::{AsyncBufReadExt as _, BufReader},
     process::{Child, Command},
 };
 
-use crate::{context::Context, progress};
+use crate::Program;
 
 /// The options of every measurement of a relay.
 #[derive(Debug, clap::Args)]
-pub(super) struct Target {
+pub(crate) struct Target {
     /// The relay to measure [default: this program, started for the measurement]
     #[arg(long, value_name = "ws://…")]
-    pub(super) url: Option<String>,
+    pub(crate) url: Option<String>,
     /// Write the figures to this file, as JSON
     #[arg(long, value_name = "FILE")]
-    pub(super) out: Option<PathBuf>,
+    pub(crate) out: Option<PathBuf>,
 }
 
 /// The measured relay.
-pub(super) struct Relay {
+pub(crate) struct Relay {
     /// Its address.
-    pub(super) url: String,
+    pub(crate) url: String,
     started: Option<Started>,
 }
 
@@ -38,20 +39,20 @@ struct Started {
 
 /// The resources that the process of a relay has used so far.
 #[derive(Debug, Clone, Copy, serde::Serialize)]
-pub(super) struct Usage {
+pub(crate) struct Usage {
     /// Processor time, in microseconds.
-    pub(super) cpu_us: u64,
+    pub(crate) cpu_us: u64,
     /// Resident memory, in bytes.
-    pub(super) resident: u64,
+    pub(crate) resident: u64,
     /// The part of the resident memory that is no mapped file, in bytes.
-    pub(super) anonymous: u64,
+    pub(crate) anonymous: u64,
 }
 
 impl Relay {
     /// Uses the relay of the URL, or starts this program with `settings`, over which the user's settings win. A new store
     /// first gets the events of `corpus`; a store that the user names stays as it is.
-    pub(super) async fn start(
-        context: &Context,
+    pub(crate) async fn start(
+        program: &dyn Program,
         target: &Target,
         settings: &[String],
         corpus: Option<&PathBuf>,
@@ -62,31 +63,31 @@ impl Relay {
                 started: None,
             });
         }
-        let (store, folder) = if context.config.is_chosen("store") {
-            (context.config.text("store").to_owned(), None)
+        let (store, folder) = if let Some(store) = program.chosen_store() {
+            (store.to_owned(), None)
         } else {
             let folder = tempfile::tempdir().context("cannot make a temporary folder")?;
             (folder.path().join("bench.db").display().to_string(), Some(folder))
         };
         if let (Some(corpus), Some(_)) = (corpus, &folder) {
-            load(context, &store, corpus).await?;
+            load(program, &store, corpus).await?;
         }
-        Self::serve(context, store, settings.to_vec(), folder).await
+        Self::serve(program, store, settings.to_vec(), folder).await
     }
 
     /// Starts another relay on the store of this one.
-    pub(super) async fn beside(&self, context: &Context) -> anyhow::Result<Self> {
+    pub(crate) async fn beside(&self, program: &dyn Program) -> anyhow::Result<Self> {
         let Started { store, settings, .. } = self.started.as_ref().context("the relay is not ours")?;
-        Self::serve(context, store.clone(), settings.clone(), None).await
+        Self::serve(program, store.clone(), settings.clone(), None).await
     }
 
     async fn serve(
-        context: &Context,
+        program: &dyn Program,
         store: String,
         settings: Vec<String>,
         folder: Option<tempfile::TempDir>,
     ) -> anyhow::Result<Self> {
-        let mut command = program(context)?;
+        let mut command = command(program)?;
         command.args([
             "serve",
             "--listen",
@@ -99,7 +100,7 @@ impl Relay {
         for setting in &settings {
             command.args(["--set", setting]);
         }
-        add_user_settings(&mut command, context);
+        add_user_settings(&mut command, program);
         let mut process = command
             .stdout(Stdio::piped())
             .spawn()
@@ -124,7 +125,7 @@ impl Relay {
     }
 
     /// The resources used so far. `None` for a relay of a URL, and on systems without `/proc`.
-    pub(super) fn usage(&self) -> Option<Usage> {
+    pub(crate) fn usage(&self) -> Option<Usage> {
         let id = self.started.as_ref()?.process.id()?;
         let stat = fs::read_to_string(format!("/proc/{id}/stat")).ok()?;
         let status = fs::read_to_string(format!("/proc/{id}/status")).ok()?;
@@ -148,14 +149,14 @@ impl Relay {
     }
 
     /// The number of files that the relay has open, sockets included.
-    pub(super) fn files(&self) -> usize {
+    pub(crate) fn files(&self) -> usize {
         let id = self.started.as_ref().and_then(|started| started.process.id());
         let files = id.and_then(|id| fs::read_dir(format!("/proc/{id}/fd")).ok());
         files.map_or(0, Iterator::count)
     }
 
     /// Ends a relay that this program started, without a warning.
-    pub(super) async fn kill(self) -> anyhow::Result<()> {
+    pub(crate) async fn kill(self) -> anyhow::Result<()> {
         if let Some(mut started) = self.started {
             started.process.kill().await?;
         }
@@ -163,12 +164,12 @@ impl Relay {
     }
 
     /// Tells whether this program started the relay.
-    pub(super) fn is_own(&self) -> bool {
+    pub(crate) fn is_own(&self) -> bool {
         self.started.is_some()
     }
 
     /// Asks a relay that this program started to end.
-    pub(super) fn terminate(&self) -> anyhow::Result<()> {
+    pub(crate) fn terminate(&self) -> anyhow::Result<()> {
         let id = self.started.as_ref().and_then(|started| started.process.id());
         if let Some(id) = id.and_then(|id| rustix::process::Pid::from_raw(id.cast_signed())) {
             rustix::process::kill_process(id, rustix::process::Signal::TERM)?;
@@ -177,13 +178,13 @@ impl Relay {
     }
 
     /// Stops a relay that this program started.
-    pub(super) async fn stop(self) -> anyhow::Result<()> {
+    pub(crate) async fn stop(self) -> anyhow::Result<()> {
         self.terminate()?;
         self.ended().await
     }
 
     /// Waits until a relay that was asked to end has ended, and kills it if it takes too long.
-    pub(super) async fn ended(self) -> anyhow::Result<()> {
+    pub(crate) async fn ended(self) -> anyhow::Result<()> {
         let Some(mut started) = self.started else {
             return Ok(());
         };
@@ -198,18 +199,18 @@ impl Relay {
 }
 
 /// A command that runs this program with the same configuration file.
-pub(super) fn program(context: &Context) -> anyhow::Result<Command> {
+pub(crate) fn command(program: &dyn Program) -> anyhow::Result<Command> {
     let mut command = Command::new(env::current_exe().context("cannot find the path of this program")?);
     command.kill_on_drop(true).stdin(Stdio::null());
-    if let Some(file) = context.config.file() {
+    if let Some(file) = program.config_file() {
         command.arg("--config").arg(file);
     }
     Ok(command)
 }
 
-/// Passes the settings of the user's flags on, but for the store.
-pub(super) fn add_user_settings(command: &mut Command, context: &Context) {
-    for setting in context.config.set_by_flags() {
+/// Passes the settings of the user's flags on, except the store.
+pub(crate) fn add_user_settings(command: &mut Command, program: &dyn Program) {
+    for setting in program.set_by_flags() {
         if !setting.starts_with("store=") {
             command.args(["--set", &setting]);
         }
@@ -217,10 +218,10 @@ pub(super) fn add_user_settings(command: &mut Command, context: &Context) {
 }
 
 /// Imports a corpus into a new store, without signature checks to save time.
-async fn load(context: &Context, store: &str, corpus: &PathBuf) -> anyhow::Result<()> {
-    let bar = progress::count(None, context.json);
+async fn load(program: &dyn Program, store: &str, corpus: &PathBuf) -> anyhow::Result<()> {
+    let bar = progress::count(None, program.json());
     bar.set_message("loading the corpus");
-    let mut command = program(context)?;
+    let mut command = command(program)?;
     command
         .args(["import", "--no-verify", "--json", "--store", store])
         .arg(corpus)

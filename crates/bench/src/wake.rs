@@ -3,7 +3,8 @@
 use std::{io::Write as _, path::PathBuf, process::Stdio, time::Duration};
 
 use anyhow::{Context as _, ensure};
-use esker_coord::{Payload, Store};
+use esker_coord_api::{Payload, Store};
+use esker_terminal::{progress, table};
 use rustix::time::{ClockId, clock_gettime};
 use serde_json::{Map, Value, json};
 use tokio::{
@@ -11,19 +12,19 @@ use tokio::{
     process::ChildStdout,
 };
 
-use super::{
+use crate::{
+    Program,
     coord::{self, Measured},
     measure::{self, Latencies},
     relay,
 };
-use crate::{context::Context, exit::Exit, progress, table};
 
 /// Arguments of `bench wake`.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 The latency is the time from a notification to the wake in another process; notifications are sent one by one, with \
 pauses. The idle process has listeners and nothing to do.")]
-pub(super) struct WakeArgs {
+pub(crate) struct WakeArgs {
     /// Number of notifications
     #[arg(long, value_name = "N", default_value_t = 500)]
     messages: usize,
@@ -46,9 +47,9 @@ const PAUSES: [Duration; 2] = [Duration::from_micros(5_300), Duration::from_micr
 const WAKE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Runs the command.
-pub(super) async fn run(context: &Context, args: WakeArgs) -> anyhow::Result<Exit> {
+pub(crate) async fn run(program: &dyn Program, args: WakeArgs) -> anyhow::Result<()> {
     let time = Duration::try_from_secs_f64(args.seconds).context("`--seconds` is out of range")?;
-    let measured = Measured::open(context).await?;
+    let measured = Measured::open(program).await?;
     if let Some(channel) = args.listen {
         return listen(&measured.store, &channel).await;
     }
@@ -56,11 +57,11 @@ pub(super) async fn run(context: &Context, args: WakeArgs) -> anyhow::Result<Exi
         args.messages > 0 && args.listeners > 0 && args.seconds > 0.0,
         "at least one notification, one listener and some time are needed"
     );
-    let bar = progress::count(None, context.json);
+    let bar = progress::count(None, program.json());
     bar.set_message("idling");
     let (idle, counted) = idle(&measured.store, args.listeners, time).await?;
     bar.set_message("waking");
-    let mut latencies = wake(context, &measured, args.messages).await?;
+    let mut latencies = wake(program, &measured, args.messages).await?;
     bar.finish_and_clear();
 
     let mut figures = json!({
@@ -93,13 +94,13 @@ pub(super) async fn run(context: &Context, args: WakeArgs) -> anyhow::Result<Exi
         ]);
     }
     figures["idle_per_second"] = Value::Object(counted);
-    measure::report(context, args.out.as_deref(), &figures, &rows)?;
+    measure::report(program, args.out.as_deref(), &figures, &rows)?;
     measured.store.close().await;
-    Ok(Exit::Done)
+    Ok(())
 }
 
 /// The other process: prints the time of each wake until it is killed.
-async fn listen(store: &Store, channel: &str) -> anyhow::Result<Exit> {
+async fn listen(store: &Store, channel: &str) -> anyhow::Result<()> {
     let mut receiver = store.listen(channel).await?;
     let mut output = std::io::stdout();
     writeln!(output, "ready")?;
@@ -107,15 +108,15 @@ async fn listen(store: &Store, channel: &str) -> anyhow::Result<Exit> {
         writeln!(output, "{}", now().as_nanos())?;
         output.flush()?;
     }
-    Ok(Exit::Done)
+    Ok(())
 }
 
 /// The time from each notification to its wake in another process.
-async fn wake(context: &Context, measured: &Measured, messages: usize) -> anyhow::Result<Latencies> {
+async fn wake(program: &dyn Program, measured: &Measured, messages: usize) -> anyhow::Result<Latencies> {
     let channel = coord::unique("wake");
-    let mut command = relay::program(context)?;
+    let mut command = relay::command(program)?;
     command.args(["bench", "wake", "--listen", &channel, "--store", &measured.url]);
-    relay::add_user_settings(&mut command, context);
+    relay::add_user_settings(&mut command, program);
     let mut process = command
         .stdout(Stdio::piped())
         .spawn()

@@ -7,23 +7,20 @@ use std::{
 
 use anyhow::{Context as _, ensure};
 use comfy_table::Table;
-use esker_coord::{Payload, Store};
+use esker_coord_api::{Payload, Store};
+use esker_terminal::{progress, table};
 use indicatif::ProgressBar;
 use serde_json::{Value, json};
 use tokio::task::JoinSet;
 
-use super::measure::{self, Latencies};
 use crate::{
-    context::Context,
-    exit::Usage,
-    location, progress,
-    store::{self, Access, Purpose},
-    table,
+    Program,
+    measure::{self, Latencies},
 };
 
 /// The options of every measurement of a store.
 #[derive(Debug, clap::Args)]
-pub(super) struct Effort {
+pub(crate) struct Effort {
     /// Seconds for each rate
     #[arg(long, value_name = "SECONDS", default_value_t = 2.0)]
     seconds: f64,
@@ -32,15 +29,15 @@ pub(super) struct Effort {
     callers: usize,
     /// Jobs or events in a batch, and events in one read
     #[arg(long, value_name = "N", default_value_t = 1_000)]
-    pub(super) batch: usize,
+    pub(crate) batch: usize,
     /// Write the figures to this file, as JSON
     #[arg(long, value_name = "FILE")]
-    pub(super) out: Option<PathBuf>,
+    pub(crate) out: Option<PathBuf>,
 }
 
 impl Effort {
     /// The time for each rate. Refuses options with which nothing could be measured.
-    pub(super) fn time(&self) -> anyhow::Result<Duration> {
+    pub(crate) fn time(&self) -> anyhow::Result<Duration> {
         ensure!(
             self.callers > 0 && self.batch > 0 && self.seconds > 0.0,
             "`--callers`, `--batch` and `--seconds` must be greater than 0"
@@ -50,27 +47,25 @@ impl Effort {
 }
 
 /// The measured store.
-pub(super) struct Measured {
-    pub(super) store: Store,
+pub(crate) struct Measured {
+    pub(crate) store: Store,
     /// Its URL or path, for another process.
-    pub(super) url: String,
+    pub(crate) url: String,
     // Deleted with this value.
     _folder: Option<tempfile::TempDir>,
 }
 
 impl Measured {
     /// The store that the user names, or a new SQLite file in a temporary folder.
-    pub(super) async fn open(context: &Context) -> anyhow::Result<Self> {
-        let (url, folder) = if context.config.is_chosen("store") {
-            (context.config.text("store").to_owned(), None)
+    pub(crate) async fn open(program: &dyn Program) -> anyhow::Result<Self> {
+        let (url, folder) = if let Some(store) = program.chosen_store() {
+            (store.to_owned(), None)
         } else {
             let folder = tempfile::tempdir().context("cannot make a temporary folder")?;
             (folder.path().join("bench.db").display().to_string(), Some(folder))
         };
-        let location = location::parse(&url).map_err(Usage)?;
-        let store = store::open_at(&context.config, &location, Purpose::Coordination, Access::Create);
         Ok(Self {
-            store: store.await?.coordination()?.clone(),
+            store: program.open_coordination(&url).await?,
             url,
             _folder: folder,
         })
@@ -78,7 +73,7 @@ impl Measured {
 }
 
 /// A name that no other measurement has, so that jobs and events of earlier ones do not matter.
-pub(super) fn unique(what: &str) -> String {
+pub(crate) fn unique(what: &str) -> String {
     let nanoseconds = std::time::SystemTime::now()
         .duration_since(std::time::UNIX_EPOCH)
         .unwrap_or_default()
@@ -87,7 +82,7 @@ pub(super) fn unique(what: &str) -> String {
 }
 
 /// About 250 bytes of JSON.
-pub(super) fn payload(number: u64) -> Payload {
+pub(crate) fn payload(number: u64) -> Payload {
     const TEXT: &str = "We have handed your order to the carrier today. It will be with you in two or three days, and you can \
                         follow its way with the number that is at the end of this message.";
     format!("{{\"id\":{number},\"to\":\"alice@example.com\",\"subject\":\"your order\",\"text\":\"{TEXT}\"}}")
@@ -95,7 +90,7 @@ pub(super) fn payload(number: u64) -> Payload {
 }
 
 /// The work of some callers.
-pub(super) struct Work {
+pub(crate) struct Work {
     done: u64,
     time: Duration,
     latencies: Latencies,
@@ -103,7 +98,7 @@ pub(super) struct Work {
 
 impl Work {
     /// Work that was not repeated, so that it has no latencies.
-    pub(super) fn of(done: u64, time: Duration) -> Self {
+    pub(crate) fn of(done: u64, time: Duration) -> Self {
         Self {
             done,
             time,
@@ -114,7 +109,7 @@ impl Work {
 
 /// Runs concurrent callers that repeat `work` until the time is over or `work` returns 0. It returns the number of jobs or
 /// events that it handled.
-pub(super) async fn repeat<W, F>(callers: usize, time: Duration, work: W) -> anyhow::Result<Work>
+pub(crate) async fn repeat<W, F>(callers: usize, time: Duration, work: W) -> anyhow::Result<Work>
 where
     W: Fn(usize) -> F + Clone + Send + 'static,
     F: Future<Output = anyhow::Result<usize>> + Send + 'static,
@@ -150,7 +145,7 @@ where
 }
 
 /// The figures of a measurement, as a table and as JSON.
-pub(super) struct Figures {
+pub(crate) struct Figures {
     rows: Table,
     values: Vec<Value>,
     bar: ProgressBar,
@@ -158,27 +153,27 @@ pub(super) struct Figures {
 
 impl Figures {
     /// An empty table. `unit` is what the rates count, such as `jobs`.
-    pub(super) fn new(context: &Context, unit: &str) -> Self {
+    pub(crate) fn new(program: &dyn Program, unit: &str) -> Self {
         Self {
             rows: table::new(["", &format!("{unit}/s"), "p50 ms", "p99 ms"]),
             values: Vec::new(),
-            bar: progress::count(None, context.json),
+            bar: progress::count(None, program.json()),
         }
     }
 
     /// Shows the next measurement on the progress bar.
-    pub(super) fn begin(&self, name: &str) {
+    pub(crate) fn begin(&self, name: &str) {
         self.bar.set_message(name.to_owned());
     }
 
     /// Adds the rate of some work, and the latency of its calls.
-    pub(super) fn rate(&mut self, name: &str, mut work: Work) {
+    pub(crate) fn rate(&mut self, name: &str, mut work: Work) {
         let rate = measure::rate(work.done, work.time);
         self.add(name, Some(rate), &mut work.latencies);
     }
 
     /// Adds latencies without a rate.
-    pub(super) fn latency(&mut self, name: &str, mut latencies: Latencies) {
+    pub(crate) fn latency(&mut self, name: &str, mut latencies: Latencies) {
         self.add(name, None, &mut latencies);
     }
 
@@ -199,7 +194,7 @@ impl Figures {
 
     /// Measures writes: one by one by a single caller and by all callers, then in batches. `write` writes a number of jobs
     /// or events to its target; each figure has a new target.
-    pub(super) async fn writes<T, F>(
+    pub(crate) async fn writes<T, F>(
         &mut self,
         verb: &str,
         effort: &Effort,
@@ -233,21 +228,21 @@ impl Figures {
     }
 
     /// Prints the figures, and writes them to the file of `--out`.
-    pub(super) fn report(
+    pub(crate) fn report(
         self,
-        context: &Context,
+        program: &dyn Program,
         effort: &Effort,
         bench: &str,
         measured: &Measured,
     ) -> anyhow::Result<()> {
         self.bar.finish_and_clear();
         let figures = json!({"bench": bench, "engine": measured.store.kind(), "figures": self.values});
-        measure::report(context, effort.out.as_deref(), &figures, &self.rows)
+        measure::report(program, effort.out.as_deref(), &figures, &self.rows)
     }
 }
 
 /// `1 worker`, `4 workers`.
-pub(super) fn plural(number: usize, noun: &str) -> String {
+pub(crate) fn plural(number: usize, noun: &str) -> String {
     let ending = if number == 1 { "" } else { "s" };
     format!("{number} {noun}{ending}")
 }

@@ -1,0 +1,95 @@
+//! Internal to Esker. Run these benchmarks with `esker bench`.
+//!
+//! They measure a relay, this one or another, and a coordination store.
+
+mod broadcast;
+mod client;
+mod coord;
+mod corpus;
+mod fanout;
+mod hostile;
+mod ingest;
+mod measure;
+mod program;
+mod query;
+mod queue;
+mod random;
+mod relay;
+mod shapes;
+mod soak;
+mod stream;
+mod wake;
+
+use clap::{Args, Subcommand};
+
+pub use crate::program::Program;
+
+/// Arguments of `bench`.
+#[derive(Debug, Args)]
+#[command(after_help = "\
+`ingest`, `query`, `fanout`, `broadcast`, `hostile` and `soak` measure a relay. Without --url, they start this program on a new store in a \
+temporary folder, with the keys that --set gives; client and relay then share the machine.
+
+`queue`, `stream` and `wake` measure a coordination store: a new SQLite file in a temporary folder, or the one that \
+--store names. Their jobs and events stay there, so name a store that has no other use.
+
+Results vary: quote the median of several runs.
+
+Examples:
+  esker bench corpus --events 100000 corpus.jsonl
+  esker bench ingest --corpus corpus.jsonl
+  esker bench query --corpus corpus.jsonl --out query.json
+  esker bench fanout --subscriptions 50000
+  esker bench broadcast --connections 10000
+  esker bench hostile
+  esker bench soak --minutes 60
+  esker bench ingest --corpus corpus.jsonl --url ws://127.0.0.1:7777
+                                        another relay, the same client
+  esker bench queue
+  esker bench wake --store postgres://user@host/scratch")]
+pub struct Bench {
+    #[command(subcommand)]
+    command: Command,
+}
+
+#[derive(Debug, Subcommand)]
+enum Command {
+    /// Write a corpus of signed events as JSON lines
+    Corpus(corpus::CorpusArgs),
+    /// Publish events: OKs per second and latency
+    Ingest(ingest::IngestArgs),
+    /// Send typical queries: latency of one client, queries per second of many
+    Query(query::QueryArgs),
+    /// Publish events that match one of many subscriptions: latency to the subscriber
+    Fanout(fanout::FanoutArgs),
+    /// Publish events to all subscribers: deliveries per second
+    Broadcast(broadcast::BroadcastArgs),
+    /// Attack the relay: latency of a well-behaved client, and memory of the relay
+    Hostile(hostile::HostileArgs),
+    /// Run two relays under mixed load, and kill one again and again
+    Soak(soak::SoakArgs),
+    /// Enqueue, claim and acknowledge jobs: rates, and latency in a long queue
+    Queue(queue::QueueArgs),
+    /// Publish, read and follow events of a stream: rates and latency
+    Stream(stream::StreamArgs),
+    /// Wake another process: latency, and the cost of idle listeners
+    Wake(wake::WakeArgs),
+}
+
+impl Bench {
+    /// Runs the chosen benchmark and prints its figures.
+    pub async fn run(self, program: &dyn Program) -> anyhow::Result<()> {
+        match self.command {
+            Command::Corpus(args) => corpus::run(program, &args),
+            Command::Ingest(args) => ingest::run(program, args).await,
+            Command::Query(args) => query::run(program, args).await,
+            Command::Fanout(args) => fanout::run(program, args).await,
+            Command::Broadcast(args) => broadcast::run(program, args).await,
+            Command::Hostile(args) => hostile::run(program, args).await,
+            Command::Soak(args) => soak::run(program, args).await,
+            Command::Queue(args) => queue::run(program, args).await,
+            Command::Stream(args) => stream::run(program, args).await,
+            Command::Wake(args) => wake::run(program, args).await,
+        }
+    }
+}
