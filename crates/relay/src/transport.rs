@@ -4,27 +4,14 @@
 //! one question over HTTP.
 
 pub(crate) mod event_stream;
+mod incoming;
 pub(crate) mod websocket;
 
 use std::{future::Future, io};
 
-use bytes::Bytes;
 use esker_live::Frame;
 
-/// A message or control frame from the peer.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) enum Incoming {
-    /// A text message, valid UTF-8, within the size limit.
-    Text(Bytes),
-    /// A binary message. Its payload is dropped.
-    Binary,
-    /// A ping. The answer carries the same payload.
-    Ping(Bytes),
-    /// The answer to a ping of the relay.
-    Pong,
-    /// A close frame, with its code.
-    Close(Option<u16>),
-}
+pub(crate) use self::incoming::Incoming;
 
 /// The reason for which the peer's messages ended.
 #[derive(Debug, thiserror::Error)]

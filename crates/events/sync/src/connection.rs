@@ -5,14 +5,13 @@ use std::time::Duration;
 use bytes::Bytes;
 use esker_nostr::{Canonical, EventFields as _, EventId};
 use futures_util::{SinkExt as _, StreamExt as _};
-use serde_json::Value;
 use tokio::{net::TcpStream, time::timeout};
 use tokio_tungstenite::{
     MaybeTlsStream, WebSocketStream, connect_async_with_config,
     tungstenite::{self, Message, error::UrlError, protocol::WebSocketConfig},
 };
 
-use crate::{Error, Failure, transfer::Oversized};
+use crate::{Error, Failure, answer::Answer, transfer::Oversized};
 
 /// The time limit for a connection, and for each answer of the relay. A relay without an index needs long for its first one.
 const ANSWER: Duration = Duration::from_mins(2);
@@ -33,23 +32,6 @@ pub struct Connection {
     notice: Option<String>,
     /// True once the relay has answered anything.
     has_answered: bool,
-}
-
-/// A message of the relay.
-#[derive(Debug, PartialEq, Eq)]
-pub(crate) enum Answer {
-    /// An event, as the relay wrote it.
-    Event(Vec<u8>),
-    /// The end of the stored events.
-    Eose,
-    /// The answer to an event: its id, whether the relay has it, and the reason.
-    Ok(Option<EventId>, bool, String),
-    /// The end of a subscription, and the reason.
-    Closed(String),
-    /// A message of the reconciliation, hex.
-    NegMsg(String),
-    /// The end of the reconciliation, the reason, and whether the number of events is the reason.
-    NegErr(String, bool),
 }
 
 impl Connection {
@@ -235,66 +217,4 @@ impl Connection {
 
 fn lost(error: &tungstenite::Error) -> String {
     format!("the connection was lost: {error}")
-}
-
-impl Answer {
-    /// Reads a message. `None` if it is no answer, such as an AUTH challenge, and an error for a NOTICE.
-    fn parse(text: &str) -> Result<Option<Self>, String> {
-        // An event is kept as it is, because its parser is strict.
-        if text.trim_start_matches(['[', ' ']).starts_with("\"EVENT\"") {
-            let event = text.find('{').zip(text.rfind('}'));
-            return Ok(event.map(|(from, to)| Self::Event(text.as_bytes()[from..=to].to_vec())));
-        }
-        let Ok(message) = serde_json::from_str::<Value>(text) else {
-            return Ok(None);
-        };
-        let text = |at: usize| message[at].as_str().unwrap_or_default().to_owned();
-        Ok(Some(match message[0].as_str() {
-            Some("EOSE") => Self::Eose,
-            Some("OK") => Self::Ok(EventId::from_hex(&text(1)), message[2] == true, text(3)),
-            Some("CLOSED") => Self::Closed(text(2)),
-            Some("NEG-MSG") => Self::NegMsg(text(2)),
-            Some("NEG-ERR") => {
-                let reason = text(2);
-                let is_too_large = message[3].is_number() || reason.starts_with("blocked:");
-                Self::NegErr(reason, is_too_large)
-            }
-            Some("NOTICE") => return Err(text(1)),
-            _ => return Ok(None),
-        }))
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::Answer;
-
-    #[test]
-    fn messages_of_relays_are_read() {
-        let event = r#"{"id":"00","content":"}{"}"#;
-        for (text, answer) in [
-            (
-                format!(r#"["EVENT","s",{event}]"#),
-                Some(Answer::Event(event.into())),
-            ),
-            (r#"["EOSE","s",["finish"]]"#.to_owned(), Some(Answer::Eose)),
-            (
-                r#"["OK","00",false,"blocked: no"]"#.to_owned(),
-                Some(Answer::Ok(None, false, "blocked: no".into())),
-            ),
-            (
-                r#"["NEG-ERR","s","blocked: this query is too big"]"#.to_owned(),
-                Some(Answer::NegErr("blocked: this query is too big".into(), true)),
-            ),
-            (
-                r#"["NEG-ERR","s","closed: too slow"]"#.to_owned(),
-                Some(Answer::NegErr("closed: too slow".into(), false)),
-            ),
-            (r#"["AUTH","challenge"]"#.to_owned(), None),
-            ("nonsense".to_owned(), None),
-        ] {
-            assert_eq!(Answer::parse(&text), Ok(answer), "{text}");
-        }
-        assert_eq!(Answer::parse(r#"["NOTICE","what?"]"#), Err("what?".to_owned()));
-    }
 }

@@ -5,6 +5,7 @@
 //! Both sides compare fingerprints of their events, so little is sent if they are almost equal. The signature of each event is
 //! checked before it is stored. A lost connection is made again, and the work continues where it was.
 
+mod answer;
 mod connection;
 mod figures;
 mod mirror;

@@ -20,9 +20,7 @@ use tokio::{
 };
 
 use crate::{
-    Direction, Error, Failure, Synchronisation,
-    connection::{Answer, Connection},
-    transfer::Oversized,
+    Direction, Error, Failure, Synchronisation, answer::Answer, connection::Connection, transfer::Oversized,
 };
 
 /// The pause before the first new connection after one was lost, and the longest one.

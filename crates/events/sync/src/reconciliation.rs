@@ -6,10 +6,7 @@ use esker_nostr::{
     negentropy::{self, Item, Role, Set, Step},
 };
 
-use crate::{
-    Direction, Failure, Synchronisation,
-    connection::{Answer, Connection},
-};
+use crate::{Direction, Failure, Synchronisation, answer::Answer, connection::Connection};
 
 /// The size of this side's messages. In hexadecimal they must fit into the 128 KiB that many relays accept.
 const MESSAGE: usize = 60_000;

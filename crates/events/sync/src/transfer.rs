@@ -11,8 +11,8 @@ use esker_nostr::{Event, EventFields as _, EventId, Filter};
 use tokio::task::{JoinError, JoinHandle, spawn_blocking};
 
 use crate::{
-    Direction, Error, Failure, Figures, Gate, Progress, Synchronisation,
-    connection::{Answer, Connection},
+    Direction, Error, Failure, Figures, Gate, Progress, Synchronisation, answer::Answer,
+    connection::Connection,
 };
 
 /// Large events at which a relay has closed the connection, and how often.

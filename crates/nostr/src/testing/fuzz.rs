@@ -80,7 +80,9 @@ fn input(rng: &mut Rng, events: &[Event]) -> Vec<u8> {
     input
 }
 
-fn check(input: &[u8], events: &[Event]) -> Result<(), String> {
+/// Gives an input to the parsers of events, filters and messages. A filter is matched against `events`. The error names the
+/// property that does not hold.
+pub fn check(input: &[u8], events: &[Event]) -> Result<(), String> {
     check_event(input)?;
     check_filter(input, events)?;
     check_message(input)
@@ -220,9 +222,13 @@ fn check_text(text: &str) -> Result<(), String> {
 }
 
 fn check_json(json: &str) -> Result<(), String> {
-    let mut scanner = Scanner::new(json);
-    let read = scanner.skip().and_then(|()| scanner.end());
-    that(read.is_ok(), || format!("wrote no JSON: {json}"))
+    that(is_json(json), || format!("wrote no JSON: {json}"))
+}
+
+/// True if the scanner accepts the text as one JSON value.
+pub fn is_json(text: &str) -> bool {
+    let mut scanner = Scanner::new(text);
+    scanner.skip().and_then(|()| scanner.end()).is_ok()
 }
 
 #[cfg(test)]

@@ -5,6 +5,7 @@ mod frame;
 pub(crate) mod handshake;
 mod message;
 mod pace;
+mod violation;
 
 use std::{io, sync::Arc, time::Duration};
 
@@ -24,6 +25,7 @@ use self::{
     frame::{CONTROL_MAX, HEADER_MAX, Opcode, write_header},
     message::Decoder,
     pace::Pace,
+    violation::Violation,
 };
 use super::{Incoming, Sink, Source, SourceError};
 use crate::turn::Turn;
@@ -39,17 +41,6 @@ const COPIES: usize = 8;
 
 /// The bytes that are gathered for one write. A larger frame is written alone.
 const WRITE_CHUNK: usize = 128 << 10;
-
-/// A client's mistake that ends the connection.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Violation {
-    /// A broken rule of RFC 6455 or 7692.
-    Protocol(&'static str),
-    /// A payload that contradicts its type.
-    Payload(&'static str),
-    /// A message that exceeds the limit, on the wire or inflated.
-    TooBig,
-}
 
 impl From<Violation> for SourceError {
     fn from(violation: Violation) -> Self {

@@ -1,0 +1,21 @@
+//! Any text is either a configuration of strfry, or refused with one of its lines.
+#![no_main]
+
+#[path = "../../crates/esker/src/config/foreign/strfry.rs"]
+mod strfry;
+
+/// What the parser returns for each value.
+#[expect(dead_code, reason = "any name and any value is possible")]
+struct Entry {
+    name: String,
+    value: String,
+    line: usize,
+}
+
+libfuzzer_sys::fuzz_target!(|text: &str| {
+    let lines = 1..=text.lines().count();
+    match strfry::parse(text) {
+        Ok(entries) => assert!(entries.iter().all(|entry| lines.contains(&entry.line))),
+        Err(line) => assert!(lines.contains(&line)),
+    }
+});

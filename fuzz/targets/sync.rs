@@ -1,0 +1,22 @@
+//! What `sync` and mirrors read from another relay: any text is safe, and no event of a valid message is missed or changed.
+#![no_main]
+
+#[path = "../../crates/events/sync/src/answer.rs"]
+mod answer;
+
+use serde_json::Value;
+
+use crate::answer::Answer;
+
+libfuzzer_sys::fuzz_target!(|text: &str| {
+    let answer = Answer::parse(text);
+    if let Ok(message) = serde_json::from_str::<Value>(text)
+        && message[0] == "EVENT"
+        && message[2].is_object()
+    {
+        let Ok(Some(Answer::Event(event))) = answer else {
+            panic!("the event was missed: {answer:?}");
+        };
+        assert_eq!(serde_json::from_slice::<Value>(&event).unwrap(), message[2]);
+    }
+});
