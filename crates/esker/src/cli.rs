@@ -127,6 +127,7 @@ impl Cli {
         let config = Config::load(&sources)?;
         let serving = matches!(command, Command::Serve(_));
         logging::start(&config, serving);
+        config.warn_of_deprecated_keys();
         let runtime = tokio::runtime::Builder::new_multi_thread()
             .enable_all()
             .build()

@@ -2,6 +2,7 @@
 //! Each value knows its origin.
 
 mod checks;
+mod deprecated;
 mod file;
 mod foreign;
 mod keys;
@@ -279,6 +280,7 @@ impl Config {
     }
 
     /// The keys that flags set, as `key=value`.
+    #[cfg(feature = "bench")]
     pub(crate) fn set_by_flags(&self) -> impl Iterator<Item = String> {
         let flags = self
             .keys

@@ -73,7 +73,7 @@ pub(crate) fn configured(config: &Config) -> Result<Location, Usage> {
 pub(crate) fn search_folder(config: &Config, location: &Location) -> Option<PathBuf> {
     let usual = match location {
         Location::Memory => return None,
-        Location::Postgres(url) => esker_events::search_folder(esker_events::postgres_name(url)),
+        Location::Postgres(url) => esker_events::search_folder(esker_events::internal::postgres_name(url)),
         Location::Sqlite { path, .. } => esker_events::search_folder(path),
     };
     let chosen = config.some_text("search.folder").map(PathBuf::from);
@@ -92,7 +92,7 @@ pub(crate) async fn open_at(
         let budget = options::events(config, purpose).query_budget;
         let folder = search_folder(config, location);
         let serves = purpose == Purpose::Serving;
-        store.events = Some(esker_events::with_search(events, folder, budget, serves).await?);
+        store.events = Some(esker_events::internal::with_search(events, folder, budget, serves).await?);
     }
     Ok(store)
 }
@@ -145,7 +145,8 @@ async fn open_postgres(
     let (mut events, mut coordination) = (None, None);
     if purpose != Purpose::Coordination {
         events = Some(
-            esker_events::open_postgres(url, options::events_on_postgres(config, purpose), creates).await?,
+            esker_events::internal::open_postgres(url, options::events_on_postgres(config, purpose), creates)
+                .await?,
         );
     }
     if purpose != Purpose::Events {

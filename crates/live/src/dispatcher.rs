@@ -15,9 +15,11 @@ use esker_events_api::{
 use esker_nostr::Canonical;
 
 use crate::{
-    Budget, Counters, FilterIndex, Observation, Observed, Registration, Sink,
+    Budget, Counters, FilterIndex, Observation, Observed,
     queue::{Command, Queue, Target},
 };
+#[doc(no_inline)]
+pub use crate::{Registration, Sink};
 
 /// The options of a dispatcher.
 #[derive(Debug, Clone)]

@@ -9,8 +9,10 @@ use std::sync::{
 use esker_events_api::Filters;
 use tokio::sync::mpsc;
 
+#[doc(no_inline)]
+pub use crate::observer::Observed;
 use crate::{
-    observer::{ObservationSender, Observed},
+    observer::ObservationSender,
     queue::{Queue, Target},
     registration::Registration,
 };

@@ -47,7 +47,7 @@ impl Activity {
                 match store.count(Filters::from([filter])).await {
                     Ok(events) => drop(self.lock().insert(hour, events)),
                     Err(error) => {
-                        tracing::debug!(%error, "cannot count the events for an hour of the activity chart")
+                        tracing::debug!(%error, "cannot count the events for an hour of the activity chart");
                     }
                 }
             }

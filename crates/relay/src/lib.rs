@@ -17,6 +17,7 @@ mod client;
 mod connection;
 mod connection_limit;
 mod counters;
+mod deprecated;
 mod error;
 mod fair_queue;
 mod groups;
@@ -43,21 +44,32 @@ mod text;
 mod transport;
 mod turn;
 
-pub use administration::STREAM as SETTINGS_STREAM;
 pub use client::Client;
 pub use counters::{Counters, Refusal};
+#[expect(deprecated, reason = "older programs import these")]
+pub use deprecated::{Pruning, SETTINGS_STREAM, sign_in_path};
 pub use error::Error;
 pub use esker_db_api::Counter;
 pub use esker_events_sync::Direction;
 pub use groups::Group;
-pub use http::sign_in_path;
 pub use info::Info;
 pub use limits::Limits;
 pub use listen::{listen, listen_beside};
 pub use mirrors::Mirrored;
 pub use policy::{Demands, Policy};
 pub use proxies::Proxies;
-pub use retention::{Keep, Pruning, Retention};
+pub use retention::{Keep, Retention};
 pub use server::{Config, Reloaded, Reloader, Server, serve};
+
+/// Parts that the program `esker` shares with this crate. They may change in any release.
 #[doc(hidden)]
-pub use text::duration;
+pub mod internal {
+    pub use crate::{
+        administration::STREAM as SETTINGS_STREAM, http::sign_in_path, retention::Pruning, text::duration,
+    };
+}
+
+/// The example of the crate's page.
+#[cfg(doctest)]
+#[doc = include_str!("../README.md")]
+struct Readme;

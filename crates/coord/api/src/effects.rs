@@ -54,6 +54,18 @@ impl Effects<'_> {
         Ok(offsets[0])
     }
 
+    /// Appends an event with an optional key, like [`publish`](Self::publish), and returns its offset (CS-01). An empty key is an
+    /// [`InvalidName`](crate::Error::InvalidName).
+    pub async fn publish_with_key(
+        &mut self,
+        stream: &str,
+        key: Option<&str>,
+        payload: impl Into<Payload>,
+    ) -> Result<i64> {
+        self.publish(stream, NewEvent::with_optional_key(key, payload)?)
+            .await
+    }
+
     /// Like [`publish`](Self::publish), but appends several events in order and returns their offsets.
     pub async fn publish_batch(
         &mut self,

@@ -13,6 +13,7 @@ mod budget;
 pub mod channels;
 mod cron;
 mod debug;
+mod deprecated;
 mod effects;
 mod engine;
 mod error;
@@ -47,6 +48,11 @@ mod work;
 
 pub use backoff::backoff;
 pub use budget::Budget;
+#[expect(deprecated, reason = "older programs import these")]
+pub use deprecated::{
+    Cursor, EnqueueOptions, FiringRoom, MOST_REPLAYED, MOST_SETTLED, NewSchedule, Settlement, claim_order,
+    extent, has_lapsed, settles, spent_error,
+};
 pub use effects::Effects;
 pub use engine::{Engine, EngineEffects, EngineTransaction, Firing, LockAttempt, NextTime, SavedOffset};
 pub use error::{Error, Result, with_sources};
@@ -63,6 +69,8 @@ pub use job::{
 };
 pub use job_keys::{JobKeys, Repeat};
 pub use journal::{ChangedTo, JobChange, JobOutcome};
+#[doc(hidden)]
+pub use last_error::{EXPIRED, FAILED, MAX_ATTEMPTS};
 pub use lock::Lock;
 pub use name::{LocalName, Name};
 pub use new_job::{CheckedJob, NewJob, Start};

@@ -66,6 +66,14 @@ impl NewEvent {
         })
     }
 
+    /// An event with or without a key, as [`with_key`](Self::with_key) and [`new`](Self::new) make them.
+    pub fn with_optional_key(key: Option<&str>, payload: impl Into<Payload>) -> Result<Self> {
+        match key {
+            Some(key) => Self::with_key(key, payload),
+            None => Ok(Self::new(payload)),
+        }
+    }
+
     /// The key, if any. It is never empty.
     pub fn key(&self) -> Option<&str> {
         self.key.as_deref()
@@ -85,6 +93,13 @@ impl NewEvent {
 impl<P: Into<Payload>> From<P> for NewEvent {
     fn from(payload: P) -> Self {
         Self::new(payload)
+    }
+}
+
+/// Lets `publish_batch` take a slice.
+impl From<&Self> for NewEvent {
+    fn from(event: &Self) -> Self {
+        event.clone()
     }
 }
 
@@ -118,6 +133,12 @@ impl Stream {
     pub async fn publish(&self, event: impl Into<NewEvent>) -> Result<i64> {
         let offsets = self.publish_batch([event]).await?;
         Ok(offsets[0])
+    }
+
+    /// Appends an event with an optional key and returns its offset (CS-01). An empty key is an
+    /// [`InvalidName`](Error::InvalidName).
+    pub async fn publish_with_key(&self, key: Option<&str>, payload: impl Into<Payload>) -> Result<i64> {
+        self.publish(NewEvent::with_optional_key(key, payload)?).await
     }
 
     /// Appends several events in one transaction and returns their offsets, in order.

@@ -460,6 +460,9 @@ mod open;
 #[cfg(feature = "sqlite")]
 mod sqlite_url;
 
+#[doc(inline)]
+#[expect(deprecated, reason = "older programs import it")]
+pub use esker_coord_api::EnqueueOptions;
 #[cfg(feature = "tower")]
 pub use esker_coord_api::serve;
 #[doc(inline)]
@@ -470,14 +473,43 @@ pub use esker_coord_api::{
     SchedulerOptions, Start, Store, Stream, StreamEvent, Task, Tasks, Transaction, Wake, WakeReceiver,
     WorkOptions, WorkReport, last_error,
 };
-#[cfg(feature = "memory")]
-pub use esker_coord_memory as memory;
-#[cfg(feature = "postgres")]
-pub use esker_coord_postgres as postgres;
-#[cfg(feature = "sqlite")]
-pub use esker_coord_sqlite as sqlite;
 pub use location::Location;
 pub use open::{adopt, open, open_existing};
+
+// The engines' modules list their items, so that an item which an engine gains is not public by accident.
+
+/// The engine in memory, for tests.
+#[cfg(feature = "memory")]
+pub mod memory {
+    #[doc(inline)]
+    pub use esker_coord_memory::{MemoryEngine, Options};
+}
+
+/// The engine on PostgreSQL: its options and statistics, and its transactions for your own SQL.
+#[cfg(feature = "postgres")]
+pub mod postgres {
+    pub use esker_coord_postgres::tokio_postgres;
+    #[doc(inline)]
+    pub use esker_coord_postgres::{
+        Database, Error, Join, Options, PostgresEngine, PostgresTransaction, SCHEMA, Stats, WakeMode,
+    };
+    #[doc(hidden)]
+    pub use esker_coord_postgres::{HeldTransaction, Schema};
+}
+
+/// The engine on SQLite: its options and statistics, and its transactions for your own SQL.
+#[cfg(feature = "sqlite")]
+pub mod sqlite {
+    pub use esker_coord_sqlite::rusqlite;
+    #[doc(hidden)]
+    #[expect(deprecated, reason = "older programs import it")]
+    pub use esker_coord_sqlite::{Clock, HeldTransaction, Outcome, Schema, Transaction};
+    #[doc(inline)]
+    pub use esker_coord_sqlite::{
+        Database, Effects, Error, Join, Options, SCHEMA, Savepoint, Settings, Snapshot, SqliteEngine,
+        SqliteTransaction, Stats, Synchronous,
+    };
+}
 
 /// The parts of an [`Inspection`].
 pub mod inspection {
@@ -495,9 +527,19 @@ pub mod engine {
         BoxFuture, Budget, CatchUp, Channel, CheckedJob, CheckedSchedule, Claim, Claimed, Engine,
         EngineEffects, EngineTransaction, Firing, ForeignError, ForeignTransaction, JobKeys, LockAttempt,
         MAX_EXPIRED_PER_CLAIM, MAX_FIRED, MAX_REPLAYED, NextTime, ReadFrom, SavedOffset, Spec, WakeHub,
-        backoff, claim_sort_key, clamp_limit, death_reason, is_claim_expired, is_claimable,
+        backoff, channels, claim_sort_key, clamp_limit, death_reason, is_claim_expired, is_claimable,
         last_attempt_error, sleep, with_sources,
     };
+    #[doc(hidden)]
+    #[expect(deprecated, reason = "older programs import these")]
+    pub use esker_coord_api::{
+        Cursor, FiringRoom, MOST_REPLAYED, MOST_SETTLED, NewSchedule, Settlement, Start, claim_order, extent,
+        has_lapsed, settles, spent_error,
+    };
+
+    #[doc(hidden)]
+    #[deprecated(note = "renamed to `CheckedJob`")]
+    pub type NewJob = CheckedJob;
 }
 
 /// The examples of the crate's page.

@@ -1,6 +1,7 @@
 //! The errors of the coordination engine on Postgres.
 
 use esker_coord_api::Outcome;
+use tokio_postgres::error::SqlState;
 
 /// An operation of the engine failed.
 #[derive(Debug, Clone, thiserror::Error)]
@@ -16,6 +17,13 @@ impl Error {
     pub fn outcome(&self) -> Outcome {
         match self {
             Self::Database(error) => error.outcome(),
+        }
+    }
+
+    /// The server's error code (SQLSTATE), if the server answered.
+    pub fn code(&self) -> Option<&SqlState> {
+        match self {
+            Self::Database(error) => error.code(),
         }
     }
 }

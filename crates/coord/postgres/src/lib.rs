@@ -23,6 +23,7 @@
 //! ```
 
 mod alone;
+mod deprecated;
 mod engine;
 mod error;
 mod inspect;

@@ -1,8 +1,8 @@
 //! Jobs, events and wakes that commit together with the caller's own rows (CT-02).
 
 use esker_coord_api::{
-    CheckedJob, Job, LocalName, Name, NewEvent, NewJob, Outbox, QueueOptions, ReadFrom, Result, SavedOffset,
-    StreamEvent, channels, clamp_limit,
+    CheckedJob, Job, LocalName, Name, NewEvent, NewJob, Outbox, Payload, QueueOptions, ReadFrom, Result,
+    SavedOffset, StreamEvent, channels, clamp_limit,
 };
 use esker_db_sqlite::Savepoint;
 
@@ -77,6 +77,16 @@ impl<'t, 'c> Effects<'t, 'c> {
     pub fn publish(&mut self, stream: &str, event: impl Into<NewEvent>) -> Result<i64> {
         let offsets = self.publish_batch(stream, [event])?;
         Ok(offsets[0])
+    }
+
+    /// Publishes an event with an optional key and returns its offset (CS-01).
+    pub fn publish_with_key(
+        &mut self,
+        stream: &str,
+        key: Option<&str>,
+        payload: impl Into<Payload>,
+    ) -> Result<i64> {
+        self.publish(stream, NewEvent::with_optional_key(key, payload)?)
     }
 
     /// Publishes events and returns their offsets in order.

@@ -36,6 +36,7 @@
 mod claim_cost;
 mod claims;
 mod dead;
+mod deprecated;
 mod effects;
 mod engine;
 mod error;
@@ -53,9 +54,13 @@ mod state;
 mod streams;
 mod transaction;
 
+#[expect(deprecated, reason = "older programs import it")]
+pub use deprecated::Transaction;
 pub use effects::Effects;
 pub use engine::{Settings, SqliteEngine};
 pub use error::Error;
+#[doc(hidden)]
+pub use esker_coord_api::{Clock, Outcome};
 pub use esker_db_sqlite::{
     Database, HeldTransaction, Options, Savepoint, Schema, Snapshot, Stats, Synchronous, rusqlite,
 };

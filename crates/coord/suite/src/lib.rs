@@ -152,6 +152,7 @@ macro_rules! all_rules {
             ],
             streams: [
                 cs_01_a_key_is_carried_and_orders_nothing,
+                cs_01_streams_and_transactions_publish_with_a_key,
                 cs_01_an_empty_key_is_refused,
                 cs_02_an_event_is_read_as_it_was_published,
                 cs_02_an_event_has_the_time_of_its_call,

@@ -26,6 +26,23 @@ pub async fn cs_01_a_key_is_carried_and_orders_nothing(world: World) {
     assert_eq!(keys, [Some("b"), None, Some("a"), Some("b"), Some(" ")]);
 }
 
+pub async fn cs_01_streams_and_transactions_publish_with_a_key(world: World) {
+    let stream = world.stream("s");
+    assert_eq!(stream.publish_with_key(Some("a"), "x").await.unwrap(), 1);
+    assert_eq!(stream.publish_with_key(None, "x").await.unwrap(), 2);
+    let refused = stream.publish_with_key(Some(""), "x").await;
+    assert!(matches!(refused, Err(Error::InvalidName { .. })));
+    let mut transaction = world.store().begin().await.unwrap();
+    assert_eq!(
+        transaction.publish_with_key("s", Some("b"), "x").await.unwrap(),
+        3
+    );
+    transaction.commit().await.unwrap();
+    let events = events(&stream).await;
+    let keys: Vec<_> = events.iter().map(|event| event.key.as_deref()).collect();
+    assert_eq!(keys, [Some("a"), None, Some("b")]);
+}
+
 pub async fn cs_01_an_empty_key_is_refused(world: World) {
     let refused = NewEvent::with_key("", "x");
     assert!(matches!(refused, Err(Error::InvalidName { .. })));

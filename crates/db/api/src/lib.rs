@@ -9,6 +9,7 @@ use std::pin::Pin;
 mod blocking;
 mod clock;
 mod counter;
+mod deprecated;
 mod outcome;
 mod panic;
 mod wake;

@@ -45,6 +45,7 @@ pub use rusqlite;
 // The handle.
 mod compact;
 mod database;
+mod deprecated;
 mod handle;
 mod held;
 

@@ -2,7 +2,7 @@
 
 use anyhow::bail;
 use esker_events_api::Clock;
-use esker_relay::sign_in_path;
+use esker_relay::internal::sign_in_path;
 use serde_json::json;
 
 use crate::{

@@ -99,7 +99,7 @@ async fn work(
     if context.config.bool("search.enabled")
         && let Some(folder) = folder
     {
-        esker_events::check_search(store, &folder, check.repair, &mut report).await?;
+        esker_events::internal::check_search(store, &folder, check.repair, &mut report).await?;
     }
     Ok(())
 }

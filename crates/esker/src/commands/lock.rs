@@ -99,7 +99,7 @@ async fn list(store: &Store, json: bool) -> anyhow::Result<Exit> {
             printable(&lock.name),
             printable(&lock.owner),
             lock.fence.to_string(),
-            esker_relay::duration(lock.expires_in_s),
+            esker_relay::internal::duration(lock.expires_in_s),
         ]);
     }
     output::line(rows.trim_fmt())?;

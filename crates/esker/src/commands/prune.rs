@@ -1,7 +1,7 @@
 //! `esker prune`: removes the events that are too old, as a relay does by itself.
 
 use esker_events_api::Clock;
-use esker_relay::Pruning;
+use esker_relay::internal::Pruning;
 use serde_json::json;
 
 use super::serve::policies;

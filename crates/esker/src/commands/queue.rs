@@ -292,7 +292,7 @@ fn list(queues: &[QueueInspection], json: bool) -> anyhow::Result<()> {
             table::number(queue.dead),
             queue
                 .oldest_ready_s
-                .map_or_else(String::new, esker_relay::duration),
+                .map_or_else(String::new, esker_relay::internal::duration),
         ]);
     }
     output::line(rows.trim_fmt())?;

@@ -21,7 +21,7 @@ pub(crate) async fn run(context: Context) -> anyhow::Result<Exit> {
         bar.set_length(total.unsigned_abs());
         bar.set_position(done.unsigned_abs());
     };
-    let rebuilt = esker_events::rebuild_search(store.events().as_ref(), &folder, report);
+    let rebuilt = esker_events::internal::rebuild_search(store.events().as_ref(), &folder, report);
     let rebuilt = context.unless_interrupted(rebuilt).await;
     bar.finish_and_clear();
     let Some(is_ours) = rebuilt? else {

@@ -304,6 +304,18 @@ pub(crate) const KEYS: &[Key] = &[
         "Number of reader threads. 0 means one per core, but at least two.",
     ),
     integer(
+        "sqlite.reader_cache_kib",
+        0,
+        (0, 16_000_000),
+        "Deprecated: use `memory_mib`. The page cache of each reader, in KiB. 0 leaves its size to `memory_mib`.",
+    ),
+    integer(
+        "sqlite.writer_cache_kib",
+        0,
+        (0, 16_000_000),
+        "Deprecated: use `memory_mib`. The page cache of the writer, in KiB. 0 leaves its size to `memory_mib`.",
+    ),
+    integer(
         "sqlite.wal_bytes",
         40 << 20,
         (1 << 20, 1 << 34),

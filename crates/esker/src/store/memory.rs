@@ -11,7 +11,7 @@ const MIB: u64 = 1 << 20;
 const PROGRAM: u64 = 40 * MIB;
 
 /// The memory of the search index's two writers.
-const SEARCH: u64 = esker_events::SEARCH_MEMORY;
+const SEARCH: u64 = esker_events::internal::SEARCH_MEMORY;
 
 /// SQLite walks through the writer's whole cache after each commit, so a larger one slows down writes.
 const WRITER_CACHE: u64 = 16 * MIB;
@@ -50,7 +50,25 @@ impl Shares {
             shares.writer_cache = BATCH_CACHE.min(shares.writer_cache + shares.events);
             shares.events = 0;
         }
-        shares
+        shares.with_chosen_page_caches(config, readers as u64)
+    }
+
+    /// Applies the deprecated keys for the page caches. The cache of events makes up the difference as far as it can.
+    fn with_chosen_page_caches(self, config: &Config, readers: u64) -> Self {
+        let chosen = |key, share| match config.integer(key) {
+            0 => share,
+            kib => kib << 10,
+        };
+        let writer_cache = chosen("sqlite.writer_cache_kib", self.writer_cache);
+        let reader_cache = chosen("sqlite.reader_cache_kib", self.reader_cache);
+        let more = (writer_cache + readers * reader_cache)
+            .saturating_sub(self.writer_cache + readers * self.reader_cache);
+        Self {
+            writer_cache,
+            reader_cache,
+            events: self.events.saturating_sub(more),
+            ..self
+        }
     }
 
     fn divide(caches: u64, readers: u64, most_rows: u64) -> Self {
@@ -92,15 +110,28 @@ mod tests {
         }
     }
 
+    fn set(sets: &[&str]) -> Shares {
+        let sources = Sources {
+            sets: sets.iter().map(|set| (*set).to_owned()).collect(),
+            ..Sources::default()
+        };
+        Shares::of(&Config::load(&sources).unwrap(), 2, Purpose::Serving)
+    }
+
+    #[test]
+    fn rel_02_the_deprecated_keys_size_the_page_caches() {
+        let chosen = set(&["sqlite.reader_cache_kib=30000", "sqlite.writer_cache_kib=20000"]);
+        assert_eq!(
+            (chosen.reader_cache, chosen.writer_cache),
+            (30_000 << 10, 20_000 << 10)
+        );
+        assert_eq!(sum(&chosen, 2), sum(&set(&[]), 2));
+        let huge = set(&["sqlite.reader_cache_kib=16000000"]);
+        assert_eq!((huge.reader_cache, huge.events), (16_000_000 << 10, 0));
+    }
+
     #[test]
     fn the_smallest_memory_has_room_for_every_part() {
-        let set = |sets: &[&str]| {
-            let sources = Sources {
-                sets: sets.iter().map(|set| (*set).to_owned()).collect(),
-                ..Sources::default()
-            };
-            Shares::of(&Config::load(&sources).unwrap(), 2, Purpose::Serving)
-        };
         let least = set(&["memory_mib=128", "search.enabled=true"]);
         assert!(
             least.writer_cache >= 4 * MIB && least.waiting_rows >= 100_000,

@@ -130,3 +130,27 @@ fn the_filter_rules_of_strfry_are_translated_only_if_they_are_enabled() {
         }
     }
 }
+
+#[test]
+fn rel_02_a_deprecated_key_works_and_warns() {
+    let folder = Folder::new();
+    folder.write("esker.toml", "[sqlite]\nreader_cache_kib = 300\n");
+    let mut command = folder.esker(["queue", "enqueue", "mails", "ada"]);
+    let done = command
+        .env("ESKER_SQLITE_WRITER_CACHE_KIB", "400")
+        .output()
+        .unwrap();
+    let log = String::from_utf8(done.stderr).unwrap();
+    assert!(done.status.success(), "{log}");
+    for warning in [
+        "esker.toml:2: `sqlite.reader_cache_kib` is deprecated",
+        "ESKER_SQLITE_WRITER_CACHE_KIB: `sqlite.writer_cache_kib` is deprecated",
+    ] {
+        assert!(log.contains(warning), "{log}");
+    }
+
+    // The output of `config` lists the keys with their defaults, which is no use of them.
+    let unset = Folder::new();
+    unset.write("esker.toml", unset.ok(&["config"]));
+    assert_eq!(unset.run(&["config"]).stderr, "");
+}

@@ -2,9 +2,10 @@
 
 use esker_nostr::{Event, EventFields, PublicKey, kind};
 
+#[doc(no_inline)]
+pub use crate::Facts;
 use crate::{
-    Address, Facts, Options, Outcome, Position, Reason, Rejection, deletion, deletion::Targets, replacement,
-    vanish,
+    Address, Options, Outcome, Position, Reason, Rejection, deletion, deletion::Targets, replacement, vanish,
 };
 
 /// The decision about an offered event.

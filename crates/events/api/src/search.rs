@@ -76,7 +76,7 @@ pub fn searches(filter: &Filter) -> bool {
 
 /// True if a search constrains anything besides its extensions (STORE-S01). A token `key:value` with a lower-case key
 /// is an extension, unless it is a link: `https://…` or `nostr:…`.
-fn constrains(search: &str) -> bool {
+pub fn constrains(search: &str) -> bool {
     search.split_whitespace().any(|token| !is_extension(token))
 }
 

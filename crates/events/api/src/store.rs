@@ -104,6 +104,9 @@ impl Error {
 /// Dropping a future does not cancel the call: it runs to completion, and only its result is lost. The exceptions
 /// are calls that remove many events. These may work in slices, with other writes in between, and then stop after
 /// the current slice.
+///
+/// Every method that a later release adds has a default. If you wrap a store, put `#[deny(clippy::missing_trait_methods)]` on
+/// your `impl`, so that you notice a method that must be forwarded.
 pub trait EventStore: Send + Sync + 'static {
     /// Inserts events in one transaction, each in its own savepoint (STORE-W08). Outcomes are in input order. The
     /// caller must have verified the signatures. Calls take effect in the order in which their futures were first
@@ -170,6 +173,12 @@ pub trait EventStore: Send + Sync + 'static {
     /// Hidden events are removed too, but events accepted after the call began are not. A filter without conditions
     /// removes nothing (STORE-F10, see [`Query::may_delete`]). A removed event can be stored again.
     fn delete(&self, filters: Filters) -> BoxFuture<'_, Result<u64, Error>>;
+
+    /// Removes one event and returns whether it was stored.
+    #[deprecated(note = "use `delete` with a filter of ids")]
+    fn delete_id(&self, id: EventId) -> BoxFuture<'_, Result<bool, Error>> {
+        Box::pin(async move { Ok(self.delete([Filter::default().ids([id])].into()).await? > 0) })
+    }
 
     /// Removes expired events and returns how many were removed (STORE-W05). Also drops removals older than
     /// [`Options::removals_kept`] from the change log.

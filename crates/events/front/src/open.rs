@@ -4,9 +4,11 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use esker_events_api::{Error as StoreError, EventStore, Options};
-use siphasher::sip::SipHasher13;
 
-use crate::{Error, Events, with_search};
+use crate::{
+    Error, Events,
+    internal::{open_postgres, postgres_name, with_search},
+};
 
 /// The settings of a store.
 #[derive(Debug, Clone)]
@@ -66,7 +68,7 @@ async fn open_engine(store: &str, options: Options) -> Result<(Arc<dyn EventStor
         return Ok((Arc::new(memory), None));
     }
     if store.starts_with("postgres://") || store.starts_with("postgresql://") {
-        let events = crate::open_postgres(store, options, true).await?;
+        let events = open_postgres(store, options, true).await?;
         return Ok((events, Some(search_folder(postgres_name(store)))));
     }
     if store.contains("://") {
@@ -77,28 +79,7 @@ async fn open_engine(store: &str, options: Options) -> Result<(Arc<dyn EventStor
     Ok((open_sqlite(path, options).await?, Some(folder)))
 }
 
-/// A short name for the store at a PostgreSQL URL, such as `esker-5e0c38a1f9b2d674`. It depends on the server, the database and
-/// the schema as the URL spells them, and not on the password or other options.
-pub fn postgres_name(url: &str) -> String {
-    let url = url.split_once("://").map_or(url, |(_, rest)| rest);
-    let (base, query) = url.split_once('?').unwrap_or((url, ""));
-    let (login, address) = base.split_once('@').unwrap_or(("", base));
-    let (server, database) = match address.split_once('/').unwrap_or((address, "")) {
-        // The default database has the name of the user.
-        (server, "") => (server, login.split(':').next().unwrap_or_default()),
-        named => named,
-    };
-    let mut parts = vec![server, database];
-    for option in ["host=", "hostaddr=", "port=", "dbname=", "user=", "schema="] {
-        parts.extend(query.split('&').filter(|pair| pair.starts_with(option)));
-    }
-    format!(
-        "esker-{:016x}",
-        SipHasher13::new().hash(parts.join("/").as_bytes())
-    )
-}
-
-/// The usual folder of the search index, for the path of a store or its [`postgres_name`].
+/// The usual folder of the search index, for the path of a store.
 pub fn search_folder(store: impl AsRef<Path>) -> PathBuf {
     let mut folder = store.as_ref().as_os_str().to_owned();
     folder.push("-search");

@@ -6,6 +6,7 @@ use std::{
     time::Duration,
 };
 
+use bytes::Bytes;
 use esker_events_api::{
     BoxFuture, ChangeLog, Check, Error, EventStore, Filters, LogPosition, Observer, Outcome, Page, Position,
     Query, Reconcile, Refused, Reporter, Stats, admission::position, search::searches,
@@ -150,6 +151,8 @@ fn is_search(filters: &[Filter]) -> bool {
     filters.iter().any(searches)
 }
 
+// A method left to its default would hide the wrapped store's own.
+#[deny(clippy::missing_trait_methods)]
 impl EventStore for SearchStore {
     fn page(&self, query: Query) -> BoxFuture<'_, Result<Page, Error>> {
         if is_search(&query.filters) {
@@ -157,6 +160,21 @@ impl EventStore for SearchStore {
         } else {
             self.store.page(query)
         }
+    }
+
+    fn query(&self, filters: Filters) -> BoxFuture<'_, Result<Vec<Bytes>, Error>> {
+        if !is_search(&filters) {
+            return self.store.query(filters);
+        }
+        Box::pin(async move {
+            let (mut events, mut next) = (Vec::new(), Some(Query::new(filters)));
+            while let Some(query) = next {
+                let page = self.read(query).await?;
+                events.extend(page.events);
+                next = page.next;
+            }
+            Ok(events)
+        })
     }
 
     fn count(&self, filters: Filters) -> BoxFuture<'_, Result<u64, Error>> {
@@ -242,6 +260,11 @@ impl EventStore for SearchStore {
 
     fn reconcile(&self, step: Reconcile) -> BoxFuture<'_, Result<Answer, Error>> {
         self.store.reconcile(step)
+    }
+
+    #[expect(deprecated, reason = "a wrapper forwards every method")]
+    fn delete_id(&self, id: EventId) -> BoxFuture<'_, Result<bool, Error>> {
+        self.store.delete_id(id)
     }
 
     fn delete_expired(&self) -> BoxFuture<'_, Result<u64, Error>> {

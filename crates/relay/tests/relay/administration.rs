@@ -9,8 +9,8 @@ use esker_events_api::{Clock, EventStore};
 use esker_nostr::{Event, EventFields, Keys};
 use esker_relay::{
     Config,
+    internal::sign_in_path,
     policy::{List, Lists},
-    sign_in_path,
 };
 use serde_json::{Value, json};
 use sha2::{Digest, Sha256};
@@ -381,7 +381,9 @@ async fn relay_10_a_node_takes_over_the_removal_that_another_has_left() {
     let change = json!({ "change": {
         "subject": "author", "entry": spammer, "value": { "denied": "spam" }, "by": "", "at": NOW,
     }});
-    let stream = coordination.stream(esker_relay::SETTINGS_STREAM).unwrap();
+    let stream = coordination
+        .stream(esker_relay::internal::SETTINGS_STREAM)
+        .unwrap();
     stream.publish(change.to_string().into_bytes()).await.unwrap();
     let second = node(&coordination, &events);
     assert!(!second.connect().await.publish(&note(1, 2, "more")).await.0);

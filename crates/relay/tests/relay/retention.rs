@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use esker_events_api::EventStore;
 use esker_nostr::{Event, EventFields, Keys};
-use esker_relay::{Group, Keep, Pruning, Retention};
+use esker_relay::{Group, Keep, Retention, internal::Pruning};
 
 use crate::support::{NOW, memory};
 

@@ -3,7 +3,7 @@
 use std::{future::pending, iter::zip};
 
 use esker_coord::{Location, WakeReceiver};
-use esker_relay::SETTINGS_STREAM;
+use esker_relay::internal::SETTINGS_STREAM;
 
 use crate::{
     config::Config,

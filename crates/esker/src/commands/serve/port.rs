@@ -67,7 +67,7 @@ async fn join(address: SocketAddr, store: &Location) -> anyhow::Result<TcpListen
 fn prefix(address: SocketAddr, store: &Location) -> Option<String> {
     let store = match store {
         Location::Memory => return None,
-        Location::Postgres(url) => esker_events::postgres_name(url),
+        Location::Postgres(url) => esker_events::internal::postgres_name(url),
         Location::Sqlite { path, .. } => file_name(path)?,
     };
     Some(format!("esker {address} {store} "))

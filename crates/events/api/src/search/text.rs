@@ -263,7 +263,7 @@ mod tests {
     }
 
     #[test]
-    fn store_s07_as_many_kinds_can_be_searched_as_in_quartz() {
+    fn store_s07_the_table_has_all_searchable_kinds() {
         let searchable = (0..=u16::MAX).filter(|kind| !parts(*kind).is_empty());
         assert_eq!(searchable.count(), 127);
     }

@@ -1,0 +1,141 @@
+//! Parts of opening a store that the program `esker` shares with this crate. They may change in any release.
+
+use std::{
+    path::{Path, PathBuf},
+    sync::Arc,
+    time::Duration,
+};
+
+use esker_events_api::{Error as StoreError, EventStore, Options};
+use siphasher::sip::SipHasher13;
+
+/// Opens the events of a database such as `postgres://user@host/database`. `create` allows to create a schema that is
+/// missing. Call this on a tokio runtime, which the store uses from then on. The URL takes the options of libpq and `schema`,
+/// `pool_size` and `listener`.
+#[cfg(feature = "postgres")]
+pub async fn open_postgres(
+    url: &str,
+    options: Options,
+    create: bool,
+) -> Result<Arc<dyn EventStore>, StoreError> {
+    use esker_events_postgres::{DatabaseOptions, PostgresStore};
+
+    let database = DatabaseOptions {
+        create,
+        ..DatabaseOptions::default()
+    };
+    Ok(Arc::new(PostgresStore::open(url, options, database).await?))
+}
+
+/// Fails, because this build leaves PostgreSQL out.
+#[cfg(not(feature = "postgres"))]
+#[expect(clippy::unused_async, reason = "the signature is the same in every build")]
+pub async fn open_postgres(_: &str, _: Options, _: bool) -> Result<Arc<dyn EventStore>, StoreError> {
+    Err(StoreError::Engine(
+        "this build has no PostgreSQL support: enable the feature `postgres`".into(),
+    ))
+}
+
+/// The memory that the writers of a search index take at most, in bytes.
+#[cfg(feature = "search")]
+pub const SEARCH_MEMORY: u64 = esker_events_search::MEMORY;
+
+/// The memory that the writers of a search index take at most, in bytes: this build leaves search out.
+#[cfg(not(feature = "search"))]
+pub const SEARCH_MEMORY: u64 = 0;
+
+/// Adds search to a store, if this build can search. The index is in this folder, or in memory. It is opened at once, or by the
+/// first search. A query may work for as long as its `budget`.
+#[cfg(feature = "search")]
+pub async fn with_search(
+    store: Arc<dyn EventStore>,
+    folder: Option<PathBuf>,
+    budget: Duration,
+    at_once: bool,
+) -> Result<Arc<dyn EventStore>, StoreError> {
+    let store = esker_events_search::SearchStore::new(store, folder, budget);
+    if at_once {
+        store.start().await?;
+    }
+    Ok(Arc::new(store))
+}
+
+/// Gives the store as it is, because this build leaves search out.
+#[cfg(not(feature = "search"))]
+pub async fn with_search(
+    store: Arc<dyn EventStore>,
+    _: Option<PathBuf>,
+    _: Duration,
+    _: bool,
+) -> Result<Arc<dyn EventStore>, StoreError> {
+    Ok(store)
+}
+
+/// Checks the search index in a folder, and builds it again if it is wrong and this is a repair (STORE-K06). Without search in this
+/// build, there is nothing to check.
+#[cfg(feature = "search")]
+pub async fn check_search(
+    store: &dyn EventStore,
+    folder: &Path,
+    repair: bool,
+    report: esker_events_api::Reporter<'_>,
+) -> Result<(), StoreError> {
+    esker_events_search::check(store, folder, repair, report).await
+}
+
+/// Does nothing, because this build leaves search out.
+#[cfg(not(feature = "search"))]
+#[expect(clippy::unused_async, reason = "the signature is the same in every build")]
+pub async fn check_search(
+    _: &dyn EventStore,
+    _: &Path,
+    _: bool,
+    _: esker_events_api::Reporter<'_>,
+) -> Result<(), StoreError> {
+    Ok(())
+}
+
+/// Builds the search index in a folder again, or goes on if that was interrupted. `report` gets the offset that was reached and the
+/// last one. Returns `false` if another process keeps the index.
+#[cfg(feature = "search")]
+pub async fn rebuild_search(
+    store: &dyn EventStore,
+    folder: &Path,
+    report: impl FnMut(i64, i64),
+) -> Result<bool, StoreError> {
+    esker_events_search::rebuild(store, folder, report).await
+}
+
+/// Fails, because this build leaves search out.
+#[cfg(not(feature = "search"))]
+#[expect(clippy::unused_async, reason = "the signature is the same in every build")]
+pub async fn rebuild_search(
+    _: &dyn EventStore,
+    _: &Path,
+    _: impl FnMut(i64, i64),
+) -> Result<bool, StoreError> {
+    Err(StoreError::Engine(
+        "this build has no search support: enable the feature `search`".into(),
+    ))
+}
+
+/// A short name for the store at a PostgreSQL URL, such as `esker-5e0c38a1f9b2d674`. It depends on the server, the database and
+/// the schema as the URL spells them, and not on the password or other options.
+pub fn postgres_name(url: &str) -> String {
+    let url = url.split_once("://").map_or(url, |(_, rest)| rest);
+    let (base, query) = url.split_once('?').unwrap_or((url, ""));
+    let (login, address) = base.split_once('@').unwrap_or(("", base));
+    let (server, database) = match address.split_once('/').unwrap_or((address, "")) {
+        // The default database has the name of the user.
+        (server, "") => (server, login.split(':').next().unwrap_or_default()),
+        named => named,
+    };
+    let mut parts = vec![server, database];
+    for option in ["host=", "hostaddr=", "port=", "dbname=", "user=", "schema="] {
+        parts.extend(query.split('&').filter(|pair| pair.starts_with(option)));
+    }
+    format!(
+        "esker-{:016x}",
+        SipHasher13::new().hash(parts.join("/").as_bytes())
+    )
+}

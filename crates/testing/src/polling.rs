@@ -1,0 +1,20 @@
+//! Polling with a deadline, so that a condition that never changes fails its test with a reason instead of hanging it.
+
+use std::time::Duration;
+
+/// How long a test polls before it fails. No test that passes depends on it.
+pub const PATIENCE: Duration = Duration::from_mins(1);
+
+/// Polls while a condition holds, and panics after [`PATIENCE`](crate::polling::PATIENCE). The condition may await. An optional
+/// second expression runs between two polls, such as `yield_now().await`.
+#[macro_export]
+macro_rules! poll_while {
+    ($condition:expr $(, $between:expr)? $(,)?) => {{
+        let began = ::std::time::Instant::now();
+        while $condition {
+            let waited = began.elapsed();
+            assert!(waited < $crate::polling::PATIENCE, "still true after {waited:?}: {}", stringify!($condition));
+            $($between;)?
+        }
+    }};
+}
