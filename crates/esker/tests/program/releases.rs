@@ -1,0 +1,252 @@
+//! The stores of each release open whole (REL-03). `tests/fixtures/write` wrote them with that release's own program.
+
+use std::fs;
+
+use esker_coord::{DeadPage, JobState, NewJob, QueueOptions, Repeat, Store};
+use esker_nostr::{Event, EventFields as _, Keys, kind, testing::unsigned};
+use esker_testing::postgres::Database;
+use serde_json::{Value, json};
+
+use crate::support::{Client, Folder, Relay, lines, note, tests_folder};
+
+const CENTURY: i64 = 100 * 365 * 86_400;
+
+fn fixture(name: &str) -> Vec<u8> {
+    let bytes = fs::read(tests_folder().join("fixtures").join(name)).unwrap();
+    zstd::decode_all(&bytes[..]).unwrap_or(bytes)
+}
+
+/// A copy of a released store.
+struct Released {
+    folder: Folder,
+    url: String,
+    _database: Option<Database>,
+}
+
+impl Released {
+    fn on_sqlite(release: &str) -> Self {
+        let folder = Folder::new();
+        folder.write("esker.db", fixture(&format!("{release}/sqlite.db.zst")));
+        Self::with(folder.path("esker.db").display().to_string(), folder, None)
+    }
+
+    async fn on_postgres(release: &str) -> Self {
+        let database = Database::new();
+        let dump = String::from_utf8(fixture(&format!("{release}/postgres.sql.zst"))).unwrap();
+        database.client().await.batch_execute(&dump).await.unwrap();
+        Self::with(database.url(), Folder::new(), Some(database))
+    }
+
+    fn with(url: String, folder: Folder, database: Option<Database>) -> Self {
+        folder.write("esker.toml", format!("store = '{url}'"));
+        Self {
+            folder,
+            url,
+            _database: database,
+        }
+    }
+
+    /// Checks what `fixtures/coordination.rs` and the commands wrote, and that work continues from there.
+    async fn check_coordination(&self) -> Store {
+        let store = esker_coord::open_existing(&self.url).await.unwrap();
+        check_jobs(&store).await;
+
+        let orders = store.stream("orders").unwrap();
+        let events = orders.read_since(0, 10).await.unwrap();
+        let events: Vec<_> = events
+            .iter()
+            .map(|event| (event.offset, event.key.as_deref(), event.payload.as_bytes()))
+            .collect();
+        assert_eq!(
+            events,
+            [
+                (2, None, &b"two"[..]),
+                (3, None, b"three"),
+                (4, Some("customer-1"), b"four")
+            ]
+        );
+        assert_eq!(orders.get_offset("billing").await.unwrap(), 2);
+        assert_eq!(orders.publish("five").await.unwrap(), 5);
+
+        let found = store.inspect().await.unwrap();
+        let lock = found.locks.iter().find(|lock| lock.name == "report").unwrap();
+        assert!(lock.owner == "host-2" && lock.fence > 1, "{lock:?}");
+        assert!(store.try_lock("report", "host-1", 30).await.unwrap().is_none());
+        let held = store.try_lock("report", "host-2", 30).await.unwrap().unwrap();
+        assert!(held.fence() == lock.fence && held.release().await.unwrap());
+        assert!(
+            store
+                .try_lock("report", "host-1", 30)
+                .await
+                .unwrap()
+                .unwrap()
+                .fence()
+                > lock.fence
+        );
+
+        let nightly = found
+            .schedules
+            .iter()
+            .find(|schedule| schedule.name == "nightly")
+            .unwrap();
+        assert_eq!((&*nightly.spec, &*nightly.queue), ("@every 36500d", "reports"));
+        assert!(nightly.next > CENTURY + 1_700_000_000, "{nightly:?}");
+        store
+    }
+
+    /// Checks the events, their indexes, and that deleted and vanished events stay out.
+    async fn check_events(&self) {
+        let written = fixture("first-format.jsonl.zst");
+        assert!(self.folder.ok(&["export"]).as_bytes() == written);
+        self.folder.ok(&["check"]);
+
+        let stored = written
+            .split(|byte| *byte == b'\n')
+            .filter_map(|line| Event::parse(line).ok());
+        let requests = stored.filter(|event| [kind::DELETION, kind::VANISH].contains(&event.kind()));
+        // Each deletion request names its author's article `draft`.
+        let withdrawn =
+            requests.map(|request| unsigned(request.pubkey(), 30_023, 1, &[vec!["d", "draft"]], ""));
+        self.folder
+            .write("withdrawn.jsonl", lines(&withdrawn.collect::<Vec<_>>()));
+        let report = self.folder.json(&["import", "--no-verify", "withdrawn.jsonl"]);
+        assert_eq!(
+            (&report["read"], &report["stored"]),
+            (&json!(3), &json!(0)),
+            "{report}"
+        );
+
+        let relay = Relay::start(&self.folder, &[]);
+        let mut client = Client::connect(&relay).await;
+        assert_eq!(client.count(json!({ "#t": ["lasting"] })).await, 1);
+        assert_eq!(client.count(json!({ "search": "until 2096" })).await, 1);
+        client.offer(&note(1000, 1_700_000_000, "new")).await.unwrap();
+    }
+
+    /// Checks the relay's key and the operator's changes.
+    async fn check_relay(&self, document: &str) {
+        let before: Value = serde_json::from_slice(&fixture(document)).unwrap();
+        let relay = Relay::start(&self.folder, &[]);
+        let answer = relay.request("GET / HTTP/1.1\r\nAccept: application/nostr+json", "");
+        let now: Value = serde_json::from_str(answer.split_once("\r\n\r\n").unwrap().1).unwrap();
+        assert!(before["self"].is_string());
+        assert_eq!(
+            (&now["self"], &now["name"]),
+            (&before["self"], &json!("Released"))
+        );
+
+        let denied = Keys::from_seed(1000).sign(1234, 1_700_000_000, &[vec!["t", "x"]], "");
+        let refusal = Client::connect(&relay).await.offer(&denied).await.unwrap_err();
+        assert!(refusal.starts_with("blocked:"), "{refusal}");
+
+        let page = format!("http://{}", relay.address());
+        let link = self.folder.ok(&["admin", "--url", &page]);
+        let signed_in = relay.request(
+            &format!("GET {} HTTP/1.1", link.trim().strip_prefix(&page).unwrap()),
+            "",
+        );
+        let cookie = signed_in
+            .split_once("set-cookie: ")
+            .unwrap()
+            .1
+            .split(';')
+            .next()
+            .unwrap();
+        let settings = relay.request(&format!("GET /admin/settings HTTP/1.1\r\nCookie: {cookie}"), "");
+        for kept in [&format!("{:064}", 3), "spam", "helper"] {
+            assert!(settings.contains(kept), "{kept}: {settings}");
+        }
+    }
+}
+
+async fn check_jobs(store: &Store) {
+    let mails = store.queue("mails", QueueOptions::default()).unwrap();
+    let options = QueueOptions {
+        visibility_timeout_s: CENTURY,
+        max_attempts: 2,
+        backoff_base_s: 7,
+        dead_letter_retention_s: Some(CENTURY),
+    };
+    let expected = [
+        (&b"dead"[..], JobState::Dead, 1, Some("no such address")),
+        (b"claimed", JobState::Processing, 1, None),
+        (b"retried", JobState::Pending, 1, Some("try later")),
+        (b"last attempt", JobState::Processing, 2, None),
+        (&[0, 255], JobState::Pending, 0, None),
+    ];
+    for (id, expected) in (1..).zip(expected) {
+        let job = mails.get_job(id).await.unwrap().unwrap();
+        assert_eq!(
+            (
+                job.payload.as_bytes(),
+                job.state,
+                job.attempts,
+                job.last_error.as_deref()
+            ),
+            expected
+        );
+        assert_eq!(job.options, options);
+    }
+    assert_eq!(mails.dead_jobs(DeadPage::default()).await.unwrap().len(), 1);
+    let ready = mails.claim_batch("new", 10).await.unwrap();
+    assert!(ready.len() == 1 && ready[0].job().id == 5 && ready[0].ack().await.unwrap());
+
+    let hooks = store.outbox("hooks").unwrap();
+    let delivery = hooks.queue().claim_one("new").await.unwrap().unwrap();
+    assert_eq!(delivery.job().payload.as_bytes(), b"delivery");
+    assert!(mails.enqueue("new").await.unwrap() > delivery.job().id);
+}
+
+/// Checks the keys, the journal and the cron schedule, which the first release lacks.
+async fn check_keys_and_journal(store: Store) {
+    let index = store.queue("index", QueueOptions::default()).unwrap();
+    assert_eq!(index.history(7).await.unwrap().len(), 1);
+    let again = NewJob::new("again").unique("products", Repeat::Skip);
+    assert_eq!(index.enqueue(again).await.unwrap(), 7);
+    index
+        .enqueue(NewJob::new("next").serial("shop", 1))
+        .await
+        .unwrap();
+    let claimed = index.claim_batch("new", 10).await.unwrap();
+    assert!(claimed.iter().map(|claim| claim.job().id).eq([7]));
+    let schedules = store.inspect().await.unwrap().schedules;
+    assert!(
+        schedules
+            .iter()
+            .any(|schedule| schedule.spec == "0 3 * * * Europe/Berlin")
+    );
+    store.close().await;
+}
+
+#[tokio::test]
+async fn rel_03_the_sqlite_store_of_7176708_opens_whole() {
+    let released = Released::on_sqlite("7176708");
+    released.check_coordination().await.close().await;
+    released.check_events().await;
+}
+
+#[tokio::test]
+async fn rel_03_the_postgres_store_of_7176708_opens_whole() {
+    let released = Released::on_postgres("7176708").await;
+    released.check_coordination().await.close().await;
+    // It has no tables for events yet.
+    let relay = Relay::start(&released.folder, &[]);
+    let mut client = Client::connect(&relay).await;
+    client.offer(&note(1, 1_700_000_000, "new")).await.unwrap();
+}
+
+#[tokio::test]
+async fn rel_03_the_sqlite_store_of_0cfab71_opens_whole() {
+    let released = Released::on_sqlite("0cfab71");
+    check_keys_and_journal(released.check_coordination().await).await;
+    released.check_events().await;
+    released.check_relay("0cfab71/sqlite.nip11.json").await;
+}
+
+#[tokio::test]
+async fn rel_03_the_postgres_store_of_0cfab71_opens_whole() {
+    let released = Released::on_postgres("0cfab71").await;
+    check_keys_and_journal(released.check_coordination().await).await;
+    released.check_events().await;
+    released.check_relay("0cfab71/postgres.nip11.json").await;
+}
