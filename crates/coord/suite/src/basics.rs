@@ -63,11 +63,9 @@ pub async fn cx_03_payloads_are_kept_byte_for_byte(mut world: World) {
         if reopened {
             world = world.reopen().await;
         }
-        for ((payload, id), event) in payloads()
-            .into_iter()
-            .zip(&jobs)
-            .zip(events(&world.stream("s")).await)
-        {
+        let events = events(&world.stream("s")).await;
+        assert_eq!(events.len(), jobs.len());
+        for ((payload, id), event) in payloads().into_iter().zip(&jobs).zip(events) {
             assert_eq!(event.payload, payload);
             assert_eq!(job(&world.queue("q"), *id).await.payload, payload);
         }

@@ -61,6 +61,7 @@ async fn publisher(store: Store, number: usize, committed: Arc<AtomicI64>) -> Ve
             }
         }
         committed.fetch_add(i64::try_from(texts.len()).unwrap(), Ordering::SeqCst);
+        assert_eq!(offsets.len(), texts.len());
         mine.extend(offsets.into_iter().zip(texts));
     }
     mine

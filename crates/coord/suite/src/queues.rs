@@ -166,6 +166,7 @@ pub async fn cx_05_a_short_answer_is_not_the_end(world: World) {
     }
     // The jobs are whole after they were moved to the dead ones and back.
     assert_eq!(queue.redrive_all().await.unwrap(), 6);
+    assert_eq!(dead.len(), 6);
     for (dead, payload) in dead.iter().zip(payloads()) {
         assert_eq!(dead.payload.as_bytes(), payload);
         assert_eq!(job(&queue, dead.id).await.payload, dead.payload);

@@ -202,7 +202,7 @@ async fn check(
     promised.extend(notes.iter().filter(|id| !gone.contains(&id.to_string())));
     promised.retain(|id| !gone.contains(&id.to_string()));
     let there = store.contains(promised.clone()).await.unwrap();
-    let lost = promised.iter().zip(there).filter(|(_, there)| !there).count();
+    let lost = promised.len() - there.iter().filter(|there| **there).count();
     assert_eq!(lost, 0, "round {round}: lost of {}", promised.len());
     // Accepted deletions are stored. Replaceable events may have been replaced, but deletions are not.
     let deletions_answered: Vec<EventId> = accepted

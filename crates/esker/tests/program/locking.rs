@@ -5,7 +5,7 @@ use std::{
     process::{ChildStdout, Stdio},
 };
 
-use esker_testing::{postgres::Database, wire::Wire};
+use esker_testing::{poll_while, postgres::Database, wire::Wire};
 use rustix::{
     fs::{Mode, OFlags, open},
     process::Signal,
@@ -184,7 +184,7 @@ fn the_lock_is_renewed_while_the_command_runs() {
         now + locks[0]["expires_in_s"].as_u64().expect("it is held")
     };
     let first = expiry();
-    while expiry() < first + 2 {}
+    poll_while!(expiry() < first + 2);
     drop(running.0.stdin.take());
     assert_eq!(ended(running, out), (Some(3), String::new()));
 }
@@ -327,7 +327,7 @@ fn while_a_call_for_a_lock_waits(
             .await
             .unwrap();
         let mut running = start();
-        while client.query_one(WAITING, &[]).await.unwrap().get::<_, i64>(0) == 0 {}
+        poll_while!(client.query_one(WAITING, &[]).await.unwrap().get::<_, i64>(0) == 0);
         work(&mut running);
         client.batch_execute("COMMIT").await.unwrap();
         running

@@ -7,6 +7,7 @@ use std::{
 };
 
 use esker_nostr::{Event, EventFields as _, Keys};
+use esker_testing::poll_while;
 use rustix::process::Signal;
 
 use crate::support::{Folder, Running, lines, note, signal, wait_for_line};
@@ -285,7 +286,7 @@ fn after_ctrl_c_an_import_reports_the_stored_events() {
     let mut stdin = import.0.stdin.take().unwrap();
     stdin.write_all(&lines(&events())).unwrap();
     // All events are stored although the pipe stays open.
-    while folder.run(&["count"]).stdout.trim() != "600" {}
+    poll_while!(folder.run(&["count"]).stdout.trim() != "600");
     signal(&import.0, Signal::INT);
     let status = import.0.wait().unwrap();
     drop(stdin);
@@ -315,7 +316,7 @@ fn ctrl_c_ends_an_import_whose_input_does_not_end() {
     // The number is finite, so that the test ends if the import ignores Ctrl-C.
     let rounds = 400;
     let writer = std::thread::spawn(move || (0..rounds).all(|_| stdin.write_all(&text).is_ok()));
-    while folder.run(&["count"]).stdout.trim() != "600" {}
+    poll_while!(folder.run(&["count"]).stdout.trim() != "600");
     signal(&import.0, Signal::INT);
     let mut stdout = String::new();
     import

@@ -11,6 +11,7 @@ use esker_relay::{
     Limits, Policy, Refusal,
     policy::{Answer, OfferedEvent, Stage, Verdict},
 };
+use esker_testing::poll_while;
 use serde_json::json;
 use tokio::sync::{mpsc, oneshot};
 
@@ -200,9 +201,10 @@ async fn relay_02_the_events_of_a_connection_keep_their_order_behind_a_lookup() 
         // All are inserted before the first is answered. The last ones may come together.
         let last = profiles.last().map(EventFields::created_at);
         patiently(async {
-            while store.stats().await.unwrap().newest != last {
-                tokio::task::yield_now().await;
-            }
+            poll_while!(
+                store.stats().await.unwrap().newest != last,
+                tokio::task::yield_now().await
+            );
         })
         .await;
         store.after_insert.open();

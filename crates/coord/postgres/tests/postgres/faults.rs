@@ -11,7 +11,7 @@ use std::{
 
 use esker_coord_api::{Error, Outcome, QueueOptions, RECONNECTED, Store};
 use esker_coord_postgres::{Options, PostgresEngine, PostgresTransaction};
-use esker_testing::{postgres::Server, wire::Wire};
+use esker_testing::{poll_while, postgres::Server, wire::Wire};
 use tokio::runtime::Runtime;
 
 use crate::support::{Database, stats};
@@ -234,9 +234,10 @@ async fn cx_07_an_operation_out_of_time_is_cancelled_on_the_server() {
     assert_eq!(error.outcome(), Outcome::Unknown, "{error}");
     let waiting =
         "SELECT 1 FROM pg_stat_activity WHERE wait_event_type = 'Lock' AND datname = current_database()";
-    while !client.query(waiting, &[]).await.unwrap().is_empty() {
-        tokio::task::yield_now().await;
-    }
+    poll_while!(
+        !client.query(waiting, &[]).await.unwrap().is_empty(),
+        tokio::task::yield_now().await
+    );
     client.batch_execute("COMMIT").await.unwrap();
     assert_eq!(
         stream.publish("second").await.unwrap(),

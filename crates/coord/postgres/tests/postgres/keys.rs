@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use esker_coord_api::{NewJob, Queue, QueueOptions, Repeat, Start};
 use esker_coord_postgres::Options;
+use esker_testing::poll_while;
 use futures_util::future::join_all;
 
 use crate::support::Database;
@@ -105,7 +106,7 @@ async fn ct_06_a_held_unique_key_delays_no_other_queue() {
     });
     let client = database.client().await;
     let waits = "SELECT count(*) FROM pg_stat_activity WHERE datname = current_database() AND wait_event = 'advisory'";
-    while client.query_one(waits, &[]).await.unwrap().get::<_, i64>(0) == 0 {}
+    poll_while!(client.query_one(waits, &[]).await.unwrap().get::<_, i64>(0) == 0);
     let other = store.queue("other", QueueOptions::default()).unwrap();
     assert_ne!(other.enqueue(job()).await.unwrap(), held);
     transaction.commit().await.unwrap();
@@ -144,7 +145,7 @@ async fn ct_06_callers_of_many_held_unique_keys_delay_no_free_one() {
     }
     let client = database.client().await;
     let waits = "SELECT count(*) FROM pg_stat_activity WHERE datname = current_database() AND wait_event = 'advisory'";
-    while client.query_one(waits, &[]).await.unwrap().get::<_, i64>(0) < 6 {}
+    poll_while!(client.query_one(waits, &[]).await.unwrap().get::<_, i64>(0) < 6);
     queue.enqueue(job(20)).await.unwrap();
     transaction.commit().await.unwrap();
     for caller in callers {

@@ -10,6 +10,7 @@ use std::{
 
 use esker_coord_api::{Clock, DeadPage, NewJob, Queue, QueueOptions, Start, last_error};
 use esker_coord_postgres::Options;
+use esker_testing::poll_while;
 use futures_util::future::join_all;
 use tokio_postgres::{
     Client,
@@ -215,9 +216,7 @@ async fn cq_08_earlier_claims_cost_a_claim_nothing() {
     for _ in 0..40 {
         assert_eq!(queue.claim_batch("worker", 1000).await.unwrap().len(), 1000);
     }
-    while stats(&store).vacuums == 0 {
-        tokio::task::yield_now().await;
-    }
+    poll_while!(stats(&store).vacuums == 0, tokio::task::yield_now().await);
     let later = pages(&client, claim).await;
     assert!(later < 200, "{later} pages, {fresh} in a fresh table");
 }
@@ -495,9 +494,10 @@ async fn cq_02_lost_connections_strand_no_job() {
         })
         .collect();
     for cut in 1..=8 {
-        while working.load(Ordering::SeqCst) < cut * 20 && done.lock().unwrap().len() < JOBS {
-            tokio::task::yield_now().await;
-        }
+        poll_while!(
+            working.load(Ordering::SeqCst) < cut * 20 && done.lock().unwrap().len() < JOBS,
+            tokio::task::yield_now().await
+        );
         database.cut_connections().await;
         // Claims with lost answers expire.
         clock.advance(301);

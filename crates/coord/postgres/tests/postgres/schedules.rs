@@ -2,6 +2,7 @@
 
 use esker_coord_api::{Budget, CancellationToken, Clock, Firing, Lock, MAX_FIRED, Name, Store};
 use esker_coord_postgres::Options;
+use esker_testing::poll_while;
 use tokio_postgres::{
     Client,
     types::{ToSql, Type},
@@ -110,9 +111,10 @@ async fn cd_03_a_runner_fires_thousands_of_schedules_without_a_pause() {
         async move { runner.run_schedules(stop).await }
     });
     let count = "SELECT count(*) FROM esker.jobs";
-    while client.query_one(count, &[]).await.unwrap().get::<_, i64>(0) < 2 * SCHEDULES {
-        tokio::task::yield_now().await;
-    }
+    poll_while!(
+        client.query_one(count, &[]).await.unwrap().get::<_, i64>(0) < 2 * SCHEDULES,
+        tokio::task::yield_now().await
+    );
     stop.cancel();
     running.await.unwrap().unwrap();
 }

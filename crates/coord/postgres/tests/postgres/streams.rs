@@ -4,6 +4,7 @@ use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use esker_coord_api::{Error, Outcome, Store};
 use esker_coord_postgres::Options;
+use esker_testing::poll_while;
 use futures_util::future::join_all;
 use tokio::sync::Barrier;
 
@@ -235,9 +236,10 @@ async fn cs_01_a_failed_publish_does_not_fail_others_in_its_batch() {
     for number in 1..=2 {
         let stream = store.stream("held").unwrap();
         waiting.push(tokio::spawn(async move { stream.publish("waits").await }));
-        while observer.query(locked, &[]).await.unwrap().len() < number {
-            tokio::task::yield_now().await;
-        }
+        poll_while!(
+            observer.query(locked, &[]).await.unwrap().len() < number,
+            tokio::task::yield_now().await
+        );
     }
     let before = stats(&store).batches;
     let mut both = Box::pin(futures_util::future::join(

@@ -4,7 +4,7 @@ use std::ops::Deref;
 
 use esker_coord_api::Store;
 use esker_coord_postgres::{Options, PostgresEngine, Stats};
-use esker_testing::postgres;
+use esker_testing::{poll_while, postgres};
 use tokio_postgres::Client;
 
 /// A database of one test.
@@ -38,9 +38,7 @@ impl Database {
     /// Opens a store and waits until its indexes are built, so that it runs no more statements of its own.
     pub(crate) async fn open_ready(&self, options: Options) -> Store {
         let store = self.open_with(options).await;
-        while !stats(&store).indexes_ready {
-            tokio::task::yield_now().await;
-        }
+        poll_while!(!stats(&store).indexes_ready, tokio::task::yield_now().await);
         store
     }
 }

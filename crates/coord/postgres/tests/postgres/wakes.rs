@@ -4,7 +4,10 @@ use std::{future::poll_fn, time::Duration};
 
 use esker_coord_api::{Error, QueueOptions, Store};
 use esker_coord_postgres::{Options, PostgresEngine, WakeMode};
-use esker_testing::postgres::{Pooler, Server};
+use esker_testing::{
+    poll_while,
+    postgres::{Pooler, Server},
+};
 use tokio::sync::mpsc;
 use tokio_postgres::{AsyncMessage, Client, NoTls, Notification};
 
@@ -127,9 +130,10 @@ async fn cw_05_no_commit_waits_for_the_lock_of_notifications() {
     }
     let local = "SHOW synchronous_commit";
     let fresh = async || database.client().await.query_one(local, &[]).await.unwrap();
-    while fresh().await.get::<_, String>(0) != "local" {
-        tokio::task::yield_now().await;
-    }
+    poll_while!(
+        fresh().await.get::<_, String>(0) != "local",
+        tokio::task::yield_now().await
+    );
     let store = database.open_with(only_wakes()).await;
     let (stream, queue) = (
         store.stream("orders").unwrap(),
@@ -145,9 +149,10 @@ async fn cw_05_no_commit_waits_for_the_lock_of_notifications() {
     });
     let waits = "SELECT 1 FROM pg_stat_activity a JOIN pg_locks l USING (pid) WHERE a.wait_event = 'SyncRep' \
         AND l.classid = 'pg_database'::regclass AND l.objid = 0 AND l.mode = 'AccessExclusiveLock' AND l.granted";
-    while client.query(waits, &[]).await.unwrap().is_empty() {
-        tokio::task::yield_now().await;
-    }
+    poll_while!(
+        client.query(waits, &[]).await.unwrap().is_empty(),
+        tokio::task::yield_now().await
+    );
 
     for reads in [false, true] {
         let mut transaction = store.begin().await.unwrap();
@@ -263,9 +268,10 @@ async fn cw_05_a_lost_wake_costs_latency_and_is_counted() {
     let before = stats(&store);
     let receiving = tokio::spawn(async move { follower.recv().await });
     // The follower has read twice, so the next event is found by the safety interval and not by a wake.
-    while stats(&store).statements < before.statements + 2 {
-        tokio::task::yield_now().await;
-    }
+    poll_while!(
+        stats(&store).statements < before.statements + 2,
+        tokio::task::yield_now().await
+    );
     // Without a wake, as after a publisher's crash between its commit and its wakes.
     let silent = "SELECT esker.publish(NULL, 'wait', ARRAY['orders'], ARRAY[1], ARRAY[1], ARRAY[1], ARRAY[0], ARRAY[NULL], \
         ARRAY['p'::bytea], NULL)";
@@ -335,9 +341,10 @@ async fn cw_03_closing_ends_listeners() {
     // The store's sessions end. The last one is the test's own.
     let client = database.client().await;
     let sessions = "SELECT count(*) FROM pg_stat_activity WHERE datname = current_database()";
-    while client.query_one(sessions, &[]).await.unwrap().get::<_, i64>(0) > 1 {
-        tokio::task::yield_now().await;
-    }
+    poll_while!(
+        client.query_one(sessions, &[]).await.unwrap().get::<_, i64>(0) > 1,
+        tokio::task::yield_now().await
+    );
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -5,7 +5,7 @@ use std::time::Duration;
 use esker_db_postgres::{
     Database, Error, HeldTransaction, Options, Outcome, Parameter, tokio_postgres::types::Type,
 };
-use esker_testing::{postgres, wire::Wire};
+use esker_testing::{poll_while, postgres, wire::Wire};
 
 use crate::support::{NOTES, notes, open};
 
@@ -44,9 +44,10 @@ async fn cx_07_an_operation_out_of_time_is_cancelled_on_the_server() {
     assert_eq!(error.outcome(), Outcome::Unknown, "{error}");
     let waiting =
         "SELECT 1 FROM pg_stat_activity WHERE wait_event_type = 'Lock' AND datname = current_database()";
-    while !client.query(waiting, &[]).await.unwrap().is_empty() {
-        tokio::task::yield_now().await;
-    }
+    poll_while!(
+        !client.query(waiting, &[]).await.unwrap().is_empty(),
+        tokio::task::yield_now().await
+    );
     client.batch_execute("COMMIT").await.unwrap();
     assert!(notes(&handle).await.is_empty());
 }

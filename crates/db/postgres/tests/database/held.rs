@@ -5,7 +5,7 @@ use std::time::Duration;
 use esker_db_postgres::{
     Database, Error, HeldTransaction, Options, Outcome, Parameter, tokio_postgres::types::Type,
 };
-use esker_testing::postgres;
+use esker_testing::{poll_while, postgres};
 
 use crate::support::{notes, only_wakes, open};
 
@@ -27,9 +27,10 @@ async fn waits(database: &postgres::Database, count: usize) {
     let client = database.client().await;
     let waiting =
         "SELECT 1 FROM pg_stat_activity WHERE wait_event_type = 'Lock' AND datname = current_database()";
-    while client.query(waiting, &[]).await.unwrap().len() < count {
-        tokio::task::yield_now().await;
-    }
+    poll_while!(
+        client.query(waiting, &[]).await.unwrap().len() < count,
+        tokio::task::yield_now().await
+    );
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use esker_db_api::RECONNECTED;
 use esker_db_postgres::{Channel, Database, Error, Options, WakeReceiver};
-use esker_testing::{postgres, wire::Wire};
+use esker_testing::{poll_while, postgres, wire::Wire};
 
 use crate::support::{NOTES, only_wakes, open};
 
@@ -92,9 +92,7 @@ async fn cw_08_an_attempt_to_connect_that_hangs_is_given_up() {
     let handle = open(&database, options).await;
     let mut news = handle.listen(channel("news")).await.unwrap();
     wire.stall();
-    while wire.made_while_stalled() == 0 {
-        tokio::task::yield_now().await;
-    }
+    poll_while!(wire.made_while_stalled() == 0, tokio::task::yield_now().await);
     // A caller that listens meanwhile need not wait.
     drop(handle.listen(channel("more")).await.unwrap());
     wire.mend();
@@ -135,9 +133,10 @@ async fn cw_08_opening_gives_up_if_nothing_answers() {
     assert!(matches!(refused, Error::Timeout { .. }), "{refused:?}");
     // The statement that waited is cancelled.
     let waits = "SELECT 1 FROM pg_locks WHERE locktype = 'advisory' AND NOT granted";
-    while !client.query(waits, &[]).await.unwrap().is_empty() {
-        tokio::task::yield_now().await;
-    }
+    poll_while!(
+        !client.query(waits, &[]).await.unwrap().is_empty(),
+        tokio::task::yield_now().await
+    );
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -152,9 +151,7 @@ async fn cw_01_channels_without_listeners_are_forgotten() {
     for number in 0..20 {
         drop(handle.listen(channel(&format!("gone {number}"))).await.unwrap());
     }
-    while handle.stats().channels > 1 {
-        tokio::task::yield_now().await;
-    }
+    poll_while!(handle.stats().channels > 1, tokio::task::yield_now().await);
     drop(kept);
 }
 

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use esker_db_postgres::{Database, DeferredIndex, Error, Options, Schema, tokio_postgres::error::SqlState};
-use esker_testing::postgres;
+use esker_testing::{poll_while, postgres};
 
 use crate::support::{NOTES, notes, open};
 
@@ -58,9 +58,7 @@ async fn cx_09_each_component_has_a_version_and_is_upgraded_with_its_rows() {
         assert_eq!(notes(&handle).await, ["kept"]);
         let starred = handle.read("SELECT {schema}.starred()", &[]).await.unwrap();
         assert_eq!(starred[0].get::<_, i64>(0), 0);
-        while !handle.stats().indexes_ready {
-            tokio::task::yield_now().await;
-        }
+        poll_while!(!handle.stats().indexes_ready, tokio::task::yield_now().await);
         handle.close().await;
     }
 }

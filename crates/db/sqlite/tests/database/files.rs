@@ -9,6 +9,7 @@ use std::{
 };
 
 use esker_db_sqlite::{Database, Error, Options, Outcome, Synchronous, rusqlite::Connection};
+use esker_testing::poll_while;
 
 use crate::support::{Fixture, NOTES, note, notes, write_note};
 
@@ -94,7 +95,7 @@ async fn db_01_an_idle_store_saves_a_removed_log_before_it_is_closed() {
         Ok::<_, Error>(())
     });
     unconfirmed.await.unwrap_err();
-    while notes(&copy(&fx, "copy.db")).is_empty() {}
+    poll_while!(notes(&copy(&fx, "copy.db")).is_empty());
 }
 
 #[tokio::test]
@@ -177,7 +178,7 @@ async fn db_02_a_failed_commit_leaves_no_mark() {
         ..Options::default()
     });
     fail(&idle.db).await;
-    while open(&copy(&idle, "copy.db")).is_err() {}
+    poll_while!(open(&copy(&idle, "copy.db")).is_err());
 }
 
 #[tokio::test]

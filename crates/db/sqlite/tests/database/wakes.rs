@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use esker_db_sqlite::{Channel, Database, Error, Options, rusqlite::Connection};
+use esker_testing::poll_while;
 
 use crate::support::{Fixture, NOTES};
 
@@ -252,9 +253,10 @@ async fn cw_06_the_safety_poll_checks_without_a_notification() {
     });
     let mut receiver = fx.db.listen(channel("a")).await.unwrap();
     let before = fx.db.stats().watcher_checks;
-    while fx.db.stats().watcher_checks < before + 5 {
-        tokio::task::yield_now().await;
-    }
+    poll_while!(
+        fx.db.stats().watcher_checks < before + 5,
+        tokio::task::yield_now().await
+    );
     assert_eq!(fx.db.stats().watcher_reads, 0);
     assert_eq!(receiver.try_recv().unwrap(), None);
 }
