@@ -17,7 +17,7 @@ use crate::{
     logging,
 };
 
-/// A Nostr relay on one SQLite file, with tools to manage it.
+/// A Nostr relay on SQLite or PostgreSQL, with tools to manage it.
 ///
 /// `esker serve` needs no configuration: it stores events in ./esker.db and listens on 127.0.0.1:7447.
 #[derive(Debug, Parser)]

@@ -1,8 +1,12 @@
 //! The context of a running command: configuration, output format and interrupt.
 
+use esker_events_api::search::searches;
+use esker_nostr::Filter;
+
 use crate::{
     config::{Config, Sources},
-    exit::Exit,
+    exit::{Exit, Usage},
+    filters,
     interrupt::Interrupt,
 };
 
@@ -19,6 +23,15 @@ pub(crate) struct Context {
 }
 
 impl Context {
+    /// Parses the filters of a command, and warns of a search that the configuration has turned off.
+    pub(crate) fn filters(&self, texts: &[String]) -> Result<Vec<Filter>, Usage> {
+        let filters = filters::parse(texts)?;
+        if !self.config.bool("search.enabled") && filters.iter().any(searches) {
+            eprintln!("warning: a filter with `search` matches nothing because `search.enabled` is false");
+        }
+        Ok(filters)
+    }
+
     /// Runs a future to its end, or returns `None` as soon as the user interrupts it.
     pub(crate) async fn unless_interrupted<T, E>(
         &self,

@@ -1,4 +1,4 @@
-//! The program `esker`: a Nostr relay on one SQLite file, with tools to manage it.
+//! The program `esker`: a Nostr relay on SQLite or PostgreSQL, with tools to manage it.
 
 /// Prints a line to standard error, as the macro of the standard library does, but without a panic if nobody reads it: work goes
 /// on when the terminal or the pipe is gone.

@@ -5,7 +5,7 @@ use serde_json::json;
 use crate::{
     context::Context,
     exit::Exit,
-    filters, output,
+    output,
     store::{self, Access, Purpose},
 };
 
@@ -24,7 +24,7 @@ pub(crate) struct Count {
 
 /// Runs the command.
 pub(crate) async fn run(context: Context, args: Count) -> anyhow::Result<Exit> {
-    let filters = filters::parse(&args.filters)?;
+    let filters = context.filters(&args.filters)?;
     let store = store::open(&context.config, Purpose::Events, Access::Read).await?;
     let count = context
         .unless_interrupted(store.events().count(filters.into()))

@@ -36,7 +36,7 @@ pub(crate) struct Delete {
 
 /// Runs the command.
 pub(crate) async fn run(context: Context, args: Delete) -> anyhow::Result<Exit> {
-    let filters = filters_of(&args)?;
+    let filters = filters_of(&context, &args)?;
     let store = store::open(&context.config, Purpose::Events, Access::Change).await?;
     let outcome = context
         .unless_interrupted(act(store.events().as_ref(), filters, args.dry_run))
@@ -55,8 +55,8 @@ pub(crate) async fn run(context: Context, args: Delete) -> anyhow::Result<Exit> 
 }
 
 /// The filters that the arguments give, ids included. A filter that would delete nothing is refused as a mistake.
-fn filters_of(args: &Delete) -> Result<Filters, Usage> {
-    let mut filters = filters::parse(&args.filters)?;
+fn filters_of(context: &Context, args: &Delete) -> Result<Filters, Usage> {
+    let mut filters = context.filters(&args.filters)?;
     for (filter, text) in filters.iter().zip(&args.filters) {
         if !Query::may_delete(filter) {
             return Err(Usage(format!(

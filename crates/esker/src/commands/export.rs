@@ -46,7 +46,7 @@ pub(crate) async fn run(context: Context, args: Export) -> anyhow::Result<Exit> 
     let filters = if args.filter.is_empty() {
         filters::parse(&["{}"])?
     } else {
-        filters::parse(&args.filter)?
+        context.filters(&args.filter)?
     };
     if !args.overwrite && lines::is_existing_file(&args.file) {
         let file = args.file.display();

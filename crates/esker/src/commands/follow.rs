@@ -14,7 +14,7 @@ use tokio::{io::AsyncWriteExt as _, process::Command, sync::Notify, time::timeou
 use crate::{
     context::Context,
     exit::{Exit, Usage},
-    filters, output,
+    output,
     output::printable,
     store::{self, Access, Purpose},
 };
@@ -72,7 +72,7 @@ pub(crate) async fn run(context: Context, args: Follow) -> anyhow::Result<Exit> 
     let filters = if args.filter.is_empty() {
         vec![Filter::default()]
     } else {
-        filters::parse(&args.filter)?
+        context.filters(&args.filter)?
     };
     if filters.iter().any(|filter| filter.limit.is_some()) {
         return Err(Usage(

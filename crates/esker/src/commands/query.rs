@@ -6,7 +6,6 @@ use crate::{
     context::Context,
     event_lines,
     exit::Exit,
-    filters,
     store::{self, Access, Purpose},
 };
 
@@ -28,7 +27,7 @@ pub(crate) struct QueryArgs {
 
 /// Runs the command.
 pub(crate) async fn run(context: Context, args: QueryArgs) -> anyhow::Result<Exit> {
-    let filters = filters::parse(&args.filters)?;
+    let filters = context.filters(&args.filters)?;
     let store = store::open(&context.config, Purpose::Events, Access::Read).await?;
     let written =
         event_lines::write(&context, store.events().as_ref(), filters, Path::new("-"), |_| ()).await?;

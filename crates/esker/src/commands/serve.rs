@@ -37,7 +37,7 @@ pub(crate) struct Serve {
     /// The address and port to listen on; port 0 picks a free one
     #[arg(long, value_name = "ADDR:PORT")]
     listen: Option<String>,
-    /// The relay's public URL, used to match requests to vanish
+    /// The relay's public URL; clients connect at its path, and requests to vanish name it
     #[arg(long, value_name = "URL")]
     url: Option<String>,
     /// The relay's name

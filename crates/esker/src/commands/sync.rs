@@ -10,7 +10,6 @@ use esker_events_sync::{Connection, Synchronisation};
 use crate::{
     context::Context,
     exit::{Exit, Usage},
-    filters,
     store::{self, Access, Purpose},
 };
 use report::Report;
@@ -68,7 +67,7 @@ impl From<Direction> for esker_events_sync::Direction {
 
 /// Runs the command.
 pub(crate) async fn run(context: Context, args: Sync) -> anyhow::Result<Exit> {
-    let filters = filters::parse(&args.filters)?;
+    let filters = context.filters(&args.filters)?;
     if !args.url.starts_with("ws://") && !args.url.starts_with("wss://") {
         let url = &args.url;
         return Err(Usage(format!(

@@ -156,3 +156,20 @@ fn store_s07_each_store_on_postgres_has_its_own_index() {
         .map(|password| esker_events::internal::postgres_name(&format!("postgres://app:{password}@db")));
     assert_eq!(old, new);
 }
+
+#[test]
+fn store_s05_a_command_warns_that_search_is_off() {
+    let folder = Folder::new();
+    folder.write("in.jsonl", lines(&[note(1, 1_700_000_000, "word")]));
+    folder.ok(&["import", "in.jsonl"]);
+    for (enabled, count) in [(true, "1\n"), (false, "0\n")] {
+        let setting = format!("search.enabled={enabled}");
+        let done = folder.run(&["count", r#"{"search":"word"}"#, "--set", &setting]);
+        assert_eq!(done.stdout, count);
+        assert_eq!(
+            done.stderr.contains("`search.enabled` is false"),
+            !enabled,
+            "{done:?}"
+        );
+    }
+}

@@ -31,9 +31,9 @@ impl Answer {
         let Ok(message) = serde_json::from_str::<Value>(text) else {
             return Ok(None);
         };
-        let text = |at: usize| message[at].as_str().unwrap_or_default().to_owned();
+        let text = |at: usize| printable(message[at].as_str().unwrap_or_default());
         Ok(Some(match message[0].as_str() {
-            Some("EOSE") => Self::Eose,
+            Some("EOSE") if message[1].is_string() => Self::Eose,
             Some("OK") => Self::Ok(EventId::from_hex(&text(1)), message[2] == true, text(3)),
             Some("CLOSED") => Self::Closed(text(2)),
             Some("NEG-MSG") => Self::NegMsg(text(2)),
@@ -46,6 +46,19 @@ impl Answer {
             _ => return Ok(None),
         }))
     }
+}
+
+/// Escapes control characters, because a relay's text ends up in errors and logs.
+pub(crate) fn printable(text: &str) -> String {
+    let mut shown = String::with_capacity(text.len());
+    for letter in text.chars() {
+        if letter.is_control() {
+            shown.extend(letter.escape_default());
+        } else {
+            shown.push(letter);
+        }
+    }
+    shown
 }
 
 /// The text of the event in an `EVENT` message.
@@ -121,6 +134,11 @@ mod tests {
                 r#"["NEG-ERR","s","closed: too slow"]"#.to_owned(),
                 Some(Answer::NegErr("closed: too slow".into(), false)),
             ),
+            (
+                r#"["CLOSED","s","\u001b[31m\n"]"#.to_owned(),
+                Some(Answer::Closed(r"\u{1b}[31m\n".into())),
+            ),
+            (r#"["EOSE"]"#.to_owned(), None),
             (r#"["AUTH","challenge"]"#.to_owned(), None),
             ("nonsense".to_owned(), None),
         ] {

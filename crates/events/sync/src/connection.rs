@@ -8,10 +8,18 @@ use futures_util::{SinkExt as _, StreamExt as _};
 use tokio::{net::TcpStream, time::timeout};
 use tokio_tungstenite::{
     MaybeTlsStream, WebSocketStream, connect_async_with_config,
-    tungstenite::{self, Message, error::UrlError, protocol::WebSocketConfig},
+    tungstenite::{
+        self, Message,
+        error::{ProtocolError, UrlError},
+        protocol::WebSocketConfig,
+    },
 };
 
-use crate::{Error, Failure, answer::Answer, transfer::Oversized};
+use crate::{
+    Error, Failure,
+    answer::{Answer, printable},
+    transfer::Oversized,
+};
 
 /// The time limit for a connection, and for each answer of the relay. A relay without an index needs long for its first one.
 const ANSWER: Duration = Duration::from_mins(2);
@@ -51,7 +59,7 @@ impl Connection {
             Ok(Err(tungstenite::Error::Url(UrlError::TlsFeatureNotEnabled))) => {
                 "this build has no TLS support; enable the feature `tls`".to_owned()
             }
-            Ok(Err(error)) => error.to_string(),
+            Ok(Err(error)) => explain(&error),
             Err(_) => "it did not answer in time".to_owned(),
         };
         Err(Error::Unreachable {
@@ -111,7 +119,7 @@ impl Connection {
                     Err(notice) => self.notice = Some(notice),
                 },
                 Message::Close(frame) => {
-                    let reason = frame.map(|frame| format!(": {} {}", frame.code, frame.reason));
+                    let reason = frame.map(|frame| format!(": {} {}", frame.code, printable(&frame.reason)));
                     let reason = reason.unwrap_or_default();
                     return Err(Failure::Lost(format!("the relay closed the connection{reason}")));
                 }
@@ -215,6 +223,44 @@ impl Connection {
     }
 }
 
+/// Says why a connection failed, in the user's terms where the cause is a common one.
+fn explain(error: &tungstenite::Error) -> String {
+    #[cfg(feature = "tls")]
+    if let tungstenite::Error::Io(error) = error {
+        match error.get_ref().and_then(|cause| cause.downcast_ref()) {
+            Some(rustls::Error::InvalidCertificate(why)) => {
+                return format!(
+                    "its TLS certificate is not accepted ({why}); it must be valid for this host and come from a public \
+                     certificate authority"
+                );
+            }
+            Some(rustls::Error::InvalidMessage(_)) => return "it does not speak TLS; try ws://".to_owned(),
+            _ => {}
+        }
+    }
+    match error {
+        tungstenite::Error::Protocol(ProtocolError::HandshakeIncomplete) => {
+            "it closed the connection during the handshake; if it expects TLS, use wss://".to_owned()
+        }
+        error => error.to_string(),
+    }
+}
+
 fn lost(error: &tungstenite::Error) -> String {
     format!("the connection was lost: {error}")
+}
+
+#[cfg(all(test, feature = "tls"))]
+mod tests {
+    use super::{explain, tungstenite};
+
+    #[test]
+    fn a_tls_error_names_its_remedy() {
+        let explained = |error: rustls::Error| explain(&tungstenite::Error::Io(std::io::Error::other(error)));
+        assert!(
+            explained(rustls::CertificateError::UnknownIssuer.into())
+                .contains("public certificate authority")
+        );
+        assert!(explained(rustls::InvalidMessage::InvalidContentType.into()).ends_with("try ws://"));
+    }
 }
