@@ -275,6 +275,7 @@ impl Config {
     }
 
     /// The configuration file that was read.
+    #[cfg(feature = "bench")]
     pub(crate) fn file(&self) -> Option<&Path> {
         self.file.as_deref()
     }
