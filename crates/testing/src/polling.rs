@@ -5,7 +5,7 @@ use std::time::Duration;
 /// How long a test polls before it fails. No test that passes depends on it.
 pub const PATIENCE: Duration = Duration::from_mins(1);
 
-/// Polls while a condition holds, and panics after [`PATIENCE`](crate::polling::PATIENCE). The condition may await. An optional
+/// Polls while a condition holds, and panics after [`PATIENCE`]. The condition may await. An optional
 /// second expression runs between two polls, such as `yield_now().await`.
 #[macro_export]
 macro_rules! poll_while {
