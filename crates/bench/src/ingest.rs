@@ -3,10 +3,9 @@
 use std::{
     collections::{BTreeMap, HashMap},
     fs::File,
-    io::BufRead as _,
-    io::BufReader,
+    io::{BufRead as _, BufReader},
     path::Path,
-    sync::{Arc, Mutex, PoisonError},
+    sync::Arc,
     time::Instant,
 };
 
@@ -14,6 +13,7 @@ use anyhow::{Context as _, ensure};
 use bytes::Bytes;
 use esker_nostr::Event;
 use esker_terminal::{lines, progress, table};
+use parking_lot::Mutex;
 use serde_json::json;
 use tokio::{sync::mpsc, task::JoinSet};
 
@@ -275,7 +275,7 @@ async fn direct(program: &dyn Program, args: &IngestArgs, lines: Lines) -> anyho
                     let Ok(event) = Event::parse(&line) else { continue };
                     let began = Instant::now();
                     let (accepted, text) = events.insert(Arc::new(event)).await.reply();
-                    let mut all = all.lock().unwrap_or_else(PoisonError::into_inner);
+                    let mut all = all.lock();
                     all.latencies.push(began.elapsed());
                     if accepted {
                         all.accepted += 1;
@@ -291,6 +291,6 @@ async fn direct(program: &dyn Program, args: &IngestArgs, lines: Lines) -> anyho
         task??;
     }
     events.close().await;
-    let tally = std::mem::take(&mut *all.lock().unwrap_or_else(PoisonError::into_inner));
+    let tally = std::mem::take(&mut *all.lock());
     Ok(tally)
 }

@@ -3,11 +3,12 @@
 use std::{
     io,
     sync::{
-        Arc, Mutex, PoisonError,
+        Arc,
         atomic::{AtomicBool, Ordering},
     },
 };
 
+use parking_lot::Mutex;
 use rustix::process::Signal;
 use tokio::{
     signal::unix::{SignalKind, signal},
@@ -58,7 +59,7 @@ impl Interrupt {
                 eprintln!("stopping; press Ctrl-C again to exit immediately");
             }
             next().await;
-            if let Some(work) = lock(&before_exit).take() {
+            if let Some(work) = before_exit.lock().take() {
                 work();
             }
             std::process::exit(Exit::Interrupted.code().into());
@@ -85,10 +86,6 @@ impl Interrupt {
 
     /// Sets the work to do when the second signal ends the process.
     pub(crate) fn before_exit(&self, work: impl FnOnce() + Send + 'static) {
-        *lock(&self.before_exit) = Some(Box::new(work));
+        *self.before_exit.lock() = Some(Box::new(work));
     }
-}
-
-fn lock(work: &Mutex<Option<BeforeExit>>) -> std::sync::MutexGuard<'_, Option<BeforeExit>> {
-    work.lock().unwrap_or_else(PoisonError::into_inner)
 }

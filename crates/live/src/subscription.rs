@@ -156,6 +156,11 @@ impl Subscription {
         self.done(&RelayMessage::Eose(&self.id, completeness), None)
     }
 
+    /// Ends the stored part in the same way, but tells the client that more events may match after an `AUTH`.
+    pub fn stored_done_before_auth(&self, completeness: Option<Completeness>) -> bool {
+        self.done(&RelayMessage::EoseBeforeAuth(&self.id, completeness), None)
+    }
+
     /// Ends the stored part of a subscription to changes, which has read the log up to this offset.
     pub fn changes_done(&self, end: i64) -> bool {
         self.done(&RelayMessage::ChangesEnd(&self.id, end), Some(end))

@@ -5,6 +5,7 @@ use std::{fmt, sync::Arc};
 use crate::{
     escape::quoted,
     event::{EventFields, EventId, PublicKey},
+    kind::APP_DATA,
 };
 
 mod parse;
@@ -106,9 +107,17 @@ impl Reader {
     pub fn sees(&self, event: &impl EventFields) -> bool {
         !self.private_kinds.has(&event.kind())
             || self.keys.has(&event.pubkey())
-            || event.any_tag(&mut |name, value| {
-                name == 'p' && PublicKey::from_hex(value).is_some_and(|recipient| self.keys.has(&recipient))
-            })
+            || self.has_recipients(event.kind())
+                && event.any_tag(&mut |name, value| {
+                    name == 'p'
+                        && PublicKey::from_hex(value).is_some_and(|recipient| self.keys.has(&recipient))
+                })
+    }
+
+    /// True if the keys in the `p` tags of a private event of this kind may see it. If both kinds of NIP-78 are private,
+    /// they follow that NIP and are for their author alone.
+    pub fn has_recipients(&self, kind: u16) -> bool {
+        !(APP_DATA.contains(&kind) && APP_DATA.iter().all(|kind| self.private_kinds.has(kind)))
     }
 }
 

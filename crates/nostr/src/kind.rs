@@ -16,6 +16,10 @@ pub const REPOST: u16 = 6;
 pub const GENERIC_REPOST: u16 = 16;
 /// A request to vanish (NIP-62).
 pub const VANISH: u16 = 62;
+/// Data of an app (NIP-78), in its regular and its addressable form.
+pub const APP_DATA: [u16; 2] = [78, 30078];
+/// A message of an encrypted group, signed with a one-time key (NIP-EE).
+pub const GROUP_MESSAGE: u16 = 445;
 /// A gift wrap (NIP-59).
 pub const GIFT_WRAP: u16 = 1059;
 /// A relay list (NIP-65).

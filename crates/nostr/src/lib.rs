@@ -18,6 +18,7 @@ pub mod nip19;
 mod scan;
 #[cfg(any(test, feature = "testing"))]
 pub mod testing;
+pub mod text;
 
 pub use canonical::Canonical;
 pub use distinct::DistinctAuthors;

@@ -138,6 +138,8 @@ pub enum RelayMessage<'a> {
     NegErr(&'a str, &'a str, Option<usize>),
     /// `["AUTH", <challenge>]`.
     Auth(&'a str),
+    /// `["EOSE", <id>, ["auth"]]`: more events may match after an AUTH (NIP-67). It never says `finish`.
+    EoseBeforeAuth(&'a str, Option<Completeness>),
 }
 
 /// The completeness hint in an EOSE (NIP-67).
@@ -166,6 +168,10 @@ impl RelayMessage<'_> {
                 };
                 format!("[\"EOSE\",{}{hint}]", quoted(id))
             }
+            Self::EoseBeforeAuth(id, Some(Completeness::More)) => {
+                format!("[\"EOSE\",{},[\"auth\",\"more\"]]", quoted(id))
+            }
+            Self::EoseBeforeAuth(id, _) => format!("[\"EOSE\",{},[\"auth\"]]", quoted(id)),
             Self::Closed(id, text) => format!("[\"CLOSED\",{},{}]", quoted(id), quoted(text)),
             Self::Notice(text) => format!("[\"NOTICE\",{}]", quoted(text)),
             Self::Count(id, count, authors) => {

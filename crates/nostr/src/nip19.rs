@@ -1,6 +1,8 @@
 //! Ids and keys as people copy them from clients: `note1…`, `npub1…`, `nevent1…`, `nprofile1…` (NIP-19).
 
-use crate::{EventId, PublicKey};
+use bech32::{Bech32, Checksum, Fe32, Hrp, primitives::decode::CheckedHrpstring};
+
+use crate::{EventId, PublicKey, text::without_secret_keys};
 
 /// What a NIP-19 string refers to.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -11,7 +13,16 @@ pub enum Entity {
     Key,
 }
 
-const ALPHABET: &[u8] = b"qpzry9x8gf2tvdw0s3jn54khce6mua7l";
+/// Bech32 without its limit of length, which an `nevent1…` with many relays exceeds.
+enum Unlimited {}
+
+impl Checksum for Unlimited {
+    type MidstateRepr = <Bech32 as Checksum>::MidstateRepr;
+    const CODE_LENGTH: usize = usize::MAX;
+    const CHECKSUM_LENGTH: usize = Bech32::CHECKSUM_LENGTH;
+    const GENERATOR_SH: [Self::MidstateRepr; 5] = Bech32::GENERATOR_SH;
+    const TARGET_RESIDUE: Self::MidstateRepr = Bech32::TARGET_RESIDUE;
+}
 
 /// Encodes a public key as `npub1…`.
 pub fn npub(key: PublicKey) -> String {
@@ -24,25 +35,12 @@ pub fn note(id: EventId) -> String {
 }
 
 fn encode(prefix: &str, bytes: &[u8; 32]) -> String {
-    // 32 bytes are 51 groups of five bits, and one bit that is followed by zeros.
-    let bit = |at: usize| {
-        bytes
-            .get(at / 8)
-            .is_some_and(|byte| byte >> (7 - at % 8) & 1 == 1)
-    };
-    let group = |group: usize| (0..5).fold(0, |value, at| value << 1 | u8::from(bit(5 * group + at)));
-    let mut values: Vec<u8> = (0..52).map(group).collect();
-    let sum = checksum(prefix, values.iter().copied().chain([0; CHECKSUM])) ^ 1;
-    values.extend((0..CHECKSUM).map(|place| (sum >> (5 * (CHECKSUM - 1 - place)) & 31) as u8));
-    let letters = values
-        .iter()
-        .map(|value| char::from(ALPHABET[usize::from(*value)]));
-    format!("{prefix}1{}", letters.collect::<String>())
+    bech32::encode::<Bech32>(Hrp::parse_unchecked(prefix), bytes).expect("32 bytes are not too long")
 }
 
 /// Decodes a NIP-19 string to the 32 bytes of its id or key. Returns `None` for any other input.
 pub fn decode(text: &str) -> Option<(Entity, [u8; 32])> {
-    let (prefix, data) = text.rsplit_once('1')?;
+    let (prefix, _) = text.rsplit_once('1')?;
     let (entity, in_fields) = match prefix {
         "note" => (Entity::Event, false),
         "nevent" => (Entity::Event, true),
@@ -50,11 +48,7 @@ pub fn decode(text: &str) -> Option<(Entity, [u8; 32])> {
         "nprofile" => (Entity::Key, true),
         _ => return None,
     };
-    let values: Vec<u8> = data.bytes().map(value).collect::<Option<_>>()?;
-    if !is_intact(prefix, &values) {
-        return None;
-    }
-    let bytes = bytes(&values[..values.len() - CHECKSUM]);
+    let bytes: Vec<u8> = checked(text)?.byte_iter().collect();
     let id = if in_fields { first_field(&bytes)? } else { &bytes };
     Some((entity, id.try_into().ok()?))
 }
@@ -66,7 +60,7 @@ pub fn explain_invalid(text: &str, entity: Entity) -> String {
         Entity::Key => ("public key", "`npub1…` or `nprofile1…`"),
     };
     let cause = cause(text, entity).unwrap_or_else(|| format!("expected 64 hexadecimal digits, {forms}"));
-    format!("`{text}` is not a valid {name}: {cause}")
+    format!("`{}` is not a valid {name}: {cause}", without_secret_keys(text))
 }
 
 /// What is wrong with a text, if it is close enough to a known form to tell.
@@ -83,7 +77,7 @@ fn cause(text: &str, entity: Entity) -> Option<String> {
         ("nevent" | "nprofile", _) => false,
         _ => return None,
     };
-    let is_known = |letter: char| u8::try_from(letter).is_ok_and(|byte| ALPHABET.contains(&byte));
+    let is_known = |letter: char| !letter.is_uppercase() && Fe32::from_char(letter).is_ok();
     if let Some(letter) = data.chars().find(|letter| !is_known(*letter)) {
         return Some(format!("{letter:?} is not allowed after `{prefix}1`"));
     }
@@ -97,56 +91,17 @@ fn cause(text: &str, entity: Entity) -> Option<String> {
         };
         return Some(format!("it is {difference} character{plural} too {side}"));
     }
-    let values: Vec<u8> = data.bytes().filter_map(value).collect();
-    (!is_intact(prefix, &values)).then(|| "its checksum does not match; check for a typo".to_owned())
+    checked(text)
+        .is_none()
+        .then(|| "its checksum does not match; check for a typo".to_owned())
 }
 
 /// The number of characters after `npub1` or `note1`.
-const FIXED_LENGTH: usize = 52 + CHECKSUM;
+const FIXED_LENGTH: usize = 52 + Bech32::CHECKSUM_LENGTH;
 
-/// The length of the checksum at the end, in characters.
-const CHECKSUM: usize = 6;
-
-fn value(letter: u8) -> Option<u8> {
-    let position = ALPHABET.iter().position(|known| *known == letter)?;
-    u8::try_from(position).ok()
-}
-
-fn is_intact(prefix: &str, values: &[u8]) -> bool {
-    values.len() > CHECKSUM && checksum(prefix, values.iter().copied()) == 1
-}
-
-/// The checksum of BIP-173, which is 1 for a text that has its own.
-fn checksum(prefix: &str, values: impl Iterator<Item = u8>) -> u32 {
-    const GENERATORS: [u32; 5] = [0x3B6A_57B2, 0x2650_8E6D, 0x1EA1_19FA, 0x3D42_33DD, 0x2A14_62B3];
-    let high = prefix.bytes().map(|byte| byte >> 5);
-    let low = prefix.bytes().map(|byte| byte & 31);
-    high.chain([0])
-        .chain(low)
-        .chain(values)
-        .fold(1_u32, |sum, value| {
-            let top = sum >> 25;
-            let shifted = ((sum & 0x1FF_FFFF) << 5) ^ u32::from(value);
-            GENERATORS
-                .iter()
-                .enumerate()
-                .filter(|(bit, _)| (top >> bit) & 1 == 1)
-                .fold(shifted, |sum, (_, generator)| sum ^ generator)
-        })
-}
-
-/// Joins groups of five bits to bytes. Bits that fill no byte are padding.
-fn bytes(values: &[u8]) -> Vec<u8> {
-    let (mut bytes, mut bits, mut buffer) = (Vec::with_capacity(values.len() * 5 / 8), 0, 0_u32);
-    for value in values {
-        buffer = (buffer << 5) | u32::from(*value);
-        bits += 5;
-        if bits >= 8 {
-            bits -= 8;
-            bytes.push(((buffer >> bits) & 0xFF) as u8);
-        }
-    }
-    bytes
+/// The text, if its checksum matches.
+fn checked(text: &str) -> Option<CheckedHrpstring<'_>> {
+    CheckedHrpstring::new::<Unlimited>(text).ok()
 }
 
 /// The value of the first field with type 0: the id or the key.
@@ -167,6 +122,16 @@ mod tests {
     use crate::{EventId, PublicKey, hex};
 
     #[test]
+    fn an_event_with_many_relays_is_not_too_long() {
+        let relay = [&[1, 200][..], &[b'x'; 200]].concat();
+        let fields = [&[0, 32][..], &[7; 32], &relay.repeat(5)].concat();
+        let text =
+            bech32::encode::<super::Unlimited>(bech32::Hrp::parse_unchecked("nevent"), &fields).unwrap();
+        assert!(text.len() > 1023);
+        assert_eq!(decode(&text), Some((Entity::Event, [7; 32])));
+    }
+
+    #[test]
     fn an_invalid_key_or_id_is_explained() {
         let key = "npub10elfcs4fr0l0r8af98jlmgdh9c8tcxjvz9qkw038js35mp4dma8qzvjptg";
         let (long, mistyped) = (format!("{key}q"), format!("{}q", &key[..62]));
@@ -175,7 +140,7 @@ mod tests {
             (long.as_str(), "it is 1 character too long"),
             (mistyped.as_str(), "its checksum does not match; check for a typo"),
             ("npub1ö", "'ö' is not allowed after `npub1`"),
-            ("nsec1abc", "it is a secret key, which you should never share"),
+            ("nsec1…", "it is a secret key, which you should never share"),
             ("note1qq", "it is an event id"),
             ("7e7e", "expected 64 hexadecimal digits, found 4"),
             ("", "expected 64 hexadecimal digits, `npub1…` or `nprofile1…`"),

@@ -1,13 +1,10 @@
 //! The number of events in each hour of the last day, for the charts.
 
-use std::{
-    collections::BTreeMap,
-    sync::{Mutex, MutexGuard, PoisonError},
-    time::Duration,
-};
+use std::{collections::BTreeMap, time::Duration};
 
 use esker_events_api::{Clock, EventStore, Filters};
 use esker_nostr::Filter;
+use parking_lot::{Mutex, MutexGuard};
 use tokio::time::sleep;
 
 const HOUR: i64 = 3600;
@@ -22,7 +19,7 @@ pub(crate) struct Activity(Mutex<BTreeMap<i64, u64>>);
 
 impl Activity {
     fn lock(&self) -> MutexGuard<'_, BTreeMap<i64, u64>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 
     /// The counts, from the oldest hour to the current one.

@@ -10,13 +10,14 @@ mod state;
 use std::{
     mem::take,
     net::IpAddr,
-    sync::{Arc, Mutex, PoisonError, RwLock, RwLockReadGuard, Weak},
+    sync::{Arc, Weak},
     time::Duration,
 };
 
 use esker_coord_api::{Error, EventReceiver, Outcome, Payload, Store, Stream, StreamEvent};
 use esker_events_api::{Change as EventChange, Clock, Error as StoreError, EventStore, Filters};
 use esker_nostr::{Event, EventFields, EventId, Filter, Keys, PublicKey, hex};
+use parking_lot::{Mutex, RwLock, RwLockReadGuard};
 use tokio::{
     sync::{Notify, watch},
     time::sleep,
@@ -121,16 +122,16 @@ impl Administration {
 
     /// The settings now. Do not keep them across an await.
     pub(crate) fn state(&self) -> RwLockReadGuard<'_, State> {
-        self.state.read().unwrap_or_else(PoisonError::into_inner)
+        self.state.read()
     }
 
     fn configured(&self) -> RwLockReadGuard<'_, Rules> {
-        self.configured.read().unwrap_or_else(PoisonError::into_inner)
+        self.configured.read()
     }
 
     /// Uses other rules of the configuration from now on.
     pub(crate) fn configure(&self, rules: Rules) {
-        *self.configured.write().unwrap_or_else(PoisonError::into_inner) = rules;
+        *self.configured.write() = rules;
     }
 
     /// True if the relay takes events of this kind.
@@ -299,7 +300,7 @@ impl Administration {
     fn apply(&self, event: &StreamEvent) {
         match event.payload_as() {
             Ok(record) => {
-                let mut state = self.state.write().unwrap_or_else(PoisonError::into_inner);
+                let mut state = self.state.write();
                 state.apply(event.offset, record);
             }
             Err(error) => {
@@ -342,7 +343,7 @@ impl Administration {
             let next = tokio::select! {
                 next = changes.recv() => next,
                 () = late.news.notified() => {
-                    let ids = take(&mut *late.ids.lock().unwrap_or_else(PoisonError::into_inner));
+                    let ids = take(&mut *late.ids.lock());
                     let filter = Filter {
                         ids: Some(ids.into_iter().collect()),
                         ..Filter::default()
@@ -385,10 +386,7 @@ impl Administration {
             };
             let denied: Vec<EventId> = accepted.filter(is_denied).map(|event| event.id()).collect();
             if !denied.is_empty() {
-                late.ids
-                    .lock()
-                    .unwrap_or_else(PoisonError::into_inner)
-                    .extend(denied);
+                late.ids.lock().extend(denied);
                 late.news.notify_one();
             }
         }));

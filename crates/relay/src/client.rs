@@ -1,12 +1,10 @@
 //! The client of a connection, as policies, queries and logs know it.
 
-use std::{
-    net::IpAddr,
-    sync::{PoisonError, RwLock},
-};
+use std::net::IpAddr;
 
 use esker_live::{Frame, Outbound};
 use esker_nostr::{PublicKey, RelayMessage, SortedList, hex};
+use parking_lot::RwLock;
 
 /// The most keys that a connection can authenticate.
 pub(crate) const KEYS_MAX: usize = 64;
@@ -39,12 +37,12 @@ impl Client {
 
     /// The keys that the client has authenticated with (NIP-42).
     pub fn keys(&self) -> SortedList<PublicKey> {
-        self.keys.read().unwrap_or_else(PoisonError::into_inner).clone()
+        self.keys.read().clone()
     }
 
     /// Adds a key that the client has proven to hold. False if it has too many.
     pub(crate) fn add_key(&self, key: PublicKey) -> bool {
-        let mut keys = self.keys.write().unwrap_or_else(PoisonError::into_inner);
+        let mut keys = self.keys.write();
         let added: SortedList<_> = keys.iter().copied().chain([key]).collect();
         let has_room = added.len() <= KEYS_MAX;
         if has_room {

@@ -1,11 +1,9 @@
 //! The relay's counters. Most only grow; those named `…_open` show the current number.
 
-use std::{
-    collections::BTreeMap,
-    sync::{Mutex, PoisonError},
-};
+use std::collections::BTreeMap;
 
 use esker_db_api::Counter;
+use parking_lot::Mutex;
 
 /// Why an event was refused.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -201,14 +199,14 @@ const KINDS: usize = 200;
 
 impl ByKind {
     pub(crate) fn increment(&self, kind: u16) {
-        let mut counts = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut counts = self.0.lock();
         if counts.len() < KINDS || counts.contains_key(&kind) {
             *counts.entry(kind).or_default() += 1;
         }
     }
 
     pub(crate) fn get(&self) -> Vec<(u16, u64)> {
-        let counts = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let counts = self.0.lock();
         counts.iter().map(|(kind, count)| (*kind, *count)).collect()
     }
 }

@@ -1,13 +1,10 @@
 //! Groups of authors with rights and limits of their own (RELAY-27).
 
-use std::{
-    collections::HashSet,
-    sync::{Arc, PoisonError, RwLock, RwLockReadGuard},
-    time::Duration,
-};
+use std::{collections::HashSet, sync::Arc, time::Duration};
 
 use esker_events_api::{Change, Error, EventStore, Filters};
 use esker_nostr::{Event, EventFields, Filter, PublicKey, SortedList, kind};
+use parking_lot::{RwLock, RwLockReadGuard};
 use tokio::{sync::Notify, time::sleep};
 
 /// The pause before contact lists are read again after one has changed.
@@ -65,12 +62,12 @@ impl Groups {
     /// Uses other groups from now on.
     pub(crate) fn replace(&self, groups: Vec<Group>) {
         let groups = groups.into_iter().map(|group| (group, Followed::new()));
-        *self.list.write().unwrap_or_else(PoisonError::into_inner) = groups.collect();
+        *self.list.write() = groups.collect();
         self.changed.notify_one();
     }
 
     fn list(&self) -> RwLockReadGuard<'_, Vec<(Group, Followed)>> {
-        self.list.read().unwrap_or_else(PoisonError::into_inner)
+        self.list.read()
     }
 
     /// Looks at the group of an author, or of a client with these keys, if there is one.
@@ -140,7 +137,7 @@ impl Groups {
             }
             all.push(found);
         }
-        let mut list = self.list.write().unwrap_or_else(PoisonError::into_inner);
+        let mut list = self.list.write();
         // Other groups have told of themselves, and are read next.
         for ((_, followed), found) in list.iter_mut().zip(all) {
             *followed = found;

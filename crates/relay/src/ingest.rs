@@ -19,7 +19,7 @@ mod order;
 use std::{
     future::poll_fn,
     panic::{AssertUnwindSafe, catch_unwind},
-    sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError},
+    sync::Arc,
     task::{Context, Poll, Waker},
     thread,
 };
@@ -27,6 +27,7 @@ use std::{
 use esker_db_api::BoxFuture;
 use esker_events_api::{Clock, EventStore, Outcome, Rejection, admission};
 use esker_nostr::{Event, EventFields};
+use parking_lot::{Condvar, Mutex, MutexGuard};
 use tokio::{runtime::Handle, sync::Semaphore};
 
 pub(crate) use self::offer::{Offer, Publisher};
@@ -216,16 +217,14 @@ impl Shared {
 
     /// Takes a fair share of the offers that wait; `None` at the end.
     fn next_chunk(self: &Arc<Self>) -> Option<Chunk> {
-        let mut queue = self
-            .ready
-            .wait_while(self.lock(), |queue| {
-                if queue.offers.is_empty() {
-                    !queue.closed
-                } else {
-                    queue.under_way >= UNDER_WAY
-                }
-            })
-            .unwrap_or_else(PoisonError::into_inner);
+        let mut queue = self.lock();
+        self.ready.wait_while(&mut queue, |queue| {
+            if queue.offers.is_empty() {
+                !queue.closed
+            } else {
+                queue.under_way >= UNDER_WAY
+            }
+        });
         let most = queue.offers.len().div_ceil(self.threads).min(CHUNK);
         let (mut offers, mut bytes) = (Vec::with_capacity(most), 0);
         while offers.len() < most && bytes < CHUNK_BYTES {
@@ -462,7 +461,7 @@ impl Shared {
     }
 
     fn lock(&self) -> MutexGuard<'_, Queue> {
-        self.queue.lock().unwrap_or_else(PoisonError::into_inner)
+        self.queue.lock()
     }
 }
 

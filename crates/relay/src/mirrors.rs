@@ -1,9 +1,10 @@
 //! Other relays that get the same events, or from which they come (RELAY-29).
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 use esker_events_sync::{Direction, Gate, Mirror, MirrorState};
 use esker_nostr::{Event, Filter};
+use parking_lot::Mutex;
 use tokio::{sync::watch, task::JoinSet};
 
 use crate::{
@@ -33,7 +34,7 @@ pub(crate) struct MirrorStates(Mutex<Vec<watch::Receiver<MirrorState>>>);
 impl MirrorStates {
     /// The state of a mirror, if this node runs it.
     pub(crate) fn get(&self, index: usize) -> Option<MirrorState> {
-        let states = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let states = self.0.lock();
         // An error means that the mirror has ended.
         let state = states.get(index).filter(|state| state.has_changed().is_ok());
         state.map(|state| state.borrow().clone())
@@ -41,7 +42,7 @@ impl MirrorStates {
 
     fn follow(&self, mirrors: &[Mirror]) {
         let states = mirrors.iter().map(|mirror| mirror.state.subscribe());
-        *self.0.lock().unwrap_or_else(PoisonError::into_inner) = states.collect();
+        *self.0.lock() = states.collect();
     }
 }
 

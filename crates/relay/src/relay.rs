@@ -1,6 +1,6 @@
 //! The state that all connections of a relay share.
 
-use std::sync::{Arc, PoisonError, RwLock};
+use std::sync::Arc;
 
 use bytes::Bytes;
 use esker_coord_api::Store;
@@ -9,6 +9,7 @@ use esker_events_api::{Change, Clock, EventStore};
 use esker_events_sync::Seen;
 use esker_live::{Budget, Dispatcher, Options};
 use esker_nostr::{PublicKey, SortedList};
+use parking_lot::RwLock;
 use tokio::sync::{OnceCell, watch};
 
 use crate::{
@@ -193,10 +194,7 @@ impl Relay {
         } = reloaded;
         self.administration.configure(rules(lists, operators, &info));
         self.administration.groups().replace(groups);
-        let mut configured = self
-            .configured_info
-            .write()
-            .unwrap_or_else(PoisonError::into_inner);
+        let mut configured = self.configured_info.write();
         let (url, other_urls) = (configured.url.clone(), configured.other_urls.clone());
         *configured = Info {
             url,
@@ -208,7 +206,7 @@ impl Relay {
     /// The description of the relay as it is now.
     pub(crate) fn info(&self) -> Info {
         let configured = self.configured_info.read();
-        let mut info = configured.unwrap_or_else(PoisonError::into_inner).clone();
+        let mut info = configured.clone();
         let state = self.administration.state();
         let texts = [
             ("name", &mut info.name),

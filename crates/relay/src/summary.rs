@@ -1,13 +1,10 @@
 //! The relay's log for its operator: a line for each minute in which something happened.
 
-use std::{
-    collections::VecDeque,
-    sync::{Mutex, PoisonError},
-    time::Duration,
-};
+use std::{collections::VecDeque, time::Duration};
 
 use esker_db_api::Counter;
 use esker_nostr::Filter;
+use parking_lot::Mutex;
 use tokio::time::sleep;
 
 use crate::{Counters, Refusal, relay::Relay, text::excerpt};
@@ -45,7 +42,7 @@ impl SlowQueries {
             return;
         }
         self.count.increment();
-        let mut slowest = self.slowest.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut slowest = self.slowest.lock();
         if slowest.as_ref().is_none_or(|(longest, _)| worked > *longest) {
             let filters: Vec<_> = filters.iter().map(ToString::to_string).collect();
             *slowest = Some((worked, excerpt(&filters.join(" "), 500)));
@@ -54,14 +51,14 @@ impl SlowQueries {
 
     /// The slowest query since the last call, which operators see from now on.
     fn take(&self, now: i64) -> Option<SlowQuery> {
-        let slowest = self.slowest.lock().unwrap_or_else(PoisonError::into_inner).take();
+        let slowest = self.slowest.lock().take();
         let (worked, filters) = slowest?;
         let query = SlowQuery {
             at: now,
             worked,
             filters,
         };
-        let mut past = self.past.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut past = self.past.lock();
         past.truncate(PAST - 1);
         past.push_front(query.clone());
         Some(query)
@@ -69,7 +66,7 @@ impl SlowQueries {
 
     /// The slowest queries of the last minutes that had any, the newest first.
     pub(crate) fn past(&self) -> Vec<SlowQuery> {
-        let past = self.past.lock().unwrap_or_else(PoisonError::into_inner);
+        let past = self.past.lock();
         past.iter().cloned().collect()
     }
 }

@@ -2,7 +2,7 @@
 
 use std::{
     fs::{self, File, OpenOptions},
-    io::{self, BufWriter, Read, Write},
+    io::{self, BufWriter, IsTerminal as _, Read, Write},
     os::unix::fs::OpenOptionsExt as _,
     path::Path,
 };
@@ -73,6 +73,8 @@ pub fn open<R: Read + Send + 'static>(
 pub enum Output {
     /// Uncompressed.
     Plain(BufWriter<Box<dyn Write + Send>>),
+    /// Standard output on a terminal, where characters that would control it are escaped.
+    Terminal,
     /// Compressed with gzip.
     Gzip(BufWriter<GzEncoder<Box<dyn Write + Send>>>),
     /// Compressed with zstd.
@@ -84,6 +86,9 @@ const BUFFER: usize = 1 << 18;
 impl Output {
     /// Creates the file, which only its owner can read. An existing file is an error, unless `overwrite` is set.
     pub fn create(path: &Path, overwrite: bool) -> io::Result<Self> {
+        if is_pipe(path) && io::stdout().is_terminal() {
+            return Ok(Self::Terminal);
+        }
         if is_pipe(path) {
             return Ok(Self::Plain(BufWriter::with_capacity(
                 BUFFER,
@@ -113,6 +118,7 @@ impl Output {
     pub fn line(&mut self, line: &[u8]) -> io::Result<()> {
         let writer: &mut dyn Write = match self {
             Self::Plain(writer) => writer,
+            Self::Terminal => return crate::output::event(line),
             Self::Gzip(writer) => writer,
             Self::Zstd(writer) => writer,
         };
@@ -124,6 +130,7 @@ impl Output {
     pub fn finish(self) -> io::Result<()> {
         match self {
             Self::Plain(mut writer) => writer.flush(),
+            Self::Terminal => Ok(()),
             Self::Gzip(writer) => writer.into_inner()?.finish()?.flush(),
             Self::Zstd(writer) => writer.into_inner()?.finish()?.flush(),
         }

@@ -3,43 +3,38 @@
 use std::{
     fmt::Display,
     future::pending,
-    io::{self, Write as _},
+    io::{self, IsTerminal as _, Write as _},
     thread,
 };
 
+pub use esker_nostr::text::printable;
+use esker_nostr::text::printable_json;
 use rustix::{
     event::{PollFd, PollFlags, poll},
     io::Errno,
 };
 use tokio::sync::oneshot;
 
-/// Prints a line to standard output.
+/// Prints a line to standard output. Characters that would control a terminal are escaped as JSON escapes them.
 pub fn line(text: impl Display) -> io::Result<()> {
+    let text = text.to_string();
+    let text = printable_json(&text);
     match writeln!(io::stdout(), "{text}") {
         Err(error) if error.kind() == io::ErrorKind::BrokenPipe => Ok(()),
         result => result,
     }
 }
 
-/// Prints an event's JSON as a line. Unlike [`line()`], it fails if nobody reads it.
+/// Prints an event's JSON as a line. Unlike [`line()`], it fails if nobody reads it, and a pipe gets the exact bytes.
 pub fn event(json: &[u8]) -> io::Result<()> {
     let mut output = io::stdout().lock();
-    output.write_all(json)?;
+    if output.is_terminal() {
+        output.write_all(printable_json(&String::from_utf8_lossy(json)).as_bytes())?;
+    } else {
+        output.write_all(json)?;
+    }
     output.write_all(b"\n")?;
     output.flush()
-}
-
-/// Escapes control characters, so that a text cannot change the terminal or begin a new line.
-pub fn printable(text: &str) -> String {
-    let mut shown = String::with_capacity(text.len());
-    for letter in text.chars() {
-        if letter.is_control() {
-            shown.extend(letter.escape_default());
-        } else {
-            shown.push(letter);
-        }
-    }
-    shown
 }
 
 /// Resolves when the reader of standard output has closed it, for a command that has nothing to print for long.

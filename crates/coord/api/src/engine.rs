@@ -4,7 +4,8 @@ use std::{any::Any, ops::RangeInclusive, time::Duration};
 
 use crate::{
     BoxFuture, Channel, CheckedJob, CheckedSchedule, Claim, Claimed, DeadPage, Error, ForeignTransaction,
-    Inspection, Job, LocalName, Name, NewEvent, Payload, ReadFrom, Result, StreamEvent, WakeReceiver,
+    Inspection, Job, LocalName, Name, NewEvent, Outcome, Payload, ReadFrom, Result, StreamEvent,
+    WakeReceiver,
 };
 
 /// A coordination engine. Applications use it through a [`Store`](crate::Store).
@@ -161,6 +162,13 @@ pub trait Engine: Any + Send + Sync {
     /// Joins a transaction that an application has opened with its own driver (CJ-01).
     fn join<'t>(&self, transaction: Box<dyn ForeignTransaction + 't>) -> Result<Box<dyn EngineEffects + 't>> {
         Err(Error::not_joined(self.kind(), transaction.database()))
+    }
+
+    /// Returns the secret with this name. If there is none, it stores `new` and returns that (CX-11).
+    fn secret(&self, name: Name, new: Vec<u8>) -> BoxFuture<'_, Result<Vec<u8>>> {
+        let _ = (name, new);
+        let reason = format!("the engine `{}` cannot keep secrets", self.kind());
+        Box::pin(async { Err(Error::database(reason, Outcome::Aborted)) })
     }
 
     /// Resolves when the store's clock reaches this time.

@@ -113,6 +113,13 @@ impl Store {
         self.0.listen(channels::notify(&Name::new(channel)?)).await
     }
 
+    /// Returns the secret with this name, such as a signing key. If there is none yet, it stores `new` and returns that, so
+    /// all processes agree on the first one (CX-11). Secrets have a table of their own, which no inspection shows. They are
+    /// not encrypted.
+    pub async fn secret(&self, name: &str, new: impl Into<Vec<u8>>) -> Result<Vec<u8>> {
+        self.0.secret(Name::new(name)?, new.into()).await
+    }
+
     /// Acquires a lock for `ttl` seconds, or returns `None` if another owner holds it (CL-01). `ttl` must be
     /// positive.
     ///

@@ -175,6 +175,16 @@ impl Engine for MemoryEngine {
         self.view(|state, _| state.streams.offset(&stream, &consumer))
     }
 
+    fn secret(&self, name: Name, new: Vec<u8>) -> BoxFuture<'_, Result<Vec<u8>>> {
+        self.write(|state, _, _| {
+            state
+                .secrets
+                .entry(name.as_str().to_owned())
+                .or_insert(new)
+                .clone()
+        })
+    }
+
     fn trim_to(&self, stream: Name, horizon: i64) -> BoxFuture<'_, Result<u64>> {
         self.write(|state, _, _| state.streams.trim_to(&stream, horizon))
     }

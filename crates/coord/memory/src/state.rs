@@ -16,6 +16,7 @@ pub(crate) struct State {
     pub(crate) streams: Streams,
     pub(crate) locks: Locks,
     pub(crate) schedules: Schedules,
+    pub(crate) secrets: BTreeMap<String, Vec<u8>>,
 }
 
 impl State {

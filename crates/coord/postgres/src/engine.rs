@@ -15,7 +15,7 @@ use crate::{
     joined::Joined,
     locks,
     queues::{self, Ack, ClaimRequest, Ending, Enqueue},
-    schedules,
+    schedules, secrets,
     streams::{self, Consumer, GET_OFFSET, Publish, Reading, SAVE_OFFSET, save_answer, saved},
     transaction::PostgresTransaction,
 };
@@ -126,6 +126,10 @@ impl Engine for PostgresEngine {
             let consumer = Consumer::new(&stream, &consumer);
             Ok(saved(&database.read(GET_OFFSET, &consumer.parameters()).await?))
         })
+    }
+
+    fn secret(&self, name: Name, new: Vec<u8>) -> BoxFuture<'_, Result<Vec<u8>>> {
+        self.run(move |database| async move { secrets::get_or_insert(&database, &name, &new).await })
     }
 
     fn trim_to(&self, stream: Name, horizon: i64) -> BoxFuture<'_, Result<u64>> {

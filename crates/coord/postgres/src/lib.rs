@@ -34,6 +34,7 @@ mod queues;
 mod record;
 mod schedules;
 mod schema;
+mod secrets;
 mod streams;
 mod text;
 mod transaction;

@@ -14,6 +14,7 @@ pub const SCHEMA: Schema = Schema {
         include_str!("upgrades/5_to_6.sql"),
         include_str!("upgrades/6_to_7.sql"),
         include_str!("upgrades/7_to_8.sql"),
+        include_str!("upgrades/8_to_9.sql"),
     ],
     functions: concat!(
         include_str!("functions.sql"),
@@ -67,7 +68,7 @@ mod tests {
             });
         assert_eq!(
             (SCHEMA.upgrades.len(), sum),
-            (7, 1_039_556_444_049_587_793),
+            (8, 1_039_556_444_049_587_793),
             "functions.sql has changed: add an upgrade, which drops the functions whose arguments or results changed"
         );
     }

@@ -174,3 +174,8 @@ CREATE TABLE {schema}.schedules (
     -- The keys of the jobs, as JSON.
     keys text
 );
+
+CREATE TABLE {schema}.secrets (
+    name text COLLATE "C" PRIMARY KEY,
+    secret bytea NOT NULL
+);

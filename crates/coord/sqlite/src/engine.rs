@@ -20,7 +20,7 @@ use crate::{
     effects::{CallerError, with_caller_error},
     inspect,
     joined::Joined,
-    journal, locks, queues, schedules, streams,
+    journal, locks, queues, schedules, secrets, streams,
 };
 
 /// The settings of a store that has a file of its own.
@@ -210,6 +210,10 @@ impl Engine for SqliteEngine {
 
     fn get_offset(&self, stream: Name, consumer: LocalName) -> BoxFuture<'_, Result<i64>> {
         self.read_at(move |snapshot, _| streams::get_offset(snapshot.connection(), &stream, &consumer))
+    }
+
+    fn secret(&self, name: Name, new: Vec<u8>) -> BoxFuture<'_, Result<Vec<u8>>> {
+        self.write_at(move |tx, _| secrets::get_or_insert(tx.connection(), &name, &new))
     }
 
     fn trim_to(&self, stream: Name, horizon: i64) -> BoxFuture<'_, Result<u64>> {

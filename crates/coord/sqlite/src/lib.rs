@@ -50,6 +50,7 @@ mod query_plans;
 mod queues;
 mod schedules;
 mod schema;
+mod secrets;
 mod state;
 mod streams;
 mod transaction;

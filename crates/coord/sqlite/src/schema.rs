@@ -19,6 +19,7 @@ pub const SCHEMA: Schema = Schema {
             include_str!("plain.sql")
         ),
         include_str!("ack.sql"),
+        concat!(include_str!("secrets.sql"), include_str!("upgrades/6_to_7.sql")),
     ],
 };
 
@@ -159,7 +160,9 @@ const TABLES: &str = concat!(
     CREATE INDEX esker_schedules_next ON esker_schedules (next_at);
 ",
     include_str!("keys.sql"),
-    include_str!("plain.sql"), include_str!("ack.sql")
+    include_str!("plain.sql"),
+    include_str!("ack.sql"),
+    include_str!("secrets.sql")
 );
 
 /// The tables in memory, with the one for wakes that the database handle has.

@@ -337,3 +337,16 @@ pub async fn cx_10_a_dropped_begin_holds_nothing(world: World) {
 }
 
 const TIMES_BEGUN: usize = 20;
+
+pub async fn cx_11_the_first_secret_counts_and_is_in_no_inspection(world: World) {
+    let (store, second) = (world.store(), world.second().await);
+    let (one, other) = tokio::join!(store.secret("key", [0, 1]), second.secret("key", [0, 2]));
+    let first = one.unwrap();
+    assert!(first == other.unwrap() && (first == [0, 1] || first == [0, 2]));
+    assert_eq!(store.secret("another", [3]).await.unwrap(), [3]);
+    let inspection = store.inspect().await.unwrap();
+    assert!(inspection.streams.is_empty() && inspection.locks.is_empty() && inspection.queues.is_empty());
+    drop(second);
+    let world = world.reopen().await;
+    assert_eq!(world.store().secret("key", [4]).await.unwrap(), first);
+}

@@ -187,6 +187,10 @@ impl<E: Engine> Engine for Joining<E> {
         self.engine.kind()
     }
 
+    fn secret(&self, name: Name, new: Vec<u8>) -> BoxFuture<'_, Result<Vec<u8>>> {
+        self.engine.secret(name, new)
+    }
+
     fn enqueue(&self, queue: Name, jobs: Vec<CheckedJob>) -> BoxFuture<'_, Result<Vec<i64>>> {
         self.within(move |transaction| transaction.enqueue(queue, jobs))
     }

@@ -88,6 +88,7 @@ macro_rules! all_rules {
             basics: [
                 cx_01_handles_are_shared_and_sent_and_name_no_engine,
                 cx_03_payloads_are_kept_byte_for_byte,
+                cx_11_the_first_secret_counts_and_is_in_no_inspection,
                 cx_03_payloads_of_transactions_are_kept_byte_for_byte,
                 cx_05_ttls_that_do_not_last_are_refused,
                 cx_07_a_closed_store_says_so_and_does_nothing,

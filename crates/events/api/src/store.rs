@@ -9,8 +9,8 @@ use esker_nostr::{
 };
 
 use crate::{
-    ChangeLog, Check, Clock, Filters, Observer, Outcome, Page, Position, Query, Reconcile, Refused, Reporter,
-    search::TooManyWords,
+    ChangeLog, Check, Clock, Filters, Observer, Outcome, Page, Position, Quarantine, Query, Reconcile,
+    Refused, Reporter, search::TooManyWords,
 };
 
 /// A boxed future, so that the trait is object safe and needs no runtime.
@@ -226,6 +226,15 @@ pub trait EventStore: Send + Sync + 'static {
     /// so it must be fast. Commits by other processes on the same store are reported too, in the same order
     /// (LIVE-13).
     fn observe(&self, observer: Observer);
+
+    /// Removes an observer that was passed to [`observe`](Self::observe) (STORE-L04). An observer must not call this.
+    /// [`Observing`](crate::Observing) calls it on drop.
+    fn unobserve(&self, _observer: &Observer) {}
+
+    /// Returns the quarantine, if the store has one (STORE-Q01). All of Esker's engines do.
+    fn quarantine(&self) -> Option<&dyn Quarantine> {
+        None
+    }
 
     /// Returns the change log, which records every accepted and removed event so that readers can resume where they
     /// left off (STORE-L01).

@@ -21,6 +21,7 @@
 //! # }
 //! ```
 
+mod quarantine;
 mod rows;
 mod store;
 

@@ -13,6 +13,8 @@ use esker_events_api::{
 };
 use esker_nostr::{Event, EventFields};
 
+use crate::quarantine::Cases;
+
 /// One stored event and its sequence number.
 pub(crate) struct Row {
     pub(crate) offset: i64,
@@ -29,6 +31,7 @@ pub(crate) struct Rows {
     /// Removals up to this offset are forgotten.
     forgotten_to: i64,
     pub(crate) consumers: HashMap<String, LogPosition>,
+    pub(crate) cases: Cases,
 }
 
 impl Rows {

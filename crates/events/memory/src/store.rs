@@ -8,10 +8,11 @@ use std::{
 };
 
 use esker_events_api::{
-    Accepted, BatchFacts, BoxFuture, Change, ChangeLog, Cursor, Decision, Error, EventStore, FactsRequest,
-    Filters, KindStats, LogPage, LogPosition, Observer, Options, Outcome, Page, PageLimits, Position,
-    Progress, Query, Reason, Refused, Stats,
+    Accepted, BatchFacts, BoxFuture, Change, ChangeLog, Check, Cursor, Decision, Error, EventStore,
+    FactsRequest, Filters, KindStats, LogPage, LogPosition, Observer, Options, Outcome, Page, PageLimits,
+    Position, Progress, Quarantine, Query, Reason, Refused, Reporter, Stats,
     admission::{is_expired, position},
+    quarantine,
 };
 use esker_nostr::{Event, EventFields, EventId, PublicKey, kind};
 
@@ -42,12 +43,12 @@ impl MemoryStore {
         }
     }
 
-    fn read<T>(&self, work: impl FnOnce(&mut Rows) -> T) -> Result<T, Error> {
+    pub(crate) fn read<T>(&self, work: impl FnOnce(&mut Rows) -> T) -> Result<T, Error> {
         lock(&self.rows).as_mut().map(work).ok_or(Error::Closed)
     }
 
     /// Runs a change and calls the observers with it.
-    fn write<T>(&self, work: impl FnOnce(&mut Rows, &mut Vec<Change>) -> T) -> Result<T, Error> {
+    pub(crate) fn write<T>(&self, work: impl FnOnce(&mut Rows, &mut Vec<Change>) -> T) -> Result<T, Error> {
         let _writing = lock(&self.writing);
         let mut changes = Vec::new();
         let result = self.read(|rows| work(rows, &mut changes))?;
@@ -58,6 +59,22 @@ impl MemoryStore {
             }
         }
         Ok(result)
+    }
+
+    pub(crate) fn insert_all(
+        &self,
+        rows: &mut Rows,
+        events: Vec<Arc<Event>>,
+        changes: &mut Vec<Change>,
+    ) -> Vec<Outcome> {
+        let now = self.options.clock.now();
+        let stored = rows.facts(&FactsRequest::of(&events));
+        let mut facts = BatchFacts::new(stored, &self.options);
+        let mut insert = |event| {
+            let (decision, _) = facts.decide(&event, now);
+            self.apply(rows, event, decision, changes)
+        };
+        events.into_iter().map(&mut insert).collect()
     }
 
     /// Carries out the decision about an event.
@@ -77,6 +94,7 @@ impl MemoryStore {
             Decision::Keep(effects) => {
                 let removed = rows.removable(|stored| effects.remove(&event, stored, &self.options));
                 self.remove(rows, removed, changes);
+                rows.cases.withdraw(&event, &effects, &self.options);
                 let offset = Some(rows.add(event.clone()));
                 changes.push(Change::Accepted(Accepted { offset, event }));
                 Outcome::Stored
@@ -85,7 +103,7 @@ impl MemoryStore {
     }
 
     /// Removes events, and gives their number.
-    fn remove(
+    pub(crate) fn remove(
         &self,
         rows: &mut Rows,
         events: impl IntoIterator<Item = (Position, Reason)>,
@@ -145,17 +163,8 @@ fn select(rows: &Rows, mut progress: Progress, expired_by: Option<i64>, max: usi
 
 impl EventStore for MemoryStore {
     fn insert_batch(&self, events: Vec<Arc<Event>>) -> BoxFuture<'_, Vec<Outcome>> {
-        let now = self.options.clock.now();
         let count = events.len();
-        let outcomes = self.write(|rows, changes| {
-            let stored = rows.facts(&FactsRequest::of(&events));
-            let mut facts = BatchFacts::new(stored, &self.options);
-            let mut insert = |event| {
-                let (decision, _) = facts.decide(&event, now);
-                self.apply(rows, event, decision, changes)
-            };
-            events.into_iter().map(&mut insert).collect()
-        });
+        let outcomes = self.write(|rows, changes| self.insert_all(rows, events, changes));
         done(outcomes.unwrap_or_else(|closed| vec![Outcome::Failed(closed.to_string()); count]))
     }
 
@@ -273,8 +282,20 @@ impl EventStore for MemoryStore {
         }))
     }
 
+    fn check<'c>(&'c self, check: Check, report: Reporter<'c>) -> BoxFuture<'c, Result<(), Error>> {
+        Box::pin(quarantine::check(self, check, report))
+    }
+
     fn observe(&self, observer: Observer) {
         lock(&self.observers).push(observer);
+    }
+
+    fn unobserve(&self, observer: &Observer) {
+        lock(&self.observers).retain(|other| !Arc::ptr_eq(other, observer));
+    }
+
+    fn quarantine(&self) -> Option<&dyn Quarantine> {
+        Some(self)
     }
 
     fn log(&self) -> &dyn ChangeLog {
@@ -320,7 +341,7 @@ impl ChangeLog for MemoryStore {
 }
 
 /// Wraps a result. All work is done when the method is called, so a dropped future undoes nothing.
-fn done<'a, T: Send + 'a>(result: T) -> BoxFuture<'a, T> {
+pub(crate) fn done<'a, T: Send + 'a>(result: T) -> BoxFuture<'a, T> {
     Box::pin(ready(result))
 }
 

@@ -16,6 +16,7 @@ mod following;
 mod heads;
 mod log;
 mod parameters;
+mod quarantine;
 mod queries;
 mod rows;
 mod schema;

@@ -10,6 +10,7 @@ pub const SCHEMA: Schema = Schema {
         include_str!("upgrades/1_to_2.sql"),
         include_str!("upgrades/2_to_3.sql"),
         include_str!("upgrades/3_to_4.sql"),
+        include_str!("upgrades/4_to_5.sql"),
     ],
     functions: include_str!("functions.sql"),
     indexes: &[],
@@ -57,7 +58,7 @@ mod tests {
         }
         for statement in [
             "ALTER TABLE {schema}.events DROP lists",
-            "DROP TABLE {schema}.event_era",
+            "DROP TABLE {schema}.event_era, {schema}.event_quarantine",
             "ALTER TABLE {schema}.event_sums DROP private_events, DROP private_total",
             "UPDATE {schema}.schema SET version = 1 WHERE component = 'events'",
         ] {
@@ -67,7 +68,7 @@ mod tests {
 
     #[tokio::test(flavor = "multi_thread")]
     async fn store_k04_a_store_of_version_1_is_brought_up_to_date() {
-        assert_eq!(SCHEMA.upgrades.len(), 3);
+        assert_eq!(SCHEMA.upgrades.len(), 4);
         let server = postgres::Database::new();
         let store = open(&server).await;
         let [ann, ben, eve] = [1, 2, 3].map(Keys::from_seed);

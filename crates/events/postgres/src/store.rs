@@ -8,7 +8,8 @@ use std::{
 use esker_db_postgres::{Batcher, Database, Error as DatabaseError, Options as DatabaseOptions};
 use esker_events_api::{
     BoxFuture, ChangeLog, Check, Cursor, Error, EventStore, Filters, Observer, Options, Outcome, Page,
-    Position, Progress, Query, Reconcile, Refused, Reporter, Stats, admission::position,
+    Position, Progress, Quarantine, Query, Reconcile, Refused, Reporter, Stats, admission::position,
+    quarantine,
 };
 use esker_nostr::{Canonical, Event, EventId, PublicKey, negentropy::Answer};
 use tokio::time::timeout;
@@ -74,12 +75,12 @@ impl PostgresStore {
     }
 
     /// Runs a write that continues when its future is dropped.
-    fn write<F>(
+    pub(crate) fn write<T: Send + 'static, F>(
         &self,
         work: impl FnOnce(Arc<Writer>) -> F + Send + 'static,
-    ) -> BoxFuture<'_, Result<u64, Error>>
+    ) -> BoxFuture<'_, Result<T, Error>>
     where
-        F: Future<Output = Result<u64, DatabaseError>> + Send + 'static,
+        F: Future<Output = Result<T, DatabaseError>> + Send + 'static,
     {
         let writer = Arc::clone(&self.writer);
         Box::pin(async move { self.database().run(|_| work(writer)).await.map_err(error) })
@@ -291,7 +292,10 @@ impl EventStore for PostgresStore {
     }
 
     fn check<'c>(&'c self, check: Check, report: Reporter<'c>) -> BoxFuture<'c, Result<(), Error>> {
-        Box::pin(check::check(&self.writer, check, report))
+        Box::pin(async move {
+            check::check(&self.writer, check, report).await?;
+            quarantine::check(self, check, report).await
+        })
     }
 
     fn compact<'c>(
@@ -307,6 +311,19 @@ impl EventStore for PostgresStore {
             .write()
             .unwrap_or_else(PoisonError::into_inner)
             .push(observer);
+    }
+
+    fn unobserve(&self, observer: &Observer) {
+        let mut observers = self
+            .writer
+            .observers
+            .write()
+            .unwrap_or_else(PoisonError::into_inner);
+        observers.retain(|other| !Arc::ptr_eq(other, observer));
+    }
+
+    fn quarantine(&self) -> Option<&dyn Quarantine> {
+        Some(self)
     }
 
     fn log(&self) -> &dyn ChangeLog {

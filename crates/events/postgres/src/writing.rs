@@ -2,6 +2,7 @@
 
 mod batch;
 pub(crate) mod facts;
+pub(crate) mod held;
 mod insert;
 mod removals;
 pub(crate) mod stored;
@@ -51,6 +52,8 @@ struct Turn<'w> {
     /// The changes that the transaction has written already.
     written: Vec<Change>,
     batch: Batch<'w>,
+    /// True if there is something to commit even without a change of the stored events.
+    has_changed_quarantine: bool,
     known_offset: MutexGuard<'w, i64>,
 }
 
@@ -92,6 +95,7 @@ impl Writer {
             first_offset,
             written: Vec::new(),
             batch: self.batch(first_offset),
+            has_changed_quarantine: false,
             known_offset,
         })
     }
@@ -156,7 +160,9 @@ impl Turn<'_> {
                 let large_runs = &self.writer.large_runs;
                 *large_runs.write().unwrap_or_else(PoisonError::into_inner) = sums::too_large(&rows);
             }
-            None if self.written.is_empty() => self.transaction.rollback().await?,
+            None if self.written.is_empty() && !self.has_changed_quarantine => {
+                self.transaction.rollback().await?;
+            }
             None => self.transaction.commit().await?,
         }
         let mut changes = self.written;

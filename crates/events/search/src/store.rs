@@ -9,7 +9,7 @@ use std::{
 use bytes::Bytes;
 use esker_events_api::{
     BoxFuture, ChangeLog, Check, Error, EventStore, Filters, LogPosition, Observer, Outcome, Page, Position,
-    Query, Reconcile, Refused, Reporter, Stats, admission::position, search::searches,
+    Quarantine, Query, Reconcile, Refused, Reporter, Stats, admission::position, search::searches,
 };
 use esker_nostr::{Canonical, Event, EventId, Filter, PublicKey, negentropy::Answer};
 use tokio::{sync::OnceCell, task::JoinSet, time::timeout};
@@ -300,6 +300,14 @@ impl EventStore for SearchStore {
 
     fn observe(&self, observer: Observer) {
         self.store.observe(observer);
+    }
+
+    fn unobserve(&self, observer: &Observer) {
+        self.store.unobserve(observer);
+    }
+
+    fn quarantine(&self) -> Option<&dyn Quarantine> {
+        self.store.quarantine()
     }
 
     fn log(&self) -> &dyn ChangeLog {

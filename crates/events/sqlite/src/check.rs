@@ -8,7 +8,7 @@ mod log;
 use std::time::Duration;
 
 use esker_db_sqlite::{Error as DatabaseError, Savepoint, Snapshot, rusqlite::Connection};
-use esker_events_api::{Check, Error, Reporter, check::compare};
+use esker_events_api::{Check, Error, Reporter, check::compare, quarantine};
 
 use crate::{SqliteStore, store::error, tag_index::slices::SLICES};
 
@@ -27,6 +27,7 @@ impl SqliteStore {
             let flush = move |savepoint: &mut Savepoint<'_>| writer.flush(savepoint, SLICES, usize::MAX);
             self.database.write(flush).await.map_err(error)?;
         }
+        quarantine::check(self, check, report).await?;
         self.check_figures(check.repair, report).await
     }
 

@@ -113,6 +113,11 @@ impl Observers {
             .push(observer);
     }
 
+    pub(crate) fn remove(&self, observer: &Observer) {
+        let mut list = self.list.write().unwrap_or_else(PoisonError::into_inner);
+        list.retain(|other| !Arc::ptr_eq(other, observer));
+    }
+
     fn known(&self) -> MutexGuard<'_, Known> {
         self.known.lock().unwrap_or_else(PoisonError::into_inner)
     }

@@ -9,6 +9,7 @@ mod columns;
 mod event_cache;
 mod following;
 mod log;
+mod quarantine;
 mod queries;
 mod removal;
 mod rows;

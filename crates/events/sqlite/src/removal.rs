@@ -8,8 +8,13 @@ use esker_events_api::{Error, PageLimits, Query, Reason};
 use esker_nostr::Canonical;
 
 use crate::{
-    SqliteStore, following, log, queries::Take, store::error, upkeep, vanishing::Unfinished, view::Scope,
-    writing::SLICE,
+    SqliteStore, following, log,
+    queries::Take,
+    store::error,
+    upkeep,
+    vanishing::Unfinished,
+    view::Scope,
+    writing::{SLICE, held},
 };
 
 impl SqliteStore {
@@ -92,9 +97,15 @@ impl SqliteStore {
                 request.removes(event)
             })
             .await?;
-            self.write(move |_, savepoint| Ok((request.finish(savepoint.connection())?, Vec::new())))
-                .await
-                .map_err(error)?;
+            let finish = move |savepoint: &mut Savepoint<'_>| {
+                let sql = savepoint.connection();
+                let is_last = held::delete_vanished(sql, request.owner, request.before, SLICE)? < SLICE;
+                if is_last {
+                    request.finish(sql)?;
+                }
+                Ok::<_, DatabaseError>(is_last)
+            };
+            while !self.database.write(finish).await.map_err(error)? {}
         }
         Ok(())
     }

@@ -6,13 +6,21 @@ use esker_db_sqlite::Schema;
 pub const SCHEMA: Schema = Schema {
     component: "events",
     tables: TABLES,
-    upgrades: &[NAMES, LOG, SUMS, DEFERRED, PRIVATE_SUMS],
+    upgrades: &[
+        NAMES,
+        LOG,
+        SUMS,
+        DEFERRED,
+        PRIVATE_SUMS,
+        include_str!("quarantine.sql"),
+    ],
 };
 
 // `seq` is the event's sequence number: assigned in commit order and never used again.
 // The index tables cover their walks and have no rowid: one lookup by `seq` fetches the event. Times are in unix
 // seconds. `id_order` is the id's first 64 bits, inverted (see `keys.rs`), `id_rest` its other 24 bytes.
-const TABLES: &str = "
+const TABLES: &str = concat!(
+    "
 CREATE TABLE esker_events (
     seq     INTEGER PRIMARY KEY AUTOINCREMENT,
     kind    INTEGER NOT NULL CHECK (kind NOT BETWEEN 20000 AND 29999),
@@ -125,7 +133,10 @@ CREATE TABLE esker_event_store (
     forgotten_to INTEGER NOT NULL DEFAULT 0
 ) STRICT;
 INSERT INTO esker_event_store (one, secret, slices, flushes) VALUES (1, randomblob(16), zeroblob(128 * 8), 0);
-";
+
+",
+    include_str!("quarantine.sql")
+);
 
 /// From version 1 to 2: every name begins with `esker_`. Only the schema is rewritten, so the size of the store does not
 /// matter.

@@ -12,7 +12,7 @@ use bytes::Bytes;
 use esker_db_sqlite::{Database, Error as DatabaseError, Savepoint, Snapshot, block_on};
 use esker_events_api::{
     BoxFuture, Change, ChangeLog, Check, Error, EventStore, Filters, Observer, Options, Outcome, Page,
-    Position, Progress, Query, Reason, Reconcile, Refused, Reporter, Stats, admission::position,
+    Position, Progress, Quarantine, Query, Reason, Reconcile, Refused, Reporter, Stats, admission::position,
 };
 use esker_nostr::{Canonical, Event, EventFields, EventId, Filter, PublicKey, negentropy::Answer};
 
@@ -444,6 +444,14 @@ impl EventStore for SqliteStore {
 
     fn observe(&self, observer: Observer) {
         self.observers.add(&self.database, observer);
+    }
+
+    fn unobserve(&self, observer: &Observer) {
+        self.observers.remove(observer);
+    }
+
+    fn quarantine(&self) -> Option<&dyn Quarantine> {
+        Some(self)
     }
 
     fn log(&self) -> &dyn ChangeLog {

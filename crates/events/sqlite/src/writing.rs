@@ -2,6 +2,7 @@
 
 pub(crate) mod added;
 pub(crate) mod facts;
+pub(crate) mod held;
 pub(crate) mod remove;
 pub(crate) mod tally;
 
@@ -204,9 +205,10 @@ impl EventWriter {
         tally.write(sql)?;
         let (tag_cache, newest) = (Arc::clone(&self.tag_cache), newest_offset(sql)?);
         savepoint.after_commit(move || tag_cache.committed(before, newest, &[]));
-        if seqs.len() >= SLICE {
-            // More slices follow. Without this, each later flush would have to read the tombstones of all of them.
-            self.flush(savepoint, FLUSHES_BY_SLICE, usize::MAX)?;
+        let flushes = FLUSHES_BY_SLICE * seqs.len() / SLICE;
+        if flushes > 0 {
+            // More slices may follow. Without this, each later flush would have to read the tombstones of all of them.
+            self.flush(savepoint, flushes, usize::MAX)?;
         }
         Ok((stored, changes))
     }
@@ -279,6 +281,7 @@ impl EventWriter {
                         )?;
                     }
                 }
+                held::delete_named(sql, event, &effects)?;
                 let rows = self.add(sql, event, effects.vanished)?;
                 added.insert(event.id(), rows.key.seq);
                 vanishing.any |= effects.vanished.is_some();

@@ -4,13 +4,13 @@ use std::{
     collections::HashSet,
     sync::{
         Arc, Barrier,
-        atomic::{AtomicBool, Ordering},
+        atomic::{AtomicBool, AtomicUsize, Ordering},
     },
     thread,
     time::Duration,
 };
 
-use esker_events_api::{EventStore, Page, PageLimits, Query};
+use esker_events_api::{EventStore, Observing, Page, PageLimits, Query};
 use esker_nostr::{Event, EventFields, EventId};
 
 use crate::{
@@ -365,4 +365,21 @@ pub async fn store_w11_stored_and_live_parts_have_no_gap_and_no_overlap(world: W
             "what is not in the answer of offset {as_of} is told later"
         );
     }
+}
+
+pub async fn store_l04_a_removed_observer_is_released_and_hears_nothing(world: World) {
+    let counts = [(); 2].map(|()| Arc::new(AtomicUsize::new(0)));
+    let [first, _second] = counts.clone().map(|count| {
+        Observing::new(&world.store, move |changes| {
+            count.fetch_add(changes.len(), Ordering::SeqCst);
+        })
+    });
+    world.put([&note(ALICE, 1, "")]).await;
+    drop(first);
+    world.put([&note(ALICE, 2, "")]).await;
+    assert_eq!(
+        counts.each_ref().map(|count| count.load(Ordering::SeqCst)),
+        [1, 2]
+    );
+    assert_eq!(Arc::strong_count(&counts[0]), 1);
 }

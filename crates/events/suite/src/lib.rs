@@ -39,6 +39,7 @@ pub mod events;
 pub mod expiring;
 pub mod filters;
 pub mod following;
+pub mod holding;
 pub mod keeping;
 pub mod model;
 mod naive;
@@ -128,6 +129,14 @@ macro_rules! all_rules {
                 store_w05_expired_events_are_hidden_on_request_only,
                 store_w05_an_expired_version_holds_its_address_until_the_sweep,
             ],
+            holding: [
+                store_q01_held_events_are_in_no_result_and_survive_a_restart,
+                store_q01_held_events_are_read_in_pages_and_found,
+                store_q02_released_events_pass_the_ordinary_rules,
+                store_q02_a_failed_restoration_loses_nothing,
+                store_q03_requests_to_withdraw_reach_the_quarantine,
+                store_q04_a_check_names_a_damaged_event_in_the_quarantine,
+            ],
             deleting: [
                 store_d01_named_events_are_deleted_at_any_time,
                 store_d01_a_deletion_takes_versions_and_wraps_by_id,
@@ -189,6 +198,7 @@ macro_rules! all_rules {
                 live_14_a_handle_that_closes_tells_of_an_ephemeral_event_once,
             ],
             following: [
+                store_l04_a_removed_observer_is_released_and_hears_nothing,
                 store_f08_every_page_size_gives_the_same_result,
                 store_f07_limits_run_across_pages,
                 store_f07_events_accepted_between_pages_reach_only_the_observer,
@@ -271,6 +281,7 @@ mod tests {
             ("versions", include_str!("versions.rs")),
             ("expiring", include_str!("expiring.rs")),
             ("deleting", include_str!("deleting.rs")),
+            ("holding", include_str!("holding.rs")),
             ("counting", include_str!("counting.rs")),
             ("reconciling", include_str!("reconciling.rs")),
             ("keeping", include_str!("keeping.rs")),

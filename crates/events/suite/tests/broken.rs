@@ -51,6 +51,9 @@ impl<F: Fault> Engine for Broken<F> {
 }
 
 impl<F: Fault> EventStore for Broken<F> {
+    fn quarantine(&self) -> Option<&dyn esker_events_api::Quarantine> {
+        self.0.quarantine()
+    }
     fn log(&self) -> &dyn esker_events_api::ChangeLog {
         self.0.log()
     }

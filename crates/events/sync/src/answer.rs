@@ -1,6 +1,6 @@
 //! The messages of another relay, read without I/O.
 
-use esker_nostr::EventId;
+use esker_nostr::{EventId, text::printable};
 use serde::de::IgnoredAny;
 use serde_json::{Deserializer, Value};
 
@@ -36,7 +36,7 @@ impl Answer {
             Some("EOSE") if message[1].is_string() => Self::Eose,
             Some("OK") => Self::Ok(EventId::from_hex(&text(1)), message[2] == true, text(3)),
             Some("CLOSED") => Self::Closed(text(2)),
-            Some("NEG-MSG") => Self::NegMsg(text(2)),
+            Some("NEG-MSG") => Self::NegMsg(message[2].as_str().unwrap_or_default().to_owned()),
             Some("NEG-ERR") => {
                 let reason = text(2);
                 let is_too_large = message[3].is_number() || reason.starts_with("blocked:");
@@ -46,19 +46,6 @@ impl Answer {
             _ => return Ok(None),
         }))
     }
-}
-
-/// Escapes control characters, because a relay's text ends up in errors and logs.
-pub(crate) fn printable(text: &str) -> String {
-    let mut shown = String::with_capacity(text.len());
-    for letter in text.chars() {
-        if letter.is_control() {
-            shown.extend(letter.escape_default());
-        } else {
-            shown.push(letter);
-        }
-    }
-    shown
 }
 
 /// The text of the event in an `EVENT` message.

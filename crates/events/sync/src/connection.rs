@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use esker_nostr::{Canonical, EventFields as _, EventId};
+use esker_nostr::{Canonical, EventFields as _, EventId, text::printable};
 use futures_util::{SinkExt as _, StreamExt as _};
 use tokio::{net::TcpStream, time::timeout};
 use tokio_tungstenite::{
@@ -15,11 +15,7 @@ use tokio_tungstenite::{
     },
 };
 
-use crate::{
-    Error, Failure,
-    answer::{Answer, printable},
-    transfer::Oversized,
-};
+use crate::{Error, Failure, answer::Answer, transfer::Oversized};
 
 /// The time limit for a connection, and for each answer of the relay. A relay without an index needs long for its first one.
 const ANSWER: Duration = Duration::from_mins(2);

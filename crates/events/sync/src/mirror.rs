@@ -11,7 +11,8 @@ use std::{
 
 use bytes::Bytes;
 use esker_events_api::{
-    BoxFuture, Change, Clock, Error as StoreError, EventStore, LogPage, LogPosition, Outcome, PageLimits,
+    BoxFuture, Change, Clock, Error as StoreError, EventStore, LogPage, LogPosition, Observing, Outcome,
+    PageLimits,
 };
 use esker_nostr::{Event, EventFields as _, EventId, Filter, SortedList, kind};
 use tokio::{
@@ -98,13 +99,8 @@ impl Mirror {
             oversized: Oversized::default(),
             contact: AtomicI64::new(Clock::system().now() - DAY),
         });
-        let observer = Arc::downgrade(&memory);
-        store.observe(Arc::new(move |_: &[Change]| {
-            observer
-                .upgrade()
-                .into_iter()
-                .for_each(|memory| memory.news.notify_one());
-        }));
+        let observer = Arc::clone(&memory);
+        let _observing = Observing::new(store, move |_| observer.news.notify_one());
         let mut pause = PAUSE;
         loop {
             let began = Instant::now();

@@ -1,12 +1,10 @@
 //! The answers to one connection's offers, in the order of the offers.
 
-use std::{
-    collections::BTreeMap,
-    sync::{Mutex, PoisonError},
-};
+use std::collections::BTreeMap;
 
 use esker_live::{Charge, Frame, Outbound};
 use esker_nostr::EventId;
+use parking_lot::Mutex;
 
 /// The answer to one offer.
 pub(super) struct Answer {
@@ -30,7 +28,7 @@ impl Answers {
     /// Sends the answer to an offer as soon as all earlier offers are answered. Returns how many answers were sent now.
     pub(super) fn add(&self, number: u64, answer: Answer, outbound: &Outbound) -> usize {
         // No code panics while it holds this lock.
-        let mut state = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut state = self.0.lock();
         if number != state.next {
             let mut memory = Charge::new(outbound.account());
             memory.set(size_of::<Answer>() + answer.frame.len());

@@ -1,10 +1,8 @@
 //! The order of one connection's offers while some of them wait for a policy.
 
-use std::{
-    collections::BTreeMap,
-    sync::{Mutex, MutexGuard, PoisonError},
-};
+use std::collections::BTreeMap;
 
+use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::oneshot;
 
 /// The offers of one connection that have not reached a step yet, by number. It is empty, and costs next to
@@ -56,7 +54,7 @@ impl Order {
     }
 
     fn lock(&self) -> MutexGuard<'_, BTreeMap<u64, Option<oneshot::Sender<()>>>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 }
 

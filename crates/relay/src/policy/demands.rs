@@ -1,12 +1,9 @@
 //! Demands on an event or its sender: a key, proof of work, a recent time, a pause (RELAY-26).
 
-use std::{
-    collections::HashMap,
-    net::IpAddr,
-    sync::{Arc, Mutex, PoisonError},
-};
+use std::{collections::HashMap, net::IpAddr, sync::Arc};
 
 use esker_nostr::{EventFields, PublicKey, SortedList};
+use parking_lot::Mutex;
 
 use super::{Answer, OfferedEvent, Policy, Stage};
 use crate::{counters::Refusal, groups::Groups};
@@ -226,7 +223,7 @@ impl Policy for Rate {
         let max = i64::from(max);
         // Each second forgives a sixtieth of what a minute allows.
         let left = |(used, at): (i64, i64)| used.saturating_sub((now - at).max(0).saturating_mul(max)).max(0);
-        let mut senders = self.senders.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut senders = self.senders.lock();
         let Senders { used, full_at } = &mut *senders;
         if used.len() >= SENDERS.max(*full_at) {
             used.retain(|_, used| left(*used) > 0);

@@ -1,11 +1,9 @@
 //! The admission of filters: limits, the program that decides about reading (RELAY-31), and private events.
 
-use std::{
-    collections::HashMap,
-    sync::{Mutex, PoisonError},
-};
+use std::collections::HashMap;
 
 use esker_nostr::Filter;
+use parking_lot::Mutex;
 use tokio::time::Instant;
 
 use super::{Session, filters};
@@ -20,14 +18,14 @@ pub(super) struct Answers(Mutex<HashMap<String, (Instant, Reading)>>);
 
 impl Answers {
     fn get(&self, asked: &str) -> Option<Reading> {
-        let answers = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let answers = self.0.lock();
         let (until, answer) = answers.get(asked)?;
         (Instant::now() < *until).then(|| answer.clone())
     }
 
     fn keep(&self, asked: String, answer: Reading) {
         let Some(time) = answer.holds_for else { return };
-        let mut answers = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut answers = self.0.lock();
         if answers.len() >= REMEMBERED {
             answers.clear();
         }
@@ -36,7 +34,7 @@ impl Answers {
 
     /// Forgets all. Another key of the client may change them.
     pub(super) fn clear(&self) {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).clear();
+        self.0.lock().clear();
     }
 }
 

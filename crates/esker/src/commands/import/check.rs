@@ -2,12 +2,13 @@
 
 use std::{
     io,
-    sync::{Arc, Mutex, PoisonError, mpsc},
+    sync::{Arc, mpsc},
     thread,
 };
 
 use esker_events_api::EventStore;
 use esker_nostr::{Event, EventFields as _};
+use parking_lot::Mutex;
 use tokio::{runtime::Handle, sync::oneshot};
 
 /// Consecutive lines of one source, from the reading thread to a checking thread.
@@ -57,7 +58,7 @@ pub(super) fn start(store: &Arc<dyn EventStore>, verify: bool) -> io::Result<Che
         let (receiver, store, runtime) = (Arc::clone(&receiver), Arc::clone(store), Handle::current());
         thread::Builder::new().name("check".into()).spawn(move || {
             loop {
-                let next = receiver.lock().unwrap_or_else(PoisonError::into_inner).recv();
+                let next = receiver.lock().recv();
                 let Ok((block, answer)) = next else { break };
                 // The receiver is gone if the import was stopped.
                 let _ = answer.send(check(block, store.as_ref(), verify, &runtime));

@@ -6,12 +6,13 @@ use std::{
 };
 
 use esker_events_api::{
-    Accepted, Address, Change, Options, Reason, Removal,
+    Accepted, Address, Change, Effects, Options, Reason, Removal,
     keys::{self, Key, Secret},
+    quarantine::{Withdrawn, withdrawn},
     sums::{RunStart, SumChanges},
     vanish,
 };
-use esker_nostr::{Event, EventFields, EventId, kind};
+use esker_nostr::{Event, EventFields, EventId, PublicKey, kind};
 
 use crate::{
     figures,
@@ -38,6 +39,9 @@ pub(super) struct Batch<'w> {
     removed_seqs: HashSet<i64>,
     removals: Vec<Removal>,
     ephemeral: Vec<(i64, Arc<Event>)>,
+    /// The events that deletion requests remove from the quarantine, and the owners who vanish from it, up to a time.
+    withdrawn: Vec<Withdrawn>,
+    vanished: Vec<(PublicKey, i64)>,
     /// The changes in their order, for the observers.
     pub(super) changes: Vec<Change>,
 }
@@ -56,6 +60,8 @@ impl<'w> Batch<'w> {
             removed_seqs: HashSet::new(),
             removals: Vec::new(),
             ephemeral: Vec::new(),
+            withdrawn: Vec::new(),
+            vanished: Vec::new(),
             changes: Vec::new(),
         }
     }
@@ -82,6 +88,12 @@ impl<'w> Batch<'w> {
             event: Arc::clone(&event),
         }));
         self.added.insert(seq, event);
+    }
+
+    /// Removes the events that a request withdraws from the quarantine (STORE-Q03).
+    pub(super) fn withdraw(&mut self, request: &Event, effects: &Effects) {
+        self.withdrawn.extend(withdrawn(request, effects));
+        self.vanished.extend(effects.vanished);
     }
 
     /// Removes an event that the batch has added or [knows](Self::know).
@@ -145,6 +157,9 @@ impl<'w> Batch<'w> {
         if !self.ephemeral.is_empty() {
             parts.extend(self.pass_on_ephemeral(now, &mut parameters));
         }
+        if !self.withdrawn.is_empty() || !self.vanished.is_empty() {
+            parts.push(self.delete_withdrawn(&mut parameters));
+        }
         parts.extend(self.tally(&mut parameters));
         let sums = sums::update(&self.sums(), &mut parameters);
         let returning = sums.map(|sums| {
@@ -171,6 +186,29 @@ impl<'w> Batch<'w> {
         let (columns, now) = (columns.join(", "), parameters.bigint(now));
         format!(
             "INSERT INTO {{schema}}.event_removals (seq, id, reason, time) SELECT r.*, {now} FROM unnest({columns}) r"
+        )
+    }
+
+    fn delete_withdrawn<'b>(&'b self, parameters: &mut Parameters<'b>) -> String {
+        let (named, vanished) = (|| self.withdrawn.iter(), || self.vanished.iter());
+        let named = [
+            parameters.byteas(named().map(|named| &named.key[..]).collect()),
+            parameters.byteas(named().map(|named| &named.owner.0[..]).collect()),
+            parameters.bigints(named().map(|named| named.until).collect()),
+        ];
+        let vanished = [
+            parameters.byteas(vanished().map(|(owner, _)| &owner.0[..]).collect()),
+            parameters.bigints(vanished().map(|(_, until)| *until).collect()),
+        ];
+        let (named, vanished) = (named.join(", "), vanished.join(", "));
+        let held = "SELECT id, owner, time FROM {schema}.event_quarantine q";
+        format!(
+            "DELETE FROM {{schema}}.event_quarantine WHERE id = ANY (ARRAY(\
+               SELECT f.id FROM unnest({named}) n (key, owner, until) CROSS JOIN LATERAL (\
+                 {held} WHERE q.id = n.key UNION ALL {held} WHERE q.address = n.key OFFSET 0) f \
+               WHERE f.owner = n.owner AND f.time <= n.until \
+               UNION ALL SELECT f.id FROM unnest({vanished}) v (owner, until) CROSS JOIN LATERAL (\
+                 {held} WHERE q.owner = v.owner AND q.time <= v.until OFFSET 0) f))"
         )
     }
 

@@ -90,7 +90,7 @@ impl Writer {
 
 impl Turn<'_> {
     /// Decides about the events, and adds their changes to the batch.
-    async fn insert(&mut self, events: &[Arc<Event>]) -> Result<Vec<Outcome>, Error> {
+    pub(super) async fn insert(&mut self, events: &[Arc<Event>]) -> Result<Vec<Outcome>, Error> {
         let Writer { options, secret, .. } = self.writer;
         let now = options.clock.now();
         if events.len() >= MANY {
@@ -115,6 +115,7 @@ impl Turn<'_> {
                         self.batch.remove_known(removed, *reason);
                     }
                     self.vanish(&effects).await?;
+                    self.batch.withdraw(event, &effects);
                     self.batch.add(Arc::clone(event));
                     Outcome::Stored
                 }

@@ -9,7 +9,7 @@ use super::{Turn, Writer, batch::EPHEMERAL_KEPT, stored};
 use crate::queries::{Selection, Source, Wanted};
 
 /// The events that one turn removes. Other writes run in between.
-const SLICE: Wanted = Wanted {
+pub(super) const SLICE: Wanted = Wanted {
     events: 500,
     bytes: 4 << 20,
 };

@@ -8,11 +8,12 @@
 
 use std::{
     collections::{HashMap, VecDeque},
-    sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError},
+    sync::{Arc, OnceLock},
 };
 
 use bytes::Bytes;
 use flate2::{Compress, Compression, Decompress, FlushCompress, FlushDecompress, Status};
+use parking_lot::{Mutex, MutexGuard};
 
 use super::Violation;
 
@@ -215,7 +216,7 @@ fn put_back<T>(pool: &Mutex<Vec<T>>, state: T) {
 
 /// Locks a pool. Poison is harmless: no state is in the pool while it is used.
 fn lock<T>(pool: &Mutex<T>) -> MutexGuard<'_, T> {
-    pool.lock().unwrap_or_else(PoisonError::into_inner)
+    pool.lock()
 }
 
 #[cfg(test)]

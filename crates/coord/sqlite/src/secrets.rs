@@ -1,0 +1,13 @@
+//! Secrets, which are written once (CX-11).
+
+use esker_coord_api::Name;
+use rusqlite::{Connection, params};
+
+use crate::Error;
+
+const GET_OR_INSERT: &str = "INSERT INTO esker_secrets (name, secret) VALUES (?1, ?2) \
+     ON CONFLICT DO UPDATE SET secret = secret RETURNING secret";
+
+pub(crate) fn get_or_insert(conn: &Connection, name: &Name, new: &[u8]) -> Result<Vec<u8>, Error> {
+    Ok(conn.query_row(GET_OR_INSERT, params![name.as_str(), new], |row| row.get(0))?)
+}

@@ -1,0 +1,152 @@
+//! The quarantine: events that were taken out of the store and can be put back (STORE-Q01 to Q04).
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use esker_nostr::{Event, EventFields, EventId, PublicKey, kind};
+use sha2::{Digest, Sha256};
+
+use crate::{Address, BoxFuture, Check, Effects, Error, PageLimits, Part, Reporter, Targets, check::found};
+
+/// The events that were taken out of a store and can be put back. No query finds them, and they block nothing.
+///
+/// Each event belongs to one case, a number that the caller chooses. Each method that changes something is one
+/// commit, so pass a few hundred events at a time.
+pub trait Quarantine: Send + Sync {
+    /// Moves the stored events with these ids into a case, and returns how many it moved (STORE-Q01). Deletion requests and
+    /// requests to vanish stay in the store.
+    fn hold(&self, case: i64, ids: Vec<EventId>) -> BoxFuture<'_, Result<u64, Error>>;
+
+    /// Adds the events of another store's quarantine to a case.
+    fn put(&self, case: i64, events: Vec<Arc<Event>>) -> BoxFuture<'_, Result<(), Error>>;
+
+    /// Takes the events with these ids out of their cases, and returns how many reached the destination (STORE-Q02).
+    fn release(&self, ids: Vec<EventId>, to: Destination) -> BoxFuture<'_, Result<u64, Error>>;
+
+    /// Returns the cases that have events, in order.
+    fn cases(&self) -> BoxFuture<'_, Result<Vec<Case>, Error>>;
+
+    /// Reads the events of a case after a [cursor](Held::cursor), or from the start with 0. The result is empty at
+    /// the end. Only the event and byte limits apply.
+    fn read(&self, case: i64, after: i64, limits: PageLimits) -> BoxFuture<'_, Result<Vec<Held>, Error>>;
+
+    /// Returns the events with these ids or addresses.
+    fn find(&self, targets: Targets) -> BoxFuture<'_, Result<Vec<Held>, Error>>;
+
+    /// Returns `true` if it has an event of this owner up to this time.
+    fn has_events_of(&self, owner: PublicKey, until: i64) -> BoxFuture<'_, Result<bool, Error>>;
+}
+
+/// Where released events go.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Destination {
+    /// Back into the store, through the ordinary rules. An event that they refuse is dropped.
+    Store,
+    /// Into another case.
+    Case(i64),
+    /// Nowhere: they are deleted.
+    Nowhere,
+}
+
+/// A case and its size.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Case {
+    /// The number of the case.
+    pub number: i64,
+    /// The number of its events.
+    pub events: u64,
+}
+
+impl Case {
+    /// Describes a case.
+    pub fn new(number: i64, events: u64) -> Self {
+        Self { number, events }
+    }
+}
+
+/// An event in the quarantine.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Held {
+    /// Its place in its case, for [`Quarantine::read`].
+    pub cursor: i64,
+    /// Its id.
+    pub id: EventId,
+    /// Its canonical JSON.
+    pub json: Bytes,
+}
+
+impl Held {
+    /// Describes an event.
+    pub fn new(cursor: i64, id: EventId, json: Bytes) -> Self {
+        Self { cursor, id, json }
+    }
+
+    /// The event, unless its JSON is damaged.
+    pub fn event(&self) -> Option<Event> {
+        Event::from_canonical(self.json.clone()).ok()
+    }
+}
+
+/// True if the quarantine takes an event. Without its requests to withdraw, a store would accept what they block.
+pub fn takes(event: &impl EventFields) -> bool {
+    !matches!(event.kind(), kind::DELETION | kind::VANISH)
+}
+
+/// The key under which the events at an address are found. Unlike an address, it has a fixed length.
+pub fn address_key(address: &Address) -> [u8; 32] {
+    let digest = Sha256::new()
+        .chain_update(address.kind.to_be_bytes())
+        .chain_update(address.pubkey.0)
+        .chain_update(address.identifier.as_bytes());
+    digest.finalize().into()
+}
+
+/// Events that a deletion request removes from the quarantine (STORE-Q03).
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Withdrawn {
+    /// Their id, or their [`address_key`].
+    pub key: [u8; 32],
+    /// Their owner.
+    pub owner: PublicKey,
+    /// Their latest `created_at`.
+    pub until: i64,
+}
+
+/// The events that a request which is stored with these effects names.
+pub fn withdrawn(request: &Event, effects: &Effects) -> impl Iterator<Item = Withdrawn> {
+    let (owner, until) = (request.pubkey(), request.created_at());
+    let ids = effects.deleted.ids.iter().map(|id| (id.0, i64::MAX));
+    let addresses = effects.deleted.addresses.iter();
+    ids.chain(addresses.map(move |address| (address_key(address), until)))
+        .map(move |(key, until)| Withdrawn { key, owner, until })
+}
+
+/// Reports the events that could not be restored as they are (STORE-Q04).
+pub async fn check(quarantine: &dyn Quarantine, check: Check, report: Reporter<'_>) -> Result<(), Error> {
+    for case in quarantine.cases().await? {
+        let mut page = quarantine.read(case.number, 0, PageLimits::default()).await?;
+        while let Some(last) = page.last() {
+            for held in &page {
+                let is_intact = Event::parse(&held.json).is_ok_and(|event| {
+                    event.id() == held.id && (!check.signatures || event.verify().is_ok())
+                });
+                if !is_intact {
+                    let (id, case) = (held.id, case.number);
+                    let text = format!(
+                        "event {id} in the quarantine is damaged; `esker purge {case}` deletes it with the other \
+                         events of change {case}"
+                    );
+                    found(report, Part::Events, text, false);
+                }
+            }
+            page = quarantine
+                .read(case.number, last.cursor, PageLimits::default())
+                .await?;
+        }
+    }
+    Ok(())
+}

@@ -1,0 +1,135 @@
+//! The quarantine, as a list that every call walks.
+
+use std::{collections::BTreeMap, sync::Arc};
+
+use esker_events_api::{
+    Address, BoxFuture, Effects, Error, Options, Outcome, PageLimits, Reason, Targets,
+    quarantine::{self, Case, Destination, Held, Quarantine},
+    vanish,
+};
+use esker_nostr::{Event, EventFields, EventId, PublicKey};
+
+use crate::store::{MemoryStore, done};
+
+/// The events in the quarantine with their cases, by cursor.
+#[derive(Default)]
+pub(crate) struct Cases {
+    held: BTreeMap<i64, (i64, Arc<Event>)>,
+    last_cursor: i64,
+}
+
+impl Cases {
+    fn put(&mut self, case: i64, event: Arc<Event>) {
+        self.take(&[event.id()]);
+        self.last_cursor += 1;
+        self.held.insert(self.last_cursor, (case, event));
+    }
+
+    fn take(&mut self, ids: &[EventId]) -> Vec<Arc<Event>> {
+        let taken = self
+            .held
+            .extract_if(.., |_, (_, event)| ids.contains(&event.id()));
+        taken.map(|(_, (_, event))| event).collect()
+    }
+
+    /// Drops the events that a request withdraws (STORE-Q03).
+    pub(crate) fn withdraw(&mut self, request: &Event, effects: &Effects, options: &Options) {
+        let is_withdrawn = |held: &Event| {
+            effects
+                .remove(request, held, options)
+                .is_some_and(|reason| reason != Reason::Replaced)
+        };
+        self.held.retain(|_, (_, held)| !is_withdrawn(held));
+    }
+
+    fn select(&self, test: impl Fn(i64, &Event) -> bool) -> impl Iterator<Item = Held> {
+        let found = self
+            .held
+            .iter()
+            .filter(move |(_, (case, event))| test(*case, event));
+        found.map(|(cursor, (_, event))| Held::new(*cursor, event.id(), event.json().clone()))
+    }
+}
+
+impl Quarantine for MemoryStore {
+    fn hold(&self, case: i64, ids: Vec<EventId>) -> BoxFuture<'_, Result<u64, Error>> {
+        done(self.write(|rows, changes| {
+            let is_held = |event: &Event| ids.contains(&event.id()) && quarantine::takes(event);
+            let events: Vec<Event> = rows.events().filter(|event| is_held(event)).cloned().collect();
+            for event in events {
+                rows.cases.put(case, Arc::new(event));
+            }
+            let held = rows.removable(|event| is_held(event).then_some(Reason::Erased));
+            self.remove(rows, held, changes)
+        }))
+    }
+
+    fn put(&self, case: i64, events: Vec<Arc<Event>>) -> BoxFuture<'_, Result<(), Error>> {
+        done(self.write(|rows, _| {
+            for event in events.into_iter().filter(|event| quarantine::takes(&**event)) {
+                rows.cases.put(case, event);
+            }
+        }))
+    }
+
+    fn release(&self, ids: Vec<EventId>, to: Destination) -> BoxFuture<'_, Result<u64, Error>> {
+        done(self.write(|rows, changes| {
+            let events = rows.cases.take(&ids);
+            let taken = events.len() as u64;
+            match to {
+                Destination::Store => {
+                    let outcomes = self.insert_all(rows, events, changes);
+                    return outcomes
+                        .iter()
+                        .filter(|outcome| **outcome == Outcome::Stored)
+                        .count() as u64;
+                }
+                Destination::Case(case) => events.into_iter().for_each(|event| rows.cases.put(case, event)),
+                _ => {}
+            }
+            taken
+        }))
+    }
+
+    fn cases(&self) -> BoxFuture<'_, Result<Vec<Case>, Error>> {
+        done(self.read(|rows| {
+            let mut sizes = BTreeMap::new();
+            for (case, _) in rows.cases.held.values() {
+                *sizes.entry(*case).or_default() += 1;
+            }
+            sizes
+                .into_iter()
+                .map(|(case, events)| Case::new(case, events))
+                .collect()
+        }))
+    }
+
+    fn read(&self, case: i64, after: i64, limits: PageLimits) -> BoxFuture<'_, Result<Vec<Held>, Error>> {
+        done(self.read(|rows| {
+            let mut bytes = 0;
+            let fits = |held: &Held| {
+                let fits = bytes < limits.bytes.max(1);
+                bytes += held.json.len();
+                fits
+            };
+            let held = rows
+                .cases
+                .select(|of, _| of == case)
+                .filter(|held| held.cursor > after);
+            held.take(limits.events.max(1)).take_while(fits).collect()
+        }))
+    }
+
+    fn find(&self, targets: Targets) -> BoxFuture<'_, Result<Vec<Held>, Error>> {
+        let is_named = |_, event: &Event| {
+            targets.ids.contains(&event.id())
+                || Address::of(event).is_some_and(|address| targets.addresses.contains(&address))
+        };
+        done(self.read(|rows| rows.cases.select(is_named).collect()))
+    }
+
+    fn has_events_of(&self, owner: PublicKey, until: i64) -> BoxFuture<'_, Result<bool, Error>> {
+        let is_owned = |_, event: &Event| vanish::removes((owner, until), event.owner(), event.created_at());
+        done(self.read(|rows| rows.cases.select(is_owned).next().is_some()))
+    }
+}

@@ -1,0 +1,83 @@
+//! The quarantine: one table that no query reads (STORE-Q01 to Q03). `writing/held.rs` changes it.
+
+use std::{sync::Arc, time::Duration};
+
+use esker_db_postgres::Parameter;
+use esker_events_api::{
+    BoxFuture, Error, PageLimits, Targets,
+    quarantine::{Case, Destination, Held, Quarantine, address_key},
+};
+use esker_nostr::{Event, EventId, PublicKey};
+use tokio_postgres::{Row, types::Type};
+
+use crate::{BY_INDEX, PostgresStore, store::error, writing::held::of_row};
+
+const CASES: &str = "SELECT case_number, count(*) FROM {schema}.event_quarantine GROUP BY 1 ORDER BY 1";
+
+const READ: &str = "SELECT cursor, id, json FROM (\
+    SELECT *, sum(octet_length(json)) OVER (ORDER BY cursor) - octet_length(json) AS bytes_before FROM (\
+      SELECT cursor, id, json FROM {schema}.event_quarantine WHERE case_number = $1 AND cursor > $2 \
+      ORDER BY cursor LIMIT $3) page\
+    ) summed WHERE bytes_before < $4 ORDER BY cursor";
+
+const FIND: &str = "SELECT DISTINCT ON (cursor) cursor, id, json FROM (\
+    SELECT * FROM {schema}.event_quarantine WHERE id = ANY ($1) \
+    UNION ALL SELECT * FROM {schema}.event_quarantine WHERE address = ANY ($1)) found ORDER BY cursor";
+
+const HAS_EVENTS: &str = "SELECT FROM {schema}.event_quarantine WHERE owner = $1 AND time <= $2 LIMIT 1";
+
+impl PostgresStore {
+    async fn look(&self, sql: &str, parameters: &[Parameter<'_>]) -> Result<Vec<Row>, Error> {
+        let rows = self
+            .database()
+            .read_with(BY_INDEX, Duration::MAX, sql, parameters);
+        rows.await.map_err(error)
+    }
+}
+
+impl Quarantine for PostgresStore {
+    fn hold(&self, case: i64, ids: Vec<EventId>) -> BoxFuture<'_, Result<u64, Error>> {
+        self.write(move |writer| async move { writer.hold(case, ids).await })
+    }
+
+    fn put(&self, case: i64, events: Vec<Arc<Event>>) -> BoxFuture<'_, Result<(), Error>> {
+        self.write(move |writer| async move { writer.put(case, &events).await })
+    }
+
+    fn release(&self, ids: Vec<EventId>, to: Destination) -> BoxFuture<'_, Result<u64, Error>> {
+        self.write(move |writer| async move { writer.release(&ids, to).await })
+    }
+
+    fn cases(&self) -> BoxFuture<'_, Result<Vec<Case>, Error>> {
+        let case = |row: &Row| Case::new(row.get(0), row.get::<_, i64>(1).unsigned_abs());
+        Box::pin(async move { Ok(self.look(CASES, &[]).await?.iter().map(case).collect()) })
+    }
+
+    fn read(&self, case: i64, after: i64, limits: PageLimits) -> BoxFuture<'_, Result<Vec<Held>, Error>> {
+        Box::pin(async move {
+            let [events, bytes] =
+                [limits.events, limits.bytes].map(|limit| i64::try_from(limit.max(1)).unwrap_or(i64::MAX));
+            let parameters = [&case, &after, &events, &bytes].map(|number| (number as _, Type::INT8));
+            Ok(self.look(READ, &parameters).await?.iter().map(of_row).collect())
+        })
+    }
+
+    fn find(&self, Targets { ids, addresses }: Targets) -> BoxFuture<'_, Result<Vec<Held>, Error>> {
+        Box::pin(async move {
+            let keys = ids.iter().map(|id| id.0).chain(addresses.iter().map(address_key));
+            let keys: Vec<Vec<u8>> = keys.map(Vec::from).collect();
+            let rows = self.look(FIND, &[(&keys, Type::BYTEA_ARRAY)]).await?;
+            Ok(rows.iter().map(of_row).collect())
+        })
+    }
+
+    fn has_events_of(&self, owner: PublicKey, until: i64) -> BoxFuture<'_, Result<bool, Error>> {
+        Box::pin(async move {
+            let owner = &owner.0[..];
+            let rows = self
+                .look(HAS_EVENTS, &[(&owner, Type::BYTEA), (&until, Type::INT8)])
+                .await?;
+            Ok(!rows.is_empty())
+        })
+    }
+}

@@ -1,0 +1,108 @@
+//! Moves events into the quarantine and out of it. Each call is one turn (STORE-Q01, Q02).
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use esker_db_postgres::Error;
+use esker_events_api::{
+    Address, Outcome, Progress, Reason,
+    quarantine::{self, Destination, Held, address_key},
+};
+use esker_nostr::{Event, EventFields, EventId, Filter};
+use tokio_postgres::{Row, types::Type};
+
+use super::{Turn, Writer, removals::SLICE, stored};
+use crate::queries::{Selection, Source};
+
+const TAKE: &str = "WITH taken AS (DELETE FROM {schema}.event_quarantine WHERE id = ANY ($1) RETURNING cursor, id, json) \
+    SELECT * FROM taken ORDER BY cursor";
+
+const PUT: &str = "INSERT INTO {schema}.event_quarantine (case_number, time, id, address, owner, json) \
+    SELECT $1, e.* FROM unnest($2, $3, $4, $5, $6) e \
+    ON CONFLICT (id) DO UPDATE SET case_number = $1, cursor = DEFAULT";
+
+/// The event of a row with its cursor, id and JSON.
+pub(crate) fn of_row(row: &Row) -> Held {
+    let id = row.get::<_, &[u8]>(1).try_into().unwrap_or_default();
+    Held::new(row.get(0), EventId(id), Bytes::copy_from_slice(row.get(2)))
+}
+
+impl Writer {
+    pub(crate) async fn hold(&self, case: i64, ids: Vec<EventId>) -> Result<u64, Error> {
+        let mut selection = Selection::new(self, Progress::new([Filter::default().ids(ids)]), None);
+        let (mut turn, mut events) = (self.turn().await?, Vec::new());
+        loop {
+            let round = selection
+                .next(&mut Source::Write(&mut turn.transaction), SLICE)
+                .await?;
+            for (seq, json) in round.events {
+                let event = stored::parse(json)?;
+                if quarantine::takes(&*event) {
+                    turn.batch.remove(seq, Arc::clone(&event), Reason::Erased);
+                    events.push(event);
+                }
+            }
+            if !round.more {
+                break;
+            }
+        }
+        turn.put(case, &events).await?;
+        turn.commit().await?;
+        Ok(events.len() as u64)
+    }
+
+    pub(crate) async fn put(&self, case: i64, events: &[Arc<Event>]) -> Result<(), Error> {
+        let mut turn = self.turn().await?;
+        turn.put(case, events).await?;
+        turn.commit().await
+    }
+
+    pub(crate) async fn release(&self, ids: &[EventId], to: Destination) -> Result<u64, Error> {
+        let ids: Vec<&[u8]> = ids.iter().map(|id| &id.0[..]).collect();
+        let mut turn = self.turn().await?;
+        let taken = turn.transaction.query(TAKE, &[(&ids, Type::BYTEA_ARRAY)]).await?;
+        turn.has_changed_quarantine = true;
+        let events: Vec<_> = taken
+            .iter()
+            .filter_map(|row| of_row(row).event())
+            .map(Arc::new)
+            .collect();
+        let mut released = taken.len();
+        match to {
+            Destination::Store => {
+                let outcomes = turn.insert(&events).await?;
+                released = outcomes
+                    .iter()
+                    .filter(|outcome| **outcome == Outcome::Stored)
+                    .count();
+            }
+            Destination::Case(case) => turn.put(case, &events).await?,
+            _ => {}
+        }
+        turn.commit().await?;
+        Ok(released as u64)
+    }
+}
+
+impl Turn<'_> {
+    async fn put(&mut self, case: i64, events: &[Arc<Event>]) -> Result<(), Error> {
+        let events = || events.iter().filter(|event| quarantine::takes(&***event));
+        let address = |event: &Event| Address::of(event).map(|address| address_key(&address).to_vec());
+        let times: Vec<i64> = events().map(|event| event.created_at()).collect();
+        let ids: Vec<Vec<u8>> = events().map(|event| event.id().0.into()).collect();
+        let addresses: Vec<Option<Vec<u8>>> = events().map(|event| address(event)).collect();
+        let owners: Vec<Vec<u8>> = events().map(|event| event.owner().0.into()).collect();
+        let texts: Vec<&[u8]> = events().map(|event| &event.json()[..]).collect();
+        let parameters = [
+            (&case as _, Type::INT8),
+            (&times as _, Type::INT8_ARRAY),
+            (&ids as _, Type::BYTEA_ARRAY),
+            (&addresses as _, Type::BYTEA_ARRAY),
+            (&owners as _, Type::BYTEA_ARRAY),
+            (&texts as _, Type::BYTEA_ARRAY),
+        ];
+        self.transaction.query(PUT, &parameters).await?;
+        self.has_changed_quarantine = true;
+        Ok(())
+    }
+}

@@ -1,0 +1,185 @@
+//! The quarantine: one table that no query reads (STORE-Q01 to Q03).
+
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
+
+use bytes::Bytes;
+use esker_db_sqlite::{
+    Error as DatabaseError, Savepoint, Snapshot,
+    rusqlite::{Connection, Row, params},
+};
+use esker_events_api::{
+    BoxFuture, Error, Outcome, PageLimits, Reason, Targets,
+    quarantine::{self, Case, Destination, Held, Quarantine, address_key},
+};
+use esker_nostr::{Event, EventId, PublicKey};
+
+use crate::{
+    SqliteStore,
+    columns::blob,
+    store::error,
+    vanishing::Vanishing,
+    view::Scope,
+    writing::{held, remove::parse_stored},
+};
+
+const CASES: &str =
+    "SELECT case_number, count(*) FROM esker_quarantine GROUP BY case_number ORDER BY case_number";
+const READ: &str =
+    "SELECT cursor, id, json FROM esker_quarantine WHERE case_number = ?1 AND cursor > ?2 ORDER BY cursor";
+const FIND: &str = "SELECT cursor, id, json FROM esker_quarantine WHERE id = ?1 OR address = ?1";
+const TAKE: &str = "DELETE FROM esker_quarantine WHERE id = ?1 RETURNING cursor, id, json";
+const HAS_EVENTS: &str = "SELECT EXISTS (SELECT 1 FROM esker_quarantine WHERE owner = ?1 AND time <= ?2)";
+
+fn held(row: &Row<'_>) -> Result<Held, DatabaseError> {
+    let json = Bytes::copy_from_slice(blob(row, 2)?);
+    Ok(Held::new(row.get(0)?, EventId(row.get(1)?), json))
+}
+
+/// Runs a statement for each key, and returns its rows in the order of their cursors.
+fn each(sql: &Connection, statement: &str, keys: &[[u8; 32]]) -> Result<Vec<Held>, DatabaseError> {
+    let (mut statement, mut found) = (sql.prepare_cached(statement)?, BTreeMap::new());
+    for key in keys {
+        let mut rows = statement.query([key])?;
+        while let Some(row) = rows.next()? {
+            let held = held(row)?;
+            found.insert(held.cursor, held);
+        }
+    }
+    Ok(found.into_values().collect())
+}
+
+/// The reason why a restoration is rolled back.
+enum Undone {
+    Insert(String),
+    Database(DatabaseError),
+}
+
+impl From<DatabaseError> for Undone {
+    fn from(error: DatabaseError) -> Self {
+        Self::Database(error)
+    }
+}
+
+impl SqliteStore {
+    fn look<T: Send + 'static>(
+        &self,
+        work: impl FnOnce(&Connection) -> Result<T, DatabaseError> + Send + 'static,
+    ) -> BoxFuture<'_, Result<T, Error>> {
+        let read = move |snapshot: &mut Snapshot<'_>| work(snapshot.connection());
+        Box::pin(async move { self.database.read(Duration::MAX, read).await.map_err(error) })
+    }
+
+    fn release_in(
+        &self,
+        savepoint: &mut Savepoint<'_>,
+        ids: &[[u8; 32]],
+        to: Destination,
+    ) -> Result<u64, Undone> {
+        let taken = each(savepoint.connection(), TAKE, ids)?;
+        let events = || taken.iter().filter_map(Held::event);
+        match to {
+            Destination::Store => {
+                let mut stored = 0;
+                for outcome in self.insert_in(savepoint, &events().map(Arc::new).collect::<Vec<_>>())? {
+                    match outcome {
+                        Outcome::Failed(reason) => return Err(Undone::Insert(reason)),
+                        outcome => stored += u64::from(outcome == Outcome::Stored),
+                    }
+                }
+                return Ok(stored);
+            }
+            Destination::Case(case) => {
+                events().try_for_each(|event| held::put(savepoint.connection(), case, &event))?;
+            }
+            _ => {}
+        }
+        Ok(taken.len() as u64)
+    }
+}
+
+impl Quarantine for SqliteStore {
+    fn hold(&self, case: i64, ids: Vec<EventId>) -> BoxFuture<'_, Result<u64, Error>> {
+        Box::pin(async move {
+            let mut seqs: Vec<i64> = self
+                .offsets(ids.into_iter(), Scope::Stored)
+                .await?
+                .into_values()
+                .collect();
+            seqs.sort_unstable();
+            // The write flushes tag rows too.
+            self.catch_up().await.map_err(error)?;
+            let moved = self.write(move |writer, savepoint| {
+                let (sql, mut moved) = (savepoint.connection(), Vec::new());
+                let vanishing = Vanishing::read(sql)?;
+                for seq in seqs {
+                    let event = vanishing.stored(sql, seq)?.map(parse_stored).transpose()?;
+                    if let Some(event) = event.filter(quarantine::takes) {
+                        held::put(sql, case, &event)?;
+                        moved.push(seq);
+                    }
+                }
+                writer.remove_slice(savepoint, &moved, Reason::Erased)
+            });
+            moved.await.map_err(error)
+        })
+    }
+
+    fn put(&self, case: i64, events: Vec<Arc<Event>>) -> BoxFuture<'_, Result<(), Error>> {
+        let write = move |savepoint: &mut Savepoint<'_>| {
+            let mut events = events.iter().filter(|event| quarantine::takes(&***event));
+            events.try_for_each(|event| held::put(savepoint.connection(), case, event))
+        };
+        Box::pin(async move { self.database.write(write).await.map_err(error) })
+    }
+
+    fn release(&self, ids: Vec<EventId>, to: Destination) -> BoxFuture<'_, Result<u64, Error>> {
+        let (store, ids) = (self.clone(), ids.iter().map(|id| id.0).collect::<Vec<_>>());
+        let write = move |savepoint: &mut Savepoint<'_>| store.release_in(savepoint, &ids, to);
+        Box::pin(async move {
+            self.database.write(write).await.map_err(|undone| match undone {
+                Undone::Insert(reason) => Error::Engine(reason.into()),
+                Undone::Database(failed) => error(failed),
+            })
+        })
+    }
+
+    fn cases(&self) -> BoxFuture<'_, Result<Vec<Case>, Error>> {
+        self.look(|sql| {
+            let mut statement = sql.prepare_cached(CASES)?;
+            let cases = statement.query_map([], |row| Ok(Case::new(row.get(0)?, row.get(1)?)))?;
+            Ok(cases.collect::<Result<_, _>>()?)
+        })
+    }
+
+    fn read(&self, case: i64, after: i64, limits: PageLimits) -> BoxFuture<'_, Result<Vec<Held>, Error>> {
+        self.look(move |sql| {
+            let mut statement = sql.prepare_cached(READ)?;
+            let (mut rows, mut page, mut bytes) = (statement.query([case, after])?, Vec::new(), 0);
+            while let Some(row) = rows.next()? {
+                let held = held(row)?;
+                bytes += held.json.len();
+                page.push(held);
+                if page.len() >= limits.events || bytes >= limits.bytes {
+                    break;
+                }
+            }
+            Ok(page)
+        })
+    }
+
+    fn find(&self, Targets { ids, addresses }: Targets) -> BoxFuture<'_, Result<Vec<Held>, Error>> {
+        let keys: Vec<_> = ids
+            .iter()
+            .map(|id| id.0)
+            .chain(addresses.iter().map(address_key))
+            .collect();
+        self.look(move |sql| each(sql, FIND, &keys))
+    }
+
+    fn has_events_of(&self, owner: PublicKey, until: i64) -> BoxFuture<'_, Result<bool, Error>> {
+        self.look(move |sql| {
+            let mut statement = sql.prepare_cached(HAS_EVENTS)?;
+            Ok(statement.query_one(params![owner.0, until], |row| row.get(0))?)
+        })
+    }
+}

@@ -1,0 +1,53 @@
+//! Adds events to the quarantine, and deletes those that their owners withdraw (STORE-Q03).
+
+use esker_db_sqlite::{
+    Error,
+    rusqlite::{Connection, params},
+};
+use esker_events_api::{
+    Address, Effects,
+    quarantine::{Withdrawn, address_key, withdrawn},
+};
+use esker_nostr::{Event, EventFields, PublicKey};
+
+const PUT: &str = "INSERT OR REPLACE INTO esker_quarantine (case_number, id, address, owner, time, json) \
+    VALUES (?1, ?2, ?3, ?4, ?5, ?6)";
+
+/// The plus signs keep SQLite from walking all events of the owner.
+const DELETE: &str =
+    "DELETE FROM esker_quarantine WHERE (id = ?1 OR address = ?1) AND +owner = ?2 AND +time <= ?3";
+
+const VANISH: &str = "DELETE FROM esker_quarantine WHERE cursor IN \
+    (SELECT cursor FROM esker_quarantine WHERE owner = ?1 AND time <= ?2 LIMIT ?3)";
+
+pub(crate) fn put(sql: &Connection, case: i64, event: &Event) -> Result<(), Error> {
+    let address = Address::of(event).as_ref().map(address_key);
+    let (id, owner, json) = (event.id().0, event.owner().0, &event.json()[..]);
+    sql.prepare_cached(PUT)?
+        .execute(params![case, id, address, owner, event.created_at(), json])?;
+    Ok(())
+}
+
+/// Deletes the events that a deletion request names.
+pub(crate) fn delete_named(sql: &Connection, request: &Event, effects: &Effects) -> Result<(), Error> {
+    for Withdrawn {
+        key, owner, until, ..
+    } in withdrawn(request, effects)
+    {
+        sql.prepare_cached(DELETE)?
+            .execute(params![key, owner.0, until])?;
+    }
+    Ok(())
+}
+
+/// Deletes at most `most` events of an owner who has vanished, and returns their number.
+pub(crate) fn delete_vanished(
+    sql: &Connection,
+    owner: PublicKey,
+    until: i64,
+    most: usize,
+) -> Result<usize, Error> {
+    Ok(sql
+        .prepare_cached(VANISH)?
+        .execute(params![owner.0, until, most])?)
+}
