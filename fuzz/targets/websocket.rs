@@ -2,16 +2,21 @@
 #![no_main]
 #![expect(dead_code, reason = "the included files also write frames")]
 
-#[path = "../../crates/relay/src/transport/websocket/deflate.rs"]
+#[path = "../../crates/relay/src/net/transport/websocket/deflate.rs"]
 mod deflate;
-#[path = "../../crates/relay/src/transport/websocket/frame.rs"]
+#[path = "../../crates/relay/src/net/transport/websocket/frame.rs"]
 mod frame;
-#[path = "../../crates/relay/src/transport/websocket/message.rs"]
+#[path = "../../crates/relay/src/net/transport/websocket/message.rs"]
 mod message;
-#[path = "../../crates/relay/src/transport/incoming.rs"]
-mod transport;
-#[path = "../../crates/relay/src/transport/websocket/violation.rs"]
+#[path = "../../crates/relay/src/net/transport/incoming.rs"]
+pub(crate) mod transport;
+#[path = "../../crates/relay/src/net/transport/websocket/violation.rs"]
 mod violation;
+
+/// The path under which the included files know each other.
+mod net {
+    pub(crate) use crate::transport;
+}
 
 use std::sync::{Arc, LazyLock};
 

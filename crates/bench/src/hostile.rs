@@ -1,6 +1,7 @@
 //! `esker bench hostile`: the latency of a well-behaved client while others attack the relay from the same address.
 
 pub(crate) mod attack;
+pub(crate) mod ban;
 mod visitor;
 
 use std::{
@@ -219,7 +220,8 @@ impl Row {
             }
         }
         let mut peak = before;
-        let mut visit = visit(relay.url.clone(), has_health_page, time)?;
+        let end = Instant::now() + time;
+        let mut visit = visit(relay.url.clone(), has_health_page, move || Instant::now() < end)?;
         let experience = loop {
             tokio::select! {
                 experience = &mut visit => break experience.context("the well-behaved client panicked")??,
@@ -285,7 +287,7 @@ fn memory(relay: &Relay) -> Option<u64> {
 fn visit(
     url: String,
     has_health_page: bool,
-    time: Duration,
+    goes_on: impl Fn() -> bool + Send + 'static,
 ) -> anyhow::Result<oneshot::Receiver<anyhow::Result<Experience>>> {
     let (sender, receiver) = oneshot::channel();
     std::thread::Builder::new()
@@ -295,9 +297,7 @@ fn visit(
                 .enable_all()
                 .build()
                 .context("cannot start the runtime")
-                .map(|runtime| {
-                    runtime.block_on(visitor::visit(&url, has_health_page, Instant::now() + time))
-                });
+                .map(|runtime| runtime.block_on(visitor::visit(&url, has_health_page, &goes_on)));
             // An error is a measurement that was interrupted.
             let _ = sender.send(experience);
         })?;

@@ -27,7 +27,7 @@ pub use crate::program::Program;
 /// Arguments of `bench`.
 #[derive(Debug, Args)]
 #[command(after_help = "\
-`ingest`, `query`, `fanout`, `broadcast`, `hostile` and `soak` measure a relay. Without --url, they start this program on a new store in a \
+`ingest`, `query`, `fanout`, `broadcast`, `hostile`, `ban` and `soak` measure a relay. Without --url, they start this program on a new store in a \
 temporary folder, with the keys that --set gives; client and relay then share the machine.
 
 `queue`, `stream` and `wake` measure a coordination store: a new SQLite file in a temporary folder, or the one that \
@@ -66,6 +66,8 @@ enum Command {
     Broadcast(broadcast::BroadcastArgs),
     /// Attack the relay: latency of a well-behaved client, and memory of the relay
     Hostile(hostile::HostileArgs),
+    /// Ban an author with many events, and undo it: latency of another client
+    Ban(hostile::ban::BanArgs),
     /// Run two relays under mixed load, and kill one again and again
     Soak(soak::SoakArgs),
     /// Enqueue, claim and acknowledge jobs: rates, and latency in a long queue
@@ -86,6 +88,7 @@ impl Bench {
             Command::Fanout(args) => fanout::run(program, args).await,
             Command::Broadcast(args) => broadcast::run(program, args).await,
             Command::Hostile(args) => hostile::run(program, args).await,
+            Command::Ban(args) => hostile::ban::run(program, args).await,
             Command::Soak(args) => soak::run(program, args).await,
             Command::Queue(args) => queue::run(program, args).await,
             Command::Stream(args) => stream::run(program, args).await,

@@ -124,6 +124,26 @@ impl Relay {
         })
     }
 
+    /// Runs a command of this program on the relay's store, and returns its JSON.
+    pub(crate) async fn command(
+        &self,
+        program: &dyn Program,
+        args: &[&str],
+    ) -> anyhow::Result<serde_json::Value> {
+        let Started { store, .. } = self.started.as_ref().context("the relay is not ours")?;
+        let mut command = command(program)?;
+        add_user_settings(command.args(args).args(["--json", "--store", store]), program);
+        let output = command.output().await.context("cannot start a command")?;
+        if !output.status.success() {
+            bail!(
+                "`{}` failed: {}",
+                args[0],
+                String::from_utf8_lossy(&output.stderr).trim()
+            );
+        }
+        Ok(serde_json::from_slice(&output.stdout)?)
+    }
+
     /// The resources used so far. `None` for a relay of a URL, and on systems without `/proc`.
     pub(crate) fn usage(&self) -> Option<Usage> {
         let id = self.started.as_ref()?.process.id()?;

@@ -7,8 +7,9 @@ use clap::{Args, Parser, Subcommand};
 
 use crate::{
     commands::{
-        admin, backup, bench, check, compact, config, copy, count, delete, export, follow, import,
-        import_config, lock, prune, query, queue, reindex, schedule, serve, stats, stream, sync,
+        admin, backup, bench, changes, check, compact, config, copy, count, decide, delete, export, follow,
+        import, import_config, lock, prune, query, queue, reindex, role, schedule, serve, stats, stream,
+        sync,
     },
     config::{Config, Sources},
     context::Context,
@@ -60,6 +61,18 @@ enum Command {
     Serve(serve::Serve),
     /// Print a sign-in link for the relay's admin console
     Admin(admin::Admin),
+    /// Ban authors, events, kinds or addresses, or list the bans
+    Ban(decide::Ban),
+    /// Allow authors, events, kinds or addresses, and choose who may write and read
+    Allow(decide::Allow),
+    /// Appoint operators, and manage their roles
+    Role(role::RoleArgs),
+    /// List the changes that operators have made
+    Changes(changes::Changes),
+    /// Undo a change, and bring back the events that it has hidden
+    Undo(changes::Undo),
+    /// Delete forever the events that a ban has hidden
+    Purge(changes::Purge),
     /// Import events from JSON Lines files
     Import(import::Import),
     /// Export stored events as JSON Lines
@@ -152,6 +165,12 @@ impl Command {
         match self {
             Self::Serve(_) => Box::pin(serve::run(context)),
             Self::Admin(args) => Box::pin(admin::run(context, args)),
+            Self::Ban(args) => Box::pin(decide::ban(context, args)),
+            Self::Allow(args) => Box::pin(decide::allow(context, args)),
+            Self::Role(args) => Box::pin(role::run(context, args)),
+            Self::Changes(args) => Box::pin(changes::list(context, args)),
+            Self::Undo(args) => Box::pin(changes::undo(context, args)),
+            Self::Purge(args) => Box::pin(changes::purge(context, args)),
             Self::Import(args) => Box::pin(import::run(context, args)),
             Self::Export(args) => Box::pin(export::run(context, args)),
             Self::Sync(args) => Box::pin(sync::run(context, args)),

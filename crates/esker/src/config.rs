@@ -21,6 +21,7 @@ use keys::{Default, KEYS, Key, Kind};
 
 use crate::{
     exit::Usage,
+    secrets::without_password,
     suggestion::{did_you_mean, nearest},
 };
 
@@ -89,7 +90,7 @@ struct Problems(Vec<String>);
 
 impl Config {
     fn defaults() -> Self {
-        Self::of(KEYS)
+        Self::of(&KEYS)
     }
 
     /// The default values of these keys.
@@ -355,7 +356,7 @@ impl Config {
         let refusal = match (key.kind, &value) {
             (Kind::Text(check), Value::Text(text)) => check(text)
                 .err()
-                .map(|why| format!("`{name}` cannot be `{text}`: {why}")),
+                .map(|why| format!("`{name}` cannot be `{}`: {why}", without_password(text))),
             (Kind::Choice(choices), Value::Text(text)) if choices.contains(&text.as_str()) => None,
             (Kind::Choice(choices), Value::Text(text)) => {
                 let near = nearest(text, choices.iter().map(|&choice| choice.to_owned()));

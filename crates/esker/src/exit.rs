@@ -2,6 +2,8 @@
 
 use std::process::ExitCode;
 
+use esker_relay::internal::ChangeError;
+
 /// An exit code by its meaning. `esker --help` lists them.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Exit {
@@ -51,7 +53,8 @@ impl Exit {
 
     /// The exit code for an error.
     pub(crate) fn of(error: &anyhow::Error) -> Self {
-        if error.is::<Usage>() || error.downcast_ref().is_some_and(is_refusal) {
+        let is_invalid_change = matches!(error.downcast_ref(), Some(ChangeError::Invalid(_)));
+        if error.is::<Usage>() || is_invalid_change || error.downcast_ref().is_some_and(is_refusal) {
             Self::Usage
         } else {
             Self::Failed

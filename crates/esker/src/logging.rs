@@ -4,7 +4,7 @@ use std::io::{self, IsTerminal as _};
 
 use tracing_subscriber::{filter::Targets, fmt, layer::SubscriberExt as _, util::SubscriberInitExt as _};
 
-use crate::config::Config;
+use crate::{config::Config, secrets::Stderr};
 
 /// Starts logging. Commands other than `serve` log warnings only, unless the user sets a level.
 pub(crate) fn start(config: &Config, serving: bool) {
@@ -15,7 +15,7 @@ pub(crate) fn start(config: &Config, serving: bool) {
     };
     let levels: Targets = level.parse().expect("the configuration has checked it");
     let lines = fmt::layer()
-        .with_writer(io::stderr)
+        .with_writer(|| Stderr)
         .with_ansi(io::stderr().is_terminal());
     let logs = tracing_subscriber::registry().with(levels);
     match config.text("log.format") {

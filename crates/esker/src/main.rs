@@ -1,14 +1,15 @@
 //! The program `esker`: a Nostr relay on SQLite or PostgreSQL, with tools to manage it.
 
 /// Prints a line to standard error, as the macro of the standard library does, but without a panic if nobody reads it: work goes
-/// on when the terminal or the pipe is gone.
+/// on when the terminal or the pipe is gone. Secrets are left out.
 macro_rules! eprintln {
     ($($text:tt)*) => {{
         use std::io::Write as _;
-        let _ = writeln!(std::io::stderr(), $($text)*);
+        let _ = $crate::secrets::Stderr.write_all((format!($($text)*) + "\n").as_bytes());
     }};
 }
 
+mod administration;
 mod cli;
 mod commands;
 mod config;
@@ -24,6 +25,8 @@ mod location;
 mod logging;
 mod open_files;
 mod payloads;
+mod quarantine;
+mod secrets;
 mod store;
 mod suggestion;
 mod unknown_name;
@@ -37,7 +40,16 @@ use esker_terminal::{lines, output, progress, table};
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 fn main() -> ExitCode {
-    match cli::Cli::parse().run() {
+    let cli = cli::Cli::try_parse().unwrap_or_else(|error| {
+        // The plain form has no colours, so it is used only if there is something to hide.
+        let message = error.render().to_string();
+        if error.use_stderr() && secrets::hide(&message) != message {
+            eprintln!("{}", message.trim_end());
+            std::process::exit(error.exit_code());
+        }
+        error.exit()
+    });
+    match cli.run() {
         Ok(exit) => exit.into(),
         Err(error) => {
             eprintln!("error: {}", esker_coord::engine::with_sources(error.as_ref()));

@@ -28,6 +28,8 @@ pub(crate) enum Purpose {
     Events,
     /// Events, for clients: `events.query_secs` limits each query.
     Serving,
+    /// Events, and the relay's settings.
+    Administration,
     /// Queues, streams, locks and schedules.
     Coordination,
 }
@@ -205,7 +207,7 @@ fn read_file(config: &Config, path: &Path, purpose: Purpose) -> anyhow::Result<O
 fn open_file(config: &Config, path: &Path, purpose: Purpose, read_only: bool) -> anyhow::Result<OpenStore> {
     let schemas: &[Schema] = match purpose {
         Purpose::Events => &[EVENTS],
-        Purpose::Serving => &[COORDINATION, EVENTS],
+        Purpose::Serving | Purpose::Administration => &[COORDINATION, EVENTS],
         Purpose::Coordination => &[COORDINATION],
     };
     let database = Database::open(path, options::database(config, purpose, read_only), schemas)?;

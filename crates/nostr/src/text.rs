@@ -58,6 +58,11 @@ pub fn without_secret_keys(text: &str) -> String {
     shown + rest
 }
 
+/// True if a text has something that begins like a secret key, and is as long as one.
+pub fn has_secret_key(text: &str) -> bool {
+    text.len() > without_secret_keys(text).len() + 50
+}
+
 #[cfg(test)]
 mod tests {
     use super::{printable, printable_json, without_secret_keys};

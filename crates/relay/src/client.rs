@@ -1,10 +1,17 @@
 //! The client of a connection, as policies, queries and logs know it.
 
-use std::net::IpAddr;
+use std::{
+    collections::HashMap,
+    net::{IpAddr, Ipv6Addr},
+    panic::RefUnwindSafe,
+    time::Instant,
+};
 
 use esker_live::{Frame, Outbound};
-use esker_nostr::{PublicKey, RelayMessage, SortedList, hex};
-use parking_lot::RwLock;
+use esker_nostr::{Filter, PublicKey, RelayMessage, SortedList, hex};
+use parking_lot::{Mutex, RwLock};
+
+use crate::identity::random;
 
 /// The most keys that a connection can authenticate.
 pub(crate) const KEYS_MAX: usize = 64;
@@ -15,18 +22,36 @@ pub struct Client {
     address: IpAddr,
     challenge: [u8; 16],
     keys: RwLock<SortedList<PublicKey>>,
+    /// True if it may mean the relay by a loopback address, because it is on the relay's machine.
+    pub(crate) is_local: bool,
+    /// The answers of the read plugin that still hold, by question, each with the end of its time.
+    pub(crate) read_answers: Mutex<HashMap<String, (Instant, ReadAnswer)>>,
+}
+
+/// Filters in place of those that were asked for, if there are others. The error is the reason for a refusal.
+pub(crate) type ReadAnswer = Result<Option<Vec<Filter>>, String>;
+
+// No panic leaves the keys or the answers half changed.
+impl RefUnwindSafe for Client {}
+
+/// The addresses that count as one sender. In IPv6 that is a network of 64 bits, since each customer has at least one.
+pub(crate) fn subscriber_network(address: IpAddr) -> IpAddr {
+    match address {
+        IpAddr::V4(_) => address,
+        IpAddr::V6(address) => Ipv6Addr::from_bits(address.to_bits() >> 64 << 64).into(),
+    }
 }
 
 impl Client {
     /// A client that connected from `address`. An IPv4 address in IPv6 form is kept as IPv4, so that it has one form
     /// only, however the relay listens.
     pub(crate) fn new(address: IpAddr) -> Self {
-        let mut challenge = [0; 16];
-        getrandom::fill(&mut challenge).expect("the system has random numbers");
         Self {
             address: address.to_canonical(),
-            challenge,
+            challenge: random(),
             keys: RwLock::default(),
+            is_local: false,
+            read_answers: Mutex::default(),
         }
     }
 

@@ -1,6 +1,6 @@
 //! The relay's counters. Most only grow; those named `…_open` show the current number.
 
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, panic::RefUnwindSafe};
 
 use esker_db_api::Counter;
 use parking_lot::Mutex;
@@ -196,6 +196,9 @@ pub(crate) struct ByKind(Mutex<BTreeMap<u16, u64>>);
 
 /// The most kinds that are counted apart. Clients could otherwise make the list as long as they like.
 const KINDS: usize = 200;
+
+// No panic leaves the counts half changed.
+impl RefUnwindSafe for ByKind {}
 
 impl ByKind {
     pub(crate) fn increment(&self, kind: u16) {

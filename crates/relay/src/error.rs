@@ -1,8 +1,8 @@
-//! The errors that stop a relay from starting.
+//! The errors of starting and reconfiguring a relay.
 
 use std::{io, net::SocketAddr};
 
-/// An error that prevents a relay from starting. Once started, a relay runs until it is shut down.
+/// An error that prevents a relay from starting, or from loading its settings. Once started, a relay runs until it is shut down.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum Error {
@@ -28,6 +28,20 @@ pub enum Error {
         /// The relay's URL.
         url: String,
     },
+    /// The path of the relay's URL is that of its console.
+    #[error(
+        "the relay's URL cannot be {url}, because /admin is the path of its console; choose another path"
+    )]
+    Path {
+        /// The relay's URL.
+        url: String,
+    },
+    /// The coordination store failed.
+    #[error("cannot read the relay's settings: {0}")]
+    Coordination(#[from] esker_coord_api::Error),
+    /// The event store failed.
+    #[error("cannot read the contact lists for groups: {0}")]
+    Events(#[from] esker_events_api::Error),
     /// The operating system could not start a thread.
     #[error("cannot start a thread: {0}")]
     Thread(#[source] io::Error),

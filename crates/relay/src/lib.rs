@@ -1,75 +1,70 @@
-//! A Nostr relay on an event store: sessions over WebSocket, and a few pages over HTTP.
+#![doc = include_str!("../README.md")]
 //!
-//! [`Server::bind`] listens, and [`Server::run`] serves until its shutdown. The path of a connection:
+//! # Modules
 //!
-//! - `http` answers requests and upgrades a connection to a WebSocket, whose frames `transport` reads and writes;
-//! - `connection` reads, writes and answers queries side by side, and `session` handles the messages;
-//! - `ingest` takes the events of all connections through one bounded queue to threads that check them, with the
-//!   rules of [`policy`];
-//! - committed events reach subscribers through [`esker_live`].
+//! Each module uses only those above it in this list. Rule ids (`RELAY-…`) name the contract in `docs/contracts/relay.md`.
 //!
-//! Rule ids (`RELAY-…`) name the contract in `docs/contracts/relay.md`.
+//! - `settings` is one snapshot of the configuration and the operators' changes, with the four decisions made from it.
+//! - `node` follows the store and swaps in each next snapshot.
+//! - [`policy`] has the rules for writing and reading, which ask the settings.
+//! - `net` accepts connections, and reads and writes their frames.
+//! - `protocol` answers the messages of each connection. Committed events reach subscribers through [`esker_live`].
+//! - `services` run in the background: moderation, retention, mirrors and others.
+//! - `http` has the routes, the information document and the console.
+//! - `server` puts them together.
 
-mod activity;
-mod administration;
-mod authentication;
 mod client;
-mod connection;
-mod connection_limit;
+mod commands;
+mod config;
 mod counters;
 mod deprecated;
 mod error;
-mod fair_queue;
-mod groups;
-mod health;
-mod hosts;
 mod http;
-mod in_place;
-mod info;
-mod ingest;
-mod leader;
+mod identity;
 mod limits;
-mod listen;
-mod machine;
-mod mirrors;
+mod net;
+mod node;
 pub mod policy;
-mod proxies;
-mod query_turns;
-mod relay;
-mod retention;
+mod protocol;
 mod server;
-mod session;
-mod summary;
+mod services;
+mod settings;
 mod text;
-mod transport;
-mod turn;
+mod url;
 
+/// The version of axum that [`Builder::routes`] takes.
+pub use axum;
 pub use client::Client;
+pub use config::{Config, Reloaded};
 pub use counters::{Counters, Refusal};
 #[expect(deprecated, reason = "older programs import these")]
 pub use deprecated::{Pruning, SETTINGS_STREAM, sign_in_path};
 pub use error::Error;
 pub use esker_db_api::Counter;
 pub use esker_events_sync::Direction;
-pub use groups::Group;
-pub use info::Info;
+pub use identity::Signer;
 pub use limits::Limits;
-pub use listen::{listen, listen_beside};
-pub use mirrors::Mirrored;
-pub use policy::{Demands, Policy};
-pub use proxies::Proxies;
-pub use retention::{Keep, Retention};
-pub use server::{Config, Reloaded, Reloader, Server, serve};
+pub use net::{
+    listen::{listen, listen_beside},
+    proxies::Proxies,
+};
+pub use node::Node;
+pub use policy::Policy;
+pub use server::{Builder, Reloader, Server, serve};
+pub use services::{Service, ServiceError, mirrors::Mirrored};
+pub use settings::{Demands, Group, Info, Keep, Retention, Rules};
 
 /// Parts that the program `esker` shares with this crate. They may change in any release.
 #[doc(hidden)]
 pub mod internal {
     pub use crate::{
-        administration::STREAM as SETTINGS_STREAM, http::sign_in_path, retention::Pruning, text::duration,
+        commands::{Administration, Listed},
+        http::sign_in_path,
+        identity::{RELAY_KEY, new_secret},
+        node::{ChangeError, SETTINGS_STREAM},
+        services::{leader::leader_address, pruning::Pruning},
+        settings::{Change, Effect, Operator, Subject, Value, author, event},
+        text::duration,
+        url::Url,
     };
 }
-
-/// The example of the crate's page.
-#[cfg(doctest)]
-#[doc = include_str!("../README.md")]
-struct Readme;

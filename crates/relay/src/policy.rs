@@ -1,10 +1,12 @@
-//! Policies: rules that accept or refuse incoming events. They form one ordered list with two stages.
+//! Policies: rules that accept or refuse incoming events, in one ordered list with two stages, and rules for reading.
 
+mod admission;
 mod demands;
 mod event_limits;
-mod lists;
 mod plugin;
 mod protected;
+mod rate;
+mod reading;
 mod vanishing;
 
 use std::{
@@ -17,19 +19,26 @@ use std::{
 use esker_db_api::BoxFuture;
 use esker_nostr::Event;
 
-pub(crate) use self::plugin::{Reading, Source};
-pub use self::{
-    demands::{Demands, MaxAge, NoWords, Rate},
-    lists::{List, Lists},
-    plugin::Plugin,
+pub(crate) use self::plugin::Source;
+use self::{
+    admission::{Admission, waiver},
+    protected::ProtectedEvents,
+    rate::AuthorRate,
+    vanishing::HonourableVanishRequests,
 };
-use self::{lists::Listed, protected::ProtectedEvents, vanishing::HonourableVanishRequests};
-use crate::{Client, Limits, administration::Administration, counters::Refusal};
+pub use self::{
+    demands::{MaxAge, NoWords},
+    plugin::Plugin,
+    rate::Rate,
+    reading::{ReadPolicy, ReadRequest, ReadVerdict},
+};
+pub use crate::settings::{Demands, List, Lists};
+use crate::{client::Client, counters::Refusal, node::Node};
 
 /// A rule that accepts or refuses incoming events.
 ///
 /// The relay runs its policies in order until one refuses the event. The built-in policies run first, followed by
-/// those in [`crate::Config::policies`].
+/// those in [`crate::Config::policies`] and [`crate::Builder::write_policy`].
 pub trait Policy: fmt::Debug + Send + Sync {
     /// Returns the stage at which the policy runs. It must always return the same value.
     fn stage(&self) -> Stage;
@@ -83,7 +92,8 @@ pub enum Verdict {
     Refuse {
         /// The reason under which the refusal is counted.
         reason: Refusal,
-        /// The text of the `OK` sent to the client. It begins with a standard prefix such as `blocked:`.
+        /// The text of the `OK` sent to the client. It begins with a standard prefix such as `blocked:`. If it begins with
+        /// `rate-limited:` and ends like `retry in 1500 ms`, the `OK` also gets that time as a hint.
         message: Cow<'static, str>,
     },
 }
@@ -101,8 +111,32 @@ impl Answer {
     }
 }
 
+/// Creates a policy from a function.
+pub fn from_fn(stage: Stage, check: impl Fn(&OfferedEvent<'_>) -> Answer + Send + Sync) -> impl Policy {
+    FromFn(stage, check)
+}
+
+struct FromFn<F>(Stage, F);
+
+impl<F> fmt::Debug for FromFn<F> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(std::any::type_name::<F>())
+    }
+}
+
+impl<F: Fn(&OfferedEvent<'_>) -> Answer + Send + Sync> Policy for FromFn<F> {
+    fn stage(&self) -> Stage {
+        self.0
+    }
+
+    fn check(&self, offered: &OfferedEvent<'_>) -> Answer {
+        self.1(offered)
+    }
+}
+
 /// The policies of a relay, by stage.
 pub(crate) struct Policies {
+    node: Arc<Node>,
     before_signature: Vec<Arc<dyn Policy>>,
     after_signature: Vec<Arc<dyn Policy>>,
 }
@@ -118,6 +152,8 @@ pub(crate) struct Lookup {
     verdict: BoxFuture<'static, Verdict>,
     stage: Stage,
     next: usize,
+    /// True if it must see the effects of the earlier events of its connection.
+    pub(crate) reads_store: bool,
 }
 
 impl Lookup {
@@ -129,36 +165,22 @@ impl Lookup {
 
 impl Policies {
     /// The relay's own policies, then the added ones.
-    pub(crate) fn new(
-        limits: &Limits,
-        url_is_known: bool,
-        demands: &Demands,
-        administration: &Arc<Administration>,
-        added: Vec<Arc<dyn Policy>>,
-    ) -> Self {
-        let of_nips: [Arc<dyn Policy>; 2] = [
+    pub(crate) fn new(node: &Arc<Node>, added: Vec<Arc<dyn Policy>>) -> Self {
+        let url_is_known = node.settings().rules.info.has_url();
+        let own: [Arc<dyn Policy>; 5] = [
             Arc::new(ProtectedEvents),
             Arc::new(HonourableVanishRequests { url_is_known }),
+            Arc::new(Admission(Stage::BeforeSignature, Arc::clone(node))),
+            Arc::new(Admission(Stage::AfterSignature, Arc::clone(node))),
+            Arc::new(AuthorRate::new(Arc::clone(node))),
         ];
-        let listed = |stage| -> Arc<dyn Policy> {
-            Arc::new(Listed {
-                stage,
-                administration: Arc::clone(administration),
-            })
-        };
-        let rate: Arc<dyn Policy> = Arc::new(Rate::per_author(
-            demands.events_per_minute,
-            administration.groups(),
-        ));
-        let (before_signature, after_signature) = event_limits::policies(limits, administration.groups())
+        let (before_signature, after_signature) = event_limits::policies(node)
             .into_iter()
-            .chain(of_nips)
-            .chain(demands.policies())
-            .chain([Stage::BeforeSignature, Stage::AfterSignature].map(listed))
-            .chain([rate])
+            .chain(own)
             .chain(added)
             .partition(|policy| policy.stage() == Stage::BeforeSignature);
         Self {
+            node: Arc::clone(node),
             before_signature,
             after_signature,
         }
@@ -169,8 +191,14 @@ impl Policies {
         self.check_from(stage, 0, offered)
     }
 
-    /// Asks the policies of both stages about an event whose signature is valid.
-    pub(crate) async fn decide(&self, offered: OfferedEvent<'_>) -> Verdict {
+    /// Asks the policies of both stages about an event from another relay, whose signature is valid.
+    pub(crate) async fn decide_mirrored(&self, event: &Event) -> Verdict {
+        let offered = OfferedEvent {
+            client: None,
+            event,
+            size: event.json().len(),
+            now: self.node.clock.now(),
+        };
         for stage in [Stage::BeforeSignature, Stage::AfterSignature] {
             let verdict = match self.check(stage, &offered) {
                 Progress::Decided(verdict) => verdict,
@@ -211,17 +239,20 @@ impl Policies {
                     "error: the relay could not check this event against its policies",
                 )
             });
-            match answer {
-                Answer::Decided(Verdict::Accept) => {}
-                Answer::Decided(refused) => return Progress::Decided(refused),
-                Answer::Pending(verdict) => {
-                    return Progress::Pending(Lookup {
-                        verdict,
-                        stage,
-                        next: index + 1,
-                    });
-                }
-            }
+            let (verdict, reads_store) = match answer {
+                Answer::Decided(Verdict::Accept) => continue,
+                Answer::Decided(refused) => match waiver(&self.node, offered.event, &refused) {
+                    Some(verdict) => (verdict, true),
+                    None => return Progress::Decided(refused),
+                },
+                Answer::Pending(verdict) => (verdict, false),
+            };
+            return Progress::Pending(Lookup {
+                verdict,
+                stage,
+                next: index + 1,
+                reads_store,
+            });
         }
         Progress::Decided(Verdict::Accept)
     }

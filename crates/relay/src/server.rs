@@ -1,144 +1,68 @@
-//! The server: listens, accepts connections up to the limits, and drains them at the end.
+//! The server: one port with one or more relays, from their start to the end of their drain.
 
-use std::{
-    io,
-    net::{self, SocketAddr},
-    pin::Pin,
-    sync::Arc,
-    time::Duration,
-};
+mod builder;
 
-use esker_coord_api::Store;
-use esker_events_api::{Clock, EventStore};
+use std::{net::SocketAddr, sync::Arc, time::Duration};
+
+use esker_db_api::BoxFuture;
+use esker_events_api::EventStore;
 use esker_live::Budget;
-use esker_nostr::{PublicKey, kind};
-use futures_util::future::select_all;
+use futures_util::future::join_all;
 use tokio::{
-    net::{TcpListener, TcpSocket, TcpStream},
-    time::{Instant, sleep, timeout},
+    net::TcpListener,
+    time::{sleep, timeout},
 };
 use tracing::{Instrument as _, Span};
 
+pub use self::builder::Builder;
 use crate::{
-    Client, Counters, Demands, Error, Info, Limits, Policy, Proxies,
-    authentication::OwnUrls,
-    connection_limit::{ConnectionLimit, LimitReached},
-    groups::Group,
-    hosts::Hosts,
-    http,
-    listen::listen,
-    mirrors::{self, Mirrored},
-    policy::{Lists, Plugin},
-    relay::{Phase, Relay},
-    retention::Retention,
-    summary,
-    transport::websocket::UNSENT_MAX,
+    config::{Config, Reloaded},
+    counters::Counters,
+    error::Error,
+    http::{self, Hosts, Site},
+    net::{accept::accept, connection_limit::ConnectionLimit},
+    node::Node,
+    protocol::Phase,
+    settings::Rules,
 };
-
-type BoxFuture<'a> = Pin<Box<dyn Future<Output = ()> + Send + 'a>>;
-
-/// The pause after a failed accept: without free descriptors it would fail again at once.
-const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
-
-/// The time between two warnings about connections that cannot be accepted.
-const WARNING_PAUSE: Duration = Duration::from_mins(1);
 
 /// The time between two looks at the memory of the connections while it exceeds the budget.
 const MEMORY_PAUSE: Duration = Duration::from_millis(10);
 
-/// The bytes that the system buffers of a client until the relay reads them. Linux doubles this number.
-const UNREAD_MAX: usize = 256 << 10;
-
-/// The kinds that are private by default: encrypted messages, gift wraps, and ephemeral gift wraps.
-const PRIVATE_KINDS: [u16; 3] = [kind::DIRECT_MESSAGE, kind::GIFT_WRAP, kind::EPHEMERAL_GIFT_WRAP];
-
-/// The configuration of a relay.
-#[derive(Clone)]
-pub struct Config {
-    /// The address for [`Server::bind`]. Port 0 picks a free port.
-    pub listen: SocketAddr,
-    /// The relay's limits.
-    pub limits: Limits,
-    /// The operator's description of the relay.
-    pub info: Info,
-    /// The clock that `created_at` is checked against, normally the store's.
-    pub clock: Clock,
-    /// Policies for incoming events. They run in this order, after the built-in ones.
-    pub policies: Vec<Arc<dyn Policy>>,
-    /// The requirements that are advertised to clients in the information document.
-    pub demands: Demands,
-    /// An optional program that accepts or refuses each client's filters (RELAY-31).
-    pub read_plugin: Option<Arc<Plugin>>,
-    /// The authors and kinds that the relay accepts.
-    pub lists: Lists,
-    /// Groups of authors with their own permissions and limits. The first matching group applies.
-    pub groups: Vec<Group>,
-    /// The rules for removing old events.
-    pub retention: Retention,
-    /// Other relays to mirror events to or from.
-    pub mirrors: Vec<Mirrored>,
-    /// The keys that may change the relay's settings at run time (RELAY-10), in addition to [`Info::pubkey`].
-    pub operators: Vec<PublicKey>,
-    /// The store for these settings, normally in the same database as the events. All nodes that serve the same
-    /// events must share it. Without one, the settings are lost when the relay stops.
-    pub coordination: Option<Store>,
-    /// The proxies that are trusted to report their clients' addresses.
-    pub proxies: Proxies,
-    /// The kinds whose events are served only to their author and recipients (RELAY-06).
-    pub private_kinds: Vec<u16>,
-}
-
-impl Default for Config {
-    fn default() -> Self {
-        Self {
-            listen: SocketAddr::from(([127, 0, 0, 1], 7447)),
-            limits: Limits::default(),
-            info: Info::default(),
-            clock: Clock::system(),
-            policies: Vec::new(),
-            demands: Demands::default(),
-            read_plugin: None,
-            lists: Lists::default(),
-            groups: Vec::new(),
-            retention: Retention::default(),
-            mirrors: Vec::new(),
-            operators: Vec::new(),
-            coordination: None,
-            proxies: Proxies::default(),
-            private_kinds: PRIVATE_KINDS.into(),
-        }
-    }
-}
+/// The pause after the settings could not be read at the start.
+const START_PAUSE: Duration = Duration::from_secs(1);
 
 /// A listening server for one or more relays. It serves clients while it [runs](Self::run).
 pub struct Server {
     /// The first one is for requests that name the host of no other, and its limits hold for all connections.
-    relays: Vec<Arc<Relay>>,
+    sites: Vec<Arc<Site>>,
     listener: TcpListener,
     address: SocketAddr,
-}
-
-/// The parts of the configuration that can be reloaded while the relay runs.
-#[derive(Debug, Clone, Default)]
-pub struct Reloaded {
-    /// The operator's description of the relay. Changes to its URLs are ignored.
-    pub info: Info,
-    /// The authors and kinds that the relay accepts.
-    pub lists: Lists,
-    /// Groups of authors.
-    pub groups: Vec<Group>,
-    /// The keys that may change the relay's settings.
-    pub operators: Vec<PublicKey>,
+    /// The memory that all connections may hold.
+    memory: Arc<Budget>,
 }
 
 /// A handle for changing the configuration of a running relay.
 #[derive(Clone)]
-pub struct Reloader(Arc<Relay>);
+pub struct Reloader(Arc<Node>);
 
 impl Reloader {
-    /// Applies the new configuration.
+    /// Applies the new configuration at once. A group keeps its members unless its `follows_of` or `steps` have changed.
     pub fn reload(&self, reloaded: Reloaded) {
-        self.0.reload(reloaded);
+        self.0.reconfigure_now(|rules| {
+            Reloaded {
+                info: rules.info,
+                lists: rules.lists,
+                groups: rules.groups,
+                operators: rules.operators,
+            } = reloaded;
+        });
+    }
+
+    /// Changes any of the [`Rules`]. The relay finds the members of their groups first, and then switches to the new
+    /// rules in one step (RELAY-30). After an error, the old ones stay.
+    pub async fn update(&self, edit: impl FnOnce(&mut Rules) + Send) -> Result<(), Error> {
+        Ok(self.0.reconfigure(edit).await?)
     }
 }
 
@@ -153,58 +77,30 @@ pub async fn serve(
 }
 
 impl Server {
+    /// Returns a builder, which also takes read policies, services, routes, and the options that [`Config`] lacks.
+    pub fn builder() -> Builder {
+        Builder::default()
+    }
+
     /// Binds the listening socket and starts the relay's threads. Must be called from a tokio runtime.
     pub fn bind(config: Config, store: Arc<dyn EventStore>) -> Result<Self, Error> {
-        Self::on(listen(config.listen)?, config, store)
+        Self::builder().config(config).build(store)
     }
 
     /// Starts the relay's threads on a socket that is already listening, such as one from
     /// [`listen`](crate::listen()). Must be called from a tokio runtime.
-    pub fn on(listener: net::TcpListener, config: Config, store: Arc<dyn EventStore>) -> Result<Self, Error> {
-        let failed = |source| Error::Listen {
-            address: config.listen,
-            source,
-        };
-        let listener = TcpListener::from_std(listener).map_err(failed)?;
-        let address = listener.local_addr().map_err(failed)?;
-        let memory = Budget::new(config.limits.memory());
-        let mut server = Self {
-            relays: Vec::new(),
-            listener,
-            address,
-        };
-        server.start(config, store, memory)?;
-        Ok(server)
+    pub fn on(
+        listener: std::net::TcpListener,
+        config: Config,
+        store: Arc<dyn EventStore>,
+    ) -> Result<Self, Error> {
+        Self::builder().config(config).listener(listener).build(store)
     }
 
     /// Adds another relay with its own store, as a virtual host: it serves the requests for the host name in its
     /// URL (RELAY-33). It shares the first relay's port, connection limits and memory budget.
     pub fn add(&mut self, config: Config, store: Arc<dyn EventStore>) -> Result<Reloader, Error> {
-        let hosts: Vec<String> = OwnUrls::of(&config.info).hosts().collect();
-        let shares_host = |relay: &Arc<Relay>| relay.urls.hosts().any(|host| hosts.contains(&host));
-        if hosts.is_empty() || self.relays.iter().any(shares_host) {
-            return Err(Error::Host { url: config.info.url });
-        }
-        let memory = Arc::clone(&self.first().memory);
-        self.start(config, store, memory).map(Reloader)
-    }
-
-    fn start(
-        &mut self,
-        config: Config,
-        store: Arc<dyn EventStore>,
-        memory: Arc<Budget>,
-    ) -> Result<Arc<Relay>, Error> {
-        if let Some((name, least)) = config.limits.too_small() {
-            return Err(Error::Limit { name, least });
-        }
-        let relay = Relay::start(config, store, memory)?;
-        self.relays.push(Arc::clone(&relay));
-        Ok(relay)
-    }
-
-    fn first(&self) -> &Arc<Relay> {
-        &self.relays[0]
+        Self::builder().config(config).add_to(self, store)
     }
 
     /// Returns the address that the server is listening on.
@@ -212,19 +108,28 @@ impl Server {
         self.address
     }
 
-    /// The URL for clients on this machine, with the path of [`Info::url`].
+    /// The URL for clients on this machine, with the path of [`Info::url`](crate::Info::url).
     pub fn local_url(&self) -> String {
-        format!("ws://{}{}", self.address, self.first().endpoint.suffix())
+        format!(
+            "ws://{}{}",
+            self.address,
+            self.node().settings().fixed.urls.endpoint()
+        )
+    }
+
+    /// Returns the first relay's node, with its stores and its signer.
+    pub fn node(&self) -> &Arc<Node> {
+        &self.sites[0].node
     }
 
     /// Returns a handle for changing the configuration while the relay runs.
     pub fn reloader(&self) -> Reloader {
-        Reloader(Arc::clone(self.first()))
+        Reloader(Arc::clone(self.node()))
     }
 
     /// The relay's counters.
     pub fn counters(&self) -> Arc<Counters> {
-        Arc::clone(&self.first().counters)
+        Arc::clone(&self.node().counters)
     }
 
     /// Serves until `shutdown` completes, then drains. The relay stops accepting connections, answers the events
@@ -237,201 +142,88 @@ impl Server {
     }
 
     /// Boxes both futures, so that the relay is compiled in this crate, once, and not in each program that serves.
-    fn run_until(self, shutdown: BoxFuture<'_>) -> BoxFuture<'_> {
+    fn run_until(self, shutdown: BoxFuture<'_, ()>) -> BoxFuture<'_, ()> {
         Box::pin(self.run_and_drain(shutdown))
     }
 
-    async fn run_and_drain(self, shutdown: BoxFuture<'_>) {
-        let Self { relays, listener, .. } = self;
-        let first = &relays[0];
-        let limit = ConnectionLimit::new(
-            &first.limits,
-            Arc::clone(&first.memory),
-            Arc::clone(&first.counters),
-        );
-        let hosts = Arc::new(Hosts::new(first, &relays[1..]));
-        // With several relays, the log tells which one it is about.
-        let span = |relay: &Relay| match &relays[..] {
-            [_] => Span::none(),
-            _ => tracing::info_span!("relay", url = relay.info().url),
-        };
-        let serve = async {
-            for relay in &relays {
-                // Nobody gets past a ban because the relay has just started.
-                relay.administration.ready().await;
-            }
-            accept(first, &hosts, &listener, &limit).await;
-        };
+    async fn run_and_drain(self, shutdown: BoxFuture<'_, ()>) {
+        let first = &self.sites[0].relay;
+        let limit = ConnectionLimit::new(&first.limits, Arc::clone(&self.memory), self.counters());
         tokio::select! {
-            () = serve => {}
-            _ = select_all(relays.iter().map(|relay| Box::pin(work(relay).instrument(span(relay))))) => {}
-            () = save_memory(first) => {}
+            () = self.serve(&limit) => {}
+            () = save_memory(&self.memory) => {}
             () = shutdown => {}
         }
-        for relay in &relays {
-            relay.leadership.resign().await;
+        for site in &self.sites {
+            site.services.leadership.resign().await;
         }
-        drop(listener);
-        for relay in &relays {
-            relay.phase.send_replace(Phase::Draining);
+        drop(self.listener);
+        for site in &self.sites {
+            site.relay.phase.send_replace(Phase::Draining);
         }
-        if tokio::time::timeout(first.limits.drain_timeout(), limit.all_ended())
+        if timeout(first.limits.drain_timeout(), limit.all_ended())
             .await
             .is_err()
         {
             tracing::warn!("some connections did not close in time and were dropped");
         }
-        for relay in &relays {
-            relay.phase.send_replace(Phase::Ended);
-            relay.ingest.close();
+        for site in &self.sites {
+            site.relay.end();
         }
     }
-}
 
-/// Does the work of a relay that no connection asks for, without end.
-async fn work(relay: &Arc<Relay>) {
-    tokio::select! {
-        () = relay.leadership.lead(|| Box::pin(work_for_all(relay))) => {}
-        () = relay.administration.groups().follow(&*relay.store) => {}
-        () = relay.activity.follow(&*relay.store, &relay.clock) => {}
-        () = summary::run(relay) => {}
-    }
-}
-
-/// Accepts connections, without end.
-async fn accept(
-    relay: &Arc<Relay>,
-    hosts: &Arc<Hosts>,
-    listener: &TcpListener,
-    limit: &Arc<ConnectionLimit>,
-) {
-    let mut reserve = Reserve::new();
-    loop {
-        let accepted = match listener.accept().await {
-            Ok(accepted) => Some(accepted),
-            // A peer that gave up while it waited.
-            Err(error) if error.kind() == io::ErrorKind::ConnectionAborted => None,
-            Err(error) => {
-                relay.counters.accept_errors.increment();
-                reserve.accept(listener, &error).await
-            }
+    /// Loads the settings, then runs the services and accepts connections, without end.
+    async fn serve(&self, limit: &Arc<ConnectionLimit>) {
+        // With several relays, the log tells which one it is about.
+        let span = |site: &Site| match &self.sites[..] {
+            [_] => Span::none(),
+            _ => tracing::info_span!("relay", url = site.node.settings().rules.info.url),
         };
-        let Some((stream, peer)) = accepted else {
-            continue;
-        };
-        let client = Client::new(peer.ip());
-        // A connection from a proxy counts for its client, once the request names it.
-        let counted = Some(client.address()).filter(|address| !relay.proxies.has(*address));
-        match limit.acquire(counted) {
-            Ok(permit) => {
-                prepare(&stream);
-                tokio::spawn(http::serve(
-                    Arc::clone(relay),
-                    Arc::clone(hosts),
+        // Nobody gets past a ban, and no member is refused, because the relay has just started.
+        join_all(self.sites.iter().map(|site| load(site).instrument(span(site)))).await;
+        let services = self
+            .sites
+            .iter()
+            .map(|site| site.services.run(&site.node).instrument(span(site)));
+        let (first, hosts) = (&self.sites[0], Arc::new(Hosts::new(&self.sites)));
+        let accepting = accept(
+            &self.listener,
+            limit,
+            &first.proxies,
+            &first.node.counters,
+            |stream, client, permit| {
+                let serving = http::serve(
+                    Arc::clone(&first.relay),
+                    Arc::clone(&hosts),
                     stream,
                     client,
                     permit,
-                ));
-            }
-            Err(reached) => turn_away(&stream, reached),
-        }
+                );
+                tokio::spawn(serving);
+            },
+        );
+        tokio::join!(join_all(services), accepting);
     }
 }
 
-/// Sets the options of a new connection. An error is a peer that has left already, and the first read reports that too.
-fn prepare(stream: &TcpStream) {
-    let _ = stream.set_nodelay(true);
-    let socket = socket2::SockRef::from(stream);
-    // By default the system buffers megabytes in both directions: for a client that does not read, and of one that sends
-    // more than the relay takes. The relay would go on with these long after the client has left.
-    let _ = socket.set_recv_buffer_size(UNREAD_MAX);
-    #[cfg(any(target_os = "linux", target_os = "android"))]
-    let _ = socket.set_tcp_notsent_lowat(UNSENT_MAX);
-}
-
-/// A file descriptor in reserve. When all others are in use, the relay gives it up for a moment to accept a connection
-/// and turn it away. Otherwise the client would wait without an answer.
-struct Reserve {
-    socket: Option<TcpSocket>,
-    warned: Option<Instant>,
-}
-
-impl Reserve {
-    fn new() -> Self {
-        Self {
-            socket: TcpSocket::new_v4().ok(),
-            warned: None,
-        }
+/// Returns when a relay has its key and its settings.
+async fn load(site: &Site) {
+    let load = async || {
+        site.node.signer().await?;
+        site.node.refresh().await
+    };
+    while let Err(error) = load().await {
+        tracing::warn!(%error, "cannot load the relay's settings; clients have to wait");
+        sleep(START_PAUSE).await;
     }
-
-    /// Accepts a connection with the reserved descriptor after accepting failed. Returns it if descriptors are free again, and
-    /// otherwise turns it away. The system reports too many open files even if no connection waits.
-    async fn accept(&mut self, listener: &TcpListener, error: &io::Error) -> Option<(TcpStream, SocketAddr)> {
-        if self.warned.is_none_or(|warned| warned.elapsed() > WARNING_PAUSE) {
-            self.warned = Some(Instant::now());
-            tracing::warn!(%error, "cannot accept connections; is the open file limit too low?");
-        }
-        drop(self.socket.take());
-        let accepted = timeout(ACCEPT_PAUSE, listener.accept()).await;
-        self.socket = TcpSocket::new_v4().ok();
-        match accepted {
-            Ok(Ok(accepted)) if self.socket.is_some() => return Some(accepted),
-            Ok(Ok((stream, _))) => {
-                turn_away(&stream, LimitReached::Total);
-                drop(stream);
-                self.socket = TcpSocket::new_v4().ok();
-            }
-            // Others took the descriptor.
-            Ok(Err(_)) => sleep(ACCEPT_PAUSE).await,
-            // The peer has left.
-            Err(_) => {}
-        }
-        None
-    }
-}
-
-/// Answers that a limit is reached. The socket is new, so it takes these few bytes at once.
-fn turn_away(stream: &TcpStream, reached: LimitReached) {
-    let status = reached.status();
-    let response = format!("HTTP/1.1 {status}\r\nConnection: close\r\nContent-Length: 0\r\n\r\n");
-    let _ = stream.try_write(response.as_bytes());
 }
 
 /// Ends the connections that hold the most whenever all together hold too much memory, without end.
-async fn save_memory(relay: &Relay) {
+async fn save_memory(memory: &Budget) {
     loop {
-        relay.memory.exceeded().await;
-        relay.memory.revoke_largest();
+        memory.exceeded().await;
+        memory.revoke_largest();
         // They need a moment to end.
         sleep(MEMORY_PAUSE).await;
-    }
-}
-
-/// Does the work of which there is one for all nodes, until some of it fails.
-async fn work_for_all(relay: &Arc<Relay>) {
-    let removal = async {
-        if let Err(error) = relay.administration.remove_denied(&*relay.store).await {
-            tracing::warn!(error = error.report(), "cannot remove denied events");
-        }
-    };
-    tokio::select! {
-        () = sweep(relay) => {}
-        () = removal => {}
-        () = relay.pruning.run(&*relay.store, || relay.clock.now()) => {}
-        () = mirrors::run(relay) => {}
-    }
-}
-
-/// Removes expired events at each sweep interval, without end (NIP-40).
-async fn sweep(relay: &Relay) {
-    let period = Duration::from_secs(relay.limits.expiry_sweep_secs);
-    let mut timer = tokio::time::interval(period);
-    timer.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
-    loop {
-        timer.tick().await;
-        match relay.store.delete_expired().await {
-            Ok(removed) => relay.counters.expired.add(removed),
-            Err(error) => tracing::warn!(%error, "cannot remove expired events"),
-        }
     }
 }

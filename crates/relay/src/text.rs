@@ -19,6 +19,17 @@ pub(crate) fn excerpt(text: &str, most: usize) -> String {
     start
 }
 
+/// Kinds in order, with each run of three or more as a range: `0, 1, 10000-19999`.
+pub(crate) fn kinds(kinds: &[u16]) -> String {
+    let run = |run: &[u16]| match run {
+        [first, _, .., last] => format!("{first}-{last}"),
+        [first, last] => format!("{first}, {last}"),
+        _ => run[0].to_string(),
+    };
+    let runs = kinds.chunk_by(|kind, next| next - kind == 1);
+    runs.map(run).collect::<Vec<_>>().join(", ")
+}
+
 /// A number of seconds for people to read, such as `7 h 39 min`. It is rounded down to two adjacent units.
 pub fn duration(seconds: i64) -> String {
     let (large, large_unit, small, small_unit) = match seconds {
@@ -37,6 +48,11 @@ pub fn duration(seconds: i64) -> String {
 #[cfg(test)]
 mod tests {
     use super::duration;
+
+    #[test]
+    fn runs_of_kinds_are_ranges() {
+        assert_eq!(super::kinds(&[0, 1, 3, 5, 6, 7, 65_535]), "0, 1, 3, 5-7, 65535");
+    }
 
     #[test]
     fn a_duration_has_at_most_two_units() {

@@ -35,9 +35,9 @@ pub(super) struct Experience {
     pub(super) failed: u64,
 }
 
-/// Uses the relay until `end`.
-pub(super) async fn visit(url: &str, has_health_page: bool, end: Instant) -> Experience {
-    let (mut talk, connect) = tokio::join!(talk(url, end), connect(url, has_health_page, end));
+/// Uses the relay as long as `goes_on` says so.
+pub(super) async fn visit(url: &str, has_health_page: bool, goes_on: &dyn Fn() -> bool) -> Experience {
+    let (mut talk, connect) = tokio::join!(talk(url, goes_on), connect(url, has_health_page, goes_on));
     talk.connect.extend(connect.connect);
     talk.health = connect.health;
     talk.failed += connect.failed;
@@ -45,12 +45,12 @@ pub(super) async fn visit(url: &str, has_health_page: bool, end: Instant) -> Exp
 }
 
 /// Publishes and queries in turns on one connection, and connects again after a failure.
-async fn talk(url: &str, end: Instant) -> Experience {
+async fn talk(url: &str, goes_on: &dyn Fn() -> bool) -> Experience {
     let mut experience = Experience::default();
     let author = Keys::from_seed(fastrand::u64(..));
     let mut connected = None;
     let mut number = 0;
-    while Instant::now() < end {
+    while goes_on() {
         let event = note(&author, Clock::system().now(), number);
         number += 1;
         connected = experience.exchange(url, connected, &author, &event).await;
@@ -60,7 +60,7 @@ async fn talk(url: &str, end: Instant) -> Experience {
 }
 
 /// Opens a WebSocket and asks for the page of the relay's health, again and again.
-async fn connect(url: &str, has_health_page: bool, end: Instant) -> Experience {
+async fn connect(url: &str, has_health_page: bool, goes_on: &dyn Fn() -> bool) -> Experience {
     let mut experience = Experience::default();
     let Experience {
         connect,
@@ -68,7 +68,7 @@ async fn connect(url: &str, has_health_page: bool, end: Instant) -> Experience {
         failed,
         ..
     } = &mut experience;
-    while Instant::now() < end {
+    while goes_on() {
         timed(connect, failed, Socket::connect(url)).await;
         if has_health_page {
             timed(health, failed, client::get(url, "/healthz")).await;

@@ -20,12 +20,46 @@ pub(crate) struct Target {
 /// Parses `postgres://user@host/database?…`. The query may have the driver's parameters, `sslmode` and `sslrootcert` with
 /// libpq's meaning, and the handle's own `schema`, `pool_size` and `listener`, which are written to `options`.
 pub(crate) fn parse(url: &str, options: &mut Options) -> Result<Target, Error> {
+    // If a password has an `@`, its end is taken for the host or a parameter, which an error would name.
+    let ambiguous = || Error::Url("has more than one `@`; write an `@` in a password as `%40`".to_owned());
+    let (base, _) = split_query(url);
+    if base.matches('@').count() > 1 && base.rsplit('@').next().is_some_and(|rest| rest.contains('/')) {
+        return Err(ambiguous());
+    }
+    parse_parts(url, options).map_err(|error| match error {
+        Error::Url(_) if url.matches('@').count() > 1 && !url.contains("listener=") => ambiguous(),
+        error => error,
+    })
+}
+
+/// Splits a URL at the `?` of its query. Like the driver, it takes a `?` before the first `@` for part of the password,
+/// unless one of the handle's own parameters follows it.
+fn split_query(url: &str) -> (&str, &str) {
+    let has_own_parameter = |before: &str| {
+        let mut pairs = before.split(['?', '&']).skip(1);
+        pairs.any(|pair| {
+            ["listener=", "schema=", "sslrootcert="]
+                .iter()
+                .any(|own| pair.starts_with(own))
+        })
+    };
+    let host = url
+        .find('@')
+        .filter(|at| !has_own_parameter(&url[..*at]))
+        .unwrap_or(0);
+    match url[host..].find('?') {
+        Some(mark) => (&url[..host + mark], &url[host + mark + 1..]),
+        None => (url, ""),
+    }
+}
+
+fn parse_parts(url: &str, options: &mut Options) -> Result<Target, Error> {
     let bad = |reason: String| Error::Url(reason);
     let scheme = url.split_once("://").map(|(scheme, _)| scheme);
     if !matches!(scheme, Some("postgres" | "postgresql")) {
         return Err(bad("must begin with postgres:// or postgresql://".to_owned()));
     }
-    let (base, query) = url.split_once('?').unwrap_or((url, ""));
+    let (base, query) = split_query(url);
     let (mut kept, mut mode, mut roots) = (Vec::new(), Verify::Prefer, None);
     for pair in query.split('&').filter(|pair| !pair.is_empty()) {
         let (name, raw) = pair
@@ -125,6 +159,31 @@ mod tests {
         assert_eq!(target.config.get_application_name(), Some("mine"));
         assert_eq!(target.config.get_connect_timeout(), Some(&Duration::from_secs(9)));
         assert_eq!(target.config.get_ssl_mode(), SslMode::Disable);
+    }
+
+    #[test]
+    fn relay_41_a_password_may_have_a_question_mark_and_no_error_shows_a_part_of_it() {
+        for password in ["sec?ret", "?ret=x", "a/b?ret&c"] {
+            let mut options = Options::default();
+            let target = parse(
+                &format!("postgres://me:{password}@db/app?pool_size=7"),
+                &mut options,
+            )
+            .unwrap();
+            assert_eq!(target.config.get_password(), Some(password.as_bytes()));
+            assert_eq!((target.config.get_dbname(), options.pool_size), (Some("app"), 7));
+        }
+        for password in ["sec@ret", "sec@x?ret", "sec@x?ret=y"] {
+            let reason = reason(&format!("postgres://me:{password}@db/app"));
+            assert!(reason.contains("%40") && !reason.contains("ret"), "{reason}");
+        }
+        let mut options = Options::default();
+        parse(
+            "postgres://db/app?listener=postgres://me@direct/app",
+            &mut options,
+        )
+        .unwrap();
+        assert_eq!(options.listener_url.as_deref(), Some("postgres://me@direct/app"));
     }
 
     #[test]

@@ -1,8 +1,10 @@
 //! `esker admin`: an address that signs an operator in to the pages of a relay.
 
-use anyhow::bail;
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
+
+use anyhow::Context as _;
 use esker_events_api::Clock;
-use esker_relay::internal::sign_in_path;
+use esker_relay::internal::{Url, leader_address, sign_in_path};
 use serde_json::json;
 
 use crate::{
@@ -31,28 +33,46 @@ pub(crate) struct Admin {
 /// Runs the command.
 pub(crate) async fn run(context: Context, Admin { url }: Admin) -> anyhow::Result<Exit> {
     let config = &context.config;
+    let chosen = url.or_else(|| config.some_text("relay.url")).map(|url| {
+        let invalid =
+            format!("`{url}` is not a valid URL; pass one such as `https://relay.example.com` with --url");
+        Url::parse(&url).context(invalid)
+    });
+    let chosen = chosen.transpose()?;
     let store = store::open(config, Purpose::Coordination, Access::Change).await?;
     let coordination = store.coordination()?;
-    let signing = async { anyhow::Ok(sign_in_path(coordination, Clock::system()).await) };
-    let Some(path) = context.unless_interrupted(signing).await? else {
+    let reading = async {
+        let path = sign_in_path(coordination, Clock::system()).await?;
+        anyhow::Ok((path, leader_address(coordination).await?))
+    };
+    let Some((path, running)) = context.unless_interrupted(reading).await? else {
         return Ok(Exit::Interrupted);
     };
     store.close().await;
-    let relay = match (url, config.some_text("relay.url")) {
-        (Some(url), _) => url,
-        (None, Some(url)) => url.replacen("ws", "http", 1),
+    // The pages are at the root, also if clients connect at another path.
+    let pages = match (chosen, running.or_else(|| config.text("listen").parse().ok())) {
+        (Some(url), _) => url.pages().to_string(),
+        (None, Some(listen)) => format!("http://{}", reachable(listen)),
         (None, None) => format!("http://{}", config.text("listen")),
     };
-    let Some((scheme, rest)) = relay.split_once("://") else {
-        bail!("`{relay}` is not a valid URL; pass one such as `https://relay.example.com` with --url");
-    };
-    // The pages are at the root, also if clients connect at another path.
-    let host = rest.split('/').next().unwrap_or_default();
-    let address = format!("{scheme}://{host}{path}");
+    if running.is_none() {
+        eprintln!("warning: no relay is running on this store; the link works for ten minutes, once one is");
+    }
+    let address = format!("{pages}{path}");
     if context.json {
         output::line(json!({ "address": address }))?;
     } else {
         output::line(address)?;
     }
     Ok(Exit::Done)
+}
+
+/// The address at which a browser on this machine reaches a relay that listens on all addresses.
+fn reachable(mut listen: SocketAddr) -> SocketAddr {
+    match listen.ip() {
+        IpAddr::V4(Ipv4Addr::UNSPECIFIED) => listen.set_ip(Ipv4Addr::LOCALHOST.into()),
+        IpAddr::V6(Ipv6Addr::UNSPECIFIED) => listen.set_ip(Ipv6Addr::LOCALHOST.into()),
+        _ => {}
+    }
+    listen
 }

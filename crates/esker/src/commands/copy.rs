@@ -1,5 +1,6 @@
 //! `esker copy`: the events of the store in another one, while a relay serves the first.
 
+mod quarantine;
 mod settings;
 
 use std::{mem, sync::Arc};
@@ -13,6 +14,7 @@ use tokio::sync::Notify;
 
 use self::settings::Settings;
 use crate::{
+    administration::events,
     context::Context,
     exit::{Exit, Usage},
     location, output, progress,
@@ -23,7 +25,7 @@ use crate::{
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Copies all events from the configured store (or --store) to a destination store, which is created if it \
-does not exist. It also copies the relay's own key and the operators' bans and other settings, as long as \
+does not exist. It also copies the relay's own key, the operators' settings and the events that bans hide, as long as \
 no relay has changed the settings in the destination. Later runs copy only what has changed, including \
 removals, and an interrupted run is resumed.
 
@@ -118,6 +120,7 @@ async fn copy(
             break;
         }
         if is_end {
+            quarantine::copy(&**source, &**target, settings.equal_to()).await?;
             tokio::select! {
                 () = news.notified() => {}
                 () = settings.changed() => {}
@@ -129,8 +132,13 @@ async fn copy(
         }
     }
     settings.copy().await?;
+    quarantine::copy(&**source, &**target, settings.equal_to()).await?;
     target.finish_removals().await?;
     work.report(context)?;
+    let hidden = crate::quarantine::count(&**target).await?;
+    if hidden > 0 {
+        eprintln!("the destination's quarantine has {}", events(hidden));
+    }
     Ok(if settings.are_copied() {
         Exit::Done
     } else {

@@ -7,7 +7,7 @@ use serde_json::json;
 use crate::{
     context::Context,
     exit::{Exit, Usage},
-    filters, output,
+    filters, output, quarantine,
     store::{self, Access, Purpose},
 };
 
@@ -15,7 +15,7 @@ use crate::{
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Deleted events can be published again. A filter without conditions is refused. A filter with a limit \
-deletes only the newest matching events.
+deletes only the newest matching events. Other filters, except searches, also delete events that a ban hides.
 
 Examples:
   esker delete --dry-run '{\"kinds\":[4]}'            only counts the matches
@@ -74,9 +74,12 @@ fn filters_of(context: &Context, args: &Delete) -> Result<Filters, Usage> {
 }
 
 async fn act(store: &dyn EventStore, filters: Filters, dry_run: bool) -> anyhow::Result<u64> {
-    Ok(if dry_run {
+    // An undo would bring the hidden ones back.
+    let hidden = quarantine::delete(store, &filters, dry_run).await?;
+    let stored = if dry_run {
         store.count(filters).await?
     } else {
         store.delete(filters).await?
-    })
+    };
+    Ok(hidden + stored)
 }

@@ -7,7 +7,7 @@ mod reload;
 use std::{hint::black_box, io, net::ToSocketAddrs as _, sync::Arc, thread, time::Duration};
 
 use anyhow::Context as _;
-use esker_relay::{Limits, Proxies, Server};
+use esker_relay::{Builder, Limits, Proxies, Server};
 use futures_util::future::select_all;
 use sd_notify::NotifyState;
 use serde_json::json;
@@ -17,6 +17,7 @@ use crate::{
     context::Context,
     exit::Exit,
     hosts, open_files, output,
+    secrets::without_password,
     store::{self, Access, OpenStore, Purpose},
 };
 
@@ -83,21 +84,17 @@ pub(crate) async fn run(context: Context) -> anyhow::Result<Exit> {
     // The port comes first, so that a failed start creates no store.
     let port = port::listen(listen, &store::configured(&config)?).await?;
     let store = store::open(&config, Purpose::Serving, Access::Create).await?;
-    let limits = limits(&config);
-    let mut server = Server::on(
-        port.listener,
-        relay(&config, limits, &config, &store),
-        Arc::clone(store.events()),
-    )?;
-    tracing::info!(store = config.text("store"), listen = %server.local_addr(), "serving");
+    let first = relay(&config, limits(&config), &config, &store).listener(port.listener);
+    let mut server = first.build(Arc::clone(store.events()))?;
+    tracing::info!(store = without_password(config.text("store")), listen = %server.local_addr(), "serving");
     reload::on_hangup(config.clone(), sources, server.reloader())?;
     let mut stores = vec![store];
     for (other, sources) in others {
         let store = store::open(&other, Purpose::Serving, Access::Create).await?;
         let relay = relay(&other, other.section("limits"), &config, &store);
-        let reloader = server.add(relay, Arc::clone(store.events()))?;
+        let reloader = relay.add_to(&mut server, Arc::clone(store.events()))?;
         tracing::info!(
-            store = other.text("store"),
+            store = without_password(other.text("store")),
             url = other.text("relay.url"),
             "serving"
         );
@@ -134,23 +131,22 @@ pub(crate) async fn run(context: Context) -> anyhow::Result<Exit> {
 }
 
 /// The relay that a configuration describes. The first one of the process knows the proxies.
-fn relay(config: &Config, limits: Limits, first: &Config, store: &OpenStore) -> esker_relay::Config {
-    esker_relay::Config {
+fn relay(config: &Config, limits: Limits, first: &Config, store: &OpenStore) -> Builder {
+    let fixed = esker_relay::Config {
         limits,
-        info: config.info(),
         private_kinds: config.kinds("events.private_kinds"),
         policies: policies::configured(config),
-        demands: policies::demands(config),
         read_plugin: policies::plugin(config, config.some_text("policy.read_plugin")),
-        lists: policies::lists(config),
-        groups: policies::groups(config),
-        retention: policies::retention(config),
         mirrors: policies::mirrors(config),
-        operators: config.authors("relay.operators"),
         coordination: store.coordination().ok().cloned(),
         proxies: proxies(first),
         ..esker_relay::Config::default()
-    }
+    };
+    let configured = policies::rules(config);
+    Server::builder()
+        .config(fixed)
+        .rules(|rules| *rules = configured)
+        .private_app_data(config.bool("events.private_app_data"))
 }
 
 fn proxies(config: &Config) -> Proxies {

@@ -8,7 +8,7 @@ use serde_json::json;
 use crate::{
     context::Context,
     exit::Exit,
-    output,
+    output, quarantine,
     store::{self, Access, Purpose},
     table,
 };
@@ -17,16 +17,17 @@ use crate::{
 pub(crate) async fn run(context: Context) -> anyhow::Result<Exit> {
     let store = store::open(&context.config, Purpose::Events, Access::Read).await?;
     let stats = store.events().stats().await?;
+    let quarantined = quarantine::count(&**store.events()).await?;
     store.close().await;
     if context.json {
-        output::line(format_args!("{:#}", to_json(&stats)))?;
+        output::line(format_args!("{:#}", to_json(&stats, quarantined)))?;
     } else {
-        output::line(to_text(&stats))?;
+        output::line(to_text(&stats, quarantined))?;
     }
     Ok(Exit::Done)
 }
 
-fn to_json(stats: &Stats) -> serde_json::Value {
+fn to_json(stats: &Stats, quarantined: u64) -> serde_json::Value {
     let kinds: Vec<_> = stats
         .kinds
         .iter()
@@ -39,16 +40,24 @@ fn to_json(stats: &Stats) -> serde_json::Value {
         "oldest": stats.oldest,
         "newest": stats.newest,
         "kinds": kinds,
+        "quarantined": quarantined,
     })
 }
 
-fn to_text(stats: &Stats) -> String {
+fn to_text(stats: &Stats, quarantined: u64) -> String {
     let mut text = format!(
         "events    {}\nas JSON   {}\non disk   {}",
         table::number(stats.events),
         table::bytes(stats.json_bytes),
         table::bytes(stats.disk_bytes)
     );
+    if quarantined > 0 {
+        let _ = write!(
+            text,
+            "\nhidden    {} more, in the quarantine",
+            table::number(quarantined)
+        );
+    }
     if let (Some(oldest), Some(newest)) = (stats.oldest, stats.newest) {
         let _ = write!(
             text,

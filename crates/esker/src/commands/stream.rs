@@ -8,13 +8,14 @@ use std::{
 };
 
 use esker_coord::{NewEvent, Store, Stream, StreamEvent, inspection::StreamInspection};
+use esker_relay::internal::SETTINGS_STREAM;
 use seek::Seek;
 use serde_json::json;
 
 use crate::{
     context::Context,
     coordination::{self, pause_before_retry},
-    exit::Exit,
+    exit::{Exit, Usage},
     output::{self, printable},
     payloads::{self, Payloads},
     store::Access,
@@ -123,6 +124,13 @@ const WAKE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Runs the command.
 pub(crate) async fn run(context: Context, args: StreamArgs) -> anyhow::Result<Exit> {
+    if matches!(&args.command, Command::Trim(trim) if trim.stream == SETTINGS_STREAM) {
+        return Err(Usage(format!(
+            "`{SETTINGS_STREAM}` cannot be trimmed, because the relay would forget its bans, roles and other settings; \
+             `esker undo` takes back one change"
+        ))
+        .into());
+    }
     let access = match args.command {
         Command::Publish(_) => Access::Announce,
         Command::List | Command::Read(_) | Command::Tail(_) | Command::Offsets(_) => Access::Read,

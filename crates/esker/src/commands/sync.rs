@@ -68,7 +68,7 @@ impl From<Direction> for esker_events_sync::Direction {
 /// Runs the command.
 pub(crate) async fn run(context: Context, args: Sync) -> anyhow::Result<Exit> {
     let filters = context.filters(&args.filters)?;
-    if !args.url.starts_with("ws://") && !args.url.starts_with("wss://") {
+    if esker_relay::internal::Url::websocket(&args.url).is_none() {
         let url = &args.url;
         return Err(Usage(format!(
             "`{url}` is not a relay URL: it must start with wss:// or ws://"

@@ -2,14 +2,22 @@
 
 use std::net::ToSocketAddrs as _;
 
-use esker_nostr::PublicKey;
-use esker_relay::Proxies;
+use esker_nostr::{PublicKey, text::has_secret_key};
+use esker_relay::{Proxies, internal::Url};
 use tracing_subscriber::filter::{LevelFilter, Targets};
 
 use crate::{filters, location};
 
 #[expect(clippy::unnecessary_wraps, reason = "all checks have one signature")]
 pub(super) fn any(_value: &str) -> Result<(), String> {
+    Ok(())
+}
+
+/// Accepts a text that the relay publishes.
+pub(super) fn public(value: &str) -> Result<(), String> {
+    if has_secret_key(value) {
+        return Err("it contains a secret key, which the relay would publish".into());
+    }
     Ok(())
 }
 
@@ -25,14 +33,17 @@ pub(super) fn address(value: &str) -> Result<(), String> {
 }
 
 pub(super) fn websocket_url(value: &str) -> Result<(), String> {
-    let host = value
-        .strip_prefix("wss://")
-        .or_else(|| value.strip_prefix("ws://"));
-    match host {
-        _ if value.is_empty() => Ok(()),
-        Some(host) if !host.is_empty() && !host.contains(char::is_whitespace) => Ok(()),
-        _ => Err("expected a URL that starts with `wss://` or `ws://`".into()),
+    if value.is_empty() || Url::websocket(value).is_some() {
+        return Ok(());
     }
+    Err("expected a URL that starts with `wss://` or `ws://`".into())
+}
+
+pub(super) fn own_url(value: &str) -> Result<(), String> {
+    if Url::websocket(value).is_some_and(|url| url.is_console()) {
+        return Err("`/admin` is the path of the relay's console; choose another path".into());
+    }
+    websocket_url(value)
 }
 
 pub(super) fn websocket_urls(value: &str) -> Result<(), String> {
@@ -49,12 +60,21 @@ pub(crate) fn entries(value: &str) -> impl Iterator<Item = &str> {
     entries.filter(|entry| !entry.is_empty())
 }
 
+/// Parses kinds, and ranges of them such as `10000-19999`.
 pub(crate) fn parse_kinds(value: &str) -> Result<Vec<u16>, String> {
-    let parse = |kind: &str| {
-        let wrong = |_| format!("`{kind}` is not a valid kind: expected a number from 0 to 65535");
-        kind.parse().map_err(wrong)
-    };
-    entries(value).map(parse).collect()
+    let mut kinds = Vec::new();
+    for entry in entries(value) {
+        let (first, last) = entry.split_once('-').unwrap_or((entry, entry));
+        match (first.parse::<u16>(), last.parse()) {
+            (Ok(first), Ok(last)) if first <= last => kinds.extend(first..=last),
+            _ => {
+                return Err(format!(
+                    "`{entry}` is not a valid kind: expected a number from 0 to 65535, or a range such as `10000-19999`"
+                ));
+            }
+        }
+    }
+    Ok(kinds)
 }
 
 pub(super) fn authors(value: &str) -> Result<(), String> {
@@ -129,10 +149,16 @@ mod tests {
     use super::{log_level, parse_kinds};
 
     #[test]
-    fn a_list_of_kinds_may_be_empty() {
+    fn a_list_of_kinds_has_numbers_and_ranges_and_may_be_empty() {
         assert_eq!(parse_kinds("4, 1059"), Ok(vec![4, 1059]));
         assert_eq!(parse_kinds(""), Ok(Vec::new()));
-        assert!(parse_kinds("4;1059").is_err() && parse_kinds("70000").is_err());
+        assert_eq!(
+            parse_kinds("0,65533-65535 7-7"),
+            Ok(vec![0, 65533, 65534, 65535, 7])
+        );
+        for wrong in ["4;1059", "70000", "5-4", "-1", "1-", "1 - 5", "1-2-3"] {
+            assert!(parse_kinds(wrong).is_err(), "{wrong}");
+        }
     }
 
     #[test]

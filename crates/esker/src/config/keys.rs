@@ -1,7 +1,11 @@
 //! The table of configuration keys, from which `esker config` and the reference are made.
 
 mod key;
+mod limits;
+mod policy;
 mod tables;
+
+use std::sync::LazyLock;
 
 use self::key::{bool, choice, integer, text};
 pub(crate) use self::{
@@ -11,10 +15,12 @@ pub(crate) use self::{
 use super::checks;
 
 const U32: i64 = 0xFFFF_FFFF;
-const DAY_MS: i64 = 86_400_000;
 
 /// Every key, in the order of the reference.
-pub(crate) const KEYS: &[Key] = &[
+pub(crate) static KEYS: LazyLock<Vec<Key>> =
+    LazyLock::new(|| [RELAY, policy::KEYS, STORE, limits::KEYS, LOG].concat());
+
+const RELAY: &[Key] = &[
     text(
         "store",
         "sqlite:esker.db",
@@ -39,7 +45,7 @@ pub(crate) const KEYS: &[Key] = &[
     text(
         "relay.url",
         "",
-        checks::websocket_url,
+        checks::own_url,
         "The public URL of the relay, such as `wss://relay.example.com`. Clients connect at this URL's \
          path, so a proxy must forward the path unchanged. Requests to vanish are matched against this URL \
          (NIP-62).",
@@ -54,13 +60,13 @@ pub(crate) const KEYS: &[Key] = &[
     text(
         "relay.name",
         "Esker",
-        checks::any,
+        checks::public,
         "The relay's name in its information document (NIP-11).",
     ),
     text(
         "relay.description",
         "A Nostr relay.",
-        checks::any,
+        checks::public,
         "The purpose of the relay, in a sentence or two.",
     ),
     text(
@@ -79,19 +85,19 @@ pub(crate) const KEYS: &[Key] = &[
     text(
         "relay.contact",
         "",
-        checks::any,
+        checks::public,
         "A URL to contact the operator, such as `mailto:admin@example.com`.",
     ),
     text(
         "relay.icon",
         "",
-        checks::any,
+        checks::public,
         "The URL of the relay's icon, a square image.",
     ),
     text(
         "relay.banner",
         "",
-        checks::any,
+        checks::public,
         "The URL of the relay's banner, a wide image.",
     ),
     text(
@@ -103,19 +109,19 @@ pub(crate) const KEYS: &[Key] = &[
     text(
         "relay.posting_policy",
         "",
-        checks::any,
+        checks::public,
         "The URL of the posting rules.",
     ),
     text(
         "relay.terms_of_service",
         "",
-        checks::any,
+        checks::public,
         "The URL of the terms of service.",
     ),
     text(
         "relay.privacy_policy",
         "",
-        checks::any,
+        checks::public,
         "The URL of the privacy policy.",
     ),
     bool(
@@ -130,12 +136,19 @@ pub(crate) const KEYS: &[Key] = &[
         "Event kinds that are served only to their authenticated author and recipients (NIP-42), separated \
          by commas. The default covers encrypted messages and gift wraps.",
     ),
+    bool(
+        "events.private_app_data",
+        false,
+        "Accept and serve app data (kinds 78 and 30078) only for its authenticated author (NIP-78). Apps that \
+         do not authenticate, or that share such events between users, stop working.",
+    ),
     integer(
         "events.kept_bytes",
         0,
         (0, i64::MAX),
         "Maximum total size of stored events, in bytes. Above it, the oldest events are removed. \
-         Replaceable and addressable events, such as profiles, are kept. 0 means no limit.",
+         Replaceable and addressable events, such as profiles, are kept, and so are deletion requests and \
+         requests to vanish. 0 means no limit.",
     ),
     bool(
         "events.revocable_deletions",
@@ -155,113 +168,9 @@ pub(crate) const KEYS: &[Key] = &[
         "Number of days that the change log remembers removals. A copy of the store that follows the log \
          must be updated more often than this. `esker follow` does not depend on removals.",
     ),
-    text(
-        "policy.allowed_authors",
-        "",
-        checks::authors,
-        "Authors whose events the relay accepts, as public keys (`npub1…` or hexadecimal) separated by \
-         spaces, newlines or commas. If empty, all authors are accepted. A gift wrap is checked against its \
-         recipient.",
-    ),
-    text(
-        "policy.denied_authors",
-        "",
-        checks::authors,
-        "Authors whose events the relay refuses.",
-    ),
-    choice(
-        "policy.writers",
-        "all",
-        &["all", "allowed"],
-        "`allowed` accepts events only from authors allowed by a list, a group or an operator.",
-    ),
-    text(
-        "policy.allowed_kinds",
-        "",
-        checks::kinds,
-        "Event kinds that the relay accepts. If empty, all kinds are accepted.",
-    ),
-    text(
-        "policy.denied_kinds",
-        "",
-        checks::kinds,
-        "Event kinds that the relay refuses.",
-    ),
-    text(
-        "policy.denied_words",
-        "",
-        checks::any,
-        "Words and phrases, separated by commas or newlines. An event is refused if its content contains \
-         any of them.",
-    ),
-    text(
-        "policy.read_kinds",
-        "",
-        checks::kinds,
-        "Kinds that clients may query. If set, every filter must list its kinds. If empty, clients may \
-         query all kinds.",
-    ),
-    bool(
-        "policy.read_by_address",
-        false,
-        "Refuse filters without ids, authors or tags, so that no client can read everything. This is useful \
-         for wallet relays.",
-    ),
-    bool(
-        "policy.auth_to_read",
-        false,
-        "Serve events only to authenticated clients (NIP-42).",
-    ),
-    bool(
-        "policy.auth_to_write",
-        false,
-        "Accept events only from authenticated clients (NIP-42).",
-    ),
-    integer(
-        "policy.pow_bits",
-        0,
-        (0, 256),
-        "Minimum proof of work for an event, in bits (NIP-13).",
-    ),
-    integer(
-        "policy.created_at_behind_secs",
-        0,
-        (0, U32),
-        "Maximum age of a new event, in seconds, based on its `created_at`. Gift wraps may be older. 0 \
-         means no limit.",
-    ),
-    integer(
-        "policy.events_per_minute_per_ip",
-        0,
-        (0, 1_000_000),
-        "Maximum number of events per minute from one IP address. 0 means no limit.",
-    ),
-    integer(
-        "policy.events_per_minute_per_author",
-        0,
-        (0, 1_000_000),
-        "Maximum number of events per minute from one author. 0 means no limit.",
-    ),
-    text(
-        "policy.plugin",
-        "",
-        checks::any,
-        "A program that accepts or refuses each event, using strfry's write policy protocol. A value that \
-         contains spaces is run as a shell command.",
-    ),
-    text(
-        "policy.read_plugin",
-        "",
-        checks::any,
-        "A program that accepts, refuses or narrows each client's filters (RELAY-31).",
-    ),
-    integer(
-        "policy.plugin_secs",
-        10,
-        (1, 3600),
-        "Time limit for a plugin to answer, in seconds. On a timeout, the event is refused and the plugin \
-         is restarted.",
-    ),
+];
+
+const STORE: &[Key] = &[
     text(
         "proxy.trusted",
         "",
@@ -351,217 +260,9 @@ pub(crate) const KEYS: &[Key] = &[
         "Maximum number of tag index rows buffered in memory before they are written, as far as \
          `memory_mib` allows.",
     ),
-    integer(
-        "limits.connections",
-        20_000,
-        (1, 1_000_000),
-        "Maximum number of open connections. Additional connections get HTTP status 503.",
-    ),
-    integer(
-        "limits.connections_per_ip",
-        500,
-        (1, 1_000_000),
-        "Maximum number of open connections from one IP address or IPv6 /64 network. Additional connections \
-         get HTTP status 429. Connections from this machine are exempt, because they are assumed to come \
-         from a proxy. With `proxy.trusted`, the limit applies to the client behind the proxy.",
-    ),
-    integer(
-        "limits.memory_bytes",
-        0,
-        (0, 1 << 40),
-        "Memory budget for all connections together, in bytes. It covers incomplete messages, filters, and \
-         queued events and replies. Above it, the relay closes the connections that use the most. 0 means \
-         one eighth of the machine's or container's memory, but at least 64 MiB and at most 512 MiB.",
-    ),
-    integer(
-        "limits.message_bytes",
-        1 << 20,
-        (1 << 10, 1 << 28),
-        "Maximum size of a client message, both compressed and uncompressed, in bytes. A larger message \
-         closes the connection.",
-    ),
-    integer(
-        "limits.event_bytes",
-        1 << 19,
-        (1 << 9, 1 << 28),
-        "Maximum size of an event's JSON as the client sends it, in bytes.",
-    ),
-    integer(
-        "limits.event_tags",
-        10_000,
-        (0, 1_000_000),
-        "Maximum number of tags in an event.",
-    ),
-    integer(
-        "limits.created_at_ahead_secs",
-        900,
-        (0, U32),
-        "How far in the future an event's `created_at` may be, in seconds.",
-    ),
-    integer(
-        "limits.subscriptions",
-        300,
-        (1, 1_000_000),
-        "Maximum number of open subscriptions per connection.",
-    ),
-    integer(
-        "limits.counts",
-        20,
-        (1, 100_000),
-        "Maximum number of unanswered COUNTs per connection.",
-    ),
-    integer(
-        "limits.reconciliations",
-        20,
-        (0, 100_000),
-        "Maximum number of open reconciliations (NIP-77) per connection.",
-    ),
-    integer(
-        "limits.reconciliation_events",
-        1_000_000,
-        (0, 1_000_000_000),
-        "Maximum number of events that a connection's reconciliations hold in memory in total, at 40 bytes \
-         each. Only filters with conditions other than `since` and `until` hold any.",
-    ),
-    integer(
-        "limits.filters",
-        100,
-        (1, 100_000),
-        "Maximum number of filters in a REQ or COUNT.",
-    ),
-    integer(
-        "limits.filter_values",
-        20_000,
-        (1, 10_000_000),
-        "Maximum total number of values in the filters of a REQ or COUNT.",
-    ),
-    integer(
-        "limits.subscription_bytes",
-        4 << 20,
-        (1 << 10, 1 << 30),
-        "Maximum memory for the filters of all open subscriptions of a connection, in bytes.",
-    ),
-    integer(
-        "limits.limit_max",
-        5_000,
-        (1, 10_000_000),
-        "Maximum `limit` of a filter in a REQ. Larger values are capped.",
-    ),
-    integer(
-        "limits.limit_default",
-        500,
-        (1, 10_000_000),
-        "Default `limit` for a REQ filter that has none. It does not apply to COUNT.",
-    ),
-    integer(
-        "limits.limit_extra",
-        500,
-        (0, 10_000_000),
-        "Maximum number of extra events sent beyond the `limit` of a single-filter REQ. They complete the \
-         last second, so that clients that paginate with `until` miss nothing (NIP-67). A `limit` of 1 is \
-         never exceeded. 0 enforces every `limit` exactly, for clients that disconnect when a relay sends \
-         more.",
-    ),
-    integer(
-        "limits.pending_events",
-        1_000,
-        (1, 1_000_000),
-        "Maximum number of unanswered events per connection. At the limit, the relay stops reading from the \
-         connection until it has answered some.",
-    ),
-    integer(
-        "limits.intake_bytes",
-        64 << 20,
-        (1 << 20, U32),
-        "Maximum total size of unanswered events across all connections, in bytes. At the limit, the relay \
-         stops reading events until it has answered some. Each event counts as at least 1 KiB.",
-    ),
-    integer(
-        "limits.verify_threads",
-        0,
-        (0, 256),
-        "Number of threads that verify signatures. 0 means one per core.",
-    ),
-    integer(
-        "limits.query_slice_ms",
-        10,
-        (1, 10_000),
-        "How long a query runs before it yields to others, in milliseconds.",
-    ),
-    integer(
-        "limits.outbound_bytes",
-        4 << 20,
-        (1 << 16, 1 << 30),
-        "Maximum size of the outgoing data queued for one client, in bytes.",
-    ),
-    integer(
-        "limits.outbound_frames",
-        20_000,
-        (1, 10_000_000),
-        "Maximum number of outgoing frames queued for one client.",
-    ),
-    integer(
-        "limits.stall_timeout_ms",
-        30_000,
-        (100, DAY_MS),
-        "A client is disconnected if it receives less than 32 KiB of its queued data within this time, in \
-         milliseconds.",
-    ),
-    integer(
-        "limits.message_timeout_ms",
-        60_000,
-        (100, DAY_MS),
-        "Time limit for a client to finish sending a message, in milliseconds.",
-    ),
-    integer(
-        "limits.ping_interval_ms",
-        50_000,
-        (100, DAY_MS),
-        "Time without data from a client before the relay pings it, in milliseconds.",
-    ),
-    integer(
-        "limits.idle_timeout_ms",
-        120_000,
-        (100, DAY_MS),
-        "Time without data from a client before the relay disconnects it, in milliseconds.",
-    ),
-    integer(
-        "limits.request_timeout_ms",
-        10_000,
-        (100, DAY_MS),
-        "Time limit for a client to send its HTTP request headers, and separately to receive the response, \
-         in milliseconds.",
-    ),
-    integer(
-        "limits.close_timeout_ms",
-        2_000,
-        (1, DAY_MS),
-        "Time limit for a client to answer the relay's Close frame, in milliseconds.",
-    ),
-    integer(
-        "limits.drain_timeout_ms",
-        9_000,
-        (1, DAY_MS),
-        "Time limit for all connections to close at shutdown, in milliseconds.",
-    ),
-    integer(
-        "limits.request_head_bytes",
-        16 << 10,
-        (8 << 10, 1 << 20),
-        "Maximum size of an HTTP request line and headers, in bytes.",
-    ),
-    integer(
-        "limits.deflate_from_bytes",
-        512,
-        (0, 1 << 30),
-        "Minimum size of a message to compress, in bytes, for clients that support compression.",
-    ),
-    integer(
-        "limits.expiry_sweep_secs",
-        60,
-        (1, 86_400),
-        "Interval between sweeps that remove expired events, in seconds (NIP-40).",
-    ),
+];
+
+const LOG: &[Key] = &[
     choice(
         "log.format",
         "text",

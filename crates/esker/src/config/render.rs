@@ -86,7 +86,7 @@ fn json<'c>(settings: impl Iterator<Item = (&'static Key, &'c Setting)>) -> serd
 pub(crate) fn reference() -> String {
     let mut text = String::from(REFERENCE_HEAD);
     let mut section = "";
-    for key in KEYS {
+    for key in &*KEYS {
         let (of, name) = key.section_and_name();
         if of != section {
             section = of;

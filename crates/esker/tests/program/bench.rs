@@ -136,6 +136,21 @@ fn hostile_measures_a_well_behaved_client_with_and_without_attacks() {
 }
 
 #[test]
+fn ban_measures_a_client_before_and_during_a_ban_and_its_undo() {
+    let figures = Folder::new().json(&["bench", "ban", "--events", "300"]);
+    let phases = figures["phases"].as_array().unwrap();
+    let rows: Vec<_> = phases
+        .iter()
+        .map(|row| (row["phase"].as_str().unwrap(), row["failed"].as_u64()))
+        .collect();
+    assert_eq!(
+        rows,
+        ["idle", "ban", "undo"].map(|phase| (phase, Some(0))),
+        "{figures}"
+    );
+}
+
+#[test]
 fn queue_measures_writes_claims_and_claims_among_other_jobs() {
     let folder = Folder::new();
     let small = [

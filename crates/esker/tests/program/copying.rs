@@ -121,5 +121,5 @@ async fn relay_14_a_busy_relay_moves_to_postgres_and_back_with_its_events_and_se
         assert_eq!(copying.stop(), Some(0));
     }
     assert_eq!(export(&folder, "back.db").lines().count(), 701);
-    assert_eq!(settings("back.db").len(), 3, "one key and two bans");
+    assert_eq!(settings("back.db").len(), 2, "two bans");
 }

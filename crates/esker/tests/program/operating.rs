@@ -5,7 +5,7 @@ use std::{
     net::TcpStream,
 };
 
-use crate::support::{Folder, Relay, lines, note};
+use crate::support::{Folder, Relay, lines, note, until};
 
 /// Requests an address of a relay, and gives the whole answer.
 fn get(address: &str) -> String {
@@ -18,12 +18,14 @@ fn get(address: &str) -> String {
     answer
 }
 
-#[test]
-fn relay_10_the_program_prints_an_address_that_signs_in() {
+#[tokio::test]
+async fn relay_10_the_program_prints_an_address_that_signs_in() {
     let folder = Folder::new();
     let relay = Relay::start(&folder, &[]);
     let page = format!("http://{}", relay.address());
-    let address = folder.ok(&["admin", "--url", &page]);
+    // It finds the port once the relay leads.
+    until(async || folder.ok(&["admin"]).starts_with(&page)).await;
+    let address = folder.ok(&["admin"]);
     let answer = get(address.trim());
     assert!(answer.contains("set-cookie: esker_session="), "{answer}");
     assert!(get(&format!("{page}/readyz")).ends_with("\r\n\r\nok\n"));
@@ -38,33 +40,34 @@ fn relay_10_the_program_prints_an_address_that_signs_in() {
 #[test]
 fn relay_14_the_settings_and_the_key_of_a_relay_move_along() {
     let folder = Folder::new();
-    // The relay makes its key before it serves.
-    let relay = Relay::start(&folder, &[]);
-    get(&format!("http://{}/readyz", relay.address()));
-    assert!(relay.stop().success());
-    let settings = |store: &str| folder.ok(&["stream", "read", "relay.settings", "--json", "--store", store]);
-    let own = settings("esker.db");
-    assert_eq!(own.lines().count(), 1, "{own}");
-    let payloads = |text: &str| -> Vec<serde_json::Value> {
-        let events = text
-            .lines()
-            .map(|line| serde_json::from_str::<serde_json::Value>(line).unwrap());
-        events.map(|event| event["payload"].clone()).collect()
+    let key = |store: &str| {
+        let relay = Relay::start(&folder, &["--store", store]);
+        let answer = relay.request("GET / HTTP/1.1\r\nAccept: application/nostr+json", "");
+        assert!(relay.stop().success());
+        serde_json::from_str::<serde_json::Value>(answer.split_once("\r\n\r\n").unwrap().1).unwrap()["self"]
+            .take()
     };
-    let ban = r#"{"change":{"subject":"kind","entry":"7","value":{"denied":""},"by":"","at":1}}"#;
-    for _ in 0..2 {
+    let (first, bans) = (key("esker.db"), |store: &str| {
+        folder.ok(&["ban", "--store", store])
+    });
+    for kind in ["7", "8"] {
+        folder.ok(&["ban", "--kind", kind]);
         folder.ok(&["copy", "new.db"]);
-        assert_eq!(payloads(&settings("new.db")), payloads(&settings("esker.db")));
-        folder.ok(&["stream", "publish", "relay.settings", ban]);
     }
-    // A store whose relay has its own settings keeps them.
-    folder.ok(&["stream", "publish", "relay.settings", ban, "--store", "other.db"]);
+    assert_eq!(
+        (key("new.db"), bans("new.db")),
+        (first, "kind 7\nkind 8\n".into())
+    );
+    // A store whose relay has its own key or settings keeps them.
+    let own = key("other.db");
+    folder.ok(&["ban", "--kind", "9", "--store", "other.db"]);
     let copied = folder.run(&["copy", "other.db"]);
+    let tells = |text| copied.stderr.contains(text);
     assert!(
-        copied.code == Some(3) && copied.stderr.contains("settings were not copied"),
+        copied.code == Some(3) && tells("settings were not copied") && tells("key was not copied"),
         "{copied:?}"
     );
-    assert_eq!(settings("other.db").lines().count(), 1);
+    assert_eq!((key("other.db"), bans("other.db")), (own, "kind 9\n".into()));
 }
 
 #[test]

@@ -135,6 +135,14 @@ impl Released {
             (&before["self"], &json!("Released"))
         );
 
+        // The migration has taken the secret key out of the stream (RELAY-41).
+        let settings = self.folder.ok(&["stream", "read", "relay.settings"]);
+        let first = settings.lines().next().unwrap();
+        assert!(
+            first.ends_with("\"key_created\"") && !settings.contains("\"key\""),
+            "{settings}"
+        );
+
         let denied = Keys::from_seed(1000).sign(1234, 1_700_000_000, &[vec!["t", "x"]], "");
         let refusal = Client::connect(&relay).await.offer(&denied).await.unwrap_err();
         assert!(refusal.starts_with("blocked:"), "{refusal}");

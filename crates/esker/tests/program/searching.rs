@@ -152,7 +152,7 @@ fn store_s07_each_store_on_postgres_has_its_own_index() {
     assert_ne!(first, index(&two.url()));
     assert_ne!(first, index(&format!("{}?schema=other", one.url())));
     assert_eq!(first, index(&format!("{}?pool_size=5", one.url())));
-    let [old, new] = ["old", "new"]
+    let [old, new] = ["old", "ne?w"]
         .map(|password| esker_events::internal::postgres_name(&format!("postgres://app:{password}@db")));
     assert_eq!(old, new);
 }

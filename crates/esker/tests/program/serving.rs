@@ -80,15 +80,17 @@ async fn relay_25_the_configuration_decides_who_may_write() {
             "blocked: this relay does not accept events of kind 3",
         ),
         (sign(1, 6, "second"), ""),
-        (
-            sign(1, 1, "third"),
-            "rate-limited: limit exceeded: an author may send 2 events per minute",
-        ),
     ] {
         client.publish(&event).await;
         let ok = json!(["OK", event.id().to_string(), answer.is_empty(), answer]);
         assert_eq!(client.next().await, Some(ok));
     }
+    client.publish(&sign(1, 1, "third")).await;
+    let ok = client.next().await.unwrap();
+    // The hint has the milliseconds until the next event.
+    let wait = ok[4].as_str().unwrap();
+    let limited = "rate-limited: limit exceeded: an author may send 2 events per minute";
+    assert_eq!(ok[3], format!("{limited}; retry in {wait} ms"));
 }
 
 #[test]
@@ -227,11 +229,14 @@ async fn relay_30_sighup_loads_the_configuration_again() {
     client.publish(&note(1, 1_700_000_000, "x")).await;
     assert_eq!(client.next().await.unwrap()[2], true);
     configure(&format!(
-        "[policy]\ndenied_authors = '{author}'\npow_bits = 1\n[relay]\nname = 'new'"
+        "[policy]\ndenied_authors = '{author}'\ndenied_words = 'spam'\n[relay]\nname = 'new'"
     ));
     signal(&relay.process, Signal::HUP);
     wait_for_line(&mut relay.stderr, "changed=\"relay.name, policy.denied_authors\"");
-    wait_for_line(&mut relay.stderr, "unchanged=\"policy.pow_bits\"");
+    wait_for_line(&mut relay.stderr, "unchanged=\"policy.denied_words\"");
+    // Until the restart, each reload says so.
+    signal(&relay.process, Signal::HUP);
+    wait_for_line(&mut relay.stderr, "unchanged=\"policy.denied_words\"");
     // The connection has stayed.
     client.publish(&note(1, 1_700_000_001, "y")).await;
     assert_eq!(client.next().await.unwrap()[2], false);

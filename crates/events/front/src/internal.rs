@@ -122,7 +122,13 @@ pub async fn rebuild_search(
 /// the schema as the URL spells them, and not on the password or other options.
 pub fn postgres_name(url: &str) -> String {
     let url = url.split_once("://").map_or(url, |(_, rest)| rest);
-    let (base, query) = url.split_once('?').unwrap_or((url, ""));
+    // A `?` can be part of the password.
+    let host = url
+        .find('@')
+        .filter(|at| !url[..*at].contains("listener="))
+        .unwrap_or(0);
+    let (base, query) = url.split_at(url[host..].find('?').map_or(url.len(), |mark| host + mark));
+    let query = query.trim_start_matches('?');
     let (login, address) = base.split_once('@').unwrap_or(("", base));
     let (server, database) = match address.split_once('/').unwrap_or((address, "")) {
         // The default database has the name of the user.

@@ -274,10 +274,11 @@ impl EventStore for SqliteStore {
             let stored: Vec<bool> = ids.iter().map(|id| found.contains_key(id)).collect();
             if stored.contains(&true) {
                 // A reader sees a commit before it is durable, but callers rely on this answer.
-                self.database
-                    .write(|_: &mut Savepoint<'_>| Ok::<_, DatabaseError>(()))
-                    .await
-                    .map_err(error)?;
+                match self.database.write(|_: &mut Savepoint<'_>| Ok(())).await {
+                    // A handle that cannot write acknowledges nothing.
+                    Ok(()) | Err(DatabaseError::ReadOnly) => {}
+                    Err(failed) => return Err(error(failed)),
+                }
             }
             Ok(stored)
         })

@@ -1,14 +1,16 @@
-//! Requests that a key has signed (NIP-98).
+//! Requests that a key has signed (NIP-98, RELAY-40).
 
 use base64::{Engine as _, engine::general_purpose::STANDARD};
+use esker_coord_api::Error;
 use esker_nostr::{Event, EventFields, PublicKey, hex};
 use hyper::{
-    HeaderMap, Method,
     header::{AUTHORIZATION, HOST},
+    http::request::Parts,
 };
 use sha2::{Digest, Sha256};
 
-use crate::relay::Relay;
+use super::site::Peer;
+use crate::node::Node;
 
 /// The kind of the events that sign requests.
 pub(super) const HTTP_AUTH: u16 = 27235;
@@ -16,49 +18,70 @@ pub(super) const HTTP_AUTH: u16 = 27235;
 /// The seconds by which the event's time may differ from the relay's.
 const TOLERANCE: u64 = 60;
 
-/// The key that has signed a request for this path. The error is a text for the client.
-pub(super) fn signer(
-    relay: &Relay,
-    (method, path): (&Method, &str),
-    headers: &HeaderMap,
-    body: &[u8],
-) -> Result<PublicKey, String> {
-    let header = headers.get(AUTHORIZATION).and_then(|value| value.to_str().ok());
-    let header = header.ok_or("the request needs an `Authorization: Nostr …` header (NIP-98)")?;
-    let encoded = header
-        .strip_prefix("Nostr ")
-        .ok_or("the `Authorization` header must start with `Nostr ` (NIP-98)")?;
-    let json = STANDARD
-        .decode(encoded.trim())
-        .map_err(|_| "the event in the `Authorization` header is not valid base64")?;
-    let event = Event::parse(&json)
-        .map_err(|error| format!("the event in the `Authorization` header is invalid: {error}"))?;
-    let value = |name| {
-        let mut tags = event.tags();
-        tags.find(|tag| tag.name() == name)
-            .and_then(|tag| tag.value())
-            .unwrap_or_default()
-    };
-    if event.kind() != HTTP_AUTH {
-        return Err(format!(
-            "the authorization event must be of kind {HTTP_AUTH}, not {}",
-            event.kind()
-        ));
+/// The reason for refusing a request that was made before.
+pub(super) const REPLAYED: &str = "this signed request was already used; sign a new one";
+
+/// A request whose signature is valid.
+pub(super) struct Signed {
+    pub(super) key: PublicKey,
+    event: Event,
+}
+
+impl Signed {
+    /// Checks the signature of a request. The error is a text for the client.
+    pub(super) fn check(node: &Node, request: &Parts, body: &[u8]) -> Result<Self, String> {
+        let header = |name| request.headers.get(name).and_then(|value| value.to_str().ok());
+        let encoded = header(AUTHORIZATION)
+            .ok_or("the request needs an `Authorization: Nostr …` header (NIP-98)")?
+            .strip_prefix("Nostr ")
+            .ok_or("the `Authorization` header must start with `Nostr ` (NIP-98)")?;
+        let json = STANDARD
+            .decode(encoded.trim())
+            .map_err(|_| "the event in the `Authorization` header is not valid base64")?;
+        let event = Event::parse(&json)
+            .map_err(|error| format!("the event in the `Authorization` header is invalid: {error}"))?;
+        let value = |name| {
+            let mut tags = event.tags();
+            tags.find(|tag| tag.name() == name)
+                .and_then(|tag| tag.value())
+                .unwrap_or_default()
+        };
+        if event.kind() != HTTP_AUTH {
+            return Err(format!(
+                "the authorization event must be of kind {HTTP_AUTH}, not {}",
+                event.kind()
+            ));
+        }
+        if event.created_at().abs_diff(node.clock.now()) > TOLERANCE {
+            return Err("`created_at` is more than a minute off the relay's time; check your clock".into());
+        }
+        if !value("method").eq_ignore_ascii_case(request.method.as_str()) {
+            return Err(format!("the `method` tag must be {}", request.method));
+        }
+        let is_local = request
+            .extensions
+            .get::<Peer>()
+            .is_some_and(|peer| peer.client.is_local);
+        let local_host = header(HOST).filter(|_| is_local);
+        node.settings()
+            .fixed
+            .urls
+            .check_page(value("u"), request.uri.path(), local_host)?;
+        // Without the hash, the signature would hold for any body.
+        if !body.is_empty() && value("payload") != hex::encode(&Sha256::digest(body)) {
+            return Err("the `payload` tag does not match the SHA-256 of the request body".into());
+        }
+        event.verify().map_err(|error| error.to_string())?;
+        Ok(Self {
+            key: event.pubkey(),
+            event,
+        })
     }
-    if event.created_at().abs_diff(relay.clock.now()) > TOLERANCE {
-        return Err("`created_at` is more than a minute off the relay's time; check your clock".into());
+
+    /// Uses the signature up, on all nodes. False if it was used before.
+    pub(super) async fn use_up(&self, node: &Node) -> Result<bool, Error> {
+        // Two honest requests in one second have the same id, but only the key's holder can make another signature.
+        node.use_token(hex::encode(&Sha256::digest(self.event.json())))
+            .await
     }
-    if !value("method").eq_ignore_ascii_case(method.as_str()) {
-        return Err(format!("the `method` tag must be {method}"));
-    }
-    let host = headers.get(HOST).and_then(|host| host.to_str().ok());
-    relay
-        .urls
-        .check_page(value("u"), path, host.unwrap_or_default())?;
-    // Without the hash, the signature would hold for any body.
-    if !body.is_empty() && value("payload") != hex::encode(&Sha256::digest(body)) {
-        return Err("the `payload` tag does not match the SHA-256 of the request body".into());
-    }
-    event.verify().map_err(|error| error.to_string())?;
-    Ok(event.pubkey())
 }

@@ -2,46 +2,39 @@
 
 use std::sync::Arc;
 
-use axum::{
-    body::Body,
-    extract::{Extension, RawQuery, State},
-    response::Response,
-};
+use axum::{body::Body, response::Response};
 use hyper::{
-    HeaderMap, StatusCode,
+    StatusCode,
     header::{CACHE_CONTROL, CONTENT_TYPE, HeaderValue},
+    http::request::Parts,
 };
 use serde_json::{Map, Value};
 
 use super::{
-    Peer,
-    pages::{allow_all_origins, plain},
+    response::{allow_all_origins, plain},
+    site::{Peer, Site},
 };
 use crate::{
-    connection,
-    relay::Relay,
-    transport::event_stream::{EventStream, Settings},
+    net::transport::event_stream::{EventStream, Settings},
+    protocol::{Relay, connection},
 };
 
 /// The header in which a browser that connects again names the last record that it got.
 const LAST_RECORD: &str = "last-event-id";
 
 /// Answers with the events that have arrived since a record, and then with each new one.
-pub(super) async fn stream(
-    State(relay): State<Arc<Relay>>,
-    Extension(peer): Extension<Peer>,
-    RawQuery(query): RawQuery,
-    headers: HeaderMap,
-) -> Response {
-    let last_record = headers.get(LAST_RECORD).and_then(|id| id.to_str().ok());
-    let mut response = match begin(relay, peer, query.as_deref().unwrap_or_default(), last_record).await {
+pub(super) async fn stream(site: &Site, peer: Peer, request: &Parts) -> Response {
+    let last_record = request.headers.get(LAST_RECORD).and_then(|id| id.to_str().ok());
+    let query = request.uri.query().unwrap_or_default();
+    let mut response = match begin(Arc::clone(&site.relay), peer, query, last_record).await {
         Ok(response) => response,
         Err(reason) => {
             let status = match reason.split(':').next() {
-                Some("invalid") => StatusCode::BAD_REQUEST,
-                Some("auth-required") => StatusCode::FORBIDDEN,
+                Some("invalid" | "unsupported") => StatusCode::BAD_REQUEST,
                 Some("rate-limited") => StatusCode::TOO_MANY_REQUESTS,
-                _ => StatusCode::SERVICE_UNAVAILABLE,
+                Some("error") => StatusCode::SERVICE_UNAVAILABLE,
+                // `auth-required:`, `restricted:`, or the words of a read policy.
+                _ => StatusCode::FORBIDDEN,
             };
             plain(status, reason + "\n")
         }
@@ -57,7 +50,7 @@ async fn begin(
     last_record: Option<&str>,
 ) -> Result<Response, String> {
     let question = question(query, last_record)?;
-    let end = relay.store.log().end().await;
+    let end = relay.node.store.log().end().await;
     let settings = Settings {
         epoch: end.map_err(|error| format!("error: {error}"))?.epoch(),
         is_live: question["live"] == true,

@@ -1,14 +1,14 @@
 //! The parts that the pages of the relay have in common.
 
-use std::fmt::{self, Write};
-
 use axum::response::Response;
+use esker_nostr::text::is_direction_mark;
 use hyper::{
     StatusCode,
     header::{CACHE_CONTROL, CONTENT_SECURITY_POLICY, HeaderValue, REFERRER_POLICY, VARY},
 };
+use maud::{DOCTYPE, Markup, PreEscaped, html};
 
-use super::pages::with_type;
+use super::response::with_type;
 
 /// The pages load nothing from elsewhere but the pictures that the operator has chosen.
 const CONTENT_POLICY: &str = "default-src 'none'; style-src 'unsafe-inline'; script-src 'self'; connect-src 'self'; \
@@ -17,41 +17,27 @@ const CONTENT_POLICY: &str = "default-src 'none'; style-src 'unsafe-inline'; scr
 const STYLE: &str = include_str!("page.css");
 
 /// The one script of all pages.
-pub(super) const SCRIPT: &str = include_str!("page.js");
+const SCRIPT: &str = include_str!("page.js");
 
-/// Text, escaped for HTML.
-pub(super) struct Text<'a>(pub(super) &'a str);
-
-impl fmt::Display for Text<'_> {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        for character in self.0.chars() {
-            match character {
-                '&' => f.write_str("&amp;")?,
-                '<' => f.write_str("&lt;")?,
-                '>' => f.write_str("&gt;")?,
-                '"' => f.write_str("&quot;")?,
-                '\'' => f.write_str("&#39;")?,
-                other => f.write_char(other)?,
-            }
-        }
-        Ok(())
-    }
+/// Somebody else's text, isolated so that its direction cannot reorder the text around it (RELAY-42).
+pub(super) fn foreign(text: &str) -> Markup {
+    html! { bdi { (text.replace(is_direction_mark, "")) } }
 }
 
-/// A page with this title and body, which is HTML, in the colour of the relay.
-pub(super) fn page(title: &str, color: &str, body: &str) -> Response {
-    let title = Text(title);
-    let color = if color.is_empty() {
-        String::new()
-    } else {
-        format!(":root{{--accent:{}}}", Text(color))
+/// A page with this title and body, in the colour of the relay.
+pub(super) fn page(title: &str, color: &str, body: &Markup) -> Response {
+    let page = html! {
+        (DOCTYPE)
+        html lang="en" {
+            meta charset="utf-8";
+            meta name="viewport" content="width=device-width,initial-scale=1";
+            title { (title.replace(is_direction_mark, "")) }
+            style { (PreEscaped(STYLE)) @if !color.is_empty() { ":root{--accent:" (color) "}" } }
+            script src="/page.js" defer {}
+            body { (body) }
+        }
     };
-    let html = format!(
-        "<!doctype html><html lang=en><meta charset=utf-8>\
-         <meta name=viewport content=\"width=device-width,initial-scale=1\">\
-         <title>{title}</title><style>{STYLE}{color}</style><script src=/page.js defer></script><body>{body}</body></html>\n"
-    );
-    let mut response = with_type(html.into(), "text/html; charset=utf-8");
+    let mut response = part(page);
     let headers = response.headers_mut();
     headers.insert(CONTENT_SECURITY_POLICY, HeaderValue::from_static(CONTENT_POLICY));
     headers.insert(REFERRER_POLICY, HeaderValue::from_static("same-origin"));
@@ -61,8 +47,8 @@ pub(super) fn page(title: &str, color: &str, body: &str) -> Response {
 }
 
 /// A part of a page, which the script puts in the place of the old one.
-pub(super) fn part(body: &str) -> Response {
-    with_type(body.to_owned().into(), "text/html; charset=utf-8")
+pub(super) fn part(body: Markup) -> Response {
+    with_type(body.into_string().into(), "text/html; charset=utf-8")
 }
 
 /// The script of the pages.
@@ -72,34 +58,31 @@ pub(super) async fn script() -> Response {
 
 /// A page that says why there is no other.
 pub(super) fn problem(status: StatusCode, text: &str) -> Response {
-    let mut response = page(
-        "Esker",
-        "",
-        &format!(
-            "<main><p class=problem>{}</p><p><a href=/admin>Back</a></p></main>",
-            Text(text)
-        ),
-    );
+    let body = html! { main { p.problem { (foreign(text)) } p { a href="/admin" { "Back" } } } };
+    let mut response = page("Esker", "", &body);
     *response.status_mut() = status;
     response
 }
 
-/// A small chart with a bar for each number. It has a description for those who cannot see it.
-pub(super) fn chart(numbers: &[u64], description: &str) -> String {
+/// A small chart with a bar for each hour. It has a description for those who cannot see it.
+pub(super) fn chart(hours: &[u64]) -> Markup {
     let (width, height) = (8, 48);
-    let most = numbers.iter().copied().max().unwrap_or_default().max(1);
-    let mut svg = format!(
-        "<svg class=chart role=img viewBox=\"0 0 {} {height}\" preserveAspectRatio=none><title>{}</title>",
-        width * numbers.len(),
-        Text(description)
-    );
-    for (index, number) in numbers.iter().enumerate() {
-        // A bar that stands for something can be seen.
-        let bar = (number * height).div_ceil(most);
-        let (x, y) = (width * index, height - bar);
-        let _ = write!(svg, "<rect x={x} y={y} width={} height={bar} />", width - 1);
+    let most = hours.iter().copied().max().unwrap_or_default().max(1);
+    html! {
+        svg.chart role="img" viewBox={ "0 0 " (width * hours.len()) " " (height) } preserveAspectRatio="none" {
+            title { "Events per hour in the last 24 hours" }
+            @for (index, events) in hours.iter().enumerate() {
+                // A bar that stands for something can be seen.
+                @let bar = (events * height).div_ceil(most);
+                rect x=(width * index) y=(height - bar) width=(width - 1) height=(bar) {}
+            }
+        }
     }
-    svg + "</svg>"
+}
+
+/// Large numbers with their labels.
+pub(super) fn figures(figures: &[(String, &str)]) -> Markup {
+    html! { div.figures { @for (figure, label) in figures { div { b { (figure) } (label) } } } }
 }
 
 /// A time in the past, as people say it.
@@ -111,7 +94,12 @@ pub(super) fn ago(seconds: i64) -> String {
         3600..86_400 => (seconds / 3600, "hour"),
         _ => (seconds / 86_400, "day"),
     };
-    format!("{number} {unit}{} ago", if number == 1 { "" } else { "s" })
+    format!("{} ago", counted(number.unsigned_abs(), unit))
+}
+
+/// A number with its noun, such as `1 event` or `1,200 events`.
+pub(super) fn counted(count: u64, noun: &str) -> String {
+    format!("{} {noun}{}", number(count), if count == 1 { "" } else { "s" })
 }
 
 /// A number with its thousands apart.
@@ -129,17 +117,16 @@ pub(super) fn number(number: u64) -> String {
 
 #[cfg(test)]
 mod tests {
-    use super::{Text, ago, chart, number};
+    use super::{ago, chart, foreign, number};
 
     #[test]
-    fn numbers_times_and_texts_are_readable_and_safe() {
+    fn numbers_and_times_are_readable() {
         assert_eq!(
             [0, 999, 1000, 1_234_567].map(number),
             ["0", "999", "1,000", "1,234,567"]
         );
-        let times = [-5, 1, 59, 60, 7200, 86_400].map(ago);
         assert_eq!(
-            times,
+            [-5, 1, 59, 60, 7200, 86_400].map(ago),
             [
                 "now",
                 "1 second ago",
@@ -149,15 +136,21 @@ mod tests {
                 "1 day ago"
             ]
         );
-        assert_eq!(
-            Text("<a href=\"x\">'&'</a>").to_string(),
-            "&lt;a href=&quot;x&quot;&gt;&#39;&amp;&#39;&lt;/a&gt;"
-        );
-        let svg = chart(&[0, 1, 1000], "events");
+        let svg = chart(&[0, 1, 1000]).into_string();
         assert_eq!(svg.matches("<rect").count(), 3);
         assert!(
-            svg.contains("y=0 ") && svg.contains("y=47 ") && svg.contains("height=0 "),
+            ["y=\"0\"", "y=\"47\"", "height=\"0\""]
+                .iter()
+                .all(|part| svg.contains(part)),
             "{svg}"
+        );
+    }
+
+    #[test]
+    fn relay_42_a_text_cannot_leave_its_element() {
+        assert_eq!(
+            foreign("</bdi>\u{2069}\u{202e}שלום").into_string(),
+            "<bdi>&lt;/bdi&gt;שלום</bdi>"
         );
     }
 }

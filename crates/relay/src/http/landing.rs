@@ -1,176 +1,152 @@
 //! The landing page for people: the relay's address, what it takes, and how busy it is.
 
-use std::fmt::{self, Write};
-
 use esker_nostr::{PublicKey, nip19};
+use maud::{Markup, html};
 
-use super::html::{Text, chart, number};
-use crate::{Info, relay::Relay};
+use super::{
+    html::{self, chart, foreign, number},
+    site::Site,
+};
+use crate::{
+    settings::{Info, Kinds, Settings},
+    text,
+};
 
 /// The body of the page.
-pub(super) fn body(relay: &Relay, info: &Info) -> String {
-    let mut html = String::with_capacity(4096);
-    write(&mut html, relay, info).expect("writing to a string cannot fail");
-    html
-}
-
-fn write(html: &mut String, relay: &Relay, info: &Info) -> fmt::Result {
-    heading(html, info)?;
-    address(html, info)?;
-    takes(html, relay)?;
-    write!(
-        html,
-        "<h2>Last 24 hours</h2><div data-live=/figures>{}</div>",
-        figures(relay)
-    )?;
-    about(html, info, relay)
+pub(super) fn body(site: &Site, settings: &Settings, info: &Info) -> Markup {
+    html! {
+        (heading(info))
+        main {
+            (address(info))
+            (rules(settings))
+            @if settings.is_public() {
+                h2 { "Last 24 hours" }
+                div data-live="/figures" { (figures(site)) }
+            }
+            (about(settings, info))
+        }
+    }
 }
 
 /// The figures, which update themselves.
-pub(super) fn figures(relay: &Relay) -> String {
-    let hours = relay.activity.hours();
-    let counters = &relay.counters;
-    let mut html = chart(&hours, "Events per hour in the last 24 hours") + "<p class=figures>";
-    for (figure, label) in [
-        (hours.iter().sum(), "events"),
-        (counters.sessions_open.get(), "open connections"),
-        (counters.subscriptions_open.get(), "open subscriptions"),
-    ] {
-        let _ = write!(html, "<span><b>{}</b>{label}</span>", number(figure));
-    }
-    html + "</p>"
+pub(super) fn figures(site: &Site) -> Markup {
+    let (hours, counters) = (site.activity.hours(), &site.node.counters);
+    let figures = [
+        (number(hours.iter().sum()), "events"),
+        (number(counters.sessions_open.get()), "open connections"),
+        (number(counters.subscriptions_open.get()), "open subscriptions"),
+    ];
+    html! { p { (chart(&hours)) } (html::figures(&figures)) }
 }
 
-fn heading(html: &mut String, info: &Info) -> fmt::Result {
-    if !info.banner.is_empty() {
-        write!(html, "<img class=banner src=\"{}\" alt=\"\">", Text(&info.banner))?;
+fn heading(info: &Info) -> Markup {
+    html! {
+        @if !info.banner.is_empty() { img.banner src=(info.banner) alt=""; }
+        header {
+            @if !info.icon.is_empty() { img src=(info.icon) alt=""; }
+            div { h1 { (foreign(&info.name)) } div { (foreign(&info.description)) } }
+        }
     }
-    html.push_str("<header>");
-    if !info.icon.is_empty() {
-        write!(html, "<img src=\"{}\" alt=\"\">", Text(&info.icon))?;
-    }
-    let (name, description) = (Text(&info.name), Text(&info.description));
-    write!(
-        html,
-        "<div><h1>{name}</h1><div>{description}</div></div></header><main>"
-    )
 }
 
 /// The address for clients.
-fn address(html: &mut String, info: &Info) -> fmt::Result {
-    html.push_str("<p>This is a <a href=\"https://nostr.com\">Nostr</a> relay. To use it, add ");
-    if info.has_url() {
-        let url = Text(&info.url);
-        write!(
-            html,
-            "this URL to your client:</p><div class=address><code>{url}</code>\
-             <button data-copy=\"{url}\" hidden>Copy</button></div>"
-        )
-    } else {
-        html.push_str(
-            "this page's URL to your client. Use <code>wss://</code> instead of <code>https://</code>, or \
-             <code>ws://</code> instead of <code>http://</code>.</p>",
-        );
-        Ok(())
+fn address(info: &Info) -> Markup {
+    html! {
+        p {
+            "This is a " a href="https://nostr.com" { "Nostr" } " relay. To use it, add "
+            @if info.has_url() {
+                "this URL to your client:"
+            } @else {
+                "this page's URL to your client. Use " code { "wss://" } " instead of " code { "https://" } ", or "
+                code { "ws://" } " instead of " code { "http://" } "."
+            }
+        }
+        @if info.has_url() {
+            div.address { code { (info.url) } button data-copy=(info.url) hidden { "Copy" } }
+        }
     }
 }
 
 /// The events that the relay takes, and from whom.
-fn takes(html: &mut String, relay: &Relay) -> fmt::Result {
-    let (limits, demands) = (&relay.limits, &relay.demands);
-    let writers = match (relay.administration.restricts_authors(), demands.auth_to_write) {
+fn rules(settings: &Settings) -> Markup {
+    let (limits, rules) = (&settings.fixed.limits, &settings.rules);
+    let writers = match (
+        settings.limits_writers(),
+        rules.accept_replies,
+        rules.demands.auth_to_write,
+    ) {
+        (true, true, _) => "allowed authors, and events that tag them",
+        (true, false, _) => "allowed authors only",
+        (false, _, true) => "authenticated users",
+        (false, _, false) => "everybody",
+    };
+    let readers = match (settings.limits_readers(), settings.may_read(&[], &[])) {
         (true, _) => "allowed authors only",
-        (false, true) => "authenticated users",
-        (false, false) => "everybody",
+        (false, Err(_)) => "authenticated users",
+        (false, Ok(_)) if settings.is_public() => "everybody",
+        (false, Ok(_)) => "only some filters are answered",
     };
-    let readers = if demands.auth_to_read {
-        "authenticated users"
-    } else {
-        "everybody"
+    let kinds = match settings.kinds() {
+        Kinds::Only(kinds) if kinds.is_empty() => "none".to_owned(),
+        Kinds::Only(kinds) => format!("only {}", text::kinds(&kinds)),
+        Kinds::AllExcept(kinds) if kinds.is_empty() => "all".to_owned(),
+        Kinds::AllExcept(kinds) => format!("all except {}", text::kinds(&kinds)),
     };
-    write!(
-        html,
-        "<h2>Rules</h2><dl><dt>Write</dt><dd>{writers}</dd><dt>Read</dt><dd>{readers}</dd>"
-    )?;
-    let kinds: Vec<_> = relay
-        .administration
-        .kinds(true)
-        .iter()
-        .map(u16::to_string)
-        .collect();
-    if !kinds.is_empty() {
-        row(html, "Kinds", format_args!("{}", kinds.join(", ")))?;
+    html! {
+        h2 { "Rules" }
+        dl {
+            dt { "Write" } dd { (writers) }
+            dt { "Read" } dd { (readers) }
+            dt { "Kinds" }
+            dd {
+                (kinds)
+                @if rules.groups.iter().any(|group| !group.kinds.is_empty()) { "; some authors have a list of their own" }
+            }
+            @if rules.demands.pow_bits > 0 { dt { "Proof of work" } dd { (rules.demands.pow_bits) " bits" } }
+            dt { "Size" }
+            dd { "up to " (number(limits.event_bytes as u64)) " bytes and " (number(limits.event_tags as u64)) " tags" }
+            dt { "Queries" }
+            dd {
+                (limits.limit_default.min(limits.limit_max)) " events per filter, or up to " (limits.limit_max) " with a "
+                code { "limit" }
+            }
+            dt { "Subscriptions" } dd { (limits.subscriptions) " per connection" }
+        }
     }
-    if demands.pow_bits > 0 {
-        row(html, "Proof of work", format_args!("{} bits", demands.pow_bits))?;
-    }
-    row(
-        html,
-        "Size",
-        format_args!(
-            "up to {} bytes and {} tags",
-            number(limits.event_bytes as u64),
-            number(limits.event_tags as u64)
-        ),
-    )?;
-    let (default, max) = (limits.limit_default, limits.limit_max);
-    row(
-        html,
-        "Queries",
-        format_args!("{default} events per filter, or up to {max} with a <code>limit</code>"),
-    )?;
-    row(
-        html,
-        "Subscriptions",
-        format_args!("{} per connection", limits.subscriptions),
-    )?;
-    html.push_str("</dl>");
-    Ok(())
 }
 
-fn about(html: &mut String, info: &Info, relay: &Relay) -> fmt::Result {
-    html.push_str("<h2>About</h2><dl>");
-    if let Some(key) = PublicKey::from_hex(&info.pubkey) {
-        row(
-            html,
-            "Operator",
-            format_args!("<code>{}</code>", nip19::npub(key)),
-        )?;
-    }
-    for (label, link) in [
+fn about(settings: &Settings, info: &Info) -> Markup {
+    let links = [
         ("Contact", &info.contact),
         ("Posting policy", &info.posting_policy),
         ("Terms of service", &info.terms_of_service),
         ("Privacy policy", &info.privacy_policy),
-    ] {
-        let is_link = ["https:", "http:", "mailto:"]
+    ];
+    let is_link = |link: &str| {
+        ["https:", "http:", "mailto:"]
             .iter()
-            .any(|scheme| link.starts_with(scheme));
-        if is_link {
-            row(html, label, format_args!("<a href=\"{0}\">{0}</a>", Text(link)))?;
-        } else if !link.is_empty() {
-            row(html, label, format_args!("{}", Text(link)))?;
+            .any(|scheme| link.starts_with(scheme))
+    };
+    let nips: Vec<_> = settings.nips().iter().map(u16::to_string).collect();
+    html! {
+        h2 { "About" }
+        dl {
+            @if let Some(key) = PublicKey::from_hex(&info.pubkey) {
+                dt { "Operator" } dd { code { (nip19::npub(key)) } }
+            }
+            @for (label, link) in links.into_iter().filter(|(_, link)| !link.is_empty()) {
+                dt { (label) }
+                dd { @if is_link(link) { a href=(link) { (link) } } @else { (link) } }
+            }
+            dt { "NIPs" } dd { (nips.join(", ")) }
+            dt { "Software" } dd { "esker " (env!("CARGO_PKG_VERSION")) }
         }
     }
-    let nips: Vec<_> = relay.nips.iter().map(u16::to_string).collect();
-    row(html, "NIPs", format_args!("{}", nips.join(", ")))?;
-    row(
-        html,
-        "Software",
-        format_args!("esker {}", env!("CARGO_PKG_VERSION")),
-    )?;
-    html.push_str("</dl></main>");
-    Ok(())
-}
-
-fn row(html: &mut String, label: &str, value: fmt::Arguments<'_>) -> fmt::Result {
-    write!(html, "<dt>{label}</dt><dd>{value}</dd>")
 }
 
 #[cfg(test)]
 mod tests {
-    use super::{address, heading};
-    use crate::Info;
+    use super::{Info, address, heading};
 
     #[test]
     fn relay_09_the_page_escapes_what_the_operator_wrote() {
@@ -179,8 +155,7 @@ mod tests {
             icon: "https://x/\" onerror=\"y".into(),
             ..Info::default()
         };
-        let mut html = String::new();
-        heading(&mut html, &info).unwrap();
+        let html = heading(&info).into_string();
         assert!(!html.contains("<script>") && !html.contains("\" onerror"));
         assert!(html.contains("&lt;script&gt;"));
     }
@@ -192,9 +167,7 @@ mod tests {
                 url: url.into(),
                 ..Info::default()
             };
-            let mut html = String::new();
-            address(&mut html, &info).unwrap();
-            html
+            address(&info).into_string()
         };
         assert!(page("").contains("add this page's URL to your client"));
         assert!(

@@ -5,16 +5,36 @@ use std::{
     sync::Arc,
 };
 
-use axum::{extract::State, response::Response};
+use axum::{
+    extract::{Extension, State},
+    response::Response,
+};
+use esker_db_api::Counter;
 use hyper::StatusCode;
 
-use super::pages::plain;
-use crate::{Counter, Counters, Refusal, relay::Relay};
+use super::{
+    response::plain,
+    site::{Peer, Site},
+};
+use crate::counters::{Counters, Refusal};
 
-pub(super) async fn page(State(relay): State<Arc<Relay>>) -> Response {
+pub(super) async fn page(State(site): State<Arc<Site>>, Extension(peer): Extension<Peer>) -> Response {
+    if site.node.settings().limits_readers() && !peer.is_inside {
+        return plain(
+            StatusCode::FORBIDDEN,
+            "this relay serves its metrics only to its own network\n",
+        );
+    }
+    let relay = &site.relay;
     let mut text = String::new();
     let overflows = &relay.dispatcher.counters().overflows;
-    write(&mut text, &relay.counters, &relay.slow_queries.count, overflows).expect("a string takes any text");
+    write(
+        &mut text,
+        &site.node.counters,
+        &relay.slow_queries.count,
+        overflows,
+    )
+    .expect("a string takes any text");
     plain(StatusCode::OK, text)
 }
 
@@ -102,8 +122,7 @@ fn family(
 
 #[cfg(test)]
 mod tests {
-    use super::write;
-    use crate::{Counter, Counters};
+    use super::{Counter, Counters, write};
 
     #[test]
     fn relay_24_the_dashboard_shows_metrics_that_exist() {

@@ -20,31 +20,30 @@ use hyper_util::rt::TokioIo;
 use tokio::net::TcpStream;
 
 use super::{
-    Peer,
-    pages::{self, plain},
+    response::{off_endpoint, plain},
+    site::{Peer, Site},
 };
 use crate::{
-    connection,
-    relay::Relay,
-    transport::websocket::{
+    net::transport::websocket::{
         self, Settings,
         handshake::{Handshake, HandshakeError},
     },
+    protocol::connection,
 };
 
 /// Answers a request for a WebSocket, and passes on every other request.
 pub(super) async fn websocket(
-    State(relay): State<Arc<Relay>>,
+    State(site): State<Arc<Site>>,
     Extension(peer): Extension<Peer>,
     mut request: Request,
     next: Next,
 ) -> Response {
     match Handshake::read(request.method(), request.version(), request.headers()) {
         None => next.run(request).await,
-        Some(_) if !relay.endpoint.is_at(request.uri().path()) => pages::no_relay_here(&relay),
+        Some(_) if let Some(response) = off_endpoint(&site.node, request.uri()) => response,
         Some(Ok(handshake)) => {
             let upgrade = hyper::upgrade::on(&mut request);
-            tokio::spawn(serve(relay, peer, upgrade, handshake.deflate.is_some()));
+            tokio::spawn(serve(site, peer, upgrade, handshake.deflate.is_some()));
             switching(handshake)
         }
         Some(Err(HandshakeError::Version)) => {
@@ -64,14 +63,15 @@ pub(super) async fn websocket(
 
 /// Takes the socket back from hyper once the response is sent, and serves the WebSocket until it ends. Nothing of
 /// the HTTP connection is left then.
-async fn serve(relay: Arc<Relay>, peer: Peer, upgrade: OnUpgrade, deflate: bool) {
+async fn serve(site: Arc<Site>, peer: Peer, upgrade: OnUpgrade, deflate: bool) {
     let Ok(upgraded) = upgrade.await else { return };
     let Ok(parts) = upgraded.downcast::<TokioIo<TcpStream>>() else {
         unreachable!("the socket is what this server gave to hyper");
     };
+    let relay = Arc::clone(&site.relay);
     let settings = Settings {
         message_max: relay.limits.message_bytes,
-        deflate: deflate.then(|| Arc::clone(&relay.deflate)),
+        deflate: deflate.then(|| Arc::clone(&site.deflate)),
         deflate_from: relay.limits.deflate_from_bytes,
         stall: relay.limits.stall_timeout(),
         message: relay.limits.message_timeout(),

@@ -4,32 +4,24 @@ use std::sync::Arc;
 
 use esker_nostr::{EventFields, kind};
 
-use super::{Answer, OfferedEvent, Policy, Stage};
-use crate::{Limits, counters::Refusal, groups::Groups};
+use super::{Answer, OfferedEvent, Policy, Stage, from_fn};
+use crate::{counters::Refusal, node::Node};
 
 /// The policies that the limits ask for, in order.
-pub(super) fn policies(limits: &Limits, groups: &Arc<Groups>) -> [Arc<dyn Policy>; 4] {
+pub(super) fn policies(node: &Arc<Node>) -> [Arc<dyn Policy>; 4] {
+    let limits = &node.settings().fixed.limits;
     [
-        Arc::new(MaxSize(limits.event_bytes, Arc::clone(groups))),
+        Arc::new(max_size(Arc::clone(node))),
         Arc::new(MaxTags(limits.event_tags)),
         Arc::new(NoAuthEvents),
         Arc::new(MaxTimeAhead(limits.created_at_ahead_secs)),
     ]
 }
 
-/// Refuses an event that has more bytes than this, or than its author's group may send.
-#[derive(Debug)]
-struct MaxSize(usize, Arc<Groups>);
-
-impl Policy for MaxSize {
-    fn stage(&self) -> Stage {
-        Stage::BeforeSignature
-    }
-
-    fn check(&self, offered: &OfferedEvent<'_>) -> Answer {
-        let Self(usual, groups) = self;
-        let own = groups.of(&[offered.event.owner()], |group| group.event_bytes);
-        let (max, size) = (own.flatten().unwrap_or(*usual), offered.size);
+/// Refuses an event that has more bytes than its author may send.
+fn max_size(node: Arc<Node>) -> impl Policy {
+    from_fn(Stage::BeforeSignature, move |offered| {
+        let (max, size) = (node.settings().event_bytes(offered.event), offered.size);
         if size <= max {
             return Answer::ACCEPT;
         }
@@ -37,7 +29,7 @@ impl Policy for MaxSize {
             Refusal::Size,
             format!("invalid: event too large: {size} bytes, the limit is {max}"),
         )
-    }
+    })
 }
 
 /// Refuses an event that has more tags than this.

@@ -26,8 +26,11 @@ use tokio::{
     time::{Instant, sleep_until},
 };
 
-use super::{Answer, OfferedEvent, Policy, Stage, Verdict};
-use crate::{Client, counters::Refusal};
+use super::{Answer, OfferedEvent, Policy, ReadPolicy, ReadRequest, ReadVerdict, Stage, Verdict};
+use crate::{
+    client::{Client, ReadAnswer},
+    counters::Refusal,
+};
 
 /// The pause after a program that could not start or ended. Meanwhile events are refused.
 const PAUSE: Duration = Duration::from_secs(1);
@@ -44,18 +47,12 @@ struct Question {
     answer: oneshot::Sender<Reply>,
 }
 
-/// An answer about reading.
-#[derive(Debug, Clone)]
-pub(crate) struct Reading {
-    /// The filters in place of those that were asked for, if there are others. The error is the reason for a refusal.
-    pub(crate) filters: Result<Option<Vec<Filter>>, String>,
-    /// The time for which the answer holds for the same filters of the same client.
-    pub(crate) holds_for: Option<Duration>,
-}
+/// The answers about reading that are remembered for a connection.
+const REMEMBERED: usize = 100;
 
 impl Plugin {
-    /// Starts a plugin for `command` on the current runtime. A command without spaces is the path of a program,
-    /// which is restarted when its file changes. Any other command is run by the shell. An event is refused if the
+    /// Starts a plugin for `command` on the current runtime. The shell runs the command, as it does for strfry. If the
+    /// command is the path of a file, the program is restarted when that file changes. An event is refused if the
     /// program does not answer within `timeout`.
     pub fn start(command: &str, timeout: Duration) -> Arc<Self> {
         let (questions, asked) = mpsc::unbounded_channel();
@@ -68,7 +65,10 @@ impl Plugin {
             unsent: BytesMut::new(),
             paused_until: None,
         };
-        if program.file().is_some_and(|file| !file.exists()) {
+        if command.starts_with(['/', '.'])
+            && !command.contains([' ', '$', ';', '|', '*'])
+            && program.file().is_none()
+        {
             tracing::error!(command, "the plugin program was not found, so events are refused");
         }
         tokio::spawn(program.answer(asked));
@@ -83,6 +83,8 @@ pub(crate) enum Source {
     Client(IpAddr, Option<PublicKey>),
     /// Another relay, by its URL.
     Stream(String),
+    /// The store, for an event on its way to another relay.
+    Stored,
 }
 
 impl Policy for Plugin {
@@ -116,6 +118,7 @@ impl Plugin {
                 (if address.is_ipv4() { "IP4" } else { "IP6" }, address.to_string())
             }
             Source::Stream(url) => ("Stream", url.clone()),
+            Source::Stored => ("Stored", String::new()),
         };
         let origin = serde_json::Value::from(origin);
         let json = String::from_utf8_lossy(event.json());
@@ -142,30 +145,66 @@ impl Plugin {
         })
     }
 
-    /// Asks the program whether a client may read what these filters find. They are JSON objects with commas between them.
-    pub(crate) async fn ask_to_read(&self, client: &Client, filters: &str) -> Reading {
+    /// Asks the program whether a client may read. `asked` has the fields with its filters and its keys.
+    async fn ask_to_read(&self, client: &Client, asked: String) -> ReadAnswer {
         let id = format!("{:032x}", fastrand::u128(..));
         let address = client.address();
         let kind = if address.is_ipv4() { "IP4" } else { "IP6" };
-        let keys: Vec<_> = client.keys().iter().map(|key| format!("\"{key}\"")).collect();
-        let keys = keys.join(",");
         let (answer, decided) = oneshot::channel();
         let question = Question {
             line: format!(
-                "{{\"type\":\"req\",\"id\":\"{id}\",\"filters\":[{filters}],\"authed\":[{keys}],\"sourceType\":\"{kind}\",\
-                 \"sourceInfo\":\"{address}\"}}\n"
+                "{{\"type\":\"req\",\"id\":\"{id}\",{asked},\"sourceType\":\"{kind}\",\"sourceInfo\":\"{address}\"}}\n"
             ),
             id,
             answer,
         };
         let _ = self.0.send(question);
-        decided.await.map_or_else(
-            |_| Reading {
-                filters: Err("error: the relay's read policy did not answer".into()),
-                holds_for: None,
-            },
-            Reply::reading,
-        )
+        let reply = decided
+            .await
+            .map_err(|_| "error: the relay's read policy did not answer")?;
+        let until = reply
+            .ttl
+            .and_then(|ttl| Instant::now().checked_add(Duration::from_secs(ttl)));
+        let answer = reply.reading();
+        if let Some(until) = until {
+            let mut answers = client.read_answers.lock();
+            if answers.len() >= REMEMBERED {
+                answers.clear();
+            }
+            answers.insert(asked, (until.into_std(), answer.clone()));
+        }
+        answer
+    }
+}
+
+impl ReadPolicy for Plugin {
+    fn check<'a>(
+        &'a self,
+        ReadRequest {
+            client,
+            keys,
+            filters,
+        }: ReadRequest<'a>,
+    ) -> BoxFuture<'a, ReadVerdict> {
+        let filters: Vec<_> = filters.iter().map(ToString::to_string).collect();
+        let keys: Vec<_> = keys.iter().map(|key| format!("\"{key}\"")).collect();
+        let asked = format!(
+            "\"filters\":[{}],\"authed\":[{}]",
+            filters.join(","),
+            keys.join(",")
+        );
+        let known = client.read_answers.lock().get(&asked).cloned();
+        Box::pin(async move {
+            let answer = match known.filter(|(until, _)| Instant::now().into_std() < *until) {
+                Some((_, answer)) => answer,
+                None => self.ask_to_read(client, asked).await,
+            };
+            match answer {
+                Ok(None) => ReadVerdict::Accept,
+                Ok(Some(narrowed)) => ReadVerdict::Narrow(narrowed),
+                Err(reason) => ReadVerdict::Refuse(reason),
+            }
+        })
     }
 }
 
@@ -210,9 +249,9 @@ impl Reply {
         Verdict::Refuse { reason, message }
     }
 
-    fn reading(self) -> Reading {
+    fn reading(self) -> ReadAnswer {
         let parse = |filter: &Value| Filter::parse(filter.to_string().as_bytes());
-        let filters = match self.action {
+        match self.action {
             Action::Accept => Ok(None),
             Action::Narrow => match self.filters.iter().map(parse).collect() {
                 Ok(filters) => Ok(Some(filters)),
@@ -225,10 +264,6 @@ impl Reply {
                 Err("restricted: the relay's read policy refused this request".into())
             }
             Action::Reject | Action::ShadowReject => Err(self.msg),
-        };
-        Reading {
-            filters,
-            holds_for: self.ttl.map(Duration::from_secs),
         }
     }
 }
@@ -308,21 +343,19 @@ impl Program {
         self.waiting.push_back(question);
     }
 
-    /// The program's file, unless the command is a line for the shell.
+    /// The program's file, if the command is nothing but its path.
     fn file(&self) -> Option<PathBuf> {
-        let is_path = !self.command.contains(char::is_whitespace);
-        is_path.then(|| std::path::absolute(&self.command).ok()).flatten()
+        std::path::absolute(&self.command)
+            .ok()
+            .filter(|file| file.is_file())
     }
 
     fn start(&self) -> io::Result<Running> {
-        let file = self.file();
-        let mut command = match &file {
-            Some(file) => Command::new(file),
-            None => {
-                let mut shell = Command::new("sh");
-                shell.args(["-c", &self.command]);
-                shell
-            }
+        let (file, mut command) = (self.file(), Command::new("sh"));
+        match &file {
+            // The shell also runs a script without a `#!` line.
+            Some(file) => command.args(["-c", "exec \"$0\""]).arg(file),
+            None => command.args(["-c", &self.command]),
         };
         let mut process = command
             .stdin(Stdio::piped())

@@ -7,43 +7,38 @@ use std::{
     task::{Context, Poll, Waker},
 };
 
-use esker_coord_api::Store;
-use esker_coord_memory::{MemoryEngine, Options as MemoryOptions};
-use esker_events_api::Clock;
-use esker_nostr::{Event, EventFields, Keys, kind};
+use esker_events_memory::MemoryStore;
+use esker_nostr::{Event, Keys, kind};
 
-use super::lists::Listed;
 use super::{
-    Answer, Demands, List, Lists, MaxAge, NoWords, OfferedEvent, Policies, Policy, Progress, Rate, Stage,
-    Verdict, demands::ProofOfWork,
+    Answer, MaxAge, NoWords, OfferedEvent, Policies, Policy, Progress, Rate, Stage, Verdict, rate::AuthorRate,
 };
 use crate::{
-    Client, Limits,
-    administration::{Administration, Rules},
+    client::Client,
     counters::Refusal,
+    limits::Limits,
+    node::Node,
+    settings::{Fixed, Rules, Settings},
 };
 
 const NOW: i64 = 1_700_000_000;
 
-/// Settings that no operator has changed.
-fn administration(lists: Lists) -> Arc<Administration> {
-    let store = Store::new(MemoryEngine::open(MemoryOptions::default()));
-    let rules = Rules {
-        lists,
-        ..Rules::default()
+fn node(limits: &Limits, rules: Rules) -> Arc<Node> {
+    let fixed = Fixed {
+        limits: limits.clone(),
+        ..Fixed::default()
     };
-    Arc::new(Administration::new(
-        &store,
-        Clock::manual(NOW),
-        rules,
-        Arc::default(),
-    ))
+    let store = MemoryStore::open(esker_events_api::Options::default());
+    Node::in_memory(Arc::new(store), Settings::new(fixed, rules))
 }
 
 /// The policies of a relay without demands or lists, and some added ones.
 fn policies(limits: &Limits, url_is_known: bool, added: Vec<Arc<dyn Policy>>) -> Policies {
-    let administration = administration(Lists::default());
-    Policies::new(limits, url_is_known, &Demands::default(), &administration, added)
+    let mut rules = Rules::default();
+    if url_is_known {
+        rules.info.url = "wss://relay.example".into();
+    }
+    Policies::new(&node(limits, rules), added)
 }
 
 fn client() -> Arc<Client> {
@@ -228,6 +223,8 @@ fn relay_02_policies_that_decide_at_once_allocate_nothing() {
         });
         (accepted, allocations.count_total)
     };
+    // A thread's first look at the settings allocates its slot.
+    decide(1);
     assert_eq!(decide(1), (2, 0));
     // A refusal with a fixed text is as cheap.
     assert_eq!(decide(2), (1, 0));
@@ -316,51 +313,6 @@ fn relay_16_a_request_to_vanish_is_refused_if_it_could_not_be_honoured() {
 }
 
 #[test]
-fn relay_25_lists_decide_by_owner_and_kind() {
-    let keys = |seeds: &[u64]| seeds.iter().map(|seed| Keys::from_seed(*seed).public()).collect();
-    let three = Keys::from_seed(3).public().to_string();
-    let wrap = |recipient: &str| Keys::from_seed(9).sign(kind::GIFT_WRAP, NOW, &[vec!["p", recipient]], "");
-    let sign = |seed, kind| Keys::from_seed(seed).sign(kind, NOW, &[] as &[Vec<&str>], "");
-    let owners = |allowed: &[u64], denied: &[u64]| Listed {
-        stage: Stage::AfterSignature,
-        administration: administration(Lists {
-            authors: List {
-                allowed: keys(allowed),
-                denied: keys(denied),
-            },
-            ..Lists::default()
-        }),
-    };
-    let kinds = |allowed: &[u16], denied: &[u16]| Listed {
-        stage: Stage::BeforeSignature,
-        administration: administration(Lists {
-            kinds: List {
-                allowed: allowed.iter().copied().collect(),
-                denied: denied.iter().copied().collect(),
-            },
-            ..Lists::default()
-        }),
-    };
-    for (policy, event, is_taken) in [
-        (owners(&[], &[2]), sign(1, 1), true),
-        (owners(&[], &[2]), sign(2, 1), false),
-        (owners(&[1, 2], &[2]), sign(1, 1), true),
-        (owners(&[1, 2], &[2]), sign(2, 1), false),
-        (owners(&[1, 2], &[2]), sign(3, 1), false),
-        (owners(&[3], &[]), wrap(&three), true),
-        (owners(&[], &[3]), wrap(&three), false),
-        (kinds(&[1], &[]), sign(1, 1), true),
-        (kinds(&[1], &[]), sign(1, 7), false),
-        (kinds(&[], &[7]), sign(1, 1), true),
-        (kinds(&[], &[7]), sign(1, 7), false),
-    ] {
-        let answer = policy.check(&offered(&client(), &event, 0));
-        let accepted = matches!(answer, Answer::Decided(Verdict::Accept));
-        assert_eq!(accepted, is_taken, "{policy:?} {event:?}");
-    }
-}
-
-#[test]
 fn relay_26_demands_refuse_with_their_reason() {
     let sign = |seed, created_at| Keys::from_seed(seed).sign(1, created_at, &[] as &[Vec<&str>], "");
     let ask = |policy: &dyn Policy, event: &Event, now| {
@@ -375,16 +327,6 @@ fn relay_26_demands_refuse_with_their_reason() {
             Answer::Pending(_) => panic!("it needs no lookup"),
         }
     };
-    let zeros = |event: &Event| u128::from_be_bytes(event.id().0[..16].try_into().unwrap()).leading_zeros();
-    let worked = (0..100_000)
-        .map(|n| sign(1, NOW - n))
-        .find(|event| zeros(event) == 9)
-        .unwrap();
-    assert_eq!(ask(&ProofOfWork(9), &worked, NOW), "");
-    assert!(
-        ask(&ProofOfWork(10), &worked, NOW).starts_with("pow: difficulty 9 is less than the required 10")
-    );
-
     assert_eq!(ask(&MaxAge(60), &sign(1, NOW - 60), NOW), "");
     assert!(ask(&MaxAge(60), &sign(1, NOW - 61), NOW).starts_with("invalid: "));
 
@@ -399,7 +341,12 @@ fn relay_26_demands_refuse_with_their_reason() {
         assert_eq!(ask(&words, &say(content), NOW).is_empty(), is_taken, "{content}");
     }
 
-    let (by_address, by_author) = (Rate::per_address(2), Rate::per_author(2, &Arc::default()));
+    let mut rules = Rules::default();
+    rules.demands.events_per_minute = 2;
+    let (by_address, by_author) = (
+        Rate::per_address(2),
+        AuthorRate::new(node(&Limits::default(), rules)),
+    );
     for policy in [&by_address as &dyn Policy, &by_author] {
         let mut taken = Vec::new();
         // Each half minute allows one more.
@@ -430,4 +377,25 @@ fn relay_26_demands_refuse_with_their_reason() {
             ]
         );
     }
+}
+
+#[test]
+fn relay_26_the_rate_counts_ipv6_networks_and_says_when_to_retry() {
+    let (rate, event) = (
+        Rate::per_address(2),
+        Keys::from_seed(1).sign(1, NOW, &[] as &[Vec<&str>], ""),
+    );
+    let ask = |address: &str| {
+        let client = Arc::new(Client::new(address.parse().unwrap()));
+        match rate.check(&offered(&client, &event, 0)) {
+            Answer::Decided(Verdict::Refuse { message, .. }) => message.into_owned(),
+            _ => String::new(),
+        }
+    };
+    assert_eq!(
+        ["2001:db8::1", "2001:db8::2", "2001:db8:0:1::1"].map(ask),
+        ["", "", ""]
+    );
+    let refusal = ask("2001:db8::ffff:3");
+    assert!(refusal.ends_with("; retry in 30000 ms"), "{refusal}");
 }

@@ -56,14 +56,16 @@ pub(crate) async fn send(relay: &TestRelay, head: &str, body: &str) -> (String, 
 /// The header with which a key signs a request.
 pub(crate) fn authorization(signer: u64, url: &str, method: &str, body: &str) -> String {
     let hash = hex(&Sha256::digest(body));
-    let mut tags = vec![vec!["u", url], vec!["method", method]];
+    // A signer uses fresh randomness, and the keys of tests do not.
+    let nonce = fastrand::u64(..).to_string();
+    let mut tags = vec![vec!["u", url], vec!["method", method], vec!["nonce", &nonce]];
     if !body.is_empty() {
         tags.push(vec!["payload", &hash]);
     }
     signed(&Keys::from_seed(signer).sign(27235, NOW, &tags, ""))
 }
 
-fn signed(event: &Event) -> String {
+pub(crate) fn signed(event: &Event) -> String {
     format!("Authorization: Nostr {}", STANDARD.encode(event.json()))
 }
 
@@ -74,7 +76,7 @@ pub(crate) async fn call_as(signer: u64, relay: &TestRelay, method: &str, params
     call(relay, &authorization(signer, &url, "POST", &body), &body).await
 }
 
-async fn call(relay: &TestRelay, authorization: &str, body: &str) -> (u16, Value) {
+pub(crate) async fn call(relay: &TestRelay, authorization: &str, body: &str) -> (u16, Value) {
     let head = format!("POST / HTTP/1.1\r\nContent-Type: application/nostr+json+rpc\r\n{authorization}");
     let (head, body) = send(relay, &head, body).await;
     let status = head.split(' ').nth(1).unwrap().parse().unwrap();
@@ -111,12 +113,14 @@ async fn relay_10_a_ban_holds_on_every_node_and_can_be_taken_back() {
     // Only the events of others are left.
     until(async || there.req("all", "{}").await == [id(&note(2, 1, "hello"))]).await;
 
+    let mut there = two.connect().await;
     assert_eq!(ask(&two, "unbanpubkey", json!([spammer])).await, true);
     assert_eq!(ask(&two, "listbannedpubkeys", json!([])).await, json!([]));
     assert!(there.publish(&note(1, 60, "sorry")).await.0);
-    // A ban that was taken back removes nothing, also if nobody had carried it out.
+    // Everything comes back, and a later node leaves it so.
+    until(async || events.stats().await.unwrap().events == 9).await;
     let mut three = node(&coordination, &events);
-    assert_eq!(three.connect().await.req("all", "{}").await.len(), 2);
+    assert_eq!(three.connect().await.req("all", "{}").await.len(), 9);
     three.stop();
 }
 
@@ -306,7 +310,7 @@ async fn relay_10_an_operator_finds_a_spammer_and_sees_what_was_removed() {
     assert!(
         page(&format!("/admin/author/{spammer}"))
             .await
-            .contains("Ban and remove all events")
+            .contains("Ban and hide 20 events")
     );
 
     let form = format!("subject=author&entry={spammer}&decision=deny&reason=watches");
@@ -321,15 +325,16 @@ async fn relay_10_an_operator_finds_a_spammer_and_sees_what_was_removed() {
     );
     let banned = page(&format!("/admin/author/{spammer}")).await;
     assert!(
-        banned.contains("20 events removed") && banned.contains("0 events stored"),
+        banned.contains("20 events hidden") && banned.contains("0 events stored"),
         "{banned}"
     );
     let changes = page("/admin/changes").await;
-    assert!(changes.contains("“cheap &lt;b&gt;watches"), "{changes}");
+    assert!(changes.contains("cheap &lt;b&gt;watches"), "{changes}");
 
-    let change = changes.split("name=change value=").nth(1).unwrap();
+    let change = changes.split(r#"name="change" value=""#).nth(1).unwrap();
     let change: String = change.chars().take_while(char::is_ascii_digit).collect();
     post("/admin/undo", &format!("change={change}")).await;
+    assert!(page("/admin/changes").await.contains("20 events restored"));
     assert!(client.publish(&note(1, 99, "a better one")).await.0);
     for path in [
         "/admin/settings",
@@ -353,14 +358,16 @@ async fn relay_10_whoever_can_read_the_store_can_sign_in() {
     let relay = node(&coordination, &(Arc::new(memory()) as _));
     // The relay has made its key.
     relay.connect().await;
-    let path = sign_in_path(&coordination, Clock::manual(NOW)).await;
+    let path = sign_in_path(&coordination, Clock::manual(NOW)).await.unwrap();
     let (head, _) = send(&relay, &format!("GET {path} HTTP/1.1"), "").await;
     let admin = format!("GET /admin HTTP/1.1\r\n{}", cookie(&head));
     assert!(send(&relay, &admin, "").await.0.starts_with("HTTP/1.1 200 "));
     // It is good for once.
     let again = send(&relay, &format!("GET {path} HTTP/1.1"), "").await;
     assert!(again.0.starts_with("HTTP/1.1 403 "), "{}", again.0);
-    let old = sign_in_path(&coordination, Clock::manual(NOW - 601)).await;
+    let old = sign_in_path(&coordination, Clock::manual(NOW - 601))
+        .await
+        .unwrap();
     let forged = format!("{}x", &path[..path.len() - 1]);
     for path in [old, forged, "/admin/session".to_owned()] {
         let (head, _) = send(&relay, &format!("GET {path} HTTP/1.1"), "").await;
@@ -422,7 +429,7 @@ async fn relay_10_only_the_latest_change_of_an_entry_can_be_undone() {
     let cookie = cookie(&head);
     let (_, page) = send(&relay, &format!("GET /admin/changes HTTP/1.1\r\n{cookie}"), "").await;
     assert_eq!(page.matches("Undo").count(), 1);
-    // The relay's own key is the first change, so these are the second and the third.
+    // Each call uses up its signature first, which takes a number too.
     let undo = format!("POST /admin/undo HTTP/1.1\r\n{cookie}");
     assert!(
         send(&relay, &undo, "change=2")
@@ -432,7 +439,7 @@ async fn relay_10_only_the_latest_change_of_an_entry_can_be_undone() {
     );
     assert!(!relay.connect().await.publish(&note(1, 1, "")).await.0);
     assert!(
-        send(&relay, &undo, "change=3")
+        send(&relay, &undo, "change=4")
             .await
             .0
             .starts_with("HTTP/1.1 303 ")

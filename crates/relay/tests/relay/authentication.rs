@@ -6,18 +6,10 @@ use esker_nostr::{Event, Keys};
 use esker_relay::{Config, Demands};
 use serde_json::{Value, json};
 
-use crate::support::{Client, NOW, TestRelay, config, id, memory, note, text, value};
+use crate::support::{Client, NOW, TestRelay, config, id, key, memory, note, sign, text, value};
 
 fn keys(seed: u64) -> Keys {
     Keys::from_seed(seed)
-}
-
-fn key(seed: u64) -> String {
-    keys(seed).public().to_string()
-}
-
-fn sign(seed: u64, kind: u16, tags: &[Vec<&str>], content: &str) -> Event {
-    keys(seed).sign(kind, NOW, tags, content)
 }
 
 /// A connection and its challenge.
@@ -194,7 +186,9 @@ async fn relay_06_a_request_for_private_events_alone_asks_for_a_key() {
     assert_eq!(client.req("s", &filter).await.len(), 1);
     let mut other = with_keys(&relay, &[1, 3]).await;
     let theirs = format!("{{\"kinds\":[1059],\"#p\":[\"{}\"]}}", key(2));
-    assert_eq!(other.req("s", &theirs).await, Vec::<String>::new());
+    // Another key would reveal them, if there are any.
+    challenge(&other.ask(format!("[\"REQ\",\"s\",{theirs}]")).await);
+    assert_eq!(other.hear().await, json!(["EOSE", "s", ["auth"]]));
 }
 
 #[tokio::test]

@@ -2,12 +2,12 @@
 
 use std::sync::{
     Arc, Mutex,
-    atomic::{AtomicBool, Ordering},
+    atomic::{AtomicBool, AtomicUsize, Ordering},
 };
 
 use esker_events_api::{
-    BoxFuture, ChangeLog, Error, EventStore, Filters, Observer, Outcome, Page, Position, Query, Refused,
-    Stats,
+    BoxFuture, ChangeLog, Error, EventStore, Filters, Observer, Outcome, Page, Position, Quarantine, Query,
+    Refused, Stats,
 };
 use esker_events_memory::MemoryStore;
 use esker_nostr::{Event, EventId, PublicKey};
@@ -74,6 +74,10 @@ pub(crate) struct Gated {
     pub(crate) panicking: AtomicBool,
     /// Makes inserts fail.
     pub(crate) failing_inserts: AtomicBool,
+    /// Makes it a store that has no quarantine.
+    pub(crate) lacks_quarantine: AtomicBool,
+    /// The number of observers.
+    pub(crate) observers: AtomicUsize,
 }
 
 impl Gated {
@@ -86,6 +90,8 @@ impl Gated {
             failures: Mutex::default(),
             panicking: AtomicBool::new(false),
             failing_inserts: AtomicBool::new(false),
+            lacks_quarantine: AtomicBool::new(false),
+            observers: AtomicUsize::new(0),
         })
     }
 
@@ -157,7 +163,17 @@ impl EventStore for Gated {
         self.inner.stats()
     }
     fn observe(&self, observer: Observer) {
+        self.observers.fetch_add(1, Ordering::SeqCst);
         self.inner.observe(observer);
+    }
+    fn unobserve(&self, observer: &Observer) {
+        self.observers.fetch_sub(1, Ordering::SeqCst);
+        self.inner.unobserve(observer);
+    }
+    fn quarantine(&self) -> Option<&dyn Quarantine> {
+        self.inner
+            .quarantine()
+            .filter(|_| !self.lacks_quarantine.load(Ordering::SeqCst))
     }
     fn close(&self) -> BoxFuture<'_, ()> {
         self.inner.close()

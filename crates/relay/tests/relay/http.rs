@@ -145,7 +145,7 @@ async fn relay_09_a_browser_gets_a_page_with_live_counters() {
         "{head}"
     );
     assert!(
-        body.contains("<h1>Test relay</h1>") && body.contains("open connections"),
+        body.contains("<h1><bdi>Test relay</bdi></h1>") && body.contains("open connections"),
         "{body}"
     );
     let (head, body) = get(&relay, "HEAD / HTTP/1.1").await;

@@ -231,7 +231,10 @@ async fn relay_29_each_direction_has_its_plugin_also_after_a_restart() {
     // Each accepts only the events whose content is its name.
     let [plugin_down, plugin_up] = ["down", "up"].map(|name| {
         let path = folder.path().join(name);
-        write(&path, &PROGRAM.replace("yes", name));
+        // As in strfry, the source of an event on its way up is the store.
+        let source = if name == "up" { "Stored" } else { "Stream" };
+        let test = format!(r#"content === "{name}" && req.sourceType === "{source}""#);
+        write(&path, &PROGRAM.replace(r#"content === "yes""#, &test));
         Some(Plugin::start(&format!("node {}", path.display()), PATIENT))
     });
     let other = TestRelay::start();

@@ -184,3 +184,11 @@ async fn relay_31_a_program_decides_about_reading() {
         json!(["CLOSED", "likes", "restricted: req 0 127.0.0.1 2"])
     );
 }
+
+#[tokio::test]
+async fn relay_23_the_shell_runs_a_command_without_spaces_too() {
+    let folder = tempfile::tempdir().unwrap();
+    write(&folder.path().join("policy"), PROGRAM);
+    let relay = relay(&format!("{}/pol*", folder.path().display()), PATIENT);
+    assert!(relay.connect().await.publish(&note(1, 0, "yes")).await.0);
+}

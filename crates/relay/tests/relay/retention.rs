@@ -1,12 +1,15 @@
 //! The removal of old events.
 
-use std::sync::Arc;
+use std::{pin::pin, sync::Arc};
 
 use esker_events_api::EventStore;
 use esker_nostr::{Event, EventFields, Keys};
-use esker_relay::{Group, Keep, Retention, internal::Pruning};
+use esker_relay::{Group, Keep, Retention, Rules, Server, internal::Pruning};
 
-use crate::support::{NOW, memory};
+use crate::{
+    gated::Gated,
+    support::{NOW, TestRelay, config, memory, until},
+};
 
 const DAY: i64 = 86_400;
 
@@ -103,12 +106,12 @@ async fn relay_28_the_oldest_events_go_when_there_are_too_many_bytes() {
 
 #[tokio::test]
 async fn relay_28_events_that_are_too_old_are_refused() {
-    let mut config = crate::support::config();
+    let mut config = config();
     config.retention.rules = vec![Keep {
         days: Some(7),
         ..Keep::default()
     }];
-    let relay = crate::support::TestRelay::with_config(config, Arc::new(memory()));
+    let relay = TestRelay::with_config(config, Arc::new(memory()));
     let mut client = relay.connect().await;
     assert!(client.publish(&event(1, 1, 7)).await.0);
     let (_, reason) = client.publish(&event(1, 1, 8)).await;
@@ -116,4 +119,59 @@ async fn relay_28_events_that_are_too_old_are_refused() {
         reason.starts_with("invalid: ") && reason.contains("7 days"),
         "{reason}"
     );
+}
+
+#[tokio::test]
+async fn relay_30_a_reload_during_a_prune_leaves_a_group_its_events_also_under_a_new_name() {
+    let configure = |name: &'static str| {
+        move |rules: &mut Rules| {
+            let follows_of = [Keys::from_seed(1).public()].into_iter().collect();
+            rules.groups = vec![Group {
+                name: name.into(),
+                follows_of,
+                steps: 1,
+                ..Group::default()
+            }];
+            let forever = Keep {
+                group: Some(name.into()),
+                ..Keep::default()
+            };
+            rules.retention.rules = vec![
+                forever,
+                Keep {
+                    days: Some(30),
+                    ..Keep::default()
+                },
+            ];
+        }
+    };
+    let (store, friend) = (Gated::new(), Keys::from_seed(2).public().to_string());
+    let list = Keys::from_seed(1).sign(3, NOW - 90 * DAY, &[vec!["p", &friend]], "");
+    let events = [list, event(2, 1, 60), event(3, 1, 60)];
+    store
+        .insert_batch(events.iter().cloned().map(Arc::new).collect())
+        .await;
+    let server = Server::builder()
+        .config(config())
+        .build(Arc::clone(&store) as _)
+        .unwrap();
+    let (reloader, relay) = (server.reloader(), TestRelay::run(server, Arc::clone(&store) as _));
+    relay.connect().await.lives().await;
+    // Each reload comes while the prune that the one before has started waits for a page.
+    store.after_page.close();
+    for name in ["friends", "friends", "family"] {
+        let mut reloading = pin!(reloader.update(configure(name)));
+        loop {
+            tokio::select! {
+                biased;
+                done = &mut reloading => break done.unwrap(),
+                () = store.after_page.arrived() => store.after_page.let_pass(1),
+            }
+        }
+        store.after_page.arrived().await;
+        store.after_page.let_pass(1);
+    }
+    store.after_page.open();
+    until(async || !kept(&*store, &events).await[2]).await;
+    assert_eq!(kept(&*store, &events).await, [true, true, false]);
 }

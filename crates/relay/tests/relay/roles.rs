@@ -2,20 +2,15 @@
 
 use std::sync::Arc;
 
-use esker_nostr::Keys;
 use serde_json::{Value, json};
 
 use crate::{
     administration::{OPERATOR, alone, ask, authorization, call_as, cookie, coordination, node, send},
-    support::{TestRelay, memory, note, until},
+    support::{TestRelay, id, key, memory, note, sign, until},
     work::sign_in,
 };
 
 const MODERATOR: u64 = 101;
-
-fn key(seed: u64) -> String {
-    Keys::from_seed(seed).public().to_string()
-}
 
 /// The error of a call, or nothing if it succeeds.
 async fn refusal(signer: u64, relay: &TestRelay, method: &str, params: Value) -> Option<String> {
@@ -132,13 +127,13 @@ async fn relay_32_the_pages_have_the_same_rights() {
     assert!(post(&admin, "/admin/change", &role).await.0);
     let page = settings(&admin).await;
     assert!(
-        page.contains("as <b>moderator</b>") && page.contains("Let only allowed"),
+        page.contains("as <b><bdi>moderator</bdi></b>") && page.contains("Let only allowed"),
         "{page}"
     );
 
     let moderator = cookie(&sign_in(MODERATOR).await);
     let page = settings(&moderator).await;
-    assert!(page.contains("Authors") && !page.contains("Let only allowed") && !page.contains("name=right"));
+    assert!(page.contains("Authors") && !page.contains("Let only allowed") && !page.contains("Permission"));
     let ban = format!("subject=author&entry={}&decision=deny", key(1));
     assert!(post(&moderator, "/admin/change", &ban).await.0);
     assert!(!relay.connect().await.publish(&note(1, 1, "")).await.0);
@@ -150,9 +145,9 @@ async fn relay_32_the_pages_have_the_same_rights() {
         let (done, page) = post(&moderator, "/admin/change", form).await;
         assert!(!done && page.contains("Nothing was changed"), "{form}: {page}");
     }
-    // The relay's key is the first change, the role the second, and the ban the third.
+    // Each sign-in takes a number, so the role is the second change and the ban the fourth.
     assert!(!post(&moderator, "/admin/undo", "change=2").await.0);
-    assert!(post(&moderator, "/admin/undo", "change=3").await.0);
+    assert!(post(&moderator, "/admin/undo", "change=4").await.0);
     assert!(post(&admin, "/admin/undo", "change=2").await.0);
     // Whoever loses the role is out at once.
     assert!(settings(&moderator).await.contains("Sign in"));
@@ -173,4 +168,41 @@ async fn relay_32_an_edited_role_keeps_its_methods_until_they_are_taken() {
     let admin = sign_in(&relay, OPERATOR).await;
     let (_, page) = send(&relay, &format!("GET /admin/settings HTTP/1.1\r\n{admin}"), "").await;
     assert!(page.contains("Clerk: Sorts kinds"), "{page}");
+}
+
+#[tokio::test]
+async fn relay_32_operators_see_no_private_events_of_others_and_only_admins_remove_those_of_operators() {
+    let relay = alone();
+    let message = |to| sign(1, 4, &[vec!["p", &key(to)]], &format!("whisper-{to}"));
+    let (own, foreign, owners) = (message(MODERATOR), message(2), note(OPERATOR, 0, "welcome"));
+    relay.store(&[own.clone(), foreign.clone(), owners.clone()]).await;
+    ask(&relay, "assignrole", json!([key(MODERATOR), "moderator"])).await;
+    let cookie = sign_in(&relay, MODERATOR).await;
+    let page = async |path: &str| {
+        send(&relay, &format!("GET /admin{path} HTTP/1.1\r\n{cookie}"), "")
+            .await
+            .1
+    };
+    assert!(
+        page(&format!("/event/{}", id(&own)))
+            .await
+            .contains("whisper-101")
+    );
+    for path in [
+        String::new(),
+        format!("/event/{}", id(&foreign)),
+        format!("/author/{}", key(1)),
+    ] {
+        assert!(!page(&path).await.contains("whisper-2"), "{path}");
+    }
+    ask(&relay, "banpubkey", json!([key(1)])).await;
+    until(async || page("/changes").await.contains("whisper-101")).await;
+    assert!(!page("/changes").await.contains("whisper-2"));
+
+    let refused = refusal(MODERATOR, &relay, "banevent", json!([id(&owners)]))
+        .await
+        .unwrap();
+    assert!(refused.contains("only an admin"), "{refused}");
+    ask(&relay, "banevent", json!([id(&owners)])).await;
+    until(async || relay.store.stats().await.unwrap().events == 0).await;
 }

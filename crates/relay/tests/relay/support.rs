@@ -9,7 +9,7 @@ use std::{
 use esker_events_api::{Clock, EventStore, Options};
 use esker_events_memory::MemoryStore;
 use esker_nostr::{Event, Keys};
-use esker_relay::{Config, Counters, Info, Limits, Policy, Server};
+use esker_relay::{Builder, Config, Counters, Info, Limits, Policy, Rules, Server};
 use futures_util::{SinkExt, StreamExt};
 use serde_json::{Value, json};
 use tokio::{
@@ -103,6 +103,18 @@ impl TestRelay {
         Self::run(Server::bind(config, Arc::clone(&store)).unwrap(), store)
     }
 
+    /// A relay with one operator, the seed 100, and with these rules.
+    pub(crate) fn with_rules(edit: impl FnOnce(&mut Rules) + Send + 'static) -> Self {
+        Self::built(Server::builder().config(config()).rules(edit))
+    }
+
+    /// The same for any builder.
+    pub(crate) fn built(builder: Builder) -> Self {
+        let store: Arc<dyn EventStore> = Arc::new(memory());
+        let builder = builder.rules(|rules| rules.operators.push(Keys::from_seed(100).public()));
+        Self::run(builder.build(Arc::clone(&store)).unwrap(), store)
+    }
+
     /// Runs a server whose first relay has this store.
     pub(crate) fn run(server: Server, store: Arc<dyn EventStore>) -> Self {
         let (stop, stopped) = oneshot::channel();
@@ -174,6 +186,15 @@ pub(crate) fn memory() -> MemoryStore {
 
 pub(crate) fn note(author: u64, ago: i64, content: &str) -> Event {
     Keys::from_seed(author).sign(1, NOW - ago, &[] as &[Vec<&str>], content)
+}
+
+/// The public key of a seed, in hexadecimal.
+pub(crate) fn key(seed: u64) -> String {
+    Keys::from_seed(seed).public().to_string()
+}
+
+pub(crate) fn sign(seed: u64, kind: u16, tags: &[Vec<&str>], content: &str) -> Event {
+    Keys::from_seed(seed).sign(kind, NOW, tags, content)
 }
 
 pub(crate) fn text(event: &Event) -> String {

@@ -64,7 +64,10 @@ async fn relay_10_an_admin_tries_failed_jobs_again() {
     .await;
     let moderator = sign_in(&relay, 7).await;
     let (_, page) = send(&relay, &format!("GET /admin/work HTTP/1.1\r\n{moderator}"), "").await;
-    assert!(page.contains("mails") && !page.contains("Retry all"), "{page}");
+    assert!(
+        page.contains("mails") && !page.contains("Retry all") && !page.contains("to host"),
+        "{page}"
+    );
 
     let first = mails.dead_jobs(DeadPage::default()).await.unwrap()[0].id;
     let hooks = outbox.queue().name();

@@ -3,7 +3,7 @@
 use std::{future::pending, iter::zip};
 
 use esker_coord::{Location, WakeReceiver};
-use esker_relay::internal::SETTINGS_STREAM;
+use esker_relay::internal::{RELAY_KEY, SETTINGS_STREAM, new_secret};
 
 use crate::{
     config::Config,
@@ -20,6 +20,7 @@ pub(super) struct Settings {
     wakes: WakeReceiver,
     /// The offset up to which both streams are equal, or `None` if the target has changes of its own.
     equal_to: Option<i64>,
+    has_same_key: bool,
 }
 
 impl Settings {
@@ -27,7 +28,16 @@ impl Settings {
         let source = store::open(config, Purpose::Coordination, Access::Change).await?;
         let target = store::open_at(config, to, Purpose::Coordination, Access::Create).await?;
         let wakes = source.coordination()?.stream(SETTINGS_STREAM)?.listen().await?;
+        let key = source.coordination()?.secret(RELAY_KEY, new_secret()).await?;
+        let has_same_key = target.coordination()?.secret(RELAY_KEY, key.clone()).await? == key;
+        if !has_same_key {
+            eprintln!(
+                "the relay's key was not copied because the destination store has another; to keep the relay's \
+                 identity, copy to a new store"
+            );
+        }
         Ok(Self {
+            has_same_key,
             source,
             target,
             wakes,
@@ -61,9 +71,14 @@ impl Settings {
         Ok(())
     }
 
-    /// False if changes of the source are left out.
+    /// The number of the last change that both stores have.
+    pub(super) fn equal_to(&self) -> i64 {
+        self.equal_to.unwrap_or(0)
+    }
+
+    /// False if the key or changes of the source are left out.
     pub(super) fn are_copied(&self) -> bool {
-        self.equal_to.is_some()
+        self.has_same_key && self.equal_to.is_some()
     }
 
     /// Returns when the source may have new changes.

@@ -3,14 +3,29 @@
 use std::{sync::Arc, time::Duration};
 
 use esker_relay::{
-    Demands, Direction, Group, Keep, Mirrored, Policy, Retention,
+    Demands, Direction, Group, Keep, Mirrored, Policy, Retention, Rules,
     policy::{List, Lists, MaxAge, NoWords, Plugin, Rate},
 };
 
 use crate::{config::Config, filters};
 
+/// The part of the configuration that can be reloaded.
+pub(crate) fn rules(config: &Config) -> Rules {
+    let mut rules = Rules::default();
+    rules.info = config.info();
+    rules.operators = config.authors("relay.operators");
+    rules.lists = lists(config);
+    rules.groups = groups(config);
+    rules.demands = demands(config);
+    rules.retention = retention(config);
+    rules.only_allowed_read = config.text("policy.readers") == "allowed";
+    rules.accept_replies = config.bool("policy.accept_replies");
+    rules.undo_days = number(config, "moderation.undo_days");
+    rules
+}
+
 /// The demands that clients learn of.
-pub(super) fn demands(config: &Config) -> Demands {
+fn demands(config: &Config) -> Demands {
     Demands {
         auth_to_read: config.bool("policy.auth_to_read"),
         auth_to_write: config.bool("policy.auth_to_write"),
@@ -91,7 +106,7 @@ pub(super) fn mirrors(config: &Config) -> Vec<Mirrored> {
 }
 
 /// The authors and kinds that the relay takes.
-pub(super) fn lists(config: &Config) -> Lists {
+fn lists(config: &Config) -> Lists {
     let authors = |name| config.authors(name).into_iter().collect();
     let kinds = |name| config.kinds(name).into_iter().collect();
     Lists {

@@ -1,24 +1,32 @@
 //! SIGHUP: the relay loads its configuration again, as far as it can while it runs.
 
-use esker_relay::{Reloaded, Reloader};
+use esker_relay::Reloader;
 use tokio::signal::unix::{SignalKind, signal};
 
 use super::policies;
 use crate::config::{Config, Sources};
 
 /// The keys and tables that a running relay takes over. A name that ends with a dot stands for its whole section.
-const RELOADED: [&str; 7] = [
+const RELOADED: [&str; 6] = [
     "relay.",
+    "policy.",
+    "moderation.",
     "group",
-    "policy.allowed_authors",
-    "policy.denied_authors",
-    "policy.allowed_kinds",
-    "policy.denied_kinds",
-    "policy.writers",
+    "retention",
+    "events.kept_bytes",
 ];
 
-/// The exceptions, which the store or open connections depend on.
-const FIXED: [&str; 2] = ["relay.url", "relay.other_urls"];
+/// The exceptions, which the store, open connections or the list of policies depend on.
+const FIXED: [&str; 8] = [
+    "relay.url",
+    "relay.other_urls",
+    "policy.denied_words",
+    "policy.created_at_behind_secs",
+    "policy.events_per_minute_per_ip",
+    "policy.plugin",
+    "policy.read_plugin",
+    "policy.plugin_secs",
+];
 
 fn is_reloaded(name: &str) -> bool {
     let is_meant = |known: &&str| *known == name || known.ends_with('.') && name.starts_with(*known);
@@ -26,35 +34,35 @@ fn is_reloaded(name: &str) -> bool {
 }
 
 /// Begins to listen for the signal.
-pub(super) fn on_hangup(mut config: Config, sources: Sources, relay: Reloader) -> anyhow::Result<()> {
+pub(super) fn on_hangup(started: Config, sources: Sources, relay: Reloader) -> anyhow::Result<()> {
     let mut hangups = signal(SignalKind::hangup())?;
     tokio::spawn(async move {
+        let mut current = started.clone();
         while hangups.recv().await.is_some() {
-            match Config::load(&sources) {
-                Ok(new) => {
-                    reload(&config, &new, &relay);
-                    config = new;
-                }
+            let new = match Config::load(&sources) {
+                Ok(new) => new,
                 Err(error) => {
                     tracing::error!(%error, "the new configuration is invalid; keeping the current one");
+                    continue;
                 }
+            };
+            let configured = policies::rules(&new);
+            if let Err(error) = relay.update(|rules| *rules = configured).await {
+                tracing::error!(%error, "cannot apply the new configuration; keeping the current one");
+                continue;
             }
+            report(&started, &current, &new);
+            current = new;
         }
     });
     Ok(())
 }
 
-fn reload(old: &Config, new: &Config, relay: &Reloader) {
-    let (changed, fixed): (Vec<_>, Vec<_>) = old
-        .differences(new)
-        .into_iter()
-        .partition(|name| is_reloaded(name));
-    relay.reload(Reloaded {
-        info: new.info(),
-        lists: policies::lists(new),
-        groups: policies::groups(new),
-        operators: new.authors("relay.operators"),
-    });
+/// Logs what a reload has changed, and what still differs from the configuration that the relay started with.
+fn report(started: &Config, before: &Config, new: &Config) {
+    let (mut changed, mut fixed) = (before.differences(new), started.differences(new));
+    changed.retain(|name| is_reloaded(name));
+    fixed.retain(|name| !is_reloaded(name));
     tracing::info!(changed = changed.join(", "), "the configuration was reloaded");
     if !fixed.is_empty() {
         tracing::warn!(unchanged = fixed.join(", "), "these changes need a restart");

@@ -1,7 +1,7 @@
 //! The parts of a configuration key.
 
 /// One key of the configuration.
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 pub(crate) struct Key {
     /// The name, with the section and a dot before it if there is one.
     pub(crate) name: &'static str,

@@ -12,7 +12,7 @@ pub(crate) const TABLES: &[(&str, &str, &[Key])] = &[
     (
         "retention",
         "A rule for how long events are kept. The first matching rule applies, and events that match no \
-         rule are kept forever. `esker prune --dry-run` shows what would be removed.",
+         rule are kept forever, as are deletion requests and requests to vanish. `esker prune --dry-run` shows what would be removed.",
         RETENTION,
     ),
     (

@@ -1,5 +1,6 @@
 //! The fields that commands print with `--json`.
 
+use esker_nostr::Keys;
 use serde_json::{Deserializer, Value};
 
 use super::{Lines, add_fields};
@@ -20,6 +21,18 @@ reindex
 copy copy.db
 sync URL --dry-run
 sync URL --direction both
+ban AUTHOR --dry-run
+ban AUTHOR --reason spam
+ban
+undo 1
+ban NOBODY
+purge 5 --yes
+allow --kind 1
+allow
+role create scribe
+role grant scribe allowkind
+role list
+changes
 prune --dry-run
 prune
 delete {"kinds":[1]} --dry-run
@@ -53,6 +66,7 @@ bench query --events 3000 --seconds 0.01 --connections 1
 bench fanout --subscriptions 2 --connections 1 --messages 2
 bench broadcast --connections 2 --messages 2
 bench hostile --attack unread --events 20 --seconds 0.2 --connections 1
+bench ban --events 20
 bench soak --minutes 0.02
 bench queue --seconds 0.01 --callers 1 --batch 2 --waiting 10 --workers 1 --depths 2
 bench stream --seconds 0.01 --callers 1 --batch 2 --events 10 --messages 2
@@ -68,7 +82,11 @@ pub(super) fn find() -> Lines {
 
     let mut found = Lines::new();
     for line in SCRIPT.trim().lines() {
-        let line = line.replace("URL", &relay.url);
+        let key = |seed| Keys::from_seed(seed).public().to_string();
+        let line = line
+            .replace("URL", &relay.url)
+            .replace("AUTHOR", &key(1))
+            .replace("NOBODY", &key(99));
         let words: Vec<String> = line
             .split(' ')
             .map(|word| word.replace("@every_", "@every "))
@@ -80,7 +98,7 @@ pub(super) fn find() -> Lines {
             matches!(done.code, Some(0 | 3)) || words[1] == "soak",
             "{line}: {done:?}"
         );
-        let has_subcommands = ["queue", "stream", "lock", "schedule", "bench"].contains(&words[0]);
+        let has_subcommands = ["queue", "stream", "lock", "schedule", "bench", "role"].contains(&words[0]);
         let name = words[..=usize::from(has_subcommands)].join(" ");
         for value in Deserializer::from_str(&done.stdout).into_iter::<Value>() {
             add_fields(&mut found, &format!("{name} "), &value.unwrap());

@@ -1,0 +1,88 @@
+//! `esker bench ban`: the latency of a well-behaved client while a ban hides many events, and while its undo restores them.
+
+use std::{
+    path::PathBuf,
+    sync::Arc,
+    time::{Duration, Instant},
+};
+
+use anyhow::{Context as _, ensure};
+use esker_nostr::Keys;
+use esker_terminal::table;
+use serde_json::json;
+
+use super::{percentiles, publish, times, visit};
+use crate::{
+    Program, measure,
+    relay::{Relay, Target},
+};
+
+/// The time for the row without a command.
+const IDLE: Duration = Duration::from_secs(2);
+
+/// Arguments of `bench ban`.
+#[derive(Debug, clap::Args)]
+#[command(after_help = "\
+Publishes the events of one author, then runs `esker ban` and `esker undo`. Times are in milliseconds: p50 / p99 / max of \
+another client's EVENT to OK, and REQ to EOSE.
+
+Examples:
+  esker bench ban
+  esker bench ban --events 1000000 --store postgres://user@host/scratch")]
+pub(crate) struct BanArgs {
+    /// Number of the author's events
+    #[arg(long, value_name = "N", default_value_t = 100_000)]
+    events: usize,
+    /// Write the figures to this file, as JSON
+    #[arg(long, value_name = "FILE")]
+    out: Option<PathBuf>,
+}
+
+/// Runs the command.
+pub(crate) async fn run(program: &dyn Program, args: BanArgs) -> anyhow::Result<()> {
+    let relay = Relay::start(program, &Target { url: None, out: None }, &[], None).await?;
+    let author = Keys::from_seed(fastrand::u64(..));
+    publish(&relay.url, &author, args.events).await?;
+    let (mut rows, mut figures) = (
+        table::new(["", "seconds", "publish", "query", "failed"]),
+        Vec::new(),
+    );
+    let mut argument = author.public().to_string();
+    for phase in ["idle", "ban", "undo"] {
+        let (running, began) = (Arc::new(()), Instant::now());
+        let watched = Arc::downgrade(&running);
+        let visiting = visit(relay.url.clone(), false, move || watched.strong_count() > 0)?;
+        if phase == "idle" {
+            tokio::time::sleep(IDLE).await;
+        } else {
+            let made = relay.command(program, &[phase, &argument]).await?;
+            ensure!(
+                made["events"] == args.events,
+                "`{phase}` moved {} of {} events",
+                made["events"],
+                args.events
+            );
+            argument = made["change"].to_string();
+        }
+        drop(running);
+        let seconds = measure::round(began.elapsed().as_secs_f64());
+        let client = visiting.await.context("the well-behaved client panicked")??;
+        rows.add_row([
+            phase,
+            &format!("{seconds:.1}"),
+            &times(&client.publish),
+            &times(&client.query),
+            &client.failed.to_string(),
+        ]);
+        figures.push(json!({
+            "phase": phase,
+            "seconds": seconds,
+            "publish_ms": percentiles(&client.publish),
+            "query_ms": percentiles(&client.query),
+            "failed": client.failed,
+        }));
+    }
+    relay.stop().await?;
+    let figures = json!({ "bench": "ban", "events": args.events, "phases": figures });
+    measure::report(program, args.out.as_deref(), &figures, &rows)
+}

@@ -1,0 +1,152 @@
+//! Commands on the settings that operators change: opening them, and reporting a change (RELAY-44).
+
+use std::{fmt::Write as _, sync::Arc};
+
+use anyhow::{Context as _, anyhow};
+use esker_nostr::nip19;
+use esker_relay::internal::{Administration, Effect, Listed, Operator, Subject, author, event};
+use serde_json::json;
+
+use crate::{
+    commands::serve::policies,
+    context::Context,
+    exit::Exit,
+    output::{self, printable},
+    store::{self, Access, Purpose},
+    table,
+};
+
+/// The settings of the configured store.
+pub(crate) struct Settings {
+    pub(crate) relay: Administration,
+    pub(crate) json: bool,
+}
+
+/// Runs `work` on them, and closes the store afterwards.
+pub(crate) async fn run(
+    context: &Context,
+    access: Access,
+    work: impl AsyncFnOnce(&Settings) -> anyhow::Result<()>,
+) -> anyhow::Result<Exit> {
+    let store = store::open(&context.config, Purpose::Administration, access).await?;
+    let (events, rules) = (Arc::clone(store.events()), policies::rules(&context.config));
+    let working = async {
+        let relay = Administration::open(events, store.coordination()?.clone(), rules).await?;
+        let settings = Settings {
+            relay,
+            json: context.json,
+        };
+        if context.unless_interrupted(work(&settings)).await?.is_some() {
+            return Ok(Exit::Done);
+        }
+        settings.relay.resign().await;
+        for made in settings
+            .relay
+            .changes()
+            .iter()
+            .filter(|made| made.effect.is_some() && made.events.is_none())
+        {
+            eprintln!(
+                "change {} is in force; the relay, or the next command that changes something, moves the rest of its events",
+                made.number
+            );
+        }
+        Ok(Exit::Interrupted)
+    };
+    let exit = working.await;
+    store.close().await;
+    exit
+}
+
+impl Settings {
+    /// Waits until a change is carried out, and prints what it did.
+    pub(crate) async fn report(&self, number: i64) -> anyhow::Result<()> {
+        let carried_out = self.relay.carry_out(number).await.map_err(|error| anyhow!(error));
+        carried_out.with_context(|| {
+            format!("change {number} is in force, but not all of its events are moved yet")
+        })?;
+        let mut changes = self.relay.changes().into_iter();
+        let made = changes
+            .find(|made| made.number == number)
+            .context("the change is no longer listed")?;
+        if self.json {
+            output::line(to_json(&made))?;
+        } else {
+            output::line(format_args!("change {number}: {}", sentence(&made)))?;
+        }
+        Ok(())
+    }
+}
+
+/// An entry as people write it.
+pub(crate) fn shown(subject: Subject, entry: &str) -> String {
+    match (subject, author(entry), event(entry), entry.split_once(' ')) {
+        (Subject::Author, Ok(key), ..) => nip19::npub(key),
+        (Subject::Event, _, Ok(id), _) => nip19::note(id),
+        (Subject::Right, .., Some((holder, right))) => {
+            format!("{} to {}", printable(right), shown(Subject::Author, holder))
+        }
+        (Subject::Kind | Subject::Role, ..) => format!("{} {}", subject.name(), printable(entry)),
+        (Subject::Relay, ..) => format!("the relay's {entry}"),
+        (Subject::Quarantine, ..) => format!("the events of change {entry}"),
+        _ => printable(entry),
+    }
+}
+
+/// A number of events.
+pub(crate) fn events(count: u64) -> String {
+    format!(
+        "{} event{}",
+        table::number(count),
+        if count == 1 { "" } else { "s" }
+    )
+}
+
+/// The word for what a change does to events.
+fn effect(made: &Listed) -> Option<&'static str> {
+    made.effect.map(|effect| match effect {
+        Effect::Hide(_) => "hidden",
+        Effect::Restore(_) => "restored",
+        Effect::Purge(_) => "deleted",
+    })
+}
+
+/// What a change did.
+pub(crate) fn sentence(made: &Listed) -> String {
+    let mut sentence = format!("{} {}", made.verb, shown(made.change.subject, &made.change.entry));
+    if made.change.subject == Subject::Right && made.change.value.is_none() {
+        sentence = sentence.replacen(" to ", " from ", 1);
+    }
+    if let Some(value) = made
+        .change
+        .value
+        .as_ref()
+        .filter(|value| !value.text().is_empty())
+    {
+        let _ = write!(sentence, " ({})", printable(value.text()));
+    }
+    let _ = match (effect(made), made.events) {
+        (Some(effect), Some(count)) => write!(sentence, "; {} {effect}", events(count)),
+        (Some(effect), None) => write!(sentence, "; events are still being {effect}"),
+        (None, _) => Ok(()),
+    };
+    sentence
+}
+
+/// The same as JSON.
+pub(crate) fn to_json(made: &Listed) -> serde_json::Value {
+    json!({
+        "change": made.number,
+        "at": made.at,
+        "by": match made.by {
+            Operator::Key(key) => Some(key.to_string()),
+            Operator::Local => None,
+        },
+        "subject": made.change.subject,
+        "entry": made.change.entry,
+        "value": made.change.value,
+        "effect": effect(made),
+        "events": made.events,
+        "undoable": made.is_undoable,
+    })
+}

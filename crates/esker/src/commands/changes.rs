@@ -1,0 +1,128 @@
+//! `esker changes`, `undo` and `purge`: what operators have changed, and what becomes of the events that a ban hides.
+
+use std::io::{self, IsTerminal as _};
+
+use anyhow::bail;
+use esker_nostr::nip19;
+use esker_relay::internal::{Change, Operator, Subject, Value};
+
+use crate::{
+    administration::{self, Settings, events, sentence, to_json},
+    context::Context,
+    exit::{Exit, Usage},
+    output,
+    store::Access,
+    table,
+};
+
+/// Arguments of `changes`.
+#[derive(Debug, clap::Args)]
+#[command(after_help = "\
+Prints one change per line, newest first: its number, time, operator and effect, separated by tabs. The operator \
+`local` is a command, or a link from `esker admin`.
+
+Examples:
+  esker changes
+  esker changes --limit 1000 --json")]
+pub(crate) struct Changes {
+    /// Maximum number of changes, up to 1000
+    #[arg(long, value_name = "N", default_value_t = 50, value_parser = clap::value_parser!(u16).range(1..=1000))]
+    limit: u16,
+}
+
+/// Arguments of `undo`.
+#[derive(Debug, clap::Args)]
+#[command(after_help = "\
+Restores what was there before a change, by making a new one. Undoing a ban brings back its events, unless they were \
+purged, moderation.undo_days have passed, or their author has deleted them.
+
+Examples:
+  esker changes
+  esker undo 12")]
+pub(crate) struct Undo {
+    /// The number of the change, from `esker changes`
+    change: i64,
+}
+
+/// Arguments of `purge`.
+#[derive(Debug, clap::Args)]
+#[command(after_help = "\
+Without this command, hidden events are deleted after moderation.undo_days. The ban stays in force.
+
+Examples:
+  esker purge 12
+  esker purge 12 --yes")]
+pub(crate) struct Purge {
+    /// The number of the ban, from `esker changes`
+    change: i64,
+    /// Do not ask for confirmation
+    #[arg(long)]
+    yes: bool,
+}
+
+/// Runs `changes`.
+pub(crate) async fn list(context: Context, Changes { limit }: Changes) -> anyhow::Result<Exit> {
+    let work = async |settings: &Settings| {
+        let mut changes = settings.relay.changes();
+        changes.truncate(limit.into());
+        if settings.json {
+            let objects: serde_json::Value = changes.iter().map(to_json).collect();
+            return Ok(output::line(format_args!("{objects:#}"))?);
+        }
+        if changes.is_empty() {
+            eprintln!("no operator has changed anything");
+        }
+        for made in &changes {
+            let by = match made.by {
+                Operator::Key(key) => nip19::npub(key),
+                Operator::Local => "local".to_owned(),
+            };
+            output::line(format_args!(
+                "{}\t{}\t{by}\t{}",
+                made.number,
+                table::time(made.at),
+                sentence(made)
+            ))?;
+        }
+        Ok(())
+    };
+    administration::run(&context, Access::Read, work).await
+}
+
+/// Runs `undo`.
+pub(crate) async fn undo(context: Context, Undo { change }: Undo) -> anyhow::Result<Exit> {
+    let work = async |settings: &Settings| settings.report(settings.relay.undo(change).await?).await;
+    administration::run(&context, Access::Change, work).await
+}
+
+/// Runs `purge`.
+pub(crate) async fn purge(context: Context, args: Purge) -> anyhow::Result<Exit> {
+    let work = async |settings: &Settings| {
+        let change = Change::new(
+            Subject::Quarantine,
+            args.change.to_string(),
+            Some(Value::Denied(String::new())),
+        );
+        let held = settings.relay.preview(change.clone()).await?;
+        if !args.yes {
+            confirm(&events(held)).await?;
+        }
+        settings.report(settings.relay.change(change).await?).await
+    };
+    administration::run(&context, Access::Change, work).await
+}
+
+async fn confirm(held: &str) -> anyhow::Result<()> {
+    if !io::stdin().is_terminal() {
+        return Err(Usage(format!("this deletes {held} forever; confirm with --yes")).into());
+    }
+    eprintln!("Delete {held} forever? [y/N]");
+    // Unlike a blocking task, a thread does not keep the program alive after Ctrl-C.
+    let (sender, answer) = tokio::sync::oneshot::channel();
+    std::thread::spawn(move || sender.send(io::stdin().lines().next()));
+    let answer = answer.await?.transpose()?.unwrap_or_default();
+    if !["y", "yes"].contains(&answer.trim().to_lowercase().as_str()) {
+        bail!("nothing was deleted");
+    }
+    Ok(())
+}

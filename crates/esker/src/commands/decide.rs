@@ -1,0 +1,259 @@
+//! `esker ban` and `esker allow`: decisions about authors, events, kinds and addresses.
+
+use anyhow::bail;
+use esker_relay::internal::{Change, Effect, Subject, Value, author, event};
+use serde_json::json;
+
+use crate::{
+    administration::{self, Settings, events, shown},
+    context::Context,
+    exit::{Exit, Usage},
+    output::{self, printable},
+    store::Access,
+};
+
+const SUBJECTS: [Subject; 4] = [Subject::Author, Subject::Event, Subject::Kind, Subject::Address];
+
+/// Arguments of `ban`.
+#[derive(Debug, clap::Args)]
+#[command(after_help = "\
+A ban applies at once on every node, and overrides the configuration. The events of a banned author are hidden, and \
+come back if the ban is lifted or undone within moderation.undo_days. A ban of a kind or an address leaves stored events \
+alone. Without arguments, it lists the bans.
+
+Examples:
+  esker ban npub1… --dry-run       counts the events that would be hidden
+  esker ban npub1… --reason spam
+  esker ban note1… 203.0.113.0/24
+  esker ban --kind 4
+  esker ban --lift npub1…")]
+pub(crate) struct Ban {
+    #[command(flatten)]
+    decision: Decision,
+}
+
+/// Arguments of `allow`.
+#[derive(Debug, clap::Args)]
+#[command(after_help = "\
+A decision applies at once on every node, and overrides the configuration. Allowing an author or an event also lifts \
+its ban. Without arguments, it lists what operators have allowed.
+
+Examples:
+  esker allow npub1… --reason 'my sister'
+  esker allow --writers allowed --readers allowed   closes the relay
+  esker allow --writers config                      leaves it to the file
+  esker allow --lift npub1…")]
+pub(crate) struct Allow {
+    #[command(flatten)]
+    decision: Decision,
+    /// Who may write
+    #[arg(long, value_name = "WHO", conflicts_with = "lift")]
+    writers: Option<Who>,
+    /// Who may read
+    #[arg(long, value_name = "WHO", conflicts_with = "lift")]
+    readers: Option<Who>,
+}
+
+#[derive(Debug, Clone, Copy, clap::ValueEnum)]
+enum Who {
+    /// Everybody
+    All,
+    /// Only allowed authors
+    Allowed,
+    /// Whoever the configuration says
+    Config,
+}
+
+#[derive(Debug, clap::Args)]
+struct Decision {
+    /// Authors (npub1… or hexadecimal), events (note1…), or IP addresses and networks
+    #[arg(value_name = "TARGET")]
+    targets: Vec<String>,
+    /// An event, by its id; may be repeated
+    #[arg(long, value_name = "ID")]
+    event: Vec<String>,
+    /// An event kind; may be repeated
+    #[arg(long, value_name = "KIND")]
+    kind: Vec<u16>,
+    /// The reason, which all operators can see
+    #[arg(long, value_name = "TEXT", conflicts_with = "lift")]
+    reason: Option<String>,
+    /// Take back an earlier decision
+    #[arg(long)]
+    lift: bool,
+    /// Only check the change, and count the events that it would hide
+    #[arg(long, conflicts_with = "lift")]
+    dry_run: bool,
+}
+
+/// Runs `ban`.
+pub(crate) async fn ban(context: Context, Ban { decision }: Ban) -> anyhow::Result<Exit> {
+    decision.run(&context, false, Vec::new()).await
+}
+
+/// Runs `allow`.
+pub(crate) async fn allow(context: Context, args: Allow) -> anyhow::Result<Exit> {
+    let change = |(entry, who): (&str, Option<Who>)| {
+        let value = match who? {
+            Who::All => Some(Value::Text("all".into())),
+            Who::Allowed => Some(Value::Text("allowed".into())),
+            Who::Config => None,
+        };
+        Some(Change::new(Subject::Relay, entry, value))
+    };
+    let whole = [("writers", args.writers), ("readers", args.readers)];
+    args.decision
+        .run(&context, true, whole.into_iter().filter_map(change).collect())
+        .await
+}
+
+impl Decision {
+    /// Makes the decisions, and then the further changes.
+    async fn run(self, context: &Context, allows: bool, further: Vec<Change>) -> anyhow::Result<Exit> {
+        let lists =
+            self.targets.is_empty() && self.event.is_empty() && self.kind.is_empty() && further.is_empty();
+        if lists && (self.lift || self.dry_run || self.reason.is_some()) {
+            return Err(Usage("name an author, an event, an address or a --kind".into()).into());
+        }
+        let access = if lists || self.dry_run {
+            Access::Read
+        } else {
+            Access::Change
+        };
+        let work = async |settings: &Settings| {
+            if lists {
+                return list(settings, allows);
+            }
+            let changes = [self.changes(settings, allows).await?, further].concat();
+            if self.lift {
+                return lift(settings, changes, allows).await;
+            }
+            // All are checked first, so that a mistake in one changes nothing.
+            for change in &changes {
+                let hidden = settings.relay.preview(change.clone()).await?;
+                if self.dry_run {
+                    print_preview(change, hidden, settings.json)?;
+                }
+            }
+            for change in changes.into_iter().filter(|_| !self.dry_run) {
+                settings.report(settings.relay.change(change).await?).await?;
+            }
+            Ok(())
+        };
+        administration::run(context, access, work).await
+    }
+
+    async fn changes(&self, settings: &Settings, allows: bool) -> anyhow::Result<Vec<Change>> {
+        let decide = if allows { Value::Allowed } else { Value::Denied };
+        let value = (!self.lift).then(|| decide(self.reason.clone().unwrap_or_default()));
+        let mut entries = Vec::new();
+        for target in &self.targets {
+            entries.push((subject_of(settings, target.trim()).await?, target.clone()));
+        }
+        entries.extend(self.event.iter().map(|id| (Subject::Event, id.clone())));
+        entries.extend(self.kind.iter().map(|kind| (Subject::Kind, kind.to_string())));
+        let checked = |(subject, entry)| {
+            Change::new(subject, entry, value.clone())
+                .checked()
+                .map_err(Usage)
+        };
+        Ok(entries.into_iter().map(checked).collect::<Result<_, _>>()?)
+    }
+}
+
+/// The sort of thing that a text names.
+async fn subject_of(settings: &Settings, target: &str) -> anyhow::Result<Subject> {
+    let bare = target.trim_start_matches("nostr:");
+    Ok(match (author(target), event(target)) {
+        // An id in hexadecimal looks like a key.
+        (Ok(_), Ok(id)) if settings.relay.knows_event(id).await? => Subject::Event,
+        _ if bare.starts_with("note1") || bare.starts_with("nevent1") => Subject::Event,
+        _ if bare.parse::<u16>().is_ok() => {
+            return Err(Usage(format!(
+                "`{bare}` is not a key, an id or an address; for a kind, use `--kind {bare}`"
+            ))
+            .into());
+        }
+        _ if bare.contains(['.', ':']) && !bare.contains('@') => Subject::Address,
+        _ => Subject::Author,
+    })
+}
+
+fn print_preview(change: &Change, hidden: u64, json: bool) -> std::io::Result<()> {
+    if json {
+        return output::line(
+            json!({ "subject": change.subject, "entry": change.entry, "would_hide": hidden }),
+        );
+    }
+    let entry = shown(change.subject, &change.entry);
+    match &change.value {
+        Some(Value::Denied(_)) => {
+            output::line(format_args!("would ban {entry}, which hides {}", events(hidden)))
+        }
+        Some(Value::Allowed(_)) => output::line(format_args!("would allow {entry}")),
+        Some(Value::Text(text)) => output::line(format_args!("would set {entry} to `{text}`")),
+        None => output::line(format_args!("would leave {entry} to the configuration")),
+    }
+}
+
+async fn lift(settings: &Settings, changes: Vec<Change>, allowed: bool) -> anyhow::Result<()> {
+    for change in changes {
+        let entry = shown(change.subject, &change.entry);
+        let mut earlier = settings.relay.changes();
+        earlier.retain(|made| (made.change.subject, &made.change.entry) == (change.subject, &change.entry));
+        let number = match (settings.relay.lift(change, allowed).await?, earlier.first()) {
+            (Some(number), _) => number,
+            // The command was interrupted before.
+            (None, Some(lifted))
+                if matches!(lifted.effect, Some(Effect::Restore(_))) && lifted.events.is_none() =>
+            {
+                lifted.number
+            }
+            _ => bail!(
+                "no operator has {} {entry}",
+                if allowed { "allowed" } else { "banned" }
+            ),
+        };
+        settings.report(number).await?;
+        let before = earlier
+            .iter()
+            .find(|made| !matches!(made.change.value, Some(Value::Denied(_))));
+        if !allowed && before.is_some_and(|made| made.change.value.is_some()) {
+            eprintln!(
+                "note: {entry} was allowed before the ban, and is not now; `esker allow` allows it again"
+            );
+        }
+    }
+    Ok(())
+}
+
+fn list(settings: &Settings, allowed: bool) -> anyhow::Result<()> {
+    let mut found = Vec::new();
+    for subject in SUBJECTS {
+        let entries = settings.relay.entries(subject).into_iter();
+        let listed = entries.filter(|(_, value)| matches!(value, Value::Allowed(_)) == allowed);
+        found.extend(listed.map(|(entry, value)| (subject, entry, value)));
+    }
+    let whole = settings.relay.entries(Subject::Relay).into_iter();
+    let whole = whole.filter(|(entry, _)| allowed && ["writers", "readers"].contains(&entry.as_str()));
+    found.extend(whole.map(|(entry, value)| (Subject::Relay, entry, value)));
+    if settings.json {
+        let objects = found.iter().map(
+            |(subject, entry, value)| json!({ "subject": subject, "entry": entry, "reason": value.text() }),
+        );
+        return Ok(output::line(format_args!(
+            "{:#}",
+            objects.collect::<serde_json::Value>()
+        ))?);
+    }
+    if found.is_empty() {
+        eprintln!(
+            "no operator has {} anything; `esker config` shows the lists of the configuration",
+            if allowed { "allowed" } else { "banned" }
+        );
+    }
+    for (subject, entry, value) in found {
+        output::line(format!("{}\t{}", shown(subject, &entry), printable(value.text())).trim_end())?;
+    }
+    Ok(())
+}

@@ -1,0 +1,136 @@
+//! The keys of `[policy]` and `[moderation]`: who may write and read what.
+
+use super::{Key, U32, bool, checks, choice, integer, text};
+
+pub(super) const KEYS: &[Key] = &[
+    text(
+        "policy.allowed_authors",
+        "",
+        checks::authors,
+        "Authors whose events the relay accepts, as public keys (`npub1…` or hexadecimal) separated by \
+         spaces, newlines or commas. If empty, all authors are accepted. A gift wrap is checked against its \
+         recipient.",
+    ),
+    text(
+        "policy.denied_authors",
+        "",
+        checks::authors,
+        "Authors whose events the relay refuses, and who read no more than an anonymous client. Their stored \
+         events stay; `esker ban` hides those too.",
+    ),
+    choice(
+        "policy.writers",
+        "all",
+        &["all", "allowed"],
+        "`allowed` accepts events only from authors allowed by a list, a group or an operator.",
+    ),
+    choice(
+        "policy.readers",
+        "all",
+        &["all", "allowed"],
+        "`allowed` serves events only to clients that have authenticated (NIP-42) as an author allowed by a \
+         list, a group or an operator.",
+    ),
+    bool(
+        "policy.accept_replies",
+        false,
+        "Where only allowed authors may write, also accept events that tag one of them, such as replies, \
+         reactions and zap receipts, and the gift wraps and group messages (kind 445) that an authenticated \
+         allowed author sends under one-time keys.",
+    ),
+    text(
+        "policy.allowed_kinds",
+        "",
+        checks::kinds,
+        "Event kinds that the relay accepts. If empty, all kinds are accepted. Every list of kinds can have \
+         ranges, as in `0,1,10000-19999`.",
+    ),
+    text(
+        "policy.denied_kinds",
+        "",
+        checks::kinds,
+        "Event kinds that the relay refuses.",
+    ),
+    text(
+        "policy.denied_words",
+        "",
+        checks::any,
+        "Words and phrases, separated by commas or newlines. An event is refused if its content contains \
+         any of them.",
+    ),
+    text(
+        "policy.read_kinds",
+        "",
+        checks::kinds,
+        "Kinds that clients may query. If set, every filter must list its kinds. If empty, clients may \
+         query all kinds.",
+    ),
+    bool(
+        "policy.read_by_address",
+        false,
+        "Refuse filters without ids, authors or tags, so that no client can read everything. This is useful \
+         for wallet relays.",
+    ),
+    bool(
+        "policy.auth_to_read",
+        false,
+        "Serve events only to authenticated clients (NIP-42). Any new key will do; see `policy.readers`.",
+    ),
+    bool(
+        "policy.auth_to_write",
+        false,
+        "Accept events only from authenticated clients (NIP-42).",
+    ),
+    integer(
+        "policy.pow_bits",
+        0,
+        (0, 256),
+        "Minimum proof of work for an event, in bits (NIP-13).",
+    ),
+    integer(
+        "policy.created_at_behind_secs",
+        0,
+        (0, U32),
+        "Maximum age of a new event, in seconds, based on its `created_at`. Gift wraps may be older. 0 \
+         means no limit.",
+    ),
+    integer(
+        "policy.events_per_minute_per_ip",
+        0,
+        (0, 1_000_000),
+        "Maximum number of events per minute from one IP address or IPv6 /64 network. 0 means no limit.",
+    ),
+    integer(
+        "policy.events_per_minute_per_author",
+        0,
+        (0, 1_000_000),
+        "Maximum number of events per minute from one author. 0 means no limit.",
+    ),
+    text(
+        "policy.plugin",
+        "",
+        checks::any,
+        "A program that accepts or refuses each event, using strfry's write policy protocol. It is run with \
+         `sh -c`.",
+    ),
+    text(
+        "policy.read_plugin",
+        "",
+        checks::any,
+        "A program that accepts, refuses or narrows each client's filters (RELAY-31).",
+    ),
+    integer(
+        "policy.plugin_secs",
+        10,
+        (1, 3600),
+        "Time limit for a plugin to answer, in seconds. On a timeout, the event is refused and the plugin \
+         is restarted.",
+    ),
+    integer(
+        "moderation.undo_days",
+        7,
+        (0, 36_500),
+        "Number of days for which a ban keeps the events that it hides, so that undoing it brings them back. \
+         After that, they are deleted.",
+    ),
+];

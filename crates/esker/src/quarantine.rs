@@ -1,0 +1,63 @@
+//! Reads and deletes the events that bans hide.
+
+use esker_events_api::{
+    Error, EventStore, PageLimits, Quarantine,
+    quarantine::{Destination, Held},
+};
+use esker_nostr::Filter;
+
+/// The number of hidden events.
+pub(crate) async fn count(store: &dyn EventStore) -> Result<u64, Error> {
+    match store.quarantine() {
+        Some(quarantine) => Ok(quarantine.cases().await?.iter().map(|case| case.events).sum()),
+        None => Ok(0),
+    }
+}
+
+/// Deletes or only counts the hidden events that match a filter. One with a limit or a search is about visible events.
+pub(crate) async fn delete(
+    store: &dyn EventStore,
+    filters: &[Filter],
+    only_count: bool,
+) -> Result<u64, Error> {
+    let Some(quarantine) = store.quarantine() else {
+        return Ok(0);
+    };
+    let filters: Vec<_> = filters
+        .iter()
+        .filter(|filter| filter.limit.is_none() && filter.search.is_none())
+        .collect();
+    let is_meant = |held: &&Held| {
+        held.event()
+            .is_some_and(|event| filters.iter().any(|filter| filter.matches(&event)))
+    };
+    let mut deleted = 0;
+    for case in quarantine.cases().await? {
+        let delete = async |page: Vec<Held>| {
+            let ids: Vec<_> = page.iter().filter(is_meant).map(|held| held.id).collect();
+            deleted += if only_count || ids.is_empty() {
+                ids.len() as u64
+            } else {
+                quarantine.release(ids, Destination::Nowhere).await?
+            };
+            Ok(())
+        };
+        each_page(quarantine, case.number, delete).await?;
+    }
+    Ok(deleted)
+}
+
+/// Does some work with each page of a case.
+pub(crate) async fn each_page(
+    quarantine: &dyn Quarantine,
+    case: i64,
+    mut work: impl AsyncFnMut(Vec<Held>) -> Result<(), Error>,
+) -> Result<(), Error> {
+    let mut after = 0;
+    loop {
+        let page = quarantine.read(case, after, PageLimits::default()).await?;
+        let Some(last) = page.last() else { return Ok(()) };
+        after = last.cursor;
+        work(page).await?;
+    }
+}

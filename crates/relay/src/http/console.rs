@@ -1,0 +1,42 @@
+//! `/admin`: the console, where operators see what happens and change the relay's settings (RELAY-10).
+
+mod actions;
+mod browse;
+mod history;
+mod parts;
+mod session;
+mod settings;
+mod work;
+
+use std::sync::Arc;
+
+use axum::{
+    Router,
+    routing::{get, post},
+};
+
+pub use self::session::sign_in_path;
+use super::site::Site;
+
+/// The routes of the pages.
+pub(super) fn routes() -> Router<Arc<Site>> {
+    Router::new()
+        .route("/admin", get(browse::overview))
+        .route("/admin/figures", get(browse::figures))
+        .route("/admin/find", get(browse::find))
+        .route("/admin/author/{key}", get(browse::of_author))
+        .route("/admin/event/{id}", get(browse::of_event))
+        .route("/admin/settings", get(settings::page))
+        .route("/admin/changes", get(history::page))
+        .route("/admin/work", get(work::page))
+        .route("/admin/jobs", post(work::change_jobs))
+        .route("/admin/change", post(actions::change))
+        .route("/admin/undo", post(actions::undo))
+        .route("/admin/session", get(session::open_link).post(session::sign_in))
+        .route("/admin/session/end", post(session::end))
+}
+
+/// True for a path of the console.
+pub(super) fn has_path(path: &str) -> bool {
+    path == "/admin" || path.starts_with("/admin/")
+}

@@ -1,0 +1,255 @@
+//! The sessions of operators in a browser (RELAY-40). A session is an event, signed with a key that all nodes share and
+//! that signs nothing else.
+
+use std::sync::Arc;
+
+use axum::{
+    extract::{FromRequestParts, RawQuery, Request, State},
+    response::{IntoResponse, Response},
+};
+use base64::{Engine as _, engine::general_purpose::URL_SAFE_NO_PAD as BASE64};
+use esker_coord_api::{Error, Store};
+use esker_events_api::Clock;
+use esker_nostr::{Event, EventFields as _, hex};
+use hyper::{
+    HeaderMap, Method, StatusCode,
+    header::{COOKIE, HOST, HeaderValue, ORIGIN, SET_COOKIE},
+    http::request::Parts,
+};
+use maud::html;
+
+use super::parts::{Failed, Page, field};
+use crate::{
+    http::{
+        authorization::{HTTP_AUTH, REPLAYED, Signed},
+        html,
+        response::plain,
+        site::Site,
+    },
+    identity::{SESSION_KEY, Signer, random},
+    settings::{Action, Operator},
+    url::Url,
+};
+
+/// The seconds for which an operator stays signed in.
+const LASTS: i64 = 12 * 3600;
+
+/// The seconds for which a link to sign in can be used.
+const LINK_LASTS: i64 = 600;
+
+/// The name of the cookie, and the purpose of its token.
+const NAME: &str = "esker_session";
+
+/// The parameter of a link to sign in, and the purpose of its token.
+const TOKEN: &str = "token";
+
+/// An operator who is signed in.
+pub(super) struct SignedIn(pub(super) Operator);
+
+impl FromRequestParts<Arc<Site>> for SignedIn {
+    type Rejection = Response;
+
+    async fn from_request_parts(parts: &mut Parts, site: &Arc<Site>) -> Result<Self, Response> {
+        if parts.method != Method::GET && !is_from_own_page(&parts.headers) {
+            let text = "This request came from another site and was refused.";
+            return Err(html::problem(StatusCode::FORBIDDEN, text));
+        }
+        for token in tokens(&parts.headers) {
+            let checked = check(site, token, NAME).await;
+            if let Some((operator, _)) = checked.map_err(|error| Failed::from(error).into_response())? {
+                return Ok(Self(operator));
+            }
+        }
+        Err(sign_in_page())
+    }
+}
+
+/// True for a request that one of the relay's own pages has caused. A cookie is sent for those of other ports and neighbouring domains too.
+fn is_from_own_page(headers: &HeaderMap) -> bool {
+    let text = |name| headers.get(name).and_then(|value| value.to_str().ok());
+    match (text("sec-fetch-site"), text("origin")) {
+        (Some(site), _) => matches!(site, "same-origin" | "none"),
+        (None, Some(origin)) => Url::parse(origin)
+            .zip(host(headers))
+            .is_some_and(|(origin, host)| origin.has_server_of(&host)),
+        // No browser leaves out both.
+        (None, None) => true,
+    }
+}
+
+fn host(headers: &HeaderMap) -> Option<Url> {
+    Url::of_host(headers.get(HOST)?.to_str().ok()?)
+}
+
+/// The tokens of all cookies with the name. A neighbouring domain can add one.
+fn tokens(headers: &HeaderMap) -> Vec<&str> {
+    let cookies = headers
+        .get_all(COOKIE)
+        .into_iter()
+        .filter_map(|value| value.to_str().ok());
+    let cookies = cookies.flat_map(|value| value.split(';'));
+    let cookies = cookies.filter_map(|cookie| cookie.trim().split_once('='));
+    cookies
+        .filter_map(|(name, token)| (name == NAME).then_some(token))
+        .collect()
+}
+
+async fn signer(site: &Site) -> Result<&Signer, Error> {
+    let load = || Signer::load(&site.node.coordination, SESSION_KEY, site.node.clock.clone());
+    site.session_key.get_or_try_init(load).await
+}
+
+/// A text with which an operator is signed in for a while. No two are the same.
+fn token(signer: &Signer, operator: Operator, purpose: &str, until: i64) -> String {
+    let tags = [
+        vec!["p".to_owned(), operator.into()],
+        vec!["expiration".to_owned(), until.to_string()],
+        vec!["nonce".to_owned(), hex::encode(&random::<8>())],
+    ];
+    BASE64.encode(signer.sign(HTTP_AUTH, &tags, purpose).json())
+}
+
+/// The operator that a token signs in, with the token's id.
+async fn check(site: &Site, token: &str, purpose: &str) -> Result<Option<(Operator, String)>, Error> {
+    let (node, key) = (&site.node, signer(site).await?.public_key());
+    let event = BASE64
+        .decode(token)
+        .ok()
+        .and_then(|json| Event::parse(&json).ok());
+    let Some(event) = event.filter(|event| {
+        (event.pubkey(), event.kind(), &*event.content()) == (key, HTTP_AUTH, purpose)
+            && event.expiration().is_some_and(|until| until > node.clock.now())
+            && event.verify().is_ok()
+    }) else {
+        return Ok(None);
+    };
+    // The operator may have signed out, or lost a role, on another node a moment ago.
+    node.read_changes().await?;
+    let named = event
+        .tags()
+        .find(|tag| tag.name() == "p")
+        .and_then(|tag| tag.value());
+    let (operator, id) = (
+        named.map(|named| Operator::from(named.to_owned())),
+        event.id().to_string(),
+    );
+    let is_valid =
+        |operator: &Operator| !node.has_used(&id) && node.settings().may(*operator, Action::Look).is_ok();
+    Ok(operator.filter(is_valid).map(|operator| (operator, id)))
+}
+
+/// Creates a sign-in link, as a path with a query string. It works once, on any node of a relay that uses this
+/// store, and expires in ten minutes.
+pub async fn sign_in_path(store: &Store, clock: Clock) -> Result<String, Error> {
+    let until = clock.now().saturating_add(LINK_LASTS);
+    let signer = Signer::load(store, SESSION_KEY, clock).await?;
+    Ok(format!(
+        "/admin/session?{TOKEN}={}",
+        token(&signer, Operator::Local, TOKEN, until)
+    ))
+}
+
+fn sign_in_page() -> Response {
+    let body = html! {
+        header { h1 { "Sign in" } }
+        main {
+            p {
+                "This page is for the relay's operators: anyone whose key is in " code { "relay.pubkey" } " or "
+                code { "relay.operators" } ", or who has a role."
+            }
+            p { button.main data-sign-in { "Sign in with your Nostr key" } }
+            p.problem role="alert" data-problem hidden {}
+            p.small {
+                "If this browser has no key, run " code { "esker admin" } " on the relay's machine. It prints a sign-in link."
+            }
+        }
+    };
+    let mut page = html::page("Sign in", "", &body);
+    *page.status_mut() = StatusCode::UNAUTHORIZED;
+    page
+}
+
+/// `POST /admin/session`: signs in with a request that the key of an operator has signed.
+pub(super) async fn sign_in(State(site): State<Arc<Site>>, request: Request) -> Page {
+    let (node, (parts, _)) = (&site.node, request.into_parts());
+    let refuse = |error: &str| Ok(plain(StatusCode::FORBIDDEN, error.to_owned()));
+    let signed = match Signed::check(node, &parts, &[]) {
+        Ok(signed) => signed,
+        Err(error) => return refuse(&error),
+    };
+    let operator = Operator::Key(signed.key);
+    node.read_changes().await?;
+    if let Err(error) = node.settings().may(operator, Action::Look) {
+        return refuse(&error);
+    }
+    if !signed.use_up(node).await? {
+        return refuse(REPLAYED);
+    }
+    begin(&site, operator, &parts.headers).await
+}
+
+/// `GET /admin/session`: signs in with a link from [`sign_in_path`].
+pub(super) async fn open_link(
+    State(site): State<Arc<Site>>,
+    RawQuery(query): RawQuery,
+    headers: HeaderMap,
+) -> Page {
+    let token = field(query.unwrap_or_default().as_bytes(), TOKEN);
+    if let Some((operator, id)) = check(&site, &token, TOKEN).await?
+        && site.node.use_token(id).await?
+    {
+        return begin(&site, operator, &headers).await;
+    }
+    Ok(html::problem(
+        StatusCode::FORBIDDEN,
+        "This link works once and expires in ten minutes. Run `esker admin` on the relay's machine to get a new one.",
+    ))
+}
+
+async fn begin(site: &Site, operator: Operator, headers: &HeaderMap) -> Page {
+    let token = token(
+        signer(site).await?,
+        operator,
+        NAME,
+        site.node.clock.now().saturating_add(LASTS),
+    );
+    let origin = headers
+        .get(ORIGIN)
+        .and_then(|origin| Url::parse(origin.to_str().ok()?));
+    let is_asked = |url: &&Url| host(headers).is_some_and(|host| url.has_server_of(&host));
+    let is_encrypted = site
+        .node
+        .settings()
+        .fixed
+        .urls
+        .all()
+        .filter(is_asked)
+        .chain(&origin)
+        .any(Url::is_encrypted);
+    Ok(with_cookie(
+        &token,
+        LASTS,
+        if is_encrypted { "; Secure" } else { "" },
+    ))
+}
+
+/// `POST /admin/session/end`: signs out, on every node.
+pub(super) async fn end(State(site): State<Arc<Site>>, _: SignedIn, headers: HeaderMap) -> Page {
+    for token in tokens(&headers) {
+        if let Some((_, id)) = check(&site, token, NAME).await? {
+            site.node.use_token(id).await?;
+        }
+    }
+    Ok(with_cookie("", 0, ""))
+}
+
+fn with_cookie(token: &str, seconds: i64, secure: &str) -> Response {
+    let cookie = format!("{NAME}={token}; Path=/admin; HttpOnly; SameSite=Strict; Max-Age={seconds}{secure}");
+    // A browser does not send a strict cookie with the answer to a link from elsewhere. So the page itself goes on.
+    let go_on =
+        html! { meta http-equiv="refresh" content="0;url=/admin"; main { a href="/admin" { "Continue" } } };
+    let mut response = html::page("Esker", "", &go_on);
+    let cookie = HeaderValue::from_str(&cookie).expect("base64 is a header value");
+    response.headers_mut().insert(SET_COOKIE, cookie);
+    response
+}

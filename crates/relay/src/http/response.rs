@@ -1,0 +1,91 @@
+//! Plain responses and refusals, which all routes share.
+
+use axum::{body::Body, response::Response};
+use bytes::Bytes;
+use hyper::{
+    Method, StatusCode, Uri,
+    header::{
+        ACCESS_CONTROL_ALLOW_HEADERS, ACCESS_CONTROL_ALLOW_METHODS, ACCESS_CONTROL_ALLOW_ORIGIN,
+        ACCESS_CONTROL_MAX_AGE, ALLOW, CONNECTION, CONTENT_TYPE, HeaderValue, VARY, X_CONTENT_TYPE_OPTIONS,
+    },
+};
+
+use crate::node::Node;
+
+/// The answer to a client that looks for the relay at another path than its own, if it does.
+pub(super) fn off_endpoint(node: &Node, asked: &Uri) -> Option<Response> {
+    let urls = &node.settings().fixed.urls;
+    let path = Some(urls.endpoint())
+        .filter(|path| !path.is_empty())
+        .unwrap_or("/");
+    let text = || format!("there is no relay at this path; connect to {path}\n");
+    (!urls.is_endpoint(asked.path())).then(|| plain(StatusCode::NOT_FOUND, text()))
+}
+
+/// Any other path or method.
+pub(super) async fn not_served(method: Method) -> Response {
+    if matches!(method, Method::GET | Method::HEAD) {
+        return plain(
+            StatusCode::NOT_FOUND,
+            "page not found; the relay's page is at /\n",
+        );
+    }
+    let mut response = plain(
+        StatusCode::METHOD_NOT_ALLOWED,
+        "method not allowed; use GET, HEAD or OPTIONS\n",
+    );
+    response
+        .headers_mut()
+        .insert(ALLOW, HeaderValue::from_static("GET, HEAD, OPTIONS"));
+    response
+}
+
+/// Ends the connection after a response, unless it becomes a WebSocket.
+pub(super) async fn last(mut response: Response) -> Response {
+    if response.status() != StatusCode::SWITCHING_PROTOCOLS {
+        let headers = response.headers_mut();
+        headers.append(CONNECTION, HeaderValue::from_static("close"));
+    }
+    response
+}
+
+/// Lets pages of every origin read the document (NIP-11).
+pub(super) fn preflight() -> Response {
+    let mut response = Response::new(Body::empty());
+    *response.status_mut() = StatusCode::NO_CONTENT;
+    allow_all_origins(&mut response);
+    response
+        .headers_mut()
+        .insert(ACCESS_CONTROL_MAX_AGE, HeaderValue::from_static("86400"));
+    response
+}
+
+pub(super) fn allow_all_origins(response: &mut Response) {
+    let headers = response.headers_mut();
+    headers.insert(ACCESS_CONTROL_ALLOW_ORIGIN, HeaderValue::from_static("*"));
+    // The star does not stand for `Authorization`.
+    headers.insert(
+        ACCESS_CONTROL_ALLOW_HEADERS,
+        HeaderValue::from_static("*, authorization"),
+    );
+    headers.insert(
+        ACCESS_CONTROL_ALLOW_METHODS,
+        HeaderValue::from_static("GET, HEAD, POST, OPTIONS"),
+    );
+    headers.insert(VARY, HeaderValue::from_static("accept"));
+}
+
+/// A response in plain text.
+pub(super) fn plain(status: StatusCode, text: impl Into<Bytes>) -> Response {
+    let mut response = with_type(text.into(), "text/plain; charset=utf-8");
+    *response.status_mut() = status;
+    response
+}
+
+pub(super) fn with_type(body: Bytes, media: &'static str) -> Response {
+    let mut response = Response::new(Body::from(body));
+    let headers = response.headers_mut();
+    headers.insert(CONTENT_TYPE, HeaderValue::from_static(media));
+    headers.insert(X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"));
+    response
+}

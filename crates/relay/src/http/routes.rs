@@ -1,0 +1,149 @@
+//! The routes of each relay, and the choice of a relay by the host that a request names (RELAY-09, 33).
+
+use std::{collections::HashMap, net::IpAddr, sync::Arc};
+
+use axum::{
+    Router,
+    extract::{Extension, Request, State},
+    middleware::{Next, from_fn_with_state, map_response},
+    response::Response,
+    routing::get,
+};
+use hyper::{HeaderMap, Method, StatusCode, header::HOST};
+
+use super::{
+    changes, console, html, management, metrics, pages,
+    response::{self, plain},
+    site::{Peer, Site},
+    upgrade,
+};
+use crate::{client::Client, net::proxies::is_forwarded, url::Url};
+
+/// The routes of a server's relays.
+pub(crate) struct Hosts {
+    /// The routes for all hosts that no other relay has.
+    first: Router,
+    others: HashMap<String, Router>,
+}
+
+impl Hosts {
+    pub(crate) fn new(sites: &[Arc<Site>]) -> Self {
+        let mut others = HashMap::new();
+        for site in &sites[1..] {
+            let routes = routes(site);
+            others.extend(
+                site.node
+                    .settings()
+                    .fixed
+                    .urls
+                    .all()
+                    .map(|url| (url.host(), routes.clone())),
+            );
+        }
+        Self {
+            first: routes(&sites[0]),
+            others,
+        }
+    }
+
+    /// The routes of the relay that a request is for. The port does not matter, since a proxy has one of its own.
+    pub(super) fn routes(&self, headers: &HeaderMap) -> Router {
+        let host = headers
+            .get(HOST)
+            .and_then(|host| Url::of_host(host.to_str().ok()?));
+        let other = host.and_then(|host| self.others.get(&host.host()));
+        other.unwrap_or(&self.first).clone()
+    }
+}
+
+/// The routes of a relay. Whatever depends on the path of its URL is recognised before the routes, since that path may
+/// contain anything.
+fn routes(site: &Arc<Site>) -> Router {
+    let mounted = site.mounted.clone().fallback(response::not_served);
+    Router::new()
+        .route("/", get(pages::landing))
+        .route("/healthz", get(pages::health))
+        .route("/readyz", get(pages::ready))
+        .route("/metrics", get(metrics::page))
+        .route("/page.js", get(html::script))
+        .route("/figures", get(pages::figures))
+        .merge(console::routes())
+        .method_not_allowed_fallback(response::not_served)
+        .fallback_service(
+            mounted
+                .with_state(Arc::clone(&site.node))
+                .layer(from_fn_with_state(Arc::clone(site), endpoint)),
+        )
+        .layer(from_fn_with_state(Arc::clone(site), pages::document))
+        .layer(from_fn_with_state(Arc::clone(site), management::calls))
+        .layer(from_fn_with_state(Arc::clone(site), upgrade::websocket))
+        .layer(from_fn_with_state(Arc::clone(site), name_client))
+        .layer(map_response(response::last))
+        .with_state(Arc::clone(site))
+}
+
+/// Serves the landing page at the relay's own path, and `/changes` under it.
+async fn endpoint(
+    State(site): State<Arc<Site>>,
+    Extension(peer): Extension<Peer>,
+    request: Request,
+    next: Next,
+) -> Response {
+    let settings = site.node.snapshot();
+    let rest = request.uri().path().strip_prefix(settings.fixed.urls.endpoint());
+    drop(settings);
+    match rest.filter(|_| matches!(*request.method(), Method::GET | Method::HEAD)) {
+        Some("" | "/") => pages::landing(State(site)).await,
+        Some("/changes") => changes::stream(&site, peer, &request.into_parts().0).await,
+        _ => next.run(request).await,
+    }
+}
+
+/// Finds out where the client is, from the header of a proxy if there is one (RELAY-22), and refuses blocked addresses.
+async fn name_client(
+    State(site): State<Arc<Site>>,
+    Extension(peer): Extension<Peer>,
+    mut request: Request,
+    next: Next,
+) -> Response {
+    let behind = site
+        .proxies
+        .client_behind(peer.client.address(), request.headers());
+    if behind.is_some_and(|address| peer.permit.count_for(address).is_err()) {
+        return plain(
+            StatusCode::TOO_MANY_REQUESTS,
+            "too many connections from your IP address\n",
+        );
+    }
+    let (settings, mut client) = (
+        site.node.snapshot(),
+        Client::new(behind.unwrap_or(peer.client.address())),
+    );
+    let address = client.address();
+    let is_inside = !is_forwarded(&site.proxies, request.headers()) && is_private(address);
+    // A relay in a container sees the clients of its own machine at a private address.
+    client.is_local = is_inside && (address.is_loopback() || settings.fixed.urls.is_empty());
+    // An operator who has blocked their own address could not take it back.
+    let is_for_operators = console::has_path(request.uri().path()) || management::is_call(&request);
+    if !is_for_operators && settings.stored.blocks(address) {
+        return plain(
+            StatusCode::FORBIDDEN,
+            "your IP address is blocked on this relay\n",
+        );
+    }
+    drop(settings);
+    let client = Arc::new(client);
+    request.extensions_mut().insert(Peer {
+        client,
+        is_inside,
+        ..peer
+    });
+    next.run(request).await
+}
+
+fn is_private(address: IpAddr) -> bool {
+    match address {
+        IpAddr::V4(address) => address.is_loopback() || address.is_private(),
+        IpAddr::V6(address) => address.is_loopback() || address.is_unique_local(),
+    }
+}

@@ -1,0 +1,37 @@
+//! The socket that a relay listens on.
+
+use std::{
+    io,
+    net::{SocketAddr, TcpListener},
+};
+
+use socket2::{Domain, Protocol, Socket, Type};
+
+use crate::error::Error;
+
+/// Connections that the kernel may hold until they are accepted.
+const BACKLOG: i32 = 1024;
+
+/// Listens on an address that is not yet in use. Port 0 picks a free port. Other processes of the same user may
+/// then [join](listen_beside).
+pub fn listen(address: SocketAddr) -> Result<TcpListener, Error> {
+    open(address, false).map_err(|source| Error::Listen { address, source })
+}
+
+/// Listens on an address that a relay has already opened with [`listen`]. The operating system distributes
+/// connections among the listeners, so they must all serve the same store.
+pub fn listen_beside(address: SocketAddr) -> Result<TcpListener, Error> {
+    open(address, true).map_err(|source| Error::Listen { address, source })
+}
+
+fn open(address: SocketAddr, beside: bool) -> io::Result<TcpListener> {
+    let socket = Socket::new(Domain::for_address(address), Type::STREAM, Some(Protocol::TCP))?;
+    socket.set_reuse_address(true)?;
+    socket.set_reuse_port(beside)?;
+    socket.set_nonblocking(true)?;
+    socket.bind(&address.into())?;
+    socket.listen(BACKLOG)?;
+    // Set after `listen`, which has failed if there is another listener.
+    socket.set_reuse_port(true)?;
+    Ok(socket.into())
+}

@@ -1,0 +1,305 @@
+//! WebSocket over TCP: the I/O around the frame and message code.
+
+mod deflate;
+mod frame;
+pub(crate) mod handshake;
+mod message;
+mod pace;
+mod violation;
+
+use std::{io, sync::Arc, time::Duration};
+
+use bytes::{Bytes, BytesMut};
+use esker_live::{Account, Charge, Frame};
+use tokio::{
+    io::AsyncWriteExt,
+    net::{
+        TcpStream,
+        tcp::{OwnedReadHalf, OwnedWriteHalf},
+    },
+    time::{Instant, timeout_at},
+};
+
+pub(crate) use self::{deflate::DeflatePool, pace::UNSENT_MAX};
+use self::{
+    frame::{CONTROL_MAX, HEADER_MAX, Opcode, write_header},
+    message::Decoder,
+    pace::Pace,
+    violation::Violation,
+};
+use super::{Incoming, Sink, Source, SourceError};
+use crate::net::turn::Turn;
+
+/// The bytes that are read at once. The buffer exists only while it holds data.
+const READ_CHUNK: usize = 16 << 10;
+
+/// The work of a message or a write beside that for its bytes. So a turn has at most 32 of them.
+const STEP_WORK: usize = 2 << 10;
+
+/// The bytes that are copied to a socket with the work of one that is parsed or deflated.
+const COPIES: usize = 8;
+
+/// The bytes that are gathered for one write. A larger frame is written alone.
+const WRITE_CHUNK: usize = 128 << 10;
+
+impl From<Violation> for SourceError {
+    fn from(violation: Violation) -> Self {
+        let (code, reason) = match violation {
+            Violation::Protocol(reason) => (1002, reason),
+            Violation::Payload(reason) => (1007, reason),
+            Violation::TooBig => (1009, "the message is too big"),
+        };
+        Self::Violation { code, reason }
+    }
+}
+
+/// The settings of one WebSocket.
+pub(crate) struct Settings {
+    /// The longest message in bytes, on the wire and inflated.
+    pub(crate) message_max: usize,
+    /// The pool for permessage-deflate, if the client offered it.
+    pub(crate) deflate: Option<Arc<DeflatePool>>,
+    /// The smallest message that is deflated, in bytes.
+    pub(crate) deflate_from: usize,
+    /// The time in which a peer must read 32 KiB while data waits for it.
+    pub(crate) stall: Duration,
+    /// The time in which a peer must complete a message that it has begun.
+    pub(crate) message: Duration,
+    /// The account for the memory of both directions.
+    pub(crate) account: Arc<Account>,
+}
+
+/// Splits an upgraded connection into its two directions. `already` was read together with the upgrade request.
+pub(crate) fn split(
+    stream: TcpStream,
+    already: Bytes,
+    settings: Settings,
+) -> (WebSocketSource, WebSocketSink) {
+    let (read, write) = stream.into_split();
+    let source = WebSocketSource {
+        stream: read,
+        input: BytesMut::from(already),
+        decoder: Decoder::new(settings.message_max, settings.deflate.clone()),
+        time: settings.message,
+        begun: None,
+        memory: Charge::new(&settings.account),
+        turn: Turn::default(),
+    };
+    let sink = WebSocketSink {
+        stream: write,
+        out: Vec::new(),
+        sent: 0,
+        memory: Charge::new(&settings.account),
+        deflate: settings.deflate,
+        deflate_from: settings.deflate_from,
+        stall: settings.stall,
+        turn: Turn::default(),
+    };
+    (source, sink)
+}
+
+/// The reading direction.
+pub(crate) struct WebSocketSource {
+    stream: OwnedReadHalf,
+    input: BytesMut,
+    decoder: Decoder,
+    /// The time in which a message must be complete.
+    time: Duration,
+    /// The time at which the relay began to wait for the rest of a message.
+    begun: Option<Instant>,
+    /// The memory of the message that is incomplete, or that was returned last.
+    memory: Charge,
+    turn: Turn,
+}
+
+impl Source for WebSocketSource {
+    async fn next(&mut self) -> Result<Incoming, SourceError> {
+        loop {
+            self.turn.pause().await;
+            if !self.input.is_empty()
+                && let Some(incoming) = self.decoder.decode(&mut self.input)?
+            {
+                self.returns(&incoming);
+                return Ok(incoming);
+            }
+            // An idle connection has no read buffer. The beginning of a header or of a control frame gets a small one.
+            self.input = BytesMut::from(&self.input[..]);
+            self.memory.set(self.decoder.memory());
+            self.readable().await?;
+            self.input.reserve(READ_CHUNK);
+            match self.stream.try_read_buf(&mut self.input) {
+                Ok(0) => return Err(SourceError::Gone),
+                Ok(read) => self.turn.add(read),
+                Err(error) if error.kind() == io::ErrorKind::WouldBlock => {}
+                Err(_) => return Err(SourceError::Gone),
+            }
+        }
+    }
+
+    async fn discard_rest(&mut self) {
+        self.input = BytesMut::new();
+        self.decoder = Decoder::new(0, None);
+        self.memory.set(0);
+        // An array would be part of every connection's task all the time.
+        let mut dropped = vec![0; 4096];
+        while self.stream.readable().await.is_ok() {
+            self.turn.pause().await;
+            match self.stream.try_read(&mut dropped) {
+                Ok(read @ 1..) => self.turn.add(read),
+                Err(error) if error.kind() == io::ErrorKind::WouldBlock => {}
+                Ok(0) | Err(_) => break,
+            }
+        }
+    }
+}
+
+impl WebSocketSource {
+    /// Waits for data. If a message is incomplete, its time runs.
+    async fn readable(&mut self) -> Result<(), SourceError> {
+        let readable = self.stream.readable();
+        let result = if self.input.is_empty() && self.decoder.is_idle() {
+            self.begun = None;
+            readable.await
+        } else {
+            let begun = *self.begun.get_or_insert_with(Instant::now);
+            timeout_at(begun + self.time, readable)
+                .await
+                .map_err(|_| SourceError::Violation {
+                    code: 1008,
+                    reason: "timed out waiting for the rest of a message",
+                })?
+        };
+        result.map_err(|_| SourceError::Gone)
+    }
+
+    /// Charges the memory of a message while the session handles it, and ends its time. The handling counts for the turn.
+    fn returns(&mut self, incoming: &Incoming) {
+        self.turn.add(STEP_WORK);
+        if let Incoming::Text(text) = incoming {
+            self.turn.add(text.len());
+            self.memory.set(text.len().max(READ_CHUNK));
+        }
+        if self.decoder.is_idle() {
+            self.begun = None;
+        }
+    }
+}
+
+/// The writing direction.
+pub(crate) struct WebSocketSink {
+    stream: OwnedWriteHalf,
+    out: Vec<u8>,
+    /// The bytes of `out` that the socket has taken. A write that was cancelled continues there.
+    sent: usize,
+    /// The memory of `out` while it waits for the socket.
+    memory: Charge,
+    deflate: Option<Arc<DeflatePool>>,
+    deflate_from: usize,
+    stall: Duration,
+    turn: Turn,
+}
+
+impl Sink for WebSocketSink {
+    async fn send(&mut self, frames: &mut Vec<Frame>) -> io::Result<()> {
+        let bytes: usize = frames.iter().map(|frame| frame.len() + HEADER_MAX).sum();
+        self.out.reserve(bytes.min(WRITE_CHUNK));
+        for frame in frames.drain(..) {
+            self.turn.pause().await;
+            self.encode(&frame);
+            if self.out.len() >= WRITE_CHUNK {
+                self.flush().await?;
+            }
+        }
+        self.flush().await?;
+        // An idle connection has no write buffer.
+        self.out = Vec::new();
+        Ok(())
+    }
+
+    async fn close(&mut self, code: u16, reason: &str) -> io::Result<()> {
+        let reason = &reason[..reason.floor_char_boundary(CONTROL_MAX - 2)];
+        self.control(Opcode::Close, &[&code.to_be_bytes(), reason.as_bytes()].concat());
+        self.flush().await?;
+        self.stream.shutdown().await
+    }
+}
+
+impl WebSocketSink {
+    fn control(&mut self, opcode: Opcode, payload: &[u8]) {
+        write_header(&mut self.out, opcode, false, payload.len());
+        self.out.extend_from_slice(payload);
+    }
+
+    /// Appends a frame to the write buffer. This is the only copy of a shared event body on its way to a socket.
+    fn encode(&mut self, frame: &Frame) {
+        match frame {
+            Frame::Ping(payload) => return self.control(Opcode::Ping, payload),
+            Frame::Pong(payload) => return self.control(Opcode::Pong, payload),
+            Frame::Event { .. } | Frame::Text(_) => {}
+        }
+        let parts = frame.parts();
+        let len = parts.iter().map(|part| part.len()).sum();
+        let pool = self.deflate.as_deref().filter(|_| len >= self.deflate_from);
+        if let (
+            Some(pool),
+            Frame::Event {
+                head,
+                body,
+                live: true,
+            },
+        ) = (pool, frame)
+            && let Some(deflated) = pool.deflate_shared(head.as_bytes(), body, parts[2])
+            && deflated.len() < len
+        {
+            self.turn.add(len / COPIES);
+            write_header(&mut self.out, Opcode::Text, true, deflated.len());
+            return self.out.extend_from_slice(&deflated);
+        }
+        self.turn.add(if pool.is_some() { len } else { len / COPIES });
+        let out = &mut self.out;
+        if let Some(pool) = pool
+            && pool.deflate(&parts, |deflated| {
+                let smaller = deflated.len() < len;
+                if smaller {
+                    write_header(out, Opcode::Text, true, deflated.len());
+                    out.extend_from_slice(deflated);
+                }
+                smaller
+            })
+        {
+            return;
+        }
+        write_header(out, Opcode::Text, false, len);
+        for part in parts {
+            out.extend_from_slice(part);
+        }
+    }
+
+    async fn flush(&mut self) -> io::Result<()> {
+        self.turn.add(STEP_WORK);
+        let mut pace = Pace::new(self.stall);
+        while self.sent < self.out.len() {
+            match self.stream.try_write(&self.out[self.sent..]) {
+                Ok(0) => return Err(io::ErrorKind::WriteZero.into()),
+                Ok(written) => {
+                    self.sent += written;
+                    pace.read(written, Instant::now());
+                }
+                Err(error) if error.kind() == io::ErrorKind::WouldBlock => {
+                    self.memory.set(self.out.capacity());
+                    timeout_at(pace.deadline(), self.stream.writable())
+                        .await
+                        .map_err(|_| io::ErrorKind::TimedOut)??;
+                }
+                Err(error) => return Err(error),
+            }
+        }
+        self.out.clear();
+        self.sent = 0;
+        self.memory.set(0);
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests;

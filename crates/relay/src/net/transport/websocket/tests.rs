@@ -1,0 +1,150 @@
+//! The turns of a connection whose client sends and reads without pause (RELAY-20). Each poll that does not return ends one.
+
+use std::{
+    pin::pin,
+    sync::Arc,
+    task::{Context, Poll, Waker},
+    time::Duration,
+};
+
+use bytes::Bytes;
+use esker_live::{Budget, Frame};
+use tokio::{
+    io::{AsyncReadExt, AsyncWriteExt},
+    net::{TcpListener, TcpStream},
+};
+
+use super::{DeflatePool, Settings, WebSocketSink, WebSocketSource, split};
+use crate::net::{
+    transport::{Incoming, Sink, Source},
+    turn::TURN,
+};
+
+fn poll<T>(future: impl Future<Output = T>) -> Poll<T> {
+    pin!(future).poll(&mut Context::from_waker(Waker::noop()))
+}
+
+/// Both directions of a connection on which `already` has arrived, and its client.
+async fn connection(already: Vec<u8>) -> (WebSocketSource, WebSocketSink, TcpStream) {
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let address = listener.local_addr().unwrap();
+    let (client, server) = tokio::join!(TcpStream::connect(address), listener.accept());
+    let settings = Settings {
+        message_max: 1 << 20,
+        deflate: Some(Arc::default()),
+        deflate_from: 0,
+        stall: Duration::from_mins(1),
+        message: Duration::from_mins(1),
+        account: Budget::new(usize::MAX).open(),
+    };
+    let (source, sink) = split(server.unwrap().0, Bytes::from(already), settings);
+    (source, sink, client.unwrap())
+}
+
+/// A frame with an empty mask.
+fn frame(first: u8, payload: &[u8]) -> Vec<u8> {
+    if let len @ ..126 = payload.len() {
+        let len = u8::try_from(len).unwrap();
+        return [&[first, 0x80 | len][..], &[0; 4], payload].concat();
+    }
+    let len = u32::try_from(payload.len()).unwrap().to_be_bytes();
+    [&[first, 0xFF, 0, 0, 0, 0][..], &len, &[0; 4], payload].concat()
+}
+
+/// The number of messages in each of the first turns.
+async fn turns<const N: usize>(message: Vec<u8>) -> [usize; N] {
+    let (mut source, _sink, _client) = connection(message.repeat(200)).await;
+    [(); N].map(|()| {
+        let mut messages = 0;
+        while let Poll::Ready(message) = poll(source.next()) {
+            assert!(matches!(message, Ok(Incoming::Text(_) | Incoming::Ping(_))));
+            messages += 1;
+        }
+        messages
+    })
+}
+
+#[tokio::test]
+async fn relay_20_a_connection_gives_up_its_turn_after_so_many_messages() {
+    for message in [frame(0x81, b"[\"CLOSE\",\"s\"]"), frame(0x89, b"ping")] {
+        let turns: [_; 5] = turns(message).await;
+        assert!(
+            turns.iter().all(|messages| [31, 32].contains(messages)),
+            "{turns:?}"
+        );
+    }
+}
+
+#[tokio::test]
+async fn relay_20_a_connection_gives_up_its_turn_after_so_many_inflated_bytes() {
+    let deflated = |len: usize| {
+        let space = vec![b' '; len];
+        DeflatePool::default().deflate(&[&space], |deflated| frame(0xC1, deflated))
+    };
+    let quarters: [_; 5] = turns(deflated(TURN / 4)).await;
+    assert!(
+        quarters.iter().all(|messages| [3, 4].contains(messages)),
+        "{quarters:?}"
+    );
+    // A message of three turns is followed by two more without any.
+    assert_eq!(turns(deflated(3 * TURN)).await, [1, 0, 0, 1, 0, 0, 1]);
+}
+
+#[tokio::test]
+async fn relay_20_a_message_that_does_not_end_takes_turns_too() {
+    let (mut source, _sink, mut client) = connection(Vec::new()).await;
+    let mut unfinished = frame(0x81, &vec![b' '; 1 << 20]);
+    unfinished.pop();
+    let sending = tokio::spawn(async move {
+        client.write_all(&unfinished).await.unwrap();
+        client
+    });
+    let mut memory = 0;
+    while memory < 1 << 20 {
+        // The client sends meanwhile.
+        tokio::task::yield_now().await;
+        assert!(poll(source.next()).is_pending());
+        let more = source.decoder.memory() - memory;
+        // The memory of an incomplete message doubles.
+        assert!(more <= memory.max(2 * TURN), "{more}");
+        memory += more;
+    }
+    sending.await.unwrap();
+}
+
+#[tokio::test]
+async fn relay_20_what_follows_the_close_is_dropped_in_turns() {
+    let (mut source, sink, client) = connection(Vec::new()).await;
+    let mut client = client.into_std().unwrap();
+    client.set_nonblocking(false).unwrap();
+    // A thread that sends without end, so that there is always something to read.
+    let sending =
+        std::thread::spawn(move || while std::io::Write::write_all(&mut client, &[0; 4096]).is_ok() {});
+    for _ in 0..10 {
+        assert!(poll(source.discard_rest()).is_pending());
+    }
+    drop((source, sink));
+    sending.join().unwrap();
+}
+
+#[tokio::test]
+async fn relay_20_a_client_that_reads_without_pause_gets_its_frames_in_turns() {
+    let (source, mut sink, mut client) = connection(Vec::new()).await;
+    let reading = tokio::spawn(async move {
+        let mut received = vec![0; 1 << 20];
+        while client.read(&mut received).await.unwrap() > 0 {}
+    });
+    let text = "x".repeat(TURN / 4);
+    let mut frames = vec![Frame::Text(text); 16];
+    let mut turns = 1;
+    {
+        let mut sending = pin!(sink.send(&mut frames));
+        while poll(sending.as_mut()).is_pending() {
+            turns += 1;
+            tokio::task::yield_now().await;
+        }
+    }
+    assert!(turns >= 4, "{turns}");
+    drop((source, sink));
+    reading.await.unwrap();
+}

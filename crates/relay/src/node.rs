@@ -1,0 +1,168 @@
+//! One node of a relay: its stores, and the settings that it follows.
+
+mod changes;
+mod members;
+mod tokens;
+
+use std::sync::Arc;
+
+use arc_swap::{ArcSwap, Guard};
+use esker_coord_api::{Store, Stream};
+use esker_events_api::{Clock, EventStore};
+use parking_lot::Mutex;
+use tokio::sync::{OnceCell, watch};
+
+pub use self::changes::ChangeError;
+pub(crate) use self::members::Lists;
+use self::tokens::Tokens;
+use crate::{
+    counters::Counters,
+    error::Error,
+    identity::{RELAY_KEY, Signer},
+    settings::{Rules, Settings},
+};
+
+/// The name of the stream that records all changes to the relay's settings.
+pub const SETTINGS_STREAM: &str = "relay.settings";
+
+/// One running node of a relay, as its [services](crate::Service) and [routes](crate::Builder::routes) see it.
+pub struct Node {
+    pub(crate) store: Arc<dyn EventStore>,
+    pub(crate) coordination: Store,
+    pub(crate) clock: Clock,
+    pub(crate) counters: Arc<Counters>,
+    settings: ArcSwap<Settings>,
+    /// Locked while the next snapshot is built. Tells that it is there.
+    swapped: Mutex<watch::Sender<()>>,
+    /// Each change that an operator makes is an event of this stream, which every node reads from its beginning.
+    stream: Stream,
+    /// The offset up to which the stream is read. Locked while it is read.
+    read_to: tokio::sync::Mutex<i64>,
+    /// Locked while contact lists are read, so that an older result cannot replace a newer one.
+    resolving: tokio::sync::Mutex<()>,
+    tokens: Mutex<Tokens>,
+    signer: OnceCell<Signer>,
+}
+
+impl Node {
+    pub(crate) fn new(
+        store: Arc<dyn EventStore>,
+        coordination: Store,
+        clock: Clock,
+        settings: Settings,
+    ) -> Arc<Self> {
+        Arc::new(Self {
+            store,
+            stream: coordination.stream(SETTINGS_STREAM).expect("the name is valid"),
+            coordination,
+            clock,
+            counters: Arc::default(),
+            settings: ArcSwap::from_pointee(settings),
+            swapped: Mutex::default(),
+            read_to: tokio::sync::Mutex::default(),
+            resolving: tokio::sync::Mutex::default(),
+            tokens: Mutex::default(),
+            signer: OnceCell::new(),
+        })
+    }
+
+    /// Returns the event store. Subscribers receive an event that is inserted here, which passes no write policy.
+    pub fn store(&self) -> &Arc<dyn EventStore> {
+        &self.store
+    }
+
+    /// Returns the store for jobs, streams, locks and schedules.
+    pub fn coordination(&self) -> &Store {
+        &self.coordination
+    }
+
+    /// Returns the signer with the relay's own key, which the information document lists as `self` (RELAY-14).
+    pub async fn signer(&self) -> Result<&Signer, Error> {
+        let load = async || {
+            let signer = Signer::load(&self.coordination, RELAY_KEY, self.clock.clone()).await?;
+            self.swap(|settings| settings.own_key.replace(signer.public_key()).is_none());
+            Ok(signer)
+        };
+        self.signer.get_or_try_init(load).await
+    }
+
+    /// Returns when this node applies every change of the settings, and every contact list, that any node has stored so
+    /// far. A running node does this by itself within moments.
+    pub async fn refresh(&self) -> Result<(), Error> {
+        self.read_changes().await?;
+        self.resolve_members().await?;
+        Ok(())
+    }
+
+    /// The settings now, for one quick decision.
+    pub(crate) fn settings(&self) -> Guard<Arc<Settings>> {
+        self.settings.load()
+    }
+
+    /// The settings now, to keep across an await.
+    pub(crate) fn snapshot(&self) -> Arc<Settings> {
+        self.settings.load_full()
+    }
+
+    /// A receiver that learns of each later snapshot.
+    pub(crate) fn swaps(&self) -> watch::Receiver<()> {
+        self.swapped.lock().subscribe()
+    }
+
+    /// Returns the first snapshot that passes a test.
+    pub(crate) async fn wait_for(&self, test: impl Fn(&Settings) -> bool) -> Arc<Settings> {
+        let mut swaps = self.swaps();
+        loop {
+            let settings = self.snapshot();
+            if test(&settings) {
+                return settings;
+            }
+            drop(settings);
+            // An error is a sender that is gone, but `self` owns it.
+            let _ = swaps.changed().await;
+        }
+    }
+
+    /// Builds the next snapshot aside, and swaps it in if `build` says that it differs. Returns that answer.
+    fn swap(&self, build: impl FnOnce(&mut Settings) -> bool) -> bool {
+        let swapped = self.swapped.lock();
+        let mut next = Settings::clone(&self.settings.load());
+        let differs = build(&mut next);
+        if differs {
+            self.settings.store(Arc::new(next));
+            swapped.send_replace(());
+        }
+        differs
+    }
+
+    /// The configuration after a change. The store and open connections depend on the URLs, so those stay.
+    fn edited(settings: &Settings, edit: impl FnOnce(&mut Rules)) -> Rules {
+        let mut rules = Rules::clone(&settings.rules);
+        edit(&mut rules);
+        rules.info.url.clone_from(&settings.rules.info.url);
+        rules.info.other_urls.clone_from(&settings.rules.info.other_urls);
+        rules
+    }
+
+    /// Changes the configuration at once. The members of a new circle follow later.
+    pub(crate) fn reconfigure_now(&self, edit: impl FnOnce(&mut Rules)) {
+        self.swap(|settings| {
+            settings.configure(Self::edited(settings, edit));
+            true
+        });
+    }
+}
+
+#[cfg(test)]
+impl Node {
+    /// A node whose settings are kept in memory.
+    pub(crate) fn in_memory(store: Arc<dyn EventStore>, settings: Settings) -> Arc<Self> {
+        let engine = esker_coord_memory::MemoryEngine::open(esker_coord_memory::Options::default());
+        Self::new(
+            store,
+            Store::new(engine),
+            Clock::manual(crate::settings::tests::NOW),
+            settings,
+        )
+    }
+}

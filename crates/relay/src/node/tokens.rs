@@ -1,0 +1,69 @@
+//! Things that work once, on all nodes together (RELAY-40). The stream of settings decides who was first.
+
+use std::collections::{HashMap, VecDeque};
+
+use esker_coord_api::Error;
+
+use super::Node;
+use crate::settings::Record;
+
+/// The seconds for which a used token is remembered. That is longer than any token is valid.
+const REMEMBERED: i64 = 24 * 3600;
+
+#[derive(Default)]
+pub(super) struct Tokens {
+    /// The offset of the first use of each.
+    first_use: HashMap<String, i64>,
+    /// The tokens with the times of their use, in order.
+    by_time: VecDeque<(i64, String)>,
+}
+
+impl Tokens {
+    pub(super) fn add(&mut self, token: String, offset: i64, at: i64) {
+        while let Some((_, old)) = self
+            .by_time
+            .pop_front_if(|(used_at, _)| *used_at < at - REMEMBERED)
+        {
+            self.first_use.remove(&old);
+        }
+        if *self.first_use.entry(token.clone()).or_insert(offset) == offset {
+            self.by_time.push_back((at, token));
+        }
+    }
+}
+
+impl Node {
+    /// True if this node has read that a token was used.
+    pub(crate) fn has_used(&self, token: &str) -> bool {
+        self.tokens.lock().first_use.contains_key(token)
+    }
+
+    /// Uses up a token. False if somebody was earlier.
+    pub(crate) async fn use_token(&self, token: String) -> Result<bool, Error> {
+        if self.has_used(&token) {
+            return Ok(false);
+        }
+        let offset = self.publish([Record::Used { token: token.clone() }]).await?;
+        Ok(self.tokens.lock().first_use.get(&token) == Some(&offset))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::Tokens;
+
+    #[test]
+    fn relay_40_a_token_is_remembered_with_its_first_use_for_a_day() {
+        let mut tokens = Tokens::default();
+        for (offset, token, at) in [
+            (1, "a", 100),
+            (2, "b", 101),
+            (3, "b", 102),
+            (4, "c", 101 + 86_400),
+        ] {
+            tokens.add(token.into(), offset, at);
+        }
+        let first = ["a", "b", "c"].map(|token| tokens.first_use.get(token).copied());
+        assert_eq!((first, tokens.by_time.len()), ([None, Some(2), Some(4)], 2));
+    }
+}

@@ -1,0 +1,147 @@
+//! The policy that asks the settings, and the exception for requests to withdraw (RELAY-36).
+
+use std::{fmt, sync::Arc};
+
+use esker_db_api::BoxFuture;
+use esker_events_api::{Address, Error, EventStore, Filters, Targets, deletion, vanish};
+use esker_nostr::{Canonical, Event, EventFields, Filter, kind};
+
+use super::{Answer, OfferedEvent, Policy, Stage, Verdict};
+use crate::{
+    counters::Refusal,
+    node::Node,
+    settings::{Write, is_withdrawal},
+};
+
+/// The addresses of a deletion request that are looked up. Each is a filter of its own.
+const ADDRESSES: usize = 20;
+
+/// The newest events of an author among which one must be something other than a request to vanish.
+const NEWEST: u64 = 10;
+
+/// Accepts what the settings accept.
+pub(super) struct Admission(pub(super) Stage, pub(super) Arc<Node>);
+
+impl fmt::Debug for Admission {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_tuple("Admission").field(&self.0).finish()
+    }
+}
+
+impl Policy for Admission {
+    fn stage(&self) -> Stage {
+        self.0
+    }
+
+    fn check(&self, offered: &OfferedEvent<'_>) -> Answer {
+        let keys = offered.client.map(|client| client.keys());
+        let write = Write {
+            event: offered.event,
+            keys: keys.as_deref(),
+            is_verified: self.0 == Stage::AfterSignature,
+            now: offered.now,
+        };
+        match self.1.settings().may_write(&write) {
+            Ok(()) => Answer::ACCEPT,
+            Err((reason, message)) => Answer::refuse(reason, message),
+        }
+    }
+}
+
+/// If a refusal must not stop an author from withdrawing events, returns a lookup that waives it if there are any.
+/// Without that condition, anybody could fill a closed relay with requests that nothing removes.
+pub(super) fn waiver(
+    node: &Arc<Node>,
+    event: &Event,
+    refused: &Verdict,
+) -> Option<BoxFuture<'static, Verdict>> {
+    use Refusal::{Age, DeniedAuthor, DeniedKind, DeniedWord, ProofOfWork};
+    let is_waivable = matches!(
+        refused,
+        Verdict::Refuse {
+            reason: Age | DeniedAuthor | DeniedKind | DeniedWord | ProofOfWork,
+            ..
+        }
+    );
+    // The answer to a forged request would tell whether the author has events here.
+    if !is_waivable || !is_withdrawal(event.kind()) || event.verify().is_err() {
+        return None;
+    }
+    let (node, event, refused) = (Arc::clone(node), event.clone(), refused.clone());
+    Some(Box::pin(async move {
+        match withdraws(&node, &event).await {
+            Ok(true) => Verdict::Accept,
+            Ok(false) => refused,
+            Err(error) => Verdict::Refuse {
+                reason: Refusal::Other,
+                message: format!("error: {error}").into(),
+            },
+        }
+    }))
+}
+
+/// True if a request withdraws an event of the store or of its quarantine, or is stored already.
+async fn withdraws(node: &Node, request: &Event) -> Result<bool, Error> {
+    let store = &*node.store;
+    // A slice of the quarantine may move between two reads, so the store is read on both sides of it.
+    let found = in_store(node, request).await?
+        || in_quarantine(node, request).await?
+        || in_store(node, request).await?;
+    Ok(found || store.contains(vec![request.id()]).await? == [true])
+}
+
+fn is_honoured(node: &Node, request: &Event) -> bool {
+    vanish::honours(request, Some(&node.settings().rules.info.url))
+}
+
+async fn in_store(node: &Node, request: &Event) -> Result<bool, Error> {
+    let (store, author): (&dyn EventStore, _) = (&*node.store, request.pubkey());
+    let own = Filter::default().authors([author]).until(request.created_at());
+    let Targets { ids, addresses } = Targets::of(request);
+    let filters: Filters = if is_honoured(node, request) {
+        let wraps = Filter::default()
+            .kinds([kind::GIFT_WRAP])
+            .tag('p', [author.to_string()]);
+        [own, wraps.until(request.created_at())]
+            .map(|filter| filter.limit(NEWEST))
+            .into()
+    } else {
+        let at = |address: &Address| own.clone().kinds([address.kind]).tag('d', [&*address.identifier]);
+        let wraps = Filter::default()
+            .ids(ids.iter().copied())
+            .kinds([kind::GIFT_WRAP]);
+        let named = [
+            Filter::default().ids(ids).authors([author]),
+            wraps.tag('p', [author.to_string()]),
+        ];
+        let all = named.into_iter().chain(addresses.iter().take(ADDRESSES).map(at));
+        all.map(|filter| filter.limit(NEWEST)).collect()
+    };
+    let is_reached = |event: Canonical<'_>| {
+        let is_exempt = event.kind() == kind::VANISH || event.kind() == request.kind();
+        event.owner() == author && !is_exempt
+    };
+    let found = store.query(filters).await?;
+    Ok(found.iter().any(|json| is_reached(Canonical::new(json))))
+}
+
+async fn in_quarantine(node: &Node, request: &Event) -> Result<bool, Error> {
+    let Some(quarantine) = node.store.quarantine() else {
+        return Ok(false);
+    };
+    if is_honoured(node, request) {
+        return quarantine
+            .has_events_of(request.pubkey(), request.created_at())
+            .await;
+    }
+    let targets = Targets::of(request);
+    let is_reached = |event: Event| {
+        let is_named = targets.name(event.id(), None) || deletion::blocks(request.created_at(), &event);
+        is_named && event.owner() == request.pubkey()
+    };
+    let held = quarantine.find(targets.clone()).await?;
+    Ok(held
+        .iter()
+        .filter_map(esker_events_api::quarantine::Held::event)
+        .any(is_reached))
+}

@@ -1,0 +1,93 @@
+//! The Nostr protocol: the messages of each connection, and the state that all connections share.
+
+mod authentication;
+pub(crate) mod connection;
+pub(crate) mod fair_queue;
+mod in_place;
+mod ingest;
+mod query_turns;
+mod reply;
+mod session;
+pub(crate) mod slow_queries;
+
+use std::sync::Arc;
+
+use esker_events_api::Observing;
+use esker_live::{Budget, Dispatcher, Options};
+use tokio::sync::watch;
+
+use self::{ingest::Ingest, query_turns::QueryTurns, slow_queries::SlowQueries};
+use crate::{
+    error::Error,
+    limits::Limits,
+    node::Node,
+    policy::{Policies, ReadPolicy},
+};
+
+/// The phases of a relay, in order.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Phase {
+    /// The relay serves.
+    Running,
+    /// Connections answer the messages that they have read, then close.
+    Draining,
+    /// The remaining connections end at once.
+    Ended,
+}
+
+/// What the connections of one relay share.
+pub(crate) struct Relay {
+    pub(crate) node: Arc<Node>,
+    pub(crate) limits: Limits,
+    pub(crate) dispatcher: Dispatcher,
+    ingest: Ingest,
+    pub(crate) query_turns: Arc<QueryTurns>,
+    read_policies: Vec<Arc<dyn ReadPolicy>>,
+    pub(crate) slow_queries: SlowQueries,
+    pub(crate) phase: watch::Sender<Phase>,
+    _observing: Observing,
+}
+
+impl Relay {
+    /// Starts the dispatcher and the verifying threads. Relays of one process share the memory. The store is used on the runtime
+    /// that this is called in.
+    pub(crate) fn start(
+        node: Arc<Node>,
+        policies: Arc<Policies>,
+        read_policies: Vec<Arc<dyn ReadPolicy>>,
+        memory: Arc<Budget>,
+    ) -> Result<Arc<Self>, Error> {
+        let limits = node.settings().fixed.limits.clone();
+        let options = Options {
+            memory,
+            search: node.store.has_search(),
+            ..Options::default()
+        };
+        let dispatcher = Dispatcher::start(&options).map_err(Error::Thread)?;
+        let observer = dispatcher.observer();
+        Ok(Arc::new(Self {
+            _observing: Observing::new(&node.store, move |changes| observer(changes)),
+            ingest: Ingest::start(&limits, policies, &node)?,
+            // Twice as many as the readers, so that each finds its next query when it has answered one.
+            query_turns: QueryTurns::new(2 * node.store.readers()),
+            node,
+            limits,
+            dispatcher,
+            read_policies,
+            slow_queries: SlowQueries::default(),
+            phase: watch::Sender::new(Phase::Running),
+        }))
+    }
+
+    /// Returns when the relay has reached this phase or a later one.
+    pub(crate) async fn reached(&self, phase: Phase) {
+        // An error is a sender that is gone, but `self` owns it.
+        let _ = self.phase.subscribe().wait_for(|now| *now >= phase).await;
+    }
+
+    /// Ends the remaining connections and the threads.
+    pub(crate) fn end(&self) {
+        self.phase.send_replace(Phase::Ended);
+        self.ingest.close();
+    }
+}

@@ -1,0 +1,199 @@
+//! The task of one connection: it reads, writes and answers queries side by side until one of them ends it.
+
+use std::{io, net::IpAddr, pin::pin, sync::Arc, time::Duration};
+
+use bytes::Bytes;
+use esker_live::{Account, Closing, Frame, Outbound, OutboundLimits};
+use esker_nostr::RelayMessage;
+use tokio::time::timeout;
+
+use super::{Phase, Relay, in_place::in_place, session::Session};
+use crate::{
+    client::Client,
+    counters::Counters,
+    net::transport::{Incoming, Sink, Source, SourceError},
+};
+
+/// The bytes that are taken from the outgoing buffer for one write, at least.
+const BATCH_BYTES: usize = 128 << 10;
+
+/// The reason for which a connection is closed when all together hold too much memory.
+const OVER_MEMORY: &str = "the relay is low on memory, and this connection was among the largest users";
+
+/// The reason for which a connection from a blocked address is closed.
+const BLOCKED: &str = "this IP address is blocked";
+
+/// Serves a connection until it has ended.
+///
+/// All three parts run in one task. So the end of one ends the others, and an idle connection costs one small
+/// allocation.
+pub(crate) async fn run(
+    relay: Arc<Relay>,
+    client: Arc<Client>,
+    account: &Arc<Account>,
+    mut source: impl Source,
+    mut sink: impl Sink,
+) {
+    let limits = OutboundLimits {
+        bytes: relay.limits.outbound_bytes,
+        frames: relay.limits.outbound_frames,
+    };
+    let outbound = Outbound::new(limits)
+        .counting(Arc::clone(relay.dispatcher.counters()))
+        .charged_to(account);
+    client.ask_for_key(&outbound);
+    let address = client.address();
+    let session = Session::new(Arc::clone(&relay), client, Arc::new(outbound));
+    let is_open = tokio::select! {
+        is_open = async { in_place(pin!(exchange(&relay, &session, &mut source, &mut sink))).await } => is_open,
+        () = relay.reached(Phase::Ended) => false,
+        () = follow_settings(&relay, &session, address) => {
+            session.outbound().abort(1008, BLOCKED);
+            matches!(timeout(relay.limits.close_timeout(), sink.close(1008, BLOCKED)).await, Ok(Ok(())))
+        }
+        () = account.revoked() => {
+            relay.node.counters.over_memory.increment();
+            session.outbound().abort(1013, OVER_MEMORY);
+            // The close frame is sent only if the client has room for it now: waiting would keep the memory.
+            matches!(timeout(Duration::ZERO, sink.close(1013, OVER_MEMORY)).await, Ok(Ok(())))
+        }
+    };
+    drop(session);
+    if is_open {
+        // An error is a peer that did not answer the close frame in time.
+        let _ = timeout(relay.limits.close_timeout(), source.discard_rest()).await;
+    }
+}
+
+/// Reviews the client's requests after each change of the settings, and returns when its address is blocked.
+async fn follow_settings(relay: &Relay, session: &Session, address: IpAddr) {
+    let mut swaps = relay.node.swaps();
+    while !relay.node.settings().stored.blocks(address) {
+        // An error is a sender that is gone, but the node owns it.
+        let _ = swaps.changed().await;
+        session.review();
+    }
+}
+
+/// Reads, writes and answers queries. `true` after the relay's close frame was sent, `false` if the peer is gone.
+async fn exchange(relay: &Relay, session: &Session, source: &mut impl Source, sink: &mut impl Sink) -> bool {
+    let writing = write(relay, session.outbound(), sink);
+    let mut writing = pin!(writing);
+    tokio::select! {
+        ended = read(relay, session, source) => match ended {
+            ReadEnd::PeerGone => false,
+            // The rest of the buffer is still sent, then the close frame.
+            ReadEnd::Closing => writing.await,
+        },
+        is_open = &mut writing => is_open,
+        never = session.answer_queries() => match never {},
+    }
+}
+
+/// The reason for which reading ended.
+enum ReadEnd {
+    /// The peer is gone.
+    PeerGone,
+    /// The outgoing buffer was closed. Its writer sends the close frame.
+    Closing,
+}
+
+async fn read(relay: &Relay, session: &Session, source: &mut impl Source) -> ReadEnd {
+    let outbound = session.outbound();
+    let mut draining = pin!(relay.reached(Phase::Draining));
+    let mut silent_for = Duration::ZERO;
+    loop {
+        let next = tokio::select! {
+            biased;
+            () = &mut draining => {
+                session.end();
+                session.all_answered().await;
+                outbound.close(1001, "the relay is shutting down");
+                return ReadEnd::Closing;
+            }
+            next = timeout(relay.limits.ping_interval(), source.next()) => next,
+        };
+        let Ok(next) = next else {
+            silent_for += relay.limits.ping_interval();
+            if silent_for >= relay.limits.idle_timeout() {
+                relay.node.counters.idle.increment();
+                outbound.abort(1008, "the client was idle for too long");
+                return ReadEnd::Closing;
+            }
+            outbound.push(Frame::Ping(Bytes::new()));
+            continue;
+        };
+        silent_for = Duration::ZERO;
+        match next {
+            Ok(Incoming::Text(text)) => session.handle(&text).await,
+            Ok(Incoming::Binary) => session.refuse_binary().await,
+            Ok(Incoming::Ping(payload)) => {
+                outbound.push(Frame::Pong(payload));
+            }
+            Ok(Incoming::Pong) => {}
+            Ok(Incoming::Close(code)) => {
+                // A client that closes gets nothing more but its own code (RFC 6455, 5.5.1).
+                outbound.abort(code.unwrap_or(1000), "");
+                return ReadEnd::Closing;
+            }
+            Err(SourceError::Gone) => return ReadEnd::PeerGone,
+            Err(SourceError::Violation { code, reason }) => {
+                relay.node.counters.violations.increment();
+                if code == 1009 {
+                    let max = relay.limits.message_bytes;
+                    let notice = format!("invalid: message too large: the limit is {max} bytes");
+                    outbound.push(Frame::Text(RelayMessage::Notice(&notice).to_json()));
+                }
+                outbound.close(code, reason);
+                return ReadEnd::Closing;
+            }
+        }
+    }
+}
+
+fn count_sent(counters: &Counters, batch: &[Frame]) {
+    counters.frames_sent.add(batch.len() as u64);
+    let mut events = 0;
+    for frame in batch {
+        match frame {
+            Frame::Event { .. } => events += 1,
+            Frame::Text(text) => counters.sent.add(text.split('"').nth(1).unwrap_or_default(), 1),
+            Frame::Ping(_) | Frame::Pong(_) => {}
+        }
+    }
+    counters.sent.add("EVENT", events);
+}
+
+/// Sends frames until the close frame is sent (`true`) or the peer takes no more data (`false`).
+async fn write(relay: &Relay, outbound: &Outbound, sink: &mut impl Sink) -> bool {
+    let closing = loop {
+        let mut batch = Vec::new();
+        match outbound.next(&mut batch, BATCH_BYTES).await {
+            Ok(()) => {}
+            Err(closing) => break closing,
+        }
+        count_sent(&relay.node.counters, &batch);
+        let sending = sink.send(&mut batch);
+        let mut sending = pin!(sending);
+        let sent = tokio::select! {
+            sent = &mut sending => sent,
+            // The frames behind this one were dropped, but this one has to be complete before a close frame can
+            // follow.
+            () = outbound.aborted() => timeout(relay.limits.close_timeout(), sending)
+                .await
+                .unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into())),
+        };
+        if let Err(error) = sent {
+            if error.kind() == io::ErrorKind::TimedOut {
+                relay.node.counters.stalled.increment();
+            }
+            outbound.abort(1008, "the client stopped reading for too long");
+            return false;
+        }
+    };
+    let Closing { code, reason } = closing;
+    matches!(
+        timeout(relay.limits.close_timeout(), sink.close(code, &reason)).await,
+        Ok(Ok(()))
+    )
+}

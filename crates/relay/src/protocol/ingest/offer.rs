@@ -1,0 +1,201 @@
+//! Offers: the events that a client sent, each with exactly one answer, even when the code that held it failed.
+
+use std::sync::{
+    Arc,
+    atomic::{AtomicU64, Ordering},
+};
+
+use bytes::Bytes;
+use esker_live::Outbound;
+use esker_nostr::{Event, EventId, RelayMessage, event};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+
+use super::{
+    answers::{Answer, Answers},
+    order::Order,
+};
+use crate::{
+    client::Client,
+    policy::OfferedEvent,
+    protocol::{fair_queue::Share, reply},
+    text::shorten,
+};
+
+/// The state that the offers of one connection share. It lives until the last of them is answered.
+pub(crate) struct Publisher {
+    client: Arc<Client>,
+    outbound: Arc<Outbound>,
+    /// A permit for each event that may still wait for its OK.
+    pending: Semaphore,
+    pending_max: u32,
+    offers: AtomicU64,
+    /// The connection's share of the queue.
+    turns: Share,
+    /// The order in which offers that waited are given to the store.
+    insertions: Order,
+    answers: Answers,
+}
+
+impl Publisher {
+    pub(crate) fn new(client: Arc<Client>, outbound: Arc<Outbound>, pending_max: u32) -> Self {
+        Self {
+            client,
+            outbound,
+            pending: Semaphore::new(pending_max as usize),
+            pending_max,
+            offers: AtomicU64::new(0),
+            turns: Share::default(),
+            insertions: Order::default(),
+            answers: Answers::default(),
+        }
+    }
+
+    /// Makes an offer of an event as it was sent. Waits while too many offers of the connection are not answered.
+    pub(crate) async fn offer(self: &Arc<Self>, raw: &[u8]) -> Offer {
+        let permit = self.pending.acquire().await;
+        permit.expect("the semaphore is never closed").forget();
+        Offer {
+            // A copy of its own: a slice would keep the whole read buffer.
+            raw: self.outbound.account().copy(raw),
+            publisher: Arc::clone(self),
+            number: self.offers.fetch_add(1, Ordering::Relaxed),
+            answered: false,
+            inserts: None,
+            waits: false,
+            share: None,
+            accepted: None,
+        }
+    }
+
+    pub(super) fn turns(&self) -> &Share {
+        &self.turns
+    }
+
+    /// Returns when every offer is answered.
+    pub(crate) async fn all_answered(&self) {
+        // An error is a closed semaphore, and it is never closed.
+        let _ = self.pending.acquire_many(self.pending_max).await;
+    }
+}
+
+/// An event that a client sent and that is not answered yet. The answers are sent in the order of the offers.
+///
+/// An offer that is dropped without an answer is refused then, with an error: the fault is the relay's.
+pub(crate) struct Offer {
+    raw: Bytes,
+    publisher: Arc<Publisher>,
+    /// The position among the offers of the connection.
+    number: u64,
+    answered: bool,
+    /// The id of the event once it is given to the store.
+    inserts: Option<EventId>,
+    /// Set when later offers wait until this one is given to the store.
+    waits: bool,
+    /// The offer's share of the intake.
+    pub(super) share: Option<OwnedSemaphorePermit>,
+    /// The event, if all policies before the signature check have accepted it in an earlier turn.
+    pub(super) accepted: Option<Arc<Event>>,
+}
+
+impl Offer {
+    pub(super) fn raw(&self) -> &[u8] {
+        &self.raw
+    }
+
+    pub(super) fn publisher(&self) -> &Arc<Publisher> {
+        &self.publisher
+    }
+
+    /// The offer as policies see it.
+    pub(super) fn describe<'a>(&'a self, event: &'a Event, now: i64) -> OfferedEvent<'a> {
+        OfferedEvent {
+            client: Some(&self.publisher.client),
+            event,
+            size: self.raw.len(),
+            now,
+        }
+    }
+
+    /// `true` if the offer waits in order, or if an earlier one does.
+    pub(super) fn keeps_order(&self) -> bool {
+        self.waits || self.publisher.insertions.is_behind(self.number)
+    }
+
+    /// Makes later offers of the connection wait for this one.
+    pub(super) fn wait_in_order(&mut self) {
+        if !self.waits {
+            self.waits = true;
+            self.publisher.insertions.enter(self.number);
+        }
+    }
+
+    /// Announces that the event is about to be given to the store. The connection's subscriptions get it after its `OK`.
+    pub(super) fn inserts(&mut self, id: EventId) {
+        self.inserts = Some(id);
+        self.publisher.outbound.announce(id);
+    }
+
+    /// Returns when earlier offers that waited have been given to the store, or refused.
+    pub(super) async fn earlier_inserted(&self) {
+        self.publisher.insertions.reach(self.number).await;
+    }
+
+    /// Returns when all earlier offers are answered, and so have had their effects.
+    pub(super) async fn earlier_answered(&self) {
+        self.publisher.answers.reach(self.number).await;
+    }
+
+    /// Lets later offers be given to the store.
+    pub(super) fn inserted(&self) {
+        self.publisher.insertions.pass(self.number);
+    }
+
+    /// Answers with `OK`.
+    pub(super) fn answer(mut self, id: EventId, accepted: bool, message: &str) {
+        let Publisher { client, outbound, .. } = &*self.publisher;
+        client.ask_before(message, outbound);
+        self.send(&RelayMessage::Ok {
+            id,
+            accepted,
+            message: shorten(message),
+        });
+    }
+
+    /// Answers a text that is no event: with `OK` if it has a readable id, else with `NOTICE` (RELAY-02).
+    pub(super) fn refuse_malformed(mut self, reason: &str) {
+        self.refuse(reason);
+    }
+
+    fn refuse(&mut self, reason: &str) {
+        match self.inserts.or_else(|| event::peek_id(&self.raw)) {
+            Some(id) => self.send(&RelayMessage::Ok {
+                id,
+                accepted: false,
+                message: shorten(reason),
+            }),
+            None => self.send(&RelayMessage::Notice(shorten(reason))),
+        }
+    }
+
+    fn send(&mut self, message: &RelayMessage<'_>) {
+        self.answered = true;
+        let answer = Answer {
+            frame: reply::frame(message),
+            announced: self.inserts,
+        };
+        let publisher = &self.publisher;
+        let sent = publisher.answers.add(self.number, answer, &publisher.outbound);
+        publisher.pending.add_permits(sent);
+    }
+}
+
+impl Drop for Offer {
+    fn drop(&mut self) {
+        if !self.answered {
+            self.refuse("error: the relay could not process this event");
+        }
+        if self.waits {
+            self.publisher.insertions.pass(self.number);
+        }
+    }
+}

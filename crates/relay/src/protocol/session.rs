@@ -1,0 +1,489 @@
+//! The protocol state of one connection: it handles the client's messages, and knows nothing of sockets.
+
+mod admission;
+mod changes;
+mod filters;
+mod queries;
+mod reconciliation;
+
+use std::{
+    collections::{HashMap, VecDeque},
+    sync::Arc,
+    time::Duration,
+};
+
+use esker_events_api::{Filters, Selection};
+use esker_live::{Charge, Outbound, Registration, Subscription};
+use esker_nostr::{
+    ClientMessage, DistinctAuthors, Event, EventFields, EventId, Filter, MessageError, PublicKey,
+    RelayMessage, SortedList, event, message::Subject,
+};
+use parking_lot::{Mutex, MutexGuard};
+use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore, oneshot};
+
+use self::{
+    admission::Admitted,
+    queries::{Count, Job, Part},
+};
+use super::{Relay, authentication::authenticate, fair_queue::Share, ingest::Publisher, reply};
+use crate::{
+    client::{Client, KEYS_MAX},
+    settings::Group,
+    text::shorten,
+};
+
+/// The memory of the filters that a connection may have on their way to the dispatcher, in bytes. Longer ones go alone.
+const REGISTERING_MAX: u32 = 512 << 10;
+
+/// The least that the filters of a REQ count for on their way, in bytes. So there are at most 64 REQs.
+const REGISTERING_MIN: u32 = 8 << 10;
+
+/// One connection's side of the protocol.
+///
+/// [`handle`](Self::handle) handles one message, and waits while the client must be slowed down.
+/// [`answer_queries`](Self::answer_queries) runs beside it. Both send through the [`Outbound`].
+pub(crate) struct Session {
+    relay: Arc<Relay>,
+    client: Arc<Client>,
+    outbound: Arc<Outbound>,
+    publisher: Arc<Publisher>,
+    state: Mutex<State>,
+    /// A permit for each byte of filters that the dispatcher has yet to take.
+    registering: Arc<Semaphore>,
+    /// The connection's share of the store's readers.
+    query_share: Share,
+    /// Notified when there is a job.
+    work: Notify,
+    /// Notified when a subscription has ended; it may be the one that is being answered.
+    subscription_ended: Notify,
+}
+
+#[derive(Default)]
+struct State {
+    open: HashMap<Box<str>, Open>,
+    reconciliations: HashMap<Box<str>, reconciliation::Open>,
+    /// The number of reconciliations so far.
+    reconciliations_begun: u64,
+    jobs: VecDeque<Job>,
+    /// The keys with which requests were admitted, and how often the client has lost rights since it connected.
+    readers: SortedList<PublicKey>,
+    revocations: u32,
+    ended: bool,
+}
+
+/// An open subscription.
+struct Open {
+    subscription: Arc<Subscription>,
+    /// The memory that its filters take.
+    memory: Charge,
+    registration: Registration,
+    /// True for a CHANGES, false for a REQ.
+    is_to_changes: bool,
+}
+
+impl Session {
+    pub(crate) fn new(relay: Arc<Relay>, client: Arc<Client>, outbound: Arc<Outbound>) -> Self {
+        let publisher = Publisher::new(
+            Arc::clone(&client),
+            Arc::clone(&outbound),
+            relay.limits.pending_events,
+        );
+        relay.node.counters.sessions_open.increment();
+        Self {
+            relay,
+            client,
+            outbound,
+            publisher: Arc::new(publisher),
+            state: Mutex::default(),
+            registering: Arc::new(Semaphore::new(REGISTERING_MAX as usize)),
+            query_share: Share::default(),
+            work: Notify::new(),
+            subscription_ended: Notify::new(),
+        }
+    }
+
+    /// The connection's outgoing buffer.
+    pub(crate) fn outbound(&self) -> &Arc<Outbound> {
+        &self.outbound
+    }
+
+    /// Handles one text message.
+    pub(crate) async fn handle(&self, text: &[u8]) {
+        self.relay.node.counters.messages.increment();
+        let message = match ClientMessage::parse(text) {
+            Ok(message) => message,
+            Err(error) => {
+                self.wait_for_room().await;
+                return self.refuse_malformed(&error);
+            }
+        };
+        self.relay.node.counters.received.add(message.verb(), 1);
+        if !matches!(message, ClientMessage::Close(_) | ClientMessage::NegClose(_)) {
+            self.wait_for_room().await;
+        }
+        match message {
+            ClientMessage::Event(raw) => self.event(raw).await,
+            ClientMessage::Req { id, filters } => self.req(&id, filters).await,
+            ClientMessage::Count { id, filters } => self.count(&id, filters).await,
+            ClientMessage::Changes { id, query } => self.changes(&id, query).await,
+            ClientMessage::Close(id) => self.close(&id),
+            ClientMessage::Auth(raw) => self.auth(raw),
+            ClientMessage::NegOpen { id, filter, message } => self.neg_open(&id, *filter, message).await,
+            ClientMessage::NegMsg { id, message } => self.neg_msg(&id, message),
+            ClientMessage::NegClose(id) => self.neg_close(&id),
+            _ => self.notice("error: this relay does not support this message"),
+        }
+    }
+
+    /// Refuses a binary message, since the protocol has none.
+    pub(crate) async fn refuse_binary(&self) {
+        self.relay.node.counters.messages.increment();
+        self.wait_for_room().await;
+        self.notice("invalid: messages must be sent as text frames");
+    }
+
+    /// Ends all subscriptions and reconciliations. Later ones are ignored.
+    pub(crate) fn end(&self) {
+        let (open, _jobs) = {
+            let mut state = self.lock();
+            state.ended = true;
+            state.reconciliations.clear();
+            (std::mem::take(&mut state.open), std::mem::take(&mut state.jobs))
+        };
+        for open in open.into_values() {
+            self.ended(&open);
+        }
+    }
+
+    /// Returns when every event that was read is answered.
+    pub(crate) async fn all_answered(&self) {
+        self.publisher.all_answered().await;
+    }
+
+    /// Waits while the client has not read most of its earlier answers. A CLOSE or NEG-CLOSE is handled without this wait, since
+    /// it reduces the work.
+    async fn wait_for_room(&self) {
+        let limits = &self.relay.limits;
+        if self.outbound.len() > limits.outbound_frames / 4
+            || self.outbound.bytes() > limits.outbound_bytes / 4
+        {
+            let _ = self.outbound.room().await;
+        }
+    }
+
+    async fn event(&self, raw: &[u8]) {
+        self.relay.node.counters.events.increment();
+        let offer = self.publisher.offer(raw).await;
+        self.relay.ingest.offer(offer).await;
+    }
+
+    async fn req(&self, id: &str, mut filters: Vec<Filter>) {
+        let limits = &self.relay.limits;
+        let admitted = match self.admit(&mut filters).await {
+            Ok(admitted) => admitted,
+            Err(reason) => return self.refuse(id, &reason),
+        };
+        let max = self.limit_of(|group| group.limit_max, limits.limit_max);
+        filters::clamp(&mut filters, limits.limit_default, max);
+        let bytes = filters::bytes(&filters);
+        let query = Selection::new(filters.into(), self.page_limits(), limits.limit_extra);
+        let filters = Arc::clone(query.filters());
+        let subscription = Subscription::new(id, Arc::clone(&self.outbound));
+        let job = |subscription, ready| Job::Query {
+            subscription,
+            query,
+            ready,
+            worked: Duration::ZERO,
+        };
+        if let Err(reason) = self.subscribe(subscription, admitted, &filters, bytes, job).await {
+            self.refuse(id, &reason);
+        }
+    }
+
+    /// Opens a subscription, and queues the job that reads its stored events. The error is the reason for a refusal.
+    async fn subscribe(
+        &self,
+        subscription: Subscription,
+        admitted: Admitted,
+        filters: &Filters,
+        bytes: usize,
+        job: impl FnOnce(Arc<Subscription>, Option<oneshot::Receiver<()>>) -> Job,
+    ) -> Result<(), String> {
+        let limits = &self.relay.limits;
+        let subscriptions = self.limit_of(|group| group.subscriptions, limits.subscriptions);
+        let Some(permit) = self.registration(bytes).await else {
+            return Ok(());
+        };
+        self.confirm(admitted)?;
+        {
+            let id = subscription.id().to_owned();
+            let mut state = self.lock();
+            if state.ended {
+                return Ok(());
+            }
+            let replaced = state.open.get(&*id).map(|open| open.memory.bytes());
+            let (max, are_open) = (subscriptions, state.open.len());
+            if replaced.is_none() && are_open >= max {
+                return Err(format!(
+                    "rate-limited: too many subscriptions: {are_open} are open, the limit is {max}"
+                ));
+            }
+            let held =
+                state.open.values().map(|open| open.memory.bytes()).sum::<usize>() - replaced.unwrap_or(0);
+            if held + bytes > limits.subscription_bytes {
+                let reason = "rate-limited: the filters of all open subscriptions take too much memory";
+                return Err(reason.into());
+            }
+            let replaced = state.open.remove(&*id);
+            if let Some(replaced) = &replaced {
+                state.drop_query(&replaced.subscription);
+                self.relay.node.counters.subscriptions_open.decrement();
+            }
+            let (mut open, ready) = self.register(subscription, filters, bytes, replaced, permit);
+            let job = job(Arc::clone(&open.subscription), ready);
+            open.is_to_changes = matches!(job, Job::Changes(_));
+            state.open.insert(id.into(), open);
+            state.jobs.push_back(job);
+        }
+        self.relay.node.counters.queries.increment();
+        self.relay.node.counters.subscriptions_open.increment();
+        self.work.notify_one();
+        Ok(())
+    }
+
+    /// A limit of this client: that of the group of its keys, or the usual one (RELAY-27).
+    fn limit_of<T>(&self, of_group: impl FnOnce(&Group) -> Option<T>, usual: T) -> T {
+        let settings = self.relay.node.settings();
+        let access = settings.access(&self.client.keys());
+        settings
+            .group_of(access.keys())
+            .and_then(of_group)
+            .unwrap_or(usual)
+    }
+
+    /// Waits until the dispatcher has taken most of the connection's earlier registrations, so that those of others find
+    /// a short queue.
+    async fn registration(&self, bytes: usize) -> Option<OwnedSemaphorePermit> {
+        let bytes = u32::try_from(bytes).unwrap_or(u32::MAX);
+        let weight = bytes.clamp(REGISTERING_MIN, REGISTERING_MAX);
+        // An error is a closed semaphore, and it is never closed.
+        Arc::clone(&self.registering)
+            .acquire_many_owned(weight)
+            .await
+            .ok()
+    }
+
+    /// Registers a subscription before its query begins (LIVE-10).
+    ///
+    /// A subscription that is replaced still gets the events that were committed before the new registration. Then
+    /// it ends, and the new query may begin. So there is no gap between the two, and no event of the first follows
+    /// one of the second (RELAY-03).
+    fn register(
+        &self,
+        subscription: Subscription,
+        filters: &Filters,
+        bytes: usize,
+        replaced: Option<Open>,
+        permit: OwnedSemaphorePermit,
+    ) -> (Open, Option<oneshot::Receiver<()>>) {
+        let dispatcher = &self.relay.dispatcher;
+        let filters = Arc::clone(filters);
+        let (in_force, ready) = oneshot::channel();
+        let subscription = subscription.when_in_force(move || {
+            drop(permit);
+            // An error is a query that does not wait, or a connection that has ended.
+            let _ = in_force.send(());
+        });
+        let (subscription, registration, ready) = match replaced {
+            None => {
+                let subscription = Arc::new(subscription);
+                let registration = dispatcher.register(filters, Arc::clone(&subscription) as _);
+                (subscription, registration, None)
+            }
+            Some(replaced) => {
+                let subscription = Arc::new(subscription.replacing(replaced.subscription));
+                self.subscription_ended.notify_one();
+                let sink = Arc::clone(&subscription) as _;
+                let registration = dispatcher.replace(replaced.registration, filters, sink);
+                (subscription, registration, Some(ready))
+            }
+        };
+        let open = Open {
+            subscription,
+            memory: self.charge(bytes),
+            registration,
+            is_to_changes: false,
+        };
+        (open, ready)
+    }
+
+    async fn count(&self, id: &str, mut filters: Vec<Filter>) {
+        let admitted = match self.admit(&mut filters).await {
+            Ok(admitted) => admitted,
+            Err(reason) => return self.refuse(id, &reason),
+        };
+        {
+            let mut state = self.lock();
+            let waiting = state
+                .jobs
+                .iter()
+                .filter(|job| matches!(job, Job::Count(_)))
+                .count();
+            if waiting >= self.relay.limits.counts {
+                drop(state);
+                return self.refuse(
+                    id,
+                    &format!("rate-limited: too many COUNT requests: {waiting} are already pending"),
+                );
+            }
+            state.jobs.push_back(Job::Count(Count {
+                id: id.into(),
+                _memory: self.charge(filters::bytes(&filters)),
+                authors: match &filters[..] {
+                    [filter] => DistinctAuthors::of(filter),
+                    _ => None,
+                },
+                parts: Part::of(filters, self.page_limits()),
+                counted: 0,
+                admitted,
+            }));
+        }
+        self.relay.node.counters.counts.increment();
+        self.work.notify_one();
+    }
+
+    /// Charges the memory of filters to the connection.
+    fn charge(&self, bytes: usize) -> Charge {
+        let mut memory = Charge::new(self.outbound.account());
+        memory.set(bytes);
+        memory
+    }
+
+    fn close(&self, id: &str) {
+        let closed = {
+            let mut state = self.lock();
+            let closed = state.open.remove(id);
+            if let Some(closed) = &closed {
+                closed.subscription.cancel();
+                state.drop_query(&closed.subscription);
+            }
+            closed
+        };
+        if let Some(closed) = closed {
+            self.ended(&closed);
+        }
+    }
+
+    /// Adds a key to those that the client has proven to hold (RELAY-08).
+    fn auth(&self, raw: &[u8]) {
+        let event = match Event::parse(raw) {
+            Ok(event) => event,
+            Err(error) => {
+                let reason = format!("invalid: {error}");
+                return match event::peek_id(raw) {
+                    Some(id) => self.refuse_event(id, &reason),
+                    None => self.notice(&reason),
+                };
+            }
+        };
+        let node = &self.relay.node;
+        let authenticated = authenticate(
+            &event,
+            &self.client,
+            &node.settings().fixed.urls,
+            node.clock.now(),
+        );
+        let added = authenticated.and_then(|key| {
+            let has_room = self.client.add_key(key);
+            let refusal = || format!("rate-limited: a connection can authenticate at most {KEYS_MAX} keys");
+            has_room.then_some(()).ok_or_else(refusal)
+        });
+        match added {
+            Ok(()) => self.accept_key(event.id()),
+            Err(reason) => self.refuse_event(event.id(), &reason),
+        }
+    }
+
+    fn accept_key(&self, id: EventId) {
+        self.send(&RelayMessage::Ok {
+            id,
+            accepted: true,
+            message: "",
+        });
+    }
+
+    fn refuse_malformed(&self, error: &MessageError) {
+        match &error.subject {
+            Subject::None => self.notice(&error.reason),
+            Subject::Event(id) => self.refuse_event(*id, &error.reason),
+            Subject::Subscription(id) => self.refuse(id, &error.reason),
+            Subject::Changes(id) => self.refuse_changes(id, &error.reason),
+            Subject::Negentropy(id) => self.refuse_reconciliation(id, &error.reason),
+        }
+    }
+
+    /// Refuses a REQ or COUNT.
+    fn refuse(&self, id: &str, reason: &str) {
+        self.note_refusal(reason);
+        self.send(&RelayMessage::Closed(id, shorten(reason)));
+    }
+
+    /// Counts a refusal. If it asks for a key, the challenge comes first.
+    fn note_refusal(&self, reason: &str) {
+        self.relay.node.counters.messages_refused.increment();
+        self.client.ask_before(reason, &self.outbound);
+    }
+
+    fn refuse_event(&self, id: EventId, reason: &str) {
+        self.relay.node.counters.messages_refused.increment();
+        self.send(&RelayMessage::Ok {
+            id,
+            accepted: false,
+            message: shorten(reason),
+        });
+    }
+
+    fn notice(&self, text: &str) {
+        self.relay.node.counters.messages_refused.increment();
+        self.send(&RelayMessage::Notice(shorten(text)));
+    }
+
+    fn send(&self, message: &RelayMessage<'_>) {
+        self.outbound.push(reply::frame(message));
+    }
+
+    /// Ends a subscription that was removed from the state.
+    fn ended(&self, open: &Open) {
+        open.subscription.cancel();
+        self.subscription_ended.notify_one();
+        self.relay.node.counters.subscriptions_open.decrement();
+    }
+
+    fn lock(&self) -> MutexGuard<'_, State> {
+        self.state.lock()
+    }
+}
+
+impl Drop for Session {
+    fn drop(&mut self) {
+        self.end();
+        self.relay.node.counters.sessions_open.decrement();
+    }
+}
+
+impl State {
+    /// Drops the rest of a subscription's query.
+    fn drop_query(&mut self, ended: &Arc<Subscription>) {
+        self.jobs.retain(|job| {
+            let subscription = match job {
+                Job::Query { subscription, .. } => subscription,
+                Job::Changes(reading) => reading.subscription(),
+                Job::Count(_) | Job::Reconciliation(_) => return true,
+            };
+            !Arc::ptr_eq(subscription, ended)
+        });
+    }
+}
+
+#[cfg(test)]
+mod tests;

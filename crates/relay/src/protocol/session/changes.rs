@@ -1,0 +1,241 @@
+//! CHANGES: a client continues by the order of arrival, from the offset that it has reached (RELAY-15).
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use esker_events_api::{
+    Change, Error, EventStore, Filters, LogPage, LogPosition, PageLimits,
+    search::{Candidate, Matcher},
+};
+use esker_live::Subscription;
+use esker_nostr::{Filter, RelayMessage};
+use serde_json::{Map, Value};
+use tokio::sync::oneshot;
+
+use super::{Session, filters, queries::Job};
+use crate::text::shorten;
+
+const OTHER_EPOCH: &str = "invalid: the offset is from another store, or from before this store was restored; start over with \
+     since 0";
+
+/// The place at which a client begins.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+struct Start {
+    /// Events with a greater offset follow.
+    since: i64,
+    /// The epoch that the offset is of, if the client says so.
+    epoch: Option<u64>,
+    /// Live events follow the stored ones.
+    is_live: bool,
+}
+
+/// The rest of a CHANGES.
+pub(super) struct Reading {
+    subscription: Arc<Subscription>,
+    /// Resolves when the subscription is in force, if reading has to wait for that.
+    ready: Option<oneshot::Receiver<()>>,
+    matcher: Matcher,
+    start: Start,
+    /// `None` before the first page.
+    position: Option<LogPosition>,
+}
+
+/// A part of the log.
+struct Page {
+    events: Vec<(i64, Bytes)>,
+    /// The offset of the end, if it was reached.
+    end: Option<i64>,
+}
+
+/// The reason why a CHANGES ends.
+enum Refusal {
+    OtherEpoch,
+    Failed(Error),
+}
+
+impl From<Error> for Refusal {
+    fn from(error: Error) -> Self {
+        Self::Failed(error)
+    }
+}
+
+impl Session {
+    /// Opens a subscription to changes. It replaces an open subscription with the same id.
+    pub(super) async fn changes(&self, id: &str, query: &[u8]) {
+        if let Err(reason) = self.open_changes(id, query).await {
+            self.refuse_changes(id, &reason);
+        }
+    }
+
+    async fn open_changes(&self, id: &str, query: &[u8]) -> Result<(), String> {
+        let (filter, start) = parse(query)?;
+        let mut filters = vec![filter];
+        let admitted = self.admit(&mut filters).await?;
+        let filters: Filters = filters.into();
+        let matcher = Matcher::new(Arc::clone(&filters), self.relay.node.store.has_search());
+        let subscription = Subscription::to_changes(id, Arc::clone(&self.outbound));
+        let job = |subscription, ready| {
+            Job::Changes(Box::new(Reading {
+                subscription,
+                ready,
+                matcher,
+                start,
+                position: None,
+            }))
+        };
+        let bytes = filters::bytes(&filters);
+        self.subscribe(subscription, admitted, &filters, bytes, job).await
+    }
+
+    /// Reads one page of the log, and sends the events that match.
+    pub(super) async fn read_changes(&self, mut reading: Box<Reading>) {
+        let subscription = Arc::clone(&reading.subscription);
+        let Some((_room, turn)) = self.begin_page(&subscription, reading.ready.take()).await else {
+            return;
+        };
+        let page = reading
+            .next_page(&*self.relay.node.store, self.page_limits())
+            .await;
+        turn.complete();
+        match page {
+            Ok(page) => {
+                if !subscription.stored(page.events) {
+                    return;
+                }
+                match page.end {
+                    None => self.lock().jobs.push_back(Job::Changes(reading)),
+                    Some(end) if reading.start.is_live => {
+                        subscription.changes_done(end);
+                    }
+                    Some(end) => {
+                        if self.end_subscription(&subscription) {
+                            self.send(&RelayMessage::ChangesEnd(subscription.id(), end));
+                        }
+                    }
+                }
+            }
+            Err(refusal) => {
+                if !self.end_subscription(&subscription) {
+                    return;
+                }
+                match refusal {
+                    Refusal::OtherEpoch => self.refuse_changes(subscription.id(), OTHER_EPOCH),
+                    Refusal::Failed(error) => {
+                        self.note_failure(&error);
+                        self.changes_error(subscription.id(), &format!("error: {error}"));
+                    }
+                }
+            }
+        }
+    }
+
+    pub(super) fn refuse_changes(&self, id: &str, reason: &str) {
+        self.note_refusal(reason);
+        self.changes_error(id, reason);
+    }
+
+    fn changes_error(&self, id: &str, reason: &str) {
+        self.send(&RelayMessage::ChangesError(id, shorten(reason)));
+    }
+}
+
+impl Reading {
+    pub(super) fn subscription(&self) -> &Arc<Subscription> {
+        &self.subscription
+    }
+
+    async fn next_page(&mut self, store: &dyn EventStore, limits: PageLimits) -> Result<Page, Refusal> {
+        let log = store.log();
+        let position = match self.position {
+            Some(position) => position,
+            None => {
+                let end = log.end().await?;
+                let Start { since, epoch, .. } = self.start;
+                if since > end.offset() || epoch.is_some_and(|epoch| epoch != end.epoch()) {
+                    return Err(Refusal::OtherEpoch);
+                }
+                LogPosition::new(end.epoch(), since).without_removals(end)
+            }
+        };
+        let LogPage::Changes {
+            changes,
+            next,
+            is_end,
+        } = log.changes(Some(position), limits).await?
+        else {
+            return Err(Refusal::OtherEpoch);
+        };
+        self.position = Some(next);
+        let events = changes.into_iter().filter_map(|change| match change {
+            Change::Accepted(accepted) if self.matcher.matches(&Candidate::new(&accepted.event)) => {
+                Some((accepted.offset?, accepted.event.json().clone()))
+            }
+            _ => None,
+        });
+        Ok(Page {
+            events: events.collect(),
+            end: is_end.then(|| next.offset()),
+        })
+    }
+}
+
+/// Reads the object of a CHANGES: the conditions of a filter, with an offset as `since`, and `epoch` and `live`.
+fn parse(query: &[u8]) -> Result<(Filter, Start), String> {
+    let mut fields: Map<String, Value> =
+        serde_json::from_slice(query).map_err(|error| format!("invalid: {error}"))?;
+    let since = fields.remove("since").unwrap_or_else(|| 0.into());
+    let epoch = fields.remove("epoch");
+    let live = fields.remove("live").unwrap_or_else(|| false.into());
+    if fields.contains_key("limit") {
+        return Err("invalid: `limit` is not supported in CHANGES".into());
+    }
+    let start = Start {
+        since: since
+            .as_i64()
+            .filter(|since| *since >= 0)
+            .ok_or("invalid: `since` must be an offset from an earlier event or EOSE")?,
+        epoch: epoch
+            .map(|epoch| {
+                let number = epoch.as_str().and_then(|text| u64::from_str_radix(text, 16).ok());
+                number.ok_or("invalid: `epoch` must be the value from the relay's information document")
+            })
+            .transpose()?,
+        is_live: live.as_bool().ok_or("invalid: `live` must be true or false")?,
+    };
+    let filter = Filter::parse(Value::Object(fields).to_string().as_bytes())
+        .map_err(|error| format!("invalid: {error}"))?;
+    Ok((filter, start))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn relay_15_a_malformed_question_is_refused_with_a_reason() {
+        let (filter, start) = parse(br#"{"since":7,"kinds":[1],"live":true,"epoch":"00ff"}"#).unwrap();
+        assert_eq!(filter, Filter::parse(br#"{"kinds":[1]}"#).unwrap());
+        let expected = Start {
+            since: 7,
+            epoch: Some(255),
+            is_live: true,
+        };
+        assert_eq!(start, expected);
+        for (query, reason) in [
+            (r#"{"since":-1}"#, "since"),
+            (r#"{"since":"7"}"#, "since"),
+            (r#"{"epoch":"x"}"#, "epoch"),
+            (r#"{"live":1}"#, "live"),
+            (r#"{"limit":1}"#, "limit"),
+            (r#"{"kind":1}"#, "kind"),
+            (r#"{"kinds":1}"#, "kinds"),
+            ("{", "invalid"),
+        ] {
+            let error = parse(query.as_bytes()).unwrap_err();
+            assert!(
+                error.starts_with("invalid: ") && error.contains(reason),
+                "{query}: {error}"
+            );
+        }
+    }
+}

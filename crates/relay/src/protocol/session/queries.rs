@@ -1,0 +1,308 @@
+//! Queries, counts and reconciliations: a session reads one page at a time from the store, so that connections take turns.
+
+use std::{
+    convert::Infallible,
+    sync::Arc,
+    time::{Duration, Instant},
+};
+
+use esker_events_api::{Error, PageLimits, Progress, Query, Selection};
+use esker_live::{Charge, Room, Subscription};
+use esker_nostr::{Canonical, DistinctAuthors, EventFields, Filter, Reader, RelayMessage};
+use tokio::sync::oneshot;
+
+use super::{Session, admission::Admitted, changes::Reading, reconciliation::Reconciliation};
+use crate::{
+    net::turn::{TURN, Turn},
+    protocol::query_turns::QueryTurn,
+    settings::may_gain_by_auth,
+    text::shorten,
+};
+
+/// The work of a page for the connection's own task, in bytes.
+const PAGE_WORK: usize = TURN / 4;
+
+/// A question that waits for the store.
+pub(super) enum Job {
+    /// A REQ, from its next page on.
+    Query {
+        /// The subscription that gets the events.
+        subscription: Arc<Subscription>,
+        /// The rest of the query.
+        query: Selection,
+        /// Resolves when the subscription is in force, if the query has to wait for that.
+        ready: Option<oneshot::Receiver<()>>,
+        /// The time that it has taken at the store.
+        worked: Duration,
+    },
+    /// A CHANGES, from its next page on.
+    Changes(Box<Reading>),
+    /// A COUNT.
+    Count(Count),
+    /// A message of a reconciliation.
+    Reconciliation(Box<Reconciliation>),
+}
+
+/// A COUNT, from its next part on.
+pub(super) struct Count {
+    /// The id that the client chose.
+    pub(super) id: Box<str>,
+    /// The parts that are not counted yet.
+    pub(super) parts: Vec<Part>,
+    /// The number of events so far.
+    pub(super) counted: i64,
+    /// Their authors, if the filter has registers for them (STORE-C02).
+    pub(super) authors: Option<DistinctAuthors>,
+    pub(super) admitted: Admitted,
+    /// The memory of the filters.
+    pub(super) _memory: Charge,
+}
+
+/// A part of a COUNT.
+pub(super) struct Part {
+    query: Query,
+    /// The events of this part are taken off.
+    is_subtracted: bool,
+}
+
+impl Part {
+    /// The parts that together count what the filters find.
+    ///
+    /// An index can count kinds and times, but does not know who may see a private event. So these are taken off, and those that the
+    /// reader sees are added.
+    pub(super) fn of(filters: Vec<Filter>, limits: PageLimits) -> Vec<Self> {
+        let part = |is_subtracted, filters: Vec<Filter>| Self {
+            query: Query::new(filters).with_limits(limits),
+            is_subtracted,
+        };
+        let (all, reader) = match &filters[..] {
+            [
+                filter @ Filter {
+                    reader: Some(reader),
+                    limit: None,
+                    ..
+                },
+            ] => {
+                let all = Filter {
+                    reader: None,
+                    ..filter.clone()
+                };
+                (all, reader.clone())
+            }
+            _ => return vec![part(false, filters)],
+        };
+        if Progress::plain(&[all.clone()].into()).is_none() {
+            return vec![part(false, filters)];
+        }
+        let Reader { private_kinds, keys } = &reader;
+        let is_asked = |kind: &u16| all.kinds.as_ref().is_none_or(|kinds| kinds.contains(kind));
+        let private = all.clone().kinds(private_kinds.iter().copied().filter(is_asked));
+        let mut parts = vec![part(false, vec![all.clone()]), part(true, vec![private.clone()])];
+        if !keys.is_empty() {
+            let sent = private.clone().authors(keys.iter().copied());
+            let addressed = private_kinds
+                .iter()
+                .copied()
+                .filter(is_asked)
+                .filter(|kind| reader.has_recipients(*kind));
+            let received = private
+                .kinds(addressed)
+                .tag('p', keys.iter().map(ToString::to_string));
+            parts.push(part(false, vec![sent, received]));
+        }
+        parts
+    }
+}
+
+impl Session {
+    /// Answers queries, counts and reconciliations, without end.
+    ///
+    /// It reads one page at a time. So the queries of a connection take turns with each other, and with those of
+    /// other connections at the store's readers (RELAY-04). The next page is read when the socket has taken most of
+    /// the ones before it.
+    pub(crate) async fn answer_queries(&self) -> Infallible {
+        let mut turn = Turn::default();
+        loop {
+            turn.pause().await;
+            turn.add(PAGE_WORK);
+            let job = self.lock().jobs.pop_front();
+            match job {
+                None => self.work.notified().await,
+                Some(Job::Query {
+                    subscription,
+                    query,
+                    ready,
+                    worked,
+                }) => tokio::select! {
+                    () = self.answer_page(&subscription, query, ready, worked) => {}
+                    // A CLOSE ends the query at once.
+                    () = self.cancelled(&subscription) => {}
+                },
+                Some(Job::Changes(reading)) => {
+                    let subscription = Arc::clone(reading.subscription());
+                    tokio::select! {
+                        () = self.read_changes(reading) => {}
+                        () = self.cancelled(&subscription) => {}
+                    }
+                }
+                Some(Job::Count(count)) => self.answer_count(count).await,
+                Some(Job::Reconciliation(reconciliation)) => self.reconcile(reconciliation).await,
+            }
+        }
+    }
+
+    /// The limits of a page. It must fit into the outgoing buffer beside other messages.
+    pub(super) fn page_limits(&self) -> PageLimits {
+        let limits = &self.relay.limits;
+        let default = PageLimits::default();
+        PageLimits {
+            events: default.events.min(limits.outbound_frames / 2).max(1),
+            bytes: default.bytes.min(limits.outbound_bytes / 2).max(1),
+            time: Duration::from_millis(limits.query_slice_ms),
+        }
+    }
+
+    /// Returns when the subscription has been closed or replaced.
+    async fn cancelled(&self, subscription: &Subscription) {
+        while !subscription.is_cancelled() {
+            self.subscription_ended.notified().await;
+        }
+    }
+
+    /// Waits until a subscription may read its next page: it is in force, the client has read most of its earlier answers, and
+    /// it is the connection's turn at the store. `None` if the connection is closing.
+    pub(super) async fn begin_page(
+        &self,
+        subscription: &Subscription,
+        ready: Option<oneshot::Receiver<()>>,
+    ) -> Option<(Room<'_>, QueryTurn<'_>)> {
+        if let Some(ready) = ready {
+            // An error is a dispatcher that has stopped. There are no live events then.
+            let _ = ready.await;
+        }
+        subscription.earlier_sent().await;
+        let room = self.outbound.room().await?;
+        let turn = self.relay.query_turns.next(&self.query_share).await;
+        self.relay.node.counters.pages.increment();
+        Some((room, turn))
+    }
+
+    async fn answer_page(
+        &self,
+        subscription: &Arc<Subscription>,
+        mut query: Selection,
+        ready: Option<oneshot::Receiver<()>>,
+        mut worked: Duration,
+    ) {
+        let Some((_room, turn)) = self.begin_page(subscription, ready).await else {
+            return;
+        };
+        let began = Instant::now();
+        let page = query.next_page(&*self.relay.node.store).await;
+        turn.complete();
+        worked += began.elapsed();
+        if page.is_err() || query.has_ended() {
+            self.relay.slow_queries.note(worked, query.filters());
+        }
+        match page {
+            Ok(events) => {
+                if !subscription.stored(events) {
+                    return;
+                }
+                if query.has_ended() {
+                    return self.end_stored(subscription, &query);
+                }
+                self.lock().jobs.push_back(Job::Query {
+                    subscription: Arc::clone(subscription),
+                    query,
+                    ready: None,
+                    worked,
+                });
+            }
+            Err(error) => self.query_failed(subscription, &error),
+        }
+    }
+
+    /// Sends EOSE. If it hints at AUTH, the challenge comes first (RELAY-13).
+    fn end_stored(&self, subscription: &Subscription, query: &Selection) {
+        if query.filters().iter().any(may_gain_by_auth) {
+            self.client.ask_for_key(&self.outbound);
+            subscription.stored_done_before_auth(query.completeness());
+        } else {
+            subscription.stored_done(query.completeness());
+        }
+    }
+
+    /// Ends a subscription with CLOSED, unless the client has closed or replaced it meanwhile.
+    fn query_failed(&self, subscription: &Arc<Subscription>, error: &Error) {
+        if self.end_subscription(subscription) {
+            self.failed(subscription.id(), error);
+        }
+    }
+
+    /// Ends a subscription, unless the client has closed or replaced it meanwhile.
+    pub(super) fn end_subscription(&self, subscription: &Arc<Subscription>) -> bool {
+        let closed = {
+            let mut state = self.lock();
+            match state.open.get(subscription.id()) {
+                Some(open) if Arc::ptr_eq(&open.subscription, subscription) => {
+                    state.open.remove(subscription.id())
+                }
+                _ => None,
+            }
+        };
+        if let Some(closed) = &closed {
+            self.ended(closed);
+        }
+        closed.is_some()
+    }
+
+    async fn answer_count(&self, mut count: Count) {
+        let Some(part) = count.parts.pop() else { return };
+        self.wait_for_room().await;
+        let turn = self.relay.query_turns.next(&self.query_share).await;
+        let store = &self.relay.node.store;
+        let counted = match &mut count.authors {
+            None => store.count_page(part.query).await,
+            Some(authors) => store.page(part.query).await.map(|page| {
+                for event in &page.events {
+                    authors.add(Canonical::new(event).pubkey());
+                }
+                (page.events.len() as u64, page.next)
+            }),
+        };
+        turn.complete();
+        let (events, next) = match counted {
+            Ok(counted) => counted,
+            Err(error) => return self.failed(&count.id, &error),
+        };
+        if let Err(reason) = self.confirm(count.admitted) {
+            return self.refuse(&count.id, &reason);
+        }
+        let events = events.cast_signed();
+        count.counted += if part.is_subtracted { -events } else { events };
+        count.parts.extend(next.map(|query| Part { query, ..part }));
+        if count.parts.is_empty() {
+            // Events that arrive between two parts could make it negative.
+            let counted = count.counted.max(0).cast_unsigned();
+            self.send(&RelayMessage::Count(&count.id, counted, count.authors.as_ref()));
+        } else {
+            self.lock().jobs.push_back(Job::Count(count));
+        }
+    }
+
+    fn failed(&self, id: &str, error: &Error) {
+        self.note_failure(error);
+        self.send(&RelayMessage::Closed(id, shorten(&format!("error: {error}"))));
+    }
+
+    /// Counts and logs a query that failed.
+    pub(super) fn note_failure(&self, error: &Error) {
+        self.relay.node.counters.queries_failed.increment();
+        let client = self.client.address();
+        match error {
+            Error::OverBudget { .. } => tracing::debug!(%client, %error, "a query exceeded its time budget"),
+            error => tracing::warn!(%client, %error, "a query failed"),
+        }
+    }
+}

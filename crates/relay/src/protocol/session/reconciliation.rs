@@ -1,0 +1,287 @@
+//! Reconciliations (NIP-77): a client finds out which events only one side has.
+
+use std::mem;
+
+use esker_events_api::{Error, Query, Reconcile};
+use esker_live::Charge;
+use esker_nostr::{
+    Canonical, Filter, RelayMessage, hex,
+    negentropy::{Item, MESSAGE_MIN, Role, Set, Step},
+};
+
+use super::{Session, filters, queries::Job};
+use crate::text::shorten;
+
+/// The most bytes of an answer. In hexadecimal it has twice as many.
+const ANSWER_MAX: usize = 500_000;
+
+/// A client's open reconciliation, as its connection knows it.
+pub(super) struct Open {
+    /// Tells it apart from others with the same id.
+    number: u64,
+    /// The events that it keeps in memory.
+    events: usize,
+    /// The reconciliation, while it waits for the client's next message.
+    waiting: Option<Box<Reconciliation>>,
+}
+
+/// A reconciliation, and the message that is to be answered.
+pub(super) struct Reconciliation {
+    id: Box<str>,
+    number: u64,
+    events: Events,
+    message: Vec<u8>,
+    /// The memory of the events and the message.
+    memory: Charge,
+}
+
+/// The events that a reconciliation covers.
+enum Events {
+    /// All events of a range of time. The store has their sums, and nothing is kept between two messages.
+    Time { since: Option<i64>, until: Option<i64> },
+    /// Those of another filter, of which some are still to be read.
+    Unread { query: Box<Query>, items: Vec<Item> },
+    /// Those that matched another filter when the reconciliation began.
+    Read(Set),
+}
+
+/// The reason why a reconciliation ends.
+enum Refusal {
+    /// The client has closed or replaced it.
+    Closed,
+    /// It covers more events than this.
+    TooLarge(usize),
+    Failed(Error),
+}
+
+impl From<Error> for Refusal {
+    fn from(error: Error) -> Self {
+        Self::Failed(error)
+    }
+}
+
+impl Session {
+    /// Begins a reconciliation. It replaces an open one with the same id.
+    pub(super) async fn neg_open(&self, id: &str, filter: Filter, message: &str) {
+        self.neg_close(id);
+        let mut filters = vec![filter];
+        let admitted = self.admit(&mut filters).await;
+        if let Err(reason) = admitted.and_then(|admitted| self.confirm(admitted)) {
+            return self.refuse_reconciliation(id, &reason);
+        }
+        // The store leaves out private events by itself.
+        let time_range = match &filters[..] {
+            [filter] => Reconcile::time_range(&Filter {
+                reader: None,
+                ..filter.clone()
+            }),
+            _ => None,
+        };
+        let message = decode(message);
+        let bytes = filters::bytes(&filters);
+        let events = match time_range {
+            Some((since, until)) => Events::Time { since, until },
+            None => Events::Unread {
+                query: Box::new(Query::new(filters).with_limits(self.page_limits())),
+                items: Vec::new(),
+            },
+        };
+        let mut reconciliation = Box::new(Reconciliation {
+            id: id.into(),
+            number: 0,
+            events,
+            memory: self.charge(bytes + message.len()),
+            message,
+        });
+        {
+            let mut state = self.lock();
+            let max = self.relay.limits.reconciliations;
+            if state.ended {
+                return;
+            }
+            if state.reconciliations.len() >= max {
+                drop(state);
+                let reason = format!("rate-limited: too many reconciliations: {max} are already open");
+                return self.refuse_reconciliation(id, &reason);
+            }
+            state.reconciliations_begun += 1;
+            reconciliation.number = state.reconciliations_begun;
+            let open = Open {
+                number: reconciliation.number,
+                events: 0,
+                waiting: None,
+            };
+            state.reconciliations.insert(id.into(), open);
+            state.jobs.push_back(Job::Reconciliation(reconciliation));
+        }
+        self.relay.node.counters.reconciliations.increment();
+        self.work.notify_one();
+    }
+
+    /// Continues a reconciliation.
+    pub(super) fn neg_msg(&self, id: &str, message: &str) {
+        let reason = {
+            let mut state = self.lock();
+            match state.reconciliations.get_mut(id).map(|open| open.waiting.take()) {
+                None => "closed: there is no such reconciliation",
+                Some(None) => "invalid: wait for the relay to answer the previous message",
+                Some(Some(mut reconciliation)) => {
+                    reconciliation.message = decode(message);
+                    state.jobs.push_back(Job::Reconciliation(reconciliation));
+                    drop(state);
+                    return self.work.notify_one();
+                }
+            }
+        };
+        self.neg_close(id);
+        self.refuse_reconciliation(id, reason);
+    }
+
+    pub(super) fn neg_close(&self, id: &str) {
+        let mut state = self.lock();
+        if let Some(closed) = state.reconciliations.remove(id) {
+            state.jobs.retain(
+                |job| !matches!(job, Job::Reconciliation(waiting) if waiting.number == closed.number),
+            );
+        }
+    }
+
+    /// Answers the client's message, or reads the next events that this needs.
+    pub(super) async fn reconcile(&self, mut reconciliation: Box<Reconciliation>) {
+        self.wait_for_room().await;
+        match self.next_answer(&mut reconciliation).await {
+            Ok(None) => self.lock().jobs.push_back(Job::Reconciliation(reconciliation)),
+            Ok(Some(answer)) => {
+                let message = hex::encode(&answer);
+                let id = reconciliation.id.clone();
+                // It must wait for the client before the client can answer.
+                if self.wait_for_message(reconciliation) {
+                    self.send(&RelayMessage::NegMsg(&id, &message));
+                }
+            }
+            Err(Refusal::Closed) => {}
+            Err(refusal) => self.end_reconciliation(&reconciliation, &refusal),
+        }
+    }
+
+    /// Takes one turn at the store: for an answer, or for the next page of the events that it needs.
+    async fn next_answer(&self, reconciliation: &mut Reconciliation) -> Result<Option<Vec<u8>>, Refusal> {
+        let max = ANSWER_MAX.min(self.page_limits().bytes / 2).max(MESSAGE_MIN);
+        let turn = self.relay.query_turns.next(&self.query_share).await;
+        let message = &mut reconciliation.message;
+        let answer = match &mut reconciliation.events {
+            Events::Time { since, until } => {
+                let step = Reconcile {
+                    since: *since,
+                    until: *until,
+                    without: self.relay.node.settings().fixed.private_kinds.clone(),
+                    role: Role::Responder,
+                    message: Some(mem::take(message)),
+                    max,
+                };
+                Some(self.relay.node.store.reconcile(step).await?)
+            }
+            Events::Unread { query, items } => {
+                let page = self.relay.node.store.page((**query).clone()).await?;
+                items.extend(page.events.iter().map(|json| Item::of(&Canonical::new(json))));
+                let (count, bytes) = (items.len(), items.capacity() * size_of::<Item>());
+                if let Some(next) = page.next {
+                    **query = next;
+                    reconciliation.memory.set(bytes + message.len());
+                } else {
+                    // The set copies the items. It can take a while, and a thread of the runtime serves many connections.
+                    reconciliation.memory.set(2 * bytes + message.len());
+                    let items = mem::take(items);
+                    let sorted = tokio::task::spawn_blocking(|| Set::of_items(items)).await;
+                    let set = sorted.map_err(|error| Error::Engine(Box::new(error)))?;
+                    reconciliation.memory.set(set.memory() + message.len());
+                    reconciliation.events = Events::Read(set);
+                }
+                self.hold(reconciliation, count)?;
+                None
+            }
+            Events::Read(set) => {
+                let step = set.answer(Role::Responder, &mem::take(message), max);
+                match step.map_err(Error::from)? {
+                    Step::Done(answer) => Some(answer),
+                    Step::Load(_) => unreachable!("every item of the set is loaded"),
+                }
+            }
+        };
+        turn.complete();
+        Ok(answer.map(|answer| answer.message.unwrap_or_default()))
+    }
+
+    /// Notes how many events a reconciliation keeps. All of a connection may keep a limited number.
+    fn hold(&self, reconciliation: &Reconciliation, events: usize) -> Result<(), Refusal> {
+        let mut state = self.lock();
+        let open = state.reconciliations.get_mut(&reconciliation.id);
+        let open = open.filter(|open| open.number == reconciliation.number);
+        open.ok_or(Refusal::Closed)?.events = events;
+        let held: usize = state.reconciliations.values().map(|open| open.events).sum();
+        let max = self.relay.limits.reconciliation_events;
+        if held > max {
+            return Err(Refusal::TooLarge(max));
+        }
+        Ok(())
+    }
+
+    /// Keeps a reconciliation until the client's next message. False if the client has closed it meanwhile.
+    fn wait_for_message(&self, reconciliation: Box<Reconciliation>) -> bool {
+        let mut state = self.lock();
+        match state.reconciliations.get_mut(&reconciliation.id) {
+            Some(open) if open.number == reconciliation.number => {
+                open.waiting = Some(reconciliation);
+                true
+            }
+            _ => false,
+        }
+    }
+
+    fn end_reconciliation(&self, reconciliation: &Reconciliation, refusal: &Refusal) {
+        let id = &reconciliation.id;
+        {
+            let mut state = self.lock();
+            if state
+                .reconciliations
+                .get(id)
+                .is_none_or(|open| open.number != reconciliation.number)
+            {
+                return;
+            }
+            state.reconciliations.remove(id);
+        }
+        match refusal {
+            Refusal::Closed => {}
+            Refusal::TooLarge(max) => {
+                let reason = format!(
+                    "blocked: a reconciliation with this filter may cover at most {max} events; split it \
+                     with since and until"
+                );
+                self.relay.node.counters.messages_refused.increment();
+                self.send(&RelayMessage::NegErr(id, &reason, Some(*max)));
+            }
+            Refusal::Failed(Error::Negentropy(error)) => {
+                self.refuse_reconciliation(id, &format!("invalid: {error}"));
+            }
+            Refusal::Failed(error) => {
+                self.note_failure(error);
+                self.neg_err(id, &format!("error: {error}"));
+            }
+        }
+    }
+
+    pub(super) fn refuse_reconciliation(&self, id: &str, reason: &str) {
+        self.note_refusal(reason);
+        self.neg_err(id, reason);
+    }
+
+    fn neg_err(&self, id: &str, reason: &str) {
+        self.send(&RelayMessage::NegErr(id, shorten(reason), None));
+    }
+}
+
+/// The bytes of a message. The parser has checked its digits.
+fn decode(message: &str) -> Vec<u8> {
+    hex::decode_all(message).unwrap_or_default()
+}

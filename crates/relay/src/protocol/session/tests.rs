@@ -1,0 +1,64 @@
+//! The way of a REQ to the dispatcher, while that is busy with something else.
+
+use std::{
+    pin::pin,
+    sync::{
+        Arc, Mutex,
+        mpsc::{Receiver, sync_channel},
+    },
+    task::{Context, Waker},
+};
+
+use bytes::Bytes;
+use esker_events_api::{EventStore, Options};
+use esker_events_memory::MemoryStore;
+use esker_live::{Budget, Outbound, OutboundLimits, Sink};
+use esker_nostr::{Filter, Keys};
+
+use super::Session;
+use crate::{
+    client::Client,
+    node::Node,
+    policy::Policies,
+    protocol::Relay,
+    settings::{Fixed, Rules, Settings},
+};
+
+/// A sink that blocks the dispatcher until the test drops its side.
+struct Brake(Mutex<Receiver<()>>);
+
+impl Sink for Brake {
+    fn deliver(&self, _: Option<i64>, _: &Bytes) {
+        let _ = self.0.lock().unwrap().recv();
+    }
+}
+
+#[tokio::test]
+async fn relay_20_a_connection_has_a_bounded_number_of_reqs_on_their_way_to_the_dispatcher() {
+    let store = Arc::new(MemoryStore::open(Options::default()));
+    let node = Node::in_memory(
+        Arc::clone(&store) as _,
+        Settings::new(Fixed::default(), Rules::default()),
+    );
+    let policies = Arc::new(Policies::new(&node, Vec::new()));
+    let relay = Relay::start(node, policies, Vec::new(), Budget::new(1 << 30)).unwrap();
+    let (release, released) = sync_channel(0);
+    let brake = Arc::new(Brake(Mutex::new(released)));
+    let _registration = relay.dispatcher.register([Filter::default()].into(), brake);
+    let event = Keys::from_seed(1).sign(1, 1, &[] as &[Vec<&str>], "");
+    store.insert(Arc::new(event)).await;
+
+    let outbound = Arc::new(Outbound::new(OutboundLimits::default()));
+    let client = Arc::new(Client::new([127, 0, 0, 1].into()));
+    let session = Session::new(relay, client, outbound);
+    let cx = &mut Context::from_waker(Waker::noop());
+    for _ in 0..64 {
+        assert!(pin!(session.handle(b"[\"REQ\",\"s\",{}]")).poll(cx).is_ready());
+    }
+    let mut next = pin!(session.handle(b"[\"REQ\",\"s\",{}]"));
+    assert!(next.as_mut().poll(cx).is_pending());
+    // A CLOSE reduces the work of the dispatcher, and needs no room.
+    assert!(pin!(session.handle(b"[\"CLOSE\",\"s\"]")).poll(cx).is_ready());
+    drop(release);
+    next.await;
+}

@@ -1,0 +1,209 @@
+//! Puts a relay together: its options, and the policies, services and routes of the program that embeds it.
+
+use std::{
+    net::{self, SocketAddr},
+    sync::Arc,
+};
+
+use axum::Router;
+use esker_coord_api::Store;
+use esker_coord_memory::{MemoryEngine, Options};
+use esker_events_api::EventStore;
+use esker_live::Budget;
+use esker_nostr::kind;
+use tokio::net::TcpListener;
+
+use super::{Reloader, Server};
+use crate::{
+    config::Config,
+    error::Error,
+    http::Site,
+    net::listen::listen,
+    node::Node,
+    policy::{Policies, Policy, ReadPolicy},
+    protocol::Relay,
+    services::{self, Service, Services, activity::Activity, leader::Leadership},
+    settings::{Fixed, Rules, Settings},
+    url::{OwnUrls, Url},
+};
+
+type Edit = Box<dyn FnOnce(&mut Rules) + Send>;
+
+/// Builds a [`Server`]. `examples/custom_relay.rs` shows each part.
+#[derive(Default)]
+#[must_use]
+pub struct Builder {
+    config: Config,
+    listener: Option<net::TcpListener>,
+    edits: Vec<Edit>,
+    has_private_app_data: bool,
+    write_policies: Vec<Arc<dyn Policy>>,
+    read_policies: Vec<Arc<dyn ReadPolicy>>,
+    services: Vec<Service>,
+    routes: Router<Arc<Node>>,
+}
+
+impl Builder {
+    /// Sets the options that [`Config`] has. The other methods add to these, in whatever order they are called.
+    pub fn config(mut self, config: Config) -> Self {
+        self.config = config;
+        self
+    }
+
+    /// Serves on a socket that is already listening, instead of on [`Config::listen`].
+    pub fn listener(mut self, listener: net::TcpListener) -> Self {
+        self.listener = Some(listener);
+        self
+    }
+
+    /// Changes the [`Rules`], which start out with the values of the [`Config`].
+    pub fn rules(mut self, edit: impl FnOnce(&mut Rules) + Send + 'static) -> Self {
+        self.edits.push(Box::new(edit));
+        self
+    }
+
+    /// Accepts and serves the kinds 78 and 30078 only for their authenticated author (NIP-78, RELAY-39).
+    pub fn private_app_data(mut self, is_private: bool) -> Self {
+        self.has_private_app_data = is_private;
+        self
+    }
+
+    /// Adds a policy for incoming events. It runs after the built-in ones and after [`Config::policies`].
+    pub fn write_policy(mut self, policy: impl Policy + 'static) -> Self {
+        self.write_policies.push(Arc::new(policy));
+        self
+    }
+
+    /// Adds a policy for the filters of clients. It runs after [`Config::read_plugin`].
+    pub fn read_policy(mut self, policy: impl ReadPolicy + 'static) -> Self {
+        self.read_policies.push(Arc::new(policy));
+        self
+    }
+
+    /// Adds a background task.
+    pub fn service(mut self, service: Service) -> Self {
+        self.services.push(service);
+        self
+    }
+
+    /// Mounts HTTP routes beside the relay's own, which take precedence. Handlers get the [`Node`] as their state. Blocked
+    /// addresses and the time limit of a request apply to them too.
+    ///
+    /// # Panics
+    ///
+    /// Panics if the routes overlap with those of an earlier call, as [`Router::merge`] does.
+    pub fn routes(mut self, routes: Router<Arc<Node>>) -> Self {
+        self.routes = self.routes.merge(routes);
+        self
+    }
+
+    /// Listens, and starts the relay's threads. Must be called from a tokio runtime.
+    pub fn build(mut self, store: Arc<dyn EventStore>) -> Result<Server, Error> {
+        let wanted = self.config.listen;
+        let failed = |source| Error::Listen {
+            address: wanted,
+            source,
+        };
+        let listener = self.listener.take().map_or_else(|| listen(wanted), Ok)?;
+        listener.set_nonblocking(true).map_err(failed)?;
+        let listener = TcpListener::from_std(listener).map_err(failed)?;
+        let address = listener.local_addr().map_err(failed)?;
+        let memory = Budget::new(self.config.limits.memory());
+        Ok(Server {
+            sites: vec![self.start(store, &memory, address)?],
+            listener,
+            address,
+            memory,
+        })
+    }
+
+    /// Adds the relay to a server as a virtual host, like [`Server::add`].
+    pub fn add_to(self, server: &mut Server, store: Arc<dyn EventStore>) -> Result<Reloader, Error> {
+        let site = self.start(store, &server.memory, server.address)?;
+        let hosts = |site: &Site| {
+            site.node
+                .settings()
+                .fixed
+                .urls
+                .all()
+                .map(Url::host)
+                .collect::<Vec<_>>()
+        };
+        let (own, mut others) = (hosts(&site), server.sites.iter().flat_map(|other| hosts(other)));
+        if own.is_empty() || others.any(|host| own.contains(&host)) {
+            let url = site.node.settings().rules.info.url.clone();
+            return Err(Error::Host { url });
+        }
+        server.sites.push(Arc::clone(&site));
+        Ok(Reloader(Arc::clone(&site.node)))
+    }
+
+    fn start(
+        self,
+        store: Arc<dyn EventStore>,
+        memory: &Arc<Budget>,
+        address: SocketAddr,
+    ) -> Result<Arc<Site>, Error> {
+        let config = self.config;
+        if let Some((name, least)) = config.limits.too_small() {
+            return Err(Error::Limit { name, least });
+        }
+        let mut rules = Rules {
+            info: config.info,
+            operators: config.operators,
+            lists: config.lists,
+            groups: config.groups,
+            demands: config.demands,
+            retention: config.retention,
+            ..Rules::default()
+        };
+        for edit in self.edits {
+            edit(&mut rules);
+        }
+        let urls = OwnUrls::new(&rules.info.url, &rules.info.other_urls);
+        if Url::parse(&rules.info.url).is_some_and(|url| url.is_console()) {
+            return Err(Error::Path { url: rules.info.url });
+        }
+        let write_policies = [config.policies, self.write_policies].concat();
+        let plugin = config.read_plugin.map(|plugin| plugin as Arc<dyn ReadPolicy>);
+        let read_policies: Vec<_> = plugin.into_iter().chain(self.read_policies).collect();
+        let app_data = kind::APP_DATA.into_iter().filter(|_| self.has_private_app_data);
+        let fixed = Fixed {
+            limits: config.limits,
+            urls,
+            private_kinds: config.private_kinds.into_iter().chain(app_data).collect(),
+            has_search: store.has_search(),
+            has_write_policies: !write_policies.is_empty(),
+            has_read_policies: !read_policies.is_empty(),
+        };
+        let in_memory = || {
+            Store::new(MemoryEngine::open(Options {
+                clock: config.clock.clone(),
+            }))
+        };
+        let coordination = config.coordination.unwrap_or_else(in_memory);
+        let leadership = Leadership::new(coordination.clone(), Some(address));
+        let node = Node::new(store, coordination, config.clock, Settings::new(fixed, rules));
+        let policies = Arc::new(Policies::new(&node, write_policies));
+        let mirrors = services::mirrors::services(&node, &policies, config.mirrors);
+        let relay = Relay::start(node, policies, read_policies, Arc::clone(memory))?;
+        let activity = Arc::new(Activity::default());
+        let own = [
+            services::settings(),
+            services::members::service(),
+            services::moderation::service(),
+            services::pruning::service(),
+            services::sweep::service(),
+            services::activity::service(&activity),
+            services::summary::service(&relay),
+        ];
+        let list = mirrors
+            .into_iter()
+            .chain(self.services)
+            .chain(own)
+            .map(Arc::new)
+            .collect();
+        let services = Services { list, leadership };
+        Ok(Site::new(relay, services, activity, config.proxies, self.routes))
+    }
+}

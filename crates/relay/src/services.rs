@@ -1,0 +1,184 @@
+//! Services: named tasks that run beside the connections, and start again when they fail (RELAY-43).
+
+pub(crate) mod activity;
+pub(crate) mod leader;
+pub(crate) mod members;
+pub(crate) mod mirrors;
+pub(crate) mod moderation;
+pub(crate) mod pruning;
+pub(crate) mod summary;
+pub(crate) mod sweep;
+
+use std::{fmt, future::pending, panic::AssertUnwindSafe, sync::Arc, time::Duration};
+
+use esker_db_api::BoxFuture;
+use futures_util::FutureExt as _;
+use parking_lot::Mutex;
+use tokio::{
+    task::JoinSet,
+    time::{Instant, sleep},
+};
+use tracing::Instrument as _;
+
+use self::leader::Leadership;
+use crate::node::Node;
+
+/// The pause after the first failure. It doubles with each further one, up to the longest.
+const PAUSE: Duration = Duration::from_millis(500);
+const LONGEST_PAUSE: Duration = Duration::from_secs(15);
+
+/// Any error of a service.
+pub type ServiceError = Box<dyn std::error::Error + Send + Sync>;
+
+type Work = dyn Fn(Arc<Node>) -> BoxFuture<'static, Result<(), ServiceError>> + Send + Sync;
+
+/// A named background task of a relay, which the console lists with its status.
+///
+/// It starts once the relay has loaded its settings. If it returns an error or panics, it starts again after a growing
+/// pause, and other services are not affected. If it returns `Ok`, it is finished. Its future is dropped when the
+/// relay stops, or when its node is no longer the leader.
+pub struct Service {
+    pub(crate) name: String,
+    is_for_leader: bool,
+    work: Box<Work>,
+    detail: Option<Box<dyn Fn() -> String + Send + Sync>>,
+    state: Mutex<State>,
+}
+
+#[derive(Debug, Clone)]
+enum State {
+    Waiting,
+    Running,
+    Failed(String),
+    Finished,
+}
+
+impl Service {
+    /// Creates a service that runs on every node.
+    pub fn on_every_node<F>(
+        name: impl Into<String>,
+        work: impl Fn(Arc<Node>) -> F + Send + Sync + 'static,
+    ) -> Self
+    where
+        F: Future<Output = Result<(), ServiceError>> + Send + 'static,
+    {
+        Self {
+            name: name.into(),
+            is_for_leader: false,
+            work: Box::new(move |node| Box::pin(work(node))),
+            detail: None,
+            state: Mutex::new(State::Waiting),
+        }
+    }
+
+    /// Creates a service that runs only on the leader of the nodes that share a store. A node that has lost the
+    /// leadership may take a moment to notice, so work that must never overlap needs a fenced lock of its own.
+    pub fn on_leader<F>(
+        name: impl Into<String>,
+        work: impl Fn(Arc<Node>) -> F + Send + Sync + 'static,
+    ) -> Self
+    where
+        F: Future<Output = Result<(), ServiceError>> + Send + 'static,
+    {
+        Self {
+            is_for_leader: true,
+            ..Self::on_every_node(name, work)
+        }
+    }
+
+    /// Sets the text that the console shows while the service runs.
+    #[must_use]
+    pub fn status(mut self, status: impl Fn() -> String + Send + Sync + 'static) -> Self {
+        self.detail = Some(Box::new(status));
+        self
+    }
+
+    /// The status, for an operator.
+    pub(crate) fn describe(&self) -> String {
+        let state = self.state.lock().clone();
+        match state {
+            State::Waiting => "runs on the leader node, which shows its state".into(),
+            State::Running => self
+                .detail
+                .as_ref()
+                .map_or_else(|| "running".into(), |detail| detail()),
+            State::Failed(error) => format!("failed, and starts again: {error}"),
+            State::Finished => "finished".into(),
+        }
+    }
+
+    async fn supervise(self: Arc<Self>, node: Arc<Node>) {
+        let _stopped = Stopped(&self);
+        let mut pause = PAUSE;
+        loop {
+            *self.state.lock() = State::Running;
+            let began = Instant::now();
+            let work = AssertUnwindSafe(async { (self.work)(Arc::clone(&node)).await });
+            let error = match work.catch_unwind().await {
+                Ok(Ok(())) => break,
+                Ok(Err(error)) => esker_coord_api::with_sources(&*error),
+                Err(_) => "it panicked".into(),
+            };
+            tracing::warn!(service = self.name, error, "a service failed; starting it again");
+            *self.state.lock() = State::Failed(error);
+            if began.elapsed() > LONGEST_PAUSE {
+                pause = PAUSE;
+            }
+            sleep(pause.mul_f64(0.5 + fastrand::f64() / 2.0)).await;
+            pause = (2 * pause).min(LONGEST_PAUSE);
+        }
+        *self.state.lock() = State::Finished;
+        pending::<()>().await;
+    }
+}
+
+impl fmt::Debug for Service {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Service")
+            .field("name", &self.name)
+            .finish_non_exhaustive()
+    }
+}
+
+/// Notes on drop that a service no longer runs here.
+struct Stopped<'s>(&'s Service);
+
+impl Drop for Stopped<'_> {
+    fn drop(&mut self) {
+        *self.0.state.lock() = State::Waiting;
+    }
+}
+
+/// The services of one node.
+pub(crate) struct Services {
+    pub(crate) list: Vec<Arc<Service>>,
+    pub(crate) leadership: Leadership,
+}
+
+impl Services {
+    /// Runs them, without end. Each is a task, which ends when this future is dropped.
+    pub(crate) async fn run(&self, node: &Arc<Node>) {
+        let start = |for_leader| {
+            let mut tasks = JoinSet::new();
+            for service in self
+                .list
+                .iter()
+                .filter(|service| service.is_for_leader == for_leader)
+            {
+                tasks.spawn(Arc::clone(service).supervise(Arc::clone(node)).in_current_span());
+            }
+            tasks
+        };
+        let _tasks = start(false);
+        let lead = async || {
+            let _tasks = start(true);
+            pending::<()>().await;
+        };
+        self.leadership.lead(|| Box::pin(lead())).await;
+    }
+}
+
+/// The service that applies the changes that operators make on other nodes.
+pub(crate) fn settings() -> Service {
+    Service::on_every_node("settings", async |node| match node.follow_changes().await? {})
+}

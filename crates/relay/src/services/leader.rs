@@ -1,0 +1,110 @@
+//! The node that does the work of which there is one for all nodes of a store.
+
+use std::net::SocketAddr;
+
+use esker_coord_api::{BoxFuture, Error, Lock, Outcome, Store};
+use esker_nostr::hex;
+use tokio::time::sleep;
+
+use crate::identity::random;
+
+/// The lock that the leader holds.
+const LOCK: &str = "relay.leader";
+
+/// The seconds after which another node takes over from one that has stopped without a word.
+const TTL: i64 = 15;
+
+/// A node's part in the choice of a leader.
+pub(crate) struct Leadership {
+    store: Store,
+    /// The name of this node.
+    owner: String,
+}
+
+impl Leadership {
+    /// The name of a node begins with the address that it listens on, so that `esker admin` finds it.
+    pub(crate) fn new(store: Store, address: Option<SocketAddr>) -> Self {
+        let place = address.map_or_else(|| "command".to_owned(), |address| address.to_string());
+        Self {
+            store,
+            owner: format!("{place} {}", hex::encode(&random::<8>())),
+        }
+    }
+
+    /// Does some work as the leader, as soon as no other node leads. The lock stays until [`resign`](Self::resign).
+    pub(crate) async fn once<T>(&self, work: impl Future<Output = T>) -> Result<T, Error> {
+        let lock = self.store.wait_for_lock(LOCK, &self.owner, TTL).await?;
+        tokio::select! {
+            done = work => Ok(done),
+            lost = lock.keep(TTL) => lost.and(Err(Error::database("lost the leader lock", Outcome::Unknown))),
+        }
+    }
+
+    /// Does this work whenever this node leads, without end. It is dropped when the node no longer does.
+    pub(crate) async fn lead<'w>(&self, work: impl Fn() -> BoxFuture<'w, ()>) {
+        loop {
+            match self.once(async { work().await }).await {
+                Ok(()) => {}
+                Err(Error::Closed) => std::future::pending().await,
+                Err(error) => tracing::warn!(
+                    error = error.report(),
+                    "cannot hold the leader lock; another node may take over"
+                ),
+            }
+            sleep(Lock::margin(TTL)).await;
+        }
+    }
+
+    /// Lets another node lead soon, if this one does.
+    pub(crate) async fn resign(&self) {
+        // The owner of a lock gets it again.
+        if let Ok(Some(lock)) = self.store.try_lock(LOCK, &self.owner, TTL).await {
+            release(lock).await;
+        }
+    }
+}
+
+/// Returns the address that the leader listens on, if a relay runs on this store.
+pub async fn leader_address(store: &Store) -> Result<Option<SocketAddr>, Error> {
+    let locks = store.inspect().await?.locks;
+    let leader = locks.iter().find(|lock| lock.name == LOCK);
+    Ok(leader.and_then(|lock| lock.owner.split(' ').next()?.parse().ok()))
+}
+
+async fn release(lock: Lock) {
+    if let Err(error) = lock.release().await {
+        tracing::debug!(
+            error = error.report(),
+            "cannot release the leader lock; another node can take over within {TTL} seconds"
+        );
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::{cell::Cell, future::pending, pin::pin};
+
+    use esker_coord_api::Store;
+    use esker_coord_memory::{MemoryEngine, Options};
+    use esker_events_api::Clock;
+    use futures_util::FutureExt as _;
+
+    use super::{LOCK, Leadership, TTL};
+
+    #[tokio::test]
+    async fn cl_01_a_node_leads_as_soon_as_the_lock_of_a_dead_leader_expires() {
+        let clock = Clock::manual(1_000);
+        let store = Store::new(MemoryEngine::open(Options { clock: clock.clone() }));
+        store.try_lock(LOCK, "dead", TTL).await.unwrap().unwrap();
+        let (node, leads) = (Leadership::new(store, None), Cell::new(false));
+        let mut leading = pin!(node.lead(|| {
+            leads.set(true);
+            Box::pin(pending())
+        }));
+        for (seconds, expected) in [(0, false), (TTL - 1, false), (1, true)] {
+            clock.advance(seconds);
+            assert!(leading.as_mut().now_or_never().is_none());
+            assert_eq!(leads.get(), expected);
+        }
+    }
+}

@@ -1,0 +1,108 @@
+//! One immutable snapshot of a relay's settings, and the four decisions that are made from it (RELAY-34).
+//!
+//! | question | function |
+//! |---|---|
+//! | may this client write this event? | [`Settings::may_write`] |
+//! | what may this client read? | [`Settings::may_read`] |
+//! | is this event kept? | [`Settings::fate`] |
+//! | may this operator do this? | [`Settings::may`] |
+//!
+//! Nothing here does I/O or reads a clock. `node` builds each next snapshot and swaps it in.
+
+mod change;
+mod document;
+mod info;
+mod keeping;
+mod members;
+mod methods;
+mod reading;
+mod rights;
+mod rules;
+mod standing;
+mod stored;
+mod writing;
+
+use std::sync::Arc;
+
+use esker_nostr::{PublicKey, SortedList};
+
+pub(crate) use self::{
+    change::{ALL, ALLOWED, READERS, Record, WRITERS},
+    document::Kinds,
+    keeping::{Fate, Hold, is_withdrawal},
+    members::{Circle, Followed},
+    methods::{Call, METHODS},
+    reading::{Access, may_gain_by_auth},
+    rights::Action,
+    stored::{Made, Stored, Target},
+    writing::Write,
+};
+pub use self::{
+    change::{Change, Operator, Subject, Value, author, event},
+    info::Info,
+    rules::{Demands, Group, Keep, List, Lists, Retention, Rules},
+    stored::Effect,
+};
+use crate::{limits::Limits, url::OwnUrls};
+
+/// The settings that hold until the relay stops.
+#[derive(Debug, Default)]
+pub(crate) struct Fixed {
+    pub(crate) limits: Limits,
+    pub(crate) urls: OwnUrls,
+    /// The kinds whose events only their author and recipients get.
+    pub(crate) private_kinds: SortedList<u16>,
+    pub(crate) has_search: bool,
+    /// Policies of the embedding program may have demands that the relay cannot describe.
+    pub(crate) has_write_policies: bool,
+    pub(crate) has_read_policies: bool,
+}
+
+/// Everything that a decision depends on, at one moment. Clones share their parts.
+#[derive(Debug, Clone)]
+pub(crate) struct Settings {
+    pub(crate) fixed: Arc<Fixed>,
+    /// The configuration.
+    pub(crate) rules: Arc<Rules>,
+    /// The operators' changes, which override it.
+    pub(crate) stored: Arc<Stored>,
+    /// The members that groups have through contact lists, in the order of the groups. `None` until they are known.
+    followed: Vec<Option<Arc<Followed>>>,
+    /// The relay's own key, once it is loaded.
+    pub(crate) own_key: Option<PublicKey>,
+}
+
+impl Settings {
+    /// The settings of a configuration, before anything is read from the store.
+    pub(crate) fn new(fixed: Fixed, rules: Rules) -> Self {
+        let mut settings = Self {
+            fixed: Arc::new(fixed),
+            rules: Arc::default(),
+            stored: Arc::default(),
+            followed: Vec::new(),
+            own_key: None,
+        };
+        settings.configure(rules);
+        settings
+    }
+
+    /// The description of the relay, with the operators' changes.
+    pub(crate) fn info(&self) -> Info {
+        let mut info = self.rules.info.clone();
+        let texts = [&mut info.name, &mut info.description, &mut info.icon];
+        for (name, text) in change::TEXTS.into_iter().zip(texts) {
+            if let Some(changed) = self.stored.get(Subject::Relay, name) {
+                changed.text().clone_into(text);
+            }
+        }
+        info
+    }
+}
+
+/// True if a list has a value.
+pub(crate) fn has<T: Ord>(list: &SortedList<T>, value: &T) -> bool {
+    list.binary_search(value).is_ok()
+}
+
+#[cfg(test)]
+pub(crate) mod tests;

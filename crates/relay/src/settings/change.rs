@@ -1,0 +1,313 @@
+//! Changes of the settings that operators make while the relay runs, as they stand in the stream.
+
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
+
+use esker_nostr::{
+    EventId, PublicKey, hex,
+    nip19::{self, Entity},
+    text::has_secret_key,
+};
+use ipnet::IpNet;
+use serde::{Deserialize, Serialize};
+
+/// The most characters of a reason or a description.
+const TEXT_MAX: usize = 2000;
+
+/// The addresses of this machine, which are that of a proxy too, if the relay does not know the proxy.
+const LOCAL: [IpAddr; 2] = [IpAddr::V4(Ipv4Addr::LOCALHOST), IpAddr::V6(Ipv6Addr::LOCALHOST)];
+
+/// The entries of [`Subject::Relay`] that describe it.
+pub(super) const TEXTS: [&str; 3] = ["name", "description", "icon"];
+
+/// The entries of [`Subject::Relay`] that say who may write and read, and their values.
+pub(crate) const WRITERS: &str = "writers";
+pub(crate) const READERS: &str = "readers";
+pub(crate) const ALL: &str = "all";
+pub(crate) const ALLOWED: &str = "allowed";
+
+/// The things that a change can be about.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Subject {
+    /// An author, by public key.
+    Author,
+    /// An event, by id.
+    Event,
+    /// A kind of events.
+    Kind,
+    /// An address or a network of clients.
+    Address,
+    /// The relay itself: its `name`, `description` or `icon`, or its `writers` or `readers`.
+    Relay,
+    /// A role of operators, by its id.
+    Role,
+    /// A right: the operator's key or a role, a space, and the role or the method of NIP-86 that is given to it.
+    Right,
+    /// The quarantined events of a ban, by the number of that change. Denying them deletes them forever.
+    Quarantine,
+}
+
+impl Subject {
+    const NAMES: [(&str, Self); 8] = [
+        ("author", Self::Author),
+        ("event", Self::Event),
+        ("kind", Self::Kind),
+        ("address", Self::Address),
+        ("relay", Self::Relay),
+        ("role", Self::Role),
+        ("right", Self::Right),
+        ("quarantine", Self::Quarantine),
+    ];
+
+    /// The subject that a form names.
+    pub(crate) fn named(name: &str) -> Option<Self> {
+        let mut known = Self::NAMES.into_iter();
+        known
+            .find(|(known, _)| *known == name)
+            .map(|(_, subject)| subject)
+    }
+
+    /// The name of it in forms.
+    pub fn name(self) -> &'static str {
+        let mut known = Self::NAMES.into_iter();
+        known
+            .find(|(_, known)| *known == self)
+            .map_or("", |(name, _)| name)
+    }
+}
+
+/// The setting of an entry.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Value {
+    /// It is allowed, for this reason.
+    Allowed(String),
+    /// It is denied, for this reason.
+    Denied(String),
+    /// A text of the relay, or about a role.
+    Text(String),
+}
+
+impl Value {
+    /// The text of it.
+    pub fn text(&self) -> &str {
+        let (Self::Allowed(text) | Self::Denied(text) | Self::Text(text)) = self;
+        text
+    }
+}
+
+/// A change of one entry.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Change {
+    /// The thing that it is about.
+    pub subject: Subject,
+    /// The key, id, kind, address or name, in its only form.
+    pub entry: String,
+    /// The new setting, or `None` to leave the entry to the configuration.
+    pub value: Option<Value>,
+}
+
+impl Change {
+    /// A change of one entry.
+    pub fn new(subject: Subject, entry: impl Into<String>, value: Option<Value>) -> Self {
+        Self {
+            subject,
+            entry: entry.into(),
+            value,
+        }
+    }
+
+    /// True if it denies its entry.
+    pub(crate) fn denies(&self) -> bool {
+        matches!(self.value, Some(Value::Denied(_)))
+    }
+
+    /// True if the value is of the sort that the subject takes.
+    fn has_fitting_value(&self) -> bool {
+        match (self.subject, &self.value) {
+            (Subject::Quarantine, _) => self.denies(),
+            (_, None) => true,
+            (Subject::Right, Some(value)) => matches!(value, Value::Allowed(_)),
+            (subject, Some(value)) => {
+                matches!(subject, Subject::Relay | Subject::Role) == matches!(value, Value::Text(_))
+            }
+        }
+    }
+
+    /// The change with its entry in the form in which it is stored. The error says what is wrong with it.
+    pub fn checked(mut self) -> Result<Self, String> {
+        if !self.has_fitting_value() {
+            return Err(format!(
+                "this decision does not apply to a {}",
+                self.subject.name()
+            ));
+        }
+        let entry = self.entry.trim();
+        self.entry = match self.subject {
+            Subject::Author => author(entry)?.to_string(),
+            Subject::Event => event(entry)?.to_string(),
+            Subject::Kind => kind(entry)?.to_string(),
+            Subject::Address => {
+                let network = network(entry)?;
+                if self.denies() && LOCAL.iter().any(|address| network.contains(address)) {
+                    // Nobody could then take it back, and behind a proxy nobody could connect.
+                    return Err(format!("`{network}` contains the address of this machine"));
+                }
+                network.to_string()
+            }
+            Subject::Role => {
+                if entry.is_empty() || entry.contains(char::is_whitespace) {
+                    return Err(format!(
+                        "`{entry}` is not a valid role id: it must be a single word"
+                    ));
+                }
+                entry.to_owned()
+            }
+            Subject::Right => {
+                let (holder, right) = entry.split_once(' ').unwrap_or((entry, ""));
+                let holder = author(holder).map_or_else(|_| holder.to_owned(), |key| key.to_string());
+                format!("{holder} {}", right.trim())
+            }
+            Subject::Relay => {
+                let is_choice = self
+                    .value
+                    .as_ref()
+                    .is_none_or(|value| [ALL, ALLOWED].contains(&value.text()));
+                match entry {
+                    WRITERS | READERS if is_choice => {}
+                    WRITERS | READERS => return Err(format!("`{entry}` must be `{ALL}` or `{ALLOWED}`")),
+                    _ if TEXTS.contains(&entry) => {}
+                    _ => return Err(format!("the relay has no setting named `{entry}`")),
+                }
+                entry.to_owned()
+            }
+            Subject::Quarantine => {
+                let number = entry.parse::<i64>();
+                number
+                    .map_err(|_| format!("`{entry}` is not the number of a change"))?
+                    .to_string()
+            }
+        };
+        let texts = [&*self.entry, self.value.as_ref().map_or("", Value::text)];
+        if texts.iter().any(|text| has_secret_key(text)) {
+            return Err(
+                "the text contains a secret key (`nsec1…`), which every operator could then read".into(),
+            );
+        }
+        let length = self
+            .value
+            .as_ref()
+            .map_or(0, |value| value.text().chars().count());
+        if length > TEXT_MAX {
+            return Err(format!(
+                "the text is too long: {length} characters, the limit is {TEXT_MAX}"
+            ));
+        }
+        Ok(self)
+    }
+}
+
+/// The 32 bytes that a text in hexadecimal or of NIP-19 means.
+fn bytes(text: &str, entity: Entity) -> Option<[u8; 32]> {
+    let text = text.strip_prefix("nostr:").unwrap_or(text);
+    let in_hex = hex::decode(text.to_ascii_lowercase().as_bytes());
+    in_hex.or_else(|| {
+        nip19::decode(text)
+            .filter(|(found, _)| *found == entity)
+            .map(|(_, id)| id)
+    })
+}
+
+/// The public key that a text means.
+pub fn author(text: &str) -> Result<PublicKey, String> {
+    bytes(text, Entity::Key)
+        .map(PublicKey)
+        .ok_or_else(|| nip19::explain_invalid(text, Entity::Key))
+}
+
+/// The id that a text means.
+pub fn event(text: &str) -> Result<EventId, String> {
+    bytes(text, Entity::Event)
+        .map(EventId)
+        .ok_or_else(|| nip19::explain_invalid(text, Entity::Event))
+}
+
+pub(crate) fn kind(text: &str) -> Result<u16, String> {
+    text.parse()
+        .map_err(|_| format!("`{text}` is not a valid kind: expected a number from 0 to 65535"))
+}
+
+pub(crate) fn network(text: &str) -> Result<IpNet, String> {
+    let address = text
+        .parse::<IpAddr>()
+        .map(|address| IpNet::from(address.to_canonical()));
+    let network = address.or_else(|_| text.parse::<IpNet>().map(|network| canonical(network.trunc())));
+    network.map_err(|_| {
+        format!(
+            "`{text}` is not a valid IP address or network; use a form such as `203.0.113.7` or \
+             `203.0.113.0/24`"
+        )
+    })
+}
+
+/// A network of IPv4 addresses in IPv6 form is one of IPv4, as the addresses of clients are.
+fn canonical(network: IpNet) -> IpNet {
+    let v4 = network.network().to_canonical();
+    let length = network
+        .prefix_len()
+        .checked_sub(96)
+        .filter(|_| v4.is_ipv4() && network.addr().is_ipv6());
+    length
+        .and_then(|length| IpNet::new(v4, length).ok())
+        .unwrap_or(network)
+}
+
+/// Whoever makes a change or opens the console.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(from = "String", into = "String")]
+pub enum Operator {
+    /// The holder of a key.
+    Key(PublicKey),
+    /// Somebody who can open the store, with a command or with a link from `esker admin`.
+    Local,
+}
+
+impl From<String> for Operator {
+    fn from(text: String) -> Self {
+        PublicKey::from_hex(&text).map_or(Self::Local, Self::Key)
+    }
+}
+
+impl From<Operator> for String {
+    fn from(operator: Operator) -> Self {
+        match operator {
+            Operator::Key(key) => key.to_string(),
+            Operator::Local => Self::new(),
+        }
+    }
+}
+
+/// An event of the stream. Times are in unix seconds.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub(crate) enum Record {
+    /// An operator has changed a setting.
+    Change {
+        #[serde(flatten)]
+        change: Change,
+        by: Operator,
+        at: i64,
+    },
+    /// Something that works once was used: a link, a signed request, or a session by signing out.
+    Used { token: String },
+    /// The relay has hidden, restored or deleted the events of the change at this offset.
+    #[serde(alias = "removed")]
+    Done {
+        change: i64,
+        events: u64,
+        #[serde(default)]
+        at: i64,
+    },
+    /// Stands where a store had the relay's key before its migration.
+    KeyCreated,
+}

@@ -1,0 +1,133 @@
+//! The information document (NIP-11). It describes the decisions by asking them (RELAY-09).
+
+use esker_nostr::{
+    kind,
+    message::{MAX_FILTERS, MAX_ID_CHARACTERS},
+};
+use serde_json::{Map, Value, json};
+
+use super::{Settings, has};
+
+/// The homepage of the software, which NIP-11 wants to be a URL. The document has no `software` while the package names
+/// none.
+const HOMEPAGE: &str = env!("CARGO_PKG_HOMEPAGE");
+
+/// The kinds that a relay takes from authors whose group has no list of its own.
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) enum Kinds {
+    Only(Vec<u16>),
+    AllExcept(Vec<u16>),
+}
+
+impl Settings {
+    /// The kinds that are taken, or that are not, of those that somebody has decided about.
+    pub(crate) fn decided_kinds(&self, are_taken: bool) -> Vec<u16> {
+        let list = &self.rules.lists.kinds;
+        let listed = list.allowed.iter().chain(list.denied.iter()).copied();
+        let mut kinds: Vec<u16> = self.stored.kinds().chain(listed).collect();
+        kinds.sort_unstable();
+        kinds.dedup();
+        kinds.retain(|kind| self.takes_kind(*kind) == are_taken);
+        kinds
+    }
+
+    pub(crate) fn kinds(&self) -> Kinds {
+        if self.rules.lists.kinds.allowed.is_empty() {
+            Kinds::AllExcept(self.decided_kinds(false))
+        } else {
+            Kinds::Only(self.decided_kinds(true))
+        }
+    }
+
+    /// The NIPs that the relay supports. Without a URL it cannot honour a request to vanish from it alone (NIP-62). With
+    /// every `limit` kept, a result may end inside a second (NIP-67). Private messages need private gift wraps (NIPs 17 and 59).
+    pub(crate) fn nips(&self) -> Vec<u16> {
+        let fixed = &self.fixed;
+        let guards_gift_wraps =
+            has(&fixed.private_kinds, &kind::GIFT_WRAP) && self.takes_kind(kind::GIFT_WRAP);
+        let supported = [
+            (1, true),
+            (9, true),
+            (11, true),
+            (13, self.rules.demands.pow_bits > 0),
+            (17, guards_gift_wraps),
+            (40, true),
+            (42, true),
+            (45, true),
+            (50, fixed.has_search),
+            (59, guards_gift_wraps),
+            (62, self.rules.info.has_url()),
+            (67, fixed.limits.limit_extra > 0),
+            (70, true),
+            (77, fixed.limits.reconciliations > 0),
+            (78, self.guards_app_data()),
+            (86, true),
+            (98, true),
+        ];
+        supported
+            .into_iter()
+            .filter_map(|(nip, is)| is.then_some(nip))
+            .collect()
+    }
+
+    /// The document. `epoch` is that of the store's change log.
+    pub(crate) fn document(&self, epoch: Option<u64>) -> Value {
+        let info = self.info();
+        // Clients that continue at an offset (RELAY-15) learn whether it is still of this store.
+        let epoch = epoch.map(|epoch| format!("{epoch:016x}"));
+        let texts = [
+            ("name", info.name),
+            ("description", info.description),
+            ("icon", info.icon),
+            ("banner", info.banner),
+            ("pubkey", info.pubkey),
+            ("contact", info.contact),
+            ("posting_policy", info.posting_policy),
+            ("terms_of_service", info.terms_of_service),
+            ("privacy_policy", info.privacy_policy),
+            ("software", HOMEPAGE.into()),
+            ("version", env!("CARGO_PKG_VERSION").into()),
+            (
+                "self",
+                self.own_key.map(|key| key.to_string()).unwrap_or_default(),
+            ),
+            ("epoch", epoch.unwrap_or_default()),
+        ];
+        let texts = texts.into_iter().filter(|(_, text)| !text.is_empty());
+        let mut document: Map<_, _> = texts.map(|(name, text)| (name.into(), text.into())).collect();
+        document.insert("supported_nips".into(), self.nips().into());
+        document.insert("limitation".into(), self.limitation());
+        document.into()
+    }
+
+    fn limitation(&self) -> Value {
+        let (limits, demands) = (&self.fixed.limits, &self.rules.demands);
+        let mut limitation = json!({
+            "max_message_length": limits.message_bytes,
+            "max_subscriptions": limits.subscriptions,
+            "max_filters": limits.filters.min(MAX_FILTERS),
+            "max_limit": limits.limit_max,
+            "default_limit": limits.limit_default.min(limits.limit_max),
+            "max_subid_length": MAX_ID_CHARACTERS,
+            "max_event_tags": limits.event_tags,
+            "created_at_upper_limit": limits.created_at_ahead_secs,
+            "auth_required": self.may_read(&[], &[]).is_err(),
+        });
+        // Added policies may demand more, so the document then says only what is certain.
+        let knows_all = !self.fixed.has_write_policies;
+        if knows_all || demands.pow_bits > 0 {
+            limitation["min_pow_difficulty"] = demands.pow_bits.into();
+        }
+        if knows_all {
+            limitation["payment_required"] = false.into();
+        }
+        let is_restricted = self.limits_writers()
+            || demands.auth_to_write
+            || demands.pow_bits > 0
+            || matches!(self.kinds(), Kinds::Only(_));
+        if knows_all || is_restricted {
+            limitation["restricted_writes"] = is_restricted.into();
+        }
+        limitation
+    }
+}

@@ -1,0 +1,61 @@
+//! The operator's description of the relay.
+
+use serde::{Deserialize, Serialize};
+
+/// The operator's description of the relay. Empty fields are omitted from the information document.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+pub struct Info {
+    /// The relay's name.
+    pub name: String,
+    /// The relay's purpose.
+    pub description: String,
+    /// The relay's public URL, the same as the store's [`relay_url`](esker_events_api::Options::relay_url). Clients
+    /// can connect only at its path, which defaults to `/`. Without a URL, a request to vanish must name
+    /// `ALL_RELAYS`.
+    pub url: String,
+    /// Other URLs at which clients reach the relay.
+    pub other_urls: Vec<String>,
+    /// The URL of a square icon.
+    pub icon: String,
+    /// The URL of a wide banner image.
+    pub banner: String,
+    /// The colour of links and buttons on the relay's pages, as `#rrggbb`. The default is green.
+    pub color: String,
+    /// The operator's public key in hexadecimal.
+    pub pubkey: String,
+    /// The operator's contact, as a URL (`mailto:`, `https:`).
+    pub contact: String,
+    /// The URL of the posting policy.
+    pub posting_policy: String,
+    /// The URL of the terms of service.
+    pub terms_of_service: String,
+    /// The URL of the privacy policy.
+    pub privacy_policy: String,
+}
+
+impl Default for Info {
+    fn default() -> Self {
+        Self {
+            name: "Esker".into(),
+            description: "A Nostr relay.".into(),
+            url: String::new(),
+            other_urls: Vec::new(),
+            icon: String::new(),
+            banner: String::new(),
+            color: String::new(),
+            pubkey: String::new(),
+            contact: String::new(),
+            posting_policy: String::new(),
+            terms_of_service: String::new(),
+            privacy_policy: String::new(),
+        }
+    }
+}
+
+impl Info {
+    /// True if the relay's own URL is known.
+    pub(crate) fn has_url(&self) -> bool {
+        !self.url.is_empty()
+    }
+}

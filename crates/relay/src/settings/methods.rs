@@ -1,0 +1,121 @@
+//! The methods of NIP-86. Each is also a permission: whoever may call a method may make the same change in the console.
+
+use super::{Change, Subject, Value};
+
+/// The role with all rights, those to give roles included.
+pub(crate) const ADMIN: &str = "admin";
+
+/// The role of those who decide about authors, events and addresses.
+pub(crate) const MODERATOR: &str = "moderator";
+
+/// The subjects that moderators decide about.
+const MODERATED: [Subject; 3] = [Subject::Author, Subject::Event, Subject::Address];
+
+/// The meaning of a method.
+#[derive(Debug, Clone, Copy)]
+pub(crate) enum Call {
+    Methods,
+    /// Allows the thing that the first parameter names. The second is the reason.
+    Allow(Subject),
+    Deny(Subject),
+    /// Takes back that it is allowed, or denied.
+    Unallow(Subject),
+    Undeny(Subject),
+    /// Lists the allowed or the denied ones. Each is an object with this field and `reason`.
+    Allowed(Subject, &'static str),
+    Denied(Subject, &'static str),
+    AllowedKinds,
+    DeniedKinds,
+    Reported,
+    /// Changes a text of the relay.
+    Describe(&'static str),
+    /// Makes a role, or describes it anew.
+    Role,
+    DeleteRole,
+    /// Gives a role or a method to a key, or takes it back. A method can also be given to a role.
+    Give,
+    Take,
+    /// Lists the keys with the methods that were given to them.
+    Given,
+}
+
+/// A method with its name.
+pub(crate) type Method = (&'static str, Call);
+
+pub(crate) const METHODS: [Method; 32] = [
+    ("supportedmethods", Call::Methods),
+    ("banpubkey", Call::Deny(Subject::Author)),
+    ("unbanpubkey", Call::Undeny(Subject::Author)),
+    ("listbannedpubkeys", Call::Denied(Subject::Author, "pubkey")),
+    ("allowpubkey", Call::Allow(Subject::Author)),
+    ("unallowpubkey", Call::Unallow(Subject::Author)),
+    ("listallowedpubkeys", Call::Allowed(Subject::Author, "pubkey")),
+    ("banevent", Call::Deny(Subject::Event)),
+    ("unbanevent", Call::Undeny(Subject::Event)),
+    ("listbannedevents", Call::Denied(Subject::Event, "id")),
+    ("allowevent", Call::Allow(Subject::Event)),
+    ("unallowevent", Call::Unallow(Subject::Event)),
+    ("listallowedevents", Call::Allowed(Subject::Event, "id")),
+    ("listeventsneedingmoderation", Call::Reported),
+    ("allowkind", Call::Allow(Subject::Kind)),
+    ("disallowkind", Call::Deny(Subject::Kind)),
+    ("listallowedkinds", Call::AllowedKinds),
+    ("listdisallowedkinds", Call::DeniedKinds),
+    ("blockip", Call::Deny(Subject::Address)),
+    ("unblockip", Call::Undeny(Subject::Address)),
+    ("listblockedips", Call::Denied(Subject::Address, "ip")),
+    ("changerelayname", Call::Describe("name")),
+    ("changerelaydescription", Call::Describe("description")),
+    ("changerelayicon", Call::Describe("icon")),
+    ("createrole", Call::Role),
+    ("editrole", Call::Role),
+    ("deleterole", Call::DeleteRole),
+    ("assignrole", Call::Give),
+    ("unassignrole", Call::Take),
+    ("assignmethod", Call::Give),
+    ("unassignmethod", Call::Take),
+    ("listmethodassignees", Call::Given),
+];
+
+impl Call {
+    /// True if this method makes such a change of an entry with this setting.
+    pub(super) fn makes(self, change: &Change, before: Option<&Value>) -> bool {
+        let was_allowed = matches!(before, Some(Value::Allowed(_)));
+        match (self, &change.value) {
+            (Self::Allow(subject), Some(Value::Allowed(_)))
+            | (Self::Deny(subject), Some(Value::Denied(_))) => subject == change.subject,
+            (Self::Unallow(subject), None) => subject == change.subject && was_allowed,
+            (Self::Undeny(subject), None) => subject == change.subject && !was_allowed,
+            (Self::Describe(name), _) => change.subject == Subject::Relay && change.entry == name,
+            _ => false,
+        }
+    }
+
+    /// True if the method only reads, which every operator may.
+    pub(crate) fn reads(self) -> bool {
+        matches!(
+            self,
+            Self::Methods
+                | Self::Allowed(..)
+                | Self::Denied(..)
+                | Self::AllowedKinds
+                | Self::DeniedKinds
+                | Self::Reported
+                | Self::Given
+        )
+    }
+
+    /// True if the method can be given to others than admins. Those who give rights could otherwise become one.
+    pub(crate) fn can_be_given(self) -> bool {
+        !matches!(self, Self::Role | Self::DeleteRole | Self::Give | Self::Take)
+    }
+
+    pub(super) fn is_of_moderators(self) -> bool {
+        match self {
+            Self::Allow(subject) | Self::Deny(subject) | Self::Unallow(subject) | Self::Undeny(subject) => {
+                MODERATED.contains(&subject)
+            }
+            _ => false,
+        }
+    }
+}

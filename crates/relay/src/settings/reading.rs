@@ -1,0 +1,108 @@
+//! What may this client read? (RELAY-06, 26, 37)
+
+use esker_nostr::{Filter, PublicKey, Reader, SortedList};
+
+use super::{Settings, has, standing::Standing};
+use crate::text;
+
+/// The right of a client to read.
+#[derive(Debug, Clone)]
+pub(crate) struct Access(Reader);
+
+impl Settings {
+    /// Decides whether a client with these keys may ask for these filters. The error is the reason for a refusal.
+    pub(crate) fn may_read(&self, keys: &[PublicKey], filters: &[Filter]) -> Result<Access, String> {
+        let access = self.access(keys);
+        let is_member = |key| matches!(self.standing(key), Standing::Member | Standing::Reader);
+        let demand = if self.limits_readers() {
+            (!keys.iter().any(is_member)).then_some("its members")
+        } else {
+            (self.rules.demands.auth_to_read && access.keys().is_empty()).then_some("authenticated clients")
+        };
+        match demand {
+            Some(whom) if keys.is_empty() => {
+                Err(format!("auth-required: this relay serves only {whom} (NIP-42)"))
+            }
+            Some(whom) => Err(format!(
+                "restricted: this relay serves only {whom}, and does not accept your key"
+            )),
+            None => filters
+                .iter()
+                .try_for_each(|filter| self.check_filter(filter))
+                .map(|()| access),
+        }
+    }
+
+    /// The private events that the holder of these keys may see. A banned key counts for nothing.
+    pub(crate) fn access(&self, keys: &[PublicKey]) -> Access {
+        let keys = keys.iter().filter(|key| self.standing(key) != Standing::Banned);
+        Access(Reader {
+            private_kinds: self.fixed.private_kinds.clone(),
+            keys: keys.copied().collect(),
+        })
+    }
+
+    fn check_filter(&self, filter: &Filter) -> Result<(), String> {
+        let demands = &self.rules.demands;
+        let (kinds, allowed) = (filter.kinds.as_deref().unwrap_or_default(), &demands.read_kinds);
+        if !allowed.is_empty() && (kinds.is_empty() || !kinds.iter().all(|kind| has(allowed, kind))) {
+            return Err(format!(
+                "restricted: on this relay, a filter must specify kinds; allowed kinds: {}",
+                text::kinds(allowed)
+            ));
+        }
+        let is_addressed = filter.ids.is_some() || filter.authors.is_some() || !filter.tags.is_empty();
+        if demands.read_by_address && !is_addressed {
+            return Err("restricted: on this relay, a filter must specify ids, authors or a tag".into());
+        }
+        Ok(())
+    }
+
+    /// True if anybody may ask for everything. Only then does the relay show how busy it is.
+    pub(crate) fn is_public(&self) -> bool {
+        !self.fixed.has_read_policies && self.may_read(&[], &[Filter::default()]).is_ok()
+    }
+}
+
+impl Access {
+    /// The client's keys that count.
+    pub(crate) fn keys(&self) -> &SortedList<PublicKey> {
+        &self.0.keys
+    }
+
+    pub(crate) fn reader(&self) -> &Reader {
+        &self.0
+    }
+
+    /// Leaves the private events of others out of what a filter finds. A filter for other kinds stays as it is.
+    pub(crate) fn restrict(&self, filter: &mut Filter) {
+        let private = &self.0.private_kinds;
+        let names_private = |kinds: &SortedList<u16>| kinds.iter().any(|kind| has(private, kind));
+        let finds_private = filter.kinds.as_ref().map_or(!private.is_empty(), names_private);
+        filter.reader = finds_private.then(|| self.0.clone());
+    }
+}
+
+/// True if a restricted filter asks for private events that another key would reveal. It is decided from the filter
+/// alone, since the answer would otherwise tell that such events exist.
+pub(crate) fn may_gain_by_auth(filter: &Filter) -> bool {
+    let Some(Reader { keys, .. }) = &filter.reader else {
+        return false;
+    };
+    let recipients = filter
+        .tags
+        .iter()
+        .filter(|tag| tag.name == 'p')
+        .flat_map(|tag| tag.values.iter());
+    let recipients: Vec<_> = recipients
+        .filter_map(|value| PublicKey::from_hex(value))
+        .collect();
+    if filter.kinds.is_none() && recipients.is_empty() {
+        return false;
+    }
+    let mut named = recipients
+        .iter()
+        .chain(filter.authors.as_deref().unwrap_or_default())
+        .peekable();
+    keys.is_empty() || named.peek().is_some() && !named.any(|key| has(keys, key))
+}

@@ -1,0 +1,184 @@
+//! May this operator make this change, or see this page? (RELAY-32)
+
+use esker_nostr::{Event, EventFields, PublicKey};
+
+use super::{
+    Change, Hold, Operator, Settings, Subject, Target, author, has,
+    keeping::is_withdrawal,
+    methods::{ADMIN, METHODS, MODERATOR, Method},
+    stored::Rights,
+};
+
+/// Something that an operator wants to do.
+#[derive(Debug, Clone, Copy)]
+pub(crate) enum Action<'a> {
+    /// See the settings, their history, and the events that the operator could read as a client.
+    Look,
+    /// See and change what belongs to others: the jobs of apps, the filters of clients, and the errors of services.
+    Inspect,
+    /// Make a change. If it is about an event, that comes with it, if the relay has it.
+    Change(&'a Change, Option<&'a Event>),
+}
+
+const FOR_ADMINS: &str = "only relay admins may do this";
+
+impl Settings {
+    /// Decides about an operator's action. The error says what stands in its way.
+    pub(crate) fn may(&self, by: Operator, action: Action<'_>) -> Result<(), String> {
+        if !self.is_operator(by) {
+            return Err("this key is not an operator of this relay; ask an admin to give it a role".into());
+        }
+        match action {
+            Action::Look => Ok(()),
+            Action::Inspect => self.is_admin(by).then_some(()).ok_or_else(|| FOR_ADMINS.into()),
+            Action::Change(change, event) => {
+                self.check_permission(by, change)?;
+                event.map_or(Ok(()), |event| self.check_removal(by, change, event))?;
+                self.check_sense(change)
+            }
+        }
+    }
+
+    /// The permissions that were given to a key. A banned key has none.
+    fn rights(&self, key: &PublicKey) -> Option<&Rights> {
+        self.stored.rights.get(key).filter(|_| self.ban_of(key).is_none())
+    }
+
+    pub(super) fn is_admin(&self, operator: Operator) -> bool {
+        let Operator::Key(key) = operator else { return true };
+        self.is_configured_operator(&key) || self.rights(&key).is_some_and(|rights| rights.is_admin)
+    }
+
+    pub(super) fn is_operator(&self, operator: Operator) -> bool {
+        self.is_admin(operator) || matches!(operator, Operator::Key(key) if self.rights(&key).is_some())
+    }
+
+    fn may_call(&self, operator: Operator, (name, call): &Method) -> bool {
+        let is_given = |key| {
+            self.rights(&key)
+                .is_some_and(|rights| rights.methods.contains(name))
+        };
+        self.is_admin(operator) || call.reads() || matches!(operator, Operator::Key(key) if is_given(key))
+    }
+
+    /// The names of the methods that an operator may call.
+    pub(crate) fn methods_of(&self, operator: Operator) -> Vec<&'static str> {
+        let methods = METHODS.iter().filter(|method| self.may_call(operator, method));
+        methods.map(|(name, _)| *name).collect()
+    }
+
+    /// Checks that an operator may make changes of this sort, whether or not this one makes sense.
+    pub(crate) fn check_permission(&self, by: Operator, change: &Change) -> Result<(), String> {
+        let before = self.stored.get(change.subject, &change.entry);
+        match METHODS.iter().find(|(_, call)| call.makes(change, before)) {
+            _ if self.is_admin(by) => Ok(()),
+            Some(method) if self.may_call(by, method) => Ok(()),
+            Some((name, _)) => Err(format!(
+                "your role does not allow this; ask an admin to grant you `{name}`"
+            )),
+            None => Err(FOR_ADMINS.into()),
+        }
+    }
+
+    fn check_removal(&self, by: Operator, change: &Change, event: &Event) -> Result<(), String> {
+        if change.denies() && is_withdrawal(event.kind()) {
+            return Err(
+                "this event is a request to delete or to vanish, which must stay in force; if its text has \
+                        to go, use `esker delete --id`"
+                    .into(),
+            );
+        }
+        if change.denies() && self.is_operator(Operator::Key(event.pubkey())) && !self.is_admin(by) {
+            return Err("this event is by an operator of the relay, so only an admin may remove it".into());
+        }
+        Ok(())
+    }
+
+    /// Checks that a change can have the effect that it promises.
+    fn check_sense(&self, change: &Change) -> Result<(), String> {
+        let entry = &*change.entry;
+        match (change.subject, Target::of(change)) {
+            (_, Some(Target::Author(key))) if change.denies() => {
+                if self.is_operator(Operator::Key(key)) {
+                    return Err("this author is an operator of the relay".into());
+                }
+                if self.own_key == Some(key) {
+                    return Err("this is the relay's own key".into());
+                }
+                Ok(())
+            }
+            (Subject::Role, _) if [ADMIN, MODERATOR].contains(&entry) || is_method(entry) => {
+                Err(format!("`{entry}` cannot be changed"))
+            }
+            (Subject::Role, _) if author(entry).is_ok() => {
+                Err("a public key cannot be the id of a role".into())
+            }
+            (Subject::Role | Subject::Right, _) if change.value.is_none() => {
+                let known = self.stored.get(change.subject, entry).map(drop);
+                known.ok_or_else(|| match entry.split_once(' ') {
+                    Some((holder, right)) => format!("`{right}` was not granted to `{holder}`"),
+                    None => format!("there is no role `{entry}`"),
+                })
+            }
+            (Subject::Right, _) => {
+                let (holder, right) = entry.split_once(' ').unwrap_or_default();
+                self.check_grant(holder, right)
+            }
+            (Subject::Quarantine, _) => match entry.parse().map(|case| self.hold(case)) {
+                Ok(Hold::Until(_)) => Ok(()),
+                Ok(Hold::Purged) => Err(format!("the events of change {entry} are already deleted")),
+                _ => Err(format!(
+                    "change {entry} is not a ban of an author or an event that is still in force"
+                )),
+            },
+            _ => Ok(()),
+        }
+    }
+
+    fn check_grant(&self, holder: &str, right: &str) -> Result<(), String> {
+        let is_role = self.stored.roles().any(|(id, _)| id == right);
+        let is_grantable = match author(holder) {
+            Ok(key) if self.ban_of(&key).is_some() => {
+                return Err("this key is banned; lift the ban first".into());
+            }
+            Ok(_) => is_role || is_method(right),
+            Err(_) if self.stored.get(Subject::Role, holder).is_some() => is_method(right),
+            Err(invalid) if holder.len() > 40 => return Err(invalid),
+            Err(_) => return Err(format!("`{holder}` is not a public key or an editable role")),
+        };
+        let refusal = || {
+            format!(
+                "`{right}` is not a role or method that can be granted to `{holder}`; the roles are {}",
+                self.stored
+                    .roles()
+                    .map(|(id, _)| id)
+                    .collect::<Vec<_>>()
+                    .join(", ")
+            )
+        };
+        is_grantable.then_some(()).ok_or_else(refusal)
+    }
+
+    /// Says why there is nothing to lift, if the configuration has an author on one of its lists.
+    pub(crate) fn listed_in_configuration(&self, change: &Change, as_allowed: bool) -> Option<String> {
+        let Target::Author(key) = Target::of(change)? else {
+            return None;
+        };
+        let lists = &self.rules.lists.authors;
+        let (list, name, remedy) = if as_allowed {
+            (&lists.allowed, "allowed", "ban")
+        } else {
+            (&lists.denied, "denied", "allow")
+        };
+        let is_in_force = has(list, &key) && self.stored.allows(Target::Author(key)) != Some(!as_allowed);
+        is_in_force.then(|| {
+            format!("the configuration has this key in `policy.{name}_authors`; remove it there, or {remedy} it to override that")
+        })
+    }
+}
+
+fn is_method(name: &str) -> bool {
+    METHODS
+        .iter()
+        .any(|(known, call)| *known == name && call.can_be_given())
+}

@@ -1,0 +1,140 @@
+//! The part of the configuration that can be reloaded.
+
+use esker_nostr::{PublicKey, SortedList};
+
+use super::Info;
+
+/// The part of a relay's configuration that can change while it runs. Change it with
+/// [`Builder::rules`](crate::Builder::rules) and [`Reloader::update`](crate::Reloader::update).
+#[derive(Debug, Clone)]
+#[non_exhaustive]
+pub struct Rules {
+    /// The operator's description of the relay. A running relay ignores changes to its URLs.
+    pub info: Info,
+    /// The keys that have every permission (RELAY-32), in addition to [`Info::pubkey`].
+    pub operators: Vec<PublicKey>,
+    /// The authors and kinds that the relay accepts.
+    pub lists: Lists,
+    /// Groups of authors. The first matching group applies.
+    pub groups: Vec<Group>,
+    /// The requirements on clients.
+    pub demands: Demands,
+    /// The rules for removing old events.
+    pub retention: Retention,
+    /// Serves only clients that have authenticated as an allowed author (RELAY-37).
+    pub only_allowed_read: bool,
+    /// Where only allowed authors may write, also accepts events that tag one of them, and what they send under
+    /// one-time keys (RELAY-38).
+    pub accept_replies: bool,
+    /// The days for which a ban keeps events in the quarantine, so that it can be undone (RELAY-35). Default 7.
+    pub undo_days: u32,
+}
+
+impl Default for Rules {
+    fn default() -> Self {
+        Self {
+            info: Info::default(),
+            operators: Vec::new(),
+            lists: Lists::default(),
+            groups: Vec::new(),
+            demands: Demands::default(),
+            retention: Retention::default(),
+            only_allowed_read: false,
+            accept_replies: false,
+            undo_days: 7,
+        }
+    }
+}
+
+/// An allow list and a deny list. Denied values are never accepted. If the allow list is not empty, only the values
+/// on it are accepted.
+#[derive(Debug, Clone)]
+pub struct List<T> {
+    /// Allowed values. If this is empty, every value that is not denied is accepted.
+    pub allowed: SortedList<T>,
+    /// Denied values.
+    pub denied: SortedList<T>,
+}
+
+impl<T> Default for List<T> {
+    fn default() -> Self {
+        Self {
+            allowed: SortedList::default(),
+            denied: SortedList::default(),
+        }
+    }
+}
+
+/// The configured allow and deny lists. Operators can override them at run time (RELAY-10).
+#[derive(Debug, Clone, Default)]
+pub struct Lists {
+    /// Authors. Anyone can send a gift wrap, so a gift wrap is checked by its recipient.
+    pub authors: List<PublicKey>,
+    /// Event kinds.
+    pub kinds: List<u16>,
+    /// Accepts events only from authors allowed by a list, a group or an operator.
+    pub only_allowed: bool,
+}
+
+/// The relay's requirements, which are advertised to clients in the information document (NIP-11).
+#[derive(Debug, Clone, Default)]
+pub struct Demands {
+    /// Clients must authenticate before they can read events (NIP-42).
+    pub auth_to_read: bool,
+    /// Clients must authenticate before they can publish events (NIP-42).
+    pub auth_to_write: bool,
+    /// How many events each author may send per minute. 0 means no limit. A group can override this.
+    pub events_per_minute: u32,
+    /// The proof of work required of each event, in bits (NIP-13).
+    pub pow_bits: u32,
+    /// The kinds that filters may request. Empty allows all kinds; otherwise, every filter must list its kinds.
+    pub read_kinds: SortedList<u16>,
+    /// Each filter must name ids, authors or a tag, so that nobody can read everything.
+    pub read_by_address: bool,
+}
+
+/// A group of authors.
+#[derive(Debug, Clone, Default)]
+pub struct Group {
+    /// The name that rules use to refer to the group.
+    pub name: String,
+    /// The group's members.
+    pub authors: SortedList<PublicKey>,
+    /// Authors who are members together with the people they follow, according to their follow lists in the store.
+    pub follows_of: SortedList<PublicKey>,
+    /// The maximum number of hops in the follow graph from these authors to a member.
+    pub steps: usize,
+    /// Whether members may write. `None` defers to the lists.
+    pub writes: Option<bool>,
+    /// Overrides the number of events that each member may send per minute.
+    pub events_per_minute: Option<u32>,
+    /// Overrides the maximum size of a member's events, in bytes.
+    pub event_bytes: Option<usize>,
+    /// The kinds that members may send. Empty defers to the lists.
+    pub kinds: SortedList<u16>,
+    /// Overrides the maximum number of open subscriptions for a client that has authenticated as a member.
+    pub subscriptions: Option<usize>,
+    /// Overrides the maximum `limit` of such a client's filters.
+    pub limit_max: Option<u64>,
+}
+
+/// A retention rule, which says how long matching events are kept.
+#[derive(Debug, Clone, Default)]
+pub struct Keep {
+    /// How many days events are kept after their `created_at`. `None` keeps them forever.
+    pub days: Option<u32>,
+    /// The kinds that the rule applies to. Empty means all kinds.
+    pub kinds: SortedList<u16>,
+    /// The name of the author group that the rule applies to. `None` means all authors.
+    pub group: Option<String>,
+}
+
+/// The retention rules. The first rule that matches an event applies.
+#[derive(Debug, Clone, Default)]
+pub struct Retention {
+    /// The rules, in order. Events that match no rule are kept forever.
+    pub rules: Vec<Keep>,
+    /// The total size of events, in bytes, above which the oldest are removed. Profiles and other events that keep
+    /// only their newest version are exempt, and do not count towards the total.
+    pub max_bytes: Option<u64>,
+}

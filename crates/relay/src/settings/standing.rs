@@ -1,0 +1,73 @@
+//! What the operators, the groups and the lists say about a key, in this order. Writing and reading both ask this.
+
+use esker_nostr::PublicKey;
+
+use super::{ALLOWED, Operator, READERS, Settings, Subject, Target, WRITERS, has};
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Standing {
+    /// An allowed author, who may read and write whatever is demanded of others.
+    Member,
+    /// An allowed author or an operator whose group may not write.
+    Reader,
+    /// Nothing is decided about the key.
+    Stranger,
+    /// Its group may not write.
+    Excluded,
+    /// An operator or the configuration has banned it.
+    Banned,
+}
+
+impl Settings {
+    pub(super) fn standing(&self, key: &PublicKey) -> Standing {
+        if self.ban_of(key).is_some() {
+            return Standing::Banned;
+        }
+        let writes = self.group_of(&[*key]).and_then(|group| group.writes);
+        if self.stored.allows(Target::Author(*key)) == Some(true) || writes == Some(true) {
+            return Standing::Member;
+        }
+        let list = &self.rules.lists.authors;
+        let is_operator = self.is_operator(Operator::Key(*key));
+        if has(&list.denied, key) && !is_operator {
+            return Standing::Banned;
+        }
+        match (is_operator || has(&list.allowed, key), writes.is_none()) {
+            (true, true) => Standing::Member,
+            (true, false) => Standing::Reader,
+            (false, true) => Standing::Stranger,
+            (false, false) => Standing::Excluded,
+        }
+    }
+
+    /// The case of an operator's ban of this key. No ban reaches a key that the configuration makes an operator.
+    pub(super) fn ban_of(&self, key: &PublicKey) -> Option<i64> {
+        let case = self.stored.case_of(Target::Author(*key));
+        case.filter(|_| !self.is_configured_operator(key))
+    }
+
+    pub(super) fn is_configured_operator(&self, key: &PublicKey) -> bool {
+        self.rules.operators.contains(key) || PublicKey::from_hex(&self.rules.info.pubkey) == Some(*key)
+    }
+
+    /// True if only allowed authors may write.
+    pub(crate) fn limits_writers(&self) -> bool {
+        let lists = &self.rules.lists;
+        self.is_limited(WRITERS)
+            .unwrap_or(lists.only_allowed || !lists.authors.allowed.is_empty())
+    }
+
+    /// True if only allowed authors may read.
+    pub(crate) fn limits_readers(&self) -> bool {
+        self.is_limited(READERS).unwrap_or(self.rules.only_allowed_read)
+    }
+
+    fn is_limited(&self, entry: &str) -> Option<bool> {
+        // Walking the few entries of this subject needs no allocation.
+        let found = self
+            .stored
+            .entries(Subject::Relay)
+            .find(|(name, _)| *name == entry);
+        found.map(|(_, value)| value.text() == ALLOWED)
+    }
+}

@@ -1,0 +1,158 @@
+use esker_nostr::{Event, EventFields};
+
+use super::{
+    DAY, NOW, OWNER, allow, ban, circle, clear, event, grant, group, key, kinds, operator, settings,
+};
+use crate::settings::{Effect, Fate, Hold, Keep, Record, Rules, Settings, Subject};
+
+fn keep(days: Option<u32>, of: &[u16], group: Option<&str>) -> Keep {
+    Keep {
+        days,
+        kinds: kinds(of),
+        group: group.map(str::to_owned),
+    }
+}
+
+fn fate(settings: &Settings, event: &Event) -> Fate {
+    settings.fate(event, event.owner(), NOW)
+}
+
+#[test]
+fn relay_28_the_first_rule_decides_and_none_while_its_group_is_unknown() {
+    let mut settings = settings(|rules| {
+        rules.groups = vec![
+            circle(1),
+            crate::settings::Group {
+                name: "others".into(),
+                ..group(&[4], None)
+            },
+        ];
+        rules.retention.rules = vec![
+            keep(Some(1), &[7], None),
+            keep(Some(60), &[], Some("friends")),
+            keep(Some(30), &[], None),
+        ];
+    });
+    let outdated = |rule, days| Fate::Outdated { rule, days };
+    assert_eq!(fate(&settings, &event(3, 1, 99 * DAY, &[])), Fate::Kept);
+    settings.follow(&[event(1, 3, 0, &[2])]);
+    for (author, kind, age, expected) in [
+        (2, 7, DAY, Fate::Kept),
+        (2, 7, DAY + 1, outdated(0, 1)),
+        (2, 1, 31 * DAY, Fate::Kept),
+        (2, 1, 61 * DAY, outdated(1, 60)),
+        (3, 1, 31 * DAY, outdated(2, 30)),
+        (4, 1, 31 * DAY, outdated(2, 30)),
+        // The group needs the first list only.
+        (1, 3, 99 * DAY, Fate::Kept),
+        (1, 1, 99 * DAY, outdated(1, 60)),
+        (2, 3, 99 * DAY, outdated(1, 60)),
+        (3, 5, 99 * DAY, Fate::Kept),
+        (3, 62, 99 * DAY, Fate::Kept),
+    ] {
+        assert_eq!(
+            fate(&settings, &event(author, kind, age, &[])),
+            expected,
+            "{author} {kind} {age}"
+        );
+    }
+    assert_eq!(settings.longest_retention(), Some(60 * DAY));
+    settings.configure(Rules {
+        groups: Vec::new(),
+        ..Rules::clone(&settings.rules)
+    });
+    assert_eq!(fate(&settings, &event(3, 1, 99 * DAY, &[])), Fate::Kept);
+}
+
+#[test]
+fn relay_28_some_events_have_no_age_limit_unless_a_rule_is_for_all() {
+    for rules in [
+        vec![keep(Some(1), &[7], None)],
+        vec![keep(Some(1), &[], Some("friends"))],
+        vec![keep(None, &[0], None), keep(Some(1), &[], None)],
+    ] {
+        assert_eq!(
+            settings(|all| all.retention.rules = rules).longest_retention(),
+            None
+        );
+    }
+}
+
+#[test]
+fn relay_35_a_case_lasts_from_a_ban_until_it_is_lifted() {
+    let (mut settings, note) = (settings(|_| {}), event(1, 1, 0, &[]));
+    let case = settings.make(ban(Subject::Author, &key(1)));
+    settings.make(ban(Subject::Author, &key(1)));
+    assert_eq!(
+        (fate(&settings, &note), settings.hold(case)),
+        (Fate::Hidden { case }, Hold::Until(NOW + 7 * DAY))
+    );
+    assert_eq!(
+        [event(1, 5, 0, &[]), event(2, 1, 0, &[])].map(|event| settings.hides(&event)),
+        [None, None]
+    );
+    assert_eq!(settings.stored.pending, [(case, Effect::Hide(case))].into());
+    // The time for an undo begins when the events are hidden.
+    settings.record(Record::Done {
+        change: case,
+        events: 3,
+        at: NOW + 5,
+    });
+    settings.record(Record::Done {
+        change: case,
+        events: 0,
+        at: NOW,
+    });
+    assert_eq!(settings.hold(case), Hold::Until(NOW + 5 + 7 * DAY));
+    assert_eq!(settings.stored.made_at(case).unwrap().events, Some(3));
+
+    let lifted = settings.make(allow(Subject::Author, &key(1)));
+    assert_eq!(
+        (fate(&settings, &note), settings.hold(case)),
+        (Fate::Kept, Hold::Lifted)
+    );
+    let again = settings.make(ban(Subject::Event, &note.id()));
+    assert_eq!(settings.hold(again), Hold::Until(NOW + 7 * DAY));
+    let purged = settings.make(ban(Subject::Quarantine, &again));
+    let effects = [
+        (lifted, Effect::Restore(case)),
+        (again, Effect::Hide(again)),
+        (purged, Effect::Purge(again)),
+    ];
+    assert_eq!(
+        (&settings.stored.pending, settings.hold(again)),
+        (&effects.into(), Hold::Purged)
+    );
+}
+
+#[test]
+fn relay_32_only_an_admins_ban_hides_the_events_of_an_operator() {
+    let (mut settings, note) = (
+        settings(|_| {}).with([grant(5, "moderator"), grant(6, "moderator")]),
+        event(6, 1, 0, &[]),
+    );
+    let case = settings.make_as(operator(5), ban(Subject::Event, &note.id()));
+    assert_eq!(settings.hides(&note), None);
+    let demoted = settings
+        .clone()
+        .with([clear(Subject::Right, &format!("{} moderator", key(6)))]);
+    assert!(demoted.hides(&note) == Some(case) && demoted.may_hide_more_than(&settings));
+    let before = settings.clone();
+    let second = settings.make_as(operator(OWNER), ban(Subject::Event, &note.id()));
+    assert_eq!(
+        (settings.hides(&note), settings.stored.pending[&second]),
+        (Some(case), Effect::Hide(case))
+    );
+    assert!(!settings.may_hide_more_than(&before));
+
+    // Nobody locks out an operator of the configuration.
+    let case = settings.make(ban(Subject::Author, &key(7)));
+    let mut rules = Rules::clone(&settings.rules);
+    rules.info.pubkey = key(7).to_string();
+    settings.configure(rules);
+    assert_eq!(
+        (settings.hides(&event(7, 1, 0, &[])), settings.hold(case)),
+        (None, Hold::Lifted)
+    );
+    assert!(settings.may_hide_more_than(&before));
+}

@@ -1,0 +1,182 @@
+//! May this client write this event? (RELAY-25, 26, 36, 38, 39)
+
+use std::borrow::Cow;
+
+use esker_nostr::{Event, EventFields, PublicKey, kind};
+
+use super::{Fate, Settings, has, keeping::DAY, keeping::is_withdrawal, standing::Standing};
+use crate::counters::Refusal;
+
+/// An event on its way in.
+pub(crate) struct Write<'a> {
+    pub(crate) event: &'a Event,
+    /// The keys that the client has authenticated. `None` for an event from another relay.
+    pub(crate) keys: Option<&'a [PublicKey]>,
+    /// False before the signature check, when anybody could use the key of another.
+    pub(crate) is_verified: bool,
+    pub(crate) now: i64,
+}
+
+type Refused = (Refusal, Cow<'static, str>);
+
+/// The kinds that are signed with a key which is used once.
+const ONE_TIME: [u16; 3] = [kind::GIFT_WRAP, kind::EPHEMERAL_GIFT_WRAP, kind::GROUP_MESSAGE];
+
+/// The key that an event counts for: the recipient of a gift wrap, and otherwise the author.
+fn writer(event: &Event) -> PublicKey {
+    if event.kind() == kind::EPHEMERAL_GIFT_WRAP {
+        return tagged(event, &["p"]).next().unwrap_or_else(|| event.pubkey());
+    }
+    event.owner()
+}
+
+fn tagged<'e>(event: &'e Event, names: &'e [&str]) -> impl Iterator<Item = PublicKey> + 'e {
+    let tags = event.tags().filter(|tag| names.contains(&tag.name()));
+    tags.filter_map(|tag| PublicKey::from_hex(tag.value()?))
+}
+
+impl Settings {
+    /// Decides about an event. It is asked before the signature check and again after it.
+    pub(crate) fn may_write(&self, write: &Write<'_>) -> Result<(), Refused> {
+        let event = write.event;
+        if write.is_verified {
+            self.check_author(write)?;
+            return self.check_fate(event, write.now);
+        }
+        if let Some(keys) = write.keys {
+            self.check_sender(event, keys)?;
+        }
+        // For other authors, the policies look up whether there is anything to withdraw.
+        if is_withdrawal(event.kind()) && self.standing(&event.pubkey()) == Standing::Member {
+            return Ok(());
+        }
+        self.check_work(event)?;
+        self.check_kind(event)
+    }
+
+    /// The most bytes of this event.
+    pub(crate) fn event_bytes(&self, event: &Event) -> usize {
+        let own = self
+            .group_of(&[writer(event)])
+            .and_then(|group| group.event_bytes);
+        own.unwrap_or(self.fixed.limits.event_bytes)
+    }
+
+    /// The most events per minute of an author, or 0.
+    pub(crate) fn events_per_minute(&self, author: PublicKey) -> u32 {
+        let own = self.group_of(&[author]).and_then(|group| group.events_per_minute);
+        own.unwrap_or(self.rules.demands.events_per_minute)
+    }
+
+    /// True if the events of NIP-78 are for their author alone.
+    pub(crate) fn guards_app_data(&self) -> bool {
+        kind::APP_DATA
+            .iter()
+            .all(|kind| has(&self.fixed.private_kinds, kind))
+    }
+
+    /// True if the relay takes a kind from authors without a list of their own.
+    pub(super) fn takes_kind(&self, kind: u16) -> bool {
+        let list = &self.rules.lists.kinds;
+        let is_listed =
+            || (list.allowed.is_empty() || has(&list.allowed, &kind)) && !has(&list.denied, &kind);
+        self.stored.allows_kind(kind).unwrap_or_else(is_listed)
+    }
+
+    fn check_sender(&self, event: &Event, keys: &[PublicKey]) -> Result<(), Refused> {
+        let counts = |key| is_withdrawal(event.kind()) || self.standing(key) != Standing::Banned;
+        let demand = if kind::APP_DATA.contains(&event.kind()) && self.guards_app_data() {
+            (!keys.contains(&event.pubkey()))
+                .then_some("app data only from its authenticated author (NIP-78)")
+        } else {
+            let is_unknown = self.rules.demands.auth_to_write && !keys.iter().any(counts);
+            is_unknown.then_some("events only from authenticated clients (NIP-42)")
+        };
+        let prefix = if keys.is_empty() {
+            "auth-required"
+        } else {
+            "restricted"
+        };
+        demand.map_or(Ok(()), |demand| {
+            Err((
+                Refusal::Unauthenticated,
+                format!("{prefix}: this relay accepts {demand}").into(),
+            ))
+        })
+    }
+
+    fn check_work(&self, event: &Event) -> Result<(), Refused> {
+        let (least, mut bits) = (self.rules.demands.pow_bits, 0);
+        for byte in event.id().0 {
+            bits += byte.leading_zeros();
+            if byte != 0 {
+                break;
+            }
+        }
+        if bits >= least {
+            return Ok(());
+        }
+        let message = format!("pow: difficulty {bits} is less than the required {least} (NIP-13)");
+        Err((Refusal::ProofOfWork, message.into()))
+    }
+
+    fn check_kind(&self, event: &Event) -> Result<(), Refused> {
+        let kind = event.kind();
+        let own = self.group_of(&[writer(event)]).map(|group| &group.kinds);
+        let message = match own.filter(|own| !own.is_empty() && self.stored.allows_kind(kind).is_none()) {
+            Some(own) if has(own, &kind) => return Ok(()),
+            Some(own) => format!(
+                "blocked: this relay does not accept kind {kind} from this author; allowed kinds: {}",
+                crate::text::kinds(own)
+            ),
+            None if self.takes_kind(kind) => return Ok(()),
+            None => format!("blocked: this relay does not accept events of kind {kind}"),
+        };
+        Err((Refusal::DeniedKind, message.into()))
+    }
+
+    fn check_author(&self, Write { event, keys, .. }: &Write<'_>) -> Result<(), Refused> {
+        let denied = |message: &'static str| Err((Refusal::DeniedAuthor, message.into()));
+        let blocked = || denied("blocked: this relay does not accept events from this author");
+        let (author, writer) = (event.pubkey(), writer(event));
+        if author != writer && self.standing(&author) == Standing::Banned {
+            return blocked();
+        }
+        match self.standing(&writer) {
+            Standing::Member => return Ok(()),
+            Standing::Stranger if !self.limits_writers() || self.own_key == Some(author) => return Ok(()),
+            // Nothing removes a withdrawal, so a tag must not be enough to store one.
+            Standing::Stranger if self.rules.accept_replies && !is_withdrawal(event.kind()) => {}
+            _ => return blocked(),
+        }
+        let is_member = |key: PublicKey| self.standing(&key) == Standing::Member;
+        let one_time_keys = keys.filter(|_| ONE_TIME.contains(&event.kind()));
+        if tagged(event, &["p", "P"]).any(is_member)
+            || one_time_keys.is_some_and(|keys| keys.iter().copied().any(is_member))
+        {
+            return Ok(());
+        }
+        if one_time_keys.is_some_and(<[_]>::is_empty) {
+            return denied("auth-required: only an allowed author may send this event here (NIP-42)");
+        }
+        denied("blocked: this relay accepts only events from allowed authors, and events that tag one")
+    }
+
+    /// Refuses an event that the relay would remove again.
+    fn check_fate(&self, event: &Event, now: i64) -> Result<(), Refused> {
+        match self.fate(event, event.owner(), now) {
+            Fate::Kept => Ok(()),
+            Fate::Hidden { .. } => Err((
+                Refusal::DeniedEvent,
+                "blocked: this relay does not accept this event".into(),
+            )),
+            Fate::Outdated { days, .. } => {
+                let age = now.saturating_sub(event.created_at()) / DAY;
+                let message = format!(
+                    "invalid: this event is {age} days old, and this relay keeps such events for {days} days"
+                );
+                Err((Refusal::Retention, message.into()))
+            }
+        }
+    }
+}

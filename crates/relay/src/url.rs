@@ -1,0 +1,261 @@
+//! The URLs by which clients mean a relay.
+
+use std::{fmt, net::IpAddr};
+
+use esker_events_api::vanish::normalise;
+use hyper::http::uri::Authority;
+
+/// A `ws`, `wss`, `http` or `https` URL in normal form: lower case where case does not matter, and without a default
+/// port, a query or a trailing slash.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Url {
+    is_websocket: bool,
+    is_encrypted: bool,
+    authority: String,
+    path: String,
+}
+
+impl Url {
+    /// Parses a URL with one of the four schemes.
+    pub fn parse(text: &str) -> Option<Self> {
+        let normal = normalise(text);
+        let (scheme, rest) = normal.split_once("://")?;
+        let (is_websocket, is_encrypted) = match scheme {
+            "ws" => (true, false),
+            "wss" => (true, true),
+            "http" => (false, false),
+            "https" => (false, true),
+            _ => return None,
+        };
+        let rest = rest.split('?').next()?;
+        let (authority, path) = rest.split_at(rest.find('/').unwrap_or(rest.len()));
+        (!authority.is_empty() && !normal.contains(char::is_whitespace)).then(|| Self {
+            is_websocket,
+            is_encrypted,
+            authority: authority.to_owned(),
+            path: path.to_owned(),
+        })
+    }
+
+    /// Parses a `ws` or `wss` URL.
+    pub fn websocket(text: &str) -> Option<Self> {
+        Self::parse(text).filter(|url| url.is_websocket)
+    }
+
+    /// The root of the server that a `Host` header names.
+    pub(crate) fn of_host(host: &str) -> Option<Self> {
+        Self::parse(&format!("http://{host}"))
+    }
+
+    /// The host, without the port.
+    pub(crate) fn host(&self) -> String {
+        let parsed = self.authority.parse::<Authority>();
+        parsed.map_or_else(|_| self.authority.clone(), |parsed| parsed.host().to_owned())
+    }
+
+    fn port(&self) -> Option<u16> {
+        self.authority.parse::<Authority>().ok()?.port_u16()
+    }
+
+    /// The path, which is empty for `/`.
+    pub(crate) fn path(&self) -> &str {
+        &self.path
+    }
+
+    /// True if its path is that of the console, where clients could not connect.
+    pub fn is_console(&self) -> bool {
+        self.path == "/admin" || self.path.starts_with("/admin/")
+    }
+
+    pub(crate) fn is_encrypted(&self) -> bool {
+        self.is_encrypted
+    }
+
+    /// True if both name the same host and port. The scheme does not matter, since a proxy may add the encryption.
+    pub(crate) fn has_server_of(&self, other: &Self) -> bool {
+        self.authority == other.authority
+    }
+
+    /// True if it means the machine of whoever uses it.
+    fn is_loopback(&self) -> bool {
+        let host = self.host();
+        let address = host.trim_matches(['[', ']']).parse::<IpAddr>();
+        host == "localhost" || address.is_ok_and(|address| address.is_loopback())
+    }
+
+    /// The URL of the relay's pages, which are at the root of its server.
+    pub fn pages(&self) -> impl fmt::Display {
+        let scheme = if self.is_encrypted { "https" } else { "http" };
+        format!("{scheme}://{}", self.authority)
+    }
+}
+
+/// The configured URLs of a relay.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct OwnUrls {
+    main: Option<Url>,
+    others: Vec<Url>,
+}
+
+const UNKNOWN: &str = "this relay does not know its own URL; its operator must set `relay.url`";
+
+impl OwnUrls {
+    pub(crate) fn new(main: &str, others: &[String]) -> Self {
+        Self {
+            main: Url::parse(main),
+            others: others.iter().filter_map(|url| Url::websocket(url)).collect(),
+        }
+    }
+
+    pub(crate) fn all(&self) -> impl Iterator<Item = &Url> {
+        self.main.iter().chain(&self.others)
+    }
+
+    pub(crate) fn is_empty(&self) -> bool {
+        self.all().next().is_none()
+    }
+
+    /// The one path at which clients connect (RELAY-09). It is empty for `/`.
+    pub(crate) fn endpoint(&self) -> &str {
+        self.main.as_ref().map_or("", Url::path)
+    }
+
+    /// True if a request's path is the endpoint, with or without a slash at its end.
+    pub(crate) fn is_endpoint(&self, path: &str) -> bool {
+        self.endpoint() == path.strip_suffix('/').unwrap_or(path)
+    }
+
+    /// Checks that a client means this relay (NIP-42). Another relay could otherwise pass on the challenge of this one, and
+    /// use the answers of its own clients. Only a client on the relay's machine can mean it by a loopback address.
+    pub(crate) fn check_relay(&self, named: &str, is_local: bool) -> Result<(), String> {
+        let is_own = |url: Url| {
+            is_local && url.is_loopback()
+                || self
+                    .all()
+                    .any(|own| own.has_server_of(&url) && own.path == url.path)
+        };
+        match Url::websocket(named).is_some_and(is_own) {
+            true => Ok(()),
+            false if self.is_empty() => Err(format!("error: {UNKNOWN}")),
+            false => Err(format!(
+                "invalid: the `relay` tag is `{named}`, which is not this relay"
+            )),
+        }
+    }
+
+    /// Checks that a signed request means this path of the relay (NIP-98). `local_host` is the `Host` header of a client
+    /// on the relay's machine, where another program on another port could have asked for the signature.
+    pub(crate) fn check_page(&self, named: &str, path: &str, local_host: Option<&str>) -> Result<(), String> {
+        let wrong = || {
+            Err(format!(
+                "the `u` tag is `{named}`, which is not the URL of this request"
+            ))
+        };
+        let Some(url) = Url::parse(named) else {
+            return wrong();
+        };
+        let is_local = |host: Url| host.is_loopback() && url.is_loopback() && host.port() == url.port();
+        let is_own = local_host.and_then(Url::of_host).is_some_and(is_local)
+            || self.all().any(|own| own.has_server_of(&url));
+        match is_own {
+            true if url.path == path.trim_end_matches('/') => Ok(()),
+            false if self.is_empty() && !(url.is_loopback() && local_host.is_some()) => Err(UNKNOWN.into()),
+            _ => wrong(),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::OwnUrls;
+
+    #[test]
+    fn relay_09_the_endpoint_is_the_path_of_the_relays_url() {
+        for (url, path) in [
+            ("", ""),
+            ("wss://relay.example", ""),
+            ("wss://relay.example:7447/", ""),
+            ("wss://relay.example?key=a/b", ""),
+            ("wss://relay.example/nostr", "/nostr"),
+            ("wss://bücher.example/nostr/", "/nostr"),
+            ("ws://[::1]:7447/a/b/?x#/y", "/a/b"),
+        ] {
+            assert_eq!(OwnUrls::new(url, &[]).endpoint(), path, "{url:?}");
+        }
+    }
+
+    #[test]
+    fn relay_09_no_other_path_leads_to_the_relay() {
+        let [root, nostr] = ["", "wss://relay.example/nostr"].map(|url| OwnUrls::new(url, &[]));
+        assert!(root.is_endpoint("/") && nostr.is_endpoint("/nostr") && nostr.is_endpoint("/nostr/"));
+        for other in ["//", "/x", "/nostr", "/healthz"] {
+            assert!(!root.is_endpoint(other), "{other}");
+        }
+        for other in ["/", "/nostr//", "/nostr/x", "/Nostr", "/nostrx", "//nostr"] {
+            assert!(!nostr.is_endpoint(other), "{other}");
+        }
+    }
+
+    #[test]
+    fn relay_40_a_signed_request_names_its_page() {
+        let urls = OwnUrls::new("wss://relay.example/nostr", &[]);
+        let local = Some("localhost:7447");
+        for own in [
+            "https://relay.example/admin",
+            "http://RELAY.example/admin/",
+            "https://relay.example:443/admin",
+            "wss://relay.example/admin",
+            "http://127.0.0.1:7447/admin",
+            "ws://[::1]:7447/admin",
+        ] {
+            assert_eq!(urls.check_page(own, "/admin", local), Ok(()), "{own}");
+        }
+        for (other, host) in [
+            ("", local),
+            ("/admin", local),
+            ("https://relay.example", local),
+            ("https://relay.example/nostr", local),
+            ("https://other.example:7447/admin", local),
+            ("http://localhost:3000/admin", local),
+            ("http://localhost:7447/admin", Some("relay.example:7447")),
+            ("http://localhost:7447/admin", None),
+        ] {
+            let error = urls.check_page(other, "/admin", host).unwrap_err();
+            assert!(error.contains("`u`"), "{other}: {error}");
+        }
+    }
+
+    #[test]
+    fn relay_08_a_url_means_this_relay_in_each_of_its_forms() {
+        let urls = OwnUrls::new("wss://Relay.example/nostr", &["ws://abc.onion:80".into()]);
+        for own in [
+            "wss://relay.example/nostr",
+            "wss://relay.example:443/nostr/",
+            "ws://RELAY.example/nostr",
+            "ws://abc.onion/",
+        ] {
+            assert_eq!(urls.check_relay(own, false), Ok(()), "{own}");
+        }
+        for local in ["ws://localhost:7447", "ws://127.0.0.1:7447/", "ws://[::1]:7447"] {
+            assert_eq!(urls.check_relay(local, true), Ok(()), "{local}");
+            assert!(urls.check_relay(local, false).is_err(), "{local}");
+        }
+        for other in [
+            "",
+            "relay.example/nostr",
+            "https://relay.example/nostr",
+            "wss://relay.example",
+            "wss://relay.example:7447/nostr",
+            "wss://relay.example.org/nostr",
+            "wss://localhost.example",
+            "wss://10.0.0.1",
+        ] {
+            let error = urls.check_relay(other, true).unwrap_err();
+            assert!(error.starts_with("invalid: "), "{other}: {error}");
+        }
+        let error = OwnUrls::default()
+            .check_relay("wss://relay.example", true)
+            .unwrap_err();
+        assert!(error.contains("relay.url"), "{error}");
+    }
+}

@@ -1,0 +1,322 @@
+//! The model: what the contract promises, written without the relay's code. A store in memory stands for the rules of
+//! events.
+
+use std::{
+    collections::BTreeMap,
+    mem::take,
+    sync::{Arc, LazyLock},
+};
+
+use esker_events_api::{EventStore, Filters, Options, Outcome};
+use esker_events_memory::MemoryStore;
+use esker_nostr::{Event, EventFields, EventId, Filter, Keys, PublicKey};
+
+use super::history::{CENTRE, DEPUTY, Entry, File, OWNER};
+
+pub(super) const DAY: i64 = 86_400;
+
+pub(super) static KEYS: LazyLock<[Keys; 8]> = LazyLock::new(|| [0, 1, 2, 3, 4, 5, 6, 7].map(Keys::from_seed));
+
+pub(super) fn keys(person: u64) -> &'static Keys {
+    &KEYS[usize::try_from(person).unwrap()]
+}
+
+pub(super) fn person(key: PublicKey) -> u64 {
+    KEYS.iter().position(|keys| keys.public() == key).unwrap() as u64
+}
+
+fn tagged(event: &Event) -> Vec<u64> {
+    let tags = event.tags().filter(|tag| tag.name() == "p");
+    tags.map(|tag| person(PublicKey::from_hex(tag.value().unwrap()).unwrap()))
+        .collect()
+}
+
+fn is_withdrawal(event: &Event) -> bool {
+    [5, 62].contains(&event.kind())
+}
+
+/// True if a request withdraws an event.
+fn withdraws(request: &Event, event: &Event) -> bool {
+    let is_named = request
+        .tags()
+        .any(|tag| tag.value() == Some(&event.id().to_string()));
+    let is_reached = match request.kind() {
+        5 => is_named,
+        62 => event.created_at() <= request.created_at() && event.kind() != 62,
+        _ => false,
+    };
+    is_reached && event.owner() == request.pubkey()
+}
+
+/// A ban that is in force.
+pub(super) struct Ban {
+    pub(super) number: i64,
+    by: u64,
+    is_purged: bool,
+    held: Vec<Event>,
+}
+
+/// A change that was made. A purge has no entry.
+pub(super) struct Made {
+    pub(super) number: i64,
+    entry: Option<Entry>,
+    before: Option<bool>,
+}
+
+pub(super) struct Model {
+    pub(super) file: File,
+    pub(super) now: i64,
+    /// All events that were made, whether or not they were accepted.
+    pub(super) events: Vec<Event>,
+    pub(super) stored: Vec<Event>,
+    /// The events that have entered the store since somebody took them.
+    pub(super) entered: Vec<Event>,
+    pub(super) bans: BTreeMap<Entry, Ban>,
+    pub(super) made: Vec<Made>,
+    decided: BTreeMap<Entry, bool>,
+    store: MemoryStore,
+}
+
+impl Model {
+    pub(super) fn new(now: i64) -> Self {
+        Self {
+            file: File::default(),
+            now,
+            events: Vec::new(),
+            stored: Vec::new(),
+            entered: Vec::new(),
+            bans: BTreeMap::new(),
+            made: Vec::new(),
+            decided: BTreeMap::new(),
+            store: MemoryStore::open(Options::default()),
+        }
+    }
+
+    pub(super) fn held(&self) -> impl Iterator<Item = &Event> {
+        self.bans.values().flat_map(|ban| &ban.held)
+    }
+
+    fn decision(&self, entry: Entry) -> Option<bool> {
+        self.decided.get(&entry).copied()
+    }
+
+    fn is_admin(&self, person: u64) -> bool {
+        person == OWNER || person == DEPUTY && self.decision(Entry::Role("admin")).is_some()
+    }
+
+    pub(super) fn is_operator(&self, person: u64) -> bool {
+        self.is_admin(person) || person == DEPUTY && self.decision(Entry::Role("moderator")).is_some()
+    }
+
+    fn is_in_group<'e>(&self, person: u64, events: impl IntoIterator<Item = &'e Event>) -> bool {
+        let mut lists = events.into_iter().filter(|event| event.kind() == 3);
+        self.file.group.is_some() && (person == CENTRE || lists.any(|list| tagged(list).contains(&person)))
+    }
+
+    /// True for an allowed author, false for a banned one. Operators decide first, then groups, then lists.
+    fn standing(&self, person: u64) -> Option<bool> {
+        let is_favoured = self.is_operator(person) || self.is_in_group(person, &self.stored);
+        self.decision(Entry::Author(person))
+            .or(is_favoured.then_some(true))
+            .or(self.file.denied.contains(&person).then_some(false))
+            .or(self.file.allowed.contains(&person).then_some(true))
+    }
+
+    fn is_member(&self, person: u64) -> bool {
+        self.standing(person) == Some(true)
+    }
+
+    pub(super) fn may_read(&self, keys: &[u64]) -> bool {
+        if !self.decision(Entry::Readers).unwrap_or(!self.file.limits_readers) {
+            return keys.iter().any(|key| self.is_member(*key));
+        }
+        !self.file.auth_to_read || keys.iter().any(|key| self.standing(*key) != Some(false))
+    }
+
+    pub(super) fn sees(&self, keys: &[u64], event: &Event) -> bool {
+        let is_party = |key: &u64| person(event.pubkey()) == *key || tagged(event).contains(key);
+        let may_see = |key: &u64| is_party(key) && self.standing(*key) != Some(false);
+        self.may_read(keys) && (![4, 1059].contains(&event.kind()) || keys.iter().any(may_see))
+    }
+
+    /// The ban that hides an event.
+    fn hiding(&self, event: &Event) -> Option<Entry> {
+        let author = person(event.pubkey());
+        let own = Entry::Event(self.events.iter().position(|made| made.id() == event.id())?);
+        let reaches = |ban: &Ban| author != OWNER || self.is_admin(ban.by);
+        let mut bans = [Entry::Author(author), own].into_iter();
+        bans.find(|entry| self.bans.get(entry).is_some_and(reaches) && !is_withdrawal(event))
+    }
+
+    fn is_outdated<'e>(&self, event: &Event, lists: impl IntoIterator<Item = &'e Event>) -> bool {
+        self.file.prunes
+            && event.created_at() < self.now - 30 * DAY
+            && !is_withdrawal(event)
+            && !self.is_in_group(person(event.owner()), lists)
+    }
+
+    pub(super) fn accepts(&self, keys: &[u64], event: &Event) -> bool {
+        let owner = person(event.owner());
+        let counts = |key: &u64| is_withdrawal(event) || self.standing(*key) != Some(false);
+        if self.file.auth_to_write && !keys.iter().any(counts) {
+            return false;
+        }
+        let has_effect = || {
+            self.stored
+                .iter()
+                .chain(self.held())
+                .any(|other| withdraws(event, other))
+        };
+        if is_withdrawal(event) && (self.is_member(owner) || has_effect()) {
+            return true;
+        }
+        let is_open = self
+            .decision(Entry::Writers)
+            .unwrap_or(self.file.allowed.is_empty());
+        let senders = keys
+            .iter()
+            .copied()
+            .filter(|_| [445, 1059].contains(&event.kind()));
+        let is_answer = tagged(event)
+            .into_iter()
+            .chain(senders)
+            .any(|key| self.is_member(key));
+        self.standing(owner)
+            .unwrap_or(is_open || self.file.accepts_replies && is_answer)
+            && (!self.file.only_notes || [1, 3].contains(&event.kind()))
+            && self.hiding(event).is_none()
+            && !self.is_outdated(event, &self.stored)
+    }
+
+    pub(super) async fn insert(&mut self, event: Event) -> Outcome {
+        self.entered.push(event.clone());
+        let outcome = self.store.insert(Arc::new(event.clone())).await;
+        for ban in self.bans.values_mut().filter(|_| outcome == Outcome::Stored) {
+            ban.held.retain(|held| !withdraws(&event, held));
+        }
+        self.remove(Vec::new()).await;
+        outcome
+    }
+
+    async fn remove(&mut self, ids: Vec<EventId>) {
+        self.store
+            .delete(Filters::from([Filter::default().ids(ids)]))
+            .await
+            .unwrap();
+        let all = self
+            .store
+            .query(Filters::from([Filter::default()]))
+            .await
+            .unwrap();
+        self.stored = all
+            .into_iter()
+            .map(|json| Event::from_canonical(json).unwrap())
+            .collect();
+    }
+
+    pub(super) fn may_decide(&self, by: u64, entry: Entry, value: Option<bool>) -> bool {
+        let bans = value == Some(false);
+        match entry {
+            Entry::Author(person) => self.is_operator(by) && !(bans && self.is_operator(person)),
+            Entry::Event(index) => {
+                let event = &self.events[index];
+                let is_known = self
+                    .stored
+                    .iter()
+                    .chain(self.held())
+                    .any(|known| known.id() == event.id());
+                let is_guarded =
+                    is_withdrawal(event) || person(event.pubkey()) == OWNER && !self.is_admin(by);
+                self.is_operator(by) && !(bans && is_known && is_guarded)
+            }
+            Entry::Role(_) if value.is_none() => self.is_admin(by) && self.decision(entry).is_some(),
+            Entry::Role(_) => self.is_admin(by) && self.decision(Entry::Author(DEPUTY)) != Some(false),
+            Entry::Writers | Entry::Readers => self.is_admin(by),
+        }
+    }
+
+    pub(super) async fn decide(&mut self, number: i64, by: u64, entry: Entry, value: Option<bool>) {
+        let before = match value {
+            Some(value) => self.decided.insert(entry, value),
+            None => self.decided.remove(&entry),
+        };
+        self.made.push(Made {
+            number,
+            entry: Some(entry),
+            before,
+        });
+        if value == Some(false) && matches!(entry, Entry::Author(_) | Entry::Event(_)) {
+            let new = Ban {
+                number,
+                by,
+                is_purged: false,
+                held: Vec::new(),
+            };
+            self.bans.entry(entry).or_insert(new).by = by;
+        } else if let Some(lifted) = self.bans.remove(&entry) {
+            for event in lifted.held {
+                match self.hiding(&event) {
+                    Some(other) => self.bans.get_mut(&other).unwrap().held.push(event),
+                    None => drop(self.insert(event).await),
+                }
+            }
+        }
+    }
+
+    /// The decision that undoes the change at an index, if that is still the latest of its entry.
+    pub(super) fn undoing(&self, index: usize) -> Option<(Entry, Option<bool>)> {
+        let Made { entry, before, .. } = self.made[index];
+        let is_latest = self.made[index + 1..].iter().all(|later| later.entry != entry);
+        entry.filter(|_| is_latest).map(|entry| (entry, before))
+    }
+
+    pub(super) fn may_purge(&self, by: u64, entry: Entry) -> bool {
+        self.is_admin(by) && !self.bans[&entry].is_purged
+    }
+
+    pub(super) fn purge(&mut self, number: i64, entry: Entry) {
+        self.made.push(Made {
+            number,
+            entry: None,
+            before: None,
+        });
+        self.bans.get_mut(&entry).unwrap().is_purged = true;
+        if let Entry::Event(index) = entry {
+            let id = self.events[index].id();
+            self.bans
+                .values_mut()
+                .for_each(|ban| ban.held.retain(|held| held.id() != id));
+        }
+    }
+
+    pub(super) fn wait(&mut self, days: i64) {
+        self.now += days * DAY;
+        self.bans.values_mut().for_each(|ban| drop(take(&mut ban.held)));
+    }
+
+    /// Moves the events that bans hide, and forgets those of purged bans.
+    pub(super) async fn moderate(&mut self) {
+        for event in self.stored.clone() {
+            if let Some(entry) = self.hiding(&event) {
+                self.remove(vec![event.id()]).await;
+                self.bans.get_mut(&entry).unwrap().held.push(event);
+            }
+        }
+        self.bans
+            .values_mut()
+            .filter(|ban| ban.is_purged)
+            .for_each(|ban| ban.held.clear());
+    }
+
+    /// Removes old events. A contact list that an undo would bring back still protects its authors.
+    pub(super) async fn prune(&mut self) {
+        let is_outdated = |event: &&Event| self.is_outdated(event, self.stored.iter().chain(self.held()));
+        let ids = self
+            .stored
+            .iter()
+            .filter(is_outdated)
+            .map(EventFields::id)
+            .collect();
+        self.remove(ids).await;
+    }
+}
