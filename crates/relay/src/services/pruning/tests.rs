@@ -166,3 +166,17 @@ async fn relay_27_groups_with_different_circles_have_different_members() {
         [Some("friends".into()), Some("wider".into()), None]
     );
 }
+
+#[tokio::test]
+async fn relay_28_a_group_that_no_rule_names_needs_no_contact_list() {
+    let node = node_with(
+        settings(|rules| {
+            configure(rules);
+            rules.retention.rules.remove(1);
+        }),
+        &[],
+    )
+    .await;
+    let run = Run::new(&*node.store, &node.snapshot(), None, NOW).await.unwrap();
+    assert_eq!(run.missing_lists().await.unwrap(), []);
+}

@@ -48,6 +48,18 @@ fn withdraws(request: &Event, event: &Event) -> bool {
     is_reached && event.owner() == request.pubkey()
 }
 
+pub(super) struct Access(Option<Vec<u64>>);
+
+impl Access {
+    pub(super) fn sees(&self, event: &Event) -> bool {
+        let is_party = |key: &u64| person(event.pubkey()) == *key || tagged(event).contains(key);
+        let is_public = ![4, 1059].contains(&event.kind());
+        self.0
+            .as_ref()
+            .is_some_and(|keys| is_public || keys.iter().any(is_party))
+    }
+}
+
 /// A ban that is in force.
 pub(super) struct Ban {
     pub(super) number: i64,
@@ -133,10 +145,17 @@ impl Model {
         !self.file.auth_to_read || keys.iter().any(|key| self.standing(*key) != Some(false))
     }
 
+    /// The keys that count for a reader, unless it may not read at all.
+    pub(super) fn access(&self, keys: &[u64]) -> Access {
+        let counted = keys
+            .iter()
+            .copied()
+            .filter(|key| self.standing(*key) != Some(false));
+        Access(self.may_read(keys).then(|| counted.collect()))
+    }
+
     pub(super) fn sees(&self, keys: &[u64], event: &Event) -> bool {
-        let is_party = |key: &u64| person(event.pubkey()) == *key || tagged(event).contains(key);
-        let may_see = |key: &u64| is_party(key) && self.standing(*key) != Some(false);
-        self.may_read(keys) && (![4, 1059].contains(&event.kind()) || keys.iter().any(may_see))
+        self.access(keys).sees(event)
     }
 
     /// The ban that hides an event.

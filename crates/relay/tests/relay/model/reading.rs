@@ -6,7 +6,7 @@ use esker_nostr::{Event, EventFields};
 use serde_json::{Value, json};
 
 use super::{
-    expected::{Model, keys},
+    expected::{Access, Model, keys},
     run::{Checked, Run, same},
 };
 use crate::{
@@ -22,6 +22,8 @@ pub(super) struct Watcher {
     pub(super) node: usize,
     client: Client,
     keys: Vec<u64>,
+    /// Its rights after the last step.
+    access: Access,
     permitted: BTreeSet<String>,
 }
 
@@ -137,6 +139,7 @@ impl Run {
                 node,
                 client,
                 keys: people.to_vec(),
+                access: model.access(people),
                 permitted,
             });
         }
@@ -149,14 +152,17 @@ impl Run {
         for Watcher {
             client,
             keys,
+            access,
             permitted,
             ..
         } in &mut self.watchers
         {
+            // The contact list that ends a membership may still reach that member (RELAY-27).
+            let before = std::mem::replace(access, self.model.access(keys));
             permitted.extend(
                 entered
                     .iter()
-                    .filter(|event| self.model.sees(keys, event))
+                    .filter(|event| before.sees(event) || access.sees(event))
                     .map(id),
             );
             client.say(r#"["COUNT","now",{"ids":[]}]"#).await;
