@@ -223,6 +223,12 @@ impl Database {
         &self.shared().location.path
     }
 
+    /// Makes the next checkpoint come at 4 MiB of log. Writes wait for a checkpoint, so call this before each slice of
+    /// background work that changes many pages.
+    pub fn checkpoint_early(&self) {
+        self.shared().wants_short_log.store(true, Relaxed);
+    }
+
     /// The size of the file and its write-ahead log, in bytes.
     pub fn disk_bytes(&self) -> u64 {
         let size = |file: &Path| metadata(file).map_or(0, |file| file.len());

@@ -38,6 +38,8 @@ pub(crate) struct Shared {
     replaced: OnceLock<PathBuf>,
     /// The last commit failed, or a write in it found the disk full.
     pub(crate) is_failing: AtomicBool,
+    /// The next restart of the log comes early.
+    pub(crate) wants_short_log: AtomicBool,
     /// A write found the file damaged. That does not end by itself.
     is_damaged: AtomicBool,
     /// The listeners of this process.
@@ -58,6 +60,7 @@ impl Shared {
             files,
             replaced: OnceLock::new(),
             is_failing: AtomicBool::new(false),
+            wants_short_log: AtomicBool::new(false),
             is_damaged: AtomicBool::new(false),
             hub: WakeHub::new(),
             origin: fastrand::i64(..),

@@ -8,7 +8,10 @@
 //! A read that takes long, such as a backup by another program, prevents the restart. Writes then continue, the log grows,
 //! and a warning names the reader (DB-03).
 
-use std::time::{Duration, Instant};
+use std::{
+    sync::atomic::Ordering,
+    time::{Duration, Instant},
+};
 
 use rusqlite::{MAIN_DB, config::DbConfig, wal::CheckpointMode};
 
@@ -30,6 +33,9 @@ const LONGEST_PAUSE: Duration = Duration::from_mins(1);
 
 /// The limit of the log, in pages, while the disk has little space.
 const SMALL_LIMIT: u64 = 256;
+
+/// The limit of the log, in pages, during work in the background.
+const SHORT_LIMIT: u64 = 1024;
 
 /// Decides when to checkpoint.
 pub(crate) struct Checkpoints {
@@ -119,12 +125,15 @@ impl Checkpoints {
         let pages = shared.counters.wal_pages.get();
         let limit = if little_space {
             self.limit.min(SMALL_LIMIT)
+        } else if shared.wants_short_log.load(Ordering::Relaxed) {
+            self.limit.min(SHORT_LIMIT)
         } else {
             self.limit
         };
         if pages < limit {
             return;
         }
+        shared.wants_short_log.store(false, Ordering::Relaxed);
         let is_due = self
             .held_up
             .as_ref()

@@ -36,6 +36,24 @@ mod processes {
     }
 
     #[tokio::test]
+    async fn db_03_background_work_can_ask_for_one_early_checkpoint() {
+        let folder = tempfile::tempdir().unwrap();
+        let options = Options {
+            idle_checkpoint: Duration::from_hours(1),
+            ..Options::default()
+        };
+        let db = Database::open(&folder.path().join("notes.db"), options, &[NOTES]).unwrap();
+        db.checkpoint_early();
+        for _ in 0..12 {
+            let insert = "INSERT INTO note (body) VALUES (zeroblob(1000000))";
+            db.write(|tx| Ok::<_, Error>(tx.connection().execute(insert, [])?))
+                .await
+                .unwrap();
+        }
+        assert_eq!(db.stats().checkpoints, 1);
+    }
+
+    #[tokio::test]
     async fn db_03_a_long_read_of_another_process_delays_no_write_and_is_named() {
         if let Some((file, _)) = child() {
             return read_until_finished(&file);

@@ -108,6 +108,7 @@ impl Quarantine for SqliteStore {
             seqs.sort_unstable();
             // The write flushes tag rows too.
             self.catch_up().await.map_err(error)?;
+            self.database.checkpoint_early();
             let moved = self.write(move |writer, savepoint| {
                 let (sql, mut moved) = (savepoint.connection(), Vec::new());
                 let vanishing = Vanishing::read(sql)?;
@@ -136,6 +137,7 @@ impl Quarantine for SqliteStore {
         let (store, ids) = (self.clone(), ids.iter().map(|id| id.0).collect::<Vec<_>>());
         let write = move |savepoint: &mut Savepoint<'_>| store.release_in(savepoint, &ids, to);
         Box::pin(async move {
+            self.database.checkpoint_early();
             self.database.write(write).await.map_err(|undone| match undone {
                 Undone::Insert(reason) => Error::Engine(reason.into()),
                 Undone::Database(failed) => error(failed),

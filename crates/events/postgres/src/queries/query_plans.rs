@@ -19,12 +19,12 @@ const EVENTS: &str = "
 const TAGS: &str = "
     INSERT INTO {schema}.event_tags SELECT t, kind, time, id_order, seq FROM {schema}.events, unnest(ARRAY[seq % 40, -author]) t";
 
-async fn database(server: &postgres::Database) -> Database {
+async fn database(server: &postgres::Database, events: &str) -> Database {
     let database = Database::open(&server.url(), Options::default(), &[SCHEMA])
         .await
         .unwrap();
     for statement in [
-        EVENTS,
+        events,
         TAGS,
         "ANALYZE {schema}.events",
         "ANALYZE {schema}.event_tags",
@@ -64,8 +64,17 @@ async fn scans(database: &Database, sql: &str, parameters: &Parameters<'_>) -> V
 
 #[tokio::test]
 async fn store_f09_each_walk_is_a_search_of_its_own_index() {
+    check_walks(EVENTS).await;
+}
+
+#[tokio::test]
+async fn store_f09_the_walks_are_the_same_in_a_store_of_one_author() {
+    check_walks(&EVENTS.replace("ELSE s % 300", "ELSE 0")).await;
+}
+
+async fn check_walks(events: &str) {
     let server = postgres::Database::new();
-    let database = database(&server).await;
+    let database = database(&server, events).await;
     let range = Range::after(None, Some(100), None).unwrap();
     let many: Vec<i64> = (0..100).collect();
     let (author, kind) = (("events_by_author", "author ="), ("events_by_kind", "kind ="));

@@ -81,12 +81,13 @@ const BY_AUTHOR: &str = "x.author = p.value AND x.kind = p.kind";
 const BY_TAG: &str = "x.tag = p.value AND x.kind = p.kind";
 const BY_ID: &str = "x.id_order = p.value";
 
-/// The kinds under a leading value, with one search for each.
+/// The kinds under a leading value, with one search for each. The order includes the time, which only the leading value's index
+/// has. In a store of mostly one author, Postgres would otherwise look for another among all events by kind.
 const KINDS_PRESENT: &str = "
     WITH RECURSIVE present AS (
-        (SELECT kind FROM {schema}.TABLE x WHERE x.LEADING = l.value ORDER BY kind LIMIT 1)
+        (SELECT kind FROM {schema}.TABLE x WHERE x.LEADING = l.value ORDER BY kind, time LIMIT 1)
         UNION ALL
-        SELECT (SELECT x.kind FROM {schema}.TABLE x WHERE x.LEADING = l.value AND x.kind > p.kind ORDER BY x.kind LIMIT 1)
+        SELECT (SELECT x.kind FROM {schema}.TABLE x WHERE x.LEADING = l.value AND x.kind > p.kind ORDER BY x.kind, x.time LIMIT 1)
         FROM present p WHERE p.kind IS NOT NULL
     ) SELECT kind FROM present WHERE kind IS NOT NULL";
 

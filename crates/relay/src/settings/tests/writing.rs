@@ -77,6 +77,10 @@ fn relay_25_lists_decide_by_owner_and_kind() {
         of_kinds(&[], &[7], &[]),
         ([true, true, false], Kinds::AllExcept(vec![7]))
     );
+    assert_eq!(
+        of_kinds(&[], &[], &[ban(Subject::Kind, &6)]).1,
+        Kinds::AllExcept(vec![6])
+    );
     let changes = [allow(Subject::Kind, &6), ban(Subject::Kind, &1)];
     assert_eq!(
         of_kinds(&[1], &[6], &changes),
