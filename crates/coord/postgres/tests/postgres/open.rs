@@ -150,6 +150,7 @@ async fn cq_08_tables_with_frequent_changes_are_vacuumed_often() {
         "queues".to_owned(),
         "schedules".to_owned(),
         "schema".to_owned(),
+        "secrets".to_owned(),
         "stream_events".to_owned(),
         format!("streams {often}=20"),
         "unsettled_keys autovacuum_vacuum_scale_factor=0 autovacuum_vacuum_threshold=1000".to_owned(),
