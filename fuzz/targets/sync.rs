@@ -1,6 +1,7 @@
 //! What `sync` and mirrors read from another relay: any text is safe, and no event of a valid message is missed or changed.
 #![no_main]
 
+#[allow(dead_code)]
 #[path = "../../crates/events/sync/src/answer.rs"]
 mod answer;
 
@@ -14,7 +15,7 @@ libfuzzer_sys::fuzz_target!(|text: &str| {
         && message[0] == "EVENT"
         && message[2].is_object()
     {
-        let Ok(Some(Answer::Event(event))) = answer else {
+        let Answer::Event(_, event) = answer else {
             panic!("the event was missed: {answer:?}");
         };
         assert_eq!(serde_json::from_slice::<Value>(&event).unwrap(), message[2]);

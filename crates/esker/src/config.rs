@@ -54,7 +54,7 @@ pub(crate) enum Origin {
 }
 
 /// The origins of a configuration, from which it can be loaded again.
-#[derive(Debug, Default)]
+#[derive(Debug, Default, Clone)]
 pub(crate) struct Sources {
     /// The file that the user names.
     pub(crate) file: Option<PathBuf>,

@@ -22,6 +22,21 @@ pub(crate) async fn run(
     exit
 }
 
+/// Like [`run`], for a command that runs until it is stopped: it waits for a database that is not there yet.
+pub(crate) async fn run_when_available(
+    context: &Context,
+    access: Access,
+    work: impl AsyncFnOnce(&Store) -> anyhow::Result<Exit>,
+) -> anyhow::Result<Exit> {
+    let open = async || store::open(&context.config, Purpose::Coordination, access).await;
+    let Some(store) = context.unless_interrupted(store::when_available(open)).await? else {
+        return Ok(Exit::Interrupted);
+    };
+    let exit = work(store.coordination()?).await;
+    store.close().await;
+    exit
+}
+
 /// The pause after a failure of the database: a server needs time to come back.
 const PAUSE: Duration = Duration::from_secs(1);
 

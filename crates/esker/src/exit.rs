@@ -13,7 +13,7 @@ pub(crate) enum Exit {
     Failed,
     /// The command line or the configuration is wrong, and nothing was done.
     Usage,
-    /// Done, but without the invalid part of the input.
+    /// Done, but without the invalid part of the input, or without some events.
     Partly,
     /// Stopped by Ctrl-C or SIGTERM. Completed work is kept.
     Interrupted,
@@ -28,7 +28,7 @@ Exit codes:
   1    failed: a disk, network or store error, an unknown name, or
        a problem that `check` found and did not repair
   2    invalid command line or configuration; nothing was done
-  3    done, but some of the input was invalid or could not be copied
+  3    done, but some of the input was invalid, or some events were left out
   130  stopped by Ctrl-C or SIGTERM; completed work is kept
        (`serve`, `follow` and `schedule run` exit with 0 instead)
 `lock run` returns the exit code of its command.";

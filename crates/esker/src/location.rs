@@ -8,6 +8,10 @@ use esker_coord::{Error, Location};
 pub(crate) fn parse(text: &str) -> Result<Location, String> {
     match Location::parse(text) {
         Ok(None) if text.is_empty() => Err("it is empty; use `sqlite:PATH`".into()),
+        Ok(None) if is_keyword_string(text) => Err(
+            "write libpq's keywords as a URL, such as postgres://user@host:5432/database?sslmode=require"
+                .into(),
+        ),
         Ok(None) => Ok(file(text.into())),
         Ok(Some(Location::Sqlite { options, .. })) if !options.is_empty() => Err(
             "options after `?` are not supported; use the `sqlite.*` keys instead (write a `?` in a file \
@@ -24,6 +28,13 @@ pub(crate) fn parse(text: &str) -> Result<Location, String> {
         }
         Err(error) => Err(error.report()),
     }
+}
+
+/// Returns `true` for a connection string such as `host=db dbname=app`, which would otherwise become the name of a file.
+fn is_keyword_string(text: &str) -> bool {
+    let keywords = ["host=", "hostaddr=", "dbname=", "user=", "service="];
+    text.split_whitespace()
+        .any(|word| keywords.iter().any(|keyword| word.starts_with(keyword)))
 }
 
 fn has_known_scheme(url: &str) -> bool {
@@ -70,6 +81,7 @@ mod tests {
             "mysql:foo",
             "memory:x",
             "odd:name.db",
+            "port=5432 host=db dbname=app",
         ] {
             assert!(parse(wrong).is_err(), "{wrong}");
         }

@@ -21,6 +21,7 @@ mod filters;
 mod hosts;
 mod interrupt;
 mod job_options;
+mod key_file;
 mod location;
 mod logging;
 mod open_files;

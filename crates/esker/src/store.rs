@@ -2,6 +2,7 @@
 
 mod memory;
 mod options;
+mod waiting;
 
 use std::{
     path::{Path, PathBuf},
@@ -19,6 +20,7 @@ use esker_events_api::EventStore;
 use esker_events_memory::MemoryStore;
 use esker_events_sqlite::{SCHEMA as EVENTS, SqliteStore};
 
+pub(crate) use self::waiting::{is_unavailable, when_available};
 use crate::{config::Config, exit::Usage, location};
 
 /// The purpose for which a command opens the store.

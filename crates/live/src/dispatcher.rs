@@ -234,6 +234,18 @@ impl<'a> Dispatch<'a> {
                 self.forget(slot);
                 self.forgotten.push(slot);
             }
+            Command::FailOver => {
+                for slot in self.observers.clone() {
+                    if let Some(Entry {
+                        target: Target::Observer(observer),
+                        ..
+                    }) = &self.entries[slot as usize]
+                    {
+                        observer.mark_lagged();
+                    }
+                    self.forget(slot);
+                }
+            }
             Command::Flush(done) => {
                 // An error is a caller that has gone.
                 let _ = done.send(());

@@ -56,7 +56,7 @@ pub enum Update {
     Inserted(usize),
     /// The event at this index was removed. A new version of an event is reported as a removal and an insertion.
     Removed(usize),
-    /// The whole list may have changed, because more changes arrived than could be buffered.
+    /// The whole list may have changed, because more changes arrived than could be buffered, or the store has failed over.
     Reset,
 }
 

@@ -20,7 +20,8 @@ use crate::{
 /// The reason for which an observation ended.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum Ended {
-    /// It did not keep up, and later changes are missing. Start again with a new observation and a new query.
+    /// It did not keep up, and later changes are missing; or the store has failed over, and earlier changes may be lost. Start
+    /// again with a new observation and a new query.
     Lagged,
     /// The dispatcher has stopped.
     Stopped,

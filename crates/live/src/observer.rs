@@ -29,11 +29,16 @@ impl ObservationSender {
         Self { sender, lagged }
     }
 
+    /// Tells the observer, once this sender is dropped, that its view is no longer complete.
+    pub(crate) fn mark_lagged(&self) {
+        self.lagged.store(true, Ordering::SeqCst);
+    }
+
     /// Sends a change to the observer. `false` if its buffer is full, which ends the observation.
     pub(crate) fn send(&self, observed: Observed) -> bool {
         match self.sender.try_send(observed) {
             Err(mpsc::error::TrySendError::Full(_)) => {
-                self.lagged.store(true, Ordering::SeqCst);
+                self.mark_lagged();
                 false
             }
             // A closed receiver was dropped, and the command that unregisters it is in the queue.

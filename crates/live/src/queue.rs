@@ -24,6 +24,8 @@ pub(crate) enum Command {
         replaced: Option<u32>,
     },
     Unregister(u32),
+    /// Changes that were dispatched before may be lost (STORE-L05).
+    FailOver,
     Flush(SyncSender<()>),
 }
 
@@ -89,6 +91,9 @@ impl Queue {
 
     /// Queues a commit. Waits while the queue would exceed its limit.
     pub(crate) fn commit(&self, changes: &[Change]) {
+        if changes.is_empty() {
+            return self.append(self.lock(), Command::FailOver);
+        }
         let removals = self.observations.load(Ordering::SeqCst) > 0;
         let changes: Vec<_> = changes
             .iter()

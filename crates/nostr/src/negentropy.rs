@@ -6,11 +6,13 @@
 
 mod answer;
 mod items;
+mod oldest;
 mod set;
 mod wire;
 
 pub use answer::{Answer, Role, Step};
 pub use items::{Item, Sum};
+pub use oldest::Oldest;
 pub use set::{RUN, Set, cut};
 
 /// The smallest limit of a message, in bytes.

@@ -2,7 +2,7 @@
 
 use bech32::{Bech32, Checksum, Fe32, Hrp, primitives::decode::CheckedHrpstring};
 
-use crate::{EventId, PublicKey, text::without_secret_keys};
+use crate::{EventId, Keys, PublicKey, text::without_secret_keys};
 
 /// What a NIP-19 string refers to.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -22,6 +22,15 @@ impl Checksum for Unlimited {
     const CHECKSUM_LENGTH: usize = Bech32::CHECKSUM_LENGTH;
     const GENERATOR_SH: [Self::MidstateRepr; 5] = Bech32::GENERATOR_SH;
     const TARGET_RESIDUE: Self::MidstateRepr = Bech32::TARGET_RESIDUE;
+}
+
+/// Reads a secret key: `nsec1…`, or 64 hexadecimal digits.
+pub fn secret_key(text: &str) -> Option<Keys> {
+    let bytes = match bech32::decode(text) {
+        Ok((prefix, bytes)) if prefix.to_lowercase() == "nsec" => bytes,
+        _ => crate::hex::decode_all(&text.to_ascii_lowercase())?,
+    };
+    Keys::from_secret(bytes.try_into().ok()?)
 }
 
 /// Encodes a public key as `npub1…`.

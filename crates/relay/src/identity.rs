@@ -39,6 +39,10 @@ impl Signer {
         self.keys.public()
     }
 
+    pub(crate) fn keys(&self) -> &Keys {
+        &self.keys
+    }
+
     /// Signs an event with the relay's current time.
     pub fn sign<S: AsRef<str>>(&self, kind: u16, tags: &[Vec<S>], content: &str) -> Event {
         self.keys.sign(kind, self.clock.now(), tags, content)

@@ -51,7 +51,10 @@ pub use net::{
 pub use node::Node;
 pub use policy::Policy;
 pub use server::{Builder, Reloader, Server, serve};
-pub use services::{Service, ServiceError, mirrors::Mirrored};
+pub use services::{
+    Service, ServiceError,
+    mirrors::{Mirror, Mirrored},
+};
 pub use settings::{Demands, Group, Info, Keep, Retention, Rules};
 
 /// Parts that the program `esker` shares with this crate. They may change in any release.

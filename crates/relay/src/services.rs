@@ -11,7 +11,7 @@ pub(crate) mod sweep;
 
 use std::{fmt, future::pending, panic::AssertUnwindSafe, sync::Arc, time::Duration};
 
-use esker_db_api::BoxFuture;
+use esker_db_api::{Backoff, BoxFuture};
 use futures_util::FutureExt as _;
 use parking_lot::Mutex;
 use tokio::{
@@ -23,7 +23,7 @@ use tracing::Instrument as _;
 use self::leader::Leadership;
 use crate::node::Node;
 
-/// The pause after the first failure. It doubles with each further one, up to the longest.
+/// The pause after the first failure, and the longest one.
 const PAUSE: Duration = Duration::from_millis(500);
 const LONGEST_PAUSE: Duration = Duration::from_secs(15);
 
@@ -109,7 +109,7 @@ impl Service {
 
     async fn supervise(self: Arc<Self>, node: Arc<Node>) {
         let _stopped = Stopped(&self);
-        let mut pause = PAUSE;
+        let mut backoff = Backoff::new(PAUSE, LONGEST_PAUSE);
         loop {
             *self.state.lock() = State::Running;
             let began = Instant::now();
@@ -122,10 +122,9 @@ impl Service {
             tracing::warn!(service = self.name, error, "a service failed; starting it again");
             *self.state.lock() = State::Failed(error);
             if began.elapsed() > LONGEST_PAUSE {
-                pause = PAUSE;
+                backoff.reset();
             }
-            sleep(pause.mul_f64(0.5 + fastrand::f64() / 2.0)).await;
-            pause = (2 * pause).min(LONGEST_PAUSE);
+            sleep(backoff.pause()).await;
         }
         *self.state.lock() = State::Finished;
         pending::<()>().await;
@@ -152,6 +151,7 @@ impl Drop for Stopped<'_> {
 /// The services of one node.
 pub(crate) struct Services {
     pub(crate) list: Vec<Arc<Service>>,
+    pub(crate) mirrors: Vec<mirrors::Watched>,
     pub(crate) leadership: Leadership,
 }
 

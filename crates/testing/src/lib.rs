@@ -11,5 +11,7 @@ pub mod polling;
 pub mod postgres;
 pub mod processes;
 pub mod random;
+#[cfg(feature = "relay")]
+pub mod relay;
 pub mod rules;
 pub mod wire;

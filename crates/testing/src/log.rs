@@ -5,6 +5,8 @@ use std::{
     sync::{Arc, Mutex},
 };
 
+use tracing_subscriber::util::SubscriberInitExt;
+
 /// The lines that the process has logged.
 #[derive(Clone, Default)]
 pub struct Log(Arc<Mutex<Vec<u8>>>);
@@ -14,12 +16,23 @@ impl Log {
     /// its file.
     pub fn collect() -> Self {
         let log = Self::default();
-        let writer = log.clone();
+        log.subscriber().init();
+        log
+    }
+
+    /// Collects what this thread logs until the second value is dropped.
+    pub fn of_thread() -> (Self, impl Sized) {
+        let log = Self::default();
+        let collecting = log.subscriber().set_default();
+        (log, collecting)
+    }
+
+    fn subscriber(&self) -> impl SubscriberInitExt + use<> {
+        let writer = self.clone();
         tracing_subscriber::fmt()
             .with_ansi(false)
             .with_writer(move || writer.clone())
-            .init();
-        log
+            .finish()
     }
 
     /// The lines so far.

@@ -11,9 +11,9 @@ use std::{
 use futures_util::{FutureExt as _, select_biased};
 use tokio::sync::watch;
 
-use esker_db_api::{LONGEST_SLEEP, sleep};
+use esker_db_api::{Backoff, LONGEST_SLEEP, sleep};
 
-use crate::{Error, Outcome, Result, pause::Pause};
+use crate::{Error, Outcome, Result};
 
 /// A lock or a claim as its holder sees it, by this process's clock.
 pub(crate) struct Lease {
@@ -175,7 +175,7 @@ async fn renewed<F: Future<Output = Result<bool>>>(
     renew: &impl Fn() -> F,
     failed: &impl Fn(&Error),
 ) -> Result<Option<Instant>> {
-    let mut pause = Pause::default();
+    let mut backoff = Backoff::default();
     let mut last = Error::database("no answer in time", Outcome::Unknown);
     loop {
         let asked = time.now();
@@ -196,7 +196,7 @@ async fn renewed<F: Future<Output = Result<bool>>>(
         if left.is_zero() {
             return Err(last);
         }
-        time.sleep(pause.next().min(interval).min(left)).await;
+        time.sleep(backoff.pause().min(interval).min(left)).await;
     }
 }
 

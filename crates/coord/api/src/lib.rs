@@ -29,7 +29,6 @@ mod name;
 mod new_job;
 mod options;
 mod outbox;
-mod pause;
 mod payload;
 mod queue;
 mod schedule;

@@ -7,13 +7,13 @@ use std::{
     time::{Duration, Instant},
 };
 
+use esker_db_api::Backoff;
 use futures_util::{FutureExt as _, select_biased};
 use tokio_util::sync::CancellationToken;
 
 use crate::{
     Error, Firing, LocalName, Lock, LockAttempt, Name, NextTime, Result, Store, channels,
     options::renewable,
-    pause::Pause,
     wait::{Waiting, Woken},
 };
 
@@ -75,7 +75,7 @@ impl Store {
     async fn win(&self, ttl: i64, waiting: &mut Waiting, stop: &CancellationToken) -> Result<Option<Lock>> {
         let name = Name::scheduler();
         let owner = LocalName::new(&format!("scheduler-{}-{:016x}", process::id(), fastrand::u64(..)))?;
-        let mut pause = Pause::default();
+        let mut backoff = Backoff::default();
         while !stop.is_cancelled() {
             let asked = Instant::now();
             // The stop does not interrupt this call. Otherwise the lock could be taken and never released.
@@ -87,7 +87,7 @@ impl Store {
                 LockAttempt::HeldByOther(NextTime {
                     wait: Duration::ZERO, ..
                 }) => {
-                    stop.run_until_cancelled(pause.take()).await;
+                    stop.run_until_cancelled(backoff.wait()).await;
                 }
                 LockAttempt::HeldByOther(expiry) => {
                     let woken = stop.run_until_cancelled(waiting.wait(Some(expiry))).await;

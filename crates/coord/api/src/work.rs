@@ -22,11 +22,10 @@ pub use attempt::Attempt;
 pub use error::JobError;
 use run::{Ending, Pace, run};
 
-use esker_db_api::sleep;
+use esker_db_api::{Backoff, sleep};
 
 use crate::{
     Error, JobHandle, LocalName, Queue, Result, channels,
-    pause::Pause,
     wait::{Waiting, Woken},
 };
 
@@ -280,12 +279,12 @@ impl Worker<'_> {
 
     /// Lets all handlers check their claims when jobs were taken from their workers (CJ-14).
     async fn watch_taken(&self) {
-        let mut pause = Pause::default();
+        let mut backoff = Backoff::default();
         let mut wakes = loop {
             let listen = self.queue.engine.listen(channels::taken(&self.queue.name));
             match self.stopping.run_until_cancelled(listen).await {
                 Some(Ok(wakes)) => break wakes,
-                Some(Err(Error::Database { .. })) => pause.take().await,
+                Some(Err(Error::Database { .. })) => backoff.wait().await,
                 _ => return,
             }
         };
@@ -304,7 +303,7 @@ impl Worker<'_> {
     }
 
     async fn claim(&self, running: mpsc::Sender<Held>) -> Result<()> {
-        let mut pause = Pause::default();
+        let mut backoff = Backoff::default();
         let mut waiting: Option<Waiting> = None;
         loop {
             let slots = self.stopping.run_until_cancelled(self.free_slots()).await;
@@ -320,7 +319,7 @@ impl Worker<'_> {
                         error = error.report(),
                         "could not claim jobs; retrying"
                     );
-                    self.stopping.run_until_cancelled(pause.take()).await;
+                    self.stopping.run_until_cancelled(backoff.wait()).await;
                     continue;
                 }
                 Err(error) => return Err(error),
@@ -328,15 +327,15 @@ impl Worker<'_> {
             match (next, &mut waiting) {
                 // A job is due, but other workers were faster.
                 (Next::Nothing(Some(time)), _) if time.wait.is_zero() => {
-                    self.stopping.run_until_cancelled(pause.take()).await;
+                    self.stopping.run_until_cancelled(backoff.wait()).await;
                 }
                 (Next::Nothing(time), Some(waiting)) => {
-                    pause.reset();
+                    backoff.reset();
                     if self.stopping.run_until_cancelled(waiting.wait(time)).await == Some(Woken::Closed) {
                         return Err(Error::Closed);
                     }
                 }
-                _ => pause.reset(),
+                _ => backoff.reset(),
             }
         }
     }

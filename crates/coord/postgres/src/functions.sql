@@ -544,6 +544,9 @@ BEGIN
             RETURNING l.* INTO found_lock;
         IF NOT FOUND THEN
             SELECT * INTO found_lock FROM {schema}.locks l WHERE l.name = lock_name;
+        ELSIF found_lock.timeline <> {schema}.timeline() THEN
+            UPDATE {schema}.locks l SET fence = {schema}.resumed(l.fence), timeline = {schema}.timeline() WHERE l.name = lock_name
+                RETURNING l.* INTO found_lock;
         END IF;
     END IF;
     IF found_lock.owner = new_owner THEN

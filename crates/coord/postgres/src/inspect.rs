@@ -16,7 +16,11 @@ const QUEUES: &str =
 const STREAMS: &str = "SELECT s.name, (SELECT min(e.event_offset) FROM {schema}.stream_events e WHERE e.stream = s.name), \
     s.last_offset FROM {schema}.streams s ORDER BY s.name";
 
-const CONSUMERS: &str = "SELECT stream, coalesce(long_name, consumer), saved_offset FROM {schema}.consumers";
+/// The last column is the number of offsets ahead of a consumer that have no event, because a fail-over made the stream jump.
+const CONSUMERS: &str = "SELECT c.stream, coalesce(c.long_name, c.consumer), c.saved_offset, \
+    CASE WHEN c.saved_offset < s.resumed_at THEN s.resumed_at - c.saved_offset - (SELECT count(*) FROM {schema}.stream_events e \
+        WHERE e.stream = c.stream AND e.event_offset > c.saved_offset AND e.event_offset <= s.resumed_at) ELSE 0 END \
+    FROM {schema}.consumers c LEFT JOIN {schema}.streams s ON s.name = c.stream";
 
 const LOCKS: &str = "SELECT l.name, l.owner, l.fence, l.expires_at - c.now_s FROM {schema}.locks l, \
     (SELECT {schema}.clock($1) AS now_s OFFSET 0) c \
@@ -33,12 +37,12 @@ pub(crate) async fn inspect(database: &Database) -> Result<Inspection, Error> {
     let now = database.now();
     let queues = snapshot.query(QUEUES, &[(&now, Type::INT8)]).await?;
     let streams = snapshot.query(STREAMS, &[]).await?;
-    let mut consumers: BTreeMap<String, Vec<(String, i64)>> = BTreeMap::new();
+    let mut consumers: BTreeMap<String, Vec<(String, i64, i64)>> = BTreeMap::new();
     for row in snapshot.query(CONSUMERS, &[]).await? {
         consumers
             .entry(row.get(0))
             .or_default()
-            .push((unescape(row.get(1)), row.get(2)));
+            .push((unescape(row.get(1)), row.get(2), row.get(3)));
     }
     let locks = snapshot.query(LOCKS, &[(&now, Type::INT8)]).await?;
     let schedules = snapshot.query(SCHEDULES, &[]).await?;
@@ -70,7 +74,9 @@ pub(crate) async fn inspect(database: &Database) -> Result<Inspection, Error> {
                     last,
                     consumers: consumers
                         .into_iter()
-                        .map(|(consumer, offset)| ConsumerInspection::new(consumer, offset, last))
+                        .map(|(consumer, offset, skipped)| {
+                            ConsumerInspection::new(consumer, offset, last - skipped)
+                        })
                         .collect(),
                     name,
                 }

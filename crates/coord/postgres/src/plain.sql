@@ -278,8 +278,8 @@ SET jit = off SET enable_seqscan = off SET enable_bitmapscan = off SET plan_cach
 AS $$
 BEGIN
     newest := coalesce((SELECT s.last_offset FROM {schema}.streams s WHERE s.name = stream_name), 0);
-    -- It may be the offset of an event that the transaction has left for its commit.
-    IF new_offset > newest AND {schema}.append_late('hold', stream_name) THEN
+    -- It may be the offset of an event that the transaction has left for its commit, or that was lost in a fail-over.
+    IF new_offset > newest AND ({schema}.append_late('hold', stream_name) OR {schema}.resume_stream(stream_name)) THEN
         newest := (SELECT s.last_offset FROM {schema}.streams s WHERE s.name = stream_name);
     END IF;
     IF new_offset <= newest THEN

@@ -5,7 +5,7 @@ use esker_db_postgres::{DeferredIndex, Schema};
 /// The coordination tables, for a [`Database`](crate::Database) that other components share.
 pub const SCHEMA: Schema = Schema {
     component: "coord",
-    tables: include_str!("tables.sql"),
+    tables: concat!(include_str!("tables.sql"), include_str!("upgrades/9_to_10.sql")),
     upgrades: &[
         include_str!("upgrades/1_to_2.sql"),
         include_str!("upgrades/2_to_3.sql"),
@@ -15,6 +15,7 @@ pub const SCHEMA: Schema = Schema {
         include_str!("upgrades/6_to_7.sql"),
         include_str!("upgrades/7_to_8.sql"),
         include_str!("upgrades/8_to_9.sql"),
+        include_str!("upgrades/9_to_10.sql"),
     ],
     functions: concat!(
         include_str!("functions.sql"),
@@ -68,7 +69,7 @@ mod tests {
             });
         assert_eq!(
             (SCHEMA.upgrades.len(), sum),
-            (8, 1_039_556_444_049_587_793),
+            (9, 15_261_482_148_425_047_074),
             "functions.sql has changed: add an upgrade, which drops the functions whose arguments or results changed"
         );
     }

@@ -1,5 +1,15 @@
 -- Streams: appends and reads.
 
+-- Lets the offsets of a stream jump ahead if the server has failed over since they last grew (CX-12).
+CREATE OR REPLACE FUNCTION {schema}.resume_stream(stream_name text) RETURNS boolean LANGUAGE plpgsql
+AS $$
+BEGIN
+    UPDATE {schema}.streams s
+        SET last_offset = {schema}.resumed(s.last_offset), resumed_at = {schema}.resumed(s.last_offset), timeline = {schema}.timeline()
+        WHERE s.name = stream_name AND s.timeline <> {schema}.timeline();
+    RETURN FOUND;
+END $$;
+
 -- Appends events. Returns for each stream the offset before its first new event. The streams must be sorted, so that
 -- concurrent appends lock them in the same order. An event's age is the time since the call that published it, in
 -- microseconds.
@@ -20,6 +30,7 @@ DECLARE
     bases bigint[];
     stream_lock bigint;
     newest bigint;
+    current_timeline int := {schema}.timeline();
 BEGIN
     FOR i IN 1 .. cardinality(stream_names) LOOP
         stream_lock := hashtextextended('{schema}' || E'\n' || stream_names[i], 0);
@@ -35,11 +46,12 @@ BEGIN
     FOR i IN 1 .. cardinality(stream_names) LOOP
         CONTINUE WHEN bases[i] IS NULL;
         UPDATE {schema}.streams s SET last_offset = s.last_offset + stream_counts[i]
-            WHERE s.name = stream_names[i] RETURNING s.last_offset INTO newest;
+            WHERE s.name = stream_names[i] AND (s.timeline <> current_timeline) IS NOT TRUE RETURNING s.last_offset INTO newest;
         IF NOT FOUND THEN
-            INSERT INTO {schema}.streams AS s (name, last_offset) VALUES (stream_names[i], stream_counts[i])
-                ON CONFLICT (name) DO UPDATE SET last_offset = s.last_offset + excluded.last_offset
-                RETURNING s.last_offset INTO newest;
+            INSERT INTO {schema}.streams (name, last_offset) VALUES (stream_names[i], 0) ON CONFLICT (name) DO NOTHING;
+            PERFORM {schema}.resume_stream(stream_names[i]);
+            UPDATE {schema}.streams s SET last_offset = s.last_offset + stream_counts[i]
+                WHERE s.name = stream_names[i] RETURNING s.last_offset INTO newest;
         END IF;
         bases[i] := newest - stream_counts[i];
     END LOOP;

@@ -6,6 +6,7 @@
 
 use std::pin::Pin;
 
+mod backoff;
 mod blocking;
 mod clock;
 mod counter;
@@ -14,6 +15,7 @@ mod outcome;
 mod panic;
 mod wake;
 
+pub use backoff::Backoff;
 pub use blocking::{block_on, block_on_with};
 pub use clock::{Clock, LONGEST_SLEEP, sleep};
 pub use counter::Counter;

@@ -8,9 +8,8 @@ use std::{
     time::Duration,
 };
 
-use deadpool_postgres::{
-    ClientWrapper, HookError, Manager, ManagerConfig, Object, Pool, PoolError, QueueMode, RecyclingMethod,
-};
+use deadpool::managed::{PoolError, QueueMode};
+use deadpool_postgres::ClientWrapper;
 use esker_db_api::{Channel, Clock, Outcome};
 use futures_util::future::join3;
 use tokio::{
@@ -28,10 +27,11 @@ use crate::{
     Error, Options,
     channel::postgres_name,
     error::Phase,
+    pool::{Manager, Object, Pool},
     sessions::{Ready, Sessions},
     stats::Counters,
+    target::Target,
     tls::Connector,
-    url::Target,
 };
 
 /// A parameter and its type. Statements are typed, so that they need one round trip.
@@ -46,7 +46,7 @@ pub(crate) struct Connections {
     /// Permits for work that may wait for a held transaction, with the transactions themselves. There are fewer of them than
     /// connections, so that other work always finds one.
     waits: Arc<Semaphore>,
-    tls: Connector,
+    tls: Arc<Connector>,
     timeout: Duration,
     schema: Arc<SchemaName>,
     /// Set when the database stores every letter. Others refuse names with letters that they do not know.
@@ -66,8 +66,8 @@ impl Connections {
     pub(crate) async fn open(target: &Target, options: &Options, stats: Arc<Counters>) -> Self {
         let direct = Self::new(target, options, stats.clone(), Some(Sessions::default()));
         let is_refused = match timeout(direct.timeout, direct.pool.get()).await {
-            Ok(Err(PoolError::PostCreateHook(_))) => true,
-            Ok(Err(PoolError::Backend(error))) => error.as_db_error().is_some(),
+            Ok(Err(PoolError::Backend(Error::Pooler))) => true,
+            Ok(Err(PoolError::Backend(error))) => error.code().is_some() && !error.is_unavailable(),
             _ => false,
         };
         if is_refused {
@@ -78,25 +78,10 @@ impl Connections {
     }
 
     fn new(target: &Target, options: &Options, stats: Arc<Counters>, sessions: Option<Sessions>) -> Self {
-        let recycling = ManagerConfig {
-            recycling_method: RecyclingMethod::Fast,
-        };
-        let (config, find_mark) = match &sessions {
-            Some(_) => {
-                let (marked, find) = Sessions::mark(&target.config);
-                (marked, Some(find))
-            }
-            None => (target.config.clone(), None),
-        };
-        let manager = Manager::from_config(config, target.tls.maker(), recycling);
         // The connection that was used last has its statements prepared.
-        let mut pool = Pool::builder(manager)
+        let pool = Pool::builder(Manager::new(target.clone(), sessions.is_some()))
             .max_size(options.pool_size)
-            .queue_mode(QueueMode::Lifo);
-        if let Some(find) = find_mark {
-            pool = pool.post_create(find);
-        }
-        let pool = pool
+            .queue_mode(QueueMode::Lifo)
             .build()
             .expect("a pool without timeouts of its own needs no runtime");
         // The check of the options refuses names that would need more than quotes.
@@ -184,10 +169,7 @@ impl Connections {
     pub(crate) async fn connection_by(&self, deadline: Instant) -> Result<Object, Error> {
         match timeout_at(deadline, self.pool.get()).await {
             Ok(Ok(connection)) => Ok(connection),
-            Ok(Err(PoolError::Backend(error) | PoolError::PostCreateHook(HookError::Backend(error)))) => {
-                Err(Error::connect(error))
-            }
-            Ok(Err(PoolError::PostCreateHook(_))) => Err(Error::Pooler),
+            Ok(Err(PoolError::Backend(error))) => Err(error),
             Ok(Err(PoolError::Closed)) => Err(Error::Closed),
             Ok(Err(_)) | Err(_) => Err(self.timed_out(Phase::BeforeCommit)),
         }

@@ -1,6 +1,10 @@
 //! The handle on one database.
 
-use std::{fmt, sync::Arc, time::Duration};
+use std::{
+    fmt,
+    sync::{Arc, atomic::Ordering::Relaxed},
+    time::Duration,
+};
 
 use esker_db_api::{Channel, WakeReceiver};
 use tokio_postgres::Row;
@@ -8,13 +12,15 @@ use tokio_postgres::Row;
 use crate::{
     Error, HeldTransaction, Options, Schema, Stats, WakeMode,
     connections::{Connections, Parameter},
+    conninfo::process_environment,
     indexes,
     listener::Listener,
     notification::Notification,
     schema,
     shared::Shared,
     stats::Counters,
-    url, vacuum,
+    target::Target,
+    vacuum,
 };
 
 const READ_COMMITTED: &str = "ISOLATION LEVEL READ COMMITTED";
@@ -36,16 +42,17 @@ struct Handle {
 
 impl Database {
     /// Connects to a URL such as `postgres://user@host/database`, and brings the tables of `schemas` up to date, all in one
-    /// transaction. The URL may set some of the [`Options`].
+    /// transaction. The URL means what it means to libpq, with the `PG*` variables and the password file (DB-11). It may also set some of
+    /// the [`Options`].
     ///
     /// Many processes may open one new database at once. Refused (CX-09) are: a server older than Postgres 14, a schema with
     /// tables of another program, tables newer than `schemas` knows.
     pub async fn open(url: &str, mut options: Options, schemas: &[Schema]) -> Result<Self, Error> {
-        let main = url::parse(url, &mut options)?;
+        let main = Target::parse(url, &mut options, &process_environment)?;
         options.check()?;
         let listener = match options.listener_url.clone() {
             // Options come from the main URL alone.
-            Some(url) => url::parse(&url, &mut options.clone())?,
+            Some(url) => Target::parse(&url, &mut options.clone(), &process_environment)?,
             None => main.clone(),
         };
         let stats = Arc::new(Counters::default());
@@ -205,6 +212,11 @@ impl Database {
     /// The way in which wakes of other processes arrive (CW-08).
     pub fn wake_mode(&self) -> WakeMode {
         self.handle.listener.mode()
+    }
+
+    /// Tells whether the server was a standby when the handle last looked. Such a handle can only read, and it polls.
+    pub fn is_standby(&self) -> bool {
+        self.shared().is_standby.load(Relaxed)
     }
 
     /// The payload of this handle's own wakes, by which it ignores them.

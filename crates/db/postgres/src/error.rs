@@ -5,6 +5,8 @@ use std::{sync::Arc, time::Duration};
 use esker_db_api::Outcome;
 use tokio_postgres::error::{Severity, SqlState};
 
+use crate::tls;
+
 /// An operation on the database failed.
 ///
 /// It can be cloned, because the failure of a batch is the answer to every call in it. The text includes the driver's
@@ -26,10 +28,10 @@ pub enum Error {
     /// The URL asks for TLS, and this build has none: it lacks the feature `tls`.
     #[error("the URL requires TLS, but this build has no TLS support: enable the feature `tls`")]
     NoTls,
-    /// The authorities' certificates cannot be read.
+    /// A file of certificates, or a private key, cannot be used.
     #[error("{path}: {reason}")]
     Certificates {
-        /// The file that `sslrootcert` names.
+        /// The file.
         path: String,
         /// The reason.
         reason: String,
@@ -37,6 +39,9 @@ pub enum Error {
     /// The server could not be reached, or refused the connection. Nothing was done.
     #[error("connecting to Postgres: {}", text(.0))]
     Connect(Arc<tokio_postgres::Error>),
+    /// None of the URL's servers is available in the role that `target_session_attrs` asks for. The text has the reason for each.
+    #[error("connecting to Postgres: {0}")]
+    NoServer(String),
     /// A connection leads to a pooler, while those at the start led to the server.
     #[error("a connection pooler now sits between this process and Postgres; restart the process")]
     Pooler,
@@ -167,6 +172,24 @@ impl Error {
         }
     }
 
+    /// Tells whether waiting may help: the server cannot be reached, is starting or stopping, or has no free connection. A
+    /// wrong password or certificate is no such error.
+    pub fn is_unavailable(&self) -> bool {
+        let (Self::Connect(cause) | Self::Statement { cause, .. }) = self else {
+            return matches!(self, Self::NoServer(_) | Self::Timeout { .. });
+        };
+        match cause.as_db_error() {
+            // A pooler reports both a server that is down and a setting that it does not know as a protocol violation.
+            Some(db) if db.code().code().starts_with("08") => !db.message().contains("unsupported"),
+            Some(db) => matches!(db.code().code(), "57P01" | "57P02" | "57P03" | "53300" | "25006"),
+            None => {
+                let is_io = std::error::Error::source(&**cause)
+                    .is_some_and(<dyn std::error::Error>::is::<std::io::Error>);
+                cause.is_closed() || is_io && tls::cause(cause).is_none()
+            }
+        }
+    }
+
     /// Tells whether the connection failed rather than the statement.
     pub(crate) fn is_lost_connection(&self) -> bool {
         matches!(self, Self::Statement { cause, .. }
@@ -207,14 +230,23 @@ fn is_certain(error: &tokio_postgres::Error) -> bool {
 }
 
 /// The text of the driver's error. The driver's own is only "db error" for what the server reports.
-fn text(error: &tokio_postgres::Error) -> String {
+pub(crate) fn text(error: &tokio_postgres::Error) -> String {
+    if let Some(cause) = tls::cause(error) {
+        return cause;
+    }
     match error.as_db_error() {
         Some(db) => match db.detail() {
             Some(detail) => format!("{} ({}; {})", db.message(), detail, db.code().code()),
             None => format!("{} ({})", db.message(), db.code().code()),
         },
         None => match std::error::Error::source(error) {
-            Some(source) => format!("{error}: {source}"),
+            Some(source) => match source.to_string().as_str() {
+                "password missing" => "the server wants a password; put it into the URL, PGPASSWORD or ~/.pgpass".into(),
+                "server does not support TLS" => {
+                    "the server does not support TLS, which sslmode (or PGSSLMODE) demands; turn on `ssl` on the server".into()
+                }
+                source => format!("{error}: {source}"),
+            },
             None => error.to_string(),
         },
     }

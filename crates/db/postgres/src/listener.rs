@@ -3,18 +3,18 @@
 use std::{
     collections::{HashMap, HashSet},
     future::poll_fn,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::{Arc, Mutex, MutexGuard, PoisonError, atomic::Ordering::Relaxed},
     time::Duration,
 };
 
-use esker_db_api::{Channel, RESERVED, WakeHub, WakeReceiver};
+use esker_db_api::{Backoff, Channel, RESERVED, WakeHub, WakeReceiver};
 use tokio::{
     sync::{Notify, mpsc, oneshot, watch},
     time::{interval, sleep, timeout},
 };
 use tokio_postgres::{AsyncMessage, Client, Notification, types::Type};
 
-use crate::{Error, shared::Shared, url::Target};
+use crate::{Error, shared::Shared, target::Target};
 
 /// The way in which wakes of other processes arrive.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -23,16 +23,14 @@ pub enum WakeMode {
     Listening,
     /// Not at present: the listening connection was lost and is being replaced. Every listener is woken afterwards.
     Reconnecting,
-    /// Not at all: the listening connection receives no notifications, for example behind a transaction pooler. Every
+    /// Not at all: the listening connection receives no notifications, for example behind a transaction pooler or on a standby. Every
     /// listener is woken at each [`Options::poll_interval`](crate::Options::poll_interval).
     Polling,
 }
 
-/// The shortest and the longest pause between two attempts to connect.
-const BACK_OFF: (Duration, Duration) = (Duration::from_millis(50), Duration::from_secs(5));
-
-/// The time after which a polling handle tries again to listen.
+/// The time after which a polling handle tries again to listen. A standby may be promoted at any moment.
 const POLLING: Duration = Duration::from_mins(1);
+const POLLING_A_STANDBY: Duration = Duration::from_secs(2);
 
 /// The most requests that wait for the listening connection; further callers wait until there is room.
 const MAX_REQUESTS: usize = 256;
@@ -172,12 +170,15 @@ impl Task {
     /// Makes a connection that receives notifications; `None` if none arrive.
     async fn connect(&self) -> Result<Option<Session>, Error> {
         let connections = &self.shared.connections;
-        let connecting = async {
-            let connected = self.target.config.connect(self.target.tls.maker()).await;
-            connected.map_err(Error::connect)
-        };
+        let recovery = connections.read("SELECT pg_is_in_recovery()", &[]).await?;
+        let is_standby = recovery.first().is_some_and(|row| row.get(0));
+        self.shared.is_standby.store(is_standby, Relaxed);
+        if is_standby {
+            self.mode.send_replace(WakeMode::Polling);
+            return Ok(None);
+        }
         // The driver has a time limit for the network, but not for the server's first answer.
-        let (client, mut connection) = connections.in_time(connecting).await?;
+        let (client, mut connection) = connections.in_time(Box::pin(self.target.connect())).await?;
         let probed = Arc::new(Notify::new());
         let (end, ended) = oneshot::channel::<()>();
         let receiver = Receiver {
@@ -231,7 +232,7 @@ impl Task {
             }
             lost
         });
-        let mut wait = Duration::ZERO;
+        let (mut wait, mut backoff) = (Duration::ZERO, Backoff::default());
         loop {
             let pause = sleep(wait);
             let attempt = async {
@@ -258,7 +259,7 @@ impl Task {
                 Ok(session) => return session,
                 Err(error) => tracing::warn!(%error, "cannot open the listening connection"),
             }
-            wait = (wait * 2).clamp(BACK_OFF.0, BACK_OFF.1);
+            wait = backoff.pause();
         }
     }
 
@@ -310,7 +311,11 @@ impl Task {
     /// Wakes every listener at each poll interval, until it is time to try to listen again.
     async fn poll(&self, requests: &mut mpsc::Receiver<ListenRequest>) {
         let mut beats = interval(self.shared.options.poll_interval);
-        let until = sleep(POLLING);
+        let until = sleep(if self.shared.is_standby.load(Relaxed) {
+            POLLING_A_STANDBY
+        } else {
+            POLLING
+        });
         tokio::pin!(until);
         loop {
             tokio::select! {

@@ -21,7 +21,7 @@ pub struct Options {
     /// The URL of the listening connection, for a main URL that leads to a transaction pooler: poolers deliver no
     /// notifications (CW-08). Default: the main URL; also `?listener=` in the URL, percent-encoded.
     pub listener_url: Option<String>,
-    /// The time limit for connecting. Default 5 s; `connect_timeout` in the URL wins.
+    /// The time limit for connecting. Default 5 s; `connect_timeout` in the URL and `PGCONNECT_TIMEOUT` win.
     pub connect_timeout: Duration,
     /// The time limit of an operation, with its wait for a connection. After it the operation is cancelled on the server.
     /// It also limits each step of opening, such as the upgrade of the tables, and the making of the listening connection.

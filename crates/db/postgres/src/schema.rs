@@ -55,6 +55,8 @@ const SET_VERSION: &str = "INSERT INTO {schema}.schema VALUES ($1, $2) \
 const HAS_SCHEMA: &str = "SELECT count(*) > 0 FROM pg_namespace WHERE nspname = $1";
 const HAS_TABLES: &str = "SELECT count(*) > 0 FROM pg_class c JOIN pg_namespace n ON n.oid = c.relnamespace \
     WHERE n.nspname = $1 AND c.relkind IN ('r', 'p')";
+const HAS_TIMELINE: &str = "SELECT count(*) > 0 FROM pg_proc p JOIN pg_namespace n ON n.oid = p.pronamespace \
+    WHERE n.nspname = $1 AND p.proname = 'timeline'";
 /// Ends with the transaction, because a pooler may change the session (CW-08). The first key is `ESKR` in ASCII.
 const LOCK: &str = "SELECT pg_advisory_xact_lock(x'45534b52'::int, hashtext($1))";
 
@@ -158,6 +160,9 @@ impl Migration<'_> {
             for schema in unrecorded {
                 self.set_version(schema, 1).await?;
             }
+        }
+        if !self.ask(HAS_TIMELINE).await? {
+            self.execute(include_str!("fail_over.sql")).await?;
         }
         for (schema, from) in self.outdated().await? {
             self.upgrade(schema, from).await?;

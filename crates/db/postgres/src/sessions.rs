@@ -10,8 +10,8 @@ use std::{
     sync::{Arc, Mutex, PoisonError},
 };
 
-use deadpool_postgres::{ClientWrapper, Hook, HookError};
-use tokio_postgres::{Client, Config, Error, Row, Statement, types::Type};
+use deadpool_postgres::ClientWrapper;
+use tokio_postgres::{Client, Error, Row, Statement, types::Type};
 
 use crate::connections::Parameter;
 
@@ -20,8 +20,6 @@ const KEPT: usize = 64;
 
 /// The texts that are remembered, to recognise those that are used again.
 const SEEN: usize = 4096;
-
-const FIND_MARK: &str = "SELECT current_setting('esker.session', true)";
 
 /// The statements of a pool whose connections have sessions of their own.
 #[derive(Clone, Default)]
@@ -37,29 +35,6 @@ pub(crate) enum Ready {
 }
 
 impl Sessions {
-    /// Marks the sessions of new connections.
-    pub(crate) fn mark(config: &Config) -> (Config, Hook) {
-        let mark = format!("{:016x}", fastrand::u64(..));
-        let mut marked = config.clone();
-        let others = config.get_options().unwrap_or_default();
-        marked.options(format!("{others} -c esker.session={mark}").trim_start());
-        let find = Hook::async_fn(move |client: &mut ClientWrapper, _| {
-            let mark = mark.clone();
-            Box::pin(async move {
-                let found = client.query_typed(FIND_MARK, &[]).await;
-                let found = found.map_err(HookError::Backend)?;
-                let found: Option<&str> = found.first().and_then(|row| row.get(0));
-                if found == Some(&*mark) {
-                    return Ok(());
-                }
-                Err(HookError::message(
-                    "there is a connection pooler between this process and the server",
-                ))
-            })
-        });
-        (marked, find)
-    }
-
     /// Prepares a statement that is used again. The first use takes one round trip, as without this.
     pub(crate) async fn prepare(
         &self,

@@ -1,6 +1,6 @@
 //! The state that a handle shares with its transactions and background tasks, and the end of all of them.
 
-use std::sync::Arc;
+use std::sync::{Arc, atomic::AtomicBool};
 
 use tokio::{
     runtime::Handle,
@@ -20,6 +20,7 @@ pub(crate) struct Shared {
     pub(crate) stats: Arc<Counters>,
     pub(crate) wakes: Arc<Wakes>,
     pub(crate) dead_rows: Arc<DeadRows>,
+    pub(crate) is_standby: AtomicBool,
     /// Ends the background tasks.
     pub(crate) stop: CancellationToken,
     operations: Arc<Semaphore>,
@@ -34,6 +35,7 @@ impl Shared {
             runtime: Handle::current(),
             stats,
             dead_rows: Arc::default(),
+            is_standby: AtomicBool::new(false),
             stop: CancellationToken::new(),
             operations: Arc::new(Semaphore::new(MAX_OPERATIONS as usize)),
         }

@@ -1,15 +1,26 @@
-//! TLS to the server: `sslmode` with libpq's meaning.
+//! TLS to the server: `sslmode` and the files of certificates, with libpq's meaning (DB-11).
 
-use crate::Error;
+#[cfg(feature = "tls")]
+mod connector;
+#[cfg(feature = "tls")]
+mod verifier;
 
-/// The checks of the server's certificate (`sslmode`).
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[cfg(feature = "tls")]
+pub(crate) use self::connector::{Connector, Maker, cause};
+#[cfg(not(feature = "tls"))]
+pub(crate) use self::without::{Connector, Maker, cause};
+use crate::{Error, conninfo::Conninfo};
+
+/// The use of TLS, and the checks of the server's certificate (`sslmode`).
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Verify {
     /// No TLS.
     Disable,
+    /// TLS only if the server demands it.
+    Allow,
     /// TLS if the server has it, with any certificate: protects from eavesdroppers only.
     Prefer,
-    /// TLS with any certificate, or no connection. With `sslrootcert`, the chain is checked.
+    /// TLS with any certificate, or no connection. With a file of root certificates, the chain is checked.
     Require,
     /// The certificate must come from a known authority.
     Chain,
@@ -17,177 +28,57 @@ pub(crate) enum Verify {
     Full,
 }
 
-#[cfg(feature = "tls")]
-pub(crate) use with_rustls::Connector;
-#[cfg(not(feature = "tls"))]
-pub(crate) use without::Connector;
-
-#[cfg(not(feature = "tls"))]
-mod without {
-    use tokio_postgres::NoTls;
-
-    use super::{Error, Verify};
-
-    /// The connector of a build without TLS.
-    #[derive(Debug, Clone)]
-    pub(crate) struct Connector;
-
-    impl Connector {
-        pub(crate) fn new(mode: Verify, roots: Option<&str>) -> Result<Self, Error> {
-            match mode {
-                Verify::Disable | Verify::Prefer if roots.is_none() => Ok(Self),
-                _ => Err(Error::NoTls),
-            }
-        }
-
-        #[expect(clippy::unused_self, reason = "the build with TLS has the same signature")]
-        pub(crate) fn maker(&self) -> NoTls {
-            NoTls
+impl Verify {
+    pub(crate) fn of(info: &Conninfo) -> Result<Self, Error> {
+        let modes = [
+            ("disable", Self::Disable),
+            ("allow", Self::Allow),
+            ("prefer", Self::Prefer),
+            ("require", Self::Require),
+            ("verify-ca", Self::Chain),
+            ("verify-full", Self::Full),
+        ];
+        match (
+            info.choice("sslmode", &modes)?,
+            info.get("sslrootcert") == Some("system"),
+        ) {
+            (None, true) => Ok(Self::Full),
+            (Some(mode), true) if mode < Self::Require => Err(Error::Url(
+                "has sslrootcert=system with an sslmode that allows plain text; use sslmode=verify-full"
+                    .into(),
+            )),
+            (mode, _) => Ok(mode.unwrap_or(Self::Prefer)),
         }
     }
 }
 
-#[cfg(feature = "tls")]
-mod with_rustls {
-    use std::{fs, sync::Arc};
+#[cfg(not(feature = "tls"))]
+mod without {
+    pub(crate) use tokio_postgres::NoTls as Maker;
 
-    use rustls::{
-        CertificateError, ClientConfig, DigitallySignedStruct, Error as TlsError, RootCertStore,
-        SignatureScheme,
-        client::{
-            WebPkiServerVerifier,
-            danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier},
-        },
-        crypto::{CryptoProvider, ring, verify_tls12_signature, verify_tls13_signature},
-        pki_types::{CertificateDer, ServerName, UnixTime, pem::PemObject},
-    };
-    use tokio_postgres_rustls::MakeRustlsConnect;
+    use super::{Conninfo, Error, Verify};
 
-    use super::{Error, Verify};
-
-    /// TLS by rustls.
-    #[derive(Clone)]
-    pub(crate) struct Connector(Arc<ClientConfig>);
-
-    impl std::fmt::Debug for Connector {
-        fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-            f.write_str("Connector")
-        }
-    }
+    /// The connector of a build without TLS.
+    #[derive(Debug)]
+    pub(crate) struct Connector;
 
     impl Connector {
-        pub(crate) fn new(mode: Verify, roots: Option<&str>) -> Result<Self, Error> {
-            let provider = Arc::new(ring::default_provider());
-            let builder = ClientConfig::builder_with_provider(provider.clone())
-                .with_safe_default_protocol_versions()
-                .expect("ring speaks TLS 1.2 and 1.3");
-            let chain = match (mode, roots) {
-                (Verify::Disable | Verify::Prefer | Verify::Require, None) => None,
-                (_, path) => Some(chain(path, &provider)?),
-            };
-            let name = mode == Verify::Full;
-            let verifier = Arc::new(Verifier {
-                chain,
-                name,
-                provider,
-            });
-            let config = builder
-                .dangerous()
-                .with_custom_certificate_verifier(verifier)
-                .with_no_client_auth();
-            Ok(Self(Arc::new(config)))
-        }
-
-        pub(crate) fn maker(&self) -> MakeRustlsConnect {
-            MakeRustlsConnect::new(ClientConfig::clone(&self.0))
-        }
-    }
-
-    /// A verifier for the authorities in `path`, or for those that browsers trust.
-    fn chain(path: Option<&str>, provider: &Arc<CryptoProvider>) -> Result<Arc<WebPkiServerVerifier>, Error> {
-        let mut roots = RootCertStore::empty();
-        let label = path.unwrap_or("the built-in root certificates");
-        let unusable = |reason: String| Error::Certificates {
-            path: label.to_owned(),
-            reason,
-        };
-        match path {
-            None | Some("system") => roots.extend(webpki_roots::TLS_SERVER_ROOTS.iter().cloned()),
-            Some(path) => {
-                let pem = fs::read(path).map_err(|error| unusable(error.to_string()))?;
-                for certificate in CertificateDer::pem_slice_iter(&pem) {
-                    let certificate = certificate.map_err(|error| unusable(error.to_string()))?;
-                    roots
-                        .add(certificate)
-                        .map_err(|error| unusable(error.to_string()))?;
-                }
+        pub(crate) fn new(mode: Verify, info: &Conninfo) -> Result<Self, Error> {
+            let names_files = info.get("sslrootcert").or(info.get("sslcert")).is_some();
+            if mode >= Verify::Require || mode != Verify::Disable && names_files {
+                return Err(Error::NoTls);
             }
+            Ok(Self)
         }
-        WebPkiServerVerifier::builder_with_provider(Arc::new(roots), provider.clone())
-            .build()
-            .map_err(|error| unusable(error.to_string()))
+
+        #[expect(clippy::unused_self, reason = "the build with TLS has the same signature")]
+        pub(crate) fn maker(&self) -> Maker {
+            Maker
+        }
     }
 
-    /// Checks the certificate as strictly as `sslmode` asks, and always the handshake's signature.
-    #[derive(Debug)]
-    struct Verifier {
-        chain: Option<Arc<WebPkiServerVerifier>>,
-        name: bool,
-        provider: Arc<CryptoProvider>,
-    }
-
-    impl ServerCertVerifier for Verifier {
-        fn verify_server_cert(
-            &self,
-            end_entity: &CertificateDer<'_>,
-            intermediates: &[CertificateDer<'_>],
-            server_name: &ServerName<'_>,
-            ocsp_response: &[u8],
-            now: UnixTime,
-        ) -> Result<ServerCertVerified, TlsError> {
-            let Some(chain) = &self.chain else {
-                return Ok(ServerCertVerified::assertion());
-            };
-            match chain.verify_server_cert(end_entity, intermediates, server_name, ocsp_response, now) {
-                Err(TlsError::InvalidCertificate(
-                    CertificateError::NotValidForName | CertificateError::NotValidForNameContext { .. },
-                )) if !self.name => Ok(ServerCertVerified::assertion()),
-                other => other,
-            }
-        }
-
-        fn verify_tls12_signature(
-            &self,
-            message: &[u8],
-            cert: &CertificateDer<'_>,
-            dss: &DigitallySignedStruct,
-        ) -> Result<HandshakeSignatureValid, TlsError> {
-            verify_tls12_signature(
-                message,
-                cert,
-                dss,
-                &self.provider.signature_verification_algorithms,
-            )
-        }
-
-        fn verify_tls13_signature(
-            &self,
-            message: &[u8],
-            cert: &CertificateDer<'_>,
-            dss: &DigitallySignedStruct,
-        ) -> Result<HandshakeSignatureValid, TlsError> {
-            verify_tls13_signature(
-                message,
-                cert,
-                dss,
-                &self.provider.signature_verification_algorithms,
-            )
-        }
-
-        fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-            self.provider
-                .signature_verification_algorithms
-                .supported_schemes()
-        }
+    /// No error of this build comes from TLS.
+    pub(crate) fn cause(_: &tokio_postgres::Error) -> Option<String> {
+        None
     }
 }

@@ -2,13 +2,15 @@
 
 use std::{collections::BTreeSet, mem, sync::Arc};
 
-use deadpool_postgres::{ClientWrapper, Object};
+use deadpool_postgres::ClientWrapper;
 use esker_db_api::Channel;
 use futures_util::future::join;
 use tokio::{sync::OwnedSemaphorePermit, task::JoinHandle, time::timeout_at};
 use tokio_postgres::{Client, Row};
 
-use crate::{Error, connections::Parameter, error::Phase, notification::Notification, shared::Shared};
+use crate::{
+    Error, connections::Parameter, error::Phase, notification::Notification, pool::Object, shared::Shared,
+};
 
 /// The statement that tells whether a transaction can still commit. After a failed statement Postgres answers COMMIT without
 /// an error, and rolls back; this statement fails then.

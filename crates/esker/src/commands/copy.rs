@@ -6,11 +6,12 @@ mod settings;
 use std::{mem, sync::Arc};
 
 use anyhow::{Context as _, bail};
-use esker_events_api::{Change, EventStore, Gap, LogPage, LogPosition, Outcome, PageLimits, Rejection};
+use esker_events_api::{
+    Change, EventStore, Gap, LogPosition, LogTail, Outcome, PageLimits, Rejection, Tailed,
+};
 use esker_nostr::{Event, EventId, Filter};
 use indicatif::ProgressBar;
 use serde_json::json;
-use tokio::sync::Notify;
 
 use self::settings::Settings;
 use crate::{
@@ -65,11 +66,6 @@ async fn copy(
     settings: &mut Settings,
 ) -> anyhow::Result<Exit> {
     let (source, target) = (source.events(), target.events());
-    let news = Arc::new(Notify::new());
-    if args.follow {
-        let observer = Arc::clone(&news);
-        source.observe(Arc::new(move |_| observer.notify_one()));
-    }
     let log = source.log();
     let to = target.log().end().await?.epoch();
     let end = log.end().await?;
@@ -83,7 +79,13 @@ async fn copy(
     }
     // The place is kept under the name of the target, so that another run continues there.
     let consumer = format!("copy to {to:016x}");
-    let mut position = log.position_of(consumer.clone()).await?;
+    let limits = PageLimits {
+        events: 2_000,
+        bytes: 4 << 20,
+        ..PageLimits::default()
+    };
+    let mut tail =
+        LogTail::new(Arc::clone(source), log.position_of(consumer.clone()).await?).with_limits(limits);
     let mut work = Work {
         target: target.as_ref(),
         events: Vec::new(),
@@ -97,32 +99,24 @@ async fn copy(
     loop {
         // They come first: a relay that finds no key in its store makes a new one.
         settings.copy().await?;
-        let limits = PageLimits {
-            events: 2_000,
-            bytes: 4 << 20,
-            ..PageLimits::default()
-        };
-        let (changes, next, is_end) = match log.changes(position, limits).await? {
-            LogPage::Changes {
-                changes,
-                next,
-                is_end,
-            } => (changes, next, is_end),
-            LogPage::StartAgain(gap) => return refuse(gap),
-        };
-        work.apply(changes).await?;
-        work.advance(next);
-        if position != Some(next) {
+        let before = tail.position();
+        match tail.read().await? {
+            Tailed::Changes(changes) => work.apply(changes).await?,
+            Tailed::Broken(gap) => return refuse(gap),
+            _ => return refuse(Gap::OtherLog),
+        }
+        if let Some(next) = tail.position().filter(|next| before != Some(*next)) {
+            work.advance(next);
             log.save(consumer.clone(), next).await?;
         }
-        position = Some(next);
+        let is_end = tail.is_at_end();
         if is_end && !args.follow {
             break;
         }
         if is_end {
             quarantine::copy(&**source, &**target, settings.equal_to()).await?;
             tokio::select! {
-                () = news.notified() => {}
+                () = tail.wait() => {}
                 () = settings.changed() => {}
                 _ = interrupt.wait() => break,
             }

@@ -5,11 +5,11 @@ use std::{io::ErrorKind, pin::pin, process::Stdio, sync::Arc, time::Duration};
 use anyhow::{Context as _, bail};
 use esker_coord::Name;
 use esker_events_api::{
-    Change, ChangeLog, EventStore, Gap, LogPage, LogPosition, PageLimits,
+    Backoff, Change, ChangeLog, Error as StoreError, EventStore, LogPosition, LogTail, Tailed,
     search::{Candidate, Matcher},
 };
 use esker_nostr::{Event, EventFields, Filter};
-use tokio::{io::AsyncWriteExt as _, process::Command, sync::Notify, time::timeout};
+use tokio::{io::AsyncWriteExt as _, process::Command, time::timeout};
 
 use crate::{
     context::Context,
@@ -64,8 +64,8 @@ enum From {
     Start,
 }
 
-/// The pauses before a failed command is run again: the first, and the longest.
-const PAUSES: [Duration; 2] = [Duration::from_secs(1), Duration::from_mins(1)];
+/// The pauses before a failed command is run again.
+const BACKOFF: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_mins(1));
 
 /// Runs the command.
 pub(crate) async fn run(context: Context, args: Follow) -> anyhow::Result<Exit> {
@@ -85,9 +85,12 @@ pub(crate) async fn run(context: Context, args: Follow) -> anyhow::Result<Exit> 
     if let Some(consumer) = &args.consumer {
         Name::new(consumer)?;
     }
-    let store = store::open(&context.config, Purpose::Events, Access::Change).await?;
+    let open = async || store::open(&context.config, Purpose::Events, Access::Change).await;
+    let Some(store) = context.unless_interrupted(store::when_available(open)).await? else {
+        return Ok(Exit::Done);
+    };
     let follower = Follower {
-        events: store.events().as_ref(),
+        events: store.events(),
         context: &context,
         matcher: Matcher::new(filters.into(), true),
         args,
@@ -98,7 +101,7 @@ pub(crate) async fn run(context: Context, args: Follow) -> anyhow::Result<Exit> 
 }
 
 struct Follower<'s> {
-    events: &'s dyn EventStore,
+    events: &'s Arc<dyn EventStore>,
     context: &'s Context,
     matcher: Matcher,
     args: Follow,
@@ -118,57 +121,75 @@ impl Follower<'_> {
     }
 
     async fn run(&self) -> anyhow::Result<Exit> {
-        let news = Arc::new(Notify::new());
-        let observer = Arc::clone(&news);
-        self.events.observe(Arc::new(move |_| observer.notify_one()));
-        let mut position = self.begin().await?;
+        let mut tail = LogTail::new(Arc::clone(self.events), Some(self.begin().await?)).ignoring_removals();
         let (mut closed, mut interrupt) = (pin!(output::closed()), self.context.interrupt.clone());
         while !self.context.interrupt.is_set() {
-            let page = self.log().changes(Some(position), PageLimits::default()).await?;
-            let (changes, next, is_end) = match page {
-                LogPage::Changes {
-                    changes,
-                    next,
-                    is_end,
-                } => (changes, next, is_end),
-                LogPage::StartAgain(gap) => {
-                    position = self.skip_removals(gap, position).await?;
-                    continue;
-                }
-            };
-            for change in &changes {
-                let Change::Accepted(accepted) = change else {
-                    continue;
-                };
-                if !self.matcher.matches(&Candidate::new(&accepted.event)) {
-                    continue;
-                }
-                if self.handle(&accepted.event).await? == Handled::Stopped {
-                    return Ok(Exit::Done);
-                }
-                let is_stopping = self.context.interrupt.is_set();
-                if let Some(offset) = accepted.offset
-                    && (is_stopping || self.args.exec.is_some())
-                {
-                    self.keep(position.at(offset)).await?;
-                }
-                if is_stopping {
-                    return Ok(Exit::Done);
-                }
+            if self.handle_page(&mut tail).await? == Handled::Stopped {
+                break;
             }
-            if position != next {
-                self.keep(next).await?;
-            }
-            position = next;
-            if is_end {
-                tokio::select! {
-                    () = news.notified() => {}
-                    () = &mut closed, if self.args.exec.is_none() => break,
-                    _ = interrupt.wait() => {}
-                }
+            tokio::select! {
+                biased;
+                () = tail.wait() => {}
+                () = &mut closed, if self.args.exec.is_none() => break,
+                _ = interrupt.wait() => {}
             }
         }
         Ok(Exit::Done)
+    }
+
+    async fn handle_page(&self, tail: &mut LogTail) -> anyhow::Result<Handled> {
+        let before = tail.position();
+        let changes = match self.retrying(async || tail.read().await).await? {
+            Tailed::Changes(changes) => changes,
+            Tailed::Broken(gap) => bail!(
+                "cannot resume: {gap}; start over with --restart, and add --from start to get every stored \
+                 event"
+            ),
+            _ => {
+                eprintln!(
+                    "warning: the store has failed over, and may have lost the last events that were read from it"
+                );
+                return Ok(Handled::Done);
+            }
+        };
+        for change in &changes {
+            let Change::Accepted(accepted) = change else {
+                continue;
+            };
+            if !self.matcher.matches(&Candidate::new(&accepted.event)) {
+                continue;
+            }
+            if self.handle(&accepted.event).await? == Handled::Stopped {
+                return Ok(Handled::Stopped);
+            }
+            let is_stopping = self.context.interrupt.is_set();
+            if let Some((before, offset)) = before.zip(accepted.offset)
+                && (is_stopping || self.args.exec.is_some())
+            {
+                self.keep(before.at(offset)).await?;
+            }
+            if is_stopping {
+                return Ok(Handled::Stopped);
+            }
+        }
+        if let Some(next) = tail.position().filter(|next| before != Some(*next)) {
+            self.keep(next).await?;
+        }
+        Ok(Handled::Done)
+    }
+
+    /// Repeats a call for as long as the database is unavailable, unless the user stops the command.
+    async fn retrying<T>(&self, mut call: impl AsyncFnMut() -> Result<T, StoreError>) -> anyhow::Result<T> {
+        let mut backoff = Backoff::default();
+        loop {
+            match call().await.map_err(anyhow::Error::from) {
+                Err(error) if store::is_unavailable(&error) && !self.context.interrupt.is_set() => {
+                    tracing::warn!(%error, "the database failed; retrying");
+                    let _ = timeout(backoff.pause(), self.context.interrupt.clone().wait()).await;
+                }
+                result => return result,
+            }
+        }
     }
 
     /// The kept position, or the chosen one.
@@ -199,20 +220,10 @@ impl Follower<'_> {
 
     async fn keep(&self, position: LogPosition) -> anyhow::Result<()> {
         if let Some(consumer) = &self.args.consumer {
-            self.log().save(consumer.clone(), position).await?;
+            self.retrying(async || self.log().save(consumer.clone(), position).await)
+                .await?;
         }
         Ok(())
-    }
-
-    /// Removals that the log has forgotten do not matter here.
-    async fn skip_removals(&self, gap: Gap, position: LogPosition) -> anyhow::Result<LogPosition> {
-        match gap {
-            Gap::Forgotten => Ok(position.without_removals(self.log().end().await?)),
-            Gap::OtherLog => bail!(
-                "cannot resume: {gap}; start over with --restart, and add --from start to get every stored \
-                 event"
-            ),
-        }
     }
 
     /// Prints an event, or runs the command for it until that succeeds.
@@ -223,7 +234,7 @@ impl Follower<'_> {
                 written => written.map(|()| Handled::Done).context("cannot write an event"),
             };
         };
-        let [mut pause, longest] = PAUSES;
+        let mut backoff = BACKOFF;
         loop {
             let problem = match execute(command, event).await {
                 Ok(None) => return Ok(Handled::Done),
@@ -233,11 +244,12 @@ impl Follower<'_> {
             if self.context.interrupt.is_set() {
                 return Ok(Handled::Stopped);
             }
+            let pause = backoff.pause();
             eprintln!(
-                "`{}` {problem} for event {}; retrying in {} s",
+                "`{}` {problem} for event {}; retrying in {:.1} s",
                 printable(command),
                 event.id(),
-                pause.as_secs()
+                pause.as_secs_f64()
             );
             if timeout(pause, self.context.interrupt.clone().wait())
                 .await
@@ -245,7 +257,6 @@ impl Follower<'_> {
             {
                 return Ok(Handled::Stopped);
             }
-            pause = (pause * 2).min(longest);
         }
     }
 }

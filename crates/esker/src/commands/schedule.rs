@@ -73,13 +73,23 @@ pub(crate) async fn run(context: Context, args: ScheduleArgs) -> anyhow::Result<
         Command::List => Access::Read,
         Command::Remove { .. } | Command::Run { .. } => Access::Change,
     };
-    coordination::run(&context, access, async |store| match args.command {
+    let is_endless = matches!(args.command, Command::Run { .. });
+    let work = async |store: &Store| match args.command {
         Command::Run { ttl } => run_schedules(&context, store, SchedulerOptions { ttl_s: ttl }).await,
         Command::List => context.interruptible(list(store, context.json)).await,
         Command::Add(args) => context.interruptible(add(store, args, context.json)).await,
         Command::Remove { name } => context.interruptible(remove(store, &name, context.json)).await,
-    })
-    .await
+    };
+    if is_endless {
+        let exit = coordination::run_when_available(&context, access, work).await?;
+        Ok(if exit == Exit::Interrupted {
+            Exit::Done
+        } else {
+            exit
+        })
+    } else {
+        coordination::run(&context, access, work).await
+    }
 }
 
 async fn add(store: &Store, args: Add, json: bool) -> anyhow::Result<Exit> {

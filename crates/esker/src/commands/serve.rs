@@ -15,7 +15,7 @@ use serde_json::json;
 use crate::{
     config::Config,
     context::Context,
-    exit::Exit,
+    exit::{Exit, Usage},
     hosts, open_files, output,
     secrets::without_password,
     store::{self, Access, OpenStore, Purpose},
@@ -68,30 +68,34 @@ const LARGE_BLOCK: usize = 1 << 20;
 
 /// Runs the command.
 pub(crate) async fn run(context: Context) -> anyhow::Result<Exit> {
-    let Context {
-        config,
-        sources,
-        json,
-        mut interrupt,
-    } = context;
+    let (config, mut interrupt) = (&context.config, context.interrupt.clone());
     open_files::raise();
     let listen = config
         .text("listen")
         .to_socket_addrs()?
         .next()
         .context("`listen` does not resolve to an address")?;
-    let others = hosts::load(&config)?;
-    // The port comes first, so that a failed start creates no store.
-    let port = port::listen(listen, &store::configured(&config)?).await?;
-    let store = store::open(&config, Purpose::Serving, Access::Create).await?;
-    let first = relay(&config, limits(&config), &config, &store).listener(port.listener);
+    let others = hosts::load(config)?;
+    // The port comes first, so that a failed start creates no store. It is closed again while the database is waited for, so
+    // that clients go elsewhere.
+    let open = async || {
+        let port = port::listen(listen, &store::configured(config)?).await?;
+        Ok((port, store::open(config, Purpose::Serving, Access::Create).await?))
+    };
+    let Some((port, store)) = context.unless_interrupted(store::when_available(open)).await? else {
+        return Ok(Exit::Done);
+    };
+    let first = relay(config, limits(config), config, &store)?.listener(port.listener);
     let mut server = first.build(Arc::clone(store.events()))?;
     tracing::info!(store = without_password(config.text("store")), listen = %server.local_addr(), "serving");
-    reload::on_hangup(config.clone(), sources, server.reloader())?;
+    reload::on_hangup(config.clone(), context.sources.clone(), server.reloader())?;
     let mut stores = vec![store];
     for (other, sources) in others {
-        let store = store::open(&other, Purpose::Serving, Access::Create).await?;
-        let relay = relay(&other, other.section("limits"), &config, &store);
+        let open = async || store::open(&other, Purpose::Serving, Access::Create).await;
+        let Some(store) = context.unless_interrupted(store::when_available(open)).await? else {
+            return Ok(Exit::Done);
+        };
+        let relay = relay(&other, other.section("limits"), config, &store)?;
         let reloader = relay.add_to(&mut server, Arc::clone(store.events()))?;
         tracing::info!(
             store = without_password(other.text("store")),
@@ -102,7 +106,7 @@ pub(crate) async fn run(context: Context) -> anyhow::Result<Exit> {
         stores.push(store);
     }
     let url = server.local_url();
-    if json {
+    if context.json {
         output::line(json!({ "listening": url }))?;
     } else {
         output::line(format_args!("listening on {url}"))?;
@@ -131,22 +135,24 @@ pub(crate) async fn run(context: Context) -> anyhow::Result<Exit> {
 }
 
 /// The relay that a configuration describes. The first one of the process knows the proxies.
-fn relay(config: &Config, limits: Limits, first: &Config, store: &OpenStore) -> Builder {
+fn relay(config: &Config, limits: Limits, first: &Config, store: &OpenStore) -> Result<Builder, Usage> {
     let fixed = esker_relay::Config {
         limits,
         private_kinds: config.kinds("events.private_kinds"),
         policies: policies::configured(config),
         read_plugin: policies::plugin(config, config.some_text("policy.read_plugin")),
-        mirrors: policies::mirrors(config),
         coordination: store.coordination().ok().cloned(),
         proxies: proxies(first),
         ..esker_relay::Config::default()
     };
     let configured = policies::rules(config);
-    Server::builder()
+    let builder = Server::builder()
         .config(fixed)
         .rules(|rules| *rules = configured)
-        .private_app_data(config.bool("events.private_app_data"))
+        .private_app_data(config.bool("events.private_app_data"));
+    Ok(policies::mirrors(config)?
+        .into_iter()
+        .fold(builder, Builder::mirror))
 }
 
 fn proxies(config: &Config) -> Proxies {

@@ -136,12 +136,17 @@ pub(crate) async fn run(context: Context, args: StreamArgs) -> anyhow::Result<Ex
         Command::List | Command::Read(_) | Command::Tail(_) | Command::Offsets(_) => Access::Read,
         Command::Trim(_) | Command::Seek(_) => Access::Change,
     };
-    coordination::run(&context, access, async |store| {
+    let is_endless = matches!(args.command, Command::Tail(_));
+    let work = async |store: &Store| {
         context
             .interruptible(execute(store, args.command, context.json))
             .await
-    })
-    .await
+    };
+    if is_endless {
+        coordination::run_when_available(&context, access, work).await
+    } else {
+        coordination::run(&context, access, work).await
+    }
 }
 
 async fn execute(store: &Store, command: Command, json: bool) -> anyhow::Result<Exit> {

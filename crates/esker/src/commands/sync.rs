@@ -1,15 +1,19 @@
-//! `esker sync`: finds out which events only one of two relays has (NIP-77), and transfers them.
+//! `esker sync`: finds out which events only one of two relays has, and transfers them.
 
 mod report;
 
 use std::sync::Arc;
 
+use anyhow::Context as _;
 use clap::ValueEnum;
 use esker_events_sync::{Connection, Synchronisation};
+use esker_nostr::Keys;
+use esker_relay::internal::{RELAY_KEY, new_secret};
 
 use crate::{
     context::Context,
     exit::{Exit, Usage},
+    key_file,
     store::{self, Access, Purpose},
 };
 use report::Report;
@@ -17,18 +21,21 @@ use report::Report;
 /// Arguments of `sync`.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
-The two sides compare fingerprints of their events, so little data is sent if they are nearly in sync. The \
-other relay must support NIP-77. Every event is verified before it is stored. If the connection drops, the \
-command reconnects and resumes. It also works while a relay is serving the store. Encrypted messages are \
-included only if a filter lists their kinds. The command does not authenticate (NIP-42), so it gets only \
-the other relay's public events.
+If the other relay supports NIP-77, the two sides compare fingerprints, so little data is sent when they are \
+nearly in sync. Any other relay is read page by page, and an interrupted run continues where it was. The command \
+adapts to the relay's limits, and waits when it is asked to slow down. Every event is verified before it is \
+stored. It also works while a relay is serving the store. Encrypted messages are included only if a filter \
+lists their kinds, and most relays serve them only with --key-file.
+
+The exit code is 3 if any event was left out, or may have been. The report says why.
 
 Examples:
   esker sync wss://relay.example.com             get what is missing here
   esker sync --direction both wss://relay.example.com
   esker sync --dry-run ws://127.0.0.1:7447       list the missing events
   esker sync wss://relay.example.com '{\"kinds\":[0,3,10002]}'
-  esker sync wss://relay.example.com '{\"since\":1700000000}'")]
+  esker sync wss://relay.example.com '{\"since\":1700000000}'
+  esker sync --key-file me.key wss://inbox.example.com '{\"kinds\":[1059]}'")]
 pub(crate) struct Sync {
     /// The other relay, as ws://… or wss://…
     #[arg(value_name = "URL")]
@@ -42,6 +49,12 @@ pub(crate) struct Sync {
     /// Only list the ids of the events that would be transferred
     #[arg(long)]
     dry_run: bool,
+    /// Authenticate (NIP-42) with this store's own relay key
+    #[arg(long)]
+    auth: bool,
+    /// Authenticate with the secret key in this file (nsec1… or hexadecimal)
+    #[arg(long, value_name = "FILE", conflicts_with = "auth")]
+    key_file: Option<String>,
 }
 
 /// The ways that events take.
@@ -75,6 +88,12 @@ pub(crate) async fn run(context: Context, args: Sync) -> anyhow::Result<Exit> {
         ))
         .into());
     }
+    let mut keys = args
+        .key_file
+        .as_deref()
+        .map(key_file::read)
+        .transpose()
+        .map_err(Usage)?;
     let only_reads = args.dry_run || args.direction == Direction::Up;
     // The first connection tells whether the URL is right, before a store is created.
     let Some(connection) = context.unless_interrupted(Connection::open(&args.url)).await? else {
@@ -85,6 +104,9 @@ pub(crate) async fn run(context: Context, args: Sync) -> anyhow::Result<Exit> {
     } else {
         Access::Announce
     };
+    if args.auth {
+        keys = Some(relay_keys(&context, if only_reads { Access::Change } else { access }).await?);
+    }
     let store = store::open(&context.config, Purpose::Events, access).await?;
     let report = Report::new(context.json);
     let mut sync = Synchronisation::new(connection, Arc::clone(store.events()), args.direction.into())
@@ -93,17 +115,40 @@ pub(crate) async fn run(context: Context, args: Sync) -> anyhow::Result<Exit> {
     if args.dry_run {
         sync = sync.only_compare();
     }
+    if !only_reads {
+        sync = sync.resumable();
+    }
+    let has_key = keys.is_some();
+    if let Some(keys) = keys {
+        sync = sync.authenticating(keys);
+    }
     let done = context.unless_interrupted(Box::pin(sync.run(filters))).await;
     // What has arrived is stored in any case.
     let stored = sync.finish().await;
     store.close().await;
     let interrupted = matches!(done, Ok(None));
-    report.finish(sync.figures(), args.dry_run, interrupted)?;
+    let status = sync.status();
+    report.finish(status, args.dry_run, interrupted, matches!(done, Ok(Some(()))))?;
+    if !has_key && status.to_string().contains("authenticat") {
+        eprintln!("to authenticate, add --auth for this relay's own key, or --key-file FILE for another");
+    }
     done?;
     stored?;
     Ok(match interrupted {
         true => Exit::Interrupted,
-        false if sync.figures().invalid > 0 => Exit::Partly,
-        false => Exit::Done,
+        false if status.is_up_to_date() => Exit::Done,
+        false => Exit::Partly,
     })
+}
+
+/// The key of the relay that serves the store. It is created if the relay has never run.
+async fn relay_keys(context: &Context, access: Access) -> anyhow::Result<Keys> {
+    let store = store::open(&context.config, Purpose::Administration, access).await?;
+    let secret = store.coordination()?.secret(RELAY_KEY, new_secret()).await;
+    store.close().await;
+    secret?
+        .try_into()
+        .ok()
+        .and_then(Keys::from_secret)
+        .context("the relay's key in the store is damaged")
 }

@@ -5,12 +5,14 @@
 mod bench;
 mod checking;
 mod configuration;
+mod connecting;
 mod coordination;
 mod copying;
 mod crash;
 mod deprecated;
 mod embedding;
 mod events_on_postgres;
+mod failing_over;
 mod files;
 mod following;
 mod locking;

@@ -7,8 +7,11 @@ use std::{
 };
 
 use esker_events::{Direction, Event, Filter};
+use esker_nostr::{Keys, hex, nip19};
+use esker_testing::relay::{Reconciliation, Script, ScriptedRelay};
+use serde_json::{Value, json};
 
-use crate::support::{Folder, Relay, lines, note};
+use crate::support::{Folder, Relay, lines, note, until};
 
 fn notes(numbers: std::ops::Range<i64>) -> Vec<Event> {
     numbers
@@ -91,9 +94,8 @@ fn relay_11_sync_divides_what_the_relay_refuses_to_compare_at_once() {
     let same_second: Vec<_> = (0..31).map(|n| note(1, 1_700_000_000, &n.to_string())).collect();
     there.write("more.jsonl", lines(&same_second));
     there.ok(&["import", "more.jsonl"]);
-    let refused = here.run(&["sync", &relay.url, r#"{"kinds":[1]}"#]);
-    assert_eq!(refused.code, Some(1));
-    assert!(refused.stderr.contains("at most 30 events"), "{}", refused.stderr);
+    here.ok(&["sync", &relay.url, r#"{"kinds":[1]}"#]);
+    assert_eq!(count(&here), 131);
 }
 
 /// Passes connections on to a relay. The first ends after some bytes of the relay.
@@ -146,58 +148,121 @@ fn relay_11_sync_says_why_it_cannot_work() {
     assert!(!here.path("esker.db").exists());
 }
 
-#[test]
-fn relay_11_sync_ends_with_the_notice_of_a_relay_without_nip_77() {
-    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
-    let url = format!("ws://{}", listener.local_addr().unwrap());
-    thread::spawn(move || {
-        let mut socket = tokio_tungstenite::tungstenite::accept(listener.accept().unwrap().0).unwrap();
-        socket.read().unwrap();
-        let notice = r#"["NOTICE","unknown message type NEG-OPEN"]"#;
-        socket.send(notice.into()).unwrap();
-        // Until the client leaves.
-        while socket.read().is_ok() {}
-    });
-    let done = Folder::new().run(&["sync", &url]);
-    assert_eq!(done.code, Some(1));
-    assert!(
-        done.stderr.contains("unknown message type NEG-OPEN"),
-        "{}",
-        done.stderr
-    );
-}
-
-/// A relay that answers each message for a reconciliation with this text.
-fn stubborn_relay(answer: &'static str) -> String {
-    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
-    let url = format!("ws://{}", listener.local_addr().unwrap());
-    thread::spawn(move || {
-        let mut socket = tokio_tungstenite::tungstenite::accept(listener.accept().unwrap().0).unwrap();
-        while let Ok(message) = socket.read() {
-            if message.is_text() {
-                let _ = socket.send(answer.into());
-            }
-        }
-    });
-    url
-}
-
-#[test]
-fn relay_11_sync_ends_when_a_relay_leads_nowhere() {
-    for (answer, reason) in [
-        (
-            r#"["NEG-ERR","sync","blocked: not for you"]"#,
-            "blocked: not for you",
-        ),
-        // The fingerprint of all events, which never fits.
-        (
-            r#"["NEG-MSG","sync","6100000100112233445566778899aabbccddeeff"]"#,
-            "yielded no events",
-        ),
-    ] {
-        let here = with_events(&notes(0..40));
-        let done = here.run(&["sync", &stubborn_relay(answer)]);
-        assert_eq!(done.code, Some(1), "{done:?}");
-        assert!(done.stderr.contains(reason), "{}", done.stderr);
+fn scripted(events: &[Event], edit: impl FnOnce(&mut Script)) -> ScriptedRelay {
+    let relay = ScriptedRelay::new(Script::default());
+    relay.change(edit);
+    for event in events {
+        relay.add(event.json());
     }
+    relay
+}
+
+#[test]
+fn relay_46_sync_reads_a_relay_without_nip_77_back_to_its_first_event() {
+    let relay = scripted(&notes(0..250), |script| {
+        (script.reconciliation, script.cap) =
+            (Reconciliation::Refused("blocked: not for you".into()), Some(100));
+    });
+    let (here, url) = (with_events(&notes(200..260)), relay.listen());
+    let listed = here.ok(&["sync", "--dry-run", "--direction", "both", &url]);
+    assert_eq!(listed.lines().count(), 210);
+    let done = here.run(&["sync", "--direction", "both", &url]);
+    assert_eq!((done.code, count(&here), relay.ids().len()), (Some(0), 260, 260));
+    assert!(done.stderr.contains("blocked: not for you"), "{done:?}");
+}
+
+#[test]
+fn relay_47_sync_exits_with_3_and_names_what_it_left_out() {
+    let relay = scripted(&[], |script| {
+        script.refusals = [("7".into(), "blocked: \u{1b}[2Jno sevens".into())].into();
+    });
+    let (here, url) = (with_events(&notes(0..10)), relay.listen());
+    let done = here.run(&["sync", "--direction", "up", &url]);
+    assert_eq!(done.code, Some(3));
+    assert!(
+        done.stdout.contains("no sevens") && !done.stdout.contains('\u{1b}'),
+        "{done:?}"
+    );
+
+    relay.change(|script| script.nonsense = vec![r#"["EVENT","} {"]"#.into()]);
+    let done = Folder::new().run(&["sync", "--json", &url]);
+    let report: Value = serde_json::from_str(&done.stdout).unwrap();
+    assert_eq!(
+        (done.code, &report["stored"], &report["complete"]),
+        (Some(3), &json!(9), &json!(false))
+    );
+    assert!(report["invalid"].as_u64() > Some(0), "{report}");
+}
+
+#[test]
+fn relay_46_sync_asks_for_the_kinds_that_a_relay_serves() {
+    let there = with_events(&notes(0..700));
+    let relay = Relay::start(&there, &["--set", "policy.read_kinds=0,1"]);
+    let (here, other) = (Folder::new(), Folder::new());
+    let done = here.run(&["sync", &relay.url]);
+    assert_eq!((done.code, count(&here)), (Some(3), 700), "{done:?}");
+    assert!(done.stderr.contains("serves only these kinds"), "{done:?}");
+    other.ok(&["sync", &relay.url, r#"{"kinds":[1]}"#]);
+    assert_eq!(count(&other), 700);
+}
+
+#[tokio::test]
+async fn relay_46_sync_and_mirrors_move_an_inbox_with_its_owners_key() {
+    let secret = [7; 32];
+    let owner = Keys::from_secret(secret).unwrap().public();
+    let wrap = |to: String| Keys::from_seed(9).sign(1_059, 1_600_000_000, &[vec!["p", &to]], "sealed");
+    let there = with_events(&[
+        wrap(owner.to_string()),
+        wrap(Keys::from_seed(3).public().to_string()),
+    ]);
+    let relay = Relay::start(&there, &[]);
+    let [synced, mirrored] = [(); 2].map(|()| Folder::new());
+    for folder in [&synced, &mirrored] {
+        folder.write("me.key", format!("{}\n", hex::encode(&secret)));
+    }
+    let wraps = r#"{"kinds":[1059]}"#;
+    let refused = synced.run(&["sync", &relay.url, wraps]);
+    assert!(
+        refused.code == Some(1) && refused.stderr.contains("--key-file"),
+        "{refused:?}"
+    );
+    synced.write("public.key", nip19::npub(owner));
+    assert_eq!(
+        synced
+            .run(&["sync", "--key-file", "public.key", &relay.url, wraps])
+            .code,
+        Some(2)
+    );
+    assert_eq!(
+        synced.json(&["sync", "--key-file", "me.key", &relay.url, wraps])["stored"],
+        1
+    );
+
+    mirrored.write(
+        "esker.toml",
+        format!(
+            "[[mirror]]\nurl = '{}'\nfilter = '{wraps}'\nkey_file = 'me.key'\n",
+            relay.url
+        ),
+    );
+    let _mirror = Relay::start(&mirrored, &[]);
+    until(async || count(&mirrored) == 1).await;
+}
+
+#[tokio::test]
+async fn relay_46_the_relays_own_key_opens_a_private_relay() {
+    let (here, there) = (Folder::new(), with_events(&notes(0..5)));
+    let relay = Relay::start(&there, &["--set", "policy.readers=allowed"]);
+    let refused = here.run(&["sync", "--auth", &relay.url]);
+    // The error names the key that the other operator has to allow.
+    let key = &refused.stderr[refused.stderr.find("npub1").expect(&refused.stderr)..][..63];
+    there.ok(&["allow", key]);
+    until(async || here.run(&["sync", "--auth", &relay.url]).code == Some(0)).await;
+    assert_eq!(count(&here), 5);
+
+    there.write("more.jsonl", lines(&notes(5..8)));
+    there.ok(&["import", "more.jsonl"]);
+    here.write("esker.toml", format!("[[mirror]]\nurl = '{}'\n", relay.url));
+    let _mirror = Relay::start(&here, &[]);
+    until(async || count(&here) == 8).await;
 }

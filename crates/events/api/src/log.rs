@@ -145,8 +145,11 @@ pub enum Gap {
     /// The position is older than the removals that the store still keeps.
     #[error("the position is too old: the change log keeps removals only for a limited time")]
     Forgotten,
-    /// The position belongs to another store, or to the store that this one was copied from.
-    #[error("the position is from another store, or the store was restored from a backup")]
+    /// The position belongs to another store, to the store that this one was copied from, or to commits that were lost in
+    /// a fail-over ([`ChangeLog::fork`]).
+    #[error(
+        "the position is from another store, or the store was restored from a backup or lost commits in a fail-over"
+    )]
     OtherLog,
 }
 
@@ -171,6 +174,23 @@ pub trait ChangeLog: Send + Sync {
 
     /// Removes a consumer and returns whether it existed.
     fn forget(&self, consumer: String) -> BoxFuture<'_, Result<bool, Error>>;
+
+    /// If a reader at this position has seen commits that were lost in a fail-over, returns the position from which it gets
+    /// every change since (STORE-L05).
+    fn fork(&self, _position: LogPosition) -> BoxFuture<'_, Result<Option<LogPosition>, Error>> {
+        Box::pin(async { Ok(None) })
+    }
+
+    /// The state that a reader has saved under this name (STORE-L06).
+    fn state_of(&self, _name: String) -> BoxFuture<'_, Result<Option<Vec<u8>>, Error>> {
+        Box::pin(async { Ok(None) })
+    }
+
+    /// Saves the state of a reader that needs more than a position to resume. `None` removes it (STORE-L06). The default
+    /// saves nothing, so such a reader starts over.
+    fn save_state(&self, _name: String, _state: Option<Vec<u8>>) -> BoxFuture<'_, Result<(), Error>> {
+        Box::pin(async { Ok(()) })
+    }
 }
 
 #[cfg(test)]

@@ -224,7 +224,7 @@ pub trait EventStore: Send + Sync + 'static {
 
     /// Calls `observer` with the changes of each commit, in commit order, one call at a time. It blocks the writer,
     /// so it must be fast. Commits by other processes on the same store are reported too, in the same order
-    /// (LIVE-13).
+    /// (LIVE-13). A call without changes says that commits may have been lost in a fail-over (STORE-L05).
     fn observe(&self, observer: Observer);
 
     /// Removes an observer that was passed to [`observe`](Self::observe) (STORE-L04). An observer must not call this.

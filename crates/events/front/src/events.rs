@@ -104,7 +104,8 @@ impl Events {
     }
 
     /// Compares the events that match each filter with those on a relay, and transfers the events that only one
-    /// side has (NIP-77). With no filters, it compares all events.
+    /// side has. With no filters, it compares all events. It fails if the relay may have withheld events, or if some still
+    /// wait for it. Those that were transferred are kept. [`synchronisation`](Self::synchronisation) has more options.
     #[cfg(feature = "sync")]
     pub async fn sync(
         &self,
@@ -112,18 +113,29 @@ impl Events {
         direction: crate::Direction,
         filters: impl IntoIterator<Item = Filter>,
     ) -> Result<crate::Figures, Error> {
-        use esker_events_sync::{Connection, Synchronisation};
-
         let mut filters: Vec<_> = filters.into_iter().collect();
         if filters.is_empty() {
             filters.push(Filter::default());
         }
-        let connection = Connection::open(relay).await?;
-        let mut sync = Synchronisation::new(connection, Arc::clone(&self.store), direction);
+        let mut sync = self.synchronisation(relay, direction);
         let done = sync.run(filters).await;
         sync.finish().await?;
         done?;
+        let status = sync.status();
+        if status.waiting > 0 || !status.doubts.is_empty() {
+            return Err(esker_events_sync::Error::Refused(status.to_string()).into());
+        }
         Ok(sync.figures().clone())
+    }
+
+    /// Prepares a synchronisation with a relay that can authenticate (NIP-42), report its status, or go on as a mirror.
+    #[cfg(feature = "sync")]
+    pub fn synchronisation(
+        &self,
+        relay: &str,
+        direction: crate::Direction,
+    ) -> crate::Synchronisation<'static> {
+        crate::Synchronisation::with(relay, Arc::clone(&self.store), direction).resumable()
     }
 
     /// Returns the underlying store, which also offers paged queries, the change log and reconciliation.

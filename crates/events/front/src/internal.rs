@@ -119,7 +119,7 @@ pub async fn rebuild_search(
 }
 
 /// A short name for the store at a PostgreSQL URL, such as `esker-5e0c38a1f9b2d674`. It depends on the server, the database and
-/// the schema as the URL spells them, and not on the password or other options.
+/// the schema as the URL and the `PG*` variables spell them, and not on the password or other options.
 pub fn postgres_name(url: &str) -> String {
     let url = url.split_once("://").map_or(url, |(_, rest)| rest);
     // A `?` can be part of the password.
@@ -136,9 +136,31 @@ pub fn postgres_name(url: &str) -> String {
         named => named,
     };
     let mut parts = vec![server, database];
-    for option in ["host=", "hostaddr=", "port=", "dbname=", "user=", "schema="] {
+    for option in [
+        "host=",
+        "hostaddr=",
+        "port=",
+        "dbname=",
+        "user=",
+        "schema=",
+        "service=",
+    ] {
         parts.extend(query.split('&').filter(|pair| pair.starts_with(option)));
     }
+    let has_database = address.split_once('/').is_some_and(|(_, name)| !name.is_empty());
+    let left_out = [
+        ("PGHOST", server.is_empty()),
+        ("PGHOSTADDR", server.is_empty()),
+        ("PGSERVICE", server.is_empty() || !has_database),
+        ("PGPORT", !server.contains(':')),
+        ("PGDATABASE", !has_database),
+        ("PGUSER", database.is_empty()),
+    ];
+    let variables = left_out.into_iter().filter(|(_, is_left_out)| *is_left_out);
+    let variables: Vec<_> = variables
+        .filter_map(|(name, _)| std::env::var(name).ok())
+        .collect();
+    parts.extend(variables.iter().map(String::as_str));
     format!(
         "esker-{:016x}",
         SipHasher13::new().hash(parts.join("/").as_bytes())

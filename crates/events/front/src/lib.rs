@@ -71,7 +71,7 @@ pub use deprecated::{
 };
 pub use esker_events_api::{EventStore, Options, Outcome, Refused, Rejection};
 #[cfg(feature = "sync")]
-pub use esker_events_sync::{Direction, Figures};
+pub use esker_events_sync::{Direction, Figures, Phase, Status, Synchronisation, Tally};
 pub use esker_live::{LiveQuery, Update};
 pub use esker_nostr::{Event, EventFields, EventId, Filter, Keys, PublicKey};
 pub use events::{Error, Events};

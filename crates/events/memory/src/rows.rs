@@ -31,6 +31,7 @@ pub(crate) struct Rows {
     /// Removals up to this offset are forgotten.
     forgotten_to: i64,
     pub(crate) consumers: HashMap<String, LogPosition>,
+    pub(crate) reader_states: HashMap<String, Vec<u8>>,
     pub(crate) cases: Cases,
 }
 

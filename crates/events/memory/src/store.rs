@@ -338,6 +338,17 @@ impl ChangeLog for MemoryStore {
     fn forget(&self, consumer: String) -> BoxFuture<'_, Result<bool, Error>> {
         done(self.read(|rows| rows.consumers.remove(&consumer).is_some()))
     }
+
+    fn state_of(&self, name: String) -> BoxFuture<'_, Result<Option<Vec<u8>>, Error>> {
+        done(self.read(|rows| rows.reader_states.get(&name).cloned()))
+    }
+
+    fn save_state(&self, name: String, state: Option<Vec<u8>>) -> BoxFuture<'_, Result<(), Error>> {
+        done(self.read(|rows| match state {
+            Some(state) => drop(rows.reader_states.insert(name, state)),
+            None => drop(rows.reader_states.remove(&name)),
+        }))
+    }
 }
 
 /// Wraps a result. All work is done when the method is called, so a dropped future undoes nothing.

@@ -3,7 +3,7 @@
 use esker_db_postgres::{Error as DatabaseError, HeldTransaction};
 use esker_events_api::{BoxFuture, ChangeLog, Error, LogPage, LogPosition, PageLimits};
 
-use crate::{PostgresStore, log, store::error};
+use crate::{PostgresStore, fail_over, log, store::error};
 
 impl PostgresStore {
     /// Saves the position of a consumer within the caller's transaction (STORE-L03). It commits together with the work that the
@@ -48,6 +48,27 @@ impl ChangeLog for PostgresStore {
     fn forget(&self, consumer: String) -> BoxFuture<'_, Result<bool, Error>> {
         Box::pin(async move {
             log::forget_consumer(self.database(), &consumer)
+                .await
+                .map_err(error)
+        })
+    }
+
+    fn fork(&self, position: LogPosition) -> BoxFuture<'_, Result<Option<LogPosition>, Error>> {
+        Box::pin(async move {
+            if self.end().await?.epoch() != position.epoch() {
+                return Ok(None);
+            }
+            fail_over::fork(self.database(), position).await.map_err(error)
+        })
+    }
+
+    fn state_of(&self, name: String) -> BoxFuture<'_, Result<Option<Vec<u8>>, Error>> {
+        Box::pin(async move { log::state_of(self.database(), &name).await.map_err(error) })
+    }
+
+    fn save_state(&self, name: String, state: Option<Vec<u8>>) -> BoxFuture<'_, Result<(), Error>> {
+        Box::pin(async move {
+            log::save_state(self.database(), &name, state.as_deref())
                 .await
                 .map_err(error)
         })

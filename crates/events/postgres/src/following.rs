@@ -44,6 +44,9 @@ impl Writer {
             return Ok(());
         }
         let next = log::tell(&self.database, *known, until).await?;
+        if (*known + 1..=next.up_to).contains(&next.state.resumed_at) {
+            self.call_observers_with(&[]);
+        }
         *known = next.up_to;
         self.remember(next.after, next.up_to, &next.changes);
         self.call_observers(&next.changes);

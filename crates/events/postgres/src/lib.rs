@@ -11,6 +11,7 @@
 
 mod change_log;
 mod check;
+mod fail_over;
 mod figures;
 mod following;
 mod heads;

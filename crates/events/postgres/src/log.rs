@@ -8,11 +8,12 @@ use esker_events_api::{Accepted, Change, Gap, LogPage, LogPosition, PageLimits, 
 use esker_nostr::{EventFields, EventId, kind};
 use tokio_postgres::{Row, types::Type};
 
-use crate::{BY_INDEX, writing::stored};
+use crate::{BY_INDEX, fail_over, writing::stored};
 
-/// The log's number, its newest offset, and the offset up to which removals are forgotten. A database that was restored from a
-/// dump has other table numbers.
-const STATE: &str = "SELECT epoch # tableoid::bigint, last_offset, forgotten_to FROM {schema}.event_log";
+/// The columns of a [`State`], and whether the server has failed over since. A database that was restored from a dump has other
+/// table numbers.
+const STATE: &str = "SELECT epoch # tableoid::bigint, last_offset, forgotten_to, resumed_at, \
+    (timeline <> {schema}.timeline()) IS TRUE FROM {schema}.event_log";
 
 /// Each part has a limit of its own. Otherwise the server would sort the whole rest of the log for each page.
 const ACCEPTED_AND_REMOVED: &str = "(SELECT seq, NULL::bytea AS id, NULL::text AS reason, json FROM {schema}.events \
@@ -27,7 +28,7 @@ const EPHEMERAL: &str = "UNION ALL (SELECT seq, NULL::bytea, NULL::text, json FR
 /// reach `$5` bytes. The log's state is of the same moment. Without changes, it comes alone.
 fn next_changes(changes: &str) -> String {
     format!(
-        "SELECT l.epoch # l.tableoid::bigint, l.last_offset, l.forgotten_to, c.seq, c.id, c.reason, c.json \
+        "SELECT l.epoch # l.tableoid::bigint, l.last_offset, l.forgotten_to, c.seq, c.id, c.reason, c.json, l.resumed_at \
          FROM {{schema}}.event_log l LEFT JOIN LATERAL (\
            SELECT *, coalesce(sum(octet_length(json)) OVER \
              (ORDER BY seq ROWS BETWEEN UNBOUNDED PRECEDING AND 1 PRECEDING), 0) AS bytes_before \
@@ -44,11 +45,19 @@ const SAVE: &str = "INSERT INTO {schema}.event_consumers (name, epoch, last_offs
 
 const FORGET: &str = "DELETE FROM {schema}.event_consumers WHERE name = $1 RETURNING 1";
 
+const STATE_OF: &str = "SELECT state FROM {schema}.event_reader_states WHERE name = $1";
+const SAVE_STATE: &str = "INSERT INTO {schema}.event_reader_states VALUES ($1, $2) \
+    ON CONFLICT (name) DO UPDATE SET state = excluded.state";
+const REMOVE_STATE: &str = "DELETE FROM {schema}.event_reader_states WHERE name = $1";
+
 /// The state of the log.
-struct State {
+pub(crate) struct State {
     /// The position after the newest change.
-    end: LogPosition,
+    pub(crate) end: LogPosition,
+    /// The offset up to which removals are forgotten.
     forgotten_to: i64,
+    /// The offset to which the log jumped after the last fail-over, or 0.
+    pub(crate) resumed_at: i64,
 }
 
 impl State {
@@ -57,6 +66,7 @@ impl State {
         Ok(Self {
             end: LogPosition::new(row.get::<_, i64>(0).cast_unsigned(), row.get(1)),
             forgotten_to: row.get(2),
+            resumed_at: row.get("resumed_at"),
         })
     }
 }
@@ -67,14 +77,24 @@ pub(crate) fn only_row(rows: &[Row]) -> Result<&Row, Error> {
         .ok_or_else(|| Error::Damaged("the log has no row".to_owned()))
 }
 
+/// The state of the log. After a fail-over, the log is resumed first, so that its end is not behind any reader.
+pub(crate) async fn state(database: &Database) -> Result<State, Error> {
+    let mut rows = database.read(STATE, &[]).await?;
+    // A role that may only read leaves this to the next write.
+    if only_row(&rows)?.get(4) && fail_over::resume(database).await.is_ok() {
+        rows = database.read(STATE, &[]).await?;
+    }
+    State::of(&rows)
+}
+
 /// The position after the newest change.
 pub(crate) async fn end(database: &Database) -> Result<LogPosition, Error> {
-    Ok(State::of(&database.read(STATE, &[]).await?)?.end)
+    Ok(state(database).await?.end)
 }
 
 /// The next changes, as the log has them.
 pub(crate) struct Next {
-    state: State,
+    pub(crate) state: State,
     pub(crate) changes: Vec<Change>,
     /// The offset after which no change is missing. Earlier removals may be forgotten.
     pub(crate) after: i64,
@@ -141,7 +161,9 @@ fn change(row: &Row) -> Result<Change, Error> {
 
 /// Reads the next changes for observers, ephemeral events too.
 pub(crate) async fn tell(database: &Database, after: i64, until: i64) -> Result<Next, Error> {
-    let changes = format!("{ACCEPTED_AND_REMOVED} {EPHEMERAL}");
+    // A standby cannot read unlogged tables.
+    let ephemeral = if database.is_standby() { "" } else { EPHEMERAL };
+    let changes = format!("{ACCEPTED_AND_REMOVED} {ephemeral}");
     let next = next(
         database,
         &changes,
@@ -170,13 +192,20 @@ pub(crate) async fn page(
         limits,
     );
     let Next {
-        state: State { end, forgotten_to },
+        state: State {
+            end,
+            forgotten_to,
+            resumed_at,
+        },
         changes,
         up_to,
         ..
     } = next.await?;
     let position = after.unwrap_or_else(|| LogPosition::start(end.epoch(), end.offset()));
-    if position.epoch() != end.epoch() || position.removals_after() > end.offset() {
+    if position.epoch() != end.epoch()
+        || position.removals_after() > end.offset()
+        || position.removals_after() < resumed_at && fail_over::fork(database, position).await?.is_some()
+    {
         return Ok(LogPage::StartAgain(Gap::OtherLog));
     }
     if position.removals_after() < forgotten_to {
@@ -218,6 +247,22 @@ pub(crate) async fn save_position(
 pub(crate) async fn forget_consumer(database: &Database, consumer: &str) -> Result<bool, Error> {
     let forgotten = database.write(FORGET, &[(&consumer, Type::TEXT)]).await?;
     Ok(!forgotten.is_empty())
+}
+
+/// The saved state of a reader.
+pub(crate) async fn state_of(database: &Database, name: &str) -> Result<Option<Vec<u8>>, Error> {
+    let rows = database.read(STATE_OF, &[(&name, Type::TEXT)]).await?;
+    Ok(rows.first().map(|row| row.get(0)))
+}
+
+/// Saves or removes the state of a reader.
+pub(crate) async fn save_state(database: &Database, name: &str, state: Option<&[u8]>) -> Result<(), Error> {
+    let name = (&name as _, Type::TEXT);
+    let saved = match state {
+        Some(state) => database.write(SAVE_STATE, &[name, (&state, Type::BYTEA)]).await,
+        None => database.write(REMOVE_STATE, &[name]).await,
+    };
+    saved.map(drop)
 }
 
 #[cfg(test)]

@@ -224,7 +224,7 @@ impl EventStore for PostgresStore {
         let writer = Arc::clone(&self.writer);
         Box::pin(async move {
             let work = async move { writer.insert_together(&events).await };
-            let inserted = self.database().run(|_| work).await;
+            let inserted = Box::pin(self.database().run(|_| work)).await;
             inserted.unwrap_or_else(|error: DatabaseError| Err(Refused::failed(&error)))
         })
     }

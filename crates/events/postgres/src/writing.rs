@@ -18,7 +18,7 @@ use tokio::sync::{Mutex, MutexGuard};
 
 use self::batch::Batch;
 pub(crate) use self::insert::Insert;
-use crate::{BY_INDEX, following, heads::Heads, sums};
+use crate::{BY_INDEX, fail_over, following, heads::Heads, sums};
 
 /// The parts of a store that every write uses.
 pub(crate) struct Writer {
@@ -41,7 +41,8 @@ pub(crate) struct Writer {
 
 /// The lock of all writes, of this process and others. The facts are read by a later statement, because a statement that
 /// waits for the lock does not see what was committed meanwhile.
-pub(crate) const LOCK: &str = "SELECT last_offset FROM {schema}.event_log FOR UPDATE";
+pub(crate) const LOCK: &str =
+    "SELECT last_offset, (timeline <> {schema}.timeline()) IS TRUE FROM {schema}.event_log FOR UPDATE";
 
 /// A transaction in which nobody else changes events.
 struct Turn<'w> {
@@ -82,9 +83,16 @@ impl Writer {
 
     async fn turn(&self) -> Result<Turn<'_>, Error> {
         let known_offset = self.known_offset.lock().await;
-        let mut transaction = self.database.begin_with(BY_INDEX).await?;
-        let newest = transaction.query(LOCK, &[]).await?;
-        let first_offset = newest.first().map_or(0, |row| row.get(0));
+        let (mut transaction, first_offset) = loop {
+            let mut transaction = self.database.begin_with(BY_INDEX).await?;
+            let log = transaction.query(LOCK, &[]).await?;
+            let (newest, has_failed_over) = log.first().map_or((0, false), |row| (row.get(0), row.get(1)));
+            if !has_failed_over {
+                break (transaction, newest);
+            }
+            transaction.rollback().await?;
+            Box::pin(fail_over::resume(&self.database)).await?;
+        };
         let large_runs = mem::take(&mut *self.large_runs.write().unwrap_or_else(PoisonError::into_inner));
         if !large_runs.is_empty() {
             sums::cut(&mut transaction, &large_runs).await?;
@@ -116,9 +124,13 @@ impl Writer {
     }
 
     pub(crate) fn call_observers(&self, changes: &[Change]) {
-        if changes.is_empty() {
-            return;
+        if !changes.is_empty() {
+            self.call_observers_with(changes);
         }
+    }
+
+    /// Without changes, this tells the observers of a fail-over.
+    pub(crate) fn call_observers_with(&self, changes: &[Change]) {
         for observer in self
             .observers
             .read()

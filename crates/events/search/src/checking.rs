@@ -91,8 +91,8 @@ async fn compare(
     else {
         return Ok(Vec::new());
     };
-    if at.epoch() != end.epoch() || at.offset() > end.offset() {
-        // It belongs to another store, and the next search builds it again.
+    if at.epoch() != end.epoch() || at.offset() > end.offset() || store.log().fork(at).await?.is_some() {
+        // It belongs to another store or to commits that were lost, and the next search builds it again.
         return Ok(Vec::new());
     }
     let (mut present, mut missing) = (0, 0);

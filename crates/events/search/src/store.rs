@@ -50,15 +50,9 @@ impl SearchStore {
         }
     }
 
-    /// Opens the index, and keeps it up to date from now on, also while nobody searches.
+    /// Opens the index, and keeps it up to date from now on.
     pub async fn start(&self) -> Result<(), Error> {
-        let observer = Arc::downgrade(self.upkeep().await?);
-        self.store.observe(Arc::new(move |_| {
-            if let Some(upkeep) = observer.upgrade() {
-                upkeep.news.notify_one();
-            }
-        }));
-        Ok(())
+        self.upkeep().await.map(drop)
     }
 
     async fn upkeep(&self) -> Result<&Arc<Upkeep>, Error> {

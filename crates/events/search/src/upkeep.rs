@@ -3,12 +3,13 @@
 
 use std::{
     convert::Infallible,
+    ops::Deref,
     path::{Path, PathBuf},
     sync::{Arc, PoisonError, RwLock},
     time::Duration,
 };
 
-use esker_events_api::{Error, EventStore, LogPosition};
+use esker_events_api::{Error, EventStore, LogPosition, LogTail};
 use tantivy::Searcher;
 use tokio::{
     sync::{Notify, watch},
@@ -18,7 +19,7 @@ use tokio::{
 use crate::{
     blocking,
     index::EventIndex,
-    writer::{Step, Writer},
+    writer::{Step, Writer, tail},
 };
 
 /// The time between two commits of the folder. Each takes some 40 ms and flushes several files.
@@ -62,8 +63,8 @@ pub(crate) struct Upkeep {
     /// `None` if the index is in memory.
     path: Option<PathBuf>,
     folder: RwLock<EventIndex>,
-    /// Notified when the store has changed.
-    pub(crate) news: Notify,
+    /// Notified when a search finds the folder behind the log, or damaged.
+    news: Notify,
     /// Notified when a search needs the newest events.
     pub(crate) wanted: Notify,
     pub(crate) newest: watch::Sender<Option<Arc<Snapshot>>>,
@@ -154,9 +155,13 @@ impl Upkeep {
     }
 
     async fn write_folder(&self, mut writer: Writer) -> Result<Infallible, Error> {
+        let mut tail = tail(Arc::clone(&self.store));
         loop {
-            writer = catch_up(writer, &*self.store, |_| ()).await?;
-            self.news.notified().await;
+            writer = catch_up(writer, &mut tail, |_| ()).await?;
+            tokio::select! {
+                () = tail.wait() => {}
+                () = self.news.notified() => {}
+            }
             sleep(PAUSE).await;
             if self.folder().state()? != writer.committed() {
                 return Err(Error::Engine("the search index was replaced externally".into()));
@@ -202,7 +207,7 @@ impl Upkeep {
                     None => Newest::after(at)?,
                 };
                 let is_complete = loop {
-                    let (writer, step) = following.writer.read(self.store.log()).await?;
+                    let (writer, step) = following.writer.read(&mut tail(&*self.store)).await?;
                     following.writer = writer;
                     match step {
                         Step::More => {}
@@ -250,11 +255,11 @@ impl Newest {
 /// Reads the log to its end, and commits. `report` gets each position on the way.
 async fn catch_up(
     mut writer: Writer,
-    store: &dyn EventStore,
+    tail: &mut LogTail<impl Deref<Target = dyn EventStore>>,
     mut report: impl FnMut(LogPosition),
 ) -> Result<Writer, Error> {
     loop {
-        let (next, step) = writer.read(store.log()).await?;
+        let (next, step) = writer.read(tail).await?;
         writer = next;
         writer.at().into_iter().for_each(&mut report);
         match step {
@@ -282,6 +287,9 @@ pub async fn rebuild(
         writer.clear()?;
     }
     let end = store.log().end().await?.offset();
-    catch_up(writer, store, |at| report(at.offset(), end.max(at.offset()))).await?;
+    catch_up(writer, &mut tail(store), |at| {
+        report(at.offset(), end.max(at.offset()));
+    })
+    .await?;
     Ok(true)
 }

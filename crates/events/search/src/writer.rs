@@ -1,12 +1,22 @@
 //! Writing an index: it takes the changes of the log in order, and notes in each commit how far it is.
 
-use esker_events_api::{Change, ChangeLog, Error, LogPage, LogPosition, PageLimits};
+use std::ops::Deref;
+
+use esker_events_api::{Change, Error, EventStore, LogPosition, LogTail, PageLimits, Tailed};
 use tantivy::IndexWriter;
 
 use crate::{blocking, failed, index::State, schema::Fields};
 
 /// The part of the log that is read at once.
 const PAGE: usize = 2_000;
+
+/// The reader of a store's log for [`Writer::read`].
+pub(crate) fn tail<S: Deref<Target = dyn EventStore>>(store: S) -> LogTail<S> {
+    LogTail::new(store, None).with_limits(PageLimits {
+        events: PAGE,
+        ..PageLimits::default()
+    })
+}
 
 /// The only writer of an index.
 pub(crate) struct Writer {
@@ -85,24 +95,21 @@ impl Writer {
     }
 
     /// Takes the next changes of the log.
-    pub(crate) async fn read(mut self, log: &dyn ChangeLog) -> Result<(Self, Step), Error> {
-        let limits = PageLimits {
-            events: PAGE,
-            ..PageLimits::default()
-        };
-        let LogPage::Changes {
-            changes,
-            next,
-            is_end,
-        } = log.changes(self.at, limits).await?
-        else {
+    pub(crate) async fn read(
+        mut self,
+        tail: &mut LogTail<impl Deref<Target = dyn EventStore>>,
+    ) -> Result<(Self, Step), Error> {
+        tail.seek(self.at);
+        // After a fail-over too: the index would lack the events whose removals were lost.
+        let Tailed::Changes(changes) = tail.read().await? else {
             return Ok((self, Step::StartAgain));
         };
+        let (next, is_end) = (tail.position(), tail.is_at_end());
         // The index takes documents more slowly than the log gives them, and then makes its caller wait.
         blocking(move || {
             changes.iter().try_for_each(|change| self.apply(change))?;
             self.pending += changes.len();
-            self.at = Some(next);
+            self.at = next;
             self.is_rebuilding &= !is_end;
             Ok((self, if is_end { Step::End } else { Step::More }))
         })

@@ -71,4 +71,16 @@ impl ChangeLog for SqliteStore {
             self.database.write(forget).await.map_err(error)
         })
     }
+
+    fn state_of(&self, name: String) -> BoxFuture<'_, Result<Option<Vec<u8>>, Error>> {
+        let read = move |snapshot: &mut Snapshot<'_>| log::state_of(snapshot.connection(), &name);
+        Box::pin(async move { self.database.read(Duration::MAX, read).await.map_err(error) })
+    }
+
+    fn save_state(&self, name: String, state: Option<Vec<u8>>) -> BoxFuture<'_, Result<(), Error>> {
+        let save = move |savepoint: &mut Savepoint<'_>| {
+            log::save_state(savepoint.connection(), &name, state.as_deref())
+        };
+        Box::pin(async move { self.database.write(save).await.map_err(error) })
+    }
 }

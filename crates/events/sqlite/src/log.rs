@@ -203,6 +203,25 @@ pub(crate) fn forget_consumer(sql: &Connection, consumer: &str) -> Result<bool, 
     Ok(sql.prepare_cached(forget)?.execute([consumer])? > 0)
 }
 
+/// The saved state of a reader.
+pub(crate) fn state_of(sql: &Connection, name: &str) -> Result<Option<Vec<u8>>, Error> {
+    let mut select = sql.prepare_cached("SELECT state FROM esker_event_reader_states WHERE name = ?1")?;
+    Ok(select.query_one([name], |row| row.get(0)).optional()?)
+}
+
+/// Saves or removes the state of a reader.
+pub(crate) fn save_state(sql: &Connection, name: &str, state: Option<&[u8]>) -> Result<(), Error> {
+    match state {
+        Some(state) => sql
+            .prepare_cached("INSERT OR REPLACE INTO esker_event_reader_states VALUES (?1, ?2)")?
+            .execute(params![name, state])?,
+        None => sql
+            .prepare_cached("DELETE FROM esker_event_reader_states WHERE name = ?1")?
+            .execute([name])?,
+    };
+    Ok(())
+}
+
 #[cfg(test)]
 mod tests {
     use esker_db_sqlite::rusqlite::Connection;

@@ -13,6 +13,7 @@ pub const SCHEMA: Schema = Schema {
         DEFERRED,
         PRIVATE_SUMS,
         include_str!("quarantine.sql"),
+        include_str!("reader_states.sql"),
     ],
 };
 
@@ -135,7 +136,8 @@ CREATE TABLE esker_event_store (
 INSERT INTO esker_event_store (one, secret, slices, flushes) VALUES (1, randomblob(16), zeroblob(128 * 8), 0);
 
 ",
-    include_str!("quarantine.sql")
+    include_str!("quarantine.sql"),
+    include_str!("reader_states.sql")
 );
 
 /// From version 1 to 2: every name begins with `esker_`. Only the schema is rewritten, so the size of the store does not

@@ -278,6 +278,43 @@ pub async fn store_l02_a_position_of_another_store_is_refused(world: World) {
     );
 }
 
+pub async fn store_l06_a_readers_state_is_kept_until_it_is_removed(world: World) {
+    for (name, state) in [
+        ("a", Some(&b"old"[..])),
+        ("a", Some(b"\0\xff")),
+        ("b", Some(b"")),
+        ("c", Some(b"gone")),
+        ("c", None),
+        ("d", None),
+    ] {
+        world
+            .store
+            .log()
+            .save_state(name.into(), state.map(Vec::from))
+            .await
+            .expect("saved");
+    }
+    let world = world.reopen().await;
+    for (name, state) in [
+        ("a", Some(&b"\0\xff"[..])),
+        ("b", Some(b"")),
+        ("c", None),
+        ("d", None),
+    ] {
+        assert_eq!(
+            world
+                .store
+                .log()
+                .state_of(name.into())
+                .await
+                .expect("an answer")
+                .as_deref(),
+            state,
+            "{name}"
+        );
+    }
+}
+
 pub async fn store_l03_a_consumer_continues_where_it_was(world: World) {
     let name = || "search".to_owned();
     assert_eq!(

@@ -1,62 +1,129 @@
 //! The messages of another relay, read without I/O.
 
+use std::time::Duration;
+
 use esker_nostr::{EventId, text::printable};
 use serde::de::IgnoredAny;
 use serde_json::{Deserializer, Value};
 
-/// A message of the relay.
+/// The most characters of a relay's text that are kept.
+const TEXT_MAX: usize = 400;
+
+/// A message of the relay. The first string of most is the id of the request.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum Answer {
     /// An event, as the relay wrote it.
-    Event(Vec<u8>),
+    Event(String, Vec<u8>),
+    /// An `EVENT` message without an event.
+    BrokenEvent,
     /// The end of the stored events.
-    Eose,
-    /// The answer to an event: its id, whether the relay has it, and the reason.
-    Ok(Option<EventId>, bool, String),
-    /// The end of a subscription, and the reason.
-    Closed(String),
-    /// A message of the reconciliation, hex.
-    NegMsg(String),
-    /// The end of the reconciliation, the reason, and whether the number of events is the reason.
-    NegErr(String, bool),
+    Eose(String, Hints),
+    /// The answer to an event: its id, and whether the relay has it.
+    Ok(Option<EventId>, bool, Reason),
+    /// The refusal or the end of a subscription, a count or a reconciliation.
+    Closed(String, Reason),
+    /// A message of a reconciliation, hex.
+    NegMsg(String, String),
+    /// The exact number of events that match.
+    Count(String, Option<u64>),
+    /// A challenge (NIP-42).
+    Auth(String),
+    Notice(String),
+    /// Anything else.
+    Unknown,
+}
+
+/// What an `EOSE` says about the events that were not sent (NIP-67).
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub(crate) struct Hints {
+    /// There are none.
+    pub(crate) is_finished: bool,
+    /// There may be some for a client that authenticates.
+    pub(crate) needs_auth: bool,
+}
+
+/// A relay's reason, safe to print.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub(crate) struct Reason {
+    pub(crate) text: String,
+    /// The time that the relay asks to wait (nips#2498).
+    pub(crate) wait: Option<Duration>,
+    /// True if it comes with the most events that the relay reconciles.
+    pub(crate) has_maximum: bool,
 }
 
 impl Answer {
-    /// Reads a message. `None` if it is no answer, such as an AUTH challenge, and an error for a NOTICE.
-    pub(crate) fn parse(text: &str) -> Result<Option<Self>, String> {
+    pub(crate) fn parse(text: &str) -> Self {
         // An event is kept as it is, because its parser is strict.
         if let Some(event) = event_of(text) {
-            return Ok(Some(Self::Event(event.into())));
+            return event;
         }
         let Ok(message) = serde_json::from_str::<Value>(text) else {
-            return Ok(None);
+            return Self::Unknown;
         };
-        let text = |at: usize| printable(message[at].as_str().unwrap_or_default());
-        Ok(Some(match message[0].as_str() {
-            Some("EOSE") if message[1].is_string() => Self::Eose,
-            Some("OK") => Self::Ok(EventId::from_hex(&text(1)), message[2] == true, text(3)),
-            Some("CLOSED") => Self::Closed(text(2)),
-            Some("NEG-MSG") => Self::NegMsg(message[2].as_str().unwrap_or_default().to_owned()),
-            Some("NEG-ERR") => {
-                let reason = text(2);
-                let is_too_large = message[3].is_number() || reason.starts_with("blocked:");
-                Self::NegErr(reason, is_too_large)
-            }
-            Some("NOTICE") => return Err(text(1)),
-            _ => return Ok(None),
-        }))
+        let raw = |at: usize| message[at].as_str().unwrap_or_default().to_owned();
+        let shown = |at: usize| printable(&raw(at).chars().take(TEXT_MAX).collect::<String>());
+        let reason = |at: usize| Reason {
+            text: shown(at),
+            wait: raw(at + 1).parse().ok().map(Duration::from_millis),
+            has_maximum: message[at + 1].is_number(),
+        };
+        let hints = |hint: &str| {
+            message[2]
+                .as_array()
+                .is_some_and(|hints| hints.iter().any(|given| given == hint))
+        };
+        match message[0].as_str().unwrap_or_default() {
+            "EOSE" => Self::Eose(
+                raw(1),
+                Hints {
+                    is_finished: hints("finish"),
+                    needs_auth: hints("auth"),
+                },
+            ),
+            "OK" => Self::Ok(EventId::from_hex(&raw(1)), message[2] == true, reason(3)),
+            // go-nostr writes the last one.
+            "CLOSED" | "NEG-ERR" | "NEG-ERROR" => Self::Closed(raw(1), reason(2)),
+            "NEG-MSG" => Self::NegMsg(raw(1), raw(2)),
+            "COUNT" => Self::Count(
+                raw(1),
+                message[2]["count"]
+                    .as_u64()
+                    .filter(|_| message[2]["approximate"] != true),
+            ),
+            "AUTH" if message[1].is_string() => Self::Auth(raw(1)),
+            "NOTICE" => Self::Notice(shown(1)),
+            _ => Self::Unknown,
+        }
+    }
+
+    /// The id of the request that this answers.
+    pub(crate) fn request(&self) -> Option<&str> {
+        match self {
+            Self::Event(id, _)
+            | Self::Eose(id, _)
+            | Self::Closed(id, _)
+            | Self::NegMsg(id, _)
+            | Self::Count(id, _) => Some(id),
+            _ => None,
+        }
     }
 }
 
-/// The text of the event in an `EVENT` message.
-fn event_of(message: &str) -> Option<&str> {
+/// The answer, if this is an `EVENT` message.
+fn event_of(message: &str) -> Option<Answer> {
     let (verb, rest) = element(message, '[')?;
     if serde_json::from_str::<String>(verb).ok()? != "EVENT" {
         return None;
     }
-    let (_subscription, rest) = element(rest, ',')?;
-    let (event, _) = element(rest, ',')?;
-    event.starts_with('{').then_some(event)
+    let event = element(rest, ',').and_then(|(request, rest)| {
+        let (event, _) = element(rest, ',').filter(|(event, _)| event.starts_with('{'))?;
+        Some(Answer::Event(
+            serde_json::from_str(request).unwrap_or_default(),
+            event.into(),
+        ))
+    });
+    Some(event.unwrap_or(Answer::BrokenEvent))
 }
 
 /// The JSON value that follows a separator, and the text after that value.
@@ -69,68 +136,109 @@ fn element(text: &str, separator: char) -> Option<(&str, &str)> {
 
 #[cfg(test)]
 mod tests {
-    use super::Answer;
+    use super::*;
 
     #[test]
     fn an_event_is_found_however_its_message_is_spelled() {
-        let event = r#"{"id":"00"}"#;
+        let event = r#"{"id":"00","content":"}{"}"#;
         for text in [
             format!(r#"["EVENT","{{",{event}]"#),
-            format!(r#"["EVENT","s",{event},{{"more":1}}]"#),
-            format!("\n[\n\t\"EVENT\" ,\r\n\"s\" , {event}\n]"),
-            format!(r#"["\u0045VENT","s",{event}]"#),
+            format!(r#"["EVENT","{{",{event},{{"more":1}}]"#),
+            format!("\n[\n\t\"EVENT\" ,\r\n\"{{\" , {event}\n]"),
+            format!(r#"["\u0045VENT","\u007b",{event}]"#),
         ] {
             assert_eq!(
                 Answer::parse(&text),
-                Ok(Some(Answer::Event(event.into()))),
+                Answer::Event("{".into(), event.into()),
                 "{text}"
             );
         }
     }
 
     #[test]
-    fn a_malformed_event_message_is_no_answer() {
+    fn relay_46_a_malformed_event_message_is_recognised() {
         for text in [
+            r#"["EVENT","} {"]"#,
             r#"["EVENT","} ",{"#,
             r#"["EVENT","s"]"#,
             r#"["EVENT","s",1]"#,
             r#"["EVENT""#,
         ] {
-            assert_eq!(Answer::parse(text), Ok(None), "{text}");
+            assert_eq!(Answer::parse(text), Answer::BrokenEvent, "{text}");
         }
     }
 
     #[test]
     fn messages_of_relays_are_read() {
-        let event = r#"{"id":"00","content":"}{"}"#;
+        let reason = |text: &str| Reason {
+            text: text.into(),
+            ..Reason::default()
+        };
+        let (id, wait) = (|| "s".to_owned(), Some(Duration::from_millis(1500)));
         for (text, answer) in [
             (
-                format!(r#"["EVENT","s",{event}]"#),
-                Some(Answer::Event(event.into())),
-            ),
-            (r#"["EOSE","s",["finish"]]"#.to_owned(), Some(Answer::Eose)),
-            (
-                r#"["OK","00",false,"blocked: no"]"#.to_owned(),
-                Some(Answer::Ok(None, false, "blocked: no".into())),
-            ),
-            (
-                r#"["NEG-ERR","s","blocked: this query is too big"]"#.to_owned(),
-                Some(Answer::NegErr("blocked: this query is too big".into(), true)),
+                r#"["EOSE","s",["finish"]]"#,
+                Answer::Eose(
+                    id(),
+                    Hints {
+                        is_finished: true,
+                        needs_auth: false,
+                    },
+                ),
             ),
             (
-                r#"["NEG-ERR","s","closed: too slow"]"#.to_owned(),
-                Some(Answer::NegErr("closed: too slow".into(), false)),
+                r#"["EOSE","s",["auth","more"]]"#,
+                Answer::Eose(
+                    id(),
+                    Hints {
+                        is_finished: false,
+                        needs_auth: true,
+                    },
+                ),
             ),
             (
-                r#"["CLOSED","s","\u001b[31m\n"]"#.to_owned(),
-                Some(Answer::Closed(r"\u{1b}[31m\n".into())),
+                r#"["OK","00",false,"blocked: no"]"#,
+                Answer::Ok(None, false, reason("blocked: no")),
             ),
-            (r#"["EOSE"]"#.to_owned(), None),
-            (r#"["AUTH","challenge"]"#.to_owned(), None),
-            ("nonsense".to_owned(), None),
+            (
+                r#"["OK","00",false,"rate-limited:","1500"]"#,
+                Answer::Ok(
+                    None,
+                    false,
+                    Reason {
+                        wait,
+                        ..reason("rate-limited:")
+                    },
+                ),
+            ),
+            (
+                r#"["NEG-ERR","s","blocked:",9]"#,
+                Answer::Closed(
+                    id(),
+                    Reason {
+                        has_maximum: true,
+                        ..reason("blocked:")
+                    },
+                ),
+            ),
+            (
+                r#"["NEG-ERROR","s","CLOSED"]"#,
+                Answer::Closed(id(), reason("CLOSED")),
+            ),
+            (
+                r#"["CLOSED","s","\u001b[31m\n"]"#,
+                Answer::Closed(id(), reason(r"\u{1b}[31m\n")),
+            ),
+            (r#"["COUNT","s",{"count":7}]"#, Answer::Count(id(), Some(7))),
+            (
+                r#"["COUNT","s",{"count":7,"approximate":true}]"#,
+                Answer::Count(id(), None),
+            ),
+            (r#"["AUTH","s"]"#, Answer::Auth(id())),
+            (r#"["NOTICE","s"]"#, Answer::Notice(id())),
+            ("nonsense", Answer::Unknown),
         ] {
-            assert_eq!(Answer::parse(&text), Ok(answer), "{text}");
+            assert_eq!(Answer::parse(text), answer, "{text}");
         }
-        assert_eq!(Answer::parse(r#"["NOTICE","what?"]"#), Err("what?".to_owned()));
     }
 }

@@ -6,10 +6,10 @@ use std::{
     task::{Context, Waker},
 };
 
-use esker_live::{Account, Budget, Frame, Outbound, OutboundLimits, Sink, Subscription};
+use esker_live::{Account, Budget, Dispatcher, Frame, Options, Outbound, OutboundLimits, Sink, Subscription};
 use esker_nostr::{Event, EventFields};
 
-use crate::support::{eose, event, message, now, outbound, sent};
+use crate::support::{all, brake, change, eose, event, kind_event, kinds, message, now, outbound, sent};
 
 /// A subscription that has sent its stored events.
 fn live(id: &str, outbound: &Arc<Outbound>) -> Subscription {
@@ -112,4 +112,26 @@ fn live_18_waiting_events_count_against_the_limits_and_in_memory() {
     assert!(outbound.is_closed());
     assert_eq!(account.held(), 0);
     assert!(!answer(&outbound, &own));
+}
+
+#[test]
+fn live_19_an_acknowledged_event_may_follow_a_later_eose_and_still_arrives() {
+    let (dispatcher, outbound) = (Dispatcher::start(&Options::default()).unwrap(), outbound());
+    let (observer, (brake, pedal)) = (dispatcher.observer(), brake());
+    let _brake = dispatcher.register(kinds(&[7]), brake);
+    observer(&[change(1, &kind_event(7, 1))]);
+    pedal.arrived.recv().unwrap();
+
+    // While the dispatcher is busy, an event is committed and acknowledged, and a later `REQ` is answered.
+    let _early = dispatcher.register(all(), Arc::new(live("early", &outbound)));
+    let own = event(2);
+    outbound.announce(own.id());
+    observer(&[change(2, &own)]);
+    assert!(answer(&outbound, &own));
+    let _later = dispatcher.register(all(), Arc::new(live("later", &outbound)));
+    assert_eq!(sent(&outbound).0, [eose("early"), "OK".into(), eose("later")]);
+
+    pedal.go_on.send(()).unwrap();
+    dispatcher.flush();
+    assert_eq!(sent(&outbound).0, [message("early", &own)]);
 }

@@ -188,3 +188,18 @@ fn rel_01_types_that_moved_keep_their_old_paths() {
         TypeId::of::<dyn esker_events_api::Facts<Error = ()>>()
     );
 }
+
+#[test]
+fn store_l05_a_fail_over_ends_observations_and_keeps_subscriptions() {
+    let dispatcher = dispatcher();
+    let (observer, kept) = (dispatcher.observer(), Arc::new(Kept::default()));
+    let mut observation = dispatcher.observe(all(), 100);
+    let _registration = dispatcher.register(all(), kept.clone());
+    observer(&[change(1, &event(1))]);
+    observer(&[]);
+    observer(&[change(1_000, &event(2))]);
+    dispatcher.flush();
+    assert_eq!(received(&mut observation), (vec!["+Some(1)".to_owned()], true));
+    assert_eq!(observation.ended(), Some(Ended::Lagged));
+    assert_eq!(kept.offsets(), [Some(1), Some(1_000)]);
+}

@@ -34,11 +34,22 @@ impl Node {
     /// Applies the records that any node has stored so far.
     pub(crate) async fn read_changes(&self) -> Result<(), Error> {
         let mut read_to = self.read_to.lock().await;
+        let (mut offset, mut next) = (*read_to, None::<Stored>);
         loop {
-            let page = self.stream.read_since(*read_to, PAGE).await?;
-            let Some(last) = page.last() else { return Ok(()) };
-            let mut next: Option<Stored> = None;
-            for event in &page {
+            // Each page begins with the last record that was applied, which shows that the stream still has it.
+            let page = self.stream.read_since((offset - 1).max(0), PAGE).await?;
+            if offset > 0 && page.first().is_none_or(|known| known.offset != offset) {
+                tracing::warn!(
+                    offset,
+                    "changes to the settings were lost, as happens in a fail-over; check `esker changes`, and repeat the missing ones"
+                );
+                (offset, next) = (0, Some(Stored::default()));
+                continue;
+            }
+            let page = &page[usize::from(offset > 0)..];
+            let Some(last) = page.last() else { break };
+            offset = last.offset;
+            for event in page {
                 match event.payload_as() {
                     Ok(Record::Used { token }) => {
                         self.tokens.lock().add(token, event.offset, event.created_at);
@@ -52,9 +63,10 @@ impl Node {
                     }
                 }
             }
-            self.swap(|settings| next.map(|next| settings.stored = Arc::new(next)).is_some());
-            *read_to = last.offset;
         }
+        self.swap(|settings| next.map(|next| settings.stored = Arc::new(next)).is_some());
+        *read_to = offset;
+        Ok(())
     }
 
     /// Applies each new record, until the store fails.

@@ -22,7 +22,7 @@ use crate::{
     node::Node,
     policy::{Policies, Policy, ReadPolicy},
     protocol::Relay,
-    services::{self, Service, Services, activity::Activity, leader::Leadership},
+    services::{self, Service, Services, activity::Activity, leader::Leadership, mirrors::Mirror},
     settings::{Fixed, Rules, Settings},
     url::{OwnUrls, Url},
 };
@@ -40,6 +40,7 @@ pub struct Builder {
     write_policies: Vec<Arc<dyn Policy>>,
     read_policies: Vec<Arc<dyn ReadPolicy>>,
     services: Vec<Service>,
+    mirrors: Vec<Mirror>,
     routes: Router<Arc<Node>>,
 }
 
@@ -77,6 +78,12 @@ impl Builder {
     /// Adds a policy for the filters of clients. It runs after [`Config::read_plugin`].
     pub fn read_policy(mut self, policy: impl ReadPolicy + 'static) -> Self {
         self.read_policies.push(Arc::new(policy));
+        self
+    }
+
+    /// Adds another relay to keep in sync with, after those of [`Config::mirrors`].
+    pub fn mirror(mut self, mirror: Mirror) -> Self {
+        self.mirrors.push(mirror);
         self
     }
 
@@ -185,7 +192,13 @@ impl Builder {
         let leadership = Leadership::new(coordination.clone(), Some(address));
         let node = Node::new(store, coordination, config.clock, Settings::new(fixed, rules));
         let policies = Arc::new(Policies::new(&node, write_policies));
-        let mirrors = services::mirrors::services(&node, &policies, config.mirrors);
+        let mirrors = config
+            .mirrors
+            .into_iter()
+            .map(Mirror::new)
+            .chain(self.mirrors)
+            .collect();
+        let (mirror_services, mirrors) = services::mirrors::services(&node, &policies, mirrors);
         let relay = Relay::start(node, policies, read_policies, Arc::clone(memory))?;
         let activity = Arc::new(Activity::default());
         let own = [
@@ -197,13 +210,17 @@ impl Builder {
             services::activity::service(&activity),
             services::summary::service(&relay),
         ];
-        let list = mirrors
+        let list = mirror_services
             .into_iter()
             .chain(self.services)
             .chain(own)
             .map(Arc::new)
             .collect();
-        let services = Services { list, leadership };
+        let services = Services {
+            list,
+            mirrors,
+            leadership,
+        };
         Ok(Site::new(relay, services, activity, config.proxies, self.routes))
     }
 }

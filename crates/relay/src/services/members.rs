@@ -50,7 +50,8 @@ async fn follow(node: &Arc<Node>) -> Result<(), ServiceError> {
             }
             Change::Removed(removal) => settings.has_read(&removal.id),
         };
-        if changes.iter().any(matters) {
+        // No changes: the store has failed over.
+        if changes.is_empty() || changes.iter().any(matters) {
             notify.notify_one();
         }
     });

@@ -1,13 +1,13 @@
 //! Other relays that get the same events, or from which they come (RELAY-29).
 
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 
 use esker_events_api::Observing;
-use esker_events_sync::{Direction, Gate, Mirror, MirrorState, Seen};
-use esker_nostr::{Event, Filter};
+use esker_events_sync::{Direction, Screen, Seen, Status, Synchronisation};
+use esker_nostr::{Event, Filter, Keys};
 use tokio::sync::watch;
 
-use super::Service;
+use super::{Service, ServiceError};
 use crate::{
     node::Node,
     policy::{Plugin, Policies, Source, Verdict},
@@ -28,72 +28,174 @@ pub struct Mirrored {
     pub plugin_up: Option<Arc<Plugin>>,
 }
 
+/// A [`Mirrored`] relay with the options that [`Builder::mirror`](crate::Builder::mirror) takes.
+#[derive(Debug, Clone)]
+#[must_use]
+pub struct Mirror {
+    mirrored: Mirrored,
+    identity: Identity,
+}
+
+/// The key that a mirror authenticates with (NIP-42).
+#[derive(Debug, Clone)]
+enum Identity {
+    Relay,
+    Own(Keys),
+    Anonymous,
+}
+
+impl Mirror {
+    /// A mirror that authenticates with the relay's own key when the other relay sends a challenge (NIP-42).
+    pub fn new(mirrored: Mirrored) -> Self {
+        Self {
+            mirrored,
+            identity: Identity::Relay,
+        }
+    }
+
+    /// Authenticates with these keys instead, for example to reach a user's inbox.
+    pub fn authenticating(self, keys: Keys) -> Self {
+        Self {
+            identity: Identity::Own(keys),
+            ..self
+        }
+    }
+
+    /// Never authenticates.
+    pub fn anonymous(self) -> Self {
+        Self {
+            identity: Identity::Anonymous,
+            ..self
+        }
+    }
+}
+
+/// The status of a mirror, for the metrics. It is `None` while another node runs the mirror.
+pub(crate) struct Watched {
+    /// The other relay's URL, without any secret in it.
+    pub(crate) url: String,
+    status: watch::Receiver<Status>,
+    running: Weak<()>,
+}
+
+impl Watched {
+    pub(crate) fn status(&self) -> Option<Status> {
+        // The service has one count, and its task another.
+        (self.running.strong_count() > 1).then(|| self.status.borrow().clone())
+    }
+}
+
 /// The services of these mirrors. Call this before anything else observes the store, so that mirrors know an ephemeral
 /// event before others get it.
-pub(crate) fn services(node: &Arc<Node>, policies: &Arc<Policies>, mirrors: Vec<Mirrored>) -> Vec<Service> {
+pub(crate) fn services(
+    node: &Arc<Node>,
+    policies: &Arc<Policies>,
+    mirrors: Vec<Mirror>,
+) -> (Vec<Service>, Vec<Watched>) {
     if mirrors.is_empty() {
-        return Vec::new();
+        return (Vec::new(), Vec::new());
     }
     let ephemeral = Arc::new(Seen::default());
     let seen = Arc::clone(&ephemeral);
     let observing = Arc::new(Observing::new(&node.store, move |changes| {
         seen.add_ephemeral(changes);
     }));
-    let service = |mirrored: Mirrored| {
-        let mirror = Mirror {
-            down: down(node, policies, &mirrored),
-            up: up(mirrored.plugin_up),
-            private_kinds: node.settings().fixed.private_kinds.clone(),
+    let service = |mirror: Mirror| {
+        service(Task {
+            screens: (
+                down(node, policies, &mirror.mirrored),
+                up(mirror.mirrored.plugin_up.clone()),
+            ),
+            mirror,
             ephemeral: Arc::clone(&ephemeral),
-            state: watch::Sender::default(),
-            url: mirrored.url,
-            direction: mirrored.direction,
-            filter: mirrored.filter,
-        };
-        service(mirror, Arc::clone(&observing))
+            status: watch::Sender::default(),
+            _observing: Arc::clone(&observing),
+            running: Arc::default(),
+        })
     };
-    mirrors.into_iter().map(service).collect()
+    mirrors.into_iter().map(service).unzip()
 }
 
-fn service(mirror: Mirror, observing: Arc<Observing>) -> Service {
-    let (state, direction) = (mirror.state.subscribe(), mirror.direction);
-    let name = format!("mirror {}", mirror.url);
-    let work = move |node: Arc<Node>| {
-        let (mirror, observing) = (mirror.clone(), Arc::clone(&observing));
-        async move {
-            let _observing = observing;
-            loop {
-                // Older events would be fetched and refused at each comparison.
-                let (longest, mut mirror) = (node.settings().longest_retention(), mirror.clone());
-                let horizon = longest.map(|seconds| node.clock.now().saturating_sub(seconds));
-                mirror.filter.since = mirror.filter.since.max(horizon);
-                mirror.state.send_replace(MirrorState::Comparing);
-                tokio::select! {
-                    () = mirror.run(&node.store) => {}
-                    _ = node.wait_for(|settings| settings.longest_retention() != longest) => {}
-                }
-            }
-        }
-    };
-    Service::on_leader(name, work).status(move || describe(direction, &state.borrow()))
+/// All that a mirror needs to run.
+#[derive(Clone)]
+struct Task {
+    mirror: Mirror,
+    screens: (Screen, Screen),
+    ephemeral: Arc<Seen>,
+    status: watch::Sender<Status>,
+    _observing: Arc<Observing>,
+    running: Arc<()>,
 }
 
-fn describe(direction: Direction, state: &MirrorState) -> String {
+fn service(task: Task) -> (Service, Watched) {
+    let Mirrored { url, direction, .. } = &task.mirror.mirrored;
+    let watched = Watched {
+        url: without_secrets(url),
+        status: task.status.subscribe(),
+        running: Arc::downgrade(&task.running),
+    };
     let direction = match direction {
         Direction::Down => "downloads events",
         Direction::Up => "uploads events",
         Direction::Both => "downloads and uploads events",
     };
-    match state {
-        MirrorState::Comparing => format!("{direction}; catching up"),
-        MirrorState::UpToDate => format!("{direction}; up to date"),
-        MirrorState::OnlyNew(reason) => format!("{direction}; older events are not mirrored: {reason}"),
-        MirrorState::Interrupted(error) => format!("{direction}; interrupted: {error}"),
+    let status = task.status.subscribe();
+    let service = Service::on_leader(format!("mirror {}", watched.url), move |node| {
+        task.clone().run(node)
+    });
+    (
+        service.status(move || format!("{direction}; {}", *status.borrow())),
+        watched,
+    )
+}
+
+/// A URL without its login and its query.
+fn without_secrets(url: &str) -> String {
+    let (scheme, rest) = url.split_once("://").unwrap_or(("", url));
+    let rest = rest.split('?').next().unwrap_or_default();
+    let host = rest[..rest.find('/').unwrap_or(rest.len())]
+        .rfind('@')
+        .map_or(0, |at| at + 1);
+    format!("{scheme}://{}", &rest[host..])
+}
+
+impl Task {
+    async fn run(self, node: Arc<Node>) -> Result<(), ServiceError> {
+        let Mirrored {
+            url,
+            direction,
+            filter,
+            ..
+        } = &self.mirror.mirrored;
+        let keys = match &self.mirror.identity {
+            Identity::Relay => Some(node.signer().await?.keys().clone()),
+            Identity::Own(keys) => Some(keys.clone()),
+            Identity::Anonymous => None,
+        };
+        loop {
+            // Older events would be fetched and refused in each pass.
+            let (longest, clock) = (node.settings().longest_retention(), node.clock.clone());
+            self.status.send_replace(Status::default());
+            let mut mirror = Synchronisation::with(url, Arc::clone(&node.store), *direction)
+                .without(node.settings().fixed.private_kinds.clone())
+                .screening(Arc::clone(&self.screens.0), Arc::clone(&self.screens.1))
+                .not_before(move || longest.map(|seconds| clock.now().saturating_sub(seconds)))
+                .sharing(Arc::clone(&self.ephemeral))
+                .with_clock(node.clock.clone())
+                .reporting_to(self.status.clone());
+            if let Some(keys) = &keys {
+                mirror = mirror.authenticating(keys.clone());
+            }
+            tokio::select! {
+                never = Box::pin(mirror.follow(vec![filter.clone()])) => match never {},
+                _ = node.wait_for(|settings| settings.longest_retention() != longest) => {}
+            }
+        }
     }
 }
 
 /// Decides about events from the other relay. The relay's limits and bans would otherwise end where a mirror begins.
-fn down(node: &Arc<Node>, policies: &Arc<Policies>, mirrored: &Mirrored) -> Gate {
+fn down(node: &Arc<Node>, policies: &Arc<Policies>, mirrored: &Mirrored) -> Screen {
     let source = Source::Stream(mirrored.url.clone());
     let shared = Arc::new((
         Arc::clone(node),
@@ -109,20 +211,38 @@ fn down(node: &Arc<Node>, policies: &Arc<Policies>, mirrored: &Mirrored) -> Gate
                 (Verdict::Accept, Some(plugin)) => plugin.ask(&event, source).await,
                 (verdict, _) => verdict,
             };
-            if let Verdict::Refuse { reason, .. } = verdict {
-                node.counters.refused(reason).increment();
+            if let Verdict::Refuse { reason, .. } = &verdict {
+                node.counters.refused(*reason).increment();
             }
-            verdict == Verdict::Accept
+            result_of(verdict)
         })
     })
 }
 
-fn up(plugin: Option<Arc<Plugin>>) -> Gate {
+fn up(plugin: Option<Arc<Plugin>>) -> Screen {
     Arc::new(move |event: Arc<Event>| {
         let plugin = plugin.clone();
         Box::pin(async move {
-            let Some(plugin) = plugin else { return true };
-            plugin.ask(&event, &Source::Stored).await == Verdict::Accept
+            let Some(plugin) = plugin else { return Ok(()) };
+            result_of(plugin.ask(&event, &Source::Stored).await)
         })
     })
+}
+
+fn result_of(verdict: Verdict) -> Result<(), String> {
+    match verdict {
+        Verdict::Accept => Ok(()),
+        Verdict::Refuse { message, .. } => Err(esker_nostr::text::printable(crate::text::shorten(&message))),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn relay_41_the_name_of_a_mirror_has_no_secret() {
+        assert_eq!(
+            super::without_secrets("wss://me:secret@relay.example/a@b?token=secret"),
+            "wss://relay.example/a@b"
+        );
+    }
 }

@@ -212,14 +212,15 @@ async fn relay_29_operators_see_the_state_of_a_mirror() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn relay_29_a_relay_that_cannot_compare_gives_its_new_events() {
+async fn relay_29_a_relay_that_cannot_compare_gives_its_old_and_new_events() {
     let other = TestRelay::with_limits(Limits {
         reconciliations: 0,
         ..Limits::default()
     });
+    other.store(&[note(1, 100_000_000, "old")]).await;
     let config = with_mirror(mirror(&other, Direction::Down, "{}"));
     let relay = TestRelay::with_config(config, Arc::new(memory()));
-    shows(&relay, "older events are not mirrored: ").await;
+    shows(&relay, "up to date; 1 received").await;
     let new = note(1, 0, "new");
     other.store(std::slice::from_ref(&new)).await;
     gets(&relay, &new).await;
@@ -264,5 +265,45 @@ async fn relay_29_each_direction_has_its_plugin_also_after_a_restart() {
             assert_eq!(to.store.contains(vec![refused.id()]).await.unwrap(), [false]);
         }
         assert!(relay.counters.refused(Refusal::Plugin).get() > 0);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn relay_47_the_console_and_the_metrics_show_what_was_delivered_waits_and_was_refused() {
+    let strict = Config {
+        policies: vec![
+            Arc::new(NoWords::new(["casino".to_owned()])),
+            Arc::new(Rate::per_address(3)),
+        ],
+        ..config()
+    };
+    let other = TestRelay::with_config(strict, Arc::new(memory()));
+    let relay = TestRelay::with_config(
+        with_mirror(mirror(&other, Direction::Up, "{}")),
+        Arc::new(memory()),
+    );
+    shows(&relay, "up to date").await;
+    relay.store(&[note(1, 9, "casino")]).await;
+    shows(
+        &relay,
+        "incomplete; 0 received, 0 delivered, 1 refused there (blocked: ",
+    )
+    .await;
+    relay
+        .store(&[1, 2, 3, 4, 5].map(|ago| note(1, ago, "fine")))
+        .await;
+    shows(&relay, "3 delivered, 2 waiting (rate-limited: ").await;
+    let metrics = send(&relay, "GET /metrics HTTP/1.1", "").await.1;
+    let labels = format!(r#"mirror="1",url="ws://{}""#, other.address);
+    for line in [
+        format!("up_to_date{{{labels}}} 0"),
+        format!("delivered_total{{{labels}}} 3"),
+        format!("waiting{{{labels}}} 2"),
+        format!(r#"refused{{{labels},reason="blocked"}} 1"#),
+    ] {
+        assert!(
+            metrics.contains(&format!("\nesker_mirror_{line}\n")),
+            "{line} in {metrics}"
+        );
     }
 }

@@ -33,6 +33,82 @@ impl Server {
         )
     }
 
+    /// Starts a new server with options for its command line. They can name the files as `../name`.
+    pub fn start_with(settings: &str, files: &[(&str, &str)]) -> Self {
+        Self::make(settings.to_owned(), files)
+    }
+
+    /// Starts a standby that streams from this server.
+    #[must_use]
+    pub fn standby(&self) -> Self {
+        let standby = Self {
+            port: free_port(),
+            folder: folder("server"),
+            settings: String::new(),
+        };
+        run(ordinary("pg_basebackup")
+            .args(["-R", "-N", "-c", "fast", "-d", &self.admin(), "-D"])
+            .arg(standby.data()));
+        standby.start_again();
+        standby
+    }
+
+    /// Waits until this standby has all commits of its primary.
+    pub fn catch_up_with(&self, primary: &Self) {
+        let end = primary.ask("SELECT pg_current_wal_flush_lsn()");
+        crate::poll_while!(
+            self.ask(&format!("SELECT pg_last_wal_replay_lsn() >= '{end}'")) != "t",
+            thread::yield_now()
+        );
+    }
+
+    /// Crashes this server and promotes a stopped standby, which lacks the commits since it was stopped.
+    pub fn fail_over_to(&self, standby: &Self) {
+        self.stop("immediate");
+        standby.start_again();
+        run(ordinary("pg_ctl")
+            .args(["promote", "-w", "-s", "-D"])
+            .arg(standby.data()));
+    }
+
+    /// The URL of whichever of some servers is the primary.
+    pub fn url_of_primary(servers: &[&Self]) -> String {
+        let hosts: Vec<_> = servers
+            .iter()
+            .map(|server| format!("127.0.0.1:{}", server.port))
+            .collect();
+        format!(
+            "postgres://postgres@{}/postgres?target_session_attrs=read-write",
+            hosts.join(",")
+        )
+    }
+
+    /// Runs SQL as the administrator, and returns the result as text.
+    pub fn ask(&self, sql: &str) -> String {
+        let output = Command::new("psql")
+            .args(["-XAtc", sql, &self.admin()])
+            .output()
+            .unwrap();
+        assert!(
+            output.status.success(),
+            "{}",
+            String::from_utf8_lossy(&output.stderr)
+        );
+        String::from_utf8_lossy(output.stdout.trim_ascii()).into_owned()
+    }
+
+    /// Replaces `pg_hba.conf`.
+    pub fn set_access(&self, rules: &str) {
+        self.stop("fast");
+        fs::write(self.data().join("pg_hba.conf"), rules).unwrap();
+        self.start_again();
+    }
+
+    /// The port on which it listens.
+    pub fn port(&self) -> u16 {
+        self.port
+    }
+
     fn make(settings: String, files: &[(&str, &str)]) -> Self {
         let folder = folder("server");
         for (name, content) in files {

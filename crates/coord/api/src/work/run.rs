@@ -13,9 +13,9 @@ use tokio_util::sync::CancellationToken;
 use tracing::Instrument as _;
 
 use super::{Attempt, JobError, error::Fate};
-use esker_db_api::panic_message;
+use esker_db_api::{Backoff, panic_message};
 
-use crate::{Error, Job, JobHandle, Outcome, Result, lease::Lease, pause::Pause};
+use crate::{Error, Job, JobHandle, Outcome, Result, lease::Lease};
 
 /// The settings that all jobs of a worker share.
 #[derive(Clone, Copy)]
@@ -188,7 +188,7 @@ async fn finish(
     over: &CancellationToken,
 ) -> Result<bool> {
     let job = handle.job();
-    let mut pause = Pause::default();
+    let mut backoff = Backoff::default();
     let mut unknown = false;
     loop {
         let error = match verdict.store(handle).await {
@@ -207,7 +207,7 @@ async fn finish(
             error = error.report(),
             "could not store the result of a job; retrying"
         );
-        over.run_until_cancelled(pause.take()).await;
+        over.run_until_cancelled(backoff.wait()).await;
     }
 }
 

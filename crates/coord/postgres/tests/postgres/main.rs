@@ -8,6 +8,7 @@
 mod clock;
 mod components;
 mod contract;
+mod failing_over;
 mod faults;
 mod inspect;
 mod joining;

@@ -3,11 +3,11 @@
 use std::{sync::Arc, time::Duration};
 
 use esker_relay::{
-    Demands, Direction, Group, Keep, Mirrored, Policy, Retention, Rules,
+    Demands, Direction, Group, Keep, Mirror, Mirrored, Policy, Retention, Rules,
     policy::{List, Lists, MaxAge, NoWords, Plugin, Rate},
 };
 
-use crate::{config::Config, filters};
+use crate::{config::Config, exit::Usage, filters, key_file};
 
 /// The part of the configuration that can be reloaded.
 pub(crate) fn rules(config: &Config) -> Rules {
@@ -87,9 +87,9 @@ pub(super) fn plugin(config: &Config, command: Option<String>) -> Option<Arc<Plu
 }
 
 /// The relays that are kept equal.
-pub(super) fn mirrors(config: &Config) -> Vec<Mirrored> {
+pub(super) fn mirrors(config: &Config) -> Result<Vec<Mirror>, Usage> {
     let plugin = |command| plugin(config, command);
-    let mirror = |table: &Config| Mirrored {
+    let mirrored = |table: &Config| Mirrored {
         url: table.text("url").to_owned(),
         direction: match table.text("direction") {
             "up" => Direction::Up,
@@ -101,6 +101,16 @@ pub(super) fn mirrors(config: &Config) -> Vec<Mirrored> {
             .remove(0),
         plugin_down: plugin(table.some_text("plugin_down")),
         plugin_up: plugin(table.some_text("plugin_up")),
+    };
+    let mirror = |table: &Config| {
+        let mirror = Mirror::new(mirrored(table));
+        Ok(match table.some_text("key_file") {
+            _ if !table.bool("auth") => mirror.anonymous(),
+            Some(path) => mirror.authenticating(
+                key_file::read(&path).map_err(|error| Usage(format!("mirror.key_file: {error}")))?,
+            ),
+            None => mirror,
+        })
     };
     config.tables("mirror").map(mirror).collect()
 }

@@ -1,11 +1,12 @@
 //! The progress of a synchronisation, and its figures at the end.
 
 use std::{
+    collections::BTreeMap,
     io,
     sync::atomic::{AtomicU64, Ordering::Relaxed},
 };
 
-use esker_events_sync::{Direction, Figures, Progress};
+use esker_events_sync::{Direction, Progress, Status};
 use indicatif::ProgressBar;
 use serde_json::json;
 
@@ -55,9 +56,24 @@ impl Report {
         Ok(())
     }
 
-    /// Prints the figures.
-    pub(super) fn finish(&self, figures: &Figures, dry_run: bool, interrupted: bool) -> io::Result<()> {
+    /// Prints the figures, and the reasons for what was left out. `has_ended` is false after an error.
+    pub(super) fn finish(
+        &self,
+        status: &Status,
+        dry_run: bool,
+        interrupted: bool,
+        has_ended: bool,
+    ) -> io::Result<()> {
         self.bar.finish_and_clear();
+        let figures = &status.figures;
+        for doubt in status.doubts.iter().filter(|_| has_ended) {
+            eprintln!("warning: {doubt}");
+        }
+        if status.has_resumed && has_ended {
+            eprintln!(
+                "note: this run continued an interrupted one; to get events with an old date that arrived in between, run it once more"
+            );
+        }
         if dry_run {
             // Standard output has the list.
             let [here, there] = [0, 1].map(|side: usize| table::number(self.missing[side].load(Relaxed)));
@@ -73,6 +89,11 @@ impl Report {
                 "unavailable": figures.unavailable,
                 "sent": figures.sent,
                 "refused": figures.refused,
+                "refusals": status.refused.iter().map(|(prefix, tally)| (prefix, &tally.example)).collect::<BTreeMap<_, _>>(),
+                "waiting": status.waiting,
+                "waiting_reason": status.waiting_reason,
+                "doubts": status.doubts,
+                "complete": has_ended && status.is_up_to_date(),
                 "interrupted": interrupted,
             });
             return output::line(format_args!("{figures:#}"));
@@ -90,6 +111,7 @@ impl Report {
             let reason = output::printable(reason);
             (format!("refused by the relay: {reason}"), *count)
         }));
+        rows.push(("still waiting to be sent".to_owned(), status.waiting));
         let always = ["received", "stored", "sent"];
         rows.retain(|(name, count)| *count > 0 || always.contains(&name.as_str()));
         let width = rows
@@ -99,6 +121,14 @@ impl Report {
             .unwrap_or(0);
         for (name, count) in rows {
             output::line(format_args!("{name:width$}  {:>11}", table::number(count)))?;
+        }
+        for reason in status
+            .refused
+            .values()
+            .map(|tally| &tally.example)
+            .chain(&status.waiting_reason)
+        {
+            output::line(format_args!("the relay said: {reason}"))?;
         }
         if interrupted {
             output::line("stopped early; transferred events are kept")?;

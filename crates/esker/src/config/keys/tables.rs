@@ -1,6 +1,6 @@
 //! The tables that a file may have several times, such as `[[mirror]]`.
 
-use super::{Key, checks, choice, integer, text};
+use super::{Key, bool, checks, choice, integer, text};
 
 /// The tables that a file may have several times, each with its meaning and its keys.
 pub(crate) const TABLES: &[(&str, &str, &[Key])] = &[
@@ -143,6 +143,18 @@ const MIRROR: &[Key] = &[
         checks::filter,
         "A JSON filter that selects the events to mirror. Events of private kinds are sent only if the \
          filter lists those kinds.",
+    ),
+    bool(
+        "auth",
+        true,
+        "Authenticate (NIP-42) when the other relay sends a challenge. The mirror uses this relay's own key, which its \
+         information document lists as `self`.",
+    ),
+    text(
+        "key_file",
+        "",
+        checks::any,
+        "A file with another secret key to authenticate with (`nsec1…` or hexadecimal), for example to mirror a user's inbox.",
     ),
     text(
         "plugin_down",

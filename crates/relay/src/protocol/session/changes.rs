@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use esker_events_api::{
-    Change, Error, EventStore, Filters, LogPage, LogPosition, PageLimits,
+    Change, Error, EventStore, Filters, LogPosition, LogTail, PageLimits, Tailed,
     search::{Candidate, Matcher},
 };
 use esker_live::Subscription;
@@ -154,18 +154,19 @@ impl Reading {
                 if since > end.offset() || epoch.is_some_and(|epoch| epoch != end.epoch()) {
                     return Err(Refusal::OtherEpoch);
                 }
+                // If a fail-over has lost this offset, all events since then have greater ones (STORE-L05).
                 LogPosition::new(end.epoch(), since).without_removals(end)
             }
         };
-        let LogPage::Changes {
-            changes,
-            next,
-            is_end,
-        } = log.changes(Some(position), limits).await?
-        else {
-            return Err(Refusal::OtherEpoch);
+        let mut tail = LogTail::new(store, Some(position))
+            .with_limits(limits)
+            .ignoring_removals();
+        let changes = match tail.read().await? {
+            Tailed::Changes(changes) => changes,
+            Tailed::WentBack => Vec::new(),
+            _ => return Err(Refusal::OtherEpoch),
         };
-        self.position = Some(next);
+        self.position = tail.position();
         let events = changes.into_iter().filter_map(|change| match change {
             Change::Accepted(accepted) if self.matcher.matches(&Candidate::new(&accepted.event)) => {
                 Some((accepted.offset?, accepted.event.json().clone()))
@@ -174,7 +175,7 @@ impl Reading {
         });
         Ok(Page {
             events: events.collect(),
-            end: is_end.then(|| next.offset()),
+            end: self.position.filter(|_| tail.is_at_end()).map(|end| end.offset()),
         })
     }
 }

@@ -101,7 +101,10 @@ impl Session {
             }
             if state.reconciliations.len() >= max {
                 drop(state);
-                let reason = format!("rate-limited: too many reconciliations: {max} are already open");
+                let reason = match max {
+                    0 => "blocked: this relay does not reconcile (NIP-77)".to_owned(),
+                    _ => format!("rate-limited: too many reconciliations: {max} are already open"),
+                };
                 return self.refuse_reconciliation(id, &reason);
             }
             state.reconciliations_begun += 1;

@@ -1,0 +1,237 @@
+//! The parameters of a connection, gathered as libpq gathers them: from the URL, a service file, and `PG*` variables (DB-11).
+
+mod files;
+mod url;
+
+use std::{collections::BTreeMap, env, path::PathBuf};
+
+use crate::{Error, Options};
+
+/// libpq's parameters, each with its environment variable.
+const PARAMETERS: &[(&str, &str)] = &[
+    ("application_name", "PGAPPNAME"),
+    ("channel_binding", "PGCHANNELBINDING"),
+    ("connect_timeout", "PGCONNECT_TIMEOUT"),
+    ("dbname", "PGDATABASE"),
+    ("fallback_application_name", ""),
+    ("gssencmode", "PGGSSENCMODE"),
+    ("host", "PGHOST"),
+    ("hostaddr", "PGHOSTADDR"),
+    ("keepalives", ""),
+    ("keepalives_count", ""),
+    ("keepalives_idle", ""),
+    ("keepalives_interval", ""),
+    ("load_balance_hosts", "PGLOADBALANCEHOSTS"),
+    ("options", "PGOPTIONS"),
+    ("passfile", "PGPASSFILE"),
+    ("password", "PGPASSWORD"),
+    ("port", "PGPORT"),
+    ("service", "PGSERVICE"),
+    ("ssl_max_protocol_version", "PGSSLMAXPROTOCOLVERSION"),
+    ("ssl_min_protocol_version", "PGSSLMINPROTOCOLVERSION"),
+    ("sslcert", "PGSSLCERT"),
+    ("sslcertmode", "PGSSLCERTMODE"),
+    ("sslcrl", "PGSSLCRL"),
+    ("sslkey", "PGSSLKEY"),
+    ("sslmode", "PGSSLMODE"),
+    ("sslnegotiation", "PGSSLNEGOTIATION"),
+    ("sslrootcert", "PGSSLROOTCERT"),
+    ("sslsni", "PGSSLSNI"),
+    ("target_session_attrs", "PGTARGETSESSIONATTRS"),
+    ("tcp_user_timeout", ""),
+    ("user", "PGUSER"),
+];
+
+/// Parameters that make no difference here: the driver always speaks UTF-8, and neither compresses nor knows Kerberos.
+const IGNORED: &[&str] = &[
+    "client_encoding",
+    "gssdelegation",
+    "gsslib",
+    "krbsrvname",
+    "sslcompression",
+];
+
+/// Parameters whose protection Esker cannot give, each with its variable and a remedy. Ignoring them would be unsafe.
+const UNSUPPORTED: &[(&str, &str, &str)] = &[
+    (
+        "require_auth",
+        "PGREQUIREAUTH",
+        "use channel_binding=require or sslmode=verify-full instead",
+    ),
+    (
+        "requirepeer",
+        "PGREQUIREPEER",
+        "put the socket into a folder that only the server can write to",
+    ),
+    (
+        "sslcrldir",
+        "PGSSLCRLDIR",
+        "put the lists into one file, and name it with sslcrl",
+    ),
+    (
+        "sslpassword",
+        "",
+        "decrypt the key with `openssl pkey -in KEY -out PLAIN`",
+    ),
+];
+
+/// The parameters of the handle itself.
+const OWN: &[&str] = &["listener", "pool_size", "schema"];
+
+/// Looks up an environment variable.
+pub(crate) type Environment<'e> = &'e dyn Fn(&str) -> Option<String>;
+
+/// The environment of this process.
+pub(crate) fn process_environment(name: &str) -> Option<String> {
+    env::var(name).ok()
+}
+
+/// The parameters of a connection, by libpq's names. It has no `Debug`, because one of them is the password.
+pub(crate) struct Conninfo {
+    values: BTreeMap<String, String>,
+    home: Option<PathBuf>,
+}
+
+impl Conninfo {
+    /// Reads `postgres://user@host/database?…`. The handle's own parameters are written to `options`.
+    pub(crate) fn gather(
+        url: &str,
+        options: &mut Options,
+        environment: Environment<'_>,
+    ) -> Result<Self, Error> {
+        let variable = |name: &str| environment(name).filter(|value| !value.is_empty());
+        let mut info = Self {
+            values: BTreeMap::new(),
+            home: variable("HOME").map(PathBuf::from),
+        };
+        for (name, value) in url::parameters(url)? {
+            match name.as_str() {
+                "schema" => options.schema = value,
+                "listener" => options.listener_url = Some(value),
+                "pool_size" => {
+                    let size = value.parse();
+                    options.pool_size =
+                        size.map_err(|_| Error::Url("has a pool_size that is not a number".into()))?;
+                }
+                _ => drop(info.values.insert(name, value)),
+            }
+        }
+        if let Some(service) = info
+            .get("service")
+            .map(str::to_owned)
+            .or_else(|| variable("PGSERVICE"))
+        {
+            for (name, value) in files::service(&service, info.home.as_deref(), &variable)? {
+                info.values.entry(name).or_insert(value);
+            }
+        }
+        let unsupported = UNSUPPORTED.iter().map(|(name, variable, _)| (*name, *variable));
+        for (name, of) in PARAMETERS
+            .iter()
+            .copied()
+            .chain(unsupported)
+            .filter(|(_, of)| !of.is_empty())
+        {
+            if let Some(value) = variable(of) {
+                info.values.entry(name.to_owned()).or_insert(value);
+            }
+        }
+        if variable("PGREQUIRESSL").is_some_and(|value| value.starts_with('1')) {
+            info.values
+                .entry("sslmode".into())
+                .or_insert_with(|| "require".into());
+        }
+        info.check()?;
+        Ok(info)
+    }
+
+    fn check(&self) -> Result<(), Error> {
+        if let Some((name, _, remedy)) = UNSUPPORTED.iter().find(|(name, ..)| self.get(name).is_some()) {
+            return Err(Error::Url(format!(
+                "cannot be used: {} is not supported; {remedy}",
+                named(name)
+            )));
+        }
+        match self.values.keys().find(|name| !is_known(name)) {
+            Some(name) => Err(Error::Url(format!("has an unknown parameter: {name}"))),
+            None => Ok(()),
+        }
+    }
+
+    /// The value of a parameter. An empty one stands for the default.
+    pub(crate) fn get(&self, name: &str) -> Option<&str> {
+        self.values
+            .get(name)
+            .map(String::as_str)
+            .filter(|value| !value.is_empty())
+    }
+
+    /// The entries of a parameter that has one for each server.
+    pub(crate) fn list(&self, name: &str) -> Vec<&str> {
+        self.get(name)
+            .map_or_else(Vec::new, |list| list.split(',').map(str::trim).collect())
+    }
+
+    /// The value of a parameter that has a few choices.
+    pub(crate) fn choice<T: Copy>(&self, name: &str, choices: &[(&str, T)]) -> Result<Option<T>, Error> {
+        let Some(value) = self.get(name) else {
+            return Ok(None);
+        };
+        let found = choices
+            .iter()
+            .find(|(choice, _)| choice.eq_ignore_ascii_case(value));
+        found.map(|(_, meaning)| Some(*meaning)).ok_or_else(|| {
+            let choices: Vec<_> = choices.iter().map(|(choice, _)| *choice).collect();
+            Error::Url(format!(
+                "has an unsupported {}; expected one of: {}",
+                named(name),
+                choices.join(", ")
+            ))
+        })
+    }
+
+    /// The value of a parameter that is a number. Zero and less stand for the default.
+    pub(crate) fn number(&self, name: &str) -> Result<Option<u32>, Error> {
+        let number = self
+            .get(name)
+            .map(|value| value.trim().parse::<i32>())
+            .transpose();
+        let number = number.map_err(|_| Error::Url(format!("has a {} that is not a number", named(name))))?;
+        Ok(number.filter(|number| *number > 0).map(i32::unsigned_abs))
+    }
+
+    /// The file that a parameter names, or else the one at this place in the home folder, if that exists.
+    pub(crate) fn file(&self, name: &str, in_home: &str) -> Option<PathBuf> {
+        let usual = || Some(self.home.as_ref()?.join(in_home)).filter(|path| path.exists());
+        self.get(name).map(PathBuf::from).or_else(usual)
+    }
+
+    /// The password for a server: the given one, or that of the password file.
+    pub(crate) fn password(&self, server: [&str; 4]) -> Option<String> {
+        let from_file = || files::password(&self.file("passfile", ".pgpass")?, server);
+        self.get("password").map(str::to_owned).or_else(from_file)
+    }
+}
+
+fn is_known(name: &str) -> bool {
+    let mut names = PARAMETERS
+        .iter()
+        .map(|(name, _)| name)
+        .chain(UNSUPPORTED.iter().map(|(name, ..)| name));
+    names.any(|known| *known == name) || IGNORED.contains(&name) || OWN.contains(&name)
+}
+
+/// A parameter's name for an error. Its value may have come from its variable.
+fn named(name: &str) -> String {
+    let all = PARAMETERS
+        .iter()
+        .copied()
+        .chain(UNSUPPORTED.iter().map(|(name, variable, _)| (*name, *variable)));
+    match all
+        .filter(|(_, variable)| !variable.is_empty())
+        .find(|(known, _)| *known == name)
+    {
+        Some((_, variable)) => format!("{name} (or {variable})"),
+        None => name.to_owned(),
+    }
+}

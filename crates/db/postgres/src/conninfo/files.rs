@@ -1,0 +1,99 @@
+//! libpq's password file and its service files.
+
+use std::{
+    fs,
+    path::{Path, PathBuf},
+};
+
+use super::Environment;
+use crate::Error;
+
+/// The password of the first line that matches the host, the port, the database and the user.
+pub(super) fn password(file: &Path, server: [&str; 4]) -> Option<String> {
+    #[cfg(unix)]
+    if std::os::unix::fs::MetadataExt::mode(&fs::metadata(file).ok()?) & 0o077 != 0 {
+        let file = file.display();
+        tracing::warn!("ignoring the password file because others can read it; run `chmod 600 {file}`");
+        return None;
+    }
+    let text = fs::read(file).ok()?;
+    let text = String::from_utf8_lossy(&text);
+    text.lines()
+        .filter(|line| !line.starts_with('#'))
+        .find_map(|line| {
+            let mut fields = fields(line).into_iter();
+            let matches = server.iter().all(|wanted| {
+                fields
+                    .next()
+                    .is_some_and(|field| field.is_none_or(|text| text == *wanted))
+            });
+            Some(fields.next().filter(|_| matches)?.unwrap_or_else(|| "*".into()))
+        })
+}
+
+/// The fields of a line of the password file. `None` is the wildcard, and a backslash escapes the next character.
+fn fields(line: &str) -> Vec<Option<String>> {
+    let (mut fields, mut letters) = (Vec::new(), line.chars());
+    let (mut field, mut has_escape) = (String::new(), false);
+    loop {
+        match letters.next() {
+            Some('\\') => {
+                field.push(letters.next().unwrap_or('\\'));
+                has_escape = true;
+            }
+            end @ (Some(':') | None) => {
+                let is_wildcard = field == "*" && !has_escape;
+                fields.push(Some(std::mem::take(&mut field)).filter(|_| !is_wildcard));
+                has_escape = false;
+                if end.is_none() {
+                    return fields;
+                }
+            }
+            Some(letter) => field.push(letter),
+        }
+    }
+}
+
+/// The parameters of a service, from the user's file or else the system's.
+pub(super) fn service(
+    name: &str,
+    home: Option<&Path>,
+    variable: Environment<'_>,
+) -> Result<Vec<(String, String)>, Error> {
+    let own = variable("PGSERVICEFILE")
+        .map(PathBuf::from)
+        .or_else(|| Some(home?.join(".pg_service.conf")));
+    let system = variable("PGSYSCONFDIR").unwrap_or_else(|| "/etc/postgresql-common".into());
+    let files: Vec<_> = own
+        .into_iter()
+        .chain([Path::new(&system).join("pg_service.conf")])
+        .collect();
+    for file in &files {
+        let text = fs::read_to_string(file).unwrap_or_default();
+        let mut lines = text
+            .lines()
+            .map(str::trim)
+            .filter(|line| !line.is_empty() && !line.starts_with('#'));
+        if lines.any(|line| line == format!("[{name}]")) {
+            let parameter = |line: &str| {
+                line.split_once('=')
+                    .map(|(name, value)| (name.to_owned(), value.to_owned()))
+            };
+            let parameters: Option<_> = lines
+                .take_while(|line| !line.starts_with('['))
+                .map(parameter)
+                .collect();
+            return parameters.ok_or_else(|| {
+                Error::Url(format!(
+                    "names a service that has a line without `=` in {}",
+                    file.display()
+                ))
+            });
+        }
+    }
+    let files: Vec<_> = files.iter().map(|file| file.display().to_string()).collect();
+    Err(Error::Url(format!(
+        "cannot be used: the service `{name}` is not in {}",
+        files.join(" or ")
+    )))
+}

@@ -1,0 +1,60 @@
+//! Makes the connections of the pool.
+
+use deadpool::managed::{self, Metrics, RecycleError, RecycleResult};
+use deadpool_postgres::ClientWrapper;
+
+use crate::{Error, target::Target};
+
+const FIND_MARK: &str = "SELECT current_setting('esker.session', true)";
+
+pub(crate) type Pool = managed::Pool<Manager>;
+
+/// A connection of the pool.
+pub(crate) type Object = managed::Object<Manager>;
+
+pub(crate) struct Manager {
+    target: Target,
+    /// The mark that each session must have ([`sessions`](crate::sessions)).
+    mark: Option<String>,
+}
+
+impl Manager {
+    /// With `marks`, a connection that leads to a pooler fails.
+    pub(crate) fn new(mut target: Target, marks: bool) -> Self {
+        let mark = marks.then(|| format!("{:016x}", fastrand::u64(..)));
+        if let Some(mark) = &mark {
+            target = target.with_setting(&format!("esker.session={mark}"));
+        }
+        Self { target, mark }
+    }
+}
+
+impl managed::Manager for Manager {
+    type Type = ClientWrapper;
+    type Error = Error;
+
+    async fn create(&self) -> Result<ClientWrapper, Error> {
+        let (client, connection) = Box::pin(self.target.connect()).await?;
+        let driving = tokio::spawn(async move {
+            if let Err(error) = connection.await {
+                tracing::debug!(%error, "a connection to Postgres has ended");
+            }
+        });
+        let client = ClientWrapper::new(client, driving);
+        if let Some(mark) = &self.mark {
+            let found = client.query_typed(FIND_MARK, &[]).await.map_err(Error::connect)?;
+            if found.first().and_then(|row| row.get::<_, Option<&str>>(0)) != Some(mark) {
+                return Err(Error::Pooler);
+            }
+        }
+        Ok(client)
+    }
+
+    async fn recycle(&self, client: &mut ClientWrapper, _: &Metrics) -> RecycleResult<Error> {
+        if client.is_closed() {
+            Err(RecycleError::message("the connection is closed"))
+        } else {
+            Ok(())
+        }
+    }
+}

@@ -1,0 +1,465 @@
+//! The servers that a URL names, and a connection to the first one that suits (DB-11).
+
+use std::{future::poll_fn, net::IpAddr, path::Path, sync::Arc, time::Duration};
+
+use tokio::time::timeout;
+use tokio_postgres::{
+    Client, Config, Connection, Socket,
+    config::{ChannelBinding, SslMode, SslNegotiation},
+    error::SqlState,
+    tls::MakeTlsConnect,
+};
+
+use crate::{
+    Error, Options,
+    conninfo::{Conninfo, Environment},
+    tls::{Connector, Maker, Verify},
+};
+
+/// A connection that has yet to be driven.
+pub(crate) type Connected = (
+    Client,
+    Connection<Socket, <Maker as MakeTlsConnect<Socket>>::Stream>,
+);
+
+/// The folders in which builds of libpq look for the server's socket.
+const SOCKET_FOLDERS: [&str; 2] = ["/var/run/postgresql", "/tmp"];
+
+const ROLE: &str = "SELECT pg_is_in_recovery(), current_setting('transaction_read_only')::boolean";
+
+/// The servers and the database to connect to.
+#[derive(Debug, Clone)]
+pub(crate) struct Target {
+    servers: Vec<Server>,
+    /// The kinds of server that suit, in order of preference (`target_session_attrs`).
+    wanted: &'static [Role],
+    shuffles: bool,
+    pub(crate) tls: Arc<Connector>,
+}
+
+#[derive(Debug, Clone)]
+struct Server {
+    /// The host and the port, for errors.
+    name: String,
+    config: Config,
+    /// The mode to try first, and the one for a server that refuses it.
+    modes: (SslMode, Option<SslMode>),
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Role {
+    Any,
+    ReadWrite,
+    ReadOnly,
+    Primary,
+    Standby,
+}
+
+const ROLES: &[(&str, &[Role])] = &[
+    ("any", &[Role::Any]),
+    ("read-write", &[Role::ReadWrite]),
+    ("read-only", &[Role::ReadOnly]),
+    ("primary", &[Role::Primary]),
+    ("standby", &[Role::Standby]),
+    ("prefer-standby", &[Role::Standby, Role::Any]),
+];
+
+impl Target {
+    /// Reads a URL with libpq's meaning. The handle's own `schema`, `pool_size` and `listener` are written to `options`.
+    pub(crate) fn parse(
+        url: &str,
+        options: &mut Options,
+        environment: Environment<'_>,
+    ) -> Result<Self, Error> {
+        let info = Conninfo::gather(url, options, environment)?;
+        info.choice("gssencmode", &[("disable", ()), ("prefer", ())])?;
+        let (common, mode) = (common(&info, options)?, Verify::of(&info)?);
+        let (hosts, addresses, ports) = (info.list("host"), info.list("hostaddr"), info.list("port"));
+        let count = hosts.len().max(addresses.len()).max(1);
+        if ![0, count].contains(&hosts.len())
+            || ![0, count].contains(&addresses.len())
+            || ![0, 1, count].contains(&ports.len())
+        {
+            return Err(Error::Url(
+                "must have as many values for host, hostaddr and port, or a single port".into(),
+            ));
+        }
+        let server = |index: usize| {
+            let entry = |list: &[&str]| {
+                list.get(index)
+                    .or(list.first())
+                    .copied()
+                    .unwrap_or_default()
+                    .to_owned()
+            };
+            Server::new(
+                &info,
+                common.clone(),
+                mode,
+                [&entry(&hosts), &entry(&addresses), &entry(&ports)],
+            )
+        };
+        let servers = (0..count).map(server).collect::<Result<Vec<_>, _>>()?;
+        let uses_tls = servers
+            .iter()
+            .any(|server| server.modes != (SslMode::Disable, None));
+        Ok(Self {
+            tls: Arc::new(Connector::new(
+                if uses_tls { mode } else { Verify::Disable },
+                &info,
+            )?),
+            servers,
+            wanted: info
+                .choice("target_session_attrs", ROLES)?
+                .unwrap_or(&[Role::Any]),
+            shuffles: info
+                .choice("load_balance_hosts", &[("disable", false), ("random", true)])?
+                .unwrap_or(false),
+        })
+    }
+
+    /// The same target, whose sessions begin with one more setting.
+    pub(crate) fn with_setting(mut self, setting: &str) -> Self {
+        for Server { config, .. } in &mut self.servers {
+            let options = format!("{} -c {setting}", config.get_options().unwrap_or_default());
+            config.options(options.trim_start());
+        }
+        self
+    }
+
+    /// Connects to the first server that suits.
+    pub(crate) async fn connect(&self) -> Result<Connected, Error> {
+        let mut servers: Vec<_> = self.servers.iter().collect();
+        if self.shuffles {
+            fastrand::shuffle(&mut servers);
+        }
+        let (mut refusal, mut reasons) = (None, Vec::new());
+        for (role, server) in self
+            .wanted
+            .iter()
+            .flat_map(|role| servers.iter().map(move |server| (*role, server)))
+            .collect::<Vec<_>>()
+        {
+            // The driver's time limit ends with the network's handshake. A server that hangs must not keep us from the next.
+            let limit = server.config.get_connect_timeout().filter(|_| servers.len() > 1);
+            let reason = match timeout(
+                limit.copied().unwrap_or(Duration::MAX),
+                server.connect(&self.tls, role),
+            )
+            .await
+            {
+                Ok(Ok(Some(connected))) => return Ok(connected),
+                Ok(Ok(None)) => format!("it is not {}", role.describe()),
+                Ok(Err(error)) => {
+                    let reason = crate::error::text(&error);
+                    let error = Error::connect(error);
+                    if servers.len() == 1 || !error.is_unavailable() {
+                        refusal.get_or_insert(error);
+                    }
+                    reason
+                }
+                Err(_) => "it did not answer in time".to_owned(),
+            };
+            reasons.push(format!("{}: {reason}", server.name));
+        }
+        Err(refusal.unwrap_or_else(|| Error::NoServer(reasons.join("; "))))
+    }
+}
+
+/// The driver's options that all servers share.
+fn common(info: &Conninfo, options: &Options) -> Result<Config, Error> {
+    let mut config = Config::new();
+    let user = info
+        .get("user")
+        .map(str::to_owned)
+        .or_else(|| whoami::username().ok());
+    let user = user.ok_or_else(|| Error::Url("has no user; use postgres://user@host/database".into()))?;
+    config.dbname(info.get("dbname").unwrap_or(&user)).user(&user);
+    if let Some(settings) = info.get("options") {
+        config.options(settings);
+    }
+    let application = info
+        .get("application_name")
+        .or(info.get("fallback_application_name"));
+    config.application_name(application.unwrap_or("esker"));
+    let seconds = |name, default| {
+        Ok::<_, Error>(
+            info.number(name)?
+                .map_or(default, |n| Duration::from_secs(n.into())),
+        )
+    };
+    config.connect_timeout(seconds("connect_timeout", options.connect_timeout)?);
+    // By default the system notices a vanished peer after two hours. These settings make it half a minute, with and without
+    // data under way.
+    config.tcp_user_timeout(
+        info.number("tcp_user_timeout")?
+            .map_or(Duration::from_secs(30), user_timeout),
+    );
+    config.keepalives(info.get("keepalives") != Some("0"));
+    config.keepalives_idle(seconds("keepalives_idle", Duration::from_secs(15))?);
+    config.keepalives_interval(seconds("keepalives_interval", Duration::from_secs(5))?);
+    config.keepalives_retries(info.number("keepalives_count")?.unwrap_or(3));
+    let bindings = [
+        ("disable", ChannelBinding::Disable),
+        ("prefer", ChannelBinding::Prefer),
+        ("require", ChannelBinding::Require),
+    ];
+    config.channel_binding(
+        info.choice("channel_binding", &bindings)?
+            .unwrap_or(ChannelBinding::Prefer),
+    );
+    let negotiations = [
+        ("postgres", SslNegotiation::Postgres),
+        ("direct", SslNegotiation::Direct),
+    ];
+    config.ssl_negotiation(
+        info.choice("sslnegotiation", &negotiations)?
+            .unwrap_or(SslNegotiation::Postgres),
+    );
+    Ok(config)
+}
+
+/// libpq counts milliseconds. Esker's releases counted seconds, so a value that is too small for milliseconds keeps that meaning.
+fn user_timeout(value: u32) -> Duration {
+    if value < 1000 {
+        Duration::from_secs(value.into())
+    } else {
+        Duration::from_millis(value.into())
+    }
+}
+
+impl Server {
+    fn new(
+        info: &Conninfo,
+        mut config: Config,
+        mode: Verify,
+        [host, address, port]: [&str; 3],
+    ) -> Result<Self, Error> {
+        let port = if port.is_empty() { "5432" } else { port };
+        config.port(
+            port.parse()
+                .map_err(|_| Error::Url("has an invalid port (or PGPORT)".into()))?,
+        );
+        if !address.is_empty() {
+            let address: IpAddr = address
+                .parse()
+                .map_err(|_| Error::Url("has a hostaddr (or PGHOSTADDR) that is not an IP address".into()))?;
+            config.hostaddr(address);
+        }
+        let has_socket = |folder: &&str| Path::new(folder).join(format!(".s.PGSQL.{port}")).exists();
+        let host = match (host, address) {
+            ("", "") => SOCKET_FOLDERS
+                .into_iter()
+                .find(has_socket)
+                .unwrap_or(SOCKET_FOLDERS[0]),
+            ("", _) => address,
+            _ if host.starts_with('/') && !address.is_empty() => address,
+            _ => host,
+        };
+        config.host(host);
+        let in_file = if SOCKET_FOLDERS.contains(&host) {
+            "localhost"
+        } else {
+            host
+        };
+        let (database, user) = (
+            config.get_dbname().unwrap_or_default(),
+            config.get_user().unwrap_or_default(),
+        );
+        let password = |host| info.password([host, port, database, user]);
+        if let Some(password) = password(in_file).or_else(|| password(host).filter(|_| host != in_file)) {
+            config.password(password);
+        }
+        let modes = match mode {
+            // A socket file never has TLS.
+            _ if host.starts_with('/') => (SslMode::Disable, None),
+            Verify::Disable => (SslMode::Disable, None),
+            Verify::Allow => (SslMode::Disable, Some(SslMode::Require)),
+            Verify::Prefer => (SslMode::Prefer, Some(SslMode::Disable)),
+            Verify::Require | Verify::Chain | Verify::Full => (SslMode::Require, None),
+        };
+        Ok(Self {
+            name: format!("{host}:{port}"),
+            config,
+            modes,
+        })
+    }
+
+    /// Connects. `None` if the server does not have this role.
+    async fn connect(&self, tls: &Connector, role: Role) -> Result<Option<Connected>, tokio_postgres::Error> {
+        let attempt = async |mode| self.config.clone().ssl_mode(mode).connect(tls.maker()).await;
+        // Either the handshake failed, or `pg_hba.conf` wants the other mode.
+        let is_about_tls = |error: &tokio_postgres::Error| {
+            crate::tls::cause(error).is_some()
+                || error.code() == Some(&SqlState::INVALID_AUTHORIZATION_SPECIFICATION)
+        };
+        let (client, mut connection) = match (attempt(self.modes.0).await, self.modes.1) {
+            (Err(error), Some(other)) if is_about_tls(&error) => {
+                let Ok(connected) = attempt(other).await else {
+                    return Err(error);
+                };
+                if let Some(cause) = crate::tls::cause(&error) {
+                    tracing::warn!(
+                        server = self.name,
+                        cause,
+                        "connected without TLS, which sslmode=prefer allows"
+                    );
+                }
+                connected
+            }
+            (connected, _) => connected?,
+        };
+        if role == Role::Any {
+            return Ok(Some((client, connection)));
+        }
+        let driving = async { while let Some(Ok(_)) = poll_fn(|cx| connection.poll_message(cx)).await {} };
+        let row = tokio::select! {
+            row = client.query_typed_one(ROLE, &[]) => row?,
+            () = driving => return Ok(None),
+        };
+        let suits = match role {
+            Role::Primary | Role::Standby => row.get::<_, bool>(0) == (role == Role::Standby),
+            _ => row.get::<_, bool>(1) == (role == Role::ReadOnly),
+        };
+        Ok(suits.then_some((client, connection)))
+    }
+}
+
+impl Role {
+    fn describe(self) -> &'static str {
+        match self {
+            Self::Any => "available",
+            Self::ReadWrite => "writable",
+            Self::ReadOnly => "read-only",
+            Self::Primary => "the primary",
+            Self::Standby => "a standby",
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// The first server of a URL, without any variable.
+    fn parse(url: &str, options: &mut Options) -> Result<Server, Error> {
+        Ok(Target::parse(url, options, &|_| None)?.servers.remove(0))
+    }
+
+    fn reason(url: &str) -> String {
+        parse(url, &mut Options::default())
+            .expect_err("must be refused")
+            .to_string()
+    }
+
+    #[test]
+    fn cx_02_the_handles_own_parameters_are_taken_out_of_the_url() {
+        let mut options = Options::default();
+        let url = "postgres://me:pass@db:5433/app?schema=a%2Db&pool_size=7&listener=postgres%3A%2F%2Fdirect%2Fapp\
+            &connect_timeout=9&sslmode=disable&application_name=mine";
+        let target = parse(url, &mut options).unwrap();
+        assert_eq!((options.schema.as_str(), options.pool_size), ("a-b", 7));
+        assert_eq!(options.listener_url.as_deref(), Some("postgres://direct/app"));
+        assert_eq!(target.config.get_dbname(), Some("app"));
+        assert_eq!(target.config.get_ports(), [5433]);
+        assert_eq!(target.config.get_application_name(), Some("mine"));
+        assert_eq!(target.config.get_connect_timeout(), Some(&Duration::from_secs(9)));
+        assert_eq!(target.modes, (SslMode::Disable, None));
+    }
+
+    #[test]
+    fn relay_41_a_password_may_have_a_question_mark_and_no_error_shows_a_part_of_it() {
+        for password in ["sec?ret", "?ret=x", "a/b?ret&c"] {
+            let mut options = Options::default();
+            let target = parse(
+                &format!("postgres://me:{password}@db/app?pool_size=7"),
+                &mut options,
+            )
+            .unwrap();
+            assert_eq!(target.config.get_password(), Some(password.as_bytes()));
+            assert_eq!((target.config.get_dbname(), options.pool_size), (Some("app"), 7));
+        }
+        for password in ["sec@ret", "sec@x?ret", "sec@x?ret=y"] {
+            let reason = reason(&format!("postgres://me:{password}@db/app"));
+            assert!(reason.contains("%40") && !reason.contains("ret"), "{reason}");
+        }
+        let mut options = Options::default();
+        parse(
+            "postgres://db/app?listener=postgres://me@direct/app",
+            &mut options,
+        )
+        .unwrap();
+        assert_eq!(options.listener_url.as_deref(), Some("postgres://me@direct/app"));
+    }
+
+    #[test]
+    fn cw_08_a_vanished_peer_is_noticed_by_missing_acknowledgements() {
+        let of = |url| {
+            *parse(url, &mut Options::default())
+                .unwrap()
+                .config
+                .get_tcp_user_timeout()
+                .unwrap()
+        };
+        assert_eq!(of("postgres://db/app"), Duration::from_secs(30));
+        assert_eq!(of("postgres://db/app?tcp_user_timeout=7"), Duration::from_secs(7));
+        assert_eq!(
+            of("postgres://db/app?tcp_user_timeout=7000"),
+            Duration::from_secs(7)
+        );
+    }
+
+    #[test]
+    fn cx_02_the_error_of_a_bad_url_gives_the_reason_and_no_password() {
+        assert!(reason("mysql://db/app").contains("postgres://"));
+        assert!(reason("db/app").contains("postgres://"));
+        assert!(reason("postgres://db/app?pool_size=many").contains("pool_size"));
+        assert!(reason("postgres://db/app?schema").contains("schema"));
+        assert!(reason("postgres://db/app?schema=%zz").contains("percent"));
+        assert!(reason("postgres://db/app?sslmode=maybe").contains("verify-full"));
+        let unknown = reason("postgres://me:secret@db/app?colour=red");
+        assert!(
+            unknown.contains("colour") && !unknown.contains("secret"),
+            "{unknown}"
+        );
+        let port = reason("postgres://me:secret@db:port/app");
+        assert!(port.contains("port") && !port.contains("secret"), "{port}");
+    }
+
+    #[test]
+    fn db_11_each_host_has_its_port_and_a_socket_has_no_tls() {
+        let url = "postgres://one:1,[::1]:2,%2Frun/app?sslmode=require";
+        let servers = Target::parse(url, &mut Options::default(), &|_| None)
+            .unwrap()
+            .servers;
+        let found: Vec<_> = servers
+            .iter()
+            .map(|server| (server.name.as_str(), server.modes.0))
+            .collect();
+        assert_eq!(
+            found,
+            [
+                ("one:1", SslMode::Require),
+                ("::1:2", SslMode::Require),
+                ("/run:5432", SslMode::Disable)
+            ]
+        );
+        assert!(reason("postgres://a,b/app?hostaddr=127.0.0.1").contains("as many values"));
+    }
+
+    #[test]
+    fn db_11_a_protection_that_cannot_be_given_is_refused() {
+        for (parameters, remedy) in [
+            ("require_auth=scram-sha-256", "channel_binding=require"),
+            ("sslpassword=x", "openssl pkey"),
+            ("gssencmode=require", "disable, prefer"),
+            ("sslrootcert=system&sslmode=prefer", "verify-full"),
+        ] {
+            let reason = reason(&format!("postgres://db/app?{parameters}"));
+            assert!(reason.contains(remedy), "{reason}");
+        }
+        let variable = |name: &str| (name == "PGSSLMODE").then(|| "requier".to_owned());
+        let error = Target::parse("postgres://db/app", &mut Options::default(), &variable).unwrap_err();
+        assert!(error.to_string().contains("PGSSLMODE"), "{error}");
+    }
+}

@@ -1,0 +1,43 @@
+//! Commands that run until they are stopped wait for a database that is not there yet (RELAY-48).
+
+use std::time::Duration;
+
+use esker_events_api::Backoff;
+use sd_notify::NotifyState;
+
+/// The time that systemd is asked to allow for the next attempt, in microseconds.
+const ATTEMPT_MICROS: u32 = 120_000_000;
+
+/// Repeats the opening of a store for as long as its database is unavailable.
+pub(crate) async fn when_available<T>(mut open: impl AsyncFnMut() -> anyhow::Result<T>) -> anyhow::Result<T> {
+    let mut backoff = Backoff::new(Duration::from_millis(250), Duration::from_secs(5));
+    loop {
+        match open().await {
+            Err(error) if is_unavailable(&error) => {
+                let reason = error.root_cause().to_string();
+                tracing::warn!(reason, "waiting for the database");
+                // Without a service manager, nobody needs to know.
+                let _ = sd_notify::notify(&[NotifyState::ExtendTimeoutUsec(ATTEMPT_MICROS)]);
+                tokio::time::sleep(backoff.pause()).await;
+            }
+            opened => return opened,
+        }
+    }
+}
+
+/// Returns `true` if an error says that PostgreSQL is down, starting or failing over.
+#[cfg(feature = "postgres")]
+pub(crate) fn is_unavailable(error: &anyhow::Error) -> bool {
+    error.chain().any(|cause| match cause.downcast_ref() {
+        Some(esker_coord::postgres::Error::Database(error)) => error.is_unavailable(),
+        _ => cause
+            .downcast_ref()
+            .is_some_and(esker_db_postgres::Error::is_unavailable),
+    })
+}
+
+/// Returns `false`, because this build has no database that could be down.
+#[cfg(not(feature = "postgres"))]
+pub(crate) fn is_unavailable(_: &anyhow::Error) -> bool {
+    false
+}

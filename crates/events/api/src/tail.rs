@@ -1,0 +1,123 @@
+//! Follows the change log: reads it page by page, and waits at its end.
+
+use std::{
+    ops::Deref,
+    sync::{Arc, OnceLock},
+};
+
+use tokio::sync::Notify;
+
+use crate::{Change, Error, EventStore, Gap, LogPage, LogPosition, Observing, PageLimits};
+
+/// A reader that follows a store's change log (STORE-L02). Its methods are cancel safe.
+pub struct LogTail<S = Arc<dyn EventStore>> {
+    store: S,
+    position: Option<LogPosition>,
+    limits: PageLimits,
+    needs_removals: bool,
+    is_at_end: bool,
+    news: Arc<Notify>,
+    /// Begins with the first wait, because a store does extra work while it has observers.
+    observing: OnceLock<Observing>,
+}
+
+/// The result of reading the log.
+#[non_exhaustive]
+pub enum Tailed {
+    /// The next changes, in order. There may be none.
+    Changes(Vec<Change>),
+    /// Some changes that were read before are gone, because they were lost in a fail-over (STORE-L05). The next read
+    /// returns the changes since then.
+    WentBack,
+    /// The log cannot continue here.
+    Broken(Gap),
+}
+
+impl<S: Deref<Target = dyn EventStore>> LogTail<S> {
+    /// Reads the log after a position, or from its start.
+    pub fn new(store: S, after: Option<LogPosition>) -> Self {
+        Self {
+            store,
+            position: after,
+            limits: PageLimits::default(),
+            needs_removals: true,
+            is_at_end: false,
+            news: Arc::default(),
+            observing: OnceLock::new(),
+        }
+    }
+
+    /// Sets the size of a page.
+    #[must_use]
+    pub fn with_limits(mut self, limits: PageLimits) -> Self {
+        self.limits = limits;
+        self
+    }
+
+    /// For a reader that needs only accepted events: it continues where the log has forgotten removals.
+    #[must_use]
+    pub fn ignoring_removals(mut self) -> Self {
+        self.needs_removals = false;
+        self
+    }
+
+    /// The position after the changes that were read.
+    pub fn position(&self) -> Option<LogPosition> {
+        self.position
+    }
+
+    /// Continues after another position, or at the start.
+    pub fn seek(&mut self, after: Option<LogPosition>) {
+        (self.position, self.is_at_end) = (after, false);
+    }
+
+    /// Returns `true` if the last read reached the newest change.
+    pub fn is_at_end(&self) -> bool {
+        self.is_at_end
+    }
+
+    /// Reads the next page, without waiting for new changes.
+    pub async fn read(&mut self) -> Result<Tailed, Error> {
+        self.is_at_end = false;
+        let log = self.store.log();
+        let gap = match log.changes(self.position, self.limits).await? {
+            LogPage::Changes {
+                changes,
+                next,
+                is_end,
+            } => {
+                (self.position, self.is_at_end) = (Some(next), is_end);
+                return Ok(Tailed::Changes(changes));
+            }
+            LogPage::StartAgain(gap) => gap,
+        };
+        let Some(position) = self.position else {
+            return Ok(Tailed::Broken(gap));
+        };
+        if let Some(fork) = log.fork(position).await? {
+            self.position = Some(fork);
+            return Ok(Tailed::WentBack);
+        }
+        if gap == Gap::Forgotten && !self.needs_removals {
+            self.position = Some(position.without_removals(log.end().await?));
+            return Ok(Tailed::Changes(Vec::new()));
+        }
+        Ok(Tailed::Broken(gap))
+    }
+}
+
+impl LogTail {
+    /// Returns when there may be something to read.
+    pub async fn wait(&self) {
+        if !self.is_at_end {
+            return;
+        }
+        self.observing.get_or_init(|| {
+            // A commit may have happened since the last read.
+            self.news.notify_one();
+            let news = Arc::clone(&self.news);
+            Observing::new(&self.store, move |_| news.notify_one())
+        });
+        self.news.notified().await;
+    }
+}

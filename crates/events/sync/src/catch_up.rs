@@ -1,0 +1,367 @@
+//! Finds the events that only one side has, from the newest back to the beginning (RELAY-46).
+//!
+//! No answer is taken to be complete, since any relay may cap it. An answer settles the time back to its oldest event, and the rest
+//! becomes a new task. Only an empty answer ends the walk.
+
+mod comparing;
+mod crowded;
+mod fetching;
+mod paging;
+mod refusals;
+
+use std::{
+    collections::{HashSet, VecDeque},
+    time::Duration,
+};
+
+use esker_events_api::{Backoff, Query};
+use esker_nostr::{Canonical, EventFields as _, EventId, Filter, SortedList};
+use tokio::time::Instant;
+
+use self::{comparing::Comparison, refusals::Learnt};
+use crate::{Direction, Error, Failure, Progress, Seen, Synchronisation, outbox::RATE, status};
+
+/// The events of one filter, in a range of time.
+#[derive(Debug, Clone)]
+pub(crate) struct Task {
+    pub(crate) filter: Filter,
+    pub(crate) direction: Direction,
+    /// Set where reconciliation has failed.
+    by_pages: bool,
+    /// True if the relay is known to have an event in the last second.
+    has_last_second: bool,
+    /// The size of a page, if the usual one is too small for one second.
+    page: Option<u64>,
+}
+
+impl Task {
+    pub(crate) fn new(filter: Filter, direction: Direction) -> Self {
+        Self {
+            filter,
+            direction,
+            by_pages: false,
+            has_last_second: false,
+            page: None,
+        }
+    }
+
+    /// The same task with another filter.
+    fn with(&self, filter: Filter) -> Self {
+        Self {
+            by_pages: self.by_pages,
+            ..Self::new(filter, self.direction)
+        }
+    }
+}
+
+pub(crate) struct CatchUp {
+    /// A stack. The last task is the current one, and stays until all its events are stored or in the outbox.
+    pub(crate) tasks: Vec<Task>,
+    work: Work,
+    /// Set when uploads were skipped so that they would not hold up downloads. A pass of their own follows.
+    pub(crate) owes_upload: bool,
+    pub(crate) doubts: Vec<String>,
+    learnt: Learnt,
+    /// The events that this pass has dealt with. Answers overlap by a second, and a step may be repeated.
+    handled: Seen,
+    /// The failures since the last progress.
+    attempts: Backoff,
+    /// The refusals in a row that have led to narrower filters: of pages, and of reconciliations.
+    narrowed: [u32; 2],
+    rate: Backoff,
+    pub(crate) not_before: Instant,
+    /// The time that this pass has spent on pages.
+    pub(crate) paging_time: Duration,
+    pub(crate) has_paged: bool,
+    /// The last refusal, for as long as the relay has answered no request at all.
+    pub(crate) only_refusal: Result<(), Option<String>>,
+}
+
+/// What is left of the current task.
+#[derive(Default)]
+struct Work {
+    /// The events to fetch, and those of them that are being asked for.
+    needed: VecDeque<EventId>,
+    asked: HashSet<EventId>,
+    /// The events to put into the outbox.
+    offered: VecDeque<EventId>,
+    listing: Option<Listing>,
+    comparison: Option<Comparison>,
+    /// The tasks that follow this one, once they are known.
+    next: Option<Vec<Task>>,
+    has_failed: bool,
+}
+
+/// Stored events that the relay lacks, page by page.
+struct Listing {
+    query: Query,
+    /// Those that it has.
+    except: HashSet<EventId>,
+    /// True if the relay is asked which of them it has.
+    asks: bool,
+}
+
+/// The pauses between the attempts of one step.
+const RETRY: Backoff = Backoff::new(Duration::from_millis(500), Duration::from_secs(30));
+
+impl CatchUp {
+    pub(crate) fn new() -> Self {
+        Self {
+            tasks: Vec::new(),
+            work: Work::default(),
+            owes_upload: false,
+            doubts: Vec::new(),
+            learnt: Learnt::default(),
+            handled: Seen::default(),
+            attempts: RETRY,
+            narrowed: [0; 2],
+            rate: RATE,
+            not_before: Instant::now(),
+            paging_time: Duration::ZERO,
+            has_paged: false,
+            only_refusal: Err(None),
+        }
+    }
+
+    /// Continues saved work.
+    pub(crate) fn resume(&mut self, tasks: Vec<Task>, owes_upload: bool, doubts: Vec<String>) {
+        *self = Self {
+            tasks,
+            owes_upload,
+            doubts,
+            ..Self::new()
+        };
+    }
+
+    pub(crate) fn is_done(&self) -> bool {
+        self.tasks.is_empty() && !self.owes_upload
+    }
+
+    /// The number of events that are known to be missing at the relay, and are not in the outbox yet.
+    pub(crate) fn offered(&self) -> usize {
+        self.work.offered.len()
+    }
+
+    /// Returns `true` if the next step needs room in the outbox.
+    pub(crate) fn needs_room(&self) -> bool {
+        self.work.needed.is_empty() && self.work.asked.is_empty() && !self.work.offered.is_empty()
+    }
+
+    /// Returns `true` if downloads are waiting behind the uploads of the current task.
+    pub(crate) fn has_downloads(&self) -> bool {
+        self.tasks.iter().any(|task| task.direction.gets())
+    }
+
+    /// Leaves the uploads of the current task to a later pass.
+    pub(crate) fn postpone_uploads(&mut self) {
+        (self.work.offered, self.work.listing, self.owes_upload) = (VecDeque::new(), None, true);
+    }
+
+    /// Forgets the reconciliation, because its connection is gone. Its task begins again.
+    pub(crate) fn lose_connection(&mut self) {
+        self.work.comparison = None;
+    }
+}
+
+impl Synchronisation<'_> {
+    /// Adds a task for the newest events, unless the current one has not got past them. It comes before all other work.
+    pub(crate) fn add_recent(&mut self, filter: Filter, direction: Direction) {
+        let covers = |task: &Task| {
+            (task.direction == direction || task.direction == Direction::Both)
+                && task.filter.since <= filter.since
+                && task.filter
+                    == Filter {
+                        since: task.filter.since,
+                        ..filter.clone()
+                    }
+        };
+        if !self.catch_up.tasks.last().is_some_and(covers) {
+            self.catch_up.tasks.push(Task::new(filter, direction));
+        }
+        // What is dropped here is found again, because its task stays.
+        self.end_comparison();
+        (self.catch_up.work, self.catch_up.handled) = (Work::default(), Seen::default());
+    }
+
+    /// Begins a pass through all events of the filters.
+    pub(crate) fn begin_pass(&mut self, direction: Direction) {
+        let mut tasks = Vec::new();
+        for filter in self.filters.iter().rev() {
+            // With a limit, each side has its own newest events.
+            let splits = filter.limit.is_some() && direction == Direction::Both;
+            let directions = if splits {
+                vec![Direction::Up, Direction::Down]
+            } else {
+                vec![direction]
+            };
+            tasks.extend(
+                directions
+                    .into_iter()
+                    .map(|direction| Task::new(filter.clone(), direction)),
+            );
+        }
+        self.catch_up.tasks = tasks;
+        (self.catch_up.work, self.catch_up.handled) = (Work::default(), Seen::default());
+        (self.catch_up.owes_upload, self.is_whole_pass) = (false, true);
+    }
+
+    /// Notes why events may be missing.
+    pub(crate) fn doubt(&mut self, doubt: &str) {
+        if status::add_doubt(&mut self.catch_up.doubts, doubt) && self.following.is_some() {
+            tracing::warn!(reason = doubt, "events may be missing");
+        }
+    }
+
+    /// Takes one step: at most a few requests.
+    pub(crate) async fn catch_up_step(&mut self) -> Result<(), Failure> {
+        let Some(mut task) = self.catch_up.tasks.last().cloned() else {
+            self.begin_pass(Direction::Up);
+            return Ok(());
+        };
+        task.filter.since = task.filter.since.max((self.horizon)());
+        let is_fetching = !self.catch_up.work.needed.is_empty() || !self.catch_up.work.asked.is_empty();
+        match self.continue_task(&task, is_fetching).await {
+            Err(failure @ (Failure::Refused(_) | Failure::Lost(_))) => {
+                self.recover(&task, is_fetching, failure).await
+            }
+            Err(Failure::Challenged) => {
+                self.end_comparison();
+                Err(Failure::Challenged)
+            }
+            other => other,
+        }
+    }
+
+    async fn continue_task(&mut self, task: &Task, is_fetching: bool) -> Result<(), Failure> {
+        let work = &mut self.catch_up.work;
+        if is_fetching {
+            self.fetch_needed(task).await
+        } else if !work.offered.is_empty() {
+            let room = self.outbox.room().min(work.offered.len());
+            for id in work.offered.drain(..room).collect::<Vec<_>>() {
+                self.offer(id);
+            }
+            Ok(())
+        } else if work.listing.is_some() {
+            self.list_page(task).await
+        } else if work.comparison.is_some() {
+            self.compare(task).await
+        } else if let Some(next) = work.next.take() {
+            if !work.has_failed {
+                self.catch_up.narrowed[usize::from(self.catch_up.reconciles(task))] = 0;
+            }
+            self.replace_task(next);
+            Ok(())
+        } else if task.filter.matches_nothing()
+            || task.filter.until.is_some_and(|until| until < 0)
+            || task.filter.limit == Some(0)
+        {
+            self.replace_task(Vec::new());
+            Ok(())
+        } else if task.filter.limit.is_some() && !task.direction.gets() {
+            self.list_stored(task, task.filter.clone(), HashSet::new());
+            self.catch_up
+                .work
+                .listing
+                .iter_mut()
+                .for_each(|listing| listing.asks = true);
+            self.catch_up.work.next = Some(Vec::new());
+            Ok(())
+        } else if self.catch_up.reconciles(task) {
+            self.begin_comparison(task).await
+        } else {
+            self.read_page(task).await
+        }
+    }
+
+    /// Ends the current task. The last of the next ones comes first.
+    fn replace_task(&mut self, next: Vec<Task>) {
+        self.end_comparison();
+        self.catch_up.work = Work::default();
+        self.catch_up.tasks.pop();
+        self.catch_up.tasks.extend(next);
+        self.catch_up_made_progress();
+    }
+
+    fn catch_up_made_progress(&mut self) {
+        self.catch_up.attempts.reset();
+        self.catch_up.rate.reset();
+        self.made_progress();
+    }
+
+    /// The kinds that take no part in the events of a filter.
+    pub(crate) fn left_out(&self, filter: &Filter) -> SortedList<u16> {
+        if filter.kinds.is_some() {
+            SortedList::default()
+        } else {
+            self.without.clone()
+        }
+    }
+
+    /// Notes that the relay lacks the stored events of a filter, except some.
+    fn list_stored(&mut self, task: &Task, filter: Filter, except: HashSet<EventId>) {
+        if task.direction.sends() && !filter.matches_nothing() {
+            self.catch_up.work.listing = Some(Listing {
+                query: Query::new([filter]),
+                except,
+                asks: false,
+            });
+        }
+    }
+
+    async fn list_page(&mut self, task: &Task) -> Result<(), Failure> {
+        let left_out = self.left_out(&task.filter);
+        let Some(listing) = &self.catch_up.work.listing else {
+            return Ok(());
+        };
+        let page = self.store.page(listing.query.clone()).await?;
+        let events = page
+            .events
+            .iter()
+            .map(|json| Canonical::new(json))
+            .filter(|event| !left_out.contains(&event.kind()));
+        let mut ids: Vec<_> = events
+            .map(|event| event.id())
+            .filter(|id| !listing.except.contains(id))
+            .collect();
+        if listing.asks {
+            let present = self.times_at_relay(task, &ids).await?;
+            ids.retain(|id| !present.contains_key(id));
+        }
+        let listing = self.catch_up.work.listing.take();
+        self.catch_up.work.listing = listing
+            .zip(page.next)
+            .map(|(listing, query)| Listing { query, ..listing });
+        Ok(self.found(Direction::Up, ids)?)
+    }
+
+    /// Takes the ids of events that only one side has, and that would go in this direction.
+    fn found(&mut self, direction: Direction, mut ids: Vec<EventId>) -> Result<(), Error> {
+        ids.retain(|id| self.catch_up.handled.add(*id));
+        if !ids.is_empty() {
+            self.catch_up_made_progress();
+        }
+        if self.only_compares {
+            return Ok(ids
+                .into_iter()
+                .try_for_each(|id| (self.tell)(Progress::Missing(direction, id)))?);
+        }
+        let work = &mut self.catch_up.work;
+        if direction == Direction::Up {
+            &mut work.offered
+        } else {
+            &mut work.needed
+        }
+        .extend(ids);
+        Ok(())
+    }
+
+    /// Takes the ids of events that the relay has, of which the store may have some.
+    async fn found_at_relay(&mut self, mut ids: Vec<EventId>) -> Result<(), Error> {
+        if !ids.is_empty() {
+            let mut is_stored = self.store.contains(ids.clone()).await?.into_iter();
+            ids.retain(|_| is_stored.next() != Some(true));
+        }
+        self.found(Direction::Down, ids)
+    }
+}

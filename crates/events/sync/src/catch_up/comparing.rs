@@ -1,0 +1,305 @@
+//! Finds the differences by reconciliation (NIP-77).
+
+use std::{collections::HashSet, time::Duration};
+
+use esker_events_api::{Error as StoreError, EventStore, Query, Reconcile};
+use esker_nostr::{
+    Canonical, EventFields as _, EventId, Filter, SortedList, hex,
+    negentropy::{self, Item, NegentropyError, Oldest, Role, Set, Step},
+};
+
+use super::{CatchUp, Task, crowded::Method};
+use crate::{
+    Direction, Failure, Synchronisation,
+    answer::{Answer, Reason},
+    refusal::{Cause, Refusal},
+};
+
+/// The most events of this store that are compared at once, 40 bytes each. Only filters with other conditions than `since` and
+/// `until` need them in memory.
+const EVENTS: usize = 1_000_000;
+/// The answers in a row that may reveal no difference. The first few only tell where the differences are.
+const FRUITLESS: u32 = 100;
+/// The time that a relay has for its first answer. Some ignore messages that they do not know.
+const FIRST_ANSWER: Duration = Duration::from_secs(30);
+/// The oldest ids that are looked up to learn where the relay's events begin.
+const LOOKED_UP: usize = 10;
+
+/// A reconciliation that is under way.
+pub(super) struct Comparison {
+    id: String,
+    local: Local,
+    /// The next message for the relay.
+    message: Vec<u8>,
+    fruitless: u32,
+    /// The tasks that follow.
+    next: Vec<Task>,
+}
+
+/// The events of this store that a filter matches.
+enum Local {
+    /// Those of a range of time, of which the store has the sums.
+    Time(Option<i64>, Option<i64>),
+    /// Any others.
+    Set(Set),
+}
+
+impl Local {
+    async fn read(
+        store: &dyn EventStore,
+        filter: &Filter,
+        without: &SortedList<u16>,
+    ) -> Result<Self, Failure> {
+        if let Some((since, until)) = Reconcile::time_range(filter) {
+            return Ok(Self::Time(since, until));
+        }
+        let mut items = Vec::new();
+        let mut next = Some(Query::new([filter.clone()]));
+        while let Some(query) = next {
+            let page = store.page(query).await?;
+            let events = page.events.iter().map(|json| Canonical::new(json));
+            items.extend(
+                events
+                    .filter(|event| !without.contains(&event.kind()))
+                    .map(|event| Item::of(&event)),
+            );
+            if items.len() > EVENTS {
+                return Err(Failure::Refused(Refusal::of(Reason {
+                    text: format!("this store has too many such events: more than {EVENTS}"),
+                    ..Reason::default()
+                })));
+            }
+            // The time limit is for the queries of clients.
+            next = page.next.map(|query| Query {
+                spent: Duration::ZERO,
+                ..query
+            });
+        }
+        Ok(Self::Set(Set::of_items(items)))
+    }
+
+    /// The answer to a message of the relay, or the first message.
+    async fn answer(
+        &self,
+        store: &dyn EventStore,
+        mut step: Reconcile,
+    ) -> Result<negentropy::Answer, Failure> {
+        match self {
+            Self::Time(since, until) => {
+                (step.since, step.until) = (*since, *until);
+                store.reconcile(step).await.map_err(|error| match error {
+                    StoreError::Negentropy(error) => faulty(&error),
+                    error => error.into(),
+                })
+            }
+            Self::Set(set) => match step.step(set).map_err(|error| faulty(&error))? {
+                Step::Done(answer) => Ok(answer),
+                Step::Load(_) => unreachable!("every item of the set is loaded"),
+            },
+        }
+    }
+}
+
+fn faulty(error: &NegentropyError) -> Failure {
+    Failure::Refused(Refusal::own(Cause::Lasting, error.to_string()))
+}
+
+impl CatchUp {
+    /// Returns `true` if a task is done by reconciliation. With a limit or a search, the two sides would choose different events.
+    pub(super) fn reconciles(&self, task: &Task) -> bool {
+        self.learnt.reconciles != Some(false)
+            && !task.by_pages
+            && task.filter.limit.is_none()
+            && task.filter.search.is_none()
+    }
+}
+
+impl Synchronisation<'_> {
+    /// Learns how far back the relay's set for a task goes, and begins to compare that part.
+    pub(super) async fn begin_comparison(&mut self, task: &Task) -> Result<(), Failure> {
+        let id = self.peer.new_id();
+        let begun = self.begin_comparison_as(&id, task).await;
+        if self.catch_up.work.comparison.is_none() && self.catch_up.learnt.reconciles == Some(true) {
+            self.peer.close_later("NEG-CLOSE", &id);
+        }
+        begun
+    }
+
+    async fn begin_comparison_as(&mut self, id: &str, task: &Task) -> Result<(), Failure> {
+        let (mut oldest, mut opening) = (Oldest::default(), Some(&task.filter));
+        while let Some(message) = oldest.message() {
+            let answer = self.exchange_messages(id, opening.take(), &message).await?;
+            oldest.take(&answer).map_err(|error| faulty(&error))?;
+        }
+        self.catch_up
+            .learnt
+            .note_size(Method::Reconciliation, oldest.at_least());
+        if oldest.ids().is_empty() {
+            self.list_stored(task, task.filter.clone(), HashSet::new());
+            self.catch_up.work.next = Some(Vec::new());
+            return Ok(());
+        }
+        let mut range = task.filter.clone();
+        let mut next = Vec::new();
+        if let Some(time) = self.time_of_oldest(task, &oldest).await? {
+            range.since = Some(time);
+            if range.until == Some(time) {
+                next.push(task.with(task.filter.clone().until(time - 1)));
+                if task.direction.gets()
+                    && !self
+                        .has_whole_second(&range, oldest.size(), Method::Reconciliation)
+                        .await?
+                {
+                    next.push(Task {
+                        by_pages: true,
+                        ..Task::new(range.clone(), Direction::Down)
+                    });
+                }
+            } else {
+                next.push(task.with(task.filter.clone().until(time)));
+            }
+        }
+        let step = self.reconcile_step(task, None);
+        let local = Local::read(&*self.store, &range, &step.without).await?;
+        match local.answer(&*self.store, step).await?.message {
+            Some(message) => {
+                self.catch_up.work.comparison = Some(Comparison {
+                    id: id.to_owned(),
+                    local,
+                    message,
+                    fruitless: 0,
+                    next,
+                });
+            }
+            None => self.catch_up.work.next = Some(next),
+        }
+        Ok(())
+    }
+
+    /// The time of the oldest event in the relay's set, if it can be known.
+    async fn time_of_oldest(&mut self, task: &Task, oldest: &Oldest) -> Result<Option<i64>, Failure> {
+        let ids = &oldest.ids()[..oldest.ids().len().min(LOOKED_UP)];
+        let stored = self
+            .store
+            .query([Filter::default().ids(ids.iter().copied().take(1))].into())
+            .await?;
+        let mut time = stored.first().map(|json| Canonical::new(json).created_at());
+        // The relay may list events that it does not send.
+        for ids in <[&[EventId]; 2]>::from(ids.split_at(1)) {
+            if time.is_none() {
+                time = self.times_at_relay(task, ids).await?.into_values().min();
+            }
+        }
+        let is_in_range = |time: &i64| {
+            task.filter.since <= Some(*time) && task.filter.until.is_none_or(|until| *time <= until)
+        };
+        Ok(time.or(oldest.before()).filter(is_in_range))
+    }
+
+    fn reconcile_step(&self, task: &Task, message: Option<Vec<u8>>) -> Reconcile {
+        Reconcile {
+            since: None,
+            until: None,
+            role: Role::Initiator,
+            message,
+            without: self.left_out(&task.filter),
+            max: self.catch_up.learnt.message,
+        }
+    }
+
+    /// Exchanges the next two messages.
+    pub(super) async fn compare(&mut self, task: &Task) -> Result<(), Failure> {
+        let Some(comparison) = &self.catch_up.work.comparison else {
+            return Ok(());
+        };
+        let (id, message) = (comparison.id.clone(), comparison.message.clone());
+        let message = self.exchange_messages(&id, None, &message).await?;
+        let step = self.reconcile_step(task, Some(message));
+        let Some(comparison) = &mut self.catch_up.work.comparison else {
+            return Ok(());
+        };
+        let answer = comparison.local.answer(&*self.store, step).await?;
+        let is_news = |id| !self.catch_up.handled.has(id);
+        let is_fruitful = answer.need.iter().chain(&answer.have).copied().any(is_news);
+        comparison.fruitless = if is_fruitful { 0 } else { comparison.fruitless + 1 };
+        if comparison.fruitless > FRUITLESS {
+            return Err(Failure::Refused(Refusal::own(
+                Cause::Lasting,
+                format!("its last {FRUITLESS} answers yielded no events"),
+            )));
+        }
+        match answer.message {
+            Some(message) => comparison.message = message,
+            None => {
+                self.catch_up.work.next = Some(std::mem::take(&mut comparison.next));
+                self.end_comparison();
+            }
+        }
+        if task.direction.sends() {
+            self.found(Direction::Up, answer.have)?;
+        }
+        if task.direction.gets() {
+            self.found_at_relay(answer.need).await?;
+        }
+        Ok(())
+    }
+
+    pub(super) fn end_comparison(&mut self) {
+        if let Some(comparison) = self.catch_up.work.comparison.take() {
+            self.peer.close_later("NEG-CLOSE", &comparison.id);
+        }
+    }
+
+    /// The size of the relay's set for a filter, counted until it is above `most`.
+    pub(super) async fn size_of_set(&mut self, filter: &Filter, most: usize) -> Result<usize, Failure> {
+        let (id, empty) = (self.peer.new_id(), Set::of_items(Vec::new()));
+        let (mut step, mut opening, mut size) = (empty.begin(negentropy::MESSAGE_MIN), Some(filter), 0);
+        let counted = async {
+            for _ in 0..FRUITLESS {
+                let Step::Done(answer) = &step else { break };
+                size += answer.need.len();
+                let Some(message) = answer.message.as_ref().filter(|_| size <= most) else {
+                    break;
+                };
+                let message = self.exchange_messages(&id, opening.take(), message).await?;
+                step = empty
+                    .answer(Role::Initiator, &message, negentropy::MESSAGE_MIN)
+                    .map_err(|error| faulty(&error))?;
+            }
+            Ok(size)
+        };
+        let counted = counted.await;
+        self.peer.close_later("NEG-CLOSE", &id);
+        counted
+    }
+
+    /// Sends a message of a reconciliation, and returns the relay's. The first one has the filter.
+    async fn exchange_messages(
+        &mut self,
+        id: &str,
+        opening: Option<&Filter>,
+        message: &[u8],
+    ) -> Result<Vec<u8>, Failure> {
+        let message = hex::encode(message);
+        let message = match opening {
+            Some(filter) => format!(r#"["NEG-OPEN","{id}",{filter},"{message}"]"#),
+            None => format!(r#"["NEG-MSG","{id}","{message}"]"#),
+        };
+        self.peer.send(vec![message]).await?;
+        let patience = self.catch_up.learnt.reconciles.is_none().then_some(FIRST_ANSWER);
+        let belongs = |answer: &Answer| {
+            answer.request() == Some(id) && matches!(answer, Answer::NegMsg(..) | Answer::Closed(..))
+        };
+        let Answer::NegMsg(_, message) = self.peer.answer(patience, belongs).await? else {
+            unreachable!("no other answer belongs to a reconciliation")
+        };
+        (self.catch_up.learnt.reconciles, self.catch_up.only_refusal) = (Some(true), Ok(()));
+        let message = hex::decode_all(&message.to_ascii_lowercase());
+        message.ok_or_else(|| {
+            Failure::Refused(Refusal::own(
+                Cause::Lasting,
+                "it sent a message that is not hexadecimal",
+            ))
+        })
+    }
+}

@@ -1,0 +1,112 @@
+//! Decides whether an answer has all events of one second. Time cannot divide a second, so a relay's cap could hide some.
+
+use esker_nostr::Filter;
+
+use crate::{Failure, Synchronisation, answer::Answer, peer::BRIEF, refusal::Cause};
+
+/// A way to learn a relay's events. Each may have its own cap.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Method {
+    Reconciliation,
+    Pages,
+}
+
+impl Synchronisation<'_> {
+    /// Returns `true` if `size` events, which the relay has returned for the filter of one second, are all that it has.
+    pub(super) async fn has_whole_second(
+        &mut self,
+        second: &Filter,
+        size: Option<usize>,
+        method: Method,
+    ) -> Result<bool, Failure> {
+        match self.examine_second(second, size, method).await {
+            Err(Failure::Refused(refusal)) if matches!(refusal.cause, Cause::Size | Cause::Lasting) => {
+                Ok(false)
+            }
+            other => other,
+        }
+    }
+
+    async fn examine_second(
+        &mut self,
+        second: &Filter,
+        size: Option<usize>,
+        method: Method,
+    ) -> Result<bool, Failure> {
+        let size = match size {
+            Some(size) => size,
+            None => self.size(second, usize::MAX, method).await?,
+        };
+        let always = Filter {
+            since: None,
+            until: None,
+            limit: None,
+            ..second.clone()
+        };
+        // An answer that is smaller than another is not capped.
+        if size < self.catch_up.learnt.largest(method) || self.size(&always, size, method).await? > size {
+            return Ok(true);
+        }
+        let time = second.until.unwrap_or_default();
+        let mut is_capped = self.size(&always.clone().since(time + 1), 0, method).await? > 0;
+        is_capped = is_capped || time > 0 && self.size(&always.clone().until(time - 1), 0, method).await? > 0;
+        // Nothing else shows a cap, but people choose round numbers for one.
+        let is_round = size.is_multiple_of(10) || size >= 16 && size.is_power_of_two();
+        if !is_capped && !is_round {
+            return Ok(true);
+        }
+        // A count may have the same cap.
+        let counts_more = !is_capped || self.count(&always).await? > Some(size as u64);
+        if !counts_more {
+            return Ok(false);
+        }
+        let exact = Filter {
+            limit: None,
+            ..second.clone()
+        };
+        let Some(count) = self.count(&exact).await? else {
+            return Ok(false);
+        };
+        self.store_arrived().await?;
+        Ok(count <= size as u64
+            || method == Method::Pages
+                && count <= self.store.count([exact].into()).await?
+                && !self.only_compares)
+    }
+
+    /// The number of events that the relay returns for a filter, counted until it is above `most`.
+    async fn size(&mut self, filter: &Filter, most: usize, method: Method) -> Result<usize, Failure> {
+        let size = match method {
+            Method::Reconciliation => self.size_of_set(filter, most).await?,
+            Method::Pages => self.size_of_page(filter, most as u64 + 1).await?,
+        };
+        self.catch_up.learnt.note_size(method, size);
+        Ok(size)
+    }
+
+    /// The relay's own count of the events of a filter, if it can count (NIP-45).
+    async fn count(&mut self, filter: &Filter) -> Result<Option<u64>, Failure> {
+        if !self.catch_up.learnt.counts {
+            return Ok(None);
+        }
+        let id = self.peer.new_id();
+        self.peer
+            .send(vec![format!(r#"["COUNT","{id}",{filter}]"#)])
+            .await?;
+        match self
+            .peer
+            .answer(Some(2 * BRIEF), |answer| answer.request() == Some(&id))
+            .await
+        {
+            Ok(Answer::Count(_, count)) => Ok(count),
+            Err(Failure::Refused(refusal)) if refusal.cause == Cause::Rate => Err(Failure::Refused(refusal)),
+            answer => {
+                self.catch_up.learnt.counts = false;
+                match answer {
+                    Ok(_) | Err(Failure::Refused(_)) => Ok(None),
+                    Err(failure) => Err(failure),
+                }
+            }
+        }
+    }
+}

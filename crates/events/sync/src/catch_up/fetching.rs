@@ -1,0 +1,100 @@
+//! Gets events by their ids.
+
+use std::collections::HashMap;
+
+use esker_nostr::{Event, EventFields as _, EventId, Filter};
+
+use super::Task;
+use crate::{Failure, Synchronisation, peer::Part};
+
+/// The longest filter that is repeated beside the ids, in bytes. Some relays demand kinds, authors or a tag in every filter.
+const REPEATED: usize = 4096;
+
+/// The most messages that are read for each id, from a relay that sends other events too.
+const MESSAGES_PER_ID: usize = 100;
+
+fn by_ids(task: &Task, ids: impl ExactSizeIterator<Item = EventId>) -> Filter {
+    let mut filter = Filter {
+        since: None,
+        until: None,
+        search: None,
+        ..task.filter.clone()
+    };
+    if filter.to_string().len() > REPEATED {
+        filter = Filter {
+            kinds: filter.kinds,
+            ..Filter::default()
+        };
+    }
+    filter.limit(ids.len() as u64).ids(ids)
+}
+
+impl Synchronisation<'_> {
+    /// Asks for some of the events that are needed, and stores those that arrive.
+    pub(super) async fn fetch_needed(&mut self, task: &Task) -> Result<(), Failure> {
+        let (work, most) = (&mut self.catch_up.work, self.catch_up.learnt.ids);
+        if work.asked.is_empty() {
+            work.asked
+                .extend(work.needed.drain(..most.min(work.needed.len())));
+        }
+        let ids: Vec<_> = work.asked.iter().copied().take(most).collect();
+        let before = work.asked.len();
+        let mut request = self.peer.request(&by_ids(task, ids.iter().copied())).await?;
+        for _ in 0..MESSAGES_PER_ID * ids.len() {
+            let Part::Event(json) = self.peer.next(&mut request).await? else {
+                break;
+            };
+            // An event that cannot be read stays asked for, and is counted below.
+            if let Ok(event) = Event::parse(&json)
+                && self.catch_up.work.asked.remove(&event.id())
+            {
+                self.catch_up_made_progress();
+                if task.filter.matches(&event) {
+                    self.receive(event).await?;
+                }
+            }
+        }
+        // After a capped answer, the rest is asked for again. After an empty one, it was removed or is hidden.
+        if self.catch_up.work.asked.len() == before {
+            self.status.figures.unavailable += ids.len() as u64;
+            for id in &ids {
+                self.catch_up.work.asked.remove(id);
+                tracing::debug!(%id, "the relay listed an event, but did not send it");
+            }
+            self.catch_up_made_progress();
+        }
+        Ok(())
+    }
+
+    /// The times of those events that the relay has.
+    pub(super) async fn times_at_relay(
+        &mut self,
+        task: &Task,
+        ids: &[EventId],
+    ) -> Result<HashMap<EventId, i64>, Failure> {
+        let mut times = HashMap::new();
+        for ids in ids.chunks(self.catch_up.learnt.ids) {
+            let mut missing = ids.to_vec();
+            while !missing.is_empty() {
+                let before = missing.len();
+                let mut request = self.peer.request(&by_ids(task, missing.iter().copied())).await?;
+                for _ in 0..MESSAGES_PER_ID * before {
+                    let Part::Event(json) = self.peer.next(&mut request).await? else {
+                        break;
+                    };
+                    times.extend(
+                        Event::parse(&json)
+                            .ok()
+                            .filter(|event| missing.contains(&event.id()))
+                            .map(|event| (event.id(), event.created_at())),
+                    );
+                }
+                missing.retain(|id| !times.contains_key(id));
+                if missing.len() == before {
+                    break;
+                }
+            }
+        }
+        Ok(times)
+    }
+}

@@ -1,0 +1,222 @@
+//! Finds the differences by reading the relay's events page by page.
+
+use std::{collections::HashMap, time::Duration};
+
+use esker_nostr::{Event, EventFields as _, EventId, Filter};
+use tokio::time::Instant;
+
+use super::{Task, crowded::Method};
+use crate::{Direction, Failure, Synchronisation, answer::Hints, narrowing::by_list, peer::Part};
+
+/// The most events of one answer, and so of one second.
+pub(super) const PAGE_MAX: u64 = 200_000;
+
+/// The least time that a page counts for.
+const PAGE_TIME: Duration = Duration::from_millis(10);
+
+/// The answer to one `REQ`.
+#[derive(Default)]
+struct Page {
+    /// The events in the range of time that was meant.
+    times: HashMap<EventId, i64>,
+    /// The number of other events.
+    strangers: usize,
+    /// True if one of those is from the second after the range.
+    has_next_second: bool,
+    is_unordered: bool,
+    hints: Hints,
+}
+
+impl Synchronisation<'_> {
+    /// Reads the newest page of a task.
+    pub(super) async fn read_page(&mut self, task: &Task) -> Result<(), Failure> {
+        let (began, filter) = (Instant::now(), &task.filter);
+        let size = task.page.unwrap_or(self.catch_up.learnt.page);
+        let page = self
+            .page(
+                filter,
+                filter.limit.map_or(size, |limit| limit.min(size)),
+                task.direction.gets(),
+            )
+            .await?;
+        self.catch_up.paging_time += began.elapsed().max(PAGE_TIME);
+        self.catch_up.has_paged = true;
+        self.catch_up.learnt.page_arrived();
+        if self.learn_edges(task, &page) {
+            return Ok(());
+        }
+        if page.hints.needs_auth && task.direction.gets() {
+            self.doubt(
+                "the relay may have more events for a client that authenticates as their author or recipient",
+            );
+        }
+        if page.times.is_empty() && page.strangers > 0 {
+            self.doubt("the relay answered with events that are invalid or were not asked for, so older ones may be missing");
+        }
+        let has_enough = filter.limit.is_some_and(|limit| page.times.len() as u64 >= limit);
+        let oldest = page
+            .times
+            .values()
+            .copied()
+            .min()
+            .filter(|_| !page.hints.is_finished && !has_enough);
+        let (settled, next) = match oldest {
+            None => (filter.clone(), Vec::new()),
+            Some(_) if filter.search.is_some() => {
+                self.doubt("a search returns only the best matches, so others may be missing");
+                (filter.clone(), Vec::new())
+            }
+            Some(second) if filter.until == Some(second) => {
+                let larger = size.saturating_mul(4).min(self.catch_up.learnt.page_max);
+                if page.times.len() as u64 >= size && larger > size {
+                    self.catch_up
+                        .tasks
+                        .last_mut()
+                        .into_iter()
+                        .for_each(|task| task.page = Some(larger));
+                    return Ok(());
+                }
+                (
+                    filter.clone().since(second),
+                    self.after_second(task, second, page.times.len(), size).await?,
+                )
+            }
+            Some(oldest) => self.after_page(task, oldest, &page),
+        };
+        self.list_stored(task, settled, page.times.into_keys().collect());
+        self.catch_up.work.next = Some(next);
+        Ok(())
+    }
+
+    /// The range that a page settles, and the tasks for the rest. Its oldest second may have more events.
+    fn after_page(&mut self, task: &Task, oldest: i64, page: &Page) -> (Filter, Vec<Task>) {
+        let mut older = task.filter.clone().until(oldest);
+        older.limit = older
+            .limit
+            .map(|limit| limit - page.times.values().filter(|time| **time > oldest).count() as u64);
+        let mut settled = task.filter.clone().since(oldest + 1);
+        let mut next = vec![Task {
+            has_last_second: true,
+            ..task.with(older)
+        }];
+        // Such a relay may not have chosen the newest events.
+        self.catch_up.learnt.is_unordered |= page.is_unordered;
+        if self.catch_up.learnt.is_unordered && task.filter.limit.is_none() {
+            let newest = page
+                .times
+                .values()
+                .copied()
+                .max()
+                .unwrap_or(oldest)
+                .max(oldest + 1);
+            settled.until = Some(newest - 1);
+            next.push(task.with(task.filter.clone().since(newest)));
+        }
+        (settled, next)
+    }
+
+    /// The tasks that follow a page whose events are all from the last second of its task.
+    async fn after_second(
+        &mut self,
+        task: &Task,
+        second: i64,
+        events: usize,
+        asked: u64,
+    ) -> Result<Vec<Task>, Failure> {
+        let mut older = task.filter.clone().until(second - 1);
+        older.limit = older.limit.map(|limit| limit - events as u64);
+        let mut next = vec![task.with(older)];
+        let crowded = task.filter.clone().since(second);
+        let is_cut = events as u64 >= asked;
+        if task.direction.gets()
+            && (is_cut
+                || !self
+                    .has_whole_second(&crowded, Some(events), Method::Pages)
+                    .await?)
+        {
+            match by_list(&crowded) {
+                Some(halves) => next.extend(halves.map(|half| Task { by_pages: true, ..Task::new(half, Direction::Down) })),
+                None => self.doubt(&format!(
+                    "the relay returns at most {events} events at once, so some with created_at {second} may be missing; \
+                     filters with lists of authors or kinds can reach them"
+                )),
+            }
+        }
+        Ok(next)
+    }
+
+    /// Learns whether the relay takes `since` and `until` as exclusive, as old ones do. `true` if the page must be read again.
+    fn learn_edges(&mut self, task: &Task, page: &Page) -> bool {
+        let excludes = &mut self.catch_up.learnt.excludes_edges;
+        let before = excludes.unwrap_or(false);
+        if page.has_next_second && before {
+            *excludes = Some(false);
+        } else if task.has_last_second && excludes.is_none() {
+            *excludes = Some(!page.times.values().any(|time| Some(*time) == task.filter.until));
+        }
+        excludes.unwrap_or(false) != before
+    }
+
+    /// The number of events that the relay returns for a filter, up to a limit.
+    pub(super) async fn size_of_page(&mut self, filter: &Filter, limit: u64) -> Result<usize, Failure> {
+        Ok(self.page(filter, limit, false).await?.times.len())
+    }
+
+    async fn page(&mut self, filter: &Filter, limit: u64, takes_events: bool) -> Result<Page, Failure> {
+        let slack = i64::from(self.catch_up.learnt.excludes_edges == Some(true));
+        let asked = Filter {
+            since: filter
+                .since
+                .map(|since| since - slack)
+                .filter(|since| *since >= 0),
+            until: filter.until.map(|until| until.saturating_add(slack)),
+            limit: Some(limit),
+            ..filter.clone()
+        };
+        let mut request = self.peer.request(&asked).await?;
+        let (mut page, mut last) = (Page::default(), i64::MAX);
+        for _ in 0..=PAGE_MAX {
+            let json = match self.peer.next(&mut request).await? {
+                Part::Event(json) => json,
+                Part::End(hints) => {
+                    page.hints = hints;
+                    break;
+                }
+            };
+            let Ok(event) = Event::parse(&json) else {
+                page.strangers += 1;
+                self.count_invalid(&json, takes_events);
+                continue;
+            };
+            let (id, time) = (event.id(), event.created_at());
+            if filter.since > Some(time) || filter.until.is_some_and(|until| time > until) {
+                page.strangers += 1;
+                page.has_next_second |= Some(time - 1) == filter.until;
+                continue;
+            }
+            page.is_unordered |= time > last;
+            last = time;
+            page.times.insert(id, time);
+            if takes_events && !self.only_compares && filter.matches(&event) && self.catch_up.handled.add(id)
+            {
+                self.catch_up_made_progress();
+                self.receive(event).await?;
+            }
+        }
+        if takes_events && self.only_compares {
+            self.found_at_relay(page.times.keys().copied().collect()).await?;
+        }
+        self.catch_up.only_refusal = Ok(());
+        self.catch_up.learnt.note_size(Method::Pages, page.times.len());
+        Ok(page)
+    }
+
+    /// Counts a text that is no event, once however many pages have it.
+    fn count_invalid(&mut self, json: &[u8], counts: bool) {
+        let digest = <sha2::Sha256 as sha2::Digest>::digest(json);
+        if counts && self.catch_up.handled.add(EventId(digest.into())) {
+            self.status.figures.received += 1;
+            self.status.figures.invalid += 1;
+        }
+    }
+}

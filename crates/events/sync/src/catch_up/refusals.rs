@@ -1,0 +1,303 @@
+//! What a catch-up does when a step fails: it waits, asks for less, asks in another way, or notes a doubt.
+
+use std::collections::HashSet;
+
+use esker_nostr::negentropy::MESSAGE_MIN;
+use tokio::time::Instant;
+
+use super::{CatchUp, Task, Work, crowded::Method, paging::PAGE_MAX};
+use crate::{
+    Failure, Seen, Synchronisation,
+    narrowing::narrow,
+    refusal::{Cause, Refusal},
+};
+
+/// The attempts of a step that makes no progress. They are enough to shrink a page to one event.
+const ATTEMPTS: u32 = 8;
+/// The attempts of a reconciliation, since pages can do its work too.
+const RECONCILIATION_ATTEMPTS: u32 = 3;
+/// The refusals in a row after which filters are no longer narrowed. Half as many lead from all time to one second.
+const NARROWINGS: u32 = 80;
+
+/// The events that a page asks for. Most relays give fewer.
+const PAGE: u64 = 5_000;
+
+/// What the relay has shown of its abilities and limits.
+pub(super) struct Learnt {
+    /// `None` until a reconciliation was tried.
+    pub(super) reconciles: Option<bool>,
+    pub(super) counts: bool,
+    /// The ids that one `REQ` names.
+    pub(super) ids: usize,
+    /// The events that a page asks for, and the most that it may.
+    pub(super) page: u64,
+    pub(super) page_max: u64,
+    /// The size of a reconciliation's messages. In hexadecimal they must fit into the 128 KiB that many relays accept.
+    pub(super) message: usize,
+    pub(super) excludes_edges: Option<bool>,
+    pub(super) is_unordered: bool,
+    /// The most events in one answer, for each method.
+    largest: [usize; 2],
+}
+
+impl Default for Learnt {
+    fn default() -> Self {
+        Self {
+            reconciles: None,
+            counts: true,
+            ids: 500,
+            page: PAGE,
+            page_max: PAGE_MAX,
+            message: 60_000,
+            excludes_edges: None,
+            is_unordered: false,
+            largest: [0; 2],
+        }
+    }
+}
+
+impl Learnt {
+    pub(super) fn largest(&self, method: Method) -> usize {
+        self.largest[method as usize]
+    }
+
+    pub(super) fn note_size(&mut self, method: Method, events: usize) {
+        self.largest[method as usize] = self.largest(method).max(events);
+    }
+
+    pub(super) fn page_arrived(&mut self) {
+        self.page = (self.page + self.page.div_ceil(4)).min(PAGE).min(self.page_max);
+    }
+}
+
+impl CatchUp {
+    /// Forgets what the last pass has learnt and doubted. The relay may have changed since. One that hung up is not asked to
+    /// reconcile again, since that may have been the reason.
+    pub(crate) fn start_over(&mut self, was_interrupted: bool) {
+        let reconciles = self
+            .learnt
+            .reconciles
+            .filter(|reconciles| was_interrupted && !reconciles);
+        *self = Self {
+            not_before: self.not_before,
+            learnt: Learnt {
+                reconciles,
+                ..Learnt::default()
+            },
+            ..Self::new()
+        };
+    }
+
+    /// Makes the next request smaller, and returns whether that was possible.
+    fn shrink(&mut self, task: &Task, is_fetching: bool, is_limit: bool) -> bool {
+        let (reconciles, is_comparing) = (self.reconciles(task), self.work.comparison.is_some());
+        let learnt = &mut self.learnt;
+        if is_fetching {
+            let before = learnt.ids.min(self.work.asked.len());
+            if before > 1 {
+                learnt.ids = before / 2;
+            }
+            before > 1
+        } else if is_comparing {
+            let before = learnt.message;
+            learnt.message = (before / 4).max(MESSAGE_MIN);
+            learnt.message < before
+        } else if reconciles {
+            false
+        } else {
+            let before = task.page.unwrap_or(learnt.page);
+            learnt.page = learnt.page.min(before / if is_limit { 2 } else { 4 }).max(1);
+            if is_limit && before == 1 {
+                // So the limit was not the reason.
+                (learnt.page, learnt.page_max) = (PAGE, PAGE_MAX);
+            } else if is_limit || task.page.is_some() {
+                learnt.page_max = (before / 2).max(1);
+                self.tasks
+                    .last_mut()
+                    .into_iter()
+                    .for_each(|task| task.page = None);
+            }
+            before > 1
+        }
+    }
+}
+
+impl Synchronisation<'_> {
+    /// Prepares the next attempt after a step was refused or its connection was lost.
+    pub(super) async fn recover(
+        &mut self,
+        task: &Task,
+        is_fetching: bool,
+        failure: Failure,
+    ) -> Result<(), Failure> {
+        let is_comparing = !is_fetching && self.catch_up.reconciles(task);
+        let most = if is_comparing {
+            RECONCILIATION_ATTEMPTS
+        } else {
+            ATTEMPTS
+        };
+        let mut refusal = match failure {
+            Failure::Refused(refusal) => refusal,
+            Failure::Lost(reason) => {
+                self.recover_from_loss(task, is_fetching, most, &reason);
+                return Err(Failure::Lost(reason));
+            }
+            other => return Err(other),
+        };
+        tracing::debug!(reason = refusal.text, "the relay refused a request");
+        let was_comparing = self.catch_up.work.comparison.is_some();
+        if refusal.cause == Cause::Size && self.blames_request(task, is_fetching, &refusal) {
+            let is_limit = !is_fetching && !was_comparing;
+            if self.catch_up.shrink(task, is_fetching, is_limit) {
+                self.end_comparison_unless(is_fetching);
+                return Ok(());
+            }
+        }
+        self.end_comparison_unless(is_fetching);
+        // Esker has only one open, so a limit on their number is 0. Any other limit may spare pages.
+        if is_comparing
+            && refusal.cause == Cause::Rate
+            && (refusal.mentions(&["reconciliations"]) || self.catch_up.rate.taken() >= ATTEMPTS)
+        {
+            refusal.cause = Cause::Lasting;
+        }
+        if refusal.cause == Cause::Rate {
+            if refusal.is_about_subscriptions() {
+                self.yield_subscription(&refusal);
+            }
+            self.catch_up.not_before =
+                Instant::now() + refusal.wait.unwrap_or_else(|| self.catch_up.rate.pause());
+            self.last_refusal = Some(refusal.text);
+            return Ok(());
+        }
+        let pause = self.catch_up.attempts.pause();
+        let attempts = self.catch_up.attempts.taken();
+        if refusal.cause == Cause::Auth && attempts < most && self.authenticate().await? {
+            return Ok(());
+        }
+        // A notice counts once it has come twice.
+        if refusal.is_notice && attempts == 1 {
+            return Ok(());
+        }
+        if refusal.cause == Cause::Passing && attempts < most && !(refusal.is_notice && attempts > 2) {
+            self.catch_up.not_before = Instant::now() + pause;
+            return Ok(());
+        }
+        refusal.text = self.peer.explain(&refusal);
+        self.give_up(task, is_fetching, &refusal);
+        Ok(())
+    }
+
+    fn end_comparison_unless(&mut self, is_fetching: bool) {
+        if !is_fetching {
+            self.end_comparison();
+        }
+    }
+
+    /// Returns `true` if a refusal for size is about what Esker has chosen, and not about the user's filter.
+    fn blames_request(&self, task: &Task, is_fetching: bool, refusal: &Refusal) -> bool {
+        if is_fetching || self.catch_up.work.comparison.is_some() {
+            return !refusal.mentions(&["kind", "author"]);
+        }
+        !self.catch_up.reconciles(task)
+            && refusal.mentions(&["limit", "result"])
+            && !refusal.mentions(&["author", "kind", "ids", "tag", "values", "message"])
+    }
+
+    fn recover_from_loss(&mut self, task: &Task, is_fetching: bool, most: u32, reason: &str) {
+        let is_too_large = self.peer.may_be_too_large();
+        let is_paging = !is_fetching && !self.catch_up.reconciles(task);
+        if is_too_large || is_paging {
+            self.catch_up.shrink(task, is_fetching, false);
+        }
+        self.catch_up.attempts.pause();
+        if self.catch_up.attempts.taken()
+            >= if is_too_large && !is_fetching {
+                RECONCILIATION_ATTEMPTS
+            } else {
+                most
+            }
+        {
+            self.give_up(
+                task,
+                is_fetching,
+                &Refusal::own(if is_too_large { Cause::Size } else { Cause::Lasting }, reason),
+            );
+        }
+    }
+
+    /// Replaces the current task with narrower ones, or does it by pages, or ends it with a doubt.
+    fn give_up(&mut self, task: &Task, is_fetching: bool, refusal: &Refusal) {
+        let (reason, reconciles) = (&refusal.text, self.catch_up.reconciles(task));
+        // The events that were found are dropped with the task, and must be found again.
+        if !self.catch_up.work.needed.is_empty()
+            || !self.catch_up.work.asked.is_empty()
+            || !self.catch_up.work.offered.is_empty()
+        {
+            self.catch_up.handled = Seen::default();
+        }
+        let narrowed = narrow(&task.filter, refusal, Some(self.clock.now()));
+        let in_a_row = &mut self.catch_up.narrowed[usize::from(reconciles)];
+        if let Some(narrowed) = narrowed.filter(|_| !is_fetching && *in_a_row < NARROWINGS) {
+            *in_a_row += 1;
+            if let Some(doubt) = narrowed.doubt.filter(|_| task.direction.gets()) {
+                self.doubt(&doubt);
+            }
+            self.replace_task(
+                narrowed
+                    .filters
+                    .into_iter()
+                    .map(|filter| task.with(filter))
+                    .collect(),
+            );
+        } else if reconciles {
+            if self.catch_up.learnt.reconciles.is_none() && refusal.cause != Cause::Auth {
+                self.catch_up.learnt.reconciles = Some(false);
+                tracing::warn!(
+                    reason,
+                    "the relay does not reconcile (NIP-77), so its events are read page by page"
+                );
+            } else {
+                tracing::debug!(
+                    reason,
+                    "a reconciliation failed, so its events are read page by page"
+                );
+            }
+            self.replace_task(vec![Task {
+                by_pages: true,
+                ..task.with(task.filter.clone())
+            }]);
+        } else {
+            if task.direction.gets() {
+                self.doubt(&format!(
+                    "the relay did not serve `{}`: {reason}",
+                    excerpt(&task.filter.to_string())
+                ));
+                if self.catch_up.only_refusal.is_err() {
+                    self.catch_up.only_refusal =
+                        Err(Some(format!("the relay refused to send events: {reason}")));
+                }
+            }
+            // Nobody knows what the relay has, so it is offered everything.
+            self.catch_up.work = Work {
+                next: Some(Vec::new()),
+                has_failed: true,
+                ..Work::default()
+            };
+            self.list_stored(task, task.filter.clone(), HashSet::new());
+        }
+    }
+}
+
+/// The beginning and the end of a long filter. The end has its range of time.
+fn excerpt(filter: &str) -> String {
+    let letters: Vec<_> = filter.chars().collect();
+    match letters.len() {
+        0..=160 => filter.to_owned(),
+        length => letters[..100]
+            .iter()
+            .chain(&['…'])
+            .chain(&letters[length - 50..])
+            .collect(),
+    }
+}

@@ -1,0 +1,298 @@
+//! What a mirror does beyond a single run: it follows the store, and goes through all events again after a gap.
+
+use std::{
+    mem,
+    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    time::Duration,
+};
+
+use esker_events_api::{Backoff, Change, EventStore, LogPosition, LogTail, Observing, Tailed};
+use esker_nostr::{Event, EventFields as _, EventId, Filter};
+use futures_util::FutureExt as _;
+use tokio::{sync::Notify, time::Instant};
+
+use crate::{Direction, Error, Seen, Synchronisation};
+
+/// The seconds before the last contact from which the relay's events are read first after a gap. Clocks differ, and a dead
+/// connection is noticed late.
+const OVERLAP: i64 = 600;
+/// The precision of the time of the last contact, in seconds, so that an idle mirror seldom writes.
+const CONTACT_STEP: i64 = 300;
+/// The rest between two passes is this many times as long as their pages took, so that a large relay without NIP-77 is not read
+/// again after every short interruption.
+const REST: u32 = 100;
+/// The pauses before the events that were left out are tried again.
+const RETRY: Backoff = Backoff::new(Duration::from_hours(1), Duration::from_hours(24));
+/// The pauses after passes that were interrupted.
+const INTERRUPTED: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_hours(1));
+
+/// The most ephemeral events that wait for the mirror's next step.
+const EPHEMERAL: usize = 1_000;
+/// The most pages of the log that are read between two steps.
+const PAGES: usize = 16;
+
+pub(crate) struct Following {
+    /// The store's log, for a mirror that sends.
+    tail: Option<LogTail>,
+    is_tail_due: bool,
+    news: Arc<(Mutex<News>, Notify)>,
+    _observing: Observing,
+    /// The latest events of the relay, which are not sent back.
+    from_relay: Seen,
+    /// True if a whole pass is due, because the two sides may have changed unseen.
+    is_stale: bool,
+    /// The time at which the events that were left out are tried again.
+    retry_at: Option<Instant>,
+    retry: Backoff,
+    /// The time before which no pass begins, because the last ones were interrupted, perhaps by their own requests.
+    rest_until: Instant,
+    rest: Backoff,
+}
+
+/// What the store tells its observers, and its log does not.
+#[derive(Default)]
+struct News {
+    ephemeral: Vec<Arc<Event>>,
+    has_failed_over: bool,
+}
+
+fn lock(news: &Mutex<News>) -> MutexGuard<'_, News> {
+    news.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+impl Following {
+    pub(crate) fn new(store: &Arc<dyn EventStore>, ephemeral: Arc<Seen>) -> Self {
+        let news = Arc::<(Mutex<News>, Notify)>::default();
+        let told = Arc::clone(&news);
+        let observe = move |changes: &[Change]| {
+            ephemeral.add_ephemeral(changes);
+            let mut news = lock(&told.0);
+            news.has_failed_over |= changes.is_empty();
+            for change in changes {
+                if let Change::Accepted(accepted) = change
+                    && accepted.offset.is_none()
+                    && news.ephemeral.len() < EPHEMERAL
+                {
+                    news.ephemeral.push(Arc::clone(&accepted.event));
+                }
+            }
+            if news.has_failed_over || !news.ephemeral.is_empty() {
+                told.1.notify_one();
+            }
+        };
+        Self {
+            tail: None,
+            is_tail_due: true,
+            news,
+            _observing: Observing::new(store, observe),
+            from_relay: Seen::default(),
+            is_stale: true,
+            retry_at: None,
+            retry: RETRY,
+            rest_until: Instant::now(),
+            rest: INTERRUPTED,
+        }
+    }
+
+    pub(crate) fn follow_log(&mut self, store: &Arc<dyn EventStore>, after: LogPosition) {
+        (self.tail, self.is_tail_due) = (
+            Some(LogTail::new(Arc::clone(store), Some(after)).ignoring_removals()),
+            true,
+        );
+    }
+
+    pub(crate) fn position(&self) -> Option<LogPosition> {
+        self.tail.as_ref()?.position()
+    }
+
+    pub(crate) fn came_from_relay(&self, id: EventId) {
+        self.from_relay.add(id);
+    }
+
+    /// Returns when the store has news. Its log counts only if there is room for more events. This is cancel safe.
+    pub(crate) async fn wait(&mut self, has_room: bool) {
+        let Some(tail) = self.tail.as_ref().filter(|_| has_room) else {
+            return self.news.1.notified().await;
+        };
+        if !self.is_tail_due {
+            tokio::select! {
+                () = tail.wait() => self.is_tail_due = true,
+                () = self.news.1.notified() => {}
+            }
+        }
+    }
+}
+
+impl Synchronisation<'_> {
+    /// Puts the store's new events into the outbox, whether or not the relay can be reached.
+    pub(crate) async fn follow_store(&mut self) -> Result<(), Error> {
+        let Some(following) = &mut self.following else {
+            return Ok(());
+        };
+        let news = mem::take(&mut *lock(&following.news.0));
+        if news.has_failed_over {
+            tracing::warn!("the store has failed over, so all events are compared again");
+            (following.is_stale, following.from_relay, self.next_pass) = (true, Seen::default(), 0);
+        }
+        for event in news.ephemeral {
+            if self.direction.sends()
+                && self.peer.session.is_some()
+                && !self.outbox.is_full()
+                && self.is_for_relay(&event)
+            {
+                self.outbox.add_ephemeral(event);
+            }
+        }
+        for _ in 0..PAGES {
+            let Some(Following {
+                tail: Some(tail),
+                is_tail_due,
+                is_stale,
+                ..
+            }) = &mut self.following
+            else {
+                break;
+            };
+            *is_tail_due = *is_tail_due || tail.wait().now_or_never().is_some();
+            if !*is_tail_due || self.outbox.is_full() {
+                break;
+            }
+            let tailed = tail.read().await?;
+            *is_tail_due = !tail.is_at_end();
+            match tailed {
+                Tailed::Changes(changes) => {
+                    for change in changes {
+                        if let Change::Accepted(accepted) = change
+                            && self.is_for_relay(&accepted.event)
+                        {
+                            self.offer(accepted.event.id());
+                        }
+                    }
+                }
+                Tailed::WentBack => {}
+                // The store is a restored one. A pass finds what its log cannot tell.
+                _ => {
+                    tail.seek(Some(self.store.log().end().await?));
+                    (*is_stale, self.next_pass) = (true, 0);
+                }
+            }
+        }
+        Ok(())
+    }
+
+    fn is_for_relay(&self, event: &Event) -> bool {
+        let is_meant =
+            |filter: &Filter| filter.matches(event) && !self.left_out(filter).contains(&event.kind());
+        self.filters.iter().any(is_meant)
+            && !self
+                .following
+                .as_ref()
+                .is_some_and(|following| following.from_relay.has(event.id()))
+    }
+
+    /// Plans to find what the relay got while nobody listened: its recent events at once, and those with an older date in the next pass.
+    pub(crate) fn close_gap(&mut self) {
+        let now = self.clock.now();
+        let has_rested =
+            |following: &Following| following.rest_until <= Instant::now() && now >= self.next_pass;
+        let is_pass_next = self.following.as_ref().is_some_and(has_rested) && self.catch_up.is_done();
+        // A mirror has its log for the events that the store got.
+        let direction = if self.following.is_some() {
+            Direction::Down
+        } else {
+            self.direction
+        };
+        if let Some(contact) = self
+            .contact
+            .filter(|_| (self.direction.gets() || direction.sends()) && !is_pass_next)
+        {
+            for filter in self.filters.clone() {
+                self.add_recent(
+                    Filter {
+                        since: filter.since.max(Some(contact - OVERLAP)),
+                        ..filter
+                    },
+                    direction,
+                );
+            }
+        }
+        self.contact = Some(now);
+        self.following
+            .iter_mut()
+            .for_each(|following| following.is_stale = true);
+    }
+
+    /// Begins a pass if one is due. Otherwise returns the time at which that may change.
+    pub(crate) fn plan_pass(&mut self) -> Option<Instant> {
+        let following = self.following.as_mut()?;
+        let now = self.clock.now();
+        let is_listening = self.subscription.is_open() || self.subscription.refusal.is_some();
+        if self.peer.session.is_none() || !is_listening {
+            return None;
+        }
+        if self.subscription.is_open() && self.contact.is_some_and(|contact| now - contact >= CONTACT_STEP) {
+            self.contact = Some(now);
+        }
+        if !self.catch_up.is_done() || self.is_passing {
+            return None;
+        }
+        if !self.status.has_left_out() {
+            following.retry_at = None;
+            following.retry.reset();
+        } else if following.retry_at.is_none() {
+            following.retry_at = Some(Instant::now() + following.retry.pause());
+        }
+        let retries = following.retry_at.is_some_and(|at| at <= Instant::now());
+        if !following.is_stale && !retries {
+            return following.retry_at;
+        }
+        let due = following
+            .rest_until
+            .max(Instant::now() + Duration::from_secs((self.next_pass - now).max(0).unsigned_abs()));
+        if due > Instant::now() {
+            return Some(due);
+        }
+        let was_interrupted = following.rest.taken() > 0;
+        following.is_stale = false;
+        if retries {
+            following.retry_at = None;
+            self.refused.clear();
+            self.status.refused.clear();
+        }
+        (self.status.figures.unavailable, self.status.figures.invalid) = (0, 0);
+        self.catch_up.start_over(was_interrupted && !retries);
+        // Polls miss only what the relay got.
+        let is_poll = self.subscription.refusal.is_some() && self.next_pass > 0 && !retries;
+        self.begin_pass(if is_poll { Direction::Down } else { self.direction });
+        None
+    }
+
+    /// Notes that the catch-up has no task left.
+    pub(crate) fn end_pass(&mut self) {
+        let rest = REST * mem::take(&mut self.catch_up.paging_time);
+        if mem::take(&mut self.is_whole_pass) {
+            self.next_pass = self.clock.now().saturating_add_unsigned(rest.as_secs());
+            match &mut self.following {
+                Some(following) if following.is_stale => {
+                    following.rest_until = Instant::now() + following.rest.pause()
+                }
+                Some(following) => following.rest.reset(),
+                None => {}
+            }
+        }
+    }
+
+    /// The reasons why a mirror cannot know that it is up to date, apart from those of its catch-up.
+    pub(crate) fn mirror_doubts(&self) -> impl Iterator<Item = String> {
+        let is_resting = self.following.as_ref().is_some_and(|following| {
+            following.is_stale && (self.clock.now() < self.next_pass || Instant::now() < following.rest_until)
+        });
+        let resting = "events with an old date from the last interruption are found by a later pass";
+        let polling = self
+            .subscription
+            .refusal
+            .iter()
+            .map(|reason| format!("the relay refuses a subscription, so it is polled ({reason})"));
+        polling.chain(is_resting.then(|| resting.to_owned()))
+    }
+}

@@ -1,0 +1,238 @@
+//! The events that wait to be delivered, and the pace at which the relay takes them. It does no I/O.
+
+use std::{
+    collections::{BTreeMap, HashMap, HashSet},
+    sync::Arc,
+    time::Duration,
+};
+
+use esker_events_api::Backoff;
+use esker_nostr::{Event, EventFields as _, EventId, PublicKey};
+use tokio::time::Instant;
+
+/// The most events that wait. Further ones stay in the store's log until there is room.
+const CAPACITY: usize = 10_000;
+/// The most events that a catch-up adds beside those that have failed, so that new events are not far behind.
+const CATCH_UP: usize = 1_000;
+/// The most events that are sent before their answers are awaited.
+const WINDOW: usize = 100;
+
+/// The pauses while the relay limits the rate.
+pub(crate) const RATE: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(30));
+/// The pauses between the attempts of one event.
+const RETRY: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_mins(10));
+
+pub(crate) struct Outbox {
+    /// In the order in which they are tried.
+    entries: BTreeMap<u64, Entry>,
+    places: HashMap<EventId, u64>,
+    next_place: u64,
+    failed: usize,
+    /// The authors of the events that the rate limit holds back. It may be a limit for each author, so others go ahead.
+    limited: HashSet<PublicKey>,
+    window: usize,
+    rate: Backoff,
+    /// The times from which new events, and those that the rate limit holds back, are tried.
+    new_from: Instant,
+    limited_from: Instant,
+}
+
+pub(crate) struct Entry {
+    id: EventId,
+    /// An ephemeral event, which the store does not have.
+    pub(crate) ephemeral: Option<Arc<Event>>,
+    lane: Lane,
+    attempts: Backoff,
+    /// Set once the event may have made the relay hang up or keep silent.
+    pub(crate) is_sent_alone: bool,
+    pub(crate) is_screened: bool,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Lane {
+    New,
+    Limited,
+    /// It is tried again at this time.
+    Failed(Instant),
+}
+
+/// How the relay's rate limit met one batch.
+#[derive(Default)]
+pub(crate) struct Pace {
+    pub(crate) limited: Vec<(EventId, PublicKey)>,
+    /// The time that the relay asked to wait.
+    pub(crate) wait: Option<Duration>,
+}
+
+impl Outbox {
+    pub(crate) fn new() -> Self {
+        Self {
+            entries: BTreeMap::new(),
+            places: HashMap::new(),
+            next_place: 0,
+            failed: 0,
+            limited: HashSet::new(),
+            window: WINDOW,
+            rate: RATE,
+            new_from: Instant::now(),
+            limited_from: Instant::now(),
+        }
+    }
+
+    pub(crate) fn len(&self) -> usize {
+        self.entries.len()
+    }
+
+    pub(crate) fn is_full(&self) -> bool {
+        self.len() >= CAPACITY
+    }
+
+    /// The number of events that a catch-up may add now.
+    pub(crate) fn room(&self) -> usize {
+        CATCH_UP
+            .saturating_sub(self.len() - self.failed)
+            .min(CAPACITY.saturating_sub(self.len()))
+    }
+
+    /// The ids of the waiting events that the store has.
+    pub(crate) fn stored_ids(&self) -> impl Iterator<Item = EventId> {
+        self.entries
+            .values()
+            .filter(|entry| entry.ephemeral.is_none())
+            .map(|entry| entry.id)
+    }
+
+    pub(crate) fn add(&mut self, id: EventId) {
+        if !self.places.contains_key(&id) {
+            self.push(Entry {
+                id,
+                ephemeral: None,
+                lane: Lane::New,
+                attempts: RETRY,
+                is_sent_alone: false,
+                is_screened: false,
+            });
+        }
+    }
+
+    pub(crate) fn add_ephemeral(&mut self, event: Arc<Event>) {
+        self.add(event.id());
+        if let Some(entry) = self.get(event.id()) {
+            entry.ephemeral = Some(event);
+        }
+    }
+
+    /// Drops the ephemeral events, which are of no use later. The next connection begins slowly, in case it was too much.
+    pub(crate) fn lose_connection(&mut self) {
+        self.window = 1;
+        let ephemeral = self.entries.values().filter(|entry| entry.ephemeral.is_some());
+        for id in ephemeral.map(|entry| entry.id).collect::<Vec<_>>() {
+            self.remove(id);
+        }
+    }
+
+    fn push(&mut self, entry: Entry) {
+        self.failed += usize::from(matches!(entry.lane, Lane::Failed(_)));
+        self.places.insert(entry.id, self.next_place);
+        self.entries.insert(self.next_place, entry);
+        self.next_place += 1;
+    }
+
+    pub(crate) fn get(&mut self, id: EventId) -> Option<&mut Entry> {
+        self.entries.get_mut(self.places.get(&id)?)
+    }
+
+    pub(crate) fn remove(&mut self, id: EventId) -> Option<Entry> {
+        let entry = self.entries.remove(&self.places.remove(&id)?)?;
+        self.failed -= usize::from(matches!(entry.lane, Lane::Failed(_)));
+        if self.entries.is_empty() {
+            self.limited.clear();
+        }
+        Some(entry)
+    }
+
+    /// Removes an event that the relay has taken.
+    pub(crate) fn deliver(&mut self, id: EventId) {
+        if self.remove(id).is_some_and(|entry| entry.lane == Lane::Limited) {
+            self.rate.reset();
+        }
+    }
+
+    fn move_to(&mut self, id: EventId, lane: Lane) {
+        let limited = std::mem::take(&mut self.limited);
+        if let Some(entry) = self.remove(id) {
+            self.push(Entry { lane, ..entry });
+        }
+        self.limited = limited;
+    }
+
+    fn due(&self, entry: &Entry) -> Instant {
+        match entry.lane {
+            Lane::New => self.new_from,
+            Lane::Limited => self.limited_from,
+            Lane::Failed(at) => at,
+        }
+    }
+
+    /// The time at which the next event is to be sent, if one waits.
+    pub(crate) fn next_due(&self, now: Instant) -> Option<Instant> {
+        let times = || self.entries.values().map(|entry| self.due(entry));
+        times().find(|due| *due <= now).or_else(|| times().min())
+    }
+
+    /// The events to send now: some that have waited, and some new ones.
+    pub(crate) fn batch(&self, now: Instant) -> Vec<EventId> {
+        let due = |is_new: bool| {
+            let lane = self
+                .entries
+                .values()
+                .filter(move |entry| (entry.lane == Lane::New) == is_new);
+            lane.filter(move |entry| self.due(entry) <= now).take(self.window)
+        };
+        let batch: Vec<_> = due(false).chain(due(true)).take(WINDOW).collect();
+        match batch.iter().find(|entry| entry.is_sent_alone) {
+            Some(alone) => vec![alone.id],
+            None => batch.iter().map(|entry| entry.id).collect(),
+        }
+    }
+
+    /// Queues a new event behind its author's others if the rate limit holds those back, and returns whether it does.
+    pub(crate) fn holds_back(&mut self, event: &Event) -> bool {
+        let is_new = |entry: &mut Entry| entry.lane == Lane::New && entry.ephemeral.is_none();
+        let holds_back = self.limited.contains(&event.pubkey()) && self.get(event.id()).is_some_and(is_new);
+        if holds_back {
+            self.move_to(event.id(), Lane::Limited);
+        }
+        holds_back
+    }
+
+    /// Schedules another attempt for an event. `false` if it has had `most`.
+    pub(crate) fn retry(&mut self, id: EventId, most: u32) -> bool {
+        let Some(entry) = self.get(id) else { return true };
+        let at = Instant::now() + entry.attempts.pause();
+        let retries = entry.attempts.taken() < most && entry.ephemeral.is_none();
+        if retries {
+            self.move_to(id, Lane::Failed(at));
+        }
+        retries
+    }
+
+    /// Speeds up after a batch that was not limited, and slows down after one that was.
+    pub(crate) fn adapt(&mut self, pace: &Pace) {
+        if pace.limited.is_empty() {
+            self.window = (2 * self.window).min(WINDOW);
+            return;
+        }
+        self.window = 1;
+        let pause = pace
+            .wait
+            .map_or_else(|| self.rate.pause(), |wait| wait.max(Duration::from_millis(50)));
+        self.limited_from = Instant::now() + pause;
+        for (id, author) in &pace.limited {
+            if self.limited.insert(*author) {
+                self.new_from = self.limited_from;
+            }
+            self.move_to(*id, Lane::Limited);
+        }
+    }
+}

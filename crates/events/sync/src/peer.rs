@@ -1,0 +1,358 @@
+//! The other relay: one request at a time, with authentication, and with live events arriving in between.
+
+use std::{mem, sync::Arc, time::Duration};
+
+use esker_events_api::{BoxFuture, Clock};
+use esker_nostr::{EventFields as _, Filter, Keys, kind};
+use tokio::time::{Instant, timeout_at};
+
+use crate::{
+    Connection, Error, Failure,
+    answer::{Answer, Hints},
+    refusal::{Cause, Refusal},
+};
+
+/// The time limit for each answer. A relay without an index needs long for its first one.
+const ANSWER: Duration = Duration::from_mins(2);
+/// The time limit for an answer that may never come, as after a `NOTICE`.
+pub(crate) const BRIEF: Duration = Duration::from_secs(5);
+
+/// The most bytes of live events that pile up during a step.
+const ARRIVED_MAX: usize = 64 << 20;
+
+pub(crate) type Connect = Arc<dyn Fn() -> BoxFuture<'static, Result<Connection, Error>> + Send + Sync>;
+
+pub(crate) struct Peer {
+    pub(crate) url: String,
+    pub(crate) connect: Connect,
+    pub(crate) keys: Option<Keys>,
+    pub(crate) session: Option<Session>,
+    /// The number of requests so far. Each has its own id, so that a late answer belongs to no other.
+    requests: u64,
+    /// The size of the last message, and of the largest one that the relay has answered.
+    sent_bytes: usize,
+    pub(crate) accepted_bytes: usize,
+    /// The live events since they were last taken, and their size.
+    arrived: (Vec<Vec<u8>>, usize),
+    /// The `EVENT` messages without an event, since they were last counted.
+    pub(crate) broken: u64,
+}
+
+/// The state of one connection.
+pub(crate) struct Session {
+    connection: Connection,
+    /// A challenge that has not been met.
+    challenge: Option<String>,
+    has_authenticated: bool,
+    /// The reason why the relay did not accept the key.
+    key_refusal: Option<String>,
+    /// The last `NOTICE` since the last request.
+    notice: Option<String>,
+    /// Messages that go with the next request: those that close earlier ones.
+    closing: Vec<String>,
+    /// The ids of the subscriptions for new events.
+    live: Vec<String>,
+    /// The reason for which the relay has ended one of them.
+    live_ended: Option<Refusal>,
+}
+
+/// A part of the answer to a `REQ`.
+pub(crate) enum Part {
+    Event(Vec<u8>),
+    End(Hints),
+}
+
+/// A `REQ` that is being answered.
+pub(crate) struct Request {
+    id: String,
+    has_events: bool,
+}
+
+impl Session {
+    pub(crate) fn new(connection: Connection) -> Self {
+        Self {
+            connection,
+            challenge: None,
+            has_authenticated: false,
+            key_refusal: None,
+            notice: None,
+            closing: Vec::new(),
+            live: Vec::new(),
+            live_ended: None,
+        }
+    }
+
+    pub(crate) async fn close(self) {
+        self.connection.close().await;
+    }
+}
+
+impl Peer {
+    pub(crate) fn new(url: &str) -> Self {
+        let own = url.to_owned();
+        let connect: Connect = Arc::new(move || {
+            let url = own.clone();
+            Box::pin(async move { Connection::open(&url).await })
+        });
+        Self {
+            url: url.to_owned(),
+            connect,
+            keys: None,
+            session: None,
+            requests: 0,
+            sent_bytes: 0,
+            accepted_bytes: 1024,
+            arrived: (Vec::new(), 0),
+            broken: 0,
+        }
+    }
+
+    fn session(&mut self) -> Result<&mut Session, Failure> {
+        self.session
+            .as_mut()
+            .ok_or_else(|| Failure::Lost("there is no connection".into()))
+    }
+
+    pub(crate) fn new_id(&mut self) -> String {
+        self.requests += 1;
+        format!("e{}", self.requests)
+    }
+
+    /// Returns `true` if the last message was larger than any that the relay has answered, and so may be why it hung up.
+    pub(crate) fn may_be_too_large(&self) -> bool {
+        self.sent_bytes > self.accepted_bytes
+    }
+
+    /// Sends the messages of one request.
+    pub(crate) async fn send(&mut self, messages: Vec<String>) -> Result<(), Failure> {
+        self.sent_bytes = messages.iter().map(String::len).min().unwrap_or(0);
+        let session = self.session()?;
+        session.notice = None;
+        let mut all = mem::take(&mut session.closing);
+        all.extend(messages);
+        session.connection.send(all).await
+    }
+
+    /// Closes a request together with the next one.
+    pub(crate) fn close_later(&mut self, verb: &str, id: &str) {
+        if let Some(session) = &mut self.session {
+            session.closing.push(format!(r#"["{verb}","{id}"]"#));
+        }
+    }
+
+    /// Waits for the next message that belongs to the request. With a `patience`, silence is a refusal and not a lost connection.
+    pub(crate) async fn answer(
+        &mut self,
+        patience: Option<Duration>,
+        belongs: impl Fn(&Answer) -> bool,
+    ) -> Result<Answer, Failure> {
+        let mut deadline = Instant::now() + patience.unwrap_or(ANSWER);
+        loop {
+            if let Some(notice) = &self.session()?.notice {
+                let is_clear = patience.is_some() && Refusal::notice(notice.clone()).cause != Cause::Passing;
+                deadline = deadline.min(Instant::now() + if is_clear { BRIEF / 20 } else { BRIEF });
+            }
+            // A relay that never stops talking would never let a timeout run out.
+            let received = if Instant::now() < deadline {
+                timeout_at(deadline, self.receive()).await.ok()
+            } else {
+                None
+            };
+            let Some(answer) = received else {
+                return Err(match (self.session()?.notice.take(), patience) {
+                    (Some(notice), _) => Failure::Refused(Refusal::notice(notice)),
+                    (None, Some(_)) => Failure::Refused(Refusal::own(Cause::Lasting, "it did not answer")),
+                    (None, None) => Failure::Lost("the relay did not answer in time".into()),
+                });
+            };
+            if let Some(answer) = answer?.filter(&belongs) {
+                self.accepted_bytes = self.accepted_bytes.max(self.sent_bytes);
+                return match answer {
+                    Answer::Closed(_, reason) => Err(Failure::Refused(Refusal::of(reason))),
+                    answer => Ok(answer),
+                };
+            }
+        }
+    }
+
+    /// Reads one message, and returns it unless it concerns the connection as a whole. This is cancel safe.
+    pub(crate) async fn receive(&mut self) -> Result<Option<Answer>, Failure> {
+        let has_keys = self.keys.is_some();
+        let session = self.session()?;
+        let answer = session.connection.receive().await?;
+        let is_live = answer
+            .request()
+            .is_some_and(|id| session.live.iter().any(|live| live == id));
+        match answer {
+            Answer::Event(_, json) if is_live => {
+                self.arrived.1 += json.len();
+                self.arrived.0.push(json);
+                if self.arrived.1 > ARRIVED_MAX {
+                    return Err(Failure::Lost(
+                        "new events arrive faster than they are stored".into(),
+                    ));
+                }
+            }
+            Answer::Closed(_, reason) if is_live => session.live_ended = Some(Refusal::of(reason)),
+            Answer::Auth(challenge) => {
+                session.challenge = Some(challenge);
+                if has_keys && !session.has_authenticated {
+                    return Err(Failure::Challenged);
+                }
+            }
+            Answer::Notice(notice) => {
+                tracing::debug!(notice, "the relay sent a notice");
+                session.notice = Some(notice);
+            }
+            Answer::BrokenEvent => self.broken += 1,
+            answer => return Ok(Some(answer)),
+        }
+        Ok(None)
+    }
+
+    /// Meets the relay's challenge, and returns whether there was one to meet (NIP-42).
+    pub(crate) async fn authenticate(&mut self, clock: &Clock) -> Result<bool, Failure> {
+        let Some(keys) = self.keys.clone() else {
+            return Ok(false);
+        };
+        let deadline = Instant::now() + BRIEF;
+        // Some relays send the challenge after their refusal.
+        while !self.session()?.has_authenticated
+            && self.session()?.challenge.is_none()
+            && Instant::now() < deadline
+        {
+            if let Ok(Err(failure @ Failure::Lost(_))) = timeout_at(deadline, self.receive()).await {
+                return Err(failure);
+            }
+        }
+        let session = self.session()?;
+        session.has_authenticated |= session.challenge.is_some();
+        let Some(challenge) = session.challenge.take() else {
+            return Ok(false);
+        };
+        let event = keys.sign(
+            kind::AUTH,
+            clock.now(),
+            &[vec!["relay", &self.url], vec!["challenge", &challenge]],
+            "",
+        );
+        self.send(vec![format!(
+            r#"["AUTH",{}]"#,
+            String::from_utf8_lossy(event.json())
+        )])
+        .await?;
+        let answer = self.answer(
+            Some(BRIEF),
+            |answer| matches!(answer, Answer::Ok(id, ..) if *id == Some(event.id())),
+        );
+        let refusal = match answer.await {
+            Ok(Answer::Ok(_, false, reason)) => Some(reason.text),
+            // Old relays do not confirm it.
+            Ok(_) | Err(Failure::Refused(_)) => None,
+            Err(failure) => return Err(failure),
+        };
+        if let Some(reason) = &refusal {
+            tracing::warn!(reason, "the relay did not accept the authentication");
+        }
+        self.session()?.key_refusal = refusal;
+        Ok(true)
+    }
+
+    /// A refusal's text, with what it means for authentication.
+    pub(crate) fn explain(&self, refusal: &Refusal) -> String {
+        let text = &refusal.text;
+        let key_refusal = self
+            .session
+            .as_ref()
+            .and_then(|session| session.key_refusal.as_ref());
+        match (&self.keys, key_refusal) {
+            _ if refusal.cause != Cause::Auth && !refusal.mentions(&["restricted"]) => text.clone(),
+            (Some(_), Some(reason)) => format!("{text} (authentication failed: {reason})"),
+            (Some(keys), None) => format!("{text} (the key is {})", esker_nostr::nip19::npub(keys.public())),
+            (None, _) if refusal.cause == Cause::Auth => {
+                format!("{text} (no key was given to authenticate with)")
+            }
+            (None, _) => text.clone(),
+        }
+    }
+
+    /// Sends a `REQ`, which is closed with the next request.
+    pub(crate) async fn request(&mut self, filter: &Filter) -> Result<Request, Failure> {
+        let id = self.new_id();
+        self.send(vec![format!(r#"["REQ","{id}",{filter}]"#)]).await?;
+        self.close_later("CLOSE", &id);
+        Ok(Request {
+            id,
+            has_events: false,
+        })
+    }
+
+    /// The next part of the answer to a `REQ`.
+    pub(crate) async fn next(&mut self, request: &mut Request) -> Result<Part, Failure> {
+        let belongs = |answer: &Answer| {
+            answer.request() == Some(&request.id)
+                && matches!(answer, Answer::Event(..) | Answer::Eose(..) | Answer::Closed(..))
+        };
+        match self.answer(None, belongs).await? {
+            Answer::Event(_, json) => {
+                request.has_events = true;
+                Ok(Part::Event(json))
+            }
+            // khatru reports a failed query with a notice, and then ends it like an empty one.
+            Answer::Eose(_, hints) => match self
+                .session()?
+                .notice
+                .take()
+                .filter(|_| !request.has_events && !hints.is_finished)
+            {
+                Some(notice) => Err(Failure::Refused(Refusal::notice(notice))),
+                None => Ok(Part::End(hints)),
+            },
+            _ => unreachable!("no other answer belongs to a REQ"),
+        }
+    }
+
+    /// Subscribes to the new events of a filter.
+    pub(crate) async fn subscribe(&mut self, filter: &Filter) -> Result<(), Failure> {
+        // With a limit of 0, nostr-rs-relay sends no `EOSE`, and so no sign that it has agreed.
+        let mut request = self.request(&filter.clone().limit(1)).await?;
+        let deadline = Instant::now() + ANSWER;
+        while Instant::now() < deadline {
+            match self.next(&mut request).await {
+                Ok(Part::Event(json)) if self.arrived.1 < ARRIVED_MAX => {
+                    self.arrived.1 += json.len();
+                    self.arrived.0.push(json);
+                }
+                Ok(_) => break,
+                Err(failure) => return Err(failure),
+            }
+        }
+        let session = self.session()?;
+        session.closing.clear();
+        session.live.push(request.id);
+        Ok(())
+    }
+
+    /// Closes the subscriptions for new events.
+    pub(crate) fn unsubscribe(&mut self) {
+        let live = self.session.as_mut().map(|session| mem::take(&mut session.live));
+        for id in live.unwrap_or_default() {
+            self.close_later("CLOSE", &id);
+        }
+    }
+
+    /// The number of subscriptions for new events.
+    pub(crate) fn subscriptions(&self) -> usize {
+        self.session.as_ref().map_or(0, |session| session.live.len())
+    }
+
+    /// The reason for which the relay has ended a subscription for new events since the last call.
+    pub(crate) fn take_ended(&mut self) -> Option<Refusal> {
+        self.session.as_mut()?.live_ended.take()
+    }
+
+    /// The live events since the last call.
+    pub(crate) fn take_arrived(&mut self) -> Vec<Vec<u8>> {
+        mem::take(&mut self.arrived).0
+    }
+}

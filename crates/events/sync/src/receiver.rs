@@ -1,0 +1,188 @@
+//! Verifies and stores the events that arrive, while the next ones are on their way.
+
+use std::{collections::VecDeque, future::pending, mem, sync::Arc};
+
+use esker_events_api::{Error as StoreError, EventStore, Outcome};
+use esker_nostr::{Event, EventFields as _, kind};
+use futures_util::FutureExt as _;
+use tokio::{
+    sync::oneshot,
+    task::{JoinError, JoinHandle, spawn_blocking},
+};
+
+use crate::{Error, Screen, Synchronisation, status};
+
+/// The events, and the bytes, that are verified on one thread and stored together.
+const BATCH: usize = 1_000;
+const BATCH_BYTES: usize = 4 << 20;
+/// The batches that are under way at once.
+const BATCHES: usize = 8;
+
+#[derive(Default)]
+pub(crate) struct Receiver {
+    batch: Vec<Event>,
+    bytes: usize,
+    storing: VecDeque<JoinHandle<Result<Stored, StoreError>>>,
+    /// Resolves when the store has been given the last batch, so that batches keep their order.
+    last_turn: Option<oneshot::Receiver<()>>,
+}
+
+/// The result of a batch.
+#[derive(Default)]
+pub(crate) struct Stored {
+    invalid: u64,
+    declined: Vec<String>,
+    outcomes: Vec<Outcome>,
+}
+
+impl Receiver {
+    /// Waits for the oldest batch that is under way, or for ever. This is cancel safe.
+    pub(crate) async fn next_stored(&mut self) -> Result<Stored, StoreError> {
+        let Some(oldest) = self.storing.front_mut() else {
+            return pending().await;
+        };
+        let stored = oldest.await;
+        self.storing.pop_front();
+        stored.map_err(failed)?
+    }
+
+    pub(crate) fn is_idle(&self) -> bool {
+        self.storing.is_empty() && self.batch.is_empty()
+    }
+}
+
+impl Synchronisation<'_> {
+    /// Takes an event of the relay. Its signature is checked later.
+    pub(crate) async fn receive(&mut self, event: Event) -> Result<(), Error> {
+        // An ephemeral event is never stored, so only this tells that it has been here before.
+        if kind::is_ephemeral(event.kind()) && (event.verify().is_err() || !self.ephemeral.add(event.id())) {
+            return Ok(());
+        }
+        if let Some(following) = &self.following {
+            following.came_from_relay(event.id());
+        }
+        self.receiver.bytes += event.json().len();
+        self.receiver.batch.push(event);
+        if self.receiver.batch.len() >= BATCH || self.receiver.bytes >= BATCH_BYTES {
+            self.begin_storing().await?;
+        }
+        Ok(())
+    }
+
+    /// Begins to store the events that have arrived, and counts the batches that are done.
+    pub(crate) async fn begin_storing(&mut self) -> Result<(), Error> {
+        while self.receiver.storing.len() >= BATCHES
+            || self.receiver.storing.front().is_some_and(JoinHandle::is_finished)
+        {
+            let stored = self.receiver.next_stored().await?;
+            self.count_stored(stored)?;
+        }
+        if !self.receiver.batch.is_empty() {
+            let (done, turn) = oneshot::channel();
+            let screen = self.screens.as_ref().map(|(down, _)| Arc::clone(down));
+            let (events, before) = (
+                mem::take(&mut self.receiver.batch),
+                self.receiver.last_turn.replace(turn),
+            );
+            self.receiver.bytes = 0;
+            self.receiver.storing.push_back(tokio::spawn(store(
+                Arc::clone(&self.store),
+                events,
+                screen,
+                before,
+                done,
+            )));
+        }
+        Ok(())
+    }
+
+    /// Waits until every event that has arrived is stored.
+    pub(crate) async fn store_arrived(&mut self) -> Result<(), Error> {
+        self.begin_storing().await?;
+        while !self.receiver.is_idle() {
+            let stored = self.receiver.next_stored().await?;
+            self.count_stored(stored)?;
+        }
+        Ok(())
+    }
+
+    pub(crate) fn count_stored(&mut self, stored: Stored) -> Result<(), Error> {
+        let figures = &mut self.status.figures;
+        figures.invalid += stored.invalid;
+        figures.received += stored.invalid + stored.declined.len() as u64;
+        for outcome in stored.outcomes {
+            figures.received += u64::from(outcome != Outcome::Duplicate);
+            match outcome {
+                Outcome::Stored => figures.stored += 1,
+                Outcome::Ephemeral | Outcome::Duplicate => {}
+                Outcome::Failed(reason) => return Err(StoreError::Engine(reason.into()).into()),
+                other => *figures.not_stored.entry(other.reply().1).or_default() += 1,
+            }
+        }
+        for reason in stored.declined {
+            status::count(&mut self.status.declined, &reason);
+            if reason.starts_with("error:") {
+                self.doubt(&format!(
+                    "some events could not be checked here, and are fetched again later ({reason})"
+                ));
+            }
+        }
+        self.tell_figures()
+    }
+}
+
+async fn store(
+    store: Arc<dyn EventStore>,
+    mut events: Vec<Event>,
+    screen: Option<Screen>,
+    before: Option<oneshot::Receiver<()>>,
+    done: oneshot::Sender<()>,
+) -> Result<Stored, StoreError> {
+    let mut is_stored = store
+        .contains(events.iter().map(Event::id).collect())
+        .await?
+        .into_iter();
+    events.retain(|_| is_stored.next() != Some(true));
+    let all = events.len();
+    let verify = || {
+        events
+            .into_iter()
+            .filter(|event| event.verify().is_ok())
+            .map(Arc::new)
+            .collect::<Vec<_>>()
+    };
+    let valid = spawn_blocking(verify).await.map_err(failed)?;
+    let mut stored = Stored {
+        invalid: (all - valid.len()) as u64,
+        ..Stored::default()
+    };
+    if let Some(before) = before {
+        // Its sender is dropped either way.
+        let _ = before.await;
+    }
+    let mut accepted = Vec::with_capacity(valid.len());
+    for event in valid {
+        match &screen {
+            Some(screen) if let Err(reason) = screen(Arc::clone(&event)).await => {
+                stored.declined.push(reason);
+            }
+            _ => accepted.push(event),
+        }
+    }
+    if !accepted.is_empty() {
+        // Inserts take effect in the order in which they are first polled.
+        let mut insert = store.insert_batch(accepted);
+        let outcomes = (&mut insert).now_or_never();
+        drop(done);
+        stored.outcomes = match outcomes {
+            Some(outcomes) => outcomes,
+            None => insert.await,
+        };
+    }
+    Ok(stored)
+}
+
+/// The error of a task that was stopped.
+fn failed(error: JoinError) -> StoreError {
+    StoreError::Engine(Box::new(error))
+}

@@ -1,0 +1,208 @@
+//! What a relay means when it refuses something.
+//!
+//! NIP-01's prefixes settle few cases, and many relays do not use them. So the words of a reason count too. They are those of
+//! strfry, khatru, nostr-rs-relay and Esker.
+
+use std::time::Duration;
+
+use crate::answer::Reason;
+
+/// The longest wait that a relay can ask for.
+const WAIT_MAX: Duration = Duration::from_hours(1);
+
+/// The refusal of a request or an event.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct Refusal {
+    pub(crate) text: String,
+    pub(crate) cause: Cause,
+    /// The time that the relay asks to wait.
+    pub(crate) wait: Option<Duration>,
+    /// True for a `NOTICE`, which may be about something else.
+    pub(crate) is_notice: bool,
+    /// The text in lower case, without any filter that it quotes.
+    words: String,
+}
+
+/// What helps against a refusal.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Cause {
+    /// Authenticating.
+    Auth,
+    /// Waiting, for however long it takes.
+    Rate,
+    /// Asking for less.
+    Size,
+    /// A few more attempts.
+    Passing,
+    /// Nothing.
+    Lasting,
+}
+
+const RATE: &[&str] = &[
+    "rate-limit",
+    "rate limit",
+    "ratelimit",
+    "slow down",
+    "too fast",
+    "too frequent",
+    "too many requests",
+];
+const SUBSCRIPTIONS: &[&str] = &["concurrent", "subscriptions"];
+const SIZE: &[&str] = &[
+    "too many",
+    "too large",
+    "too big",
+    "too long",
+    "too high",
+    "too wide",
+    "took longer",
+    "exceed",
+    "max",
+    "limit",
+];
+const NOT_UNDERSTOOD: &[&str] = &[
+    "unknown",
+    "unsupported",
+    "not support",
+    "parse",
+    "disabled",
+    "bad req",
+    "bad msg",
+    "invalid",
+];
+
+/// The beginnings of the reasons for an event that is out of date, and so is not missing at the relay.
+const OBSOLETE: &[&str] = &[
+    "replaced:",
+    "deleted:",
+    "blocked: a deletion event",
+    "blocked: its owner asked to vanish",
+    "invalid: this event has expired",
+    "invalid: event expired",
+    "invalid: the event has already expired",
+];
+
+impl Refusal {
+    /// The refusal in an `OK`, a `CLOSED` or a `NEG-ERR`.
+    pub(crate) fn of(reason: Reason) -> Self {
+        let mut refusal = Self::new(reason.text, false);
+        refusal.wait = reason.wait.map(|wait| wait.min(WAIT_MAX));
+        if reason.has_maximum && refusal.cause != Cause::Rate {
+            refusal.cause = Cause::Size;
+        }
+        refusal
+    }
+
+    /// The refusal in a `NOTICE` that was the only answer.
+    pub(crate) fn notice(text: String) -> Self {
+        Self::new(text, true)
+    }
+
+    /// A failure that Esker describes itself.
+    pub(crate) fn own(cause: Cause, text: impl Into<String>) -> Self {
+        Self {
+            text: text.into(),
+            cause,
+            wait: None,
+            is_notice: false,
+            words: String::new(),
+        }
+    }
+
+    fn new(text: String, is_notice: bool) -> Self {
+        let words = text.split('{').next().unwrap_or_default().to_lowercase();
+        let mut refusal = Self {
+            text,
+            cause: Cause::Lasting,
+            wait: None,
+            is_notice,
+            words,
+        };
+        refusal.cause = if refusal.mentions(&["auth-required"]) {
+            Cause::Auth
+        } else if refusal.mentions(RATE) || refusal.is_about_subscriptions() {
+            Cause::Rate
+        } else if refusal.mentions(SIZE) {
+            Cause::Size
+        } else if refusal.is_error() && !refusal.mentions(NOT_UNDERSTOOD)
+            || is_notice && !refusal.mentions(NOT_UNDERSTOOD)
+        {
+            Cause::Passing
+        } else {
+            Cause::Lasting
+        };
+        refusal
+    }
+
+    pub(crate) fn mentions(&self, words: &[&str]) -> bool {
+        words.iter().any(|word| self.words.contains(word))
+    }
+
+    /// Returns `true` if the relay blames itself.
+    pub(crate) fn is_error(&self) -> bool {
+        self.words.is_empty() || self.words.starts_with("error") || self.words.starts_with("closed")
+    }
+
+    /// Returns `true` if this connection has too many subscriptions.
+    pub(crate) fn is_about_subscriptions(&self) -> bool {
+        self.mentions(SUBSCRIPTIONS) && self.mentions(SIZE)
+    }
+
+    /// Returns `true` if the relay has the event after all, or had nobody to pass an ephemeral one on to.
+    pub(crate) fn is_delivery(&self) -> bool {
+        self.words.starts_with("duplicate:") || self.words.starts_with("mute:")
+    }
+
+    /// Returns `true` if the relay knows that the event is replaced, deleted or expired.
+    pub(crate) fn is_obsolete(&self) -> bool {
+        OBSOLETE.iter().any(|start| self.words.starts_with(start))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn relay_46_the_reasons_of_real_relays_are_understood() {
+        for (text, is_notice, cause) in [
+            (
+                "ERROR: auth-required: requested filter requires authentication",
+                false,
+                Cause::Auth,
+            ),
+            (
+                "rate-limited: there is a bug in the client, no one should be making so many requests",
+                false,
+                Cause::Rate,
+            ),
+            ("blocked: slow down, please", false, Cause::Rate),
+            ("ERROR: too many concurrent REQs", true, Cause::Rate),
+            ("blocked: too many query results", false, Cause::Size),
+            (
+                "ERROR: bad req: filter validation failed: too many kinds in filter: 4",
+                false,
+                Cause::Size,
+            ),
+            ("event exceeded max size", true, Cause::Size),
+            (
+                "error: the query took longer than 5s: {\"kinds\":[1]}",
+                false,
+                Cause::Size,
+            ),
+            ("error: database is locked: {\"limit\":1}", false, Cause::Passing),
+            ("CLOSED", false, Cause::Passing),
+            ("welcome", true, Cause::Passing),
+            ("ERROR: bad msg: negentropy disabled", true, Cause::Lasting),
+            ("could not parse command", true, Cause::Lasting),
+            ("blocked: can't handle empty filters", false, Cause::Lasting),
+            (
+                "restricted: this relay serves only its members",
+                false,
+                Cause::Lasting,
+            ),
+        ] {
+            assert_eq!(Refusal::new(text.into(), is_notice).cause, cause, "{text}");
+        }
+    }
+}

@@ -1,0 +1,53 @@
+//! A bounded memory of events.
+
+use std::{
+    collections::{HashSet, VecDeque},
+    sync::{Mutex, MutexGuard, PoisonError},
+};
+
+use esker_events_api::Change;
+use esker_nostr::{EventFields as _, EventId};
+
+/// The number of ids that are remembered.
+const REMEMBERED: usize = 50_000;
+
+/// The latest events of some kind.
+#[derive(Debug, Default)]
+pub struct Seen(Mutex<(HashSet<EventId>, VecDeque<EventId>)>);
+
+impl Seen {
+    fn lock(&self) -> MutexGuard<'_, (HashSet<EventId>, VecDeque<EventId>)> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Remembers the ephemeral events among some changes. Two relays that mirror each other would otherwise send them to and fro without
+    /// end. Call it before subscribers get them.
+    pub fn add_ephemeral(&self, changes: &[Change]) {
+        for change in changes {
+            if let Change::Accepted(accepted) = change
+                && accepted.offset.is_none()
+            {
+                self.add(accepted.event.id());
+            }
+        }
+    }
+
+    /// Remembers an id, and returns whether it is new.
+    pub(crate) fn add(&self, id: EventId) -> bool {
+        let (known, order) = &mut *self.lock();
+        if !known.insert(id) {
+            return false;
+        }
+        order.push_back(id);
+        if order.len() > REMEMBERED
+            && let Some(oldest) = order.pop_front()
+        {
+            known.remove(&oldest);
+        }
+        true
+    }
+
+    pub(crate) fn has(&self, id: EventId) -> bool {
+        self.lock().0.contains(&id)
+    }
+}

@@ -1,0 +1,270 @@
+//! Sends the events of the outbox, and settles each by the relay's answer (RELAY-46).
+
+use std::{collections::HashMap, sync::Arc, time::Duration};
+
+use esker_events_api::{Error as StoreError, PageLimits, Query};
+use esker_nostr::{Event, EventFields as _, EventId, Filter, kind};
+use tokio::time::Instant;
+
+use crate::{
+    Failure, Synchronisation,
+    answer::Answer,
+    outbox::Pace,
+    peer::BRIEF,
+    refusal::{Cause, Refusal},
+    status,
+};
+
+/// The most bytes that are sent before the answers are awaited.
+const SENT: PageLimits = PageLimits {
+    events: usize::MAX,
+    bytes: 1 << 20,
+    time: Duration::MAX,
+};
+
+/// The time limit for each answer. All other work waits meanwhile.
+const ANSWER: Duration = Duration::from_secs(30);
+
+/// The attempts for an event that the relay answers with an error: in a single run, and in a mirror, where they take half an hour.
+const ATTEMPTS: u32 = 4;
+const MIRROR_ATTEMPTS: u32 = 13;
+/// The attempts for an event that may be too large, or that needs another key.
+const FEW_ATTEMPTS: u32 = 3;
+
+/// The most refused events that are remembered, so that they are not sent and counted again.
+const REMEMBERED: usize = 100_000;
+
+/// An event that the relay has refused.
+pub(crate) struct Refused {
+    /// The key of its tally, unless the event is obsolete.
+    key: Option<String>,
+    /// False if the relay may take it in the next pass.
+    is_lasting: bool,
+}
+
+type Batch = HashMap<EventId, Arc<Event>>;
+
+impl Synchronisation<'_> {
+    /// Puts a stored event into the outbox, unless the relay has refused it for good.
+    pub(crate) fn offer(&mut self, id: EventId) {
+        if !self.refused.get(&id).is_some_and(|refused| refused.is_lasting) {
+            self.outbox.add(id);
+        }
+    }
+
+    /// Sends the events that are due, and waits for the answers.
+    pub(crate) async fn send_batch(&mut self) -> Result<(), Failure> {
+        let events = self.load_batch().await?;
+        if events.is_empty() {
+            return Ok(());
+        }
+        let messages = events
+            .iter()
+            .map(|event| format!(r#"["EVENT",{}]"#, String::from_utf8_lossy(event.json())))
+            .collect();
+        let mut unanswered: Batch = events.into_iter().map(|event| (event.id(), event)).collect();
+        let (is_alone, mut pace) = (unanswered.len() == 1, Pace::default());
+        let exchanged = self.exchange(messages, &mut unanswered, &mut pace).await;
+        let (result, refusal) = match exchanged {
+            Err(Failure::Refused(refusal)) => (Ok(()), Some(refusal)),
+            Err(Failure::Lost(reason)) => {
+                let cause = if is_alone && self.peer.may_be_too_large() {
+                    Cause::Size
+                } else {
+                    Cause::Passing
+                };
+                let refusal = Refusal::own(cause, format!("no answer: {reason}"));
+                (Err(Failure::Lost(reason)), Some(refusal))
+            }
+            other => (other, None),
+        };
+        for event in unanswered.into_values() {
+            let Some(refusal) = &refusal else { break };
+            // The rest of a batch may be innocent.
+            if is_alone || refusal.cause == Cause::Rate {
+                self.settle(&event, refusal, false, &mut pace);
+            } else if let Some(entry) = self.outbox.get(event.id()) {
+                entry.is_sent_alone = true;
+            }
+        }
+        self.outbox.adapt(&pace);
+        self.tell_figures()?;
+        result
+    }
+
+    /// The events to send now. Those that are gone, or that this side's rules keep here, leave the outbox.
+    async fn load_batch(&mut self) -> Result<Vec<Arc<Event>>, Failure> {
+        let ids = self.outbox.batch(Instant::now());
+        let ephemeral = ids
+            .iter()
+            .filter_map(|id| self.outbox.get(*id)?.ephemeral.clone());
+        let mut found: Batch = ephemeral.map(|event| (event.id(), event)).collect();
+        let query = Query::new([Filter::default().ids(ids.iter().copied())]).with_limits(SENT);
+        let page = self.store.page(query).await?;
+        for json in page.events {
+            let event = Event::from_canonical(json).map_err(|error| StoreError::Engine(Box::new(error)))?;
+            found.insert(event.id(), Arc::new(event));
+        }
+        let mut events = Vec::new();
+        for id in ids {
+            let Some(event) = found.remove(&id) else {
+                if page.next.is_none() {
+                    self.outbox.remove(id);
+                }
+                continue;
+            };
+            if !self.outbox.holds_back(&event) && self.passes_screen(&event).await {
+                events.push(event);
+            }
+        }
+        Ok(events)
+    }
+
+    async fn passes_screen(&mut self, event: &Arc<Event>) -> bool {
+        let is_screened = self.outbox.get(event.id()).is_some_and(|entry| entry.is_screened);
+        let Some((_, screen)) = self.screens.clone().filter(|_| !is_screened) else {
+            return true;
+        };
+        let Err(reason) = screen(Arc::clone(event)).await else {
+            self.outbox
+                .get(event.id())
+                .into_iter()
+                .for_each(|entry| entry.is_screened = true);
+            return true;
+        };
+        if reason.starts_with("error:") {
+            self.settle(
+                event,
+                &Refusal::own(Cause::Passing, reason),
+                true,
+                &mut Pace::default(),
+            );
+        } else {
+            self.outbox.remove(event.id());
+            status::count(&mut self.status.declined, &reason);
+        }
+        false
+    }
+
+    async fn exchange(
+        &mut self,
+        messages: Vec<String>,
+        unanswered: &mut Batch,
+        pace: &mut Pace,
+    ) -> Result<(), Failure> {
+        self.peer.send(messages).await?;
+        let mut needs_auth = false;
+        while !unanswered.is_empty() {
+            // Some relays do not answer an ephemeral event.
+            let is_optional = unanswered.values().all(|event| kind::is_ephemeral(event.kind()));
+            let belongs =
+                |answer: &Answer| matches!(answer, Answer::Ok(Some(id), ..) if unanswered.contains_key(id));
+            let (id, is_taken, reason) = match self
+                .peer
+                .answer(Some(if is_optional { BRIEF } else { ANSWER }), belongs)
+                .await
+            {
+                Ok(Answer::Ok(Some(id), is_taken, reason)) => (id, is_taken, reason),
+                Ok(_) => continue,
+                Err(Failure::Refused(silence)) if !silence.is_notice && !is_optional => {
+                    return Err(Failure::Lost("the relay did not answer in time".into()));
+                }
+                Err(failure) => return Err(failure),
+            };
+            let Some(event) = unanswered.remove(&id) else {
+                continue;
+            };
+            self.peer.accepted_bytes = self
+                .peer
+                .accepted_bytes
+                .max(event.json().len() + r#"["EVENT",]"#.len());
+            let refusal = Refusal::of(reason);
+            if is_taken || refusal.is_delivery() {
+                self.delivered(id);
+            } else {
+                needs_auth |= refusal.cause == Cause::Auth;
+                self.settle(&event, &refusal, true, pace);
+            }
+        }
+        if needs_auth && self.peer.keys.is_some() {
+            Err(Failure::Challenged)
+        } else {
+            Ok(())
+        }
+    }
+
+    fn delivered(&mut self, id: EventId) {
+        self.outbox.deliver(id);
+        self.status.figures.sent += 1;
+        self.forget_refusal(id);
+        self.made_progress();
+    }
+
+    fn forget_refusal(&mut self, id: EventId) -> bool {
+        let Some(refused) = self.refused.remove(&id) else {
+            return false;
+        };
+        if let Some(tally) = refused.key.and_then(|key| self.status.refused.get_mut(&key)) {
+            tally.events -= 1;
+            self.status.refused.retain(|_, tally| tally.events > 0);
+        }
+        true
+    }
+
+    /// Lets an event wait for another attempt, or counts it as refused. `is_certain` if the refusal names the event.
+    fn settle(&mut self, event: &Event, refusal: &Refusal, is_certain: bool, pace: &mut Pace) {
+        let (id, reason) = (event.id(), self.peer.explain(refusal));
+        let many = if self.following.is_some() {
+            MIRROR_ATTEMPTS
+        } else {
+            ATTEMPTS
+        };
+        let attempts = match refusal.cause {
+            Cause::Rate if !kind::is_ephemeral(event.kind()) => {
+                pace.limited.push((id, event.pubkey()));
+                pace.wait = pace.wait.max(refusal.wait);
+                self.status.waiting_reason = Some(reason);
+                return;
+            }
+            Cause::Passing => many,
+            _ if is_certain && refusal.is_error() => many,
+            Cause::Auth if self.peer.keys.is_some() => FEW_ATTEMPTS,
+            _ if !is_certain => FEW_ATTEMPTS,
+            _ => 1,
+        };
+        if self.outbox.retry(id, attempts) {
+            self.outbox
+                .get(id)
+                .into_iter()
+                .for_each(|entry| entry.is_sent_alone = !is_certain);
+            tracing::debug!(%id, reason, "an event waits for another attempt");
+            self.status.waiting_reason = Some(reason);
+            return;
+        }
+        self.outbox.remove(id);
+        self.made_progress();
+        if !self.forget_refusal(id) {
+            let refused = &mut self.status.figures.refused;
+            *refused.entry(status::key(refused, &reason)).or_default() += 1;
+        }
+        let key = (!refusal.is_obsolete()).then(|| status::count(&mut self.status.refused, &reason));
+        let is_first = key
+            .as_ref()
+            .is_some_and(|key| self.status.refused[key].events == 1);
+        if is_first && self.following.is_some() {
+            tracing::warn!(%id, reason, "the relay refused an event; more of this sort are only counted");
+        } else {
+            tracing::debug!(%id, reason, "the relay refused an event");
+        }
+        if self.refused.len() < REMEMBERED {
+            // An event that costs the connection would otherwise start the next pass, and be sent again by it.
+            self.refused.insert(
+                id,
+                Refused {
+                    key,
+                    is_lasting: attempts != many || !is_certain,
+                },
+            );
+        }
+    }
+}

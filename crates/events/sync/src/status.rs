@@ -1,0 +1,156 @@
+//! What a synchronisation has achieved, and what it has left out (RELAY-47).
+
+use std::{collections::BTreeMap, fmt};
+
+use crate::Figures;
+
+/// The most reasons of each sort that are told apart. Their texts come from the other relay.
+const REASONS: usize = 20;
+
+/// The state of a synchronisation, for its operator.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Status {
+    /// What it is doing.
+    pub phase: Phase,
+    /// The events so far.
+    pub figures: Figures,
+    /// Events that are yet to be delivered to the relay.
+    pub waiting: u64,
+    /// The relay's last reason for not taking one of them.
+    pub waiting_reason: Option<String>,
+    /// The events that the relay has refused and lacks, by the prefix of their reasons. Unlike [`Figures::refused`], this leaves
+    /// out events that are replaced, deleted or expired, and those that a later attempt has delivered.
+    pub refused: BTreeMap<String, Tally>,
+    /// The events that this side's own rules have kept in or out, by the prefix of their reasons.
+    pub declined: BTreeMap<String, Tally>,
+    /// The reasons why events may be missing that nobody could name.
+    pub doubts: Vec<String>,
+    /// True if a single run has continued an interrupted one. Events with an old date that arrived in between are left to the next run.
+    pub has_resumed: bool,
+}
+
+/// The activity of a synchronisation.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Phase {
+    /// It connects, or looks for the events that only one side has.
+    #[default]
+    CatchingUp,
+    /// It has caught up. A mirror now transfers each new event.
+    CaughtUp,
+    /// It has failed with this error, and tries again.
+    Interrupted(String),
+}
+
+/// Some events with a reason in common.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Tally {
+    /// Their number.
+    pub events: u64,
+    /// The whole reason for the latest one.
+    pub example: String,
+}
+
+impl Status {
+    /// Returns `true` if it has caught up, no event waits, and none was left out or may have been.
+    pub fn is_up_to_date(&self) -> bool {
+        self.phase == Phase::CaughtUp && self.waiting == 0 && !self.has_left_out()
+    }
+
+    /// The number of events that the relay has refused and lacks.
+    pub fn refused_events(&self) -> u64 {
+        total(&self.refused)
+    }
+
+    /// The number of events that this side's own rules have kept in or out.
+    pub fn declined_events(&self) -> u64 {
+        total(&self.declined)
+    }
+
+    pub(crate) fn has_left_out(&self) -> bool {
+        !self.refused.is_empty()
+            || !self.doubts.is_empty()
+            || self.figures.unavailable + self.figures.invalid > 0
+    }
+}
+
+fn total(tallies: &BTreeMap<String, Tally>) -> u64 {
+    tallies.values().map(|tally| tally.events).sum()
+}
+
+/// The key under which a reason is counted. Only its prefix counts, as the rest may name the event.
+pub(crate) fn key<T>(counted: &BTreeMap<String, T>, reason: &str) -> String {
+    let prefix: String = reason
+        .split(':')
+        .next()
+        .unwrap_or_default()
+        .chars()
+        .take(60)
+        .collect();
+    if prefix.is_empty() || counted.len() >= REASONS && !counted.contains_key(&prefix) {
+        "other".into()
+    } else {
+        prefix
+    }
+}
+
+/// Counts an event under its reason, and returns the key.
+pub(crate) fn count(tallies: &mut BTreeMap<String, Tally>, reason: &str) -> String {
+    let key = key(tallies, reason);
+    let tally = tallies.entry(key.clone()).or_default();
+    tally.events += 1;
+    reason.clone_into(&mut tally.example);
+    key
+}
+
+/// Adds a doubt to a bounded list, and returns whether it is new there.
+pub(crate) fn add_doubt(doubts: &mut Vec<String>, doubt: &str) -> bool {
+    let is_new = doubts.len() < REASONS && !doubts.iter().any(|known| known == doubt);
+    if is_new {
+        doubts.push(doubt.to_owned());
+    }
+    is_new
+}
+
+/// One line, such as `incomplete; 9 received, 60 delivered, 40 waiting (rate-limited: slow down)`.
+impl fmt::Display for Status {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match &self.phase {
+            Phase::Interrupted(error) => write!(f, "interrupted: {error}")?,
+            Phase::CatchingUp => f.write_str("catching up")?,
+            Phase::CaughtUp if self.has_left_out() => f.write_str("incomplete")?,
+            Phase::CaughtUp if self.waiting > 0 => f.write_str("sending")?,
+            Phase::CaughtUp => f.write_str("up to date")?,
+        }
+        write!(
+            f,
+            "; {} received, {} delivered",
+            self.figures.received, self.figures.sent
+        )?;
+        if self.waiting > 0 {
+            write!(f, ", {} waiting", self.waiting)?;
+            self.waiting_reason
+                .iter()
+                .try_for_each(|reason| write!(f, " ({reason})"))?;
+        }
+        for (tallies, what) in [
+            (&self.refused, "refused there"),
+            (&self.declined, "declined here"),
+        ] {
+            tallies
+                .values()
+                .try_for_each(|tally| write!(f, ", {} {what} ({})", tally.events, tally.example))?;
+        }
+        for (events, what) in [
+            (self.figures.invalid, "invalid"),
+            (self.figures.unavailable, "listed but not sent by the relay"),
+        ] {
+            if events > 0 {
+                write!(f, ", {events} {what}")?;
+            }
+        }
+        self.doubts.iter().try_for_each(|doubt| write!(f, "; {doubt}"))
+    }
+}

@@ -1,0 +1,323 @@
+//! The one loop of a synchronisation. Subscribing, sending and catching up take turns on one connection.
+
+use std::{future::pending, time::Duration};
+
+use esker_events_api::Backoff;
+use futures_util::FutureExt as _;
+use tokio::time::{Instant, sleep_until};
+
+use crate::{ATTEMPTS, Error, Failure, Phase, Progress, Synchronisation, peer::Session};
+
+/// The time without progress after which a single run ends, and reports what is left.
+const PATIENCE: Duration = Duration::from_mins(5);
+/// The pauses before a new connection.
+const RECONNECT: Backoff = Backoff::new(Duration::from_millis(500), Duration::from_mins(1));
+/// The time between two saves of the ledger, while there is work and once there is none.
+const SAVE_WHEN_BUSY: Duration = Duration::from_secs(5);
+const SAVE_WHEN_IDLE: Duration = Duration::from_secs(1);
+/// The time between two lines in the log about a mirror that is not up to date.
+const REPORT: Duration = Duration::from_mins(1);
+/// The most live messages that are read between two steps.
+const BURST: usize = 1_000;
+
+/// The timing of the loop.
+pub(crate) struct Schedule {
+    progress_at: Instant,
+    saved_at: Instant,
+    reconnect: Backoff,
+    connect_at: Instant,
+    connected_at: Instant,
+    failed_connects: u32,
+    /// Sending and catching up alternate.
+    has_sent_last: bool,
+    /// Set once a connection was lost during a challenge. The step that it interrupted may be the cause, and must get the blame.
+    authenticates_first: bool,
+    /// The last status in the log, and its time.
+    reported: Option<(String, Instant)>,
+    was_up_to_date: bool,
+}
+
+impl Schedule {
+    pub(crate) fn new() -> Self {
+        let now = Instant::now();
+        Self {
+            progress_at: now,
+            saved_at: now,
+            reconnect: RECONNECT,
+            connect_at: now,
+            connected_at: now,
+            failed_connects: 0,
+            has_sent_last: false,
+            authenticates_first: false,
+            reported: None,
+            was_up_to_date: false,
+        }
+    }
+}
+
+#[derive(Clone, Copy)]
+enum Step {
+    Connect,
+    Subscribe,
+    Send,
+    CatchUp,
+}
+
+impl Synchronisation<'_> {
+    /// Takes steps until a single run has none left, or the store fails.
+    pub(crate) async fn take_steps(&mut self) -> Result<(), Error> {
+        self.schedule.progress_at = Instant::now();
+        loop {
+            self.take_live_events().await?;
+            self.follow_store().await?;
+            if self.is_passing && self.catch_up.is_done() {
+                self.store_arrived().await?;
+                self.end_pass();
+            }
+            self.is_passing &= !self.catch_up.is_done();
+            let pass_due = self.plan_pass();
+            self.is_passing |= !self.catch_up.is_done();
+            self.publish_status();
+            if self.following.is_none() && self.catch_up.is_done() && self.outbox.len() == 0 {
+                return Ok(());
+            }
+            let (now, next) = (Instant::now(), self.next_step());
+            let due = next.filter(|(_, at)| *at <= now).map(|(step, _)| step);
+            let save_due = self.schedule.saved_at
+                + if due.is_some() {
+                    SAVE_WHEN_BUSY
+                } else {
+                    SAVE_WHEN_IDLE
+                };
+            let saves = save_due <= now;
+            if saves {
+                self.save_ledger().await?;
+                self.schedule.saved_at = Instant::now();
+            }
+            let done = match due {
+                Some(step) => Box::pin(self.take(step)).await,
+                None if self.following.is_none()
+                    && next.is_none_or(|(_, at)| at > self.schedule.progress_at + PATIENCE) =>
+                {
+                    return Ok(());
+                }
+                None => {
+                    let until = [
+                        next.map(|(_, at)| at),
+                        pass_due,
+                        Some(if saves { now + REPORT } else { save_due }),
+                    ];
+                    self.idle(until.into_iter().flatten().min().unwrap_or(now)).await
+                }
+            };
+            self.handle(done).await?;
+            // A step may have had nothing to wait for.
+            tokio::task::coop::consume_budget().await;
+        }
+    }
+
+    /// The step that is due first, and its time.
+    fn next_step(&mut self) -> Option<(Step, Instant)> {
+        if self.peer.session.is_none() {
+            return Some((Step::Connect, self.schedule.connect_at));
+        }
+        let now = Instant::now();
+        let send = self.outbox.next_due(now).map(|at| (Step::Send, at));
+        let mut is_blocked = self.catch_up.needs_room() && self.outbox.room() == 0;
+        if is_blocked && self.catch_up.has_downloads() && send.is_none_or(|(_, at)| at > now) {
+            self.catch_up.postpone_uploads();
+            is_blocked = false;
+        }
+        let catch_up =
+            (!self.catch_up.is_done() && !is_blocked).then_some((Step::CatchUp, self.catch_up.not_before));
+        let (first, second) = if self.schedule.has_sent_last {
+            (catch_up, send)
+        } else {
+            (send, catch_up)
+        };
+        let steps = [
+            self.subscription_due().map(|at| (Step::Subscribe, at)),
+            first,
+            second,
+        ];
+        steps.into_iter().flatten().min_by_key(|(_, at)| now.max(*at))
+    }
+
+    async fn take(&mut self, step: Step) -> Result<(), Failure> {
+        self.schedule.has_sent_last = matches!(step, Step::Send);
+        match step {
+            Step::Connect => {
+                self.connect().await?;
+                if self.schedule.authenticates_first {
+                    self.authenticate().await?;
+                }
+                Ok(())
+            }
+            Step::Subscribe => self.subscribe().await,
+            Step::Send => self.send_batch().await,
+            Step::CatchUp => self.catch_up_step().await,
+        }
+    }
+
+    /// Waits for a time, or for anything that needs attention.
+    async fn idle(&mut self, until: Instant) -> Result<(), Failure> {
+        self.begin_storing().await?;
+        let (is_connected, has_room) = (self.peer.session.is_some(), !self.outbox.is_full());
+        let following = self.following.as_mut();
+        let news = async {
+            match following {
+                Some(following) => following.wait(has_room).await,
+                None => pending().await,
+            }
+        };
+        tokio::select! {
+            () = sleep_until(until) => {}
+            () = news => {}
+            stored = self.receiver.next_stored() => self.count_stored(stored?)?,
+            message = self.peer.receive(), if is_connected => {
+                message?;
+                for _ in 0..BURST {
+                    let Some(message) = self.peer.receive().now_or_never() else { break };
+                    message?;
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Deals with the failure of a step, so that it can be repeated.
+    async fn handle(&mut self, mut done: Result<(), Failure>) -> Result<(), Error> {
+        if matches!(done, Err(Failure::Challenged)) {
+            done = self.authenticate().await.map(drop);
+            self.schedule.authenticates_first |= matches!(done, Err(Failure::Lost(_)));
+        }
+        match done {
+            Err(Failure::Final(error)) => Err(error),
+            Err(Failure::Lost(reason)) => self.lose_connection(reason),
+            _ => Ok(()),
+        }
+    }
+
+    /// Meets the relay's challenge, and returns whether there was one. A subscription from before would miss private events.
+    pub(crate) async fn authenticate(&mut self) -> Result<bool, Failure> {
+        let has_authenticated = self.peer.authenticate(&self.clock).await?;
+        if has_authenticated {
+            self.peer.unsubscribe();
+            self.subscription.reopen();
+        }
+        Ok(has_authenticated)
+    }
+
+    async fn connect(&mut self) -> Result<(), Failure> {
+        match (self.peer.connect)().await {
+            Ok(connection) => {
+                self.peer.session = Some(Session::new(connection));
+                (self.schedule.connected_at, self.schedule.failed_connects) = (Instant::now(), 0);
+                self.status.phase = Phase::CatchingUp;
+                if self.following.is_some() && self.subscription.is_open() {
+                    self.close_gap();
+                }
+                Ok(())
+            }
+            Err(error) => {
+                self.schedule.failed_connects += 1;
+                if self.following.is_some() || self.schedule.failed_connects < ATTEMPTS && self.has_connected
+                {
+                    return Err(Failure::Lost(error.to_string()));
+                }
+                Err(if self.has_connected {
+                    Error::Lost {
+                        reason: error.to_string(),
+                    }
+                } else {
+                    error
+                }
+                .into())
+            }
+        }
+        .inspect(|()| self.has_connected = true)
+    }
+
+    /// Drops the connection, and plans the next one.
+    pub(crate) fn lose_connection(&mut self, reason: String) -> Result<(), Error> {
+        let schedule = &mut self.schedule;
+        let has_held = schedule.connected_at.elapsed() > REPORT;
+        // A mirror's pass always makes progress, so that alone is no reason to hurry.
+        let has_helped = self.following.is_none() && schedule.progress_at >= schedule.connected_at;
+        if self.peer.session.take().is_some() && (has_held || has_helped) {
+            schedule.reconnect.reset();
+        }
+        let pause = schedule.reconnect.pause();
+        schedule.connect_at = Instant::now() + pause;
+        self.catch_up.lose_connection();
+        self.subscription.reopen();
+        self.outbox.lose_connection();
+        if self.following.is_some() {
+            tracing::warn!(error = reason, "a mirror was interrupted; reconnecting");
+        }
+        (self.tell)(Progress::Reconnecting(&reason, pause))?;
+        self.last_refusal = Some(reason.clone());
+        self.status.phase = Phase::Interrupted(reason);
+        Ok(())
+    }
+
+    pub(crate) fn made_progress(&mut self) {
+        self.schedule.progress_at = Instant::now();
+    }
+
+    pub(crate) fn tell_figures(&mut self) -> Result<(), Error> {
+        Ok((self.tell)(Progress::Transferred(&self.status.figures))?)
+    }
+
+    /// Brings the status up to date, and tells those who watch it.
+    pub(crate) fn publish_status(&mut self) {
+        let doubts = self
+            .catch_up
+            .doubts
+            .iter()
+            .cloned()
+            .chain(self.mirror_doubts())
+            .collect();
+        let is_listening = self.subscription.is_open() || self.subscription.refusal.is_some();
+        let status = &mut self.status;
+        status.doubts = doubts;
+        status.waiting = (self.outbox.len() + self.catch_up.offered()) as u64;
+        if status.waiting == 0 {
+            status.waiting_reason = None;
+        }
+        if !matches!(status.phase, Phase::Interrupted(_)) {
+            let has_caught_up = self.catch_up.is_done() && is_listening && self.peer.session.is_some();
+            status.phase = if has_caught_up {
+                Phase::CaughtUp
+            } else {
+                Phase::CatchingUp
+            };
+        }
+        let Some(watchers) = &self.watchers else { return };
+        if *watchers.borrow() != *status {
+            watchers.send_replace(status.clone());
+        }
+        self.report();
+    }
+
+    /// Logs a mirror's status when it first catches up, and then each minute in which it changes while something is amiss.
+    fn report(&mut self) {
+        let (status, schedule) = (&self.status, &mut self.schedule);
+        let is_amiss =
+            status.phase != Phase::CaughtUp || status.has_left_out() || status.waiting_reason.is_some();
+        let has_rested = schedule
+            .reported
+            .as_ref()
+            .map_or(status.phase == Phase::CaughtUp, |(_, at)| at.elapsed() >= REPORT);
+        let is_news = status.is_up_to_date() && !schedule.was_up_to_date;
+        if is_news || is_amiss && (has_rested || schedule.was_up_to_date && status.phase == Phase::CaughtUp) {
+            let line = status.to_string();
+            if is_news {
+                tracing::info!(status = line, "a mirror is up to date");
+            } else if schedule.reported.as_ref().is_none_or(|(last, _)| *last != line) {
+                tracing::warn!(status = line, "a mirror is behind");
+            }
+            (schedule.reported, schedule.was_up_to_date) = (Some((line, Instant::now())), is_news);
+        }
+    }
+}

@@ -1,0 +1,299 @@
+//! A synchronisation with one relay: its options and its state.
+
+use std::{collections::HashMap, convert::Infallible, io, sync::Arc};
+
+use esker_events_api::{BoxFuture, Clock, EventStore};
+use esker_nostr::{EventId, Filter, Keys, SortedList};
+use tokio::{sync::watch, time::sleep};
+use tracing::Instrument as _;
+
+use crate::{
+    Connection, Direction, Error, Figures, Gate, Progress, Screen, Seen, Status,
+    catch_up::CatchUp,
+    following::Following,
+    outbox::{Outbox, RATE},
+    peer::{Peer, Session},
+    receiver::Receiver,
+    sender::Refused,
+    steps::Schedule,
+    subscription::Subscription,
+};
+
+type Tell<'a> = Box<dyn FnMut(Progress<'_>) -> io::Result<()> + Send + Sync + 'a>;
+
+/// A synchronisation with one relay. [`run`](Self::run) transfers the events that only one side has. [`follow`](Self::follow) goes on
+/// with each new event.
+#[expect(clippy::struct_excessive_bools, reason = "they are independent")]
+pub struct Synchronisation<'a> {
+    pub(crate) store: Arc<dyn EventStore>,
+    pub(crate) direction: Direction,
+    pub(crate) filters: Vec<Filter>,
+    pub(crate) only_compares: bool,
+    pub(crate) resumes: bool,
+    /// Kinds that take no part, unless a filter names kinds.
+    pub(crate) without: SortedList<u16>,
+    /// Decide about each event from the relay, and for it.
+    pub(crate) screens: Option<(Screen, Screen)>,
+    /// The time before which no event takes part.
+    pub(crate) horizon: Arc<dyn Fn() -> Option<i64> + Send + Sync>,
+    pub(crate) ephemeral: Arc<Seen>,
+    pub(crate) clock: Clock,
+    pub(crate) tell: Tell<'a>,
+    pub(crate) watchers: Option<watch::Sender<Status>>,
+
+    pub(crate) peer: Peer,
+    pub(crate) schedule: Schedule,
+    pub(crate) catch_up: CatchUp,
+    pub(crate) subscription: Subscription,
+    pub(crate) outbox: Outbox,
+    pub(crate) receiver: Receiver,
+    /// `None` in a single run.
+    pub(crate) following: Option<Following>,
+    pub(crate) status: Status,
+    pub(crate) refused: HashMap<EventId, Refused>,
+    /// The last reason for which the catch-up had to wait.
+    pub(crate) last_refusal: Option<String>,
+    /// The ledger as the store has it.
+    pub(crate) saved: Option<Vec<u8>>,
+    /// The time up to which every event that reached the relay is stored, or has a task, in unix seconds.
+    pub(crate) contact: Option<i64>,
+    /// The earliest time for a mirror's next whole pass, in unix seconds.
+    pub(crate) next_pass: i64,
+    pub(crate) has_begun: bool,
+    pub(crate) has_connected: bool,
+    /// True from the first task of a catch-up until its last event is stored, and if it covers all time.
+    pub(crate) is_passing: bool,
+    pub(crate) is_whole_pass: bool,
+}
+
+impl<'a> Synchronisation<'a> {
+    /// Begins a synchronisation with the relay of a connection.
+    pub fn new(connection: Connection, store: Arc<dyn EventStore>, direction: Direction) -> Self {
+        let mut new = Self::with(connection.url(), store, direction);
+        (new.peer.session, new.has_connected) = (Some(Session::new(connection)), true);
+        new
+    }
+
+    /// Prepares a synchronisation with the relay at a URL, without connecting yet.
+    pub fn with(url: &str, store: Arc<dyn EventStore>, direction: Direction) -> Self {
+        Self {
+            store,
+            direction,
+            filters: Vec::new(),
+            only_compares: false,
+            resumes: false,
+            without: SortedList::default(),
+            screens: None,
+            horizon: Arc::new(|| None),
+            ephemeral: Arc::default(),
+            clock: Clock::system(),
+            tell: Box::new(|_| Ok(())),
+            watchers: None,
+            peer: Peer::new(url),
+            schedule: Schedule::new(),
+            catch_up: CatchUp::new(),
+            subscription: Subscription::new(Vec::new()),
+            outbox: Outbox::new(),
+            receiver: Receiver::default(),
+            following: None,
+            status: Status::default(),
+            refused: HashMap::new(),
+            last_refusal: None,
+            saved: None,
+            contact: None,
+            next_pass: 0,
+            has_begun: false,
+            has_connected: false,
+            is_passing: false,
+            is_whole_pass: false,
+        }
+    }
+
+    /// Transfers nothing, and tells of each event that would be transferred.
+    #[must_use]
+    pub fn only_compare(mut self) -> Self {
+        self.only_compares = true;
+        self
+    }
+
+    /// Leaves out events of these kinds, unless a filter names kinds. Most relays keep encrypted messages to themselves, and would
+    /// get them again each time.
+    #[must_use]
+    pub fn without(mut self, kinds: SortedList<u16>) -> Self {
+        self.without = kinds;
+        self
+    }
+
+    /// Authenticates with these keys when the relay sends a challenge (NIP-42).
+    #[must_use]
+    pub fn authenticating(mut self, keys: Keys) -> Self {
+        self.peer.keys = Some(keys);
+        self
+    }
+
+    /// Keeps the progress of a relay without NIP-77 in the store, so that the next run continues there. A mirror always does.
+    #[must_use]
+    pub fn resumable(mut self) -> Self {
+        self.resumes = true;
+        self
+    }
+
+    /// Asks before an event from the relay is stored, and before one is sent to it.
+    #[must_use]
+    pub fn through(self, down: Gate, up: Gate) -> Self {
+        let screen = |gate: Gate| -> Screen {
+            Arc::new(move |event| {
+                let is_open = gate(event);
+                Box::pin(async {
+                    is_open
+                        .await
+                        .then_some(())
+                        .ok_or_else(|| "blocked: by a gate".to_owned())
+                })
+            })
+        };
+        self.screening(screen(down), screen(up))
+    }
+
+    /// Like [`through`](Self::through), with a reason for each event that is kept in or out.
+    #[must_use]
+    pub fn screening(mut self, down: Screen, up: Screen) -> Self {
+        self.screens = Some((down, up));
+        self
+    }
+
+    /// Leaves out the events that are older than the time that a function returns, in unix seconds.
+    #[must_use]
+    pub fn not_before(mut self, horizon: impl Fn() -> Option<i64> + Send + Sync + 'static) -> Self {
+        self.horizon = Arc::new(horizon);
+        self
+    }
+
+    /// Shares the memory of ephemeral events with the store's other mirrors, so that each is accepted once.
+    #[must_use]
+    pub fn sharing(mut self, ephemeral: Arc<Seen>) -> Self {
+        self.ephemeral = ephemeral;
+        self
+    }
+
+    /// Takes dates from this clock. Pauses follow the runtime's timers.
+    #[must_use]
+    pub fn with_clock(mut self, clock: Clock) -> Self {
+        self.clock = clock;
+        self
+    }
+
+    /// Makes connections with a function, for example through a proxy ([`Connection::open_on`]).
+    #[must_use]
+    pub fn connecting_with(
+        mut self,
+        connect: impl Fn() -> BoxFuture<'static, Result<Connection, Error>> + Send + Sync + 'static,
+    ) -> Self {
+        self.peer.connect = Arc::new(connect);
+        self
+    }
+
+    /// Tells a function of the progress. Its error ends the synchronisation.
+    #[must_use]
+    pub fn telling(mut self, tell: impl FnMut(Progress<'_>) -> io::Result<()> + Send + 'a) -> Self {
+        // The lock is never taken. It lets the steps share the synchronisation across an await.
+        let mut tell = std::sync::Mutex::new(tell);
+        self.tell = Box::new(move |progress| {
+            tell.get_mut().unwrap_or_else(std::sync::PoisonError::into_inner)(progress)
+        });
+        self
+    }
+
+    /// Sends each new status to a channel.
+    #[must_use]
+    pub fn reporting_to(mut self, watchers: watch::Sender<Status>) -> Self {
+        self.watchers = Some(watchers);
+        self
+    }
+
+    /// Transfers the events of each filter that only one side has. Call [`finish`](Self::finish) afterwards, and then look at the
+    /// [`status`](Self::status): a relay may have refused some events, or may hide some.
+    pub async fn run(&mut self, filters: Vec<Filter>) -> Result<(), Error> {
+        self.filters = filters;
+        self.load_ledger().await?;
+        self.status.has_resumed = !self.catch_up.is_done();
+        if self.catch_up.is_done() {
+            self.contact = None;
+            self.begin_pass(self.direction);
+        }
+        self.close_gap();
+        self.has_begun = true;
+        Box::pin(self.take_steps()).await?;
+        if let Some(session) = self.peer.session.take() {
+            session.close().await;
+        }
+        if !self.catch_up.is_done() {
+            let reason = self
+                .last_refusal
+                .as_ref()
+                .or(self.status.waiting_reason.as_ref())
+                .map_or("", String::as_str);
+            self.status.doubts.push(format!(
+                "the relay allowed no progress for minutes, so the rest is left for the next run ({reason})"
+            ));
+        }
+        match self.catch_up.only_refusal.clone() {
+            Err(Some(reason)) => Err(Error::Refused(reason)),
+            _ => Ok(()),
+        }
+    }
+
+    /// Waits until everything that has arrived is stored. Call it after [`run`](Self::run), also if that failed or was dropped.
+    pub async fn finish(&mut self) -> Result<(), Error> {
+        self.store_arrived().await?;
+        self.save_ledger().await
+    }
+
+    /// Mirrors the events of some filters, without end. After any failure it connects again, and continues where it was.
+    pub async fn follow(&mut self, filters: Vec<Filter>) -> Infallible {
+        self.subscription = Subscription::new(if self.direction.gets() {
+            filters.clone()
+        } else {
+            Vec::new()
+        });
+        (self.filters, self.resumes) = (filters, true);
+        self.following = Some(Following::new(&self.store, Arc::clone(&self.ephemeral)));
+        self.watchers.get_or_insert_default();
+        // The query of a URL may hold a secret.
+        let span = tracing::warn_span!("mirror", relay = self.peer.url.split('?').next());
+        let mut backoff = RATE;
+        loop {
+            let Err(error) = Box::pin(self.follow_until_failure())
+                .instrument(span.clone())
+                .await
+            else {
+                continue;
+            };
+            self.receiver = Receiver::default();
+            // Only the output can fail here, and it has just done so.
+            let _ = span.in_scope(|| self.lose_connection(error.to_string()));
+            self.publish_status();
+            sleep(backoff.pause()).await;
+        }
+    }
+
+    async fn follow_until_failure(&mut self) -> Result<(), Error> {
+        let saved = self.load_ledger().await?;
+        let end = self.store.log().end().await?;
+        if let Some(following) = self.following.as_mut().filter(|_| self.direction.sends()) {
+            following.follow_log(&self.store, saved.unwrap_or(end));
+        }
+        self.has_begun = true;
+        self.take_steps().await
+    }
+
+    /// The figures so far.
+    pub fn figures(&self) -> &Figures {
+        &self.status.figures
+    }
+
+    /// What was delivered, what waits, and what was left out.
+    pub fn status(&self) -> &Status {
+        &self.status
+    }
+}

@@ -1,0 +1,9 @@
+//! Synchronisations with a scripted relay. Tokio's clock is paused, so an hour of back-off takes no time.
+// An unexpected error fails the test.
+#![allow(clippy::unwrap_used)]
+
+mod downloading;
+mod histories;
+mod mirroring;
+mod support;
+mod uploading;

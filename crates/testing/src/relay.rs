@@ -1,0 +1,142 @@
+//! A Nostr relay whose limits and faults a test chooses. It shares no code with Esker's, and checks no signature.
+
+mod script;
+mod session;
+
+use std::{
+    collections::{BTreeMap, HashMap, VecDeque},
+    sync::{Arc, Mutex, MutexGuard},
+};
+
+use serde_json::Value;
+use tokio::{
+    io::{AsyncRead, AsyncWrite, DuplexStream},
+    net::TcpListener,
+    sync::broadcast,
+    time::Instant,
+};
+
+pub use self::script::{Auth, Fault, Oversize, Rate, Reconciliation, Script};
+use crate::random::Random;
+
+/// A scripted relay. Clones share it.
+#[derive(Clone)]
+pub struct ScriptedRelay(Arc<Shared>);
+
+struct Shared {
+    state: Mutex<State>,
+    /// Each accepted event. `None` ends all connections.
+    news: broadcast::Sender<Option<Arc<Value>>>,
+}
+
+struct State {
+    script: Script,
+    /// By time and id.
+    events: BTreeMap<(i64, String), Arc<Value>>,
+    is_down: bool,
+    random: Random,
+    /// The times of the events and the requests that the rates have let through, by sender.
+    recent: HashMap<String, VecDeque<Instant>>,
+    /// The messages that clients have sent.
+    heard: Vec<Value>,
+}
+
+impl ScriptedRelay {
+    /// Creates an empty relay.
+    pub fn new(script: Script) -> Self {
+        let state = State {
+            random: Random::new(script.seed),
+            script,
+            events: BTreeMap::new(),
+            is_down: false,
+            recent: HashMap::new(),
+            heard: Vec::new(),
+        };
+        Self(Arc::new(Shared {
+            state: Mutex::new(state),
+            news: broadcast::Sender::new(1 << 14),
+        }))
+    }
+
+    fn state(&self) -> MutexGuard<'_, State> {
+        self.0.state.lock().unwrap()
+    }
+
+    /// Changes the script.
+    pub fn change(&self, edit: impl FnOnce(&mut Script)) {
+        edit(&mut self.state().script);
+    }
+
+    /// Accepts an event, as if another client had sent it. Returns whether it is new.
+    pub fn add(&self, json: &[u8]) -> bool {
+        let event: Arc<Value> = Arc::new(serde_json::from_slice(json).unwrap());
+        let key = (
+            event["created_at"].as_i64().unwrap(),
+            event["id"].as_str().unwrap().to_owned(),
+        );
+        let is_ephemeral = (20_000..30_000).contains(&event["kind"].as_u64().unwrap());
+        let is_new = is_ephemeral || self.state().events.insert(key, Arc::clone(&event)).is_none();
+        if is_new {
+            let _nobody_listens = self.0.news.send(Some(event));
+        }
+        is_new
+    }
+
+    /// The ids of the stored events.
+    pub fn ids(&self) -> Vec<String> {
+        self.state().events.keys().map(|(_, id)| id.clone()).collect()
+    }
+
+    /// The messages with this verb that clients have sent.
+    pub fn heard(&self, verb: &str) -> Vec<Value> {
+        self.state()
+            .heard
+            .iter()
+            .filter(|message| message[0] == verb)
+            .cloned()
+            .collect()
+    }
+
+    /// Ends all connections, and refuses new ones while it is down.
+    pub fn set_down(&self, is_down: bool) {
+        self.state().is_down = is_down;
+        if is_down {
+            let _nobody_listens = self.0.news.send(None);
+        }
+    }
+
+    /// A connection within this process, which works under tokio's paused clock. It awaits the WebSocket handshake.
+    pub fn dial(&self) -> DuplexStream {
+        let (client, server) = tokio::io::duplex(4 << 20);
+        self.accept(server);
+        client
+    }
+
+    /// Serves on a free port of the loopback interface for as long as the process runs, and returns the URL.
+    pub fn listen(&self) -> String {
+        let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+        listener.set_nonblocking(true).unwrap();
+        let (url, relay) = (format!("ws://{}", listener.local_addr().unwrap()), self.clone());
+        let serve = async move {
+            let listener = TcpListener::from_std(listener).unwrap();
+            while let Ok((stream, _)) = listener.accept().await {
+                stream.set_nodelay(true).unwrap();
+                relay.accept(stream);
+            }
+        };
+        std::thread::spawn(|| {
+            tokio::runtime::Builder::new_current_thread()
+                .enable_all()
+                .build()
+                .unwrap()
+                .block_on(serve);
+        });
+        url
+    }
+
+    fn accept(&self, stream: impl AsyncRead + AsyncWrite + Send + Unpin + 'static) {
+        if !self.state().is_down {
+            tokio::spawn(session::serve(self.clone(), stream, self.0.news.subscribe()));
+        }
+    }
+}
