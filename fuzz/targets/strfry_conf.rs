@@ -8,14 +8,14 @@ mod strfry;
 #[expect(dead_code, reason = "any name and any value is possible")]
 struct Entry {
     name: String,
-    value: String,
+    value: serde_json::Value,
     line: usize,
 }
 
 libfuzzer_sys::fuzz_target!(|text: &str| {
-    let lines = 1..=text.lines().count();
+    let lines = 1..=text.lines().count().max(1);
     match strfry::parse(text) {
         Ok(entries) => assert!(entries.iter().all(|entry| lines.contains(&entry.line))),
-        Err(line) => assert!(lines.contains(&line)),
+        Err((line, _)) => assert!(lines.contains(&line)),
     }
 });

@@ -2,20 +2,23 @@
 //! Each value knows its origin.
 
 mod checks;
+mod conflicts;
 mod deprecated;
 mod file;
 mod foreign;
 mod keys;
 mod render;
+mod spelling;
 
 pub(crate) use foreign::translate;
 pub(crate) use render::reference;
 
 use std::{
-    env, fmt, fs,
+    env, fmt,
     path::{Path, PathBuf},
 };
 
+use esker_events_api::Indexes;
 use esker_nostr::PublicKey;
 use keys::{Default, KEYS, Key, Kind};
 
@@ -51,6 +54,8 @@ pub(crate) enum Origin {
     Variable(String),
     /// A flag.
     Flag(String),
+    /// The default of another relay, whose configuration leaves the value out.
+    Foreign(&'static str),
 }
 
 /// The origins of a configuration, from which it can be loaded again.
@@ -110,23 +115,6 @@ impl Config {
         tables.map(|(_, table)| table)
     }
 
-    /// Checks that each rule for old events names a group that exists.
-    fn check_groups(&self, problems: &mut Problems) {
-        let names: Vec<&str> = self.tables("group").map(|group| group.text("name")).collect();
-        for rule in self.tables("retention") {
-            let Setting { value, origin } = rule.setting("group");
-            let name = rule.text("group");
-            if !name.is_empty() && !names.contains(&name) {
-                let near = nearest(name, names.iter().map(|&name| name.to_owned()));
-                let problem = format!(
-                    "{origin}: there is no `[[group]]` named {value}{}",
-                    did_you_mean(near)
-                );
-                problems.0.push(problem);
-            }
-        }
-    }
-
     fn find(&self, name: &str) -> Option<(usize, &'static Key)> {
         self.keys.iter().enumerate().find(|(_, key)| key.name == name)
     }
@@ -141,7 +129,7 @@ impl Config {
             .as_deref()
             .or_else(|| default_file.exists().then_some(default_file))
         {
-            let text = fs::read_to_string(path)
+            let text = esker_terminal::text::read_file(path)
                 .map_err(|error| Usage(format!("cannot read {}: {error}", path.display())))?;
             file::read(&text, path, &mut config, &mut problems);
             config.file = Some(path.to_owned());
@@ -167,7 +155,10 @@ impl Config {
                 None => problems.0.push(format!("--set {set}: expected KEY=VALUE")),
             }
         }
-        config.check_groups(&mut problems);
+        // A refused value has left its default in place, which nobody chose.
+        if problems.0.is_empty() {
+            config.check_conflicts(&mut problems);
+        }
         if problems.0.is_empty() {
             Ok(config)
         } else {
@@ -260,6 +251,12 @@ impl Config {
         }
     }
 
+    /// The optional indexes.
+    pub(crate) fn indexes(&self) -> Indexes {
+        let indexes = Indexes::default().author_tags(self.bool("sqlite.index_author_tags"));
+        self.entries("events.indexed_tags").fold(indexes, Indexes::tag)
+    }
+
     /// The entries of a list.
     pub(crate) fn entries(&self, name: &str) -> impl Iterator<Item = &str> {
         checks::entries(self.text(name))
@@ -333,17 +330,14 @@ impl Config {
             problems.unknown(self.keys, &origin, name);
             return;
         };
-        let value = match key.kind {
-            Kind::Text(_) | Kind::Choice(_) => Ok(Value::Text(text.to_owned())),
-            Kind::Integer(..) => text.replace('_', "").parse().map(Value::Integer).map_err(|_| ()),
-            Kind::Bool => text.parse().map(Value::Bool).map_err(|_| ()),
-        };
-        match value {
+        self.set_read(name, key.read_text(text), origin, problems);
+    }
+
+    /// Sets a key to the result of reading a value for it.
+    fn set_read(&mut self, name: &str, read: Result<Value, String>, origin: Origin, problems: &mut Problems) {
+        match read {
             Ok(value) => self.set(name, value, origin, problems),
-            Err(()) => problems.0.push(format!(
-                "{origin}: `{name}` takes {}, not `{text}`",
-                key.kind.describe()
-            )),
+            Err(why) => problems.0.push(format!("{origin}: `{name}` {why}")),
         }
     }
 
@@ -354,7 +348,7 @@ impl Config {
             return;
         };
         let refusal = match (key.kind, &value) {
-            (Kind::Text(check), Value::Text(text)) => check(text)
+            (Kind::Text(_, check), Value::Text(text)) => check(text)
                 .err()
                 .map(|why| format!("`{name}` cannot be `{}`: {why}", without_password(text))),
             (Kind::Choice(choices), Value::Text(text)) if choices.contains(&text.as_str()) => None,
@@ -368,7 +362,7 @@ impl Config {
             }
             (Kind::Integer(min, max), Value::Integer(number)) if (min..=max).contains(number) => None,
             (Kind::Bool, Value::Bool(_)) => None,
-            (kind, value) => Some(format!("`{name}` takes {}, not {value}", kind.describe())),
+            (_, value) => Some(format!("`{name}` takes {}, not {value}", key.describe())),
         };
         match refusal {
             Some(refusal) => problems.0.push(format!("{origin}: {refusal}")),
@@ -409,6 +403,7 @@ impl fmt::Display for Origin {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Default => f.write_str("default"),
+            Self::Foreign(relay) => write!(f, "the default of {relay}"),
             Self::File(path, line) => write!(f, "{}:{line}", path.display()),
             Self::Variable(name) | Self::Flag(name) => f.write_str(name),
         }

@@ -25,7 +25,16 @@ pub(crate) struct Context {
 impl Context {
     /// Parses the filters of a command, and warns of a search that the configuration has turned off.
     pub(crate) fn filters(&self, texts: &[String]) -> Result<Vec<Filter>, Usage> {
-        let filters = filters::parse(texts)?;
+        let indexes = self.config.indexes();
+        let filters: Vec<_> = filters::parse(texts)?
+            .into_iter()
+            .map(|filter| indexes.apply(filter))
+            .collect();
+        if filters.iter().any(|filter| filter.unindexed_tag) {
+            eprintln!(
+                "warning: a filter matches nothing if it names a tag that is neither one letter nor in `events.indexed_tags`"
+            );
+        }
         if !self.config.bool("search.enabled") && filters.iter().any(searches) {
             eprintln!("warning: a filter with `search` matches nothing because `search.enabled` is false");
         }

@@ -1,4 +1,4 @@
-//! The events that filters match, written as JSON lines.
+//! The events that filters match, written one on each line: as JSON lines, or as an array if the file's name ends with `.json`.
 
 use std::{io, path::Path, time::Duration};
 
@@ -6,7 +6,11 @@ use anyhow::Context as _;
 use esker_events_api::{EventStore, PageLimits, Query};
 use esker_nostr::Filter;
 
-use crate::{context::Context, exit::Exit, lines::Output};
+use crate::{
+    context::Context,
+    exit::Exit,
+    lines::{self, Output},
+};
 
 /// The limits of one page: large enough to be fast, short enough not to delay checkpoints.
 const PAGE: PageLimits = PageLimits {
@@ -32,7 +36,7 @@ pub(crate) async fn write(
     progress: impl Fn(u64),
 ) -> anyhow::Result<Written> {
     let failed = || format!("cannot write {}", file.display());
-    let mut output = Output::create(file, true).with_context(failed)?;
+    let mut output = Writer::create(file).with_context(failed)?;
     let mut events = 0;
     let mut next = Some(Query::new(filters).with_limits(PAGE));
     while let Some(query) = next.take() {
@@ -45,7 +49,7 @@ pub(crate) async fn write(
         }
         let page = store.page(query).await?;
         for event in &page.events {
-            if let Err(error) = output.line(event) {
+            if let Err(error) = output.add(event) {
                 return reader_left(error, events).with_context(failed);
             }
             events += 1;
@@ -59,6 +63,42 @@ pub(crate) async fn write(
             exit: Exit::Done,
         }),
         Err(error) => reader_left(error, events).with_context(failed),
+    }
+}
+
+struct Writer {
+    output: Output,
+    /// The last line of an array. Its end depends on whether another follows.
+    unfinished: Option<Vec<u8>>,
+}
+
+impl Writer {
+    fn create(file: &Path) -> io::Result<Self> {
+        let is_array = lines::format_of_name(file)?.1 == "json";
+        Ok(Self {
+            output: Output::create(file, true)?,
+            unfinished: is_array.then(|| b"[".to_vec()),
+        })
+    }
+
+    fn add(&mut self, event: &[u8]) -> io::Result<()> {
+        let Some(line) = &mut self.unfinished else {
+            return self.output.line(event);
+        };
+        if line != b"[" {
+            line.push(b',');
+        }
+        self.output.line(line)?;
+        event.clone_into(line);
+        Ok(())
+    }
+
+    fn finish(mut self) -> io::Result<()> {
+        if let Some(line) = &self.unfinished {
+            self.output.line(line)?;
+            self.output.line(b"]")?;
+        }
+        self.output.finish()
     }
 }
 

@@ -6,40 +6,16 @@ use esker_coord::{Error, Location};
 
 /// Parses a URL or a path. The error says what is wrong with the text.
 pub(crate) fn parse(text: &str) -> Result<Location, String> {
-    match Location::parse(text) {
-        Ok(None) if text.is_empty() => Err("it is empty; use `sqlite:PATH`".into()),
-        Ok(None) if is_keyword_string(text) => Err(
-            "write libpq's keywords as a URL, such as postgres://user@host:5432/database?sslmode=require"
-                .into(),
-        ),
-        Ok(None) => Ok(file(text.into())),
-        Ok(Some(Location::Sqlite { options, .. })) if !options.is_empty() => Err(
-            "options after `?` are not supported; use the `sqlite.*` keys instead (write a `?` in a file \
-             name as `%3F`)"
-                .into(),
-        ),
-        Ok(Some(location)) => Ok(location),
-        // A text with one of our schemes is meant as a URL. It may hold a password, so it is not repeated.
-        Err(Error::InvalidOption { reason, .. }) if text.contains("//") || has_known_scheme(text) => {
-            Err(reason)
+    match Location::of(text) {
+        Ok(location) => {
+            if let Location::Sqlite { options, .. } = &location {
+                esker_db_sqlite::Options::default().set_from_url(options)?;
+            }
+            Ok(location)
         }
-        Err(Error::InvalidOption { reason, .. }) => {
-            Err(format!("{reason} (for a file with that name, write `./{text}`)"))
-        }
+        Err(Error::InvalidOption { reason, .. }) => Err(reason),
         Err(error) => Err(error.report()),
     }
-}
-
-/// Returns `true` for a connection string such as `host=db dbname=app`, which would otherwise become the name of a file.
-fn is_keyword_string(text: &str) -> bool {
-    let keywords = ["host=", "hostaddr=", "dbname=", "user=", "service="];
-    text.split_whitespace()
-        .any(|word| keywords.iter().any(|keyword| word.starts_with(keyword)))
-}
-
-fn has_known_scheme(url: &str) -> bool {
-    let schemes = ["sqlite:", "postgres:", "postgresql:", "memory:"];
-    schemes.iter().any(|scheme| url.starts_with(scheme))
 }
 
 /// The location of a SQLite file.
@@ -75,7 +51,8 @@ mod tests {
             "",
             "sqlite:",
             "sqlite://",
-            "sqlite:a.db?readers=2",
+            "sqlite:a.db?reader=2",
+            "a.db?readers=2",
             "postgres:app",
             "mysql://localhost",
             "mysql:foo",

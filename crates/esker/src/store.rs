@@ -92,6 +92,16 @@ pub(crate) async fn open_at(
     access: Access,
 ) -> anyhow::Result<OpenStore> {
     let mut store = open_engine(config, location, purpose, access).await?;
+    if let Some(events) = store
+        .events
+        .as_ref()
+        .filter(|_| matches!(access, Access::Create | Access::Announce))
+    {
+        events.set_indexes(config.indexes()).await?;
+        if purpose == Purpose::Serving {
+            esker_events::internal::build_indexes(Arc::clone(events));
+        }
+    }
     if let Some(events) = store.events.take_if(|_| config.bool("search.enabled")) {
         let budget = options::events(config, purpose).query_budget;
         let folder = search_folder(config, location);
@@ -120,15 +130,15 @@ async fn open_engine(
         Location::Postgres(url) => open_postgres(config, url, purpose, creates)
             .await
             .context("cannot open the PostgreSQL store"),
-        Location::Sqlite { path, .. } => {
+        Location::Sqlite { path, options } => {
             let exists = path.exists();
             if !creates {
                 ensure_exists(config, path)?;
             }
             let opened = if access == Access::Read {
-                read_file(config, path, purpose)
+                read_file(config, (path, options), purpose)
             } else {
-                open_file(config, path, purpose, false)
+                open_file(config, (path, options), purpose, false)
             };
             let store = opened.with_context(|| format!("cannot open the store at {}", path.display()))?;
             if !exists && access == Access::Announce {
@@ -170,11 +180,17 @@ async fn open_postgres(
 
 /// Opens the configured file for a copy of everything in it, whatever the versions of its tables.
 pub(crate) fn open_whole(config: &Config) -> anyhow::Result<Database> {
-    let Location::Sqlite { path, .. } = configured(config)? else {
+    let Location::Sqlite {
+        path,
+        options: of_url,
+    } = configured(config)?
+    else {
         return Err(Usage("`backup` only supports SQLite; use `pg_dump` for PostgreSQL".into()).into());
     };
     ensure_exists(config, &path)?;
-    Database::open(&path, options::database(config, Purpose::Events, true), &[])
+    let mut options = options::database(config, Purpose::Events, true);
+    options.set_from_url(&of_url).map_err(Usage)?;
+    Database::open(&path, options, &[])
         .with_context(|| format!("cannot open the store at {}", path.display()))
 }
 
@@ -193,9 +209,9 @@ fn ensure_exists(config: &Config, path: &Path) -> anyhow::Result<()> {
 
 /// Opens a file for reading only. That neither creates nor upgrades tables, so it is repeated for writing if they are missing
 /// or old.
-fn read_file(config: &Config, path: &Path, purpose: Purpose) -> anyhow::Result<OpenStore> {
-    open_file(config, path, purpose, true).or_else(|outdated| match outdated.downcast_ref() {
-        Some(Error::NoTables(_) | Error::OldTables { .. }) => open_file(config, path, purpose, false)
+fn read_file(config: &Config, file: (&Path, &str), purpose: Purpose) -> anyhow::Result<OpenStore> {
+    open_file(config, file, purpose, true).or_else(|outdated| match outdated.downcast_ref() {
+        Some(Error::NoTables(_) | Error::OldTables { .. }) => open_file(config, file, purpose, false)
             .map_err(|error| match error.downcast_ref() {
                 Some(Error::NotWritable(_)) => outdated,
                 _ => error,
@@ -205,31 +221,42 @@ fn read_file(config: &Config, path: &Path, purpose: Purpose) -> anyhow::Result<O
 }
 
 /// Opens a file once, and puts the components that the purpose needs on that handle. The file gets no tables of others: an
-/// app may use it for its queues alone.
-fn open_file(config: &Config, path: &Path, purpose: Purpose, read_only: bool) -> anyhow::Result<OpenStore> {
+/// app may use it for its queues alone. The options of its URL override the configuration.
+fn open_file(
+    config: &Config,
+    (path, of_url): (&Path, &str),
+    purpose: Purpose,
+    read_only: bool,
+) -> anyhow::Result<OpenStore> {
     let schemas: &[Schema] = match purpose {
         Purpose::Events => &[EVENTS],
         Purpose::Serving | Purpose::Administration => &[COORDINATION, EVENTS],
         Purpose::Coordination => &[COORDINATION],
     };
-    let database = Database::open(path, options::database(config, purpose, read_only), schemas)?;
+    let mut options = options::database(config, purpose, read_only);
+    let read_budget = options.set_from_url(of_url).map_err(Usage)?;
+    let database = Database::open(path, options, schemas)?;
     let mut store = OpenStore {
         events: None,
         coordination: None,
         database: Some(database.clone()),
     };
     if purpose != Purpose::Coordination {
+        let mut events = options::events(config, purpose);
+        events.query_budget = read_budget.unwrap_or(events.query_budget);
         store.events = Some(Arc::new(SqliteStore::on(
             database.clone(),
-            options::events(config, purpose),
+            events,
             &options::rows(config, purpose),
         )?));
     }
     if purpose != Purpose::Events {
-        let Settings {
-            clock, read_budget, ..
-        } = Settings::default();
-        store.coordination = Some(Store::new(SqliteEngine::on(database, clock, read_budget)));
+        let usual = Settings::default();
+        store.coordination = Some(Store::new(SqliteEngine::on(
+            database,
+            usual.clock,
+            read_budget.unwrap_or(usual.read_budget),
+        )));
     }
     Ok(store)
 }

@@ -5,7 +5,7 @@ use std::{
     hash::{BuildHasher, BuildHasherDefault, Hash, Hasher, RandomState},
 };
 
-use esker_nostr::{EventFields, Filter};
+use esker_nostr::{EventFields, Filter, TagCondition};
 
 /// An inverted index of filters, by the values that an event must have (LIVE-01).
 ///
@@ -310,6 +310,7 @@ fn keys_of(hasher: &RandomState, filter: &Filter, keys: &mut Vec<(u64, Dimension
     if filter.matches_nothing() {
         return;
     }
+    let is_letter = |tag: &&TagCondition| tag.name != TagCondition::LONG;
     if let Some(ids) = &filter.ids {
         keys.extend(ids.iter().map(|id| key(hasher, Dimension::Id, id)));
     } else if let Some(authors) = &filter.authors {
@@ -318,13 +319,13 @@ fn keys_of(hasher: &RandomState, filter: &Filter, keys: &mut Vec<(u64, Dimension
                 .iter()
                 .map(|author| key(hasher, Dimension::Author, author)),
         );
-    } else if let Some(tag) = filter.tags.first() {
+    } else if let Some(tag) = filter.tags.iter().find(is_letter) {
         keys.extend(
             tag.values
                 .iter()
                 .map(|value| key(hasher, Dimension::Tag(tag.name), &**value)),
         );
-    } else if let Some(tag) = filter.tags_all.first() {
+    } else if let Some(tag) = filter.tags_all.iter().find(is_letter) {
         // An event that matches has every value, so it is found under any one of them.
         keys.extend(
             tag.values

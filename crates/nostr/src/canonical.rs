@@ -185,6 +185,14 @@ impl EventFields for Canonical<'_> {
                 .is_some_and(|name| decode(value).is_some_and(|value| test(name, &value)))
         })
     }
+    fn any_long_tag(&self, test: &mut dyn FnMut(&str, &str) -> bool) -> bool {
+        let mut tags = self.values().filter(|(name, _)| event::letter(name).is_none());
+        tags.any(|(name, value)| {
+            decode(name)
+                .zip(decode(value))
+                .is_some_and(|(name, value)| test(&name, &value))
+        })
+    }
 }
 
 #[cfg(test)]

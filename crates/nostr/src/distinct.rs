@@ -33,7 +33,7 @@ impl DistinctAuthors {
             return None;
         };
         Some(Self {
-            offset: offset(value),
+            offset: offset(condition.plain(value)),
             registers: Box::new([0; 256]),
         })
     }

@@ -35,6 +35,11 @@ pub trait EventFields {
     /// For this purpose, an addressable event has exactly one `d` tag, its identifier, even if its JSON has none or
     /// several. A replaceable event has an empty `d` tag in addition to its own (STORE-F05).
     fn any_tag(&self, test: &mut dyn FnMut(char, &str) -> bool) -> bool;
+
+    /// Returns `true` if the name and the value of any other tag pass the test (STORE-F04). By default there are none.
+    fn any_long_tag(&self, _test: &mut dyn FnMut(&str, &str) -> bool) -> bool {
+        false
+    }
 }
 
 /// A well-formed event whose id is the hash of its canonical form.
@@ -218,6 +223,10 @@ impl EventFields for Event {
         self.tags()
             .filter_map(|tag| tag.indexed())
             .any(|(name, value)| !(addressable && name == 'd') && test(name, value))
+    }
+    fn any_long_tag(&self, test: &mut dyn FnMut(&str, &str) -> bool) -> bool {
+        let mut tags = self.tags().filter_map(|tag| Some((tag.get(0)?, tag.get(1)?)));
+        tags.any(|(name, value)| letter(name.as_bytes()).is_none() && test(name, value))
     }
 }
 

@@ -8,6 +8,7 @@ use crate::{
     kind::APP_DATA,
 };
 
+mod long_tags;
 mod parse;
 
 #[doc(hidden)]
@@ -55,7 +56,7 @@ impl<T: Ord> SortedList<T> {
 /// The values that a filter names for one tag.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub struct TagCondition {
-    /// The tag's name, an ASCII letter (STORE-F04).
+    /// The tag's name, an ASCII letter (STORE-F04), or [`Self::LONG`].
     pub name: char,
     /// The values. A plain condition (`#x`) needs any one of them, and `&x` needs all of them (STORE-F03).
     pub values: SortedList<Box<str>>,
@@ -86,7 +87,7 @@ pub struct Filter {
     /// The search text of NIP-50. Matching ignores it.
     pub search: Option<String>,
     /// True if the filter names a tag that is not indexed, because its name is not an ASCII letter. Such a filter matches
-    /// nothing (STORE-F04).
+    /// nothing, unless the store indexes that name too ([`Filter::with_indexed_tags`], STORE-F04).
     pub unindexed_tag: bool,
     /// The reader, who cannot see other people's private events (STORE-F16). Without a reader, all events are
     /// visible.
@@ -262,10 +263,14 @@ impl Filter {
     /// True if the event has a value of `#x` that `&x` does not name. A client repeats the values of `&x` in `#x` for
     /// relays that do not know `&x`. If `#x` has no other values, it constrains nothing.
     fn any(&self, condition: &TagCondition, event: &impl EventFields) -> bool {
-        let all = self.tags_all.iter().find(|all| all.name == condition.name);
-        let counts = |value: &str| all.is_none_or(|all| all.find(all.name, value).is_none());
-        event.any_tag(&mut |name, value| condition.find(name, value).is_some() && counts(value))
-            || !condition.values.is_empty() && !condition.values.iter().any(|value| counts(value))
+        let counts = |value: &str| {
+            self.tags_all
+                .iter()
+                .all(|all| all.find(condition.name, value).is_none())
+        };
+        condition.any_tag(event, &mut |name, value| {
+            condition.find(name, value).is_some() && counts(value)
+        }) || !condition.values.is_empty() && !condition.values.iter().any(|value| counts(value))
     }
 }
 
@@ -282,7 +287,7 @@ impl TagCondition {
         let mut missing = self.values.len();
         let mut seen = vec![false; missing];
         missing > 0
-            && event.any_tag(&mut |name, value| {
+            && self.any_tag(event, &mut |name, value| {
                 if let Some(index) = self.find(name, value) {
                     missing -= usize::from(!std::mem::replace(&mut seen[index], true));
                 }
@@ -301,13 +306,16 @@ impl fmt::Display for Filter {
         })?;
         members.list("kinds", self.kinds.as_deref(), |f, kind| write!(f, "{kind}"))?;
         for (sign, conditions) in [('#', &self.tags), ('&', &self.tags_all)] {
-            for TagCondition { name, values } in conditions {
-                members.list(&format!("{sign}{name}"), Some(values), |f, value| {
-                    f.write_str(&quoted(value))
+            for condition in conditions {
+                let name = condition
+                    .long_name()
+                    .map_or_else(|| condition.name.to_string(), str::to_owned);
+                members.list(&format!("{sign}{name}"), Some(&condition.values), |f, value| {
+                    f.write_str(&quoted(condition.plain(value)))
                 })?;
             }
         }
-        if self.unindexed_tag {
+        if self.unindexed_tag && self.long_names().next().is_none() {
             members.list("#unindexed", Some(&[]), |_, (): &()| Ok(()))?;
         }
         members.value("since", self.since)?;

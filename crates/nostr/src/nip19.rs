@@ -49,6 +49,8 @@ fn encode(prefix: &str, bytes: &[u8; 32]) -> String {
 
 /// Decodes a NIP-19 string to the 32 bytes of its id or key. Returns `None` for any other input.
 pub fn decode(text: &str) -> Option<(Entity, [u8; 32])> {
+    // Clients copy them as links (NIP-21).
+    let text = text.strip_prefix("nostr:").unwrap_or(text);
     let (prefix, _) = text.rsplit_once('1')?;
     let (entity, in_fields) = match prefix {
         "note" => (Entity::Event, false),

@@ -52,6 +52,8 @@ pub(crate) struct Fixed {
     pub(crate) urls: OwnUrls,
     /// The kinds whose events only their author and recipients get.
     pub(crate) private_kinds: SortedList<u16>,
+    /// Has the tag names that filters can use besides letters.
+    pub(crate) indexes: esker_events_api::Indexes,
     pub(crate) has_search: bool,
     /// Policies of the embedding program may have demands that the relay cannot describe.
     pub(crate) has_write_policies: bool,

@@ -2,7 +2,9 @@
 //!
 //! Input and output of commands: results on standard output, tables, progress bars, and files of JSON lines.
 
+pub mod content;
 pub mod lines;
 pub mod output;
 pub mod progress;
 pub mod table;
+pub mod text;

@@ -1,4 +1,4 @@
-//! Files of JSON lines. The extension chooses gzip or zstd; `-` is standard input or output.
+//! Files of JSON lines. The extension of a new file chooses its compression; `-` is standard input or output.
 
 use std::{
     fs::{self, File, OpenOptions},
@@ -7,24 +7,46 @@ use std::{
     path::Path,
 };
 
-use flate2::{read::MultiGzDecoder, write::GzEncoder};
+use bzip2::write::BzEncoder;
+use flate2::write::GzEncoder;
+use liblzma::write::XzEncoder;
 
-/// The compression of a file, by its extension.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Compression {
-    None,
-    Gzip,
-    Zstd,
-}
+use crate::content::{self, Compression, Format};
 
-impl Compression {
-    fn of(path: &Path) -> Self {
-        match path.extension().and_then(|extension| extension.to_str()) {
-            Some("gz") => Self::Gzip,
-            Some("zst" | "zstd") => Self::Zstd,
-            _ => Self::None,
-        }
+/// The extensions of formats that Esker does not write.
+const UNWRITTEN: &[&str] = &[
+    "7z", "br", "csv", "db", "lz", "lz4", "lzma", "parquet", "rar", "sql", "sqlite", "sqlite3", "tar",
+    "tbz2", "tgz", "tsv", "txz", "xls", "xlsx", "xml", "yaml", "yml", "z", "zip",
+];
+
+/// The compression that a file's name asks for, and the extension before it in lower case. It fails for a format that Esker does not write.
+pub fn format_of_name(path: &Path) -> io::Result<(Option<Compression>, String)> {
+    let name = path
+        .file_name()
+        .unwrap_or_default()
+        .to_string_lossy()
+        .to_lowercase();
+    let mut extensions = name
+        .split('.')
+        .skip(1)
+        .collect::<Vec<_>>()
+        .into_iter()
+        .rev()
+        .peekable();
+    let compression = match extensions.peek().copied() {
+        Some("gz" | "gzip") => Some(Compression::Gzip),
+        Some("zst" | "zstd") => Some(Compression::Zstd),
+        Some("xz") => Some(Compression::Xz),
+        Some("bz2" | "bzip2") => Some(Compression::Bzip2),
+        _ => None,
+    };
+    let extension = extensions.nth(compression.iter().len()).unwrap_or_default();
+    if UNWRITTEN.contains(&extension) {
+        return Err(io::Error::other(format!(
+            "Esker does not write .{extension} files; end the name with .jsonl, and add .gz, .zst, .xz or .bz2 to compress it"
+        )));
     }
+    Ok((compression, extension.to_owned()))
 }
 
 /// Returns `true` if a path stands for standard input or output.
@@ -57,14 +79,14 @@ pub fn open<R: Read + Send + 'static>(
     path: &Path,
     wrap: impl FnOnce(Box<dyn Read + Send>) -> R,
 ) -> io::Result<Box<dyn Read + Send>> {
-    if is_pipe(path) {
-        return Ok(Box::new(wrap(Box::new(io::stdin()))));
-    }
-    let raw = wrap(Box::new(File::open(path)?));
-    Ok(match Compression::of(path) {
-        Compression::None => Box::new(raw),
-        Compression::Gzip => Box::new(MultiGzDecoder::new(io::BufReader::with_capacity(1 << 16, raw))),
-        Compression::Zstd => Box::new(zstd::stream::read::Decoder::new(raw)?),
+    let raw = wrap(if is_pipe(path) {
+        Box::new(io::stdin())
+    } else {
+        Box::new(File::open(path)?)
+    });
+    Ok(match content::recognise(raw)? {
+        (Format::Compressed(compression), input) => Box::new(compression.decoder(input)?),
+        (_, input) => Box::new(input),
     })
 }
 
@@ -79,6 +101,10 @@ pub enum Output {
     Gzip(BufWriter<GzEncoder<Box<dyn Write + Send>>>),
     /// Compressed with zstd.
     Zstd(BufWriter<zstd::stream::write::Encoder<'static, Box<dyn Write + Send>>>),
+    /// Compressed with xz.
+    Xz(BufWriter<XzEncoder<Box<dyn Write + Send>>>),
+    /// Compressed with bzip2.
+    Bzip2(BufWriter<BzEncoder<Box<dyn Write + Send>>>),
 }
 
 const BUFFER: usize = 1 << 18;
@@ -98,16 +124,23 @@ impl Output {
         if !overwrite && is_existing_file(path) {
             return Err(io::Error::other("it already exists; choose another file"));
         }
+        let (compression, _) = format_of_name(path)?;
         let mut options = OpenOptions::new();
         options.write(true).create(true).truncate(true).mode(0o600);
         let file: Box<dyn Write + Send> = Box::new(options.open(path)?);
-        Ok(match Compression::of(path) {
-            Compression::None => Self::Plain(BufWriter::with_capacity(BUFFER, file)),
-            Compression::Gzip => Self::Gzip(BufWriter::with_capacity(
+        Ok(match compression {
+            None => Self::Plain(BufWriter::with_capacity(BUFFER, file)),
+            // The higher levels take ten times the memory, and signatures do not compress.
+            Some(Compression::Xz) => Self::Xz(BufWriter::with_capacity(BUFFER, XzEncoder::new(file, 1))),
+            Some(Compression::Bzip2) => Self::Bzip2(BufWriter::with_capacity(
+                BUFFER,
+                BzEncoder::new(file, bzip2::Compression::default()),
+            )),
+            Some(Compression::Gzip) => Self::Gzip(BufWriter::with_capacity(
                 BUFFER,
                 GzEncoder::new(file, flate2::Compression::default()),
             )),
-            Compression::Zstd => Self::Zstd(BufWriter::with_capacity(
+            Some(Compression::Zstd) => Self::Zstd(BufWriter::with_capacity(
                 BUFFER,
                 zstd::stream::write::Encoder::new(file, 0)?,
             )),
@@ -121,6 +154,8 @@ impl Output {
             Self::Terminal => return crate::output::event(line),
             Self::Gzip(writer) => writer,
             Self::Zstd(writer) => writer,
+            Self::Xz(writer) => writer,
+            Self::Bzip2(writer) => writer,
         };
         writer.write_all(line)?;
         writer.write_all(b"\n")
@@ -133,6 +168,8 @@ impl Output {
             Self::Terminal => Ok(()),
             Self::Gzip(writer) => writer.into_inner()?.finish()?.flush(),
             Self::Zstd(writer) => writer.into_inner()?.finish()?.flush(),
+            Self::Xz(writer) => writer.into_inner()?.finish()?.flush(),
+            Self::Bzip2(writer) => writer.into_inner()?.finish()?.flush(),
         }
     }
 }

@@ -3,7 +3,7 @@
 use std::{fmt, path::PathBuf};
 
 use esker_coord_api::{Error, Result};
-use percent_encoding::percent_decode_str;
+use esker_db_api::location::Location as Parsed;
 
 /// The location of a store, which [`open`](crate::open()) parses from its URL. Programs that open an engine
 /// themselves can use it to accept the same URLs.
@@ -37,8 +37,6 @@ impl fmt::Debug for Location {
     }
 }
 
-const KNOWN: &str = "use `sqlite:path.db`, `postgres://user@host/database` or `memory:`";
-
 impl Location {
     /// Parses a URL, regardless of which engines this build contains. Returns `None` for text without a scheme,
     /// such as a path. A drive letter is not a scheme.
@@ -46,59 +44,21 @@ impl Location {
     /// Returns [`Error::InvalidOption`] if the URL is not a valid store location. The error shows only the scheme
     /// or the file's path, because a URL may contain a password.
     pub fn parse(url: &str) -> Result<Option<Self>> {
-        let Some((scheme, rest)) = url
-            .split_once(':')
-            .filter(|(scheme, rest)| is_scheme(scheme, rest))
-        else {
-            return Ok(None);
-        };
-        match scheme {
-            "sqlite" => {
-                let (path, options) = rest.split_once('?').unwrap_or((rest, ""));
-                let path = decode(path.strip_prefix("//").unwrap_or(path))?;
-                Self::file(path, options).map(Some)
-            }
-            "postgres" | "postgresql" if rest.starts_with("//") => Ok(Some(Self::Postgres(url.into()))),
-            "memory" if rest.is_empty() => Ok(Some(Self::Memory)),
-            "postgres" | "postgresql" | "memory" => Err(invalid(format!(
-                "the part after `{scheme}:` is malformed; {KNOWN}"
-            ))),
-            _ => Err(invalid(format!("`{scheme}:` is not supported; {KNOWN}"))),
-        }
+        Ok(Parsed::of_url(url).map_err(invalid)?.map(Self::from_parsed))
     }
 
-    /// Parses a URL. Text without a scheme is the path of a SQLite file.
-    pub(crate) fn of(text: &str) -> Result<Self> {
-        match Self::parse(text)? {
-            Some(location) => Ok(location),
-            // A file with such a name would be a surprise to those who mean options.
-            None if text.contains('?') => Err(invalid(
-                "a plain path cannot have options; write `sqlite:path.db?name=value` (there, write a `?` in \
-                 a file name as `%3F`)",
-            )),
-            None => Self::file(text.to_owned(), ""),
-        }
+    /// Parses a URL like [`parse`](Self::parse). Text without a scheme is the path of a SQLite file.
+    pub fn of(text: &str) -> Result<Self> {
+        Parsed::of(text).map(Self::from_parsed).map_err(invalid)
     }
 
-    fn file(path: String, options: &str) -> Result<Self> {
-        match path.as_str() {
-            "" | "/" => Err(invalid(format!("the file path is missing; {KNOWN}"))),
-            ":memory:" => Err(invalid("for an in-memory store, write `memory:`")),
-            _ if path.contains('\0') => Err(invalid("its path contains a zero byte")),
-            _ => Ok(Self::Sqlite {
-                path: path.into(),
-                options: options.into(),
-            }),
+    fn from_parsed(parsed: Parsed) -> Self {
+        match parsed {
+            Parsed::Sqlite(path, options) => Self::Sqlite { path, options },
+            Parsed::Postgres(url) => Self::Postgres(url),
+            _ => Self::Memory,
         }
     }
-}
-
-fn is_scheme(scheme: &str, rest: &str) -> bool {
-    let letter = |byte: &u8| byte.is_ascii_alphabetic();
-    let sign = |byte: &u8| byte.is_ascii_alphanumeric() || b"+-.".contains(byte);
-    let bytes = scheme.as_bytes();
-    let looks_so = bytes.iter().all(letter) || (rest.starts_with("//") && bytes.iter().all(sign));
-    bytes.len() > 1 && bytes.first().is_some_and(letter) && looks_so
 }
 
 pub(crate) fn invalid(reason: impl Into<String>) -> Error {
@@ -106,14 +66,6 @@ pub(crate) fn invalid(reason: impl Into<String>) -> Error {
         option: "url",
         reason: reason.into(),
     }
-}
-
-/// Decodes `%` and two hex digits to a byte. Any other `%` stays as it is.
-pub(crate) fn decode(text: &str) -> Result<String> {
-    let decoded = percent_decode_str(text).decode_utf8();
-    decoded
-        .map(Into::into)
-        .map_err(|_| invalid(format!("`{text}` does not decode to UTF-8")))
 }
 
 #[cfg(test)]

@@ -1,107 +1,22 @@
 //! The options in the URL of a SQLite file.
 
-use std::{str::FromStr, time::Duration};
-
 use esker_coord_api::Result;
-use esker_coord_sqlite::{Settings, Synchronous};
+use esker_coord_sqlite::Settings;
 
-use crate::location::{decode, invalid};
-
-type Set = fn(&mut Settings, &str) -> Option<()>;
-
-const OPTIONS: [(&str, Set); 14] = [
-    ("adopt", |settings, value| {
-        settings.database.adopt = value.parse().ok()?;
-        Some(())
-    }),
-    ("synchronous", |settings, value| {
-        settings.database.synchronous = match value {
-            "full" => Synchronous::Full,
-            "normal" => Synchronous::Normal,
-            _ => return None,
-        };
-        Some(())
-    }),
-    ("readers", |settings, value| {
-        number(value, &mut settings.database.readers)
-    }),
-    ("busy_timeout_ms", |settings, value| {
-        millis(value, &mut settings.database.busy_timeout)
-    }),
-    ("read_budget_ms", |settings, value| {
-        millis(value, &mut settings.read_budget)
-    }),
-    ("idle_transaction_ms", |settings, value| {
-        millis(value, &mut settings.database.idle_transaction)
-    }),
-    ("inotify", |settings, value| {
-        settings.database.inotify = value.parse().ok()?;
-        Some(())
-    }),
-    ("watch_interval_ms", |settings, value| {
-        millis(value, &mut settings.database.watch_interval)
-    }),
-    ("safety_poll_ms", |settings, value| {
-        millis(value, &mut settings.database.safety_poll)
-    }),
-    ("writer_cache_kib", |settings, value| {
-        number(value, &mut settings.database.writer_cache)
-    }),
-    ("reader_cache_kib", |settings, value| {
-        number(value, &mut settings.database.reader_cache)
-    }),
-    ("wal_limit_bytes", |settings, value| {
-        number(value, &mut settings.database.wal_limit)
-    }),
-    ("max_pages", |settings, value| {
-        let mut pages = 0;
-        number(value, &mut pages)?;
-        settings.database.max_pages = Some(pages);
-        Some(())
-    }),
-    // Other libraries create a file only with this option.
-    ("mode", |_, value| (value == "rwc").then_some(())),
-];
+use crate::location::invalid;
 
 /// Parses the text after `?`.
 pub(crate) fn settings(options: &str) -> Result<Settings> {
     let mut settings = Settings::default();
-    for pair in options.split('&').filter(|pair| !pair.is_empty()) {
-        let (name, value) = pair.split_once('=').unwrap_or((pair, ""));
-        let Some((_, set)) = OPTIONS.iter().find(|(known, _)| *known == name) else {
-            let known: Vec<&str> = OPTIONS.iter().map(|(known, _)| *known).collect();
-            return Err(invalid(format!(
-                "unknown option `{name}`; the options are {}",
-                known.join(", ")
-            )));
-        };
-        if set(&mut settings, &decode(value)?).is_none() {
-            let takes = match name {
-                "synchronous" => "`full` or `normal`",
-                "mode" => "`rwc`",
-                "adopt" | "inotify" => "`true` or `false`",
-                _ => "a whole number",
-            };
-            return Err(invalid(format!(
-                "the option `{name}` takes {takes}, not `{value}`"
-            )));
-        }
-    }
+    let read_budget = settings.database.set_from_url(options).map_err(invalid)?;
+    settings.read_budget = read_budget.unwrap_or(settings.read_budget);
     Ok(settings)
-}
-
-fn number<N: FromStr>(value: &str, field: &mut N) -> Option<()> {
-    *field = value.parse().ok()?;
-    Some(())
-}
-
-fn millis(value: &str, field: &mut Duration) -> Option<()> {
-    *field = Duration::from_millis(value.parse().ok()?);
-    Some(())
 }
 
 #[cfg(test)]
 mod tests {
+    use esker_coord_sqlite::Synchronous;
+
     use super::*;
 
     #[test]

@@ -11,6 +11,7 @@ mod blocking;
 mod clock;
 mod counter;
 mod deprecated;
+pub mod location;
 mod outcome;
 mod panic;
 mod wake;

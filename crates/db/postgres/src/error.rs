@@ -235,6 +235,10 @@ pub(crate) fn text(error: &tokio_postgres::Error) -> String {
         return cause;
     }
     match error.as_db_error() {
+        Some(db) if *db.code() == SqlState::READ_ONLY_SQL_TRANSACTION => format!(
+            "{} (25006); if the server is a standby, list all servers in the URL, with target_session_attrs=read-write",
+            db.message()
+        ),
         Some(db) => match db.detail() {
             Some(detail) => format!("{} ({}; {})", db.message(), detail, db.code().code()),
             None => format!("{} ({})", db.message(), db.code().code()),

@@ -88,6 +88,7 @@ mod wal;
 mod error;
 mod options;
 mod stats;
+mod url;
 mod work_queue;
 
 pub use database::{Database, WeakDatabase};

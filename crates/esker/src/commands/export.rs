@@ -16,7 +16,8 @@ use crate::{
 /// Arguments of `export`.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
-Writes one event per line as canonical JSON, newest first. Ctrl-C stops after a complete line. With --json, \
+Writes one event per line as canonical JSON, newest first. A file named .json gets one array. Add .gz, .zst, .xz or \
+.bz2 to compress it. Ctrl-C stops after a complete line. With --json, \
 a report is printed to standard error. Only your user can read the file. To copy the whole store, including \
 queues, use `esker backup`.
 
@@ -25,7 +26,7 @@ last line. Some events from that second will be in both files; an import stores 
 
 Examples:
   esker export                      all events, to standard output
-  esker export events.jsonl.zst     compressed if it ends with .gz or .zst
+  esker export events.jsonl.zst     compressed
   esker export --filter '{\"kinds\":[0,3]}' people.jsonl
   esker export --filter '{\"until\":1700000000}' rest.jsonl
   esker export | esker import --store sqlite:copy.db -")]
@@ -62,6 +63,8 @@ pub(crate) async fn run(context: Context, args: Export) -> anyhow::Result<Exit> 
         ))
         .into());
     }
+    lines::format_of_name(&args.file)
+        .map_err(|error| Usage(format!("cannot write {}: {error}", args.file.display())))?;
     let store = store::open(&context.config, Purpose::Events, Access::Read).await?;
     let total = if args.filter.is_empty() {
         Some(store.events().stats().await?.events)

@@ -1,11 +1,13 @@
-//! `esker import`: stores the events of JSON lines, checked and in batches. Memory stays constant.
+//! `esker import`: stores the events of files in any usual form, checked and in batches. Memory stays constant.
 
 mod check;
-mod line;
+mod database;
 mod read;
 mod report;
+mod source;
+mod splitter;
 
-use std::{fs, future::ready, mem::take, path::PathBuf, sync::Arc};
+use std::{future::ready, mem::take, path::PathBuf, sync::Arc};
 
 use anyhow::{Context as _, bail};
 use esker_events_api::{BoxFuture, EventStore, Outcome};
@@ -16,31 +18,32 @@ use tokio::sync::mpsc::{self, error::TryRecvError};
 use crate::{
     context::Context,
     exit::Exit,
-    lines, progress,
+    progress,
     store::{self, Access, Purpose},
 };
 use check::Verdict;
 use read::{Item, Reading};
 use report::Report;
+use source::Source;
 
 /// Arguments of `import`.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
-Reads one event per line, as `strfry export` and `esker export` write them. Invalid lines are reported and \
-skipped, and the exit code is then 3. Replaced, deleted and expired events are not stored. `removed` counts the events that \
+Recognises each file by its content: JSON lines, an array, pretty-printed events, relay messages, the backups of \
+web apps, or the SQLite file of nostr-rs-relay. It may be UTF-16, compressed (gzip, zstd, xz, bzip2), or in a zip or \
+tar archive. Invalid events are reported and skipped, and the exit code is then 3. Replaced, deleted and expired events are not stored. `removed` counts the events that \
 left the store because a newer version or a deletion was stored after them, also within this import. Ctrl-C stops the import \
 after it has stored what it has read. To continue, run it again: events that are stored already are skipped.
 
 Examples:
   esker import backup.jsonl.zst
   strfry export | esker import -
-  sqlite3 nostr.db 'SELECT content FROM event WHERE hidden IS NOT 1' |
-    esker import -                            from nostr-rs-relay
+  esker import nostr.db                       from nostr-rs-relay
   esker import --rejects rejects.jsonl a.jsonl b.jsonl.gz
   esker import --no-verify trusted.jsonl      twice as fast, for events that
                                               a relay has already checked")]
 pub(crate) struct Import {
-    /// JSON Lines files, optionally compressed (.gz, .zst); `-` is standard input
+    /// Files with events; `-` is standard input
     #[arg(value_name = "FILE", required = true)]
     files: Vec<PathBuf>,
     /// Do not check signatures; ids are still checked
@@ -56,14 +59,19 @@ const BATCH: usize = 2_000;
 
 /// Runs the command.
 pub(crate) async fn run(mut context: Context, args: Import) -> anyhow::Result<Exit> {
-    let total = size(&args.files)?;
+    let sources = args
+        .files
+        .into_iter()
+        .map(Source::examine)
+        .collect::<anyhow::Result<Vec<_>>>()?;
+    let total = sources.iter().map(Source::bytes).sum();
     let bar = progress::bytes(total, context.json);
     let mut report = Report::new(args.rejects.as_deref(), bar.clone())?;
     let store = store::open(&context.config, Purpose::Events, Access::Announce).await?;
     store.events().observe(report.count_removals());
 
     let checkers = check::start(store.events(), !args.no_verify)?;
-    let (items, reading) = read::start(args.files, checkers, bar.clone())?;
+    let (items, reading) = read::start(sources, checkers, bar.clone())?;
     let failure = commit(
         &mut context,
         store.events().as_ref(),
@@ -85,20 +93,6 @@ pub(crate) async fn run(mut context: Context, args: Import) -> anyhow::Result<Ex
         None if report.has_invalid() => Ok(Exit::Partly),
         None => Ok(Exit::Done),
     }
-}
-
-/// The total size of the files in bytes; `None` if one is a pipe. A missing file is an error before any work begins.
-fn size(files: &[PathBuf]) -> anyhow::Result<Option<u64>> {
-    let mut total = Some(0);
-    for file in files {
-        if lines::is_pipe(file) {
-            total = None;
-        } else {
-            let data = fs::metadata(file).with_context(|| format!("cannot read {}", file.display()))?;
-            total = total.map(|total| total + data.len());
-        }
-    }
-    Ok(total)
 }
 
 /// Commits checked events in the order of the input. After an interrupt it still commits what was already read.

@@ -1,6 +1,6 @@
 //! `esker import-config`: translates the configuration of another relay.
 
-use std::{fs, path::PathBuf};
+use std::path::PathBuf;
 
 use anyhow::Context as _;
 use serde_json::json;
@@ -10,11 +10,13 @@ use crate::{config, exit::Exit, output};
 /// Arguments of `import-config`.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
-Reads a strfry or nostr-rs-relay configuration and prints the Esker equivalent. Each output line names its \
-source line. Settings without an equivalent are listed on standard error.
+Reads the configuration of strfry, of its router, or of nostr-rs-relay, and prints the Esker equivalent. Each \
+output line names its source. Every difference is listed on standard error. If Esker lacks a way in which the \
+old relay restricted writing, the result accepts only allowed authors.
 
 Examples:
   esker import-config /etc/strfry.conf > esker.toml
+  esker import-config router.conf >> esker.toml
   strfry export | esker import -      then move the events")]
 pub(crate) struct ImportConfig {
     /// The configuration file of the other relay
@@ -24,7 +26,8 @@ pub(crate) struct ImportConfig {
 /// Runs the command.
 pub(crate) fn run(args: &ImportConfig, in_json: bool) -> anyhow::Result<Exit> {
     let path = &args.file;
-    let text = fs::read_to_string(path).with_context(|| format!("cannot read {}", path.display()))?;
+    let text =
+        esker_terminal::text::read_file(path).with_context(|| format!("cannot read {}", path.display()))?;
     let translation = config::translate(&text, path).map_err(anyhow::Error::msg)?;
     if in_json {
         output::line(json!({
@@ -35,7 +38,7 @@ pub(crate) fn run(args: &ImportConfig, in_json: bool) -> anyhow::Result<Exit> {
     }
     output::line(translation.config.chosen_to_toml().trim())?;
     for difference in translation.differences {
-        eprintln!("{difference}");
+        eprintln!("{}", output::printable(&difference));
     }
     Ok(Exit::Done)
 }

@@ -149,6 +149,7 @@ fn relay(config: &Config, limits: Limits, first: &Config, store: &OpenStore) -> 
     let builder = Server::builder()
         .config(fixed)
         .rules(|rules| *rules = configured)
+        .indexes(config.indexes())
         .private_app_data(config.bool("events.private_app_data"));
     Ok(policies::mirrors(config)?
         .into_iter()

@@ -24,7 +24,7 @@ use report::Report;
 If the other relay supports NIP-77, the two sides compare fingerprints, so little data is sent when they are \
 nearly in sync. Any other relay is read page by page, and an interrupted run continues where it was. The command \
 adapts to the relay's limits, and waits when it is asked to slow down. Every event is verified before it is \
-stored. It also works while a relay is serving the store. Encrypted messages are included only if a filter \
+stored. It also works while a relay is serving the store. Encrypted messages are sent only if a filter \
 lists their kinds, and most relays serve them only with --key-file.
 
 The exit code is 3 if any event was left out, or may have been. The report says why.

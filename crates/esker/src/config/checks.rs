@@ -64,7 +64,7 @@ pub(crate) fn entries(value: &str) -> impl Iterator<Item = &str> {
 pub(crate) fn parse_kinds(value: &str) -> Result<Vec<u16>, String> {
     let mut kinds = Vec::new();
     for entry in entries(value) {
-        let (first, last) = entry.split_once('-').unwrap_or((entry, entry));
+        let (first, last) = entry.split_once(['-', '–']).unwrap_or((entry, entry));
         match (first.parse::<u16>(), last.parse()) {
             (Ok(first), Ok(last)) if first <= last => kinds.extend(first..=last),
             _ => {
@@ -75,6 +75,15 @@ pub(crate) fn parse_kinds(value: &str) -> Result<Vec<u16>, String> {
         }
     }
     Ok(kinds)
+}
+
+pub(super) fn tag_names(value: &str) -> Result<(), String> {
+    match entries(value).find(|name| !esker_events_api::Indexes::is_tag_name(name)) {
+        Some(name) => Err(format!(
+            "`{name}` is not a tag name of up to 64 letters, digits or `_-.:`; write it without `#`"
+        )),
+        None => Ok(()),
+    }
 }
 
 pub(super) fn authors(value: &str) -> Result<(), String> {

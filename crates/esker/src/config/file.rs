@@ -86,31 +86,17 @@ impl Reader<'_> {
                     "{origin}: `{name}` is a section, not a key; write `[{name}]`"
                 ));
             }
-            DeValue::String(text) => {
-                self.config
-                    .set(name, Value::Text(text.to_string()), origin, self.problems);
-            }
-            DeValue::Boolean(value) => self.config.set(name, Value::Bool(*value), origin, self.problems),
-            DeValue::Integer(number) => match i64::from_str_radix(number.as_str(), number.radix()) {
-                Ok(number) => self
-                    .config
-                    .set(name, Value::Integer(number), origin, self.problems),
-                Err(_) => self.problems.0.push(format!(
-                    "{origin}: `{name}` cannot be {number}: the number is too large"
-                )),
-            },
             other => match self.config.find(name) {
                 Some((_, key)) => {
-                    let article = if matches!(other, DeValue::Array(_)) {
-                        "an"
-                    } else {
-                        "a"
-                    };
-                    let takes = key.kind.describe();
-                    self.problems.0.push(format!(
-                        "{origin}: `{name}` takes {takes}, not {article} {}",
-                        other.type_str()
-                    ));
+                    if name.starts_with("policy.allowed_")
+                        && other.as_array().is_some_and(|list| list.is_empty())
+                    {
+                        eprintln!(
+                            "warning: {origin}: an empty `{name}` restricts nothing; `policy.writers = \"allowed\"` closes the relay"
+                        );
+                    }
+                    self.config
+                        .set_read(name, key.read_toml(other), origin, self.problems);
                 }
                 None => self.problems.unknown(self.config.keys, &origin, name),
             },
@@ -145,7 +131,7 @@ impl Reader<'_> {
             reader.table("", table);
             // A missing value has no line of its own.
             for (key, setting) in keys.iter().zip(&read.settings) {
-                if let (Kind::Text(check), Value::Text(text)) = (key.kind, &setting.value)
+                if let (Kind::Text(_, check), Value::Text(text)) = (key.kind, &setting.value)
                     && !table.iter().any(|(name, _)| name.get_ref() == key.name)
                     && let Err(why) = check(text)
                 {

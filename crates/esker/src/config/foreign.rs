@@ -1,356 +1,375 @@
-//! The configurations of strfry and nostr-rs-relay, translated.
+//! The configurations of strfry, its router and nostr-rs-relay, translated. The result is never more open than the original,
+//! and every value that it does not keep is listed (RELAY-49).
 
+mod router;
 mod strfry;
+#[cfg(test)]
+mod tests;
+mod uses;
 
 use std::path::Path;
 
+use serde_json::Value as Json;
 use toml::de::{DeTable, DeValue};
 
-use super::{Config, Origin, Problems};
+use self::uses::{NOSTR_RS_RELAY, Relay, STRFRY, Use};
+use super::{Config, Origin, Problems, checks, keys::Kind, spelling::to_json};
+
+/// The time that a client has to answer a ping, as between Esker's own defaults, in milliseconds.
+const PONG_MS: u64 = 70_000;
 
 /// One value of a foreign configuration.
 #[derive(Debug, Clone, PartialEq, Eq)]
 struct Entry {
     /// The name with its sections, as in `relay.info.name`.
     name: String,
-    /// The text of the value. The elements of a list have commas between them.
-    value: String,
+    value: Json,
+    /// 0 for a default that the file leaves out.
     line: usize,
 }
 
-/// The use of a foreign value.
-#[derive(Clone, Copy)]
-enum Use {
-    /// It is the value of this key.
-    Key(&'static str),
-    /// It is the value of this key, in a unit so many times as large.
-    Times(&'static str, i64),
-    /// It is the value of this key, in a unit so many times as small.
-    Parts(&'static str, i64),
-    /// The header in which a proxy names its client.
-    ProxyHeader,
-    /// A feature that a key turns off by this value.
-    Off(&'static str, &'static str),
-    /// Esker needs no such setting.
-    Nothing,
+impl Entry {
+    /// The value as a flag would spell it.
+    fn text(&self) -> String {
+        let plain = |value: &Json| value.as_str().map_or_else(|| value.to_string(), str::to_owned);
+        match &self.value {
+            Json::Array(values) => values.iter().map(plain).collect::<Vec<_>>().join(","),
+            other => plain(other),
+        }
+    }
+
+    /// Returns `true` if it turns nothing on.
+    fn is_off(&self) -> bool {
+        matches!(
+            &*self.text().to_lowercase(),
+            "" | "false" | "0" | "disabled" | "passive"
+        )
+    }
 }
-
-use Use::{Key, Nothing, Off, Parts, ProxyHeader, Times};
-
-/// The use of each value. A name that ends with a dot stands for a whole section. Address and port are one key together.
-const USES: &[(&str, Use)] = &[
-    ("relay.info.name", Key("relay.name")),
-    ("relay.info.description", Key("relay.description")),
-    ("relay.info.pubkey", Key("relay.pubkey")),
-    ("relay.info.contact", Key("relay.contact")),
-    ("relay.info.icon", Key("relay.icon")),
-    ("relay.info.banner", Key("relay.banner")),
-    ("relay.info.privacy", Key("relay.privacy_policy")),
-    ("relay.info.terms", Key("relay.terms_of_service")),
-    ("relay.auth.serviceUrl", Key("relay.url")),
-    ("relay.auth.restrictedReadKinds", Key("events.private_kinds")),
-    ("relay.auth.enabled", Nothing),
-    (
-        "relay.auth.restrictReadToInvolvedPubkey",
-        Off("events.private_kinds", ""),
-    ),
-    ("relay.realIpHeader", ProxyHeader),
-    ("relay.maxWebsocketPayloadSize", Key("limits.message_bytes")),
-    ("relay.maxReqFilterSize", Key("limits.filters")),
-    ("relay.maxFilterLimit", Key("limits.limit_max")),
-    ("relay.maxSubsPerConnection", Key("limits.subscriptions")),
-    ("relay.maxPendingOutboundBytes", Key("limits.outbound_bytes")),
-    (
-        "relay.queryTimesliceBudgetMicroseconds",
-        Parts("limits.query_slice_ms", 1000),
-    ),
-    ("relay.autoPingSeconds", Times("limits.ping_interval_ms", 1000)),
-    ("relay.writePolicy.plugin", Key("policy.plugin")),
-    ("relay.writePolicy.timeoutSeconds", Key("policy.plugin_secs")),
-    ("relay.filterValidation.allowedKinds", Key("policy.read_kinds")),
-    (
-        "relay.filterValidation.requireAuthorOrTag",
-        Key("policy.read_by_address"),
-    ),
-    ("relay.filterValidation.enabled", Nothing),
-    ("relay.negentropy.enabled", Off("limits.reconciliations", "0")),
-    (
-        "relay.negentropy.maxSyncEvents",
-        Key("limits.reconciliation_events"),
-    ),
-    ("relay.nofiles", Nothing),
-    ("relay.enableTcpKeepalive", Nothing),
-    ("relay.compression.", Nothing),
-    ("relay.logging.", Nothing),
-    ("relay.numThreads.", Nothing),
-    ("events.maxEventSize", Key("limits.event_bytes")),
-    ("events.maxNumTags", Key("limits.event_tags")),
-    (
-        "events.rejectEventsNewerThanSeconds",
-        Key("limits.created_at_ahead_secs"),
-    ),
-    (
-        "events.rejectEventsOlderThanSeconds",
-        Key("policy.created_at_behind_secs"),
-    ),
-    // Esker does not store ephemeral events.
-    ("events.ephemeralEventsLifetimeSeconds", Nothing),
-    ("db", Nothing),
-    ("dbParams.", Nothing),
-    // nostr-rs-relay
-    ("info.relay_url", Key("relay.url")),
-    ("info.name", Key("relay.name")),
-    ("info.description", Key("relay.description")),
-    ("info.pubkey", Key("relay.pubkey")),
-    ("info.contact", Key("relay.contact")),
-    ("info.relay_icon", Key("relay.icon")),
-    ("network.remote_ip_header", ProxyHeader),
-    ("network.ping_interval", Times("limits.ping_interval_ms", 1000)),
-    (
-        "options.reject_future_seconds",
-        Key("limits.created_at_ahead_secs"),
-    ),
-    (
-        "limits.messages_per_sec",
-        Times("policy.events_per_minute_per_ip", 60),
-    ),
-    ("limits.max_event_bytes", Key("limits.event_bytes")),
-    ("limits.max_ws_message_bytes", Key("limits.message_bytes")),
-    ("limits.max_ws_frame_bytes", Nothing),
-    ("limits.broadcast_buffer", Nothing),
-    ("limits.event_persist_buffer", Nothing),
-    ("limits.max_blocking_threads", Nothing),
-    ("limits.db_conns_per_client", Nothing),
-    ("limits.event_kind_blacklist", Key("policy.denied_kinds")),
-    ("limits.event_kind_allowlist", Key("policy.allowed_kinds")),
-    ("authorization.pubkey_whitelist", Key("policy.allowed_authors")),
-    ("authorization.nip42_auth", Nothing),
-    ("authorization.nip42_dms", Off("events.private_kinds", "")),
-    ("database.", Nothing),
-    ("diagnostics.", Nothing),
-];
-
-/// The sections whose values count only with `enabled = true`.
-const OPTIONAL: [&str; 2] = ["relay.filterValidation.", "pay_to_relay."];
 
 /// A translated configuration.
 #[derive(Debug)]
 pub(crate) struct Translation {
     /// The configuration with all values that have an equivalent.
     pub(crate) config: Config,
-    /// The values that have none, or that Esker does not accept, with the reason.
+    /// The values that it changes or leaves out, with the reason.
     pub(crate) differences: Vec<String>,
+}
+
+struct Translator<'p> {
+    path: &'p Path,
+    relay: &'static Relay,
+    config: Config,
+    differences: Problems,
+    /// The names of the values that mean nothing to Esker.
+    unneeded: Vec<String>,
 }
 
 /// Translates the text of a configuration file. The error is a text that neither relay could read.
 pub(crate) fn translate(text: &str, path: &Path) -> Result<Translation, String> {
+    let unreadable = |line, why: &str| {
+        format!(
+            "{}:{line}: this is not a strfry or nostr-rs-relay configuration ({why})",
+            path.display()
+        )
+    };
     let mut entries = match DeTable::parse(text) {
         Ok(table) => of_toml(text, "", table.get_ref()),
-        Err(error) => strfry::parse(text).map_err(|line| {
-            let path = path.display();
-            format!(
-                "{path}:{line}: this is not a strfry or nostr-rs-relay configuration ({})",
-                error.message()
-            )
-        })?,
-    };
-    for section in OPTIONAL {
-        let enables =
-            |entry: &Entry| entry.name.strip_prefix(section) == Some("enabled") && entry.value == "true";
-        if !entries.iter().any(enables) {
-            entries.retain(|entry| !entry.name.starts_with(section));
+        Err(error) if text.lines().any(|line| line.starts_with('[')) => {
+            return Err(unreadable(
+                line_at(text, error.span().map_or(0, |span| span.start)),
+                error.message(),
+            ));
         }
-    }
-    let mut config = Config::defaults();
-    let (mut problems, mut differences) = (Problems::default(), Vec::new());
-    let mut set = |line, name, value: &str| {
-        config.set_text(name, value, Origin::File(path.to_owned(), line), &mut problems);
+        Err(_) => strfry::parse(text).map_err(|(line, why)| unreadable(line, why))?,
     };
-    let find = |names: [&str; 2]| entries.iter().find(|entry| names.contains(&&*entry.name));
-    let host = find(["relay.bind", "network.address"]);
-    let port = find(["relay.port", "network.port"]);
-    if let Some(line) = host.or(port).map(|entry| entry.line) {
-        let host = host.map_or("127.0.0.1", |host| &host.value);
-        let host = if host.contains(':') {
-            format!("[{host}]")
-        } else {
-            host.to_owned()
-        };
-        let port = port.map_or("7447", |port| &port.value);
-        set(line, "listen", &format!("{host}:{port}"));
-    }
-    for Entry { name, value, line } in &entries {
-        let is_address = [host, port]
-            .into_iter()
-            .flatten()
-            .any(|entry| entry.name == *name);
-        if is_address || matches!(&**value, "" | "unset") {
-            continue;
-        }
-        let known = USES
+    let is_router = entries.iter().any(|entry| entry.name.starts_with("streams."));
+    let known = |relay: &&Relay| {
+        entries
             .iter()
-            .find(|(known, _)| known == name || known.ends_with('.') && name.starts_with(known));
-        match known.map(|(_, use_of)| *use_of) {
-            Some(Key(key)) => set(*line, key, value),
-            Some(Times(key, factor)) => {
-                set(*line, key, &scaled(value, |number| number.saturating_mul(factor)));
+            .filter(|entry| relay.use_of(&entry.name).is_some())
+            .count()
+    };
+    let relay = [&NOSTR_RS_RELAY, &STRFRY]
+        .into_iter()
+        .max_by_key(known)
+        .filter(|relay| is_router || known(relay) > 0);
+    let relay = relay.ok_or_else(|| unreadable(1, "it has none of their settings"))?;
+    let mut translator = Translator {
+        path,
+        relay,
+        config: Config::defaults(),
+        differences: Problems::default(),
+        unneeded: Vec::new(),
+    };
+    if is_router {
+        translator.translate_router(&entries);
+    } else {
+        for (name, value) in relay.defaults {
+            if entries.iter().all(|entry| entry.name != *name) {
+                entries.insert(
+                    0,
+                    Entry {
+                        name: (*name).to_owned(),
+                        value: value.parse().unwrap_or_else(|_| (*value).into()),
+                        line: 0,
+                    },
+                );
             }
-            Some(Parts(key, factor)) => set(*line, key, &scaled(value, |number| (number / factor).max(1))),
-            Some(ProxyHeader) => {
-                set(*line, "proxy.header", value);
-                set(*line, "proxy.trusted", "127.0.0.0/8 ::1");
-            }
-            Some(Off(key, off)) if value == "false" => set(*line, key, off),
-            Some(Off(..) | Nothing) => {}
-            None => differences.push(format!(
-                "{}:{line}: `{name} = {value}` has no equivalent",
-                path.display()
-            )),
         }
+        translator.translate_relay(&entries);
     }
-    differences.extend(problems.0);
+    let Translator {
+        config,
+        differences: Problems(mut differences),
+        unneeded,
+        ..
+    } = translator;
+    if !unneeded.is_empty() {
+        differences.push(format!(
+            "{}: these have no effect, or Esker needs no such setting: {}",
+            path.display(),
+            unneeded.join(", ")
+        ));
+    }
     Ok(Translation { config, differences })
 }
 
-/// A number in another unit. Other texts stay as they are, and are refused by the key.
-fn scaled(value: &str, scale: impl Fn(i64) -> i64) -> String {
-    value
-        .parse()
-        .map_or_else(|_| value.to_owned(), |number| scale(number).to_string())
+impl Translator<'_> {
+    fn translate_relay(&mut self, entries: &[Entry]) {
+        let find = |name: &str| entries.iter().rfind(|entry| entry.name == name);
+        for entry in entries {
+            let mut sections = self
+                .relay
+                .optional
+                .iter()
+                .filter(|section| entry.name.starts_with(**section));
+            if sections.any(|section| find(&format!("{section}enabled")).is_none_or(Entry::is_off)) {
+                self.unneeded.extend((entry.line > 0).then(|| entry.name.clone()));
+            } else if self.relay.use_of(&entry.name) != Some(Use::Apart) {
+                self.translate_entry(entry);
+            }
+        }
+        let [host, port, contact] = self.relay.apart.map(find);
+        if let Some((host, port)) = host.zip(port) {
+            let name = host.text();
+            let name = if name.contains(':') && !name.starts_with('[') {
+                format!("[{name}]")
+            } else {
+                name
+            };
+            self.set(
+                if host.line > 0 { host } else { port },
+                "listen",
+                &format!("{name}:{}", port.text()),
+            );
+        }
+        if let Some(contact) = contact.filter(|contact| !matches!(&*contact.text(), "" | "unset")) {
+            self.translate_contact(contact);
+        }
+        let (allowed, denied) = (
+            self.config.kinds("policy.allowed_kinds"),
+            self.config.kinds("policy.denied_kinds"),
+        );
+        if super::conflicts::is_covered(&allowed, denied) {
+            let origin = self.config.setting("policy.denied_kinds").origin.clone();
+            for (key, value) in [("policy.allowed_kinds", ""), ("policy.denied_kinds", "0-65535")] {
+                self.config
+                    .set_text(key, value, origin.clone(), &mut self.differences);
+            }
+        }
+        let (event, message) = ("limits.event_bytes", "limits.message_bytes");
+        if self.config.is_chosen(message) && self.config.integer(event) > self.config.integer(message) {
+            let origin = self.config.setting(message).origin.clone();
+            self.config.set_text(
+                event,
+                &self.config.integer(message).to_string(),
+                origin,
+                &mut self.differences,
+            );
+        }
+    }
+
+    fn translate_entry(&mut self, entry: &Entry) {
+        let text = entry.text();
+        match self.relay.use_of(&entry.name) {
+            Some(Use::Allowed(key, closing)) if entry.value.is_array() || !text.trim().is_empty() => {
+                if self.set_list(entry, key) == 0 {
+                    self.set(entry, closing.0, closing.1);
+                    self.differ(
+                        entry,
+                        &format!("allows nothing, so `{}` is set to \"{}\"", closing.0, closing.1),
+                    );
+                }
+            }
+            // An empty list of allowed kinds has denied them all.
+            Some(Use::List(key)) if self.config.text(key) != "0-65535" => drop(self.set_list(entry, key)),
+            _ if matches!(&*text, "" | "unset") => {}
+            Some(Use::Key(key)) => self.set(entry, key, &text),
+            Some(Use::Limit(key, factor)) => self.set_limit(entry, key, factor),
+            Some(Use::OptionalLimit(key, factor)) if !entry.is_off() => self.set_limit(entry, key, factor),
+            Some(Use::OptionalLimit(key, _)) => self.differ(
+                entry,
+                &format!("means no limit; Esker's default for `{key}` applies"),
+            ),
+            Some(Use::ProxyHeader) => {
+                self.set(entry, "proxy.header", &text);
+                self.set(entry, "proxy.trusted", "127.0.0.0/8 ::1");
+                self.differ(
+                    entry,
+                    "is believed only from this machine; add other proxies to `proxy.trusted`",
+                );
+            }
+            Some(Use::Switch(key, off, on)) => {
+                if let Some(value) = if entry.is_off() { off } else { on } {
+                    self.set(entry, key, value);
+                }
+            }
+            Some(Use::Gate) if !entry.is_off() => {
+                self.set(entry, "policy.writers", "allowed");
+                self.differ(entry, "has no equivalent, so only allowed authors may write; see `esker allow` and `policy.plugin`");
+            }
+            Some(Use::Nothing | Use::Gate) => self.unneeded.push(entry.name.clone()),
+            Some(Use::Remark | Use::Allowed(..) | Use::List(_) | Use::Apart) => {}
+            None => self.differ(entry, "has no equivalent"),
+        }
+        let remarks = self
+            .relay
+            .remarks
+            .iter()
+            .filter(|(name, when, _)| *name == entry.name && when.is_none_or(|on| on != entry.is_off()));
+        remarks.for_each(|(.., remark)| self.differ(entry, remark));
+    }
+
+    /// The other relays only publish this key. In Esker it is an operator, and may write.
+    fn translate_contact(&mut self, entry: &Entry) {
+        let allowed = self.config.authors("policy.allowed_authors");
+        let is_closed = !allowed.is_empty() || self.config.is_chosen("policy.writers");
+        if is_closed
+            && checks::parse_authors(&entry.text())
+                .is_ok_and(|keys| !keys.iter().all(|key| allowed.contains(key)))
+        {
+            self.differ(entry, "is left out, because `relay.pubkey` is an operator and could write; set it if that is wanted");
+        } else {
+            self.set(entry, "relay.pubkey", &entry.text());
+            self.differ(entry, "becomes an operator, who can sign in to the console");
+        }
+    }
+
+    /// Sets a list to the valid entries, and returns their number.
+    fn set_list(&mut self, entry: &Entry, key: &str) -> usize {
+        let text = entry.text();
+        // The other relays compare the text, so any other spelling had no effect.
+        let is_valid = |value: &&str| match value.parse::<u16>() {
+            _ if key.ends_with("authors") => {
+                value.len() == 64
+                    && value
+                        .bytes()
+                        .all(|byte| matches!(byte, b'0'..=b'9' | b'a'..=b'f'))
+            }
+            kind => kind.is_ok(),
+        };
+        let (valid, invalid): (Vec<_>, Vec<_>) = checks::entries(&text).partition(is_valid);
+        if !invalid.is_empty() {
+            self.differ(
+                entry,
+                &format!(
+                    "has entries that no event can have, which are left out: {}",
+                    invalid.join(", ")
+                ),
+            );
+        }
+        self.set(entry, key, &valid.join(", "));
+        valid.len()
+    }
+
+    /// Sets a limit to the nearest value that its key accepts. The factor converts thousandths of the foreign unit.
+    fn set_limit(&mut self, entry: &Entry, key: &str, factor: i64) {
+        let (
+            Ok(number),
+            Some((
+                _,
+                &super::Key {
+                    kind: Kind::Integer(least, most),
+                    ..
+                },
+            )),
+        ) = (entry.text().parse::<i64>(), self.config.find(key))
+        else {
+            return self.differ(entry, "is not a whole number, and is left out");
+        };
+        let wanted = number.saturating_mul(factor) / 1_000;
+        // In `[policy]`, 0 is no limit.
+        let mut limit = wanted.clamp(least.max(key.starts_with("policy.").into()), most);
+        if limit != wanted {
+            self.differ(entry, &format!("is out of range, so `{key}` is set to {limit}"));
+        }
+        if key == "limits.ping_interval_ms" {
+            limit = limit.min(most - PONG_MS.cast_signed());
+            let idle = limit.cast_unsigned() + PONG_MS;
+            if idle > self.config.integer("limits.idle_timeout_ms") {
+                self.set(entry, "limits.idle_timeout_ms", &idle.to_string());
+            }
+        } else if self.config.is_chosen(key) && self.config.integer(key) <= limit.cast_unsigned() {
+            // Two values lead to this key, and the stricter one counts.
+            return;
+        }
+        self.set(entry, key, &limit.to_string());
+    }
+
+    fn set(&mut self, entry: &Entry, key: &str, value: &str) {
+        let origin = self.origin(entry);
+        self.config.set_text(key, value, origin, &mut self.differences);
+    }
+
+    fn differ(&mut self, entry: &Entry, how: &str) {
+        let is_secret = entry.name.contains("secret") || entry.name.contains("connection");
+        let value = if is_secret {
+            "…".to_owned()
+        } else {
+            entry.value.to_string()
+        };
+        let shown: String = value
+            .chars()
+            .take(80)
+            .chain(value.chars().nth(80).map(|_| '…'))
+            .collect();
+        self.differences.0.push(format!(
+            "{}: `{} = {shown}` {how}",
+            self.origin(entry),
+            entry.name
+        ));
+    }
+
+    fn origin(&self, entry: &Entry) -> Origin {
+        match entry.line {
+            0 => Origin::Foreign(self.relay.name),
+            line => Origin::File(self.path.to_owned(), line),
+        }
+    }
 }
 
 fn of_toml(text: &str, section: &str, table: &DeTable<'_>) -> Vec<Entry> {
     let mut found = Vec::new();
     for (key, value) in table {
         let name = format!("{section}{}", key.get_ref());
-        let value = match value.get_ref() {
-            DeValue::Table(table) => {
-                found.extend(of_toml(text, &format!("{name}."), table));
-                continue;
-            }
-            DeValue::Array(values) => {
-                let values: Vec<_> = values.iter().map(|value| plain(value.get_ref())).collect();
-                values.join(",")
-            }
-            other => plain(other),
-        };
-        let line = 1 + text[..key.span().start].matches('\n').count();
-        found.push(Entry { name, value, line });
+        if let DeValue::Table(table) = value.get_ref() {
+            found.extend(of_toml(text, &format!("{name}."), table));
+        } else {
+            let value = to_json(value.get_ref()).unwrap_or_else(|_| text[value.span()].into());
+            found.push(Entry {
+                name,
+                value,
+                line: line_at(text, key.span().start),
+            });
+        }
     }
     found.sort_by_key(|entry| entry.line);
     found
 }
 
-fn plain(value: &DeValue<'_>) -> String {
-    match value {
-        DeValue::String(text) => text.to_string(),
-        DeValue::Integer(number) => number.to_string(),
-        DeValue::Boolean(value) => value.to_string(),
-        other => other.type_str().to_owned(),
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use std::path::Path;
-
-    use super::translate;
-
-    fn translated(text: &str) -> (String, Vec<String>) {
-        let translation = translate(text, Path::new("old.conf")).unwrap();
-        let lines: Vec<_> = translation
-            .config
-            .chosen_to_toml()
-            .lines()
-            .map(|line| line.split("  #").next().unwrap_or_default().trim_end().to_owned())
-            .collect();
-        (lines.join("\n").trim().to_owned(), translation.differences)
-    }
-
-    #[test]
-    fn a_configuration_of_strfry_is_translated() {
-        let (toml, differences) = translated(
-            r#"
-            # A relay with its own policy.
-            db = "./strfry-db/"
-            dbParams { maxreaders = 256, mapsize = 10995116277760 }
-            events {
-                maxEventSize = 65536
-                rejectEventsNewerThanSeconds = 900
-                maxTagValSize = 1024   # bytes
-            }
-            relay {
-                bind = "0.0.0.0"
-                port = 7777
-                realIpHeader = "x-real-ip"
-                info { name = "A \"quoted\" name"; pubkey = "unset"; contact = "" }
-                queryTimesliceBudgetMicroseconds = 10000
-                autoPingSeconds = 55
-                writePolicy { plugin = "/etc/strfry/policy.py" }
-                compression { enabled = true; slidingWindow = true }
-                negentropy { enabled = false }
-                auth { restrictedReadKinds = "4, 1059" }
-                maxFilterLimit = 0
-            }
-            "#,
-        );
-        let expected = r#"listen = "0.0.0.0:7777"
-
-[relay]
-name = 'A "quoted" name'
-
-[events]
-private_kinds = "4, 1059"
-
-[policy]
-plugin = "/etc/strfry/policy.py"
-
-[proxy]
-trusted = "127.0.0.0/8 ::1"
-header = "x-real-ip"
-
-[limits]
-event_bytes = 65536
-created_at_ahead_secs = 900
-reconciliations = 0
-query_slice_ms = 10
-ping_interval_ms = 55000"#;
-        assert_eq!(toml, expected);
-        assert_eq!(differences.len(), 2, "{differences:?}");
-        assert_eq!(
-            differences[0],
-            "old.conf:8: `events.maxTagValSize = 1024` has no equivalent"
-        );
-        assert!(
-            differences[1].starts_with("old.conf:21: `limits.limit_max` takes "),
-            "{}",
-            differences[1]
-        );
-    }
-
-    #[test]
-    fn a_configuration_of_nostr_rs_relay_is_translated() {
-        let key = "ab".repeat(32);
-        let (toml, differences) = translated(&format!(
-            "[info]\nrelay_url = 'wss://relay.example/'\n[network]\naddress = '::'\nport = 8080\n\
-             [limits]\nmessages_per_sec = 3\nsubscriptions_per_min = 10\nevent_kind_blacklist = [70202, 4]\n\
-             [authorization]\npubkey_whitelist = ['{key}']\nnip42_dms = false\n[database]\ndata_directory = '.'\n"
-        ));
-        let expected = format!(
-            "listen = \"[::]:8080\"\n\n[relay]\nurl = \"wss://relay.example/\"\n\n[events]\nprivate_kinds = \"\"\n\n\
-             [policy]\nallowed_authors = \"{key}\"\nevents_per_minute_per_ip = 180"
-        );
-        assert_eq!(toml, expected);
-        let [first, second] = &differences[..] else {
-            panic!("{differences:?}");
-        };
-        assert!(first.contains("`limits.subscriptions_per_min = 10`"), "{first}");
-        assert!(second.contains("`70202` is not a valid kind"), "{second}");
-    }
-
-    #[test]
-    fn another_file_is_refused_with_its_line() {
-        let error = translate("relay {\n  port = \n}\n", Path::new("x")).unwrap_err();
-        assert!(error.starts_with("x:3: "), "{error}");
-    }
+fn line_at(text: &str, offset: usize) -> usize {
+    text.as_bytes()[..offset.min(text.len())]
+        .split(|byte| *byte == b'\n')
+        .count()
 }

@@ -7,9 +7,9 @@ mod tables;
 
 use std::sync::LazyLock;
 
-use self::key::{bool, choice, integer, text};
+use self::key::{bool, choice, integer, list, table, text};
 pub(crate) use self::{
-    key::{Default, Key, Kind},
+    key::{Default, Form, Key, Kind},
     tables::TABLES,
 };
 use super::checks;
@@ -25,7 +25,7 @@ const RELAY: &[Key] = &[
         "store",
         "sqlite:esker.db",
         checks::store,
-        "The store, as a path or a URL. In `sqlite:PATH`, write a space as `%20`. `memory:` keeps events \
+        "The store, as a path or a URL. In `sqlite:PATH`, write a space as `%20`; options such as `?adopt=true` override `[sqlite]`. `memory:` keeps events \
          only until the process exits. `postgres://USER@HOST/DATABASE` is a PostgreSQL database, which \
          several relays can share.",
     ),
@@ -50,11 +50,11 @@ const RELAY: &[Key] = &[
          path, so a proxy must forward the path unchanged. Requests to vanish are matched against this URL \
          (NIP-62).",
     ),
-    text(
+    list(
         "relay.other_urls",
         "",
         checks::websocket_urls,
-        "Other URLs of the relay, such as an onion address, separated by commas. Clients can use them when \
+        "Other URLs of the relay, such as an onion address. Clients can use them when \
          they authenticate (NIP-42).",
     ),
     text(
@@ -75,7 +75,7 @@ const RELAY: &[Key] = &[
         checks::public_key,
         "The operator's public key (`npub1…` or hexadecimal).",
     ),
-    text(
+    list(
         "relay.operators",
         "",
         checks::authors,
@@ -129,18 +129,25 @@ const RELAY: &[Key] = &[
         true,
         "Hide events as soon as they expire, even before the next sweep removes them (NIP-40).",
     ),
-    text(
+    list(
         "events.private_kinds",
         "4,1059,21059",
         checks::kinds,
-        "Event kinds that are served only to their authenticated author and recipients (NIP-42), separated \
-         by commas. The default covers encrypted messages and gift wraps.",
+        "Event kinds that are served only to their authenticated author and recipients (NIP-42). \
+         The default covers encrypted messages and gift wraps.",
     ),
     bool(
         "events.private_app_data",
         false,
         "Accept and serve app data (kinds 78 and 30078) only for its authenticated author (NIP-78). Apps that \
          do not authenticate, or that share such events between users, stop working.",
+    ),
+    list(
+        "events.indexed_tags",
+        "",
+        checks::tag_names,
+        "Tag names that filters can use besides single letters, such as `title` for `#title`. The relay builds a new \
+         index in the background, and such filters are slow until it is complete.",
     ),
     integer(
         "events.kept_bytes",
@@ -171,18 +178,18 @@ const RELAY: &[Key] = &[
 ];
 
 const STORE: &[Key] = &[
-    text(
+    list(
         "proxy.trusted",
         "",
         checks::proxies,
-        "IP addresses and networks of trusted proxies, such as `127.0.0.1 10.0.0.0/8`. For connections from \
+        "IP addresses and networks of trusted proxies, such as `10.0.0.0/8`. For connections from \
          these, per-address limits apply to the client address in the proxy's header.",
     ),
     text(
         "proxy.header",
         "x-forwarded-for",
         checks::header,
-        "The header in which proxies pass the client's IP address. Proxies must set or append to it, so \
+        "The header in which proxies pass the client's IP address, such as `x-real-ip` or `forwarded`. Proxies must set or append to it, so \
          that clients cannot spoof their address.",
     ),
     bool(
@@ -253,6 +260,12 @@ const STORE: &[Key] = &[
         (0, 1 << 43),
         "Maximum size of the database file, in bytes. A full store accepts no more events. 0 means no limit.",
     ),
+    bool(
+        "sqlite.index_author_tags",
+        true,
+        "Index each tag together with its author, for filters with both. With `false`, a new store is smaller. A store \
+         that has the index keeps it.",
+    ),
     integer(
         "sqlite.waiting_tag_rows",
         600_000,
@@ -294,7 +307,9 @@ impl Kind {
     /// The accepted values, for error messages and the reference.
     pub(crate) fn describe(self) -> String {
         match self {
-            Self::Text(_) => "text".into(),
+            Self::Text(Form::Plain, _) => "text".into(),
+            Self::Text(Form::List, _) => "a list".into(),
+            Self::Text(Form::Table, _) => "a table, or JSON as text".into(),
             Self::Choice(choices) => choices
                 .iter()
                 .map(|choice| format!("`{choice}`"))

@@ -12,23 +12,36 @@ use super::{
 impl Config {
     /// The configuration as TOML, with the origin of each value in a comment. It is a valid configuration file.
     pub(crate) fn to_toml(&self) -> String {
-        let mut text = toml(self.by_key());
-        for (name, table) in &self.tables {
-            let _ = write!(text, "\n[[{name}]]\n{}", toml(table.by_key()));
-        }
-        text
+        self.toml_of(|_| true)
     }
 
     /// The same for the values that are no defaults.
     pub(crate) fn chosen_to_toml(&self) -> String {
-        toml(self.chosen())
+        self.toml_of(is_chosen)
     }
 
     /// The configuration as a JSON object, with the value and origin of each key.
     pub(crate) fn to_json(&self) -> serde_json::Value {
-        let mut values = json(self.by_key());
+        self.json_of(|_| true)
+    }
+
+    /// The same for the values that are no defaults.
+    pub(crate) fn chosen_to_json(&self) -> serde_json::Value {
+        self.json_of(is_chosen)
+    }
+
+    fn toml_of(&self, shows: fn(&Setting) -> bool) -> String {
+        let mut text = toml(self.by_key(shows));
+        for (name, table) in &self.tables {
+            let _ = write!(text, "\n[[{name}]]\n{}", toml(table.by_key(shows)));
+        }
+        text
+    }
+
+    fn json_of(&self, shows: fn(&Setting) -> bool) -> serde_json::Value {
+        let mut values = json(self.by_key(shows));
         for (name, _, _) in TABLES {
-            let tables: Vec<_> = self.tables(name).map(|table| json(table.by_key())).collect();
+            let tables: Vec<_> = self.tables(name).map(|table| json(table.by_key(shows))).collect();
             if !tables.is_empty() {
                 values[name] = tables.into();
             }
@@ -36,19 +49,16 @@ impl Config {
         values
     }
 
-    /// The same for the values that are no defaults.
-    pub(crate) fn chosen_to_json(&self) -> serde_json::Value {
-        json(self.chosen())
+    fn by_key(&self, shows: fn(&Setting) -> bool) -> impl Iterator<Item = (&'static Key, &Setting)> {
+        self.keys
+            .iter()
+            .zip(&self.settings)
+            .filter(move |(_, setting)| shows(setting))
     }
+}
 
-    fn chosen(&self) -> impl Iterator<Item = (&'static Key, &Setting)> {
-        self.by_key()
-            .filter(|(_, setting)| setting.origin != Origin::Default)
-    }
-
-    fn by_key(&self) -> impl Iterator<Item = (&'static Key, &Setting)> {
-        self.keys.iter().zip(&self.settings)
-    }
+fn is_chosen(setting: &Setting) -> bool {
+    setting.origin != Origin::Default
 }
 
 fn toml<'c>(settings: impl Iterator<Item = (&'static Key, &'c Setting)>) -> String {
@@ -97,24 +107,20 @@ pub(crate) fn reference() -> String {
             text,
             "\n- **`{name}`** = `{default}`: {}\n  Value: {}. Variable: `{}`.",
             key.doc,
-            key.kind.describe(),
+            key.describe(),
             key.variable()
         );
     }
     for (name, doc, keys) in TABLES {
         let _ = writeln!(text, "\n## `[[{name}]]`\n\n{doc} This table can be repeated.");
-        for Key {
-            name,
-            kind,
-            default,
-            doc,
-        } in *keys
-        {
-            let default = Setting::from_default(*default).value;
+        for key in *keys {
+            let default = Setting::from_default(key.default).value;
             let _ = writeln!(
                 text,
-                "\n- **`{name}`** = `{default}`: {doc}\n  Value: {}.",
-                kind.describe()
+                "\n- **`{}`** = `{default}`: {}\n  Value: {}.",
+                key.name,
+                key.doc,
+                key.describe()
             );
         }
     }
@@ -129,7 +135,31 @@ given with `--config`, or `./esker.toml` if it exists. `--set KEY=VALUE` sets an
 its section, as in `--set relay.name=Home`.
 
 `esker config` prints the effective values and where each comes from. An unknown key or an invalid value is an error, reported
-with its line in the file.
+with its line in the file. So are values that contradict each other.
+
+```toml
+memory_mib = \"1GB\"
+
+[policy]
+allowed_authors = [\"npub1…\", \"nostr:npub1…\"]
+allowed_kinds = [0, 1, \"10000-19999\"]
+
+[limits]
+event_bytes = \"64KB\"
+idle_timeout_ms = \"5min\"
+
+[[retention]]
+kinds = 7
+days = \"2 weeks\"
+
+[[mirror]]
+url = \"wss://relay.example.org\"
+filter = { kinds = [1], \"#t\" = [\"esker\"] }
+```
+
+A list can also be one text with commas between its entries, as in `--set policy.allowed_kinds=0,1`. A plain number has the unit in
+its key's name. `KB`, `MB` and `GB` are powers of 1,024, like `KiB`, `MiB` and `GiB`. Durations take `ms`, `s`, `min`, `h`, `d`, `w`,
+`months` and `y`; months and years are rounded up to whole days.
 
 `esker config --reference` prints this page. It lists each key with its default.
 

@@ -110,11 +110,11 @@ fn the_error_for_an_unknown_key_names_its_line_and_the_nearest_key() {
 fn the_error_for_an_invalid_value_names_its_line_and_the_accepted_values() {
     assert_eq!(
         problem("[events]\nquery_secs = 0"),
-        "esker.toml:2: `events.query_secs` takes a whole number from 1 to 3600, not 0"
+        "esker.toml:2: `events.query_secs` takes a whole number from 1 to 3600, or a duration such as \"5s\", not 0"
     );
     assert_eq!(
-        problem("[events]\nquery_secs = '5'"),
-        "esker.toml:2: `events.query_secs` takes a whole number from 1 to 3600, not \"5\""
+        problem("[events]\nquery_secs = '5KB'"),
+        "esker.toml:2: `events.query_secs` takes a whole number from 1 to 3600, or a duration such as \"5s\", not `5KB`"
     );
     assert_eq!(
         problem("[log]\nformat = 'jsn'"),
@@ -218,7 +218,7 @@ fn the_error_for_a_variable_or_flag_names_it() {
     assert_eq!(
         problems.0,
         [
-            "ESKER_EVENTS_QUERY_SECS: `events.query_secs` takes a whole number from 1 to 3600, not `soon`",
+            "ESKER_EVENTS_QUERY_SECS: `events.query_secs` takes a whole number from 1 to 3600, or a duration such as \"5s\", not `soon`",
             "--set log.levle: unknown key `log.levle`; did you mean `log.level`?",
         ]
     );
@@ -299,7 +299,7 @@ fn an_error_in_a_table_names_its_line() {
         ),
         (
             "[[retention]]\ndays = -1",
-            "esker.toml:2: `days` takes a whole number from 0 to 36500, not -1",
+            "esker.toml:2: `days` takes a whole number from 0 to 36500, or a duration such as \"30d\", not -1",
         ),
         (
             "group = 3",
@@ -307,5 +307,112 @@ fn an_error_in_a_table_names_its_line() {
         ),
     ] {
         assert_eq!(read(text).1, [expected], "{text}");
+    }
+}
+
+#[test]
+fn relay_50_values_may_be_written_as_toml_has_them() {
+    let key = "npub10elfcs4fr0l0r8af98jlmgdh9c8tcxjvz9qkw038js35mp4dma8qzvjptg";
+    let (config, problems) = read(&format!(
+        "memory_mib = '1GB'\n[policy]\nallowed_kinds = [0, '1', '5-6', [8, 9]]\ndenied_kinds = 4\nallowed_authors = ['{key}', 'nostr:{key}']\n\
+         denied_words = ['free money', 'x']\nauth_to_read = 'Yes'\nwriters = 'Allowed'\ncreated_at_behind_secs = '1h 30m'\n\
+         [limits]\nevent_bytes = '64 KB'\nmessage_bytes = '1.5MiB'\nidle_timeout_ms = '5min'\nconnections = '5_000'\nfilter_values = 1e6\n\
+         [[retention]]\ndays = '30d'\n[[retention]]\ndays = '1y'\n\
+         [[mirror]]\nurl = 'ws://a'\n[mirror.filter]\nkinds = [1]\n'#t' = ['a\"b']\n"
+    ));
+    assert_eq!(problems, [""; 0]);
+    assert_eq!(config.kinds("policy.allowed_kinds"), [0, 1, 5, 6, 8, 9]);
+    assert_eq!(config.kinds("policy.denied_kinds"), [4]);
+    let authors = config.authors("policy.allowed_authors");
+    assert!(authors.len() == 2 && authors[0] == authors[1]);
+    assert_eq!(
+        (config.text("policy.denied_words"), config.text("policy.writers")),
+        ("free money, x", "allowed")
+    );
+    assert!(config.bool("policy.auth_to_read"));
+    let numbers = [
+        "memory_mib",
+        "policy.created_at_behind_secs",
+        "limits.event_bytes",
+        "limits.message_bytes",
+        "limits.idle_timeout_ms",
+        "limits.connections",
+        "limits.filter_values",
+    ];
+    assert_eq!(
+        numbers.map(|key| config.integer(key)),
+        [1_024, 5_400, 65_536, 3 << 19, 300_000, 5_000, 1_000_000]
+    );
+    assert_eq!(
+        config
+            .tables("retention")
+            .map(|rule| rule.integer("days"))
+            .collect::<Vec<_>>(),
+        [30, 366]
+    );
+    assert_eq!(
+        config.tables("mirror").next().unwrap().text("filter"),
+        r##"{"#t":["a\"b"],"kinds":[1]}"##
+    );
+
+    let (mut config, mut problems) = (defaults(), Problems::default());
+    config.set_text("policy.allowed_kinds", "[0, 1]", Origin::Default, &mut problems);
+    assert_eq!(config.kinds("policy.allowed_kinds"), [0, 1]);
+}
+
+#[test]
+fn relay_50_an_ambiguous_value_is_refused() {
+    for (text, reason) in [
+        ("[[retention]]\ndays = '6m'", "not a whole number of days"),
+        ("limits.event_bytes = '30d'", "a size such as"),
+        ("limits.event_bytes = '1,5MB'", "a size such as"),
+        ("limits.connections = '5KB'", "a whole number"),
+        ("limits.connections = 1.000", "not a float"),
+        ("limits.connections = 1.5", "not a float"),
+        ("policy.denied_words = ['well, well']", "commas"),
+        ("policy.allowed_kinds = [0, 70000]", "`70000` is not a valid kind"),
+        ("policy.allowed_kinds = [true]", "expected a text or a number"),
+        ("relay.name = ['a']", "not an array"),
+        ("events.indexed_tags = ['#title']", "without `#`"),
+    ] {
+        assert!(problem(text).contains(reason), "{text}: {}", problem(text));
+    }
+}
+
+#[test]
+fn relay_50_values_that_contradict_each_other_are_refused() {
+    let conflicts = |text| {
+        let mut problems = Problems::default();
+        read(text).0.check_conflicts(&mut problems);
+        problems.0.concat()
+    };
+    for (text, conflict) in [
+        (
+            "limits.ping_interval_ms = '2min'",
+            "`limits.ping_interval_ms = 120000` (esker.toml:1) contradicts `limits.idle_timeout_ms = 120000` (default)",
+        ),
+        ("limits = { limit_max = 5, limit_default = 6 }", "limit_max = 5"),
+        (
+            "limits = { event_bytes = '2MB', message_bytes = '1MB' }",
+            "message_bytes",
+        ),
+        ("events.kept_bytes = '2GB'\nsqlite.max_bytes = '1GB'", "max_bytes"),
+        (
+            "policy = { allowed_kinds = 4, denied_kinds = '1-9' }",
+            "every allowed kind",
+        ),
+        (
+            "mirror = { url = 'ws://a', auth = false, key_file = 'k' }",
+            "never be used",
+        ),
+    ] {
+        assert!(conflicts(text).contains(conflict), "{text}: {}", conflicts(text));
+    }
+    for text in [
+        "limits.limit_max = 5",
+        "events.kept_bytes = 9\nsqlite.max_bytes = 0",
+        "policy = { allowed_kinds = '1-9', denied_kinds = 4 }",
+    ] {
+        assert_eq!(conflicts(text), "", "{text}");
     }
 }

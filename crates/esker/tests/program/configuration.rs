@@ -70,7 +70,7 @@ fn mistakes_on_the_command_line_exit_with_code_2_and_are_explained() {
         ),
         (
             &["import", "--store", "mysql:foo", "none.jsonl"],
-            "`mysql:` is not supported; use `sqlite:path.db`, `postgres://user@host/database` or `memory:` (for a file with that name, write `./mysql:foo`)",
+            "`mysql:` is not supported; use `sqlite:path.db`, `postgres://user@host/database` or `memory:` (for a file with that name, put `./` before it)",
         ),
         (&["query", "{\"kinds\":1}"], "{\"kinds\":1}"),
         (
@@ -125,7 +125,7 @@ fn the_filter_rules_of_strfry_are_translated_only_if_they_are_enabled() {
             format!("relay {{ filterValidation {{ {rules}, {switch} }} }}"),
         );
         let translated = folder.ok(&["import-config", "--json", "old.conf"]);
-        for name in ["read_kinds", "read_by_address", "maxKindsPerFilter"] {
+        for name in ["read_kinds", "read_by_address", "maxKindsPerFilter = 3"] {
             assert_eq!(translated.contains(name), is_on, "{switch}: {translated}");
         }
     }

@@ -235,11 +235,7 @@ fn db_11_reading_commands_work_on_a_standby() {
     on(&primary, "stream publish s later");
     wait_for_line(&mut tailed, "later");
     folder.write("in.jsonl", lines(&notes("more", 1)));
-    for command in [
-        "import in.jsonl",
-        "stream publish s hello",
-        "serve --listen 127.0.0.1:0",
-    ] {
+    for command in ["import in.jsonl", "stream publish s hello"] {
         let refused = on(&standby, command);
         assert!(
             refused.code == Some(1) && refused.stderr.contains("standby"),

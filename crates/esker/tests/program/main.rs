@@ -15,6 +15,8 @@ mod events_on_postgres;
 mod failing_over;
 mod files;
 mod following;
+mod formats;
+mod indexing;
 mod locking;
 mod moderating;
 mod nodes;

@@ -125,7 +125,8 @@ fn the_configuration_of_another_relay_is_translated() {
     assert_eq!(done.code, Some(0), "{done:?}");
     assert_eq!(
         done.stderr,
-        "strfry.conf:5: `events.maxTagValSize = 5` has no equivalent\n"
+        "the default of strfry: `relay.maxTagsPerFilter = 3` has no equivalent\n\
+         strfry.conf:5: `events.maxTagValSize = 5` has no equivalent\n"
     );
     folder.write("esker.toml", &done.stdout);
     let config = folder.ok(&["config"]);

@@ -226,7 +226,7 @@ fn a_truncated_file_is_an_error_after_its_readable_events_are_stored() {
     ]);
     assert_eq!(done.code, Some(1), "{done:?}");
     assert!(
-        done.stderr.contains("cannot read cut.jsonl.gz after line"),
+        done.stderr.contains("cannot read cut.jsonl.gz: line"),
         "{}",
         done.stderr
     );

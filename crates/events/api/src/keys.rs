@@ -3,7 +3,7 @@
 
 use std::hash::Hasher;
 
-use esker_nostr::{Event, EventFields, EventId, PublicKey, kind};
+use esker_nostr::{Event, EventFields, EventId, PublicKey, TagCondition, kind};
 use siphasher::sip::SipHasher13;
 
 use crate::{Address, Position, Targets};
@@ -140,10 +140,32 @@ impl Secret {
 
     /// The keys of an event's tags, each once, in order.
     pub fn tags(self, event: &impl EventFields) -> Vec<i64> {
+        let mut tags = self.letter_tags(event, true);
+        tags.sort_unstable();
+        tags.dedup();
+        tags
+    }
+
+    /// The keys of an event's tags with some long names, each once, in order.
+    pub fn long_tags(self, event: &impl EventFields, is_wanted: impl Fn(&str) -> bool) -> Vec<i64> {
+        let mut tags = Vec::new();
+        event.any_long_tag(&mut |name, value| {
+            if is_wanted(name) {
+                tags.push(self.tag(TagCondition::LONG, &TagCondition::long_value(name, value)));
+            }
+            false
+        });
+        tags.sort_unstable();
+        tags.dedup();
+        tags
+    }
+
+    /// The keys of the tags whose names are letters, in no order.
+    pub(crate) fn letter_tags(self, event: &impl EventFields, with_author: bool) -> Vec<i64> {
         let (kind, author) = (event.kind(), event.pubkey());
         // The index by author finds an author's few events of a replaceable or addressable kind. Other kinds have a key
         // for each tag and author together.
-        let paired = has_pair_keys(kind);
+        let paired = with_author && has_pair_keys(kind);
         let replaceable = kind::is_replaceable(kind);
         let mut tags = Vec::new();
         event.any_tag(&mut |name, value| {
@@ -157,8 +179,6 @@ impl Secret {
             }
             false
         });
-        tags.sort_unstable();
-        tags.dedup();
         tags
     }
 

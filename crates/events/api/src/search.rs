@@ -2,12 +2,13 @@
 //! kinds that can be searched. An index and the live subscriptions share them.
 
 mod grammar;
+mod kinds;
 mod matcher;
 mod text;
 mod words;
 
 pub use matcher::{Candidate, Matcher};
-pub use text::text;
+pub use text::{name, text};
 pub use words::{Words, list as words};
 
 use esker_nostr::Filter;
@@ -75,14 +76,46 @@ pub fn searches(filter: &Filter) -> bool {
 }
 
 /// True if a search constrains anything besides its extensions (STORE-S01). A token `key:value` with a lower-case key
-/// is an extension, unless it is a link: `https://…` or `nostr:…`.
+/// is an extension, unless it is a link, such as `https://…` or `lightning:…`.
 pub fn constrains(search: &str) -> bool {
     search.split_whitespace().any(|token| !is_extension(token))
 }
 
+/// The schemes of well-known links that have no `//`.
+const SCHEMES: &[&str] = &[
+    "bitcoin",
+    "bitcoincash",
+    "blossom",
+    "cashu",
+    "data",
+    "did",
+    "doi",
+    "ethereum",
+    "geo",
+    "ipfs",
+    "ipns",
+    "isbn",
+    "lightning",
+    "liquidnetwork",
+    "litecoin",
+    "lnurl",
+    "magnet",
+    "mailto",
+    "matrix",
+    "monero",
+    "nostr",
+    "sip",
+    "sms",
+    "spotify",
+    "tel",
+    "urn",
+    "xmpp",
+];
+
 fn is_extension(token: &str) -> bool {
     token.split_once(':').is_some_and(|(key, value)| {
-        !matches!(key, "" | "nostr")
+        !key.is_empty()
+            && !SCHEMES.contains(&key)
             && key.bytes().all(|byte| byte.is_ascii_lowercase())
             && !value.is_empty()
             && !value.starts_with("//")
@@ -100,7 +133,16 @@ mod tests {
         assert!(!constrains("include:spam language:en"));
         assert!(constrains("include:spam best"));
         assert!(constrains("https://example.com"));
-        assert!(constrains("nostr:npub1xyz"));
+        assert!(
+            [
+                "nostr:npub1xyz",
+                "lightning:lnbc1",
+                "mailto:a@b.c",
+                "magnet:?xt=urn"
+            ]
+            .into_iter()
+            .all(constrains)
+        );
         assert!(constrains("NASA:cool"));
         assert!(constrains("key:"));
         assert_eq!(Search::parse("include:spam"), Ok(None));

@@ -231,6 +231,17 @@ pub trait EventStore: Send + Sync + 'static {
     /// [`Observing`](crate::Observing) calls it on drop.
     fn unobserve(&self, _observer: &Observer) {}
 
+    /// Adds the optional indexes that the store lacks. New events are indexed from now on, and older ones by
+    /// [`build_indexes`](Self::build_indexes). Results never depend on them, so by default nothing happens (STORE-I01).
+    fn set_indexes(&self, _wanted: crate::Indexes) -> BoxFuture<'_, Result<(), Error>> {
+        Box::pin(async { Ok(()) })
+    }
+
+    /// Completes the optional indexes, in steps that let other writes run in between. Any process can continue the work.
+    fn build_indexes(&self) -> BoxFuture<'_, Result<(), Error>> {
+        Box::pin(async { Ok(()) })
+    }
+
     /// Returns the quarantine, if the store has one (STORE-Q01). All of Esker's engines do.
     fn quarantine(&self) -> Option<&dyn Quarantine> {
         None

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use esker_events_api::{Error as StoreError, EventStore, Filters, Outcome, Refused};
+use esker_events_api::{Error as StoreError, EventStore, Filters, Indexes, Outcome, Refused};
 use esker_live::{Dispatcher, LiveQuery};
 use esker_nostr::{Event, EventError, Filter};
 
@@ -27,6 +27,9 @@ pub enum Error {
     /// The URL's scheme is not supported.
     #[error("`{0}` is not a supported store; use a path, `memory:` or `postgres://…`")]
     Url(String),
+    /// The store's URL or path is malformed.
+    #[error("the location of the store is invalid: {0}")]
+    Location(String),
 }
 
 /// A handle to an app's event store. Clones share the same store.
@@ -34,11 +37,16 @@ pub enum Error {
 pub struct Events {
     store: Arc<dyn EventStore>,
     dispatcher: Arc<Dispatcher>,
+    indexes: Indexes,
 }
 
 impl Events {
     /// Creates a handle to a store that is already open.
     pub fn on(store: Arc<dyn EventStore>) -> Result<Self, Error> {
+        Self::with_indexes(store, Indexes::default())
+    }
+
+    pub(crate) fn with_indexes(store: Arc<dyn EventStore>, indexes: Indexes) -> Result<Self, Error> {
         let options = esker_live::Options {
             search: store.has_search(),
             ..esker_live::Options::default()
@@ -48,7 +56,16 @@ impl Events {
         Ok(Self {
             store,
             dispatcher: Arc::new(dispatcher),
+            indexes,
         })
+    }
+
+    /// The filters, which can match the tags that the store was asked to index.
+    fn filters<T: FromIterator<Filter>>(&self, filters: impl IntoIterator<Item = Filter>) -> T {
+        filters
+            .into_iter()
+            .map(|filter| self.indexes.apply(filter))
+            .collect()
     }
 
     /// Verifies an event's signature and stores the event. The outcome says whether it was stored and, if not, why.
@@ -82,24 +99,24 @@ impl Events {
 
     /// Like [`query`](Self::query), but returns each event's JSON as it is stored.
     pub async fn query_json(&self, filters: impl IntoIterator<Item = Filter>) -> Result<Vec<Bytes>, Error> {
-        Ok(self.store.query(filters.into_iter().collect()).await?)
+        Ok(self.store.query(self.filters(filters)).await?)
     }
 
     /// Counts the events that match any of the filters.
     pub async fn count(&self, filters: impl IntoIterator<Item = Filter>) -> Result<u64, Error> {
-        Ok(self.store.count(filters.into_iter().collect()).await?)
+        Ok(self.store.count(self.filters(filters)).await?)
     }
 
     /// Deletes the events that match any of the filters, and returns how many were deleted. A filter without
     /// conditions deletes nothing. This is a local deletion, not a deletion request, so the events can be stored
     /// again.
     pub async fn delete(&self, filters: impl IntoIterator<Item = Filter>) -> Result<u64, Error> {
-        Ok(self.store.delete(filters.into_iter().collect()).await?)
+        Ok(self.store.delete(self.filters(filters)).await?)
     }
 
     /// Returns a sorted list of events that stays up to date, no matter which process changes the store.
     pub async fn live(&self, filters: impl IntoIterator<Item = Filter>) -> Result<LiveQuery, Error> {
-        let filters: Filters = filters.into_iter().collect();
+        let filters: Filters = self.filters(filters);
         Ok(LiveQuery::open(Arc::clone(&self.store), &self.dispatcher, filters).await?)
     }
 
@@ -113,7 +130,7 @@ impl Events {
         direction: crate::Direction,
         filters: impl IntoIterator<Item = Filter>,
     ) -> Result<crate::Figures, Error> {
-        let mut filters: Vec<_> = filters.into_iter().collect();
+        let mut filters: Vec<_> = self.filters(filters);
         if filters.is_empty() {
             filters.push(Filter::default());
         }

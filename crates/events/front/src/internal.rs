@@ -166,3 +166,17 @@ pub fn postgres_name(url: &str) -> String {
         SipHasher13::new().hash(parts.join("/").as_bytes())
     )
 }
+
+/// Completes a store's optional indexes in the background, until it is closed. After a failure, it tries again.
+pub fn build_indexes(store: Arc<dyn EventStore>) {
+    tokio::spawn(async move {
+        let mut backoff = esker_db_api::Backoff::new(Duration::from_secs(1), Duration::from_mins(10));
+        while let Err(error) = store.build_indexes().await {
+            if matches!(error, StoreError::Closed) {
+                return;
+            }
+            tracing::warn!(%error, "cannot build an optional index; retrying");
+            esker_db_api::sleep(backoff.pause()).await;
+        }
+    });
+}

@@ -64,18 +64,20 @@ mod events;
 #[doc(hidden)]
 pub mod internal;
 mod open;
+mod preset;
 
 #[expect(deprecated, reason = "older programs import these")]
 pub use deprecated::{
     SEARCH_MEMORY, check_search, open_postgres, postgres_name, rebuild_search, with_search,
 };
-pub use esker_events_api::{EventStore, Options, Outcome, Refused, Rejection};
+pub use esker_events_api::{EventStore, Indexes, Options, Outcome, Refused, Rejection};
 #[cfg(feature = "sync")]
 pub use esker_events_sync::{Direction, Figures, Phase, Status, Synchronisation, Tally};
 pub use esker_live::{LiveQuery, Update};
 pub use esker_nostr::{Event, EventFields, EventId, Filter, Keys, PublicKey};
 pub use events::{Error, Events};
-pub use open::{Settings, open, open_with, search_folder};
+pub use open::{open, open_with, search_folder};
+pub use preset::{Preset, Settings};
 
 /// True if this build can search.
 pub const HAS_SEARCH: bool = cfg!(feature = "search");

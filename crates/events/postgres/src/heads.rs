@@ -38,6 +38,8 @@ impl Path {
         let kind = event.kind();
         let tags = rows::tags(event, secret)
             .into_iter()
+            // Any of these may have an index by the time that a query asks for it.
+            .chain(secret.long_tags(event, |_| true))
             .map(move |tag| (Index::Tags, tag, kind));
         let others = [
             (Index::Ids, id_order(event.id()), 0),

@@ -15,6 +15,7 @@ mod fail_over;
 mod figures;
 mod following;
 mod heads;
+mod indexes;
 mod log;
 mod parameters;
 mod quarantine;

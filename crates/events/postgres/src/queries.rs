@@ -10,7 +10,7 @@ mod walk;
 
 use bytes::Bytes;
 use esker_db_postgres::Error;
-use esker_events_api::{Progress, admission::position, keys::Key, recent::Stored};
+use esker_events_api::{Progress, admission::position, indexes::IndexStates, keys::Key, recent::Stored};
 use esker_nostr::{Canonical, EventFields, Filter};
 
 pub(crate) use self::source::Source;
@@ -263,7 +263,15 @@ impl<'w> Selection<'w> {
         filter: &Filter,
         range: Range,
     ) -> Result<Vec<Walk>, Error> {
-        let mut ways = ways(filter, self.writer.secret);
+        let mut indexes = IndexStates::default();
+        if filter.long_names().next().is_some() {
+            // A fail-over can undo a part of their building, so they are not remembered.
+            let rows = source
+                .select("indexes FROM {schema}.event_log", &Parameters::default())
+                .await?;
+            indexes = IndexStates::parse(rows.first().map_or("", |row| row.get(1)));
+        }
+        let mut ways = ways(&indexes.covered(filter), self.writer.secret);
         if ways.len() == 1 {
             return Ok(ways.swap_remove(0));
         }

@@ -3,6 +3,7 @@
 
 use esker_events_api::{
     check::IndexRow,
+    indexes::IndexStates,
     keys::{self, Key, Secret},
 };
 use esker_nostr::{Event, EventFields, kind};
@@ -57,11 +58,17 @@ pub(crate) fn tags(event: &Event, secret: Secret) -> Vec<i64> {
 }
 
 /// The rows of an event. A request to vanish has one more if it is honoured.
-pub(crate) fn of(event: &Event, seq: i64, secret: Secret, is_honoured: bool) -> Vec<IndexRow> {
+pub(crate) fn of(
+    event: &Event,
+    seq: i64,
+    (secret, indexes): (Secret, &IndexStates),
+    is_honoured: bool,
+) -> Vec<IndexRow> {
     let Key { time, id_order, .. } = Key::of(event, seq);
     let (of_kind, author) = (event.kind().into(), keys::author(event.pubkey()));
     let mut rows: Vec<_> = tags(event, secret)
         .into_iter()
+        .chain(indexes.long_keys(secret, event, seq))
         .map(|tag| IndexRow::new(0, seq, [tag, of_kind, time, id_order]))
         .collect();
     let targets = secret

@@ -5,13 +5,18 @@ use esker_db_postgres::Schema;
 /// The event store's tables, for a [`Database`](crate::Database) that other components share.
 pub const SCHEMA: Schema = Schema {
     component: "events",
-    tables: concat!(include_str!("tables.sql"), include_str!("upgrades/5_to_6.sql")),
+    tables: concat!(
+        include_str!("tables.sql"),
+        include_str!("upgrades/5_to_6.sql"),
+        include_str!("upgrades/6_to_7.sql")
+    ),
     upgrades: &[
         include_str!("upgrades/1_to_2.sql"),
         include_str!("upgrades/2_to_3.sql"),
         include_str!("upgrades/3_to_4.sql"),
         include_str!("upgrades/4_to_5.sql"),
         include_str!("upgrades/5_to_6.sql"),
+        include_str!("upgrades/6_to_7.sql"),
     ],
     functions: include_str!("functions.sql"),
     indexes: &[],
@@ -60,7 +65,7 @@ mod tests {
         for statement in [
             "ALTER TABLE {schema}.events DROP lists",
             "DROP TABLE {schema}.event_era, {schema}.event_quarantine, {schema}.event_forks, {schema}.event_reader_states",
-            "ALTER TABLE {schema}.event_log DROP timeline, DROP resumed_at",
+            "ALTER TABLE {schema}.event_log DROP timeline, DROP resumed_at, DROP indexes",
             "ALTER TABLE {schema}.event_sums DROP private_events, DROP private_total",
             "UPDATE {schema}.schema SET version = 1 WHERE component = 'events'",
         ] {
@@ -70,7 +75,7 @@ mod tests {
 
     #[tokio::test(flavor = "multi_thread")]
     async fn store_k04_a_store_of_version_1_is_brought_up_to_date() {
-        assert_eq!(SCHEMA.upgrades.len(), 5);
+        assert_eq!(SCHEMA.upgrades.len(), 6);
         let server = postgres::Database::new();
         let store = open(&server).await;
         let [ann, ben, eve] = [1, 2, 3].map(Keys::from_seed);

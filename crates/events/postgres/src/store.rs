@@ -7,8 +7,8 @@ use std::{
 
 use esker_db_postgres::{Batcher, Database, Error as DatabaseError, Options as DatabaseOptions};
 use esker_events_api::{
-    BoxFuture, ChangeLog, Check, Cursor, Error, EventStore, Filters, Observer, Options, Outcome, Page,
-    Position, Progress, Quarantine, Query, Reconcile, Refused, Reporter, Stats, admission::position,
+    BoxFuture, ChangeLog, Check, Cursor, Error, EventStore, Filters, Indexes, Observer, Options, Outcome,
+    Page, Position, Progress, Quarantine, Query, Reconcile, Refused, Reporter, Stats, admission::position,
     quarantine,
 };
 use esker_nostr::{Canonical, Event, EventId, PublicKey, negentropy::Answer};
@@ -320,6 +320,14 @@ impl EventStore for PostgresStore {
             .write()
             .unwrap_or_else(PoisonError::into_inner);
         observers.retain(|other| !Arc::ptr_eq(other, observer));
+    }
+
+    fn set_indexes(&self, wanted: Indexes) -> BoxFuture<'_, Result<(), Error>> {
+        self.write(move |writer| async move { writer.choose_indexes(wanted).await })
+    }
+
+    fn build_indexes(&self) -> BoxFuture<'_, Result<(), Error>> {
+        Box::pin(async move { self.writer.complete_indexes().await.map_err(error) })
     }
 
     fn quarantine(&self) -> Option<&dyn Quarantine> {

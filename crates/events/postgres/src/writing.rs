@@ -13,7 +13,9 @@ use std::{
 };
 
 use esker_db_postgres::{Database, Error, HeldTransaction};
-use esker_events_api::{Change, Observer, Options, keys::Secret, recent::Recent, sums::RunStart};
+use esker_events_api::{
+    Change, Observer, Options, indexes::IndexStates, keys::Secret, recent::Recent, sums::RunStart,
+};
 use tokio::sync::{Mutex, MutexGuard};
 
 use self::batch::Batch;
@@ -41,8 +43,7 @@ pub(crate) struct Writer {
 
 /// The lock of all writes, of this process and others. The facts are read by a later statement, because a statement that
 /// waits for the lock does not see what was committed meanwhile.
-pub(crate) const LOCK: &str =
-    "SELECT last_offset, (timeline <> {schema}.timeline()) IS TRUE FROM {schema}.event_log FOR UPDATE";
+pub(crate) const LOCK: &str = "SELECT last_offset, (timeline <> {schema}.timeline()) IS TRUE, indexes FROM {schema}.event_log FOR UPDATE";
 
 /// A transaction in which nobody else changes events.
 struct Turn<'w> {
@@ -83,12 +84,16 @@ impl Writer {
 
     async fn turn(&self) -> Result<Turn<'_>, Error> {
         let known_offset = self.known_offset.lock().await;
-        let (mut transaction, first_offset) = loop {
+        let (mut transaction, first_offset, indexes) = loop {
             let mut transaction = self.database.begin_with(BY_INDEX).await?;
             let log = transaction.query(LOCK, &[]).await?;
             let (newest, has_failed_over) = log.first().map_or((0, false), |row| (row.get(0), row.get(1)));
             if !has_failed_over {
-                break (transaction, newest);
+                break (
+                    transaction,
+                    newest,
+                    IndexStates::parse(log.first().map_or("", |row| row.get(2))),
+                );
             }
             transaction.rollback().await?;
             Box::pin(fail_over::resume(&self.database)).await?;
@@ -102,14 +107,14 @@ impl Writer {
             transaction,
             first_offset,
             written: Vec::new(),
-            batch: self.batch(first_offset),
+            batch: self.batch(first_offset, indexes),
             has_changed_quarantine: false,
             known_offset,
         })
     }
 
-    fn batch(&self, newest_offset: i64) -> Batch<'_> {
-        Batch::new(newest_offset, &self.options, self.secret)
+    fn batch(&self, newest_offset: i64, indexes: IndexStates) -> Batch<'_> {
+        Batch::new(newest_offset, &self.options, self.secret, indexes)
     }
 
     pub(crate) fn has_observers(&self) -> bool {
@@ -155,10 +160,14 @@ impl Turn<'_> {
         };
         if let Err(refused) = written {
             self.transaction.query("ROLLBACK TO SAVEPOINT batch", &[]).await?;
-            self.batch = self.writer.batch(self.batch.first_offset);
+            self.batch = self
+                .writer
+                .batch(self.batch.first_offset, self.batch.indexes.clone());
             return Err(refused);
         }
-        let next = self.writer.batch(self.batch.newest_offset);
+        let next = self
+            .writer
+            .batch(self.batch.newest_offset, self.batch.indexes.clone());
         self.written.extend(mem::replace(&mut self.batch, next).changes);
         Ok(())
     }

@@ -23,7 +23,7 @@ use crate::{
 };
 
 /// The number of the format. An index with another one, for example because texts were divided otherwise, is built again.
-const FORMAT: u32 = 1;
+const FORMAT: u32 = 2;
 
 /// The beginnings of the names of an index's files, apart from its segments.
 const FILES: [&str; 4] = ["meta.json", ".managed.json", ".tantivy-", ".tmp"];

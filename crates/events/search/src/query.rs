@@ -2,7 +2,7 @@
 
 use std::ops::Bound;
 
-use esker_events_api::search::Search;
+use esker_events_api::search::{Search, Words};
 use esker_nostr::Filter;
 use tantivy::{
     Term,
@@ -10,7 +10,7 @@ use tantivy::{
         AllQuery, BooleanQuery, ConstScoreQuery, EmptyQuery, Occur, PhraseQuery, Query, RangeQuery,
         TermQuery, TermSetQuery,
     },
-    schema::IndexRecordOption,
+    schema::{Field, IndexRecordOption},
 };
 
 use crate::schema::Fields;
@@ -18,9 +18,38 @@ use crate::schema::Fields;
 /// The last character, which no word has.
 const LAST: char = char::MAX;
 
+/// The questions for one filter.
+pub(crate) struct Question {
+    /// All that match.
+    pub(crate) all: Box<dyn Query>,
+    /// Those of them whose name matches too, if the order is by relevance. Only the name counts for theirs.
+    pub(crate) named: Option<Box<dyn Query>>,
+}
+
+impl Question {
+    pub(crate) fn new(fields: &Fields, search: &Search, filter: &Filter, by_relevance: bool) -> Self {
+        let all = of(fields, search, filter);
+        if !by_relevance {
+            return Self {
+                all: unscored(all),
+                named: None,
+            };
+        }
+        let both = || {
+            one_or_all(vec![
+                (Occur::Must, text(fields.names, search)),
+                (Occur::Must, unscored(all.box_clone())),
+            ])
+        };
+        // Any name would match a search that only excludes words.
+        let named = (!search.matches(&Words::default())).then(both);
+        Self { all, named }
+    }
+}
+
 /// Asks for the events that match a search and, apart from a few more, the filter's other conditions.
-pub(crate) fn of(fields: &Fields, search: &Search, filter: &Filter) -> Box<dyn Query> {
-    let mut parts = vec![(Occur::Must, text(fields, search))];
+fn of(fields: &Fields, search: &Search, filter: &Filter) -> Box<dyn Query> {
+    let mut parts = vec![(Occur::Must, text(fields.words, search))];
     let mut restrict = |condition: Box<dyn Query>| parts.push((Occur::Must, unscored(condition)));
     if let Some(ids) = &filter.ids {
         restrict(any_of(ids.iter().map(|id| fields.with_id(id))));
@@ -31,12 +60,12 @@ pub(crate) fn of(fields: &Fields, search: &Search, filter: &Filter) -> Box<dyn Q
     if let Some(kinds) = &filter.kinds {
         restrict(any_of(kinds.iter().map(|kind| fields.with_kind(*kind))));
     }
-    for tag in &filter.tags {
+    for tag in filter.tags.iter().filter(|tag| tag.long_name().is_none()) {
         restrict(any_of(
             tag.values.iter().map(|value| fields.with_tag(tag.name, value)),
         ));
     }
-    for tag in &filter.tags_all {
+    for tag in filter.tags_all.iter().filter(|tag| tag.long_name().is_none()) {
         for value in tag.values.iter() {
             restrict(any_of([fields.with_tag(tag.name, value)]));
         }
@@ -53,7 +82,7 @@ pub(crate) fn of(fields: &Fields, search: &Search, filter: &Filter) -> Box<dyn Q
 }
 
 /// The same question without relevance: every answer has the same.
-pub(crate) fn unscored(query: Box<dyn Query>) -> Box<dyn Query> {
+fn unscored(query: Box<dyn Query>) -> Box<dyn Query> {
     Box::new(ConstScoreQuery::new(query, 0.0))
 }
 
@@ -65,8 +94,8 @@ fn any_of(terms: impl IntoIterator<Item = Term>) -> Box<dyn Query> {
     }
 }
 
-fn text(fields: &Fields, search: &Search) -> Box<dyn Query> {
-    let word = |word: &String| Term::from_field_text(fields.words, word);
+fn text(field: Field, search: &Search) -> Box<dyn Query> {
+    let word = |word: &String| Term::from_field_text(field, word);
     match search {
         Search::Phrase(words) => match &words[..] {
             [one] => Box::new(TermQuery::new(word(one), IndexRecordOption::WithFreqs)),
@@ -76,20 +105,20 @@ fn text(fields: &Fields, search: &Search) -> Box<dyn Query> {
             Bound::Included(word(beginning)),
             Bound::Excluded(word(&format!("{beginning}{LAST}"))),
         ))),
-        Search::All(parts) => one_or_all(parts.iter().map(|part| required(fields, part)).collect()),
+        Search::All(parts) => one_or_all(parts.iter().map(|part| required(field, part)).collect()),
         Search::Any(parts) if parts.is_empty() => Box::new(EmptyQuery),
         Search::Any(parts) => {
-            let parts = parts.iter().map(|part| (Occur::Should, text(fields, part)));
+            let parts = parts.iter().map(|part| (Occur::Should, text(field, part)));
             Box::new(BooleanQuery::new(parts.collect()))
         }
-        Search::Not(_) => one_or_all(vec![required(fields, search)]),
+        Search::Not(_) => one_or_all(vec![required(field, search)]),
     }
 }
 
-fn required(fields: &Fields, search: &Search) -> (Occur, Box<dyn Query>) {
+fn required(field: Field, search: &Search) -> (Occur, Box<dyn Query>) {
     match search {
-        Search::Not(part) => (Occur::MustNot, text(fields, part)),
-        part => (Occur::Must, text(fields, part)),
+        Search::Not(part) => (Occur::MustNot, text(field, part)),
+        part => (Occur::Must, text(field, part)),
     }
 }
 

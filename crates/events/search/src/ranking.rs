@@ -1,15 +1,15 @@
-//! The order of results (STORE-S02): the most relevant first, then the newest, then the lowest id.
+//! The order of results (STORE-S02): those whose name matches, then the most relevant, then the newest, then the lowest id.
 
 use std::{cmp::Reverse, collections::BinaryHeap};
 
 use esker_events_api::Position;
 use tantivy::{
     Score, Searcher, Term,
-    query::{Bm25StatisticsProvider, EnableScoring, Query},
+    query::{Bm25StatisticsProvider, EnableScoring},
     schema::Field,
 };
 
-use crate::schema::Positions;
+use crate::{query::Question, schema::Positions};
 
 /// The place of an event in a result. The first is the least.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -36,21 +36,28 @@ struct Relevance(u32);
 impl Relevance {
     const DROPPED_BITS: u32 = 12;
 
+    /// Above the bits of any score.
+    const NAMED: u32 = 1 << 31;
+
     /// Scores are never negative, so their bits have the same order.
     fn of(score: Score) -> Self {
         Self(score.max(0.0).to_bits() >> Self::DROPPED_BITS)
     }
 
-    /// The greatest score that is less relevant.
+    /// The greatest score of an event without a matching name that is less relevant.
     fn below(self) -> Score {
-        Score::from_bits(self.0 << Self::DROPPED_BITS).next_down()
+        if self.0 >= Self::NAMED {
+            Score::MAX
+        } else {
+            Score::from_bits(self.0 << Self::DROPPED_BITS).next_down()
+        }
     }
 }
 
 /// Finds the first events of a result after a place in it. There are fewer than `count` if there are no more.
 pub(crate) fn first(
     searchers: &[Searcher],
-    query: &dyn Query,
+    question: &Question,
     after: Option<Rank>,
     count: usize,
 ) -> tantivy::Result<Vec<Rank>> {
@@ -58,15 +65,17 @@ pub(crate) fn first(
     // The last of them is on top.
     let mut found: BinaryHeap<Rank> = BinaryHeap::new();
     for searcher in searchers.iter().filter(|searcher| searcher.num_docs() > 0) {
-        let weight = query.weight(EnableScoring::enabled_from_statistics_provider(
-            &statistics,
-            searcher,
-        ))?;
+        let scoring = EnableScoring::enabled_from_statistics_provider(&statistics, searcher);
+        let by_name = question
+            .named
+            .as_ref()
+            .map(|named| named.weight(scoring))
+            .transpose()?;
+        let all = question.all.weight(scoring)?;
         for segment in searcher.segment_readers() {
             let positions = Positions::of(segment)?;
-            let least = least_score(&found, count);
-            let mut consider = |document, score| {
-                let relevance = Reverse(Relevance::of(score));
+            let mut consider = |document, score, named: u32| {
+                let relevance = Reverse(Relevance(Relevance::of(score).0 | named));
                 let is_stored = segment
                     .alive_bitset()
                     .is_none_or(|alive| alive.is_alive(document));
@@ -81,7 +90,21 @@ pub(crate) fn first(
                 }
                 least_score(&found, count)
             };
-            weight.for_each_pruning(least, segment, &mut consider)?;
+            // Two passes, because the index skips weak matches only for a plain query.
+            let mut named = Vec::new();
+            if let Some(by_name) = &by_name {
+                by_name.for_each(segment, &mut |document, score| {
+                    named.push(document);
+                    consider(document, score, Relevance::NAMED);
+                })?;
+            }
+            let mut least = Score::MIN;
+            all.for_each_pruning(least, segment, &mut |document, score| {
+                if named.binary_search(&document).is_err() {
+                    least = consider(document, score, 0);
+                }
+                least
+            })?;
         }
     }
     Ok(found.into_sorted_vec())
@@ -97,7 +120,7 @@ fn keep(found: &mut BinaryHeap<Rank>, rank: Rank, count: usize) {
     }
 }
 
-/// An event must have a greater score than this to be among the first.
+/// An event without a matching name must have a greater score than this to be among the first.
 fn least_score(found: &BinaryHeap<Rank>, count: usize) -> Score {
     match found.peek() {
         Some(last) if found.len() >= count => last.relevance.0.below(),

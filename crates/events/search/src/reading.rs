@@ -19,7 +19,8 @@ use esker_events_api::{
 use esker_nostr::{Canonical, EventId, Filter};
 
 use crate::{
-    blocking, failed, query,
+    blocking, failed,
+    query::Question,
     ranking::{Rank, first},
     schema::Fields,
     upkeep::Snapshot,
@@ -67,7 +68,7 @@ struct Plain {
 /// The rest of a filter with a search.
 #[derive(Clone)]
 struct Searched {
-    query: Arc<dyn tantivy::query::Query>,
+    query: Arc<Question>,
     /// The other conditions.
     filter: Filter,
     /// The number of events that it may still give.
@@ -96,12 +97,8 @@ impl Reading {
             let Some(search) = search.filter(|_| !filter.matches_nothing()) else {
                 continue;
             };
-            let mut query = query::of(fields, &search, filter);
-            if !by_relevance {
-                query = query::unscored(query);
-            }
             sources.push(Source::new(Origin::Searched(Searched {
-                query: Arc::from(query),
+                query: Arc::new(Question::new(fields, &search, filter, by_relevance)),
                 filter: Filter {
                     search: None,
                     limit: None,
@@ -293,7 +290,7 @@ impl Searched {
         let count = count.min(needed);
         let (snapshot, query) = (Arc::clone(snapshot), Arc::clone(&self.query));
         let after = self.candidates.last().copied();
-        let found = blocking(move || first(&snapshot.searchers, &*query, after, count).map_err(failed));
+        let found = blocking(move || first(&snapshot.searchers, &query, after, count).map_err(failed));
         let mut found = found.await?;
         self.next = (found.len() == count).then(|| (count * 2).min(CANDIDATES[1]));
         // An event that was removed and stored again may be in the folder and among the newest.

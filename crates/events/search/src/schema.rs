@@ -25,6 +25,8 @@ const TIME: &str = "time";
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Fields {
     pub(crate) words: Field,
+    /// The words of a profile's names, once more.
+    pub(crate) names: Field,
     /// The first half of the id, by which a document is found.
     id: Field,
     author: Field,
@@ -41,7 +43,11 @@ impl Fields {
             .set_tokenizer(DIVIDER)
             .set_index_option(IndexRecordOption::WithFreqsAndPositions);
         let fields = Self {
-            words: schema.add_text_field("words", TextOptions::default().set_indexing_options(words)),
+            words: schema.add_text_field(
+                "words",
+                TextOptions::default().set_indexing_options(words.clone()),
+            ),
+            names: schema.add_text_field("names", TextOptions::default().set_indexing_options(words)),
             id: schema.add_bytes_field("id", BytesOptions::default().set_indexed()),
             author: schema.add_i64_field("author", INDEXED),
             kind: schema.add_i64_field("kind", INDEXED),
@@ -56,6 +62,9 @@ impl Fields {
     pub(crate) fn document(&self, event: &Event) -> Option<TantivyDocument> {
         let mut document = TantivyDocument::new();
         document.add_text(self.words, search::text(event)?);
+        if let Some(name) = search::name(event) {
+            document.add_text(self.names, name);
+        }
         document.add_bytes(self.id, half(&event.id()));
         document.add_i64(self.author, keys::author(event.pubkey()));
         document.add_i64(self.kind, event.kind().into());

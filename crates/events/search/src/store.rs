@@ -8,8 +8,8 @@ use std::{
 
 use bytes::Bytes;
 use esker_events_api::{
-    BoxFuture, ChangeLog, Check, Error, EventStore, Filters, LogPosition, Observer, Outcome, Page, Position,
-    Quarantine, Query, Reconcile, Refused, Reporter, Stats, admission::position, search::searches,
+    BoxFuture, ChangeLog, Check, Error, EventStore, Filters, Indexes, LogPosition, Observer, Outcome, Page,
+    Position, Quarantine, Query, Reconcile, Refused, Reporter, Stats, admission::position, search::searches,
 };
 use esker_nostr::{Canonical, Event, EventId, Filter, PublicKey, negentropy::Answer};
 use tokio::{sync::OnceCell, task::JoinSet, time::timeout};
@@ -298,6 +298,14 @@ impl EventStore for SearchStore {
 
     fn unobserve(&self, observer: &Observer) {
         self.store.unobserve(observer);
+    }
+
+    fn set_indexes(&self, wanted: Indexes) -> BoxFuture<'_, Result<(), Error>> {
+        self.store.set_indexes(wanted)
+    }
+
+    fn build_indexes(&self) -> BoxFuture<'_, Result<(), Error>> {
+        self.store.build_indexes()
     }
 
     fn quarantine(&self) -> Option<&dyn Quarantine> {

@@ -99,7 +99,7 @@ impl Observers {
             Ok::<_, Error>(())
         });
         if let Err(error) = followed {
-            if !matches!(error, Error::Closed) {
+            if !matches!(error, Error::Closed | Error::ReadOnly) {
                 tracing::warn!(%error, "live subscribers get only the events that this process stores");
             }
             self.push(observer);

@@ -8,6 +8,7 @@ mod check;
 mod columns;
 mod event_cache;
 mod following;
+mod indexes;
 mod log;
 mod quarantine;
 mod queries;

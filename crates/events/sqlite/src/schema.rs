@@ -14,6 +14,7 @@ pub const SCHEMA: Schema = Schema {
         PRIVATE_SUMS,
         include_str!("quarantine.sql"),
         include_str!("reader_states.sql"),
+        include_str!("indexes.sql"),
     ],
 };
 
@@ -137,7 +138,8 @@ INSERT INTO esker_event_store (one, secret, slices, flushes) VALUES (1, randombl
 
 ",
     include_str!("quarantine.sql"),
-    include_str!("reader_states.sql")
+    include_str!("reader_states.sql"),
+    include_str!("indexes.sql")
 );
 
 /// From version 1 to 2: every name begins with `esker_`. Only the schema is rewritten, so the size of the store does not

@@ -11,8 +11,9 @@ use std::{
 use bytes::Bytes;
 use esker_db_sqlite::{Database, Error as DatabaseError, Savepoint, Snapshot, block_on};
 use esker_events_api::{
-    BoxFuture, Change, ChangeLog, Check, Error, EventStore, Filters, Observer, Options, Outcome, Page,
-    Position, Progress, Quarantine, Query, Reason, Reconcile, Refused, Reporter, Stats, admission::position,
+    BoxFuture, Change, ChangeLog, Check, Error, EventStore, Filters, Indexes, Observer, Options, Outcome,
+    Page, Position, Progress, Quarantine, Query, Reason, Reconcile, Refused, Reporter, Stats,
+    admission::position,
 };
 use esker_nostr::{Canonical, Event, EventFields, EventId, Filter, PublicKey, negentropy::Answer};
 
@@ -53,6 +54,23 @@ impl Default for Settings {
             waiting_tag_rows: 600_000,
             background_removal: true,
             short_read: Duration::from_millis(1),
+        }
+    }
+}
+
+impl Settings {
+    /// The settings of an app: one reader, small caches, and few rows to derive after a start.
+    pub fn small() -> Self {
+        Self {
+            database: esker_db_sqlite::Options {
+                readers: 1,
+                writer_cache: 4_000,
+                reader_cache: 2_000,
+                wal_limit: 8 << 20,
+                ..Default::default()
+            },
+            waiting_tag_rows: 20_000,
+            ..Self::default()
         }
     }
 }
@@ -449,6 +467,14 @@ impl EventStore for SqliteStore {
 
     fn unobserve(&self, observer: &Observer) {
         self.observers.remove(observer);
+    }
+
+    fn set_indexes(&self, wanted: Indexes) -> BoxFuture<'_, Result<(), Error>> {
+        Box::pin(async move { self.choose_indexes(wanted).await.map_err(error) })
+    }
+
+    fn build_indexes(&self) -> BoxFuture<'_, Result<(), Error>> {
+        Box::pin(async move { self.complete_indexes().await.map_err(error) })
     }
 
     fn quarantine(&self) -> Option<&dyn Quarantine> {

@@ -209,10 +209,10 @@ fn derive_rows(sql: &Connection, from: i64, last: i64, secret: Secret) -> Result
     let mut statement =
         sql.prepare_cached("SELECT seq, json FROM esker_events WHERE seq > ?1 AND seq <= ?2 ORDER BY seq")?;
     let mut rows = statement.query([from, last])?;
-    let mut derived = Vec::new();
+    let (mut derived, indexes) = (Vec::new(), crate::indexes::read(sql)?);
     while let Some(row) = rows.next()? {
         let event = Canonical::new(blob(row, 1)?);
-        derived.push(TagRows::of(&event, row.get(0)?, secret));
+        derived.push(TagRows::of(&event, row.get(0)?, secret, &indexes));
     }
     Ok(derived)
 }

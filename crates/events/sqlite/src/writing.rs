@@ -282,7 +282,8 @@ impl EventWriter {
                     }
                 }
                 held::delete_named(sql, event, &effects)?;
-                let rows = self.add(sql, event, effects.vanished)?;
+                let seq = self.add(sql, event, effects.vanished)?;
+                let rows = TagRows::of(&**event, seq, self.secret, &added.indexes.borrow());
                 added.insert(event.id(), rows.key.seq);
                 vanishing.any |= effects.vanished.is_some();
                 done.tally.stored(event);
@@ -297,13 +298,8 @@ impl EventWriter {
         }
     }
 
-    /// Writes the event's rows, and gives those of the tag index, which wait.
-    fn add(
-        &self,
-        sql: &Connection,
-        event: &Event,
-        vanished: Option<(PublicKey, i64)>,
-    ) -> Result<TagRows, Error> {
+    /// Writes the event's rows, except those of the tag index, which wait. Returns its `seq`.
+    fn add(&self, sql: &Connection, event: &Event, vanished: Option<(PublicKey, i64)>) -> Result<i64, Error> {
         sql.prepare_cached("INSERT INTO esker_events (kind, expires, json) VALUES (?1, ?2, ?3)")?
             .execute(params![event.kind(), event.expiration(), &event.json()[..]])?;
         let seq = sql.last_insert_rowid();
@@ -313,6 +309,6 @@ impl EventWriter {
         if let Some((owner, before)) = vanished {
             Unfinished { owner, seq, before }.add(sql)?;
         }
-        Ok(TagRows::of(event, seq, self.secret))
+        Ok(seq)
     }
 }

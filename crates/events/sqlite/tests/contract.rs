@@ -1,13 +1,13 @@
 //! The contract's suite on SQLite, once for each state that the tag index can be in: every row waiting in memory,
 //! every row in the file, and slices flushed in between. The rows of vanished events stay until a test or a sweep removes
-//! them, or are removed in the background at once.
+//! them, or are removed in the background at once. Both presets take part (STORE-I02).
 
 #![allow(clippy::unwrap_used)]
 
 use std::{sync::Arc, time::Duration};
 
-use esker_db_sqlite::{Error, Savepoint};
-use esker_events_api::{EventStore, Options, Part};
+use esker_db_sqlite::{Error, Savepoint, block_on};
+use esker_events_api::{EventStore, Indexes, Options, Part};
 use esker_events_sqlite::{Settings, SqliteStore};
 use esker_events_suite::Engine;
 use tempfile::TempDir;
@@ -29,9 +29,20 @@ impl<const WAITING: usize, const BACKGROUND: bool> Sqlite<WAITING, BACKGROUND> {
             waiting_tag_rows: WAITING,
             background_removal: BACKGROUND,
             short_read: if WAITING == 0 { A_MOMENT } else { A_SECOND },
-            ..Settings::default()
+            ..if BACKGROUND {
+                Settings::small()
+            } else {
+                Settings::default()
+            }
         };
-        SqliteStore::open(&folder.path().join("events.db"), options.clone(), settings).unwrap()
+        let store = SqliteStore::open(&folder.path().join("events.db"), options.clone(), settings).unwrap();
+        if WAITING == 0 || BACKGROUND {
+            // These begin as an app's store. One of them becomes a relay's when it is opened again.
+            let is_relay = WAITING == 0 && block_on(store.stats()).unwrap().events > 0;
+            block_on(store.set_indexes(Indexes::default().author_tags(is_relay))).unwrap();
+            block_on(store.build_indexes()).unwrap();
+        }
+        store
     }
 }
 

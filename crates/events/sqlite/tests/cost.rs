@@ -8,7 +8,7 @@
 
 use std::{sync::Arc, time::Duration};
 
-use esker_events_api::{EventStore, Options, Outcome, PageLimits, Query, Selection};
+use esker_events_api::{EventStore, Indexes, Options, Outcome, PageLimits, Query, Selection};
 use esker_events_sqlite::{Cost, Settings, SqliteStore};
 use esker_nostr::{Event, EventFields, Filter, Keys};
 
@@ -355,5 +355,46 @@ async fn store_k05_a_query_leaves_the_thread_of_its_caller_in_time_even_if_it_fi
         let before = store.database().stats().reads;
         assert!(store.query([feed.clone()].into()).await.unwrap().is_empty());
         assert_eq!(store.database().stats().reads - before, reads);
+    }
+}
+
+#[tokio::test]
+async fn store_i01_an_optional_index_is_used_once_it_is_built() {
+    let folder = tempfile::tempdir().unwrap();
+    let store = handle(&folder, 100);
+    store.set_indexes(Indexes::default()).await.unwrap();
+    let event = |n: i64| {
+        Keys::from_seed(n.cast_unsigned() % 2).sign(
+            1,
+            n,
+            &[
+                vec!["title", &n.to_string()],
+                vec!["t", if n == 0 || n % 2 == 1 { "x" } else { "y" }],
+            ],
+            "",
+        )
+    };
+    add(&store, &mut Vec::new(), (0..600).map(event).collect()).await;
+    let indexes = Indexes::default().author_tags(true).tag("title");
+    let by_author = Filter::default()
+        .kinds([1])
+        .authors([Keys::from_seed(0).public()]);
+    let filters = [
+        indexes.apply(Filter::default().long_tag("title", ["0"])),
+        by_author.tag('t', ["x"]),
+    ];
+    store.set_indexes(indexes).await.unwrap();
+    for is_built in [false, true] {
+        for filter in &filters {
+            let fresh = handle(&folder, 100);
+            assert_eq!(fresh.query([filter.clone()].into()).await.unwrap().len(), 1);
+            assert_eq!(
+                fresh.last_cost().events == 1,
+                is_built,
+                "{filter}: {:?}",
+                fresh.last_cost()
+            );
+        }
+        store.build_indexes().await.unwrap();
     }
 }

@@ -256,6 +256,80 @@ pub async fn store_f04_a_tag_needs_a_value_and_a_one_letter_name(world: World) {
     world.matches(r##"{"#-":[""]}"##, &all, []).await;
 }
 
+pub async fn store_i01_results_are_the_same_before_during_and_after_an_index_is_built(world: World) {
+    let indexes = esker_events_api::Indexes::default()
+        .author_tags(true)
+        .tag("title");
+    let book = |n: i64| {
+        let (kind, title) = (
+            [1, 30_023, 10_003][usize::from(n % 7 == 0) + usize::from(n == 0)],
+            format!("book {}", n % 50),
+        );
+        event(
+            if n % 3 == 0 { ALICE } else { BOB },
+            kind,
+            n,
+            &[["title", &*title], ["t", "x"], ["d", &n.to_string()]],
+            "",
+        )
+    };
+    let filters = [
+        r##"{"#title":["book 0"]}"##.to_owned(),
+        format!(
+            r##"{{"authors":["{}"],"kinds":[1],"#t":["x"],"&title":["book 1"]}}"##,
+            key(ALICE)
+        ),
+    ];
+    let filters = filters.map(|filter| indexes.apply(crate::world::parse(&[&filter])[0].clone()));
+    let agrees = async |store: &dyn esker_events_api::EventStore, stored: &[Arc<Event>]| {
+        for filter in &filters {
+            let expected: Vec<_> = stored
+                .iter()
+                .rev()
+                .filter(|event| filter.matches(&***event))
+                .map(|event| event.json().clone())
+                .collect();
+            assert!(!expected.is_empty());
+            assert_eq!(
+                store.query([filter.clone()].into()).await.expect("an answer"),
+                expected,
+                "{filter}"
+            );
+        }
+    };
+    // This handle never hears of the indexes.
+    let other = world.second().await.unwrap_or_else(|| Arc::clone(&world.store));
+    let mut stored: Vec<_> = (0..600).map(book).collect();
+    other.insert_batch(stored.clone()).await;
+    for step in 0..4 {
+        match step {
+            1 => world.store.set_indexes(indexes.clone()).await.expect("added"),
+            2 => world.store.build_indexes().await.expect("built"),
+            _ => {}
+        }
+        for store in [&other, &world.store] {
+            agrees(&**store, &stored).await;
+        }
+        let new: Vec<_> = (600 + 60 * step..660 + 60 * step).map(book).collect();
+        other.insert_batch(new.clone()).await;
+        stored.extend(new);
+        let removed = stored
+            .split_off(stored.len() - 5)
+            .into_iter()
+            .chain(stored.drain(100..160))
+            .map(|event| event.id());
+        assert_eq!(
+            other
+                .delete([esker_nostr::Filter::default().ids(removed)].into())
+                .await
+                .expect("deleted"),
+            65
+        );
+        agrees(&*world.store, &stored).await;
+        assert_eq!(world.check(false).await, []);
+    }
+}
+
 pub async fn store_f04_values_compare_whole_and_exact(world: World) {
     let long = "v".repeat(300);
     let longer = format!("{long}w");

@@ -72,6 +72,7 @@ macro_rules! all_rules {
                 store_f04_a_filter_sees_the_first_value_of_its_own_name,
                 store_f04_a_tag_needs_a_value_and_a_one_letter_name,
                 store_f04_values_compare_whole_and_exact,
+                store_i01_results_are_the_same_before_during_and_after_an_index_is_built,
                 store_f05_an_event_with_an_address_has_its_d,
                 store_f06_every_value_finds_exactly_its_own,
                 store_f06_ids_with_the_same_first_half_are_told_apart,
@@ -246,6 +247,7 @@ macro_rules! search_rules {
         $to! { $($first)*
             searching: [
                 store_s02_the_most_relevant_come_first,
+                store_s02_a_name_ranks_above_any_mention,
                 store_s02_beside_other_filters_the_order_is_by_time,
                 store_s02_several_searches_give_each_event_once,
                 store_s03_a_search_and_the_other_conditions_must_match,

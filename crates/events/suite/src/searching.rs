@@ -50,6 +50,37 @@ pub async fn store_s02_the_most_relevant_come_first(world: World) {
     world.ranks(&[r#"{"search":"cat -dog"}"#], &all).await;
 }
 
+pub async fn store_s02_a_name_ranks_above_any_mention(world: World) {
+    let all = [
+        untagged(
+            ALICE,
+            0,
+            1,
+            r#"{"name":"Marlow","about":"a long story of many words that goes on and on"}"#,
+        ),
+        untagged(BOB, 0, 2, r#"{"about":"marlow marlow marlow"}"#),
+    ];
+    let longer = event(BOB, 39_000, 3, &[["name", "Marlowe"]], "");
+    world.put(all.iter().chain([&longer])).await;
+    world.ranks(&[r#"{"search":"marlow"}"#], &all).await;
+    world
+        .ranks(&[r#"{"search":"marlow","limit":1}"#], &all[..1])
+        .await;
+    world.ranks(&[r#"{"search":"marl"}"#], []).await;
+    world
+        .ranks(
+            &[r#"{"search":"marl autocomplete:true"}"#],
+            [&longer, &all[0], &all[1]],
+        )
+        .await;
+    world
+        .ranks(
+            &[r#"{"search":"marlow autocomplete:true"}"#],
+            [&all[0], &longer, &all[1]],
+        )
+        .await;
+}
+
 pub async fn store_s02_beside_other_filters_the_order_is_by_time(world: World) {
     let all = [
         note(ALICE, 50, "a long text with a cat somewhere in it"),

@@ -14,7 +14,7 @@ use std::{
     time::Duration,
 };
 
-use esker_events_api::{Backoff, Query};
+use esker_events_api::{Backoff, Query, sums::PRIVATE};
 use esker_nostr::{Canonical, EventFields as _, EventId, Filter, SortedList};
 use tokio::time::Instant;
 
@@ -219,6 +219,13 @@ impl Synchronisation<'_> {
             return Ok(());
         };
         task.filter.since = task.filter.since.max((self.horizon)());
+        let is_private = |kinds: &SortedList<u16>| PRIVATE.iter().any(|kind| kinds.contains(kind));
+        if task.direction.gets()
+            && self.peer.lacks_keys()
+            && task.filter.kinds.as_ref().is_some_and(is_private)
+        {
+            self.doubt("the relay asks for authentication, so private events may be missing; give their recipient's key");
+        }
         let is_fetching = !self.catch_up.work.needed.is_empty() || !self.catch_up.work.asked.is_empty();
         match self.continue_task(&task, is_fetching).await {
             Err(failure @ (Failure::Refused(_) | Failure::Lost(_))) => {

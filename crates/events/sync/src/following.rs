@@ -274,7 +274,7 @@ impl Synchronisation<'_> {
             self.next_pass = self.clock.now().saturating_add_unsigned(rest.as_secs());
             match &mut self.following {
                 Some(following) if following.is_stale => {
-                    following.rest_until = Instant::now() + following.rest.pause()
+                    following.rest_until = Instant::now() + following.rest.pause();
                 }
                 Some(following) => following.rest.reset(),
                 None => {}

@@ -60,7 +60,10 @@ impl Synchronisation<'_> {
             } else {
                 self.direction
             };
-            Some(Task::new(Filter::parse(filter.as_bytes()).ok()?, direction))
+            Some(Task::new(
+                Filter::parse(filter.as_bytes()).ok()?.with_indexed_tags(|_| true),
+                direction,
+            ))
         };
         let Some(tasks) = ledger.tasks.iter().map(task).collect() else {
             return Ok(None);

@@ -210,6 +210,15 @@ impl Peer {
         Ok(None)
     }
 
+    /// Returns `true` if the relay has sent a challenge, and there are no keys to meet it.
+    pub(crate) fn lacks_keys(&self) -> bool {
+        self.keys.is_none()
+            && self
+                .session
+                .as_ref()
+                .is_some_and(|session| session.challenge.is_some())
+    }
+
     /// Meets the relay's challenge, and returns whether there was one to meet (NIP-42).
     pub(crate) async fn authenticate(&mut self, clock: &Clock) -> Result<bool, Failure> {
         let Some(keys) = self.keys.clone() else {

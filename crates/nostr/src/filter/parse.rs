@@ -99,7 +99,7 @@ impl Filter {
             possible.then(|| Box::from(value))
         })?;
         let Some(name) = letter(name.as_bytes()) else {
-            self.unindexed_tag = true;
+            self.add_long_tag(all, name, &values);
             return Ok(others.insert(key.to_owned()));
         };
         let values = if all && impossible {

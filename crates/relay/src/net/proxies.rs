@@ -1,6 +1,6 @@
 //! Proxies, which name the addresses of their clients in a header (RELAY-22).
 
-use std::net::{IpAddr, SocketAddr};
+use std::net::IpAddr;
 
 use hyper::{HeaderMap, header::HeaderName};
 use ipnet::IpNet;
@@ -80,11 +80,17 @@ pub(crate) fn is_forwarded(proxies: &Proxies, headers: &HeaderMap) -> bool {
     addresses.any(|address| address.is_none_or(|address| !address.to_canonical().is_loopback()))
 }
 
-/// An address, which may have a port.
+/// An address, which may have a port. In `Forwarded` (RFC 7239), it is the parameter `for`.
 fn parse(text: &str) -> Option<IpAddr> {
-    let text = text.trim();
-    let with_port = || text.parse().map(|address: SocketAddr| address.ip()).ok();
-    text.parse().ok().or_else(with_port)
+    let mut parameters = text.split(';').filter_map(|parameter| parameter.split_once('='));
+    let client = parameters.find(|(name, _)| name.trim().eq_ignore_ascii_case("for"));
+    let text = client.map_or(text, |(_, value)| value).trim().trim_matches('"');
+    // The port may be hidden, as in `[2001:db8::7]:_hidden`.
+    let without_port = match text.strip_prefix('[') {
+        Some(rest) => rest.split(']').next(),
+        None => text.split(':').next(),
+    };
+    text.parse().ok().or_else(|| without_port?.parse().ok())
 }
 
 #[cfg(test)]
@@ -123,6 +129,29 @@ mod tests {
             None,
             "what is before it may be invented"
         );
+    }
+
+    #[test]
+    fn relay_22_the_standard_header_is_understood() {
+        let proxies = Proxies::new(["127.0.0.1", "10.0.0.0/8"], "forwarded").unwrap();
+        for (value, client) in [
+            ("for=203.0.113.7", Some("203.0.113.7")),
+            (
+                r#"proto=https; For="[2001:db8::7]:4711";by=10.0.0.1"#,
+                Some("2001:db8::7"),
+            ),
+            (r#"for="[2001:db8::7]""#, Some("2001:db8::7")),
+            (
+                r#"for="1.1.1.1, for="203.0.113.7:_port", for=10.1.1.1"#,
+                Some("203.0.113.7"),
+            ),
+            ("for=1.1.1.1, for=unknown", None),
+            ("for=1.1.1.1, by=203.0.113.7", None),
+        ] {
+            let headers = HeaderMap::from_iter([(hyper::header::FORWARDED, HeaderValue::from_static(value))]);
+            let found = proxies.client_behind("127.0.0.1".parse().unwrap(), &headers);
+            assert_eq!(found, client.map(|client| client.parse().unwrap()), "{value}");
+        }
     }
 
     #[test]

@@ -25,6 +25,7 @@ const NOW: i64 = 1_700_000_000;
 
 fn node(limits: &Limits, rules: Rules) -> Arc<Node> {
     let fixed = Fixed {
+        indexes: esker_events_api::Indexes::default(),
         limits: limits.clone(),
         ..Fixed::default()
     };

@@ -8,7 +8,7 @@ use std::{
 use axum::Router;
 use esker_coord_api::Store;
 use esker_coord_memory::{MemoryEngine, Options};
-use esker_events_api::EventStore;
+use esker_events_api::{EventStore, Indexes};
 use esker_live::Budget;
 use esker_nostr::kind;
 use tokio::net::TcpListener;
@@ -37,6 +37,7 @@ pub struct Builder {
     listener: Option<net::TcpListener>,
     edits: Vec<Edit>,
     has_private_app_data: bool,
+    indexes: Indexes,
     write_policies: Vec<Arc<dyn Policy>>,
     read_policies: Vec<Arc<dyn ReadPolicy>>,
     services: Vec<Service>,
@@ -66,6 +67,12 @@ impl Builder {
     /// Accepts and serves the kinds 78 and 30078 only for their authenticated author (NIP-78, RELAY-39).
     pub fn private_app_data(mut self, is_private: bool) -> Self {
         self.has_private_app_data = is_private;
+        self
+    }
+
+    /// Lets clients filter by the tags that these indexes have (STORE-F04). [`EventStore::set_indexes`] makes such filters fast.
+    pub fn indexes(mut self, indexes: Indexes) -> Self {
+        self.indexes = indexes;
         self
     }
 
@@ -179,6 +186,7 @@ impl Builder {
             limits: config.limits,
             urls,
             private_kinds: config.private_kinds.into_iter().chain(app_data).collect(),
+            indexes: self.indexes,
             has_search: store.has_search(),
             has_write_policies: !write_policies.is_empty(),
             has_read_policies: !read_policies.is_empty(),

@@ -49,6 +49,7 @@ pub(crate) fn settings(edit: impl FnOnce(&mut Rules)) -> Settings {
 
 fn with_fixed(fix: impl FnOnce(&mut Fixed), edit: impl FnOnce(&mut Rules)) -> Settings {
     let mut fixed = Fixed {
+        indexes: esker_events_api::Indexes::default(),
         private_kinds: kinds(&[4, 1059]),
         ..Fixed::default()
     };

@@ -67,7 +67,9 @@ async fn db_12_no_offset_or_fence_is_used_again_after_two_fail_overs() {
                 *last = fence;
             }
         }
-        next.iter().for_each(|next| server.fail_over_to(next));
+        if let Some(next) = next {
+            server.fail_over_to(next);
+        }
     }
 }
 

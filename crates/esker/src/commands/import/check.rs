@@ -8,17 +8,18 @@ use std::{
 
 use esker_events_api::EventStore;
 use esker_nostr::{Event, EventFields as _};
+use esker_terminal::text::from_windows_1252;
 use parking_lot::Mutex;
 use tokio::{runtime::Handle, sync::oneshot};
 
-/// Consecutive lines of one source, from the reading thread to a checking thread.
+/// Consecutive entries of one source, from the reading thread to a checking thread.
 pub(super) struct Block {
     /// The source's name.
     pub(super) source: Arc<str>,
-    /// The text of the lines, without line ends.
+    /// The texts of the entries, joined.
     pub(super) text: Vec<u8>,
-    /// The number of each line and its end in `text`; `None` for a line that was too long to keep.
-    pub(super) lines: Vec<(u64, Option<usize>)>,
+    /// The line of each entry, with its end in `text` or the reason why it is not an event.
+    pub(super) lines: Vec<(u64, Result<usize, String>)>,
 }
 
 /// The verdicts on the lines of a block.
@@ -41,9 +42,6 @@ pub(super) enum Verdict {
 
 /// The queue of the checking threads: blocks, and the channels for their verdicts.
 pub(super) type Checkers = mpsc::SyncSender<(Block, oneshot::Sender<Checked>)>;
-
-/// The longest accepted line in bytes, far above the size of real events.
-pub(super) const LINE_BYTES: usize = 8 << 20;
 
 /// The number of checking threads.
 pub(super) fn threads() -> usize {
@@ -72,24 +70,11 @@ fn check(block: Block, store: &dyn EventStore, verify: bool, runtime: &Handle) -
     let mut start = 0;
     let mut verdicts: Vec<(u64, Verdict)> = Vec::with_capacity(block.lines.len());
     for (line, end) in block.lines {
-        let Some(end) = end else {
-            verdicts.push((
-                line,
-                Verdict::Invalid(format!(
-                    "invalid: the line is longer than {} MiB",
-                    LINE_BYTES >> 20
-                )),
-            ));
-            continue;
-        };
+        let parsed = end.and_then(|end| parse(&block.text[std::mem::replace(&mut start, end)..end]));
         verdicts.push((
             line,
-            match Event::parse(&block.text[start..end]) {
-                Ok(event) => Verdict::Valid(Arc::new(event)),
-                Err(error) => Verdict::Invalid(error.to_string()),
-            },
+            parsed.map_or_else(Verdict::Invalid, |event| Verdict::Valid(Arc::new(event))),
         ));
-        start = end;
     }
     // Stored events need no signature check, so a second import of a file is fast.
     let ids = verdicts.iter().filter_map(|(_, verdict)| match verdict {
@@ -113,4 +98,15 @@ fn check(block: Block, store: &dyn EventStore, verify: bool, runtime: &Handle) -
         source: block.source,
         verdicts,
     }
+}
+
+/// Parses an event. Text that is not UTF-8 is tried as Windows-1252, and the event's id shows whether that was right.
+fn parse(text: &[u8]) -> Result<Event, String> {
+    Event::parse(text).or_else(|error| match str::from_utf8(text) {
+        Ok(_) => Err(error.to_string()),
+        Err(_) => Event::parse(from_windows_1252(text).as_bytes()).map_err(|_| {
+            "invalid: the text is not UTF-8; if it has another encoding, convert it with `iconv -t UTF-8`"
+                .to_owned()
+        }),
+    })
 }

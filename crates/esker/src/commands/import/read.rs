@@ -1,8 +1,7 @@
-//! Reads the input on a thread of its own, and passes blocks of lines to the checking threads.
+//! Reads the input on a thread of its own, and passes blocks of entries to the checking threads.
 
 use std::{
-    io::{self, BufReader},
-    path::{Path, PathBuf},
+    io, mem,
     sync::{
         Arc,
         atomic::{AtomicBool, Ordering},
@@ -10,15 +9,13 @@ use std::{
     thread,
 };
 
-use anyhow::Context as _;
 use indicatif::ProgressBar;
 use tokio::sync::{mpsc, oneshot};
 
 use super::{
-    check::{self, Block, Checked, Checkers, LINE_BYTES},
-    line::{Line, read_line},
+    check::{self, Block, Checked, Checkers},
+    source::{Sink, Source},
 };
-use crate::lines;
 
 /// An item from the reading thread, in the order of the input.
 pub(super) enum Item {
@@ -44,11 +41,10 @@ const BLOCK_LINES: usize = 500;
 const BLOCK_BYTES: usize = 1 << 19;
 /// The blocks that are checked while a batch is written. They are more than the next batch needs.
 const BLOCKS_AHEAD: usize = 16;
-const READ_BUFFER: usize = 1 << 18;
 
 /// Starts reading the files, one after the other.
 pub(super) fn start(
-    files: Vec<PathBuf>,
+    sources: Vec<Source>,
     checkers: Checkers,
     bar: ProgressBar,
 ) -> io::Result<(mpsc::Receiver<Item>, Reading)> {
@@ -56,87 +52,69 @@ pub(super) fn start(
     let stopped = Arc::new(AtomicBool::new(false));
     let reading = Reading(Arc::clone(&stopped));
     thread::Builder::new().name("read".into()).spawn(move || {
-        let reader = Reader {
+        let mut blocks = Blocks {
             checkers,
             items: sender,
             stopped,
-            bar,
+            block: empty("".into()),
         };
-        for file in files {
-            match reader.read(&file) {
-                Ok(true) => {}
-                Ok(false) => break,
-                Err(error) => {
-                    // The receiver is gone when the import was stopped.
-                    let _ = reader.items.blocking_send(Item::Failed(error));
-                    break;
-                }
-            }
+        let read = sources
+            .iter()
+            .try_for_each(|source| source.read(&bar, &mut blocks));
+        // A failure to hand over says that the import was stopped, and then nobody waits for the error.
+        if let (Ok(()), Err(error)) = (blocks.flush(), read) {
+            let _ = blocks.items.blocking_send(Item::Failed(error));
         }
     })?;
     Ok((receiver, reading))
 }
 
-struct Reader {
+/// Gathers entries into blocks.
+struct Blocks {
     checkers: Checkers,
     items: mpsc::Sender<Item>,
     stopped: Arc<AtomicBool>,
-    bar: ProgressBar,
+    block: Block,
 }
 
-impl Reader {
-    /// Reads one file. Returns `false` if the import was stopped.
-    fn read(&self, file: &Path) -> anyhow::Result<bool> {
-        let source: Arc<str> = if lines::is_pipe(file) {
-            "standard input".into()
-        } else {
-            file.to_string_lossy().into()
-        };
-        let input = lines::open(file, |raw| self.bar.wrap_read(raw))
-            .with_context(|| format!("cannot read {source}"))?;
-        let mut input = BufReader::with_capacity(READ_BUFFER, input);
-        let empty = || Block {
-            source: Arc::clone(&source),
-            text: Vec::new(),
-            lines: Vec::new(),
-        };
-        let mut block = empty();
-        let mut number = 0;
-        loop {
-            let start = block.text.len();
-            let line = read_line(&mut input, LINE_BYTES, &mut block.text);
-            let line = match line {
-                Ok(line) => line,
-                Err(error) => {
-                    block.text.truncate(start);
-                    self.hand_over(block);
-                    return Err(error).with_context(|| format!("cannot read {source} after line {number}"));
-                }
-            };
-            number += 1;
-            match line {
-                Line::End => return Ok(self.hand_over(block)),
-                Line::TooLong => block.lines.push((number, None)),
-                Line::Whole if block.text[start..].trim_ascii().is_empty() => block.text.truncate(start),
-                Line::Whole => block.lines.push((number, Some(block.text.len()))),
-            }
-            // Lines from a slow pipe do not wait for more.
-            let full = block.lines.len() >= BLOCK_LINES || block.text.len() >= BLOCK_BYTES;
-            if (full || input.buffer().is_empty())
-                && (self.stopped.load(Ordering::Relaxed)
-                    || !self.hand_over(std::mem::replace(&mut block, empty())))
-            {
-                return Ok(false);
-            }
-        }
+fn empty(source: Arc<str>) -> Block {
+    Block {
+        source,
+        text: Vec::new(),
+        lines: Vec::new(),
+    }
+}
+
+impl Sink for Blocks {
+    fn begin(&mut self, source: &str) -> io::Result<()> {
+        self.flush()?;
+        self.block.source = source.into();
+        Ok(())
     }
 
-    /// Sends a block to the checking threads and to the import. Returns `false` if the import was stopped.
-    fn hand_over(&self, block: Block) -> bool {
-        if block.lines.is_empty() {
-            return true;
+    fn add(&mut self, line: u64, entry: Result<&[u8], String>) -> io::Result<()> {
+        let Block { text, lines, .. } = &mut self.block;
+        let end = entry.map(|entry| {
+            text.extend_from_slice(entry);
+            text.len()
+        });
+        lines.push((line, end));
+        if lines.len() >= BLOCK_LINES || text.len() >= BLOCK_BYTES {
+            self.flush()?;
         }
-        let (answer, checked) = oneshot::channel();
-        self.checkers.send((block, answer)).is_ok() && self.items.blocking_send(Item::Block(checked)).is_ok()
+        Ok(())
+    }
+
+    /// Sends the block to the checking threads and to the import.
+    fn flush(&mut self) -> io::Result<()> {
+        let next = empty(Arc::clone(&self.block.source));
+        let (block, (answer, checked)) = (mem::replace(&mut self.block, next), oneshot::channel());
+        let goes_on = !self.stopped.load(Ordering::Relaxed)
+            && (block.lines.is_empty()
+                || self.checkers.send((block, answer)).is_ok()
+                    && self.items.blocking_send(Item::Block(checked)).is_ok());
+        goes_on
+            .then_some(())
+            .ok_or_else(|| io::Error::other("the import was stopped"))
     }
 }

@@ -96,9 +96,11 @@ pub(super) fn mirrors(config: &Config) -> Result<Vec<Mirror>, Usage> {
             "both" => Direction::Both,
             _ => Direction::Down,
         },
-        filter: filters::parse(&[table.text("filter")])
-            .expect("the check of the key has accepted it")
-            .remove(0),
+        filter: config.indexes().apply(
+            filters::parse(&[table.text("filter")])
+                .expect("the check of the key has accepted it")
+                .remove(0),
+        ),
         plugin_down: plugin(table.some_text("plugin_down")),
         plugin_up: plugin(table.some_text("plugin_up")),
     };

@@ -1,114 +1,229 @@
-//! The syntax of strfry's configuration: `name = value`, with blocks in braces.
+//! The syntax of strfry's configuration, which is that of taocpp/config: JSON with comments, bare names, and optional commas.
+
+use serde_json::Value as Json;
 
 use super::Entry;
 
-/// A part of the text.
-#[derive(Debug, PartialEq, Eq)]
-enum Token {
-    /// A name, a number, or a text without its quotes.
-    Word(String),
-    /// One of `= { } [ ]`.
-    Sign(char),
-}
+/// The most blocks and lists within each other.
+const DEPTH_MAX: usize = 32;
 
-/// The values of a configuration. The error is the line at which it cannot be read.
-pub(super) fn parse(text: &str) -> Result<Vec<Entry>, usize> {
-    let mut tokens = tokens(text)?.into_iter();
-    let last_line = text.lines().count();
-    let (mut sections, mut found) = (Vec::new(), Vec::new());
-    while let Some((line, token)) = tokens.next() {
-        let name = match token {
-            Token::Word(name) => name,
-            Token::Sign('}') if sections.pop().is_some() => continue,
-            Token::Sign(_) => return Err(line),
-        };
-        match tokens.next() {
-            Some((_, Token::Sign('{'))) => sections.push(name),
-            Some((_, Token::Sign('='))) => {
-                let value = match tokens.next() {
-                    Some((_, Token::Word(value))) => value,
-                    Some((_, Token::Sign('['))) => list(&mut tokens).ok_or(line)?,
-                    Some((line, _)) => return Err(line),
-                    None => return Err(last_line),
-                };
-                sections.push(name);
-                let name = sections.join(".");
-                sections.pop();
-                found.push(Entry { name, value, line });
-            }
-            Some((line, _)) => return Err(line),
-            None => return Err(last_line),
-        }
-    }
-    if sections.is_empty() {
-        Ok(found)
+/// A line, and the reason why the text cannot be read there.
+type Error = (usize, &'static str);
+
+/// The values of a configuration. Blocks become parts of their names, except for a `filter`.
+pub(super) fn parse(text: &str) -> Result<Vec<Entry>, Error> {
+    let mut parser = Parser {
+        rest: text,
+        line: 1,
+        depth: 0,
+    };
+    let is_enclosed = parser.take("{")?;
+    let entries = parser.members(is_enclosed)?;
+    parser.skip()?;
+    if parser.rest.is_empty() {
+        Ok(entries)
     } else {
-        Err(last_line)
+        Err((parser.line, "there is text after the last `}`"))
     }
 }
 
-fn list(tokens: &mut impl Iterator<Item = (usize, Token)>) -> Option<String> {
-    let mut values = Vec::new();
-    loop {
-        match tokens.next()?.1 {
-            Token::Word(value) => values.push(value),
-            Token::Sign(']') => return Some(values.join(",")),
-            Token::Sign(_) => return None,
-        }
-    }
+struct Parser<'t> {
+    rest: &'t str,
+    line: usize,
+    depth: usize,
 }
 
-/// The tokens with their lines. Comments, commas and semicolons mean nothing.
-fn tokens(text: &str) -> Result<Vec<(usize, Token)>, usize> {
-    let mut tokens = Vec::new();
-    for (line, text) in (1..).zip(text.lines()) {
-        let mut rest = text.trim_start();
-        while let Some(first) = rest.chars().next() {
-            let length = match first {
-                '#' => break,
-                '/' if rest.starts_with("//") => break,
-                '=' | ':' => {
-                    tokens.push((line, Token::Sign('=')));
-                    1
-                }
-                '{' | '}' | '[' | ']' => {
-                    tokens.push((line, Token::Sign(first)));
-                    1
-                }
-                ',' | ';' => 1,
-                '"' | '\'' => {
-                    let (word, length) = quoted(rest, first).ok_or(line)?;
-                    tokens.push((line, Token::Word(word)));
-                    length
-                }
-                _ => {
-                    let is_end = |c: char| c.is_whitespace() || "=:{}[],;#\"'".contains(c);
-                    let end = rest.find(is_end).unwrap_or(rest.len());
-                    tokens.push((line, Token::Word(rest[..end].to_owned())));
-                    end
-                }
+impl<'t> Parser<'t> {
+    /// The members of a block, up to its `}` or to the end of the text.
+    fn members(&mut self, is_enclosed: bool) -> Result<Vec<Entry>, Error> {
+        let mut entries = Vec::new();
+        while !(if is_enclosed {
+            self.take("}")?
+        } else {
+            self.skip().map(|()| self.rest.is_empty())?
+        }) {
+            let line = self.line;
+            let name = match self.string()? {
+                Some(name) => name,
+                None => self.word()?.to_owned(),
             };
-            rest = rest[length..].trim_start();
+            let is_assigned = self.take("=")? || self.take(":")?;
+            if name != "filter" && self.take("{")? {
+                let inner = self.nested(|parser| parser.members(true))?.into_iter();
+                entries.extend(inner.map(|entry| Entry {
+                    name: format!("{name}.{}", entry.name),
+                    ..entry
+                }));
+            } else if is_assigned || self.rest.starts_with(['{', '[']) {
+                let value = self.value()?;
+                entries.retain(|earlier| earlier.name != name);
+                entries.push(Entry { name, value, line });
+            } else {
+                return Err((line, "expected `=` or `{` after a name"));
+            }
+        }
+        Ok(entries)
+    }
+
+    fn nested<T>(&mut self, read: impl FnOnce(&mut Self) -> Result<T, Error>) -> Result<T, Error> {
+        if self.depth == DEPTH_MAX {
+            return Err((self.line, "it is nested more than 32 levels deep"));
+        }
+        self.depth += 1;
+        let value = read(self);
+        self.depth -= 1;
+        value
+    }
+
+    fn value(&mut self) -> Result<Json, Error> {
+        if self.take("{")? {
+            let members = self.nested(|parser| parser.members(true))?;
+            return Ok(Json::Object(
+                members
+                    .into_iter()
+                    .map(|entry| (entry.name, entry.value))
+                    .collect(),
+            ));
+        }
+        if self.take("[")? {
+            let mut values = Vec::new();
+            while !self.take("]")? {
+                values.push(self.nested(Self::value)?);
+            }
+            return Ok(values.into());
+        }
+        let Some(mut text) = self.string()? else {
+            let word = self.word()?;
+            let hexadecimal = word
+                .strip_prefix("0x")
+                .and_then(|digits| u64::from_str_radix(digits, 16).ok());
+            let value = hexadecimal
+                .map(Json::from)
+                .or_else(|| serde_json::from_str(word).ok());
+            return value.ok_or((self.line, "expected a value; a text needs quotes"));
+        };
+        while self.take("+")? {
+            text += &self.string()?.ok_or((self.line, "expected a text after `+`"))?;
+        }
+        Ok(text.into())
+    }
+
+    fn word(&mut self) -> Result<&'t str, Error> {
+        let is_part = |letter: char| letter.is_ascii_alphanumeric() || "_-.".contains(letter);
+        match self
+            .rest
+            .find(|letter| !is_part(letter))
+            .unwrap_or(self.rest.len())
+        {
+            0 if self.rest.starts_with('(') => Err((
+                self.line,
+                "`include`, `env` and references are not supported; write out their values",
+            )),
+            0 if self.rest.is_empty() => Err((self.line, "it ends early")),
+            0 => Err((self.line, "expected a name or a value")),
+            length => Ok(self.advance(length)),
         }
     }
-    Ok(tokens)
+
+    /// Reads a text in quotes, if one follows. Between triple quotes, it has no escapes and may span lines.
+    fn string(&mut self) -> Result<Option<String>, Error> {
+        self.skip()?;
+        let unclosed = (self.line, "a text has no closing quote");
+        if let Some(quotes) = ["\"\"\"", "'''"]
+            .into_iter()
+            .find(|quotes| self.rest.starts_with(quotes))
+        {
+            let length = self.rest[3..].find(quotes).ok_or(unclosed)?;
+            let text = &self.advance(length + 6)[3..length + 3];
+            return Ok(Some(
+                text.strip_prefix("\r\n")
+                    .or(text.strip_prefix('\n'))
+                    .unwrap_or(text)
+                    .to_owned(),
+            ));
+        }
+        let Some(quote) = self
+            .rest
+            .chars()
+            .next()
+            .filter(|first| matches!(first, '"' | '\''))
+        else {
+            return Ok(None);
+        };
+        let (mut units, mut letters) = (Vec::new(), self.rest[1..].chars());
+        loop {
+            match letters.next().filter(|letter| *letter != '\n').ok_or(unclosed)? {
+                '\\' => units.extend(
+                    escaped(&mut letters)
+                        .ok_or((self.line, "a text has an unknown escape; write a backslash twice"))?,
+                ),
+                letter if letter == quote => break,
+                letter => units.extend_from_slice(letter.encode_utf16(&mut [0; 2])),
+            }
+        }
+        self.rest = letters.as_str();
+        String::from_utf16(&units)
+            .map(Some)
+            .map_err(|_| (self.line, "a text has half of a surrogate pair"))
+    }
+
+    fn take(&mut self, sign: &str) -> Result<bool, Error> {
+        self.skip()?;
+        let is_next = self.rest.starts_with(sign);
+        self.advance(if is_next { sign.len() } else { 0 });
+        Ok(is_next)
+    }
+
+    /// Skips white space, comments, commas and semicolons.
+    fn skip(&mut self) -> Result<(), Error> {
+        loop {
+            let rest = self
+                .rest
+                .trim_start_matches(|letter: char| letter.is_whitespace() || matches!(letter, ',' | ';'));
+            self.advance(self.rest.len() - rest.len());
+            let comment = if rest.starts_with('#') || rest.starts_with("//") {
+                rest.find('\n').unwrap_or(rest.len())
+            } else if let Some(inside) = rest.strip_prefix("/*") {
+                inside.find("*/").ok_or((self.line, "a comment has no `*/`"))? + 4
+            } else {
+                return Ok(());
+            };
+            self.advance(comment);
+        }
+    }
+
+    fn advance(&mut self, length: usize) -> &'t str {
+        let (passed, rest) = self.rest.split_at(length);
+        self.rest = rest;
+        // The end of the text counts as its last line.
+        self.line += passed.matches('\n').count() - usize::from(rest.is_empty() && passed.ends_with('\n'));
+        passed
+    }
 }
 
-/// The text in quotes at the beginning, and its length with them.
-fn quoted(text: &str, quote: char) -> Option<(String, usize)> {
-    let (mut word, mut escaped) = (String::new(), false);
-    for (at, character) in text.char_indices().skip(1) {
-        match character {
-            _ if escaped => {
-                escaped = false;
-                word.push(if character == 'n' { '\n' } else { character });
-            }
-            '\\' => escaped = true,
-            _ if character == quote => return Some((word, at + 1)),
-            _ => word.push(character),
+/// Reads the escape after a backslash, as UTF-16.
+fn escaped(letters: &mut std::str::Chars<'_>) -> Option<Vec<u16>> {
+    let letter = match letters.next()? {
+        'u' if letters.as_str().starts_with('{') => {
+            let digits: String = letters.skip(1).take_while(|digit| *digit != '}').collect();
+            char::from_u32(u32::from_str_radix(&digits, 16).ok()?)?
         }
-    }
-    None
+        'u' => {
+            return Some(vec![
+                u16::from_str_radix(&letters.take(4).collect::<String>(), 16).ok()?,
+            ]);
+        }
+        'n' => '\n',
+        't' => '\t',
+        'r' => '\r',
+        'b' => '\u{8}',
+        'f' => '\u{c}',
+        'v' => '\u{b}',
+        '0' => '\0',
+        letter @ ('"' | '\'' | '\\' | '/') => letter,
+        _ => return None,
+    };
+    Some(letter.encode_utf16(&mut [0; 2]).to_vec())
 }
 
 #[cfg(test)]
@@ -116,22 +231,24 @@ mod tests {
     use super::parse;
 
     #[test]
-    fn blocks_lists_and_comments_are_read() {
-        let text = "a = 1 // one\nb { c = \"x # y\", d: [1, 2]; e { } }\n'f' = 'it\\'s'\n";
+    fn blocks_lists_comments_and_escapes_are_read() {
+        let text = "a = 1 // one\nb { c = \"x # y\", d: [1 2]; /* { */ e = { } }\n'f' = 'it\\'s' + \"\\t\\u00e9\\ud83d\\ude00\\u{2b50}\"\n\
+            g = \"\"\"\n\\n\"\n.\"\"\"\nfilter = { \"#t\": [\"x\"], kinds [0x10] }";
         let found: Vec<_> = parse(text)
             .unwrap()
-            .into_iter()
-            .map(|entry| (entry.name, entry.value, entry.line))
+            .iter()
+            .map(|entry| format!("{} {} {}", entry.line, entry.name, entry.text()))
             .collect();
-        let expected = [
-            ("a", "1", 1),
-            ("b.c", "x # y", 2),
-            ("b.d", "1,2", 2),
-            ("f", "it's", 3),
-        ];
         assert_eq!(
             found,
-            expected.map(|(name, value, line)| (name.to_owned(), value.to_owned(), line))
+            [
+                "1 a 1",
+                "2 b.c x # y",
+                "2 b.d 1,2",
+                "3 f it's\té😀⭐",
+                "4 g \\n\"\n.",
+                r##"7 filter {"#t":["x"],"kinds":[16]}"##
+            ]
         );
     }
 
@@ -143,8 +260,11 @@ mod tests {
             ("a {\n\nb = 1\n", 3),
             ("\na = \"x\n", 2),
             ("a = [1 {\n", 1),
+            ("\n(include \"other.conf\")", 2),
+            ("a = \"C:\\old\"", 1),
+            (&"a {".repeat(100_000), 1),
         ] {
-            assert_eq!(parse(text), Err(line), "{text}");
+            assert_eq!(parse(text).unwrap_err().0, line, "{text}");
         }
     }
 }

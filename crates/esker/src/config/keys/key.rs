@@ -17,13 +17,24 @@ pub(crate) struct Key {
 #[derive(Debug, Clone, Copy)]
 pub(crate) enum Kind {
     /// Text that passes a check.
-    Text(fn(&str) -> Result<(), String>),
+    Text(Form, fn(&str) -> Result<(), String>),
     /// One of these words.
     Choice(&'static [&'static str]),
     /// A whole number in this range, inclusive.
     Integer(i64, i64),
     /// `true` or `false`.
     Bool,
+}
+
+/// What else a file may have in place of a text.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Form {
+    /// Nothing.
+    Plain,
+    /// An array of its entries, or one number.
+    List,
+    /// A table, for a text that is a JSON object.
+    Table,
 }
 
 /// A default value.
@@ -45,9 +56,33 @@ pub(super) const fn text(
 ) -> Key {
     Key {
         name,
-        kind: Kind::Text(check),
+        kind: Kind::Text(Form::Plain, check),
         default: Default::Text(default),
         doc,
+    }
+}
+
+pub(super) const fn list(
+    name: &'static str,
+    default: &'static str,
+    check: fn(&str) -> Result<(), String>,
+    doc: &'static str,
+) -> Key {
+    Key {
+        kind: Kind::Text(Form::List, check),
+        ..text(name, default, check, doc)
+    }
+}
+
+pub(super) const fn table(
+    name: &'static str,
+    default: &'static str,
+    check: fn(&str) -> Result<(), String>,
+    doc: &'static str,
+) -> Key {
+    Key {
+        kind: Kind::Text(Form::Table, check),
+        ..text(name, default, check, doc)
     }
 }
 

@@ -1,17 +1,17 @@
 //! The keys of `[policy]` and `[moderation]`: who may write and read what.
 
-use super::{Key, U32, bool, checks, choice, integer, text};
+use super::{Key, U32, bool, checks, choice, integer, list, text};
 
 pub(super) const KEYS: &[Key] = &[
-    text(
+    list(
         "policy.allowed_authors",
         "",
         checks::authors,
-        "Authors whose events the relay accepts, as public keys (`npub1…` or hexadecimal) separated by \
-         spaces, newlines or commas. If empty, all authors are accepted. A gift wrap is checked against its \
+        "Authors whose events the relay accepts, as public keys (`npub1…` or hexadecimal). \
+         If empty, all authors are accepted. A gift wrap is checked against its \
          recipient.",
     ),
-    text(
+    list(
         "policy.denied_authors",
         "",
         checks::authors,
@@ -38,27 +38,26 @@ pub(super) const KEYS: &[Key] = &[
          reactions and zap receipts, and the gift wraps and group messages (kind 445) that an authenticated \
          allowed author sends under one-time keys.",
     ),
-    text(
+    list(
         "policy.allowed_kinds",
         "",
         checks::kinds,
-        "Event kinds that the relay accepts. If empty, all kinds are accepted. Every list of kinds can have \
-         ranges, as in `0,1,10000-19999`.",
+        "Event kinds that the relay accepts. If empty, all kinds are accepted.",
     ),
-    text(
+    list(
         "policy.denied_kinds",
         "",
         checks::kinds,
         "Event kinds that the relay refuses.",
     ),
-    text(
+    list(
         "policy.denied_words",
         "",
         checks::any,
-        "Words and phrases, separated by commas or newlines. An event is refused if its content contains \
+        "Words and phrases, none with a comma. An event is refused if its content contains \
          any of them.",
     ),
-    text(
+    list(
         "policy.read_kinds",
         "",
         checks::kinds,

@@ -1,6 +1,6 @@
 //! The tables that a file may have several times, such as `[[mirror]]`.
 
-use super::{Key, bool, checks, choice, integer, text};
+use super::{Key, bool, checks, choice, integer, list, table, text};
 
 /// The tables that a file may have several times, each with its meaning and its keys.
 pub(crate) const TABLES: &[(&str, &str, &[Key])] = &[
@@ -39,14 +39,13 @@ const HOST: &[Key] = &[text(
 
 const GROUP: &[Key] = &[
     text("name", "", checks::some, "The name of the group."),
-    text(
+    list(
         "authors",
         "",
         checks::authors,
-        "Public keys of authors in the group (`npub1…` or hexadecimal), separated by spaces, newlines or \
-         commas.",
+        "Public keys of authors in the group (`npub1…` or hexadecimal).",
     ),
-    text(
+    list(
         "follows_of",
         "",
         checks::authors,
@@ -80,7 +79,7 @@ const GROUP: &[Key] = &[
         "Maximum size of an event from an author in the group, in bytes. 0 uses `limits.event_bytes`. \
          `limits.message_bytes` still applies.",
     ),
-    text(
+    list(
         "kinds",
         "",
         checks::kinds,
@@ -110,7 +109,7 @@ const RETENTION: &[Key] = &[
         (0, 36_500),
         "Number of days to keep matching events, counted from their `created_at`. 0 keeps them forever.",
     ),
-    text(
+    list(
         "kinds",
         "",
         checks::kinds,
@@ -137,11 +136,11 @@ const MIRROR: &[Key] = &[
         &["down", "up", "both"],
         "`down` downloads events from the other relay, and `up` uploads events to it.",
     ),
-    text(
+    table(
         "filter",
         "{}",
         checks::filter,
-        "A JSON filter that selects the events to mirror. Events of private kinds are sent only if the \
+        "A filter that selects the events to mirror. Events of private kinds are sent only if the \
          filter lists those kinds.",
     ),
     bool(

@@ -19,12 +19,20 @@ enum Token<'s> {
     Text(&'s str),
     /// The inside of quotes.
     Quoted(&'s str),
+    /// The text that is still being typed, with the extension `autocomplete:true`.
+    Unfinished(&'s str),
 }
 
 pub(super) fn parse(text: &str) -> Search {
     let mut tokens = tokens(text);
     keep_pairs(&mut tokens);
     keep_operators(&mut tokens);
+    if text.split_whitespace().any(|token| token == "autocomplete:true")
+        && let Some(last @ &mut Token::Text(_)) = tokens.last_mut()
+        && let Token::Text(text) = *last
+    {
+        *last = Token::Unfinished(text);
+    }
     let mut rest = &tokens[..];
     // A search without a word matches nothing.
     alternatives(&mut rest).unwrap_or(Search::Any(Vec::new()))
@@ -171,6 +179,12 @@ fn conjunction(rest: &mut &[Token<'_>]) -> Option<Search> {
                 *rest = after;
                 plain(text)
             }
+            Token::Unfinished(text) => {
+                *rest = after;
+                // Only the whole word has a relevance, which puts it first.
+                let forms = [plain(text), plain(&format!("{text}*"))];
+                one_or(forms.into_iter().flatten().collect(), Search::Any)
+            }
             Token::Quoted(text) => {
                 *rest = after;
                 phrase(words::list(text))
@@ -251,6 +265,8 @@ mod tests {
             ("e-mail alice@example.com", "(e_mail & alice_example_com)"),
             ("東京 x 東京*", "(東_京 & x & 東_京)"),
             ("key:value a other:b", "a"),
+            ("a @b autocomplete:true", "(a & (b | b*))"),
+            ("a autocomplete:false", "a"),
         ] {
             assert_eq!(shown(&parse(text)), structure, "{text}");
         }

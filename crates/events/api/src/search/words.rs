@@ -4,6 +4,7 @@
 use std::{collections::BTreeMap, ops::Bound};
 
 use unicode_normalization::{UnicodeNormalization as _, char::is_combining_mark};
+use unicode_properties::{GeneralCategory, UnicodeGeneralCategory as _};
 
 /// The longest word, in characters. The rest of a longer one is ignored.
 const WORD_MAX: usize = 100;
@@ -23,6 +24,10 @@ fn for_each_word(text: &str, mut found: impl FnMut(&str)) {
         .filter(|character| !is_accent(*character) && !is_invisible(*character))
         .flat_map(char::to_uppercase)
         .flat_map(char::to_lowercase)
+        .flat_map(|character| {
+            let plain = without_mark(character);
+            plain.chars().chain(plain.is_empty().then_some(character))
+        })
         .nfc();
     split(plain, &mut found);
 }
@@ -61,11 +66,38 @@ pub(super) fn is_alone(word: &str) -> bool {
     word.chars().next().is_some_and(stands_alone)
 }
 
+/// What people type for a letter whose mark is a part of it. It is empty for all other characters.
+fn without_mark(character: char) -> &'static str {
+    match character {
+        'æ' => "ae",
+        'ɓ' | 'ƀ' => "b",
+        'đ' | 'ð' | 'ɖ' | 'ɗ' => "d",
+        'ə' | 'ǝ' | 'ɛ' => "e",
+        'ƒ' => "f",
+        'ǥ' | 'ɣ' => "g",
+        'ħ' => "h",
+        'ɨ' => "i",
+        'ƙ' => "k",
+        'ł' => "l",
+        'ŋ' | 'ɲ' => "n",
+        'ø' | 'ɔ' => "o",
+        'œ' => "oe",
+        'ß' => "ss",
+        'ŧ' => "t",
+        'þ' => "th",
+        'ʉ' => "u",
+        'ƴ' => "y",
+        // The okina and the other apostrophes that count as letters.
+        '\u{2b9}'..='\u{2bf}' => "'",
+        _ => "",
+    }
+}
+
 fn is_part_of_word(character: char) -> bool {
     character.is_alphanumeric() || is_combining_mark(character)
 }
 
-/// True for a pictograph, and for a letter of a script that does not separate words, or joins endings to them: Thai, Lao, Tibetan,
+/// True for an emoji or another symbol outside ASCII, and for a letter of a script that does not separate words, or joins endings to them: Thai, Lao, Tibetan,
 /// Burmese, Khmer, Chinese, Japanese and Korean.
 fn stands_alone(character: char) -> bool {
     match character {
@@ -77,15 +109,26 @@ fn stands_alone(character: char) -> bool {
         | '\u{3400}'..='\u{9fff}'
         | '\u{ac00}'..='\u{d7af}'
         | '\u{f900}'..='\u{faff}'
-        | '\u{20000}'..='\u{3ffff}' => is_part_of_word(character),
-        _ => false,
+        | '\u{20000}'..='\u{3ffff}' => is_part_of_word(character) || is_symbol(character),
+        _ => is_symbol(character),
     }
+}
+
+fn is_symbol(character: char) -> bool {
+    use GeneralCategory::{CurrencySymbol, MathSymbol, OtherSymbol};
+    !character.is_ascii()
+        && !character.is_alphabetic()
+        && matches!(
+            character.general_category(),
+            OtherSymbol | CurrencySymbol | MathSymbol
+        )
 }
 
 /// True for the accents of Latin, Greek and Cyrillic, the points of Hebrew, and the vowel signs and the stretching line of Arabic.
 fn is_accent(character: char) -> bool {
     match character {
-        '\u{300}'..='\u{36f}' | '\u{640}' => true,
+        // The last is the frame of a keycap.
+        '\u{300}'..='\u{36f}' | '\u{640}' | '\u{20e3}' => true,
         '\u{591}'..='\u{5c7}' | '\u{64b}'..='\u{65f}' | '\u{670}' | '\u{6d6}'..='\u{6ed}' => {
             is_combining_mark(character)
         }
@@ -181,6 +224,12 @@ mod tests {
             ("Ёлка елка", &["елка", "елка"]),
             ("don't C++ a_b", &["don", "t", "c", "a", "b"]),
             ("soft\u{ad}hyphen", &["softhyphen"]),
+            (
+                "Bjørn Łódź Đặng Þór ÆØ Işık GROẞ",
+                &["bjorn", "lodz", "dang", "thor", "aeo", "isik", "gross"],
+            ),
+            ("Hawaiʻi Hawai'i", &["hawai", "i", "hawai", "i"]),
+            ("⭐️5€ ₿⌚∞ $+", &["⭐", "5", "€", "₿", "⌚", "∞"]),
             ("", &[]),
             ("…!?", &[]),
         ] {

@@ -7,6 +7,7 @@ use esker_db_postgres::{Error as DatabaseError, HeldTransaction};
 use esker_events_api::{
     Address, BatchFacts, Check, Error,
     check::{Examined, Incomplete, IndexRow, Tables, forbidden},
+    indexes::IndexStates,
     keys::{self, Key},
     sums::RunStart,
     vanish,
@@ -93,7 +94,7 @@ impl Tables for Index<'_> {
 
 impl Index<'_> {
     /// The rows of an event, with its own columns.
-    fn rows(&self, event: &Event, seq: i64, is_honoured: bool) -> Vec<IndexRow> {
+    fn rows(&self, indexes: &IndexStates, event: &Event, seq: i64, is_honoured: bool) -> Vec<IndexRow> {
         let Key { time, id_order, .. } = Key::of(event, seq);
         let secret = self.0.secret;
         let address = Address::of(event).map_or(0, |address| secret.address(&address));
@@ -111,7 +112,7 @@ impl Index<'_> {
             address,
             lists,
         ];
-        let mut rows = rows::of(event, seq, secret, is_honoured);
+        let mut rows = rows::of(event, seq, (secret, indexes), is_honoured);
         rows.push(IndexRow::new(OWN, seq, own));
         rows
     }
@@ -119,6 +120,7 @@ impl Index<'_> {
     async fn examine(&self, after: i64, check: Check) -> Result<Vec<Examined>, DatabaseError> {
         let Writer { options, secret, .. } = self.0;
         let mut snapshot = begin(self.0, false).await?;
+        let indexes = crate::indexes::read(&mut snapshot).await?;
         let found = snapshot.query(NEXT, &[(&after, Type::INT8)]).await?;
         let mut examined: Vec<_> = found
             .iter()
@@ -141,7 +143,7 @@ impl Index<'_> {
         for examined in &mut examined {
             if let Some(event) = &examined.event {
                 let is_honoured = vanish::honours(event, options.relay_url.as_deref());
-                examined.rows = Some(self.rows(event, examined.seq, is_honoured));
+                examined.rows = Some(self.rows(&indexes, event, examined.seq, is_honoured));
                 let Ok(forbidden) = forbidden(event, &mut facts);
                 examined.forbid(forbidden);
             }
@@ -151,11 +153,12 @@ impl Index<'_> {
 
     async fn complete(&self, seqs: &[i64], repair: bool) -> Result<Vec<Incomplete>, DatabaseError> {
         let mut transaction = begin(self.0, repair).await?;
+        let indexes = crate::indexes::read(&mut transaction).await?;
         let mut incomplete = Vec::new();
         let mut needed = Vec::new();
         for (found, event) in stored(&mut transaction, seqs).await?.into_values() {
             // Another URL may have been configured when the request came.
-            let mut rows = self.rows(&event, found.seq, vanish::names_all_relays(&event));
+            let mut rows = self.rows(&indexes, &event, found.seq, vanish::names_all_relays(&event));
             let own = rows.pop().filter(|own| *own != found);
             if repair && let Some(own) = &own {
                 set_own(&mut transaction, own, rows::lists(&event, self.0.secret)).await?;
@@ -188,11 +191,15 @@ impl Index<'_> {
         repair: bool,
     ) -> Result<Vec<IndexRow>, DatabaseError> {
         let mut transaction = begin(self.0, repair).await?;
+        let indexes = crate::indexes::read(&mut transaction).await?;
         let seqs: Vec<_> = rows.iter().map(|row| row.seq).collect();
         let stored = stored(&mut transaction, &seqs).await?;
         let mut own: HashMap<i64, Vec<IndexRow>> = HashMap::new();
         for (seq, (_, event)) in &stored {
-            own.insert(*seq, self.rows(event, *seq, event.kind() == kind::VANISH));
+            own.insert(
+                *seq,
+                self.rows(&indexes, event, *seq, event.kind() == kind::VANISH),
+            );
         }
         // Their events may have been removed since these rows were read.
         let gone = missing(&mut transaction, &rows).await?;

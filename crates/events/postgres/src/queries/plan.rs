@@ -68,6 +68,14 @@ fn by_tags(filter: &Filter, secret: Secret, by_author: Option<Walk>) -> Vec<Vec<
         );
     let (mut ways, mut pairs) = (Vec::new(), Vec::new());
     for (name, values) in conditions {
+        if name == TagCondition::LONG {
+            // Events of every kind have rows for these.
+            ways.push(vec![Walk::Tags(
+                distinct(values.iter().map(|value| secret.tag(name, value))),
+                kinds.clone(),
+            )]);
+            continue;
+        }
         if paired && values.len() * authors.len() <= COMBINED {
             let combined = authors
                 .iter()

@@ -7,6 +7,7 @@ use std::{
 
 use esker_events_api::{
     Accepted, Address, Change, Effects, Options, Reason, Removal,
+    indexes::IndexStates,
     keys::{self, Key, Secret},
     quarantine::{Withdrawn, withdrawn},
     sums::{RunStart, SumChanges},
@@ -27,6 +28,7 @@ pub(super) const EPHEMERAL_KEPT: i64 = 10;
 pub(super) struct Batch<'w> {
     options: &'w Options,
     secret: Secret,
+    pub(super) indexes: IndexStates,
     /// The newest offset before the batch, and after it.
     pub(super) first_offset: i64,
     pub(super) newest_offset: i64,
@@ -47,10 +49,16 @@ pub(super) struct Batch<'w> {
 }
 
 impl<'w> Batch<'w> {
-    pub(super) fn new(newest_offset: i64, options: &'w Options, secret: Secret) -> Self {
+    pub(super) fn new(
+        newest_offset: i64,
+        options: &'w Options,
+        secret: Secret,
+        indexes: IndexStates,
+    ) -> Self {
         Self {
             options,
             secret,
+            indexes,
             first_offset: newest_offset,
             newest_offset,
             newest_run: None,
@@ -134,7 +142,12 @@ impl<'w> Batch<'w> {
             parts.push(self.insert_events(&mut parameters));
             let relay_url = self.options.relay_url.as_deref();
             let rows = |(seq, event): (&i64, &Arc<Event>)| {
-                rows::of(event, *seq, self.secret, vanish::honours(event, relay_url))
+                rows::of(
+                    event,
+                    *seq,
+                    (self.secret, &self.indexes),
+                    vanish::honours(event, relay_url),
+                )
             };
             let mut added: Vec<_> = self.added.iter().flat_map(rows).collect();
             // Neighbours in the index are inserted faster.
@@ -146,7 +159,12 @@ impl<'w> Batch<'w> {
             parts.push(format!("DELETE FROM {{schema}}.events WHERE seq = ANY ({seqs})"));
             // The store may have had another URL when the request came.
             let rows = |(seq, event): &(i64, Arc<Event>)| {
-                rows::of(event, *seq, self.secret, event.kind() == kind::VANISH)
+                rows::of(
+                    event,
+                    *seq,
+                    (self.secret, &self.indexes),
+                    event.kind() == kind::VANISH,
+                )
             };
             let removed: Vec<_> = self.removed.iter().flat_map(rows).collect();
             parts.extend(rows::delete(&removed, &mut parameters));

@@ -149,12 +149,23 @@ impl Rules {
     }
 
     /// The rows of an event, those that wait too.
-    fn rows(&self, event: &Event, seq: i64, is_honoured: bool) -> Vec<IndexRow> {
+    fn rows(
+        &self,
+        sql: &Connection,
+        event: &Event,
+        seq: i64,
+        is_honoured: bool,
+    ) -> Result<Vec<IndexRow>, DatabaseError> {
         let secret = self.writer.secret;
         let mut rows = rows::of(event, seq, secret, is_honoured);
-        rows.extend(rows::of_tags(&TagRows::of(event, seq, secret)));
+        rows.extend(rows::of_tags(&TagRows::of(
+            event,
+            seq,
+            secret,
+            &crate::indexes::read(sql)?,
+        )));
         rows.push(own(event, seq));
-        rows
+        Ok(rows)
     }
 
     fn events(&self, sql: &Connection, after: i64, check: Check) -> Result<Vec<Examined>, DatabaseError> {
@@ -178,7 +189,7 @@ impl Rules {
             bytes += json.len();
             let mut examined = Examined::new(own, json, check);
             if let Some(event) = &examined.event {
-                let mut rows = self.rows(event, own.seq, vanish::honours(event, relay_url));
+                let mut rows = self.rows(sql, event, own.seq, vanish::honours(event, relay_url))?;
                 rows.retain(|row| self.is_due(row));
                 examined.rows = Some(rows);
                 if !vanishing.hides(sql, own.seq, Canonical::new(event.json()))? {
@@ -206,7 +217,7 @@ impl Rules {
         };
         let mut missing = Vec::new();
         // Another URL may have been configured when the request came.
-        for row in self.rows(&event, seq, vanish::names_all_relays(&event)) {
+        for row in self.rows(sql, &event, seq, vanish::names_all_relays(&event))? {
             if self.is_due(&row) && !exists(sql, &row)? {
                 missing.push(row);
                 if repair {
@@ -233,7 +244,7 @@ impl Rules {
         for rows in rows.chunk_by(|a, b| a.seq == b.seq) {
             let seq = rows[0].seq;
             let own = match stored(sql, seq)? {
-                Some(event) => self.rows(&event, seq, event.kind() == kind::VANISH),
+                Some(event) => self.rows(sql, &event, seq, event.kind() == kind::VANISH)?,
                 None => Vec::new(),
             };
             for row in rows.iter().filter(|row| !own.contains(row)) {

@@ -11,10 +11,10 @@
 //! | kinds | a walk per kind |
 //! | nothing but times | a walk by time |
 //!
-//! Walks are merged newest first. Each event that a path yields is compared with the filter (STORE-F06).
+//! A condition counts only if its optional index is complete (STORE-I01). Walks are merged newest first. Each event that a path yields is compared with the filter (STORE-F06).
 
 use esker_db_sqlite::{Error, rusqlite::params};
-use esker_events_api::Address;
+use esker_events_api::{Address, indexes::IndexStates};
 use esker_nostr::{Canonical, EventId, Filter, PublicKey, TagCondition, kind};
 
 use crate::{
@@ -87,6 +87,14 @@ pub(crate) fn plan(
     wanted: u64,
     cost: &mut Cost,
 ) -> Result<Option<Plan>, Error> {
+    let needs_indexes =
+        has_tags(filter) && (filter.authors.is_some() || filter.long_names().next().is_some());
+    let indexes = if needs_indexes {
+        crate::indexes::read(view.sql)?
+    } else {
+        IndexStates::default()
+    };
+    let filter = &*indexes.covered(filter);
     let walks = if let Some(ids) = &filter.ids {
         by_ids(view, ids, cost)?
     } else if let Some(addresses) = Address::named_by(filter, COMBINED) {
@@ -100,7 +108,7 @@ pub(crate) fn plan(
             authors: author_tags(authors),
         }));
     } else if filter.authors.is_some() || has_tags(filter) {
-        by_tags(view, filter, range, cost)?
+        by_tags(view, filter, indexes.has_author_tags(), range, cost)?
     } else {
         let paths = match &filter.kinds {
             Some(kinds) => kinds.iter().map(|kind| Path::Kind(*kind)).collect(),
@@ -197,9 +205,15 @@ fn replaceable_paths(view: &View<'_>, filter: &Filter, cost: &mut Cost) -> Resul
 }
 
 /// The walks of the condition with the fewest rows.
-fn by_tags(view: &View<'_>, filter: &Filter, range: Range, cost: &mut Cost) -> Result<Option<Walks>, Error> {
+fn by_tags(
+    view: &View<'_>,
+    filter: &Filter,
+    has_pairs: bool,
+    range: Range,
+    cost: &mut Cost,
+) -> Result<Option<Walks>, Error> {
     let mut alternatives = Vec::new();
-    for (tags, empty_d) in tag_alternatives(view, filter) {
+    for (tags, empty_d) in tag_alternatives(view, filter, has_pairs) {
         let Some(mut walks) = Walks::of_tags(view, &tags, filter.kinds.as_deref(), cost)? else {
             return Ok(None);
         };
@@ -212,7 +226,7 @@ fn by_tags(view: &View<'_>, filter: &Filter, range: Range, cost: &mut Cost) -> R
 }
 
 /// Lists of tag keys, each of which leads to all matches. A list is marked if it has an empty `d`.
-fn tag_alternatives(view: &View<'_>, filter: &Filter) -> Vec<(Vec<i64>, bool)> {
+fn tag_alternatives(view: &View<'_>, filter: &Filter, has_pairs: bool) -> Vec<(Vec<i64>, bool)> {
     let conditions = filter
         .tags
         .iter()
@@ -225,7 +239,8 @@ fn tag_alternatives(view: &View<'_>, filter: &Filter) -> Vec<(Vec<i64>, bool)> {
                 .flat_map(|TagCondition { name, values }| values.iter().map(|value| (*name, vec![value]))),
         );
     let authors = filter.authors.as_deref().unwrap_or_default();
-    let paired = !authors.is_empty()
+    let paired = has_pairs
+        && !authors.is_empty()
         && filter
             .kinds
             .as_ref()
@@ -236,7 +251,7 @@ fn tag_alternatives(view: &View<'_>, filter: &Filter) -> Vec<(Vec<i64>, bool)> {
     for (name, values) in conditions {
         let empty_d = name == 'd' && values.iter().any(|value| value.is_empty());
         let tags: Vec<i64> = values.iter().map(|value| view.secret.tag(name, value)).collect();
-        if paired && tags.len() * authors.len() <= COMBINED {
+        if paired && name != TagCondition::LONG && tags.len() * authors.len() <= COMBINED {
             let combined = authors
                 .iter()
                 .flat_map(|author| {

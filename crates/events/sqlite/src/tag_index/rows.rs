@@ -1,5 +1,6 @@
 //! The rows of an event in the tag index.
 
+use esker_events_api::indexes::IndexStates;
 use esker_nostr::EventFields;
 
 use crate::keys::{self, Key, Secret};
@@ -13,8 +14,8 @@ pub(crate) struct TagRows {
 }
 
 impl TagRows {
-    pub(crate) fn of(event: &impl EventFields, seq: i64, secret: Secret) -> Self {
-        let mut tags = secret.tags(event);
+    pub(crate) fn of(event: &impl EventFields, seq: i64, secret: Secret, indexes: &IndexStates) -> Self {
+        let mut tags = indexes.keys(secret, event, seq);
         for key in [keys::author(event.pubkey()), keys::id(event.id())] {
             if let Err(place) = tags.binary_search(&key) {
                 tags.insert(place, key);

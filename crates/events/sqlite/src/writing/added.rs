@@ -7,7 +7,7 @@ use std::{
 };
 
 use esker_db_sqlite::{Error, Savepoint};
-use esker_events_api::keys;
+use esker_events_api::{indexes::IndexStates, keys};
 use esker_nostr::EventId;
 
 use crate::{tag_index::TagCache, view::newest_offset};
@@ -17,6 +17,8 @@ use crate::{tag_index::TagCache, view::newest_offset};
 pub(crate) struct Added {
     is_begun: Cell<bool>,
     keys: RefCell<BTreeSet<(i64, i64)>>,
+    /// The optional indexes at the beginning of the current write.
+    pub(crate) indexes: RefCell<IndexStates>,
 }
 
 impl Added {
@@ -29,6 +31,9 @@ impl Added {
             tag_cache.derive(sql, newest_offset(sql)?)?;
             added.is_begun.set(true);
         }
+        added
+            .indexes
+            .replace(crate::indexes::read(savepoint.connection())?);
         Ok(added)
     }
 

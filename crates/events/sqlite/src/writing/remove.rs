@@ -32,7 +32,7 @@ pub(crate) fn remove(
     for row in rows::of(event, seq, secret, event.kind() == kind::VANISH) {
         rows::delete(sql, &row)?;
     }
-    add_tombstone(sql, &TagRows::of(event, seq, secret))?;
+    add_tombstone(sql, &TagRows::of(event, seq, secret, &crate::indexes::read(sql)?))?;
     tally.removed(event);
     changes.push(Change::Removed(Removal {
         offset: add_removal(sql, event.id(), reason, now)?,

@@ -59,7 +59,9 @@ impl Session {
                 }
             }
         }
+        let fixed = std::sync::Arc::clone(&self.relay.node.settings().fixed);
         for filter in filters.iter_mut() {
+            *filter = fixed.indexes.apply(std::mem::take(filter));
             access.restrict(filter);
         }
         if filters.is_empty() || !filters.iter().all(Filter::needs_key) {

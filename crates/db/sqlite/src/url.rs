@@ -1,0 +1,48 @@
+//! The options in the URL of a SQLite file (CX-02).
+
+use std::time::Duration;
+
+use esker_db_api::location::decode;
+
+use crate::{Options, Synchronous};
+
+const NAMES: &str = "adopt, synchronous, readers, busy_timeout_ms, read_budget_ms, idle_transaction_ms, inotify, watch_interval_ms, \
+    safety_poll_ms, writer_cache_kib, reader_cache_kib, wal_limit_bytes, max_pages, mode";
+
+impl Options {
+    /// Sets the options that follow the `?` of a URL. Returns the time limit for reads if there is one, because each component has
+    /// its own. The error says what is wrong.
+    pub fn set_from_url(&mut self, options: &str) -> Result<Option<Duration>, String> {
+        let mut read_budget = None;
+        for pair in options.split('&').filter(|pair| !pair.is_empty()) {
+            let (name, raw) = pair.split_once('=').unwrap_or((pair, ""));
+            let value = decode(raw)?;
+            let wrong = |takes| format!("the option `{name}` takes {takes}, not `{raw}`");
+            let flag = || value.parse::<bool>().map_err(|_| wrong("`true` or `false`"));
+            let not_whole = |_| wrong("a whole number");
+            let millis = || value.parse().map(Duration::from_millis).map_err(not_whole);
+            match name {
+                "adopt" => self.adopt = flag()?,
+                "synchronous" if value == "full" => self.synchronous = Synchronous::Full,
+                "synchronous" if value == "normal" => self.synchronous = Synchronous::Normal,
+                "synchronous" => return Err(wrong("`full` or `normal`")),
+                "readers" => self.readers = value.parse().map_err(not_whole)?,
+                "busy_timeout_ms" => self.busy_timeout = millis()?,
+                "read_budget_ms" => read_budget = Some(millis()?),
+                "idle_transaction_ms" => self.idle_transaction = millis()?,
+                "inotify" => self.inotify = flag()?,
+                "watch_interval_ms" => self.watch_interval = millis()?,
+                "safety_poll_ms" => self.safety_poll = millis()?,
+                "writer_cache_kib" => self.writer_cache = value.parse().map_err(not_whole)?,
+                "reader_cache_kib" => self.reader_cache = value.parse().map_err(not_whole)?,
+                "wal_limit_bytes" => self.wal_limit = value.parse().map_err(not_whole)?,
+                "max_pages" => self.max_pages = Some(value.parse().map_err(not_whole)?),
+                // Other libraries create a file only with this option.
+                "mode" if value == "rwc" => {}
+                "mode" => return Err(wrong("`rwc`")),
+                _ => return Err(format!("unknown option `{name}`; the options are {NAMES}")),
+            }
+        }
+        Ok(read_budget)
+    }
+}

@@ -1,0 +1,77 @@
+//! The streams of strfry's router, as mirrors.
+
+use serde_json::Value as Json;
+
+use super::{Config, Entry, Translator};
+use crate::config::keys::TABLES;
+
+/// The fields of a stream, each with its key in `[[mirror]]`.
+const FIELDS: [(&str, &str); 4] = [
+    ("dir", "direction"),
+    ("filter", "filter"),
+    ("pluginDown", "plugin_down"),
+    ("pluginUp", "plugin_up"),
+];
+
+impl Translator<'_> {
+    pub(super) fn translate_router(&mut self, entries: &[Entry]) {
+        for entry in entries {
+            match entry
+                .name
+                .strip_prefix("streams.")
+                .and_then(|name| name.rsplit_once('.'))
+            {
+                Some((stream, "urls")) => self.translate_stream(entries, stream, entry),
+                Some((_, field)) if FIELDS.iter().any(|(known, _)| *known == field) => {}
+                None if matches!(&*entry.name, "connectionTimeout" | "verbose") => {
+                    self.unneeded.push(entry.name.clone());
+                }
+                _ => self.differ(entry, "has no equivalent"),
+            }
+        }
+    }
+
+    fn translate_stream(&mut self, entries: &[Entry], stream: &str, urls: &Entry) {
+        let Some((table, _, keys)) = TABLES.iter().find(|(name, ..)| *name == "mirror") else {
+            return;
+        };
+        let (mut mirror, problems) = (Config::of(keys), self.differences.0.len());
+        // The router never authenticates.
+        mirror.set_text("auth", "false", self.origin(urls), &mut self.differences);
+        for (field, key) in FIELDS {
+            let name = format!("streams.{stream}.{field}");
+            if let Some(mut entry) = entries.iter().rfind(|entry| entry.name == name).cloned() {
+                // The router sets its own.
+                entry.value.as_object_mut().map(|filter| filter.remove("limit"));
+                mirror.set_text(key, &entry.text(), self.origin(&entry), &mut self.differences);
+            }
+        }
+        // Without its filter or its direction, a mirror would transfer more than the stream did.
+        if self.differences.0.len() > problems {
+            return self.differ(
+                urls,
+                "is left out, because its stream has a value that Esker does not accept",
+            );
+        }
+        for url in urls
+            .value
+            .as_array()
+            .map_or(std::slice::from_ref(&urls.value), Vec::as_slice)
+        {
+            let mut mirror = mirror.clone();
+            mirror.set_text(
+                "url",
+                Json::as_str(url).unwrap_or_default(),
+                self.origin(urls),
+                &mut self.differences,
+            );
+            if mirror.is_chosen("url") {
+                self.config.tables.push((table, mirror));
+            }
+        }
+        self.differ(
+            urls,
+            "also transfers older events, unlike the router; to prevent that, add `since` to the filter",
+        );
+    }
+}

@@ -1,0 +1,134 @@
+use std::path::Path;
+
+use super::{Config, Problems, translate};
+use crate::config::file;
+
+/// The result as Esker reads it back, which must succeed, and the differences.
+fn translated(text: &str) -> (Config, String) {
+    let translation = translate(text, Path::new("old.conf")).unwrap();
+    let (mut config, mut problems) = (Config::defaults(), Problems::default());
+    file::read(
+        &translation.config.chosen_to_toml(),
+        Path::new("new.toml"),
+        &mut config,
+        &mut problems,
+    );
+    config.check_conflicts(&mut problems);
+    assert_eq!(problems.0, [""; 0], "{text}");
+    (config, translation.differences.join("\n"))
+}
+
+/// Checks each line: a configuration, `key = value` in the result, and a part of the differences, with ` | ` between them.
+fn check(cases: &str) {
+    for case in cases
+        .replace("KEY", &"ab".repeat(32))
+        .lines()
+        .filter(|case| case.contains('|'))
+    {
+        let [text, setting, difference] = case.split('|').map(str::trim).collect::<Vec<_>>()[..] else {
+            panic!("{case}")
+        };
+        let ((config, differences), (key, value)) = (
+            translated(&text.replace(" & ", "\n")),
+            setting.split_once(" = ").unwrap(),
+        );
+        assert_eq!(config.setting(key).value.to_string(), value, "{case}");
+        assert!(differences.contains(difference), "{case}: {differences}");
+    }
+}
+
+#[test]
+fn relay_49_strfrys_settings_are_kept_or_listed_and_open_nothing() {
+    check(
+        r#"
+        relay { info { name = "Caf\u00e9" } } | relay.name = "Café" |
+        relay { bind = "::" port = 1 } | listen = "[::]:1" |
+        relay { port = 1 } | limits.event_bytes = 65536 |
+        relay { auth { restrictReadToInvolvedPubkey = false } } | events.private_kinds = "4,1059,21059" | not to every authenticated client
+        relay { auth { restrictedReadKinds = "4, 70000" } } | events.private_kinds = "4" | left out: 70000
+        events { ephemeralEventsLifetimeSeconds = 300 } | listen = "127.0.0.1:7777" | old.conf:1: `events.ephemeralEventsLifetimeSeconds = 300` has no
+        events { maxTagValSize = 1024, rejectEventsOlderThanSeconds = 0 } | policy.created_at_behind_secs = 1 | `events.maxTagValSize = 1024` has no
+        events { maxEventSize = 1000000 } | limits.event_bytes = 131072 |
+        relay { maxFilterLimit = 0 } | limits.limit_max = 1 | out of range
+        relay { autoPingSeconds = 0, nofiles = 9 } | limits.ping_interval_ms = 50000 | no such setting: relay.nofiles
+        relay { queryTimesliceBudgetMicroseconds = 20000 } | limits.query_slice_ms = 20 |
+        relay { realIpHeader = "x-real-ip" } | proxy.trusted = "127.0.0.0/8 ::1" | only from this machine
+        relay { negentropy { enabled = false } } | limits.reconciliations = 0 |
+        relay { filterValidation { allowedKinds = "1" } } | policy.read_kinds = "" | no such setting: relay.filterValidation.allowedKinds
+        relay { filterValidation { enabled = true, allowedKinds = "1" } } | policy.read_kinds = "1" |
+        relay { maxReqFilterSize = 200, filterValidation { enabled = true } } | limits.filters = 3 |
+        relay { info { pubkey = "KEY" } } | relay.pubkey = "KEY" | becomes an operator
+    "#,
+    );
+}
+
+#[test]
+fn relay_49_the_settings_of_nostr_rs_relay_are_kept_or_listed_and_open_nothing() {
+    check(
+        r#"
+        authorization.pubkey_whitelist = [] | policy.writers = "allowed" | allows nothing
+        authorization.pubkey_whitelist = ["KEY", "npub1x"] | policy.allowed_authors = "KEY" | left out: npub1x
+        authorization.pubkey_whitelist = [] & info.pubkey = "KEY" | relay.pubkey = "" | could write
+        limits.event_kind_blacklist = [4, 70202] | policy.denied_kinds = "4" | left out: 70202
+        limits.event_kind_allowlist = [70202] & limits.event_kind_blacklist = [4] | policy.denied_kinds = "0-65535" | allows nothing
+        limits.event_kind_allowlist = [4] & limits.event_kind_blacklist = [4] | policy.denied_kinds = "0-65535" |
+        network.ping_interval = 300 | limits.idle_timeout_ms = 370000 |
+        network.ping_interval_seconds = 999999 | limits.idle_timeout_ms = 86400000 | out of range
+        limits.messages_per_sec = 3 & limits.subscriptions_per_min = 10 | policy.events_per_minute_per_ip = 180 | `limits.subscriptions_per_min = 10`
+        limits.limit_scrapers = true | policy.read_by_address = true | approximated
+        authorization.nip42_dms = true | events.private_kinds = "4, 44, 1059, 21059" |
+        verified_users.mode = "enabled" | policy.writers = "allowed" | only allowed authors may write
+        verified_users.mode = "passive" | policy.writers = "all" | verified_users.mode
+        pay_to_relay = { enabled = true, api_secret = "hush" } | policy.writers = "allowed" | `pay_to_relay.api_secret = …`
+        grpc.event_admission_server = "http://[::1]:1" | policy.writers = "allowed" | `policy.plugin`
+    "#,
+    );
+}
+
+#[test]
+fn relay_49_each_url_of_the_router_becomes_a_mirror() {
+    let (config, differences) = translated(
+        r#"verbose = false
+        streams {
+            friends { dir = "both", pluginDown = "/spam.js", urls = [ "wss://a.example" "wss://b.example" ] }
+            people { dir = "up", filter = { "kinds": [0, 3], "limit": 5 }, urls = [ "ws://c.example" ] }
+            wrong { dir = "up", filter = { "kind": 1 }, urls = [ "ws://d.example" ] }
+        }"#,
+    );
+    let mirrors: Vec<_> = config
+        .tables("mirror")
+        .map(|mirror| {
+            ["url", "direction", "filter", "plugin_down"]
+                .map(|key| mirror.text(key))
+                .join(" ")
+        })
+        .collect();
+    assert_eq!(
+        mirrors,
+        [
+            "wss://a.example both {} /spam.js",
+            "wss://b.example both {} /spam.js",
+            r#"ws://c.example up {"kinds":[0,3]} "#
+        ]
+    );
+    assert!(!config.is_chosen("listen"));
+    for part in [
+        "also transfers older events",
+        r#"["ws://d.example"]` is left out"#,
+        "verbose",
+    ] {
+        assert!(differences.contains(part), "{differences}");
+    }
+}
+
+#[test]
+fn another_file_is_refused_with_its_line() {
+    for (text, line) in [
+        ("relay {\n  port = \n}\n", 3),
+        ("[info]\nname = \n", 2),
+        ("[package]\nname = 'x'", 1),
+    ] {
+        let error = translate(text, Path::new("x")).unwrap_err();
+        assert!(error.starts_with(&format!("x:{line}: ")), "{error}");
+    }
+}

@@ -1,0 +1,281 @@
+//! The settings of strfry and nostr-rs-relay, and what each means to Esker.
+
+/// The use of a foreign value.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Use {
+    /// It is the value of this key.
+    Key(&'static str),
+    /// Its valid entries are the list in this key.
+    List(&'static str),
+    /// The same for a list of what is allowed. If it has none, the other key gets this value.
+    Allowed(&'static str, (&'static str, &'static str)),
+    /// It is the limit in this key, multiplied by so many thousandths.
+    Limit(&'static str, i64),
+    /// The same, but 0 is no limit.
+    OptionalLimit(&'static str, i64),
+    /// The header in which a proxy names its client.
+    ProxyHeader,
+    /// It gives this key a value if it is off, or if it is on.
+    Switch(&'static str, Option<&'static str>, Option<&'static str>),
+    /// A restriction on writers that Esker lacks.
+    Gate,
+    /// It only has a remark.
+    Remark,
+    /// It is one of [`Relay::apart`].
+    Apart,
+    /// Esker needs no such setting.
+    Nothing,
+}
+
+use Use::{Allowed, Gate, Key, Limit, List, Nothing, OptionalLimit, ProxyHeader, Remark, Switch};
+
+const SAME: i64 = 1_000;
+const TO_MS: i64 = 1_000 * SAME;
+
+/// The settings of another relay.
+pub(super) struct Relay {
+    pub(super) name: &'static str,
+    /// A name that ends with a dot stands for a whole section.
+    uses: &'static [(&'static str, Use)],
+    /// Its address, its port and its operator's key, which depend on other values.
+    pub(super) apart: [&'static str; 3],
+    /// The defaults that differ from Esker's and restrict clients.
+    pub(super) defaults: &'static [(&'static str, &'static str)],
+    /// The sections whose values count only with `enabled = true`.
+    pub(super) optional: &'static [&'static str],
+    /// The differences to list for a value: always, or if it is on or off.
+    pub(super) remarks: &'static [(&'static str, Option<bool>, &'static str)],
+}
+
+impl Relay {
+    pub(super) fn use_of(&self, name: &str) -> Option<Use> {
+        let found = self
+            .uses
+            .iter()
+            .find(|(known, _)| *known == name || known.ends_with('.') && name.starts_with(known));
+        found
+            .map(|(_, found)| *found)
+            .or(self.apart.contains(&name).then_some(Use::Apart))
+    }
+}
+
+pub(super) static STRFRY: Relay = Relay {
+    name: "strfry",
+    uses: &[
+        ("relay.info.name", Key("relay.name")),
+        ("relay.info.description", Key("relay.description")),
+        ("relay.info.contact", Key("relay.contact")),
+        ("relay.info.icon", Key("relay.icon")),
+        ("relay.info.banner", Key("relay.banner")),
+        ("relay.info.privacy", Key("relay.privacy_policy")),
+        ("relay.info.terms", Key("relay.terms_of_service")),
+        ("relay.auth.serviceUrl", Key("relay.url")),
+        ("relay.auth.restrictedReadKinds", List("events.private_kinds")),
+        ("relay.auth.enabled", Remark),
+        ("relay.auth.restrictReadToInvolvedPubkey", Remark),
+        ("relay.realIpHeader", ProxyHeader),
+        (
+            "relay.maxWebsocketPayloadSize",
+            Limit("limits.message_bytes", SAME),
+        ),
+        ("relay.maxReqFilterSize", Limit("limits.filters", SAME)),
+        ("relay.maxFilterLimit", Limit("limits.limit_max", SAME)),
+        ("relay.maxSubsPerConnection", Limit("limits.subscriptions", SAME)),
+        (
+            "relay.maxPendingOutboundBytes",
+            OptionalLimit("limits.outbound_bytes", SAME),
+        ),
+        (
+            "relay.queryTimesliceBudgetMicroseconds",
+            Limit("limits.query_slice_ms", 1),
+        ),
+        (
+            "relay.autoPingSeconds",
+            OptionalLimit("limits.ping_interval_ms", TO_MS),
+        ),
+        ("relay.writePolicy.plugin", Key("policy.plugin")),
+        (
+            "relay.writePolicy.timeoutSeconds",
+            Limit("policy.plugin_secs", SAME),
+        ),
+        (
+            "relay.filterValidation.allowedKinds",
+            Allowed("policy.read_kinds", ("policy.readers", "allowed")),
+        ),
+        (
+            "relay.filterValidation.requireAuthorOrTag",
+            Switch("policy.read_by_address", None, Some("true")),
+        ),
+        (
+            "relay.filterValidation.maxFiltersPerReq",
+            Limit("limits.filters", SAME),
+        ),
+        ("relay.filterValidation.enabled", Remark),
+        (
+            "relay.negentropy.enabled",
+            Switch("limits.reconciliations", Some("0"), None),
+        ),
+        (
+            "relay.negentropy.maxSyncEvents",
+            Limit("limits.reconciliation_events", SAME),
+        ),
+        ("relay.nofiles", Nothing),
+        ("relay.enableTcpKeepalive", Nothing),
+        ("relay.compression.", Nothing),
+        ("relay.logging.", Nothing),
+        ("relay.numThreads.", Nothing),
+        ("events.maxEventSize", Limit("limits.event_bytes", SAME)),
+        ("events.maxNumTags", Limit("limits.event_tags", SAME)),
+        (
+            "events.rejectEventsNewerThanSeconds",
+            Limit("limits.created_at_ahead_secs", SAME),
+        ),
+        (
+            "events.rejectEventsOlderThanSeconds",
+            Limit("policy.created_at_behind_secs", SAME),
+        ),
+        ("events.ephemeralEventsLifetimeSeconds", Remark),
+        ("db", Remark),
+        ("dbParams.", Nothing),
+    ],
+    apart: ["relay.bind", "relay.port", "relay.info.pubkey"],
+    defaults: &[
+        ("relay.bind", "127.0.0.1"),
+        ("relay.port", "7777"),
+        ("relay.maxWebsocketPayloadSize", "131072"),
+        ("relay.maxFilterLimit", "500"),
+        ("relay.maxSubsPerConnection", "200"),
+        ("relay.filterValidation.maxFiltersPerReq", "3"),
+        ("events.maxEventSize", "65536"),
+        ("events.maxNumTags", "2000"),
+        ("events.maxTagValSize", "1024"),
+        ("relay.maxTagsPerFilter", "3"),
+        ("relay.filterValidation.maxKindsPerFilter", "3"),
+        ("events.rejectEventsOlderThanSeconds", "94608000"),
+    ],
+    optional: &["relay.filterValidation."],
+    remarks: &[
+        (
+            "db",
+            None,
+            "is not read; move the events with `strfry export | esker import -`",
+        ),
+        (
+            "events.ephemeralEventsLifetimeSeconds",
+            None,
+            "has no equivalent: Esker passes ephemeral events on, and never stores them",
+        ),
+        (
+            "relay.auth.enabled",
+            Some(false),
+            "has no equivalent: clients can always authenticate, and then read their own private events",
+        ),
+        (
+            "relay.auth.restrictReadToInvolvedPubkey",
+            Some(false),
+            "has no equivalent: private events go only to their author and recipients, not to every authenticated client",
+        ),
+        (
+            "relay.writePolicy.plugin",
+            Some(true),
+            "runs through `sh -c` in Esker's working folder, so its path should be absolute",
+        ),
+    ],
+};
+
+pub(super) static NOSTR_RS_RELAY: Relay = Relay {
+    name: "nostr-rs-relay",
+    uses: &[
+        ("info.relay_url", Key("relay.url")),
+        ("info.name", Key("relay.name")),
+        ("info.description", Key("relay.description")),
+        ("info.contact", Key("relay.contact")),
+        ("info.relay_icon", Key("relay.icon")),
+        ("network.remote_ip_header", ProxyHeader),
+        (
+            "network.ping_interval",
+            OptionalLimit("limits.ping_interval_ms", TO_MS),
+        ),
+        (
+            "network.ping_interval_seconds",
+            OptionalLimit("limits.ping_interval_ms", TO_MS),
+        ),
+        (
+            "options.reject_future_seconds",
+            Limit("limits.created_at_ahead_secs", SAME),
+        ),
+        (
+            "limits.messages_per_sec",
+            OptionalLimit("policy.events_per_minute_per_ip", 60 * SAME),
+        ),
+        (
+            "limits.max_event_bytes",
+            OptionalLimit("limits.event_bytes", SAME),
+        ),
+        (
+            "limits.max_ws_message_bytes",
+            OptionalLimit("limits.message_bytes", SAME),
+        ),
+        ("limits.max_ws_frame_bytes", Nothing),
+        ("limits.broadcast_buffer", Nothing),
+        ("limits.event_persist_buffer", Nothing),
+        ("limits.max_blocking_threads", Nothing),
+        ("limits.db_conns_per_client", Nothing),
+        ("limits.event_kind_blacklist", List("policy.denied_kinds")),
+        (
+            "limits.event_kind_allowlist",
+            Allowed("policy.allowed_kinds", ("policy.denied_kinds", "0-65535")),
+        ),
+        (
+            "limits.limit_scrapers",
+            Switch("policy.read_by_address", None, Some("true")),
+        ),
+        (
+            "authorization.pubkey_whitelist",
+            Allowed("policy.allowed_authors", ("policy.writers", "allowed")),
+        ),
+        ("authorization.nip42_auth", Nothing),
+        (
+            "authorization.nip42_dms",
+            Switch("events.private_kinds", Some(""), Some("4, 44, 1059, 21059")),
+        ),
+        ("grpc.event_admission_server", Gate),
+        ("verified_users.mode", Gate),
+        ("pay_to_relay.enabled", Gate),
+        ("database.data_directory", Remark),
+        ("database.engine", Remark),
+        ("database.", Nothing),
+        ("diagnostics.", Nothing),
+        ("logging.", Nothing),
+    ],
+    apart: ["network.address", "network.port", "info.pubkey"],
+    defaults: &[
+        ("network.address", "0.0.0.0"),
+        ("network.port", "8080"),
+        ("limits.max_event_bytes", "262144"),
+        ("limits.max_ws_message_bytes", "262144"),
+    ],
+    optional: &["pay_to_relay."],
+    remarks: &[
+        (
+            "database.data_directory",
+            None,
+            "is not read; move the events with `esker import nostr.db`",
+        ),
+        (
+            "database.engine",
+            None,
+            "is not used; Esker has its own tables in `store`. From PostgreSQL, move the events with `esker sync`",
+        ),
+        (
+            "limits.messages_per_sec",
+            Some(true),
+            "applies to each IP address, not to all clients together",
+        ),
+        (
+            "limits.limit_scrapers",
+            Some(true),
+            "is only approximated: a filter needs ids, authors or a tag, but no second condition",
+        ),
+    ],
+};

@@ -1,0 +1,190 @@
+//! The forms in which `import` reads files and `export` writes them (STORE-K08).
+
+use std::io::{Cursor, Write as _};
+
+use esker_coord::sqlite::rusqlite::{Connection, params};
+use esker_nostr::Event;
+use serde_json::Value;
+
+use crate::support::{Folder, lines, note};
+
+fn events() -> [Event; 3] {
+    [
+        note(1, 3, "Zoë’s café"),
+        note(2, 2, "line\nbreak"),
+        note(1, 1, "]}"),
+    ]
+}
+
+/// Checks that a file, and the same bytes from a pipe, give exactly the three events.
+fn imports(name: &str, bytes: &[u8]) {
+    let folder = Folder::new();
+    folder.write("backup", bytes);
+    for (store, done) in [
+        ("file.db", folder.run(&["import", "--store", "file.db", "backup"])),
+        (
+            "pipe.db",
+            folder.pipe(&["import", "--store", "pipe.db", "-"], bytes),
+        ),
+    ] {
+        assert_eq!(done.code, Some(0), "{name}: {done:?}");
+        assert_eq!(
+            folder.ok(&["export", "--store", store]).as_bytes(),
+            lines(&events()),
+            "{name}"
+        );
+    }
+}
+
+fn exported(name: &str) -> Vec<u8> {
+    let folder = Folder::new();
+    folder.pipe(&["import", "-"], &lines(&events()));
+    folder.ok(&["export", name]);
+    folder.read(name)
+}
+
+fn zipped(members: &[(&str, &[u8])]) -> Vec<u8> {
+    let mut archive = zip::ZipWriter::new(Cursor::new(Vec::new()));
+    for (name, bytes) in members {
+        archive
+            .start_file(*name, zip::write::SimpleFileOptions::default())
+            .unwrap();
+        archive.write_all(bytes).unwrap();
+    }
+    archive.finish().unwrap().into_inner()
+}
+
+#[test]
+fn store_k08_export_writes_what_the_name_asks_for_and_import_needs_no_name() {
+    for (name, start) in [
+        ("a.jsonl", &b"{"[..]),
+        ("a.json", b"[\n{"),
+        ("a.jsonl.gz", b"\x1f\x8b"),
+        ("a.json.ZST", b"\x28\xb5"),
+        ("a.jsonl.xz", b"\xfd7zXZ"),
+        ("a.bz2", b"BZh"),
+    ] {
+        let bytes = exported(name);
+        assert!(bytes.starts_with(start), "{name}");
+        imports(name, &bytes);
+        imports(name, &bytes.repeat(2));
+    }
+    assert_eq!(
+        serde_json::from_slice::<Vec<Value>>(&exported("a.json"))
+            .unwrap()
+            .len(),
+        3
+    );
+
+    let folder = Folder::new();
+    folder.pipe(&["import", "-"], b"");
+    folder.ok(&["export", "none.json"]);
+    assert_eq!(folder.read("none.json"), b"[\n]\n");
+    for name in ["a.zip", "a.csv", "a.tar.gz", "a.jsonl.7z"] {
+        let refused = folder.run(&["export", name]);
+        assert!(
+            refused.code == Some(2) && refused.stderr.contains(".jsonl") && !folder.path(name).exists(),
+            "{refused:?}"
+        );
+    }
+}
+
+#[test]
+fn store_k08_import_reads_the_encodings_of_windows() {
+    let values = events().map(|event| serde_json::from_slice::<Value>(event.json()).unwrap());
+    let text = serde_json::to_string_pretty(&values)
+        .unwrap()
+        .replace('\n', "\r\n");
+    for text in [format!("\u{feff}{text}"), text.clone()] {
+        imports("UTF-8", text.as_bytes());
+        for order in [u16::to_le_bytes, u16::to_be_bytes] {
+            imports("UTF-16", &text.encode_utf16().flat_map(order).collect::<Vec<_>>());
+        }
+    }
+    imports(
+        "Windows-1252",
+        &text
+            .chars()
+            .map(|letter| u8::try_from(letter).unwrap_or(0x92))
+            .collect::<Vec<_>>(),
+    );
+}
+
+#[test]
+fn store_k08_import_reads_archives_and_the_database_of_nostr_rs_relay() {
+    let (first, rest) = (
+        lines(&events()[..1]),
+        zstd::encode_all(&lines(&events()[1..])[..], 0).unwrap(),
+    );
+    let members: [(&str, &[u8]); 5] = [
+        ("README.md", b"Your backup"),
+        ("media/me.PNG", b"\x89PNG"),
+        ("a/1.jsonl", &first),
+        ("__MACOSX/a/._1.jsonl", b"\0\x05"),
+        ("a/2.zst", &rest),
+    ];
+    imports("zip", &zipped(&members));
+    let mut archive = tar::Builder::new(Vec::new());
+    for (name, bytes) in members {
+        let mut header = tar::Header::new_gnu();
+        header.set_size(bytes.len() as u64);
+        archive.append_data(&mut header, name, bytes).unwrap();
+    }
+    imports(
+        "tar.zst",
+        &zstd::encode_all(&archive.into_inner().unwrap()[..], 0).unwrap(),
+    );
+
+    let folder = Folder::new();
+    let database = Connection::open(folder.path("nostr.db")).unwrap();
+    let table = "PRAGMA journal_mode = WAL; CREATE TABLE event (id INTEGER PRIMARY KEY, event_hash BLOB, hidden INTEGER, content TEXT)";
+    database.execute_batch(table).unwrap();
+    for (event, hidden) in
+        events()
+            .iter()
+            .chain([&note(1, 9, "deleted")])
+            .zip([None, Some(0), Some(0), Some(1)])
+    {
+        let insert = "INSERT INTO event (hidden, content) VALUES (?1, ?2)";
+        database
+            .execute(insert, params![hidden, String::from_utf8_lossy(event.json())])
+            .unwrap();
+    }
+    // The other relay is still running, so its events are in the write-ahead log.
+    assert_eq!(folder.json(&["import", "nostr.db"])["stored"], 3);
+    drop(database);
+    imports("nostr-rs-relay", &folder.read("nostr.db"));
+}
+
+#[test]
+fn store_k08_import_names_what_it_cannot_read() {
+    let (folder, packed) = (Folder::new(), exported("a.gz"));
+    folder.pipe(&["import", "-"], b"");
+    let pack = |bytes: Vec<u8>| zstd::encode_all(&bytes[..], 0).unwrap();
+    let bomb = pack([&b"PK\x03\x04"[..], &vec![0; 1 << 20]].concat())
+        .into_iter()
+        .chain(pack(vec![0; 8 << 20]).repeat(1_000));
+    for (bytes, reason) in [
+        (folder.read("esker.db"), "esker copy"),
+        (b"7z\xbc\xaf\x27\x1c".to_vec(), "7z x"),
+        (packed[..packed.len() - 20].to_vec(), "ends early"),
+        (pack(bomb.collect()), "more than 1000 times its size"),
+        (
+            (0..5).fold(packed, |bytes, _| pack(bytes)),
+            "packed more than 4 times",
+        ),
+        (
+            zipped(&[("\u{1b}[2J", &[b'['; 100])]),
+            "nested more than 32 levels",
+        ),
+    ] {
+        folder.write("backup", bytes);
+        let refused = folder.run(&["import", "backup"]);
+        assert!(
+            refused.code == Some(1) && refused.stderr.contains(reason),
+            "{reason}: {refused:?}"
+        );
+        assert!(!refused.stderr.contains('\u{1b}'));
+    }
+    assert!(folder.run(&["import", "."]).stderr.contains("it is a folder"));
+}

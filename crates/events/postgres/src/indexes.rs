@@ -1,0 +1,90 @@
+//! Adds optional indexes, and builds them from the newest event back to the oldest (STORE-I01). On PostgreSQL, only tags with long
+//! names are optional.
+
+use esker_db_postgres::{Error, HeldTransaction};
+use esker_events_api::{Indexes, indexes::IndexStates};
+use tokio_postgres::types::Type;
+
+use crate::{
+    BY_INDEX,
+    log::only_row,
+    parameters::{Parameters, with},
+    rows,
+    writing::{Writer, stored},
+};
+
+const READ: &str = "SELECT indexes, last_offset FROM {schema}.event_log";
+const WRITE: &str = "UPDATE {schema}.event_log SET indexes = $1";
+const UNBUILT: &str = "SELECT seq, json FROM {schema}.events WHERE seq <= $1 ORDER BY seq DESC LIMIT 500";
+
+/// The states as a transaction sees them.
+pub(crate) async fn read(transaction: &mut HeldTransaction) -> Result<IndexStates, Error> {
+    Ok(IndexStates::parse(
+        only_row(&transaction.query(READ, &[]).await?)?.get(0),
+    ))
+}
+
+impl Writer {
+    /// The states and the newest offset, without a lock.
+    async fn index_states(&self) -> Result<(IndexStates, i64), Error> {
+        let rows = self.database.read(READ, &[]).await?;
+        Ok((
+            IndexStates::parse(only_row(&rows)?.get(0)),
+            only_row(&rows)?.get(1),
+        ))
+    }
+
+    /// The same in a transaction that holds the lock of all writes.
+    async fn lock_index_states(&self) -> Result<(HeldTransaction, IndexStates, i64), Error> {
+        let mut transaction = self.database.begin_with(BY_INDEX).await?;
+        let rows = transaction.query(&format!("{READ} FOR UPDATE"), &[]).await?;
+        Ok((
+            transaction,
+            IndexStates::parse(only_row(&rows)?.get(0)),
+            only_row(&rows)?.get(1),
+        ))
+    }
+
+    pub(crate) async fn choose_indexes(&self, wanted: Indexes) -> Result<(), Error> {
+        let (wanted, (states, newest)) = (wanted.author_tags(false), self.index_states().await?);
+        if states.with(&wanted, newest) != states {
+            let (transaction, states, newest) = self.lock_index_states().await?;
+            transaction
+                .commit_with(WRITE, &[(&states.with(&wanted, newest).to_string(), Type::TEXT)])
+                .await?;
+        }
+        Ok(())
+    }
+
+    pub(crate) async fn complete_indexes(&self) -> Result<(), Error> {
+        while self.index_states().await?.0.unbuilt() > 0 {
+            let (mut transaction, before, _) = self.lock_index_states().await?;
+            let events = stored::events(
+                &transaction
+                    .query(UNBUILT, &[(&before.unbuilt(), Type::INT8)])
+                    .await?,
+            )?;
+            let after = before.built_after(events.last().map_or(0, |(seq, _)| seq - 1));
+            let mut added = Vec::new();
+            for (seq, event) in &events {
+                let had = rows::of(event, *seq, (self.secret, &before), false);
+                added.extend(
+                    rows::of(event, *seq, (self.secret, &after), false)
+                        .into_iter()
+                        .filter(|row| !had.contains(row)),
+                );
+            }
+            let mut parameters = Parameters::default();
+            let parts = rows::insert(&added, &mut parameters);
+            if !parts.is_empty() {
+                transaction
+                    .query(&format!("{} SELECT", with(&parts)), &parameters.list())
+                    .await?;
+            }
+            transaction
+                .commit_with(WRITE, &[(&after.to_string(), Type::TEXT)])
+                .await?;
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,140 @@
+//! Conditions on tags whose names are not one letter, which only some stores index (STORE-F04).
+
+use super::{Filter, TagCondition};
+use crate::event::EventFields;
+
+impl TagCondition {
+    /// Stands for any name that is not one letter. Each value then has the form of [`Self::long_value`].
+    pub const LONG: char = '\u{e000}';
+
+    /// The value that stands for a tag with a long name.
+    pub fn long_value(name: &str, value: &str) -> String {
+        format!("{name}\0{value}")
+    }
+
+    /// The name, if it is not one letter.
+    pub fn long_name(&self) -> Option<&str> {
+        let first = self.values.first().filter(|_| self.name == Self::LONG)?;
+        first.split('\0').next()
+    }
+
+    /// One of its values, as the tag has it.
+    pub(crate) fn plain<'v>(&self, value: &'v str) -> &'v str {
+        value
+            .split_once('\0')
+            .filter(|_| self.name == Self::LONG)
+            .map_or(value, |(_, value)| value)
+    }
+
+    /// Returns `true` if any of the event's tags that this could be about passes the test.
+    pub(super) fn any_tag(&self, event: &impl EventFields, test: &mut dyn FnMut(char, &str) -> bool) -> bool {
+        match self.long_name() {
+            Some(own) => event.any_long_tag(&mut |name, value| {
+                name == own && test(Self::LONG, &Self::long_value(name, value))
+            }),
+            None => event.any_tag(test),
+        }
+    }
+}
+
+impl Filter {
+    /// Matches only events that have a tag with this name and one of these values. Unless the name is one letter, the store must
+    /// index it.
+    #[must_use]
+    pub fn long_tag<V: Into<Box<str>>>(mut self, name: &str, values: impl IntoIterator<Item = V>) -> Self {
+        if let Some(letter) = crate::event::letter(name.as_bytes()) {
+            return self.tag(letter, values);
+        }
+        self.add_long_tag(
+            false,
+            name,
+            &values.into_iter().map(Into::into).collect::<Vec<_>>(),
+        );
+        self
+    }
+
+    /// The filter for a store that indexes some names besides letters. It can match if it has no other long names.
+    #[must_use]
+    pub fn with_indexed_tags(mut self, is_indexed: impl Fn(&str) -> bool) -> Self {
+        if self.long_names().next().is_some() {
+            let are_indexed = self.long_names().all(is_indexed);
+            self.unindexed_tag = !are_indexed;
+        }
+        self
+    }
+
+    /// The names of its tags that are not one letter.
+    pub fn long_names(&self) -> impl Iterator<Item = &str> {
+        self.tags
+            .iter()
+            .chain(&self.tags_all)
+            .filter_map(TagCondition::long_name)
+    }
+
+    /// Adds a condition. A filter that no store can match keeps only its flag, so no later call can make it match.
+    pub(super) fn add_long_tag(&mut self, needs_all: bool, name: &str, values: &[Box<str>]) {
+        let is_hopeless = self.unindexed_tag && self.long_names().next().is_none();
+        self.unindexed_tag = true;
+        if is_hopeless || values.is_empty() || name.contains('\0') {
+            for conditions in [&mut self.tags, &mut self.tags_all] {
+                conditions.retain(|condition| condition.name != TagCondition::LONG);
+            }
+            return;
+        }
+        let values = values
+            .iter()
+            .map(|value| TagCondition::long_value(name, value).into())
+            .collect();
+        let conditions = if needs_all {
+            &mut self.tags_all
+        } else {
+            &mut self.tags
+        };
+        conditions.push(TagCondition {
+            name: TagCondition::LONG,
+            values,
+        });
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use crate::{Canonical, Filter, Keys};
+
+    #[test]
+    fn store_f04_a_long_name_matches_only_where_it_is_indexed() {
+        let tags = [
+            vec!["title", "a\"b"],
+            vec!["title", "c"],
+            vec!["alt", "x", "y"],
+            vec!["t", "z"],
+            vec!["other", "1"],
+        ];
+        let event = Keys::from_seed(1).sign(1, 1, &tags, "");
+        for (json, matches) in [
+            (r##"{"#title":["a\"b","none"]}"##, true),
+            (r##"{"#alt":["x"],"#t":["z"],"&title":["a\"b","c"]}"##, true),
+            (r##"{"#alt":["none"],"&title":["none"]}"##, false),
+            (r##"{"#title":["c"],"&title":["c"]}"##, true),
+            (r##"{"#title":["x"]}"##, false),
+            (r##"{"#alt":["y"]}"##, false),
+            (r#"{"&title":["c","none"]}"#, false),
+            (r##"{"#title":["c"],"#other":["1"]}"##, false),
+            (r##"{"#alt":[],"#title":["c"]}"##, false),
+            (r##"{"#title":["c"],"#alt":[]}"##, false),
+        ] {
+            let parsed = Filter::parse(json.as_bytes()).unwrap();
+            assert!(parsed.matches_nothing() && !parsed.matches(&event), "{json}");
+            assert_eq!(Filter::parse(parsed.to_string().as_bytes()).unwrap(), parsed);
+            let filter = parsed.with_indexed_tags(|name| matches!(name, "title" | "alt"));
+            assert_eq!(
+                (
+                    filter.matches(&event),
+                    filter.matches(&Canonical::new(event.json()))
+                ),
+                (matches, matches),
+                "{json}"
+            );
+        }
+    }
+}
