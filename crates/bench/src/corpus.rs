@@ -1,6 +1,7 @@
 //! A corpus of signed events that resembles the content of real relays. A seed gives the same corpus on every machine.
 
 use std::{
+    collections::HashMap,
     fmt::Write as _,
     io::{self, Write as _},
     path::{Path, PathBuf},
@@ -8,6 +9,7 @@ use std::{
 };
 
 use anyhow::Context as _;
+use esker_events_api::Clock;
 use esker_nostr::{Event, EventFields as _, EventId, Keys, PublicKey, kind};
 use esker_terminal::{
     lines::{self, Output},
@@ -22,12 +24,51 @@ pub(crate) struct Source {
     /// JSON lines of events [default: a generated corpus]
     #[arg(long, value_name = "FILE")]
     pub(crate) corpus: Option<PathBuf>,
-    /// Number of events in the generated corpus
+    #[command(flatten)]
+    recipe: Recipe,
+}
+
+/// What a generated corpus depends on.
+#[derive(Debug, Clone, Copy, clap::Args)]
+struct Recipe {
+    /// Number of generated events
     #[arg(long, value_name = "N", default_value_t = 100_000)]
     events: u64,
-    /// Seed of the generated corpus
+    /// The same seed gives the same events
     #[arg(long, value_name = "N", default_value_t = 1)]
     seed: u64,
+    /// Number of their authors [default: one for 25 events, from 400 to 50,000]
+    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=10_000_000))]
+    authors: Option<u32>,
+    /// Time of the last event: `now`, or Unix seconds [default: the first is from November 2023]
+    #[arg(long, value_name = "TIME", value_parser = parse_end)]
+    end: Option<i64>,
+}
+
+fn parse_end(text: &str) -> Result<i64, &'static str> {
+    match text.parse::<u32>() {
+        Ok(seconds) => Ok(seconds.into()),
+        Err(_) if text == "now" => Ok(Clock::system().now()),
+        Err(_) => Err("write `now`, or Unix seconds"),
+    }
+}
+
+impl Recipe {
+    /// The time of the first event.
+    fn begin(&self) -> anyhow::Result<i64> {
+        let span = i64::try_from(self.events)
+            .ok()
+            .and_then(|events| events.checked_mul(STEP));
+        let begin = span.map(|span| self.end.map_or(BEGIN, |end| end - span));
+        begin
+            .filter(|begin| *begin >= 0)
+            .context("so many events, two seconds apart, would begin before 1970")
+    }
+
+    fn authors(&self) -> u64 {
+        self.authors
+            .map_or((self.events / 25).clamp(400, 50_000), u64::from)
+    }
 }
 
 /// Arguments of `bench corpus`.
@@ -36,22 +77,18 @@ pub(crate) struct CorpusArgs {
     /// The file to write, compressed if it ends with .gz or .zst; `-` is standard output
     #[arg(value_name = "FILE", default_value = "-")]
     file: PathBuf,
-    /// Number of events
-    #[arg(long, value_name = "N", default_value_t = 100_000)]
-    events: u64,
-    /// The same seed gives the same corpus
-    #[arg(long, value_name = "N", default_value_t = 1)]
-    seed: u64,
+    #[command(flatten)]
+    recipe: Recipe,
 }
 
 /// Runs the command.
 pub(crate) fn run(program: &dyn Program, args: &CorpusArgs) -> anyhow::Result<()> {
-    if write(program, &args.file, args.events, args.seed)? && !lines::is_pipe(&args.file) {
+    if write(program, &args.file, args.recipe)? && !lines::is_pipe(&args.file) {
         // The corpus is complete even if nobody reads standard error.
         let _ = writeln!(
             io::stderr(),
             "wrote {} events to {}",
-            table::number(args.events),
+            table::number(args.recipe.events),
             args.file.display()
         );
     }
@@ -68,17 +105,17 @@ pub(crate) fn provide(
     }
     let folder = tempfile::tempdir().context("cannot make a temporary folder")?;
     let file = folder.path().join("corpus.jsonl");
-    write(program, &file, source.events, source.seed)?;
+    write(program, &file, source.recipe)?;
     Ok((file, Some(folder)))
 }
 
 /// Writes a corpus. Returns `false` if it was interrupted.
-fn write(program: &dyn Program, file: &Path, events: u64, seed: u64) -> anyhow::Result<bool> {
+fn write(program: &dyn Program, file: &Path, recipe: Recipe) -> anyhow::Result<bool> {
+    let (mut world, events) = (World::new(recipe)?, recipe.events);
     let failed = || format!("cannot write {}", file.display());
     let bar = progress::count(Some(events), program.json());
     bar.set_message("generating the corpus");
     let mut output = Output::create(file, false).with_context(failed)?;
-    let mut world = World::new(seed, events);
     let mut next = 0;
     while next < events && !program.is_interrupted() {
         let end = (next + CHUNK).min(events);
@@ -97,7 +134,7 @@ fn write(program: &dyn Program, file: &Path, events: u64, seed: u64) -> anyhow::
 
 /// The number of events in a chunk. They are generated on all cores, so they refer only to earlier chunks.
 const CHUNK: u64 = 2_048;
-/// The time of the first event, in Unix seconds.
+/// The time of the first event, in Unix seconds, unless an end is chosen.
 const BEGIN: i64 = 1_700_000_000;
 /// The seconds from one event to the next.
 const STEP: i64 = 2;
@@ -112,23 +149,26 @@ struct Note {
 /// The authors, and the notes that they have written.
 struct World {
     seed: u64,
+    begin: i64,
     people: Vec<Keys>,
+    /// The place of each key in `people`.
+    places: HashMap<PublicKey, usize>,
     notes: Vec<Note>,
 }
 
 impl World {
-    fn new(seed: u64, events: u64) -> Self {
-        let people = usize::try_from(events / 25)
-            .unwrap_or(usize::MAX)
-            .clamp(400, 50_000);
-        let people = (0..people as u64)
-            .map(|person| Keys::from_seed(seed.rotate_left(32) ^ person))
+    fn new(recipe: Recipe) -> anyhow::Result<Self> {
+        let begin = recipe.begin()?;
+        let people: Vec<Keys> = (0..recipe.authors())
+            .map(|person| Keys::from_seed(recipe.seed.rotate_left(32) ^ person))
             .collect();
-        Self {
-            seed,
+        Ok(Self {
+            seed: recipe.seed,
+            begin,
+            places: people.iter().map(Keys::public).zip(0..).collect(),
             people,
             notes: Vec::new(),
-        }
+        })
     }
 
     /// Generates the events `from` to `to` on all cores.
@@ -154,16 +194,10 @@ impl World {
     }
 
     fn remember(&mut self, chunk: &[Event]) {
-        let authors: std::collections::HashMap<PublicKey, usize> = self
-            .people
-            .iter()
-            .enumerate()
-            .map(|(person, keys)| (keys.public(), person))
-            .collect();
         let notes = chunk.iter().filter(|event| event.kind() == kind::TEXT_NOTE);
         self.notes.extend(notes.map(|event| Note {
             id: event.id(),
-            author: authors[&event.pubkey()],
+            author: self.places[&event.pubkey()],
         }));
     }
 }
@@ -202,7 +236,7 @@ impl<'a> Author<'a> {
         let mut random = Random::at(world.seed, index);
         let person = random.zipf(world.people.len());
         let jitter = i64::try_from(random.below(3)).expect("a small number");
-        let created_at = BEGIN + i64::try_from(index).unwrap_or(i64::MAX / 4) * STEP + jitter;
+        let created_at = world.begin + i64::try_from(index).unwrap_or(i64::MAX / 4) * STEP + jitter;
         Self {
             world,
             random,
@@ -421,10 +455,16 @@ impl<'a> Author<'a> {
 
 #[cfg(test)]
 mod tests {
-    use super::{CHUNK, KINDS, World};
+    use super::{CHUNK, KINDS, Recipe, World};
 
     fn corpus(seed: u64, events: u64) -> Vec<esker_nostr::Event> {
-        let mut world = World::new(seed, events);
+        let mut world = World::new(Recipe {
+            events,
+            seed,
+            authors: None,
+            end: None,
+        })
+        .unwrap();
         let mut all = Vec::new();
         for from in (0..events).step_by(usize::try_from(CHUNK).unwrap()) {
             let chunk = world.generate(from, (from + CHUNK).min(events));

@@ -2,11 +2,13 @@
 //!
 //! They measure a relay, this one or another, and a coordination store.
 
+mod app;
 mod broadcast;
 mod client;
 mod coord;
 mod corpus;
 mod fanout;
+mod holdings;
 mod hostile;
 mod ingest;
 mod measure;
@@ -27,7 +29,7 @@ pub use crate::program::Program;
 /// Arguments of `bench`.
 #[derive(Debug, Args)]
 #[command(after_help = "\
-`ingest`, `query`, `fanout`, `broadcast`, `hostile`, `ban` and `soak` measure a relay. Without --url, they start this program on a new store in a \
+`ingest`, `query`, `app`, `fanout`, `broadcast`, `hostile`, `ban` and `soak` measure a relay. Without --url, they start this program on a new store in a \
 temporary folder, with the keys that --set gives; client and relay then share the machine.
 
 `queue`, `stream` and `wake` measure a coordination store: a new SQLite file in a temporary folder, or the one that \
@@ -39,6 +41,7 @@ Examples:
   esker bench corpus --events 100000 corpus.jsonl
   esker bench ingest --corpus corpus.jsonl
   esker bench query --corpus corpus.jsonl --out query.json
+  esker bench app --corpus corpus.jsonl
   esker bench fanout --subscriptions 50000
   esker bench broadcast --connections 10000
   esker bench hostile
@@ -60,6 +63,8 @@ enum Command {
     Ingest(ingest::IngestArgs),
     /// Send typical queries: latency of one client, queries per second of many
     Query(query::QueryArgs),
+    /// Open an app again and again while notes are written: first screens per second, and their cost
+    App(app::AppArgs),
     /// Publish events that match one of many subscriptions: latency to the subscriber
     Fanout(fanout::FanoutArgs),
     /// Publish events to all subscribers: deliveries per second
@@ -85,6 +90,7 @@ impl Bench {
             Command::Corpus(args) => corpus::run(program, &args),
             Command::Ingest(args) => ingest::run(program, args).await,
             Command::Query(args) => query::run(program, args).await,
+            Command::App(args) => app::run(program, args).await,
             Command::Fanout(args) => fanout::run(program, args).await,
             Command::Broadcast(args) => broadcast::run(program, args).await,
             Command::Hostile(args) => hostile::run(program, args).await,

@@ -9,17 +9,18 @@ use std::{
 };
 
 use anyhow::{Context as _, bail, ensure};
-use esker_terminal::{progress, table};
-use serde_json::json;
+use esker_terminal::{output, progress, table};
+use serde_json::{Value, json};
 use tokio::task::JoinSet;
 
 use crate::{
     Program,
     client::{Reply, Socket},
     corpus::{self, Source},
+    holdings::Holdings,
     measure::{self, Latencies},
     relay::{Relay, Target},
-    shapes::{self, Shape},
+    shapes::{self, Request, Shape},
 };
 
 /// Arguments of `bench query`.
@@ -62,10 +63,11 @@ pub(crate) async fn run(program: &dyn Program, args: QueryArgs) -> anyhow::Resul
         "`--connections` and `--seconds` must be greater than 0"
     );
     let (corpus, _folder) = corpus::provide(program, &args.source)?;
-    let mut shapes = shapes::of(&corpus, args.search)?;
+    let holdings = Holdings::read(&corpus)?;
+    let mut shapes = shapes::of(&holdings, args.search);
     if args.target.url.is_none() {
         // Many other relays do not support it.
-        shapes.push(shapes::reconciliation());
+        shapes.extend(shapes::reconciliations(&holdings));
     }
     if let Some(only) = &args.only {
         let names: Vec<_> = shapes.iter().map(|shape| shape.name).collect();
@@ -79,7 +81,7 @@ pub(crate) async fn run(program: &dyn Program, args: QueryArgs) -> anyhow::Resul
     let relay = Relay::start(program, &args.target, &[], Some(&corpus)).await?;
     let time = Duration::try_from_secs_f64(args.seconds).context("`--seconds` is too large")?;
     let bar = progress::count(Some(shapes.len() as u64), program.json());
-    let mut figures = Vec::new();
+    let (mut figures, mut skipped) = (Vec::new(), Vec::new());
     let mut rows = table::new([
         "",
         "events",
@@ -94,7 +96,21 @@ pub(crate) async fn run(program: &dyn Program, args: QueryArgs) -> anyhow::Resul
         let name = shape.name;
         let shape = Arc::new(shape);
         // Each filter once, so that both measurements find the same caches.
-        let first = ask_all(&relay.url, &shape).await?.percentile(50.0);
+        let first = match ask_all(&relay.url, &shape).await {
+            Ok(mut latencies) => latencies.percentile(50.0),
+            // Many relays do not count, and a large store may take too long.
+            Err(error) if shape.request != Request::Events => {
+                bar.suspend(|| {
+                    eprintln!(
+                        "not measured: {name}: {}",
+                        output::printable(&format!("{error:#}"))
+                    );
+                });
+                skipped.push(name);
+                continue;
+            }
+            Err(error) => return Err(error),
+        };
         let mut alone = ask(&relay.url, &shape, 1, time).await?.0;
         let (together, took) = ask(&relay.url, &shape, args.connections, time).await?;
         let rate = measure::rate(together.queries, took);
@@ -121,7 +137,7 @@ pub(crate) async fn run(program: &dyn Program, args: QueryArgs) -> anyhow::Resul
     relay.stop().await?;
     let figures = json!({
         "bench": "query", "url": args.target.url, "connections": args.connections, "shapes": figures,
-        "relay_memory": usage,
+        "not_measured": skipped, "relay_memory": usage,
     });
     measure::report(program, args.target.out.as_deref(), &figures, &rows)
 }
@@ -177,11 +193,28 @@ const FINGERPRINT: &str = "6100000100000000000000000000000000000000";
 
 impl Tally {
     async fn ask(&mut self, socket: &mut Socket, shape: &Shape, filter: &str) -> anyhow::Result<()> {
-        if shape.reconciles {
-            self.reconcile(socket, filter).await
-        } else {
-            self.query(socket, filter).await
+        match shape.request {
+            Request::Events => self.query(socket, filter).await,
+            Request::Count => self.count(socket, filter).await,
+            Request::Reconciliation => self.reconcile(socket, filter).await,
         }
+    }
+
+    /// Sends a COUNT, and takes its answer for the number of events.
+    async fn count(&mut self, socket: &mut Socket, filter: &str) -> anyhow::Result<()> {
+        let began = Instant::now();
+        socket
+            .send(&[b"[\"COUNT\",\"q\",", filter.as_bytes(), b"]"])
+            .await?;
+        let answer = socket.answer("answer to a COUNT").await?;
+        self.latencies.push(began.elapsed());
+        let count = serde_json::from_slice::<Value>(answer)
+            .ok()
+            .and_then(|answer| answer[2]["count"].as_u64());
+        self.events +=
+            count.with_context(|| format!("the relay answered with {}", String::from_utf8_lossy(answer)))?;
+        self.queries += 1;
+        Ok(())
     }
 
     /// Begins a reconciliation and awaits the first answer.

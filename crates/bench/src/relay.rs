@@ -48,6 +48,31 @@ pub(crate) struct Usage {
     pub(crate) anonymous: u64,
 }
 
+impl Usage {
+    /// The resources of a process. `None` if there is no such process in `/proc`.
+    pub(crate) fn of(id: u32) -> Option<Self> {
+        let stat = fs::read_to_string(format!("/proc/{id}/stat")).ok()?;
+        let status = fs::read_to_string(format!("/proc/{id}/status")).ok()?;
+        // Fields 14 and 15 are the processor time, in hundredths of a second. The name in parentheses may have spaces.
+        let fields: Vec<&str> = stat.rsplit_once(')')?.1.split_whitespace().collect();
+        let ticks = fields.get(11)?.parse::<u64>().ok()? + fields.get(12)?.parse::<u64>().ok()?;
+        let kib = |name: &str| -> Option<u64> {
+            status
+                .lines()
+                .find_map(|line| line.strip_prefix(name))?
+                .split_whitespace()
+                .next()?
+                .parse()
+                .ok()
+        };
+        Some(Self {
+            cpu_us: ticks * 10_000,
+            resident: kib("VmRSS:")? << 10,
+            anonymous: kib("RssAnon:")? << 10,
+        })
+    }
+}
+
 impl Relay {
     /// Uses the relay of the URL, or starts this program with `settings`, over which the user's settings win. A new store
     /// first gets the events of `corpus`; a store that the user names stays as it is.
@@ -146,26 +171,7 @@ impl Relay {
 
     /// The resources used so far. `None` for a relay of a URL, and on systems without `/proc`.
     pub(crate) fn usage(&self) -> Option<Usage> {
-        let id = self.started.as_ref()?.process.id()?;
-        let stat = fs::read_to_string(format!("/proc/{id}/stat")).ok()?;
-        let status = fs::read_to_string(format!("/proc/{id}/status")).ok()?;
-        // Fields 14 and 15 are the processor time, in hundredths of a second. The name in parentheses may have spaces.
-        let fields: Vec<&str> = stat.rsplit_once(')')?.1.split_whitespace().collect();
-        let ticks = fields.get(11)?.parse::<u64>().ok()? + fields.get(12)?.parse::<u64>().ok()?;
-        let kib = |name: &str| -> Option<u64> {
-            status
-                .lines()
-                .find_map(|line| line.strip_prefix(name))?
-                .split_whitespace()
-                .next()?
-                .parse()
-                .ok()
-        };
-        Some(Usage {
-            cpu_us: ticks * 10_000,
-            resident: kib("VmRSS:")? << 10,
-            anonymous: kib("RssAnon:")? << 10,
-        })
+        Usage::of(self.started.as_ref()?.process.id()?)
     }
 
     /// The number of files that the relay has open, sockets included.

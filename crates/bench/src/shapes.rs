@@ -1,91 +1,75 @@
 //! Typical queries of clients, made from the events of a corpus.
 
-use std::{
-    collections::{HashMap, HashSet},
-    fmt::Display,
-    io::{BufRead as _, BufReader},
-    path::Path,
-};
-
-use anyhow::{Context as _, ensure};
-use esker_nostr::{Event, EventFields as _, EventId, PublicKey, kind};
-use esker_terminal::lines;
 use serde_json::{Value, json};
 
-use crate::random::Random;
+use crate::{
+    holdings::{ARTICLE, Holdings, some},
+    random::Random,
+};
 
 /// A typical query, with many filters of its kind.
 pub(crate) struct Shape {
     pub(crate) name: &'static str,
+    /// The filters of each request, with commas between them.
     pub(crate) filters: Vec<String>,
-    /// Each filter begins a reconciliation (NIP-77) instead of a subscription.
-    pub(crate) reconciles: bool,
+    pub(crate) request: Request,
 }
 
-/// The beginning of a reconciliation of everything.
-pub(crate) fn reconciliation() -> Shape {
-    Shape {
-        name: "first answer to a NEG-OPEN of everything",
-        filters: vec!["{}".to_owned()],
-        reconciles: true,
-    }
+/// What a client asks about its filters.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Request {
+    /// A subscription.
+    Events,
+    /// NIP-45.
+    Count,
+    /// The beginning of a reconciliation (NIP-77).
+    Reconciliation,
 }
 
-/// The values of a corpus that filters use.
-struct Holdings {
-    /// Authors of notes, those with the most notes first.
-    authors: Vec<PublicKey>,
-    /// Those of them who wrote none of the newest notes.
-    silent: Vec<PublicKey>,
-    /// Mentioned keys, the most frequent first.
-    mentioned: Vec<String>,
-    /// Notes with replies, those with the most replies first.
-    threads: Vec<String>,
-    /// Hashtags, the most frequent first.
-    hashtags: Vec<String>,
-    /// The words of the first notes, the most frequent first.
-    words: Vec<String>,
-    /// The ids of all notes.
-    ids: Vec<EventId>,
-}
+/// The number of requests of each shape. A measurement repeats them in turn.
+const REQUESTS: usize = 400;
+/// The number of people who count as popular.
+const POPULAR: usize = 3;
+/// The kinds of a feed that shows everything: notes, reposts, pictures, videos, polls, comments, highlights, articles and streams.
+const FEED_KINDS: [u16; 12] = [1, 6, 16, 20, 21, 22, 1068, 1111, 1222, 9802, ARTICLE, 30_311];
 
-/// The number of filters of each shape. A measurement repeats them in turn.
-const FILTERS: usize = 400;
-
-/// The number of notes whose words are counted.
-const NOTES_FOR_WORDS: usize = 10_000;
-
-/// Reads a corpus and makes the shapes. The same corpus gives the same filters.
-pub(crate) fn of(corpus: &Path, with_searches: bool) -> anyhow::Result<Vec<Shape>> {
-    let holdings = Holdings::read(corpus)?;
-    let few = [
-        holdings.authors.len(),
-        holdings.threads.len(),
-        holdings.mentioned.len(),
-        holdings.hashtags.len(),
-    ];
-    ensure!(
-        few.into_iter().min() > Some(2),
-        "{} has too few different authors, threads or hashtags for these queries; 3,000 events of `esker bench corpus` \
-         are enough",
-        corpus.display()
-    );
+/// Makes the shapes. The same corpus gives the same filters.
+pub(crate) fn of(holdings: &Holdings, with_searches: bool) -> Vec<Shape> {
     let mut random = Random::at(1, 1);
     let mut shape = |name, make: &dyn Fn(&mut Random) -> Value| Shape {
         name,
-        filters: (0..FILTERS).map(|_| make(&mut random).to_string()).collect(),
-        reconciles: false,
+        filters: (0..REQUESTS).map(|_| filters(&make(&mut random))).collect(),
+        request: Request::Events,
     };
+    let mut shapes = simple(holdings, &mut shape);
+    shapes.extend(wide(holdings, &mut shape));
+    if with_searches {
+        shapes.extend(searches(&holdings.words));
+    }
+    shapes.extend(counts(holdings));
+    shapes
+}
+
+/// The text of a filter, or of an array of them without its brackets.
+fn filters(value: &Value) -> String {
+    value.to_string().trim_matches(['[', ']']).to_owned()
+}
+
+/// Makes a shape from its name and a generator of requests.
+type Maker<'m> = dyn FnMut(&'static str, &dyn Fn(&mut Random) -> Value) -> Shape + 'm;
+
+/// Requests with one filter and few kinds.
+fn simple(holdings: &Holdings, shape: &mut Maker<'_>) -> Vec<Shape> {
     let Holdings {
         authors,
         silent,
         mentioned,
         threads,
         hashtags,
-        words,
         ids,
-    } = &holdings;
-    let mut shapes = vec![
+        ..
+    } = holdings;
+    vec![
         shape(
             "feed of 100 authors, limit 100",
             &|random| json!({ "authors": some(random, authors, 100), "kinds": [1, 6], "limit": 100 }),
@@ -123,11 +107,105 @@ pub(crate) fn of(corpus: &Path, with_searches: bool) -> anyhow::Result<Vec<Shape
             "metadata of 200 authors",
             &|random| json!({ "authors": some(random, authors, 200), "kinds": [0] }),
         ),
-    ];
-    if with_searches {
-        shapes.extend(searches(words));
-    }
-    Ok(shapes)
+    ]
+}
+
+/// Requests with many kinds or none, with two conditions, or with several filters.
+fn wide(holdings: &Holdings, shape: &mut Maker<'_>) -> Vec<Shape> {
+    let Holdings {
+        authors,
+        silent,
+        threads,
+        hashtags,
+        articles,
+        ..
+    } = holdings;
+    vec![
+        shape("scrolling back in a feed of 300 authors", &|random| {
+            let until = holdings.recent_time(random);
+            json!({ "authors": some(random, authors, 300), "kinds": [1, 6], "until": until, "limit": 100 })
+        }),
+        shape(
+            "feed of 150 authors, 12 kinds",
+            &|random| json!({ "authors": some(random, authors, 150), "kinds": FEED_KINDS, "limit": 100 }),
+        ),
+        shape(
+            "feed of 150 quiet authors, 12 kinds",
+            &|random| json!({ "authors": some(random, silent, 150), "kinds": FEED_KINDS, "limit": 100 }),
+        ),
+        shape(
+            "100 authors, no kinds",
+            &|random| json!({ "authors": some(random, authors, 100), "limit": 100 }),
+        ),
+        shape(
+            "reactions and replies to 100 notes",
+            &|random| json!({ "#e": holdings.screen_of_notes(random, 100), "kinds": [1, 6, 7, 9735], "limit": 500 }),
+        ),
+        shape(
+            "articles of 300 authors, limit 20",
+            &|random| json!({ "authors": some(random, authors, 300), "kinds": [ARTICLE], "limit": 20 }),
+        ),
+        shape("20 articles by author and name", &|random| {
+            let chosen = (0..20).filter_map(|_| articles.get(random.below(articles.len().max(1))));
+            let (authors, names): (Vec<_>, Vec<_>) =
+                chosen.map(|(author, name)| (author.to_string(), name)).unzip();
+            json!({ "authors": authors, "#d": names, "kinds": [ARTICLE] })
+        }),
+        // As Damus asks.
+        shape("feed of 300 authors and five hashtags", &|random| {
+            json!([
+                { "authors": some(random, authors, 300), "kinds": [1, 6, 7, ARTICLE], "limit": 500 },
+                { "#t": some(random, hashtags, 5), "limit": 100 },
+            ])
+        }),
+        // As Jumble asks for each note on the screen.
+        shape("reactions, reposts and zaps of a note", &|random| {
+            let note = some(random, threads, 1);
+            json!([
+                { "#e": note, "kinds": [7], "limit": 500 },
+                { "#e": note, "kinds": [6, 16], "limit": 100 },
+                { "#e": note, "kinds": [9735], "limit": 500 },
+                { "#e": note, "kinds": [6, 7], "authors": some(random, authors, 1) },
+            ])
+        }),
+    ]
+}
+
+fn counts(holdings: &Holdings) -> [Shape; 2] {
+    let count = |name, make: fn(String) -> Value| Shape {
+        name,
+        filters: holdings.authors[..POPULAR]
+            .iter()
+            .map(|author| filters(&make(author.to_string())))
+            .collect(),
+        request: Request::Count,
+    };
+    [
+        count(
+            "COUNT of a popular author's followers",
+            |author| json!({ "#p": [author], "kinds": [3] }),
+        ),
+        count(
+            "COUNT of a popular author's notes",
+            |author| json!({ "authors": [author], "kinds": [1] }),
+        ),
+    ]
+}
+
+/// The beginnings of reconciliations.
+pub(crate) fn reconciliations(holdings: &Holdings) -> [Shape; 2] {
+    [
+        ("first answer to a NEG-OPEN of everything", json!({})),
+        (
+            "the same for the busiest author",
+            json!({ "authors": [holdings.authors[0].to_string()] }),
+        ),
+    ]
+    .map(|(name, filter)| Shape {
+        name,
+        filters: vec![filters(&filter)],
+        request: Request::Reconciliation,
+    })
 }
 
 /// Searches for the 100 most relevant events (NIP-50), as far as there are enough words.
@@ -145,83 +223,7 @@ fn searches(words: &[String]) -> impl Iterator<Item = Shape> {
         Some(Shape {
             name,
             filters: vec![json!({ "search": words?.join(" "), "limit": 100 }).to_string()],
-            reconciles: false,
+            request: Request::Events,
         })
     })
-}
-
-/// Picks up to `count` different values, the first ones more often than the last.
-fn some<T: Display>(random: &mut Random, from: &[T], count: usize) -> Vec<String> {
-    let mut chosen = HashSet::new();
-    let mut list = Vec::new();
-    for _ in 0..count * 20 {
-        let index = random.zipf(from.len());
-        if list.len() < count && chosen.insert(index) {
-            list.push(from[index].to_string());
-        }
-    }
-    list
-}
-
-impl Holdings {
-    fn read(corpus: &Path) -> anyhow::Result<Self> {
-        let input =
-            lines::open(corpus, |raw| raw).with_context(|| format!("cannot read {}", corpus.display()))?;
-        let mut authors: HashMap<PublicKey, u64> = HashMap::new();
-        let mut posts = Vec::new();
-        let mut values: HashMap<char, HashMap<String, u64>> = HashMap::new();
-        let mut words: HashMap<String, u64> = HashMap::new();
-        let mut ids = Vec::new();
-        for line in BufReader::with_capacity(1 << 20, input).split(b'\n') {
-            let Ok(event) = Event::parse(&line?) else { continue };
-            if matches!(event.kind(), kind::TEXT_NOTE | kind::REPOST) {
-                posts.push((event.created_at(), event.pubkey()));
-            }
-            if event.kind() != kind::TEXT_NOTE {
-                continue;
-            }
-            *authors.entry(event.pubkey()).or_default() += 1;
-            ids.push(event.id());
-            if ids.len() <= NOTES_FOR_WORDS {
-                let content = event.content();
-                for word in content
-                    .split_whitespace()
-                    .filter(|word| word.chars().all(char::is_alphabetic))
-                {
-                    *words.entry(word.to_lowercase()).or_default() += 1;
-                }
-            }
-            let indexed = event.tags().filter_map(|tag| tag.indexed());
-            for (name, value) in indexed.filter(|(name, _)| matches!(name, 'e' | 'p' | 't')) {
-                let counts = values.entry(name).or_default();
-                match counts.get_mut(value) {
-                    Some(count) => *count += 1,
-                    None => drop(counts.insert(value.to_owned(), 1)),
-                }
-            }
-        }
-        let mut busiest = |name| by_count(values.remove(&name).unwrap_or_default());
-        let authors = by_count(authors);
-        // The newest tenth.
-        posts.sort_unstable();
-        let newest = posts[posts.len() - posts.len() / 10..].iter();
-        let writing: HashSet<PublicKey> = newest.map(|(_, author)| *author).collect();
-        let is_silent = |author: &&PublicKey| !writing.contains(author);
-        Ok(Self {
-            silent: authors.iter().filter(is_silent).copied().collect(),
-            authors,
-            mentioned: busiest('p'),
-            threads: busiest('e'),
-            hashtags: busiest('t'),
-            words: by_count(words),
-            ids,
-        })
-    }
-}
-
-/// Sorts values by their count, the most frequent first, and equal counts by value.
-fn by_count<T: Ord>(counts: HashMap<T, u64>) -> Vec<T> {
-    let mut pairs: Vec<(T, u64)> = counts.into_iter().collect();
-    pairs.sort_by(|one, other| other.1.cmp(&one.1).then_with(|| one.0.cmp(&other.0)));
-    pairs.into_iter().map(|(value, _)| value).collect()
 }

@@ -1,6 +1,8 @@
 //! `bench` with little work: every measurement ends and prints its figures. No test depends on their values.
 
-use serde_json::Value;
+use std::collections::HashSet;
+
+use serde_json::{Value, json};
 
 use crate::support::{Folder, Relay};
 
@@ -84,11 +86,74 @@ fn query_gets_events_for_every_kind_of_query() {
         "2",
     ]);
     let shapes = figures["shapes"].as_array().unwrap();
-    assert_eq!(shapes.len(), 11);
-    // The last one is a reconciliation, which gives no events.
+    assert_eq!((shapes.len(), &figures["not_measured"]), (23, &json!([])));
+    // The last two are reconciliations, which give no events.
     let has = |shape: &Value, figure: &str| shape[figure].as_f64() > Some(0.0);
-    assert!(shapes[..10].iter().all(|shape| has(shape, "events")), "{figures}");
-    assert!(has(&shapes[10], "queries_per_second"), "{figures}");
+    assert!(shapes[..21].iter().all(|shape| has(shape, "events")), "{figures}");
+    assert!(
+        shapes.iter().all(|shape| has(shape, "queries_per_second")),
+        "{figures}"
+    );
+}
+
+#[test]
+fn a_corpus_has_the_chosen_authors_and_end() {
+    let folder = Folder::new();
+    let text = folder.ok(&[
+        "bench",
+        "corpus",
+        "--events",
+        "200",
+        "--authors",
+        "3",
+        "--end",
+        "1000",
+    ]);
+    let events: Vec<Value> = text
+        .lines()
+        .map(|line| serde_json::from_str(line).unwrap())
+        .collect();
+    let authors: HashSet<_> = events.iter().map(|event| &event["pubkey"]).collect();
+    let newest = events
+        .iter()
+        .filter_map(|event| event["created_at"].as_i64())
+        .max()
+        .unwrap();
+    assert!(
+        authors.len() == 3 && (998..=1_000).contains(&newest),
+        "{authors:?} {newest}"
+    );
+    let refused = folder.run(&["bench", "corpus", "--end", "1000"]);
+    assert!(
+        refused.code == Some(1) && refused.stderr.contains("before 1970"),
+        "{refused:?}"
+    );
+}
+
+#[test]
+fn app_gets_more_than_the_feed_and_says_when_the_relay_has_nothing() {
+    let folder = Folder::new();
+    corpus(&folder);
+    let small = [
+        "bench",
+        "app",
+        "--corpus",
+        "corpus.jsonl",
+        "--seconds",
+        "0.1",
+        "--users",
+        "2",
+    ];
+    let figures = folder.json(&small);
+    for part in ["alone", "together"] {
+        assert!(figures[part]["events"].as_f64() > Some(104.0), "{figures}");
+    }
+    let relay = Relay::start(&folder, &["--store", "memory:"]);
+    let empty = folder.run(&[&small[..], &["--url", &relay.url]].concat());
+    assert!(
+        empty.code == Some(1) && empty.stderr.contains("does it have the corpus?"),
+        "{empty:?}"
+    );
 }
 
 #[test]

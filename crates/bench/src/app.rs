@@ -1,0 +1,219 @@
+//! `esker bench app`: users open an app again and again, while notes are written.
+
+mod screen;
+
+use std::{
+    convert::Infallible,
+    process,
+    sync::{
+        Arc,
+        atomic::{AtomicU64, AtomicUsize, Ordering},
+    },
+    time::{Duration, Instant},
+};
+
+use anyhow::{Context as _, ensure};
+use esker_events_api::Clock;
+use esker_nostr::Keys;
+use esker_terminal::{progress, table};
+use serde_json::{Value, json};
+use tokio::task::JoinSet;
+
+use self::screen::User;
+use crate::{
+    Program,
+    client::{Reply, Socket},
+    corpus::{self, Source},
+    holdings::Holdings,
+    measure::{self, Latencies},
+    random::Random,
+    relay::{Relay, Target, Usage},
+};
+
+/// Arguments of `bench app`.
+#[derive(Debug, clap::Args)]
+#[command(after_help = "\
+A first screen is what an app asks for when it opens: the user's own lists, then a feed of the 50 to 800 authors that \
+the user follows, and then their profiles, the reactions to their notes, and the user's notifications.
+
+The relay of --url and the store of --store must have the corpus already, and keep the notes that are written. Without \
+both, the corpus is imported into a new store.")]
+pub(crate) struct AppArgs {
+    #[command(flatten)]
+    target: Target,
+    #[command(flatten)]
+    source: Source,
+    /// Users who open the app at the same time
+    #[arg(long, value_name = "N", default_value_t = 16, value_parser = clap::value_parser!(u16).range(1..))]
+    users: u16,
+    /// Seconds to measure, once with one user and once with all
+    #[arg(long, value_name = "SECONDS", default_value_t = 10.0)]
+    seconds: f64,
+    /// Notes that are written each second meanwhile
+    #[arg(long, value_name = "N", default_value_t = 100)]
+    notes: u16,
+    /// The process of the relay of --url on this machine, to measure its CPU time
+    #[arg(long, value_name = "N", requires = "url")]
+    pid: Option<u32>,
+}
+
+/// The number of different users. They take turns.
+const USERS: usize = 1_500;
+/// The seed of the first author of new notes, far from those of a corpus.
+const WRITERS: u64 = u64::MAX / 2;
+
+/// The first screens of one connection, or of all.
+#[derive(Default)]
+struct Tally {
+    latencies: Latencies,
+    screens: u64,
+    events: u64,
+}
+
+/// What all measurements of a run share.
+struct Run {
+    relay: Relay,
+    pid: Option<u32>,
+    time: Duration,
+    users: Arc<[User]>,
+    next: Arc<AtomicUsize>,
+    /// The notes that the relay has accepted.
+    written: AtomicU64,
+}
+
+/// Runs the command.
+pub(crate) async fn run(program: &dyn Program, args: AppArgs) -> anyhow::Result<()> {
+    let time = Duration::try_from_secs_f64(args.seconds)
+        .ok()
+        .filter(|time| !time.is_zero());
+    let time = time.context("`--seconds` must be a time greater than 0")?;
+    if let Some(pid) = args.pid {
+        Usage::of(pid).with_context(|| format!("there is no process {pid} in /proc"))?;
+    }
+    let (corpus, _folder) = corpus::provide(program, &args.source)?;
+    let (holdings, mut random) = (Holdings::read(&corpus)?, Random::at(3, 3));
+    let run = Run {
+        users: (0..USERS).map(|_| User::new(&holdings, &mut random)).collect(),
+        relay: Relay::start(program, &args.target, &[], Some(&corpus)).await?,
+        pid: args.pid,
+        time,
+        next: Arc::default(),
+        written: AtomicU64::new(0),
+    };
+    let bar = progress::count(None, program.json());
+    bar.set_message("opening the app");
+    let (alone, together) = tokio::select! {
+        measured = async { anyhow::Ok((run.measure(1).await?, run.measure(args.users).await?)) } => measured?,
+        Err(error) = run.write(args.notes) => return Err(error),
+    };
+    bar.finish_and_clear();
+    run.relay.stop().await?;
+
+    let mut rows = table::new(["", "1 user", &format!("{} at once", args.users)]);
+    for (name, figure) in [
+        ("first screens/s", "screens_per_second"),
+        ("p50, ms", "p50_ms"),
+        ("p99, ms", "p99_ms"),
+        ("events per screen", "events"),
+        ("relay CPU per screen, ms", "relay_cpu_ms"),
+        ("client CPU per screen, ms", "client_cpu_ms"),
+        ("notes written/s", "notes_per_second"),
+    ] {
+        if !alone[figure].is_null() {
+            rows.add_row([
+                name.to_owned(),
+                alone[figure].to_string(),
+                together[figure].to_string(),
+            ]);
+        }
+    }
+    let figures = json!({
+        "bench": "app", "url": args.target.url, "users": args.users, "alone": alone, "together": together,
+    });
+    measure::report(program, args.target.out.as_deref(), &figures, &rows)
+}
+
+impl Run {
+    /// The CPU time so far of the relay and of this process, in microseconds.
+    fn cpu(&self) -> [Option<u64>; 2] {
+        let relay = self.pid.map_or_else(|| self.relay.usage(), Usage::of);
+        [relay, Usage::of(process::id())].map(|usage| Some(usage?.cpu_us))
+    }
+
+    /// Opens first screens on some connections, and returns the figures.
+    async fn measure(&self, connections: u16) -> anyhow::Result<Value> {
+        let mut sockets = Vec::new();
+        for _ in 0..connections {
+            sockets.push(Socket::connect(&self.relay.url).await?);
+        }
+        let (began, cpu, written) = (Instant::now(), self.cpu(), self.written.load(Ordering::Relaxed));
+        let mut tasks = JoinSet::new();
+        for mut socket in sockets {
+            let (users, next, time) = (Arc::clone(&self.users), Arc::clone(&self.next), self.time);
+            tasks.spawn(async move {
+                let mut tally = Tally::default();
+                while tally.screens == 0 || began.elapsed() < time {
+                    let (number, opened) = (next.fetch_add(1, Ordering::Relaxed), Instant::now());
+                    tally.events += users[number % USERS].open_app(&mut socket, number).await?;
+                    tally.latencies.push(opened.elapsed());
+                    tally.screens += 1;
+                }
+                anyhow::Ok(tally)
+            });
+        }
+        let mut all = Tally::default();
+        while let Some(tally) = tasks.join_next().await {
+            let tally = tally??;
+            all.latencies.extend(tally.latencies);
+            all.screens += tally.screens;
+            all.events += tally.events;
+        }
+        ensure!(
+            all.events > 0,
+            "the relay returned no events; does it have the corpus?"
+        );
+        let (took, now) = (began.elapsed(), self.cpu());
+        let spent = |who: usize| {
+            Some(measure::per(
+                now[who]?.saturating_sub(cpu[who]?),
+                all.screens * 1_000,
+            ))
+        };
+        Ok(json!({
+            "screens_per_second": measure::rate(all.screens, took),
+            "p50_ms": all.latencies.percentile(50.0),
+            "p99_ms": all.latencies.percentile(99.0),
+            "events": measure::per(all.events, all.screens),
+            "relay_cpu_ms": spent(0),
+            "client_cpu_ms": spent(1),
+            "notes_per_second": measure::rate(self.written.load(Ordering::Relaxed) - written, took),
+        }))
+    }
+
+    /// Publishes notes of strangers at a steady rate, whether or not the relay has answered the earlier ones.
+    async fn write(&self, per_second: u16) -> anyhow::Result<Infallible> {
+        let Some(pause) = Duration::from_secs(1).checked_div(per_second.into()) else {
+            return std::future::pending().await;
+        };
+        let mut socket = Socket::connect(&self.relay.url).await?;
+        let mut ticks = tokio::time::interval(pause);
+        loop {
+            tokio::select! {
+                _ = ticks.tick() => {
+                    let (author, text) = (Keys::from_seed(WRITERS + fastrand::u64(..1_000)), fastrand::u64(..));
+                    let note = author.sign::<&str>(1, Clock::system().now(), &[], &format!("note {text}"));
+                    socket.send(&[b"[\"EVENT\",", note.json(), b"]"]).await?;
+                }
+                message = socket.next() => {
+                    let message = message?;
+                    ensure!(
+                        matches!(Reply::of(message), Reply::Ok { accepted: true, .. }),
+                        "the relay answered a note with {}; `--notes 0` writes none",
+                        String::from_utf8_lossy(message)
+                    );
+                    self.written.fetch_add(1, Ordering::Relaxed);
+                }
+            }
+        }
+    }
+}

@@ -1,0 +1,147 @@
+//! The requests of an app's first screen. Later ones depend on the answers to earlier ones.
+
+use std::collections::BTreeSet;
+
+use anyhow::{Context as _, bail};
+use serde_json::json;
+
+use crate::{
+    client::{Reply, Socket, after},
+    holdings::{ARTICLE, Holdings, some},
+    random::Random,
+};
+
+/// The filters that a user's app knows when it opens.
+pub(super) struct User {
+    lists: String,
+    feed: String,
+    notifications: String,
+}
+
+/// The notes of a feed and their authors, each in quotes.
+#[derive(Default)]
+struct Seen {
+    notes: BTreeSet<Vec<u8>>,
+    authors: BTreeSet<Vec<u8>>,
+}
+
+/// The subscriptions of one screen. They stay open until it is complete.
+struct Screen<'s> {
+    socket: &'s mut Socket,
+    number: usize,
+    subscriptions: usize,
+    /// Those of them that have had their `EOSE`.
+    answered: usize,
+    events: u64,
+}
+
+impl User {
+    pub(super) fn new(holdings: &Holdings, random: &mut Random) -> Self {
+        let own = [holdings.authors[random.below(holdings.authors.len())].to_string()];
+        let follows = random.range(50, 801);
+        let mut feed = json!({
+            "authors": some(random, &holdings.authors, follows), "kinds": [1, 6, 16, 20, 1111, ARTICLE], "limit": 100,
+        });
+        if random.percent(50) {
+            feed["until"] = holdings.recent_time(random).into();
+        }
+        Self {
+            lists: json!({ "authors": own, "kinds": [0, 3, 10_000, 10_002] }).to_string(),
+            feed: feed.to_string(),
+            notifications: json!({ "#p": own, "kinds": [1, 6, 7, 9735], "limit": 50 }).to_string(),
+        }
+    }
+
+    /// Asks for everything on the first screen, and returns the number of events. No other screen of the socket has this number.
+    pub(super) async fn open_app(&self, socket: &mut Socket, number: usize) -> anyhow::Result<u64> {
+        let mut screen = Screen {
+            socket,
+            number,
+            subscriptions: 0,
+            answered: 0,
+            events: 0,
+        };
+        screen.subscribe(self.lists.as_bytes());
+        screen.read(|_| Ok(())).await?;
+
+        let mut seen = Seen::default();
+        screen.subscribe(self.feed.as_bytes());
+        screen.read(|event| seen.note(event)).await?;
+
+        if !seen.notes.is_empty() {
+            screen.subscribe(&filter(r#"{"kinds":[0,10002],"authors":["#, seen.authors));
+            screen.subscribe(&filter(
+                r##"{"kinds":[1,6,7,9735],"limit":500,"#e":["##,
+                seen.notes,
+            ));
+        }
+        screen.subscribe(self.notifications.as_bytes());
+        screen.read(|_| Ok(())).await?;
+        Ok(screen.close())
+    }
+}
+
+/// Completes a filter whose last field is a list.
+fn filter(start: &str, values: BTreeSet<Vec<u8>>) -> Vec<u8> {
+    [start.as_bytes(), &Vec::from_iter(values).join(&b','), b"]}"].concat()
+}
+
+impl Seen {
+    fn note(&mut self, event: &[u8]) -> anyhow::Result<()> {
+        let field = |name: &[u8]| {
+            let value = after(event, name).and_then(|rest| rest.trim_ascii_start().get(..66));
+            value
+                .map(<[u8]>::to_vec)
+                .context("the relay sent an event without an id or an author")
+        };
+        self.notes.insert(field(b"\"id\":")?);
+        self.authors.insert(field(b"\"pubkey\":")?);
+        Ok(())
+    }
+}
+
+impl Screen<'_> {
+    fn subscribe(&mut self, filter: &[u8]) {
+        let start = format!("[\"REQ\",\"{}:{}\",", self.number, self.subscriptions);
+        self.socket.queue(&[start.as_bytes(), filter, b"]"]);
+        self.subscriptions += 1;
+    }
+
+    /// Reads the stored events of the new subscriptions.
+    async fn read(&mut self, mut take: impl FnMut(&[u8]) -> anyhow::Result<()>) -> anyhow::Result<()> {
+        while self.answered < self.subscriptions {
+            let message = self.socket.answer("EOSE").await?;
+            match Reply::of(message) {
+                Reply::Event => {
+                    self.events += 1;
+                    take(message)?;
+                }
+                Reply::Eose => self.answered += 1,
+                // Some relays confirm a CLOSE.
+                _ if is_closed_before(message, self.number) => {}
+                _ => bail!(
+                    "the relay answered a REQ with {}",
+                    String::from_utf8_lossy(message)
+                ),
+            }
+        }
+        Ok(())
+    }
+
+    /// Queues the end of the subscriptions, and returns the number of events.
+    fn close(self) -> u64 {
+        for subscription in 0..self.subscriptions {
+            let message = format!("[\"CLOSE\",\"{}:{subscription}\"]", self.number);
+            self.socket.queue(&[message.as_bytes()]);
+        }
+        self.events
+    }
+}
+
+/// Returns `true` for the `CLOSED` of another screen than this one.
+fn is_closed_before(message: &[u8], number: usize) -> bool {
+    let name = message
+        .strip_prefix(b"[\"CLOSED\"")
+        .and_then(|rest| after(rest, b"\""));
+    name.is_some_and(|name| !name.starts_with(format!("{number}:").as_bytes()))
+}
