@@ -93,19 +93,19 @@ async fn relay_29_a_mirror_has_a_direction_a_filter_and_the_relays_own_rules() {
     let mine = note(2, 2, "mine");
     relay.store(std::slice::from_ref(&mine)).await;
     let (denied, casino) = (note(3, 1, "denied"), note(1, 9, "To the casino"));
-    other
-        .store(&[like.clone(), denied, casino, note(1, 8, "old")])
-        .await;
+    let old = note(1, 8, "old");
+    other.store(&[like.clone(), denied, casino, old.clone()]).await;
     let mut there = other.connect().await;
     for event in [&note(3, 0, "denied too"), &note(1, 7, "casino"), &last] {
         assert!(there.publish(event).await.0);
     }
     gets(&relay, &last).await;
-    assert_eq!(relay.store.stats().await.unwrap().events, 3);
-    // The refusals are counted.
+    // New events may overtake the catch-up.
+    gets(&relay, &old).await;
     for reason in [Refusal::DeniedAuthor, Refusal::DeniedWord] {
-        assert!(relay.counters.refused(reason).get() >= 2, "{reason:?}");
+        until(async || relay.counters.refused(reason).get() >= 2).await;
     }
+    assert_eq!(relay.store.stats().await.unwrap().events, 3);
     let [sent] = other.store.contains(vec![mine.id()]).await.unwrap()[..] else {
         panic!("one answer")
     };
