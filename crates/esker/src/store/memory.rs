@@ -32,7 +32,7 @@ pub(super) struct Shares {
     pub(super) writer_cache: u64,
     /// The page cache of each of SQLite's readers.
     pub(super) reader_cache: u64,
-    /// The number of rows of the tag index that wait to be written.
+    /// The number of rows of the tag index that wait to be written. The directories of its runs get a share of their memory.
     pub(super) waiting_rows: u64,
     /// The events and index rows that queries have read last.
     pub(super) events: u64,
@@ -134,13 +134,13 @@ mod tests {
     fn the_smallest_memory_has_room_for_every_part() {
         let least = set(&["memory_mib=128", "search.enabled=true"]);
         assert!(
-            least.writer_cache >= 4 * MIB && least.waiting_rows >= 100_000,
+            least.writer_cache >= 4 * MIB && least.waiting_rows >= 80_000,
             "{least:?}"
         );
         let default = set(&[]);
-        assert_eq!(
-            (default.writer_cache, default.waiting_rows),
-            (WRITER_CACHE, 600_000)
+        assert!(
+            default.writer_cache == WRITER_CACHE && default.waiting_rows >= 400_000,
+            "{default:?}"
         );
     }
 }

@@ -4,17 +4,20 @@ mod figures;
 mod file;
 mod index;
 mod log;
+mod tags;
 
 use std::time::Duration;
 
 use esker_db_sqlite::{Error as DatabaseError, Savepoint, Snapshot, rusqlite::Connection};
 use esker_events_api::{Check, Error, Reporter, check::compare, quarantine};
 
-use crate::{SqliteStore, store::error, tag_index::slices::SLICES};
+use crate::{SqliteStore, store::error};
 
 impl SqliteStore {
     pub(crate) async fn check_all(&self, check: Check, report: Reporter<'_>) -> Result<(), Error> {
-        if !file::is_intact(&self.database, report).await.map_err(error)? {
+        if !file::is_intact(&self.database, report).await.map_err(error)?
+            || !self.check_runs(check.repair, report).await?
+        {
             // Everything else would fail, or find consequences of this.
             return Ok(());
         }
@@ -22,10 +25,7 @@ impl SqliteStore {
         let index = index::Index::new(self).await?;
         compare(&index, check, report).await?;
         if check.repair {
-            // Queries that remember the heads of walks read them again.
-            let writer = self.writer.clone();
-            let flush = move |savepoint: &mut Savepoint<'_>| writer.flush(savepoint, SLICES, usize::MAX);
-            self.database.write(flush).await.map_err(error)?;
+            self.finish_repair().await?;
         }
         quarantine::check(self, check, report).await?;
         self.check_figures(check.repair, report).await

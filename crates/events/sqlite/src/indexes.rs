@@ -17,6 +17,8 @@ use crate::{
 
 /// The slices of the tag index that one step flushes.
 const FLUSHES: usize = 4;
+/// The steps after which the new rows are packed, so that their table stays small.
+const UNPACKED_STEPS: u32 = 200;
 
 pub(crate) fn read(sql: &Connection) -> Result<IndexStates, Error> {
     let mut statement = sql.prepare_cached("SELECT indexes FROM esker_event_store")?;
@@ -52,20 +54,26 @@ impl SqliteStore {
 
     pub(crate) async fn complete_indexes(&self) -> Result<(), Error> {
         let look = |snapshot: &mut Snapshot<'_>| read(snapshot.connection());
-        while self.database.read(Duration::MAX, look).await?.unbuilt() > 0 {
+        for step in 0_u32.. {
+            if step.is_multiple_of(UNPACKED_STEPS) {
+                self.pack_tag_rows().await?;
+            }
+            if self.database.read(Duration::MAX, look).await?.unbuilt() == 0 {
+                break;
+            }
             let writer = self.writer.clone();
             self.database
                 .write(move |savepoint: &mut Savepoint<'_>| writer.build_step(savepoint))
                 .await?;
         }
-        Ok(())
+        self.pack_tag_rows().await
     }
 }
 
 impl EventWriter {
     fn build_step(&self, savepoint: &mut Savepoint<'_>) -> Result<(), Error> {
         let before = read(savepoint.connection())?;
-        // A tombstone deletes only rows below the mark of their slice.
+        // The file has no row above the mark of its slice.
         if Slices::read(savepoint.connection())?.least() < before.unbuilt() {
             return self.flush(savepoint, FLUSHES, usize::MAX);
         }

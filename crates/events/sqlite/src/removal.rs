@@ -128,10 +128,6 @@ impl SqliteStore {
         if seqs.is_empty() {
             return Ok(0);
         }
-        if seqs.len() >= SLICE {
-            // The write flushes tag rows too.
-            self.catch_up().await.map_err(error)?;
-        }
         self.write(move |writer, savepoint| writer.remove_slice(savepoint, &seqs, reason))
             .await
             .map_err(error)

@@ -1,6 +1,6 @@
 //! The index tables, and the rows that an event has in them. Inserts, removals and checks use the same.
 //!
-//! The rows of the tag index are written later (see `tag_index.rs`).
+//! The rows of the tag index are written later, and only those that are not packed yet have a table (see `tag_index.rs`).
 
 use std::sync::LazyLock;
 
@@ -44,7 +44,7 @@ const TABLES: [Table; 7] = [
         &["kind", "time", "id_order", "seq"],
     ),
     table(
-        "esker_events_by_tag",
+        "esker_unpacked_tag_rows",
         &["tag", "kind", "time", "id_order"],
         &["tag", "kind", "time", "id_order", "seq"],
     ),

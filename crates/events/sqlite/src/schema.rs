@@ -15,6 +15,7 @@ pub const SCHEMA: Schema = Schema {
         include_str!("quarantine.sql"),
         include_str!("reader_states.sql"),
         include_str!("indexes.sql"),
+        include_str!("tag_index/runs.sql"),
     ],
 };
 
@@ -92,8 +93,7 @@ CREATE TABLE esker_event_kinds (
     kind INTEGER PRIMARY KEY, events INTEGER NOT NULL, bytes INTEGER NOT NULL
 ) STRICT;
 
--- Removed events whose rows of esker_events_by_tag are not all removed yet; `flush` is the number of the flush that
--- was next when the event was removed, `tags` its tag keys, sorted, eight bytes each.
+-- `runs.sql` replaces this table, and renames esker_events_by_tag.
 CREATE TABLE esker_tag_tombstones (
     tombstone INTEGER PRIMARY KEY, flush INTEGER NOT NULL,
     seq INTEGER NOT NULL, kind INTEGER NOT NULL, time INTEGER NOT NULL, id_order INTEGER NOT NULL,
@@ -126,7 +126,7 @@ CREATE TABLE esker_event_store (
     one INTEGER PRIMARY KEY CHECK (one = 1),
     -- The key of the hashes in this file's indexes.
     secret BLOB NOT NULL,
-    -- Rows of esker_events_by_tag are written later, one slice of the key range at a time (see `tag_index.rs`). For
+    -- Rows of the tag index are written later, one slice of the key range at a time (see `tag_index.rs`). For
     -- each of the 128 slices, this is the seq up to which the file has the rows of every event, eight bytes each.
     slices  BLOB NOT NULL,
     -- The number of slices flushed so far.
@@ -139,7 +139,8 @@ INSERT INTO esker_event_store (one, secret, slices, flushes) VALUES (1, randombl
 ",
     include_str!("quarantine.sql"),
     include_str!("reader_states.sql"),
-    include_str!("indexes.sql")
+    include_str!("indexes.sql"),
+    include_str!("tag_index/runs.sql")
 );
 
 /// From version 1 to 2: every name begins with `esker_`. Only the schema is rewritten, so the size of the store does not

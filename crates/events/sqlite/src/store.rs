@@ -24,7 +24,7 @@ use crate::{
     queries::{Take, walk::Cost},
     schema::SCHEMA,
     sums,
-    tag_index::TagCache,
+    tag_index::{TagCache, upkeep::PURGE_AFTER},
     upkeep,
     view::{Scope, newest_offset},
     writing::{BatchResult, EventWriter},
@@ -35,8 +35,8 @@ use crate::{
 pub struct Settings {
     /// The options of the database handle.
     pub database: esker_db_sqlite::Options,
-    /// The number of tag rows that may wait in memory before they are written, some 60 bytes each. After a restart they
-    /// are derived again from the events, which takes a fraction of a second.
+    /// The number of tag rows that may wait in memory before they are written. After a restart they are derived again from
+    /// the events, which takes a fraction of a second. The tag index takes [`WAITING_ROW_BYTES`](crate::WAITING_ROW_BYTES) for each.
     pub waiting_tag_rows: usize,
     /// Removes the rows of vanished events in the background (STORE-D07), also those that an earlier process left: each
     /// insert looks for them. Otherwise, only [`finish_removals`](EventStore::finish_removals) and the sweeps remove them.
@@ -112,7 +112,7 @@ impl SqliteStore {
             writer: EventWriter {
                 options: Arc::new(options),
                 secret,
-                tag_cache: Arc::new(TagCache::new(secret, head_bytes)),
+                tag_cache: Arc::new(TagCache::new(secret, head_bytes, settings.waiting_tag_rows)),
                 event_cache: Arc::new(EventCache::new(event_bytes)),
                 waiting_tag_rows: settings.waiting_tag_rows,
             },
@@ -413,6 +413,8 @@ impl EventStore for SqliteStore {
             let removed = self.remove_expired().await?;
             self.remove_vanished().await?;
             self.trim_log().await?;
+            let began = self.writer.options.clock.now().saturating_sub(PURGE_AFTER);
+            self.purge_tag_rows(began).await.map_err(error)?;
             Ok(removed)
         })
     }
@@ -458,7 +460,16 @@ impl EventStore for SqliteStore {
         &'c self,
         report: &'c mut (dyn FnMut(u64, u64) + Send),
     ) -> BoxFuture<'c, Result<(u64, u64), Error>> {
-        Box::pin(async move { self.database.compact(report).await.map_err(error) })
+        Box::pin(async move {
+            let before = self
+                .database
+                .read(Duration::MAX, upkeep::database_bytes)
+                .await
+                .map_err(error)?;
+            self.purge_tag_rows(i64::MAX).await.map_err(error)?;
+            let (_, after) = self.database.compact(report).await.map_err(error)?;
+            Ok((before, after))
+        })
     }
 
     fn observe(&self, observer: Observer) {

@@ -1,25 +1,42 @@
 //! The tag index. Its newest rows wait in memory, are read from there, and are written in slices.
 //!
-//! An event has a row for each of its tags, for its author and for its id, and each row is on a page of its own. Writing these
-//! pages with every insert would cost more than the rest of the insert. The file therefore records for each slice of the key range up to which
-//! `seq` it has all rows (`slices.rs`). Later rows are derived from the events themselves, which every process can do.
-//! [`TagCache`] keeps the derived rows, and nothing is lost with it.
+//! An event has a row for each of its tags, for its author and for its id. Their keys are random, so in a B-tree each would change a page of
+//! its own. The rows of a slice of the key range are therefore written together, as a packed run that never changes (`part.rs`), and runs
+//! are merged as they add up (`merging.rs`). The rows are a set: no run overrides another, and a removal only sets a bit (`removed.rs`).
+//!
+//! The file records for each slice up to which `seq` it has all rows (`slices.rs`). Later rows are derived from the events themselves,
+//! which every process can do. [`TagCache`] keeps the derived rows, and nothing is lost with it.
 //!
 //! Every reader sees every committed event, because it checks the cache against its own snapshot. It derives rows that
 //! the cache does not have yet. It takes a newer snapshot if the cache has dropped rows that it needs, because their
 //! slice was flushed or their event was removed.
 
-pub(crate) mod flush;
+mod block;
+mod cursor;
+mod flush;
 pub(crate) mod heads;
+mod merging;
+pub(crate) mod part;
+pub(crate) mod removed;
 pub(crate) mod rows;
+pub(crate) mod runs;
 pub(crate) mod slices;
+pub(crate) mod soundness;
+#[cfg(test)]
+mod tests;
+pub(crate) mod unpacked;
+pub(crate) mod upkeep;
 mod waiting;
 
+pub(crate) use rows::Row;
 pub use waiting::WAITING_ROW_BYTES;
 
 use std::sync::{Mutex, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
 
-use esker_db_sqlite::{Error, rusqlite::Connection};
+use esker_db_sqlite::{
+    Error,
+    rusqlite::{self, Connection, ffi},
+};
 use esker_nostr::Canonical;
 
 use crate::{
@@ -28,16 +45,19 @@ use crate::{
     tag_index::{
         heads::Heads,
         rows::TagRows,
+        runs::RunCache,
         slices::{SLICES, Slices, slice_of},
-        waiting::{Events, Waiting},
+        waiting::{DIRECTORY_BYTES, Events, Waiting},
     },
 };
 
-/// A waiting row of a tag that the caller knows.
-#[derive(Debug, Clone, Copy)]
-pub(crate) struct Row {
-    pub(crate) kind: u16,
-    pub(crate) key: Key,
+/// The least memory for the directories of runs, in bytes.
+const LEAST_DIRECTORY_BYTES: u64 = 1 << 20;
+
+/// The error of a run that cannot be read.
+fn damaged() -> Error {
+    let text = "the tag index is damaged; run `esker check --repair`";
+    rusqlite::Error::SqliteFailure(ffi::Error::new(ffi::SQLITE_ERROR), Some(text.into())).into()
 }
 
 /// The waiting tag rows, as far as this process knows them.
@@ -45,6 +65,7 @@ pub(crate) struct Row {
 pub(crate) struct TagCache {
     secret: Secret,
     pub(crate) heads: Heads,
+    pub(crate) runs: RunCache,
     rows: RwLock<Rows>,
     /// Held while rows are derived, so that the first queries after a start do not all do the same work.
     deriving: Mutex<()>,
@@ -61,10 +82,12 @@ struct Rows {
 }
 
 impl TagCache {
-    pub(crate) fn new(secret: Secret, head_bytes: u64) -> Self {
+    pub(crate) fn new(secret: Secret, head_bytes: u64, waiting_rows: usize) -> Self {
+        let directory_bytes = DIRECTORY_BYTES.saturating_mul(waiting_rows as u64);
         Self {
             secret,
             heads: Heads::new(head_bytes),
+            runs: RunCache::new(directory_bytes.clamp(LEAST_DIRECTORY_BYTES, 1 << 32)),
             rows: RwLock::default(),
             deriving: Mutex::default(),
         }
@@ -153,7 +176,7 @@ impl TagCache {
     }
 
     /// The rows of a slice that wait above `complete`, and the `seq` up to which they are all here.
-    pub(crate) fn waiting(&self, slice: usize, complete: i64) -> (i64, Vec<(i64, Row)>) {
+    pub(crate) fn waiting(&self, slice: usize, complete: i64) -> (i64, Vec<Row>) {
         let rows = self.read();
         let derived_to = rows.derived_to.expect("a flush derives the rows first");
         (
@@ -162,9 +185,9 @@ impl TagCache {
         )
     }
 
-    /// Drops the rows of a slice up to `seq`, because the file has them.
-    pub(crate) fn flushed(&self, slice: usize, seq: i64) {
-        self.write().give_up([(slice, seq)]);
+    /// Drops the rows of each of these slices up to its `seq`, because the file has them.
+    pub(crate) fn flushed(&self, complete_to: Vec<(usize, i64)>) {
+        self.write().give_up(complete_to);
     }
 
     fn read(&self) -> RwLockReadGuard<'_, Rows> {

@@ -20,6 +20,12 @@ pub(crate) fn secret(snapshot: &mut Snapshot<'_>) -> Result<Secret, Error> {
     Ok(secret.into())
 }
 
+/// The size of the database's pages.
+pub(crate) fn database_bytes(snapshot: &mut Snapshot<'_>) -> Result<u64, Error> {
+    let size = "SELECT page_count * page_size FROM pragma_page_count, pragma_page_size";
+    Ok(snapshot.connection().query_row(size, [], |row| row.get(0))?)
+}
+
 /// Up to `limit` events that have expired by `now`, the earliest expiry first.
 pub(crate) fn expired(sql: &Connection, now: i64, limit: usize) -> Result<Vec<i64>, Error> {
     let mut statement = sql.prepare_cached(

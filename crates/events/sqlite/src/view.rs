@@ -1,6 +1,6 @@
 //! A reader's snapshot of the store, and the events in it that an operation sees.
 
-use std::cell::OnceCell;
+use std::cell::{Cell, OnceCell, RefCell};
 
 use bytes::Bytes;
 use esker_db_sqlite::{
@@ -14,11 +14,20 @@ use crate::{
     columns::blob,
     event_cache::{Cached, EventCache},
     keys::{Key, Secret},
-    tag_index::{TagCache, heads::Head, slices::Slices},
+    tag_index::{
+        TagCache,
+        heads::{Head, Heads},
+        removed::Removed,
+        runs::Runs,
+        slices::Slices,
+    },
     vanishing::Vanishing,
 };
 
 pub(crate) const EVENT: &str = "SELECT json, expires FROM esker_events WHERE seq = ?1";
+
+/// After this many rows of removed events, asking for the bit of each row is cheaper than for its event.
+const MISSES: u32 = 8;
 
 /// The events that an operation sees.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -45,7 +54,10 @@ pub(crate) struct View<'c> {
     /// Events that expire at this time or before are hidden.
     expired_by: Option<i64>,
     vanishing: Vanishing,
-    slices: OnceCell<Slices>,
+    runs: OnceCell<Runs<'c>>,
+    /// The number of index rows so far whose event was removed.
+    misses: Cell<u32>,
+    removed: RefCell<Removed<'c>>,
 }
 
 impl<'c> View<'c> {
@@ -71,7 +83,9 @@ impl<'c> View<'c> {
                 Scope::Visible | Scope::Stored => Vanishing::read(sql)?,
                 Scope::Present => Vanishing { any: false },
             },
-            slices: OnceCell::new(),
+            runs: OnceCell::new(),
+            misses: Cell::new(0),
+            removed: RefCell::new(Removed::new(sql, last)),
         })
     }
 
@@ -85,10 +99,16 @@ impl<'c> View<'c> {
         if let Some(stored) = self.cached.and_then(|cached| cached.get(key)) {
             return Ok(self.sees(key, &stored)?.then_some(stored.json));
         }
+        if self.is_known_as_removed(key)? {
+            return Ok(None);
+        }
         *reads += 1;
         let mut rows = statement.query([key.seq])?;
         // An index row without an event belongs to a removed event, and is removed later.
-        let Some(row) = rows.next()? else { return Ok(None) };
+        let Some(row) = rows.next()? else {
+            self.misses.set(self.misses.get().saturating_add(1));
+            return Ok(None);
+        };
         let stored = Stored {
             json: Bytes::copy_from_slice(blob(row, 0)?),
             expires: row.get(1)?,
@@ -101,6 +121,11 @@ impl<'c> View<'c> {
             cached.keep(Key::of(&Canonical::new(&stored.json), key.seq), &stored);
         }
         Ok(Some(stored.json))
+    }
+
+    /// Returns `true` for a removed event, once the operation has met some.
+    pub(crate) fn is_known_as_removed(&self, key: Key) -> Result<bool, Error> {
+        Ok(self.misses.get() >= MISSES && self.removed.borrow_mut().has(key.seq)?)
     }
 
     fn sees(&self, key: Key, Stored { json, expires }: &Stored) -> Result<bool, Error> {
@@ -123,13 +148,21 @@ impl<'c> View<'c> {
         Ok(self.tag_cache.gather(self.last, self.slices()?, tags, kinds))
     }
 
-    /// The state of the tag index. It is read once.
-    fn slices(&self) -> Result<&Slices, Error> {
-        if self.slices.get().is_none() {
+    /// The tag index in the file. Its state is read once.
+    pub(crate) fn runs(&self) -> Result<&Runs<'c>, Error> {
+        if self.runs.get().is_none() {
             // It is empty, and one thread uses it.
-            let _ = self.slices.set(Slices::read(self.sql)?);
+            let _ = self.runs.set(Runs::read(self.sql, &self.tag_cache.runs)?);
         }
-        Ok(self.slices.get().expect("it was just set"))
+        Ok(self.runs.get().expect("it was just set"))
+    }
+
+    fn slices(&self) -> Result<&Slices, Error> {
+        Ok(&self.runs()?.slices)
+    }
+
+    pub(crate) fn heads(&self) -> &Heads {
+        &self.tag_cache.heads
     }
 
     /// The head of a walk through the tag index, if it is known.

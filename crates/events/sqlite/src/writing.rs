@@ -22,12 +22,7 @@ use crate::{
     event_cache::EventCache,
     keys::Secret,
     rows,
-    tag_index::{
-        TagCache,
-        flush::{Tombstones, flush_slice},
-        rows::TagRows,
-        slices::SLICES,
-    },
+    tag_index::{TagCache, rows::TagRows, runs::Runs, slices::SLICES},
     vanishing::{Unfinished, Vanishing},
     view::newest_offset,
     writing::{
@@ -40,9 +35,6 @@ use crate::{
 
 /// The most events that one write removes, unless a single event removes more.
 pub(crate) const SLICE: usize = 250;
-/// The slices of the tag index that are flushed when so many events are removed. Tombstones last for a turn of all slices,
-/// so there are never many more than those of 32 such writes.
-const FLUSHES_BY_SLICE: usize = 4;
 
 /// The parts of the store that every write and every query uses.
 #[derive(Clone)]
@@ -106,17 +98,13 @@ impl EventWriter {
         let before = newest_offset(savepoint.connection())?;
         let mut vanishing = Vanishing::read(savepoint.connection())?;
         let together = savepoint.savepoint(|savepoint| {
-            let mut batch = Batch::default();
+            let (mut batch, runs) = (
+                Batch::default(),
+                Runs::read(savepoint.connection(), &self.tag_cache.runs)?,
+            );
             for event in events {
                 let mut done = EventResult::default();
-                let outcome = self.insert(
-                    savepoint.connection(),
-                    &added,
-                    event,
-                    now,
-                    &mut vanishing,
-                    &mut done,
-                )?;
+                let outcome = self.insert(&runs, &added, event, now, &mut vanishing, &mut done)?;
                 batch.absorb(outcome, done);
             }
             Ok::<_, Error>(batch)
@@ -160,7 +148,8 @@ impl EventWriter {
         for event in events {
             let inserted = savepoint.savepoint(|savepoint| {
                 let mut done = EventResult::default();
-                let outcome = self.insert(savepoint.connection(), added, event, now, vanishing, &mut done)?;
+                let runs = Runs::read(savepoint.connection(), &self.tag_cache.runs)?;
+                let outcome = self.insert(&runs, added, event, now, vanishing, &mut done)?;
                 Ok::<_, Error>((outcome, done))
             });
             match inserted {
@@ -205,11 +194,6 @@ impl EventWriter {
         tally.write(sql)?;
         let (tag_cache, newest) = (Arc::clone(&self.tag_cache), newest_offset(sql)?);
         savepoint.after_commit(move || tag_cache.committed(before, newest, &[]));
-        let flushes = FLUSHES_BY_SLICE * seqs.len() / SLICE;
-        if flushes > 0 {
-            // More slices may follow. Without this, each later flush would have to read the tombstones of all of them.
-            self.flush(savepoint, flushes, usize::MAX)?;
-        }
         Ok((stored, changes))
     }
 
@@ -220,34 +204,22 @@ impl EventWriter {
         if excess == 0 {
             return Ok(());
         }
-        self.flush(savepoint, SLICES, added.max(excess / SLICES))
-    }
-
-    /// Flushes up to `most` slices of the tag index, until `due` rows are written.
-    pub(crate) fn flush(&self, savepoint: &mut Savepoint<'_>, most: usize, due: usize) -> Result<(), Error> {
-        Added::of(savepoint, &self.tag_cache)?;
-        let tombstones = Tombstones::read(savepoint.connection())?;
-        let mut flushed = 0;
-        for _ in 0..most {
-            flushed += flush_slice(savepoint, &self.tag_cache, &tombstones)?;
-            if flushed >= due {
-                break;
-            }
-        }
-        Ok(())
+        self.flush(savepoint, SLICES, added.max(excess / SLICES).max(1))
     }
 
     fn insert(
         &self,
-        sql: &Connection,
+        runs: &Runs<'_>,
         added: &Added,
         event: &Arc<Event>,
         now: i64,
         vanishing: &mut Vanishing,
         done: &mut EventResult,
     ) -> Result<Outcome, Error> {
+        let sql = runs.sql;
         let mut facts = FileFacts {
             sql,
+            runs,
             secret: self.secret,
             vanishing: *vanishing,
             waiting: (&self.tag_cache, added),

@@ -54,8 +54,14 @@ impl<const WAITING: usize, const BACKGROUND: bool> Engine for Sqlite<WAITING, BA
             "UPDATE esker_events_by_kind SET author = author + 1 WHERE kind = 1",
         ),
         (Part::Index, "UPDATE esker_events_by_kind SET author = author + 1"),
-        (Part::Index, "DELETE FROM esker_events_by_tag"),
-        (Part::Index, "UPDATE esker_events_by_tag SET tag = tag + 1"),
+        (Part::Index, "DELETE FROM esker_tag_blocks"),
+        (Part::Index, "DELETE FROM esker_tag_runs"),
+        (Part::Index, "UPDATE esker_tag_parts SET filter = zeroblob(8)"),
+        // The last byte belongs to the `seq` of a row.
+        (
+            Part::Index,
+            "UPDATE esker_tag_blocks SET packed = unhex(hex(substr(packed, 1, length(packed) - 1)) || '02')",
+        ),
         (Part::Index, "DELETE FROM esker_events_by_address"),
         (Part::Index, "UPDATE esker_events_by_expiry SET expires = 5"),
         (Part::Index, "DELETE FROM esker_deletions"),
@@ -80,7 +86,7 @@ impl<const WAITING: usize, const BACKGROUND: bool> Engine for Sqlite<WAITING, BA
         (Part::Log, "UPDATE esker_event_removals SET reason = 'mislaid'"),
         (
             Part::Log,
-            "INSERT INTO esker_tag_tombstones SELECT 1000, 0, seq, kind, 10, 0, x'' FROM esker_events WHERE kind = 30000",
+            "UPDATE esker_removed_events SET bits = x'ffffffffffff'",
         ),
     ];
     const FORGETTING: &'static [&'static str] = &[

@@ -134,7 +134,7 @@ fn shapes() -> Vec<(&'static str, String, Cost)> {
         (
             "author alone",
             format!(r#"{{"authors":["{one}"],"limit":8}}"#),
-            at_most(9, 20, 8),
+            at_most(5, 52, 8),
         ),
         (
             "feed",
@@ -154,7 +154,7 @@ fn shapes() -> Vec<(&'static str, String, Cost)> {
         (
             "tag without kinds",
             format!(r##"{{"#e":["{thread}"],"limit":5}}"##),
-            at_most(5, 12, 5),
+            at_most(3, 30, 5),
         ),
         (
             "five threads",
@@ -242,13 +242,13 @@ async fn store_f17_a_repeated_query_reads_only_what_has_changed() {
     assert_eq!(cost(&store, &events, &profile).await, at_most(0, 0, 2));
     cost(&store, &events, &format!(r#"{{"ids":["{removed}"]}}"#)).await;
 
-    // This one flushes the new row, so the remembered head lacks it.
+    // This one flushes the new row, so the remembered head lacks it. The row of the removed event stays until a merge.
     let flushing = handle(&folder, 0);
     let tags: Vec<_> = (0..2_000).map(|n| vec!["t".to_owned(), n.to_string()]).collect();
     flushing
         .insert_batch(vec![Arc::new(author.sign(7, 1, &tags, ""))])
         .await;
-    assert_eq!(cost(&store, &events, &profile).await, at_most(1, 25, 0));
+    assert_eq!(cost(&store, &events, &profile).await, at_most(1, 26, 1));
 }
 
 #[tokio::test]
@@ -329,6 +329,30 @@ async fn store_f09_a_feed_does_not_read_a_whole_kind_that_only_others_write() {
     let feed = format!(r#"{{"authors":[{authors}],"kinds":[1,9],"limit":10}}"#);
     let cost = cost(&store, &events, &feed).await;
     assert!(cost.rows <= 1_500, "{cost:?}");
+}
+
+#[tokio::test]
+async fn store_f09_one_look_up_serves_all_kinds_of_a_rare_value() {
+    let (store, mut events, _folder) = store(0, 0).await;
+    let reaction =
+        |n: u16| Keys::from_seed(1).sign(6 + n / 50, n.into(), &[vec!["r", &(n % 50).to_string()]], "");
+    add(&store, &mut events, (0..200).map(reaction).collect()).await;
+    let values = list((0..50).map(|number| number.to_string()));
+    let filter = format!(r##"{{"#r":[{values}],"kinds":[1,6,7,9,9735]}}"##);
+    let first = cost(&store, &events, &filter).await;
+    assert_eq!((first.statements, first.events), (50, 150));
+    assert_eq!(cost(&store, &events, &filter).await, Cost::default());
+}
+
+#[tokio::test]
+async fn store_f09_the_rows_of_removed_events_cost_few_reads_of_events() {
+    let (store, mut events, _folder) = store(2_000, 0).await;
+    store
+        .delete([Filter::default().since(1_100)].into())
+        .await
+        .unwrap();
+    events.truncate(100);
+    assert!(cost(&store, &events, r##"{"#t":["topic"]}"##).await.events <= 10 + 8);
 }
 
 #[tokio::test]

@@ -160,23 +160,46 @@ async fn store_d07_a_request_changes_the_same_number_of_rows_however_many_events
     assert_eq!(changes[0], changes[1]);
 }
 
-/// Each flush of the tag index reads the tombstones of all removed events, so these must not pile up.
 #[tokio::test]
-async fn removed_events_leave_a_bounded_number_of_tombstones() {
-    let folder = tempfile::tempdir().unwrap();
-    let store = open(folder.path(), false, &Clock::manual(4_000));
-    let notes = notes(EVENTS);
-    for _ in 0..15 {
-        store.insert_batch(notes.clone()).await;
+async fn store_k10_the_rows_of_removed_events_leave_the_index_after_a_day_or_a_compaction() {
+    for compacts in [false, true] {
+        let (folder, clock) = (tempfile::tempdir().unwrap(), Clock::manual(4_000));
+        let options = Options {
+            clock: clock.clone(),
+            ..Options::default()
+        };
+        let settings = Settings {
+            waiting_tag_rows: 0,
+            ..Settings::default()
+        };
+        let store = SqliteStore::open(&folder.path().join("events.db"), options, settings).unwrap();
+        for notes in notes(EVENTS).chunks(100) {
+            store.insert_batch(notes.to_vec()).await;
+        }
         let filter = Filter::parse(br#"{"kinds":[1]}"#).unwrap();
         store.delete([filter].into()).await.unwrap();
+        let has_blocks = async || {
+            let look = |snapshot: &mut Snapshot<'_>| {
+                Ok::<_, Error>(
+                    snapshot
+                        .connection()
+                        .prepare("SELECT 1 FROM esker_tag_blocks")?
+                        .exists([])?,
+                )
+            };
+            store.database().read(Duration::MAX, look).await.unwrap()
+        };
+        clock.set(4_000 + 86_399);
+        store.delete_expired().await.unwrap();
+        assert!(has_blocks().await);
+        if compacts {
+            store.compact(&mut |_, _| {}).await.unwrap();
+        } else {
+            clock.set(4_000 + 86_400);
+            store.delete_expired().await.unwrap();
+        }
+        assert!(!has_blocks().await);
     }
-    let tombstones = |snapshot: &mut Snapshot<'_>| {
-        let count = "SELECT count(*) FROM esker_tag_tombstones";
-        Ok::<i64, Error>(snapshot.connection().query_row(count, [], |row| row.get(0))?)
-    };
-    let left = store.database().read(Duration::MAX, tombstones).await.unwrap();
-    assert!(left < 10 * EVENTS, "{left}");
 }
 
 mod processes {

@@ -226,7 +226,7 @@ async fn tag_rows_are_written_without_a_reader() {
         let insert = move |savepoint: &mut Savepoint<'_>| events.insert_in(savepoint, &[note(time)]);
         shared.database.write(insert).await.unwrap();
         let count = |snapshot: &mut Snapshot<'_>| {
-            let count = "SELECT count(*) FROM esker_events_by_tag";
+            let count = "SELECT count(*) FROM esker_tag_blocks";
             Ok::<i64, Error>(snapshot.connection().query_row(count, [], |row| row.get(0))?)
         };
         if shared.database.read(Duration::MAX, count).await.unwrap() > 0 {

@@ -10,7 +10,9 @@ use std::{
 };
 
 use esker_db_sqlite::{Error, Snapshot, rusqlite::Connection};
-use esker_events_api::{Clock, EventStore, Options, Outcome, Query, Reconcile, Rejection};
+use esker_events_api::{
+    Check, CheckReport, Clock, EventStore, Options, Outcome, Query, Reconcile, Rejection,
+};
 use esker_events_sqlite::{Settings, SqliteStore};
 use esker_nostr::{Canonical, Event, EventFields, Filter, Keys, SortedList, negentropy::Role};
 
@@ -73,6 +75,41 @@ async fn finds(store: &SqliteStore, filter: &str, times: &[i64]) {
         .map(|json| Event::from_canonical(json).unwrap().created_at())
         .collect();
     assert_eq!(found, times, "{filter}");
+}
+
+#[tokio::test]
+async fn store_k09_the_rows_of_an_old_file_are_found_before_and_after_they_are_packed() {
+    let folder = tempfile::tempdir().unwrap();
+    let path = old_file(folder.path());
+    let store = open(&path);
+    for is_packed in [false, true] {
+        let file = Connection::open(&path).unwrap();
+        let has_rows = |table| {
+            file.prepare(&format!("SELECT 1 FROM {table}"))
+                .unwrap()
+                .exists([])
+                .unwrap()
+        };
+        assert_eq!(
+            (has_rows("esker_tag_blocks"), has_rows("esker_unpacked_tag_rows")),
+            (is_packed, !is_packed)
+        );
+        finds(&store, r##"{"#t":["topic 1"]}"##, &[202, 107, 104, 101]).await;
+        let mut findings = Vec::new();
+        let mut report = |report| findings.extend(matches!(report, CheckReport::Found(_)).then_some(report));
+        store
+            .check(
+                Check {
+                    repair: false,
+                    signatures: false,
+                },
+                &mut report,
+            )
+            .await
+            .unwrap();
+        assert_eq!(findings, []);
+        store.build_indexes().await.unwrap();
+    }
 }
 
 #[tokio::test]

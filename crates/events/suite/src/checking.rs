@@ -52,7 +52,7 @@ pub async fn store_k06_each_disagreement_is_named_and_mended(world: World) {
     for (part, damage) in world.damages() {
         if world.execute(*damage).await == 0 {
             // The rows wait in memory.
-            assert!(damage.contains("by_tag"), "{damage}");
+            assert!(damage.contains("esker_tag_"), "{damage}");
             continue;
         }
         let is_named = |findings: &[Finding], is_mended| {

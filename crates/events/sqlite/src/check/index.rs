@@ -1,6 +1,6 @@
 //! The events and the index tables, as `esker_events_api::check` compares them.
 
-use std::sync::{Arc, OnceLock};
+use std::{collections::BTreeSet, sync::Arc};
 
 use esker_db_sqlite::{
     Error as DatabaseError,
@@ -16,12 +16,15 @@ use esker_nostr::{Canonical, Event, EventFields as _, kind};
 
 use crate::{
     SqliteStore,
+    check::tags,
     columns::blob,
     rows, sums,
     tag_index::{
-        flush::Tombstones,
+        removed::Removed,
         rows::TagRows,
+        runs::{RunCache, Runs},
         slices::{Slices, slice_of},
+        soundness,
     },
     vanishing::Vanishing,
     view::newest_offset,
@@ -36,6 +39,8 @@ use crate::{
 /// The events that are read at once, and the bytes of their JSON, about.
 const EVENTS: usize = 250;
 const BYTES: usize = 4 << 20;
+/// The memory for the directories of runs.
+const DIRECTORY_BYTES: u64 = 8 << 20;
 
 /// The columns beside the JSON of an event, as a row of one more table.
 const OWN: usize = rows::NAMES.len();
@@ -50,8 +55,6 @@ const SET_OWN: &str = "UPDATE esker_events SET kind = ?2, expires = nullif(?3, 0
 pub(super) struct Index<'s> {
     store: &'s SqliteStore,
     rules: Rules,
-    /// The events whose rows in the tag index are still being removed.
-    removed: OnceLock<Tombstones>,
 }
 
 /// The rows that events should have.
@@ -60,6 +63,8 @@ struct Rules {
     writer: EventWriter,
     /// The state of the tag index at the beginning. Rows that waited then are left out.
     slices: Arc<Slices>,
+    /// The store's own may be from before the damage.
+    runs: Arc<RunCache>,
 }
 
 impl<'s> Index<'s> {
@@ -70,8 +75,8 @@ impl<'s> Index<'s> {
             rules: Rules {
                 writer: store.writer.clone(),
                 slices: Arc::new(slices),
+                runs: Arc::new(RunCache::new(DIRECTORY_BYTES)),
             },
-            removed: OnceLock::new(),
         })
     }
 }
@@ -84,6 +89,7 @@ impl Tables for Index<'_> {
             names[table] = rows::NAMES[table];
             table += 1;
         }
+        names[rows::BY_TAG] = "the tag index";
         names
     };
 
@@ -97,16 +103,8 @@ impl Tables for Index<'_> {
         self.store.read_or_write(false, read).await
     }
 
-    async fn prepare(&self) -> Result<(), Error> {
-        let removed = self.store.read_or_write(false, Tombstones::read).await?;
-        // It is called once.
-        let _ = self.removed.set(removed);
-        Ok(())
-    }
-
     fn compares(&self, row: &IndexRow) -> bool {
-        let is_removed = || self.removed.get().is_some_and(|removed| removed.has(row.seq));
-        self.rules.is_due(row) && (row.table != rows::BY_TAG || !is_removed())
+        self.rules.is_due(row)
     }
 
     async fn rows(&self, table: usize, after: Option<IndexRow>) -> Result<Vec<IndexRow>, Error> {
@@ -114,7 +112,11 @@ impl Tables for Index<'_> {
             // They were read with the events.
             return Ok(Vec::new());
         }
-        let read = move |sql: &Connection| rows::next(sql, table, after);
+        let cache = Arc::clone(&self.rules.runs);
+        let read = move |sql: &Connection| match table {
+            rows::BY_TAG => tags::next(&Runs::read(sql, &cache)?, after),
+            _ => rows::next(sql, table, after),
+        };
         self.store.read_or_write(false, read).await
     }
 
@@ -172,6 +174,7 @@ impl Rules {
         let vanishing = Vanishing::read(sql)?;
         let mut facts = FileFacts {
             sql,
+            runs: &Runs::read(sql, &self.runs)?,
             secret: self.writer.secret,
             vanishing,
             waiting: (&self.writer.tag_cache, &Added::default()),
@@ -215,10 +218,10 @@ impl Rules {
         let Some(event) = stored(sql, seq)? else {
             return Ok(None);
         };
-        let mut missing = Vec::new();
+        let (mut missing, runs) = (Vec::new(), Runs::read(sql, &self.runs)?);
         // Another URL may have been configured when the request came.
         for row in self.rows(sql, &event, seq, vanish::names_all_relays(&event))? {
-            if self.is_due(&row) && !exists(sql, &row)? {
+            if self.is_due(&row) && !exists(&runs, &row)? {
                 missing.push(row);
                 if repair {
                     insert(sql, &row)?;
@@ -238,7 +241,10 @@ impl Rules {
         mut rows: Vec<IndexRow>,
         repair: bool,
     ) -> Result<Vec<IndexRow>, DatabaseError> {
-        let removed = Tombstones::read(sql)?;
+        let (mut removed, runs) = (
+            Removed::new(sql, newest_offset(sql)?),
+            Runs::read(sql, &self.runs)?,
+        );
         let mut extra = Vec::new();
         rows.sort_unstable_by_key(|row| row.seq);
         for rows in rows.chunk_by(|a, b| a.seq == b.seq) {
@@ -249,13 +255,18 @@ impl Rules {
             };
             for row in rows.iter().filter(|row| !own.contains(row)) {
                 // The event may have been removed since the row was read.
-                let is_removed = row.table == rows::BY_TAG && removed.has(seq);
-                if !is_removed && rows::exists(sql, row)? {
+                let is_removed = row.table == rows::BY_TAG && removed.has(seq)?;
+                if !is_removed && exists(&runs, row)? {
                     extra.push(*row);
                 }
             }
         }
         if repair {
+            let packed = extra.iter().filter(|row| row.table == rows::BY_TAG);
+            let slices: BTreeSet<usize> = packed.map(|row| slice_of(row.columns[0])).collect();
+            slices
+                .into_iter()
+                .try_for_each(|slice| soundness::unpack(sql, slice))?;
             extra.iter().try_for_each(|row| rows::delete(sql, row))?;
         }
         Ok(extra)
@@ -272,14 +283,16 @@ fn own(event: &Event, seq: i64) -> IndexRow {
     IndexRow::new(OWN, seq, [event.kind().into(), expires])
 }
 
-fn exists(sql: &Connection, row: &IndexRow) -> Result<bool, DatabaseError> {
-    if row.table != OWN {
-        return rows::exists(sql, row);
-    }
+fn exists(runs: &Runs<'_>, row: &IndexRow) -> Result<bool, DatabaseError> {
     let [kind, expires, ..] = row.columns;
-    Ok(sql
-        .prepare_cached(HAS_OWN)?
-        .query_row(params![row.seq, kind, expires], |row| row.get(0))?)
+    match row.table {
+        rows::BY_TAG => tags::exists(runs, row),
+        OWN => Ok(runs
+            .sql
+            .prepare_cached(HAS_OWN)?
+            .query_row(params![row.seq, kind, expires], |row| row.get(0))?),
+        _ => rows::exists(runs.sql, row),
+    }
 }
 
 fn insert(sql: &Connection, row: &IndexRow) -> Result<(), DatabaseError> {

@@ -1,4 +1,4 @@
-//! The change log: its counter, its removals, and the removed events that still have rows in the tag index.
+//! The change log: its counter, its removals, and the bits of removed events.
 
 use esker_db_sqlite::{Error as DatabaseError, rusqlite::Connection};
 use esker_events_api::{
@@ -9,6 +9,7 @@ use esker_nostr::EventId;
 
 use crate::{
     SqliteStore,
+    tag_index::removed::{self, Removed},
     view::{Scope, newest_offset},
 };
 
@@ -21,8 +22,8 @@ const LAST: &str = "SELECT max(coalesce((SELECT max(seq) FROM esker_events), 0),
 const REMOVALS: &str = "SELECT seq, id, reason, EXISTS (SELECT 1 FROM esker_events e WHERE e.seq = r.seq) \
     FROM esker_event_removals r WHERE seq > ?1 ORDER BY seq LIMIT ?2";
 
-const STORED: &str = "SELECT tombstone, seq FROM esker_tag_tombstones t \
-    WHERE EXISTS (SELECT 1 FROM esker_events e WHERE e.seq = t.seq)";
+/// The offsets whose bits are read at once.
+const BITS: i64 = 100_000;
 
 impl SqliteStore {
     pub(super) async fn check_log(&self, repair: bool, report: Reporter<'_>) -> Result<(), Error> {
@@ -34,14 +35,17 @@ impl SqliteStore {
                 self.read_or_write(true, mend_counter).await?;
             }
         }
-        let tombstones = self.read_or_write(false, stored_tombstones).await?;
-        for (tombstone, seq) in tombstones {
-            let text = format!("the tag index is about to lose the rows of event {seq}, which is stored");
-            found(report, Part::Log, text, repair);
-            if repair {
-                let forget = "DELETE FROM esker_tag_tombstones WHERE tombstone = ?1";
-                let forget = move |sql: &Connection| Ok(sql.execute(forget, [tombstone])?);
-                self.read_or_write(true, forget).await?;
+        for first in (0..=last / BITS).map(|part| part * BITS) {
+            for seq in self
+                .read_or_write(false, move |sql| wrongly_removed(sql, first))
+                .await?
+            {
+                let text = format!("the tag index is about to lose the rows of event {seq}, which is stored");
+                found(report, Part::Log, text, repair);
+                if repair {
+                    self.read_or_write(true, move |sql| removed::set(sql, seq, false))
+                        .await?;
+                }
             }
         }
         let mut after = 0;
@@ -100,10 +104,16 @@ fn mend_counter(sql: &Connection) -> Result<(), DatabaseError> {
     Ok(())
 }
 
-fn stored_tombstones(sql: &Connection) -> Result<Vec<(i64, i64)>, DatabaseError> {
-    let mut statement = sql.prepare(STORED)?;
-    let rows = statement.query_map([], |row| Ok((row.get(0)?, row.get(1)?)))?;
-    Ok(rows.collect::<Result<_, _>>()?)
+/// The stored events from an offset on that have the bit of a removed one.
+fn wrongly_removed(sql: &Connection, first: i64) -> Result<Vec<i64>, DatabaseError> {
+    let mut is_stored = sql.prepare_cached("SELECT 1 FROM esker_events WHERE seq = ?1")?;
+    let (mut removed, mut wrong) = (Removed::new(sql, newest_offset(sql)?), Vec::new());
+    for seq in first..first + BITS {
+        if removed.has(seq)? && is_stored.exists([seq])? {
+            wrong.push(seq);
+        }
+    }
+    Ok(wrong)
 }
 
 struct Removal {

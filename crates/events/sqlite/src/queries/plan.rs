@@ -20,7 +20,8 @@ use esker_nostr::{Canonical, EventId, Filter, PublicKey, TagCondition, kind};
 use crate::{
     columns::blob,
     keys::{self, Key},
-    queries::walk::{Cost, Path, Range, key, kinds_present, read_keys},
+    queries::walk::{Cost, Path, Range, USUAL_KINDS, overview, read_keys},
+    tag_index::Row,
     view::View,
 };
 
@@ -44,7 +45,7 @@ pub(crate) struct Walks {
 }
 
 impl Walks {
-    /// A walk for each tag and kind. Of all or many kinds, those that are present count. `None` if the snapshot is too old for the tag
+    /// The rows of each tag's rare kinds, and a walk for each of its other kinds. `None` if the snapshot is too old for the tag
     /// rows in memory.
     pub(crate) fn of_tags(
         view: &View<'_>,
@@ -52,22 +53,44 @@ impl Walks {
         kinds: Option<&[u16]>,
         cost: &mut Cost,
     ) -> Result<Option<Self>, Error> {
+        let Some(mut keys) = view.waiting(tags, kinds)? else {
+            return Ok(None);
+        };
+        let is_asked = |kind: &u16| kinds.is_none_or(|kinds| kinds.binary_search(kind).is_ok());
         let mut paths = Vec::new();
         for &tag in tags {
-            let of_kind = |kind| Path::Tag { tag, kind };
-            match kinds {
-                Some(kinds) if kinds.len() <= FEW_KINDS => paths.extend(kinds.iter().copied().map(of_kind)),
-                _ => {
-                    let is_asked = |kind: &u16| kinds.is_none_or(|kinds| kinds.binary_search(kind).is_ok());
-                    let present = kinds_present(view.sql, tag, cost)?;
-                    paths.extend(present.into_iter().filter(is_asked).map(of_kind));
-                }
-            }
+            let overview = match kinds.map_or(usize::MAX, <[u16]>::len) {
+                ..=DIRECT_KINDS => None,
+                asked => overview(
+                    view,
+                    tag,
+                    if asked <= FEW_KINDS {
+                        USUAL_KINDS
+                    } else {
+                        usize::MAX
+                    },
+                    cost,
+                )?,
+            };
+            let rare = overview.iter().flat_map(|overview| &overview.rows);
+            keys.extend(rare.filter(|(kind, _)| is_asked(kind)).map(|(_, key)| key));
+            let walked = overview
+                .as_ref()
+                .map_or(kinds.unwrap_or_default(), |overview| &overview.frequent);
+            paths.extend(
+                walked
+                    .iter()
+                    .copied()
+                    .filter(is_asked)
+                    .map(|kind| Path::Tag { tag, kind }),
+            );
         }
-        Ok(view.waiting(tags, kinds)?.map(|keys| Self { paths, keys }))
+        Ok(Some(Self { paths, keys }))
     }
 }
 
+/// So few kinds are walked without an overview of the tag.
+const DIRECT_KINDS: usize = 2;
 /// For more kinds than this, a tag has no walk for each, so that the work does not grow with the product of two long lists.
 pub(crate) const FEW_KINDS: usize = 16;
 /// Fewer authors than this are always walked one by one.
@@ -136,7 +159,6 @@ fn is_feed(authors: &[PublicKey], kinds: &[u16], wanted: u64) -> bool {
 
 pub(crate) const KINDS_BELOW_EPHEMERAL: &str =
     "SELECT kind FROM esker_event_kinds WHERE events > 0 AND kind < 20000";
-pub(crate) const IDS: &str = "SELECT time, id_order, seq FROM esker_events_by_tag WHERE tag = ?1";
 pub(crate) const ADDRESSES: &str = "
     SELECT esker_events.seq, json FROM esker_events_by_address JOIN esker_events USING (seq)
     WHERE address = ?1";
@@ -153,13 +175,12 @@ fn by_ids(view: &View<'_>, ids: &[EventId], cost: &mut Cost) -> Result<Option<Wa
         return Ok(None);
     };
     found.keys.extend(waiting);
-    let mut statement = view.sql.prepare_cached(IDS)?;
     for tag in unknown {
         cost.statements += 1;
-        let mut rows = statement.query([tag])?;
+        let mut rows = view.runs()?.of_tag(Row::first_of(tag))?;
         while let Some(row) = rows.next()? {
             cost.rows += 1;
-            found.keys.push(key(row)?);
+            found.keys.push(row.key);
         }
     }
     Ok(Some(found))
@@ -316,7 +337,7 @@ fn rows_up_to(
             break;
         }
         keys.clear();
-        read_keys(view.sql, *path, range, most - count, &mut keys, cost)?;
+        read_keys(view, *path, range, most - count, &mut keys, cost)?;
         count += keys.len();
     }
     Ok(count)

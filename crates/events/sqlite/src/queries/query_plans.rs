@@ -5,12 +5,16 @@ use esker_db_sqlite::rusqlite::Connection;
 use crate::{
     queries::{
         counting::{COUNT_KIND, COUNT_TIME},
-        plan::{ADDRESSES, IDS, KINDS_BELOW_EPHEMERAL},
-        walk::{BY_KIND, BY_KIND_WITH_AUTHOR, BY_TAG, BY_TIME, KINDS_OF_TAG},
+        plan::{ADDRESSES, KINDS_BELOW_EPHEMERAL},
+        walk::{BY_KIND, BY_KIND_WITH_AUTHOR, BY_TIME},
     },
     schema::SCHEMA,
     sums::OF_KIND,
-    tag_index::slices::{SLICES, Slices},
+    tag_index::{
+        part::BLOCK,
+        slices::{SLICES, Slices},
+        unpacked::PAGE,
+    },
     view::EVENT,
 };
 
@@ -42,9 +46,8 @@ fn store_f09_each_read_path_is_one_search_of_its_key() {
         (BY_TIME, format!("SEARCH esker_events_by_time USING PRIMARY KEY ({walk}")),
         (BY_KIND, format!("SEARCH esker_events_by_kind USING PRIMARY KEY (kind=? AND {walk}")),
         (BY_KIND_WITH_AUTHOR, format!("SEARCH esker_events_by_kind USING PRIMARY KEY (kind=? AND {walk}")),
-        (BY_TAG, format!("SEARCH esker_events_by_tag USING PRIMARY KEY (tag=? AND kind=? AND {walk}")),
-        (KINDS_OF_TAG, "SEARCH esker_events_by_tag USING PRIMARY KEY (tag=? AND kind>?)".into()),
-        (IDS, "SEARCH esker_events_by_tag USING PRIMARY KEY (tag=?)".into()),
+        (BLOCK, "SEARCH esker_tag_blocks USING INTEGER PRIMARY KEY (rowid=?)".into()),
+        (PAGE, "SEARCH esker_unpacked_tag_rows USING PRIMARY KEY (tag>? AND (tag,kind,time,id_order,seq)<(?,?,?,?,?))".into()),
         (
             ADDRESSES,
             "SEARCH esker_events_by_address USING PRIMARY KEY (address=?); SEARCH esker_events USING INTEGER PRIMARY KEY (rowid=?)".into(),

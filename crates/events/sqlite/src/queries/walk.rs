@@ -7,10 +7,17 @@ use std::sync::Arc;
 
 use esker_db_sqlite::{
     Error,
-    rusqlite::{self, Connection, Row, params, params_from_iter},
+    rusqlite::{self, Connection, Row, params_from_iter},
 };
 
-use crate::{keys::Key, tag_index::heads::Head, view::View};
+use crate::{
+    keys::Key,
+    tag_index::{
+        self,
+        heads::{Head, Overview},
+    },
+    view::View,
+};
 
 /// A path through one table: equal leading columns, then newest first.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
@@ -37,11 +44,6 @@ pub(crate) const BY_KIND: &str = "
 pub(crate) const BY_KIND_WITH_AUTHOR: &str = "
     SELECT time, id_order, seq, author FROM esker_events_by_kind
     WHERE kind = ?6 AND (time, id_order, seq) < (?1, ?2, ?3) AND time >= ?4
-    ORDER BY time DESC, id_order DESC, seq DESC LIMIT ?5";
-
-pub(crate) const BY_TAG: &str = "
-    SELECT time, id_order, seq FROM esker_events_by_tag
-    WHERE tag = ?6 AND kind = ?7 AND (time, id_order, seq) < (?1, ?2, ?3) AND time >= ?4
     ORDER BY time DESC, id_order DESC, seq DESC LIMIT ?5";
 
 /// The bounds of a walk.
@@ -71,7 +73,7 @@ impl Range {
 /// The cost of one query's walks. Tests assert it, so that no query shape grows with the store unnoticed.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Cost {
-    /// Statements run.
+    /// Statements run, and look-ups in the tag index.
     pub statements: u64,
     /// Index rows read.
     pub rows: u64,
@@ -81,7 +83,7 @@ pub struct Cost {
 
 /// Reads up to `limit` keys of a path within a range, newest first, into `keys`.
 pub(crate) fn read_keys(
-    sql: &Connection,
+    view: &View<'_>,
     path: Path,
     range: Range,
     limit: usize,
@@ -93,9 +95,30 @@ pub(crate) fn read_keys(
         Ok(())
     };
     match path {
-        Path::Time => read(sql, BY_TIME, &[], range, limit, cost, each),
-        Path::Kind(kind) => read(sql, BY_KIND, &[kind.into()], range, limit, cost, each),
-        Path::Tag { tag, kind } => read(sql, BY_TAG, &[tag, kind.into()], range, limit, cost, each),
+        Path::Time => read(view.sql, BY_TIME, &[], range, limit, cost, each),
+        Path::Kind(kind) => read(view.sql, BY_KIND, &[kind.into()], range, limit, cost, each),
+        Path::Tag { tag, kind } => {
+            let (bound, end) = (
+                tag_index::Row {
+                    tag,
+                    kind,
+                    key: range.below,
+                },
+                keys.len() + limit,
+            );
+            let mut rows = view.runs()?.of_tag(bound)?;
+            rows.seek(bound.below());
+            cost.statements += 1;
+            while keys.len() < end
+                && let Some(row) = rows
+                    .next()?
+                    .filter(|row| row.kind == kind && row.key.time >= range.since)
+            {
+                cost.rows += 1;
+                keys.push(row.key);
+            }
+            Ok(())
+        }
     }
 }
 
@@ -148,7 +171,7 @@ fn read(
     Ok(())
 }
 
-pub(crate) fn key(row: &Row<'_>) -> Result<Key, rusqlite::Error> {
+fn key(row: &Row<'_>) -> Result<Key, rusqlite::Error> {
     Ok(Key {
         time: row.get(0)?,
         id_order: row.get(1)?,
@@ -156,23 +179,49 @@ pub(crate) fn key(row: &Row<'_>) -> Result<Key, rusqlite::Error> {
     })
 }
 
-/// The kinds that have rows of a tag or author, with one seek for each.
-pub(crate) fn kinds_present(sql: &Connection, tag: i64, cost: &mut Cost) -> Result<Vec<u16>, Error> {
-    let mut statement = sql.prepare_cached(KINDS_OF_TAG)?;
-    let mut kinds = Vec::new();
-    let mut above = -1_i64;
-    loop {
-        cost.statements += 1;
-        let next: Option<u16> = statement.query_row(params![tag, above], |row| row.get(0))?;
-        let Some(kind) = next else { return Ok(kinds) };
-        cost.rows += 1;
-        kinds.push(kind);
-        above = i64::from(kind);
-    }
-}
+/// The most rows of a kind that an overview has.
+const RARE: usize = 8;
+/// An overview with more kinds than this is not kept.
+pub(crate) const USUAL_KINDS: usize = 64;
 
-pub(crate) const KINDS_OF_TAG: &str =
-    "SELECT min(kind) FROM esker_events_by_tag WHERE tag = ?1 AND kind > ?2";
+/// All kinds of a tag or author, with one look-up. `None` if they are more than `most`.
+pub(crate) fn overview(
+    view: &View<'_>,
+    tag: i64,
+    most: usize,
+    cost: &mut Cost,
+) -> Result<Option<Arc<Overview>>, Error> {
+    let runs = view.runs()?;
+    if let Some(known) = view.heads().overview(&runs.slices, tag) {
+        return Ok(Some(known));
+    }
+    let mut rows = runs.of_tag(tag_index::Row::first_of(tag))?;
+    cost.statements += 1;
+    // `first` is the place of the current kind among the rows.
+    let (mut overview, mut kinds, mut first) = (Overview::default(), 0, 0);
+    while let Some(row) = rows.next()? {
+        cost.rows += 1;
+        if overview.rows.get(first).is_none_or(|(kind, _)| *kind != row.kind) {
+            (kinds, first) = (kinds + 1, overview.rows.len());
+        }
+        if kinds > most {
+            return Ok(None);
+        } else if overview.rows.len() - first < RARE {
+            overview.rows.push((row.kind, row.key));
+        } else {
+            overview.rows.truncate(first);
+            overview.frequent.push(row.kind);
+            rows.seek(row.below_kind());
+        }
+    }
+    overview.rows.shrink_to_fit();
+    let overview = Arc::new(overview);
+    if kinds <= USUAL_KINDS {
+        view.heads()
+            .keep_overview(&runs.slices, tag, Arc::clone(&overview));
+    }
+    Ok(Some(overview))
+}
 
 /// A walk over one path. Its pages grow, because most walks end early.
 ///
@@ -215,12 +264,17 @@ impl Walk {
     }
 
     pub(crate) fn next(&mut self, view: &View<'_>, cost: &mut Cost) -> Result<Option<Key>, Error> {
-        if self.next == self.read.keys.len() && self.read.floor > self.range.floor() {
-            self.read_page(view, cost)?;
+        loop {
+            if self.next == self.read.keys.len() && self.read.floor > self.range.floor() {
+                self.read_page(view, cost)?;
+            }
+            let key = self.read.keys.get(self.next).copied();
+            self.next += 1;
+            match key.filter(|key| key.time >= self.range.since) {
+                Some(key) if view.is_known_as_removed(key)? => {}
+                key => return Ok(key),
+            }
         }
-        let key = self.read.keys.get(self.next).copied();
-        self.next += 1;
-        Ok(key.filter(|key| key.time >= self.range.since))
     }
 
     fn read_page(&mut self, view: &View<'_>, cost: &mut Cost) -> Result<(), Error> {
@@ -233,7 +287,7 @@ impl Walk {
             below: self.read.floor,
             ..self.range
         };
-        read_keys(view.sql, self.path, rest, self.page, &mut keys, cost)?;
+        read_keys(view, self.path, rest, self.page, &mut keys, cost)?;
         let end_of_full_page = keys.get(self.next + self.page - 1).copied();
         self.read = Head {
             floor: end_of_full_page.unwrap_or(rest.floor()),

@@ -1,7 +1,6 @@
-//! The newest rows that the file has for a tag or author and a kind, as far as queries have read them (STORE-F17).
+//! The newest rows that the file has for a tag or author, as far as queries have read them (STORE-F17).
 //!
-//! The rows of a slice change only when it is flushed. So a head holds for every snapshot in which its slice was flushed equally
-//! often, also if other processes write.
+//! Each is kept with the stamp of its slice. So it holds for every snapshot with that stamp, also if other processes write.
 
 use std::sync::Arc;
 
@@ -9,7 +8,7 @@ use quick_cache::{Weighter, sync::Cache};
 
 use crate::{keys::Key, tag_index::slices::Slices};
 
-/// The beginning of a walk.
+/// The beginning of a walk through one kind of a tag.
 #[derive(Debug, Clone)]
 pub(crate) struct Head {
     /// The keys, newest first.
@@ -18,37 +17,81 @@ pub(crate) struct Head {
     pub(crate) floor: Key,
 }
 
-/// The bytes that a head takes beside its keys.
+/// All kinds of a tag.
+#[derive(Debug, Default)]
+pub(crate) struct Overview {
+    /// All rows of the kinds that have few.
+    pub(crate) rows: Vec<(u16, Key)>,
+    /// The other kinds.
+    pub(crate) frequent: Vec<u16>,
+}
+
+#[derive(Debug, Clone)]
+enum Entry {
+    Head(Head),
+    Overview(Arc<Overview>),
+}
+
+/// A tag, and the kind of a head.
+type Name = (i64, Option<u16>);
+
+/// The bytes that an entry takes beside its keys.
 const ENTRY: u64 = 180;
 
 #[derive(Clone)]
 struct Size;
 
-impl Weighter<(i64, u16), (u64, Head)> for Size {
-    fn weight(&self, _: &(i64, u16), (_, head): &(u64, Head)) -> u64 {
-        ENTRY + size_of_val(&*head.keys) as u64
+impl Weighter<Name, (i64, Entry)> for Size {
+    fn weight(&self, _: &Name, (_, entry): &(i64, Entry)) -> u64 {
+        let keys = match entry {
+            Entry::Head(head) => size_of_val(&*head.keys),
+            Entry::Overview(overview) => 64 + size_of_val(&*overview.rows) + size_of_val(&*overview.frequent),
+        };
+        ENTRY + keys as u64
     }
 }
 
-/// Heads by tag and kind, each with the number of flushes of its slice.
+/// Heads and overviews, each with the stamp of its slice.
 #[derive(Debug)]
-pub(crate) struct Heads(Cache<(i64, u16), (u64, Head), Size>);
+pub(crate) struct Heads(Cache<Name, (i64, Entry), Size>);
 
 impl Heads {
-    /// Keeps heads up to a number of bytes.
+    /// Keeps them up to a number of bytes.
     pub(crate) fn new(bytes: u64) -> Self {
         let heads = usize::try_from(bytes / ENTRY).unwrap_or(usize::MAX);
         Self(Cache::with_weighter(heads, bytes, Size))
     }
 
+    fn entry(&self, slices: &Slices, name: Name) -> Option<Entry> {
+        let (stamp, entry) = self.0.get(&name)?;
+        (stamp == slices.stamp_of(name.0)).then_some(entry)
+    }
+
     /// The head in a snapshot with these slices, if it is known.
     pub(crate) fn get(&self, slices: &Slices, tag: i64, kind: u16) -> Option<Head> {
-        let (flushes, head) = self.0.get(&(tag, kind))?;
-        (flushes == slices.flushes_of(tag)).then_some(head)
+        match self.entry(slices, (tag, Some(kind)))? {
+            Entry::Head(head) => Some(head),
+            Entry::Overview(_) => None,
+        }
+    }
+
+    /// The overview in a snapshot with these slices, if it is known.
+    pub(crate) fn overview(&self, slices: &Slices, tag: i64) -> Option<Arc<Overview>> {
+        match self.entry(slices, (tag, None))? {
+            Entry::Overview(overview) => Some(overview),
+            Entry::Head(_) => None,
+        }
     }
 
     /// Keeps a head that was read from a snapshot with these slices.
     pub(crate) fn keep(&self, slices: &Slices, tag: i64, kind: u16, head: Head) {
-        self.0.insert((tag, kind), (slices.flushes_of(tag), head));
+        self.0
+            .insert((tag, Some(kind)), (slices.stamp_of(tag), Entry::Head(head)));
+    }
+
+    /// Keeps an overview that was read from a snapshot with these slices.
+    pub(crate) fn keep_overview(&self, slices: &Slices, tag: i64, overview: Arc<Overview>) {
+        self.0
+            .insert((tag, None), (slices.stamp_of(tag), Entry::Overview(overview)));
     }
 }

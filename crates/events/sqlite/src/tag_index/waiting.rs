@@ -6,8 +6,11 @@ use smallvec::SmallVec;
 
 use crate::{keys::Key, tag_index::Row};
 
-/// The bytes that a waiting row takes, with its part of the event and the room in which the tables grow.
-pub const WAITING_ROW_BYTES: u64 = 64;
+/// The bytes of the tag index for each row that may wait: the row, its part of the event, the room in which the tables grow, and
+/// a share of the directories of runs.
+pub const WAITING_ROW_BYTES: u64 = 64 + DIRECTORY_BYTES;
+/// That share.
+pub(crate) const DIRECTORY_BYTES: u64 = 36;
 
 /// The events that have waiting rows, in order.
 #[derive(Debug, Default)]
@@ -67,14 +70,14 @@ impl Waiting {
             .map(|(event, _)| events.get(*event))
     }
 
-    /// The rows of events after a `seq`, each with its tag, in no order.
-    pub(crate) fn after(&self, seq: i64, events: &Events) -> Vec<(i64, Row)> {
+    /// The rows of events after a `seq`, in no order.
+    pub(crate) fn after(&self, seq: i64, events: &Events) -> Vec<Row> {
         let mut found = Vec::with_capacity(self.len);
         for (&tag, rows) in &self.tags {
             for &(event, kind) in rows {
                 let key = events.get(event);
                 if key.seq > seq {
-                    found.push((tag, Row { kind, key }));
+                    found.push(Row { tag, kind, key });
                 }
             }
         }

@@ -9,7 +9,7 @@ use esker_nostr::{Canonical, Event, EventFields, EventId, PublicKey};
 
 use crate::{
     keys::{self, Secret},
-    tag_index::TagCache,
+    tag_index::{Row, TagCache, runs::Runs},
     vanishing::Vanishing,
     writing::{added::Added, remove::parse_stored},
 };
@@ -17,6 +17,7 @@ use crate::{
 /// The facts as a connection sees them.
 pub(crate) struct FileFacts<'c> {
     pub(crate) sql: &'c Connection,
+    pub(crate) runs: &'c Runs<'c>,
     pub(crate) secret: Secret,
     pub(crate) vanishing: Vanishing,
     /// The events whose ids are not in the file yet.
@@ -37,8 +38,10 @@ impl FileFacts<'_> {
     fn with_id(&self, id: EventId) -> Result<Vec<i64>, Error> {
         let key = keys::id(id);
         let (tag_cache, added) = self.waiting;
-        let mut seqs = self.indexed("SELECT seq FROM esker_events_by_tag WHERE tag = ?1", key)?;
-        seqs.extend(tag_cache.seqs(key));
+        let (mut seqs, mut rows) = (tag_cache.seqs(key), self.runs.of_tag(Row::first_of(key))?);
+        while let Some(row) = rows.next()? {
+            seqs.push(row.key.seq);
+        }
         seqs.extend(added.seqs(key));
         Ok(seqs)
     }

@@ -8,14 +8,7 @@ use esker_db_sqlite::{
 use esker_events_api::{Change, Reason, Removal};
 use esker_nostr::{Event, EventFields, kind};
 
-use crate::{
-    columns::blob,
-    keys::Secret,
-    log::add_removal,
-    rows,
-    tag_index::{flush::add_tombstone, rows::TagRows},
-    writing::tally::Tally,
-};
+use crate::{columns::blob, keys::Secret, log::add_removal, rows, tag_index::removed, writing::tally::Tally};
 
 /// Removes a stored event and adds the change.
 pub(crate) fn remove(
@@ -32,7 +25,7 @@ pub(crate) fn remove(
     for row in rows::of(event, seq, secret, event.kind() == kind::VANISH) {
         rows::delete(sql, &row)?;
     }
-    add_tombstone(sql, &TagRows::of(event, seq, secret, &crate::indexes::read(sql)?))?;
+    removed::set(sql, seq, true)?;
     tally.removed(event);
     changes.push(Change::Removed(Removal {
         offset: add_removal(sql, event.id(), reason, now)?,

@@ -1,0 +1,194 @@
+//! The blocks in which rows are packed. This is part of the file format.
+//!
+//! A block has rows in descending order, in a group for each tag and kind:
+//!
+//! | | fields |
+//! |---|---|
+//! | group | the tag (8 bytes), the kind (2), the length of its rows (2), the rows |
+//! | row | `id_order` (8 bytes), then the time and the `seq`, each as its distance from that of the group's previous row |
+//!
+//! Fixed numbers are big-endian. A distance is a zigzag number in LEB128, and the first ones count from 0.
+
+use crate::{keys::Key, tag_index::Row};
+
+/// The size from which a block is full. With its last row, it still fits into one page of the file.
+const FULL: usize = 4_010;
+/// The bytes of a group before its rows.
+const HEADER: usize = 12;
+const ZERO: Key = Key {
+    time: 0,
+    id_order: 0,
+    seq: 0,
+};
+
+/// Packs the first rows into a block, and returns their number.
+pub(super) fn pack(rows: &[Row], block: &mut Vec<u8>) -> usize {
+    block.clear();
+    let mut packed = 0;
+    while let Some(first) = rows.get(packed).filter(|_| block.len() < FULL) {
+        block.extend(first.tag.to_be_bytes());
+        block.extend(first.kind.to_be_bytes());
+        block.extend([0; 2]);
+        let (start, mut previous) = (block.len(), ZERO);
+        for Row { key, .. } in rows[packed..]
+            .iter()
+            .take_while(|row| row.group() == first.group())
+        {
+            block.extend(key.id_order.to_be_bytes());
+            push_distance(block, previous.time, key.time);
+            push_distance(block, previous.seq, key.seq);
+            (previous, packed) = (*key, packed + 1);
+            if block.len() >= FULL {
+                break;
+            }
+        }
+        let length = u16::try_from(block.len() - start).expect("a block is small");
+        block[start - 2..start].copy_from_slice(&length.to_be_bytes());
+    }
+    packed
+}
+
+fn push_distance(block: &mut Vec<u8>, from: i64, to: i64) {
+    let distance = to.wrapping_sub(from);
+    let mut rest = ((distance << 1) ^ (distance >> 63)).cast_unsigned();
+    while rest >= 0x80 {
+        block.push(rest.to_le_bytes()[0] | 0x80);
+        rest >>= 7;
+    }
+    block.push(rest.to_le_bytes()[0]);
+}
+
+/// The bytes of a block do not have its format.
+#[derive(Debug)]
+pub(super) struct Malformed;
+
+/// Reads the rows of a block.
+#[derive(Debug)]
+pub(super) struct Reader {
+    bytes: Vec<u8>,
+    at: usize,
+    group_end: usize,
+    /// The last row that was read, or the beginning of its group.
+    row: Row,
+}
+
+impl Reader {
+    pub(super) fn new(bytes: Vec<u8>) -> Self {
+        Self {
+            bytes,
+            at: 0,
+            group_end: 0,
+            row: Row::FIRST,
+        }
+    }
+
+    /// The next row that is not above `most`.
+    pub(super) fn next(&mut self, most: &Row) -> Result<Option<Row>, Malformed> {
+        while self.at < self.bytes.len() {
+            if self.at >= self.group_end {
+                let [tag @ .., k0, k1, l0, l1] = self.take::<HEADER>()?;
+                self.row = Row {
+                    tag: i64::from_be_bytes(tag),
+                    kind: u16::from_be_bytes([k0, k1]),
+                    key: ZERO,
+                };
+                self.group_end = self.at + usize::from(u16::from_be_bytes([l0, l1]));
+            }
+            if self.row.group() > most.group() {
+                self.at = self.group_end;
+                continue;
+            }
+            self.row.key = Key {
+                id_order: i64::from_be_bytes(self.take()?),
+                time: self.row.key.time.wrapping_add(self.distance()?),
+                seq: self.row.key.seq.wrapping_add(self.distance()?),
+            };
+            if self.row <= *most {
+                return Ok(Some(self.row));
+            }
+        }
+        Ok(None)
+    }
+
+    fn take<const N: usize>(&mut self) -> Result<[u8; N], Malformed> {
+        let bytes = self
+            .bytes
+            .get(self.at..)
+            .and_then(<[u8]>::first_chunk)
+            .ok_or(Malformed)?;
+        self.at += N;
+        Ok(*bytes)
+    }
+
+    fn distance(&mut self) -> Result<i64, Malformed> {
+        let mut zigzag = 0_u64;
+        for shift in (0..64).step_by(7) {
+            let [byte] = self.take()?;
+            zigzag |= u64::from(byte & 0x7f) << shift;
+            if byte < 0x80 {
+                return Ok((zigzag >> 1).cast_signed() ^ -(zigzag & 1).cast_signed());
+            }
+        }
+        Err(Malformed)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use esker_testing::random::Random;
+
+    use super::*;
+
+    fn row(tag: i64, kind: u16, time: i64, seq: i64) -> Row {
+        Row {
+            tag,
+            kind,
+            key: Key {
+                time,
+                id_order: -2,
+                seq,
+            },
+        }
+    }
+
+    fn read(block: &[u8], most: &Row) -> Result<Vec<Row>, Malformed> {
+        let mut reader = Reader::new(block.to_vec());
+        std::iter::from_fn(|| reader.next(most).transpose()).collect()
+    }
+
+    #[test]
+    fn rel_03_the_bytes_of_a_block_are_fixed() {
+        let (rows, mut block) = ([row(258, 7, 200, 3), row(258, 7, 199, 5)], Vec::new());
+        assert_eq!(pack(&rows, &mut block), 2);
+        let id = (-2_i64).to_be_bytes();
+        let expected = [
+            &[0, 0, 0, 0, 0, 0, 1, 2, 0, 7, 0, 21][..],
+            &id,
+            &[0x90, 3, 6],
+            &id,
+            &[1, 4],
+        ];
+        assert_eq!(block, expected.concat());
+    }
+
+    #[test]
+    fn a_block_fits_into_a_page_and_keeps_extreme_numbers() {
+        let extremes = [i64::MAX, 1, 0, i64::MIN];
+        let of_tag = |tag| extremes.map(|time| row(tag, u16::MAX, time, !time));
+        let (rows, mut block) = ((-100..100).rev().flat_map(of_tag).collect::<Vec<_>>(), Vec::new());
+        for first in 0..300 {
+            let packed = &rows[first..][..pack(&rows[first..], &mut block)];
+            assert!((FULL..=4_055).contains(&block.len()), "{}", block.len());
+            assert_eq!(read(&block, &Row::FIRST).unwrap(), packed);
+            assert_eq!(read(&block, &packed[50]).unwrap(), packed[50..]);
+        }
+    }
+
+    #[test]
+    fn any_bytes_are_read_or_refused() {
+        let mut random = Random::new(1);
+        let blocks = (0..2_000).map(|_| random.some(60, |random| random.pick(&[0, 1, 9, 0x80, 0xff])));
+        let refused = blocks.filter(|block| read(block, &row(0, 0, 0, 0)).is_err());
+        assert!(refused.count() > 100);
+    }
+}

@@ -1,0 +1,239 @@
+//! Adds runs to a slice and merges them, so that a slice has few (STORE-K09).
+//!
+//! A merge writes its output in parts, over several transactions if it is large, and any process may write the next. Readers use the
+//! inputs until the output is complete. Then the inputs are obsolete, and are deleted part by part.
+
+use esker_db_sqlite::{
+    Error,
+    rusqlite::{self, Connection, params},
+};
+
+use crate::{
+    tag_index::{
+        Row,
+        cursor::Cursor,
+        part::{self, PART_ROWS},
+        removed::Removed,
+        runs::{Parts, RunCache},
+        slices::{self, slice_start},
+    },
+    view::newest_offset,
+};
+
+/// A run is merged with the smaller ones once it has at most this many times their rows.
+const RATIO: usize = 3;
+/// The rows that may be merged for each new row. A row is merged about six times on its way into an index of ten million events.
+const EFFORT: usize = 16;
+/// A merge takes at most this many steps, unless its parts would be too large.
+const STEPS: usize = 16;
+/// The work of deleting a block, in rows.
+const DELETION: usize = 25;
+
+/// A row of `esker_tag_runs`.
+struct Run {
+    number: i64,
+    state: State,
+    /// Its rows so far.
+    rows: usize,
+    /// The output of the merge that it is an input of.
+    output: Option<i64>,
+    /// The first row that its merge has not read yet.
+    rest: Option<[u8; Row::BYTES]>,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum State {
+    Building,
+    Live,
+    Obsolete,
+}
+
+/// Changes the runs within one write.
+pub(crate) struct Merger<'c> {
+    sql: &'c Connection,
+    cache: &'c RunCache,
+    removed: Removed<'c>,
+    newest: i64,
+    now: i64,
+    /// The work so far, in rows.
+    spent: usize,
+}
+
+impl<'c> Merger<'c> {
+    pub(crate) fn new(sql: &'c Connection, cache: &'c RunCache, now: i64) -> Result<Self, Error> {
+        let newest = newest_offset(sql)?;
+        Ok(Self {
+            sql,
+            cache,
+            removed: Removed::new(sql, newest),
+            newest,
+            now,
+            spent: 0,
+        })
+    }
+
+    /// Adds rows of a slice, which are in descending order, and merges in proportion to their number.
+    pub(crate) fn add(&mut self, slice: usize, rows: &[Row]) -> Result<(), Error> {
+        let mut live = Vec::with_capacity(rows.len());
+        for row in rows {
+            if !self.removed.has(row.key.seq)? {
+                live.push(*row);
+            }
+        }
+        if live.is_empty() {
+            return Ok(());
+        }
+        let run = self.create(slice)?;
+        part::append(self.sql, run, &live, live.len())?;
+        self.publish(slice, run, live.len())?;
+        self.work(slice, EFFORT * live.len())
+    }
+
+    /// Returns `true` until this write has done enough work.
+    pub(crate) fn has_time(&self) -> bool {
+        self.spent < PART_ROWS
+    }
+
+    /// Takes a step of a slice's work. If it has none left and a purge is due, that is a merge of all its runs.
+    pub(crate) fn purge(&mut self, slice: usize, is_due: bool) -> Result<(), Error> {
+        let runs = self.list(slice)?;
+        if is_due && runs.iter().all(|run| run.state == State::Live) {
+            self.begin(slice, &runs)?;
+        }
+        self.work(slice, PART_ROWS)
+    }
+
+    /// Merges about this many rows, if there is work. Small merges come first, because they keep the runs few.
+    fn work(&mut self, slice: usize, mut budget: usize) -> Result<(), Error> {
+        while budget > 0 {
+            let runs = self.list(slice)?;
+            let in_state = |state| runs.iter().filter(move |run| run.state == state);
+            let free: Vec<&Run> = in_state(State::Live).filter(|run| run.output.is_none()).collect();
+            let due = &free[..due(free.iter().map(|run| run.rows))];
+            let spent = if let Some(run) = in_state(State::Obsolete).next() {
+                self.delete_part(run.number)?
+            } else if !due.is_empty() {
+                self.begin(slice, due.iter().copied())?;
+                0
+            } else if let Some(output) = in_state(State::Building).max_by_key(|run| run.number) {
+                let inputs = in_state(State::Live).filter(|run| run.output == Some(output.number));
+                self.step(slice, output, &inputs.collect::<Vec<_>>(), budget)?
+            } else {
+                break;
+            };
+            budget = budget.saturating_sub(spent);
+            self.spent += spent;
+        }
+        Ok(())
+    }
+
+    /// The runs of a slice, the smallest first.
+    fn list(&self, slice: usize) -> Result<Vec<Run>, Error> {
+        let run = |row: &rusqlite::Row<'_>| {
+            let state = match row.get_ref(1)?.as_str()? {
+                "building" => State::Building,
+                "live" => State::Live,
+                _ => State::Obsolete,
+            };
+            Ok(Run {
+                number: row.get(0)?,
+                state,
+                rows: row.get(2)?,
+                output: row.get(3)?,
+                rest: row.get(4)?,
+            })
+        };
+        let mut statement = self
+            .sql
+            .prepare_cached("SELECT run, state, rows, output, rest FROM esker_tag_runs WHERE slice = ?1")?;
+        let mut runs: Vec<Run> = statement.query_map([slice], run)?.collect::<Result<_, _>>()?;
+        runs.sort_unstable_by_key(|run| run.rows);
+        Ok(runs)
+    }
+
+    fn create(&self, slice: usize) -> Result<i64, Error> {
+        self.sql
+            .prepare_cached("INSERT INTO esker_tag_runs (slice, state, rows, began, clean_to) VALUES (?1, 'building', 0, ?2, ?3)")?
+            .execute(params![slice, self.now, self.newest])?;
+        Ok(self.sql.last_insert_rowid())
+    }
+
+    fn begin<'r>(&self, slice: usize, inputs: impl IntoIterator<Item = &'r Run>) -> Result<(), Error> {
+        let output = self.create(slice)?;
+        let mut statement = self
+            .sql
+            .prepare_cached("UPDATE esker_tag_runs SET output = ?2 WHERE run = ?1")?;
+        for input in inputs {
+            statement.execute([input.number, output])?;
+        }
+        Ok(())
+    }
+
+    /// Writes the next part of a merge, and returns the number of rows that it has read.
+    fn step(&mut self, slice: usize, output: &Run, inputs: &[&Run], budget: usize) -> Result<usize, Error> {
+        let total: usize = inputs.iter().map(|run| run.rows).sum();
+        let most = budget.max(total / STEPS).min(PART_ROWS);
+        let parts = inputs
+            .iter()
+            .map(|run| Ok(part::list(self.sql, run.number)?.into()));
+        let parts: Vec<Parts> = parts.collect::<Result<_, Error>>()?;
+        let first = output.rest.map_or(Row::FIRST, Row::from_bytes);
+        let mut cursor = Cursor::new(self.sql, self.cache, &parts, false, first, slice_start(slice))?;
+        let (mut rows, mut read) = (Vec::with_capacity(most.min(total)), 0);
+        let rest = loop {
+            match cursor.next()? {
+                Some(row) if read < most => rows.extend((!self.removed.has(row.key.seq)?).then_some(row)),
+                rest => break rest,
+            }
+            read += 1;
+        };
+        part::append(self.sql, output.number, &rows, total)?;
+        let rows = output.rows + rows.len();
+        match rest {
+            Some(rest) => {
+                let mut statement = self
+                    .sql
+                    .prepare_cached("UPDATE esker_tag_runs SET rows = ?2, rest = ?3 WHERE run = ?1")?;
+                statement.execute(params![output.number, rows, rest.bytes()])?;
+            }
+            None => self.publish(slice, output.number, rows)?,
+        }
+        Ok(read)
+    }
+
+    /// Lets readers use a run in place of its inputs.
+    fn publish(&self, slice: usize, run: i64, rows: usize) -> Result<(), Error> {
+        self.sql
+            .prepare_cached("UPDATE esker_tag_runs SET state = 'obsolete', output = NULL WHERE slice = ?1 AND output = ?2")?
+            .execute(params![slice, run])?;
+        self.sql
+            .prepare_cached("UPDATE esker_tag_runs SET state = iif(?2 > 0, 'live', 'obsolete'), rows = ?2, rest = NULL WHERE run = ?1")?
+            .execute(params![run, rows])?;
+        slices::restamp(self.sql, slice)
+    }
+
+    /// Deletes a part of an obsolete run, and with its last part the run. Returns the work in rows.
+    fn delete_part(&self, run: i64) -> Result<usize, Error> {
+        let parts = part::list(self.sql, run)?;
+        if parts.len() <= 1 {
+            self.sql
+                .prepare_cached("DELETE FROM esker_tag_runs WHERE run = ?1")?
+                .execute([run])?;
+        }
+        let Some(part) = parts.last() else { return Ok(0) };
+        self.cache.forget(part);
+        Ok(part::delete(self.sql, part)?.saturating_sub(1) * DELETION)
+    }
+}
+
+/// The number of the smallest runs that should be merged, from the rows of each in ascending order.
+fn due(sizes: impl Iterator<Item = usize>) -> usize {
+    let (mut due, mut smaller) = (0, 0_usize);
+    for (number, rows) in (1..).zip(sizes) {
+        if number > 1 && rows <= smaller.saturating_mul(RATIO) {
+            due = number;
+        }
+        smaller = smaller.saturating_add(rows);
+    }
+    due
+}

@@ -1,0 +1,224 @@
+//! A part of a run: the blocks that one write has added, and the directory that finds a row among them. This is part of the file
+//! format.
+
+use std::ops::Range;
+
+use esker_db_sqlite::{
+    Error,
+    rusqlite::{self, Connection, OptionalExtension as _, params},
+};
+
+use crate::{
+    columns::blob,
+    tag_index::{Row, block, damaged},
+};
+
+/// The most rows of a part.
+pub(super) const PART_ROWS: usize = 65_536;
+/// Larger runs have no filters. So the memory of all filters does not grow with the store.
+const FILTERED_ROWS: usize = 65_536;
+/// The bits of a filter for each tag, and the number of those that a tag sets. One absent tag in 50 passes.
+const BITS: usize = 10;
+const PROBES: u32 = 5;
+
+/// The leading fields of a block's last row. Several blocks in a row may have the same.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct Fence {
+    tag: i64,
+    kind: u16,
+    time: u32,
+}
+
+impl Fence {
+    const BYTES: usize = 14;
+
+    pub(super) fn of(row: &Row) -> Self {
+        let time = u32::try_from(row.key.time.max(0)).unwrap_or(u32::MAX);
+        Self {
+            tag: row.tag,
+            kind: row.kind,
+            time,
+        }
+    }
+
+    fn from_bytes([tag @ .., k0, k1, t0, t1, t2, t3]: [u8; Self::BYTES]) -> Self {
+        Self {
+            tag: i64::from_be_bytes(tag),
+            kind: u16::from_be_bytes([k0, k1]),
+            time: u32::from_be_bytes([t0, t1, t2, t3]),
+        }
+    }
+
+    fn bytes(self) -> impl Iterator<Item = u8> {
+        let Self { tag, kind, time } = self;
+        tag.to_be_bytes()
+            .into_iter()
+            .chain(kind.to_be_bytes())
+            .chain(time.to_be_bytes())
+    }
+}
+
+/// A part, without its directory.
+#[derive(Debug, Clone)]
+pub(super) struct Part {
+    pub(super) blocks: Range<i64>,
+    /// A random number. Unlike the numbers of blocks, it is not used again after a rollback or a merge.
+    pub(super) stamp: i64,
+    /// The fence of its last block.
+    pub(super) last: Fence,
+}
+
+/// The fence of each block of a part, and a Bloom filter of its tags.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) struct Directory {
+    pub(super) fences: Box<[Fence]>,
+    /// Empty if there is no filter.
+    filter: Box<[u64]>,
+}
+
+impl Directory {
+    pub(super) fn read(sql: &Connection, part: &Part) -> Result<Self, Error> {
+        let mut statement =
+            sql.prepare_cached("SELECT fences, filter FROM esker_tag_parts WHERE first_block = ?1")?;
+        let mut rows = statement.query([part.blocks.start])?;
+        let row = rows.next()?.ok_or_else(damaged)?;
+        let ((fences, _), (words, _)) = (blob(row, 0)?.as_chunks(), blob(row, 1)?.as_chunks());
+        Ok(Self {
+            fences: fences.iter().copied().map(Fence::from_bytes).collect(),
+            filter: words.iter().copied().map(u64::from_be_bytes).collect(),
+        })
+    }
+
+    /// Returns `false` only if the part has no row of the tag.
+    pub(super) fn may_have(&self, tag: i64) -> bool {
+        let (word, bits) = probe(tag, self.filter.len());
+        self.filter.get(word).is_none_or(|word| word & bits == bits)
+    }
+
+    pub(super) fn bytes(&self) -> u64 {
+        (128 + size_of_val(&*self.fences) + size_of_val(&*self.filter)) as u64
+    }
+}
+
+/// The word of a filter that a tag belongs to, and its bits there.
+fn probe(tag: i64, words: usize) -> (usize, u64) {
+    // The first bits of a slice's tags are equal.
+    let mixed = tag.cast_unsigned().wrapping_mul(0x9E37_79B9_7F4A_7C15);
+    let word = usize::try_from((u128::from(mixed) * words as u128) >> 64).expect("it is below `words`");
+    (
+        word,
+        (0..PROBES).fold(0, |bits, probe| bits | 1 << (mixed >> (6 * probe) & 63)),
+    )
+}
+
+/// The parts of a run, in the order of their rows.
+pub(super) fn list(sql: &Connection, run: i64) -> Result<Vec<Part>, Error> {
+    let mut statement = sql.prepare_cached(
+        "SELECT first_block, first_block + blocks, stamp, last FROM esker_tag_parts WHERE run = ?1 ORDER BY first_block",
+    )?;
+    let part = |row: &rusqlite::Row<'_>| {
+        Ok(Part {
+            blocks: row.get(0)?..row.get(1)?,
+            stamp: row.get(2)?,
+            last: Fence::from_bytes(row.get(3)?),
+        })
+    };
+    let parts = statement.query_map([run], part)?;
+    Ok(parts.collect::<Result<_, _>>()?)
+}
+
+/// A block of the file, if it is there.
+pub(super) fn read_block(sql: &Connection, number: i64) -> Result<Option<block::Reader>, Error> {
+    let mut statement = sql.prepare_cached(BLOCK)?;
+    Ok(statement
+        .query_row([number], |row| row.get(0))
+        .optional()?
+        .map(block::Reader::new))
+}
+
+pub(crate) const BLOCK: &str = "SELECT packed FROM esker_tag_blocks WHERE block = ?1";
+const NEXT_BLOCK: &str = "SELECT 1 + max(coalesce((SELECT max(block) FROM esker_tag_blocks), 0), \
+    coalesce((SELECT first_block + blocks - 1 FROM esker_tag_parts ORDER BY first_block DESC LIMIT 1), 0))";
+
+/// Adds rows to the end of a run, which will have about `run_rows`.
+pub(super) fn append(sql: &Connection, run: i64, rows: &[Row], run_rows: usize) -> Result<(), Error> {
+    let mut insert = sql.prepare_cached("INSERT INTO esker_tag_blocks (block, packed) VALUES (?1, ?2)")?;
+    let mut packed = Vec::new();
+    for rows in rows.chunks(PART_ROWS) {
+        let first: i64 = sql.prepare_cached(NEXT_BLOCK)?.query_row([], |row| row.get(0))?;
+        let (mut fences, mut done, mut number) = (Vec::new(), 0, first);
+        while done < rows.len() {
+            done += block::pack(&rows[done..], &mut packed);
+            insert.execute(params![number, packed])?;
+            fences.extend(Fence::of(&rows[done - 1]).bytes());
+            number += 1;
+        }
+        let filter = if run_rows <= FILTERED_ROWS {
+            filter(rows)
+        } else {
+            Vec::new()
+        };
+        sql.prepare_cached(
+            "INSERT INTO esker_tag_parts (first_block, blocks, run, stamp, last, fences, filter) \
+             VALUES (?1, ?2, ?3, random(), ?4, ?5, ?6)",
+        )?
+        .execute(params![
+            first,
+            number - first,
+            run,
+            &fences[fences.len() - Fence::BYTES..],
+            fences,
+            filter
+        ])?;
+    }
+    Ok(())
+}
+
+fn filter(rows: &[Row]) -> Vec<u8> {
+    let tags = || rows.chunk_by(|a, b| a.tag == b.tag).map(|rows| rows[0].tag);
+    let mut words = vec![0_u64; (tags().count() * BITS).div_ceil(64)];
+    for tag in tags() {
+        let (word, bits) = probe(tag, words.len());
+        words[word] |= bits;
+    }
+    words.into_iter().flat_map(u64::to_be_bytes).collect()
+}
+
+/// Deletes a part, and returns the number of its blocks.
+pub(super) fn delete(sql: &Connection, part: &Part) -> Result<usize, Error> {
+    let Range { start, end } = part.blocks;
+    sql.prepare_cached("DELETE FROM esker_tag_parts WHERE first_block = ?1")?
+        .execute([start])?;
+    let mut blocks = sql.prepare_cached("DELETE FROM esker_tag_blocks WHERE block >= ?1 AND block < ?2")?;
+    Ok(blocks.execute([start, end])?)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn rel_03_the_bits_of_a_filter_are_fixed() {
+        assert_eq!(
+            probe(1, 100),
+            (61, 1 << 21 | 1 << 48 | 1 << 39 | 1 << 18 | 1 << 63)
+        );
+    }
+
+    #[test]
+    fn a_filter_passes_its_tags_and_few_others() {
+        let mut random = esker_testing::random::Random::new(1);
+        let mut tags =
+            |count| -> Vec<i64> { (0..count).map(|_| (random.bits() >> 7).cast_signed()).collect() };
+        let (own, others) = (tags(5_000), tags(10_000));
+        let bytes = filter(&own.iter().copied().map(Row::first_of).collect::<Vec<_>>());
+        let words = bytes.as_chunks().0.iter().copied().map(u64::from_be_bytes);
+        let directory = Directory {
+            fences: Box::default(),
+            filter: words.collect(),
+        };
+        assert!(own.iter().all(|tag| directory.may_have(*tag)));
+        let passed = others.iter().filter(|tag| directory.may_have(**tag)).count();
+        assert!(passed < 300, "{passed}");
+    }
+}

@@ -1,0 +1,75 @@
+//! A bit for each removed event. Its rows stay in their runs until a merge drops them.
+
+use esker_db_sqlite::{
+    Error,
+    rusqlite::{Connection, OptionalExtension as _, params},
+};
+
+/// The bytes of a row of `esker_removed_events`. It is part of the file format.
+const BYTES: usize = 1_000;
+const SEQS: usize = 8 * BYTES;
+
+/// The row of an event, and its byte and its bit there.
+fn place(seq: i64) -> (usize, usize, u8) {
+    let seq = usize::try_from(seq).unwrap_or(0);
+    (seq / SEQS, seq % SEQS / 8, 1 << (seq % 8))
+}
+
+/// The bits of a row, which are none if it is absent.
+fn read(sql: &Connection, page: usize) -> Result<Vec<u8>, Error> {
+    let mut statement = sql.prepare_cached("SELECT bits FROM esker_removed_events WHERE page = ?1")?;
+    Ok(statement
+        .query_row([page], |row| row.get(0))
+        .optional()?
+        .unwrap_or_default())
+}
+
+/// Marks an event as removed, or takes that back.
+pub(crate) fn set(sql: &Connection, seq: i64, is_removed: bool) -> Result<(), Error> {
+    let (page, byte, bit) = place(seq);
+    let mut bits = read(sql, page)?;
+    bits.resize(BYTES, 0);
+    bits[byte] = if is_removed {
+        bits[byte] | bit
+    } else {
+        bits[byte] & !bit
+    };
+    sql.prepare_cached(
+        "INSERT INTO esker_removed_events (page, bits) VALUES (?1, ?2) ON CONFLICT DO UPDATE SET bits = excluded.bits",
+    )?
+    .execute(params![page, bits])?;
+    Ok(())
+}
+
+/// The removed events of a snapshot. Each row of bits is read when it is first needed.
+pub(crate) struct Removed<'c> {
+    sql: &'c Connection,
+    /// The newest offset. Only damage names a later one.
+    last: i64,
+    pages: Vec<Option<Vec<u8>>>,
+}
+
+impl<'c> Removed<'c> {
+    pub(crate) fn new(sql: &'c Connection, last: i64) -> Self {
+        Self {
+            sql,
+            last,
+            pages: Vec::new(),
+        }
+    }
+
+    pub(crate) fn has(&mut self, seq: i64) -> Result<bool, Error> {
+        if seq > self.last {
+            return Ok(false);
+        }
+        let (page, byte, bit) = place(seq);
+        if page >= self.pages.len() {
+            self.pages.resize(page + 1, None);
+        }
+        let bits = match &mut self.pages[page] {
+            Some(bits) => bits,
+            unread => unread.insert(read(self.sql, page)?),
+        };
+        Ok(bits.get(byte).is_some_and(|byte| byte & bit != 0))
+    }
+}

@@ -1,0 +1,118 @@
+//! The runs of each slice, as one snapshot has them.
+
+use std::sync::{Arc, Mutex, PoisonError};
+
+use esker_db_sqlite::{Error, rusqlite::Connection};
+use quick_cache::{Weighter, sync::Cache};
+
+use crate::tag_index::{
+    Row,
+    cursor::Cursor,
+    part::{self, Directory, Part},
+    slices::{SLICES, Slices, slice_of},
+};
+
+/// The parts of a run, in order.
+pub(super) type Parts = Arc<[Part]>;
+/// The runs of a slice that readers use, with the slice's stamp.
+type Listing = (i64, Arc<[Parts]>);
+
+#[derive(Clone)]
+struct Size;
+
+impl Weighter<i64, Arc<Directory>> for Size {
+    fn weight(&self, _: &i64, directory: &Arc<Directory>) -> u64 {
+        directory.bytes()
+    }
+}
+
+/// What a process remembers of the runs. Everything is kept by a stamp, so nothing is ever out of date.
+#[derive(Debug)]
+pub(crate) struct RunCache {
+    listings: Box<[Mutex<Option<Listing>>]>,
+    directories: Cache<i64, Arc<Directory>, Size>,
+}
+
+impl RunCache {
+    /// Keeps directories up to a number of bytes.
+    pub(crate) fn new(bytes: u64) -> Self {
+        Self {
+            listings: (0..SLICES).map(|_| Mutex::default()).collect(),
+            directories: Cache::with_weighter(
+                usize::try_from(bytes >> 12).unwrap_or(usize::MAX),
+                bytes,
+                Size,
+            ),
+        }
+    }
+
+    pub(super) fn directory(&self, sql: &Connection, part: &Part) -> Result<Arc<Directory>, Error> {
+        if let Some(directory) = self.directories.get(&part.stamp) {
+            return Ok(directory);
+        }
+        let directory = Arc::new(Directory::read(sql, part)?);
+        self.directories.insert(part.stamp, Arc::clone(&directory));
+        Ok(directory)
+    }
+
+    /// Frees the memory of a part that was deleted.
+    pub(super) fn forget(&self, part: &Part) {
+        self.directories.remove(&part.stamp);
+    }
+}
+
+/// The rows that the file has in one snapshot.
+pub(crate) struct Runs<'c> {
+    pub(crate) sql: &'c Connection,
+    cache: &'c RunCache,
+    pub(crate) slices: Slices,
+}
+
+impl<'c> Runs<'c> {
+    pub(crate) fn read(sql: &'c Connection, cache: &'c RunCache) -> Result<Self, Error> {
+        Ok(Self {
+            sql,
+            cache,
+            slices: Slices::read(sql)?,
+        })
+    }
+
+    /// The rows of a tag, from `first` down.
+    pub(crate) fn of_tag(&self, first: Row) -> Result<Cursor<'c>, Error> {
+        self.cursor(first, first.tag)
+    }
+
+    /// The rows from `first` down to those of `last_tag`, which is in the same slice.
+    pub(crate) fn cursor(&self, first: Row, last_tag: i64) -> Result<Cursor<'c>, Error> {
+        let runs = self.of_slice(slice_of(first.tag))?;
+        Cursor::new(
+            self.sql,
+            self.cache,
+            &runs,
+            self.slices.has_unpacked,
+            first,
+            last_tag,
+        )
+    }
+
+    fn of_slice(&self, slice: usize) -> Result<Arc<[Parts]>, Error> {
+        let stamp = self.slices.stamps[slice];
+        let known = || {
+            self.cache.listings[slice]
+                .lock()
+                .unwrap_or_else(PoisonError::into_inner)
+        };
+        if let Some((_, runs)) = known().as_ref().filter(|(own, _)| *own == stamp) {
+            return Ok(Arc::clone(runs));
+        }
+        let mut statement = self
+            .sql
+            .prepare_cached("SELECT run FROM esker_tag_runs WHERE slice = ?1 AND state = 'live'")?;
+        let runs = statement.query_map([slice], |row| row.get(0))?;
+        let runs = runs
+            .map(|run| Ok(part::list(self.sql, run?)?.into()))
+            .collect::<Result<Arc<[Parts]>, Error>>()?;
+        *known() = Some((stamp, Arc::clone(&runs)));
+        Ok(runs)
+    }
+}

@@ -1,0 +1,217 @@
+//! The runs against a sorted set.
+
+use std::collections::BTreeSet;
+
+use esker_db_sqlite::rusqlite::Connection;
+use esker_testing::random::Random;
+
+use super::{
+    Row,
+    merging::Merger,
+    removed::{self, Removed},
+    runs::{RunCache, Runs},
+    slices::{SLICES, slice_start},
+    soundness,
+};
+use crate::{keys::Key, rows, schema::SCHEMA};
+
+const SLICE: usize = SLICES - 1;
+
+struct File {
+    sql: Connection,
+    cache: RunCache,
+    /// The rows of the events that were not removed.
+    live: BTreeSet<Row>,
+    random: Random,
+    seq: i64,
+}
+
+impl File {
+    fn new(seed: u64) -> Self {
+        let sql = Connection::open_in_memory().unwrap();
+        sql.execute_batch(SCHEMA.tables).unwrap();
+        sql.execute(
+            "INSERT INTO sqlite_sequence VALUES ('esker_events', 10000000)",
+            [],
+        )
+        .unwrap();
+        Self {
+            sql,
+            cache: RunCache::new(1 << 20),
+            live: BTreeSet::new(),
+            random: Random::new(seed),
+            seq: 0,
+        }
+    }
+
+    fn number(&mut self, bound: u64) -> i64 {
+        (self.random.bits() % bound).cast_signed()
+    }
+
+    /// Half of the rows have one of two tags, and many of those share a second.
+    fn row(&mut self) -> Row {
+        let tag = if self.number(2) == 0 {
+            self.number(2) * 900
+        } else {
+            self.number(2_000)
+        };
+        let times = [7, 7, 7, i64::MIN, -1, self.number(1_000), self.seq, i64::MAX];
+        self.seq += 1;
+        let key = Key {
+            time: self.random.pick(&times),
+            id_order: self.random.bits().cast_signed(),
+            seq: self.seq,
+        };
+        Row {
+            tag: i64::MAX - tag,
+            kind: self.random.pick(&[0, 1, 1, 1, u16::MAX]),
+            key,
+        }
+    }
+
+    fn add(&mut self, count: i64) {
+        let rows: BTreeSet<Row> = (0..count).map(|_| self.row()).collect();
+        let descending: Vec<Row> = rows.iter().rev().copied().collect();
+        Merger::new(&self.sql, &self.cache, 0)
+            .unwrap()
+            .add(SLICE, &descending)
+            .unwrap();
+        self.live.extend(rows);
+    }
+
+    fn count(&self, rows: &str) -> i64 {
+        self.sql
+            .query_row(&format!("SELECT count(*) FROM {rows}"), [], |row| row.get(0))
+            .unwrap()
+    }
+
+    /// Compares some rows from a place on, before and after a seek.
+    fn compare(&self, first: Row, last_tag: i64, limit: usize) {
+        let mut cursor = Runs::read(&self.sql, &self.cache)
+            .unwrap()
+            .cursor(first, last_tag)
+            .unwrap();
+        let (mut removed, mut most) = (Removed::new(&self.sql, i64::MAX), Some(first));
+        for _ in 0..2 {
+            let found = std::iter::from_fn(|| cursor.next().unwrap());
+            let found: Vec<Row> = found
+                .filter(|row| !removed.has(row.key.seq).unwrap())
+                .take(limit)
+                .collect();
+            let expected = most.into_iter().flat_map(|most| self.live.range(..=most).rev());
+            assert!(
+                expected
+                    .take_while(|row| row.tag >= last_tag)
+                    .take(limit)
+                    .eq(&found),
+                "{first:?}"
+            );
+            most = found.last().and_then(|row| row.below_kind());
+            cursor.seek(most);
+        }
+    }
+}
+
+#[test]
+fn store_k09_a_cursor_finds_every_row_whatever_the_runs_and_merges() {
+    let mut unfinished = 0;
+    for seed in 0..4 {
+        let mut file = File::new(seed);
+        for _ in 0..120 {
+            let most = file.random.pick(&[3, 3, 30, 30, 30, 1_500]);
+            let count = file.number(most);
+            // Another process may have looked at the runs of a write that is rolled back.
+            let live = file.live.clone();
+            file.sql.execute_batch("BEGIN").unwrap();
+            file.add(count);
+            if file.number(10) == 0 {
+                file.compare(Row::FIRST, i64::MAX, 5);
+                file.sql.execute_batch("ROLLBACK; BEGIN").unwrap();
+                file.live = live;
+                file.add(count);
+            }
+            file.sql.execute_batch("COMMIT").unwrap();
+            let (seq, other) = (file.number(file.seq.unsigned_abs() + 1), file.row());
+            removed::set(&file.sql, seq, true).unwrap();
+            file.live.retain(|row| row.key.seq != seq);
+            if seed == 0 {
+                // One row that is only in the plain table, and one that a run has too.
+                file.live.insert(other);
+                for row in file.live.range(..=other).rev().take(2) {
+                    rows::insert(&file.sql, &row.to_index_row()).unwrap();
+                }
+            }
+            file.compare(other, other.tag, 300);
+            file.compare(Row::first_of(other.tag), other.tag, 20);
+            file.compare(other, slice_start(SLICE), 50);
+            unfinished += file.count("esker_tag_runs WHERE state = 'building'");
+        }
+        assert!(soundness::is_sound(&file.sql, SLICE).unwrap());
+        file.compare(Row::FIRST, slice_start(SLICE), usize::MAX);
+        soundness::unpack(&file.sql, SLICE).unwrap();
+        assert_eq!(file.count("esker_tag_blocks"), 0);
+        file.compare(Row::FIRST, slice_start(SLICE), usize::MAX);
+    }
+    assert!(unfinished > 0, "no merge took several writes");
+}
+
+#[test]
+fn store_k09_runs_stay_few_and_no_write_rewrites_the_index() {
+    let mut file = File::new(1);
+    let count = "CREATE TABLE written (block); \
+        CREATE TRIGGER counting AFTER INSERT ON esker_tag_blocks BEGIN INSERT INTO written VALUES (1); END";
+    file.sql.execute_batch(count).unwrap();
+    let (mut largest, mut most_runs) = (0, 0);
+    for _ in 0..256 {
+        let before = file.count("written");
+        file.add(400);
+        largest = largest.max(file.count("written") - before);
+        most_runs = most_runs.max(file.count("esker_tag_runs WHERE state = 'live'"));
+    }
+    let (written, blocks) = (file.count("written"), file.count("esker_tag_blocks"));
+    assert!(
+        most_runs <= 8 && written <= 12 * blocks,
+        "{most_runs} runs, {written} of {blocks} blocks"
+    );
+    assert!(largest <= blocks / 6, "{largest} of {blocks} blocks");
+}
+
+#[test]
+fn store_k04_the_tombstones_of_an_older_version_become_bits() {
+    let (sql, upgrade) = (Connection::open_in_memory().unwrap(), SCHEMA.upgrades[8]);
+    sql.execute_batch(SCHEMA.tables.split(upgrade).next().unwrap())
+        .unwrap();
+    let seqs = [1, 7, 8, 7_999, 8_000, 24_005];
+    for seq in seqs.iter().chain([&7]) {
+        sql.execute(
+            "INSERT INTO esker_tag_tombstones VALUES (NULL, 0, ?1, 1, 0, 0, x'')",
+            [seq],
+        )
+        .unwrap();
+    }
+    sql.execute_batch(upgrade).unwrap();
+    let mut removed = Removed::new(&sql, 30_000);
+    assert!((0..30_000).filter(|seq| removed.has(*seq).unwrap()).eq(seqs));
+}
+
+#[test]
+fn store_k06_damage_to_a_run_is_found() {
+    for damage in [
+        "DELETE FROM esker_tag_blocks WHERE block = 2",
+        "UPDATE esker_tag_blocks SET packed = substr(packed, 1, 999) WHERE block = 2",
+        "UPDATE esker_tag_blocks SET packed = (SELECT packed FROM esker_tag_blocks WHERE block = 1)",
+        "UPDATE esker_tag_parts SET filter = zeroblob(8)",
+        "UPDATE esker_tag_parts SET fences = substr(fences, 15)",
+        "UPDATE esker_tag_parts SET last = zeroblob(14)",
+        "DELETE FROM esker_tag_parts",
+    ] {
+        let mut file = File::new(1);
+        file.add(1_000);
+        assert!(soundness::is_sound(&file.sql, SLICE).unwrap());
+        file.sql.execute_batch(damage).unwrap();
+        assert!(!soundness::is_sound(&file.sql, SLICE).unwrap(), "{damage}");
+        soundness::unpack(&file.sql, SLICE).unwrap();
+        soundness::delete_orphans(&file.sql).unwrap();
+        assert_eq!(file.count("esker_tag_blocks"), 0, "{damage}");
+    }
+}

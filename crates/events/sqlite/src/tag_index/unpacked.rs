@@ -1,0 +1,80 @@
+//! Rows that wait in a plain table to be packed: those of an older version, of an optional index that is being built, and of a repair.
+//! Readers see them like those of a run.
+
+use esker_db_sqlite::{
+    Error,
+    rusqlite::{self, Connection, params},
+};
+
+use crate::{keys::Key, tag_index::Row};
+
+pub(crate) const PAGE: &str = "
+    SELECT tag, kind, time, id_order, seq FROM esker_unpacked_tag_rows
+    WHERE (tag, kind, time, id_order, seq) <= (?1, ?2, ?3, ?4, ?5) AND tag >= ?6
+    ORDER BY tag DESC, kind DESC, time DESC, id_order DESC, seq DESC LIMIT ?7";
+
+/// Reads the table in pages that grow.
+#[derive(Default)]
+pub(super) struct Pages {
+    /// The rest of the last page, in ascending order.
+    rows: Vec<Row>,
+    size: usize,
+    is_last: bool,
+}
+
+impl Pages {
+    /// The next row that is not above `most`, down to those of a tag.
+    pub(super) fn next(&mut self, sql: &Connection, most: &Row, last_tag: i64) -> Result<Option<Row>, Error> {
+        let wanted = self.rows.partition_point(|row| row <= most);
+        if wanted == 0 && !self.is_last {
+            // A page that was skipped was too long.
+            self.size = if self.rows.is_empty() {
+                (self.size * 4).clamp(12, 512)
+            } else {
+                12
+            };
+            self.rows = read(sql, most, last_tag, self.size)?;
+            self.is_last = self.rows.len() < self.size;
+            self.rows.reverse();
+        } else {
+            self.rows.truncate(wanted);
+        }
+        Ok(self.rows.pop())
+    }
+}
+
+fn read(
+    sql: &Connection,
+    Row { tag, kind, key }: &Row,
+    last_tag: i64,
+    limit: usize,
+) -> Result<Vec<Row>, Error> {
+    let row = |row: &rusqlite::Row<'_>| {
+        let key = Key {
+            time: row.get(2)?,
+            id_order: row.get(3)?,
+            seq: row.get(4)?,
+        };
+        Ok(Row {
+            tag: row.get(0)?,
+            kind: row.get(1)?,
+            key,
+        })
+    };
+    let mut statement = sql.prepare_cached(PAGE)?;
+    let rows = statement.query_map(
+        params![tag, kind, key.time, key.id_order, key.seq, last_tag, limit],
+        row,
+    )?;
+    Ok(rows.collect::<Result<_, _>>()?)
+}
+
+/// Removes the first rows in descending order, and returns them.
+pub(super) fn take(sql: &Connection, limit: usize) -> Result<Vec<Row>, Error> {
+    let rows = read(sql, &Row::FIRST, i64::MIN, limit)?;
+    if let Some(Row { tag, kind, key }) = rows.last() {
+        sql.prepare_cached("DELETE FROM esker_unpacked_tag_rows WHERE (tag, kind, time, id_order, seq) >= (?1, ?2, ?3, ?4, ?5)")?
+            .execute(params![tag, kind, key.time, key.id_order, key.seq])?;
+    }
+    Ok(rows)
+}
