@@ -5,7 +5,6 @@
 mod strfry;
 
 /// What the parser returns for each value.
-#[expect(dead_code, reason = "any name and any value is possible")]
 struct Entry {
     name: String,
     value: serde_json::Value,

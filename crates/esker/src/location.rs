@@ -1,7 +1,5 @@
 //! The `store` setting: a URL or a path.
 
-use std::path::PathBuf;
-
 use esker_coord::{Error, Location};
 
 /// Parses a URL or a path. The error says what is wrong with the text.
@@ -18,17 +16,16 @@ pub(crate) fn parse(text: &str) -> Result<Location, String> {
     }
 }
 
-/// The location of a SQLite file.
-pub(crate) fn file(path: PathBuf) -> Location {
-    Location::Sqlite {
-        path,
-        options: String::new(),
-    }
-}
-
 #[cfg(test)]
 mod tests {
-    use super::{Location, file, parse};
+    use super::{Location, parse};
+
+    fn file(path: std::path::PathBuf) -> Location {
+        Location::Sqlite {
+            path,
+            options: String::new(),
+        }
+    }
 
     #[test]
     fn urls_and_paths_name_stores() {

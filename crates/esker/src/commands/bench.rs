@@ -58,7 +58,10 @@ impl Program for Context {
 
     fn open_events<'a>(&'a self, file: &'a Path) -> LocalBoxFuture<'a, anyhow::Result<Arc<dyn EventStore>>> {
         Box::pin(async move {
-            let location = location::file(file.to_owned());
+            let location = esker_coord::Location::Sqlite {
+                path: file.to_owned(),
+                options: String::new(),
+            };
             let store = store::open_at(&self.config, &location, Purpose::Events, Access::Create).await?;
             Ok(Arc::clone(store.events()))
         })
