@@ -158,9 +158,13 @@ async fn open_postgres(
 ) -> anyhow::Result<OpenStore> {
     let (mut events, mut coordination) = (None, None);
     if purpose != Purpose::Coordination {
+        let replicas: Vec<_> = config
+            .entries("postgres.read_urls")
+            .filter(|_| purpose == Purpose::Serving)
+            .collect();
+        let options = options::events_on_postgres(config, purpose);
         events = Some(
-            esker_events::internal::open_postgres(url, options::events_on_postgres(config, purpose), creates)
-                .await?,
+            esker_events::internal::open_postgres_with_replicas(url, &replicas, options, creates).await?,
         );
     }
     if purpose != Purpose::Events {

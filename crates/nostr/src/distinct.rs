@@ -18,9 +18,6 @@ pub struct DistinctAuthors {
     registers: Box<[u8; 256]>,
 }
 
-/// The bytes of a key after the one that chooses a register.
-const COUNTED: usize = 7;
-
 impl DistinctAuthors {
     /// Creates empty registers for a filter. Returns `None` unless the filter asks for exactly one value of one
     /// tag.
@@ -40,15 +37,34 @@ impl DistinctAuthors {
 
     /// Counts an author.
     pub fn add(&mut self, author: PublicKey) {
-        let [register, rest @ ..] = &author.0[self.offset..=self.offset + COUNTED] else {
-            return;
-        };
-        let zeros = rest.iter().take_while(|byte| **byte == 0).count();
-        let partial = rest.get(zeros).map_or(0, |byte| byte.leading_zeros());
-        let value = u8::try_from(zeros * 8 + 1).unwrap_or(u8::MAX) + u8::try_from(partial).unwrap_or(0);
-        let register = &mut self.registers[usize::from(*register)];
+        self.add_mark(mark(self.offset, author));
+    }
+
+    /// All that the registers for a tag value need to know of an author, so that an index can keep it. It is never 0.
+    pub fn mark(value: &str, author: PublicKey) -> u16 {
+        mark(offset(value), author)
+    }
+
+    /// Counts an author by the [`mark`](Self::mark) for the filter's value.
+    pub fn add_mark(&mut self, mark: u16) {
+        let [register, value] = mark.to_be_bytes();
+        let register = &mut self.registers[usize::from(register)];
         *register = value.max(*register);
     }
+
+    /// Counts the authors of other registers for the same filter.
+    pub fn merge(&mut self, other: &Self) {
+        for (own, other) in self.registers.iter_mut().zip(*other.registers) {
+            *own = other.max(*own);
+        }
+    }
+}
+
+/// The byte of a key that chooses a register, and one more than the zero bits at the beginning of the next seven.
+fn mark(offset: usize, author: PublicKey) -> u16 {
+    let bytes: [u8; 8] = *author.0[offset..].first_chunk().expect("an offset is at most 23");
+    let zeros = (u64::from_be_bytes(bytes) << 8 | 0xff).leading_zeros();
+    u16::from_be_bytes([bytes[0], zeros.to_le_bytes()[0] + 1])
 }
 
 /// The registers in hexadecimal, as a relay sends them.
@@ -69,10 +85,10 @@ impl fmt::Debug for DistinctAuthors {
 /// The place in an author's key that a tag value chooses: by the hexadecimal digit at position 32 of the id or key that it
 /// names, or of its hash.
 fn offset(value: &str) -> usize {
-    let is_hex = |text: &str| text.len() == 64 && hex::decode::<32>(text.as_bytes()).is_some();
+    let is_hex = |text: &&str| text.len() == 64 && hex::decode::<32>(text.as_bytes()).is_some();
     // An address is `kind:key:d`.
-    let key = value.split(':').nth(1).filter(|key| is_hex(key));
-    let byte = match key.or(Some(value).filter(|value| is_hex(value))) {
+    let key = || value.split(':').nth(1).filter(is_hex);
+    let byte = match Some(value).filter(is_hex).or_else(key) {
         Some(digits) => return 8 + digit(digits.as_bytes()[32]),
         None => Sha256::digest(value)[16],
     };

@@ -92,10 +92,10 @@ pub(crate) async fn run(context: Context, args: Follow) -> anyhow::Result<Exit> 
     let follower = Follower {
         events: store.events(),
         context: &context,
-        matcher: Matcher::new(filters.into(), true),
+        matcher: Matcher::new(filters.clone().into(), true),
         args,
     };
-    let exit = follower.run().await;
+    let exit = follower.run(&filters).await;
     store.close().await;
     exit
 }
@@ -120,8 +120,8 @@ impl Follower<'_> {
         self.events.log()
     }
 
-    async fn run(&self) -> anyhow::Result<Exit> {
-        let mut tail = LogTail::new(Arc::clone(self.events), Some(self.begin().await?)).ignoring_removals();
+    async fn run(&self, filters: &[Filter]) -> anyhow::Result<Exit> {
+        let mut tail = LogTail::new(Arc::clone(self.events), Some(self.begin().await?)).only(filters);
         let (mut closed, mut interrupt) = (pin!(output::closed()), self.context.interrupt.clone());
         while !self.context.interrupt.is_set() {
             if self.handle_page(&mut tail).await? == Handled::Stopped {

@@ -25,6 +25,17 @@ pub(super) fn store(value: &str) -> Result<(), String> {
     location::parse(value).map(|_| ())
 }
 
+pub(super) fn postgres_urls(value: &str) -> Result<(), String> {
+    let is_url = |entry| matches!(location::parse(entry), Ok(esker_coord::Location::Postgres(_)));
+    if entries(value).all(is_url) {
+        return Ok(());
+    }
+    Err(
+        "expected URLs such as `postgres://user@standby/database`, each with one host and without commas"
+            .into(),
+    )
+}
+
 pub(super) fn address(value: &str) -> Result<(), String> {
     value
         .to_socket_addrs()

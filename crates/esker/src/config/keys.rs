@@ -192,6 +192,13 @@ const STORE: &[Key] = &[
         "The header in which proxies pass the client's IP address, such as `x-real-ip` or `forwarded`. Proxies must set or append to it, so \
          that clients cannot spoof their address.",
     ),
+    list(
+        "postgres.read_urls",
+        "",
+        checks::postgres_urls,
+        "The URLs of physical standbys that take queries off the primary. A standby is used only once it has every commit that \
+         the query must see, so results never depend on it.",
+    ),
     bool(
         "search.enabled",
         true,

@@ -4,10 +4,12 @@ use std::{borrow::Cow, collections::BTreeSet, fmt};
 
 use esker_nostr::{EventFields, Filter};
 
-use crate::keys::Secret;
+use crate::keys::{EachTag, Secret, distinct};
 
 /// The name of the index of tags together with their authors. No tag can have it.
 const AUTHOR_TAGS: &str = "author+tag";
+/// The name under which an upgraded store records the events whose rows are yet to be written again, with their marks.
+const MARKS: &str = "+marks";
 
 /// A choice of optional indexes. By default it has none.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -108,7 +110,7 @@ impl IndexStates {
 
     /// A filter without the conditions that no complete index has, for choosing an access path.
     pub fn covered<'f>(&self, filter: &'f Filter) -> Cow<'f, Filter> {
-        let is_built = |name: &str| name != AUTHOR_TAGS && self.unbuilt_to(name) == Some(0);
+        let is_built = |name: &str| Indexes::is_tag_name(name) && self.unbuilt_to(name) == Some(0);
         if filter.long_names().all(is_built) {
             return Cow::Borrowed(filter);
         }
@@ -123,21 +125,35 @@ impl IndexStates {
         self.unbuilt_to(name).is_some_and(|to| offset > to)
     }
 
+    /// Returns `false` if the rows of the event at an offset may be those of an older version, which have no marks.
+    pub fn has_marks(&self, offset: i64) -> bool {
+        self.unbuilt_to(MARKS).is_none_or(|to| offset > to)
+    }
+
     /// The keys that the event at an offset has in the tag index, each once, in order.
     pub fn keys(&self, secret: Secret, event: &impl EventFields, offset: i64) -> Vec<i64> {
-        let mut keys = secret.letter_tags(event, self.has(AUTHOR_TAGS, offset));
-        keys.extend(self.long_keys(secret, event, offset));
-        keys.sort_unstable();
-        keys.dedup();
-        keys
+        distinct(|each| self.each_tag(secret, event, offset, each))
     }
 
     /// Those of them that belong to tags with long names.
     pub fn long_keys(&self, secret: Secret, event: &impl EventFields, offset: i64) -> Vec<i64> {
-        if self.0.iter().all(|(name, _)| name == AUTHOR_TAGS) {
-            return Vec::new();
+        distinct(|each| self.each_long_tag(secret, event, offset, each))
+    }
+
+    /// Gives each of these [keys](Self::keys) with its tag's value, in no order and perhaps more than once.
+    pub fn each_tag(&self, secret: Secret, event: &impl EventFields, offset: i64, each: EachTag<'_>) {
+        secret.letter_tags(event, self.has(AUTHOR_TAGS, offset), each);
+        self.each_long_tag(secret, event, offset, each);
+    }
+
+    fn each_long_tag(&self, secret: Secret, event: &impl EventFields, offset: i64, each: EachTag<'_>) {
+        if self.0.iter().any(|(name, _)| Indexes::is_tag_name(name)) {
+            secret.each_long_tag(
+                event,
+                |name| Indexes::is_tag_name(name) && self.has(name, offset),
+                each,
+            );
         }
-        secret.long_tags(event, |name| name != AUTHOR_TAGS && self.has(name, offset))
     }
 }
 

@@ -138,48 +138,58 @@ impl Secret {
         ])
     }
 
+    /// Sixteen secret bits of a whole public key, and never 0. They tell authors with the same [key](author) apart.
+    pub fn author_mark(self, author: PublicKey) -> u16 {
+        let [first, second, ..] = self.hash(&[b"author", &author.0]).to_be_bytes();
+        u16::from_be_bytes([first, second]).max(1)
+    }
+
     /// The keys of an event's tags, each once, in order.
     pub fn tags(self, event: &impl EventFields) -> Vec<i64> {
-        let mut tags = self.letter_tags(event, true);
-        tags.sort_unstable();
-        tags.dedup();
-        tags
+        distinct(|each| self.letter_tags(event, true, each))
     }
 
     /// The keys of an event's tags with some long names, each once, in order.
     pub fn long_tags(self, event: &impl EventFields, is_wanted: impl Fn(&str) -> bool) -> Vec<i64> {
-        let mut tags = Vec::new();
+        distinct(|each| self.each_long_tag(event, is_wanted, each))
+    }
+
+    /// Gives the key and the value of each tag with one of some long names.
+    pub(crate) fn each_long_tag(
+        self,
+        event: &impl EventFields,
+        is_wanted: impl Fn(&str) -> bool,
+        each: EachTag<'_>,
+    ) {
         event.any_long_tag(&mut |name, value| {
             if is_wanted(name) {
-                tags.push(self.tag(TagCondition::LONG, &TagCondition::long_value(name, value)));
+                each(
+                    self.tag(TagCondition::LONG, &TagCondition::long_value(name, value)),
+                    value,
+                );
             }
             false
         });
-        tags.sort_unstable();
-        tags.dedup();
-        tags
     }
 
-    /// The keys of the tags whose names are letters, in no order.
-    pub(crate) fn letter_tags(self, event: &impl EventFields, with_author: bool) -> Vec<i64> {
+    /// Gives the keys and the value of each tag whose name is a letter.
+    pub(crate) fn letter_tags(self, event: &impl EventFields, with_author: bool, each: EachTag<'_>) {
         let (kind, author) = (event.kind(), event.pubkey());
         // The index by author finds an author's few events of a replaceable or addressable kind. Other kinds have a key
         // for each tag and author together.
         let paired = with_author && has_pair_keys(kind);
         let replaceable = kind::is_replaceable(kind);
-        let mut tags = Vec::new();
         event.any_tag(&mut |name, value| {
             // Every replaceable event has an empty `d`, so the index by kind finds it.
             if replaceable && name == 'd' && value.is_empty() {
                 return false;
             }
-            tags.push(self.tag(name, value));
+            each(self.tag(name, value), value);
             if paired {
-                tags.push(self.tag_of(name, value, author));
+                each(self.tag_of(name, value, author), value);
             }
             false
         });
-        tags
     }
 
     /// The keys of the events and addresses that a kind 5 names; none for other kinds.
@@ -204,6 +214,18 @@ impl Secret {
             address.identifier.as_bytes(),
         ])
     }
+}
+
+/// Takes the key of a tag, and its value.
+pub type EachTag<'e> = &'e mut dyn FnMut(i64, &str);
+
+/// The keys that a function gives, each once, in order.
+pub(crate) fn distinct(give: impl FnOnce(EachTag<'_>)) -> Vec<i64> {
+    let mut keys = Vec::new();
+    give(&mut |key, _| keys.push(key));
+    keys.sort_unstable();
+    keys.dedup();
+    keys
 }
 
 /// True if events of this kind have keys for tag and author together.

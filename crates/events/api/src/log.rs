@@ -162,6 +162,34 @@ pub trait ChangeLog: Send + Sync {
         limits: PageLimits,
     ) -> BoxFuture<'_, Result<LogPage, Error>>;
 
+    /// Reads the accepted events at these offsets, which are in ascending order, until they have a number of bytes. Removed events are
+    /// omitted (STORE-L07).
+    fn accepted_at(&self, offsets: Vec<i64>, bytes: usize) -> BoxFuture<'_, Result<Vec<Change>, Error>> {
+        Box::pin(async move {
+            let (end, mut found, mut read) = (self.end().await?, Vec::new(), 0);
+            let one = PageLimits {
+                events: 1,
+                ..PageLimits::default()
+            };
+            for offset in offsets {
+                let before = LogPosition::new(end.epoch(), offset.saturating_sub(1)).without_removals(end);
+                let mut changes = match self.changes(Some(before), one).await? {
+                    LogPage::Changes { changes, .. } => changes,
+                    LogPage::StartAgain(gap) => return Err(Error::Engine(Box::new(gap))),
+                };
+                changes.retain(|change| {
+                    matches!(change, Change::Accepted(_)) && change.offset() == Some(offset)
+                });
+                read += changes.iter().map(Change::json_bytes).sum::<usize>();
+                found.append(&mut changes);
+                if read >= bytes.max(1) {
+                    break;
+                }
+            }
+            Ok(found)
+        })
+    }
+
     /// The position after the newest change.
     fn end(&self) -> BoxFuture<'_, Result<LogPosition, Error>>;
 

@@ -9,8 +9,8 @@ use esker_nostr::{
 };
 
 use crate::{
-    ChangeLog, Check, Clock, Filters, Observer, Outcome, Page, Position, Quarantine, Query, Reconcile,
-    Refused, Reporter, search::TooManyWords,
+    ChangeLog, Check, Clock, Detail, Filters, Observer, Outcome, Outline, Page, Position, Quarantine, Query,
+    Reconcile, Refused, Reporter, search::TooManyWords,
 };
 
 /// A boxed future, so that the trait is object safe and needs no runtime.
@@ -154,6 +154,11 @@ pub trait EventStore: Send + Sync + 'static {
     /// long count yields to other queries. The returned query counts the rest, and is `None` at the end.
     fn count_page(&self, query: Query) -> BoxFuture<'_, Result<(u64, Option<Query>), Error>> {
         Box::pin(async move { Ok((self.count(query.filters).await?, None)) })
+    }
+
+    /// Reads a part of a query's result without the text of its events. An engine may then need its indexes alone (STORE-C03).
+    fn outline(&self, query: Query, detail: Detail) -> BoxFuture<'_, Result<Outline, Error>> {
+        Box::pin(Outline::of_page(self, query, detail))
     }
 
     /// The number of queries that the store runs concurrently. Further queries wait in arrival order.

@@ -5,9 +5,12 @@ use std::{
     sync::{Arc, OnceLock},
 };
 
+use esker_nostr::Filter;
 use tokio::sync::Notify;
 
-use crate::{Change, Error, EventStore, Gap, LogPage, LogPosition, Observing, PageLimits};
+use crate::{
+    Change, Error, EventStore, Gap, LogPage, LogPosition, Observing, PageLimits, shortcut::Shortcut,
+};
 
 /// A reader that follows a store's change log (STORE-L02). Its methods are cancel safe.
 pub struct LogTail<S = Arc<dyn EventStore>> {
@@ -15,6 +18,8 @@ pub struct LogTail<S = Arc<dyn EventStore>> {
     position: Option<LogPosition>,
     limits: PageLimits,
     needs_removals: bool,
+    /// `None` for a reader that wants every event.
+    shortcut: Option<Shortcut>,
     is_at_end: bool,
     news: Arc<Notify>,
     /// Begins with the first wait, because a store does extra work while it has observers.
@@ -41,6 +46,7 @@ impl<S: Deref<Target = dyn EventStore>> LogTail<S> {
             position: after,
             limits: PageLimits::default(),
             needs_removals: true,
+            shortcut: None,
             is_at_end: false,
             news: Arc::default(),
             observing: OnceLock::new(),
@@ -61,6 +67,19 @@ impl<S: Deref<Target = dyn EventStore>> LogTail<S> {
         self
     }
 
+    /// For a reader that needs only the accepted events that match a filter, whatever its limit and its search. If they are few, an
+    /// index finds them (STORE-L07).
+    #[must_use]
+    pub fn only(mut self, filters: &[Filter]) -> Self {
+        self.shortcut = Some(Shortcut::new(filters));
+        self.ignoring_removals()
+    }
+
+    /// The bytes that it holds for [`only`](Self::only), beside the filters.
+    pub fn memory(&self) -> usize {
+        self.shortcut.as_ref().map_or(0, Shortcut::memory)
+    }
+
     /// The position after the changes that were read.
     pub fn position(&self) -> Option<LogPosition> {
         self.position
@@ -69,6 +88,7 @@ impl<S: Deref<Target = dyn EventStore>> LogTail<S> {
     /// Continues after another position, or at the start.
     pub fn seek(&mut self, after: Option<LogPosition>) {
         (self.position, self.is_at_end) = (after, false);
+        self.shortcut.iter_mut().for_each(Shortcut::reset);
     }
 
     /// Returns `true` if the last read reached the newest change.
@@ -79,18 +99,28 @@ impl<S: Deref<Target = dyn EventStore>> LogTail<S> {
     /// Reads the next page, without waiting for new changes.
     pub async fn read(&mut self) -> Result<Tailed, Error> {
         self.is_at_end = false;
+        if let Some((shortcut, position)) = self.shortcut.as_mut().zip(self.position)
+            && let Some((changes, up_to)) = shortcut.next(&*self.store, position, self.limits).await?
+        {
+            self.position = Some(position.at(up_to));
+            return Ok(Tailed::Changes(changes));
+        }
         let log = self.store.log();
         let gap = match log.changes(self.position, self.limits).await? {
             LogPage::Changes {
-                changes,
+                mut changes,
                 next,
                 is_end,
             } => {
                 (self.position, self.is_at_end) = (Some(next), is_end);
+                if let Some(shortcut) = &mut self.shortcut {
+                    shortcut.pick(&mut changes, is_end);
+                }
                 return Ok(Tailed::Changes(changes));
             }
             LogPage::StartAgain(gap) => gap,
         };
+        self.shortcut.iter_mut().for_each(Shortcut::reset);
         let Some(position) = self.position else {
             return Ok(Tailed::Broken(gap));
         };

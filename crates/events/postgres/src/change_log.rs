@@ -1,7 +1,7 @@
 //! The change log as its readers use it (STORE-L02, L03).
 
 use esker_db_postgres::{Error as DatabaseError, HeldTransaction};
-use esker_events_api::{BoxFuture, ChangeLog, Error, LogPage, LogPosition, PageLimits};
+use esker_events_api::{BoxFuture, Change, ChangeLog, Error, LogPage, LogPosition, PageLimits};
 
 use crate::{PostgresStore, fail_over, log, store::error};
 
@@ -24,6 +24,14 @@ impl ChangeLog for PostgresStore {
         limits: PageLimits,
     ) -> BoxFuture<'_, Result<LogPage, Error>> {
         Box::pin(async move { log::page(self.database(), after, limits).await.map_err(error) })
+    }
+
+    fn accepted_at(&self, offsets: Vec<i64>, bytes: usize) -> BoxFuture<'_, Result<Vec<Change>, Error>> {
+        Box::pin(async move {
+            log::accepted_at(self.database(), &offsets, bytes)
+                .await
+                .map_err(error)
+        })
     }
 
     fn end(&self) -> BoxFuture<'_, Result<LogPosition, Error>> {

@@ -15,9 +15,10 @@ use crate::{
     writing::{LOCK, Writer},
 };
 
-/// Lets every relay forget the index rows that it remembers.
-const NEW_ERA: &str =
-    "INSERT INTO {schema}.event_era DEFAULT VALUES ON CONFLICT (one) DO UPDATE SET number = DEFAULT";
+/// Lets every relay forget the index rows that it remembers. It takes an offset, so that they are not read again from a replica that
+/// lacks the repair.
+const NEW_ERA: &str = "WITH log AS (UPDATE {schema}.event_log SET last_offset = last_offset + 1) \
+    INSERT INTO {schema}.event_era DEFAULT VALUES ON CONFLICT (one) DO UPDATE SET number = DEFAULT";
 
 pub(crate) async fn check(writer: &Writer, check: Check, report: Reporter<'_>) -> Result<(), Error> {
     log::check(writer, check.repair, report).await.map_err(error)?;

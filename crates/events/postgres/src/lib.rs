@@ -20,6 +20,7 @@ mod log;
 mod parameters;
 mod quarantine;
 mod queries;
+mod replicas;
 mod rows;
 mod schema;
 mod store;

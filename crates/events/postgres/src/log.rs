@@ -36,6 +36,12 @@ fn next_changes(changes: &str) -> String {
     )
 }
 
+/// The events at the offsets `$1`, as many as it takes to reach `$2` bytes.
+const ACCEPTED_AT: &str = "SELECT seq, json FROM (SELECT k.seq, e.json, coalesce(sum(octet_length(e.json)) OVER \
+    (ORDER BY k.seq ROWS BETWEEN UNBOUNDED PRECEDING AND 1 PRECEDING), 0) AS bytes_before \
+    FROM unnest($1) k (seq) CROSS JOIN LATERAL (SELECT json FROM {schema}.events WHERE seq = k.seq LIMIT 1) e) found \
+    WHERE bytes_before < $2 ORDER BY seq";
+
 const POSITION_OF: &str = "SELECT position FROM {schema}.event_consumers WHERE name = $1";
 
 /// The row is locked before the saved position is compared.
@@ -216,6 +222,27 @@ pub(crate) async fn page(
         next: position.at(up_to),
         is_end: up_to >= end.offset(),
     })
+}
+
+/// The stored events at some offsets, until they have a number of bytes.
+pub(crate) async fn accepted_at(
+    database: &Database,
+    offsets: &[i64],
+    bytes: usize,
+) -> Result<Vec<Change>, Error> {
+    let bytes = i64::try_from(bytes.max(1)).unwrap_or(i64::MAX);
+    let parameters = [(&offsets as _, Type::INT8_ARRAY), (&bytes as _, Type::INT8)];
+    let rows = database
+        .read_with(BY_INDEX, Duration::MAX, ACCEPTED_AT, &parameters)
+        .await?;
+    let accepted = |row: &Row| {
+        let event = stored::parse(Bytes::copy_from_slice(row.get(1)))?;
+        Ok(Change::Accepted(Accepted {
+            offset: row.get(0),
+            event,
+        }))
+    };
+    rows.iter().map(accepted).collect()
 }
 
 /// The saved position of a consumer.

@@ -100,6 +100,7 @@ impl<'w> Selection<'w> {
             }
             return Ok(round);
         };
+        source.needs(candidates.newest_offset);
         let texts = self.texts(source, &candidates.keys, wanted).await?;
         let (before, read) = (self.progress.after, texts.len());
         round.more = !self.take(&candidates, texts, wanted, &mut round.events);

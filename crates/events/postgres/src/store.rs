@@ -18,6 +18,7 @@ use tokio_postgres::error::SqlState;
 use crate::{
     check, figures, following, log,
     queries::{Round, Selection, Source, Wanted},
+    replicas::Replicas,
     schema::SCHEMA,
     sums,
     writing::{Insert, Writer},
@@ -74,6 +75,17 @@ impl PostgresStore {
         &self.writer.database
     }
 
+    /// Sends queries to a physical standby whenever it has every commit that they must see (STORE-K11). The store connects in the
+    /// background, and does without a replica that is down or behind. Call this on a tokio runtime.
+    pub fn add_replica(&self, url: impl Into<String>) {
+        Replicas::add(&self.writer, url.into());
+    }
+
+    /// The number of statements of queries that replicas have answered.
+    pub fn replica_reads(&self) -> u64 {
+        self.writer.replicas.reads.get()
+    }
+
     /// Runs a write that continues when its future is dropped.
     pub(crate) fn write<T: Send + 'static, F>(
         &self,
@@ -109,7 +121,7 @@ impl PostgresStore {
             return Err(self.over_budget(&selection.progress.filters));
         }
         let round = selection
-            .next(&mut Source::Pool(self.database(), left), wanted)
+            .next(&mut Source::pool(&self.writer, left), wanted)
             .await;
         match round {
             Ok(_) | Err(DatabaseError::Timeout { .. }) if left.is_zero() => {

@@ -20,11 +20,12 @@ use tokio::sync::{Mutex, MutexGuard};
 
 use self::batch::Batch;
 pub(crate) use self::insert::Insert;
-use crate::{BY_INDEX, fail_over, following, heads::Heads, sums};
+use crate::{BY_INDEX, fail_over, following, heads::Heads, replicas::Replicas, sums};
 
 /// The parts of a store that every write uses.
 pub(crate) struct Writer {
     pub(crate) database: Database,
+    pub(crate) replicas: Replicas,
     pub(crate) options: Options,
     pub(crate) secret: Secret,
     pub(crate) recent: Recent,
@@ -74,6 +75,7 @@ impl Writer {
             uses_heads: head_bytes > 0 && !is_read_only,
             catching_up: Mutex::default(),
             database,
+            replicas: Replicas::default(),
             options,
             secret,
             observers: RwLock::default(),

@@ -8,8 +8,9 @@ use std::{
 
 use bytes::Bytes;
 use esker_events_api::{
-    BoxFuture, ChangeLog, Check, Error, EventStore, Filters, Indexes, LogPosition, Observer, Outcome, Page,
-    Position, Quarantine, Query, Reconcile, Refused, Reporter, Stats, admission::position, search::searches,
+    BoxFuture, ChangeLog, Check, Detail, Error, EventStore, Filters, Indexes, LogPosition, Observer, Outcome,
+    Outline, Page, Position, Quarantine, Query, Reconcile, Refused, Reporter, Stats, admission::position,
+    search::searches,
 };
 use esker_nostr::{Canonical, Event, EventId, Filter, PublicKey, negentropy::Answer};
 use tokio::{sync::OnceCell, task::JoinSet, time::timeout};
@@ -194,6 +195,14 @@ impl EventStore for SearchStore {
             let page = self.page(query).await?;
             Ok((page.events.len() as u64, page.next))
         })
+    }
+
+    fn outline(&self, query: Query, detail: Detail) -> BoxFuture<'_, Result<Outline, Error>> {
+        if is_search(&query.filters) {
+            Box::pin(Outline::of_page(self, query, detail))
+        } else {
+            self.store.outline(query, detail)
+        }
     }
 
     fn snapshot(&self, filters: Filters, max: usize) -> BoxFuture<'_, Result<Vec<Position>, Error>> {

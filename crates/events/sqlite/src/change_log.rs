@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use esker_db_sqlite::{Error as DatabaseError, Savepoint, Snapshot, epoch};
-use esker_events_api::{BoxFuture, ChangeLog, Error, LogPage, LogPosition, PageLimits};
+use esker_events_api::{BoxFuture, Change, ChangeLog, Error, LogPage, LogPosition, PageLimits};
 
 use crate::{SqliteStore, log, store::error, view::newest_offset};
 
@@ -31,6 +31,12 @@ impl ChangeLog for SqliteStore {
                 move |snapshot: &mut Snapshot<'_>| log::page(snapshot.connection(), epoch, after, limits);
             self.database.read(Duration::MAX, read).await.map_err(error)
         })
+    }
+
+    fn accepted_at(&self, offsets: Vec<i64>, bytes: usize) -> BoxFuture<'_, Result<Vec<Change>, Error>> {
+        let read =
+            move |snapshot: &mut Snapshot<'_>| log::accepted_at(snapshot.connection(), &offsets, bytes);
+        Box::pin(async move { self.database.read(Duration::MAX, read).await.map_err(error) })
     }
 
     fn end(&self) -> BoxFuture<'_, Result<LogPosition, Error>> {

@@ -1,6 +1,7 @@
-//! Adds optional indexes, and builds them from the newest event back to the oldest (STORE-I01).
+//! Adds optional indexes, and builds them from the newest event back to the oldest (STORE-I01). The tag index of an older version is
+//! built again in the same way (STORE-K09).
 
-use std::time::Duration;
+use std::{mem, time::Duration};
 
 use esker_db_sqlite::{Error, Savepoint, Snapshot, rusqlite::Connection};
 use esker_events_api::{Indexes, indexes::IndexStates};
@@ -9,16 +10,20 @@ use esker_nostr::Canonical;
 use crate::{
     SqliteStore,
     columns::blob,
-    rows,
-    tag_index::{rows::TagRows, slices::Slices},
+    keys::Secret,
+    tag_index::{
+        Row,
+        rows::TagRows,
+        slices::{SLICES, Slices, slice_of},
+        unpacked,
+    },
     view::newest_offset,
-    writing::{EventWriter, SLICE},
 };
 
-/// The slices of the tag index that one step flushes.
+/// The slices of the tag index that one write flushes.
 const FLUSHES: usize = 4;
-/// The steps after which the new rows are packed, so that their table stays small.
-const UNPACKED_STEPS: u32 = 200;
+/// The rows that one read derives, or one write adds or deletes, about.
+const ROWS: usize = 8_000;
 
 pub(crate) fn read(sql: &Connection) -> Result<IndexStates, Error> {
     let mut statement = sql.prepare_cached("SELECT indexes FROM esker_event_store")?;
@@ -53,46 +58,103 @@ impl SqliteStore {
     }
 
     pub(crate) async fn complete_indexes(&self) -> Result<(), Error> {
-        let look = |snapshot: &mut Snapshot<'_>| read(snapshot.connection());
-        for step in 0_u32.. {
-            if step.is_multiple_of(UNPACKED_STEPS) {
-                self.pack_tag_rows().await?;
+        let look = |snapshot: &mut Snapshot<'_>| {
+            Ok::<_, Error>((read(snapshot.connection())?, Slices::read(snapshot.connection())?))
+        };
+        let (mut most, mut tenths) = (0, None);
+        loop {
+            let (states, slices) = self.database.read(Duration::MAX, look).await?;
+            most = most.max(states.unbuilt());
+            let done = (most - states.unbuilt()).saturating_mul(10).checked_div(most);
+            if let Some(done) = done.filter(|done| tenths.replace(*done) != Some(*done)) {
+                tracing::info!(percent = done * 10, "building the tag index");
             }
-            if self.database.read(Duration::MAX, look).await?.unbuilt() == 0 {
-                break;
+            if slices.least() < states.unbuilt() {
+                // The file has no row above the `seq` to which its slice is complete.
+                let writer = self.writer.clone();
+                let flush = move |savepoint: &mut Savepoint<'_>| writer.flush(savepoint, FLUSHES, usize::MAX);
+                self.database.write(flush).await?;
+            } else if states.unbuilt() > 0 {
+                self.build_some(states).await?;
+            } else {
+                let delete =
+                    |savepoint: &mut Savepoint<'_>| unpacked::delete_some(savepoint.connection(), ROWS);
+                while slices.has_unpacked && self.database.write(delete).await? {}
+                return Ok(());
             }
-            let writer = self.writer.clone();
-            self.database
-                .write(move |savepoint: &mut Savepoint<'_>| writer.build_step(savepoint))
-                .await?;
         }
-        self.pack_tag_rows().await
+    }
+
+    /// Adds the rows of the newest events that lack some. An interruption leaves rows that are written again, which does no harm.
+    async fn build_some(&self, states: IndexStates) -> Result<(), Error> {
+        let secret = self.writer.secret;
+        let mut lacking = Lacking {
+            slices: vec![Vec::new(); SLICES],
+            rows: 0,
+            after: states.unbuilt(),
+            states,
+        };
+        // Each slice gets a run, so they should not be tiny.
+        while lacking.after > 0 && lacking.rows < ROWS.max(self.writer.waiting_tag_rows / 4) {
+            let derive = move |snapshot: &mut Snapshot<'_>| lacking.derive(snapshot.connection(), secret);
+            lacking = self.database.read(Duration::MAX, derive).await?;
+        }
+        let mut rows = Vec::new();
+        while let Some(mut slice) = lacking.slices.pop() {
+            rows.append(&mut slice);
+            if rows.len() >= ROWS {
+                let rows = mem::take(&mut rows);
+                self.merge(move |merger, _| merger.add_all(rows)).await?;
+            }
+        }
+        self.merge(move |merger, sql| {
+            merger.add_all(rows)?;
+            // Another process may have added an index, or come further.
+            if read(sql)? == lacking.states {
+                write(sql, &lacking.states.built_after(lacking.after))?;
+            }
+            Ok(())
+        })
+        .await
     }
 }
 
-impl EventWriter {
-    fn build_step(&self, savepoint: &mut Savepoint<'_>) -> Result<(), Error> {
-        let before = read(savepoint.connection())?;
-        // The file has no row above the mark of its slice.
-        if Slices::read(savepoint.connection())?.least() < before.unbuilt() {
-            return self.flush(savepoint, FLUSHES, usize::MAX);
-        }
-        let (sql, complete) = (savepoint.connection(), before.built_after(0));
-        let mut statement = sql.prepare_cached(
-            "SELECT seq, json FROM esker_events WHERE seq <= ?1 ORDER BY seq DESC LIMIT ?2",
-        )?;
-        let mut events = statement.query((before.unbuilt(), SLICE))?;
-        let (mut added, mut built_after) = (Vec::new(), 0);
-        while let Some(row) = events.next()? {
+/// The rows that the events after a `seq` lack.
+struct Lacking {
+    states: IndexStates,
+    after: i64,
+    slices: Vec<Vec<Row>>,
+    /// The number of all rows of those events.
+    rows: usize,
+}
+
+impl Lacking {
+    /// Adds those of some older events.
+    fn derive(mut self, sql: &Connection, secret: Secret) -> Result<Self, Error> {
+        let mut statement =
+            sql.prepare_cached("SELECT seq, json FROM esker_events WHERE seq <= ?1 ORDER BY seq DESC")?;
+        let mut events = statement.query([self.after])?;
+        let (complete, enough) = (self.states.built_after(0), self.rows + ROWS);
+        while self.rows < enough {
+            let Some(row) = events.next()? else {
+                self.after = 0;
+                break;
+            };
             let (seq, event) = (row.get(0)?, Canonical::new(blob(row, 1)?));
-            let [had, needs] =
-                [&before, &complete].map(|states| TagRows::of(&event, seq, self.secret, states));
-            added
-                .extend(rows::of_tags(&needs).filter(|row| had.tags.binary_search(&row.columns[0]).is_err()));
-            built_after = seq - 1;
+            let of = |states| TagRows::of(&event, seq, secret, states);
+            let (had, needs) = (
+                self.states.has_marks(seq).then(|| of(&self.states)),
+                of(&complete),
+            );
+            let lacks = |row: &Row| {
+                had.as_ref()
+                    .is_none_or(|had| had.tags.binary_search(&(row.tag, row.mark)).is_err())
+            };
+            for row in needs.rows().filter(lacks) {
+                self.slices[slice_of(row.tag)].push(row);
+            }
+            (self.after, self.rows) = (seq - 1, self.rows + needs.tags.len());
         }
-        added.sort_unstable_by_key(|row| row.columns[0]);
-        added.iter().try_for_each(|row| rows::insert(sql, row))?;
-        write(sql, &before.built_after(built_after))
+        Ok(self)
     }
 }

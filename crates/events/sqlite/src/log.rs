@@ -123,6 +123,25 @@ pub(crate) fn changes(
     })
 }
 
+/// The stored events at some offsets, until they have a number of bytes.
+pub(crate) fn accepted_at(sql: &Connection, offsets: &[i64], bytes: usize) -> Result<Vec<Change>, Error> {
+    let (vanishing, mut found, mut read) = (Vanishing::read(sql)?, Vec::new(), 0);
+    for &offset in offsets {
+        let Some(json) = vanishing.stored(sql, offset)? else {
+            continue;
+        };
+        read += json.len();
+        found.push(Change::Accepted(Accepted {
+            offset: Some(offset),
+            event: parse_stored(json)?.into(),
+        }));
+        if read >= bytes {
+            break;
+        }
+    }
+    Ok(found)
+}
+
 fn change(row: &Row<'_>) -> Result<Change, Error> {
     let offset = row.get(0)?;
     let Some(reason) = row.get_ref(2)?.as_str_or_null().map_err(rusqlite::Error::from)? else {

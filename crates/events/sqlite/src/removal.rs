@@ -40,7 +40,7 @@ impl SqliteStore {
                 }
             };
             let time = PageLimits::default().time;
-            let (found, rest, _) = self.run(query, scope, Some(time), Vec::new(), find).await?;
+            let ((found, _), rest, _) = self.run(query, scope, Some(time), (Vec::new(), find)).await?;
             removed += self.remove_slice(found, reason).await?;
             next = rest;
         }

@@ -1,6 +1,6 @@
 //! The index tables, and the rows that an event has in them. Inserts, removals and checks use the same.
 //!
-//! The rows of the tag index are written later, and only those that are not packed yet have a table (see `tag_index.rs`).
+//! The rows of the tag index are written later, and only those of an older version have a table (see `tag_index.rs`).
 
 use std::sync::LazyLock;
 
@@ -14,7 +14,6 @@ use esker_nostr::{Event, EventFields, EventId};
 use crate::{
     columns::blob,
     keys::{self, Key, Secret},
-    tag_index::rows::TagRows,
 };
 
 /// An index table. Every row has the event's `seq` beside these columns.
@@ -132,13 +131,6 @@ pub(crate) fn of(event: &Event, seq: i64, secret: Secret, is_honoured: bool) -> 
         rows.push(IndexRow::new(6, seq, [author]));
     }
     rows
-}
-
-/// The rows of an event in the tag index.
-pub(crate) fn of_tags(TagRows { kind, key, tags }: &TagRows) -> impl Iterator<Item = IndexRow> {
-    let columns = |tag: &i64| [*tag, i64::from(*kind), key.time, key.id_order];
-    tags.iter()
-        .map(move |tag| IndexRow::new(BY_TAG, key.seq, columns(tag)))
 }
 
 /// The last 24 bytes of an id as numbers.

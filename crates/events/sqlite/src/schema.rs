@@ -16,6 +16,7 @@ pub const SCHEMA: Schema = Schema {
         include_str!("reader_states.sql"),
         include_str!("indexes.sql"),
         include_str!("tag_index/runs.sql"),
+        include_str!("tag_index/marks.sql"),
     ],
 };
 

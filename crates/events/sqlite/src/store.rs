@@ -11,9 +11,9 @@ use std::{
 use bytes::Bytes;
 use esker_db_sqlite::{Database, Error as DatabaseError, Savepoint, Snapshot, block_on};
 use esker_events_api::{
-    BoxFuture, Change, ChangeLog, Check, Error, EventStore, Filters, Indexes, Observer, Options, Outcome,
-    Page, Position, Progress, Quarantine, Query, Reason, Reconcile, Refused, Reporter, Stats,
-    admission::position,
+    BoxFuture, Change, ChangeLog, Check, Detail, Error, EventStore, Filters, Indexes, Observer, Options,
+    Outcome, Outline, Page, Position, Progress, Quarantine, Query, Reason, Reconcile, Refused, Reporter,
+    Stats,
 };
 use esker_nostr::{Canonical, Event, EventFields, EventId, Filter, PublicKey, negentropy::Answer};
 
@@ -21,7 +21,11 @@ use crate::{
     background::Background,
     event_cache::EventCache,
     following::Observers,
-    queries::{Take, walk::Cost},
+    queries::{
+        Take,
+        sinks::{Count, Outlining},
+        walk::Cost,
+    },
     schema::SCHEMA,
     sums,
     tag_index::{TagCache, upkeep::PURGE_AFTER},
@@ -215,7 +219,7 @@ impl SqliteStore {
             Take::More
         };
         let query = Query::new([Filter::default().ids(ids)]);
-        let (offsets, ..) = self.run(query, scope, None, HashMap::new(), note).await?;
+        let ((offsets, _), ..) = self.run(query, scope, None, (HashMap::new(), note)).await?;
         Ok(offsets)
     }
 
@@ -306,27 +310,22 @@ impl EventStore for SqliteStore {
         Box::pin(async move {
             let limits = query.limits;
             let mut bytes = 0;
-            let (found, next, as_of) = self
-                .run(
-                    query,
-                    Scope::Visible,
-                    Some(limits.time),
-                    Vec::new(),
-                    move |found: &mut Vec<(i64, Bytes)>, seq, event| {
-                        let size = event.len();
-                        let full = found.len() >= limits.events || bytes + size > limits.bytes;
-                        if full && !found.is_empty() {
-                            return Take::Full;
-                        }
-                        bytes += size;
-                        found.push((seq, event));
-                        if found.len() >= limits.events {
-                            Take::Enough
-                        } else {
-                            Take::More
-                        }
-                    },
-                )
+            let take = move |found: &mut Vec<(i64, Bytes)>, seq, event: Bytes| {
+                let size = event.len();
+                let full = found.len() >= limits.events || bytes + size > limits.bytes;
+                if full && !found.is_empty() {
+                    return Take::Full;
+                }
+                bytes += size;
+                found.push((seq, event));
+                if found.len() >= limits.events {
+                    Take::Enough
+                } else {
+                    Take::More
+                }
+            };
+            let ((found, _), next, as_of) = self
+                .run(query, Scope::Visible, Some(limits.time), (Vec::new(), take))
                 .await?;
             let (offsets, events) = found.into_iter().unzip();
             Ok(Page {
@@ -360,11 +359,22 @@ impl EventStore for SqliteStore {
                 return Ok((counted, None));
             }
             let time = query.limits.time;
-            let counted = self.run(query, Scope::Visible, Some(time), 0, |count, _, _| {
-                *count += 1;
-                Take::More
-            });
-            counted.await.map(|(count, next, _)| (count, next))
+            let (Count(count), next, _) = self.run(query, Scope::Visible, Some(time), Count(0)).await?;
+            Ok((count, next))
+        })
+    }
+
+    fn outline(&self, query: Query, detail: Detail) -> BoxFuture<'_, Result<Outline, Error>> {
+        Box::pin(async move {
+            let (outline, limits) = (Outline::new(&query.filters, detail), query.limits);
+            let sink = Outlining {
+                outline,
+                most: limits.events.saturating_mul(Outline::PAGES),
+            };
+            let (Outlining { mut outline, .. }, next, as_of) =
+                self.run(query, Scope::Visible, Some(limits.time), sink).await?;
+            (outline.next, outline.as_of) = (next, as_of);
+            Ok(outline)
         })
     }
 
@@ -374,21 +384,12 @@ impl EventStore for SqliteStore {
 
     fn snapshot(&self, filters: Filters, max: usize) -> BoxFuture<'_, Result<Vec<Position>, Error>> {
         Box::pin(async move {
-            let positions = self.run(
-                Query::new(filters),
-                Scope::Visible,
-                None,
-                Vec::new(),
-                move |positions: &mut Vec<_>, _, event| {
-                    positions.push(position(&Canonical::new(&event)));
-                    if positions.len() > max {
-                        Take::Enough
-                    } else {
-                        Take::More
-                    }
-                },
-            );
-            positions.await.map(|(positions, ..)| positions)
+            let sink = Outlining {
+                outline: Outline::new(&filters, Detail::Positions),
+                most: max.saturating_add(1),
+            };
+            let (sink, ..) = self.run(Query::new(filters), Scope::Visible, None, sink).await?;
+            Ok(sink.outline.positions.unwrap_or_default())
         })
     }
 
@@ -466,6 +467,7 @@ impl EventStore for SqliteStore {
                 .read(Duration::MAX, upkeep::database_bytes)
                 .await
                 .map_err(error)?;
+            self.complete_indexes().await.map_err(error)?;
             self.purge_tag_rows(i64::MAX).await.map_err(error)?;
             let (_, after) = self.database.compact(report).await.map_err(error)?;
             Ok((before, after))

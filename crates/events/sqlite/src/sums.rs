@@ -327,14 +327,14 @@ fn hidden(
             &writer.options,
         )?;
         let cost = &mut Cost::default();
-        let ended = execute(&view, &mut progress, Duration::MAX, cost, |_, json| {
+        let take = |(): &mut (), _, json: bytes::Bytes| {
             let event = Canonical::new(&json);
             if request.removes(event) {
                 hide(&event);
             }
             Take::More
-        })?;
-        if ended == Ended::Stale {
+        };
+        if execute(&view, &mut progress, Duration::MAX, cost, &mut ((), take))? == Ended::Stale {
             return Ok(None);
         }
     }

@@ -15,7 +15,7 @@ mod block;
 mod cursor;
 mod flush;
 pub(crate) mod heads;
-mod merging;
+pub(crate) mod merging;
 pub(crate) mod part;
 pub(crate) mod removed;
 pub(crate) mod rows;
@@ -41,7 +41,7 @@ use esker_nostr::Canonical;
 
 use crate::{
     columns::blob,
-    keys::{Key, Secret},
+    keys::Secret,
     tag_index::{
         heads::Heads,
         rows::TagRows,
@@ -98,7 +98,7 @@ impl TagCache {
         self.read().slices.iter().map(Waiting::len).sum()
     }
 
-    /// The keys of the waiting rows with these tags and kinds, in no order, for a snapshot whose newest `seq` is `last`. `None` if
+    /// The waiting rows with these tags and kinds, in no order, for a snapshot whose newest `seq` is `last`. `None` if
     /// the snapshot is too old for the cache.
     pub(crate) fn gather(
         &self,
@@ -106,7 +106,7 @@ impl TagCache {
         slices: &Slices,
         tags: &[i64],
         kinds: Option<&[u16]>,
-    ) -> Option<Vec<Key>> {
+    ) -> Option<Vec<Row>> {
         let rows = self.read();
         let mut found = Vec::new();
         for tag in tags {
@@ -115,7 +115,11 @@ impl TagCache {
             if last < rows.oldest_snapshot || slices.complete_to[number] < slice.given_up_to {
                 return None;
             }
-            found.extend(slice.of(*tag, kinds, &rows.events).filter(|key| key.seq <= last));
+            found.extend(
+                slice
+                    .of(*tag, kinds, &rows.events)
+                    .filter(|row| row.key.seq <= last),
+            );
         }
         Some(found)
     }
@@ -166,7 +170,7 @@ impl TagCache {
         let slice = rows.slices.get(slice_of(tag));
         slice.map_or(Vec::new(), |slice| {
             let waiting = slice.of(tag, None, &rows.events);
-            waiting.map(|key| key.seq).collect()
+            waiting.map(|row| row.key.seq).collect()
         })
     }
 
@@ -217,11 +221,11 @@ impl Rows {
             return;
         }
         let number = self.events.push(event.key);
-        for &tag in &event.tags {
-            let slice = &mut self.slices[slice_of(tag)];
+        for row in event.rows() {
+            let slice = &mut self.slices[slice_of(row.tag)];
             // The file may have the row, if another process has written it.
             if event.key.seq > slice.given_up_to {
-                slice.add(tag, number, event.kind);
+                slice.add(row, number);
             }
         }
     }

@@ -15,12 +15,13 @@ use crate::{
     event_cache::{Cached, EventCache},
     keys::{Key, Secret},
     tag_index::{
-        TagCache,
+        Row, TagCache,
         heads::{Head, Heads},
         removed::Removed,
         runs::Runs,
         slices::Slices,
     },
+    upkeep,
     vanishing::Vanishing,
 };
 
@@ -28,6 +29,9 @@ pub(crate) const EVENT: &str = "SELECT json, expires FROM esker_events WHERE seq
 
 /// After this many rows of removed events, asking for the bit of each row is cheaper than for its event.
 const MISSES: u32 = 8;
+
+/// While more expired events than this wait for the sweep, only an event tells whether it is hidden.
+const MOST_EXPIRED: usize = 10_000;
 
 /// The events that an operation sees.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -123,9 +127,23 @@ impl<'c> View<'c> {
         Ok(Some(stored.json))
     }
 
+    /// The hidden events, in ascending order of their `seq`. `None` if only the events themselves can tell.
+    pub(crate) fn hidden(&self) -> Result<Option<Vec<i64>>, Error> {
+        let expired = self
+            .expired_by
+            .map(|now| upkeep::expired(self.sql, now, MOST_EXPIRED + 1));
+        let mut hidden = expired.transpose()?.unwrap_or_default();
+        hidden.sort_unstable();
+        Ok((!self.vanishing.any && hidden.len() <= MOST_EXPIRED).then_some(hidden))
+    }
+
+    pub(crate) fn is_removed(&self, key: Key) -> Result<bool, Error> {
+        self.removed.borrow_mut().has(key.seq)
+    }
+
     /// Returns `true` for a removed event, once the operation has met some.
     pub(crate) fn is_known_as_removed(&self, key: Key) -> Result<bool, Error> {
-        Ok(self.misses.get() >= MISSES && self.removed.borrow_mut().has(key.seq)?)
+        Ok(self.misses.get() >= MISSES && self.is_removed(key)?)
     }
 
     fn sees(&self, key: Key, Stored { json, expires }: &Stored) -> Result<bool, Error> {
@@ -138,9 +156,9 @@ impl<'c> View<'c> {
         self.cached?.key_of(id)
     }
 
-    /// The keys of the rows with these tags and kinds that are not in the file yet. `None` if the snapshot is too old for the rows
+    /// The rows with these tags and kinds that are not in the file yet. `None` if the snapshot is too old for the rows
     /// in memory, or if rows are missing there that this thread may not derive.
-    pub(crate) fn waiting(&self, tags: &[i64], kinds: Option<&[u16]>) -> Result<Option<Vec<Key>>, Error> {
+    pub(crate) fn waiting(&self, tags: &[i64], kinds: Option<&[u16]>) -> Result<Option<Vec<Row>>, Error> {
         if !self.may_derive && self.tag_cache.is_behind(self.last) {
             return Ok(None);
         }

@@ -62,6 +62,15 @@ impl<const WAITING: usize, const BACKGROUND: bool> Engine for Sqlite<WAITING, BA
             Part::Index,
             "UPDATE esker_tag_blocks SET packed = unhex(hex(substr(packed, 1, length(packed) - 1)) || '02')",
         ),
+        // The mark of each block's first row, too high and too low.
+        (
+            Part::Index,
+            "UPDATE esker_tag_blocks SET packed = unhex(hex(substr(packed, 1, 20)) || 'FFFF' || hex(substr(packed, 23)))",
+        ),
+        (
+            Part::Index,
+            "UPDATE esker_tag_blocks SET packed = unhex(hex(substr(packed, 1, 20)) || '0000' || hex(substr(packed, 23)))",
+        ),
         (Part::Index, "DELETE FROM esker_events_by_address"),
         (Part::Index, "UPDATE esker_events_by_expiry SET expires = 5"),
         (Part::Index, "DELETE FROM esker_deletions"),

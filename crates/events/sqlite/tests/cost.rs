@@ -8,7 +8,7 @@
 
 use std::{sync::Arc, time::Duration};
 
-use esker_events_api::{EventStore, Indexes, Options, Outcome, PageLimits, Query, Selection};
+use esker_events_api::{Detail, EventStore, Indexes, Options, Outcome, PageLimits, Query, Selection};
 use esker_events_sqlite::{Cost, Settings, SqliteStore};
 use esker_nostr::{Event, EventFields, Filter, Keys};
 
@@ -420,5 +420,52 @@ async fn store_i01_an_optional_index_is_used_once_it_is_built() {
             );
         }
         store.build_indexes().await.unwrap();
+    }
+}
+
+#[tokio::test]
+async fn store_c03_counts_and_outlines_of_one_condition_read_no_event() {
+    let (_store, events, folder) = store(2_000, 1_500).await;
+    let (author, next) = (Keys::from_seed(0).public(), Keys::from_seed(1).public());
+    let notes = Filter::default().kinds([1]);
+    let topic = Filter::default().tag('t', ["topic"]);
+    for (filter, needs_events) in [
+        (notes.clone().since(1_100), false),
+        (notes.clone().authors([author]), false),
+        (Filter::default().authors([author, next]).limit(50), false),
+        (topic.clone().until(2_500), false),
+        (
+            notes
+                .clone()
+                .tag('e', (0..5).map(|thread| format!("{thread:064x}"))),
+            false,
+        ),
+        (notes.authors([author]).tag('p', [next.to_string()]), false),
+        (topic.tag('p', [next.to_string()]), true),
+    ] {
+        let matches = events.iter().filter(|event| filter.matches(*event)).count() as u64;
+        let limits = PageLimits {
+            time: Duration::from_hours(1),
+            ..PageLimits::default()
+        };
+        let query = Query::new([filter.clone()]).with_limits(limits);
+        for detail in [
+            None,
+            Some(Detail::Offsets),
+            Some(Detail::Positions),
+            Some(Detail::Authors),
+        ] {
+            let fresh = handle(&folder, 1_500);
+            let count = match detail {
+                None => fresh.count_page(query.clone()).await.unwrap().0,
+                Some(detail) => fresh.outline(query.clone(), detail).await.unwrap().offsets.len() as u64,
+            };
+            assert_eq!(count, matches.min(filter.limit.unwrap_or(u64::MAX)), "{filter}");
+            assert!(
+                count > 0 && (fresh.last_cost().events > 0) == needs_events,
+                "{filter}: {:?}",
+                fresh.last_cost()
+            );
+        }
     }
 }

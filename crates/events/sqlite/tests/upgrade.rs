@@ -11,7 +11,7 @@ use std::{
 
 use esker_db_sqlite::{Error, Snapshot, rusqlite::Connection};
 use esker_events_api::{
-    Check, CheckReport, Clock, EventStore, Options, Outcome, Query, Reconcile, Rejection,
+    Check, CheckReport, Clock, Detail, EventStore, Options, Outcome, Outline, Query, Reconcile, Rejection,
 };
 use esker_events_sqlite::{Settings, SqliteStore};
 use esker_nostr::{Canonical, Event, EventFields, Filter, Keys, SortedList, negentropy::Role};
@@ -95,6 +95,17 @@ async fn store_k09_the_rows_of_an_old_file_are_found_before_and_after_they_are_p
             (is_packed, !is_packed)
         );
         finds(&store, r##"{"#t":["topic 1"]}"##, &[202, 107, 104, 101]).await;
+        // Only rows with marks can tell the authors.
+        let (fresh, topic) = (open(&path), Query::new([Filter::default().tag('t', ["topic 1"])]));
+        let outline = fresh.outline(topic.clone(), Detail::Authors).await.unwrap();
+        assert_eq!(fresh.last_cost().events == 0, is_packed);
+        assert_eq!(
+            outline.authors,
+            Outline::of_page(&store, topic, Detail::Authors)
+                .await
+                .unwrap()
+                .authors
+        );
         let mut findings = Vec::new();
         let mut report = |report| findings.extend(matches!(report, CheckReport::Found(_)).then_some(report));
         store

@@ -7,13 +7,13 @@ use std::{
 };
 
 use esker_events_api::{
-    Accepted, Change, EventStore, Gap, LogPage, LogPosition, PageLimits, Reason, Removal,
+    Accepted, Change, EventStore, Gap, LogPage, LogPosition, LogTail, PageLimits, Reason, Removal, Tailed,
 };
 use esker_nostr::{Event, EventFields, EventId, Filter};
 use esker_testing::rules::skip;
 
 use crate::{
-    events::{ALICE, BOB, CAROL, deletion, event, expiring, note, untagged, vanish, version},
+    events::{ALICE, BOB, CAROL, deletion, event, expiring, note, pubkey, untagged, vanish, version},
     naive,
     world::{Log, NOW, Seen, World},
 };
@@ -480,5 +480,64 @@ pub async fn live_14_a_handle_that_closes_tells_of_an_ephemeral_event_once(world
         // The end of a handle and the thread that follows for it both look for what its observers do not know.
         second.close().await;
         assert_eq!(log.wait(1), [Seen::Accepted(ephemeral.id(), None)], "round {at}");
+    }
+}
+
+pub async fn store_l07_a_reader_with_filters_gets_their_events_in_few_pages(world: World) {
+    // Times and offsets have different orders. Bob has more events than a reader keeps offsets.
+    let make = |n: i64| match n {
+        _ if n % 600 == 300 => untagged(CAROL, 7, n, ""),
+        _ if n % 11 == 0 => note(BOB, n * 37 % 1_000, &n.to_string()),
+        _ => untagged(ALICE, 1, n % 50, &n.to_string()),
+    };
+    let mut events: Vec<_> = (0..1_800).map(make).collect();
+    world.store.insert_batch(events.clone()).await;
+    let of = |author| Filter::default().authors([pubkey(author)]);
+    for (filters, bytes, most_reads) in [
+        (vec![Filter::default().tag('t', ["none"])], usize::MAX, 3),
+        (vec![of(CAROL).limit(1)], usize::MAX, 5),
+        (vec![of(CAROL)], 1, 9),
+        (vec![of(BOB), Filter::default().kinds([7])], usize::MAX, 200),
+    ] {
+        let limits = PageLimits {
+            events: 4,
+            bytes,
+            time: Duration::from_hours(1),
+        };
+        let mut tail = LogTail::new(world.store.clone(), None)
+            .with_limits(limits)
+            .only(&filters);
+        let (mut found, mut reads) = (Vec::new(), 0);
+        while !tail.is_at_end() {
+            let Tailed::Changes(changes) = tail.read().await.expect("a page") else {
+                panic!("the log has a gap");
+            };
+            assert!(changes.len() <= 4 && tail.memory() <= 8 * 4 * 32 * 4);
+            found.extend(changes.into_iter().map(|change| match change {
+                Change::Accepted(accepted) => accepted.event.id(),
+                Change::Removed(removal) => panic!("the removal of {}", removal.id),
+            }));
+            reads += 1;
+            // The store changes while the reader holds offsets.
+            if found.len() >= 10 && events.len() == 1_800 {
+                let removed = events.remove(11 * 30);
+                world
+                    .store
+                    .delete([Filter::default().ids([removed.id()])].into())
+                    .await
+                    .expect("a deletion");
+                events.extend([note(BOB, 0, "late"), note(BOB, 2_000, "late")]);
+                world.put(&events[1_799..]).await;
+            }
+        }
+        let expected = events
+            .iter()
+            .filter(|event| filters.iter().any(|filter| filter.matches(&***event)));
+        assert_eq!(found, expected.map(|event| event.id()).collect::<Vec<_>>());
+        assert!(reads <= most_reads, "{reads} reads for {filters:?}");
+        assert_eq!(
+            tail.position(),
+            Some(world.store.log().end().await.expect("the end"))
+        );
     }
 }

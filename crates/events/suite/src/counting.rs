@@ -1,12 +1,101 @@
-//! Rules for counts and snapshots alone: STORE-C01 and N01. [`World::finds`] counts and snapshots every other query
+//! Rules for counts and snapshots alone: STORE-C01, C03 and N01. [`World::finds`] counts and snapshots every other query
 //! too.
 
-use esker_events_api::admission::position;
+use std::time::Duration;
+
+use esker_events_api::{Detail, EventStore, Filters, Outline, PageLimits, Query, admission::position};
+use esker_nostr::{Canonical, EventFields as _, PublicKey};
 
 use crate::{
-    events::{ALICE, BOB, note, tagged, untagged},
-    world::{World, parse},
+    events::{ALICE, BOB, event, expiring, forged, key, note, tagged, untagged, vanish},
+    world::{NOW, World, parse},
 };
+
+/// Compares each outline of a query, read in small parts, with the query's events.
+pub(crate) async fn outlines_agree(
+    store: &dyn EventStore,
+    filters: &Filters,
+    size: usize,
+) -> Result<(), String> {
+    let (mut events, mut next) = (Vec::new(), Some(Query::new(filters.clone())));
+    while let Some(query) = next {
+        let page = store.page(query).await.map_err(|error| error.to_string())?;
+        events.extend(page.offsets.into_iter().zip(page.events));
+        next = page.next;
+    }
+    for (detail, time) in [
+        (Detail::Positions, Duration::ZERO),
+        (Detail::Authors, Duration::from_secs(1)),
+    ] {
+        let (mut expected, mut found) = (Outline::new(filters, detail), Outline::new(filters, detail));
+        events
+            .iter()
+            .for_each(|(offset, json)| expected.add(*offset, Canonical::new(json)));
+        let limits = PageLimits {
+            events: size,
+            time,
+            ..PageLimits::default()
+        };
+        let mut next = Some(Query::new(filters.clone()).with_limits(limits));
+        while let Some(query) = next {
+            let part = store
+                .outline(query, detail)
+                .await
+                .map_err(|error| error.to_string())?;
+            found.offsets.extend(part.offsets);
+            found
+                .positions
+                .iter_mut()
+                .zip(part.positions)
+                .for_each(|(all, part)| all.extend(part));
+            found
+                .authors
+                .iter_mut()
+                .zip(part.authors)
+                .for_each(|(all, part)| all.merge(&part));
+            next = part.next;
+        }
+        if (&found.offsets, &found.positions, &found.authors)
+            != (&expected.offsets, &expected.positions, &expected.authors)
+        {
+            return Err(format!(
+                "STORE-C03: the outline is {found:?}, but the events give {expected:?}"
+            ));
+        }
+    }
+    Ok(())
+}
+
+pub async fn store_c03_an_outline_leaves_out_what_a_query_leaves_out(world: World) {
+    let world = world.open_with(|options| options.hide_expired = true).await;
+    let follows = |author, at| event(author, 3, at, &[["p", &key(BOB)]], "");
+    let (kept, gone) = (note(ALICE, 1, ""), note(ALICE, 2, ""));
+    let mut twin = kept.pubkey().0;
+    twin[31] ^= 1;
+    let of_twin = forged(&kept, note(BOB, 3, "").id(), PublicKey(twin));
+    let lists = [follows(ALICE, 4), follows(BOB, 5), follows(ALICE, 6)];
+    world
+        .put([
+            &kept,
+            &gone,
+            &of_twin,
+            &expiring(ALICE, 3, &(NOW + 1).to_string()),
+        ])
+        .await;
+    world.put(&lists).await;
+    world.delete(&[&format!(r#"{{"ids":["{}"]}}"#, gone.id())]).await;
+    world.clock.set(NOW + 1);
+    world
+        .finds(
+            &[&format!(r#"{{"kinds":[1],"authors":["{}"]}}"#, key(ALICE))],
+            [&kept],
+        )
+        .await;
+    let followers = format!(r##"{{"kinds":[3],"#p":["{}"]}}"##, key(BOB));
+    world.finds(&[&followers], [&lists[2], &lists[1]]).await;
+    world.put([&vanish(BOB, 9, &["ALL_RELAYS"])]).await;
+    world.finds(&[&followers], [&lists[2]]).await;
+}
 
 pub async fn store_c01_a_count_is_the_size_of_the_result(world: World) {
     let count = async |filters: &[&str]| world.count(&parse(filters)).await;

@@ -165,6 +165,7 @@ macro_rules! all_rules {
             counting: [
                 store_c01_a_count_is_the_size_of_the_result,
                 store_c01_no_default_limit_applies_to_a_count,
+                store_c03_an_outline_leaves_out_what_a_query_leaves_out,
                 store_n01_a_snapshot_has_at_most_one_more_than_asked,
             ],
             reconciling: [
@@ -194,6 +195,7 @@ macro_rules! all_rules {
                 store_l02_a_position_of_another_store_is_refused,
                 store_l03_a_consumer_continues_where_it_was,
                 store_l06_a_readers_state_is_kept_until_it_is_removed,
+                store_l07_a_reader_with_filters_gets_their_events_in_few_pages,
                 live_13_each_process_tells_of_everything_once_and_in_order,
                 live_13_a_view_that_follows_the_changes_equals_the_store,
                 live_14_ephemeral_events_reach_other_processes,

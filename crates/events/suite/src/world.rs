@@ -16,6 +16,7 @@ use tokio::runtime::Handle;
 
 use crate::{
     Engine,
+    counting::outlines_agree,
     engine::{Subject, open},
     naive,
 };
@@ -180,6 +181,12 @@ impl World {
             .await
             .expect("snapshot");
         assert_eq!(snapshot, positions, "STORE-N01: snapshot of {}", asked());
+        assert_eq!(
+            outlines_agree(&*self.store, filters, 1).await,
+            Ok(()),
+            "{}",
+            asked()
+        );
     }
 
     /// Asserts that exactly these of the offered events are found by a filter, and that the live matcher and the

@@ -94,9 +94,9 @@ impl Following {
         }
     }
 
-    pub(crate) fn follow_log(&mut self, store: &Arc<dyn EventStore>, after: LogPosition) {
+    pub(crate) fn follow_log(&mut self, store: &Arc<dyn EventStore>, after: LogPosition, filters: &[Filter]) {
         (self.tail, self.is_tail_due) = (
-            Some(LogTail::new(Arc::clone(store), Some(after)).ignoring_removals()),
+            Some(LogTail::new(Arc::clone(store), Some(after)).only(filters)),
             true,
         );
     }

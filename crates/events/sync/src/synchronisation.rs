@@ -281,7 +281,7 @@ impl<'a> Synchronisation<'a> {
         let saved = self.load_ledger().await?;
         let end = self.store.log().end().await?;
         if let Some(following) = self.following.as_mut().filter(|_| self.direction.sends()) {
-            following.follow_log(&self.store, saved.unwrap_or(end));
+            following.follow_log(&self.store, saved.unwrap_or(end), &self.filters);
         }
         self.has_begun = true;
         self.take_steps().await

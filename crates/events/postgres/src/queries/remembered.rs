@@ -5,7 +5,7 @@ use esker_events_api::keys::Key;
 use tokio_postgres::Row;
 
 use super::{
-    source::{Source, read_keys},
+    source::{ERA, Source, read_keys},
     walk,
 };
 use crate::{
@@ -16,10 +16,6 @@ use crate::{
 };
 
 const BEGIN_ERA: &str = "INSERT INTO {schema}.event_era DEFAULT VALUES ON CONFLICT DO NOTHING";
-
-/// The columns of a [`Moment`]. A backup has the number of its era, but comes back in other tables or with a new start of the server.
-const MOMENT: &str = "(SELECT number # tableoid::bigint FROM {schema}.event_era WHERE one) \
-    # (date_part('epoch', pg_postmaster_start_time()) * 1e6)::bigint, l.last_offset";
 
 /// Two statements read all heads. Writes may make some invalid meanwhile.
 const STATEMENTS: usize = 3;
@@ -138,6 +134,11 @@ impl<'p> Read<'p> {
 /// Reads heads, or only the moment, with one statement. `None` if no era has begun.
 async fn read(heads: &Heads, source: &mut Source<'_>, reads: &[Read<'_>]) -> Result<Option<Moment>, Error> {
     let mut parameters = Parameters::default();
+    let era = match source.primary().await? {
+        None => ERA.to_owned(),
+        Some((Some(era), _)) if !reads.is_empty() => parameters.bigint(era),
+        Some((era, offset)) => return Ok(era.map(|era| Moment { era, offset })),
+    };
     let parts = reads
         .iter()
         .enumerate()
@@ -146,8 +147,10 @@ async fn read(heads: &Heads, source: &mut Source<'_>, reads: &[Read<'_>]) -> Res
             format!("SELECT {number} AS part, k.* FROM ({keys}) k")
         });
     let sql = match parts.collect::<Vec<_>>().join(" UNION ALL ").as_str() {
-        "" => format!("{MOMENT} FROM {{schema}}.event_log l"),
-        parts => format!("{MOMENT}, h.* FROM {{schema}}.event_log l CROSS JOIN ({parts}) h ORDER BY h.part"),
+        "" => format!("{era}, l.last_offset FROM {{schema}}.event_log l"),
+        parts => format!(
+            "{era}, l.last_offset, h.* FROM {{schema}}.event_log l CROSS JOIN ({parts}) h ORDER BY h.part"
+        ),
     };
     let rows = source.select(&sql, &parameters).await?;
     let first = log::only_row(&rows)?;

@@ -1,26 +1,81 @@
 //! The connection that a query reads from, and the time that is left to it.
 
-use std::time::Duration;
+use std::{sync::Arc, time::Duration};
 
-use esker_db_postgres::{Database, Error, HeldTransaction};
+use esker_db_postgres::{Error, HeldTransaction};
 use esker_events_api::keys::Key;
 use tokio_postgres::Row;
 
-use crate::{BY_INDEX, parameters::Parameters};
+use crate::{
+    BY_INDEX, log,
+    parameters::Parameters,
+    replicas::{End, Replica},
+    writing::Writer,
+};
 
 /// The connection that a query reads from.
 pub(crate) enum Source<'s> {
-    /// The connections of the pool, for the time that is left to the query.
-    Pool(&'s Database, &'s mut Duration),
+    /// The connections of the pools.
+    Pool(Pool<'s>),
     /// The transaction of a write, with its own changes.
     Write(&'s mut HeldTransaction),
 }
+
+/// The primary and its replicas, for one round of a query.
+pub(crate) struct Pool<'s> {
+    writer: &'s Writer,
+    /// The time that is left to the query.
+    left: &'s mut Duration,
+    route: Route,
+}
+
+/// The server for the next statement. It changes only to the primary, so that no statement sees less than an earlier one.
+enum Route {
+    Undecided,
+    Primary,
+    /// A replica, if it gets to where the primary was in this era.
+    Replica(Arc<Replica>, End, Option<i64>),
+}
+
+/// The number of an era. A backup has it too, but comes back in other tables or with a new start of the server.
+pub(super) const ERA: &str = "(SELECT number # tableoid::bigint FROM {schema}.event_era WHERE one) \
+    # (date_part('epoch', pg_postmaster_start_time()) * 1e6)::bigint";
 
 /// The microseconds that the server has worked on a statement that is a transaction of its own. A wait for this process or
 /// the network does not count as the work of a query (STORE-K05).
 const WORKED: &str = "(date_part('epoch', clock_timestamp() - now()) * 1e6)::bigint";
 
-impl Source<'_> {
+impl<'s> Source<'s> {
+    pub(crate) fn pool(writer: &'s Writer, left: &'s mut Duration) -> Self {
+        let route = if writer.replicas.any() && !writer.database.is_standby() {
+            Route::Undecided
+        } else {
+            Route::Primary
+        };
+        Self::Pool(Pool { writer, left, route })
+    }
+
+    /// The primary's era and newest offset, if a replica may run the next statement. A standby cannot read the era.
+    pub(super) async fn primary(&mut self) -> Result<Option<(Option<i64>, i64)>, Error> {
+        let Self::Pool(pool) = self else { return Ok(None) };
+        pool.decide().await?;
+        Ok(match pool.route {
+            Route::Replica(_, end, era) => Some((era, end.offset)),
+            Route::Undecided | Route::Primary => None,
+        })
+    }
+
+    /// Lets the next statements see the changes up to an offset.
+    pub(super) fn needs(&mut self, offset: i64) {
+        if let Self::Pool(Pool {
+            route: Route::Replica(_, end, _),
+            ..
+        }) = self
+        {
+            end.offset = end.offset.max(offset);
+        }
+    }
+
     /// Runs a query for these columns, which follow [`WORKED`] in the answer.
     pub(super) async fn select(
         &mut self,
@@ -29,21 +84,57 @@ impl Source<'_> {
     ) -> Result<Vec<Row>, Error> {
         let sql = format!("SELECT {WORKED}, {columns}");
         match self {
-            Self::Pool(database, left) => {
-                let rows = match &parameters.list()[..] {
-                    // It reads the log's only row, for which the settings would take longer than any plan.
-                    [] => database.read(&sql, &[]).await,
-                    parameters => database.read_with(BY_INDEX, **left, &sql, parameters).await,
-                };
+            Self::Pool(pool) => {
+                let rows = pool.read(&sql, parameters).await;
                 let worked = match &rows {
                     Ok(rows) => rows.last().map_or(0, |row| row.get(0)),
                     Err(Error::Timeout { .. }) => i64::MAX,
                     Err(_) => 0,
                 };
-                **left = left.saturating_sub(Duration::from_micros(worked.unsigned_abs()));
+                *pool.left = pool
+                    .left
+                    .saturating_sub(Duration::from_micros(worked.unsigned_abs()));
                 rows
             }
             Self::Write(transaction) => transaction.query(&sql, &parameters.list()).await,
+        }
+    }
+}
+
+impl Pool<'_> {
+    async fn decide(&mut self) -> Result<(), Error> {
+        if !matches!(self.route, Route::Undecided) {
+            return Ok(());
+        }
+        let now = format!(
+            "SELECT epoch # tableoid::bigint, last_offset, {ERA}, (timeline <> {{schema}}.timeline()) IS TRUE FROM {{schema}}.event_log"
+        );
+        let rows = self.writer.database.read(&now, &[]).await?;
+        let now = log::only_row(&rows)?;
+        let end = End {
+            epoch: now.get(0),
+            offset: now.get(1),
+        };
+        // Until the offsets have jumped after a fail-over, a replica may be ahead with commits that were lost.
+        let replica = self.writer.replicas.next().filter(|_| !now.get::<_, bool>(3));
+        self.route = replica.map_or(Route::Primary, |replica| Route::Replica(replica, end, now.get(2)));
+        Ok(())
+    }
+
+    async fn read(&mut self, sql: &str, parameters: &Parameters<'_>) -> Result<Vec<Row>, Error> {
+        self.decide().await?;
+        if let Route::Replica(replica, end, _) = &self.route
+            && let Some(rows) = Box::pin(replica.read(*end, *self.left, sql, parameters)).await
+        {
+            self.writer.replicas.reads.increment();
+            return rows;
+        }
+        self.route = Route::Primary;
+        let database = &self.writer.database;
+        match &parameters.list()[..] {
+            // It reads the log's only row, for which the settings would take longer than any plan.
+            [] => database.read(sql, &[]).await,
+            parameters => database.read_with(BY_INDEX, *self.left, sql, parameters).await,
         }
     }
 }

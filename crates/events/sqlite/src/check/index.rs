@@ -1,6 +1,6 @@
 //! The events and the index tables, as `esker_events_api::check` compares them.
 
-use std::{collections::BTreeSet, sync::Arc};
+use std::sync::Arc;
 
 use esker_db_sqlite::{
     Error as DatabaseError,
@@ -9,6 +9,7 @@ use esker_db_sqlite::{
 use esker_events_api::{
     Check, Error,
     check::{Examined, Incomplete, IndexRow, Tables, forbidden},
+    indexes::IndexStates,
     sums::RunStart,
     vanish,
 };
@@ -18,13 +19,14 @@ use crate::{
     SqliteStore,
     check::tags,
     columns::blob,
-    rows, sums,
+    indexes, rows, sums,
     tag_index::{
+        Row,
+        merging::Merger,
         removed::Removed,
         rows::TagRows,
         runs::{RunCache, Runs},
         slices::{Slices, slice_of},
-        soundness,
     },
     vanishing::Vanishing,
     view::newest_offset,
@@ -123,12 +125,14 @@ impl Tables for Index<'_> {
     async fn incomplete(&self, seqs: Vec<i64>, repair: bool) -> Result<Vec<Incomplete>, Error> {
         let rules = self.rules.clone();
         let work = move |sql: &Connection| {
-            let incomplete = seqs.iter().map(|seq| rules.incomplete(sql, *seq, repair));
-            Ok(incomplete
-                .collect::<Result<Vec<_>, _>>()?
-                .into_iter()
-                .flatten()
-                .collect())
+            let incomplete = seqs.iter().map(|seq| rules.incomplete(sql, *seq));
+            let incomplete: Vec<_> = incomplete
+                .filter_map(Result::transpose)
+                .collect::<Result<_, _>>()?;
+            if repair {
+                rules.insert(sql, incomplete.iter().flat_map(|event| &event.missing))?;
+            }
+            Ok(incomplete)
         };
         self.store.read_or_write(repair, work).await
     }
@@ -151,27 +155,20 @@ impl Rules {
     }
 
     /// The rows of an event, those that wait too.
-    fn rows(
-        &self,
-        sql: &Connection,
-        event: &Event,
-        seq: i64,
-        is_honoured: bool,
-    ) -> Result<Vec<IndexRow>, DatabaseError> {
+    fn rows(&self, indexes: &IndexStates, event: &Event, seq: i64, is_honoured: bool) -> Vec<IndexRow> {
         let secret = self.writer.secret;
         let mut rows = rows::of(event, seq, secret, is_honoured);
-        rows.extend(rows::of_tags(&TagRows::of(
-            event,
-            seq,
-            secret,
-            &crate::indexes::read(sql)?,
-        )));
+        rows.extend(
+            TagRows::of(event, seq, secret, indexes)
+                .rows()
+                .map(Row::to_index_row),
+        );
         rows.push(own(event, seq));
-        Ok(rows)
+        rows
     }
 
     fn events(&self, sql: &Connection, after: i64, check: Check) -> Result<Vec<Examined>, DatabaseError> {
-        let vanishing = Vanishing::read(sql)?;
+        let (vanishing, indexes) = (Vanishing::read(sql)?, indexes::read(sql)?);
         let mut facts = FileFacts {
             sql,
             runs: &Runs::read(sql, &self.runs)?,
@@ -192,7 +189,7 @@ impl Rules {
             bytes += json.len();
             let mut examined = Examined::new(own, json, check);
             if let Some(event) = &examined.event {
-                let mut rows = self.rows(sql, event, own.seq, vanish::honours(event, relay_url))?;
+                let mut rows = self.rows(&indexes, event, own.seq, vanish::honours(event, relay_url));
                 rows.retain(|row| self.is_due(row));
                 examined.rows = Some(rows);
                 if !vanishing.hides(sql, own.seq, Canonical::new(event.json()))? {
@@ -209,23 +206,20 @@ impl Rules {
         Ok(events)
     }
 
-    fn incomplete(
-        &self,
-        sql: &Connection,
-        seq: i64,
-        repair: bool,
-    ) -> Result<Option<Incomplete>, DatabaseError> {
+    fn incomplete(&self, sql: &Connection, seq: i64) -> Result<Option<Incomplete>, DatabaseError> {
         let Some(event) = stored(sql, seq)? else {
             return Ok(None);
         };
         let (mut missing, runs) = (Vec::new(), Runs::read(sql, &self.runs)?);
         // Another URL may have been configured when the request came.
-        for row in self.rows(sql, &event, seq, vanish::names_all_relays(&event))? {
+        for row in self.rows(
+            &indexes::read(sql)?,
+            &event,
+            seq,
+            vanish::names_all_relays(&event),
+        ) {
             if self.is_due(&row) && !exists(&runs, &row)? {
                 missing.push(row);
-                if repair {
-                    insert(sql, &row)?;
-                }
             }
         }
         Ok(Some(Incomplete {
@@ -245,31 +239,76 @@ impl Rules {
             Removed::new(sql, newest_offset(sql)?),
             Runs::read(sql, &self.runs)?,
         );
-        let mut extra = Vec::new();
+        // Rows are written before their index counts as built up to them.
+        let indexes = indexes::read(sql)?;
+        let indexes = [indexes.built_after(0), indexes];
+        let (mut extra, mut right) = (Vec::new(), Vec::new());
         rows.sort_unstable_by_key(|row| row.seq);
         for rows in rows.chunk_by(|a, b| a.seq == b.seq) {
-            let seq = rows[0].seq;
-            let own = match stored(sql, seq)? {
-                Some(event) => self.rows(sql, &event, seq, event.kind() == kind::VANISH)?,
-                None => Vec::new(),
+            let (seq, event) = (rows[0].seq, stored(sql, rows[0].seq)?);
+            let of = |indexes| {
+                event
+                    .iter()
+                    .flat_map(move |event| self.rows(indexes, event, seq, event.kind() == kind::VANISH))
             };
+            let own: Vec<IndexRow> = indexes.iter().flat_map(of).collect();
             for row in rows.iter().filter(|row| !own.contains(row)) {
-                // The event may have been removed since the row was read.
-                let is_removed = row.table == rows::BY_TAG && removed.has(seq)?;
-                if !is_removed && exists(&runs, row)? {
+                // The event may have been removed or indexed again since the row was read.
+                let is_there = match row.table {
+                    rows::BY_TAG => {
+                        !removed.has(seq)? && tags::find(&runs, row)? == Some(Row::of_index_row(row))
+                    }
+                    _ => exists(&runs, row)?,
+                };
+                if is_there {
                     extra.push(*row);
+                    // A merge may have preferred a wrong mark to the right one.
+                    right.extend(
+                        own.iter()
+                            .find(|own| own.table == rows::BY_TAG && own.columns[..4] == row.columns[..4]),
+                    );
                 }
             }
         }
         if repair {
-            let packed = extra.iter().filter(|row| row.table == rows::BY_TAG);
-            let slices: BTreeSet<usize> = packed.map(|row| slice_of(row.columns[0])).collect();
-            slices
-                .into_iter()
-                .try_for_each(|slice| soundness::unpack(sql, slice))?;
-            extra.iter().try_for_each(|row| rows::delete(sql, row))?;
+            self.delete(sql, &extra)?;
+            self.insert(sql, &right)?;
         }
         Ok(extra)
+    }
+
+    fn insert<'r>(
+        &self,
+        sql: &Connection,
+        rows: impl IntoIterator<Item = &'r IndexRow>,
+    ) -> Result<(), DatabaseError> {
+        let mut packed = Vec::new();
+        for row in rows {
+            let [kind, expires, ..] = row.columns;
+            match row.table {
+                rows::BY_TAG => packed.push(Row::of_index_row(row)),
+                OWN => drop(
+                    sql.prepare_cached(SET_OWN)?
+                        .execute(params![row.seq, kind, expires])?,
+                ),
+                _ => rows::insert(sql, row)?,
+            }
+        }
+        self.merger(sql)?.add_all(packed)
+    }
+
+    fn delete(&self, sql: &Connection, rows: &[IndexRow]) -> Result<(), DatabaseError> {
+        rows.iter().try_for_each(|row| rows::delete(sql, row))?;
+        let packed = rows.iter().filter(|row| row.table == rows::BY_TAG);
+        let mut packed: Vec<Row> = packed.map(Row::of_index_row).collect();
+        packed.sort_unstable();
+        let mut merger = self.merger(sql)?;
+        let mut slices = packed.chunk_by(|a, b| slice_of(a.tag) == slice_of(b.tag));
+        slices.try_for_each(|rows| merger.rewrite(slice_of(rows[0].tag), rows))
+    }
+
+    fn merger<'c>(&'c self, sql: &'c Connection) -> Result<Merger<'c>, DatabaseError> {
+        Merger::new(sql, &self.runs, self.writer.options.clock.now())
     }
 }
 
@@ -293,14 +332,4 @@ fn exists(runs: &Runs<'_>, row: &IndexRow) -> Result<bool, DatabaseError> {
             .query_row(params![row.seq, kind, expires], |row| row.get(0))?),
         _ => rows::exists(runs.sql, row),
     }
-}
-
-fn insert(sql: &Connection, row: &IndexRow) -> Result<(), DatabaseError> {
-    if row.table != OWN {
-        return rows::insert(sql, row);
-    }
-    let [kind, expires, ..] = row.columns;
-    sql.prepare_cached(SET_OWN)?
-        .execute(params![row.seq, kind, expires])?;
-    Ok(())
 }

@@ -8,9 +8,11 @@ use esker_events_api::{
 
 use crate::{
     SqliteStore,
+    store::error,
     tag_index::{
         Row,
         removed::Removed,
+        rows::UNMARKED,
         runs::Runs,
         slices::{self, SLICES, slice_end, slice_of, slice_start},
         soundness,
@@ -32,6 +34,9 @@ impl SqliteStore {
                 "the tag index has lost some of its runs",
                 repair,
             );
+            if repair {
+                self.read_or_write(true, soundness::delete_orphans).await?;
+            }
         }
         for slice in 0..SLICES {
             if !self
@@ -45,8 +50,9 @@ impl SqliteStore {
                     repair,
                 );
                 if repair {
-                    self.read_or_write(true, move |sql| soundness::unpack(sql, slice))
-                        .await?;
+                    self.merge(move |merger, _| merger.rewrite(slice, &[]))
+                        .await
+                        .map_err(error)?;
                 }
                 are_sound = false;
             }
@@ -57,11 +63,10 @@ impl SqliteStore {
         Ok(are_sound || repair)
     }
 
-    /// Packs the rows that a repair has written, and makes all processes forget what they knew of the tag index.
+    /// Makes all processes forget what they knew of the tag index.
     pub(super) async fn finish_repair(&self) -> Result<(), Error> {
         let restamp = |sql: &Connection| (0..SLICES).try_for_each(|slice| slices::restamp(sql, slice));
-        self.read_or_write(true, restamp).await?;
-        self.pack_tag_rows().await.map_err(crate::store::error)
+        self.read_or_write(true, restamp).await
     }
 }
 
@@ -84,7 +89,14 @@ pub(super) fn next(runs: &Runs<'_>, after: Option<IndexRow>) -> Result<Vec<Index
     Ok(found)
 }
 
+/// A row without a mark may have got one already, while the index is built again.
 pub(super) fn exists(runs: &Runs<'_>, row: &IndexRow) -> Result<bool, DatabaseError> {
-    let row = Row::of_index_row(row);
-    Ok(runs.of_tag(row)?.next()? == Some(row))
+    let mark = Row::of_index_row(row).mark;
+    Ok(find(runs, row)?.is_some_and(|found| mark == found.mark || mark == UNMARKED))
+}
+
+/// A row with the mark that the index has for it.
+pub(super) fn find(runs: &Runs<'_>, row: &IndexRow) -> Result<Option<Row>, DatabaseError> {
+    let row = Row::of_index_row(row).at_most();
+    Ok(runs.of_tag(row)?.next()?.filter(|found| found.at_most() == row))
 }

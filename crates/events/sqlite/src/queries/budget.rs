@@ -5,14 +5,13 @@ use std::{
     time::{Duration, Instant},
 };
 
-use bytes::Bytes;
 use esker_db_sqlite::{Error as DatabaseError, Snapshot};
 use esker_events_api::{Cursor, Error, Filters, Progress, Query};
 use esker_nostr::Filter;
 
 use crate::{
     SqliteStore,
-    queries::{Ended, Take, counting::fast_count, execute, walk::Cost},
+    queries::{Ended, counting::fast_count, execute, sinks::Sink, walk::Cost},
     store::error,
     view::{Scope, View},
     writing::EventWriter,
@@ -54,19 +53,18 @@ enum Thread {
 }
 
 /// A query at work. It can stop on one thread and continue on another.
-struct Work<T, F> {
+struct Work<S> {
     writer: EventWriter,
     scope: Scope,
     progress: Progress,
-    value: T,
-    take: F,
+    sink: S,
     cost: Cost,
     spent: Duration,
     /// The end of the last part. A query that has not begun needs a new snapshot, too.
     ended: Ended,
 }
 
-impl<T, F: FnMut(&mut T, i64, Bytes) -> Take> Work<T, F> {
+impl<S: Sink> Work<S> {
     /// Continues for `time`.
     fn run(mut self, snapshot: &Snapshot<'_>, thread: Thread, time: Duration) -> Result<Self, DatabaseError> {
         let began = Instant::now();
@@ -101,8 +99,7 @@ impl<T, F: FnMut(&mut T, i64, Bytes) -> Take> Work<T, F> {
             options,
         )?;
         view.may_derive = thread == Thread::Reader;
-        let take = |seq, event| (self.take)(&mut self.value, seq, event);
-        let ended = execute(&view, &mut self.progress, time, &mut self.cost, take);
+        let ended = execute(&view, &mut self.progress, time, &mut self.cost, &mut self.sink);
         if self.progress.after.is_some() || ended.as_ref().is_ok_and(|ended| *ended != Ended::Stale) {
             // Later events are not part of the result.
             self.progress.as_of.get_or_insert(view.last);
@@ -121,17 +118,16 @@ impl<T, F: FnMut(&mut T, i64, Bytes) -> Take> Work<T, F> {
 }
 
 impl SqliteStore {
-    /// Runs a query until it ends or `page_time` is over, and keeps its cost. Gives the value, the query that continues if
+    /// Runs a query until it ends or `page_time` is over, and keeps its cost. Gives the sink, the query that continues if
     /// there may be more, and the newest sequence number that the query sees. Only queries for
     /// [visible](Scope::Visible) events have a budget.
-    pub(crate) async fn run<T: Send + 'static>(
+    pub(crate) async fn run<S: Sink + Send + 'static>(
         &self,
         query: Query,
         scope: Scope,
         page_time: Option<Duration>,
-        value: T,
-        take: impl FnMut(&mut T, i64, Bytes) -> Take + Send + 'static,
-    ) -> Result<(T, Option<Query>, i64), Error> {
+        sink: S,
+    ) -> Result<(S, Option<Query>, i64), Error> {
         let budget = match scope {
             Scope::Visible => self.writer.options.query_budget,
             Scope::Stored | Scope::Present => Duration::MAX,
@@ -146,8 +142,7 @@ impl SqliteStore {
             writer: self.writer.clone(),
             scope,
             progress: Progress::of(&query)?,
-            value,
-            take,
+            sink,
             cost: Cost::default(),
             spent: Duration::ZERO,
             ended: Ended::Stale,
@@ -193,7 +188,7 @@ impl SqliteStore {
             spent,
             ..query
         });
-        Ok((work.value, next, as_of))
+        Ok((work.sink, next, as_of))
     }
 
     /// A count that comes from an index alone.

@@ -11,7 +11,10 @@
 //! | kinds | a walk per kind |
 //! | nothing but times | a walk by time |
 //!
-//! A condition counts only if its optional index is complete (STORE-I01). Walks are merged newest first. Each event that a path yields is compared with the filter (STORE-F06).
+//! A condition counts only if its optional index is complete (STORE-I01). Walks are merged newest first. Each event that a path yields is compared with the filter (STORE-F06),
+//! unless its row is enough (`proof.rs`).
+
+use std::borrow::Cow;
 
 use esker_db_sqlite::{Error, rusqlite::params};
 use esker_events_api::{Address, indexes::IndexStates};
@@ -20,7 +23,8 @@ use esker_nostr::{Canonical, EventId, Filter, PublicKey, TagCondition, kind};
 use crate::{
     columns::blob,
     keys::{self, Key},
-    queries::walk::{Cost, Path, Range, USUAL_KINDS, overview, read_keys},
+    queries::proof::Covers,
+    queries::walk::{Cost, Lead, Path, Range, USUAL_KINDS, overview, read_keys},
     tag_index::Row,
     view::View,
 };
@@ -36,12 +40,13 @@ pub(crate) enum Plan {
     },
 }
 
-/// Walks and keys that together lead to all matches of a filter.
+/// Walks and rows that together lead to all matches of a filter.
 #[derive(Debug, Default)]
 pub(crate) struct Walks {
     pub(crate) paths: Vec<Path>,
-    /// Keys that were looked up, or that wait in memory. Some may be outside of the range.
-    pub(crate) keys: Vec<Key>,
+    /// Rows that were looked up, or that wait in memory. Some may be outside of the range.
+    pub(crate) leads: Vec<Lead>,
+    pub(crate) covers: Covers,
 }
 
 impl Walks {
@@ -53,9 +58,10 @@ impl Walks {
         kinds: Option<&[u16]>,
         cost: &mut Cost,
     ) -> Result<Option<Self>, Error> {
-        let Some(mut keys) = view.waiting(tags, kinds)? else {
+        let Some(waiting) = view.waiting(tags, kinds)? else {
             return Ok(None);
         };
+        let mut leads: Vec<Lead> = waiting.into_iter().map(Lead::from).collect();
         let is_asked = |kind: &u16| kinds.is_none_or(|kinds| kinds.binary_search(kind).is_ok());
         let mut paths = Vec::new();
         for &tag in tags {
@@ -73,7 +79,8 @@ impl Walks {
                 )?,
             };
             let rare = overview.iter().flat_map(|overview| &overview.rows);
-            keys.extend(rare.filter(|(kind, _)| is_asked(kind)).map(|(_, key)| key));
+            let rare = rare.filter(|(kind, ..)| is_asked(kind));
+            leads.extend(rare.map(|&(kind, key, mark)| Lead::from(Row { tag, kind, key, mark })));
             let walked = overview
                 .as_ref()
                 .map_or(kinds.unwrap_or_default(), |overview| &overview.frequent);
@@ -85,7 +92,11 @@ impl Walks {
                     .map(|kind| Path::Tag { tag, kind }),
             );
         }
-        Ok(Some(Self { paths, keys }))
+        Ok(Some(Self {
+            paths,
+            leads,
+            covers: Covers::Part,
+        }))
     }
 }
 
@@ -117,8 +128,9 @@ pub(crate) fn plan(
     } else {
         IndexStates::default()
     };
-    let filter = &*indexes.covered(filter);
-    let walks = if let Some(ids) = &filter.ids {
+    let covered = indexes.covered(filter);
+    let (is_whole, filter) = (matches!(covered, Cow::Borrowed(_)), &*covered);
+    let mut walks = if let Some(ids) = &filter.ids {
         by_ids(view, ids, cost)?
     } else if let Some(addresses) = Address::named_by(filter, COMBINED) {
         Some(by_addresses(view, &addresses, cost)?)
@@ -139,9 +151,13 @@ pub(crate) fn plan(
         };
         Some(Walks {
             paths,
-            keys: Vec::new(),
+            leads: Vec::new(),
+            covers: Covers::All,
         })
     };
+    if let Some(walks) = walks.as_mut().filter(|_| !is_whole) {
+        walks.covers = Covers::Part;
+    }
     Ok(walks.map(Plan::Walks))
 }
 
@@ -167,20 +183,20 @@ fn by_ids(view: &View<'_>, ids: &[EventId], cost: &mut Cost) -> Result<Option<Wa
     let (mut found, mut unknown) = (Walks::default(), Vec::new());
     for &id in ids {
         match view.known_key(id) {
-            Some(key) => found.keys.push(key),
+            Some(key) => found.leads.push(key.into()),
             None => unknown.push(keys::id(id)),
         }
     }
     let Some(waiting) = view.waiting(&unknown, None)? else {
         return Ok(None);
     };
-    found.keys.extend(waiting);
+    found.leads.extend(waiting.into_iter().map(Lead::from));
     for tag in unknown {
         cost.statements += 1;
         let mut rows = view.runs()?.of_tag(Row::first_of(tag))?;
         while let Some(row) = rows.next()? {
             cost.rows += 1;
-            found.keys.push(row.key);
+            found.leads.push(row.into());
         }
     }
     Ok(Some(found))
@@ -195,8 +211,8 @@ fn by_addresses(view: &View<'_>, addresses: &[Address], cost: &mut Cost) -> Resu
         while let Some(row) = rows.next()? {
             cost.rows += 1;
             found
-                .keys
-                .push(Key::of(&Canonical::new(blob(row, 1)?), row.get(0)?));
+                .leads
+                .push(Key::of(&Canonical::new(blob(row, 1)?), row.get(0)?).into());
         }
     }
     Ok(found)
@@ -234,21 +250,35 @@ fn by_tags(
     cost: &mut Cost,
 ) -> Result<Option<Walks>, Error> {
     let mut alternatives = Vec::new();
-    for (tags, empty_d) in tag_alternatives(view, filter, has_pairs) {
+    for Alternative {
+        tags,
+        empty_d,
+        covers,
+    } in tag_alternatives(view, filter, has_pairs)
+    {
         let Some(mut walks) = Walks::of_tags(view, &tags, filter.kinds.as_deref(), cost)? else {
             return Ok(None);
         };
         if empty_d {
             walks.paths.extend(replaceable_paths(view, filter, cost)?);
+        } else {
+            walks.covers = covers;
         }
         alternatives.push(walks);
     }
     smallest(view, alternatives, range, cost).map(Some)
 }
 
-/// Lists of tag keys, each of which leads to all matches. A list is marked if it has an empty `d`.
-fn tag_alternatives(view: &View<'_>, filter: &Filter, has_pairs: bool) -> Vec<(Vec<i64>, bool)> {
-    let conditions = filter
+/// Tag keys that lead to all matches.
+struct Alternative {
+    tags: Vec<i64>,
+    /// True if one of them is an empty `d`.
+    empty_d: bool,
+    covers: Covers,
+}
+
+fn tag_alternatives(view: &View<'_>, filter: &Filter, has_pairs: bool) -> Vec<Alternative> {
+    let conditions: Vec<_> = filter
         .tags
         .iter()
         .map(|condition| (condition.name, condition.values.iter().collect::<Vec<_>>()))
@@ -258,7 +288,10 @@ fn tag_alternatives(view: &View<'_>, filter: &Filter, has_pairs: bool) -> Vec<(V
                 .tags_all
                 .iter()
                 .flat_map(|TagCondition { name, values }| values.iter().map(|value| (*name, vec![value]))),
-        );
+        )
+        .collect();
+    let all_if = |is_all: bool| if is_all { Covers::All } else { Covers::Part };
+    let is_alone = conditions.len() == 1;
     let authors = filter.authors.as_deref().unwrap_or_default();
     let paired = has_pairs
         && !authors.is_empty()
@@ -281,16 +314,34 @@ fn tag_alternatives(view: &View<'_>, filter: &Filter, has_pairs: bool) -> Vec<(V
                         .map(|value| view.secret.tag_of(name, value, *author))
                 })
                 .collect();
-            pairs.push((combined, false));
+            pairs.push(Alternative {
+                tags: combined,
+                empty_d: false,
+                covers: all_if(is_alone),
+            });
         }
-        alternatives.push((tags, empty_d));
+        let covers = all_if(is_alone && filter.authors.is_none());
+        alternatives.push(Alternative {
+            tags,
+            empty_d,
+            covers,
+        });
     }
     // The rows of an author and a value together are never more than those of either.
     if !pairs.is_empty() {
         return pairs;
     }
     if filter.authors.is_some() {
-        alternatives.push((author_tags(authors), false));
+        let covers = if has_tags(filter) {
+            Covers::Part
+        } else {
+            Covers::Authors
+        };
+        alternatives.push(Alternative {
+            tags: author_tags(authors),
+            empty_d: false,
+            covers,
+        });
     }
     alternatives
 }
@@ -328,9 +379,9 @@ fn rows_up_to(
 ) -> Result<usize, Error> {
     let mut keys = Vec::new();
     let mut count = alternative
-        .keys
+        .leads
         .iter()
-        .filter(|key| range.contains(**key))
+        .filter(|lead| range.contains(lead.key))
         .count();
     for path in &alternative.paths {
         if count >= most {

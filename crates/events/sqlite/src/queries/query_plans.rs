@@ -6,6 +6,7 @@ use crate::{
     queries::{
         counting::{COUNT_KIND, COUNT_TIME},
         plan::{ADDRESSES, KINDS_BELOW_EPHEMERAL},
+        sinks::ID_REST,
         walk::{BY_KIND, BY_KIND_WITH_AUTHOR, BY_TIME},
     },
     schema::SCHEMA,
@@ -58,6 +59,7 @@ fn store_f09_each_read_path_is_one_search_of_its_key() {
             OF_KIND,
             "SEARCH k USING PRIMARY KEY (kind=? AND time>? AND time<?); SEARCH t USING PRIMARY KEY (time=? AND id_order=? AND seq=?)".into(),
         ),
+        (ID_REST, "SEARCH esker_events_by_time USING PRIMARY KEY (time=? AND id_order=? AND seq=?)".into()),
         (COUNT_TIME, "SEARCH esker_events_by_time USING PRIMARY KEY (time>? AND time<?)".into()),
         (COUNT_KIND, "SEARCH esker_events_by_kind USING PRIMARY KEY (kind=? AND time>? AND time<?)".into()),
     ];

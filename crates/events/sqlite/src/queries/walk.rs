@@ -15,6 +15,7 @@ use crate::{
     tag_index::{
         self,
         heads::{Head, Overview},
+        rows::{Mark, UNMARKED},
     },
     view::View,
 };
@@ -29,6 +30,50 @@ pub(crate) enum Path {
         tag: i64,
         kind: u16,
     },
+}
+
+/// An index row that leads to an event. Of the other tables, only that by kind knows more than the key.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct Lead {
+    pub(crate) key: Key,
+    pub(crate) tag: i64,
+    pub(crate) kind: Option<u16>,
+    pub(crate) mark: Mark,
+}
+
+impl From<Key> for Lead {
+    fn from(key: Key) -> Self {
+        Self {
+            key,
+            tag: 0,
+            kind: None,
+            mark: UNMARKED,
+        }
+    }
+}
+
+impl From<tag_index::Row> for Lead {
+    fn from(tag_index::Row { tag, kind, key, mark }: tag_index::Row) -> Self {
+        Self {
+            key,
+            tag,
+            kind: Some(kind),
+            mark,
+        }
+    }
+}
+
+impl Path {
+    fn lead(self, (key, mark): (Key, Mark)) -> Lead {
+        match self {
+            Self::Time => key.into(),
+            Self::Kind(kind) => Lead {
+                kind: Some(kind),
+                ..key.into()
+            },
+            Self::Tag { tag, kind } => tag_index::Row { tag, kind, key, mark }.into(),
+        }
+    }
 }
 
 pub(crate) const BY_TIME: &str = "
@@ -87,11 +132,11 @@ pub(crate) fn read_keys(
     path: Path,
     range: Range,
     limit: usize,
-    keys: &mut Vec<Key>,
+    keys: &mut Vec<(Key, Mark)>,
     cost: &mut Cost,
 ) -> Result<(), Error> {
     let each = |row: &Row<'_>| {
-        keys.push(key(row)?);
+        keys.push((key(row)?, UNMARKED));
         Ok(())
     };
     match path {
@@ -103,6 +148,7 @@ pub(crate) fn read_keys(
                     tag,
                     kind,
                     key: range.below,
+                    mark: Mark::MAX,
                 },
                 keys.len() + limit,
             );
@@ -115,7 +161,7 @@ pub(crate) fn read_keys(
                     .filter(|row| row.kind == kind && row.key.time >= range.since)
             {
                 cost.rows += 1;
-                keys.push(row.key);
+                keys.push((row.key, row.mark));
             }
             Ok(())
         }
@@ -201,13 +247,17 @@ pub(crate) fn overview(
     let (mut overview, mut kinds, mut first) = (Overview::default(), 0, 0);
     while let Some(row) = rows.next()? {
         cost.rows += 1;
-        if overview.rows.get(first).is_none_or(|(kind, _)| *kind != row.kind) {
+        if overview
+            .rows
+            .get(first)
+            .is_none_or(|(kind, ..)| *kind != row.kind)
+        {
             (kinds, first) = (kinds + 1, overview.rows.len());
         }
         if kinds > most {
             return Ok(None);
         } else if overview.rows.len() - first < RARE {
-            overview.rows.push((row.kind, row.key));
+            overview.rows.push((row.kind, row.key, row.mark));
         } else {
             overview.rows.truncate(first);
             overview.frequent.push(row.kind);
@@ -257,22 +307,26 @@ impl Walk {
             path,
             range,
             page: first_page.clamp(1, LARGEST_PAGE),
-            next: read.keys.iter().take_while(|key| **key >= range.below).count(),
+            next: read
+                .keys
+                .iter()
+                .take_while(|(key, _)| *key >= range.below)
+                .count(),
             read,
             is_head,
         })
     }
 
-    pub(crate) fn next(&mut self, view: &View<'_>, cost: &mut Cost) -> Result<Option<Key>, Error> {
+    pub(crate) fn next(&mut self, view: &View<'_>, cost: &mut Cost) -> Result<Option<Lead>, Error> {
         loop {
             if self.next == self.read.keys.len() && self.read.floor > self.range.floor() {
                 self.read_page(view, cost)?;
             }
             let key = self.read.keys.get(self.next).copied();
             self.next += 1;
-            match key.filter(|key| key.time >= self.range.since) {
-                Some(key) if view.is_known_as_removed(key)? => {}
-                key => return Ok(key),
+            match key.filter(|(key, _)| key.time >= self.range.since) {
+                Some((key, _)) if view.is_known_as_removed(key)? => {}
+                key => return Ok(key.map(|key| self.path.lead(key))),
             }
         }
     }
@@ -288,7 +342,7 @@ impl Walk {
             ..self.range
         };
         read_keys(view, self.path, rest, self.page, &mut keys, cost)?;
-        let end_of_full_page = keys.get(self.next + self.page - 1).copied();
+        let end_of_full_page = keys.get(self.next + self.page - 1).map(|(key, _)| *key);
         self.read = Head {
             floor: end_of_full_page.unwrap_or(rest.floor()),
             keys: keys.into(),

@@ -5,16 +5,21 @@
 //! | | fields |
 //! |---|---|
 //! | group | the tag (8 bytes), the kind (2), the length of its rows (2), the rows |
-//! | row | `id_order` (8 bytes), then the time and the `seq`, each as its distance from that of the group's previous row |
+//! | row | `id_order` (8 bytes), the mark (2), then the time and the `seq`, each as its distance from that of the group's previous row |
 //!
-//! Fixed numbers are big-endian. A distance is a zigzag number in LEB128, and the first ones count from 0.
+//! Fixed numbers are big-endian. A distance is a zigzag number in LEB128, and the first ones count from 0. The highest bit of a
+//! length says that the rows have marks.
 
-use crate::{keys::Key, tag_index::Row};
+use crate::{
+    keys::Key,
+    tag_index::{Row, rows::UNMARKED},
+};
 
 /// The size from which a block is full. With its last row, it still fits into one page of the file.
-const FULL: usize = 4_010;
+const FULL: usize = 4_008;
 /// The bytes of a group before its rows.
 const HEADER: usize = 12;
+const HAS_MARKS: u16 = 1 << 15;
 const ZERO: Key = Key {
     time: 0,
     id_order: 0,
@@ -30,11 +35,12 @@ pub(super) fn pack(rows: &[Row], block: &mut Vec<u8>) -> usize {
         block.extend(first.kind.to_be_bytes());
         block.extend([0; 2]);
         let (start, mut previous) = (block.len(), ZERO);
-        for Row { key, .. } in rows[packed..]
+        for Row { key, mark, .. } in rows[packed..]
             .iter()
             .take_while(|row| row.group() == first.group())
         {
             block.extend(key.id_order.to_be_bytes());
+            block.extend(mark.to_be_bytes());
             push_distance(block, previous.time, key.time);
             push_distance(block, previous.seq, key.seq);
             (previous, packed) = (*key, packed + 1);
@@ -43,7 +49,7 @@ pub(super) fn pack(rows: &[Row], block: &mut Vec<u8>) -> usize {
             }
         }
         let length = u16::try_from(block.len() - start).expect("a block is small");
-        block[start - 2..start].copy_from_slice(&length.to_be_bytes());
+        block[start - 2..start].copy_from_slice(&(length | HAS_MARKS).to_be_bytes());
     }
     packed
 }
@@ -68,6 +74,7 @@ pub(super) struct Reader {
     bytes: Vec<u8>,
     at: usize,
     group_end: usize,
+    has_marks: bool,
     /// The last row that was read, or the beginning of its group.
     row: Row,
 }
@@ -78,6 +85,7 @@ impl Reader {
             bytes,
             at: 0,
             group_end: 0,
+            has_marks: false,
             row: Row::FIRST,
         }
     }
@@ -91,15 +99,22 @@ impl Reader {
                     tag: i64::from_be_bytes(tag),
                     kind: u16::from_be_bytes([k0, k1]),
                     key: ZERO,
+                    mark: UNMARKED,
                 };
-                self.group_end = self.at + usize::from(u16::from_be_bytes([l0, l1]));
+                let length = u16::from_be_bytes([l0, l1]);
+                self.group_end = self.at + usize::from(length & !HAS_MARKS);
+                self.has_marks = length & HAS_MARKS != 0;
             }
             if self.row.group() > most.group() {
                 self.at = self.group_end;
                 continue;
             }
+            let id_order = i64::from_be_bytes(self.take()?);
+            if self.has_marks {
+                self.row.mark = u16::from_be_bytes(self.take()?);
+            }
             self.row.key = Key {
-                id_order: i64::from_be_bytes(self.take()?),
+                id_order,
                 time: self.row.key.time.wrapping_add(self.distance()?),
                 seq: self.row.key.seq.wrapping_add(self.distance()?),
             };
@@ -148,6 +163,7 @@ mod tests {
                 id_order: -2,
                 seq,
             },
+            mark: 0x0305,
         }
     }
 
@@ -161,14 +177,26 @@ mod tests {
         let (rows, mut block) = ([row(258, 7, 200, 3), row(258, 7, 199, 5)], Vec::new());
         assert_eq!(pack(&rows, &mut block), 2);
         let id = (-2_i64).to_be_bytes();
+        let (tag, mark) = ([0, 0, 0, 0, 0, 0, 1, 2, 0, 7], [3, 5]);
         let expected = [
-            &[0, 0, 0, 0, 0, 0, 1, 2, 0, 7, 0, 21][..],
+            &tag[..],
+            &[0x80, 25],
             &id,
+            &mark,
             &[0x90, 3, 6],
             &id,
+            &mark,
             &[1, 4],
         ];
         assert_eq!(block, expected.concat());
+        let unmarked = [&tag[..], &[0, 21], &id, &[0x90, 3, 6], &id, &[1, 4]].concat();
+        assert_eq!(
+            read(&unmarked, &Row::FIRST).unwrap(),
+            rows.map(|row| Row {
+                mark: UNMARKED,
+                ..row
+            })
+        );
     }
 
     #[test]

@@ -6,13 +6,16 @@ use std::sync::Arc;
 
 use quick_cache::{Weighter, sync::Cache};
 
-use crate::{keys::Key, tag_index::slices::Slices};
+use crate::{
+    keys::Key,
+    tag_index::{rows::Mark, slices::Slices},
+};
 
 /// The beginning of a walk through one kind of a tag.
 #[derive(Debug, Clone)]
 pub(crate) struct Head {
-    /// The keys, newest first.
-    pub(crate) keys: Arc<[Key]>,
+    /// The keys with their marks, newest first.
+    pub(crate) keys: Arc<[(Key, Mark)]>,
     /// All further keys are below this one.
     pub(crate) floor: Key,
 }
@@ -21,7 +24,7 @@ pub(crate) struct Head {
 #[derive(Debug, Default)]
 pub(crate) struct Overview {
     /// All rows of the kinds that have few.
-    pub(crate) rows: Vec<(u16, Key)>,
+    pub(crate) rows: Vec<(u16, Key, Mark)>,
     /// The other kinds.
     pub(crate) frequent: Vec<u16>,
 }

@@ -15,7 +15,7 @@ use crate::{
         part::{self, PART_ROWS},
         removed::Removed,
         runs::{Parts, RunCache},
-        slices::{self, slice_start},
+        slices::{self, slice_of, slice_start},
     },
     view::newest_offset,
 };
@@ -87,6 +87,47 @@ impl<'c> Merger<'c> {
         part::append(self.sql, run, &live, live.len())?;
         self.publish(slice, run, live.len())?;
         self.work(slice, EFFORT * live.len())
+    }
+
+    /// Adds rows of any slices, in any order.
+    pub(crate) fn add_all(&mut self, mut rows: Vec<Row>) -> Result<(), Error> {
+        rows.sort_unstable_by(|a, b| b.cmp(a));
+        rows.dedup_by_key(|row| row.at_most());
+        rows.chunk_by(|a, b| slice_of(a.tag) == slice_of(b.tag))
+            .try_for_each(|rows| self.add(slice_of(rows[0].tag), rows))
+    }
+
+    /// Writes the runs of a slice again, with the rows that can still be read, apart from some, which are in ascending order.
+    pub(crate) fn rewrite(&mut self, slice: usize, without: &[Row]) -> Result<(), Error> {
+        let runs = self.list(slice)?;
+        let mut parts = Vec::new();
+        for run in &runs {
+            parts.extend(
+                part::list(self.sql, run.number)?
+                    .into_iter()
+                    .map(|part| (part, run.state)),
+            );
+        }
+        // New runs must get other numbers, and must not be merged with these.
+        self.sql
+            .execute("UPDATE esker_tag_runs SET slice = -1 WHERE slice = ?1", [slice])?;
+        for (part, state) in parts {
+            let mut rows = Vec::new();
+            for block in part
+                .blocks
+                .clone()
+                .take(PART_ROWS)
+                .filter(|_| state == State::Live)
+            {
+                rows.extend(part::readable_rows(self.sql, block)?);
+            }
+            rows.retain(|row| slice_of(row.tag) == slice && without.binary_search(row).is_err());
+            self.add_all(rows)?;
+            part::delete(self.sql, &part)?;
+        }
+        self.sql
+            .execute("DELETE FROM esker_tag_runs WHERE slice = -1", [])?;
+        slices::restamp(self.sql, slice)
     }
 
     /// Returns `true` until this write has done enough work.

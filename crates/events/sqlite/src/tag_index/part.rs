@@ -136,6 +136,13 @@ pub(super) fn read_block(sql: &Connection, number: i64) -> Result<Option<block::
         .map(block::Reader::new))
 }
 
+/// The rows of a block, which are none if it is missing or malformed.
+pub(super) fn readable_rows(sql: &Connection, block: i64) -> Result<Vec<Row>, Error> {
+    let mut reader = read_block(sql, block)?;
+    let rows = std::iter::from_fn(|| reader.as_mut()?.next(&Row::FIRST).transpose());
+    Ok(rows.collect::<Result<_, _>>().unwrap_or_default())
+}
+
 pub(crate) const BLOCK: &str = "SELECT packed FROM esker_tag_blocks WHERE block = ?1";
 const NEXT_BLOCK: &str = "SELECT 1 + max(coalesce((SELECT max(block) FROM esker_tag_blocks), 0), \
     coalesce((SELECT first_block + blocks - 1 FROM esker_tag_parts ORDER BY first_block DESC LIMIT 1), 0))";

@@ -1,19 +1,32 @@
 //! The rows of the tag index, and those that an event has.
 
 use esker_events_api::{check::IndexRow, indexes::IndexStates};
-use esker_nostr::EventFields;
+use esker_nostr::{DistinctAuthors, EventFields};
 
 use crate::{
     keys::{self, Key, Secret},
     rows::BY_TAG,
 };
 
-/// A row of the tag index. Runs have them in descending order, so the newest event of a tag and kind comes first.
+/// What a row knows of its event's author, so that a count needs no event (STORE-C03). This is part of the file format.
+///
+/// | the row of | its mark |
+/// |---|---|
+/// | a tag | [`DistinctAuthors::mark`] |
+/// | an author | [`Secret::author_mark`] |
+/// | an id | 1 |
+pub(crate) type Mark = u16;
+/// The mark of a row that an older version wrote.
+pub(crate) const UNMARKED: Mark = 0;
+
+/// A row of the tag index. Runs have them in descending order, so the newest event of a tag and kind comes first. Rows that
+/// differ only in their marks are one row, which has the highest of them.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Row {
     pub(crate) tag: i64,
     pub(crate) kind: u16,
     pub(crate) key: Key,
+    pub(crate) mark: Mark,
 }
 
 impl Row {
@@ -27,6 +40,15 @@ impl Row {
             tag,
             kind: u16::MAX,
             key: Key::TOP,
+            mark: Mark::MAX,
+        }
+    }
+
+    /// This row with any mark is not above the result.
+    pub(crate) fn at_most(self) -> Self {
+        Self {
+            mark: Mark::MAX,
+            ..self
         }
     }
 
@@ -47,7 +69,10 @@ impl Row {
             (.., Some(time)) => Key { time, ..Key::TOP },
             _ => return self.below_kind(),
         };
-        Some(Self { key, ..self })
+        Some(Self {
+            key,
+            ..self.at_most()
+        })
     }
 
     /// The highest row that can follow all of this tag and kind.
@@ -76,6 +101,7 @@ impl Row {
             tag,
             kind: u16::try_from(kind).unwrap_or(u16::MAX),
             key: Key { time, id_order, seq },
+            mark: Mark::MAX,
         }
     }
 
@@ -90,36 +116,54 @@ impl Row {
     }
 
     pub(crate) fn to_index_row(self) -> IndexRow {
-        let [columns @ .., seq] = self.numbers();
-        IndexRow::new(BY_TAG, seq, columns)
+        let [tag, kind, time, id_order, seq] = self.numbers();
+        IndexRow::new(BY_TAG, seq, [tag, kind, time, id_order, self.mark.into()])
     }
 
     pub(crate) fn of_index_row(row: &IndexRow) -> Self {
-        let [tag, kind, time, id_order, ..] = row.columns;
-        Self::of_numbers([tag, kind, time, id_order, row.seq])
+        let [tag, kind, time, id_order, mark, ..] = row.columns;
+        Self {
+            mark: Mark::try_from(mark).unwrap_or(UNMARKED),
+            ..Self::of_numbers([tag, kind, time, id_order, row.seq])
+        }
     }
 }
 
-/// The keys of an event's tags, author and id, each once, in order, with the columns that its rows share.
+/// The keys of an event's tags, author and id, each once and with its mark, and the columns that its rows share.
 #[derive(Debug, Clone)]
 pub(crate) struct TagRows {
     pub(crate) kind: u16,
     pub(crate) key: Key,
-    pub(crate) tags: Box<[i64]>,
+    pub(crate) tags: Box<[(i64, Mark)]>,
 }
 
 impl TagRows {
     pub(crate) fn of(event: &impl EventFields, seq: i64, secret: Secret, indexes: &IndexStates) -> Self {
-        let mut tags = indexes.keys(secret, event, seq);
-        for key in [keys::author(event.pubkey()), keys::id(event.id())] {
-            if let Err(place) = tags.binary_search(&key) {
-                tags.insert(place, key);
-            }
+        let author = event.pubkey();
+        let mut tags = vec![
+            (keys::author(author), secret.author_mark(author)),
+            (keys::id(event.id()), 1),
+        ];
+        indexes.each_tag(secret, event, seq, &mut |key, value| {
+            tags.push((key, DistinctAuthors::mark(value, author)));
+        });
+        tags.sort_unstable();
+        tags.dedup_by_key(|(key, _)| *key);
+        if !indexes.has_marks(seq) {
+            tags.iter_mut().for_each(|(_, mark)| *mark = UNMARKED);
         }
         Self {
             kind: event.kind(),
             key: Key::of(event, seq),
             tags: tags.into(),
         }
+    }
+
+    /// The rows, in ascending order.
+    pub(crate) fn rows(&self) -> impl Iterator<Item = Row> {
+        let Self { kind, key, .. } = *self;
+        self.tags
+            .iter()
+            .map(move |&(tag, mark)| Row { tag, kind, key, mark })
     }
 }

@@ -1,5 +1,5 @@
 
--- The tag index as packed runs (see `tag_index.rs`). The rows that an older version wrote are packed while the store serves.
+-- The tag index as packed runs (see `tag_index.rs`). Readers still use the rows that an older version wrote.
 ALTER TABLE esker_events_by_tag RENAME TO esker_unpacked_tag_rows;
 
 -- A run is `building` while its merge lasts, and `obsolete` once it was merged. It has no row of an event that was removed up to the

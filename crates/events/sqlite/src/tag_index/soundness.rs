@@ -1,17 +1,14 @@
-//! Checks that the runs of a slice can be searched, and takes them apart for a repair (STORE-K06).
+//! Checks that the runs of a slice can be searched (STORE-K06).
 
 use esker_db_sqlite::{
     Error,
     rusqlite::{self, Connection},
 };
 
-use crate::{
-    rows,
-    tag_index::{
-        Row,
-        part::{self, Directory, Fence, Part},
-        slices::{self, slice_of},
-    },
+use crate::tag_index::{
+    Row,
+    part::{self, Directory, Fence, Part},
+    slices::slice_of,
 };
 
 /// Blocks that belong to no part, and parts that belong to no run.
@@ -25,13 +22,6 @@ fn runs(sql: &Connection, slice: usize) -> Result<Vec<(i64, String, usize)>, Err
     let mut statement = sql.prepare_cached("SELECT run, state, rows FROM esker_tag_runs WHERE slice = ?1")?;
     let runs = statement.query_map([slice], |row: &rusqlite::Row<'_>| row.try_into())?;
     Ok(runs.collect::<Result<_, _>>()?)
-}
-
-/// The rows of a block, which are none if it is missing or malformed.
-fn rows_of(sql: &Connection, block: i64) -> Result<Vec<Row>, Error> {
-    let mut reader = part::read_block(sql, block)?;
-    let rows = std::iter::from_fn(|| reader.as_mut()?.next(&Row::FIRST).transpose());
-    Ok(rows.collect::<Result<_, _>>().unwrap_or_default())
 }
 
 /// Returns `true` if a look-up finds every row that the runs of a slice should have.
@@ -64,34 +54,13 @@ fn sound_rows(sql: &Connection, part: &Part) -> Result<Option<Vec<Row>>, Error> 
     let directory = Directory::read(sql, part)?;
     let (mut rows, mut fences) = (Vec::new(), Vec::new());
     for block in part.blocks.clone() {
-        let own = rows_of(sql, block)?;
+        let own = part::readable_rows(sql, block)?;
         let Some(last) = own.last() else { return Ok(None) };
         fences.push(Fence::of(last));
         rows.extend(own);
     }
     let leads = *fences == *directory.fences && fences.last() == Some(&part.last);
     Ok(Some(rows).filter(|rows| leads && rows.iter().all(|row| directory.may_have(row.tag))))
-}
-
-/// Moves all rows of a slice that can still be read to the plain table, where single rows can be changed.
-pub(crate) fn unpack(sql: &Connection, slice: usize) -> Result<(), Error> {
-    for (run, state, _) in runs(sql, slice)? {
-        for part in part::list(sql, run)? {
-            for block in part
-                .blocks
-                .clone()
-                .take(part::PART_ROWS)
-                .filter(|_| state == "live")
-            {
-                rows_of(sql, block)?
-                    .iter()
-                    .try_for_each(|row| rows::insert(sql, &row.to_index_row()))?;
-            }
-            part::delete(sql, &part)?;
-        }
-    }
-    sql.execute("DELETE FROM esker_tag_runs WHERE slice = ?1", [slice])?;
-    slices::restamp(sql, slice)
 }
 
 /// Returns `true` if a part belongs to no run. A new run could get that number.

@@ -9,6 +9,7 @@ use super::{
     Row,
     merging::Merger,
     removed::{self, Removed},
+    rows::UNMARKED,
     runs::{RunCache, Runs},
     slices::{SLICES, slice_start},
     soundness,
@@ -66,6 +67,7 @@ impl File {
             tag: i64::MAX - tag,
             kind: self.random.pick(&[0, 1, 1, 1, u16::MAX]),
             key,
+            mark: self.random.pick(&[1, 0x1234, u16::MAX]),
         }
     }
 
@@ -77,6 +79,14 @@ impl File {
             .add(SLICE, &descending)
             .unwrap();
         self.live.extend(rows);
+    }
+
+    fn rewrite(&self, without: &[Row]) {
+        Merger::new(&self.sql, &self.cache, 0)
+            .unwrap()
+            .rewrite(SLICE, without)
+            .unwrap();
+        assert!(soundness::is_sound(&self.sql, SLICE).unwrap());
     }
 
     fn count(&self, rows: &str) -> i64 {
@@ -136,7 +146,10 @@ fn store_k09_a_cursor_finds_every_row_whatever_the_runs_and_merges() {
             file.live.retain(|row| row.key.seq != seq);
             if seed == 0 {
                 // One row that is only in the plain table, and one that a run has too.
-                file.live.insert(other);
+                file.live.insert(Row {
+                    mark: UNMARKED,
+                    ..other
+                });
                 for row in file.live.range(..=other).rev().take(2) {
                     rows::insert(&file.sql, &row.to_index_row()).unwrap();
                 }
@@ -148,8 +161,10 @@ fn store_k09_a_cursor_finds_every_row_whatever_the_runs_and_merges() {
         }
         assert!(soundness::is_sound(&file.sql, SLICE).unwrap());
         file.compare(Row::FIRST, slice_start(SLICE), usize::MAX);
-        soundness::unpack(&file.sql, SLICE).unwrap();
-        assert_eq!(file.count("esker_tag_blocks"), 0);
+        let packed = file.live.iter().rfind(|row| row.mark != UNMARKED).copied();
+        file.rewrite(packed.as_slice());
+        rows::delete(&file.sql, &packed.unwrap().to_index_row()).unwrap();
+        file.live.remove(&packed.unwrap());
         file.compare(Row::FIRST, slice_start(SLICE), usize::MAX);
     }
     assert!(unfinished > 0, "no merge took several writes");
@@ -210,8 +225,9 @@ fn store_k06_damage_to_a_run_is_found() {
         assert!(soundness::is_sound(&file.sql, SLICE).unwrap());
         file.sql.execute_batch(damage).unwrap();
         assert!(!soundness::is_sound(&file.sql, SLICE).unwrap(), "{damage}");
-        soundness::unpack(&file.sql, SLICE).unwrap();
+        file.rewrite(&[]);
         soundness::delete_orphans(&file.sql).unwrap();
-        assert_eq!(file.count("esker_tag_blocks"), 0, "{damage}");
+        let known = "esker_tag_parts, esker_tag_blocks WHERE block - first_block BETWEEN 0 AND blocks - 1";
+        assert_eq!(file.count("esker_tag_blocks"), file.count(known), "{damage}");
     }
 }

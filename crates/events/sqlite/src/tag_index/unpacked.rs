@@ -1,12 +1,15 @@
-//! Rows that wait in a plain table to be packed: those of an older version, of an optional index that is being built, and of a repair.
-//! Readers see them like those of a run.
+//! The plain table in which an older version kept the tag index. Readers see its rows like those of a run. It is emptied once they have
+//! all been derived again from the events, with their marks (`indexes.rs`).
 
 use esker_db_sqlite::{
     Error,
     rusqlite::{self, Connection, params},
 };
 
-use crate::{keys::Key, tag_index::Row};
+use crate::{
+    keys::Key,
+    tag_index::{Row, rows::UNMARKED},
+};
 
 pub(crate) const PAGE: &str = "
     SELECT tag, kind, time, id_order, seq FROM esker_unpacked_tag_rows
@@ -45,7 +48,7 @@ impl Pages {
 
 fn read(
     sql: &Connection,
-    Row { tag, kind, key }: &Row,
+    Row { tag, kind, key, .. }: &Row,
     last_tag: i64,
     limit: usize,
 ) -> Result<Vec<Row>, Error> {
@@ -59,6 +62,7 @@ fn read(
             tag: row.get(0)?,
             kind: row.get(1)?,
             key,
+            mark: UNMARKED,
         })
     };
     let mut statement = sql.prepare_cached(PAGE)?;
@@ -69,12 +73,12 @@ fn read(
     Ok(rows.collect::<Result<_, _>>()?)
 }
 
-/// Removes the first rows in descending order, and returns them.
-pub(super) fn take(sql: &Connection, limit: usize) -> Result<Vec<Row>, Error> {
+/// Removes up to a number of rows, and returns whether there may be more.
+pub(crate) fn delete_some(sql: &Connection, limit: usize) -> Result<bool, Error> {
     let rows = read(sql, &Row::FIRST, i64::MIN, limit)?;
-    if let Some(Row { tag, kind, key }) = rows.last() {
+    if let Some(Row { tag, kind, key, .. }) = rows.last() {
         sql.prepare_cached("DELETE FROM esker_unpacked_tag_rows WHERE (tag, kind, time, id_order, seq) >= (?1, ?2, ?3, ?4, ?5)")?
             .execute(params![tag, kind, key.time, key.id_order, key.seq])?;
     }
-    Ok(rows)
+    Ok(rows.len() == limit)
 }

@@ -1,4 +1,4 @@
-//! The work on the runs that no insert pays for: packing, and dropping the rows of removed events (STORE-K10).
+//! The work on the runs that no insert pays for: finishing merges, and dropping the rows of removed events (STORE-K10).
 
 use std::time::Duration;
 
@@ -7,19 +7,10 @@ use esker_db_sqlite::{
     rusqlite::{Connection, OptionalExtension as _},
 };
 
-use crate::{
-    SqliteStore,
-    tag_index::{
-        merging::Merger,
-        slices::{SLICES, Slices, slice_of},
-        unpacked,
-    },
-};
+use crate::{SqliteStore, tag_index::merging::Merger};
 
 /// The age in seconds at which a run is rewritten, if it may have rows of removed events.
 pub(crate) const PURGE_AFTER: i64 = 86_400;
-/// The rows that one write packs.
-const PACKED: usize = 16_000;
 
 const LAST_REMOVAL: &str = "SELECT max(forgotten_to, coalesce((SELECT max(seq) FROM esker_event_removals), 0)) FROM esker_event_store";
 /// A slice with work, and whether that is a purge.
@@ -27,32 +18,8 @@ const DUE: &str = "SELECT slice, state = 'live' FROM esker_tag_runs \
     WHERE state <> 'live' OR began <= ?1 AND clean_to < ?2 LIMIT 1";
 
 impl SqliteStore {
-    /// Packs all rows of the plain table, from the last slice to the first.
-    pub(crate) async fn pack_tag_rows(&self) -> Result<(), Error> {
-        let has_unpacked =
-            |snapshot: &mut Snapshot<'_>| Ok::<_, Error>(Slices::read(snapshot.connection())?.has_unpacked);
-        let mut tenths = None;
-        while self.database.read(Duration::MAX, has_unpacked).await? {
-            let reached = self
-                .merge(|merger, sql| {
-                    let rows = unpacked::take(sql, PACKED)?;
-                    for rows in rows.chunk_by(|a, b| slice_of(a.tag) == slice_of(b.tag)) {
-                        merger.add(slice_of(rows[0].tag), rows)?;
-                    }
-                    Ok(rows.get(PACKED - 1).map_or(0, |row| slice_of(row.tag) + 1))
-                })
-                .await?;
-            let done = (SLICES - reached) * 10 / SLICES;
-            if tenths.replace(done).map_or(done < 10, |told| told != done) {
-                tracing::info!(percent = done * 10, "packing the tag index");
-            }
-        }
-        Ok(())
-    }
-
     /// Finishes all merges, and drops the rows of removed events from the runs that were begun up to a time.
     pub(crate) async fn purge_tag_rows(&self, began: i64) -> Result<(), Error> {
-        self.pack_tag_rows().await?;
         let last_removal = |snapshot: &mut Snapshot<'_>| {
             Ok::<i64, Error>(
                 snapshot
@@ -83,7 +50,8 @@ impl SqliteStore {
         Ok(())
     }
 
-    async fn merge<T: Send + 'static>(
+    /// Changes the runs in a write of its own.
+    pub(crate) async fn merge<T: Send + 'static>(
         &self,
         work: impl FnOnce(&mut Merger<'_>, &Connection) -> Result<T, Error> + Send + 'static,
     ) -> Result<T, Error> {

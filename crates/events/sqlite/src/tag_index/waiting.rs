@@ -4,7 +4,10 @@ use std::collections::{HashMap, VecDeque};
 
 use smallvec::SmallVec;
 
-use crate::{keys::Key, tag_index::Row};
+use crate::{
+    keys::Key,
+    tag_index::{Row, rows::Mark},
+};
 
 /// The bytes of the tag index for each row that may wait: the row, its part of the event, the room in which the tables grow, and
 /// a share of the directories of runs.
@@ -46,8 +49,8 @@ impl Events {
 pub(crate) struct Waiting {
     /// Rows up to this `seq` were dropped, because the file has them.
     pub(crate) given_up_to: i64,
-    /// For each tag, the numbers and kinds of its events.
-    tags: HashMap<i64, SmallVec<[(u32, u16); 1]>>,
+    /// For each tag, the numbers, kinds and marks of its events.
+    tags: HashMap<i64, SmallVec<[(u32, u16, Mark); 1]>>,
     len: usize,
 }
 
@@ -57,27 +60,35 @@ impl Waiting {
     }
 
     /// Adds a row of the newest event.
-    pub(crate) fn add(&mut self, tag: i64, event: u32, kind: u16) {
-        self.tags.entry(tag).or_default().push((event, kind));
+    pub(crate) fn add(&mut self, row: Row, event: u32) {
+        self.tags
+            .entry(row.tag)
+            .or_default()
+            .push((event, row.kind, row.mark));
         self.len += 1;
     }
 
-    /// The keys of a tag's rows that have one of the kinds, which are sorted.
-    pub(crate) fn of(&self, tag: i64, kinds: Option<&[u16]>, events: &Events) -> impl Iterator<Item = Key> {
+    /// A tag's rows that have one of the kinds, which are sorted.
+    pub(crate) fn of(&self, tag: i64, kinds: Option<&[u16]>, events: &Events) -> impl Iterator<Item = Row> {
         let rows = self.tags.get(&tag).map_or(&[][..], SmallVec::as_slice);
         rows.iter()
-            .filter(move |(_, kind)| kinds.is_none_or(|kinds| kinds.binary_search(kind).is_ok()))
-            .map(|(event, _)| events.get(*event))
+            .filter(move |(_, kind, _)| kinds.is_none_or(|kinds| kinds.binary_search(kind).is_ok()))
+            .map(move |&(event, kind, mark)| Row {
+                tag,
+                kind,
+                key: events.get(event),
+                mark,
+            })
     }
 
     /// The rows of events after a `seq`, in no order.
     pub(crate) fn after(&self, seq: i64, events: &Events) -> Vec<Row> {
         let mut found = Vec::with_capacity(self.len);
         for (&tag, rows) in &self.tags {
-            for &(event, kind) in rows {
+            for &(event, kind, mark) in rows {
                 let key = events.get(event);
                 if key.seq > seq {
-                    found.push(Row { tag, kind, key });
+                    found.push(Row { tag, kind, key, mark });
                 }
             }
         }
@@ -91,7 +102,7 @@ impl Waiting {
         }
         self.given_up_to = seq;
         self.tags.retain(|_, rows| {
-            rows.retain(|(event, _)| events.get(*event).seq > seq);
+            rows.retain(|(event, ..)| events.get(*event).seq > seq);
             !rows.is_empty()
         });
         self.tags.shrink_to_fit();

@@ -15,6 +15,7 @@ use super::{
     step::{CURSORS, History, Step, short},
 };
 use crate::{
+    counting::outlines_agree,
     engine::Subject,
     naive,
     world::{Log, Seen, findings},
@@ -229,6 +230,7 @@ impl Run {
         same_events("query", &events, &expected)?;
         let count = answered(store.count(filters.clone()).await)?;
         same("count", &count, &(expected.len() as u64))?;
+        outlines_agree(&*store, filters, size).await?;
         let snapshot = answered(store.snapshot(filters.clone(), max).await)?;
         same(
             "snapshot",

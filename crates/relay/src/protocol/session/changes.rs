@@ -4,10 +4,10 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use esker_events_api::{
-    Change, Error, EventStore, Filters, LogPosition, LogTail, PageLimits, Tailed,
+    Change, Error, EventStore, Filters, LogPosition, LogTail, Tailed,
     search::{Candidate, Matcher},
 };
-use esker_live::Subscription;
+use esker_live::{Charge, Subscription};
 use esker_nostr::{Filter, RelayMessage};
 use serde_json::{Map, Value};
 use tokio::sync::oneshot;
@@ -36,8 +36,10 @@ pub(super) struct Reading {
     ready: Option<oneshot::Receiver<()>>,
     matcher: Matcher,
     start: Start,
-    /// `None` before the first page.
-    position: Option<LogPosition>,
+    /// It has no position before the first page.
+    tail: LogTail,
+    /// The memory of the tail.
+    memory: Charge,
 }
 
 /// A part of the log.
@@ -74,13 +76,16 @@ impl Session {
         let filters: Filters = filters.into();
         let matcher = Matcher::new(Arc::clone(&filters), self.relay.node.store.has_search());
         let subscription = Subscription::to_changes(id, Arc::clone(&self.outbound));
+        let tail = LogTail::new(Arc::clone(&self.relay.node.store), None).with_limits(self.page_limits());
+        let (tail, memory) = (tail.only(&filters), self.charge(0));
         let job = |subscription, ready| {
             Job::Changes(Box::new(Reading {
                 subscription,
                 ready,
                 matcher,
                 start,
-                position: None,
+                tail,
+                memory,
             }))
         };
         let bytes = filters::bytes(&filters);
@@ -93,9 +98,7 @@ impl Session {
         let Some((_room, turn)) = self.begin_page(&subscription, reading.ready.take()).await else {
             return;
         };
-        let page = reading
-            .next_page(&*self.relay.node.store, self.page_limits())
-            .await;
+        let page = reading.next_page(&*self.relay.node.store).await;
         turn.complete();
         match page {
             Ok(page) => {
@@ -144,29 +147,23 @@ impl Reading {
         &self.subscription
     }
 
-    async fn next_page(&mut self, store: &dyn EventStore, limits: PageLimits) -> Result<Page, Refusal> {
-        let log = store.log();
-        let position = match self.position {
-            Some(position) => position,
-            None => {
-                let end = log.end().await?;
-                let Start { since, epoch, .. } = self.start;
-                if since > end.offset() || epoch.is_some_and(|epoch| epoch != end.epoch()) {
-                    return Err(Refusal::OtherEpoch);
-                }
-                // If a fail-over has lost this offset, all events since then have greater ones (STORE-L05).
-                LogPosition::new(end.epoch(), since).without_removals(end)
+    async fn next_page(&mut self, store: &dyn EventStore) -> Result<Page, Refusal> {
+        if self.tail.position().is_none() {
+            let end = store.log().end().await?;
+            let Start { since, epoch, .. } = self.start;
+            if since > end.offset() || epoch.is_some_and(|epoch| epoch != end.epoch()) {
+                return Err(Refusal::OtherEpoch);
             }
-        };
-        let mut tail = LogTail::new(store, Some(position))
-            .with_limits(limits)
-            .ignoring_removals();
-        let changes = match tail.read().await? {
+            // If a fail-over has lost this offset, all events since then have greater ones (STORE-L05).
+            self.tail
+                .seek(Some(LogPosition::new(end.epoch(), since).without_removals(end)));
+        }
+        let changes = match self.tail.read().await? {
             Tailed::Changes(changes) => changes,
             Tailed::WentBack => Vec::new(),
             _ => return Err(Refusal::OtherEpoch),
         };
-        self.position = tail.position();
+        self.memory.set(self.tail.memory());
         let events = changes.into_iter().filter_map(|change| match change {
             Change::Accepted(accepted) if self.matcher.matches(&Candidate::new(&accepted.event)) => {
                 Some((accepted.offset?, accepted.event.json().clone()))
@@ -175,7 +172,11 @@ impl Reading {
         });
         Ok(Page {
             events: events.collect(),
-            end: self.position.filter(|_| tail.is_at_end()).map(|end| end.offset()),
+            end: self
+                .tail
+                .position()
+                .filter(|_| self.tail.is_at_end())
+                .map(|end| end.offset()),
         })
     }
 }

@@ -6,9 +6,9 @@ use std::{
     time::{Duration, Instant},
 };
 
-use esker_events_api::{Error, PageLimits, Progress, Query, Selection};
+use esker_events_api::{Detail, Error, PageLimits, Progress, Query, Selection};
 use esker_live::{Charge, Room, Subscription};
-use esker_nostr::{Canonical, DistinctAuthors, EventFields, Filter, Reader, RelayMessage};
+use esker_nostr::{DistinctAuthors, Filter, Reader, RelayMessage};
 use tokio::sync::oneshot;
 
 use super::{Session, admission::Admitted, changes::Reading, reconciliation::Reconciliation};
@@ -264,11 +264,9 @@ impl Session {
         let store = &self.relay.node.store;
         let counted = match &mut count.authors {
             None => store.count_page(part.query).await,
-            Some(authors) => store.page(part.query).await.map(|page| {
-                for event in &page.events {
-                    authors.add(Canonical::new(event).pubkey());
-                }
-                (page.events.len() as u64, page.next)
+            Some(authors) => store.outline(part.query, Detail::Authors).await.map(|outline| {
+                outline.authors.iter().for_each(|found| authors.merge(found));
+                (outline.offsets.len() as u64, outline.next)
             }),
         };
         turn.complete();

@@ -2,10 +2,10 @@
 
 use std::mem;
 
-use esker_events_api::{Error, Query, Reconcile};
+use esker_events_api::{Detail, Error, Query, Reconcile};
 use esker_live::Charge;
 use esker_nostr::{
-    Canonical, Filter, RelayMessage, hex,
+    Filter, RelayMessage, hex,
     negentropy::{Item, MESSAGE_MIN, Role, Set, Step},
 };
 
@@ -185,8 +185,16 @@ impl Session {
                 Some(self.relay.node.store.reconcile(step).await?)
             }
             Events::Unread { query, items } => {
-                let page = self.relay.node.store.page((**query).clone()).await?;
-                items.extend(page.events.iter().map(|json| Item::of(&Canonical::new(json))));
+                let page = self
+                    .relay
+                    .node
+                    .store
+                    .outline((**query).clone(), Detail::Positions)
+                    .await?;
+                items.extend(page.positions.iter().flatten().map(|position| Item {
+                    time: position.created_at,
+                    id: position.id,
+                }));
                 let (count, bytes) = (items.len(), items.capacity() * size_of::<Item>());
                 if let Some(next) = page.next {
                     **query = next;

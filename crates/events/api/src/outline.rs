@@ -1,0 +1,78 @@
+//! A query's result without the text of its events, which an engine may find in its indexes alone (STORE-C03).
+
+use esker_nostr::{Canonical, DistinctAuthors, EventFields as _, Filter};
+
+use crate::{Error, EventStore, Position, Query, admission::position};
+
+/// What an [`Outline`] tells of its events, beside their offsets.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Detail {
+    /// Nothing else.
+    Offsets,
+    /// Their times and ids.
+    Positions,
+    /// Their distinct authors (STORE-C02).
+    Authors,
+}
+
+/// A part of a query's result, in its order.
+#[derive(Debug, Clone)]
+#[non_exhaustive]
+pub struct Outline {
+    /// The offset of each event.
+    pub offsets: Vec<i64>,
+    /// The position of each event, for [`Detail::Positions`].
+    pub positions: Option<Vec<Position>>,
+    /// The authors, for [`Detail::Authors`] and a single filter that has registers.
+    pub authors: Option<DistinctAuthors>,
+    /// The newest offset that the query's first part saw.
+    pub as_of: i64,
+    /// The query that continues after this part; `None` when the result is complete.
+    pub next: Option<Query>,
+}
+
+impl Outline {
+    /// A part has at most this many times the events of a page.
+    pub const PAGES: usize = 32;
+
+    /// An outline without events.
+    pub fn new(filters: &[Filter], detail: Detail) -> Self {
+        Self {
+            offsets: Vec::new(),
+            positions: (detail == Detail::Positions).then(Vec::new),
+            authors: match (detail, filters) {
+                (Detail::Authors, [filter]) => DistinctAuthors::of(filter),
+                _ => None,
+            },
+            as_of: 0,
+            next: None,
+        }
+    }
+
+    /// Adds the next event.
+    pub fn add(&mut self, offset: i64, event: Canonical<'_>) {
+        self.offsets.push(offset);
+        if let Some(positions) = &mut self.positions {
+            positions.push(position(&event));
+        }
+        if let Some(authors) = &mut self.authors {
+            authors.add(event.pubkey());
+        }
+    }
+
+    /// Reads a page of events, and outlines it.
+    pub async fn of_page(
+        store: &(impl EventStore + ?Sized),
+        query: Query,
+        detail: Detail,
+    ) -> Result<Self, Error> {
+        let mut outline = Self::new(&query.filters, detail);
+        let page = store.page(query).await?;
+        for (offset, json) in page.offsets.iter().zip(&page.events) {
+            outline.add(*offset, Canonical::new(json));
+        }
+        (outline.as_of, outline.next) = (page.as_of, page.next);
+        Ok(outline)
+    }
+}

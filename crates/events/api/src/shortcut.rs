@@ -1,0 +1,151 @@
+//! Lets a reader that wants few of the log's events skip the others (STORE-L07).
+//!
+//! An index has no order by offset, so all matches must be outlined before the next one is known. Nobody knows beforehand whether that
+//! is faster than the log. So both take turns, a page each, and the reader never needs more than twice the pages of the better way.
+
+use std::mem;
+
+use esker_nostr::Filter;
+
+use crate::{Change, Detail, Error, EventStore, Filters, LogPosition, Outline, PageLimits, Query};
+
+/// The index takes a turn after a page of the log of which less than this share matched.
+const SPARSE: usize = 8;
+
+/// The events that a reader wants, and what the index has told of their offsets.
+pub(crate) struct Shortcut {
+    filters: Filters,
+    /// The outline that is being read, from its next part on.
+    query: Option<Query>,
+    /// The offsets of matches, in descending order once the outline is complete.
+    offsets: Vec<i64>,
+    /// The offset up to which the outline gives all matches.
+    up_to: i64,
+    is_complete: bool,
+    /// True if the index takes the next turn.
+    is_due: bool,
+    /// True once an outline has taken longer than a query may.
+    is_too_slow: bool,
+}
+
+impl Shortcut {
+    pub(crate) fn new(filters: &[Filter]) -> Self {
+        let widen = |filter: &Filter| Filter {
+            limit: None,
+            search: None,
+            ..filter.clone()
+        };
+        Self {
+            filters: filters.iter().map(widen).collect(),
+            query: None,
+            offsets: Vec::new(),
+            up_to: i64::MAX,
+            is_complete: false,
+            is_due: false,
+            is_too_slow: false,
+        }
+    }
+
+    /// Forgets the outline.
+    pub(crate) fn reset(&mut self) {
+        (self.query, self.offsets, self.up_to) = (None, Vec::new(), i64::MAX);
+        (self.is_complete, self.is_due) = (false, false);
+    }
+
+    pub(crate) fn memory(&self) -> usize {
+        self.offsets.capacity() * size_of::<i64>()
+    }
+
+    /// Keeps the wanted events of a page of the log.
+    pub(crate) fn pick(&mut self, changes: &mut Vec<Change>, is_end: bool) {
+        let read = changes
+            .iter()
+            .filter(|change| matches!(change, Change::Accepted(_)))
+            .count();
+        changes.retain(|change| match change {
+            Change::Accepted(accepted) => self.filters.iter().any(|filter| filter.matches(&*accepted.event)),
+            Change::Removed(_) => false,
+        });
+        if is_end {
+            self.reset();
+        }
+        self.is_due = !is_end && !self.is_too_slow && changes.len() * SPARSE < read;
+    }
+
+    /// The next wanted events, and the offset up to which they are all. `None` if it is the log's turn.
+    pub(crate) async fn next(
+        &mut self,
+        store: &dyn EventStore,
+        after: LogPosition,
+        limits: PageLimits,
+    ) -> Result<Option<(Vec<Change>, i64)>, Error> {
+        if mem::take(&mut self.is_due) {
+            self.outline(store, after, limits).await?;
+        }
+        if !self.is_complete {
+            return Ok(None);
+        }
+        self.offsets
+            .truncate(self.offsets.partition_point(|offset| *offset > after.offset()));
+        if after.offset() >= self.up_to {
+            self.reset();
+            return Ok(None);
+        }
+        let asked: Vec<i64> = self
+            .offsets
+            .iter()
+            .rev()
+            .take(limits.events.max(1))
+            .copied()
+            .collect();
+        let last = asked.last().copied().filter(|_| asked.len() < self.offsets.len());
+        let changes = store.log().accepted_at(asked, limits.bytes).await?;
+        let is_full = changes.iter().map(Change::json_bytes).sum::<usize>() >= limits.bytes;
+        let last = changes
+            .last()
+            .and_then(Change::offset)
+            .filter(|_| is_full)
+            .or(last);
+        Ok(Some((changes, last.unwrap_or(self.up_to))))
+    }
+
+    /// Reads the next part of the outline, and keeps its lowest offsets after a position.
+    async fn outline(
+        &mut self,
+        store: &dyn EventStore,
+        after: LogPosition,
+        limits: PageLimits,
+    ) -> Result<(), Error> {
+        let first = || Query::new(Filters::clone(&self.filters)).with_limits(limits);
+        let part = match store
+            .outline(self.query.clone().unwrap_or_else(first), Detail::Offsets)
+            .await
+        {
+            Err(Error::OverBudget { .. }) => {
+                self.reset();
+                self.is_too_slow = true;
+                return Ok(());
+            }
+            part => part?,
+        };
+        // The log tells of a fail-over, and a jump would hide it.
+        if part.next.is_none() && store.log().fork(after).await?.is_some() {
+            self.reset();
+            return Ok(());
+        }
+        self.up_to = self.up_to.min(part.as_of);
+        self.offsets.extend(part.offsets);
+        self.offsets
+            .retain(|offset| *offset > after.offset() && *offset <= self.up_to);
+        let most = limits.events.max(1).saturating_mul(Outline::PAGES);
+        if self.offsets.len() > most {
+            self.up_to = *self.offsets.select_nth_unstable(most - 1).1;
+            self.offsets.truncate(most);
+        }
+        (self.is_complete, self.query) = (part.next.is_none(), part.next);
+        if self.is_complete {
+            self.offsets.sort_unstable_by(|a, b| b.cmp(a));
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,196 @@
+//! Read replicas: standbys that take a query's statements once they have every commit that the query must see (STORE-K11).
+
+use std::{
+    pin::pin,
+    sync::{
+        Arc, PoisonError, RwLock, Weak,
+        atomic::{AtomicI64, AtomicUsize, Ordering::Relaxed},
+    },
+    time::Duration,
+};
+
+use esker_db_api::Counter;
+use esker_db_postgres::{Database, Error, Options};
+use futures_util::future::{Either, select};
+use tokio::{
+    sync::watch,
+    time::{sleep, timeout},
+};
+use tokio_postgres::Row;
+
+use crate::{BY_INDEX, log, parameters::Parameters, writing::Writer};
+
+/// The time between two looks at a replica, and the time in which it must answer.
+const INTERVAL: Duration = Duration::from_millis(500);
+const SILENCE: Duration = Duration::from_secs(2);
+/// The longest that a query waits for a replica to catch up, and the time between its looks.
+const PATIENCE: Duration = Duration::from_millis(20);
+const PAUSE: Duration = Duration::from_millis(1);
+
+const END: &str = "SELECT epoch # tableoid::bigint, last_offset FROM {schema}.event_log";
+
+/// The end of a log.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct End {
+    pub(crate) epoch: i64,
+    pub(crate) offset: i64,
+}
+
+/// The replicas of one handle.
+#[derive(Default)]
+pub(crate) struct Replicas {
+    list: RwLock<Vec<Arc<Replica>>>,
+    turn: AtomicUsize,
+    /// The statements of queries that they have answered.
+    pub(crate) reads: Counter,
+}
+
+pub(crate) struct Replica {
+    /// `None` while it cannot be used.
+    database: watch::Sender<Option<Database>>,
+    /// Its newest offset at the last look.
+    reached: AtomicI64,
+    /// The offset for which a query has waited in vain. No other waits until the replica has reached it.
+    missed: AtomicI64,
+}
+
+impl Replicas {
+    pub(crate) fn add(writer: &Arc<Writer>, url: String) {
+        let replica = Arc::new(Replica {
+            database: watch::Sender::new(None),
+            reached: AtomicI64::new(0),
+            missed: AtomicI64::new(0),
+        });
+        let mut list = writer
+            .replicas
+            .list
+            .write()
+            .unwrap_or_else(PoisonError::into_inner);
+        list.push(Arc::clone(&replica));
+        tokio::spawn(replica.watch(list.len(), url, Arc::downgrade(writer)));
+    }
+
+    /// True if some replica is worth asking.
+    pub(crate) fn any(&self) -> bool {
+        let list = self.list.read().unwrap_or_else(PoisonError::into_inner);
+        list.iter().any(|replica| replica.is_usable())
+    }
+
+    /// The usable replica whose turn it is.
+    pub(crate) fn next(&self) -> Option<Arc<Replica>> {
+        let list = self.list.read().unwrap_or_else(PoisonError::into_inner);
+        let usable: Vec<_> = list.iter().filter(|replica| replica.is_usable()).collect();
+        let turn = self.turn.fetch_add(1, Relaxed).checked_rem(usable.len())?;
+        Some(Arc::clone(usable[turn]))
+    }
+}
+
+impl Replica {
+    fn is_usable(&self) -> bool {
+        self.database.borrow().is_some() && self.reached.load(Relaxed) >= self.missed.load(Relaxed)
+    }
+
+    /// Runs a statement on a snapshot that includes the end of the primary's log. `None` if the primary has to run it.
+    pub(crate) async fn read(
+        &self,
+        needed: End,
+        limit: Duration,
+        sql: &str,
+        parameters: &Parameters<'_>,
+    ) -> Option<Result<Vec<Row>, Error>> {
+        let mut changes = self.database.subscribe();
+        let database = changes.borrow().clone()?;
+        if !matches!(
+            timeout(PATIENCE, self.reach(&database, needed.offset)).await,
+            Ok(Ok(()))
+        ) {
+            self.missed.fetch_max(needed.offset, Relaxed);
+            return None;
+        }
+        // The URL may lead to another server than at the last look. The division then fails the transaction.
+        let End { epoch, offset } = needed;
+        let guard = database.sql(&format!(
+            "{BY_INDEX}; SELECT 1 / count(*) FROM {{schema}}.event_log WHERE epoch # tableoid::bigint = '{epoch}' AND last_offset >= {offset}"
+        ));
+        let parameters = parameters.list();
+        let rows = pin!(database.read_with(&guard, limit, sql, &parameters));
+        let is_down = pin!(async { changes.wait_for(Option::is_none).await.is_ok() });
+        match select(rows, is_down).await {
+            // The primary would be no faster.
+            Either::Left((rows @ (Ok(_) | Err(Error::Timeout { .. })), _)) => Some(rows),
+            Either::Left((Err(error), _)) => {
+                tracing::debug!(%error, "a read replica has failed a query, so the primary answers it");
+                None
+            }
+            Either::Right(_) => None,
+        }
+    }
+
+    async fn reach(&self, database: &Database, offset: i64) -> Result<(), Error> {
+        while self.reached.load(Relaxed) < offset && self.look(database).await?.offset < offset {
+            sleep(PAUSE).await;
+        }
+        Ok(())
+    }
+
+    async fn look(&self, database: &Database) -> Result<End, Error> {
+        let end = end_of(database).await?;
+        self.reached.store(end.offset, Relaxed);
+        Ok(end)
+    }
+
+    /// Connects, and keeps track of whether the replica can be used, until the store is dropped or closed.
+    async fn watch(self: Arc<Self>, number: usize, url: String, writer: Weak<Writer>) {
+        let (mut opened, mut was_fine) = (None, None);
+        let primary = || writer.upgrade().map(|writer| writer.database.clone());
+        while let Some(primary) = primary().filter(|primary| !primary.is_closed()) {
+            let problem = self.problem(&primary, &url, &mut opened).await;
+            drop(primary);
+            if was_fine.replace(problem.is_none()) != Some(problem.is_none()) {
+                match &problem {
+                    None => tracing::info!(number, "a read replica is in use"),
+                    Some(problem) => tracing::warn!(number, %problem, "a read replica is not used"),
+                }
+                self.database
+                    .send_replace(opened.clone().filter(|_| problem.is_none()));
+            }
+            sleep(INTERVAL).await;
+        }
+        self.database.send_replace(None);
+        if let Some(database) = opened {
+            database.close().await;
+        }
+    }
+
+    async fn problem(&self, primary: &Database, url: &str, opened: &mut Option<Database>) -> Option<String> {
+        let options = Options {
+            create: false,
+            listener_url: None,
+            ..primary.options().clone()
+        };
+        let database = match opened {
+            Some(database) => database,
+            // Without schemas, nothing is upgraded.
+            None => match Box::pin(Database::open(url, options, &[])).await {
+                Ok(database) => opened.insert(database),
+                Err(error) => return Some(error.to_string()),
+            },
+        };
+        let own = match timeout(SILENCE, self.look(database)).await {
+            Ok(Ok(end)) => end,
+            Ok(Err(error)) => return Some(error.to_string()),
+            Err(_) => return Some(format!("it has not answered for {SILENCE:?}")),
+        };
+        let is_foreign = end_of(primary).await.is_ok_and(|end| end.epoch != own.epoch);
+        is_foreign.then(|| "it is not a physical standby of the store's server".to_owned())
+    }
+}
+
+async fn end_of(database: &Database) -> Result<End, Error> {
+    let rows = database.read(END, &[]).await?;
+    let row = log::only_row(&rows)?;
+    Ok(End {
+        epoch: row.get(0),
+        offset: row.get(1),
+    })
+}

@@ -1,0 +1,273 @@
+//! Merges the walks of all filters into one order.
+
+use std::collections::BinaryHeap;
+
+use esker_db_sqlite::Error;
+use esker_events_api::Progress;
+
+use crate::{
+    keys::Key,
+    queries::{
+        feed::{Feed, Refill},
+        plan::{Plan, Walks, plan},
+        proof::Proof,
+        walk::{Cost, Lead, Range, Walk},
+    },
+    tag_index::rows::Mark,
+    view::View,
+};
+
+/// An event that may match a filter.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct Candidate {
+    pub(super) seq: i64,
+    pub(super) filter: usize,
+    /// The mark of its row, if that proves the match.
+    pub(super) proven: Option<Mark>,
+}
+
+/// The sources of all filters, with the newest key on top.
+pub(super) struct Merge {
+    sources: Vec<Source>,
+    heads: BinaryHeap<(Key, usize)>,
+    feeds: Vec<Feed>,
+    /// The proof of each filter, or none.
+    proofs: Vec<Proof>,
+    /// True if sources are missing ([`Ended::Stale`](super::Ended::Stale)).
+    pub(super) is_stale: bool,
+}
+
+struct Source {
+    filter: usize,
+    /// The row whose key is among the heads.
+    lead: Lead,
+    from: From,
+}
+
+enum From {
+    Walk(Walk),
+    Leads(BinaryHeap<Lead>),
+    /// One kind of a feed.
+    Feed {
+        feed: usize,
+        slot: usize,
+    },
+    /// A feed that was left.
+    Nothing,
+}
+
+impl Merge {
+    pub(super) fn begin(
+        view: &View<'_>,
+        progress: &Progress,
+        proves: bool,
+        cost: &mut Cost,
+    ) -> Result<Self, Error> {
+        let mut merge = Self {
+            sources: Vec::new(),
+            heads: BinaryHeap::new(),
+            feeds: Vec::new(),
+            proofs: Vec::new(),
+            is_stale: false,
+        };
+        if proves {
+            merge.proofs.resize_with(progress.filters.len(), Proof::default);
+        }
+        for (index, filter) in progress.filters.iter().enumerate() {
+            if merge.is_stale || !progress.is_open(index) {
+                continue;
+            }
+            let mut below = progress.after.map_or(Key::TOP, Key::after);
+            if let Some(until) = filter.until {
+                below = below.min(Key {
+                    time: until,
+                    ..Key::TOP
+                });
+            }
+            let range = Range {
+                below,
+                since: filter.since.unwrap_or(i64::MIN),
+            };
+            let wanted = progress.remaining[index];
+            match plan(view, filter, range, wanted, cost)? {
+                None => merge.is_stale = true,
+                Some(Plan::Walks(walks)) => {
+                    if let Some(proof) = merge.proofs.get_mut(index) {
+                        *proof = Proof::new(view, filter, walks.covers);
+                    }
+                    merge.add_walks(view, index, walks, range, wanted, cost)?;
+                }
+                Some(Plan::Feed { kinds, authors }) => {
+                    let feed = Feed::new(kinds, authors, range, wanted);
+                    merge.add_feed(view, progress, index, feed, cost)?;
+                }
+            }
+        }
+        Ok(merge)
+    }
+
+    /// Adds a source whose newest key was taken from it, unless it had none.
+    fn add(&mut self, filter: usize, newest: Option<Lead>, from: From) {
+        if let Some(lead) = newest {
+            self.heads.push((lead.key, self.sources.len()));
+            self.sources.push(Source { filter, lead, from });
+        }
+    }
+
+    fn add_walks(
+        &mut self,
+        view: &View<'_>,
+        filter: usize,
+        Walks { paths, mut leads, .. }: Walks,
+        range: Range,
+        wanted: u64,
+        cost: &mut Cost,
+    ) -> Result<(), Error> {
+        leads.retain(|lead| range.contains(lead.key));
+        let mut leads = BinaryHeap::from(leads);
+        self.add(filter, leads.pop(), From::Leads(leads));
+        let share = wanted.saturating_mul(2) / paths.len().max(1) as u64;
+        let first_page = usize::try_from(share).unwrap_or(usize::MAX).clamp(2, 128);
+        // A single walk reads one row more than asked, to learn whether it has ended.
+        let first_page = if paths.len() == 1 && wanted < 128 {
+            usize::try_from(wanted).unwrap_or(1) + 1
+        } else {
+            first_page
+        };
+        for path in paths {
+            let mut walk = Walk::new(view, path, range, first_page)?;
+            self.add(filter, walk.next(view, cost)?, From::Walk(walk));
+        }
+        Ok(())
+    }
+
+    fn add_feed(
+        &mut self,
+        view: &View<'_>,
+        progress: &Progress,
+        filter: usize,
+        feed: Feed,
+        cost: &mut Cost,
+    ) -> Result<(), Error> {
+        let (slots, below) = (feed.slots(), feed.range().below);
+        let feed_number = self.feeds.len();
+        self.feeds.push(feed);
+        let first = self.sources.len();
+        for slot in 0..slots {
+            let from = From::Feed {
+                feed: feed_number,
+                slot,
+            };
+            self.sources.push(Source {
+                filter,
+                lead: below.into(),
+                from,
+            });
+        }
+        for slot in 0..slots {
+            match self.feeds[feed_number].next(view.sql, slot, cost)? {
+                Refill::Key(key) => self.heads.push((key, first + slot)),
+                Refill::Ended => {}
+                Refill::TooExpensive => {
+                    return self.leave_feed(view, progress, filter, feed_number, below, cost);
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Continues below `below` with a walk for each author.
+    fn leave_feed(
+        &mut self,
+        view: &View<'_>,
+        progress: &Progress,
+        filter: usize,
+        feed: usize,
+        below: Key,
+        cost: &mut Cost,
+    ) -> Result<(), Error> {
+        for source in &mut self.sources {
+            if matches!(source.from, From::Feed { feed: of, .. } if of == feed) {
+                source.from = From::Nothing;
+            }
+        }
+        let feed = &self.feeds[feed];
+        let range = Range {
+            below,
+            ..feed.range()
+        };
+        let Some(walks) = feed.leave(view, cost)? else {
+            self.is_stale = true;
+            return Ok(());
+        };
+        self.add_walks(view, filter, walks, range, progress.remaining[filter], cost)
+    }
+
+    /// The next sort key; `None` at the end, or if sources are missing. `group` gets its candidates, in order.
+    pub(super) fn next_group(
+        &mut self,
+        view: &View<'_>,
+        progress: &Progress,
+        group: &mut Vec<Candidate>,
+        cost: &mut Cost,
+    ) -> Result<Option<Key>, Error> {
+        group.clear();
+        if self.is_stale || progress.remaining.iter().all(|remaining| *remaining == 0) {
+            return Ok(None);
+        }
+        let mut group_key: Option<Key> = None;
+        while let Some((key, source)) = self.heads.peek().copied() {
+            if group_key.is_some_and(|first| !first.same_sort_key(key)) {
+                break;
+            }
+            self.heads.pop();
+            let Source { filter, lead, .. } = self.sources[source];
+            if matches!(self.sources[source].from, From::Nothing) || progress.remaining[filter] == 0 {
+                continue;
+            }
+            group_key = Some(key);
+            let proof = self
+                .proofs
+                .get(filter)
+                .filter(|proof| proof.holds(&progress.filters[filter], lead));
+            group.push(Candidate {
+                seq: key.seq,
+                filter,
+                proven: proof.map(|_| lead.mark),
+            });
+            self.advance(view, progress, source, key, cost)?;
+        }
+        group.sort_unstable();
+        group.dedup_by_key(|candidate| (candidate.seq, candidate.filter));
+        Ok(group_key.filter(|_| !self.is_stale))
+    }
+
+    fn advance(
+        &mut self,
+        view: &View<'_>,
+        progress: &Progress,
+        source: usize,
+        key: Key,
+        cost: &mut Cost,
+    ) -> Result<(), Error> {
+        let filter = self.sources[source].filter;
+        let next = match &mut self.sources[source].from {
+            From::Walk(walk) => walk.next(view, cost)?,
+            From::Leads(leads) => leads.pop(),
+            From::Nothing => None,
+            From::Feed { feed, slot } => {
+                let (feed, slot) = (*feed, *slot);
+                match self.feeds[feed].next(view.sql, slot, cost)? {
+                    Refill::Key(key) => Some(key.into()),
+                    Refill::Ended => None,
+                    Refill::TooExpensive => return self.leave_feed(view, progress, filter, feed, key, cost),
+                }
+            }
+        };
+        if let Some(next) = next {
+            self.heads.push((next.key, source));
+            self.sources[source].lead = next;
+        }
+        Ok(())
+    }
+}

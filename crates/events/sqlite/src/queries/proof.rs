@@ -1,0 +1,53 @@
+//! Tells from an index row alone that its event matches a filter (STORE-C03).
+
+use esker_nostr::Filter;
+
+use crate::{keys, queries::walk::Lead, tag_index::rows::Mark, view::View};
+
+/// What the rows on a filter's paths tell of their events. A path has only the filter's kinds and times.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub(crate) enum Covers {
+    /// The filter has further conditions.
+    #[default]
+    Part,
+    /// Each row is that of a match.
+    All,
+    /// Each row is that of an author whose key begins like one of the filter's.
+    Authors,
+}
+
+/// The rows that are certain to be matches of a filter.
+#[derive(Debug, Default)]
+pub(crate) struct Proof {
+    covers: Covers,
+    /// The keys and marks of the authors, in order.
+    authors: Vec<(i64, Mark)>,
+}
+
+impl Proof {
+    pub(crate) fn new(view: &View<'_>, filter: &Filter, covers: Covers) -> Self {
+        let authors = filter
+            .authors
+            .iter()
+            .filter(|_| covers == Covers::Authors)
+            .flat_map(|authors| authors.iter());
+        let mut authors: Vec<_> = authors
+            .map(|author| (keys::author(*author), view.secret.author_mark(*author)))
+            .collect();
+        authors.sort_unstable();
+        Self { covers, authors }
+    }
+
+    pub(crate) fn holds(&self, filter: &Filter, lead: Lead) -> bool {
+        let is_public = |reader: &esker_nostr::Reader| {
+            lead.kind
+                .is_some_and(|kind| reader.private_kinds.binary_search(&kind).is_err())
+        };
+        let is_match = match self.covers {
+            Covers::Part => false,
+            Covers::All => true,
+            Covers::Authors => self.authors.binary_search(&(lead.tag, lead.mark)).is_ok(),
+        };
+        is_match && filter.reader.as_ref().is_none_or(is_public)
+    }
+}

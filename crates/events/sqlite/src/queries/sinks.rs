@@ -1,0 +1,109 @@
+//! What a query does with the events that it finds.
+
+use bytes::Bytes;
+use esker_db_sqlite::Error;
+use esker_events_api::{Outline, Position, sums};
+use esker_nostr::Canonical;
+
+use crate::{
+    columns::blob,
+    keys::Key,
+    tag_index::rows::{Mark, UNMARKED},
+    view::View,
+};
+
+pub(crate) const ID_REST: &str =
+    "SELECT id_rest FROM esker_events_by_time WHERE time = ?1 AND id_order = ?2 AND seq = ?3";
+
+/// The answer of a [`Sink`].
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Take {
+    /// The event was taken, and more are wanted.
+    More,
+    /// The event was taken, and no more are wanted.
+    Enough,
+    /// The event was not taken, because there is no room for it.
+    Full,
+}
+
+/// Takes the events of a query, in order.
+pub(crate) trait Sink {
+    /// True if the index row of an event may be enough.
+    const TAKES_ROWS: bool = false;
+
+    fn event(&mut self, seq: i64, json: Bytes) -> Take;
+
+    /// Takes an event by its row, unless it needs more.
+    fn row(&mut self, _view: &View<'_>, _key: Key, _mark: Mark) -> Result<Option<Take>, Error> {
+        Ok(None)
+    }
+}
+
+/// A value, and a function that adds an event to it.
+impl<T, F: FnMut(&mut T, i64, Bytes) -> Take> Sink for (T, F) {
+    fn event(&mut self, seq: i64, json: Bytes) -> Take {
+        self.1(&mut self.0, seq, json)
+    }
+}
+
+/// Counts events.
+pub(crate) struct Count(pub(crate) u64);
+
+impl Sink for Count {
+    const TAKES_ROWS: bool = true;
+
+    fn event(&mut self, _: i64, _: Bytes) -> Take {
+        self.0 += 1;
+        Take::More
+    }
+
+    fn row(&mut self, _: &View<'_>, _: Key, _: Mark) -> Result<Option<Take>, Error> {
+        self.0 += 1;
+        Ok(Some(Take::More))
+    }
+}
+
+/// Outlines up to a number of events.
+pub(crate) struct Outlining {
+    pub(crate) outline: Outline,
+    pub(crate) most: usize,
+}
+
+impl Outlining {
+    fn taken(&self) -> Take {
+        if self.outline.offsets.len() < self.most {
+            Take::More
+        } else {
+            Take::Enough
+        }
+    }
+}
+
+impl Sink for Outlining {
+    const TAKES_ROWS: bool = true;
+
+    fn event(&mut self, seq: i64, json: Bytes) -> Take {
+        self.outline.add(seq, Canonical::new(&json));
+        self.taken()
+    }
+
+    fn row(&mut self, view: &View<'_>, key: Key, mark: Mark) -> Result<Option<Take>, Error> {
+        if let Some(authors) = &mut self.outline.authors {
+            if mark == UNMARKED {
+                return Ok(None);
+            }
+            authors.add_mark(mark);
+        }
+        if let Some(positions) = &mut self.outline.positions {
+            let mut statement = view.sql.prepare_cached(ID_REST)?;
+            let mut rows = statement.query([key.time, key.id_order, key.seq])?;
+            let Some(row) = rows.next()? else { return Ok(None) };
+            positions.push(Position {
+                created_at: key.time,
+                id: sums::id(key.id_order, blob(row, 0)?),
+            });
+        }
+        self.outline.offsets.push(key.seq);
+        Ok(Some(self.taken()))
+    }
+}
