@@ -66,8 +66,9 @@ pub(crate) async fn run(program: &dyn Program, args: QueryArgs) -> anyhow::Resul
     let holdings = Holdings::read(&corpus)?;
     let mut shapes = shapes::of(&holdings, args.search);
     if args.target.url.is_none() {
-        // Many other relays do not support it.
+        // Many other relays do not support these.
         shapes.extend(shapes::reconciliations(&holdings));
+        shapes.push(shapes::changes());
     }
     if let Some(only) = &args.only {
         let names: Vec<_> = shapes.iter().map(|shape| shape.name).collect();
@@ -197,6 +198,7 @@ impl Tally {
             Request::Events => self.query(socket, filter).await,
             Request::Count => self.count(socket, filter).await,
             Request::Reconciliation => self.reconcile(socket, filter).await,
+            Request::Changes => self.changes(socket, filter).await,
         }
     }
 
@@ -232,6 +234,23 @@ impl Tally {
         self.latencies.push(began.elapsed());
         self.queries += 1;
         socket.queue(&[b"[\"NEG-CLOSE\",\"q\"]"]);
+        Ok(())
+    }
+
+    /// Sends a CHANGES that has no events, and awaits its end.
+    async fn changes(&mut self, socket: &mut Socket, filter: &str) -> anyhow::Result<()> {
+        let began = Instant::now();
+        socket
+            .send(&[b"[\"CHANGES\",\"q\",", filter.as_bytes(), b"]"])
+            .await?;
+        let answer = socket.answer("EOSE").await?;
+        ensure!(
+            answer.starts_with(b"[\"CHANGES\",\"q\",\"EOSE\""),
+            "the relay answered a CHANGES with {}",
+            String::from_utf8_lossy(answer)
+        );
+        self.latencies.push(began.elapsed());
+        self.queries += 1;
         Ok(())
     }
 

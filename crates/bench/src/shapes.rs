@@ -24,6 +24,8 @@ pub(crate) enum Request {
     Count,
     /// The beginning of a reconciliation (NIP-77).
     Reconciliation,
+    /// The change log from its start (RELAY-15).
+    Changes,
 }
 
 /// The number of requests of each shape. A measurement repeats them in turn.
@@ -206,6 +208,16 @@ pub(crate) fn reconciliations(holdings: &Holdings) -> [Shape; 2] {
         filters: vec![filters(&filter)],
         request: Request::Reconciliation,
     })
+}
+
+/// An app's first look at the change log, for the replies and reactions to a user who has none.
+pub(crate) fn changes() -> Shape {
+    let of = |number: u8| filters(&json!({ "#p": [format!("{number:064x}")], "kinds": [1, 7] }));
+    Shape {
+        name: "CHANGES from the start for a key without events",
+        filters: (0..3).map(of).collect(),
+        request: Request::Changes,
+    }
 }
 
 /// Searches for the 100 most relevant events (NIP-50), as far as there are enough words.

@@ -114,7 +114,7 @@ enum Command {
     Lock(lock::LockArgs),
     /// Enqueue jobs at regular intervals
     Schedule(schedule::ScheduleArgs),
-    /// Show the effective configuration and where each value comes from
+    /// Show the effective configuration, including its passwords, and where each value comes from
     Config(config::ConfigArgs),
     /// Convert a strfry or nostr-rs-relay configuration
     ImportConfig(import_config::ImportConfig),

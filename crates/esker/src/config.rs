@@ -348,9 +348,11 @@ impl Config {
             return;
         };
         let refusal = match (key.kind, &value) {
-            (Kind::Text(_, check), Value::Text(text)) => check(text)
-                .err()
-                .map(|why| format!("`{name}` cannot be `{}`: {why}", without_password(text))),
+            (Kind::Text(_, check), Value::Text(text)) => check(text).err().map(|why| match name {
+                // Nobody can tell where the password is in a mistyped list of URLs.
+                "postgres.read_urls" => format!("`{name}` is not valid: {why}"),
+                _ => format!("`{name}` cannot be `{}`: {why}", without_password(text)),
+            }),
             (Kind::Choice(choices), Value::Text(text)) if choices.contains(&text.as_str()) => None,
             (Kind::Choice(choices), Value::Text(text)) => {
                 let near = nearest(text, choices.iter().map(|&choice| choice.to_owned()));

@@ -27,7 +27,10 @@ pub(crate) fn hide(message: &str) -> String {
 /// A URL without its password. Other texts stay as they are.
 pub(crate) fn without_password(text: &str) -> String {
     let scheme_end = text.find("://").or_else(|| text.find("postgres"));
-    let Some((scheme, rest)) = scheme_end.map(|end| text.split_at(end + 1)) else {
+    let Some((scheme, rest)) = scheme_end
+        .map(|end| text.split_at(end + 1))
+        .or_else(|| text.contains("password=").then_some(("", text)))
+    else {
         return text.to_owned();
     };
     let mut rest = match (rest.find(':'), rest.rfind('@')) {
@@ -65,6 +68,7 @@ mod tests {
                 "postgres://db/app?password=x&user=me",
                 "postgres://db/app?password=…&user=me",
             ),
+            ("host=db password=x user=me", "host=db password=… user=me"),
             ("`nsec1abc` is no key", "`nsec1…` is no key"),
         ] {
             assert_eq!(hide(message), shown);

@@ -56,6 +56,8 @@ pub(crate) struct Import {
 
 /// The largest number of events in one commit.
 const BATCH: usize = 2_000;
+/// The bytes of JSON from which fewer events are committed together.
+const BATCH_BYTES: usize = 4 << 20;
 
 /// Runs the command.
 pub(crate) async fn run(mut context: Context, args: Import) -> anyhow::Result<Exit> {
@@ -146,7 +148,8 @@ async fn commit(
                         Verdict::Invalid(reason) => report.invalid(&checked.source, line, &reason)?,
                     }
                 }
-                if batch.events.len() >= BATCH {
+                let bytes: usize = batch.events.iter().map(|event| event.json().len()).sum();
+                if batch.events.len() >= BATCH || bytes >= BATCH_BYTES {
                     batch.send(store, report).await?;
                 }
             }

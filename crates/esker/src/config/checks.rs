@@ -27,13 +27,14 @@ pub(super) fn store(value: &str) -> Result<(), String> {
 
 pub(super) fn postgres_urls(value: &str) -> Result<(), String> {
     let is_url = |entry| matches!(location::parse(entry), Ok(esker_coord::Location::Postgres(_)));
-    if entries(value).all(is_url) {
-        return Ok(());
+    match entries(value).position(|entry| !is_url(entry)) {
+        None => Ok(()),
+        Some(index) => Err(format!(
+            "entry {} is not a URL such as `postgres://user@standby/database`; commas and spaces separate entries, so give each \
+             URL one host, and write a comma in a password as %2C",
+            index + 1
+        )),
     }
-    Err(
-        "expected URLs such as `postgres://user@standby/database`, each with one host and without commas"
-            .into(),
-    )
 }
 
 pub(super) fn address(value: &str) -> Result<(), String> {

@@ -373,6 +373,14 @@ fn relay_50_an_ambiguous_value_is_refused() {
         ("policy.allowed_kinds = [0, 70000]", "`70000` is not a valid kind"),
         ("policy.allowed_kinds = [true]", "expected a text or a number"),
         ("relay.name = ['a']", "not an array"),
+        (
+            "postgres.read_urls = ['postgres://db2,db3/esker']",
+            "entry 2 is not a URL",
+        ),
+        (
+            "postgres.read_urls = ['me:secret@db2/esker']",
+            "`postgres.read_urls` is not valid: entry 1",
+        ),
         ("events.indexed_tags = ['#title']", "without `#`"),
     ] {
         assert!(problem(text).contains(reason), "{text}: {}", problem(text));

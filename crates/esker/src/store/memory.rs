@@ -17,7 +17,7 @@ const SEARCH: u64 = esker_events::internal::SEARCH_MEMORY;
 const WRITER_CACHE: u64 = 16 * MIB;
 
 /// A cache that holds all pages that the batch of an import changes.
-const BATCH_CACHE: u64 = 80 * MIB;
+const BATCH_CACHE: u64 = 32 * MIB;
 
 /// The bytes of `memory_mib` that are left for caches.
 pub(super) fn caches(config: &Config) -> u64 {
@@ -73,10 +73,10 @@ impl Shares {
 
     fn divide(caches: u64, readers: u64, most_rows: u64) -> Self {
         let writer_cache = WRITER_CACHE.min(caches / 8);
-        let waiting_rows = most_rows.min(caches / 4 / WAITING_ROW_BYTES);
+        let waiting_rows = most_rows.min(caches / 3 / WAITING_ROW_BYTES);
         let left = caches - writer_cache - waiting_rows * WAITING_ROW_BYTES;
         // Each commit empties the readers' page caches, so most of the rest serves better as the store's own cache.
-        let reader_cache = left / 4 / readers;
+        let reader_cache = left / 8 / readers;
         Self {
             writer_cache,
             reader_cache,

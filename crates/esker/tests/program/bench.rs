@@ -86,7 +86,7 @@ fn query_gets_events_for_every_kind_of_query() {
         "2",
     ]);
     let shapes = figures["shapes"].as_array().unwrap();
-    assert_eq!((shapes.len(), &figures["not_measured"]), (23, &json!([])));
+    assert_eq!((shapes.len(), &figures["not_measured"]), (24, &json!([])));
     // The last two are reconciliations, which give no events.
     let has = |shape: &Value, figure: &str| shape[figure].as_f64() > Some(0.0);
     assert!(shapes[..21].iter().all(|shape| has(shape, "events")), "{figures}");

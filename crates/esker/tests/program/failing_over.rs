@@ -283,3 +283,27 @@ fn relay_48_long_running_commands_wait_for_a_database_that_starts_late() {
         "{wrong:?}"
     );
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn store_k11_a_relay_sends_queries_to_its_read_urls() {
+    let (primary, folder) = (Server::start(), Folder::new());
+    let standby = primary.standby();
+    folder.write(
+        "esker.toml",
+        format!(
+            "store = '{}'\n[postgres]\nread_urls = ['{}']",
+            primary.admin(),
+            standby.admin()
+        ),
+    );
+    let relay = Relay::start(&folder, &[]);
+    publish(&relay, &notes("hello", 3)).await;
+    let mut client = Client::connect(&relay).await;
+    let scans = "SELECT count(*) FROM pg_stat_user_tables WHERE relname = 'events' AND idx_scan > 0";
+    let author = Keys::from_seed(1).public().to_string();
+    until(async || {
+        assert_eq!(client.count(json!({ "authors": [author] })).await, 3);
+        standby.ask(scans) == "1"
+    })
+    .await;
+}

@@ -35,7 +35,9 @@ pub async fn open_postgres_with_replicas(
         ..DatabaseOptions::default()
     };
     let store = PostgresStore::open(url, options, database).await?;
-    replicas.iter().for_each(|url| store.add_replica(*url));
+    for url in replicas {
+        store.add_replica(*url);
+    }
     Ok(Arc::new(store))
 }
 

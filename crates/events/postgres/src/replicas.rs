@@ -9,7 +9,7 @@ use std::{
     time::Duration,
 };
 
-use esker_db_api::Counter;
+use esker_db_api::{Backoff, Counter};
 use esker_db_postgres::{Database, Error, Options};
 use futures_util::future::{Either, select};
 use tokio::{
@@ -23,6 +23,10 @@ use crate::{BY_INDEX, log, parameters::Parameters, writing::Writer};
 /// The time between two looks at a replica, and the time in which it must answer.
 const INTERVAL: Duration = Duration::from_millis(500);
 const SILENCE: Duration = Duration::from_secs(2);
+/// The pauses before a replica that has failed is connected again.
+const RETRY: Backoff = Backoff::new(INTERVAL, Duration::from_secs(10));
+/// A replica that has been behind for this many looks is reported.
+const LOOKS_BEHIND: u32 = 10;
 /// The longest that a query waits for a replica to catch up, and the time between its looks.
 const PATIENCE: Duration = Duration::from_millis(20);
 const PAUSE: Duration = Duration::from_millis(1);
@@ -141,28 +145,39 @@ impl Replica {
 
     /// Connects, and keeps track of whether the replica can be used, until the store is dropped or closed.
     async fn watch(self: Arc<Self>, number: usize, url: String, writer: Weak<Writer>) {
-        let (mut opened, mut was_fine) = (None, None);
+        let (mut was_fine, mut looks_behind, mut backoff) = (None, 0_u32, RETRY);
         let primary = || writer.upgrade().map(|writer| writer.database.clone());
         while let Some(primary) = primary().filter(|primary| !primary.is_closed()) {
-            let problem = self.problem(&primary, &url, &mut opened).await;
-            drop(primary);
+            let examined = self.examine(primary, &url).await;
+            // A handle that is dropped stops its own attempts to connect.
+            self.database.send_replace(examined.clone().ok());
+            looks_behind = if self.is_usable() {
+                0
+            } else {
+                looks_behind.saturating_add(1)
+            };
+            let pause = if examined.is_ok() {
+                backoff.reset();
+                INTERVAL
+            } else {
+                backoff.pause()
+            };
+            let behind = || (looks_behind >= LOOKS_BEHIND).then(|| "it is behind the primary".to_owned());
+            let problem = examined.err().or_else(behind);
             if was_fine.replace(problem.is_none()) != Some(problem.is_none()) {
-                match &problem {
+                match problem {
                     None => tracing::info!(number, "a read replica is in use"),
                     Some(problem) => tracing::warn!(number, %problem, "a read replica is not used"),
                 }
-                self.database
-                    .send_replace(opened.clone().filter(|_| problem.is_none()));
             }
-            sleep(INTERVAL).await;
+            sleep(pause).await;
         }
         self.database.send_replace(None);
-        if let Some(database) = opened {
-            database.close().await;
-        }
     }
 
-    async fn problem(&self, primary: &Database, url: &str, opened: &mut Option<Database>) -> Option<String> {
+    /// The handle on the replica, or the reason why it cannot be used.
+    async fn examine(&self, primary: Database, url: &str) -> Result<Database, String> {
+        let opened = self.database.borrow().clone();
         let options = Options {
             create: false,
             listener_url: None,
@@ -171,18 +186,17 @@ impl Replica {
         let database = match opened {
             Some(database) => database,
             // Without schemas, nothing is upgraded.
-            None => match Box::pin(Database::open(url, options, &[])).await {
-                Ok(database) => opened.insert(database),
-                Err(error) => return Some(error.to_string()),
-            },
+            None => Box::pin(Database::open(url, options, &[]))
+                .await
+                .map_err(|error| error.to_string())?,
         };
-        let own = match timeout(SILENCE, self.look(database)).await {
-            Ok(Ok(end)) => end,
-            Ok(Err(error)) => return Some(error.to_string()),
-            Err(_) => return Some(format!("it has not answered for {SILENCE:?}")),
-        };
-        let is_foreign = end_of(primary).await.is_ok_and(|end| end.epoch != own.epoch);
-        is_foreign.then(|| "it is not a physical standby of the store's server".to_owned())
+        let own = timeout(SILENCE, self.look(&database)).await;
+        let own = own.map_err(|_| format!("it has not answered for {SILENCE:?}"))?;
+        let own = own.map_err(|error| error.to_string())?;
+        if end_of(&primary).await.is_ok_and(|end| end.epoch != own.epoch) {
+            return Err("it is not a physical standby of the store's server".to_owned());
+        }
+        Ok(database)
     }
 }
 

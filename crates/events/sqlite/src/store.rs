@@ -28,7 +28,10 @@ use crate::{
     },
     schema::SCHEMA,
     sums,
-    tag_index::{TagCache, upkeep::PURGE_AFTER},
+    tag_index::{
+        TagCache,
+        upkeep::{PURGE_AFTER, SWEEP_STEPS},
+    },
     upkeep,
     view::{Scope, newest_offset},
     writing::{BatchResult, EventWriter},
@@ -415,7 +418,7 @@ impl EventStore for SqliteStore {
             self.remove_vanished().await?;
             self.trim_log().await?;
             let began = self.writer.options.clock.now().saturating_sub(PURGE_AFTER);
-            self.purge_tag_rows(began).await.map_err(error)?;
+            self.purge_tag_rows(began, SWEEP_STEPS).await.map_err(error)?;
             Ok(removed)
         })
     }
@@ -468,7 +471,7 @@ impl EventStore for SqliteStore {
                 .await
                 .map_err(error)?;
             self.complete_indexes().await.map_err(error)?;
-            self.purge_tag_rows(i64::MAX).await.map_err(error)?;
+            self.purge_tag_rows(i64::MAX, u32::MAX).await.map_err(error)?;
             let (_, after) = self.database.compact(report).await.map_err(error)?;
             Ok((before, after))
         })

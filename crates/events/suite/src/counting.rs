@@ -28,9 +28,9 @@ pub(crate) async fn outlines_agree(
         (Detail::Authors, Duration::from_secs(1)),
     ] {
         let (mut expected, mut found) = (Outline::new(filters, detail), Outline::new(filters, detail));
-        events
-            .iter()
-            .for_each(|(offset, json)| expected.add(*offset, Canonical::new(json)));
+        for (offset, json) in &events {
+            expected.add(*offset, Canonical::new(json));
+        }
         let limits = PageLimits {
             events: size,
             time,

@@ -126,3 +126,20 @@ async fn relay_15_an_offset_of_another_store_is_refused() {
     assert_eq!((&refused[1], &refused[2]), (&json!("c"), &json!("ERR")));
     client.lives().await;
 }
+
+#[tokio::test]
+async fn store_l07_changes_with_a_selective_filter_take_few_pages() {
+    let relay = TestRelay::start();
+    let notes: Vec<_> = (0..4_000)
+        .map(|n| note(if n == 3_000 { 2 } else { 1 }, n % 500, &n.to_string()))
+        .collect();
+    relay.store(&notes).await;
+    let mut client = relay.connect().await;
+    let question = json!(["CHANGES", "c", {"authors": [value(&notes[3_000])["pubkey"]]}]);
+    assert_eq!(
+        client.ask(&question.to_string()).await,
+        found(3_001, &notes[3_000])
+    );
+    assert_eq!(client.hear().await, end(4_000));
+    assert_eq!(relay.counters.pages.get(), 3);
+}

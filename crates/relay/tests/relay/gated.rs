@@ -1,8 +1,11 @@
 //! A store whose pages and inserts wait for the test, which can so force each interleaving.
 
-use std::sync::{
-    Arc, Mutex,
-    atomic::{AtomicBool, AtomicUsize, Ordering},
+use std::{
+    sync::{
+        Arc, Mutex,
+        atomic::{AtomicBool, AtomicUsize, Ordering},
+    },
+    time::Duration,
 };
 
 use esker_events_api::{
@@ -72,6 +75,8 @@ pub(crate) struct Gated {
     pub(crate) failures: Mutex<Vec<Error>>,
     /// Makes the lookup of stored events panic.
     pub(crate) panicking: AtomicBool,
+    /// Makes each page use up the whole budget of its query.
+    pub(crate) is_slow: AtomicBool,
     /// Makes inserts fail.
     pub(crate) failing_inserts: AtomicBool,
     /// Makes it a store that has no quarantine.
@@ -89,6 +94,7 @@ impl Gated {
             after_insert: Gate::new(),
             failures: Mutex::default(),
             panicking: AtomicBool::new(false),
+            is_slow: AtomicBool::new(false),
             failing_inserts: AtomicBool::new(false),
             lacks_quarantine: AtomicBool::new(false),
             observers: AtomicUsize::new(0),
@@ -122,7 +128,16 @@ impl EventStore for Gated {
             if let Some(error) = self.failure() {
                 return Err(error);
             }
-            let page = self.inner.page(query).await;
+            let budget = Duration::from_millis(50);
+            if query.spent >= budget {
+                return Err(Error::over_budget(budget, &query.filters));
+            }
+            let mut page = self.inner.page(query).await;
+            if let Ok(Page { next: Some(next), .. }) = &mut page
+                && self.is_slow.load(Ordering::SeqCst)
+            {
+                next.spent += budget;
+            }
             self.after_page.pass().await;
             page
         })

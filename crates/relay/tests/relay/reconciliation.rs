@@ -230,3 +230,20 @@ async fn relay_18_the_events_of_reconciliations_count_for_their_connection() {
     }
     until(async || relay.counters.over_memory.get() == 1).await;
 }
+
+#[tokio::test]
+async fn relay_11_a_reconciliation_has_time_for_each_event_that_it_finds() {
+    let store = Gated::new();
+    let relay = TestRelay::with_store(Limits::default(), store.clone());
+    relay
+        .store(
+            &(0..1_100)
+                .map(|ago| note(1, ago % 500, &ago.to_string()))
+                .collect::<Vec<_>>(),
+        )
+        .await;
+    store.is_slow.store(true, std::sync::atomic::Ordering::SeqCst);
+    let open = r#"["NEG-OPEN","n",{"kinds":[1]},"6100000100000000000000000000000000000000"]"#;
+    let answer = relay.connect().await.ask(open).await;
+    assert_eq!(answer[0], "NEG-MSG", "{answer}");
+}

@@ -84,7 +84,7 @@ impl<'c> Merger<'c> {
             return Ok(());
         }
         let run = self.create(slice)?;
-        part::append(self.sql, run, &live, live.len())?;
+        part::append(self.sql, run, &live)?;
         self.publish(slice, run, live.len())?;
         self.work(slice, EFFORT * live.len())
     }
@@ -228,7 +228,7 @@ impl<'c> Merger<'c> {
             }
             read += 1;
         };
-        part::append(self.sql, output.number, &rows, total)?;
+        part::append(self.sql, output.number, &rows)?;
         let rows = output.rows + rows.len();
         match rest {
             Some(rest) => {

@@ -7,16 +7,16 @@ use esker_db_sqlite::{
     Error,
     rusqlite::{self, Connection, OptionalExtension as _, params},
 };
+use esker_nostr::EventId;
 
 use crate::{
     columns::blob,
+    keys,
     tag_index::{Row, block, damaged},
 };
 
 /// The most rows of a part.
 pub(super) const PART_ROWS: usize = 65_536;
-/// Larger runs have no filters. So the memory of all filters does not grow with the store.
-const FILTERED_ROWS: usize = 65_536;
 /// The bits of a filter for each tag, and the number of those that a tag sets. One absent tag in 50 passes.
 const BITS: usize = 10;
 const PROBES: u32 = 5;
@@ -68,6 +68,13 @@ pub(super) struct Part {
     pub(super) last: Fence,
 }
 
+impl Part {
+    /// True if its rows are among those of ids, in which each insert looks for a duplicate.
+    pub(super) fn has_ids(&self) -> bool {
+        self.last.tag <= keys::id(EventId([0; 32]))
+    }
+}
+
 /// The fence of each block of a part, and a Bloom filter of its tags.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Directory {
@@ -77,10 +84,11 @@ pub(super) struct Directory {
 }
 
 impl Directory {
-    pub(super) fn read(sql: &Connection, part: &Part) -> Result<Self, Error> {
-        let mut statement =
-            sql.prepare_cached("SELECT fences, filter FROM esker_tag_parts WHERE first_block = ?1")?;
-        let mut rows = statement.query([part.blocks.start])?;
+    pub(super) fn read(sql: &Connection, part: &Part, with_filter: bool) -> Result<Self, Error> {
+        let mut statement = sql.prepare_cached(
+            "SELECT fences, iif(?2, filter, x'') FROM esker_tag_parts WHERE first_block = ?1",
+        )?;
+        let mut rows = statement.query(params![part.blocks.start, with_filter])?;
         let row = rows.next()?.ok_or_else(damaged)?;
         let ((fences, _), (words, _)) = (blob(row, 0)?.as_chunks(), blob(row, 1)?.as_chunks());
         Ok(Self {
@@ -147,8 +155,8 @@ pub(crate) const BLOCK: &str = "SELECT packed FROM esker_tag_blocks WHERE block 
 const NEXT_BLOCK: &str = "SELECT 1 + max(coalesce((SELECT max(block) FROM esker_tag_blocks), 0), \
     coalesce((SELECT first_block + blocks - 1 FROM esker_tag_parts ORDER BY first_block DESC LIMIT 1), 0))";
 
-/// Adds rows to the end of a run, which will have about `run_rows`.
-pub(super) fn append(sql: &Connection, run: i64, rows: &[Row], run_rows: usize) -> Result<(), Error> {
+/// Adds rows to the end of a run.
+pub(super) fn append(sql: &Connection, run: i64, rows: &[Row]) -> Result<(), Error> {
     let mut insert = sql.prepare_cached("INSERT INTO esker_tag_blocks (block, packed) VALUES (?1, ?2)")?;
     let mut packed = Vec::new();
     for rows in rows.chunks(PART_ROWS) {
@@ -160,11 +168,6 @@ pub(super) fn append(sql: &Connection, run: i64, rows: &[Row], run_rows: usize) 
             fences.extend(Fence::of(&rows[done - 1]).bytes());
             number += 1;
         }
-        let filter = if run_rows <= FILTERED_ROWS {
-            filter(rows)
-        } else {
-            Vec::new()
-        };
         sql.prepare_cached(
             "INSERT INTO esker_tag_parts (first_block, blocks, run, stamp, last, fences, filter) \
              VALUES (?1, ?2, ?3, random(), ?4, ?5, ?6)",
@@ -175,7 +178,7 @@ pub(super) fn append(sql: &Connection, run: i64, rows: &[Row], run_rows: usize) 
             run,
             &fences[fences.len() - Fence::BYTES..],
             fences,
-            filter
+            filter(rows)
         ])?;
     }
     Ok(())

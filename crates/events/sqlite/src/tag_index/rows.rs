@@ -150,7 +150,9 @@ impl TagRows {
         tags.sort_unstable();
         tags.dedup_by_key(|(key, _)| *key);
         if !indexes.has_marks(seq) {
-            tags.iter_mut().for_each(|(_, mark)| *mark = UNMARKED);
+            for (_, mark) in &mut tags {
+                *mark = UNMARKED;
+            }
         }
         Self {
             kind: event.kind(),

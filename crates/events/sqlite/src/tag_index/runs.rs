@@ -38,8 +38,9 @@ impl RunCache {
     pub(crate) fn new(bytes: u64) -> Self {
         Self {
             listings: (0..SLICES).map(|_| Mutex::default()).collect(),
+            // Few entries are expected, so that the cache has few shards, each with room for many filters.
             directories: Cache::with_weighter(
-                usize::try_from(bytes >> 12).unwrap_or(usize::MAX),
+                usize::try_from(bytes >> 16).unwrap_or(usize::MAX),
                 bytes,
                 Size,
             ),
@@ -50,7 +51,10 @@ impl RunCache {
         if let Some(directory) = self.directories.get(&part.stamp) {
             return Ok(directory);
         }
-        let directory = Arc::new(Directory::read(sql, part)?);
+        // Fences must fit, and filters only save reads. So the filters of a large store get what room there is, those of ids first.
+        let eighths = if part.has_ids() { 7 } else { 5 };
+        let has_room = self.directories.weight() < self.directories.capacity() / 8 * eighths;
+        let directory = Arc::new(Directory::read(sql, part, has_room)?);
         self.directories.insert(part.stamp, Arc::clone(&directory));
         Ok(directory)
     }

@@ -51,7 +51,7 @@ pub(crate) fn is_sound(sql: &Connection, slice: usize) -> Result<bool, Error> {
 
 /// The rows of a part, if its directory leads to them.
 fn sound_rows(sql: &Connection, part: &Part) -> Result<Option<Vec<Row>>, Error> {
-    let directory = Directory::read(sql, part)?;
+    let directory = Directory::read(sql, part, true)?;
     let (mut rows, mut fences) = (Vec::new(), Vec::new());
     for block in part.blocks.clone() {
         let own = part::readable_rows(sql, block)?;

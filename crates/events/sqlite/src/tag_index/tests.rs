@@ -231,3 +231,21 @@ fn store_k06_damage_to_a_run_is_found() {
         assert_eq!(file.count("esker_tag_blocks"), file.count(known), "{damage}");
     }
 }
+
+#[test]
+fn store_k09_a_filter_saves_the_read_of_a_block_while_there_is_room_for_it() {
+    let mut file = File::new(1);
+    file.add(1_000);
+    file.sql.execute_batch("DELETE FROM esker_tag_blocks").unwrap();
+    for (bytes, has_filter) in [(1 << 20, true), (1, false)] {
+        let cache = RunCache::new(bytes);
+        let runs = Runs::read(&file.sql, &cache).unwrap();
+        let absent = (1..2_000)
+            .map(|tag| i64::MAX - tag)
+            .filter(|tag| file.live.iter().all(|row| row.tag != *tag));
+        let reads = absent
+            .take(100)
+            .filter(|tag| runs.of_tag(Row::first_of(*tag)).unwrap().next().is_err());
+        assert_eq!(reads.count() < 10, has_filter);
+    }
+}

@@ -11,6 +11,8 @@ use crate::{SqliteStore, tag_index::merging::Merger};
 
 /// The age in seconds at which a run is rewritten, if it may have rows of removed events.
 pub(crate) const PURGE_AFTER: i64 = 86_400;
+/// The most writes with which a sweep purges, about a million rows. A large index would otherwise keep the disk busy for minutes.
+pub(crate) const SWEEP_STEPS: u32 = 16;
 
 const LAST_REMOVAL: &str = "SELECT max(forgotten_to, coalesce((SELECT max(seq) FROM esker_event_removals), 0)) FROM esker_event_store";
 /// A slice with work, and whether that is a purge.
@@ -18,8 +20,8 @@ const DUE: &str = "SELECT slice, state = 'live' FROM esker_tag_runs \
     WHERE state <> 'live' OR began <= ?1 AND clean_to < ?2 LIMIT 1";
 
 impl SqliteStore {
-    /// Finishes all merges, and drops the rows of removed events from the runs that were begun up to a time.
-    pub(crate) async fn purge_tag_rows(&self, began: i64) -> Result<(), Error> {
+    /// Finishes merges, and drops the rows of removed events from the runs that were begun up to a time, in at most some writes.
+    pub(crate) async fn purge_tag_rows(&self, began: i64, steps: u32) -> Result<(), Error> {
         let last_removal = |snapshot: &mut Snapshot<'_>| {
             Ok::<i64, Error>(
                 snapshot
@@ -35,7 +37,10 @@ impl SqliteStore {
                 .optional()?)
         };
         let look = move |snapshot: &mut Snapshot<'_>| due(snapshot.connection());
-        while self.database.read(Duration::MAX, look).await?.is_some() {
+        for _ in 0..steps {
+            if self.database.read(Duration::MAX, look).await?.is_none() {
+                break;
+            }
             self.merge(move |merger, sql| {
                 // Many small slices share a commit.
                 while let Some((slice, is_purge)) = due(sql)?

@@ -2,6 +2,7 @@
 
 use std::collections::{HashMap, VecDeque};
 
+use quick_cache::DefaultHashBuilder;
 use smallvec::SmallVec;
 
 use crate::{
@@ -13,7 +14,7 @@ use crate::{
 /// a share of the directories of runs.
 pub const WAITING_ROW_BYTES: u64 = 64 + DIRECTORY_BYTES;
 /// That share.
-pub(crate) const DIRECTORY_BYTES: u64 = 36;
+pub(crate) const DIRECTORY_BYTES: u64 = 64;
 
 /// The events that have waiting rows, in order.
 #[derive(Debug, Default)]
@@ -44,13 +45,15 @@ impl Events {
     }
 }
 
+/// A row of a tag: the number of its event, the kind, and the mark.
+type Posting = (u32, u16, Mark);
+
 /// The rows of one slice.
 #[derive(Debug, Default)]
 pub(crate) struct Waiting {
     /// Rows up to this `seq` were dropped, because the file has them.
     pub(crate) given_up_to: i64,
-    /// For each tag, the numbers, kinds and marks of its events.
-    tags: HashMap<i64, SmallVec<[(u32, u16, Mark); 1]>>,
+    tags: HashMap<i64, SmallVec<[Posting; 1]>, DefaultHashBuilder>,
     len: usize,
 }
 

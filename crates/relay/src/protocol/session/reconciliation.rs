@@ -1,6 +1,6 @@
 //! Reconciliations (NIP-77): a client finds out which events only one side has.
 
-use std::mem;
+use std::{mem, time::Duration};
 
 use esker_events_api::{Detail, Error, Query, Reconcile};
 use esker_live::Charge;
@@ -14,6 +14,9 @@ use crate::text::shorten;
 
 /// The most bytes of an answer. In hexadecimal it has twice as many.
 const ANSWER_MAX: usize = 500_000;
+
+/// The time that each event adds to the budget of its query: a read from a disk. The number of events has a limit of its own.
+const EVENT_TIME: Duration = Duration::from_micros(200);
 
 /// A client's open reconciliation, as its connection knows it.
 pub(super) struct Open {
@@ -197,7 +200,9 @@ impl Session {
                 }));
                 let (count, bytes) = (items.len(), items.capacity() * size_of::<Item>());
                 if let Some(next) = page.next {
+                    let found = u32::try_from(page.offsets.len()).unwrap_or(u32::MAX);
                     **query = next;
+                    query.spent = query.spent.saturating_sub(EVENT_TIME * found);
                     reconciliation.memory.set(bytes + message.len());
                 } else {
                     // The set copies the items. It can take a while, and a thread of the runtime serves many connections.
