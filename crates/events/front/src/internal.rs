@@ -43,6 +43,7 @@ pub async fn open_postgres_with_replicas(
 
 /// Fails, because this build leaves PostgreSQL out.
 #[cfg(not(feature = "postgres"))]
+#[expect(clippy::unused_async, reason = "the signature is the same in every build")]
 pub async fn open_postgres_with_replicas(
     _: &str,
     _: &[&str],
