@@ -162,6 +162,7 @@ impl PostgresStore {
         let mut left = budget.saturating_sub(query.spent);
         let mut selection = self.selection(Progress::of(&query)?);
         let (mut events, mut offsets, mut bytes) = (Vec::new(), Vec::new(), 0);
+        let start = selection.progress.after;
         let more = loop {
             let wanted = Wanted {
                 events: limits.events.max(1) - events.len(),
@@ -174,7 +175,9 @@ impl PostgresStore {
                 events.push(json);
             }
             let is_full = events.len() >= limits.events || bytes >= limits.bytes;
-            if !round.more || is_full || began.elapsed() >= limits.time {
+            // Without progress, the next page would only repeat these rounds.
+            let is_over = began.elapsed() >= limits.time && selection.progress.after != start;
+            if !round.more || is_full || is_over {
                 break round.more;
             }
         };
