@@ -56,7 +56,7 @@ pub(crate) struct Import {
 
 /// The largest number of events in one commit.
 const BATCH: usize = 2_000;
-/// The bytes of JSON from which fewer events are committed together.
+/// A batch is committed early once its JSON reaches this size.
 const BATCH_BYTES: usize = 4 << 20;
 
 /// Runs the command.

@@ -4,15 +4,15 @@ use esker_nostr::Filter;
 
 use crate::{keys, queries::walk::Lead, tag_index::rows::Mark, view::View};
 
-/// What the rows on a filter's paths tell of their events. A path has only the filter's kinds and times.
+/// How much of a filter its index rows cover. Its kinds and time range are always covered.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(crate) enum Covers {
     /// The filter has further conditions.
     #[default]
     Part,
-    /// Each row is that of a match.
+    /// Every row is a match.
     All,
-    /// Each row is that of an author whose key begins like one of the filter's.
+    /// Every row has the key prefix of one of the filter's authors, so its mark decides.
     Authors,
 }
 

@@ -1,4 +1,4 @@
-//! What a query does with the events that it finds.
+//! Consumers of query results: they collect, count or outline the events.
 
 use bytes::Bytes;
 use esker_db_sqlite::Error;

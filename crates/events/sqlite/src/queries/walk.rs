@@ -32,7 +32,7 @@ pub(crate) enum Path {
     },
 }
 
-/// An index row that leads to an event. Of the other tables, only that by kind knows more than the key.
+/// An index row that points to an event. Outside the tag index it has no tag or mark, and only the index by kind has a kind.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Lead {
     pub(crate) key: Key,
