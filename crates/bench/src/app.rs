@@ -55,6 +55,12 @@ pub(crate) struct AppArgs {
     /// The process of the relay of --url on this machine, to measure its CPU time
     #[arg(long, value_name = "N", requires = "url")]
     pid: Option<u32>,
+    /// Another relay with the same events. It is measured after the first, with the same users
+    #[arg(long, value_name = "ws://…")]
+    peer: Option<String>,
+    /// The process of that relay on this machine
+    #[arg(long, value_name = "N", requires = "peer")]
+    peer_pid: Option<u32>,
 }
 
 /// The number of different users. They take turns.
@@ -72,7 +78,7 @@ struct Tally {
 
 /// What all measurements of a run share.
 struct Run {
-    relay: Relay,
+    url: String,
     pid: Option<u32>,
     time: Duration,
     users: Arc<[User]>,
@@ -87,29 +93,37 @@ pub(crate) async fn run(program: &dyn Program, args: AppArgs) -> anyhow::Result<
         .ok()
         .filter(|time| !time.is_zero());
     let time = time.context("`--seconds` must be a time greater than 0")?;
-    if let Some(pid) = args.pid {
+    for pid in args.pid.into_iter().chain(args.peer_pid) {
         Usage::of(pid).with_context(|| format!("there is no process {pid} in /proc"))?;
     }
     let (corpus, _folder) = corpus::provide(program, &args.source)?;
     let (holdings, mut random) = (Holdings::read(&corpus)?, Random::at(3, 3));
-    let run = Run {
-        users: (0..USERS).map(|_| User::new(&holdings, &mut random)).collect(),
-        relay: Relay::start(program, &args.target, &[], Some(&corpus)).await?,
-        pid: args.pid,
-        time,
-        next: Arc::default(),
-        written: AtomicU64::new(0),
-    };
+    let users: Arc<[User]> = (0..USERS).map(|_| User::new(&holdings, &mut random)).collect();
+    let relay = Relay::start(program, &args.target, &[], Some(&corpus)).await?;
     let bar = progress::count(None, program.json());
     bar.set_message("opening the app");
-    let (alone, together) = tokio::select! {
-        measured = async { anyhow::Ok((run.measure(1).await?, run.measure(args.users).await?)) } => measured?,
-        Err(error) = run.write(args.notes) => return Err(error),
-    };
+    let own = (relay.url.clone(), args.pid.or(relay.process()));
+    let (mut columns, mut headings) = (Vec::new(), vec![String::new()]);
+    let peer = args.peer.clone().map(|url| (url, args.peer_pid));
+    for ((url, pid), whose) in [own].into_iter().chain(peer).zip(["", "peer: "]) {
+        let run = Run {
+            url,
+            pid,
+            time,
+            users: Arc::clone(&users),
+            next: Arc::default(),
+            written: AtomicU64::new(0),
+        };
+        columns.extend(tokio::select! {
+            measured = async { anyhow::Ok([run.measure(1).await?, run.measure(args.users).await?]) } => measured?,
+            Err(error) = run.write(args.notes) => return Err(error),
+        });
+        headings.extend([format!("{whose}1 user"), format!("{} at once", args.users)]);
+    }
     bar.finish_and_clear();
-    run.relay.stop().await?;
+    relay.stop().await?;
 
-    let mut rows = table::new(["", "1 user", &format!("{} at once", args.users)]);
+    let mut rows = table::new(headings);
     for (name, figure) in [
         ("first screens/s", "screens_per_second"),
         ("p50, ms", "p50_ms"),
@@ -119,16 +133,20 @@ pub(crate) async fn run(program: &dyn Program, args: AppArgs) -> anyhow::Result<
         ("client CPU per screen, ms", "client_cpu_ms"),
         ("notes written/s", "notes_per_second"),
     ] {
-        if !alone[figure].is_null() {
-            rows.add_row([
-                name.to_owned(),
-                alone[figure].to_string(),
-                together[figure].to_string(),
-            ]);
+        if columns.iter().any(|column| !column[figure].is_null()) {
+            let cells = columns.iter().map(|column| {
+                column[figure]
+                    .as_f64()
+                    .map_or(String::new(), |cell| cell.to_string())
+            });
+            rows.add_row([name.to_owned()].into_iter().chain(cells));
         }
     }
+    let peer = args
+        .peer
+        .map(|url| json!({ "url": url, "alone": columns[2], "together": columns[3] }));
     let figures = json!({
-        "bench": "app", "url": args.target.url, "users": args.users, "alone": alone, "together": together,
+        "bench": "app", "url": args.target.url, "users": args.users, "alone": columns[0], "together": columns[1], "peer": peer,
     });
     measure::report(program, args.target.out.as_deref(), &figures, &rows)
 }
@@ -136,15 +154,14 @@ pub(crate) async fn run(program: &dyn Program, args: AppArgs) -> anyhow::Result<
 impl Run {
     /// The CPU time so far of the relay and of this process, in microseconds.
     fn cpu(&self) -> [Option<u64>; 2] {
-        let relay = self.pid.map_or_else(|| self.relay.usage(), Usage::of);
-        [relay, Usage::of(process::id())].map(|usage| Some(usage?.cpu_us))
+        [self.pid, Some(process::id())].map(|pid| Some(Usage::of(pid?)?.cpu_us))
     }
 
     /// Opens first screens on some connections, and returns the figures.
     async fn measure(&self, connections: u16) -> anyhow::Result<Value> {
         let mut sockets = Vec::new();
         for _ in 0..connections {
-            sockets.push(Socket::connect(&self.relay.url).await?);
+            sockets.push(Socket::connect(&self.url).await?);
         }
         let (began, cpu, written) = (Instant::now(), self.cpu(), self.written.load(Ordering::Relaxed));
         let mut tasks = JoinSet::new();
@@ -195,7 +212,7 @@ impl Run {
         let Some(pause) = Duration::from_secs(1).checked_div(per_second.into()) else {
             return std::future::pending().await;
         };
-        let mut socket = Socket::connect(&self.relay.url).await?;
+        let mut socket = Socket::connect(&self.url).await?;
         let mut ticks = tokio::time::interval(pause);
         loop {
             tokio::select! {

@@ -43,6 +43,9 @@ struct Recipe {
     /// Time of the last event: `now`, or Unix seconds [default: the first is from November 2023]
     #[arg(long, value_name = "TIME", value_parser = parse_end)]
     end: Option<i64>,
+    /// Write zeros in place of signatures. That is several times as fast, and enough for `import --no-verify`
+    #[arg(long)]
+    unsigned: bool,
 }
 
 fn parse_end(text: &str) -> Result<i64, &'static str> {
@@ -138,6 +141,8 @@ const CHUNK: u64 = 2_048;
 const BEGIN: i64 = 1_700_000_000;
 /// The seconds from one event to the next.
 const STEP: i64 = 2;
+/// So many of the busiest authors have many followers. The first is in 60 % of the contact lists.
+const FAMOUS: usize = 10;
 
 /// A note that later events may refer to.
 #[derive(Clone, Copy)]
@@ -150,6 +155,7 @@ struct Note {
 struct World {
     seed: u64,
     begin: i64,
+    unsigned: bool,
     people: Vec<Keys>,
     /// The place of each key in `people`.
     places: HashMap<PublicKey, usize>,
@@ -165,6 +171,7 @@ impl World {
         Ok(Self {
             seed: recipe.seed,
             begin,
+            unsigned: recipe.unsigned,
             places: people.iter().map(Keys::public).zip(0..).collect(),
             people,
             notes: Vec::new(),
@@ -248,7 +255,18 @@ impl<'a> Author<'a> {
     fn event(mut self) -> Event {
         let kind = self.kind();
         let (tags, content) = self.body(kind);
-        self.world.people[self.person].sign(kind, self.created_at, &tags, &content)
+        let seal = if self.world.unsigned {
+            Keys::unsigned
+        } else {
+            Keys::sign
+        };
+        seal(
+            &self.world.people[self.person],
+            kind,
+            self.created_at,
+            &tags,
+            &content,
+        )
     }
 
     fn kind(&mut self) -> u16 {
@@ -352,11 +370,17 @@ impl<'a> Author<'a> {
             4..8 => self.random.range(150, 450),
             _ => self.random.range(450, 900),
         };
-        let first = self.random.below(self.world.people.len());
-        // Neighbours in the list, so that no key comes twice.
-        (0..count.min(self.world.people.len()))
-            .map(|offset| self.p(Some((first + offset) % self.world.people.len())))
-            .collect()
+        let people = self.world.people.len();
+        let famous = FAMOUS.min(people - 1);
+        let first = self.random.below(people - famous);
+        let mut followed: Vec<usize> = (0..famous)
+            .filter(|person| self.random.percent(60 / (person + 1)))
+            .collect();
+        // The others are neighbours in the list, so that no key comes twice.
+        followed.extend(
+            (0..count.min(people - famous)).map(|offset| famous + (first + offset) % (people - famous)),
+        );
+        followed.into_iter().map(|person| self.p(Some(person))).collect()
     }
 
     fn profile(&mut self) -> String {
@@ -463,6 +487,7 @@ mod tests {
             seed,
             authors: None,
             end: None,
+            unsigned: false,
         })
         .unwrap();
         let mut all = Vec::new();

@@ -45,6 +45,20 @@ pub(crate) struct QueryArgs {
     /// Measure only the kinds of query that have this text in their name
     #[arg(long, value_name = "TEXT")]
     only: Option<String>,
+    /// Another relay with the same events. It gets each kind of query right after the first
+    #[arg(long, value_name = "ws://…")]
+    peer: Option<String>,
+}
+
+/// The figures of one relay for one kind of query.
+#[derive(serde::Serialize)]
+struct Figures {
+    events: f64,
+    kib: f64,
+    first_p50_ms: f64,
+    p50_ms: f64,
+    p99_ms: f64,
+    queries_per_second: f64,
 }
 
 /// The results of one connection, or of all.
@@ -83,55 +97,34 @@ pub(crate) async fn run(program: &dyn Program, args: QueryArgs) -> anyhow::Resul
     let time = Duration::try_from_secs_f64(args.seconds).context("`--seconds` is too large")?;
     let bar = progress::count(Some(shapes.len() as u64), program.json());
     let (mut figures, mut skipped) = (Vec::new(), Vec::new());
-    let mut rows = table::new([
-        "",
-        "events",
-        "KiB",
-        "first time, p50 ms",
-        "p50 ms",
-        "p99 ms",
-        &format!("queries/s at {}", args.connections),
-    ]);
+    let mut rows = table::new(headings(&args));
     for shape in shapes {
         bar.set_message(shape.name);
-        let name = shape.name;
-        let shape = Arc::new(shape);
-        // Each filter once, so that both measurements find the same caches.
-        let first = match ask_all(&relay.url, &shape).await {
-            Ok(mut latencies) => latencies.percentile(50.0),
-            // Many relays do not count, and a large store may take too long.
-            Err(error) if shape.request != Request::Events => {
-                bar.suspend(|| {
-                    eprintln!(
-                        "not measured: {name}: {}",
-                        output::printable(&format!("{error:#}"))
-                    );
-                });
-                skipped.push(name);
-                continue;
+        let (name, shape) = (shape.name, Arc::new(shape));
+        let mut measured = Vec::new();
+        // Few relays have a change log.
+        let peer = args.peer.iter().filter(|_| shape.request != Request::Changes);
+        for url in [&relay.url].into_iter().chain(peer) {
+            match Figures::measure(url, &shape, args.connections, time).await {
+                Ok(figures) => measured.push(figures),
+                // Many relays do not count, and a large store may take too long.
+                Err(error) if shape.request != Request::Events => {
+                    let error = format!("{error:#}");
+                    bar.suspend(|| eprintln!("not measured at {url}: {name}: {}", output::printable(&error)));
+                    break;
+                }
+                Err(error) => return Err(error.context(format!("cannot measure {url}"))),
             }
-            Err(error) => return Err(error),
-        };
-        let mut alone = ask(&relay.url, &shape, 1, time).await?.0;
-        let (together, took) = ask(&relay.url, &shape, args.connections, time).await?;
-        let rate = measure::rate(together.queries, took);
-        let (p50, p99) = (alone.latencies.percentile(50.0), alone.latencies.percentile(99.0));
-        let events = measure::per(alone.events, alone.queries);
-        let kib = measure::per(alone.bytes / 1024, alone.queries);
-        rows.add_row([
-            name.to_owned(),
-            events.to_string(),
-            kib.to_string(),
-            first.to_string(),
-            p50.to_string(),
-            p99.to_string(),
-            rate.to_string(),
-        ]);
-        figures.push(json!({
-            "shape": name, "events": events, "kib": kib, "first_p50_ms": first,
-            "p50_ms": p50, "p99_ms": p99, "queries_per_second": rate,
-        }));
+        }
         bar.inc(1);
+        let Some((own, peer)) = measured.split_first() else {
+            skipped.push(name);
+            continue;
+        };
+        rows.add_row(own.row(name, peer.first()));
+        let mut own = serde_json::to_value(own)?;
+        (own["shape"], own["peer"]) = (json!(name), json!(peer.first()));
+        figures.push(own);
     }
     bar.finish_and_clear();
     let usage = relay.usage();
@@ -141,6 +134,69 @@ pub(crate) async fn run(program: &dyn Program, args: QueryArgs) -> anyhow::Resul
         "not_measured": skipped, "relay_memory": usage,
     });
     measure::report(program, args.target.out.as_deref(), &figures, &rows)
+}
+
+fn headings(args: &QueryArgs) -> Vec<String> {
+    let rate = format!("queries/s at {}", args.connections);
+    let own = [
+        "",
+        "events",
+        "KiB",
+        "first time, p50 ms",
+        "p50 ms",
+        "p99 ms",
+        &rate,
+    ];
+    let peer = ["peer: events", "first time", "p50 ms", "queries/s"];
+    let peer = peer.into_iter().filter(|_| args.peer.is_some());
+    own.into_iter().chain(peer).map(str::to_owned).collect()
+}
+
+impl Figures {
+    async fn measure(
+        url: &str,
+        shape: &Arc<Shape>,
+        connections: usize,
+        time: Duration,
+    ) -> anyhow::Result<Self> {
+        // Each filter once, so that both measurements find the same caches.
+        let mut first = ask_all(url, shape).await?;
+        let mut alone = ask(url, shape, 1, time).await?.0;
+        let (together, took) = ask(url, shape, connections, time).await?;
+        Ok(Self {
+            events: measure::per(alone.events, alone.queries),
+            kib: measure::per(alone.bytes / 1024, alone.queries),
+            first_p50_ms: first.percentile(50.0),
+            p50_ms: alone.latencies.percentile(50.0),
+            p99_ms: alone.latencies.percentile(99.0),
+            queries_per_second: measure::rate(together.queries, took),
+        })
+    }
+
+    /// The cells under the [`headings`].
+    fn row(&self, name: &str, peer: Option<&Self>) -> Vec<String> {
+        let own = [
+            self.events,
+            self.kib,
+            self.first_p50_ms,
+            self.p50_ms,
+            self.p99_ms,
+            self.queries_per_second,
+        ];
+        let peer = peer.map(|peer| {
+            [
+                peer.events,
+                peer.first_p50_ms,
+                peer.p50_ms,
+                peer.queries_per_second,
+            ]
+        });
+        let figures = own.into_iter().chain(peer.into_iter().flatten());
+        [name.to_owned()]
+            .into_iter()
+            .chain(figures.map(|figure| figure.to_string()))
+            .collect()
+    }
 }
 
 /// Sends every filter of the shape once.

@@ -169,14 +169,19 @@ impl Relay {
         Ok(serde_json::from_slice(&output.stdout)?)
     }
 
+    /// The process of a relay that this program started.
+    pub(crate) fn process(&self) -> Option<u32> {
+        self.started.as_ref()?.process.id()
+    }
+
     /// The resources used so far. `None` for a relay of a URL, and on systems without `/proc`.
     pub(crate) fn usage(&self) -> Option<Usage> {
-        Usage::of(self.started.as_ref()?.process.id()?)
+        Usage::of(self.process()?)
     }
 
     /// The number of files that the relay has open, sockets included.
     pub(crate) fn files(&self) -> usize {
-        let id = self.started.as_ref().and_then(|started| started.process.id());
+        let id = self.process();
         let files = id.and_then(|id| fs::read_dir(format!("/proc/{id}/fd")).ok());
         files.map_or(0, Iterator::count)
     }
@@ -196,7 +201,7 @@ impl Relay {
 
     /// Asks a relay that this program started to end.
     pub(crate) fn terminate(&self) -> anyhow::Result<()> {
-        let id = self.started.as_ref().and_then(|started| started.process.id());
+        let id = self.process();
         if let Some(id) = id.and_then(|id| rustix::process::Pid::from_raw(id.cast_signed())) {
             rustix::process::kill_process(id, rustix::process::Signal::TERM)?;
         }
