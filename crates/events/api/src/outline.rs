@@ -33,7 +33,7 @@ pub struct Outline {
 }
 
 impl Outline {
-    /// A part has at most this many times the events of a page.
+    /// A part has at most this many times the events of a page, unless its index can only be read as a whole.
     pub const PAGES: usize = 32;
 
     /// An outline without events.

@@ -20,3 +20,11 @@ BEGIN
             AND e.time >= since AND (e.time, e.id_order) <= (from_time, from_order)
         ORDER BY e.time DESC NULLS LAST, e.id_order DESC LIMIT most);
 END $$;
+
+-- All events of a replaceable kind that have an entry in their lists. Those that also have the rest of the tag's key have their author.
+CREATE OR REPLACE FUNCTION {schema}.events_with_entry(entry int, rest bytea)
+RETURNS TABLE (at bigint, id_order bigint, seq bigint, kind int, pubkey bytea)
+LANGUAGE sql STABLE SET enable_bitmapscan = on SET work_mem = '32MB' AS $$
+    SELECT e.time, e.id_order, e.seq, e.kind, CASE WHEN position(rest IN substring(e.list_proof FROM 33)) > 0 THEN substring(e.list_proof FOR 32) END
+    FROM {schema}.events e WHERE e.lists && ARRAY[entry]
+$$;

@@ -42,6 +42,14 @@ impl<'v> Parameters<'v> {
         self.add(values, Type::BYTEA_ARRAY)
     }
 
+    pub(crate) fn optional_byteas(&mut self, values: Vec<Option<Vec<u8>>>) -> String {
+        self.add(values, Type::BYTEA_ARRAY)
+    }
+
+    pub(crate) fn bytea(&mut self, value: Option<Vec<u8>>) -> String {
+        self.add(value, Type::BYTEA)
+    }
+
     /// The list for the database handle.
     pub(crate) fn list(&self) -> Vec<Parameter<'_>> {
         let values = self.0.iter();

@@ -1,6 +1,7 @@
 //! Answers queries in rounds. The keys of the newest candidates of every filter come from remembered heads or from one statement, all as
 //! of one moment. Their texts come from memory, or from a further statement; each candidate is then compared with the filters.
 
+mod outline;
 mod plan;
 #[cfg(test)]
 mod query_plans;
@@ -31,6 +32,14 @@ pub(crate) struct Wanted {
     pub(crate) events: usize,
     /// Bytes of JSON. The first event is given even if it has more.
     pub(crate) bytes: usize,
+}
+
+impl Wanted {
+    /// The events that a count or a snapshot reads at a time.
+    pub(crate) const MANY: Self = Self {
+        events: 1000,
+        bytes: 4 << 20,
+    };
 }
 
 /// The result of a round.

@@ -8,7 +8,8 @@ pub const SCHEMA: Schema = Schema {
     tables: concat!(
         include_str!("tables.sql"),
         include_str!("upgrades/5_to_6.sql"),
-        include_str!("upgrades/6_to_7.sql")
+        include_str!("upgrades/6_to_7.sql"),
+        include_str!("upgrades/7_to_8.sql")
     ),
     upgrades: &[
         include_str!("upgrades/1_to_2.sql"),
@@ -17,6 +18,7 @@ pub const SCHEMA: Schema = Schema {
         include_str!("upgrades/4_to_5.sql"),
         include_str!("upgrades/5_to_6.sql"),
         include_str!("upgrades/6_to_7.sql"),
+        include_str!("upgrades/7_to_8.sql"),
     ],
     functions: include_str!("functions.sql"),
     indexes: &[],
@@ -63,7 +65,8 @@ mod tests {
             database.write(insert, &values).await.unwrap();
         }
         for statement in [
-            "ALTER TABLE {schema}.events DROP lists",
+            "ALTER TABLE {schema}.events DROP lists, DROP mark, DROP list_proof",
+            "CREATE INDEX events_by_author ON {schema}.events (author, kind, time, id_order) INCLUDE (seq)",
             "DROP TABLE {schema}.event_era, {schema}.event_quarantine, {schema}.event_forks, {schema}.event_reader_states",
             "ALTER TABLE {schema}.event_log DROP timeline, DROP resumed_at, DROP indexes",
             "ALTER TABLE {schema}.event_sums DROP private_events, DROP private_total",
@@ -75,7 +78,7 @@ mod tests {
 
     #[tokio::test(flavor = "multi_thread")]
     async fn store_k04_a_store_of_version_1_is_brought_up_to_date() {
-        assert_eq!(SCHEMA.upgrades.len(), 6);
+        assert_eq!(SCHEMA.upgrades.len(), 7);
         let server = postgres::Database::new();
         let store = open(&server).await;
         let [ann, ben, eve] = [1, 2, 3].map(Keys::from_seed);
@@ -99,6 +102,9 @@ mod tests {
             [events[0].json().clone()]
         );
         assert_eq!(store.query(followers_of(&eve)).await.unwrap().len(), 2);
+        assert_eq!(store.count(followers_of(&eve)).await.unwrap(), 2);
+        let of_ann = Filter::default().authors([ann.public()]);
+        assert_eq!(store.count([of_ann].into()).await.unwrap(), 14);
         let check = Check {
             repair: false,
             signatures: false,

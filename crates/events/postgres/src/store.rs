@@ -7,11 +7,11 @@ use std::{
 
 use esker_db_postgres::{Batcher, Database, Error as DatabaseError, Options as DatabaseOptions};
 use esker_events_api::{
-    BoxFuture, ChangeLog, Check, Cursor, Error, EventStore, Filters, Indexes, Observer, Options, Outcome,
-    Page, Position, Progress, Quarantine, Query, Reconcile, Refused, Reporter, Stats, admission::position,
-    quarantine,
+    BoxFuture, ChangeLog, Check, Cursor, Detail, Error, EventStore, Filters, Indexes, Observer, Options,
+    Outcome, Outline, Page, PageLimits, Position, Progress, Quarantine, Query, Reconcile, Refused, Reporter,
+    Stats, quarantine,
 };
-use esker_nostr::{Canonical, Event, EventId, PublicKey, negentropy::Answer};
+use esker_nostr::{Event, EventId, PublicKey, negentropy::Answer};
 use tokio::time::timeout;
 use tokio_postgres::error::SqlState;
 
@@ -30,12 +30,6 @@ pub struct PostgresStore {
     writer: Arc<Writer>,
     inserts: Arc<Batcher<Insert>>,
 }
-
-/// The events that a count or a snapshot reads at a time.
-const MANY: Wanted = Wanted {
-    events: 1000,
-    bytes: 4 << 20,
-};
 
 /// The time in which a handle that is closed tells its observers of what others have committed.
 const LAST_WORDS: Duration = Duration::from_secs(2);
@@ -123,10 +117,18 @@ impl PostgresStore {
         let round = selection
             .next(&mut Source::pool(&self.writer, left), wanted)
             .await;
-        match round {
-            Ok(_) | Err(DatabaseError::Timeout { .. }) if left.is_zero() => {
-                Err(self.over_budget(&selection.progress.filters))
-            }
+        self.within_budget(round, *left, &selection.progress.filters)
+    }
+
+    /// The result of a query's statements, unless they have used up its time.
+    fn within_budget<T>(
+        &self,
+        result: Result<T, DatabaseError>,
+        left: Duration,
+        filters: &Filters,
+    ) -> Result<T, Error> {
+        match result {
+            Ok(_) | Err(DatabaseError::Timeout { .. }) if left.is_zero() => Err(self.over_budget(filters)),
             other => other.map_err(error),
         }
     }
@@ -139,21 +141,54 @@ impl PostgresStore {
         }
     }
 
-    /// Gives the whole result of a query to `each`, until that returns false.
-    async fn read_all(
+    /// The query that continues a selection, with the time that is left to it.
+    fn rest(&self, query: Query, selection: Selection<'_>, left: Duration) -> Query {
+        Query {
+            as_of: Some(selection.progress.as_of.unwrap_or_default()),
+            cursor: Some(Cursor::new(selection.progress)),
+            spent: self.writer.options.query_budget.saturating_sub(left),
+            ..query
+        }
+    }
+
+    async fn read_outline(&self, query: Query, detail: Detail) -> Result<Outline, Error> {
+        let mut left = self.writer.options.query_budget.saturating_sub(query.spent);
+        self.within_budget(Ok(()), left, &query.filters)?;
+        let mut selection = self.selection(Progress::of(&query)?);
+        let mut outline = Outline::new(&query.filters, detail);
+        let most = query.limits.events.saturating_mul(Outline::PAGES);
+        let more = selection
+            .outline(&mut Source::pool(&self.writer, &mut left), &mut outline, most)
+            .await;
+        let Some(more) = self.within_budget(more, left, &query.filters)? else {
+            let spent = self.writer.options.query_budget.saturating_sub(left);
+            return Outline::of_page(self, Query { spent, ..query }, detail).await;
+        };
+        outline.as_of = selection.progress.as_of.unwrap_or_default();
+        outline.next = more.then(|| self.rest(query, selection, left));
+        Ok(outline)
+    }
+
+    /// Gives the parts of a query's outline to `each`, until that returns `false`.
+    async fn outline_all(
         &self,
         filters: Filters,
-        mut each: impl FnMut(Canonical<'_>) -> bool,
+        detail: Detail,
+        mut each: impl FnMut(Outline) -> bool,
     ) -> Result<(), Error> {
-        let mut left = self.writer.options.query_budget;
-        let mut selection = self.selection(Progress::new(filters));
-        loop {
-            let round = self.next(&mut selection, &mut left, MANY).await?;
-            let mut events = round.events.iter();
-            if !events.all(|(_, json)| each(Canonical::new(json))) || !round.more {
-                return Ok(());
+        let mut next = Some(Query::new(filters).with_limits(PageLimits {
+            events: Wanted::MANY.events,
+            bytes: Wanted::MANY.bytes,
+            ..PageLimits::default()
+        }));
+        while let Some(query) = next {
+            let mut part = self.read_outline(query, detail).await?;
+            next = part.next.take();
+            if !each(part) {
+                break;
             }
         }
+        Ok(())
     }
 
     async fn read_page(&self, query: Query) -> Result<Page, Error> {
@@ -181,14 +216,8 @@ impl PostgresStore {
                 break round.more;
             }
         };
-        let progress = selection.progress;
-        let as_of = progress.as_of.unwrap_or_default();
-        let next = more.then(|| Query {
-            cursor: Some(Cursor::new(progress)),
-            as_of: Some(as_of),
-            spent: budget.saturating_sub(left),
-            ..query
-        });
+        let as_of = selection.progress.as_of.unwrap_or_default();
+        let next = more.then(|| self.rest(query, selection, left));
         Ok(Page {
             events,
             offsets,
@@ -207,8 +236,8 @@ impl PostgresStore {
             }
         }
         let mut count = 0;
-        self.read_all(filters, |_| {
-            count += 1;
+        self.outline_all(filters, Detail::Offsets, |part| {
+            count += part.offsets.len() as u64;
             true
         })
         .await?;
@@ -259,14 +288,19 @@ impl EventStore for PostgresStore {
         Box::pin(self.count_all(filters))
     }
 
+    fn outline(&self, query: Query, detail: Detail) -> BoxFuture<'_, Result<Outline, Error>> {
+        Box::pin(self.read_outline(query, detail))
+    }
+
     fn snapshot(&self, filters: Filters, max: usize) -> BoxFuture<'_, Result<Vec<Position>, Error>> {
         Box::pin(async move {
             let mut positions = Vec::new();
-            let each = |event: Canonical<'_>| {
-                positions.push(position(&event));
+            let each = |part: Outline| {
+                positions.extend(part.positions.into_iter().flatten());
                 positions.len() <= max
             };
-            self.read_all(filters, each).await?;
+            self.outline_all(filters, Detail::Positions, each).await?;
+            positions.truncate(max.saturating_add(1));
             Ok(positions)
         })
     }

@@ -45,6 +45,8 @@ impl<const REMEMBERS: bool> Engine for Postgres<REMEMBERS> {
             "UPDATE esker.events SET address = NULL, kind = 7 WHERE kind = 0",
         ),
         (Part::Index, "UPDATE esker.events SET lists = NULL"),
+        (Part::Index, "UPDATE esker.events SET mark = mark + 1"),
+        (Part::Index, "UPDATE esker.events SET list_proof = 'x'"),
         (
             Part::Index,
             "UPDATE esker.events SET expires = 1 WHERE expires IS NULL",

@@ -170,3 +170,35 @@ async fn store_f17_a_relay_forgets_its_heads_after_a_crash_recovery() {
     assert_eq!([found().await, found().await], [0, 0]);
     assert_eq!(client.execute("TABLE esker.event_era", &[]).await.unwrap(), 1);
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn store_c03_a_count_reads_only_the_events_of_an_older_version() {
+    let (database, mut events) = (Database::new(), notes());
+    events.extend((0..30).map(|author| event(author, 3, author.cast_signed())));
+    let store = relay(&database, 0).await;
+    store.insert_batch(events).await;
+    let shapes: [(Filters, u64); 4] = [
+        (of_authors(1, 1), 300),
+        (Filter::default().authors([Keys::from_seed(0).public()]), 301),
+        (Filter::parse(br##"{"#t":["3","4"],"kinds":[1]}"##).unwrap(), 240),
+        (Filter::parse(br##"{"#t":["4"],"kinds":[3]}"##).unwrap(), 6),
+    ]
+    .map(|(filter, count)| ([filter].into(), count));
+    let client = database.client().await;
+    // A comparison with these texts finds no match, and the events without a mark need one.
+    let spoil = "UPDATE esker.events SET json = (SELECT json FROM esker.events WHERE kind = 3 AND time = 1) WHERE mark IS NOT NULL";
+    for change in [
+        "UPDATE esker.events SET mark = NULL, list_proof = NULL WHERE time % 4 = 0",
+        spoil,
+    ] {
+        client.batch_execute(change).await.unwrap();
+        for (filters, count) in &shapes {
+            assert_eq!(
+                store.count(filters.clone()).await.unwrap(),
+                *count,
+                "{}",
+                filters[0]
+            );
+        }
+    }
+}

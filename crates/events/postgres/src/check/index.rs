@@ -8,7 +8,7 @@ use esker_events_api::{
     Address, BatchFacts, Check, Error,
     check::{Examined, Incomplete, IndexRow, Tables, forbidden},
     indexes::IndexStates,
-    keys::{self, Key},
+    keys::{self, Key, Secret},
     sums::RunStart,
     vanish,
 };
@@ -18,7 +18,7 @@ use tokio_postgres::{Row, types::Type};
 use super::{begin, end};
 use crate::{
     parameters::{Parameters, with},
-    rows,
+    rows::{self, Lists},
     store::error,
     sums,
     writing::{Writer, facts},
@@ -32,15 +32,17 @@ const NEWEST: &str = "SELECT last_offset FROM {schema}.event_log";
 /// The next events, at most 250 and about 4 MiB.
 const NEXT: &str = "SELECT * FROM (SELECT *, sum(octet_length(json)) OVER (ORDER BY seq ROWS UNBOUNDED PRECEDING) \
     - octet_length(json) AS before FROM (SELECT seq, time, id_order, author, kind::bigint, coalesce(expires, 0), \
-    coalesce(address, 0), coalesce((SELECT sum(entry) FROM unnest(lists) entry), 0), json \
+    coalesce(address, 0), coalesce((SELECT sum(entry) FROM unnest(lists) entry), 0), json, mark, list_proof \
     FROM {schema}.events WHERE seq > $1 ORDER BY seq LIMIT 250) e) e \
     WHERE before < 4194304 ORDER BY seq";
 
 const STORED: &str = "SELECT seq, time, id_order, author, kind::bigint, coalesce(expires, 0), coalesce(address, 0), \
-    coalesce((SELECT sum(entry) FROM unnest(lists) entry), 0), json FROM {schema}.events WHERE seq = ANY ($1)";
+    coalesce((SELECT sum(entry) FROM unnest(lists) entry), 0), json, mark, list_proof \
+    FROM {schema}.events WHERE seq = ANY ($1)";
 
 const SET_OWN: &str = "UPDATE {schema}.events SET time = $2, id_order = $3, author = $4, kind = $5::bigint::int, \
-    expires = nullif($6, 0), address = nullif($7, 0), lists = nullif($8, '{}') WHERE seq = $1";
+    expires = nullif($6, 0), address = nullif($7, 0), lists = nullif($8, '{}'), list_proof = $9, mark = $10 \
+    WHERE seq = $1";
 
 /// The tables during one check.
 pub(super) struct Index<'w>(pub(super) &'w Writer);
@@ -102,7 +104,7 @@ impl Index<'_> {
             keys::author(event.pubkey()),
             event.expiration().unwrap_or_default(),
         );
-        let lists = rows::lists(event, secret).into_iter().map(i64::from).sum();
+        let lists = Lists::of(event, secret).entries.into_iter().map(i64::from).sum();
         let own = [
             time,
             id_order,
@@ -124,7 +126,7 @@ impl Index<'_> {
         let found = snapshot.query(NEXT, &[(&after, Type::INT8)]).await?;
         let mut examined: Vec<_> = found
             .iter()
-            .map(|row| Examined::new(own(row), json(row), check))
+            .map(|row| Examined::new(own(row, *secret), json(row), check))
             .collect();
         let events: Vec<_> = examined
             .iter()
@@ -156,12 +158,12 @@ impl Index<'_> {
         let indexes = crate::indexes::read(&mut transaction).await?;
         let mut incomplete = Vec::new();
         let mut needed = Vec::new();
-        for (found, event) in stored(&mut transaction, seqs).await?.into_values() {
+        for (found, event) in stored(&mut transaction, seqs, self.0.secret).await?.into_values() {
             // Another URL may have been configured when the request came.
             let mut rows = self.rows(&indexes, &event, found.seq, vanish::names_all_relays(&event));
             let own = rows.pop().filter(|own| *own != found);
             if repair && let Some(own) = &own {
-                set_own(&mut transaction, own, rows::lists(&event, self.0.secret)).await?;
+                set_own(&mut transaction, own, &event, self.0.secret).await?;
             }
             needed.extend(rows);
             incomplete.push(Incomplete {
@@ -193,7 +195,7 @@ impl Index<'_> {
         let mut transaction = begin(self.0, repair).await?;
         let indexes = crate::indexes::read(&mut transaction).await?;
         let seqs: Vec<_> = rows.iter().map(|row| row.seq).collect();
-        let stored = stored(&mut transaction, &seqs).await?;
+        let stored = stored(&mut transaction, &seqs, self.0.secret).await?;
         let mut own: HashMap<i64, Vec<IndexRow>> = HashMap::new();
         for (seq, (_, event)) in &stored {
             own.insert(
@@ -226,9 +228,15 @@ impl Index<'_> {
 async fn stored(
     transaction: &mut HeldTransaction,
     seqs: &[i64],
+    secret: Secret,
 ) -> Result<HashMap<i64, (IndexRow, Event)>, DatabaseError> {
     let rows = transaction.query(STORED, &[(&seqs, Type::INT8_ARRAY)]).await?;
-    let event = |row: &Row| Some((row.get(0), (own(row), Event::from_canonical(json(row)).ok()?)));
+    let event = |row: &Row| {
+        Some((
+            row.get(0),
+            (own(row, secret), Event::from_canonical(json(row)).ok()?),
+        ))
+    };
     Ok(rows.iter().filter_map(event).collect())
 }
 
@@ -264,22 +272,32 @@ async fn run(
 async fn set_own(
     transaction: &mut HeldTransaction,
     row: &IndexRow,
-    lists: Vec<i32>,
+    event: &Event,
+    secret: Secret,
 ) -> Result<(), DatabaseError> {
     let mut parameters = Parameters::default();
     for value in [row.seq].iter().chain(&row.columns[..6]) {
         parameters.bigint(*value);
     }
-    parameters.ints(lists);
+    let Lists { entries, proof } = Lists::of(event, secret);
+    parameters.ints(entries);
+    parameters.bytea(proof);
+    parameters.bigint(rows::mark(event.pubkey(), secret).into());
     transaction.query(SET_OWN, &parameters.list()).await.map(drop)
 }
 
-fn own(row: &Row) -> IndexRow {
-    IndexRow::new(
-        OWN,
-        row.get(0),
-        [1, 2, 3, 4, 5, 6, 7].map(|column| row.get(column)),
-    )
+/// The columns of an event. A wrong mark or proof shows as a wrong sum of the lists. An older event may have neither.
+fn own(row: &Row, secret: Secret) -> IndexRow {
+    let mut columns = [1, 2, 3, 4, 5, 6, 7].map(|column| row.get(column));
+    let (mark, proof): (Option<i32>, Option<Vec<u8>>) = (row.get(9), row.get(10));
+    let is_wrong = |event: Event| {
+        mark.is_some_and(|mark| mark != rows::mark(event.pubkey(), secret))
+            || proof.is_some() && proof != Lists::of(&event, secret).proof
+    };
+    if Event::from_canonical(json(row)).is_ok_and(is_wrong) {
+        columns[6] = i64::MIN;
+    }
+    IndexRow::new(OWN, row.get(0), columns)
 }
 
 fn json(row: &Row) -> Bytes {

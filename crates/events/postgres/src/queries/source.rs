@@ -65,6 +65,11 @@ impl<'s> Source<'s> {
         })
     }
 
+    /// Returns `true` if the query has no time left.
+    pub(super) fn is_spent(&self) -> bool {
+        matches!(self, Self::Pool(pool) if pool.left.is_zero())
+    }
+
     /// Lets the next statements see the changes up to an offset.
     pub(super) fn needs(&mut self, offset: i64) {
         if let Self::Pool(Pool {

@@ -9,7 +9,7 @@ use esker_events_api::{Position, keys::Key};
 use crate::{
     heads::{Index, Merge, Path, SortKey},
     parameters::Parameters,
-    rows::list_entry,
+    rows::{list_entry, list_rest},
 };
 
 /// The index and the values that a walk begins at.
@@ -145,9 +145,47 @@ impl Walk {
         )
     }
 
+    /// A query for the newest rows in the range, with their `kind`. `is_match` tells whether a row proves that its event is on the walk,
+    /// and `pubkey` is its author if the row has it. `marks` are those of the authors, each combined with the key. `None` if the walk has
+    /// no such rows, or too many paths to read `limit` rows of each.
+    pub(crate) fn proofs(
+        &self,
+        range: Range,
+        limit: usize,
+        marks: Vec<i64>,
+        parameters: &mut Parameters<'_>,
+    ) -> Option<String> {
+        let is_match = match self {
+            Self::Lists(tags, Some(kinds)) if tags.len() == 1 && kinds.len() == 1 => {
+                return Some(whole_list(tags[0], kinds[0], range, parameters));
+            }
+            _ if self.count_paths() >= TWO_PASSES => return None,
+            Self::Authors(..) => format!("x.author # x.mark = ANY ({})", parameters.bigints(marks)),
+            Self::Tags(..) | Self::Kinds(_) => "true".to_owned(),
+            _ => return None,
+        };
+        let (paths, condition) = self.paths(parameters)?;
+        let columns = format!(", x.kind, {is_match} AS is_match, NULL::bytea AS pubkey");
+        let rows = self.rows_with(&columns, condition, range, parameters);
+        Some(format!(
+            "SELECT w.* FROM ({paths}) p CROSS JOIN LATERAL ({rows} LIMIT {limit}) w ORDER BY time DESC, id_order DESC LIMIT {limit}"
+        ))
+    }
+
     /// A query for the rows `x` of the range that meet a condition, newest first. The order names the index: no other has the
     /// same (see `tables.sql`).
     fn rows(&self, condition: &str, range: Range, parameters: &mut Parameters<'_>) -> String {
+        self.rows_with("", condition, range, parameters)
+    }
+
+    /// The same with further columns, each after a comma.
+    fn rows_with(
+        &self,
+        columns: &str,
+        condition: &str,
+        range: Range,
+        parameters: &mut Parameters<'_>,
+    ) -> String {
         let (time, nulls) = match self {
             Self::Time => ("(x.time + 0)", ""),
             Self::Kinds(_) | Self::Replaceable => ("x.time", "NULLS LAST"),
@@ -158,7 +196,7 @@ impl Walk {
         let (from, id_order) = (parameters.bigint(from), parameters.bigint(id_order));
         let since = parameters.bigint(range.since);
         format!(
-            "SELECT x.time, x.id_order, x.seq FROM {{schema}}.{table} x WHERE {condition} \
+            "SELECT x.time, x.id_order, x.seq{columns} FROM {{schema}}.{table} x WHERE {condition} \
              AND ({time}, x.id_order) <= ({from}, {id_order}) AND {time} >= {since} \
              ORDER BY {time} DESC {nulls}, x.id_order DESC"
         )
@@ -176,8 +214,7 @@ impl Walk {
         }
         let most = authors.len().saturating_mul(FEED_ROWS).min(MOST_FEED_ROWS);
         let all = Self::Kinds(kinds.clone());
-        let rows = all.rows("x.kind = k.kind", range, parameters);
-        let rows = rows.replace("SELECT x.time,", "SELECT x.author, x.time,");
+        let rows = all.rows_with(", x.author", "x.kind = k.kind", range, parameters);
         let authors = parameters.bigints(authors.clone());
         let last = all.rows(
             &format!("x.kind = k.kind AND f.found < {limit}"),
@@ -322,6 +359,24 @@ fn lists(
     let bounds = bounds.join(", ");
     format!(
         "SELECT w.* FROM {kinds} CROSS JOIN LATERAL {{schema}}.events_with_list(k.kind, {tags}, {bounds}, {most}) AS w (time, id_order, seq)"
+    )
+}
+
+/// A query for the [proofs](Walk::proofs) of a tag in lists. Their index has no order, so it gives all of them at once.
+fn whole_list(tag: i64, kind: u16, Range { from, since }: Range, parameters: &mut Parameters<'_>) -> String {
+    let [entry, kind, from, id_order, since] = [
+        (list_entry(tag) ^ i32::from(kind)).into(),
+        kind.into(),
+        from.0,
+        from.1,
+        since,
+    ]
+    .map(|number| parameters.bigint(number));
+    let rest = parameters.bytea(Some(list_rest(tag).into()));
+    format!(
+        "SELECT at AS time, id_order, seq, kind, pubkey IS NOT NULL AS is_match, pubkey \
+         FROM {{schema}}.events_with_entry({entry}::int, {rest}) \
+         WHERE kind = {kind} AND (at, id_order) <= ({from}, {id_order}) AND at >= {since}"
     )
 }
 

@@ -18,7 +18,8 @@ use esker_nostr::{Event, EventFields, EventId, PublicKey, kind};
 use crate::{
     figures,
     parameters::{Parameters, rows_of, with},
-    rows, sums,
+    rows::{self, Lists},
+    sums,
 };
 
 /// The seconds for which an ephemeral event stays in its table. Other relays read it within milliseconds.
@@ -256,10 +257,11 @@ impl<'w> Batch<'w> {
         let keys = || events().map(|(seq, event)| Key::of(&**event, seq));
         let address = |event: &Event| Address::of(event).map(|address| self.secret.address(&address));
         // Postgres takes no lists of different lengths at once. So each event gets its part of one long list.
-        let (mut lists, mut ends) = (Vec::new(), Vec::with_capacity(self.added.len()));
+        let (mut lists, mut ends, mut proofs) = (Vec::new(), Vec::new(), Vec::new());
         for event in self.added.values() {
-            let start = lists.len();
-            lists.extend(rows::lists(event, self.secret));
+            let (start, Lists { entries, proof }) = (lists.len(), Lists::of(event, self.secret));
+            lists.extend(entries);
+            proofs.push(proof);
             ends.push((start + 1, lists.len()));
         }
         let place = |place: usize| i64::try_from(place).unwrap_or(i64::MAX);
@@ -272,11 +274,17 @@ impl<'w> Batch<'w> {
             parameters.optional_bigints(events().map(|(_, event)| event.expiration()).collect()),
             parameters.optional_bigints(events().map(|(_, event)| address(event)).collect()),
             parameters.byteas(events().map(|(_, event)| &event.json()[..]).collect()),
+            parameters.ints(
+                events()
+                    .map(|(_, event)| rows::mark(event.pubkey(), self.secret))
+                    .collect(),
+            ),
+            parameters.optional_byteas(proofs),
             parameters.bigints(ends.iter().map(|(first, _)| place(*first)).collect()),
             parameters.bigints(ends.iter().map(|(_, last)| place(*last)).collect()),
         ];
         let (columns, lists) = (rows_of(&columns), parameters.ints(lists));
-        let own = "seq, time, id_order, author, kind, expires, address, json";
+        let own = "seq, time, id_order, author, kind, expires, address, json, mark, list_proof";
         format!(
             "INSERT INTO {{schema}}.events ({own}, lists) \
              SELECT {own}, CASE WHEN first <= last THEN ({lists})[first:last] END \

@@ -1,0 +1,209 @@
+//! Outlines the result of one filter from index rows, and reads only the events whose rows prove nothing (STORE-C03).
+
+use esker_db_postgres::Error;
+use esker_events_api::{
+    Outline, Position,
+    keys::{self, Key, Secret},
+};
+use esker_nostr::{Canonical, EventId, Filter, PublicKey};
+
+use super::{
+    Selection, Source, Wanted,
+    plan::ways,
+    source::read_keys,
+    walk::{Range, Walk},
+};
+use crate::{parameters::Parameters, rows};
+
+/// While more expired events than this wait for the sweep, only an event tells whether it is hidden.
+const MOST_EXPIRED: usize = 10_000;
+
+/// A part reads the texts of events with at most this many statements.
+const MOST_READS: usize = 16;
+
+/// The first characters of the id and of the author in canonical JSON.
+const ID_AT: usize = 8;
+const AUTHOR_AT: usize = 84;
+
+/// An index row. If it proves a match, it has the id or the author that the outline needs, or no bytes.
+type Lead = (Key, Option<Vec<u8>>);
+
+/// The next rows of a filter.
+struct Leads {
+    /// The newest first, each with a sort key of its own.
+    rows: Vec<Lead>,
+    more: bool,
+    /// The offsets of expired events, in order.
+    hidden: Vec<i64>,
+}
+
+impl Selection<'_> {
+    /// Adds about `most` events to an outline, and tells whether there may be more. `None` if only pages of events can go on.
+    pub(crate) async fn outline(
+        &mut self,
+        source: &mut Source<'_>,
+        outline: &mut Outline,
+        most: usize,
+    ) -> Result<Option<bool>, Error> {
+        let Some(Leads { rows, more, hidden }) = self.leads(source, outline, most).await? else {
+            return Ok(None);
+        };
+        let as_of = self.progress.as_of.unwrap_or(i64::MAX);
+        let unproven: Vec<Key> = rows
+            .iter()
+            .filter(|(_, proof)| proof.is_none())
+            .map(|(key, _)| *key)
+            .collect();
+        let (mut texts, mut read, mut reads) = (Vec::new().into_iter(), 0, 0);
+        for (key, proof) in rows {
+            let before = outline.offsets.len();
+            if let Some(proof) = proof {
+                if key.seq <= as_of && hidden.binary_search(&key.seq).is_err() {
+                    add(outline, key, &proof);
+                }
+            } else {
+                if texts.len() == 0 {
+                    if reads == MOST_READS || source.is_spent() {
+                        return Ok(Some(true));
+                    }
+                    texts = self
+                        .texts(source, &unproven[read..], Wanted::MANY)
+                        .await?
+                        .into_iter();
+                    (read, reads) = (read + texts.len(), reads + 1);
+                }
+                let stored = texts
+                    .next()
+                    .flatten()
+                    .filter(|stored| self.is_visible(key, stored, as_of));
+                let event = stored.as_ref().map(|stored| Canonical::new(&stored.json));
+                if let Some(event) = event.filter(|event| self.progress.filters[0].matches(event)) {
+                    outline.add(key.seq, event);
+                }
+            }
+            self.progress.after = Some(key.position());
+            self.progress.remaining[0] -= (outline.offsets.len() - before) as u64;
+            if self.progress.remaining[0] == 0 {
+                return Ok(Some(false));
+            }
+        }
+        Ok(Some(more))
+    }
+
+    /// Reads the next rows, unless the filter or the place in its result needs whole events.
+    async fn leads(
+        &mut self,
+        source: &mut Source<'_>,
+        outline: &Outline,
+        most: usize,
+    ) -> Result<Option<Leads>, Error> {
+        let [filter] = &self.progress.filters[..] else {
+            return Ok(None);
+        };
+        // Only whole ids tell which events with the last sort key were given already.
+        let after = self.progress.after;
+        let is_between = after.is_none_or(|after| Key::after(after).position() == after);
+        let range = Range::after(after, filter.since, filter.until)
+            .filter(|_| is_between && self.progress.is_open(0));
+        let Some((range, walk)) = range.zip(only_walk(filter, self.writer.secret)) else {
+            return Ok(None);
+        };
+        let remaining = usize::try_from(self.progress.remaining[0]).unwrap_or(usize::MAX);
+        let limit = most.min(remaining).clamp(1, 1 << 20) + 1;
+        let mut parameters = Parameters::default();
+        let Some(proofs) = walk.proofs(range, limit, marks(filter, self.writer.secret), &mut parameters)
+        else {
+            return Ok(None);
+        };
+        let private = filter
+            .reader
+            .iter()
+            .flat_map(|reader| reader.private_kinds.iter().copied());
+        let (private, needed) = (parameters.kinds(private), needed(outline));
+        let expired = self
+            .expired_by
+            .map_or_else(|| "NULL".to_owned(), |now| parameters.bigint(now));
+        let sql = format!(
+            "l.last_offset, ARRAY (SELECT seq FROM {{schema}}.events WHERE expires <= {expired} LIMIT {MOST_EXPIRED} + 1), k.* \
+             FROM {{schema}}.event_log l CROSS JOIN (SELECT array_agg(time), array_agg(id_order), array_agg(seq), \
+             array_agg(CASE WHEN is_match AND kind <> ALL ({private}) THEN {needed} END) FROM ({proofs}) w) k"
+        );
+        let found = source.select(&sql, &parameters).await?;
+        let found = crate::log::only_row(&found)?;
+        source.needs(found.get(1));
+        self.progress.as_of.get_or_insert(found.get(1));
+        let mut hidden: Vec<i64> = found.get(2);
+        hidden.sort_unstable();
+        let proofs = found
+            .get::<_, Option<Vec<Option<Vec<u8>>>>>(6)
+            .unwrap_or_default();
+        let mut rows: Vec<Lead> = read_keys(found, 3).zip(proofs).collect();
+        let is_cut = rows.len() >= limit && !matches!(walk, Walk::Lists(..));
+        let more = order(&mut rows, is_cut);
+        let is_stuck = more && rows.is_empty() || hidden.len() > MOST_EXPIRED;
+        Ok((!is_stuck).then_some(Leads { rows, more, hidden }))
+    }
+}
+
+/// The walk of a filter that has at most one condition beside kinds and times.
+fn only_walk(filter: &Filter, secret: Secret) -> Option<Walk> {
+    let conditions = usize::from(filter.authors.is_some()) + filter.tags.len();
+    let has_empty_d = filter
+        .tags
+        .iter()
+        .any(|tag| tag.name == 'd' && tag.values.iter().any(|value| value.is_empty()));
+    if conditions > 1 || has_empty_d || !filter.tags_all.is_empty() || filter.long_names().next().is_some() {
+        return None;
+    }
+    let [way] = <[_; 1]>::try_from(ways(filter, secret)).ok()?;
+    let [walk] = <[_; 1]>::try_from(way).ok()?;
+    // The newest few of a frequent tag are found sooner than all.
+    (filter.limit.is_none() || !matches!(walk, Walk::Lists(..))).then_some(walk)
+}
+
+fn marks(filter: &Filter, secret: Secret) -> Vec<i64> {
+    let authors = filter.authors.iter().flat_map(|authors| authors.iter());
+    authors
+        .map(|author| keys::author(*author) ^ i64::from(rows::mark(*author, secret)))
+        .collect()
+}
+
+/// An expression for the bytes that an outline needs of the event of a row `w`.
+fn needed(outline: &Outline) -> String {
+    let field = |at: usize| {
+        format!(
+            "(SELECT decode(encode(substring(e.json FROM {at} FOR 64), 'escape'), 'hex') FROM {{schema}}.events e WHERE e.seq = w.seq)"
+        )
+    };
+    match (&outline.positions, &outline.authors) {
+        (Some(_), _) => field(ID_AT),
+        (_, Some(_)) => format!("coalesce(pubkey, {})", field(AUTHOR_AT)),
+        _ => "''::bytea".to_owned(),
+    }
+}
+
+/// Sorts the rows and keeps those before the first two that share a sort key. If the rows were cut, the last may be one of such two.
+/// Returns `true` if there may be more.
+fn order(rows: &mut Vec<Lead>, is_cut: bool) -> bool {
+    rows.sort_unstable_by(|a, b| b.0.cmp(&a.0));
+    rows.dedup_by_key(|(key, _)| *key);
+    let shared = rows
+        .windows(2)
+        .position(|pair| pair[0].0.same_sort_key(pair[1].0));
+    let end = shared.or(is_cut.then(|| rows.len() - 1));
+    end.inspect(|end| rows.truncate(*end)).is_some()
+}
+
+fn add(outline: &mut Outline, key: Key, needed: &[u8]) {
+    outline.offsets.push(key.seq);
+    let bytes = needed.try_into().unwrap_or_default();
+    if let Some(positions) = &mut outline.positions {
+        positions.push(Position {
+            created_at: key.time,
+            id: EventId(bytes),
+        });
+    }
+    if let Some(authors) = &mut outline.authors {
+        authors.add(PublicKey(bytes));
+    }
+}
