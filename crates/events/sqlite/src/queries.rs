@@ -10,6 +10,7 @@ mod proof;
 #[cfg(test)]
 mod query_plans;
 pub(crate) mod sinks;
+mod waiting;
 pub(crate) mod walk;
 
 use std::time::{Duration, Instant};
@@ -25,7 +26,7 @@ use crate::{
     queries::{
         merge::{Candidate, Merge},
         sinks::Sink,
-        walk::Cost,
+        walk::{Cost, Lead},
     },
     view::{EVENT, View},
 };
@@ -43,6 +44,10 @@ pub(crate) enum Ended {
     Stale,
 }
 
+/// The candidates between two looks at the clock, and the most if their rows are enough.
+const TURNS: u32 = 16;
+const STRETCH: u32 = 128;
+
 /// Continues a query and gives each event once, in order. `progress` is kept up to date, also after an error.
 ///
 /// It ends after `time`, counted from the first event, so that a query with many walks still makes progress.
@@ -54,8 +59,8 @@ pub(crate) fn execute<S: Sink>(
     sink: &mut S,
 ) -> Result<Ended, Error> {
     let hidden = if S::TAKES_ROWS { view.hidden()? } else { None };
-    let mut merge = Merge::begin(view, progress, hidden.is_some(), cost)?;
-    let until = Instant::now().checked_add(time);
+    let mut merge = Merge::begin(view, progress, hidden.as_ref().map(|_| sink.needs_ids()), cost)?;
+    let (until, filters) = (Instant::now().checked_add(time), progress.filters.clone());
     let mut giving = Giving {
         view,
         as_of: progress.as_of.unwrap_or(i64::MAX).min(view.last),
@@ -68,16 +73,29 @@ pub(crate) fn execute<S: Sink>(
     };
     let (mut group, mut turns) = (Vec::new(), 0_u32);
     while let Some(key) = merge.next_group(view, giving.progress, &mut group, cost)? {
-        let taken = match giving.by_row(key, &group)? {
+        let mut taken = match giving.by_row(key, &group)? {
             Some(taken) => taken,
             None => giving.by_events(key, &group, cost)?,
         };
+        turns += 1;
+        if S::TAKES_ROWS && taken == Take::More {
+            merge.take_proven(&filters, |filter, lead| {
+                if taken != Take::More || turns == STRETCH || giving.progress.remaining[filter] == 0 {
+                    return Ok(false);
+                }
+                let answer = giving.row(lead, [filter])?;
+                (taken, turns) = (answer.unwrap_or(Take::More), turns + 1);
+                Ok(answer.is_some_and(|answer| answer != Take::Full))
+            })?;
+        }
         if taken != Take::More {
             return Ok(Ended::Full);
         }
-        turns += 1;
-        if turns.is_multiple_of(16) && until.is_some_and(|until| Instant::now() >= until) {
-            return Ok(Ended::OutOfTime);
+        if turns >= TURNS {
+            turns = 0;
+            if until.is_some_and(|until| Instant::now() >= until) {
+                return Ok(Ended::OutOfTime);
+            }
         }
     }
     Ok(if merge.is_stale {
@@ -102,7 +120,7 @@ struct Giving<'g, 'c, S> {
 impl<S: Sink> Giving<'_, '_, S> {
     /// `None` if the events must be read.
     fn by_row(&mut self, key: Key, group: &[Candidate]) -> Result<Option<Take>, Error> {
-        let Some(mark) = group[0].proven.filter(|_| S::TAKES_ROWS) else {
+        let Some(lead) = group[0].proven.filter(|_| S::TAKES_ROWS) else {
             return Ok(None);
         };
         // Only whole ids tell the order of events with one sort key, and which of them were given already.
@@ -114,17 +132,22 @@ impl<S: Sink> Giving<'_, '_, S> {
         {
             return Ok(None);
         }
-        let mut taken = Some(Take::More);
+        self.row(lead, group.iter().map(|candidate| candidate.filter))
+    }
+
+    /// Gives a row that proves its match with some filters.
+    fn row(&mut self, lead: Lead, filters: impl IntoIterator<Item = usize>) -> Result<Option<Take>, Error> {
+        let (key, mut taken) = (lead.key, Some(Take::More));
         if key.seq <= self.as_of
             && self.hidden.binary_search(&key.seq).is_err()
             && !self.view.is_removed(key)?
         {
-            taken = self.sink.row(self.view, key, mark)?;
+            taken = self.sink.row(self.view, lead)?;
             if taken.is_none_or(|taken| taken == Take::Full) {
                 return Ok(taken);
             }
-            for candidate in group {
-                self.progress.remaining[candidate.filter] -= 1;
+            for filter in filters {
+                self.progress.remaining[filter] -= 1;
             }
         }
         self.progress.after = Some(key.position());

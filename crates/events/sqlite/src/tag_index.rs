@@ -29,6 +29,7 @@ pub(crate) mod upkeep;
 mod waiting;
 
 pub(crate) use rows::Row;
+pub(crate) use waiting::Newest;
 pub use waiting::WAITING_ROW_BYTES;
 
 use std::sync::{Mutex, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
@@ -98,30 +99,23 @@ impl TagCache {
         self.read().slices.iter().map(Waiting::len).sum()
     }
 
-    /// The waiting rows with these tags and kinds, in no order, for a snapshot whose newest `seq` is `last`. `None` if
-    /// the snapshot is too old for the cache.
+    /// Gathers the waiting rows with these tags and kinds, for a snapshot whose newest `seq` is `last`. Returns `false` if the
+    /// snapshot is too old for the cache.
     pub(crate) fn gather(
         &self,
         last: i64,
         slices: &Slices,
         tags: &[i64],
         kinds: Option<&[u16]>,
-    ) -> Option<Vec<Row>> {
+        newest: &mut Newest,
+    ) -> bool {
         let rows = self.read();
-        let mut found = Vec::new();
-        for tag in tags {
+        tags.iter().all(|tag| {
             let number = slice_of(*tag);
             let slice = &rows.slices[number];
-            if last < rows.oldest_snapshot || slices.complete_to[number] < slice.given_up_to {
-                return None;
-            }
-            found.extend(
-                slice
-                    .of(*tag, kinds, &rows.events)
-                    .filter(|row| row.key.seq <= last),
-            );
-        }
-        Some(found)
+            slice.gather(*tag, kinds, last, &rows.events, newest);
+            last >= rows.oldest_snapshot && slices.complete_to[number] >= slice.given_up_to
+        })
     }
 
     /// Fills the cache up to `last`, the newest `seq` of a snapshot, and drops the rows that other processes have flushed.
@@ -168,10 +162,7 @@ impl TagCache {
     pub(crate) fn seqs(&self, tag: i64) -> Vec<i64> {
         let rows = self.read();
         let slice = rows.slices.get(slice_of(tag));
-        slice.map_or(Vec::new(), |slice| {
-            let waiting = slice.of(tag, None, &rows.events);
-            waiting.map(|row| row.key.seq).collect()
-        })
+        slice.map_or(Vec::new(), |slice| slice.seqs(tag, &rows.events))
     }
 
     /// True if the cache lacks the rows of events up to `last`.
@@ -216,15 +207,15 @@ impl Rows {
     fn add(&mut self, event: &TagRows) {
         if self
             .derived_to
-            .is_some_and(|derived_to| event.key.seq <= derived_to)
+            .is_some_and(|derived_to| event.shared.key.seq <= derived_to)
         {
             return;
         }
-        let number = self.events.push(event.key);
+        let number = self.events.push(event.shared);
         for row in event.rows() {
             let slice = &mut self.slices[slice_of(row.tag)];
             // The file may have the row, if another process has written it.
-            if event.key.seq > slice.given_up_to {
+            if event.shared.key.seq > slice.given_up_to {
                 slice.add(row, number);
             }
         }

@@ -15,7 +15,7 @@ use crate::{
     event_cache::{Cached, EventCache},
     keys::{Key, Secret},
     tag_index::{
-        Row, TagCache,
+        Newest, TagCache,
         heads::{Head, Heads},
         removed::Removed,
         runs::Runs,
@@ -156,14 +156,21 @@ impl<'c> View<'c> {
         self.cached?.key_of(id)
     }
 
-    /// The rows with these tags and kinds that are not in the file yet. `None` if the snapshot is too old for the rows
+    /// Gathers the rows with these tags and kinds that are not in the file yet. Returns `false` if the snapshot is too old for the rows
     /// in memory, or if rows are missing there that this thread may not derive.
-    pub(crate) fn waiting(&self, tags: &[i64], kinds: Option<&[u16]>) -> Result<Option<Vec<Row>>, Error> {
+    pub(crate) fn gather(
+        &self,
+        tags: &[i64],
+        kinds: Option<&[u16]>,
+        newest: &mut Newest,
+    ) -> Result<bool, Error> {
         if !self.may_derive && self.tag_cache.is_behind(self.last) {
-            return Ok(None);
+            return Ok(false);
         }
         self.tag_cache.derive(self.sql, self.last)?;
-        Ok(self.tag_cache.gather(self.last, self.slices()?, tags, kinds))
+        Ok(self
+            .tag_cache
+            .gather(self.last, self.slices()?, tags, kinds, newest))
     }
 
     /// The tag index in the file. Its state is read once.

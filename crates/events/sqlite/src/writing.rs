@@ -123,7 +123,7 @@ impl EventWriter {
         } = batch;
         tally.write(savepoint.connection())?;
         self.make_room(savepoint, rows.iter().map(|event| event.tags.len()).sum())?;
-        let newest = rows.last().map_or(before, |event| event.key.seq);
+        let newest = rows.last().map_or(before, |event| event.shared.key.seq);
         if newest > before {
             let tag_cache = Arc::clone(&self.tag_cache);
             savepoint.after_commit(move || tag_cache.committed(before, newest, &rows));
@@ -256,11 +256,11 @@ impl EventWriter {
                 held::delete_named(sql, event, &effects)?;
                 let seq = self.add(sql, event, effects.vanished)?;
                 let rows = TagRows::of(&**event, seq, self.secret, &added.indexes.borrow());
-                added.insert(event.id(), rows.key.seq);
+                added.insert(event.id(), rows.shared.key.seq);
                 vanishing.any |= effects.vanished.is_some();
                 done.tally.stored(event);
                 let accepted = Accepted {
-                    offset: Some(rows.key.seq),
+                    offset: Some(rows.shared.key.seq),
                     event: Arc::clone(event),
                 };
                 done.changes.push(Change::Accepted(accepted));

@@ -263,9 +263,10 @@ impl Rules {
                 if is_there {
                     extra.push(*row);
                     // A merge may have preferred a wrong mark to the right one.
+                    let place = |row: &IndexRow| (row.table, Row::of_index_row(row).at_most());
                     right.extend(
                         own.iter()
-                            .find(|own| own.table == rows::BY_TAG && own.columns[..4] == row.columns[..4]),
+                            .find(|own| own.table == rows::BY_TAG && place(own) == place(row)),
                     );
                 }
             }

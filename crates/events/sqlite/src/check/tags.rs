@@ -91,8 +91,8 @@ pub(super) fn next(runs: &Runs<'_>, after: Option<IndexRow>) -> Result<Vec<Index
 
 /// A row without a mark may have got one already, while the index is built again.
 pub(super) fn exists(runs: &Runs<'_>, row: &IndexRow) -> Result<bool, DatabaseError> {
-    let mark = Row::of_index_row(row).mark;
-    Ok(find(runs, row)?.is_some_and(|found| mark == found.mark || mark == UNMARKED))
+    let own = Row::of_index_row(row);
+    Ok(find(runs, row)?.is_some_and(|found| own == found || own.mark == UNMARKED))
 }
 
 /// A row with the mark that the index has for it.

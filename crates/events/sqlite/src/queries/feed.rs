@@ -69,8 +69,13 @@ impl Feed {
     }
 
     /// The walks by author that give the same events, or `None` if the snapshot is too old for the rows in memory.
-    pub(crate) fn leave(&self, view: &View<'_>, cost: &mut Cost) -> Result<Option<Walks>, Error> {
-        Walks::of_tags(view, &self.authors, Some(&self.kinds), cost)
+    pub(crate) fn leave(
+        &self,
+        view: &View<'_>,
+        rest: (Range, u64),
+        cost: &mut Cost,
+    ) -> Result<Option<Walks>, Error> {
+        Walks::of_tags(view, self.authors.clone(), Some(&self.kinds), rest, cost)
     }
 
     pub(crate) fn range(&self) -> Range {

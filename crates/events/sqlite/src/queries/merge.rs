@@ -4,6 +4,7 @@ use std::collections::BinaryHeap;
 
 use esker_db_sqlite::Error;
 use esker_events_api::Progress;
+use esker_nostr::Filter;
 
 use crate::{
     keys::Key,
@@ -11,19 +12,19 @@ use crate::{
         feed::{Feed, Refill},
         plan::{Plan, Walks, plan},
         proof::Proof,
-        walk::{Cost, Lead, Range, Walk},
+        waiting::{Stale, WaitingWalk},
+        walk::{Cost, Lead, Path, Range, Walk},
     },
-    tag_index::rows::Mark,
     view::View,
 };
 
 /// An event that may match a filter.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Debug, Clone, Copy)]
 pub(super) struct Candidate {
     pub(super) seq: i64,
     pub(super) filter: usize,
-    /// The mark of its row, if that proves the match.
-    pub(super) proven: Option<Mark>,
+    /// Its row, if that proves the match.
+    pub(super) proven: Option<Lead>,
 }
 
 /// The sources of all filters, with the newest key on top.
@@ -33,8 +34,21 @@ pub(super) struct Merge {
     feeds: Vec<Feed>,
     /// The proof of each filter, or none.
     proofs: Vec<Proof>,
+    needs_ids: bool,
+    /// The paths that are not walked yet, each with a key that none of its rows is above and the number of its [`Start`]. Most paths
+    /// of a feed never get their turn.
+    unbegun: BinaryHeap<(Key, Path, usize)>,
+    starts: Vec<Start>,
     /// True if sources are missing ([`Ended::Stale`](super::Ended::Stale)).
     pub(super) is_stale: bool,
+}
+
+/// How the walks of a filter begin.
+#[derive(Clone, Copy)]
+struct Start {
+    filter: usize,
+    range: Range,
+    first_page: usize,
 }
 
 struct Source {
@@ -47,6 +61,7 @@ struct Source {
 enum From {
     Walk(Walk),
     Leads(BinaryHeap<Lead>),
+    Waiting(WaitingWalk),
     /// One kind of a feed.
     Feed {
         feed: usize,
@@ -57,10 +72,11 @@ enum From {
 }
 
 impl Merge {
+    /// `proofs` is given if rows may prove their match, and tells whether they need their whole ids.
     pub(super) fn begin(
         view: &View<'_>,
         progress: &Progress,
-        proves: bool,
+        proofs: Option<bool>,
         cost: &mut Cost,
     ) -> Result<Self, Error> {
         let mut merge = Self {
@@ -68,9 +84,12 @@ impl Merge {
             heads: BinaryHeap::new(),
             feeds: Vec::new(),
             proofs: Vec::new(),
+            needs_ids: proofs == Some(true),
+            unbegun: BinaryHeap::new(),
+            starts: Vec::new(),
             is_stale: false,
         };
-        if proves {
+        if proofs.is_some() {
             merge.proofs.resize_with(progress.filters.len(), Proof::default);
         }
         for (index, filter) in progress.filters.iter().enumerate() {
@@ -95,7 +114,7 @@ impl Merge {
                     if let Some(proof) = merge.proofs.get_mut(index) {
                         *proof = Proof::new(view, filter, walks.covers);
                     }
-                    merge.add_walks(view, index, walks, range, wanted, cost)?;
+                    merge.add_walks(view, index, walks, range, wanted)?;
                 }
                 Some(Plan::Feed { kinds, authors }) => {
                     let feed = Feed::new(kinds, authors, range, wanted);
@@ -103,6 +122,7 @@ impl Merge {
                 }
             }
         }
+        merge.begin_walks(view, progress, None, cost)?;
         Ok(merge)
     }
 
@@ -118,14 +138,22 @@ impl Merge {
         &mut self,
         view: &View<'_>,
         filter: usize,
-        Walks { paths, mut leads, .. }: Walks,
+        Walks {
+            paths,
+            mut leads,
+            waiting,
+            ..
+        }: Walks,
         range: Range,
         wanted: u64,
-        cost: &mut Cost,
     ) -> Result<(), Error> {
         leads.retain(|lead| range.contains(lead.key));
         let mut leads = BinaryHeap::from(leads);
         self.add(filter, leads.pop(), From::Leads(leads));
+        if let Some(mut waiting) = waiting {
+            let newest = self.or_stale(waiting.next(view)?);
+            self.add(filter, newest, From::Waiting(waiting));
+        }
         let share = wanted.saturating_mul(2) / paths.len().max(1) as u64;
         let first_page = usize::try_from(share).unwrap_or(usize::MAX).clamp(2, 128);
         // A single walk reads one row more than asked, to learn whether it has ended.
@@ -134,9 +162,46 @@ impl Merge {
         } else {
             first_page
         };
-        for path in paths {
-            let mut walk = Walk::new(view, path, range, first_page)?;
-            self.add(filter, walk.next(view, cost)?, From::Walk(walk));
+        let start = self.starts.len();
+        self.starts.push(Start {
+            filter,
+            range,
+            first_page,
+        });
+        self.unbegun.extend(
+            paths
+                .into_iter()
+                .map(|(path, newest)| (newest.min(range.below), path, start)),
+        );
+        Ok(())
+    }
+
+    fn or_stale(&mut self, next: Result<Option<Lead>, Stale>) -> Option<Lead> {
+        self.is_stale |= next.is_err();
+        next.unwrap_or_default()
+    }
+
+    /// Begins the walks that may have a row with the newest time and id, or with those of a `group`.
+    fn begin_walks(
+        &mut self,
+        view: &View<'_>,
+        progress: &Progress,
+        group: Option<Key>,
+        cost: &mut Cost,
+    ) -> Result<(), Error> {
+        while let Some(&(bound, path, start)) = self.unbegun.peek()
+            && Some(sort_key(bound)) >= group.or(self.heads.peek().map(|(key, _)| *key)).map(sort_key)
+        {
+            self.unbegun.pop();
+            let Start {
+                filter,
+                range,
+                first_page,
+            } = self.starts[start];
+            if progress.remaining[filter] > 0 {
+                let mut walk = Walk::new(view, path, range, first_page, self.needs_ids)?;
+                self.add(filter, walk.next(view, cost)?, From::Walk(walk));
+            }
         }
         Ok(())
     }
@@ -196,11 +261,11 @@ impl Merge {
             below,
             ..feed.range()
         };
-        let Some(walks) = feed.leave(view, cost)? else {
+        let Some(walks) = feed.leave(view, (range, progress.remaining[filter]), cost)? else {
             self.is_stale = true;
             return Ok(());
         };
-        self.add_walks(view, filter, walks, range, progress.remaining[filter], cost)
+        self.add_walks(view, filter, walks, range, progress.remaining[filter])
     }
 
     /// The next sort key; `None` at the end, or if sources are missing. `group` gets its candidates, in order.
@@ -216,7 +281,11 @@ impl Merge {
             return Ok(None);
         }
         let mut group_key: Option<Key> = None;
-        while let Some((key, source)) = self.heads.peek().copied() {
+        loop {
+            self.begin_walks(view, progress, group_key, cost)?;
+            let Some(&(key, source)) = self.heads.peek() else {
+                break;
+            };
             if group_key.is_some_and(|first| !first.same_sort_key(key)) {
                 break;
             }
@@ -233,13 +302,44 @@ impl Merge {
             group.push(Candidate {
                 seq: key.seq,
                 filter,
-                proven: proof.map(|_| lead.mark),
+                proven: proof.map(|_| lead),
             });
             self.advance(view, progress, source, key, cost)?;
         }
-        group.sort_unstable();
+        group.sort_unstable_by_key(|candidate| (candidate.seq, candidate.filter, candidate.proven.is_some()));
         group.dedup_by_key(|candidate| (candidate.seq, candidate.filter));
         Ok(group_key.filter(|_| !self.is_stale))
+    }
+
+    /// Gives the next rows to `take`, with their filter, while they come from one walk, prove their match and have a sort key of their
+    /// own. A row that `take` refuses stays the next. This spares a long walk the work of merging.
+    pub(super) fn take_proven(
+        &mut self,
+        filters: &[Filter],
+        mut take: impl FnMut(usize, Lead) -> Result<bool, Error>,
+    ) -> Result<(), Error> {
+        let Some((mut key, number)) = self.heads.pop() else {
+            return Ok(());
+        };
+        let other = self.heads.peek().map(|(key, _)| *key);
+        let other = other
+            .max(self.unbegun.peek().map(|(bound, ..)| *bound))
+            .map(sort_key);
+        let Source { filter, lead, from } = &mut self.sources[number];
+        if let (From::Walk(walk), Some(proof), false) = (from, self.proofs.get(*filter), self.is_stale) {
+            let mut taken = 0;
+            for next in walk.ahead() {
+                let is_first = Some(sort_key(next.key)) > other;
+                if !(is_first && proof.holds(&filters[*filter], next) && take(*filter, next)?) {
+                    break;
+                }
+                taken += 1;
+            }
+            *lead = walk.pass(taken);
+            key = lead.key;
+        }
+        self.heads.push((key, number));
+        Ok(())
     }
 
     fn advance(
@@ -254,6 +354,10 @@ impl Merge {
         let next = match &mut self.sources[source].from {
             From::Walk(walk) => walk.next(view, cost)?,
             From::Leads(leads) => leads.pop(),
+            From::Waiting(waiting) => {
+                let next = waiting.next(view)?;
+                self.or_stale(next)
+            }
             From::Nothing => None,
             From::Feed { feed, slot } => {
                 let (feed, slot) = (*feed, *slot);
@@ -270,4 +374,8 @@ impl Merge {
         }
         Ok(())
     }
+}
+
+fn sort_key(key: Key) -> (i64, i64) {
+    (key.time, key.id_order)
 }

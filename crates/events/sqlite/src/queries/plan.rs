@@ -3,7 +3,7 @@
 //! | the filter has | the path |
 //! |---|---|
 //! | ids | one lookup per id |
-//! | authors, replaceable or addressable kinds, `#d` | one lookup per address |
+//! | authors, replaceable or addressable kinds, `#d` | one lookup per address, if they are few |
 //! | authors, regular kinds, a tag | a walk per author, value and kind together |
 //! | tags | a walk per value and kind, of the condition with the fewest rows; for an empty `#d` also one per replaceable kind |
 //! | many authors, kinds, a limit | a walk per kind that picks the authors out, while that pays (see `feed.rs`) |
@@ -24,8 +24,9 @@ use crate::{
     columns::blob,
     keys::{self, Key},
     queries::proof::Covers,
+    queries::waiting::WaitingWalk,
     queries::walk::{Cost, Lead, Path, Range, USUAL_KINDS, overview, read_keys},
-    tag_index::Row,
+    tag_index::{Row, heads::OfKind},
     view::View,
 };
 
@@ -43,9 +44,11 @@ pub(crate) enum Plan {
 /// Walks and rows that together lead to all matches of a filter.
 #[derive(Debug, Default)]
 pub(crate) struct Walks {
-    pub(crate) paths: Vec<Path>,
-    /// Rows that were looked up, or that wait in memory. Some may be outside of the range.
+    /// Each with a key that none of its rows is above.
+    pub(crate) paths: Vec<(Path, Key)>,
+    /// Rows that were looked up. Some may be outside of the range.
     pub(crate) leads: Vec<Lead>,
+    pub(crate) waiting: Option<WaitingWalk>,
     pub(crate) covers: Covers,
 }
 
@@ -54,17 +57,19 @@ impl Walks {
     /// rows in memory.
     pub(crate) fn of_tags(
         view: &View<'_>,
-        tags: &[i64],
+        tags: Vec<i64>,
         kinds: Option<&[u16]>,
+        (range, wanted): (Range, u64),
         cost: &mut Cost,
     ) -> Result<Option<Self>, Error> {
-        let Some(waiting) = view.waiting(tags, kinds)? else {
+        let page = usize::try_from(wanted).unwrap_or(usize::MAX);
+        let Some(waiting) = WaitingWalk::begin(view, tags.clone(), kinds, range, page)? else {
             return Ok(None);
         };
-        let mut leads: Vec<Lead> = waiting.into_iter().map(Lead::from).collect();
+        let mut leads = Vec::new();
         let is_asked = |kind: &u16| kinds.is_none_or(|kinds| kinds.binary_search(kind).is_ok());
         let mut paths = Vec::new();
-        for &tag in tags {
+        for tag in tags {
             let overview = match kinds.map_or(usize::MAX, <[u16]>::len) {
                 ..=DIRECT_KINDS => None,
                 asked => overview(
@@ -78,23 +83,42 @@ impl Walks {
                     cost,
                 )?,
             };
-            let rare = overview.iter().flat_map(|overview| &overview.rows);
-            let rare = rare.filter(|(kind, ..)| is_asked(kind));
-            leads.extend(rare.map(|&(kind, key, mark)| Lead::from(Row { tag, kind, key, mark })));
-            let walked = overview
-                .as_ref()
-                .map_or(kinds.unwrap_or_default(), |overview| &overview.frequent);
-            paths.extend(
-                walked
-                    .iter()
-                    .copied()
-                    .filter(is_asked)
-                    .map(|kind| Path::Tag { tag, kind }),
-            );
+            let path = |kind| Path::Tag { tag, kind };
+            let Some(overview) = overview else {
+                paths.extend(
+                    kinds
+                        .iter()
+                        .copied()
+                        .flatten()
+                        .map(|kind| (path(*kind), Key::TOP)),
+                );
+                continue;
+            };
+            for &OfKind {
+                kind,
+                rows,
+                first,
+                newest,
+            } in overview.kinds.iter().filter(|own| is_asked(&own.kind))
+            {
+                if rows == 0 {
+                    paths.push((
+                        path(kind),
+                        Key {
+                            time: newest,
+                            ..Key::TOP
+                        },
+                    ));
+                } else if newest >= range.since {
+                    let rows = &overview.rows[first as usize..][..rows.into()];
+                    leads.extend(rows.iter().map(|row| path(kind).lead(*row)));
+                }
+            }
         }
         Ok(Some(Self {
             paths,
             leads,
+            waiting: Some(waiting),
             covers: Covers::Part,
         }))
     }
@@ -131,8 +155,8 @@ pub(crate) fn plan(
     let covered = indexes.covered(filter);
     let (is_whole, filter) = (matches!(covered, Cow::Borrowed(_)), &*covered);
     let mut walks = if let Some(ids) = &filter.ids {
-        by_ids(view, ids, cost)?
-    } else if let Some(addresses) = Address::named_by(filter, COMBINED) {
+        by_ids(view, ids, range, cost)?
+    } else if let Some(addresses) = Address::named_by(filter, most_addresses(filter)) {
         Some(by_addresses(view, &addresses, cost)?)
     } else if let (Some(authors), Some(kinds)) = (&filter.authors, &filter.kinds)
         && !has_tags(filter)
@@ -143,22 +167,29 @@ pub(crate) fn plan(
             authors: author_tags(authors),
         }));
     } else if filter.authors.is_some() || has_tags(filter) {
-        by_tags(view, filter, indexes.has_author_tags(), range, cost)?
+        by_tags(view, filter, indexes.has_author_tags(), (range, wanted), cost)?
     } else {
         let paths = match &filter.kinds {
-            Some(kinds) => kinds.iter().map(|kind| Path::Kind(*kind)).collect(),
-            None => vec![Path::Time],
+            Some(kinds) => kinds.iter().map(|kind| (Path::Kind(*kind), Key::TOP)).collect(),
+            None => vec![(Path::Time, Key::TOP)],
         };
         Some(Walks {
             paths,
-            leads: Vec::new(),
             covers: Covers::All,
+            ..Walks::default()
         })
     };
     if let Some(walks) = walks.as_mut().filter(|_| !is_whole) {
         walks.covers = Covers::Part;
     }
     Ok(walks.map(Plan::Walks))
+}
+
+/// The most addresses that are looked up. Apps ask for many articles with a list of authors and a list of names. Few of all these pairs
+/// exist, so the rows of the names or the authors are a shorter way.
+fn most_addresses(filter: &Filter) -> usize {
+    let authors = filter.authors.as_ref().map_or(0, |authors| authors.len());
+    authors.saturating_mul(2).clamp(64, COMBINED)
 }
 
 fn has_tags(filter: &Filter) -> bool {
@@ -179,7 +210,7 @@ pub(crate) const ADDRESSES: &str = "
     SELECT esker_events.seq, json FROM esker_events_by_address JOIN esker_events USING (seq)
     WHERE address = ?1";
 
-fn by_ids(view: &View<'_>, ids: &[EventId], cost: &mut Cost) -> Result<Option<Walks>, Error> {
+fn by_ids(view: &View<'_>, ids: &[EventId], range: Range, cost: &mut Cost) -> Result<Option<Walks>, Error> {
     let (mut found, mut unknown) = (Walks::default(), Vec::new());
     for &id in ids {
         match view.known_key(id) {
@@ -187,10 +218,10 @@ fn by_ids(view: &View<'_>, ids: &[EventId], cost: &mut Cost) -> Result<Option<Wa
             None => unknown.push(keys::id(id)),
         }
     }
-    let Some(waiting) = view.waiting(&unknown, None)? else {
+    found.waiting = WaitingWalk::begin(view, unknown.clone(), None, range, usize::MAX)?;
+    if found.waiting.is_none() {
         return Ok(None);
-    };
-    found.leads.extend(waiting.into_iter().map(Lead::from));
+    }
     for tag in unknown {
         cost.statements += 1;
         let mut rows = view.runs()?.of_tag(Row::first_of(tag))?;
@@ -227,7 +258,7 @@ fn author_tags(authors: &[PublicKey]) -> Vec<i64> {
 }
 
 /// A path for each replaceable kind that the filter may find. Their events have an empty `d` without a row for it.
-fn replaceable_paths(view: &View<'_>, filter: &Filter, cost: &mut Cost) -> Result<Vec<Path>, Error> {
+fn replaceable_paths(view: &View<'_>, filter: &Filter, cost: &mut Cost) -> Result<Vec<(Path, Key)>, Error> {
     let kinds = match &filter.kinds {
         Some(kinds) => kinds.to_vec(),
         None => {
@@ -238,7 +269,7 @@ fn replaceable_paths(view: &View<'_>, filter: &Filter, cost: &mut Cost) -> Resul
         }
     };
     let replaceable = kinds.into_iter().filter(|kind| kind::is_replaceable(*kind));
-    Ok(replaceable.map(Path::Kind).collect())
+    Ok(replaceable.map(|kind| (Path::Kind(kind), Key::TOP)).collect())
 }
 
 /// The walks of the condition with the fewest rows.
@@ -246,17 +277,24 @@ fn by_tags(
     view: &View<'_>,
     filter: &Filter,
     has_pairs: bool,
-    range: Range,
+    (range, wanted): (Range, u64),
     cost: &mut Cost,
 ) -> Result<Option<Walks>, Error> {
-    let mut alternatives = Vec::new();
+    let (ways, mut alternatives) = (tag_alternatives(view, filter, has_pairs), Vec::new());
+    // Their waiting rows count too, as far as a probe does.
+    let wanted = if ways.len() > 1 {
+        wanted.max(PROBES[2] as u64)
+    } else {
+        wanted
+    };
     for Alternative {
         tags,
         empty_d,
         covers,
-    } in tag_alternatives(view, filter, has_pairs)
+    } in ways
     {
-        let Some(mut walks) = Walks::of_tags(view, &tags, filter.kinds.as_deref(), cost)? else {
+        let Some(mut walks) = Walks::of_tags(view, tags, filter.kinds.as_deref(), (range, wanted), cost)?
+        else {
             return Ok(None);
         };
         if empty_d {
@@ -355,14 +393,14 @@ fn smallest(
 ) -> Result<Walks, Error> {
     if alternatives.len() > 1 {
         for probe in PROBES {
-            let mut counts = Vec::with_capacity(alternatives.len());
-            for alternative in &alternatives {
-                counts.push(rows_up_to(view, alternative, range, probe, cost)?);
+            let (mut best, mut fewest) = (None, probe);
+            for (number, alternative) in alternatives.iter().enumerate() {
+                let rows = rows_up_to(view, alternative, range, fewest, cost)?;
+                if rows < fewest {
+                    (best, fewest) = (Some(number), rows);
+                }
             }
-            let best = (0..counts.len())
-                .min_by_key(|n| counts[*n])
-                .expect("there are alternatives");
-            if counts[best] < probe {
+            if let Some(best) = best {
                 return Ok(alternatives.swap_remove(best));
             }
         }
@@ -377,19 +415,12 @@ fn rows_up_to(
     most: usize,
     cost: &mut Cost,
 ) -> Result<usize, Error> {
-    let mut keys = Vec::new();
-    let mut count = alternative
-        .leads
-        .iter()
-        .filter(|lead| range.contains(lead.key))
-        .count();
-    for path in &alternative.paths {
+    let mut count = alternative.leads.len() + alternative.waiting.as_ref().map_or(0, WaitingWalk::len);
+    for (path, _) in &alternative.paths {
         if count >= most {
             break;
         }
-        keys.clear();
-        read_keys(view, *path, range, most - count, &mut keys, cost)?;
-        count += keys.len();
+        read_keys(view, *path, range, most - count, cost, |_, _, _| count += 1)?;
     }
     Ok(count)
 }

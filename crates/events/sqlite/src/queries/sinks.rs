@@ -7,8 +7,8 @@ use esker_nostr::Canonical;
 
 use crate::{
     columns::blob,
-    keys::Key,
-    tag_index::rows::{Mark, UNMARKED},
+    queries::walk::Lead,
+    tag_index::rows::{NO_REST, UNMARKED},
     view::View,
 };
 
@@ -33,8 +33,13 @@ pub(crate) trait Sink {
 
     fn event(&mut self, seq: i64, json: Bytes) -> Take;
 
+    /// Returns `true` if it needs the whole id of each row.
+    fn needs_ids(&self) -> bool {
+        false
+    }
+
     /// Takes an event by its row, unless it needs more.
-    fn row(&mut self, _view: &View<'_>, _key: Key, _mark: Mark) -> Result<Option<Take>, Error> {
+    fn row(&mut self, _view: &View<'_>, _lead: Lead) -> Result<Option<Take>, Error> {
         Ok(None)
     }
 }
@@ -57,7 +62,7 @@ impl Sink for Count {
         Take::More
     }
 
-    fn row(&mut self, _: &View<'_>, _: Key, _: Mark) -> Result<Option<Take>, Error> {
+    fn row(&mut self, _: &View<'_>, _: Lead) -> Result<Option<Take>, Error> {
         self.0 += 1;
         Ok(Some(Take::More))
     }
@@ -87,7 +92,17 @@ impl Sink for Outlining {
         self.taken()
     }
 
-    fn row(&mut self, view: &View<'_>, key: Key, mark: Mark) -> Result<Option<Take>, Error> {
+    fn needs_ids(&self) -> bool {
+        self.outline.positions.is_some()
+    }
+
+    fn row(
+        &mut self,
+        view: &View<'_>,
+        Lead {
+            key, mark, id_rest, ..
+        }: Lead,
+    ) -> Result<Option<Take>, Error> {
         if let Some(authors) = &mut self.outline.authors {
             if mark == UNMARKED {
                 return Ok(None);
@@ -95,12 +110,17 @@ impl Sink for Outlining {
             authors.add_mark(mark);
         }
         if let Some(positions) = &mut self.outline.positions {
-            let mut statement = view.sql.prepare_cached(ID_REST)?;
-            let mut rows = statement.query([key.time, key.id_order, key.seq])?;
-            let Some(row) = rows.next()? else { return Ok(None) };
+            let id = if id_rest == NO_REST {
+                let mut statement = view.sql.prepare_cached(ID_REST)?;
+                let mut rows = statement.query([key.time, key.id_order, key.seq])?;
+                let Some(row) = rows.next()? else { return Ok(None) };
+                sums::id(key.id_order, blob(row, 0)?)
+            } else {
+                sums::id(key.id_order, &id_rest)
+            };
             positions.push(Position {
                 created_at: key.time,
-                id: sums::id(key.id_order, blob(row, 0)?),
+                id,
             });
         }
         self.outline.offsets.push(key.seq);

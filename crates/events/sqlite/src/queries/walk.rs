@@ -14,14 +14,14 @@ use crate::{
     keys::Key,
     tag_index::{
         self,
-        heads::{Head, Overview},
-        rows::{Mark, UNMARKED},
+        heads::{Head, OfKind, Overview},
+        rows::{IdRest, Mark, NO_REST, UNMARKED},
     },
     view::View,
 };
 
 /// A path through one table: equal leading columns, then newest first.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(crate) enum Path {
     Time,
     Kind(u16),
@@ -39,6 +39,7 @@ pub(crate) struct Lead {
     pub(crate) tag: i64,
     pub(crate) kind: Option<u16>,
     pub(crate) mark: Mark,
+    pub(crate) id_rest: IdRest,
 }
 
 impl From<Key> for Lead {
@@ -48,30 +49,47 @@ impl From<Key> for Lead {
             tag: 0,
             kind: None,
             mark: UNMARKED,
+            id_rest: NO_REST,
         }
     }
 }
 
 impl From<tag_index::Row> for Lead {
-    fn from(tag_index::Row { tag, kind, key, mark }: tag_index::Row) -> Self {
+    fn from(
+        tag_index::Row {
+            tag,
+            kind,
+            key,
+            mark,
+            id_rest,
+        }: tag_index::Row,
+    ) -> Self {
         Self {
             key,
             tag,
             kind: Some(kind),
             mark,
+            id_rest,
         }
     }
 }
 
 impl Path {
-    fn lead(self, (key, mark): (Key, Mark)) -> Lead {
+    pub(crate) fn lead(self, (key, mark): (Key, Mark)) -> Lead {
         match self {
             Self::Time => key.into(),
             Self::Kind(kind) => Lead {
                 kind: Some(kind),
                 ..key.into()
             },
-            Self::Tag { tag, kind } => tag_index::Row { tag, kind, key, mark }.into(),
+            Self::Tag { tag, kind } => tag_index::Row {
+                tag,
+                kind,
+                key,
+                mark,
+                id_rest: NO_REST,
+            }
+            .into(),
         }
     }
 }
@@ -106,7 +124,7 @@ impl Range {
     }
 
     /// The lower bound of its keys.
-    fn floor(&self) -> Key {
+    pub(crate) fn floor(&self) -> Key {
         Key {
             time: self.since,
             id_order: i64::MIN,
@@ -126,44 +144,32 @@ pub struct Cost {
     pub events: u64,
 }
 
-/// Reads up to `limit` keys of a path within a range, newest first, into `keys`.
+/// Gives up to `limit` rows of a path within a range to `each`, newest first. `limit` is not 0.
 pub(crate) fn read_keys(
     view: &View<'_>,
     path: Path,
     range: Range,
     limit: usize,
-    keys: &mut Vec<(Key, Mark)>,
     cost: &mut Cost,
+    mut each: impl FnMut(Key, Mark, &IdRest),
 ) -> Result<(), Error> {
-    let each = |row: &Row<'_>| {
-        keys.push((key(row)?, UNMARKED));
-        Ok(())
-    };
+    let plain = |row: &Row<'_>| key(row).map(|key| each(key, UNMARKED, &NO_REST));
     match path {
-        Path::Time => read(view.sql, BY_TIME, &[], range, limit, cost, each),
-        Path::Kind(kind) => read(view.sql, BY_KIND, &[kind.into()], range, limit, cost, each),
+        Path::Time => read(view.sql, BY_TIME, &[], range, limit, cost, plain),
+        Path::Kind(kind) => read(view.sql, BY_KIND, &[kind.into()], range, limit, cost, plain),
         Path::Tag { tag, kind } => {
             let (bound, end) = (
-                tag_index::Row {
-                    tag,
-                    kind,
-                    key: range.below,
-                    mark: Mark::MAX,
-                },
-                keys.len() + limit,
+                tag_index::Row::highest(tag, kind, range.below),
+                cost.rows + limit as u64,
             );
             let mut rows = view.runs()?.of_tag(bound)?;
             rows.seek(bound.below());
             cost.statements += 1;
-            while keys.len() < end
-                && let Some(row) = rows
-                    .next()?
-                    .filter(|row| row.kind == kind && row.key.time >= range.since)
-            {
+            rows.take_down_to((tag, kind), range.floor(), |row| {
+                each(row.key, row.mark, &row.id_rest);
                 cost.rows += 1;
-                keys.push((row.key, row.mark));
-            }
-            Ok(())
+                cost.rows < end
+            })
         }
     }
 }
@@ -226,7 +232,7 @@ fn key(row: &Row<'_>) -> Result<Key, rusqlite::Error> {
 }
 
 /// The most rows of a kind that an overview has.
-const RARE: usize = 8;
+const RARE: u8 = 8;
 /// An overview with more kinds than this is not kept.
 pub(crate) const USUAL_KINDS: usize = 64;
 
@@ -243,30 +249,35 @@ pub(crate) fn overview(
     }
     let mut rows = runs.of_tag(tag_index::Row::first_of(tag))?;
     cost.statements += 1;
-    // `first` is the place of the current kind among the rows.
-    let (mut overview, mut kinds, mut first) = (Overview::default(), 0, 0);
+    let mut overview = Overview::default();
     while let Some(row) = rows.next()? {
         cost.rows += 1;
-        if overview
-            .rows
-            .get(first)
-            .is_none_or(|(kind, ..)| *kind != row.kind)
-        {
-            (kinds, first) = (kinds + 1, overview.rows.len());
+        if overview.kinds.last().is_none_or(|last| last.kind != row.kind) {
+            if overview.kinds.len() == most {
+                return Ok(None);
+            }
+            let first = u32::try_from(overview.rows.len()).expect("each kind has few rows");
+            overview.kinds.push(OfKind {
+                kind: row.kind,
+                rows: 0,
+                first,
+                newest: row.key.time,
+            });
         }
-        if kinds > most {
-            return Ok(None);
-        } else if overview.rows.len() - first < RARE {
-            overview.rows.push((row.kind, row.key, row.mark));
+        let of_kind = overview.kinds.last_mut().expect("it has this kind");
+        if of_kind.rows < RARE {
+            of_kind.rows += 1;
+            overview.rows.push((row.key, row.mark));
         } else {
-            overview.rows.truncate(first);
-            overview.frequent.push(row.kind);
+            of_kind.rows = 0;
+            overview.rows.truncate(of_kind.first as usize);
             rows.seek(row.below_kind());
         }
     }
+    overview.kinds.shrink_to_fit();
     overview.rows.shrink_to_fit();
     let overview = Arc::new(overview);
-    if kinds <= USUAL_KINDS {
+    if overview.kinds.len() <= USUAL_KINDS {
         view.heads()
             .keep_overview(&runs.slices, tag, Arc::clone(&overview));
     }
@@ -286,19 +297,29 @@ pub(crate) struct Walk {
     next: usize,
     /// True while the keys at hand begin with the newest of the path.
     is_head: bool,
+    /// The rest of the id of each key at hand, if that is needed. Heads do not have it.
+    ids: Option<Vec<IdRest>>,
 }
 
-const LARGEST_PAGE: usize = 512;
+const LARGEST_PAGE: usize = 2_048;
 /// A head with this many keys grows no further.
 const LONG_HEAD: usize = 512;
 
 impl Walk {
-    pub(crate) fn new(view: &View<'_>, path: Path, range: Range, first_page: usize) -> Result<Self, Error> {
+    pub(crate) fn new(
+        view: &View<'_>,
+        path: Path,
+        range: Range,
+        first_page: usize,
+        needs_ids: bool,
+    ) -> Result<Self, Error> {
         let head = match path {
-            Path::Tag { tag, kind } => view.head(tag, kind)?.filter(|head| head.floor <= range.below),
-            Path::Time | Path::Kind(_) => None,
+            Path::Tag { tag, kind } if !needs_ids => {
+                view.head(tag, kind)?.filter(|head| head.floor <= range.below)
+            }
+            _ => None,
         };
-        let is_head = head.is_some() || range.below == Key::TOP;
+        let is_head = head.is_some() || range.below == Key::TOP && !needs_ids;
         let read = head.unwrap_or_else(|| Head {
             keys: Arc::default(),
             floor: range.below,
@@ -314,6 +335,7 @@ impl Walk {
                 .count(),
             read,
             is_head,
+            ids: needs_ids.then(Vec::new),
         })
     }
 
@@ -326,8 +348,29 @@ impl Walk {
             self.next += 1;
             match key.filter(|(key, _)| key.time >= self.range.since) {
                 Some((key, _)) if view.is_known_as_removed(key)? => {}
-                key => return Ok(key.map(|key| self.path.lead(key))),
+                key => return Ok(key.map(|_| self.lead(self.next - 1))),
             }
+        }
+    }
+
+    /// The row that was given last and the further ones at hand, as far as the next one has another sort key.
+    pub(crate) fn ahead(&self) -> impl Iterator<Item = Lead> {
+        let pairs = self.read.keys[self.next - 1..].windows(2);
+        let pairs = pairs
+            .take_while(|pair| pair[1].0.time >= self.range.since && !pair[0].0.same_sort_key(pair[1].0));
+        pairs.zip(self.next - 1..).map(|(_, place)| self.lead(place))
+    }
+
+    /// Passes some of the rows that are [ahead](Self::ahead), and gives the next.
+    pub(crate) fn pass(&mut self, rows: usize) -> Lead {
+        self.next += rows;
+        self.lead(self.next - 1)
+    }
+
+    fn lead(&self, place: usize) -> Lead {
+        Lead {
+            id_rest: self.ids.as_ref().map_or(NO_REST, |ids| ids[place]),
+            ..self.path.lead(self.read.keys[place])
         }
     }
 
@@ -341,13 +384,17 @@ impl Walk {
             below: self.read.floor,
             ..self.range
         };
-        read_keys(view, self.path, rest, self.page, &mut keys, cost)?;
+        self.ids.iter_mut().for_each(Vec::clear);
+        read_keys(view, self.path, rest, self.page, cost, |key, mark, id_rest| {
+            keys.push((key, mark));
+            self.ids.iter_mut().for_each(|ids| ids.push(*id_rest));
+        })?;
         let end_of_full_page = keys.get(self.next + self.page - 1).map(|(key, _)| *key);
         self.read = Head {
             floor: end_of_full_page.unwrap_or(rest.floor()),
             keys: keys.into(),
         };
-        self.page = (self.page * 4).min(LARGEST_PAGE);
+        self.page = (self.page * 4).min(if self.is_head { LONG_HEAD } else { LARGEST_PAGE });
         match self.path {
             Path::Tag { tag, kind } if self.is_head => view.keep_head(tag, kind, self.read.clone()),
             _ => Ok(()),

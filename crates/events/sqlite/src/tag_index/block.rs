@@ -5,21 +5,22 @@
 //! | | fields |
 //! |---|---|
 //! | group | the tag (8 bytes), the kind (2), the length of its rows (2), the rows |
-//! | row | `id_order` (8 bytes), the mark (2), then the time and the `seq`, each as its distance from that of the group's previous row |
+//! | row | `id_order` (8 bytes), the mark (2), the rest of the id (24), then the time and the `seq`, each as its distance from that of the group's previous row |
 //!
 //! Fixed numbers are big-endian. A distance is a zigzag number in LEB128, and the first ones count from 0. The highest bit of a
-//! length says that the rows have marks.
+//! length says that the rows have marks, and the next that they have the rest of the id. Groups in a row may differ only in that.
 
 use crate::{
     keys::Key,
-    tag_index::{Row, rows::UNMARKED},
+    tag_index::{Row, rows::NO_REST},
 };
 
 /// The size from which a block is full. With its last row, it still fits into one page of the file.
-const FULL: usize = 4_008;
+const FULL: usize = 3_984;
 /// The bytes of a group before its rows.
 const HEADER: usize = 12;
 const HAS_MARKS: u16 = 1 << 15;
+const HAS_IDS: u16 = 1 << 14;
 const ZERO: Key = Key {
     time: 0,
     id_order: 0,
@@ -35,12 +36,17 @@ pub(super) fn pack(rows: &[Row], block: &mut Vec<u8>) -> usize {
         block.extend(first.kind.to_be_bytes());
         block.extend([0; 2]);
         let (start, mut previous) = (block.len(), ZERO);
-        for Row { key, mark, .. } in rows[packed..]
-            .iter()
-            .take_while(|row| row.group() == first.group())
+        let has_ids = first.id_rest != NO_REST;
+        let is_alike = |row: &&Row| row.group() == first.group() && (row.id_rest != NO_REST) == has_ids;
+        for Row {
+            key, mark, id_rest, ..
+        } in rows[packed..].iter().take_while(is_alike)
         {
             block.extend(key.id_order.to_be_bytes());
             block.extend(mark.to_be_bytes());
+            if has_ids {
+                block.extend(id_rest);
+            }
             push_distance(block, previous.time, key.time);
             push_distance(block, previous.seq, key.seq);
             (previous, packed) = (*key, packed + 1);
@@ -49,7 +55,8 @@ pub(super) fn pack(rows: &[Row], block: &mut Vec<u8>) -> usize {
             }
         }
         let length = u16::try_from(block.len() - start).expect("a block is small");
-        block[start - 2..start].copy_from_slice(&(length | HAS_MARKS).to_be_bytes());
+        let flags = if has_ids { HAS_MARKS | HAS_IDS } else { HAS_MARKS };
+        block[start - 2..start].copy_from_slice(&(length | flags).to_be_bytes());
     }
     packed
 }
@@ -74,7 +81,7 @@ pub(super) struct Reader {
     bytes: Vec<u8>,
     at: usize,
     group_end: usize,
-    has_marks: bool,
+    flags: u16,
     /// The last row that was read, or the beginning of its group.
     row: Row,
 }
@@ -85,7 +92,7 @@ impl Reader {
             bytes,
             at: 0,
             group_end: 0,
-            has_marks: false,
+            flags: 0,
             row: Row::FIRST,
         }
     }
@@ -95,34 +102,58 @@ impl Reader {
         while self.at < self.bytes.len() {
             if self.at >= self.group_end {
                 let [tag @ .., k0, k1, l0, l1] = self.take::<HEADER>()?;
-                self.row = Row {
-                    tag: i64::from_be_bytes(tag),
-                    kind: u16::from_be_bytes([k0, k1]),
-                    key: ZERO,
-                    mark: UNMARKED,
-                };
-                let length = u16::from_be_bytes([l0, l1]);
-                self.group_end = self.at + usize::from(length & !HAS_MARKS);
-                self.has_marks = length & HAS_MARKS != 0;
+                self.row = Row::unmarked(i64::from_be_bytes(tag), u16::from_be_bytes([k0, k1]), ZERO);
+                self.flags = u16::from_be_bytes([l0, l1]);
+                self.group_end = self.at + usize::from(self.flags & !(HAS_MARKS | HAS_IDS));
             }
             if self.row.group() > most.group() {
                 self.at = self.group_end;
                 continue;
             }
-            let id_order = i64::from_be_bytes(self.take()?);
-            if self.has_marks {
-                self.row.mark = u16::from_be_bytes(self.take()?);
-            }
-            self.row.key = Key {
-                id_order,
-                time: self.row.key.time.wrapping_add(self.distance()?),
-                seq: self.row.key.seq.wrapping_add(self.distance()?),
-            };
+            self.read_row()?;
             if self.row <= *most {
                 return Ok(Some(self.row));
             }
         }
         Ok(None)
+    }
+
+    /// Gives the next rows of the last row's group to `take`, while they are above `floor` and it wants more. Returns the last.
+    pub(super) fn take_above(
+        &mut self,
+        floor: Key,
+        mut take: impl FnMut(&Row) -> bool,
+    ) -> Result<Row, Malformed> {
+        while self.at < self.group_end {
+            let (at, row) = (self.at, self.row);
+            self.read_row()?;
+            if self.row.key <= floor || self.row.key >= row.key {
+                (self.at, self.row) = (at, row);
+                break;
+            }
+            if !take(&self.row) {
+                break;
+            }
+        }
+        Ok(self.row)
+    }
+
+    #[inline(always)]
+    #[expect(clippy::inline_always, reason = "a call would take as long as the work")]
+    fn read_row(&mut self) -> Result<(), Malformed> {
+        let id_order = i64::from_be_bytes(self.take()?);
+        if self.flags & HAS_MARKS != 0 {
+            self.row.mark = u16::from_be_bytes(self.take()?);
+        }
+        if self.flags & HAS_IDS != 0 {
+            self.row.id_rest = self.take()?;
+        }
+        self.row.key = Key {
+            id_order,
+            time: self.row.key.time.wrapping_add(self.distance()?),
+            seq: self.row.key.seq.wrapping_add(self.distance()?),
+        };
+        Ok(())
     }
 
     fn take<const N: usize>(&mut self) -> Result<[u8; N], Malformed> {
@@ -164,6 +195,7 @@ mod tests {
                 seq,
             },
             mark: 0x0305,
+            id_rest: NO_REST,
         }
     }
 
@@ -192,17 +224,42 @@ mod tests {
         let unmarked = [&tag[..], &[0, 21], &id, &[0x90, 3, 6], &id, &[1, 4]].concat();
         assert_eq!(
             read(&unmarked, &Row::FIRST).unwrap(),
-            rows.map(|row| Row {
-                mark: UNMARKED,
-                ..row
-            })
+            rows.map(|row| Row::unmarked(row.tag, row.kind, row.key))
         );
+        let rows = [
+            Row {
+                id_rest: [9; 24],
+                ..rows[0]
+            },
+            rows[1],
+        ];
+        pack(&rows, &mut block);
+        let groups = [
+            &tag[..],
+            &[0xc0, 37],
+            &id,
+            &mark,
+            &[9; 24],
+            &[0x90, 3, 6],
+            &tag,
+            &[0x80, 13],
+            &id,
+            &mark,
+            &[0x8e, 3, 10],
+        ];
+        assert_eq!(block, groups.concat());
+        assert_eq!(read(&block, &Row::FIRST).unwrap(), rows);
     }
 
     #[test]
     fn a_block_fits_into_a_page_and_keeps_extreme_numbers() {
         let extremes = [i64::MAX, 1, 0, i64::MIN];
-        let of_tag = |tag| extremes.map(|time| row(tag, u16::MAX, time, !time));
+        let of_tag = |tag| {
+            extremes.map(|time| Row {
+                id_rest: [1; 24],
+                ..row(tag, u16::MAX, time, !time)
+            })
+        };
         let (rows, mut block) = ((-100..100).rev().flat_map(of_tag).collect::<Vec<_>>(), Vec::new());
         for first in 0..300 {
             let packed = &rows[first..][..pack(&rows[first..], &mut block)];

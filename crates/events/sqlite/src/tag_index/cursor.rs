@@ -4,11 +4,14 @@ use std::sync::Arc;
 
 use esker_db_sqlite::{Error, rusqlite::Connection};
 
-use crate::tag_index::{
-    Row, block, damaged,
-    part::{self, Directory, Fence},
-    runs::{Parts, RunCache},
-    unpacked::Pages,
+use crate::{
+    keys::Key,
+    tag_index::{
+        Row, block, damaged,
+        part::{self, Directory, Fence},
+        runs::{Parts, RunCache},
+        unpacked::Pages,
+    },
 };
 
 /// A place among the rows of some runs. It only moves down, and gives a row once even if several runs have it.
@@ -96,6 +99,49 @@ impl<'c> Cursor<'c> {
         }
         self.most = next.and_then(Row::below);
         Ok(next)
+    }
+
+    /// Gives the next rows of a tag and kind to `take`, while they are not below `floor` and it wants more.
+    pub(crate) fn take_down_to(
+        &mut self,
+        group: (i64, u16),
+        floor: Key,
+        mut take: impl FnMut(&Row) -> bool,
+    ) -> Result<(), Error> {
+        let mut wants_more = true;
+        while wants_more
+            && let Some(row) = self
+                .next()?
+                .filter(|row| row.group() == group && row.key >= floor)
+            && take(&row)
+        {
+            // Runs mostly have different times, so the one with this row probably has the next ones too.
+            let (mut first, mut floor) = (None, floor);
+            for (last, source) in &mut self.sources {
+                match (*last, source) {
+                    (
+                        Some(own),
+                        Source::Run(Run {
+                            block: Some((_, block)),
+                            ..
+                        }),
+                    ) if own == row && first.is_none() => {
+                        first = Some((last, block));
+                    }
+                    (Some(other), _) if other.group() == group => floor = floor.max(other.key),
+                    _ => {}
+                }
+            }
+            if let Some((last, block)) = first {
+                let take = |row: &Row| {
+                    wants_more = take(row);
+                    wants_more
+                };
+                *last = Some(block.take_above(floor, take).map_err(|_| damaged())?);
+                self.most = last.and_then(Row::below);
+            }
+        }
+        Ok(())
     }
 }
 

@@ -23,10 +23,21 @@ pub(crate) struct Head {
 /// All kinds of a tag.
 #[derive(Debug, Default)]
 pub(crate) struct Overview {
+    pub(crate) kinds: Vec<OfKind>,
     /// All rows of the kinds that have few.
-    pub(crate) rows: Vec<(u16, Key, Mark)>,
-    /// The other kinds.
-    pub(crate) frequent: Vec<u16>,
+    pub(crate) rows: Vec<(Key, Mark)>,
+}
+
+/// A kind of an [`Overview`]. It is small, because a feed reads those of hundreds of authors.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct OfKind {
+    pub(crate) kind: u16,
+    /// The number of its rows in the overview, which is 0 if it has many.
+    pub(crate) rows: u8,
+    /// The place of the first.
+    pub(crate) first: u32,
+    /// The time of its newest row.
+    pub(crate) newest: i64,
 }
 
 #[derive(Debug, Clone)]
@@ -48,7 +59,7 @@ impl Weighter<Name, (i64, Entry)> for Size {
     fn weight(&self, _: &Name, (_, entry): &(i64, Entry)) -> u64 {
         let keys = match entry {
             Entry::Head(head) => size_of_val(&*head.keys),
-            Entry::Overview(overview) => 64 + size_of_val(&*overview.rows) + size_of_val(&*overview.frequent),
+            Entry::Overview(overview) => 64 + size_of_val(&*overview.rows) + size_of_val(&*overview.kinds),
         };
         ENTRY + keys as u64
     }

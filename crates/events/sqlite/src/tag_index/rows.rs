@@ -19,14 +19,20 @@ pub(crate) type Mark = u16;
 /// The mark of a row that an older version wrote.
 pub(crate) const UNMARKED: Mark = 0;
 
+/// The id of a row's event after its first 64 bits, so that a reconciliation of an author's events needs no other table.
+pub(crate) type IdRest = [u8; 24];
+/// That of a row without one. Only the marked rows of authors have it.
+pub(crate) const NO_REST: IdRest = [0; 24];
+
 /// A row of the tag index. Runs have them in descending order, so the newest event of a tag and kind comes first. Rows that
-/// differ only in their marks are one row, which has the highest of them.
+/// differ only after their keys are one row, which is the highest of them.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Row {
     pub(crate) tag: i64,
     pub(crate) kind: u16,
     pub(crate) key: Key,
     pub(crate) mark: Mark,
+    pub(crate) id_rest: IdRest,
 }
 
 impl Row {
@@ -36,20 +42,34 @@ impl Row {
 
     /// The highest possible row of a tag.
     pub(crate) const fn first_of(tag: i64) -> Self {
+        Self::highest(tag, u16::MAX, Key::TOP)
+    }
+
+    /// The highest possible row with a tag, a kind and a key.
+    pub(crate) const fn highest(tag: i64, kind: u16, key: Key) -> Self {
         Self {
             tag,
-            kind: u16::MAX,
-            key: Key::TOP,
+            kind,
+            key,
             mark: Mark::MAX,
+            id_rest: [u8::MAX; 24],
+        }
+    }
+
+    /// The lowest, as an older version wrote it.
+    pub(crate) const fn unmarked(tag: i64, kind: u16, key: Key) -> Self {
+        Self {
+            tag,
+            kind,
+            key,
+            mark: UNMARKED,
+            id_rest: NO_REST,
         }
     }
 
     /// This row with any mark is not above the result.
     pub(crate) fn at_most(self) -> Self {
-        Self {
-            mark: Mark::MAX,
-            ..self
-        }
+        Self::highest(self.tag, self.kind, self.key)
     }
 
     pub(super) fn group(&self) -> (i64, u16) {
@@ -97,12 +117,11 @@ impl Row {
     }
 
     fn of_numbers([tag, kind, time, id_order, seq]: [i64; 5]) -> Self {
-        Self {
+        Self::highest(
             tag,
-            kind: u16::try_from(kind).unwrap_or(u16::MAX),
-            key: Key { time, id_order, seq },
-            mark: Mark::MAX,
-        }
+            u16::try_from(kind).unwrap_or(u16::MAX),
+            Key { time, id_order, seq },
+        )
     }
 
     pub(super) fn bytes(self) -> Vec<u8> {
@@ -115,16 +134,49 @@ impl Row {
         }))
     }
 
+    /// The mark shares a column with the kind, so that an unmarked row has the columns of the plain table.
     pub(crate) fn to_index_row(self) -> IndexRow {
         let [tag, kind, time, id_order, seq] = self.numbers();
-        IndexRow::new(BY_TAG, seq, [tag, kind, time, id_order, self.mark.into()])
+        let [a, b, c] = std::array::from_fn(|number| i64::from_be_bytes(self.id_rest.as_chunks().0[number]));
+        IndexRow::new(
+            BY_TAG,
+            seq,
+            [tag, i64::from(self.mark) << 16 | kind, time, id_order, a, b, c],
+        )
     }
 
     pub(crate) fn of_index_row(row: &IndexRow) -> Self {
-        let [tag, kind, time, id_order, mark, ..] = row.columns;
+        let [tag, kind, time, id_order, rest @ ..] = row.columns;
+        let rest = rest.map(i64::to_be_bytes);
         Self {
-            mark: Mark::try_from(mark).unwrap_or(UNMARKED),
-            ..Self::of_numbers([tag, kind, time, id_order, row.seq])
+            mark: Mark::try_from(kind >> 16).unwrap_or(UNMARKED),
+            id_rest: rest
+                .as_flattened()
+                .try_into()
+                .expect("three numbers have 24 bytes"),
+            ..Self::of_numbers([tag, kind & 0xffff, time, id_order, row.seq])
+        }
+    }
+}
+
+/// What the rows of an event share.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Shared {
+    pub(crate) key: Key,
+    /// The tag of the author's row.
+    author: i64,
+    id_rest: IdRest,
+}
+
+impl Shared {
+    pub(crate) fn row(&self, tag: i64, kind: u16, mark: Mark) -> Row {
+        let has_id = tag == self.author && mark != UNMARKED;
+        Row {
+            tag,
+            kind,
+            key: self.key,
+            mark,
+            id_rest: if has_id { self.id_rest } else { NO_REST },
         }
     }
 }
@@ -133,7 +185,7 @@ impl Row {
 #[derive(Debug, Clone)]
 pub(crate) struct TagRows {
     pub(crate) kind: u16,
-    pub(crate) key: Key,
+    pub(crate) shared: Shared,
     pub(crate) tags: Box<[(i64, Mark)]>,
 }
 
@@ -156,16 +208,19 @@ impl TagRows {
         }
         Self {
             kind: event.kind(),
-            key: Key::of(event, seq),
+            shared: Shared {
+                key: Key::of(event, seq),
+                author: keys::author(author),
+                id_rest: *event.id().0.last_chunk().expect("an id has 32 bytes"),
+            },
             tags: tags.into(),
         }
     }
 
     /// The rows, in ascending order.
     pub(crate) fn rows(&self) -> impl Iterator<Item = Row> {
-        let Self { kind, key, .. } = *self;
         self.tags
             .iter()
-            .map(move |&(tag, mark)| Row { tag, kind, key, mark })
+            .map(|&(tag, mark)| self.shared.row(tag, self.kind, mark))
     }
 }

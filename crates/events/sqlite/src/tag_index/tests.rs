@@ -9,7 +9,7 @@ use super::{
     Row,
     merging::Merger,
     removed::{self, Removed},
-    rows::UNMARKED,
+    rows::{NO_REST, UNMARKED},
     runs::{RunCache, Runs},
     slices::{SLICES, slice_start},
     soundness,
@@ -17,6 +17,10 @@ use super::{
 use crate::{keys::Key, rows, schema::SCHEMA};
 
 const SLICE: usize = SLICES - 1;
+
+fn unmarked(row: &Row) -> Row {
+    Row::unmarked(row.tag, row.kind, row.key)
+}
 
 struct File {
     sql: Connection,
@@ -68,6 +72,7 @@ impl File {
             kind: self.random.pick(&[0, 1, 1, 1, u16::MAX]),
             key,
             mark: self.random.pick(&[1, 0x1234, u16::MAX]),
+            id_rest: self.random.pick(&[NO_REST, [3; 24], [u8::MAX; 24]]),
         }
     }
 
@@ -93,6 +98,21 @@ impl File {
         self.sql
             .query_row(&format!("SELECT count(*) FROM {rows}"), [], |row| row.get(0))
             .unwrap()
+    }
+
+    /// Compares the rows that are taken at once with those that are read one by one.
+    fn compare_group(&self, first: Row, limit: u64) {
+        let runs = Runs::read(&self.sql, &self.cache).unwrap();
+        let (mut cursor, mut single) = (runs.of_tag(first).unwrap(), runs.of_tag(first).unwrap());
+        let (floor, mut found) = (Key { time: 7, ..first.key }, Vec::new());
+        let take = |row: &Row| {
+            found.push(*row);
+            (found.len() as u64) < limit
+        };
+        cursor.take_down_to(first.group(), floor, take).unwrap();
+        let expected = std::iter::from_fn(|| single.next().unwrap());
+        let expected = expected.take_while(|row| row.group() == first.group() && row.key >= floor);
+        assert!(expected.zip(0..limit).map(|(row, _)| row).eq(found), "{first:?}");
     }
 
     /// Compares some rows from a place on, before and after a seek.
@@ -146,15 +166,13 @@ fn store_k09_a_cursor_finds_every_row_whatever_the_runs_and_merges() {
             file.live.retain(|row| row.key.seq != seq);
             if seed == 0 {
                 // One row that is only in the plain table, and one that a run has too.
-                file.live.insert(Row {
-                    mark: UNMARKED,
-                    ..other
-                });
+                file.live.insert(unmarked(&other));
                 for row in file.live.range(..=other).rev().take(2) {
-                    rows::insert(&file.sql, &row.to_index_row()).unwrap();
+                    rows::insert(&file.sql, &unmarked(row).to_index_row()).unwrap();
                 }
             }
             file.compare(other, other.tag, 300);
+            file.compare_group(other, 1 + seq.unsigned_abs() % 400);
             file.compare(Row::first_of(other.tag), other.tag, 20);
             file.compare(other, slice_start(SLICE), 50);
             unfinished += file.count("esker_tag_runs WHERE state = 'building'");
@@ -163,7 +181,7 @@ fn store_k09_a_cursor_finds_every_row_whatever_the_runs_and_merges() {
         file.compare(Row::FIRST, slice_start(SLICE), usize::MAX);
         let packed = file.live.iter().rfind(|row| row.mark != UNMARKED).copied();
         file.rewrite(packed.as_slice());
-        rows::delete(&file.sql, &packed.unwrap().to_index_row()).unwrap();
+        rows::delete(&file.sql, &unmarked(&packed.unwrap()).to_index_row()).unwrap();
         file.live.remove(&packed.unwrap());
         file.compare(Row::FIRST, slice_start(SLICE), usize::MAX);
     }

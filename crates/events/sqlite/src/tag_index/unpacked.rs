@@ -6,10 +6,7 @@ use esker_db_sqlite::{
     rusqlite::{self, Connection, params},
 };
 
-use crate::{
-    keys::Key,
-    tag_index::{Row, rows::UNMARKED},
-};
+use crate::{keys::Key, tag_index::Row};
 
 pub(crate) const PAGE: &str = "
     SELECT tag, kind, time, id_order, seq FROM esker_unpacked_tag_rows
@@ -58,12 +55,7 @@ fn read(
             id_order: row.get(3)?,
             seq: row.get(4)?,
         };
-        Ok(Row {
-            tag: row.get(0)?,
-            kind: row.get(1)?,
-            key,
-            mark: UNMARKED,
-        })
+        Ok(Row::unmarked(row.get(0)?, row.get(1)?, key))
     };
     let mut statement = sql.prepare_cached(PAGE)?;
     let rows = statement.query_map(

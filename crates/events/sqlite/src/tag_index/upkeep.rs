@@ -65,6 +65,7 @@ impl SqliteStore {
             let sql = savepoint.connection();
             work(&mut writer.merger(sql)?, sql)
         };
+        self.database.checkpoint_early();
         self.database.write(write).await
     }
 }

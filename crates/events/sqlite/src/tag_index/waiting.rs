@@ -1,4 +1,4 @@
-//! The waiting rows of the tag index. An event's rows share its sort key, which is kept once.
+//! The waiting rows of the tag index. What an event's rows share is kept once.
 
 use std::collections::{HashMap, VecDeque};
 
@@ -7,7 +7,10 @@ use smallvec::SmallVec;
 
 use crate::{
     keys::Key,
-    tag_index::{Row, rows::Mark},
+    tag_index::{
+        Row,
+        rows::{Mark, Shared},
+    },
 };
 
 /// The bytes of the tag index for each row that may wait: the row, its part of the event, the room in which the tables grow, and
@@ -21,27 +24,64 @@ pub(crate) const DIRECTORY_BYTES: u64 = 64;
 pub(crate) struct Events {
     /// The number of the first. Numbers begin again after the largest.
     first: u32,
-    keys: VecDeque<Key>,
+    /// Each with the greatest time among it and those before it.
+    events: VecDeque<(Shared, i64)>,
 }
 
 impl Events {
     /// Adds the newest event, and gives its number.
-    pub(crate) fn push(&mut self, key: Key) -> u32 {
-        let place = u32::try_from(self.keys.len()).expect("few events wait");
-        self.keys.push_back(key);
+    pub(crate) fn push(&mut self, event: Shared) -> u32 {
+        let place = u32::try_from(self.events.len()).expect("few events wait");
+        let latest = self.events.back().map_or(i64::MIN, |(_, latest)| *latest);
+        self.events.push_back((event, latest.max(event.key.time)));
         self.first.wrapping_add(place)
     }
 
     /// Forgets the events up to a `seq`.
     pub(crate) fn forget_up_to(&mut self, seq: i64) {
-        while self.keys.front().is_some_and(|key| key.seq <= seq) {
-            self.keys.pop_front();
+        while self.events.front().is_some_and(|(event, _)| event.key.seq <= seq) {
+            self.events.pop_front();
             self.first = self.first.wrapping_add(1);
+        }
+        let mut greatest = i64::MIN;
+        for (event, latest) in &mut self.events {
+            greatest = greatest.max(event.key.time);
+            if std::mem::replace(latest, greatest) == greatest {
+                break;
+            }
         }
     }
 
-    fn get(&self, event: u32) -> Key {
-        self.keys[event.wrapping_sub(self.first) as usize]
+    fn get(&self, event: u32) -> &(Shared, i64) {
+        &self.events[event.wrapping_sub(self.first) as usize]
+    }
+}
+
+/// The newest waiting rows within a range of keys.
+#[derive(Debug)]
+pub(crate) struct Newest {
+    /// The rows, in no order.
+    pub(crate) rows: Vec<Row>,
+    /// The rows have keys from this one on. It rises whenever they get too many.
+    pub(crate) floor: Key,
+    pub(crate) below: Key,
+    /// The number of rows that are kept at least.
+    pub(crate) least: usize,
+}
+
+impl Newest {
+    fn add(&mut self, row: Row) {
+        self.rows.push(row);
+        if self.rows.len() / 2 > self.least {
+            self.floor = self
+                .rows
+                .select_nth_unstable_by(self.least, |a, b| b.key.cmp(&a.key))
+                .1
+                .key;
+            self.rows.retain(|row| row.key >= self.floor);
+            // One event may have many of the tags.
+            self.least = self.least.max(self.rows.len() - 1);
+        }
     }
 }
 
@@ -71,17 +111,33 @@ impl Waiting {
         self.len += 1;
     }
 
-    /// A tag's rows that have one of the kinds, which are sorted.
-    pub(crate) fn of(&self, tag: i64, kinds: Option<&[u16]>, events: &Events) -> impl Iterator<Item = Row> {
-        let rows = self.tags.get(&tag).map_or(&[][..], SmallVec::as_slice);
-        rows.iter()
-            .filter(move |(_, kind, _)| kinds.is_none_or(|kinds| kinds.binary_search(kind).is_ok()))
-            .map(move |&(event, kind, mark)| Row {
-                tag,
-                kind,
-                key: events.get(event),
-                mark,
-            })
+    /// Adds a tag's rows that have one of the kinds, which are sorted, and a `seq` up to `last`.
+    pub(crate) fn gather(
+        &self,
+        tag: i64,
+        kinds: Option<&[u16]>,
+        last: i64,
+        events: &Events,
+        newest: &mut Newest,
+    ) {
+        let rows = self.tags.get(&tag).into_iter().flatten().rev();
+        for &(event, kind, mark) in
+            rows.filter(|(_, kind, _)| kinds.is_none_or(|kinds| kinds.binary_search(kind).is_ok()))
+        {
+            let (event, latest) = events.get(event);
+            if *latest < newest.floor.time {
+                break;
+            }
+            if event.key.seq <= last && (newest.floor..newest.below).contains(&event.key) {
+                newest.add(event.row(tag, kind, mark));
+            }
+        }
+    }
+
+    /// The events that have a row of a tag.
+    pub(crate) fn seqs(&self, tag: i64, events: &Events) -> Vec<i64> {
+        let rows = self.tags.get(&tag).into_iter().flatten();
+        rows.map(|(event, ..)| events.get(*event).0.key.seq).collect()
     }
 
     /// The rows of events after a `seq`, in no order.
@@ -89,9 +145,9 @@ impl Waiting {
         let mut found = Vec::with_capacity(self.len);
         for (&tag, rows) in &self.tags {
             for &(event, kind, mark) in rows {
-                let key = events.get(event);
-                if key.seq > seq {
-                    found.push(Row { tag, kind, key, mark });
+                let (event, _) = events.get(event);
+                if event.key.seq > seq {
+                    found.push(event.row(tag, kind, mark));
                 }
             }
         }
@@ -105,7 +161,7 @@ impl Waiting {
         }
         self.given_up_to = seq;
         self.tags.retain(|_, rows| {
-            rows.retain(|(event, ..)| events.get(*event).seq > seq);
+            rows.retain(|(event, ..)| events.get(*event).0.key.seq > seq);
             !rows.is_empty()
         });
         self.tags.shrink_to_fit();

@@ -1,0 +1,75 @@
+//! A walk over the rows that wait in memory. Busy authors have thousands there, of which a query mostly needs few.
+
+use esker_db_sqlite::Error;
+
+use crate::{
+    queries::walk::{Lead, Range},
+    tag_index::{Newest, Row},
+    view::View,
+};
+
+/// The waiting rows of some tags and kinds, newest first, a page at a time.
+#[derive(Debug)]
+pub(crate) struct WaitingWalk {
+    tags: Vec<i64>,
+    kinds: Option<Vec<u16>>,
+    /// The rows at hand, the newest last.
+    rows: Vec<Row>,
+    /// The range of the further rows, if there may be any.
+    rest: Option<Range>,
+    page: usize,
+}
+
+/// The snapshot is too old for the rows in memory.
+pub(crate) struct Stale;
+
+impl WaitingWalk {
+    /// Reads at least the first `page` rows. `None` if the snapshot is too old for them.
+    pub(crate) fn begin(
+        view: &View<'_>,
+        tags: Vec<i64>,
+        kinds: Option<&[u16]>,
+        range: Range,
+        page: usize,
+    ) -> Result<Option<Self>, Error> {
+        let mut walk = Self {
+            tags,
+            kinds: kinds.map(<[u16]>::to_vec),
+            rows: Vec::new(),
+            rest: Some(range),
+            page,
+        };
+        Ok(walk.fill(view)?.ok().map(|()| walk))
+    }
+
+    /// The number of rows at hand.
+    pub(crate) fn len(&self) -> usize {
+        self.rows.len()
+    }
+
+    pub(crate) fn next(&mut self, view: &View<'_>) -> Result<Result<Option<Lead>, Stale>, Error> {
+        Ok(self.fill(view)?.map(|()| self.rows.pop().map(Lead::from)))
+    }
+
+    fn fill(&mut self, view: &View<'_>) -> Result<Result<(), Stale>, Error> {
+        let Some(range) = self.rest.filter(|_| self.rows.is_empty()) else {
+            return Ok(Ok(()));
+        };
+        let mut newest = Newest {
+            rows: Vec::new(),
+            floor: range.floor(),
+            below: range.below,
+            least: self.page,
+        };
+        if !view.gather(&self.tags, self.kinds.as_deref(), &mut newest)? {
+            return Ok(Err(Stale));
+        }
+        self.rest = (newest.floor > range.floor()).then_some(Range {
+            below: newest.floor,
+            ..range
+        });
+        (self.rows, self.page) = (newest.rows, self.page.saturating_mul(4));
+        self.rows.sort_unstable_by_key(|row| row.key);
+        Ok(Ok(()))
+    }
+}
