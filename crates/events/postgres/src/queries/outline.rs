@@ -185,7 +185,7 @@ fn needed(outline: &Outline) -> String {
 /// Sorts the rows and keeps those before the first two that share a sort key. If the rows were cut, the last may be one of such two.
 /// Returns `true` if there may be more.
 fn order(rows: &mut Vec<Lead>, is_cut: bool) -> bool {
-    rows.sort_unstable_by(|a, b| b.0.cmp(&a.0));
+    rows.sort_unstable_by_key(|(key, _)| std::cmp::Reverse(*key));
     rows.dedup_by_key(|(key, _)| *key);
     let shared = rows
         .windows(2)
