@@ -1,9 +1,14 @@
 //! `esker bench queue`: the rates of enqueuing and claiming, and the latency of a claim among many other jobs.
 
-use std::time::{Duration, Instant};
+use std::{
+    sync::atomic::{AtomicUsize, Ordering::Relaxed},
+    time::{Duration, Instant},
+};
 
 use anyhow::ensure;
-use esker_coord_api::{NewJob, Queue, QueueOptions, Start};
+use esker_coord_api::{
+    Attempt, CancellationToken, NewJob, Queue, QueueOptions, SettingsChange, Start, WorkOptions,
+};
 use esker_terminal::table;
 
 use crate::{
@@ -16,7 +21,9 @@ use crate::{
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Rates of claims count jobs that were claimed and acknowledged. Latencies are those of single claims, without the \
-acknowledgement. A claim waits for the disk unless the store has `--set sqlite.durability=normal`.")]
+acknowledgement. A claim waits for the disk unless the store has `--set sqlite.durability=normal`.
+
+The kinds of --among are ready, delayed, claimed, waiting, keyed, dead, tenant and asleep.")]
 pub(crate) struct QueueArgs {
     #[command(flatten)]
     effort: Effort,
@@ -29,6 +36,14 @@ pub(crate) struct QueueArgs {
     /// Numbers of other jobs for the latency of claims
     #[arg(long, value_name = "N,…", value_delimiter = ',', default_values_t = [1_000, 10_000, 100_000, 1_000_000])]
     depths: Vec<usize>,
+    /// Measure only the latency among these kinds of other jobs [default: all but `asleep`, which take long to make]
+    #[arg(
+        long,
+        value_name = "KIND,…",
+        value_delimiter = ',',
+        hide_possible_values = true
+    )]
+    among: Vec<Others>,
 }
 
 /// The numbers of jobs in one claim.
@@ -39,7 +54,7 @@ const TIMED: usize = 1_000;
 const DAY: i64 = 86_400;
 
 /// The other jobs in the queue when a claim is timed.
-#[derive(Debug, Clone, Copy)]
+#[derive(Debug, Clone, Copy, clap::ValueEnum)]
 enum Others {
     Ready,
     Delayed,
@@ -48,6 +63,10 @@ enum Others {
     /// A tenth has the serial key of the timed jobs, and each other job has its own.
     Keyed,
     Dead,
+    /// They are one tenant's in a fair queue, and each timed job is a new tenant's.
+    Tenant,
+    /// They sleep in a step.
+    Asleep,
 }
 
 /// Runs the command.
@@ -56,7 +75,46 @@ pub(crate) async fn run(program: &dyn Program, args: QueueArgs) -> anyhow::Resul
     let time = args.effort.time()?;
     let measured = Measured::open(program).await?;
     let mut figures = Figures::new(program, "jobs");
-    let new_queue = || queue(&measured);
+    if args.among.is_empty() {
+        rates(&mut figures, &measured, &args, time).await?;
+    }
+    let mut depths = args.depths;
+    depths.sort_unstable();
+    let usual = [
+        Others::Ready,
+        Others::Delayed,
+        Others::Claimed,
+        Others::Waiting,
+        Others::Keyed,
+        Others::Dead,
+        Others::Tenant,
+    ];
+    for &others in if args.among.is_empty() {
+        &usual[..]
+    } else {
+        &args.among
+    } {
+        let (queue, mut present) = (queue(&measured)?, 0);
+        for &depth in &depths {
+            let name = format!("claim 1 among {} {}", table::number(depth as u64), others.name());
+            figures.begin(&name);
+            others.add(&queue, depth.saturating_sub(present)).await?;
+            present = depth;
+            figures.latency(&name, time_claims(&queue, others, time).await?);
+        }
+    }
+    figures.report(program, &args.effort, "queue", &measured)?;
+    measured.store.close().await;
+    Ok(())
+}
+
+async fn rates(
+    figures: &mut Figures,
+    measured: &Measured,
+    args: &QueueArgs,
+    time: Duration,
+) -> anyhow::Result<()> {
+    let new_queue = || queue(measured);
     let enqueue = |queue: Queue, count| async move {
         if count == 1 {
             queue.enqueue(coord::payload(0)).await?;
@@ -73,33 +131,11 @@ pub(crate) async fn run(program: &dyn Program, args: QueueArgs) -> anyhow::Resul
         for n in CLAIMS {
             let name = format!("claim {n} and acknowledge, {}", coord::plural(workers, "worker"));
             figures.begin(&name);
-            let queue = queue(&measured)?;
+            let queue = queue(measured)?;
             fill(&queue, args.waiting, |job| job).await?;
             figures.rate(&name, claim(&queue, workers, n, time).await?);
         }
     }
-
-    let mut depths = args.depths;
-    depths.sort_unstable();
-    for others in [
-        Others::Ready,
-        Others::Delayed,
-        Others::Claimed,
-        Others::Waiting,
-        Others::Keyed,
-        Others::Dead,
-    ] {
-        let (queue, mut present) = (queue(&measured)?, 0);
-        for &depth in &depths {
-            let name = format!("claim 1 among {} {}", table::number(depth as u64), others.name());
-            figures.begin(&name);
-            others.add(&queue, depth.saturating_sub(present)).await?;
-            present = depth;
-            figures.latency(&name, time_claims(&queue, others, time).await?);
-        }
-    }
-    figures.report(program, &args.effort, "queue", &measured)?;
-    measured.store.close().await;
     Ok(())
 }
 
@@ -123,6 +159,9 @@ async fn claim(queue: &Queue, workers: usize, n: i64, time: Duration) -> anyhow:
 
 /// Times claims of single jobs, without their acknowledgement.
 async fn time_claims(queue: &Queue, others: Others, time: Duration) -> anyhow::Result<Latencies> {
+    if matches!(others, Others::Tenant) {
+        return time_tenants(queue, time).await;
+    }
     // Claims may take the other jobs if those are ready. These replace them.
     let is_keyed = matches!(others, Others::Keyed);
     fill(queue, TIMED, if is_keyed { with_hot_key } else { |job| job }).await?;
@@ -152,6 +191,50 @@ async fn time_claims(queue: &Queue, others: Others, time: Duration) -> anyhow::R
     Ok(latencies)
 }
 
+/// Times the claims of new tenants' jobs. One job of the large tenant may come before each.
+async fn time_tenants(queue: &Queue, time: Duration) -> anyhow::Result<Latencies> {
+    queue.configure(SettingsChange::new().fair(true)).await?;
+    let (began, mut latencies) = (Instant::now(), Latencies::default());
+    for _ in (0..TIMED / 2).take_while(|_| began.elapsed() < time) {
+        let id = queue
+            .enqueue(NewJob::new("new").serial(coord::unique("tenant"), 1))
+            .await?;
+        let mut has_started = false;
+        for _ in 0..2 {
+            let called = Instant::now();
+            let Some(job) = queue.claim_one("worker").await? else {
+                break;
+            };
+            latencies.push(called.elapsed());
+            has_started |= job.ack().await? && job.job().id == id;
+        }
+        ensure!(has_started, "a new tenant's job did not start within one round");
+    }
+    Ok(latencies)
+}
+
+/// Lets so many ready jobs fall asleep.
+async fn put_to_sleep(queue: &Queue, count: usize) -> anyhow::Result<()> {
+    let (stop, begun) = (CancellationToken::new(), AtomicUsize::new(0));
+    let handler = async |job: &Attempt| {
+        if begun.fetch_add(1, Relaxed) + 1 == count {
+            stop.cancel();
+        }
+        job.sleep("rest", DAY).await
+    };
+    queue
+        .work(
+            WorkOptions {
+                concurrency: 500,
+                ..WorkOptions::default()
+            },
+            handler,
+            stop.clone(),
+        )
+        .await?;
+    Ok(())
+}
+
 impl Others {
     fn name(self) -> &'static str {
         match self {
@@ -161,6 +244,8 @@ impl Others {
             Self::Waiting => "waiting for one key",
             Self::Keyed => "with keys, a tenth under a hot one",
             Self::Dead => "dead",
+            Self::Tenant => "of another tenant",
+            Self::Asleep => "asleep",
         }
     }
 
@@ -172,6 +257,8 @@ impl Others {
             Self::Ready | Self::Claimed => |job| job,
             Self::Delayed => |job| job.start(Start::After(DAY)).priority(1),
             Self::Waiting => with_hot_key,
+            Self::Tenant => |job| job.serial("large", 1),
+            Self::Asleep => |job| job.priority(1),
             Self::Keyed => |job| job.serial(coord::unique("key"), 1),
             Self::Dead => |job| job.expires_after(0),
         };
@@ -182,7 +269,8 @@ impl Others {
             fill(queue, hot, with_hot_key).await?;
             fill(queue, now - hot, options).await?;
             match self {
-                Self::Ready | Self::Delayed | Self::Keyed => {}
+                Self::Ready | Self::Delayed | Self::Keyed | Self::Tenant => {}
+                Self::Asleep => Box::pin(put_to_sleep(queue, now)).await?,
                 Self::Claimed => {
                     let mut claimed = 0;
                     while claimed < now {

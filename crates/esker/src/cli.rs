@@ -7,9 +7,9 @@ use clap::{Args, Parser, Subcommand};
 
 use crate::{
     commands::{
-        admin, backup, bench, changes, check, compact, config, copy, count, decide, delete, export, follow,
-        import, import_config, lock, prune, query, queue, reindex, role, schedule, serve, stats, stream,
-        sync,
+        admin, backup, bench, changes, check, compact, config, copy, count, dashboard, decide, delete,
+        export, follow, import, import_config, lock, prune, query, queue, reindex, role, schedule, serve,
+        stats, stream, sync,
     },
     config::{Config, Sources},
     context::Context,
@@ -114,6 +114,8 @@ enum Command {
     Lock(lock::LockArgs),
     /// Enqueue jobs at regular intervals
     Schedule(schedule::ScheduleArgs),
+    /// Serve web pages for queues, jobs, streams, locks and schedules
+    Dashboard(dashboard::Dashboard),
     /// Show the effective configuration, including its passwords, and where each value comes from
     Config(config::ConfigArgs),
     /// Convert a strfry or nostr-rs-relay configuration
@@ -189,6 +191,7 @@ impl Command {
             Self::Stream(args) => Box::pin(stream::run(context, args)),
             Self::Lock(args) => Box::pin(lock::run(context, args)),
             Self::Schedule(args) => Box::pin(schedule::run(context, args)),
+            Self::Dashboard(args) => Box::pin(dashboard::run(context, args)),
             Self::Config(args) => Box::pin(async move { config::run(&context, &args) }),
             Self::ImportConfig(args) => Box::pin(async move { import_config::run(&args, context.json) }),
             Self::Bench(args) => Box::pin(bench::run(context, args)),

@@ -10,6 +10,7 @@ pub(crate) mod compact;
 pub(crate) mod config;
 pub(crate) mod copy;
 pub(crate) mod count;
+pub(crate) mod dashboard;
 pub(crate) mod decide;
 pub(crate) mod delete;
 pub(crate) mod export;

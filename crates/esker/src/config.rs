@@ -31,6 +31,9 @@ use crate::{
 /// The variable with a lock's fence, which `lock run` sets for its command. It is no configuration key.
 pub(crate) const FENCE: &str = "ESKER_FENCE";
 
+/// The same for the program of `queue work`: its job's id, attempt and token.
+pub(crate) const OF_JOB: [&str; 3] = ["ESKER_JOB_ID", "ESKER_ATTEMPT", "ESKER_TOKEN"];
+
 /// The value of a key.
 #[derive(Debug, Clone, PartialEq, Eq, serde::Serialize)]
 #[serde(untagged)]
@@ -307,7 +310,9 @@ impl Config {
         variables: impl Iterator<Item = (String, std::ffi::OsString)>,
         problems: &mut Problems,
     ) {
-        let set = variables.filter(|(name, _)| name.starts_with("ESKER_") && name != FENCE);
+        let set = variables.filter(|(name, _)| {
+            name.starts_with("ESKER_") && name != FENCE && !OF_JOB.contains(&name.as_str())
+        });
         for (name, value) in set {
             let Some(key) = KEYS.iter().find(|key| key.variable() == name) else {
                 // Unknown variables are no errors: container platforms set some for a service named `esker`, such as

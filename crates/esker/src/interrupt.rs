@@ -8,6 +8,7 @@ use std::{
     },
 };
 
+use esker_coord::CancellationToken;
 use parking_lot::Mutex;
 use rustix::process::Signal;
 use tokio::{
@@ -77,6 +78,17 @@ impl Interrupt {
         // The sender lives as long as the process, as it waits for the second signal.
         let received = self.received.wait_for(Option::is_some).await;
         received.ok().and_then(|signal| *signal).unwrap_or(Signal::TERM)
+    }
+
+    /// A token that the first signal cancels.
+    pub(crate) fn token(&self) -> CancellationToken {
+        let token = CancellationToken::new();
+        let (cancelled, mut interrupt) = (token.clone(), self.clone());
+        tokio::spawn(async move {
+            interrupt.wait().await;
+            cancelled.cancel();
+        });
+        token
     }
 
     /// Ignores Ctrl-C from now on. The terminal also sends it to a command that this program runs, which answers it.

@@ -6,6 +6,7 @@
 
 pub mod histories;
 pub mod log;
+pub mod page;
 pub mod polling;
 #[cfg(feature = "postgres")]
 pub mod postgres;

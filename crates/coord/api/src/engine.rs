@@ -3,10 +3,16 @@
 use std::{any::Any, ops::RangeInclusive, time::Duration};
 
 use crate::{
-    BoxFuture, Channel, CheckedJob, CheckedSchedule, Claim, Claimed, DeadPage, Error, ForeignTransaction,
-    Inspection, Job, LocalName, Name, NewEvent, Outcome, Payload, ReadFrom, Result, StreamEvent,
-    WakeReceiver,
+    BoxFuture, Channel, CheckedJob, CheckedSchedule, Claim, Claimed, Controls, DeadPage, Error,
+    ForeignTransaction, Inspection, Job, JobPage, LocalName, Name, NewEvent, Outcome, Payload, QueueSettings,
+    ReadFrom, Result, SettingsChange, Step, StepCall, StepReply, StreamEvent, WakeReceiver,
 };
+
+/// The answer of an engine that was written before an operation existed.
+fn lacking<T>(what: &str) -> BoxFuture<'static, Result<T>> {
+    let reason = format!("this engine cannot {what}");
+    Box::pin(async { Err(Error::database(reason, Outcome::Aborted)) })
+}
 
 /// A coordination engine. Applications use it through a [`Store`](crate::Store).
 ///
@@ -120,11 +126,12 @@ pub trait Engine: Any + Send + Sync {
     /// Dead jobs, ordered by id (CI-02), within a [`Budget`](crate::Budget).
     fn dead_jobs(&self, queue: Name, page: DeadPage) -> BoxFuture<'_, Result<Vec<Job>>>;
 
-    /// Makes a dead job pending again, and returns whether the job existed (CI-02). The job can be claimed
-    /// immediately, has its attempts reset and no expiry, and keeps its id and `last_error`.
+    /// Makes a dead job pending again, and returns whether it did (CI-02). The job can be claimed
+    /// immediately, has its attempts reset and no expiry, and keeps its id and `last_error`. It stays dead while another job has its
+    /// unique key.
     fn redrive(&self, queue: Name, id: i64) -> BoxFuture<'_, Result<bool>>;
 
-    /// Redrives all dead jobs in the queue and returns how many there were (CI-02).
+    /// Redrives the dead jobs of the queue, the lowest id first, and returns how many are pending again (CI-02).
     fn redrive_all(&self, queue: Name) -> BoxFuture<'_, Result<u64>>;
 
     /// Deletes all dead jobs in the queue and returns how many there were (CI-02).
@@ -169,6 +176,64 @@ pub trait Engine: Any + Send + Sync {
         let _ = (name, new);
         let reason = format!("the engine `{}` cannot keep secrets", self.kind());
         Box::pin(async { Err(Error::database(reason, Outcome::Aborted)) })
+    }
+
+    /// Like [`claim`](Self::claim), for a worker. In a queue that [isolates](QueueSettings::isolate), a last attempt that follows an
+    /// expired claim ends the result, and `true` says so (CJ-21).
+    fn claim_marked(
+        &self,
+        queue: Name,
+        worker: LocalName,
+        token: i64,
+        n: usize,
+    ) -> BoxFuture<'_, Result<(Vec<Claimed>, bool)>> {
+        Box::pin(async move { Ok((self.claim(queue, worker, token, n).await?, false)) })
+    }
+
+    /// Like [`next_ready`](Self::next_ready), but no later than the time at which a claim would mark a job as dead (CQ-07).
+    fn next_work(&self, queue: Name) -> BoxFuture<'_, Result<Option<NextTime>>> {
+        self.next_ready(queue)
+    }
+
+    /// Ends a valid claim: the job is pending again after `delay` seconds, and the attempt does not count (CQ-15).
+    fn snooze(&self, queue: Name, claim: Claim, delay: i64) -> BoxFuture<'_, Result<bool>> {
+        let _ = (queue, claim, delay);
+        lacking("snooze jobs")
+    }
+
+    /// Changes the [`Gate`](crate::Gate) of a queue, wakes the queue, and returns its settings (CQ-11).
+    fn configure(&self, queue: Name, change: SettingsChange) -> BoxFuture<'_, Result<QueueSettings>> {
+        let _ = (queue, change);
+        lacking("configure queues")
+    }
+
+    /// Pauses or resumes a schedule, and returns whether it exists (CD-04). Wakes [`channels::schedules`](crate::channels::schedules).
+    fn pause_schedule(&self, name: Name, paused: bool) -> BoxFuture<'_, Result<bool>> {
+        let _ = (name, paused);
+        lacking("pause schedules")
+    }
+
+    /// Returns the settings of the queues, and the paused schedules.
+    fn controls(&self) -> BoxFuture<'_, Result<Controls>> {
+        Box::pin(async { Ok(Controls::default()) })
+    }
+
+    /// Jobs that are not dead, ordered by id (CI-03), within a [`Budget`](crate::Budget).
+    fn live_jobs(&self, queue: Name, page: JobPage) -> BoxFuture<'_, Result<Vec<Job>>> {
+        let _ = (queue, page);
+        lacking("list jobs")
+    }
+
+    /// Acts on the step of a job (CP-01 to CP-06).
+    fn step(&self, call: StepCall) -> BoxFuture<'_, Result<StepReply>> {
+        let _ = call;
+        lacking("keep steps")
+    }
+
+    /// The steps of a live or dead job whose names come after this one, ordered by name, within a [`Budget`](crate::Budget).
+    fn steps(&self, queue: Name, job: i64, after: String) -> BoxFuture<'_, Result<Vec<Step>>> {
+        let _ = (queue, job, after);
+        Box::pin(async { Ok(Vec::new()) })
     }
 
     /// Resolves when the store's clock reaches this time.
@@ -228,6 +293,12 @@ pub trait EngineEffects: Send {
     /// Like [`Engine::read`], but sees the transaction's own writes.
     fn read(&mut self, stream: Name, from: ReadFrom, limit: usize)
     -> BoxFuture<'_, Result<Vec<StreamEvent>>>;
+
+    /// Like [`Engine::step`]. Other calls that write the step wait until the transaction ends.
+    fn step(&mut self, call: StepCall) -> BoxFuture<'_, Result<StepReply>> {
+        let _ = call;
+        lacking("keep steps")
+    }
 }
 
 /// An engine's transaction. Dropping it rolls it back (CT-03).

@@ -17,7 +17,7 @@ pub type Result<T, E = Error> = result::Result<T, E>;
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum Error {
-    /// The engine cannot send a notification of this size (CW-04). Nothing was sent.
+    /// A notification (CW-04) or the value of a step (CP-01) is too large. Nothing was done.
     #[error("the payload is too large: the limit is {limit} bytes")]
     PayloadTooLarge {
         /// The maximum size, in bytes.
@@ -64,7 +64,8 @@ pub enum Error {
         /// The offset of the newest event that was ever published, or 0.
         newest: i64,
     },
-    /// This schedule runner is no longer the leader (CD-02).
+    /// A schedule runner is no longer the leader. [`Store::run_schedules`](crate::Store::run_schedules) does not return this, but
+    /// stands by (CD-02).
     #[error("another runner is the scheduler leader")]
     LeadershipLost,
     /// The store was closed, or its database is gone.
@@ -73,7 +74,7 @@ pub enum Error {
     /// A value cannot be encoded, or a payload cannot be decoded (CX-03).
     #[error("the payload cannot be encoded or decoded")]
     Codec(#[source] Box<dyn error::Error + Send + Sync>),
-    /// The work was rolled back because it deadlocked with a concurrent transaction. Retry the whole transaction.
+    /// The work was rolled back because it deadlocked or collided with a concurrent transaction. Retry the whole transaction.
     #[error("the transaction was rolled back because of a concurrent transaction; retry it")]
     Conflict(#[source] Box<dyn error::Error + Send + Sync>),
     /// The database failed. The source is the engine's error, whose own source is the driver's.
@@ -100,6 +101,11 @@ impl Error {
             Self::Database { outcome, .. } => *outcome,
             _ => Outcome::Aborted,
         }
+    }
+
+    /// Returns `true` if the same call may succeed later.
+    pub(crate) fn is_transient(&self) -> bool {
+        matches!(self, Self::Database { .. } | Self::Conflict(_))
     }
 
     /// Formats the error and all its causes on one line, for logging.

@@ -94,6 +94,17 @@ impl Inspection {
     }
 }
 
+impl StreamInspection {
+    /// The number of events that were trimmed before a consumer of this stream had saved their offsets (CS-10).
+    pub fn missed(&self, consumer: &ConsumerInspection) -> i64 {
+        let trimmed_to = self.first.map_or(self.last, |first| first - 1);
+        trimmed_to
+            .saturating_sub(consumer.offset)
+            .min(consumer.lag)
+            .max(0)
+    }
+}
+
 impl ConsumerInspection {
     /// Creates the entry for a consumer of a stream whose newest offset is `last`.
     pub fn new(name: String, offset: i64, last: i64) -> Self {

@@ -48,7 +48,7 @@ pub struct JobKeys {
 impl JobKeys {
     pub(crate) fn check(&self) -> Result<()> {
         for key in [&self.unique_key, &self.serial_key].into_iter().flatten() {
-            Name::new(key)?;
+            Name::check_key(key)?;
         }
         match self.serial_key {
             Some(_) => positive("serial_limit", self.serial_limit),

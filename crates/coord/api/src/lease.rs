@@ -186,7 +186,7 @@ async fn renewed<F: Future<Output = Result<bool>>>(
         };
         match renewal {
             Ok(held) => return Ok(held.then_some(asked)),
-            Err(error @ Error::Database { .. }) => {
+            Err(error) if error.is_transient() => {
                 failed(&error);
                 last = error;
             }

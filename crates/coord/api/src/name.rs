@@ -18,6 +18,16 @@ pub struct Name(Arc<str>);
 impl Name {
     /// Validates a name.
     pub fn new(name: &str) -> Result<Self> {
+        Self::check(name, LONGEST, "it must not be longer than 200 bytes")?;
+        Ok(Self(name.into()))
+    }
+
+    /// Validates the key of a job. It follows the rules of names, but may be as long as a URL.
+    pub(crate) fn check_key(key: &str) -> Result<()> {
+        Self::check(key, 2048, "a key must not be longer than 2048 bytes")
+    }
+
+    fn check(name: &str, longest: usize, too_long: &'static str) -> Result<()> {
         if name.starts_with(RESERVED) {
             return Err(Error::ReservedName {
                 name: name.to_owned(),
@@ -32,13 +42,13 @@ impl Name {
         if name.trim().is_empty() {
             return invalid("it must not be blank");
         }
-        if name.len() > LONGEST {
-            return invalid("it must not be longer than 200 bytes");
+        if name.len() > longest {
+            return invalid(too_long);
         }
         if name.chars().any(char::is_control) {
             return invalid("it must not contain control characters");
         }
-        Ok(Self(name.into()))
+        Ok(())
     }
 
     /// Wraps a name that was already validated, such as one that an engine has stored.

@@ -84,7 +84,7 @@ impl NewJob {
     /// taken.
     ///
     /// The key is freed when a worker claims the job or, with [`Repeat::SkipUntilDone`], when the job is done or
-    /// dead. Enqueuing returns the id of whichever job holds the key.
+    /// dead. Enqueuing returns the id of whichever job holds the key. A key has at most 2,048 bytes.
     ///
     /// ```
     /// # use esker_coord_api::{NewJob, Repeat, Start};
@@ -101,7 +101,7 @@ impl NewJob {
     /// Allows at most `limit` jobs with this key to run concurrently in the queue, in order of start time.
     ///
     /// A failed job keeps its place until it is done or dead. Jobs that use the same key with a different limit are
-    /// counted separately.
+    /// counted separately. In a [fair](crate::SettingsChange::fair) queue, the key is the tenant.
     #[must_use]
     pub fn serial(mut self, key: impl Into<String>, limit: i64) -> Self {
         self.keys.serial_key = Some(key.into());

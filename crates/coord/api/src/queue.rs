@@ -5,8 +5,8 @@ use std::{sync::Arc, time::Instant};
 use serde::de::DeserializeOwned;
 
 use crate::{
-    CheckedJob, Claim, Claimed, Effects, Engine, Job, LocalName, Name, NewJob, NextTime, QueueOptions,
-    Result, WakeReceiver,
+    CheckedJob, Claim, Claimed, Effects, Engine, Job, LocalName, Name, NewJob, QueueOptions, Result,
+    WakeReceiver,
     backoff::backoff,
     channels,
     options::{clamp_limit, positive},
@@ -98,18 +98,28 @@ impl Queue {
     /// Claims up to `n` jobs. Returns fewer if fewer are ready (CQ-02) or their payloads are large (CX-05), and
     /// none if `n` is zero or negative.
     pub async fn claim_batch(&self, worker: &str, n: i64) -> Result<Vec<JobHandle>> {
+        Ok(self.claim(worker, clamp_limit(n), false).await?.0)
+    }
+
+    /// Claims up to `n` jobs. With `isolates`, `true` says that the last one must run alone (CJ-21).
+    pub(crate) async fn claim(
+        &self,
+        worker: &str,
+        n: usize,
+        isolates: bool,
+    ) -> Result<(Vec<JobHandle>, bool)> {
         let worker = LocalName::new(worker)?;
-        let n = clamp_limit(n);
         if n == 0 {
-            return Ok(Vec::new());
+            return Ok((Vec::new(), false));
         }
         // A random token, so that no two claims share one and nobody can guess it.
         let token = fastrand::i64(1..);
-        let asked = Instant::now();
-        let claimed = self
-            .engine
-            .claim(self.name.clone(), worker.clone(), token, n)
-            .await?;
+        let (asked, name) = (Instant::now(), self.name.clone());
+        let (claimed, is_alone) = if isolates {
+            self.engine.claim_marked(name, worker.clone(), token, n).await?
+        } else {
+            (self.engine.claim(name, worker.clone(), token, n).await?, false)
+        };
         let handle = |Claimed { job, token }| JobHandle {
             engine: self.engine.clone(),
             asked,
@@ -120,7 +130,7 @@ impl Queue {
             },
             job,
         };
-        Ok(claimed.into_iter().map(handle).collect())
+        Ok((claimed.into_iter().map(handle).collect(), is_alone))
     }
 
     /// Acknowledges several jobs from this queue in one transaction, and returns the number of claims that were
@@ -160,7 +170,11 @@ impl Queue {
     /// Returns the time at which the next job can be claimed, in unix seconds. This is now or earlier if a job is
     /// already claimable, and `None` if there is nothing to wait for (CQ-07).
     pub async fn next_ready_at(&self) -> Result<Option<i64>> {
-        Ok(self.next_ready().await?.map(|time| time.at))
+        Ok(self
+            .engine
+            .next_ready(self.name.clone())
+            .await?
+            .map(|time| time.at))
     }
 
     /// Returns a receiver that wakes when jobs are enqueued.
@@ -184,13 +198,13 @@ impl Queue {
         self.engine.dead_jobs(self.name.clone(), page).await
     }
 
-    /// Makes a dead job pending again, and returns whether the job existed (CI-02). Its attempts are reset, it can
-    /// be claimed immediately, and it never expires.
+    /// Makes a dead job pending again, and returns whether it did (CI-02). Its attempts are reset, it can be claimed
+    /// immediately, and it never expires. It stays dead while another job has its unique key.
     pub async fn redrive(&self, id: i64) -> Result<bool> {
         self.engine.redrive(self.name.clone(), id).await
     }
 
-    /// Redrives all dead jobs and returns how many there were (CI-02).
+    /// [Redrives](Self::redrive) all dead jobs and returns how many are pending again (CI-02).
     pub async fn redrive_all(&self) -> Result<u64> {
         self.engine.redrive_all(self.name.clone()).await
     }
@@ -198,10 +212,6 @@ impl Queue {
     /// Deletes all dead jobs and returns how many there were (CI-02).
     pub async fn purge_dead(&self) -> Result<u64> {
         self.engine.purge_dead(self.name.clone()).await
-    }
-
-    pub(crate) async fn next_ready(&self) -> Result<Option<NextTime>> {
-        self.engine.next_ready(self.name.clone()).await
     }
 }
 
@@ -276,6 +286,13 @@ impl JobHandle {
     /// Releases the job back to the queue. It becomes pending again, and the attempt does not count.
     pub async fn release(&self) -> Result<bool> {
         self.engine.release(self.queue(), self.claim.clone()).await
+    }
+
+    /// Puts the job off for `delay` seconds, at least one. The attempt does not count (CQ-15).
+    pub async fn snooze(&self, delay: i64) -> Result<bool> {
+        self.engine
+            .snooze(self.queue(), self.claim.clone(), delay.max(1))
+            .await
     }
 
     /// Moves the deadline to `extend` seconds from now. `extend` must be positive.

@@ -17,6 +17,9 @@ use crate::{
     wait::{Waiting, Woken},
 };
 
+/// After this time without a failure, the next one gets the shortest pause.
+const RECOVERED: Duration = Duration::from_mins(1);
+
 /// Options for a schedule runner. [`Store::run_schedules_with`] rejects invalid values (CX-05).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct SchedulerOptions {
@@ -44,15 +47,43 @@ impl Store {
     /// Start one runner in each process. One runner becomes the leader and the others stand by. Another runner
     /// takes over as soon as the leader stops, or after the ttl if the leader died.
     ///
-    /// Returns `Ok` once stopped. Returns [`Error::LeadershipLost`] if the runner is no longer the leader, for
-    /// example because the process was suspended, and [`Error::Database`] if the database failed. After either
-    /// error, call it again.
+    /// A runner keeps retrying while the database fails, and stands by again if it loses the lead. It returns `Ok` once stopped, and
+    /// [`Error::Closed`] if the store is closed.
     pub async fn run_schedules_with(&self, options: SchedulerOptions, stop: CancellationToken) -> Result<()> {
         renewable("ttl_s", options.ttl_s)?;
+        // The name stays, so that a lock that could not be released is this runner's again at once.
+        let owner = LocalName::new(&format!("scheduler-{}-{:016x}", process::id(), fastrand::u64(..)))?;
+        let mut backoff = Backoff::default();
+        while !stop.is_cancelled() {
+            let began = Instant::now();
+            match self.lead(options, &owner, &stop).await {
+                Err(Error::LeadershipLost) => {
+                    tracing::warn!("this process no longer leads the schedules; standing by");
+                }
+                Err(error) if error.is_transient() => {
+                    tracing::warn!(error = error.report(), "the database failed; retrying");
+                }
+                ended => return ended,
+            }
+            if began.elapsed() >= RECOVERED {
+                backoff.reset();
+            }
+            stop.run_until_cancelled(backoff.wait()).await;
+        }
+        Ok(())
+    }
+
+    /// Waits for the lead, and fires the schedules until the stop or an error.
+    async fn lead(
+        &self,
+        options: SchedulerOptions,
+        owner: &LocalName,
+        stop: &CancellationToken,
+    ) -> Result<()> {
         // Listen before the first read, so that no change is missed between them.
         let wakes = self.0.listen(channels::schedules()).await?;
         let mut waiting = Waiting::new(self.0.clone(), wakes);
-        let Some(lock) = self.win(options.ttl_s, &mut waiting, &stop).await? else {
+        let Some(lock) = self.win(options.ttl_s, owner, &mut waiting, stop).await? else {
             return Ok(());
         };
         let led = select_biased! {
@@ -72,9 +103,14 @@ impl Store {
     }
 
     /// Waits until this runner leads. Returns `None` at the stop.
-    async fn win(&self, ttl: i64, waiting: &mut Waiting, stop: &CancellationToken) -> Result<Option<Lock>> {
+    async fn win(
+        &self,
+        ttl: i64,
+        owner: &LocalName,
+        waiting: &mut Waiting,
+        stop: &CancellationToken,
+    ) -> Result<Option<Lock>> {
         let name = Name::scheduler();
-        let owner = LocalName::new(&format!("scheduler-{}-{:016x}", process::id(), fastrand::u64(..)))?;
         let mut backoff = Backoff::default();
         while !stop.is_cancelled() {
             let asked = Instant::now();

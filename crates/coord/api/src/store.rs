@@ -62,6 +62,14 @@ impl Store {
         Queue::new(self.0.clone(), Name::new(name)?, options)
     }
 
+    /// Returns a handle to a queue by the name that an [inspection](Self::inspect) shows, which may be that of an outbox.
+    pub fn inspected_queue(&self, name: &str) -> Result<Queue> {
+        match Outbox::of_queue_name(name) {
+            Some(outbox) => Ok(self.outbox(outbox)?.queue().clone()),
+            None => self.queue(name, QueueOptions::default()),
+        }
+    }
+
     /// Returns a handle to the named outbox, which need not exist yet (CO-01).
     pub fn outbox(&self, name: &str) -> Result<Outbox> {
         Outbox::new(self.0.clone(), Name::new(name)?)

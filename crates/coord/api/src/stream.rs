@@ -2,6 +2,7 @@
 
 use std::{collections::VecDeque, ops::RangeInclusive, sync::Arc};
 
+use esker_db_api::Backoff;
 use serde::de::DeserializeOwned;
 
 use crate::{
@@ -203,7 +204,7 @@ impl Stream {
     }
 
     /// Deletes the events up to and including `horizon`, and returns how many were deleted (CS-08). Later events
-    /// and all saved offsets are unaffected.
+    /// and all saved offsets are unaffected. A subscription that had not read them yet [reports](EventReceiver::missed) that.
     pub async fn trim_to(&self, horizon: i64) -> Result<u64> {
         self.engine.trim_to(self.name.clone(), horizon).await
     }
@@ -247,6 +248,8 @@ impl Stream {
             position,
             saved: position,
             yielded: None,
+            backoff: None,
+            missed: 0,
         }
     }
 
@@ -281,18 +284,26 @@ pub struct EventReceiver {
     /// The consumer's saved offset, as far as this subscription knows. Only a move back makes it lower.
     saved: i64,
     yielded: Option<i64>,
+    /// Present after a failed read.
+    backoff: Option<Backoff>,
+    missed: u64,
 }
 
 impl EventReceiver {
     /// Waits for the next event. Returns `None` if the store was closed or its source has ended. After an error,
-    /// the next call retries.
+    /// the next call retries after a pause, which grows from 20 ms to 5 s.
     pub async fn recv(&mut self) -> Option<Result<StreamEvent>> {
         let mut woken = false;
         loop {
             if let Some(event) = self.next() {
                 return Some(Ok(event));
             }
-            match self.fill(woken).await {
+            if let Some(backoff) = &mut self.backoff {
+                backoff.wait().await;
+            }
+            let filled = self.fill(woken).await;
+            self.backoff = filled.is_err().then(|| self.backoff.take().unwrap_or_default());
+            match filled {
                 Ok(true) => {}
                 Ok(false) => {
                     if self.waiting.wait(None).await == Woken::Closed {
@@ -337,6 +348,29 @@ impl EventReceiver {
     /// The offset of the last received event, or 0.
     pub fn offset(&self) -> i64 {
         self.yielded.unwrap_or(0)
+    }
+
+    /// The number of events that were [trimmed](Stream::trim_to) before this subscription could read them (CS-10). Each such gap is
+    /// logged as a warning too. A subscription that begins at 0 misses nothing before the oldest stored event.
+    pub fn missed(&self) -> u64 {
+        self.missed
+    }
+
+    /// Counts the offsets before `first` as missed, unless it follows a fail-over's jump.
+    async fn note_gap(&mut self, first: i64) -> Result<()> {
+        let oldest = self.stream.read_since(0, 1).await?;
+        if oldest.first().is_none_or(|oldest| oldest.offset > self.position) {
+            let missed = first.abs_diff(self.position) - 1;
+            self.missed += missed;
+            let consumer = self.consumer.as_ref().map(LocalName::as_str);
+            tracing::warn!(
+                stream = self.stream.name(),
+                consumer,
+                missed,
+                "events were trimmed before they were read"
+            );
+        }
+        Ok(())
     }
 
     fn next(&mut self) -> Option<StreamEvent> {
@@ -384,6 +418,9 @@ impl EventReceiver {
         let Some(last) = events.last() else {
             return if woken { self.follow().await } else { Ok(false) };
         };
+        if self.position > 0 && events[0].offset - 1 > self.position {
+            self.note_gap(events[0].offset).await?;
+        }
         self.position = last.offset;
         self.waiting.found();
         self.page = events.into();

@@ -1,6 +1,6 @@
 //! Typed jobs: a type that names its queue, its options and its payload (CJ-10).
 
-use std::{borrow::Borrow, marker::PhantomData};
+use std::{borrow::Borrow, marker::PhantomData, time::Duration};
 
 use serde::{Serialize, de::DeserializeOwned};
 use tokio_util::sync::CancellationToken;
@@ -48,6 +48,17 @@ pub trait Task: Serialize + DeserializeOwned {
     /// The options for new jobs (CQ-01).
     fn options() -> QueueOptions {
         QueueOptions::default()
+    }
+
+    /// The [timeout](Attempt::set_timeout) of each run of a handler. There is none by default.
+    fn timeout() -> Option<Duration> {
+        None
+    }
+
+    /// Return `true` to retry a job whose payload cannot be decoded, which otherwise becomes dead at once. During a deploy, a worker of
+    /// the new version can then pick up what an old one does not know.
+    fn retry_undecodable() -> bool {
+        false
     }
 
     /// Builds the job to enqueue. Override this to give all jobs of this type a priority or an expiry. To customise
@@ -98,7 +109,8 @@ impl<T: Task> Tasks<T> {
 
     /// Claims jobs and runs `handler` for each until `stop` is cancelled, like [`Queue::work`].
     ///
-    /// A job whose payload cannot be decoded becomes dead, with the reason as its last error.
+    /// A job whose payload cannot be decoded becomes dead, with the reason as its last error, unless the type
+    /// [wants a retry](Task::retry_undecodable).
     pub async fn work(
         &self,
         options: WorkOptions,
@@ -106,7 +118,7 @@ impl<T: Task> Tasks<T> {
         stop: CancellationToken,
     ) -> Result<WorkReport> {
         // A function that returned this closure would hide that its future can be spawned.
-        let typed = async move |job: &Attempt| handler(job.payload_as()?, job).await;
+        let typed = async move |job: &Attempt| handler(begin(job)?, job).await;
         self.queue.work(options, typed, stop).await
     }
 
@@ -115,7 +127,7 @@ impl<T: Task> Tasks<T> {
         &self,
         handler: impl AsyncFn(T, &Attempt) -> Result<(), JobError>,
     ) -> Result<WorkReport> {
-        let typed = async move |job: &Attempt| handler(job.payload_as()?, job).await;
+        let typed = async move |job: &Attempt| handler(begin(job)?, job).await;
         self.queue.work_ready(typed).await
     }
 
@@ -123,6 +135,20 @@ impl<T: Task> Tasks<T> {
     pub fn queue(&self) -> &Queue {
         &self.queue
     }
+}
+
+/// Sets the timeout of a run, and decodes its job.
+fn begin<T: Task>(job: &Attempt) -> Result<T, JobError> {
+    if let Some(timeout) = T::timeout() {
+        job.set_timeout(timeout);
+    }
+    job.payload_as().map_err(|error| {
+        if T::retry_undecodable() {
+            JobError::retry(error.report())
+        } else {
+            error.into()
+        }
+    })
 }
 
 impl<T> Clone for Tasks<T> {

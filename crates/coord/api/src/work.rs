@@ -5,6 +5,7 @@ mod error;
 #[cfg(feature = "metrics")]
 mod measured;
 mod run;
+mod steps;
 
 use std::{future::pending, pin::pin, process, sync::Arc, time::Duration};
 
@@ -51,7 +52,7 @@ pub struct WorkOptions {
     /// How many times a claim is renewed per visibility timeout while its handler runs. At least 2. Default 3.
     pub heartbeats: u32,
     /// How long running handlers have to finish once the worker is told to stop. After that, they are dropped and
-    /// their jobs are released. Default 20 s.
+    /// their jobs are released. It is also the time to clean up after a [timeout](Attempt::set_timeout). Default 20 s.
     pub grace: Duration,
 }
 
@@ -98,7 +99,8 @@ pub struct WorkReport {
     pub retried: u64,
     /// Jobs that became dead because they failed permanently or ran out of attempts.
     pub failed: u64,
-    /// Jobs that were released without counting the attempt, either at shutdown or by their handler.
+    /// Jobs that were released without counting the attempt, either at shutdown or by their handler. That includes
+    /// jobs that snooze or sleep.
     pub released: u64,
     /// Jobs whose claim was lost before the handler finished, or whose result could not be stored. Another worker
     /// will pick them up.
@@ -113,7 +115,7 @@ impl WorkReport {
             Ending::Acked => (&mut self.acked, false),
             Ending::Retried { panicked } => (&mut self.retried, panicked),
             Ending::Failed { panicked } => (&mut self.failed, panicked),
-            Ending::Released => (&mut self.released, false),
+            Ending::Released | Ending::Snoozed => (&mut self.released, false),
             Ending::Lost => (&mut self.lost, false),
         };
         *counter += 1;
@@ -134,6 +136,7 @@ impl Queue {
     /// - Once the worker is told to stop, running handlers have the [grace period](WorkOptions::grace) to finish.
     ///   The remaining jobs are released.
     /// - If the database fails, the worker keeps retrying.
+    /// - A last attempt that follows an expired claim runs alone, in case that job kills its process (CJ-21).
     ///
     /// All handlers run inside this one future. Spawn long computations and blocking work separately, or they will
     /// delay the renewal of every claim. To spawn the future itself, make the handler an `async move` closure.
@@ -209,10 +212,11 @@ impl Queue {
     ) -> Result<WorkReport> {
         let worker = WorkOptions::default().worker;
         let mut report = WorkReport::default();
-        while report.released == 0
-            && let Some(ending) = self.work_one(&worker, &handler).await?
-        {
+        while let Some(ending) = self.work_one(&worker, &handler).await? {
             report.count(ending);
+            if ending == Ending::Released {
+                break;
+            }
         }
         Ok(report)
     }
@@ -226,9 +230,11 @@ impl Queue {
         let Some(handle) = self.claim_one(worker).await? else {
             return Ok(None);
         };
-        let never = CancellationToken::new();
+        let (never, options) = (CancellationToken::new(), WorkOptions::default());
         let pace = Pace {
-            heartbeats: WorkOptions::default().heartbeats,
+            heartbeats: options.heartbeats,
+            grace: options.grace,
+            alone: None,
             handlers: &Semaphore::new(1),
             stopping: &never,
             over: &never,
@@ -237,8 +243,13 @@ impl Queue {
     }
 }
 
-/// A claimed job, its permit, and a receiver that is older than the claim.
-type Held = (JobHandle, OwnedSemaphorePermit, watch::Receiver<()>);
+/// A claimed job, its permit, a receiver that is older than the claim, and its [`Pace::alone`].
+type Held = (
+    JobHandle,
+    OwnedSemaphorePermit,
+    watch::Receiver<()>,
+    Option<CancellationToken>,
+);
 
 struct Worker<'w> {
     queue: &'w Queue,
@@ -284,7 +295,7 @@ impl Worker<'_> {
             let listen = self.queue.engine.listen(channels::taken(&self.queue.name));
             match self.stopping.run_until_cancelled(listen).await {
                 Some(Ok(wakes)) => break wakes,
-                Some(Err(Error::Database { .. })) => backoff.wait().await,
+                Some(Err(error)) if error.is_transient() => backoff.wait().await,
                 _ => return,
             }
         };
@@ -313,7 +324,7 @@ impl Worker<'_> {
             };
             let next = match self.take(&mut waiting, slots, &running).await {
                 Ok(next) => next,
-                Err(error @ Error::Database { .. }) => {
+                Err(error) if error.is_transient() => {
                     tracing::warn!(
                         queue = self.queue.name(),
                         error = error.report(),
@@ -357,17 +368,17 @@ impl Worker<'_> {
             )),
         };
         let wanted = slots.num_permits();
-        let n = i64::try_from(wanted).expect("the options bound it");
         // The stop does not interrupt a claim. Otherwise jobs could be claimed that nobody works on.
         let taken = self.taken.subscribe();
-        let claim = self.queue.claim_batch(&self.options.worker, n);
-        let Some(handles) = self.over.run_until_cancelled(claim).await.transpose()? else {
+        let claim = self.queue.claim(&self.options.worker, wanted, true);
+        let Some((handles, is_alone)) = self.over.run_until_cancelled(claim).await.transpose()? else {
             return Ok(Next::More);
         };
-        let claimed = handles.len();
-        for handle in handles {
+        let (claimed, alone) = (handles.len(), is_alone.then(CancellationToken::new));
+        for (number, handle) in (1..).zip(handles) {
             let slot = slots.split(1).expect("no more jobs than slots were claimed");
-            if running.send((handle, slot, taken.clone())).await.is_err() {
+            let alone = alone.clone().filter(|_| number == claimed);
+            if running.send((handle, slot, taken.clone(), alone)).await.is_err() {
                 unreachable!("jobs are received until this sender is dropped")
             }
         }
@@ -375,15 +386,30 @@ impl Worker<'_> {
         if claimed > 0 {
             waiting.found();
         }
-        if claimed == wanted {
+        if let Some(alone) = alone {
+            self.stopping.run_until_cancelled(self.leave_alone(&alone)).await;
+        }
+        if claimed == wanted || is_alone {
             return Ok(Next::More);
         }
-        let next = self.stopping.run_until_cancelled(self.queue.next_ready()).await;
+        let next = self.queue.engine.next_work(self.queue.name.clone());
+        let next = self.stopping.run_until_cancelled(next).await;
         Ok(match next.transpose()? {
             Some(Some(time)) if claimed > 0 && time.wait.is_zero() => Next::More,
             Some(time) => Next::Nothing(time),
             None => Next::More,
         })
+    }
+
+    /// Lets the last job start when all others have ended, and waits for its end.
+    async fn leave_alone(&self, alone: &CancellationToken) {
+        let others = self.options.concurrency + self.options.prefetch - 1;
+        let _others = self
+            .slots
+            .acquire_many(u32::try_from(others).expect("the options bound it"))
+            .await;
+        alone.cancel();
+        let _own = self.slots.acquire().await;
     }
 
     /// Waits for a free permit, then takes all that are free.
@@ -399,7 +425,7 @@ impl Worker<'_> {
 
     async fn process(
         &self,
-        (handle, slot, taken): Held,
+        (handle, slot, taken, alone): Held,
         handler: &impl AsyncFn(&Attempt) -> Result<(), JobError>,
     ) -> Ending {
         let pace = Pace {
@@ -407,6 +433,8 @@ impl Worker<'_> {
             handlers: &self.handlers,
             stopping: &self.stopping,
             over: &self.over,
+            grace: self.options.grace,
+            alone: alone.as_ref(),
         };
         let job = handle.job().id;
         let ending = run(handle, Some(taken), handler, pace)

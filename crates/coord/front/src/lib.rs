@@ -473,6 +473,8 @@ pub use esker_coord_api::{
     SchedulerOptions, Start, Store, Stream, StreamEvent, Task, Tasks, Transaction, Wake, WakeReceiver,
     WorkOptions, WorkReport, last_error,
 };
+#[doc(inline)]
+pub use esker_coord_api::{Controls, JobPage, Joined, Phase, QueueSettings, Rate, SettingsChange, Step};
 pub use location::Location;
 pub use open::{adopt, open, open_existing};
 
@@ -525,10 +527,11 @@ pub mod engine {
     #[doc(inline)]
     pub use esker_coord_api::{
         BoxFuture, Budget, CatchUp, Channel, CheckedJob, CheckedSchedule, Claim, Claimed, Engine,
-        EngineEffects, EngineTransaction, Firing, ForeignError, ForeignTransaction, JobKeys, LockAttempt,
-        MAX_EXPIRED_PER_CLAIM, MAX_FIRED, MAX_REPLAYED, NextTime, ReadFrom, SavedOffset, Spec, WakeHub,
-        backoff, channels, claim_sort_key, clamp_limit, death_reason, is_claim_expired, is_claimable,
-        last_attempt_error, sleep, with_sources,
+        EngineEffects, EngineTransaction, Firing, ForeignError, ForeignTransaction, Gate, JobKeys,
+        LockAttempt, MAX_EXPIRED_PER_CLAIM, MAX_FIRED, MAX_REPLAYED, MAX_STEP_BYTES, MAX_TURNS_PER_CLAIM,
+        NextTime, ReadFrom, SavedOffset, Spec, StepAction, StepCall, StepReply, WakeHub, backoff, channels,
+        claim_sort_key, clamp_limit, death_reason, is_claim_expired, is_claimable, last_attempt_error, sleep,
+        with_sources,
     };
     #[doc(hidden)]
     #[expect(deprecated, reason = "older programs import these")]

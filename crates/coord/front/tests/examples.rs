@@ -60,3 +60,22 @@ fn cx_02_the_examples_run_on_postgres_by_the_url_alone() {
         assert!(printed.contains(expected(example)), "{printed}");
     }
 }
+
+#[cfg(feature = "postgres")]
+#[tokio::test]
+async fn cd_02_the_example_of_the_crates_page_outlasts_a_restart_of_postgres() {
+    use esker_testing::{page::Example, postgres::Server};
+
+    let server = Server::start();
+    let mut example = Example::start("page", &env::temp_dir(), &server.admin());
+    example.prints("to ada@");
+    server.stop("fast");
+    server.start_again();
+    let store = esker_coord::open(&server.admin()).await.unwrap();
+    store
+        .schedule("soon", "@every 1s", "mails", r#"{"to":"bob"}"#)
+        .await
+        .unwrap();
+    example.prints("to bob");
+    example.stop();
+}

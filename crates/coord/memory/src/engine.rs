@@ -3,9 +3,10 @@
 use std::{future::ready, ops::RangeInclusive, sync::Arc};
 
 use esker_coord_api::{
-    BoxFuture, ChangedTo, Channel, CheckedJob, CheckedSchedule, Claim, Claimed, DeadPage, Engine,
-    EngineTransaction, Error, Firing, Inspection, Job, JobChange, JobState, LocalName, LockAttempt, Name,
-    NewEvent, NextTime, Payload, ReadFrom, Result, SavedOffset, StreamEvent, WakeHub, WakeReceiver, channels,
+    BoxFuture, ChangedTo, Channel, CheckedJob, CheckedSchedule, Claim, Claimed, Controls, DeadPage, Engine,
+    EngineTransaction, Error, Firing, Inspection, Job, JobChange, JobPage, JobState, LocalName, LockAttempt,
+    Name, NewEvent, NextTime, Payload, QueueSettings, ReadFrom, Result, SavedOffset, SettingsChange, Step,
+    StepCall, StepReply, StreamEvent, WakeHub, WakeReceiver, channels,
 };
 
 use tokio::sync::oneshot;
@@ -14,8 +15,9 @@ use crate::{
     Options,
     holds::{Part, Then},
     inspect::inspect,
-    jobs,
+    jobs::{self, Jobs},
     state::{Shared, State},
+    steps,
     transaction::{MemoryTransaction, keys},
 };
 
@@ -73,7 +75,7 @@ impl MemoryEngine {
     fn write_holding<T: Send + 'static>(
         &self,
         parts: Vec<Part>,
-        wake: Channel,
+        wake: Option<Channel>,
         work: impl FnOnce(&mut State, i64) -> T + Send + 'static,
     ) -> BoxFuture<'static, Result<T>> {
         if !self.shared.is_attached(self.number) {
@@ -84,7 +86,7 @@ impl MemoryEngine {
         let by = shared.holds.holder(self.number);
         self.shared.holds.with(by, parts, move |free| {
             let value = free.map(|()| {
-                let (now, mut wakes) = (shared.clock.now(), vec![wake]);
+                let (now, mut wakes) = (shared.clock.now(), Vec::from_iter(wake));
                 let value = shared.state().change(now, &mut wakes, |state| work(state, now));
                 shared.wake(&wakes);
                 value
@@ -101,15 +103,15 @@ impl MemoryEngine {
         &self,
         queue: &Name,
         claim: &Claim,
-        work: impl FnOnce(&mut Job, i64) -> bool,
+        work: impl FnOnce(&mut Jobs, i64) -> bool,
     ) -> BoxFuture<'static, Result<bool>> {
         self.write(|state, now, wakes| {
-            // The end of a job with a serial key lets the next one go.
-            let is_serial = state.jobs.is_serial(claim.id);
-            let sooner = state.jobs.held(queue, claim, now).map(|job| work(job, now));
+            let is_awaited = state.jobs.is_awaited(claim.id);
+            let is_valid = state.jobs.held(queue, claim, now).is_some();
+            let sooner = is_valid.then(|| work(&mut state.jobs, now));
             wakes.extend(
                 sooner
-                    .filter(|sooner| *sooner || is_serial)
+                    .filter(|sooner| *sooner || is_awaited)
                     .map(|_| channels::queue(queue)),
             );
             sooner.is_some()
@@ -151,7 +153,7 @@ impl Engine for MemoryEngine {
 
     fn publish(&self, stream: Name, events: Vec<NewEvent>) -> BoxFuture<'_, Result<Vec<i64>>> {
         let part = Part::Stream(stream.clone());
-        self.write_holding(vec![part], channels::stream(&stream), move |state, now| {
+        self.write_holding(vec![part], Some(channels::stream(&stream)), move |state, now| {
             let publish = |event| state.streams.publish(&stream, event, now);
             events.into_iter().map(publish).collect()
         })
@@ -190,10 +192,14 @@ impl Engine for MemoryEngine {
     }
 
     fn enqueue(&self, queue: Name, jobs: Vec<CheckedJob>) -> BoxFuture<'_, Result<Vec<i64>>> {
-        self.write_holding(keys(&queue, &jobs), channels::queue(&queue), move |state, now| {
-            let enqueue = |job| state.jobs.enqueue(&queue, job, now);
-            jobs.into_iter().map(enqueue).collect()
-        })
+        self.write_holding(
+            keys(&queue, &jobs),
+            Some(channels::queue(&queue)),
+            move |state, now| {
+                let enqueue = |job| state.jobs.enqueue(&queue, job, now);
+                jobs.into_iter().map(enqueue).collect()
+            },
+        )
     }
 
     fn claim(
@@ -203,12 +209,22 @@ impl Engine for MemoryEngine {
         token: i64,
         n: usize,
     ) -> BoxFuture<'_, Result<Vec<Claimed>>> {
-        self.write(|state, now, _| state.jobs.claim(&queue, &worker, token, n, now))
+        self.write(|state, now, _| state.jobs.claim(&queue, &worker, token, (n, false), now).0)
+    }
+
+    fn claim_marked(
+        &self,
+        queue: Name,
+        worker: LocalName,
+        token: i64,
+        n: usize,
+    ) -> BoxFuture<'_, Result<(Vec<Claimed>, bool)>> {
+        self.write(|state, now, _| state.jobs.claim(&queue, &worker, token, (n, true), now))
     }
 
     fn ack(&self, queue: Name, claims: Vec<Claim>) -> BoxFuture<'_, Result<Vec<bool>>> {
         self.write(|state, now, wakes| {
-            let lets_go = claims.iter().any(|claim| state.jobs.is_serial(claim.id));
+            let lets_go = claims.iter().any(|claim| state.jobs.is_awaited(claim.id));
             wakes.extend(lets_go.then(|| channels::queue(&queue)));
             let ack = |claim| state.jobs.ack(&queue, claim, now);
             claims.iter().map(ack).collect()
@@ -222,37 +238,105 @@ impl Engine for MemoryEngine {
         error: Option<String>,
         delay: i64,
     ) -> BoxFuture<'_, Result<bool>> {
-        self.with_claim(&queue, &claim, |job, now| {
-            jobs::retry(job, error, delay, now);
-            job.state == JobState::Pending
+        self.with_claim(&queue, &claim, |jobs, now| {
+            jobs.retry(claim.id, error, delay, now)
         })
     }
 
     fn fail(&self, queue: Name, claim: Claim, error: Option<String>) -> BoxFuture<'_, Result<bool>> {
-        self.with_claim(&queue, &claim, |job, now| {
-            jobs::fail(job, error, now);
-            false
+        self.with_claim(&queue, &claim, |all, now| {
+            all.held(&queue, &claim, now)
+                .map(|job| jobs::fail(job, error, now))
+                .is_none()
         })
     }
 
     fn release(&self, queue: Name, claim: Claim) -> BoxFuture<'_, Result<bool>> {
-        self.with_claim(&queue, &claim, |job, _| {
-            jobs::release(job);
+        self.with_claim(&queue, &claim, |jobs, _| {
+            jobs.release(claim.id);
+            true
+        })
+    }
+
+    fn snooze(&self, queue: Name, claim: Claim, delay: i64) -> BoxFuture<'_, Result<bool>> {
+        self.with_claim(&queue, &claim, |jobs, now| {
+            jobs.snooze(claim.id, now.saturating_add(delay), String::new());
             true
         })
     }
 
     fn heartbeat(&self, queue: Name, claim: Claim, extend: i64) -> BoxFuture<'_, Result<bool>> {
-        self.with_claim(&queue, &claim, |job, now| {
+        self.with_claim(&queue, &claim, |jobs, now| {
             let deadline = now.saturating_add(extend);
-            let before = job.claim_expires_at.replace(deadline);
+            let before = jobs
+                .held(&queue, &claim, now)
+                .and_then(|job| job.claim_expires_at.replace(deadline));
             before.is_some_and(|before| deadline < before)
+        })
+    }
+
+    fn configure(&self, queue: Name, change: SettingsChange) -> BoxFuture<'_, Result<QueueSettings>> {
+        self.write(|state, _, wakes| {
+            wakes.push(channels::queue(&queue));
+            state.jobs.configure(&queue, &change)
+        })
+    }
+
+    fn pause_schedule(&self, name: Name, paused: bool) -> BoxFuture<'_, Result<bool>> {
+        self.write(|state, now, wakes| {
+            wakes.push(channels::schedules());
+            state.schedules.pause(&name, paused, now)
+        })
+    }
+
+    fn controls(&self) -> BoxFuture<'_, Result<Controls>> {
+        self.view(|state, _| {
+            let mut controls = Controls::default();
+            controls.queues.extend(
+                state
+                    .jobs
+                    .gates
+                    .iter()
+                    .map(|(name, gate)| (name.to_string(), gate.settings)),
+            );
+            let paused = state.schedules.all().filter(|scheduled| scheduled.is_paused);
+            controls
+                .paused_schedules
+                .extend(paused.map(|scheduled| scheduled.schedule.name.to_string()));
+            controls
+        })
+    }
+
+    fn live_jobs(&self, queue: Name, page: JobPage) -> BoxFuture<'_, Result<Vec<Job>>> {
+        self.view(|state, now| state.jobs.live(&queue, page, now))
+    }
+
+    fn step(&self, call: StepCall) -> BoxFuture<'_, Result<StepReply>> {
+        let parts = steps::parts(&call);
+        let reply = self.write_holding(parts, None, move |state, now| {
+            state.jobs.step(&call, now).ok_or_else(|| call.unknown())
+        });
+        Box::pin(async move { reply.await? })
+    }
+
+    fn steps(&self, queue: Name, job: i64, after: String) -> BoxFuture<'_, Result<Vec<Step>>> {
+        self.view(|state, _| state.jobs.steps_after(&queue, job, &after))
+    }
+
+    fn next_work(&self, queue: Name) -> BoxFuture<'_, Result<Option<NextTime>>> {
+        self.view(|state, now| {
+            let times = state
+                .jobs
+                .next_ready(&queue, now)
+                .into_iter()
+                .chain(state.jobs.next_death(&queue, now));
+            times.min().map(|at| NextTime::new(at, now))
         })
     }
 
     fn cancel(&self, queue: Name, id: i64) -> BoxFuture<'_, Result<bool>> {
         self.write(|state, _, wakes| {
-            wakes.extend(state.jobs.is_serial(id).then(|| channels::queue(&queue)));
+            wakes.extend(state.jobs.is_awaited(id).then(|| channels::queue(&queue)));
             let cancelled = state.jobs.cancel(&queue, id);
             let claimed = cancelled.is_some_and(|state| state == JobState::Processing);
             wakes.extend(claimed.then(|| channels::taken(&queue)));

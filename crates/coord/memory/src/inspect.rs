@@ -17,7 +17,7 @@ pub(crate) fn inspect(state: &State, now: i64) -> Inspection {
     let schedules = state
         .schedules
         .all()
-        .map(|Scheduled { schedule, next }| ScheduleInspection {
+        .map(|Scheduled { schedule, next, .. }| ScheduleInspection {
             name: schedule.name.to_string(),
             spec: schedule.spec.to_string(),
             queue: schedule.queue.to_string(),

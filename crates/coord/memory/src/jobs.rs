@@ -6,10 +6,13 @@ use std::{
 };
 
 use esker_coord_api::{
-    Budget, ChangedTo, CheckedJob, Claim, Claimed, DeadPage, Job, JobChange, JobState, LocalName,
-    MAX_EXPIRED_PER_CLAIM, Name, Repeat, claim_sort_key, clamp_limit, death_reason, is_claim_expired,
-    is_claimable, last_attempt_error, last_error,
+    Budget, ChangedTo, CheckedJob, Claim, Claimed, DeadPage, Gate, Job, JobChange, JobPage, JobState,
+    LocalName, MAX_EXPIRED_PER_CLAIM, MAX_TURNS_PER_CLAIM, Name, Phase, QueueSettings, Repeat,
+    SettingsChange, claim_sort_key, clamp_limit, death_reason, is_claim_expired, is_claimable,
+    last_attempt_error, last_error,
 };
+
+use crate::steps::Steps;
 
 #[derive(Clone, Default)]
 pub(crate) struct Jobs {
@@ -20,7 +23,11 @@ pub(crate) struct Jobs {
     /// The queues whose new jobs are in a journal.
     journals: BTreeSet<Name>,
     /// The jobs that were cancelled since the journals were written.
-    cancelled: Vec<i64>,
+    pub(crate) cancelled: Vec<i64>,
+    pub(crate) gates: BTreeMap<Name, Gate>,
+    pub(crate) steps: Steps,
+    /// The queues of the jobs that were woken since the listeners were.
+    pub(crate) woken: Vec<Name>,
 }
 
 /// The part of a job whose changes a journal has.
@@ -42,9 +49,15 @@ pub(crate) struct Row {
     is_held: bool,
     /// The unique key while the job has it, and whether it keeps the key while it runs.
     unique: Option<(String, bool)>,
+    /// The same after the job has given it up.
+    former: Option<(String, bool)>,
     /// The serial key and its limit.
     serial: Option<(String, i64)>,
     in_journal: bool,
+    /// The claim that put it in line in a fair queue, or 0.
+    turn: i64,
+    /// The step that it sleeps on. Empty if it sleeps on none, but has snoozed before.
+    sleeps_on: Option<String>,
 }
 
 /// The fate of a new job with a unique key.
@@ -84,15 +97,10 @@ impl Jobs {
         let Some((key, _)) = job.keys.unique() else {
             return Place::New(None);
         };
-        let has_key = |row: &&Row| {
-            row.job.queue == *queue
-                && row.job.state != JobState::Dead
-                && row.unique.as_ref().is_some_and(|(taken, _)| taken == key)
-        };
-        let Some(other) = self.rows.values().find(has_key) else {
+        let Some(other) = self.holder(queue, key).filter(|other| !other.is_over(now)) else {
             return Place::New(None);
         };
-        let waits = other.job.state == JobState::Pending;
+        let waits = other.job.state == JobState::Pending && other.sleeps_on.is_none();
         match job.keys.on_repeat {
             Repeat::Replace if waits => Place::New(Some(other.job.id)),
             Repeat::Postpone if waits => {
@@ -102,41 +110,91 @@ impl Jobs {
         }
     }
 
+    /// The live job that has a unique key.
+    fn holder(&self, queue: &Name, key: &str) -> Option<&Row> {
+        self.rows.values().find(|row| {
+            row.job.queue == *queue
+                && row.job.state != JobState::Dead
+                && row.unique.as_ref().is_some_and(|(taken, _)| taken == key)
+        })
+    }
+
+    /// Takes a unique key from the job that has it.
+    fn free_key(&mut self, queue: &Name, key: &str) {
+        let holder = self.holder(queue, key).map(|row| row.job.id);
+        if let Some(row) = holder.and_then(|id| self.rows.get_mut(&id)) {
+            row.former = row.unique.take();
+        }
+    }
+
     /// Changes the stored jobs as the place of a new one says.
     pub(crate) fn put(&mut self, place: &Place, new: Row) {
         match place {
             Place::New(replaced) => {
                 self.cancelled.extend(replaced);
                 replaced.map(|id| self.rows.remove(&id));
+                if let Some((key, _)) = &new.unique {
+                    self.free_key(&new.job.queue, key);
+                }
                 self.insert(new);
             }
             Place::Taken(id, postponed) => {
                 if let (Some((run_at, expires_at)), Some(row)) = (postponed, self.rows.get_mut(id)) {
                     row.job.run_at = *run_at;
                     row.job.expires_at = *expires_at;
+                    row.turn = 0;
                 }
             }
         }
     }
 
+    /// [`Engine::claim_marked`](esker_coord_api::Engine::claim_marked), or without `isolates` a plain claim.
     pub(crate) fn claim(
         &mut self,
         queue: &Name,
         worker: &LocalName,
         token: i64,
-        n: usize,
+        (n, isolates): (usize, bool),
         now: i64,
-    ) -> Vec<Claimed> {
+    ) -> (Vec<Claimed>, bool) {
         self.move_to_dead(queue, now, false, MAX_EXPIRED_PER_CLAIM);
-        let waiting = self.waiting_for_others(queue);
+        self.settle_steps(now);
+        let gate = self.gate(queue);
+        let (n, waiting) = (
+            gate.room(n, self.valid_claims(queue, now).0, now),
+            self.waiting_for_others(queue),
+        );
         let mut claimable: Vec<&mut Row> = self
             .of(queue)
-            .filter(|row| !row.is_held && is_claimable(&row.job, now) && !waiting.contains(&row.job.id))
+            .filter(|row| {
+                n > 0 && !row.is_held && is_claimable(&row.job, now) && !waiting.contains(&row.job.id)
+            })
             .collect();
-        claimable.sort_by_key(|row| claim_sort_key(&row.job));
+        if gate.settings.fair {
+            claimable.sort_by_key(|row| row.job.run_at);
+            let new = claimable
+                .iter_mut()
+                .filter(|row| row.serial.is_some() && row.turn == 0 && row.job.state == JobState::Pending);
+            new.take(MAX_TURNS_PER_CLAIM)
+                .for_each(|row| (row.job.run_at, row.turn) = (now, gate.round + 1));
+        }
+        claimable.sort_by_key(|row| {
+            let (priority, run_at, id) = claim_sort_key(&row.job);
+            (priority, run_at, row.turn, id)
+        });
+        let is_suspect = |row: &&mut Row| {
+            row.job.state == JobState::Processing && row.job.attempts + 1 >= row.job.options.max_attempts
+        };
+        let suspect = claimable
+            .iter()
+            .position(is_suspect)
+            .filter(|_| isolates && gate.settings.isolate);
+        claimable.truncate(suspect.map_or(n, |suspect| suspect + 1));
         let claim = |row: &mut Row| {
             row.token = token;
-            row.unique.take_if(|(_, keeps)| !*keeps);
+            if let Some(key) = row.unique.take_if(|(_, keeps)| !*keeps) {
+                row.former = Some(key);
+            }
             let job = &mut row.job;
             job.state = JobState::Processing;
             job.worker = Some(worker.clone());
@@ -148,10 +206,117 @@ impl Jobs {
                 token,
             }
         };
-        Budget::new(n)
-            .take(claimable.into_iter().map(claim), |claimed| {
-                claimed.job.payload.as_bytes().len()
-            })
+        let bytes = |claimed: &Claimed| claimed.job.payload.as_bytes().len();
+        let claimed: Vec<_> = Budget::new(n)
+            .take(claimable.into_iter().map(claim), bytes)
+            .collect();
+        if !claimed.is_empty() && gate.counts_claims() {
+            self.gates
+                .entry(queue.clone())
+                .or_default()
+                .spend(claimed.len(), now);
+        }
+        let is_alone = suspect.is_some_and(|suspect| suspect < claimed.len());
+        (claimed, is_alone)
+    }
+
+    fn gate(&self, queue: &Name) -> Gate {
+        self.gates.get(queue).copied().unwrap_or_default()
+    }
+
+    pub(crate) fn configure(&mut self, queue: &Name, change: &SettingsChange) -> QueueSettings {
+        self.queues.insert(queue.clone());
+        let gate = self.gates.entry(queue.clone()).or_default();
+        gate.change(change);
+        gate.settings
+    }
+
+    /// The number of the queue's valid claims, and their first deadline.
+    fn valid_claims(&self, queue: &Name, now: i64) -> (i64, Option<i64>) {
+        let deadlines = self
+            .all()
+            .filter(|job| job.queue == *queue)
+            .filter_map(|job| job.claim_expires_at);
+        let valid = deadlines.filter(|deadline| *deadline >= now);
+        valid.fold((0, None), |(held, first), deadline| {
+            (held + 1, Some(deadline.min(first.unwrap_or(deadline))))
+        })
+    }
+
+    /// Ends a valid claim as if it had not been made.
+    pub(crate) fn release(&mut self, id: i64) {
+        let Some(row) = self.rows.get(&id) else { return };
+        let is_first = row.job.attempts == 1 && row.sleeps_on.is_none();
+        let key = row
+            .former
+            .clone()
+            .filter(|(key, keeps)| is_first && !keeps && self.holder(&row.job.queue, key).is_none());
+        if let Some(row) = self.rows.get_mut(&id) {
+            row.unique = row.unique.take().or(key);
+            row.sleeps_on.iter_mut().for_each(String::clear);
+            pend(&mut row.job);
+            row.job.attempts -= 1;
+        }
+    }
+
+    /// Ends a valid claim until a time, or until a step has an answer.
+    pub(crate) fn snooze(&mut self, id: i64, until: i64, step: String) {
+        if let Some(row) = self.rows.get_mut(&id) {
+            pend(&mut row.job);
+            row.job.attempts -= 1;
+            (row.job.run_at, row.sleeps_on) = (until, Some(step));
+            self.woken.push(row.job.queue.clone());
+        }
+    }
+
+    /// [`Engine::retry`](esker_coord_api::Engine::retry) for a valid claim. Returns whether the job is pending.
+    pub(crate) fn retry(&mut self, id: i64, error: Option<String>, delay: i64, now: i64) -> bool {
+        let Some(Row { job, sleeps_on, .. }) = self.rows.get_mut(&id) else {
+            return false;
+        };
+        if job.attempts >= job.options.max_attempts {
+            let error = last_attempt_error(error, job.last_error.clone());
+            die(job, error, now);
+            return false;
+        }
+        pend(job);
+        sleeps_on.iter_mut().for_each(String::clear);
+        job.run_at = now.saturating_add(delay);
+        job.last_error = error.or(job.last_error.take());
+        true
+    }
+
+    /// The step on which a job sleeps.
+    pub(crate) fn sleeps_on(&self, id: i64, now: i64) -> Option<&String> {
+        let row = self
+            .rows
+            .get(&id)
+            .filter(|row| row.job.state == JobState::Pending && row.job.run_at > now)?;
+        row.sleeps_on.as_ref()
+    }
+
+    pub(crate) fn wake(&mut self, id: i64, now: i64) {
+        if let Some(row) = self.rows.get_mut(&id) {
+            row.job.run_at = now;
+            self.woken.push(row.job.queue.clone());
+        }
+    }
+
+    pub(crate) fn state(&self, id: i64) -> Option<JobState> {
+        Some(self.rows.get(&id)?.job.state)
+    }
+
+    pub(crate) fn serial_key(&self, id: i64) -> Option<String> {
+        Some(self.rows.get(&id)?.serial.clone()?.0)
+    }
+
+    pub(crate) fn live(&self, queue: &Name, page: JobPage, now: i64) -> Vec<Job> {
+        let is_asked = |phase| page.phase.map_or(phase != Phase::Dead, |asked| asked == phase);
+        let jobs = self
+            .all()
+            .filter(|job| job.queue == *queue && job.id > page.after && is_asked(Phase::of(job, now)));
+        Budget::new(clamp_limit(page.limit))
+            .take(jobs.cloned(), |job| job.payload.as_bytes().len())
             .collect()
     }
 
@@ -233,8 +398,30 @@ impl Jobs {
             (is_claimable(job, time) || serial.is_some()).then_some(time)
         };
         let rows = self.rows.values().filter(|row| row.job.queue == *queue);
-        rows.filter(|row| !waiting.contains(&row.job.id))
+        let ready = rows
+            .filter(|row| !waiting.contains(&row.job.id))
             .filter_map(claimable_from)
+            .min()?;
+        let (held, deadline) = self.valid_claims(queue, now);
+        self.gate(queue).allows_from(ready, held, deadline)
+    }
+
+    /// The time at which a claim next marks a job as dead.
+    pub(crate) fn next_death(&self, queue: &Name, now: i64) -> Option<i64> {
+        let death = |job: &Job| {
+            let free = job
+                .claim_expires_at
+                .map_or(now, |deadline| deadline.saturating_add(1).max(now));
+            let is_last = job.state == JobState::Processing && job.attempts >= job.options.max_attempts;
+            if is_last {
+                Some(free)
+            } else {
+                Some(job.expires_at?.max(free))
+            }
+        };
+        self.all()
+            .filter(|job| job.queue == *queue && job.state != JobState::Dead)
+            .filter_map(death)
             .min()
     }
 
@@ -311,8 +498,11 @@ impl Jobs {
         rows.map(noted).collect()
     }
 
-    pub(crate) fn is_serial(&self, id: i64) -> bool {
-        self.rows.get(&id).is_some_and(|row| row.serial.is_some())
+    /// Returns `true` if other jobs may wait for the end of this one.
+    pub(crate) fn is_awaited(&self, id: i64) -> bool {
+        let is_limited =
+            |row: &Row| row.serial.is_some() || self.gate(&row.job.queue).settings.concurrency.is_some();
+        self.rows.get(&id).is_some_and(is_limited)
     }
 
     /// The jobs that cannot be claimed before others with their serial key have ended (CJ-12).
@@ -323,7 +513,9 @@ impl Jobs {
             let (started, open) = keys.entry(key).or_default();
             match row.job.state {
                 JobState::Dead => {}
-                JobState::Pending if row.job.attempts == 0 => open.push(&row.job),
+                JobState::Pending if row.job.attempts == 0 && row.turn == 0 && row.sleeps_on.is_none() => {
+                    open.push(&row.job);
+                }
                 _ => *started += 1,
             }
         }
@@ -351,16 +543,28 @@ impl Jobs {
         let dead = self
             .of(queue)
             .filter(|row| row.job.state == JobState::Dead && wanted(row.job.id));
-        dead.map(|Row { job, unique, .. }| {
-            *unique = None;
+        let dead: Vec<_> = dead
+            .map(|row| (row.job.id, row.unique.clone().or(row.former.clone())))
+            .collect();
+        let mut redriven = 0;
+        for (id, unique) in dead {
+            if let Some((key, _)) = &unique {
+                if self.holder(queue, key).is_some_and(|other| !other.is_over(now)) {
+                    continue;
+                }
+                self.free_key(queue, key);
+            }
+            let row = self.rows.get_mut(&id).expect("it was just found");
+            (row.unique, row.former, row.turn, row.sleeps_on) = (unique, None, 0, None);
+            let job = &mut row.job;
             job.state = JobState::Pending;
             job.run_at = now;
             job.attempts = 0;
             job.expires_at = None;
             job.died_at = None;
-        })
-        .map(|()| 1)
-        .sum()
+            redriven += 1;
+        }
+        redriven
     }
 
     pub(crate) fn purge(&mut self, queue: &Name) -> u64 {
@@ -448,33 +652,23 @@ impl Row {
             token: 0,
             is_held: false,
             unique,
+            former: None,
             serial,
             in_journal: false,
+            turn: 0,
+            sleeps_on: None,
         }
     }
-}
 
-/// [`Engine::retry`](esker_coord_api::Engine::retry) for a valid claim.
-pub(crate) fn retry(job: &mut Job, error: Option<String>, delay: i64, now: i64) {
-    if job.attempts >= job.options.max_attempts {
-        let error = last_attempt_error(error, job.last_error.clone());
-        die(job, error, now);
-        return;
+    /// Returns `true` if the next claim marks the job as dead.
+    fn is_over(&self, now: i64) -> bool {
+        death_reason(&self.job, now, false).is_some()
     }
-    pend(job);
-    job.run_at = now.saturating_add(delay);
-    job.last_error = error.or(job.last_error.take());
 }
 
 /// [`Engine::fail`](esker_coord_api::Engine::fail) for a valid claim.
 pub(crate) fn fail(job: &mut Job, error: Option<String>, now: i64) {
     die(job, error.unwrap_or_else(|| last_error::FAILED.to_owned()), now);
-}
-
-/// [`Engine::release`](esker_coord_api::Engine::release) for a valid claim.
-pub(crate) fn release(job: &mut Job) {
-    pend(job);
-    job.attempts -= 1;
 }
 
 fn die(job: &mut Job, error: String, now: i64) {

@@ -32,6 +32,7 @@ mod jobs;
 mod locks;
 mod schedules;
 mod state;
+mod steps;
 mod streams;
 mod transaction;
 

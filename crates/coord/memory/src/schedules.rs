@@ -15,6 +15,7 @@ pub(crate) struct Scheduled {
     pub(crate) schedule: CheckedSchedule,
     /// The first boundary that has not fired.
     pub(crate) next: i64,
+    pub(crate) is_paused: bool,
 }
 
 impl Schedules {
@@ -24,8 +25,28 @@ impl Schedules {
             Some(known) if known.schedule.spec == schedule.spec => known.next,
             _ => schedule.spec.first(now),
         };
-        self.0.insert(schedule.name.clone(), Scheduled { schedule, next });
+        let is_paused = self.0.get(&schedule.name).is_some_and(|known| known.is_paused);
+        self.0.insert(
+            schedule.name.clone(),
+            Scheduled {
+                schedule,
+                next,
+                is_paused,
+            },
+        );
         next
+    }
+
+    /// Pauses or resumes a schedule, and returns whether it exists.
+    pub(crate) fn pause(&mut self, name: &Name, paused: bool, now: i64) -> bool {
+        let Some(known) = self.0.get_mut(name) else {
+            return false;
+        };
+        if known.is_paused && !paused {
+            known.next = known.schedule.spec.catch_up(known.next, now).next;
+        }
+        known.is_paused = paused;
+        true
     }
 
     pub(crate) fn remove(&mut self, name: &Name) -> bool {
@@ -36,9 +57,13 @@ impl Schedules {
     /// longest come first, and those for which there is no room fire later.
     pub(crate) fn fire(&mut self, jobs: &mut Jobs, now: i64) -> Vec<Name> {
         let (mut fired, mut budget) = (Vec::new(), Budget::new(MAX_FIRED));
-        let mut due: Vec<&mut Scheduled> = self.0.values_mut().filter(|one| one.next <= now).collect();
+        let mut due: Vec<&mut Scheduled> = self
+            .0
+            .values_mut()
+            .filter(|one| one.next <= now && !one.is_paused)
+            .collect();
         due.sort_by_key(|one| one.next);
-        for Scheduled { schedule, next } in due {
+        for Scheduled { schedule, next, .. } in due {
             if !budget.is_left() {
                 break;
             }
@@ -54,7 +79,11 @@ impl Schedules {
 
     /// The earliest next boundary of all schedules.
     pub(crate) fn next(&self) -> Option<i64> {
-        self.0.values().map(|scheduled| scheduled.next).min()
+        self.0
+            .values()
+            .filter(|one| !one.is_paused)
+            .map(|one| one.next)
+            .min()
     }
 
     pub(crate) fn all(&self) -> impl Iterator<Item = &Scheduled> {

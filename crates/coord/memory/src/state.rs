@@ -29,6 +29,8 @@ impl State {
     ) -> T {
         let before = self.jobs.noted();
         let value = work(self);
+        self.jobs.settle_steps(now);
+        wakes.extend(self.jobs.woken.drain(..).map(|queue| channels::queue(&queue)));
         for (queue, change) in self.jobs.changes_since(&before) {
             self.note(&queue, &change, now, wakes);
         }

@@ -7,7 +7,7 @@ use std::{collections::BTreeMap, future::ready, mem, ops::RangeInclusive, sync::
 
 use esker_coord_api::{
     BoxFuture, Channel, CheckedJob, Claim, EngineEffects, EngineTransaction, Error, Job, LocalName, Name,
-    NewEvent, Payload, ReadFrom, Result, SavedOffset, StreamEvent, channels,
+    NewEvent, Payload, ReadFrom, Result, SavedOffset, StepCall, StepReply, StreamEvent, channels,
 };
 use tokio::sync::oneshot;
 
@@ -15,6 +15,7 @@ use crate::{
     holds::{Holder, Holds, Part, Then, deadlock},
     jobs::{Place, Row},
     state::{Shared, State},
+    steps,
 };
 
 /// A change, applied to the state as it is at that moment.
@@ -33,7 +34,7 @@ pub(crate) struct MemoryTransaction {
     wakes: Vec<Channel>,
     /// The jobs that it has acknowledged.
     acked: Vec<i64>,
-    /// Jobs of others that have the unique key of a job of its own. Workers get them after its end.
+    /// Jobs of others that have the unique key of a job of its own, and jobs whose steps it has saved. Workers get them after its end.
     met: Vec<i64>,
 }
 
@@ -196,7 +197,7 @@ impl EngineEffects for MemoryTransaction {
         };
         let acked: Vec<bool> = claims.iter().map(ack).collect();
         let ids = self.acked.clone();
-        let wake = ids.iter().any(|id| self.shared.state().jobs.is_serial(*id));
+        let wake = ids.iter().any(|id| self.shared.state().jobs.is_awaited(*id));
         let recorded = self.record(wake.then(|| channels::queue(&queue)), move |state| {
             for id in &ids {
                 state.jobs.remove(*id);
@@ -272,6 +273,26 @@ impl EngineEffects for MemoryTransaction {
             }
             self.hold_published(&stream).await?;
             self.view(|state| state.streams.read(&stream, &from, limit))
+        })
+    }
+
+    fn step(&mut self, call: StepCall) -> BoxFuture<'_, Result<StepReply>> {
+        Box::pin(async move {
+            for part in steps::parts(&call) {
+                self.hold(part).await?;
+            }
+            let now = self.shared.clock.now();
+            let reply = self
+                .view(|state| state.jobs.step(&call, now))?
+                .ok_or_else(|| call.unknown())?;
+            if reply != StepReply::Refused {
+                if call.claim().is_some() {
+                    self.shared.state().jobs.set_held(call.job, true);
+                    self.met.push(call.job);
+                }
+                self.record(None, move |state| drop(state.jobs.step_unchecked(&call, now)))?;
+            }
+            Ok(reply)
         })
     }
 }

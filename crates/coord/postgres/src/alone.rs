@@ -31,10 +31,10 @@ macro_rules! insert_job {
 
 const ENQUEUE: &str = insert_job!("$8", "{schema}.changed(j)");
 
-/// The same in a joined transaction, whose commit wakes the workers.
+/// The same in a joined transaction. `$10` says whether its commit wakes the workers. The id of the transaction follows that of the job.
 pub(crate) const ENQUEUE_JOINED: &str = insert_job!(
     "decode($8, 'hex')",
-    "{schema}.changed(j)::text || {schema}.wake_own('queue:' || $2)::text"
+    "concat('[', {schema}.changed(j), ',', pg_current_xact_id(), ']', CASE WHEN $10::boolean THEN {schema}.wake_own('queue:' || $2) END)"
 );
 
 /// True if a job has no times and no keys.

@@ -3,9 +3,10 @@
 use std::{future::Future, ops::RangeInclusive, time::Duration};
 
 use esker_coord_api::{
-    BoxFuture, Channel, CheckedJob, CheckedSchedule, Claim, Claimed, DeadPage, Engine, EngineEffects,
-    EngineTransaction, Firing, ForeignTransaction, Inspection, Job, LocalName, LockAttempt, Name, NewEvent,
-    NextTime, Payload, ReadFrom, Result, SavedOffset, StreamEvent, WakeReceiver, channels, sleep,
+    BoxFuture, Channel, CheckedJob, CheckedSchedule, Claim, Claimed, Controls, DeadPage, Engine,
+    EngineEffects, EngineTransaction, Firing, ForeignTransaction, Inspection, Job, JobPage, LocalName,
+    LockAttempt, Name, NewEvent, NextTime, Payload, QueueSettings, ReadFrom, Result, SavedOffset,
+    SettingsChange, Step, StepAction, StepCall, StepReply, StreamEvent, WakeReceiver, channels, sleep,
 };
 use esker_db_postgres::{Batcher, Call, Database, Options};
 use tokio_postgres::types::Type;
@@ -15,7 +16,8 @@ use crate::{
     joined::Joined,
     locks,
     queues::{self, Ack, ClaimRequest, Ending, Enqueue},
-    schedules, secrets,
+    schedules, secrets, settings,
+    steps::{self, Act},
     streams::{self, Consumer, GET_OFFSET, Publish, Reading, SAVE_OFFSET, save_answer, saved},
     transaction::PostgresTransaction,
 };
@@ -147,6 +149,23 @@ impl Engine for PostgresEngine {
         token: i64,
         n: usize,
     ) -> BoxFuture<'_, Result<Vec<Claimed>>> {
+        let request = ClaimRequest {
+            queue,
+            worker,
+            token,
+            n,
+            isolates: false,
+        };
+        Box::pin(async move { Ok(share(&self.claims, request).await?.0) })
+    }
+
+    fn claim_marked(
+        &self,
+        queue: Name,
+        worker: LocalName,
+        token: i64,
+        n: usize,
+    ) -> BoxFuture<'_, Result<(Vec<Claimed>, bool)>> {
         share(
             &self.claims,
             ClaimRequest {
@@ -154,6 +173,7 @@ impl Engine for PostgresEngine {
                 worker,
                 token,
                 n,
+                isolates: true,
             },
         )
     }
@@ -216,7 +236,51 @@ impl Engine for PostgresEngine {
     }
 
     fn next_ready(&self, queue: Name) -> BoxFuture<'_, Result<Option<NextTime>>> {
-        self.run(move |database| async move { queues::next_ready(&database, &queue).await })
+        self.run(move |database| async move { queues::next(&database, queues::NEXT_READY, &queue).await })
+    }
+
+    fn next_work(&self, queue: Name) -> BoxFuture<'_, Result<Option<NextTime>>> {
+        self.run(move |database| async move { queues::next(&database, queues::NEXT_WORK, &queue).await })
+    }
+
+    fn snooze(&self, queue: Name, claim: Claim, delay: i64) -> BoxFuture<'_, Result<bool>> {
+        self.run(move |database| async move {
+            queues::end(&database, &queue, &claim, Ending::Snooze { delay }).await
+        })
+    }
+
+    fn configure(&self, queue: Name, change: SettingsChange) -> BoxFuture<'_, Result<QueueSettings>> {
+        self.run(move |database| async move { settings::configure(&database, &queue, &change).await })
+    }
+
+    fn pause_schedule(&self, name: Name, paused: bool) -> BoxFuture<'_, Result<bool>> {
+        self.run(move |database| async move { schedules::pause(&database, &name, paused).await })
+    }
+
+    fn controls(&self) -> BoxFuture<'_, Result<Controls>> {
+        self.run(move |database| async move { settings::controls(&database).await })
+    }
+
+    fn live_jobs(&self, queue: Name, page: JobPage) -> BoxFuture<'_, Result<Vec<Job>>> {
+        self.run(move |database| async move { queues::live(&database, &queue, page).await })
+    }
+
+    fn step(&self, call: StepCall) -> BoxFuture<'_, Result<StepReply>> {
+        Box::pin(async move {
+            let (act, reads) = (
+                Act::new(self.database.now(), &call)?,
+                call.action == StepAction::Read,
+            );
+            StepReply::parse(
+                self.run(move |database| act.run(database, reads))
+                    .await?
+                    .as_deref(),
+            )
+        })
+    }
+
+    fn steps(&self, queue: Name, job: i64, after: String) -> BoxFuture<'_, Result<Vec<Step>>> {
+        self.run(move |database| async move { steps::page(&database, &queue, job, &after).await })
     }
 
     fn dead_jobs(&self, queue: Name, page: DeadPage) -> BoxFuture<'_, Result<Vec<Job>>> {

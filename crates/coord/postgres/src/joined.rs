@@ -6,7 +6,8 @@ use std::{borrow::Cow, ops::RangeInclusive};
 
 use esker_coord_api::{
     BoxFuture, CheckedJob, Claim, Effects, EngineEffects, Error, ForeignError, ForeignTransaction, Job,
-    LocalName, Name, NewEvent, Payload, ReadFrom, Result, SavedOffset, Store, StreamEvent, channels,
+    LocalName, Name, NewEvent, Payload, ReadFrom, Result, SavedOffset, StepCall, StepReply, Store,
+    StreamEvent, channels,
     foreign::{
         StoredEvent, StoredJob, StoredOffset, claims_to_json, events_to_json, from_json, jobs_to_json,
     },
@@ -16,11 +17,14 @@ use tokio_postgres::{Transaction, types::Type};
 
 use crate::{
     Error as EngineError, alone, job, queues,
+    steps::Act,
     streams::MAX_BYTES,
     text::{escape, key, unescape},
 };
 
-const ENQUEUE: &str = "SELECT array_to_json({schema}.enqueue_json($1::bigint, $2, $3::json))::text";
+/// Gives the ids of the jobs, and then that of the transaction.
+const ENQUEUE: &str = "SELECT array_to_json({schema}.enqueue_json($1::bigint, $2, $3::json, $4::boolean) \
+    || pg_current_xact_id()::text::bigint)::text";
 
 const ACK: &str = "SELECT coalesce(json_agg(a.rank), '[]')::text FROM (SELECT array_agg($2) AS queues, \
         array_agg(c.id) AS ids, array_agg(c.token) AS tokens, \
@@ -96,7 +100,12 @@ impl<'t> Joined<'t> {
     }
 
     /// Stores a plain job, if its queue exists.
-    async fn enqueue_plain(&mut self, queue: &Name, job: &CheckedJob) -> Result<Option<i64>> {
+    async fn enqueue_plain(
+        &mut self,
+        queue: &Name,
+        job: &CheckedJob,
+        notifies: bool,
+    ) -> Result<Option<String>> {
         let number = |number: i64| Some(number.to_string());
         let parameters = [
             self.now(),
@@ -108,14 +117,13 @@ impl<'t> Joined<'t> {
             job.options.dead_letter_retention_s.and_then(number),
             Some(const_hex::encode(job.payload.as_bytes())),
             job.trace_context.clone(),
+            Some(notifies.to_string()),
         ];
-        let id = self
-            .ask(
-                alone::ENQUEUE_JOINED,
-                &parameters.each_ref().map(Option::as_deref),
-            )
-            .await?;
-        id.map(|id| from_json(Some(id))).transpose()
+        self.ask(
+            alone::ENQUEUE_JOINED,
+            &parameters.each_ref().map(Option::as_deref),
+        )
+        .await
     }
 
     async fn publish_with(
@@ -133,15 +141,25 @@ impl<'t> Joined<'t> {
 impl EngineEffects for Joined<'_> {
     fn enqueue(&mut self, queue: Name, jobs: Vec<CheckedJob>) -> BoxFuture<'_, Result<Vec<i64>>> {
         Box::pin(async move {
-            if let [job] = &jobs[..]
-                && alone::is_plain(job)
-                && let Some(id) = self.enqueue_plain(&queue, job).await?
-            {
-                return Ok(vec![id]);
+            let notifies = self.database.should_notify();
+            let mut stored = match &jobs[..] {
+                [job] if alone::is_plain(job) => self.enqueue_plain(&queue, job, notifies).await?,
+                _ => None,
+            };
+            if stored.is_none() {
+                let (now, jobs, notifies) = (self.now(), jobs_to_json(&jobs), notifies.to_string());
+                stored = self
+                    .ask(
+                        ENQUEUE,
+                        &[now.as_deref(), Some(queue.as_str()), Some(&jobs), Some(&notifies)],
+                    )
+                    .await?;
             }
-            let (now, jobs) = (self.now(), jobs_to_json(&jobs));
-            let parameters = [now.as_deref(), Some(queue.as_str()), Some(&jobs)];
-            from_json(self.ask(ENQUEUE, &parameters).await?)
+            let mut ids: Vec<i64> = from_json(stored)?;
+            if let Some(transaction) = ids.pop().filter(|_| !notifies) {
+                self.database.wake_after(transaction, channels::queue(&queue));
+            }
+            Ok(ids)
         })
     }
 
@@ -250,6 +268,17 @@ impl EngineEffects for Joined<'_> {
                 StoredEvent { key, ..event }.into_event(&stream)
             };
             events.into_iter().map(event).collect()
+        })
+    }
+
+    fn step(&mut self, call: StepCall) -> BoxFuture<'_, Result<StepReply>> {
+        Box::pin(async move {
+            let Act(parameters) = Act::new(self.database.now(), &call)?;
+            StepReply::parse(
+                self.ask(Act::SQL, &parameters.each_ref().map(Option::as_deref))
+                    .await?
+                    .as_deref(),
+            )
         })
     }
 }

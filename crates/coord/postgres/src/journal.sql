@@ -4,6 +4,11 @@
 -- Each statement that adds a job, or begins or ends its claim, passes it to `changed`. Each that deletes one passes it to `ended`.
 -- Triggers would cost jobs without a journal or a key some 10 us for each statement.
 
+-- Free text of the tables as JSON, which can hold a NUL. U+0002 stands for an escaped backslash meanwhile.
+CREATE OR REPLACE FUNCTION {schema}.unescaped_json(stored text) RETURNS json LANGUAGE sql STABLE
+AS $$ SELECT replace(replace(replace(replace(to_json(stored)::text, E'\\\\', chr(2)),
+    E'\\u00010', E'\\u0000'), E'\\u00011', E'\\u0001'), chr(2), E'\\\\')::json $$;
+
 -- Adds a change to the journal of a queue.
 CREATE OR REPLACE FUNCTION {schema}.add_change(queue_name text, job bigint, change json) RETURNS void LANGUAGE plpgsql
 AS $$
@@ -18,7 +23,7 @@ AS $$
 BEGIN
     PERFORM {schema}.add_change(job.queue, job.id, json_build_object('job', job.id,
         'state', CASE WHEN job.token IS NULL THEN 'pending' ELSE 'processing' END, 'attempts', job.attempts,
-        'worker', job.worker, 'error', job.last_error));
+        'worker', {schema}.unescaped_json(job.worker), 'error', {schema}.unescaped_json(job.last_error)));
     RETURN job.id;
 END $$;
 
@@ -28,9 +33,12 @@ BEGIN
     IF job.serial_key IS NOT NULL THEN
         PERFORM {schema}.leave_key(job);
     END IF;
+    IF job.notes_end THEN
+        PERFORM {schema}.end_steps(job.id, state), {schema}.leave_gate(job.queue);
+    END IF;
     IF job.in_journal THEN
         PERFORM {schema}.add_change(job.queue, job.id, json_build_object('job', job.id, 'state', state,
-                'attempts', job.attempts, 'worker', NULL, 'error', coalesce(error, job.last_error))),
+                'attempts', job.attempts, 'worker', NULL, 'error', {schema}.unescaped_json(coalesce(error, job.last_error)))),
             {schema}.wake_own('ended:' || job.id);
     END IF;
     RETURN job.id;
@@ -40,7 +48,8 @@ END $$;
 CREATE OR REPLACE FUNCTION {schema}.changed(job {schema}.jobs) RETURNS bigint LANGUAGE sql
 AS $$ SELECT CASE WHEN job.in_journal THEN {schema}.note_change(job) ELSE job.id END $$;
 CREATE OR REPLACE FUNCTION {schema}.ended(job {schema}.jobs, state text, error text DEFAULT NULL) RETURNS bigint LANGUAGE sql
-AS $$ SELECT CASE WHEN job.in_journal OR job.serial_key IS NOT NULL THEN {schema}.note_end(job, state, error) ELSE job.id END $$;
+AS $$ SELECT CASE WHEN job.in_journal OR job.serial_key IS NOT NULL OR job.notes_end THEN {schema}.note_end(job, state, error)
+    ELSE job.id END $$;
 
 -- Lets new jobs of a queue be in its journal, or not.
 CREATE OR REPLACE FUNCTION {schema}.keep_journal(queue_name text, keep boolean) RETURNS void LANGUAGE plpgsql
@@ -68,7 +77,8 @@ BEGIN
             AND j.claim_expires_at >= {schema}.clock(given_now);
     IF FOUND AND found_job.in_journal THEN
         PERFORM {schema}.add_change(queue_name, job, json_build_object('job', job, 'state', 'processing',
-            'attempts', found_job.attempts, 'worker', claimed_by, 'error', found_job.last_error, 'report', report));
+            'attempts', found_job.attempts, 'worker', {schema}.unescaped_json(claimed_by),
+            'error', {schema}.unescaped_json(found_job.last_error), 'report', report));
     END IF;
     RETURN found_job.id IS NOT NULL;
 END $$;

@@ -13,28 +13,53 @@ BEGIN
         FROM {schema}.key_locks(queue_names, job_queues, keys) l);
 END $$;
 
+-- Takes a unique key from a job that the next claim marks as dead.
+CREATE OR REPLACE FUNCTION {schema}.free_key(now_s bigint, queue_name text, key text) RETURNS boolean LANGUAGE plpgsql
+SET jit = off SET enable_seqscan = off SET enable_bitmapscan = off SET plan_cache_mode = force_generic_plan
+AS $$
+BEGIN
+    UPDATE {schema}.jobs j SET former_key = j.unique_key, unique_key = NULL
+        WHERE j.queue = queue_name AND j.unique_key = key AND (j.token IS NULL OR j.claim_expires_at < now_s)
+            AND (j.expires_at <= now_s OR j.token IS NOT NULL AND j.attempts >= j.max_attempts) IS TRUE;
+    RETURN FOUND;
+END $$;
+
+-- A job that is given back before it has done anything has its unique key again, unless another has taken it or is about to.
+CREATE OR REPLACE FUNCTION {schema}.restore_key(job bigint) RETURNS void LANGUAGE plpgsql
+SET jit = off SET enable_seqscan = off SET enable_bitmapscan = off SET plan_cache_mode = force_generic_plan
+AS $$
+BEGIN
+    UPDATE {schema}.jobs j SET unique_key = j.former_key
+        WHERE j.id = job AND CASE WHEN j.former_key IS NOT NULL AND NOT j.key_until_done AND j.attempts = 0 AND j.sleeps_on IS NULL
+            THEN {schema}.try_keys(ARRAY[j.queue], ARRAY[1], ARRAY[j.former_key]) END
+        AND NOT EXISTS (SELECT FROM {schema}.jobs o WHERE o.queue = j.queue AND o.unique_key = j.former_key OFFSET 0);
+EXCEPTION WHEN unique_violation THEN
+    RETURN;
+END $$;
+
 -- Takes a locked unique key for a new job, or returns the id of the job that keeps it. A job that waits for a worker is locked
 -- then, so that workers get it after the end of the transaction, and find all that the transaction has changed.
 CREATE OR REPLACE FUNCTION {schema}.take_key(
-    queue_name text, key text, repeat text, new_start bigint, new_expiry bigint
+    now_s bigint, queue_name text, key text, repeat text, new_start bigint, new_expiry bigint
 ) RETURNS bigint LANGUAGE plpgsql
 SET jit = off SET enable_seqscan = off SET enable_bitmapscan = off SET plan_cache_mode = force_generic_plan
 AS $$
 DECLARE
     standing bigint;
 BEGIN
-    IF key IS NULL THEN
+    PERFORM FROM {schema}.jobs j WHERE j.queue = queue_name AND j.unique_key = key;
+    IF NOT FOUND OR {schema}.free_key(now_s, queue_name, key) THEN
         RETURN NULL;
     END IF;
     SELECT j.id INTO standing FROM {schema}.jobs j
-        WHERE j.queue = queue_name AND j.unique_key = key AND j.token IS NULL FOR UPDATE;
+        WHERE j.queue = queue_name AND j.unique_key = key AND j.token IS NULL AND j.sleeps_on IS NULL FOR UPDATE;
     IF NOT FOUND THEN
         RETURN (SELECT j.id FROM {schema}.jobs j WHERE j.queue = queue_name AND j.unique_key = key);
     ELSIF repeat = 'replace' THEN
         PERFORM {schema}.cancel(queue_name, standing);
         RETURN NULL;
     ELSIF repeat = 'postpone' THEN
-        UPDATE {schema}.jobs j SET run_at = new_start, expires_at = new_expiry WHERE j.id = standing;
+        UPDATE {schema}.jobs j SET run_at = new_start, expires_at = new_expiry, turn = 0 WHERE j.id = standing;
     END IF;
     INSERT INTO {schema}.changed_keys (queue, serial_key, serial_limit)
         SELECT j.queue, j.serial_key, j.serial_limit FROM {schema}.jobs j
@@ -51,8 +76,8 @@ BEGIN
     PERFORM {schema}.wake_own('queue:' || job.queue);
 END $$;
 
--- Decides which jobs with a serial key can be claimed: the first ones, as many as may run at the same time. A job that was started
--- keeps its place until it ends.
+-- Decides which jobs with a serial key can be claimed: the first ones, as many as may run at the same time. A job that was started,
+-- or has got its turn, keeps its place until it ends.
 --
 -- It waits for nobody: if the key is locked, or a job that must gain or lose its place, the key stays unsettled. The keys of a queue
 -- share 256 locks, because the server has room for some thousand only.
@@ -63,19 +88,22 @@ DECLARE
     misplaced bigint[];
     locked bigint;
 BEGIN
-    IF pg_try_advisory_xact_lock(hashtextextended('{schema}' || E'\n' || queue_name, 2) # (hashtext(key) & 255)) THEN
+    IF current_setting('transaction_isolation') = 'read committed'
+        AND pg_try_advisory_xact_lock(hashtextextended('{schema}' || E'\n' || queue_name, 2) # (hashtext(key) & 255))
+    THEN
         misplaced := ARRAY(SELECT r.id FROM (
-            SELECT k.*, row_number() OVER (ORDER BY k.attempts = 0, k.run_at, k.id) AS place FROM (
-                SELECT j.id, j.run_at, j.attempts, false AS waits FROM {schema}.jobs j
+            SELECT k.*, row_number() OVER (ORDER BY k.is_new, k.run_at, k.id) AS place FROM (
+                SELECT j.id, j.run_at, j.attempts = 0 AND j.turn = 0 AND j.sleeps_on IS NULL AS is_new, false AS waits FROM {schema}.jobs j
                     WHERE j.queue = queue_name AND j.serial_key = key AND j.serial_limit = most AND j.state <> 'waiting'
-                UNION ALL (SELECT j.id, j.run_at, j.attempts, true FROM {schema}.jobs j
+                UNION ALL (SELECT j.id, j.run_at, true, true FROM {schema}.jobs j
                     WHERE j.queue = queue_name AND j.serial_key = key AND j.serial_limit = most AND j.state = 'waiting'
                     ORDER BY j.run_at, j.id LIMIT most)) k) r
-            WHERE r.attempts = 0 AND r.waits = (r.place <= most));
+            WHERE r.is_new AND r.waits = (r.place <= most));
         IF misplaced = '{}' THEN
             RETURN;
         END IF;
-        PERFORM FROM {schema}.jobs j WHERE j.id = ANY (misplaced) AND j.attempts = 0 FOR UPDATE SKIP LOCKED;
+        PERFORM FROM {schema}.jobs j WHERE j.id = ANY (misplaced) AND j.attempts = 0 AND j.turn = 0 AND j.sleeps_on IS NULL
+            FOR UPDATE SKIP LOCKED;
         GET DIAGNOSTICS locked = ROW_COUNT;
     END IF;
     IF locked = cardinality(misplaced) THEN
@@ -123,8 +151,8 @@ CREATE CONSTRAINT TRIGGER changed_keys_settle AFTER INSERT ON {schema}.changed_k
     DEFERRABLE INITIALLY DEFERRED FOR EACH ROW EXECUTE FUNCTION {schema}.settle_at_commit();
 ALTER TABLE {schema}.changed_keys ENABLE ALWAYS TRIGGER changed_keys_settle;
 
--- Settles the keys of a queue that commits have left, at most 250 at a time, so that no claim pays for many.
-CREATE OR REPLACE FUNCTION {schema}.settle_keys(queue_name text) RETURNS void LANGUAGE plpgsql
+-- Settles the keys and steps of a queue that commits have left, at most 250 at a time, so that no claim pays for many.
+CREATE OR REPLACE FUNCTION {schema}.settle_keys(now_s bigint, queue_name text) RETURNS void LANGUAGE plpgsql
 SET jit = off SET enable_seqscan = off SET enable_bitmapscan = off SET plan_cache_mode = force_generic_plan
 AS $$
 DECLARE
@@ -133,9 +161,13 @@ BEGIN
     FOR changed IN WITH taken AS (DELETE FROM {schema}.unsettled_keys u
                 WHERE u.ctid = ANY (ARRAY(SELECT k.ctid FROM {schema}.unsettled_keys k WHERE k.queue = queue_name
                     ORDER BY k.id LIMIT 250 FOR UPDATE SKIP LOCKED))
-                RETURNING u.serial_key, u.serial_limit)
-            SELECT DISTINCT t.serial_key, t.serial_limit FROM taken t
+                RETURNING u.serial_key, u.serial_limit, u.job_id)
+            SELECT DISTINCT t.serial_key, t.serial_limit, t.job_id FROM taken t
     LOOP
-        PERFORM {schema}.settle_key(queue_name, changed.serial_key, changed.serial_limit);
+        IF changed.job_id IS NULL THEN
+            PERFORM {schema}.settle_key(queue_name, changed.serial_key, changed.serial_limit);
+        ELSE
+            PERFORM {schema}.settle_steps(now_s, queue_name, changed.job_id);
+        END IF;
     END LOOP;
 END $$;

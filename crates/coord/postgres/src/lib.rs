@@ -35,6 +35,8 @@ mod record;
 mod schedules;
 mod schema;
 mod secrets;
+mod settings;
+mod steps;
 mod streams;
 mod text;
 mod transaction;

@@ -11,7 +11,8 @@ AS $$
 DECLARE
     reason text := CASE
         WHEN {schema}.is_blank(name) THEN 'it must not be blank'
-        WHEN octet_length(name) > 200 THEN 'it must not be longer than 200 bytes'
+        WHEN octet_length(name) > 2048 AND kind LIKE '% key' THEN 'it must not be longer than 2048 bytes'
+        WHEN octet_length(name) > 200 AND kind NOT LIKE '% key' THEN 'it must not be longer than 200 bytes'
         WHEN name ~ '[\u0001-\u001f\u007f-\u009f]' THEN 'it must not contain control characters'
         WHEN starts_with(name, '__alkstore_') THEN 'names must not begin with "__alkstore_"'
     END;
@@ -47,8 +48,8 @@ CREATE OR REPLACE FUNCTION {schema}.wake_own(name text) RETURNS void LANGUAGE sq
 AS $$ SELECT pg_notify({schema}.hashed_channel(btrim('{schema}', '"') || E'\n__alkstore_' || name), '') $$;
 
 -- Stores jobs of one queue, given as JSON with payloads in hexadecimal digits, and returns their ids in order.
-CREATE OR REPLACE FUNCTION {schema}.enqueue_json(given_now bigint, queue_name text, jobs json) RETURNS bigint[]
-LANGUAGE plpgsql VOLATILE
+CREATE OR REPLACE FUNCTION {schema}.enqueue_json(given_now bigint, queue_name text, jobs json, wakes boolean DEFAULT true)
+RETURNS bigint[] LANGUAGE plpgsql VOLATILE
 AS $$
 DECLARE
     ids bigint[];
@@ -63,7 +64,7 @@ BEGIN
         FROM json_to_recordset(jobs) AS j (payload text, priority bigint, delay bigint, run_at bigint, expires_after bigint,
             max_attempts bigint, visibility_timeout_s bigint, backoff_base_s bigint, dead_letter_retention_s bigint,
             unique_key text, on_repeat text, serial_key text, serial_limit bigint, trace_context text);
-    PERFORM {schema}.wake_own('queue:' || queue_name);
+    PERFORM {schema}.wake_own('queue:' || queue_name) WHERE wakes;
     RETURN ids;
 END $$;
 
@@ -107,6 +108,24 @@ CREATE OR REPLACE FUNCTION {schema}.enqueue_job(
     on_repeat text DEFAULT 'skip', serial_key text DEFAULT NULL, serial_limit bigint DEFAULT 1, given_now bigint DEFAULT NULL
 ) RETURNS bigint LANGUAGE sql VOLATILE
 AS $$ SELECT {schema}.enqueue_job(queue, convert_to(payload, 'UTF8'), priority, delay, run_at, expires_after, max_attempts,
+    visibility_timeout_s, backoff_base_s, dead_letter_retention_s, unique_key, on_repeat, serial_key, serial_limit, given_now) $$;
+
+CREATE OR REPLACE FUNCTION {schema}.enqueue_job(
+    queue text, payload jsonb, priority bigint DEFAULT 0, delay bigint DEFAULT NULL, run_at bigint DEFAULT NULL,
+    expires_after bigint DEFAULT NULL, max_attempts bigint DEFAULT 3, visibility_timeout_s bigint DEFAULT 300,
+    backoff_base_s bigint DEFAULT 5, dead_letter_retention_s bigint DEFAULT NULL, unique_key text DEFAULT NULL,
+    on_repeat text DEFAULT 'skip', serial_key text DEFAULT NULL, serial_limit bigint DEFAULT 1, given_now bigint DEFAULT NULL
+) RETURNS bigint LANGUAGE sql VOLATILE
+AS $$ SELECT {schema}.enqueue_job(queue, payload::text, priority, delay, run_at, expires_after, max_attempts,
+    visibility_timeout_s, backoff_base_s, dead_letter_retention_s, unique_key, on_repeat, serial_key, serial_limit, given_now) $$;
+
+CREATE OR REPLACE FUNCTION {schema}.enqueue_job(
+    queue text, payload json, priority bigint DEFAULT 0, delay bigint DEFAULT NULL, run_at bigint DEFAULT NULL,
+    expires_after bigint DEFAULT NULL, max_attempts bigint DEFAULT 3, visibility_timeout_s bigint DEFAULT 300,
+    backoff_base_s bigint DEFAULT 5, dead_letter_retention_s bigint DEFAULT NULL, unique_key text DEFAULT NULL,
+    on_repeat text DEFAULT 'skip', serial_key text DEFAULT NULL, serial_limit bigint DEFAULT 1, given_now bigint DEFAULT NULL
+) RETURNS bigint LANGUAGE sql VOLATILE
+AS $$ SELECT {schema}.enqueue_job(queue, payload::text, priority, delay, run_at, expires_after, max_attempts,
     visibility_timeout_s, backoff_base_s, dead_letter_retention_s, unique_key, on_repeat, serial_key, serial_limit, given_now) $$;
 
 -- Stores a delivery of an outbox and returns its id.

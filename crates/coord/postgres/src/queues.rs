@@ -3,7 +3,8 @@
 use std::{borrow::Cow, collections::BTreeSet, time::Duration};
 
 use esker_coord_api::{
-    CheckedJob, Claim, Claimed, DeadPage, Job, LocalName, MAX_EXPIRED_PER_CLAIM, Name, NextTime, channels,
+    CheckedJob, Claim, Claimed, DeadPage, Job, JobPage, LocalName, MAX_EXPIRED_PER_CLAIM, Name, NextTime,
+    Phase, channels,
 };
 use esker_db_postgres::{Call, Database, Error as DatabaseError, Parameter};
 use tokio_postgres::{Row, types::Type};
@@ -104,12 +105,14 @@ pub(crate) struct ClaimRequest {
     pub(crate) worker: LocalName,
     pub(crate) token: i64,
     pub(crate) n: usize,
+    pub(crate) isolates: bool,
 }
 
-const CLAIM: &str = "SELECT * FROM {schema}.claim($1, $2, $3, $4, $5, $6, $7)";
+const CLAIM: &str = "SELECT * FROM {schema}.claim($1, $2, $3, $4, $5, $6, $7, $8)";
 
 impl Call for ClaimRequest {
-    type Answer = Vec<Claimed>;
+    /// The jobs, and whether the last one must run alone.
+    type Answer = (Vec<Claimed>, bool);
 
     /// A claim has a high fixed cost, so larger batches are worth their wait.
     const IN_FLIGHT: usize = 1;
@@ -119,13 +122,13 @@ impl Call for ClaimRequest {
     }
 
     /// A batch that finds no job writes nothing, so that nothing is flushed.
-    async fn run(database: &Database, calls: &[&Self]) -> Result<Vec<Vec<Claimed>>, DatabaseError> {
+    async fn run(database: &Database, calls: &[&Self]) -> Result<Vec<Self::Answer>, DatabaseError> {
         if let [call] = calls
             && call.n == 1
             && let Some(claimed) = alone::claim(database, &call.queue, &call.worker, call.token).await?
         {
             database.note_dead_rows("jobs", 1);
-            return Ok(vec![vec![claimed]]);
+            return Ok(vec![(vec![claimed], false)]);
         }
         // Sorted by queue, so that the requests for one queue share its search.
         let mut order: Vec<usize> = (0..calls.len()).collect();
@@ -140,6 +143,7 @@ impl Call for ClaimRequest {
             .iter()
             .map(|index| i64::try_from(calls[*index].n).unwrap_or(i64::MAX))
             .collect();
+        let isolates: Vec<bool> = order.iter().map(|index| calls[*index].isolates).collect();
         let max_expired = i64::try_from(MAX_EXPIRED_PER_CLAIM).expect("the limit is small");
         let rows = database
             .write(
@@ -152,6 +156,7 @@ impl Call for ClaimRequest {
                     (&counts, Type::INT8_ARRAY),
                     (&max_expired, Type::INT8),
                     (&MAX_BYTES, Type::INT8),
+                    (&isolates, Type::BOOL_ARRAY),
                 ],
             )
             .await?;
@@ -165,11 +170,12 @@ impl Call for ClaimRequest {
         }
         database.note_dead_rows("jobs", found.len() as u64 + died);
         found.sort_unstable_by_key(|(request, rank, _)| (*request, *rank));
-        let mut answers: Vec<Vec<Claimed>> = calls.iter().map(|_| Vec::new()).collect();
+        let mut answers: Vec<Self::Answer> = calls.iter().map(|_| (Vec::new(), false)).collect();
         for (request, _, row) in found {
             let index = order[request - 1];
             let call = calls[index];
-            answers[index].push(Claimed {
+            answers[index].1 = row.get::<_, &str>(3) == "alone";
+            answers[index].0.push(Claimed {
                 job: job::read(row, 2, &call.queue),
                 token: call.token,
             });
@@ -270,6 +276,7 @@ pub(crate) enum Ending {
     Retry { error: Option<String>, delay: i64 },
     Fail { error: Option<String> },
     Release,
+    Snooze { delay: i64 },
 }
 
 const END: &str = "SELECT {schema}.end_claim($1, $2, $3, $4, $5, $6, $7, $8)";
@@ -285,6 +292,7 @@ pub(crate) async fn end(
         Ending::Retry { error, delay } => ("retry", error, Some(delay)),
         Ending::Fail { error } => ("fail", error, None),
         Ending::Release => ("release", None, None),
+        Ending::Snooze { delay } => ("snooze", None, Some(delay)),
     };
     let error = error.as_deref().map(escape);
     let more = [
@@ -390,13 +398,18 @@ pub(crate) async fn sweep(database: &Database, queue: &Name) -> Result<u64, Erro
     Ok(died)
 }
 
-const NEXT_READY: &str = "SELECT ready_at, wait_ms FROM {schema}.next_ready($1, $2)";
+pub(crate) const NEXT_READY: &str = "SELECT ready_at, wait_ms FROM {schema}.next_ready($1, $2)";
+pub(crate) const NEXT_WORK: &str = "SELECT ready_at, wait_ms FROM {schema}.next_work($1, $2)";
 
-/// The time at which a claim next finds a job.
-pub(crate) async fn next_ready(database: &Database, queue: &Name) -> Result<Option<NextTime>, Error> {
+/// The time at which a claim next finds a job ([`NEXT_READY`]), or has anything to do ([`NEXT_WORK`]).
+pub(crate) async fn next(
+    database: &Database,
+    template: &str,
+    queue: &Name,
+) -> Result<Option<NextTime>, Error> {
     let rows = database
         .read(
-            NEXT_READY,
+            template,
             &[(&database.now(), Type::INT8), (&queue.as_str(), Type::TEXT)],
         )
         .await?;
@@ -427,6 +440,26 @@ pub(crate) async fn dead(database: &Database, queue: &Name, page: DeadPage) -> R
     Ok(rows.iter().map(|row| job::read(row, 0, queue)).collect())
 }
 
+const LIVE: &str = concat!(
+    "SELECT ",
+    live_columns!(),
+    " FROM {schema}.read_live_jobs($1, $2, $3, $4, $5, $6) j"
+);
+
+/// Gives a page of live jobs, by id.
+pub(crate) async fn live(database: &Database, queue: &Name, page: JobPage) -> Result<Vec<Job>, Error> {
+    let parameters = [
+        (&queue.as_str() as _, Type::TEXT),
+        (&page.after as _, Type::INT8),
+        (&page.limit as _, Type::INT8),
+        (&MAX_BYTES as _, Type::INT8),
+        (&database.now() as _, Type::INT8),
+        (&page.phase.map(Phase::as_str) as _, Type::TEXT),
+    ];
+    let rows = database.read(LIVE, &parameters).await?;
+    Ok(rows.iter().map(|row| job::read(row, 0, queue)).collect())
+}
+
 const REDRIVE: &str = "SELECT {schema}.redrive($1, $2, $3)";
 
 /// Makes a dead job pending again, or all dead jobs of the queue.
@@ -436,14 +469,16 @@ pub(crate) async fn redrive(database: &Database, queue: &Name, id: Option<i64>) 
         (&queue.as_str() as _, Type::TEXT),
         (&id as _, Type::INT8),
     ];
-    let moved = count(database, REDRIVE, &parameters).await?;
+    // It waits for a transaction that has enqueued a job with the same unique key.
+    let moved = one::<i64>(&database.write_waiting(REDRIVE, &parameters).await?)?.unsigned_abs();
     if moved > 0 {
         database.wake([channels::queue(queue)]);
     }
     Ok(moved)
 }
 
-const PURGE: &str = "WITH purged AS (DELETE FROM {schema}.dead_jobs WHERE queue = $1 RETURNING 1) SELECT count(*) FROM purged";
+const PURGE: &str = "WITH purged AS (DELETE FROM {schema}.dead_jobs WHERE queue = $1 RETURNING id) \
+    SELECT count(*), {schema}.forget_steps(array_agg(id)) FROM purged";
 
 /// Deletes all dead jobs of the queue.
 pub(crate) async fn purge(database: &Database, queue: &Name) -> Result<u64, Error> {

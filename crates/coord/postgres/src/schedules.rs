@@ -1,8 +1,8 @@
 //! Schedules: the leader enqueues the due jobs and advances the schedules in one transaction (CD-*).
 
 use esker_coord_api::{
-    Budget, CheckedJob, CheckedSchedule, Firing, JobKeys, MAX_FIRED, Name, Payload, QueueOptions, Start,
-    channels,
+    Budget, CheckedJob, CheckedSchedule, Firing, JobKeys, MAX_FIRED, Name, Payload, QueueOptions, Spec,
+    Start, channels,
 };
 use esker_db_postgres::Database;
 use tokio_postgres::{Row, types::Type};
@@ -67,6 +67,33 @@ pub(crate) async fn remove(database: &Database, name: &Name) -> Result<bool, Err
     Ok(!rows.is_empty())
 }
 
+const FIND: &str =
+    "SELECT spec, next_at, paused, {schema}.clock($2) FROM {schema}.schedules WHERE name = $1 FOR UPDATE";
+const PAUSE: &str = "UPDATE {schema}.schedules SET paused = $2, next_at = $3 WHERE name = $1";
+
+/// Pauses or resumes a schedule, and tells whether it exists (CD-04).
+pub(crate) async fn pause(database: &Database, name: &Name, paused: bool) -> Result<bool, Error> {
+    let (mut transaction, name) = (database.begin_short().await?, name.as_str());
+    let rows = transaction
+        .query(FIND, &[(&name, Type::TEXT), (&database.now(), Type::INT8)])
+        .await?;
+    let Some(row) = rows.first() else { return Ok(false) };
+    let resumed = row
+        .get::<_, &str>(0)
+        .parse::<Spec>()
+        .ok()
+        .filter(|_| row.get(2) && !paused);
+    let next: i64 = resumed.map_or(row.get(1), |spec| spec.catch_up(row.get(1), row.get(3)).next);
+    transaction.wake(channels::schedules());
+    transaction
+        .commit_with(
+            PAUSE,
+            &[(&name, Type::TEXT), (&paused, Type::BOOL), (&next, Type::INT8)],
+        )
+        .await?;
+    Ok(true)
+}
+
 /// Gives the time if the lock is held, and keeps the lock from changing until the commit.
 const LEADS: &str = "SELECT c.now_s FROM {schema}.locks l, (SELECT {schema}.clock($1) AS now_s OFFSET 0) c \
     WHERE l.name = $2 AND l.fence = $3 AND l.owner IS NOT NULL AND l.expires_at > c.now_s FOR SHARE OF l";
@@ -74,9 +101,9 @@ const LEADS: &str = "SELECT c.now_s FROM {schema}.locks l, (SELECT {schema}.cloc
 /// The schedules that have been due longest, as many as one transaction may fire, without the unknown ones.
 const DUE: &str = "SELECT s.name, s.spec, s.next_at, s.queue, s.priority, s.expires_s, s.max_attempts, \
     s.visibility_timeout_s, s.backoff_base_s, s.dead_letter_retention_s, s.payload, s.keys FROM {schema}.schedules s \
-    WHERE s.next_at <= $1 AND s.name IN (SELECT d.name FROM (SELECT name, octet_length(payload) AS bytes, \
+    WHERE s.next_at <= $1 AND NOT s.paused AND s.name IN (SELECT d.name FROM (SELECT name, octet_length(payload) AS bytes, \
             sum(octet_length(payload)) OVER (ORDER BY next_at, name) AS total FROM {schema}.schedules \
-            WHERE next_at <= $1 AND name <> ALL ($4) ORDER BY next_at, name LIMIT $2) d WHERE d.total - d.bytes < $3) \
+            WHERE next_at <= $1 AND NOT paused AND name <> ALL ($4) ORDER BY next_at, name LIMIT $2) d WHERE d.total - d.bytes < $3) \
     ORDER BY s.next_at, s.name FOR UPDATE OF s";
 
 /// Advances the fired schedules, and gives the next boundary of all but the unknown ones. A statement does not see its own
@@ -84,7 +111,7 @@ const DUE: &str = "SELECT s.name, s.spec, s.next_at, s.queue, s.priority, s.expi
 const ADVANCE: &str = "WITH due AS (SELECT * FROM unnest($2::text[], $3::bigint[]) AS due (name, next_at)), \
     advanced AS (UPDATE {schema}.schedules s SET next_at = due.next_at FROM due WHERE s.name = due.name), \
     times AS (SELECT next_at FROM due UNION ALL \
-        SELECT s.next_at FROM {schema}.schedules s WHERE s.name <> ALL ($2 || $4)) \
+        SELECT s.next_at FROM {schema}.schedules s WHERE NOT s.paused AND s.name <> ALL ($2 || $4)) \
     SELECT min(next_at), {schema}.wait_ms(min(next_at), \
         {schema}.exact_clock($1)) FROM times";
 

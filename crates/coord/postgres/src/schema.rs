@@ -5,7 +5,11 @@ use esker_db_postgres::{DeferredIndex, Schema};
 /// The coordination tables, for a [`Database`](crate::Database) that other components share.
 pub const SCHEMA: Schema = Schema {
     component: "coord",
-    tables: concat!(include_str!("tables.sql"), include_str!("upgrades/9_to_10.sql")),
+    tables: concat!(
+        include_str!("tables.sql"),
+        include_str!("upgrades/9_to_10.sql"),
+        include_str!("upgrades/10_to_11.sql")
+    ),
     upgrades: &[
         include_str!("upgrades/1_to_2.sql"),
         include_str!("upgrades/2_to_3.sql"),
@@ -16,13 +20,18 @@ pub const SCHEMA: Schema = Schema {
         include_str!("upgrades/7_to_8.sql"),
         include_str!("upgrades/8_to_9.sql"),
         include_str!("upgrades/9_to_10.sql"),
+        include_str!("upgrades/10_to_11.sql"),
     ],
     functions: concat!(
         include_str!("functions.sql"),
+        include_str!("claims.sql"),
         include_str!("streams.sql"),
         include_str!("keys.sql"),
         include_str!("plain.sql"),
-        include_str!("journal.sql")
+        include_str!("journal.sql"),
+        include_str!("settings.sql"),
+        include_str!("steps.sql"),
+        include_str!("workers.sql")
     ),
     indexes: &[
         DeferredIndex {
@@ -69,7 +78,7 @@ mod tests {
             });
         assert_eq!(
             (SCHEMA.upgrades.len(), sum),
-            (9, 15_261_482_148_425_047_074),
+            (10, 6_644_843_469_813_889_279),
             "functions.sql has changed: add an upgrade, which drops the functions whose arguments or results changed"
         );
     }

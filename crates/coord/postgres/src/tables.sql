@@ -91,10 +91,6 @@ CREATE TABLE {schema}.jobs (
     autovacuum_vacuum_cost_delay = 0, vacuum_index_cleanup = on, toast.autovacuum_vacuum_scale_factor = 0.01,
     toast.autovacuum_vacuum_threshold = 1000, toast.autovacuum_vacuum_cost_delay = 0
 );
--- Claims start at the head of this index, where the entries of finished jobs gather. Every vacuum must remove them
--- (`vacuum_index_cleanup`).
-CREATE INDEX jobs_claimable ON {schema}.jobs (queue, priority DESC, run_at, id)
-    WHERE state IN ('pending', 'expired_claim');
 CREATE INDEX jobs_claimable_expiring ON {schema}.jobs (queue, expires_at)
     WHERE state IN ('pending', 'expired_claim', 'waiting') AND expires_at IS NOT NULL;
 -- Jobs whose claims expire in the same second are in the order of claims.

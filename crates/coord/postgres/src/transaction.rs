@@ -4,7 +4,7 @@ use std::{collections::BTreeMap, future::Future, ops::RangeInclusive};
 
 use esker_coord_api::{
     BoxFuture, Channel, CheckedJob, Claim, EngineEffects, EngineTransaction, Job, LocalName, Name, NewEvent,
-    Payload, ReadFrom, Result, SavedOffset, StreamEvent, channels,
+    Payload, ReadFrom, Result, SavedOffset, StepCall, StepReply, StreamEvent, channels,
 };
 use esker_db_postgres::HeldTransaction;
 use tokio_postgres::{Client, types::Type};
@@ -13,6 +13,7 @@ use crate::{
     Error,
     job::{self, NewJobs, one},
     queues::{self, Claims},
+    steps::Act,
     streams::{Append, Consumer, GET_OFFSET, LateEvent, Mode, Reading, SAVE_OFFSET, save_answer, saved},
     text::escape,
 };
@@ -94,8 +95,8 @@ impl PostgresTransaction {
         Ok(())
     }
 
-    /// Runs one step, unless the store was closed.
-    fn step<'t, T, F>(
+    /// Runs one call, unless the store was closed.
+    fn if_open<'t, T, F>(
         &'t mut self,
         work: impl FnOnce(&'t mut Self) -> F + Send + 't,
     ) -> BoxFuture<'t, Result<T>>
@@ -111,7 +112,7 @@ impl PostgresTransaction {
 
 impl EngineEffects for PostgresTransaction {
     fn enqueue(&mut self, queue: Name, jobs: Vec<CheckedJob>) -> BoxFuture<'_, Result<Vec<i64>>> {
-        self.step(move |this| async move {
+        self.if_open(move |this| async move {
             let mut all = NewJobs::new(this.held.now());
             for job in &jobs {
                 all.push(&queue, job);
@@ -123,7 +124,7 @@ impl EngineEffects for PostgresTransaction {
     }
 
     fn ack(&mut self, queue: Name, claims: Vec<Claim>) -> BoxFuture<'_, Result<Vec<bool>>> {
-        self.step(move |this| async move {
+        self.if_open(move |this| async move {
             let claims = Claims::new(this.held.now(), claims.iter().map(|claim| (&queue, claim)));
             let rows = this.held.query(Claims::ACK, &claims.parameters()).await?;
             Ok(claims.acked(&rows))
@@ -131,7 +132,7 @@ impl EngineEffects for PostgresTransaction {
     }
 
     fn publish(&mut self, stream: Name, events: Vec<NewEvent>) -> BoxFuture<'_, Result<Vec<i64>>> {
-        self.step(move |this| async move {
+        self.if_open(move |this| async move {
             let (now, count) = (this.held.now(), events.len());
             this.keep_back(stream.clone(), events, now);
             let mut offsets = this.append(&stream, now).await?;
@@ -141,7 +142,7 @@ impl EngineEffects for PostgresTransaction {
     }
 
     fn publish_at_commit(&mut self, stream: Name, events: Vec<NewEvent>) -> BoxFuture<'_, Result<()>> {
-        self.step(move |this| async move {
+        self.if_open(move |this| async move {
             let now = this.held.now();
             this.keep_back(stream, events, now);
             Ok(())
@@ -149,7 +150,7 @@ impl EngineEffects for PostgresTransaction {
     }
 
     fn notify(&mut self, channel: Name, payload: Payload) -> BoxFuture<'_, Result<()>> {
-        self.step(move |this| async move {
+        self.if_open(move |this| async move {
             let channel = channels::notify(&channel);
             Ok(this.held.notify(&channel, payload.as_bytes()).await?)
         })
@@ -162,7 +163,7 @@ impl EngineEffects for PostgresTransaction {
         offset: i64,
         from: RangeInclusive<i64>,
     ) -> BoxFuture<'_, Result<SavedOffset>> {
-        self.step(move |this| async move {
+        self.if_open(move |this| async move {
             let consumer = Consumer::new(&stream, &consumer);
             let saving = consumer.saving(&offset, &from);
             match save_answer(&this.held.query(SAVE_OFFSET, &saving).await?, offset)? {
@@ -181,7 +182,7 @@ impl EngineEffects for PostgresTransaction {
     }
 
     fn get_offset(&mut self, stream: Name, consumer: LocalName) -> BoxFuture<'_, Result<i64>> {
-        self.step(move |this| async move {
+        self.if_open(move |this| async move {
             this.lock_offset(&stream, &consumer).await?;
             let consumer = Consumer::new(&stream, &consumer);
             Ok(saved(&this.held.query(GET_OFFSET, &consumer.parameters()).await?))
@@ -189,7 +190,7 @@ impl EngineEffects for PostgresTransaction {
     }
 
     fn get_job(&mut self, queue: Name, id: i64) -> BoxFuture<'_, Result<Option<Job>>> {
-        self.step(move |this| async move {
+        self.if_open(move |this| async move {
             let parameters = [(&queue.as_str() as _, Type::TEXT), (&id as _, Type::INT8)];
             let rows = this.held.query(queues::GET, &parameters).await?;
             Ok(rows.first().map(|row| job::read(row, 0, &queue)))
@@ -202,7 +203,7 @@ impl EngineEffects for PostgresTransaction {
         from: ReadFrom,
         limit: usize,
     ) -> BoxFuture<'_, Result<Vec<StreamEvent>>> {
-        self.step(move |this| async move {
+        self.if_open(move |this| async move {
             if let ReadFrom::Saved(consumer) = &from {
                 this.lock_offset(&stream, consumer).await?;
             }
@@ -213,11 +214,22 @@ impl EngineEffects for PostgresTransaction {
             Ok(reading.events(&rows))
         })
     }
+
+    fn step(&mut self, call: StepCall) -> BoxFuture<'_, Result<StepReply>> {
+        Box::pin(async move {
+            let act = Act::new(self.held.now(), &call)?;
+            let answer = self.if_open(move |this| async move {
+                let rows = this.held.query(Act::SQL, &act.parameters()).await?;
+                Ok(one::<Option<String>>(&rows)?)
+            });
+            StepReply::parse(answer.await?.as_deref())
+        })
+    }
 }
 
 impl EngineTransaction for PostgresTransaction {
     fn wake(&mut self, channel: Channel) -> BoxFuture<'_, Result<()>> {
-        self.step(move |this| async move {
+        self.if_open(move |this| async move {
             this.held.wake(channel);
             Ok(())
         })

@@ -37,7 +37,9 @@ impl Backlog {
     }
 
     fn claim_at(&self, n: usize, now: i64) -> Vec<Claimed> {
-        claims::claim(&self.conn, &self.queue, &self.worker, 1, n, now).unwrap()
+        claims::claim(&self.conn, &self.queue, &self.worker, 1, (n, false), now)
+            .unwrap()
+            .0
     }
 
     /// The steps of these statements since the last call.
@@ -202,7 +204,9 @@ fn cq_08_a_claim_and_its_acks_run_one_statement_for_each_job_and_a_few_more() {
         jobs::DELETE_PAYLOAD,
     ];
     backlog.counts(&statements, StatementStatus::Run);
-    let claimed = claims::claim(&backlog.conn, &backlog.queue, &backlog.worker, 1, 8, NOW).unwrap();
+    let claimed = claims::claim(&backlog.conn, &backlog.queue, &backlog.worker, 1, (8, false), NOW)
+        .unwrap()
+        .0;
     let runs = backlog.counts(&statements, StatementStatus::Run);
     assert_eq!(runs, [1, 2, 1, 1, 0, 1, 8, 1, 0, 0]);
     let claims: Vec<_> = claimed
@@ -246,9 +250,20 @@ fn cq_08_a_claim_moves_a_bounded_number_of_expired_jobs() {
 fn cq_03_an_expired_claim_is_valid_again_after_the_clock_is_set_back() {
     let backlog = Backlog::new();
     backlog.enqueue(2, "x");
-    let held = claims::claim(&backlog.conn, &backlog.queue, &backlog.worker, 7, 2, NOW).unwrap();
+    let held = claims::claim(&backlog.conn, &backlog.queue, &backlog.worker, 7, (2, false), NOW)
+        .unwrap()
+        .0;
     let later = NOW + 1000;
-    let taken = claims::claim(&backlog.conn, &backlog.queue, &backlog.worker, 8, 1, later).unwrap();
+    let taken = claims::claim(
+        &backlog.conn,
+        &backlog.queue,
+        &backlog.worker,
+        8,
+        (1, false),
+        later,
+    )
+    .unwrap()
+    .0;
     assert_eq!(taken[0].job.id, held[0].job.id);
     // The other job was marked as expired too, but at this time its claim has not expired.
     assert_eq!(backlog.claim(2), 0);

@@ -8,6 +8,7 @@ use rusqlite::{Connection, OptionalExtension, params};
 use crate::{
     Error,
     jobs::{self, find_queue, live_jobs, live_jobs_without_payload, payload_bytes, read_live},
+    settings,
     state::{State, claimable, state, unclaimed},
 };
 
@@ -63,11 +64,12 @@ pub(crate) const DUE: &str = live_jobs!(
     "INDEXED BY esker_jobs_claimable WHERE queue_id = ?1 AND ",
     claimable!(),
     " AND priority = ?2 AND run_at <= ?3 AND (expires_at IS NULL OR expires_at > ?3) \
-     AND (claim_expires_at IS NULL OR claim_expires_at < ?3) ORDER BY run_at, id"
+     AND (claim_expires_at IS NULL OR claim_expires_at < ?3) ORDER BY run_at, turn, id"
 );
 pub(crate) const CLAIM: &str = "UPDATE esker_jobs SET state = ?2, attempts = ?3, claim_expires_at = ?4, \
      claimed_at = ?5, token = ?6, worker = ?7 WHERE id = ?1";
-const FREE_KEY: &str = "UPDATE esker_job_keys SET unique_key = NULL WHERE job_id = ?1 AND NOT key_until_done";
+const FREE_KEY: &str = "UPDATE esker_job_keys SET former_key = unique_key, unique_key = NULL \
+     WHERE job_id = ?1 AND unique_key IS NOT NULL AND NOT key_until_done";
 
 /// The time at which the first job of one priority is ready, without those that have expired by then. A job with a serial key
 /// counts although it has expired, because its end lets the next one go (CJ-12).
@@ -110,20 +112,48 @@ pub(crate) const HAS_EXPIRED: &str = concat!(
     " AND expires_at <= ?2)"
 );
 
-/// Claims at most `n` jobs.
+/// The first deadline of a last attempt.
+const FIRST_FINAL: &str = concat!(
+    "SELECT claim_expires_at FROM esker_jobs INDEXED BY esker_jobs_claimed WHERE queue_id = ?1 AND state = ",
+    state!(FinalAttempt),
+    " AND claim_expires_at IS NOT NULL ORDER BY claim_expires_at LIMIT 1"
+);
+/// The first expiry in each other state, and the deadline of that job's claim.
+const FIRST_EXPIRIES: &str = "SELECT expires_at, claim_expires_at \
+     FROM (VALUES ('pending'), ('processing'), ('expired_claim'), ('waiting')) CROSS JOIN esker_jobs ON id = \
+     (SELECT id FROM esker_jobs INDEXED BY esker_jobs_expiring WHERE queue_id = ?1 AND state = column1 AND expires_at IS NOT NULL \
+      ORDER BY expires_at LIMIT 1)";
+
+/// Claims at most `n` jobs. With `isolates`, `true` says that the last one must run alone (CJ-21).
 pub(crate) fn claim(
     conn: &Connection,
     queue: &Name,
     worker: &LocalName,
     token: i64,
-    n: usize,
+    (n, isolates): (usize, bool),
     now: i64,
-) -> Result<Vec<Claimed>, Error> {
+) -> Result<(Vec<Claimed>, bool), Error> {
     let Some(id) = find_queue(conn, queue)? else {
-        return Ok(Vec::new());
+        return Ok((Vec::new(), false));
     };
     expire(conn, id, queue, n, now)?;
+    let mut gate = settings::gate(conn, id)?;
+    let n = gate.room(n, settings::held(conn, id, &gate, now)?.0, now);
+    if n > 0 && gate.settings.fair {
+        settings::give_turns(conn, id, &gate, now)?;
+    }
     let mut claimed = due(conn, id, queue, n, now)?;
+    let is_suspect =
+        |job: &Job| job.state == JobState::Processing && job.attempts + 1 >= job.options.max_attempts;
+    let suspect = claimed
+        .iter()
+        .position(is_suspect)
+        .filter(|_| isolates && gate.settings.isolate);
+    claimed.truncate(suspect.map_or(n, |suspect| suspect + 1));
+    if !claimed.is_empty() && gate.counts_claims() {
+        gate.spend(claimed.len(), now);
+        settings::store(conn, id, &gate)?;
+    }
     if !claimed.is_empty() && jobs::has_more(conn)?.keys {
         let mut free = conn.prepare_cached(FREE_KEY)?;
         for job in &claimed {
@@ -148,7 +178,10 @@ pub(crate) fn claim(
             worker.as_str()
         ])?;
     }
-    Ok(claimed.into_iter().map(|job| Claimed { job, token }).collect())
+    Ok((
+        claimed.into_iter().map(|job| Claimed { job, token }).collect(),
+        suspect.is_some(),
+    ))
 }
 
 /// Handles expired claims and expired jobs. A job with an expired claim becomes claimable, and keeps that claim until
@@ -239,7 +272,7 @@ pub(crate) fn has_work(conn: &Connection, queue: &Name, now: i64) -> Result<bool
     let expired = conn
         .prepare_cached(HAS_EXPIRED)?
         .query_one([id, now], |row| row.get(0))?;
-    Ok(expired || first_ready(conn, id, now)?.is_some_and(|at| at <= now))
+    Ok(expired || allowed(conn, id, first_ready(conn, id, now)?, now)?.is_some_and(|at| at <= now))
 }
 
 /// The time at which a claim will next find a job (CQ-07).
@@ -261,7 +294,32 @@ pub(crate) fn next_ready(conn: &Connection, queue: &Name, now: i64) -> Result<Op
     let deadlines = deadline.into_iter().chain(last_deadline);
     let expired = deadlines.map(|deadline| deadline.saturating_add(1));
     let ready = first_ready(conn, id, now)?;
-    Ok(expired.chain(ready).min().map(|at| at.max(now)))
+    Ok(allowed(conn, id, expired.chain(ready).min(), now)?)
+}
+
+/// The same, but no later than the time at which a claim marks a job as dead.
+pub(crate) fn next_work(conn: &Connection, queue: &Name, now: i64) -> Result<Option<i64>, Error> {
+    let id = find_queue(conn, queue)?;
+    let after = |deadline: Option<i64>| deadline.map(|deadline| deadline.saturating_add(1));
+    let last = conn
+        .prepare_cached(FIRST_FINAL)?
+        .query_one([id], |row| row.get(0))
+        .optional()?;
+    let mut expiries = conn.prepare_cached(FIRST_EXPIRIES)?;
+    let expiries = expiries.query_map([id], |row| {
+        Ok(row.get::<_, Option<i64>>(0)?.max(after(row.get(1)?)))
+    })?;
+    let mut times: Vec<Option<i64>> = expiries.collect::<Result<_, _>>()?;
+    times.extend([after(last), next_ready(conn, queue, now)?]);
+    Ok(times.into_iter().flatten().min().map(|at| at.max(now)))
+}
+
+/// The time from which the queue's settings let a job be claimed that is ready at a time.
+fn allowed(conn: &Connection, queue: i64, ready: Option<i64>, now: i64) -> rusqlite::Result<Option<i64>> {
+    let Some(ready) = ready else { return Ok(None) };
+    let gate = settings::gate(conn, queue)?;
+    let (held, deadline) = settings::held(conn, queue, &gate, now)?;
+    Ok(gate.allows_from(ready.max(now), held, deadline))
 }
 
 fn first_ready(conn: &Connection, queue: i64, now: i64) -> rusqlite::Result<Option<i64>> {

@@ -3,13 +3,13 @@
 use std::ops::RangeInclusive;
 
 use esker_coord_api::{Budget, DeadPage, Job, Name, channels, clamp_limit};
-use rusqlite::{Connection, Params, params};
+use rusqlite::{Connection, OptionalExtension, Params, params};
 
 use crate::{
     Error, Savepoint,
     jobs::{
         MOST_INLINE, dead_jobs, find_queue, live_jobs_without_payload, move_if_dead, payload_bytes,
-        read_dead, read_live,
+        read_dead, read_live, take_key,
     },
     state::{State, state},
 };
@@ -40,9 +40,12 @@ pub(crate) const REDRIVE: &str = concat!(
 /// Large payloads have a table of their own.
 pub(crate) const REDRIVE_PAYLOADS: &str = "INSERT INTO esker_job_payloads (job_id, payload) \
      SELECT id, payload FROM esker_dead_jobs WHERE queue_id = ?1 AND id BETWEEN ?2 AND ?3 AND length(payload) > ?4";
-pub(crate) const REDRIVE_KEYS: &str = "INSERT INTO esker_job_keys (job_id, queue_id, serial_key, serial_limit, run_at, waits) \
-     SELECT id, queue_id, serial_key, serial_limit, ?4, 1 FROM esker_dead_jobs \
-     WHERE queue_id = ?1 AND id BETWEEN ?2 AND ?3 AND serial_key IS NOT NULL";
+pub(crate) const REDRIVE_KEYS: &str = "INSERT INTO esker_job_keys (job_id, queue_id, unique_key, key_until_done, serial_key, \
+     serial_limit, run_at, waits) SELECT id, queue_id, unique_key, key_until_done, serial_key, serial_limit, ?4, \
+     serial_key IS NOT NULL FROM esker_dead_jobs \
+     WHERE queue_id = ?1 AND id BETWEEN ?2 AND ?3 AND ifnull(serial_key, unique_key) IS NOT NULL";
+const NEXT_WITH_KEY: &str = "SELECT id, unique_key FROM esker_dead_jobs \
+     WHERE queue_id = ?1 AND id BETWEEN ?2 AND ?3 AND unique_key IS NOT NULL ORDER BY id LIMIT 1";
 pub(crate) const SETTLE: &str = "INSERT INTO esker_settle_key (queue_id, serial_key, serial_limit) \
      SELECT DISTINCT queue_id, serial_key, serial_limit FROM esker_dead_jobs \
      WHERE queue_id = ?1 AND id BETWEEN ?2 AND ?3 AND serial_key IS NOT NULL";
@@ -90,7 +93,7 @@ pub(crate) fn page(conn: &Connection, queue: &Name, page: DeadPage) -> Result<Ve
 }
 
 /// Makes the dead jobs with these ids pending, and returns their number. They are ready now, have all their attempts again
-/// and no longer expire (CI-02).
+/// and no longer expire. A job stays dead while another has its unique key (CI-02).
 pub(crate) fn redrive(
     tx: &mut Savepoint<'_>,
     queue: &Name,
@@ -101,6 +104,28 @@ pub(crate) fn redrive(
     let Some(id) = find_queue(conn, queue)? else {
         return Ok(0);
     };
+    let (mut first, last, mut redriven) = (*ids.start(), *ids.end(), 0);
+    let mut find = conn.prepare_cached(NEXT_WITH_KEY)?;
+    while let Some((job, key)) = find
+        .query_one([id, first, last], |row| {
+            Ok((row.get(0)?, row.get::<_, String>(1)?))
+        })
+        .optional()?
+    {
+        let is_free = take_key(conn, id, &key, None, now)?.is_none();
+        redriven += revive(conn, id, &(first..=if is_free { job } else { job - 1 }), now)?;
+        first = job + 1;
+    }
+    drop(find);
+    redriven += revive(conn, id, &(first..=last), now)?;
+    if redriven > 0 {
+        tx.wake(&channels::queue(queue));
+    }
+    Ok(redriven)
+}
+
+/// Makes dead jobs pending whose unique keys are free.
+fn revive(conn: &Connection, id: i64, ids: &RangeInclusive<i64>, now: i64) -> rusqlite::Result<u64> {
     let (first, last) = (ids.start(), ids.end());
     conn.prepare_cached(REDRIVE_PAYLOADS)?
         .execute(params![id, first, last, MOST_INLINE])?;
@@ -109,11 +134,7 @@ pub(crate) fn redrive(
     conn.prepare_cached(REDRIVE_KEYS)?
         .execute([id, *first, *last, now])?;
     conn.prepare_cached(SETTLE)?.execute([id, *first, *last])?;
-    let redriven = delete(conn, id, ids)?;
-    if redriven > 0 {
-        tx.wake(&channels::queue(queue));
-    }
-    Ok(redriven)
+    delete(conn, id, ids)
 }
 
 /// Deletes all dead jobs. Returns their number.

@@ -9,9 +9,10 @@ use std::{
 };
 
 use esker_coord_api::{
-    BoxFuture, Channel, CheckedJob, CheckedSchedule, Claim, Claimed, Clock, DeadPage, Engine, EngineEffects,
-    EngineTransaction, Firing, ForeignTransaction, Inspection, Job, LocalName, LockAttempt, Name, NewEvent,
-    NextTime, Payload, ReadFrom, Result, SavedOffset, StreamEvent, WakeReceiver, channels,
+    BoxFuture, Channel, CheckedJob, CheckedSchedule, Claim, Claimed, Clock, Controls, DeadPage, Engine,
+    EngineEffects, EngineTransaction, Firing, ForeignTransaction, Inspection, Job, JobPage, LocalName,
+    LockAttempt, Name, NewEvent, NextTime, Payload, QueueSettings, ReadFrom, Result, SavedOffset,
+    SettingsChange, Step, StepAction, StepCall, StepReply, StreamEvent, WakeReceiver, channels,
 };
 use esker_db_sqlite::{Database, HeldTransaction, Options, Savepoint, Snapshot, check_duration};
 
@@ -20,7 +21,7 @@ use crate::{
     effects::{CallerError, with_caller_error},
     inspect,
     joined::Joined,
-    journal, locks, queues, schedules, secrets, streams,
+    journal, locks, queues, schedules, secrets, settings, steps, streams,
 };
 
 /// The settings of a store that has a file of its own.
@@ -113,6 +114,31 @@ impl SqliteEngine {
     ) -> impl FnOnce(&mut Savepoint<'_>) -> Result<T, CallerError<E>> + Send + 'static {
         let clock = self.clock.clone();
         with_caller_error(move |savepoint| work(&mut Effects::new(savepoint, clock.now())))
+    }
+
+    async fn take(
+        &self,
+        queue: Name,
+        worker: LocalName,
+        token: i64,
+        n: usize,
+        isolates: bool,
+    ) -> Result<(Vec<Claimed>, bool)> {
+        // An idle worker never takes the write lock (CQ-08). The write reads the clock again, because the wait for
+        // the lock can be long: with the earlier time, a claim could have expired before the worker gets it.
+        if !self.busy.contains(&queue) {
+            let of = queue.clone();
+            let work = self.read_at(move |snapshot, now| claims::has_work(snapshot.connection(), &of, now));
+            if !work.await? {
+                return Ok((Vec::new(), false));
+            }
+        }
+        let of = queue.clone();
+        let claim = self
+            .write_at(move |tx, now| claims::claim(tx.connection(), &of, &worker, token, (n, isolates), now));
+        let claimed = claim.await?;
+        self.busy.note(&queue, claimed.0.len() >= n);
+        Ok(claimed)
     }
 
     fn write_at<T, F>(&self, work: F) -> BoxFuture<'_, Result<T>>
@@ -231,24 +257,17 @@ impl Engine for SqliteEngine {
         token: i64,
         n: usize,
     ) -> BoxFuture<'_, Result<Vec<Claimed>>> {
-        Box::pin(async move {
-            // An idle worker never takes the write lock (CQ-08). The write reads the clock again, because the wait for
-            // the lock can be long: with the earlier time, a claim could have expired before the worker gets it.
-            if !self.busy.contains(&queue) {
-                let of = queue.clone();
-                let work =
-                    self.read_at(move |snapshot, now| claims::has_work(snapshot.connection(), &of, now));
-                if !work.await? {
-                    return Ok(Vec::new());
-                }
-            }
-            let of = queue.clone();
-            let claim =
-                self.write_at(move |tx, now| claims::claim(tx.connection(), &of, &worker, token, n, now));
-            let claimed = claim.await?;
-            self.busy.note(&queue, claimed.len() >= n);
-            Ok(claimed)
-        })
+        Box::pin(async move { Ok(self.take(queue, worker, token, n, false).await?.0) })
+    }
+
+    fn claim_marked(
+        &self,
+        queue: Name,
+        worker: LocalName,
+        token: i64,
+        n: usize,
+    ) -> BoxFuture<'_, Result<(Vec<Claimed>, bool)>> {
+        Box::pin(self.take(queue, worker, token, n, true))
     }
 
     fn ack(&self, queue: Name, claims: Vec<Claim>) -> BoxFuture<'_, Result<Vec<bool>>> {
@@ -278,7 +297,7 @@ impl Engine for SqliteEngine {
     }
 
     fn cancel(&self, queue: Name, id: i64) -> BoxFuture<'_, Result<bool>> {
-        self.write_at(move |tx, _| queues::cancel(tx, &queue, id))
+        self.write_at(move |tx, now| queues::cancel(tx, &queue, id, now))
     }
 
     fn get_job(&self, queue: Name, id: i64) -> BoxFuture<'_, Result<Option<Job>>> {
@@ -314,6 +333,48 @@ impl Engine for SqliteEngine {
             let next = claims::next_ready(snapshot.connection(), &queue, now)?;
             Ok(next.map(|at| NextTime::new(at, now)))
         })
+    }
+
+    fn next_work(&self, queue: Name) -> BoxFuture<'_, Result<Option<NextTime>>> {
+        self.read_at(move |snapshot, now| {
+            Ok(claims::next_work(snapshot.connection(), &queue, now)?.map(|at| NextTime::new(at, now)))
+        })
+    }
+
+    fn snooze(&self, queue: Name, claim: Claim, delay: i64) -> BoxFuture<'_, Result<bool>> {
+        self.write_at(move |tx, now| queues::snooze(tx, &queue, &claim, delay, now))
+    }
+
+    fn configure(&self, queue: Name, change: SettingsChange) -> BoxFuture<'_, Result<QueueSettings>> {
+        self.write_at(move |tx, _| settings::configure(tx, &queue, &change))
+    }
+
+    fn pause_schedule(&self, name: Name, paused: bool) -> BoxFuture<'_, Result<bool>> {
+        self.write_at(move |tx, now| schedules::pause(tx, &name, paused, now))
+    }
+
+    fn controls(&self) -> BoxFuture<'_, Result<Controls>> {
+        self.read_at(|snapshot, _| settings::controls(snapshot.connection()))
+    }
+
+    fn live_jobs(&self, queue: Name, page: JobPage) -> BoxFuture<'_, Result<Vec<Job>>> {
+        self.read_at(move |snapshot, now| queues::list(snapshot.connection(), &queue, page, now))
+    }
+
+    fn step(&self, call: StepCall) -> BoxFuture<'_, Result<StepReply>> {
+        Box::pin(async move {
+            let statements = steps::statements(&call)?;
+            let answer = if call.action == StepAction::Read {
+                self.read_at(move |snapshot, now| steps::run(snapshot.connection(), statements, &call, now))
+            } else {
+                self.write_at(move |tx, now| steps::run(tx.connection(), statements, &call, now))
+            };
+            StepReply::parse(answer.await?.as_deref())
+        })
+    }
+
+    fn steps(&self, queue: Name, job: i64, after: String) -> BoxFuture<'_, Result<Vec<Step>>> {
+        self.read_at(move |snapshot, _| steps::page(snapshot.connection(), &queue, job, &after))
     }
 
     fn dead_jobs(&self, queue: Name, page: DeadPage) -> BoxFuture<'_, Result<Vec<Job>>> {

@@ -11,6 +11,7 @@ use rusqlite::{Connection, OptionalExtension, Row, params};
 use crate::{
     Error,
     state::{State, state},
+    steps,
 };
 
 /// The size in bytes up to which a payload is kept in its job's row.
@@ -79,7 +80,8 @@ pub(crate) const INSERT: &str = concat!(
 const INSERT_KEYS: &str = "INSERT INTO esker_job_keys (job_id, queue_id, unique_key, key_until_done, serial_key, \
      serial_limit, run_at, waits) VALUES (?1, ?2, ?3, ?4, ?5, ?6, ?7, ?5 IS NOT NULL)";
 const DELETE_KEYS: &str = "DELETE FROM esker_job_keys WHERE job_id = ?1";
-const TAKE_KEY: &str = "INSERT INTO esker_take_key (queue_id, unique_key, on_repeat, run_at, expires_at) VALUES (?1, ?2, ?3, ?4, ?5)";
+const TAKE_KEY: &str = "INSERT INTO esker_take_key (queue_id, unique_key, on_repeat, run_at, expires_at, taken_at) \
+     VALUES (?1, ?2, ?3, ?4, ?5, ?6)";
 const STANDING: &str = "SELECT standing_id FROM esker_job_ids";
 const SERIAL: &str = "SELECT serial_key, serial_limit FROM esker_job_keys WHERE job_id = ?1";
 const SETTLE_JOB: &str = "INSERT INTO esker_settle_key (queue_id, serial_key, serial_limit) \
@@ -88,8 +90,8 @@ pub(crate) const SETTLE: &str =
     "INSERT INTO esker_settle_key (queue_id, serial_key, serial_limit) VALUES (?1, ?2, ?3)";
 pub(crate) const INSERT_PAYLOAD: &str = "INSERT INTO esker_job_payloads (job_id, payload) VALUES (?1, ?2)";
 /// For [`has_more`].
-pub(crate) const HAS_MORE: &str =
-    "SELECT EXISTS (SELECT 1 FROM esker_job_payloads), EXISTS (SELECT 1 FROM esker_job_keys)";
+pub(crate) const HAS_MORE: &str = "SELECT EXISTS (SELECT 1 FROM esker_job_payloads), EXISTS (SELECT 1 FROM esker_job_keys), \
+     EXISTS (SELECT 1 FROM esker_job_steps NOT INDEXED), EXISTS (SELECT 1 FROM esker_queue_settings)";
 pub(crate) const DELETE: &str = "DELETE FROM esker_jobs WHERE id = ?1 AND queue_id = ?2";
 pub(crate) const DELETE_PAYLOAD: &str = "DELETE FROM esker_job_payloads WHERE job_id = ?1";
 pub(crate) const LIVE: &str = live_jobs!("WHERE id = ?1 AND queue_id = ?2");
@@ -100,16 +102,15 @@ pub(crate) const DEAD: &str = dead_jobs!("WHERE id = ?1 AND queue_id = ?2");
 pub(crate) const INSERT_DEAD: &str = concat!(
     "INSERT INTO esker_dead_jobs (id, queue_id, priority, run_at, attempts, max_attempts, visibility_timeout_s, \
      backoff_base_s, dead_letter_retention_s, created_at, expires_at, boundary, last_error, died_at, delete_at, \
-     serial_key, serial_limit, in_journal, payload) \
-     SELECT id, queue_id, priority, run_at, attempts, max_attempts, visibility_timeout_s, backoff_base_s, \
+     serial_key, serial_limit, unique_key, key_until_done, in_journal, payload) \
+     SELECT id, esker_jobs.queue_id, priority, esker_jobs.run_at, attempts, max_attempts, visibility_timeout_s, backoff_base_s, \
      dead_letter_retention_s, created_at, expires_at, boundary, ?2, ?3, ?4, \
-     (SELECT serial_key FROM esker_job_keys WHERE job_id = id), (SELECT serial_limit FROM esker_job_keys WHERE job_id = id), \
-     in_journal, ",
+     serial_key, serial_limit, ifnull(unique_key, former_key), key_until_done, in_journal, ",
     live_payload!(),
-    " FROM esker_jobs WHERE id = ?1"
+    " FROM esker_jobs LEFT JOIN esker_job_keys ON job_id = id WHERE id = ?1"
 );
 
-/// The id of a queue, if it has ever had a job.
+/// The id of a queue, if it has ever had a job or settings.
 pub(crate) fn find_queue(conn: &Connection, queue: &Name) -> rusqlite::Result<Option<i64>> {
     conn.prepare_cached(FIND_QUEUE)?
         .query_one([queue.as_str()], |row| row.get(0))
@@ -149,7 +150,7 @@ pub(crate) fn insert(
     for (job, id) in jobs.iter().zip(&mut ids) {
         let unique = job.keys.unique();
         if let Some((key, _)) = unique
-            && let Some(standing) = take_key(conn, queue, key, job, now)?
+            && let Some(standing) = take_key(conn, queue, key, Some(job), now)?
         {
             *id = standing;
             continue;
@@ -192,11 +193,16 @@ pub(crate) fn insert(
 }
 
 /// The rare things for which a job costs more.
+#[expect(clippy::struct_excessive_bools, reason = "they are independent")]
 pub(crate) struct HasMore {
     /// Some job has a large payload.
     pub(crate) payloads: bool,
     /// Some job has a key.
     pub(crate) keys: bool,
+    /// Some job has a step.
+    pub(crate) steps: bool,
+    /// Some queue has settings.
+    pub(crate) settings: bool,
 }
 
 pub(crate) fn has_more(conn: &Connection) -> rusqlite::Result<HasMore> {
@@ -204,6 +210,8 @@ pub(crate) fn has_more(conn: &Connection) -> rusqlite::Result<HasMore> {
         Ok(HasMore {
             payloads: row.get(0)?,
             keys: row.get(1)?,
+            steps: row.get(2)?,
+            settings: row.get(3)?,
         })
     })
 }
@@ -236,22 +244,21 @@ pub(crate) fn settle(conn: &Connection, queue: i64, key: &str, limit: i64) -> ru
         .map(drop)
 }
 
-/// Takes a unique key for a new job, or returns the id of the job that keeps it.
-fn take_key(
+/// Takes a unique key for a new job, or for a dead one that is given as `None`. Otherwise returns the id of the job that keeps it.
+pub(crate) fn take_key(
     conn: &Connection,
     queue: i64,
     key: &str,
-    job: &CheckedJob,
+    job: Option<&CheckedJob>,
     now: i64,
 ) -> rusqlite::Result<Option<i64>> {
-    let repeat = job.keys.on_repeat.as_str();
-    conn.prepare_cached(TAKE_KEY)?.execute(params![
-        queue,
-        key,
-        repeat,
-        job.run_at(now),
-        job.expires_at(now)
-    ])?;
+    let repeat = job.map_or("skip", |job| job.keys.on_repeat.as_str());
+    let (run_at, expires_at) = (
+        job.map(|job| job.run_at(now)),
+        job.and_then(|job| job.expires_at(now)),
+    );
+    conn.prepare_cached(TAKE_KEY)?
+        .execute(params![queue, key, repeat, run_at, expires_at, now])?;
     conn.prepare_cached(STANDING)?.query_one([], |row| row.get(0))
 }
 
@@ -265,12 +272,13 @@ fn inline<'p>(conn: &Connection, id: i64, payload: &'p Payload) -> rusqlite::Res
     Ok(None)
 }
 
-/// Deletes a live job and its payload. Returns whether the queue had it.
-pub(crate) fn delete(conn: &Connection, queue: i64, id: i64) -> rusqlite::Result<bool> {
+/// Deletes a live job, which is now `dead` or `cancelled`, and its payload. Returns whether the queue had it.
+pub(crate) fn delete(conn: &Connection, queue: i64, id: i64, how: &str, now: i64) -> rusqlite::Result<bool> {
     let deleted = conn.prepare_cached(DELETE)?.execute([id, queue])? > 0;
     if deleted {
         conn.prepare_cached(DELETE_PAYLOAD)?.execute([id])?;
         leave_keys(conn, queue, id)?;
+        steps::end(conn, id, how, now)?;
     }
     Ok(deleted)
 }
@@ -289,7 +297,7 @@ pub(crate) fn move_to_dead(
         .map(|retention| now.saturating_add(retention));
     conn.prepare_cached(INSERT_DEAD)?
         .execute(params![job.id, error, now, delete_at])?;
-    delete(conn, queue, job.id)?;
+    delete(conn, queue, job.id, "dead", now)?;
     Ok(())
 }
 

@@ -7,7 +7,7 @@ use std::ops::RangeInclusive;
 use esker_coord_api::{
     BoxFuture, Budget, CheckedJob, Claim, Clock, Effects, EngineEffects, Error, ForeignError,
     ForeignTransaction, Job, JobState, LocalName, Name, NewEvent, Payload, ReadFrom, Result, SavedOffset,
-    Store, StreamEvent,
+    StepCall, StepReply, Store, StreamEvent,
     foreign::{StoredEvent, StoredJob, events_to_json, from_json, jobs_to_json, text_from_hex},
 };
 use esker_db_sqlite::Database;
@@ -15,6 +15,7 @@ use rusqlite::{Connection, OptionalExtension, params_from_iter};
 
 use crate::{
     jobs::live_payload,
+    steps,
     streams::{SAVE, event_key},
 };
 
@@ -255,6 +256,18 @@ impl EngineEffects for Joined<'_> {
                 StoredEvent { key, ..event }.into_event(&stream)
             };
             events.into_iter().map(event).collect()
+        })
+    }
+
+    fn step(&mut self, call: StepCall) -> BoxFuture<'_, Result<StepReply>> {
+        Box::pin(async move {
+            let json = call.to_json(self.clock.now());
+            for statement in steps::statements(&call)? {
+                if let Some(answer) = self.ask(statement, &[&json]).await? {
+                    return StepReply::parse(Some(&answer));
+                }
+            }
+            Ok(StepReply::Missing)
         })
     }
 }

@@ -51,7 +51,9 @@ mod queues;
 mod schedules;
 mod schema;
 mod secrets;
+mod settings;
 mod state;
+mod steps;
 mod streams;
 mod transaction;
 

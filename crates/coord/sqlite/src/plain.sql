@@ -3,14 +3,14 @@
 -- Any program that opens the file must be able to parse them, so they use nothing that is newer than SQLite 3.38, and their
 -- errors are fixed texts.
 
-CREATE VIEW esker_check_name (name) AS SELECT NULL WHERE false;
+CREATE VIEW esker_check_name (name, is_key) AS SELECT NULL, NULL WHERE false;
 CREATE TRIGGER esker_check_name_insert INSTEAD OF INSERT ON esker_check_name
 BEGIN
     SELECT RAISE(ABORT, 'a name or key must be text, and it must not be blank')
         WHERE typeof(NEW.name) <> 'text' OR trim(NEW.name, char(32, 160, 5760, 8192, 8193, 8194, 8195, 8196, 8197, 8198,
             8199, 8200, 8201, 8202, 8232, 8233, 8239, 8287, 12288)) = '';
-    SELECT RAISE(ABORT, 'a name or key must not be longer than 200 bytes')
-        WHERE length(CAST(NEW.name AS BLOB)) > 200;
+    SELECT RAISE(ABORT, 'a name must not be longer than 200 bytes, nor a key longer than 2048 bytes')
+        WHERE length(CAST(NEW.name AS BLOB)) > iif(NEW.is_key, 2048, 200);
     SELECT RAISE(ABORT, 'a name or key must not contain control characters')
         WHERE instr(CAST(NEW.name AS BLOB), x'00') > 0
             OR NEW.name GLOB '*[' || char(1) || '-' || char(31) || char(127) || '-' || char(159) || ']*';
@@ -27,7 +27,7 @@ CREATE VIEW esker_enqueue_job (queue, payload, priority, delay, run_at, expires_
 CREATE TRIGGER esker_enqueue_job_insert INSTEAD OF INSERT ON esker_enqueue_job
 BEGIN
     -- Outboxes are queues with a reserved name.
-    INSERT INTO esker_check_name
+    INSERT INTO esker_check_name (name)
         VALUES (iif(substr(NEW.queue, 1, 18) = '__alkstore_outbox:', substr(NEW.queue, 19), NEW.queue));
     SELECT RAISE(ABORT, 'a job needs a payload') WHERE NEW.payload IS NULL;
     SELECT RAISE(ABORT, 'the times, durations, attempts and the priority of a job must be whole numbers')
@@ -38,16 +38,17 @@ BEGIN
     SELECT RAISE(ABORT, 'max_attempts, visibility_timeout_s, backoff_base_s, dead_letter_retention_s and serial_limit must be positive')
         WHERE min(ifnull(NEW.max_attempts, 1), ifnull(NEW.visibility_timeout_s, 1), ifnull(NEW.backoff_base_s, 1),
             ifnull(NEW.dead_letter_retention_s, 1), ifnull(NEW.serial_limit, 1)) <= 0;
-    INSERT INTO esker_check_name SELECT NEW.unique_key WHERE NEW.unique_key IS NOT NULL;
-    INSERT INTO esker_check_name SELECT NEW.serial_key WHERE NEW.serial_key IS NOT NULL;
+    INSERT INTO esker_check_name SELECT NEW.unique_key, true WHERE NEW.unique_key IS NOT NULL;
+    INSERT INTO esker_check_name SELECT NEW.serial_key, true WHERE NEW.serial_key IS NOT NULL;
     SELECT RAISE(ABORT, 'on_repeat must be "skip", "skip_until_done", "replace" or "postpone"')
         WHERE ifnull(NEW.on_repeat, 'skip') NOT IN ('skip', 'skip_until_done', 'replace', 'postpone');
     INSERT INTO esker_queues (name)
         SELECT NEW.queue WHERE NOT EXISTS (SELECT 1 FROM esker_queues WHERE name = NEW.queue);
     -- A sum that is too large becomes a real number, and the cast makes it the largest time (CX-05).
     UPDATE esker_job_ids SET standing_id = NULL;
-    INSERT INTO esker_take_key (queue_id, unique_key, on_repeat, run_at, expires_at)
-        SELECT q.id, NEW.unique_key, ifnull(NEW.on_repeat, 'skip'), run_at, CAST(run_at + NEW.expires_after AS INTEGER)
+    INSERT INTO esker_take_key (queue_id, unique_key, on_repeat, run_at, expires_at, taken_at)
+        SELECT q.id, NEW.unique_key, ifnull(NEW.on_repeat, 'skip'), run_at, CAST(run_at + NEW.expires_after AS INTEGER),
+            ifnull(NEW.created_at, unixepoch())
         FROM esker_queues q, (SELECT ifnull(NEW.run_at,
             CAST(ifnull(NEW.created_at, unixepoch()) + ifnull(NEW.delay, 0) AS INTEGER)) AS run_at)
         WHERE q.name = NEW.queue AND NEW.unique_key IS NOT NULL;
@@ -78,7 +79,7 @@ END;
 CREATE VIEW esker_enqueue_delivery (outbox, payload, delay) AS SELECT NULL, NULL, NULL WHERE false;
 CREATE TRIGGER esker_enqueue_delivery_insert INSTEAD OF INSERT ON esker_enqueue_delivery
 BEGIN
-    INSERT INTO esker_check_name VALUES (NEW.outbox);
+    INSERT INTO esker_check_name (name) VALUES (NEW.outbox);
     INSERT INTO esker_enqueue_job (queue, payload, delay, max_attempts, visibility_timeout_s)
         VALUES ('__alkstore_outbox:' || NEW.outbox, NEW.payload, NEW.delay, 5, 60);
 END;
@@ -89,7 +90,7 @@ CREATE VIEW esker_newest_event (stream, event_offset) AS SELECT name, last_offse
 CREATE VIEW esker_publish_event (stream, payload, key, created_at) AS SELECT NULL, NULL, NULL, NULL WHERE false;
 CREATE TRIGGER esker_publish_event_insert INSTEAD OF INSERT ON esker_publish_event
 BEGIN
-    INSERT INTO esker_check_name VALUES (NEW.stream);
+    INSERT INTO esker_check_name (name) VALUES (NEW.stream);
     SELECT RAISE(ABORT, 'an event needs a payload') WHERE NEW.payload IS NULL;
     SELECT RAISE(ABORT, 'the key of an event must be text, and it must not be empty')
         WHERE NEW.key IS NOT NULL AND (typeof(NEW.key) <> 'text' OR NEW.key = '');
@@ -107,7 +108,7 @@ END;
 CREATE VIEW esker_notify_listeners (channel) AS SELECT NULL WHERE false;
 CREATE TRIGGER esker_notify_listeners_insert INSTEAD OF INSERT ON esker_notify_listeners
 BEGIN
-    INSERT INTO esker_check_name VALUES (NEW.channel);
+    INSERT INTO esker_check_name (name) VALUES (NEW.channel);
     INSERT INTO esker_wakes (origin, channel) VALUES (0, NEW.channel);
 END;
 
@@ -117,7 +118,7 @@ CREATE VIEW esker_saved_offset (stream, consumer, saved_offset) AS
 CREATE VIEW esker_save_offset (stream, consumer, new_offset) AS SELECT NULL, NULL, NULL WHERE false;
 CREATE TRIGGER esker_save_offset_insert INSTEAD OF INSERT ON esker_save_offset
 BEGIN
-    INSERT INTO esker_check_name VALUES (NEW.stream);
+    INSERT INTO esker_check_name (name) VALUES (NEW.stream);
     SELECT RAISE(ABORT, 'the name of a consumer must be text, and it must not be blank')
         WHERE typeof(NEW.consumer) <> 'text' OR trim(NEW.consumer) = '';
     SELECT RAISE(ABORT, 'the offset must be a whole number') WHERE typeof(NEW.new_offset) <> 'integer';

@@ -2,7 +2,7 @@
 
 use rusqlite::{Connection, params_from_iter};
 
-use crate::{claims, dead, inspect, jobs, locks, queues, schedules, schema::in_memory, streams};
+use crate::{claims, dead, inspect, jobs, locks, queues, schedules, schema::in_memory, settings, streams};
 
 fn database() -> Connection {
     let conn = in_memory();
@@ -96,10 +96,7 @@ fn cq_08_each_statement_of_a_claim_is_one_search_of_its_key() {
         (jobs::CLAIMED, job.into()),
         (
             jobs::INSERT_DEAD,
-            format!(
-                "{job}; {key_of_job}; {}; CORRELATED SCALAR SUBQUERY 3; {payload_of_job}",
-                key_of_job.replace('1', "2")
-            ),
+            format!("{job}; SEARCH esker_job_keys USING INTEGER PRIMARY KEY (rowid=?) LEFT-JOIN; {payload}"),
         ),
         // The table has one row.
         (jobs::NEXT_IDS, "SCAN esker_job_ids".into()),
@@ -107,7 +104,7 @@ fn cq_08_each_statement_of_a_claim_is_one_search_of_its_key() {
         (
             jobs::HAS_MORE,
             "SCAN CONSTANT ROW; SCALAR SUBQUERY 1; SCAN esker_job_payloads; SCALAR SUBQUERY 2; \
-             SCAN esker_job_keys"
+             SCAN esker_job_keys; SCALAR SUBQUERY 3; SCAN esker_job_steps; SCALAR SUBQUERY 4; SCAN esker_queue_settings"
                 .into(),
         ),
         (
@@ -187,6 +184,9 @@ fn cq_08_no_other_statement_scans_or_sorts_a_table_that_grows() {
         schedules::DUE,
         schedules::ADVANCE,
         schedules::NEXT,
+        settings::FIND,
+        settings::VALID_CLAIMS,
+        settings::WITHOUT_TURN,
         streams::INSERT,
         streams::SAVE,
     ] {

@@ -1,15 +1,20 @@
 //! Queues: new jobs, and the operations on claimed ones (CQ-*).
 
-use esker_coord_api::{CheckedJob, Claim, Job, Name, channels, last_attempt_error, last_error};
+use esker_coord_api::{
+    Budget, CheckedJob, Claim, Job, JobPage, Name, Phase, channels, clamp_limit, last_attempt_error,
+    last_error,
+};
 use rusqlite::{Connection, OptionalExtension, params};
 
 use crate::{
     Error, Savepoint,
     jobs::{
         DELETE_PAYLOAD, HasMore, claimed_state, delete, find_claimed, find_dead, find_live, find_queue,
-        has_more, insert, leave_keys, move_to_dead, settle_job,
+        has_more, insert, leave_keys, live_jobs, move_to_dead, payload_bytes, read_live, settle_job,
     },
+    settings,
     state::state,
+    steps,
 };
 
 pub(crate) const ACK: &str = "DELETE FROM esker_jobs \
@@ -21,8 +26,15 @@ const MARK_CANCELLED: &str = "UPDATE esker_jobs SET state = 'cancelled' WHERE id
 pub(crate) const MAKE_PENDING: &str = concat!(
     "UPDATE esker_jobs SET state = ",
     state!(Pending),
-    ", run_at = ?2, attempts = ?3, last_error = ?4, \
+    ", run_at = ?2, attempts = ?3, last_error = ?4, sleeps_on = iif(?5 OR sleeps_on IS NOT NULL, '', NULL), \
      claim_expires_at = NULL, claimed_at = NULL, token = NULL, worker = NULL WHERE id = ?1"
+);
+/// A job that is given back before it has done anything has its unique key again, unless another has taken it.
+const RESTORE_KEY: &str = "UPDATE OR IGNORE esker_job_keys SET unique_key = former_key \
+     WHERE job_id = ?1 AND unique_key IS NULL AND NOT key_until_done AND (SELECT sleeps_on IS NULL FROM esker_jobs WHERE id = ?1)";
+const LIST: &str = live_jobs!(
+    "NOT INDEXED WHERE id > ?2 AND queue_id = ?1 \
+     AND ifnull(?3 = iif(token IS NOT NULL, 'running', iif(run_at <= ?4, 'ready', 'scheduled')), true) ORDER BY id"
 );
 pub(crate) const EXTEND: &str = "UPDATE esker_jobs SET claim_expires_at = ?2, state = ?3 WHERE id = ?1";
 
@@ -56,7 +68,7 @@ pub(crate) fn ack(
 }
 
 /// Deletes the jobs of claims. Returns for each claim whether its job was deleted, and whether that lets others go which have the
-/// same serial key.
+/// same serial key or wait for a place.
 pub(crate) fn delete_claimed(
     conn: &Connection,
     queue: &Name,
@@ -66,7 +78,13 @@ pub(crate) fn delete_claimed(
     let Some(id) = find_queue(conn, queue)? else {
         return Ok((vec![false; claims.len()], false));
     };
-    let HasMore { payloads, keys } = has_more(conn)?;
+    let HasMore {
+        payloads,
+        keys,
+        steps,
+        settings,
+    } = has_more(conn)?;
+    let is_limited = settings && settings::gate(conn, id)?.settings.concurrency.is_some();
     let mut lets_go = false;
     let mut ack = conn.prepare_cached(ACK)?;
     let mut delete_payload = conn.prepare_cached(DELETE_PAYLOAD)?;
@@ -79,6 +97,10 @@ pub(crate) fn delete_claimed(
         if deleted && keys {
             lets_go |= leave_keys(conn, id, claim.id)?;
         }
+        if deleted && steps {
+            steps::end(conn, claim.id, "done", now)?;
+        }
+        lets_go |= deleted && is_limited;
         acked.push(deleted);
     }
     Ok((acked, lets_go))
@@ -99,8 +121,16 @@ pub(crate) fn retry(
             move_to_dead(tx.connection(), id, &job, &error, now)?;
             return wake_next_of_key(tx, queue);
         }
-        let error = error.or(job.last_error.as_deref());
-        make_pending(tx, queue, &job, now.saturating_add(delay), job.attempts, error)
+        let last_error = error.map(str::to_owned).or(job.last_error.clone());
+        make_pending(
+            tx,
+            &Job {
+                run_at: now.saturating_add(delay),
+                last_error,
+                ..job
+            },
+            false,
+        )
     })
 }
 
@@ -124,11 +154,32 @@ pub(crate) fn release(tx: &mut Savepoint<'_>, queue: &Name, claim: &Claim, now: 
     with_claimed(tx, queue, claim, now, |tx, _, job| {
         make_pending(
             tx,
-            queue,
-            &job,
-            job.run_at,
-            job.attempts - 1,
-            job.last_error.as_deref(),
+            &Job {
+                attempts: job.attempts - 1,
+                ..job
+            },
+            false,
+        )
+    })
+}
+
+/// The same for a later time (CQ-15).
+pub(crate) fn snooze(
+    tx: &mut Savepoint<'_>,
+    queue: &Name,
+    claim: &Claim,
+    delay: i64,
+    now: i64,
+) -> Result<bool, Error> {
+    with_claimed(tx, queue, claim, now, |tx, _, job| {
+        make_pending(
+            tx,
+            &Job {
+                attempts: job.attempts - 1,
+                run_at: now.saturating_add(delay),
+                ..job
+            },
+            true,
         )
     })
 }
@@ -158,7 +209,7 @@ pub(crate) fn heartbeat(
 }
 
 /// Deletes a live job, also a claimed one (CQ-06).
-pub(crate) fn cancel(tx: &mut Savepoint<'_>, queue: &Name, id: i64) -> Result<bool, Error> {
+pub(crate) fn cancel(tx: &mut Savepoint<'_>, queue: &Name, id: i64, now: i64) -> Result<bool, Error> {
     let conn = tx.connection();
     let Some(of) = find_queue(conn, queue)? else {
         return Ok(false);
@@ -169,7 +220,7 @@ pub(crate) fn cancel(tx: &mut Savepoint<'_>, queue: &Name, id: i64) -> Result<bo
         .optional()?;
     if claimed.is_some() {
         conn.prepare_cached(MARK_CANCELLED)?.execute([id])?;
-        delete(conn, of, id)?;
+        delete(conn, of, id, "cancelled", now)?;
         wake_next_of_key(tx, queue)?;
     }
     if claimed == Some(true) {
@@ -178,9 +229,10 @@ pub(crate) fn cancel(tx: &mut Savepoint<'_>, queue: &Name, id: i64) -> Result<bo
     Ok(claimed.is_some())
 }
 
-/// Wakes the workers after the end of a job, if jobs may have waited for others with their serial key.
+/// Wakes the workers after the end of a job, if jobs may have waited for others with their serial key, or for a place.
 pub(crate) fn wake_next_of_key(tx: &mut Savepoint<'_>, queue: &Name) -> Result<(), Error> {
-    if has_more(tx.connection())?.keys {
+    let more = has_more(tx.connection())?;
+    if more.keys || more.settings {
         tx.wake(&channels::queue(queue));
     }
     Ok(())
@@ -195,6 +247,21 @@ pub(crate) fn get_job(conn: &Connection, queue: &Name, id: i64) -> Result<Option
         Some(job) => Ok(Some(job)),
         None => Ok(find_dead(conn, of, queue, id)?),
     }
+}
+
+/// A page of the live jobs (CI-03).
+pub(crate) fn list(conn: &Connection, queue: &Name, page: JobPage, now: i64) -> Result<Vec<Job>, Error> {
+    let mut find = conn.prepare_cached(LIST)?;
+    let asked = params![
+        find_queue(conn, queue)?,
+        page.after,
+        page.phase.map(Phase::as_str),
+        now
+    ];
+    let jobs = find.query_map(asked, |row| read_live(row, queue))?;
+    Ok(Budget::new(clamp_limit(page.limit))
+        .take(jobs, payload_bytes)
+        .collect::<rusqlite::Result<_>>()?)
 }
 
 /// Runs `then` on the job of a claim, unless the claim has expired. Returns whether it ran.
@@ -215,20 +282,19 @@ pub(crate) fn with_claimed(
 }
 
 /// Makes a job pending and wakes the workers, because it may be ready before the job that they wait for.
-fn make_pending(
-    tx: &mut Savepoint<'_>,
-    queue: &Name,
-    job: &Job,
-    run_at: i64,
-    attempts: i64,
-    error: Option<&str>,
-) -> Result<(), Error> {
+fn make_pending(tx: &mut Savepoint<'_>, job: &Job, snoozes: bool) -> Result<(), Error> {
     let conn = tx.connection();
-    conn.prepare_cached(MAKE_PENDING)?
-        .execute(params![job.id, run_at, attempts, error])?;
-    if attempts == 0 {
+    conn.prepare_cached(MAKE_PENDING)?.execute(params![
+        job.id,
+        job.run_at,
+        job.attempts,
+        job.last_error,
+        snoozes
+    ])?;
+    if job.attempts == 0 {
+        conn.prepare_cached(RESTORE_KEY)?.execute([job.id])?;
         settle_job(conn, job.id)?;
     }
-    tx.wake(&channels::queue(queue));
+    tx.wake(&channels::queue(&job.queue));
     Ok(())
 }

@@ -4,7 +4,7 @@ use esker_coord_api::{
     Budget, CatchUp, CheckedJob, CheckedSchedule, Firing, JobKeys, MAX_FIRED, Name, NextTime, Payload,
     QueueOptions, Spec, Start, channels,
 };
-use rusqlite::{Connection, Row, params};
+use rusqlite::{Connection, OptionalExtension, Row, params};
 
 use crate::{Error, Savepoint, locks, queues};
 
@@ -20,9 +20,11 @@ pub(crate) const UPSERT: &str = "INSERT INTO esker_schedules (name, spec, next_a
 pub(crate) const REMOVE: &str = "DELETE FROM esker_schedules WHERE name = ?1";
 pub(crate) const DUE: &str = "SELECT id, next_at, name, spec, queue, priority, expires_s, max_attempts, \
      visibility_timeout_s, backoff_base_s, dead_letter_retention_s, payload, keys FROM esker_schedules \
-     WHERE next_at <= ?1 ORDER BY next_at, id";
+     WHERE next_at <= ?1 AND NOT paused ORDER BY next_at, id";
 pub(crate) const ADVANCE: &str = "UPDATE esker_schedules SET next_at = ?2 WHERE id = ?1";
-pub(crate) const NEXT: &str = "SELECT name, next_at FROM esker_schedules ORDER BY next_at";
+pub(crate) const NEXT: &str = "SELECT name, next_at FROM esker_schedules WHERE NOT paused ORDER BY next_at";
+const FIND: &str = "SELECT spec, next_at, paused FROM esker_schedules WHERE name = ?1";
+const PAUSE: &str = "UPDATE esker_schedules SET paused = ?2, next_at = ?3 WHERE name = ?1";
 
 /// Adds or changes a schedule, and returns its next boundary.
 pub(crate) fn schedule(tx: &mut Savepoint<'_>, schedule: &CheckedSchedule, now: i64) -> Result<i64, Error> {
@@ -60,6 +62,23 @@ pub(crate) fn unschedule(tx: &mut Savepoint<'_>, name: &Name) -> Result<bool, Er
         tx.wake(&channels::schedules());
     }
     Ok(removed)
+}
+
+/// Pauses or resumes a schedule. Returns whether there is one with this name (CD-04).
+pub(crate) fn pause(tx: &mut Savepoint<'_>, name: &Name, paused: bool, now: i64) -> Result<bool, Error> {
+    let conn = tx.connection();
+    let found = conn
+        .prepare_cached(FIND)?
+        .query_one([name.as_str()], |row| <(String, i64, bool)>::try_from(row));
+    let Some((spec, next, was_paused)) = found.optional()? else {
+        return Ok(false);
+    };
+    let resumed = spec.parse::<Spec>().ok().filter(|_| was_paused && !paused);
+    let next = resumed.map_or(next, |spec| spec.catch_up(next, now).next);
+    conn.prepare_cached(PAUSE)?
+        .execute(params![name.as_str(), paused, next])?;
+    tx.wake(&channels::schedules());
+    Ok(true)
 }
 
 /// Enqueues the jobs of all boundaries that have passed, if the lock is still held with this fence (CD-03).

@@ -2,7 +2,18 @@
 
 use esker_db_sqlite::Schema;
 
-use crate::state::claimable;
+/// The last upgrade with the views. Those of earlier versions are not kept, so the next upgrade takes the views over.
+macro_rules! to_version_8 {
+    () => {
+        concat!(
+            include_str!("upgrades/7_to_8.sql"),
+            include_str!("keys.sql"),
+            include_str!("plain.sql"),
+            include_str!("ack.sql"),
+            include_str!("steps.sql")
+        )
+    };
+}
 
 /// The tables of the coordination store, for [`Database::open`](crate::Database::open).
 pub const SCHEMA: Schema = Schema {
@@ -12,14 +23,11 @@ pub const SCHEMA: Schema = Schema {
         include_str!("upgrades/1_to_2.sql"),
         include_str!("upgrades/2_to_3.sql"),
         include_str!("upgrades/3_to_4.sql"),
-        // An upgrade that changes indexes, views or triggers drops them, and takes this one's other parts over.
-        concat!(
-            include_str!("upgrades/4_to_5.sql"),
-            include_str!("keys.sql"),
-            include_str!("plain.sql")
-        ),
-        include_str!("ack.sql"),
+        concat!(include_str!("upgrades/4_to_5.sql"), include_str!("key_table.sql")),
+        // Version 6 only had another view.
+        "",
         concat!(include_str!("secrets.sql"), include_str!("upgrades/6_to_7.sql")),
+        to_version_8!(),
     ],
 };
 
@@ -97,9 +105,6 @@ const TABLES: &str = concat!(
         in_journal INTEGER,
         trace_context TEXT
     ) STRICT;
-    CREATE INDEX esker_jobs_claimable ON esker_jobs (queue_id, priority DESC, run_at) WHERE ",
-    claimable!(),
-    ";
     CREATE INDEX esker_jobs_claimed ON esker_jobs (queue_id, state, claim_expires_at, priority DESC, run_at)
         WHERE claim_expires_at IS NOT NULL;
     CREATE INDEX esker_jobs_expiring ON esker_jobs (queue_id, state, expires_at) WHERE expires_at IS NOT NULL;
@@ -159,10 +164,9 @@ const TABLES: &str = concat!(
     ) STRICT;
     CREATE INDEX esker_schedules_next ON esker_schedules (next_at);
 ",
-    include_str!("keys.sql"),
-    include_str!("plain.sql"),
-    include_str!("ack.sql"),
-    include_str!("secrets.sql")
+    include_str!("key_table.sql"),
+    include_str!("secrets.sql"),
+    to_version_8!()
 );
 
 /// The tables in memory, with the one for wakes that the database handle has.

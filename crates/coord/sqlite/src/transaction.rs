@@ -4,14 +4,14 @@ use std::ops::RangeInclusive;
 
 use esker_coord_api::{
     BoxFuture, Channel, CheckedJob, Claim, Clock, EngineEffects, EngineTransaction, Job, LocalName, Name,
-    NewEvent, Payload, ReadFrom, Result, SavedOffset, StreamEvent, channels,
+    NewEvent, Payload, ReadFrom, Result, SavedOffset, StepCall, StepReply, StreamEvent, channels,
 };
 use esker_db_sqlite::{HeldTransaction, Savepoint};
 
 use crate::{
     Error,
     effects::{CallerError, with_caller_error},
-    queues, streams,
+    queues, steps, streams,
 };
 
 /// The transaction of a [`SqliteEngine`](crate::SqliteEngine). Every other write to the file waits until it ends, so
@@ -44,7 +44,7 @@ impl SqliteTransaction {
             .map_err(|CallerError(error)| error)
     }
 
-    fn step<T, F>(&mut self, work: F) -> BoxFuture<'_, Result<T>>
+    fn write_at<T, F>(&mut self, work: F) -> BoxFuture<'_, Result<T>>
     where
         F: FnOnce(&mut Savepoint<'_>, i64) -> Result<T, Error> + Send + 'static,
         T: Send + 'static,
@@ -56,15 +56,15 @@ impl SqliteTransaction {
 
 impl EngineEffects for SqliteTransaction {
     fn enqueue(&mut self, queue: Name, jobs: Vec<CheckedJob>) -> BoxFuture<'_, Result<Vec<i64>>> {
-        self.step(move |tx, now| queues::enqueue(tx, &queue, &jobs, now))
+        self.write_at(move |tx, now| queues::enqueue(tx, &queue, &jobs, now))
     }
 
     fn ack(&mut self, queue: Name, claims: Vec<Claim>) -> BoxFuture<'_, Result<Vec<bool>>> {
-        self.step(move |tx, now| queues::ack(tx, &queue, &claims, now))
+        self.write_at(move |tx, now| queues::ack(tx, &queue, &claims, now))
     }
 
     fn publish(&mut self, stream: Name, events: Vec<NewEvent>) -> BoxFuture<'_, Result<Vec<i64>>> {
-        self.step(move |tx, now| streams::publish(tx, &stream, &events, now))
+        self.write_at(move |tx, now| streams::publish(tx, &stream, &events, now))
     }
 
     fn publish_at_commit(&mut self, stream: Name, events: Vec<NewEvent>) -> BoxFuture<'_, Result<()>> {
@@ -74,7 +74,7 @@ impl EngineEffects for SqliteTransaction {
     }
 
     fn notify(&mut self, channel: Name, _payload: Payload) -> BoxFuture<'_, Result<()>> {
-        self.step(move |tx, _| {
+        self.write_at(move |tx, _| {
             tx.wake(&channels::notify(&channel));
             Ok(())
         })
@@ -87,15 +87,15 @@ impl EngineEffects for SqliteTransaction {
         offset: i64,
         from: RangeInclusive<i64>,
     ) -> BoxFuture<'_, Result<SavedOffset>> {
-        self.step(move |tx, _| streams::save_offset(tx.connection(), &stream, &consumer, offset, &from))
+        self.write_at(move |tx, _| streams::save_offset(tx.connection(), &stream, &consumer, offset, &from))
     }
 
     fn get_offset(&mut self, stream: Name, consumer: LocalName) -> BoxFuture<'_, Result<i64>> {
-        self.step(move |tx, _| streams::get_offset(tx.connection(), &stream, &consumer))
+        self.write_at(move |tx, _| streams::get_offset(tx.connection(), &stream, &consumer))
     }
 
     fn get_job(&mut self, queue: Name, id: i64) -> BoxFuture<'_, Result<Option<Job>>> {
-        self.step(move |tx, _| queues::get_job(tx.connection(), &queue, id))
+        self.write_at(move |tx, _| queues::get_job(tx.connection(), &queue, id))
     }
 
     fn read(
@@ -104,13 +104,21 @@ impl EngineEffects for SqliteTransaction {
         from: ReadFrom,
         limit: usize,
     ) -> BoxFuture<'_, Result<Vec<StreamEvent>>> {
-        self.step(move |tx, _| streams::read(tx.connection(), &stream, &from, limit))
+        self.write_at(move |tx, _| streams::read(tx.connection(), &stream, &from, limit))
+    }
+
+    fn step(&mut self, call: StepCall) -> BoxFuture<'_, Result<StepReply>> {
+        Box::pin(async move {
+            let statements = steps::statements(&call)?;
+            let answer = self.write_at(move |tx, now| steps::run(tx.connection(), statements, &call, now));
+            StepReply::parse(answer.await?.as_deref())
+        })
     }
 }
 
 impl EngineTransaction for SqliteTransaction {
     fn wake(&mut self, channel: Channel) -> BoxFuture<'_, Result<()>> {
-        self.step(move |tx, _| {
+        self.write_at(move |tx, _| {
             tx.wake(&channel);
             Ok(())
         })

@@ -4,10 +4,11 @@
 use std::{ops::RangeInclusive, sync::Arc, time::Duration};
 
 use esker_coord_api::{
-    BoxFuture, Channel, CheckedJob, CheckedSchedule, Claim, Claimed, DeadPage, Effects, Engine,
+    BoxFuture, Channel, CheckedJob, CheckedSchedule, Claim, Claimed, Controls, DeadPage, Effects, Engine,
     EngineEffects, EngineTransaction, Error, Firing, ForeignError, ForeignTransaction, Inspection, Job,
-    JobHandle, LocalName, LockAttempt, Name, NewEvent, NextTime, Payload, QueueOptions, ReadFrom, Result,
-    SavedOffset, Store, StreamEvent, WakeReceiver,
+    JobHandle, JobPage, LocalName, LockAttempt, Name, NewEvent, NextTime, Payload, QueueOptions,
+    QueueSettings, ReadFrom, Result, SavedOffset, SettingsChange, Step, StepCall, StepReply, Store,
+    StreamEvent, WakeReceiver,
 };
 use tokio::sync::{Mutex, RwLock};
 
@@ -164,6 +165,7 @@ impl EngineEffects for Joined {
         get_offset(stream: Name, consumer: LocalName) -> i64;
         get_job(queue: Name, id: i64) -> Option<Job>;
         read(stream: Name, from: ReadFrom, limit: usize) -> Vec<StreamEvent>;
+        step(call: StepCall) -> StepReply;
     }
 }
 
@@ -217,6 +219,10 @@ impl<E: Engine> Engine for Joining<E> {
         self.within(move |transaction| transaction.save_offset(stream, consumer, offset, from))
     }
 
+    fn step(&self, call: StepCall) -> BoxFuture<'_, Result<StepReply>> {
+        self.within(move |transaction| transaction.step(call))
+    }
+
     fn begin(&self) -> BoxFuture<'_, Result<Box<dyn EngineTransaction>>> {
         let begun = begin(self.engine.clone(), self.open.clone(), self.join);
         Box::pin(async move {
@@ -253,6 +259,14 @@ impl<E: Engine> Engine for Joining<E> {
         unschedule(name: Name) -> bool;
         fire_schedules(lock: Name, fence: i64) -> Firing;
         inspect() -> Inspection;
+        claim_marked(queue: Name, worker: LocalName, token: i64, n: usize) -> (Vec<Claimed>, bool);
+        next_work(queue: Name) -> Option<NextTime>;
+        snooze(queue: Name, claim: Claim, delay: i64) -> bool;
+        configure(queue: Name, change: SettingsChange) -> QueueSettings;
+        pause_schedule(name: Name, paused: bool) -> bool;
+        controls() -> Controls;
+        live_jobs(queue: Name, page: JobPage) -> Vec<Job>;
+        steps(queue: Name, job: i64, after: String) -> Vec<Step>;
     }
 
     fn wake_here(&self, channel: &Channel) {
@@ -319,6 +333,10 @@ impl EveryCall {
         assert_eq!(effects.get_offset("orders", "report").await?, offset);
         effects.publish_at_commit("orders", "later").await?;
         effects.notify("prices", "").await?;
+        assert!(
+            mails.signal_in(effects, id, "approval", text).await?
+                && !mails.signal_in(effects, id, "approval", text).await?
+        );
         assert!(self.claimed.ack_in(effects).await?);
         Ok(())
     }

@@ -80,9 +80,9 @@ pub async fn cj_12_a_job_is_skipped_until_the_other_is_done(world: World) {
     assert!(second != first);
     assert!(claim(&queue, "w").await.fail(None).await.unwrap());
     assert!(enqueue(Repeat::Skip).await != second, "a dead job has no key");
-    // A redriven job does not take it back.
-    assert!(queue.redrive(second).await.unwrap());
-    assert_eq!(claimable(&queue).await.len(), 2);
+    // It stays dead while the new job has the key.
+    assert!(!queue.redrive(second).await.unwrap());
+    assert_eq!(claimable(&queue).await.len(), 1);
 }
 
 pub async fn cj_12_a_job_replaces_or_postpones_the_other(world: World) {
@@ -308,7 +308,7 @@ pub async fn cj_12_jobs_of_a_schedule_have_its_keys(world: World) {
 
 pub async fn cj_12_keys_that_cannot_work_are_refused(world: World) {
     let queue = world.queue("q");
-    for key in ["", " ", "a\nb", &"x".repeat(201)] {
+    for key in ["", " ", "a\nb", &"x".repeat(2049)] {
         for job in [
             NewJob::new("x").unique(key, Repeat::Skip),
             NewJob::new("x").serial(key, 1),

@@ -53,16 +53,21 @@ pub mod crowd;
 pub mod documented;
 pub mod dying;
 pub mod engine;
+pub mod handlers;
 pub mod inspecting;
 pub mod joining;
 pub mod journals;
 pub mod keys;
+pub mod killing;
 pub mod locks;
 pub mod model;
 pub mod naming;
 pub mod ordering;
 pub mod queues;
+pub mod reviving;
 pub mod schedules;
+pub mod settings;
+pub mod steps;
 pub mod streams;
 pub mod subscribing;
 pub mod takeover;
@@ -76,7 +81,7 @@ pub use engine::{Engine, run};
 #[doc(hidden)]
 pub use esker_testing;
 pub use esker_testing::rules::{block_on, skip};
-pub use model::{check_model, run_model};
+pub use model::{check_controls, check_model, run_model};
 pub use world::World;
 
 /// The list of all rules. The macro that comes first gets it, after the tokens that follow.
@@ -186,6 +191,7 @@ macro_rules! all_rules {
                 cs_07_a_subscription_can_begin_after_any_offset_without_a_consumer,
                 cs_07_consumers_are_independent,
                 cs_07_trimmed_events_are_passed_over,
+                cs_10_events_that_are_trimmed_before_a_consumer_has_read_them_are_reported,
                 cs_07_a_page_of_large_events_is_short,
                 cs_07_a_consumer_at_the_end_waits_for_later_events,
                 cs_09_a_subscription_follows_a_move_back,
@@ -282,6 +288,44 @@ macro_rules! all_rules {
                 cj_12_jobs_of_a_schedule_have_its_keys,
                 cj_12_keys_that_cannot_work_are_refused,
             ],
+            settings: [
+                cq_11_a_change_keeps_the_settings_that_it_does_not_name,
+                cq_11_a_paused_queue_gives_out_nothing_while_all_else_goes_on,
+                cq_12_no_more_claims_are_valid_than_the_limit,
+                cq_12_the_end_of_a_claim_wakes_the_workers_that_wait_for_its_place,
+                cq_12_claims_on_many_handles_share_the_limit_and_the_rate,
+                cq_13_claims_are_spread_over_the_period_and_a_rest_saves_none,
+                cq_14_a_new_tenant_starts_within_one_round_behind_any_backlog,
+                cd_04_a_paused_schedule_fires_nothing_and_resumes_without_catching_up,
+                ci_03_jobs_are_listed_by_phase_in_pages,
+            ],
+            reviving: [
+                cj_12_a_job_that_is_over_keeps_no_other_out,
+                cj_12_a_job_that_is_given_back_unstarted_has_its_key_again,
+                ci_02_a_redriven_job_takes_its_unique_key_or_stays_dead,
+                cj_12_a_key_may_be_as_long_as_a_url,
+            ],
+            handlers: [
+                cq_15_a_snooze_uses_no_attempt_and_keeps_the_error_and_the_place,
+                cj_19_a_handler_is_ended_at_its_timeout_and_its_job_is_retried,
+                cj_10_a_type_may_leave_a_payload_that_it_cannot_decode_to_a_newer_worker,
+                cj_20_a_handler_learns_of_the_stop_and_begins_no_further_step,
+                cj_21_a_job_that_kills_its_process_takes_no_neighbour_with_it,
+                cj_21_a_claim_ends_with_the_job_that_must_run_alone_unless_that_is_turned_off,
+                cq_07_an_idle_worker_marks_a_job_as_dead_at_its_deadline,
+                cj_15_the_journal_has_any_error_and_worker_byte_for_byte,
+            ],
+            steps: [
+                cp_01_a_saved_step_does_not_run_again_and_a_failed_one_does,
+                cp_01_a_repeated_name_and_a_huge_value_fail_the_job,
+                cp_02_a_transaction_that_saves_a_step_commits_at_most_once,
+                cp_03_a_sleeping_job_holds_no_worker_and_uses_no_attempt,
+                cp_04_the_first_value_of_a_wait_counts_and_a_timeout_is_one,
+                cp_04_no_wake_is_lost_while_jobs_fall_asleep_and_their_children_end,
+                cp_05_a_join_returns_when_each_child_is_done_dead_or_cancelled,
+                cp_05_children_that_could_never_be_joined_are_refused,
+                cp_06_a_dead_job_keeps_its_steps_and_a_cancelled_one_its_children,
+            ],
             journals: [
                 cj_15_a_journal_has_each_change_of_a_job,
                 cj_15_the_journal_tells_how_a_job_ended,
@@ -346,6 +390,11 @@ macro_rules! suite {
         fn cx_04_generated_histories_agree_with_memory() {
             $crate::check_model::<$engine>();
         }
+
+        #[test]
+        fn cx_04_generated_histories_with_settings_and_steps_agree_with_memory() {
+            $crate::check_controls::<$engine>();
+        }
     };
 }
 
@@ -405,6 +454,10 @@ mod tests {
             ("dying", include_str!("dying.rs")),
             ("waiting", include_str!("waiting.rs")),
             ("working", include_str!("working.rs")),
+            ("settings", include_str!("settings.rs")),
+            ("reviving", include_str!("reviving.rs")),
+            ("handlers", include_str!("handlers.rs")),
+            ("steps", include_str!("steps.rs")),
             ("locks", include_str!("locks.rs")),
             ("schedules", include_str!("schedules.rs")),
             ("inspecting", include_str!("inspecting.rs")),

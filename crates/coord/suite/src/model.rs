@@ -1,6 +1,7 @@
 //! The model test: it runs generated histories on an engine and on memory, and compares all answers and the stored
 //! data.
 
+mod controls;
 mod generate;
 mod read;
 mod run;
@@ -19,6 +20,9 @@ use step::History;
 
 /// The seeds of the histories that a normal test run uses.
 pub const SEEDS: Range<u64> = 0..40;
+
+/// From this seed on, every other thousand histories use queue settings and the steps of jobs. A normal run has as many of them.
+const CONTROLLED: u64 = 1000;
 
 /// The number of steps of a history.
 pub const STEPS: usize = 60;
@@ -40,8 +44,17 @@ pub async fn run_model<E: Engine>(seeds: Range<u64>, steps: usize) -> Result<(),
 /// Panics if the engine and memory differ. The message has the seed and the shortest history that shows the difference.
 /// Also when the variable is malformed.
 pub fn check_model<E: Engine>() {
+    check_seeds::<E>(SEEDS);
+}
+
+/// The same for histories with queue settings and the steps of jobs.
+pub fn check_controls<E: Engine>() {
+    check_seeds::<E>(CONTROLLED..CONTROLLED + SEEDS.end);
+}
+
+fn check_seeds<E: Engine>(usual: Range<u64>) {
     // Each seed has its own time limit, so that a slow run differs from one that hangs.
-    for seed in histories::seeds(SEEDS) {
+    for seed in histories::seeds(usual) {
         block_on(Box::pin(async move {
             if let Err(failure) = run_model::<E>(seed..seed + 1, STEPS).await {
                 panic!("{failure}");

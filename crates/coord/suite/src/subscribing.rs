@@ -151,6 +151,24 @@ pub async fn cs_07_trimmed_events_are_passed_over(world: World) {
     assert_eq!(next(&mut late).await, 591);
 }
 
+pub async fn cs_10_events_that_are_trimmed_before_a_consumer_has_read_them_are_reported(world: World) {
+    let stream = world.stream("s");
+    stream.publish_batch(crate::world::batch(9)).await.unwrap();
+    for (consumer, offset) in [("behind", 2), ("level", 6)] {
+        stream.save_offset(consumer, offset).await.unwrap();
+    }
+    stream.trim_to(6).await.unwrap();
+    let found = &world.store().inspect().await.unwrap().streams[0];
+    assert_eq!([0, 1].map(|n| found.missed(&found.consumers[n])), [4, 0]);
+    for (consumer, missed) in [("behind", 4), ("level", 0), ("new", 0)] {
+        let mut receiver = stream.subscribe(consumer).await.unwrap();
+        assert_eq!(
+            (receiver.recv().await.unwrap().unwrap().offset, receiver.missed()),
+            (7, missed)
+        );
+    }
+}
+
 pub async fn cs_07_a_page_of_large_events_is_short(world: World) {
     let stream = world.stream("s");
     for _ in 0..9 {

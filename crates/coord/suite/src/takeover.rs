@@ -5,7 +5,7 @@
 
 use std::{collections::BTreeMap, thread, time::Duration};
 
-use esker_coord_api::{CancellationToken, Error, QueueOptions, SchedulerOptions, Store, WakeReceiver};
+use esker_coord_api::{CancellationToken, QueueOptions, SchedulerOptions, Store, WakeReceiver};
 use esker_testing::processes::{Process, until_finished};
 
 /// The ttl of the leader's lock, in seconds. Times are whole seconds, so it can last nearly a second less. With a ttl
@@ -43,13 +43,7 @@ pub async fn run_schedules(store: &Store) {
         stopping.cancel();
     });
     let options = SchedulerOptions { ttl_s: TTL };
-    loop {
-        match store.run_schedules_with(options, stop.clone()).await {
-            // The machine was too busy to renew the lock in time.
-            Err(Error::LeadershipLost) => {}
-            ended => return ended.unwrap(),
-        }
-    }
+    store.run_schedules_with(options, stop).await.unwrap();
 }
 
 /// Kills the leader several times at work. The value that `catch` returns is held until the process is dead.

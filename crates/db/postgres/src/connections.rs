@@ -37,6 +37,8 @@ use crate::{
 /// A parameter and its type. Statements are typed, so that they need one round trip.
 pub type Parameter<'a> = (&'a (dyn ToSql + Sync), Type);
 
+const BEGIN: &str = "BEGIN ISOLATION LEVEL READ COMMITTED";
+
 /// The pool of one handle. Statements name the schema as `{schema}`.
 #[derive(Clone)]
 pub(crate) struct Connections {
@@ -193,40 +195,29 @@ impl Connections {
         template: &str,
         parameters: &[Parameter<'_>],
     ) -> Result<Vec<Row>, Error> {
-        let begin = format!("BEGIN READ ONLY; {settings}");
+        let begin = format!("{BEGIN} READ ONLY; {settings}");
         let mut is_second = false;
         loop {
             let connection = self.connection().await?;
             let deadline = Instant::now() + limit.min(self.timeout);
-            let Ok(ready) = timeout_at(deadline, self.prepare(&connection, template, parameters)).await
-            else {
-                return Err(self.give_up(connection, Phase::BeforeCommit));
-            };
-            let rows = match ready {
-                Err(error) => Err(error),
-                Ok(ready) => {
-                    // All are sent at once, so a caller that goes away leaves no open transaction.
-                    let (_, rows, end) = join3(
-                        connection.batch_execute(&begin),
-                        self.send(&connection, &ready, parameters, deadline),
-                        timeout_at(deadline, connection.batch_execute("COMMIT")),
-                    )
-                    .await;
-                    let (Some(rows), Ok(_)) = (rows, end) else {
-                        return Err(self.give_up(connection, Phase::BeforeCommit));
-                    };
-                    rows
-                }
-            };
-            match rows.map_err(|error| failed(connection, error, Phase::BeforeCommit)) {
+            match self
+                .run_after(
+                    &begin,
+                    connection,
+                    template,
+                    parameters,
+                    deadline,
+                    Phase::BeforeCommit,
+                )
+                .await
+            {
                 Err(error) if error.is_lost_connection() && !is_second => is_second = true,
                 other => return other,
             }
         }
     }
 
-    /// Runs a statement that commits by itself. It runs again after a conflict with concurrent transactions, which a
-    /// database with a high default isolation reports.
+    /// Runs a statement that commits by itself. It runs again after a deadlock.
     pub(crate) async fn write(
         &self,
         template: &str,
@@ -259,10 +250,41 @@ impl Connections {
     ) -> Result<Vec<Row>, Error> {
         let deadline = self.deadline();
         let connection = self.connection_by(deadline).await?;
+        if self.sessions.is_none() {
+            return Box::pin(self.run_after(BEGIN, connection, template, parameters, deadline, phase)).await;
+        }
         match self.query(&connection, template, parameters, deadline).await {
             Some(answer) => answer.map_err(|error| failed(connection, error, phase)),
             None => Err(self.give_up(connection, phase)),
         }
+    }
+
+    /// Runs a statement between `begin` and a commit. All are sent at once, so a caller that goes away leaves no open transaction.
+    async fn run_after(
+        &self,
+        begin: &str,
+        connection: Object,
+        template: &str,
+        parameters: &[Parameter<'_>],
+        deadline: Instant,
+        phase: Phase,
+    ) -> Result<Vec<Row>, Error> {
+        let ready = match timeout_at(deadline, self.prepare(&connection, template, parameters)).await {
+            Ok(Ok(ready)) => ready,
+            Ok(Err(error)) => return Err(failed(connection, error, Phase::BeforeCommit)),
+            Err(_) => return Err(self.give_up(connection, Phase::BeforeCommit)),
+        };
+        let (_, rows, end) = join3(
+            timeout_at(deadline, connection.batch_execute(begin)),
+            self.send(&connection, &ready, parameters, deadline),
+            timeout_at(deadline, connection.batch_execute("COMMIT")),
+        )
+        .await;
+        let (Some(rows), Ok(end)) = (rows, end) else {
+            return Err(self.give_up(connection, phase));
+        };
+        rows.and_then(|rows| end.map(|()| rows))
+            .map_err(|error| failed(connection, error, phase))
     }
 
     /// Runs a statement on this connection; `None` if the deadline passes.

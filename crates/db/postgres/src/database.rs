@@ -73,6 +73,7 @@ impl Database {
             stop.clone(),
         ));
         runtime.spawn(shared.wakes.clone().run(stop.clone()));
+        runtime.spawn(shared.commits.clone().run(stop.clone()));
         runtime.spawn(vacuum::run(
             shared.dead_rows.clone(),
             shared.connections.clone(),
@@ -165,6 +166,17 @@ impl Database {
     /// notification that later wakes may share (CW-05, CW-06).
     pub fn wake(&self, channels: impl IntoIterator<Item = Channel>) {
         self.shared().wakes.wake(channels);
+    }
+
+    /// Tells whether a transaction that is not this handle's should notify in its commit. When such transactions are many, that slows
+    /// all of them down, so use [`wake_after`](Self::wake_after) instead.
+    pub fn should_notify(&self) -> bool {
+        self.shared().commits.should_notify()
+    }
+
+    /// As [`wake`](Self::wake), soon after the end of the transaction with this `pg_current_xact_id()`.
+    pub fn wake_after(&self, transaction: i64, channel: Channel) {
+        self.shared().commits.wake_after(transaction, channel);
     }
 
     /// As [`wake`](Self::wake), for the listeners of this handle only.

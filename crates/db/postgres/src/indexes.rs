@@ -75,16 +75,27 @@ async fn build_missing(connections: &Connections, indexes: &[DeferredIndex]) -> 
                 continue;
             }
             Some(_) => {
-                let drop = format!("DROP INDEX CONCURRENTLY IF EXISTS {{schema}}.{name}");
-                connections.write(&drop, &[]).await?;
+                alone(
+                    connections,
+                    &format!("DROP INDEX CONCURRENTLY IF EXISTS {{schema}}.{name}"),
+                )
+                .await?;
             }
             None => {}
         }
-        let create = format!("CREATE INDEX CONCURRENTLY IF NOT EXISTS {name} ON {{schema}}.{on}");
-        let connection = connections.own_connection().await?;
-        let built = connection.batch_execute(&connections.sql(&create)).await;
-        built.map_err(|error| Error::statement(error, Phase::Commit))?;
+        alone(
+            connections,
+            &format!("CREATE INDEX CONCURRENTLY IF NOT EXISTS {name} ON {{schema}}.{on}"),
+        )
+        .await?;
         tracing::debug!(schema, index = name, "index built");
     }
     Ok(ready)
+}
+
+/// Runs a statement that may take long, and that no transaction may contain.
+async fn alone(connections: &Connections, template: &str) -> Result<(), Error> {
+    let connection = connections.own_connection().await?;
+    let done = connection.batch_execute(&connections.sql(template)).await;
+    done.map_err(|error| Error::statement(error, Phase::Commit))
 }

@@ -37,6 +37,7 @@ pub use tokio_postgres;
 
 mod batch;
 mod channel;
+mod commits;
 mod compact;
 mod connections;
 mod conninfo;

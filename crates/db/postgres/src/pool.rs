@@ -5,6 +5,9 @@ use deadpool_postgres::ClientWrapper;
 
 use crate::{Error, target::Target};
 
+/// All statements expect this level, whatever the database's default is (CX-13). Behind a pooler, each transaction names it.
+const ISOLATION: &str = r"default_transaction_isolation=read\ committed";
+
 const FIND_MARK: &str = "SELECT current_setting('esker.session', true)";
 
 pub(crate) type Pool = managed::Pool<Manager>;
@@ -23,7 +26,9 @@ impl Manager {
     pub(crate) fn new(mut target: Target, marks: bool) -> Self {
         let mark = marks.then(|| format!("{:016x}", fastrand::u64(..)));
         if let Some(mark) = &mark {
-            target = target.with_setting(&format!("esker.session={mark}"));
+            target = target
+                .with_setting(&format!("esker.session={mark}"))
+                .with_setting(ISOLATION);
         }
         Self { target, mark }
     }

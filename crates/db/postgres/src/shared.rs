@@ -8,7 +8,10 @@ use tokio::{
 };
 use tokio_util::sync::CancellationToken;
 
-use crate::{Error, Options, connections::Connections, stats::Counters, vacuum::DeadRows, wakes::Wakes};
+use crate::{
+    Error, Options, commits::Commits, connections::Connections, stats::Counters, vacuum::DeadRows,
+    wakes::Wakes,
+};
 
 /// The most operations at a time; further callers wait.
 const MAX_OPERATIONS: u32 = 1 << 16;
@@ -19,6 +22,7 @@ pub(crate) struct Shared {
     pub(crate) runtime: Handle,
     pub(crate) stats: Arc<Counters>,
     pub(crate) wakes: Arc<Wakes>,
+    pub(crate) commits: Arc<Commits>,
     pub(crate) dead_rows: Arc<DeadRows>,
     pub(crate) is_standby: AtomicBool,
     /// Ends the background tasks.
@@ -28,8 +32,10 @@ pub(crate) struct Shared {
 
 impl Shared {
     pub(crate) fn new(connections: Connections, options: Options, stats: Arc<Counters>) -> Self {
+        let wakes = Arc::new(Wakes::new(connections.clone(), stats.clone()));
         Self {
-            wakes: Arc::new(Wakes::new(connections.clone(), stats.clone())),
+            commits: Arc::new(Commits::new(connections.clone(), wakes.clone())),
+            wakes,
             connections,
             options,
             runtime: Handle::current(),
@@ -79,6 +85,7 @@ impl Shared {
     pub(crate) async fn close(&self) {
         self.stop.cancel();
         let all = self.operations.acquire_many(MAX_OPERATIONS).await;
+        self.commits.give_up();
         self.wakes.send().await;
         self.operations.close();
         drop(all);

@@ -68,7 +68,7 @@ pub(crate) async fn run(context: Context, Admin { url }: Admin) -> anyhow::Resul
 }
 
 /// The address at which a browser on this machine reaches a relay that listens on all addresses.
-fn reachable(mut listen: SocketAddr) -> SocketAddr {
+pub(crate) fn reachable(mut listen: SocketAddr) -> SocketAddr {
     match listen.ip() {
         IpAddr::V4(Ipv4Addr::UNSPECIFIED) => listen.set_ip(Ipv4Addr::LOCALHOST.into()),
         IpAddr::V6(Ipv6Addr::UNSPECIFIED) => listen.set_ip(Ipv6Addr::LOCALHOST.into()),

@@ -1,9 +1,11 @@
-//! `esker queue`: enqueues jobs, shows queues and jobs, and handles dead jobs.
+//! `esker queue`: enqueues, shows and works on jobs, and controls their queues.
 
-use esker_coord::{
-    DeadPage, Job, JobState, NewJob, Outbox, Payload, Queue, QueueOptions, Start, Store,
-    inspection::QueueInspection,
-};
+mod jobs;
+mod settings;
+mod work;
+
+use anyhow::Context as _;
+use esker_coord::{NewJob, Payload, Phase, Queue, SettingsChange, Start, Store};
 use serde_json::{Value, json};
 
 use crate::{
@@ -12,7 +14,7 @@ use crate::{
     exit::Exit,
     job_options::JobOptions,
     output::{self, printable},
-    payloads::{self, Payloads},
+    payloads::Payloads,
     store::Access,
     table, unknown_name,
 };
@@ -27,6 +29,10 @@ Examples:
   esker queue list
   esker queue enqueue mails '{\"to\":\"ada@example.com\"}' --delay 60
   jq -c '.[]' jobs.json | esker queue enqueue mails --lines
+  esker queue work mails --exec ./send.py
+  esker queue configure mails --concurrency 20 --rate 100/1m
+  esker queue pause mails
+  esker queue jobs mails --state running
   esker queue dead mails
   esker queue dead __alkstore_outbox:hooks           dead jobs of an outbox
   esker queue show mails 42
@@ -43,10 +49,36 @@ enum Command {
     List,
     /// Enqueue jobs and print their ids
     Enqueue(Enqueue),
-    /// Show one job
+    /// Run a program for each job, until Ctrl-C or SIGTERM
+    Work(work::Work),
+    /// Show or change a queue's limits, which bind all workers
+    Configure(settings::Configure),
+    /// Stop giving out jobs; those that run go on
+    Pause(Name),
+    /// Give out jobs again
+    Resume(Name),
+    /// List the jobs that are not dead, or those in one state
+    Jobs {
+        #[command(flatten)]
+        page: jobs::Page,
+        /// ready, scheduled, running or dead
+        #[arg(long, value_parser = jobs::phase)]
+        state: Option<Phase>,
+    },
+    /// Show one job and its steps
     Show(OneJob),
+    /// Send a value to a job that waits for it
+    Signal {
+        #[command(flatten)]
+        job: OneJob,
+        /// The name of the signal
+        name: String,
+        /// The value, as JSON
+        #[arg(default_value = "null", allow_negative_numbers = true)]
+        value: String,
+    },
     /// List the dead jobs
-    Dead(Dead),
+    Dead(jobs::Page),
     /// Make dead jobs pending again and reset their attempts
     Redrive(Redrive),
     /// Delete all dead jobs
@@ -98,18 +130,6 @@ struct Enqueue {
 }
 
 #[derive(Debug, clap::Args)]
-struct Dead {
-    /// The queue
-    queue: String,
-    /// Show only jobs after this id
-    #[arg(long, value_name = "ID", default_value_t = 0)]
-    after: i64,
-    /// Maximum number of jobs
-    #[arg(long, value_name = "N", default_value_t = 100)]
-    limit: i64,
-}
-
-#[derive(Debug, clap::Args)]
 #[command(override_usage = "esker queue redrive [OPTIONS] <QUEUE> <ID...|--all>")]
 struct Redrive {
     /// The queue
@@ -132,8 +152,9 @@ struct Which {
 /// Runs the command.
 pub(crate) async fn run(context: Context, args: QueueArgs) -> anyhow::Result<Exit> {
     let access = match args.command {
+        Command::Work(args) => return work::run(&context, args).await,
         Command::Enqueue(_) => Access::Announce,
-        Command::List | Command::Show(_) | Command::Dead(_) => Access::Read,
+        Command::List | Command::Show(_) | Command::Dead(_) | Command::Jobs { .. } => Access::Read,
         _ => Access::Change,
     };
     coordination::run(&context, access, async |store| {
@@ -145,9 +166,19 @@ pub(crate) async fn run(context: Context, args: QueueArgs) -> anyhow::Result<Exi
 }
 
 async fn execute(store: &Store, command: Command, json: bool) -> anyhow::Result<Exit> {
-    let queue = |name: &str| queue(store, name);
+    let queue = |name: &str| store.inspected_queue(name);
     match command {
-        Command::List => list(&store.inspect().await?.queues, json)?,
+        Command::List => list(store, json).await?,
+        Command::Work(_) => unreachable!("a worker opens the store itself"),
+        Command::Configure(args) => settings::change(store, &args.queue, args.change(), json).await?,
+        Command::Pause(args) => {
+            settings::change(store, &args.queue, SettingsChange::new().paused(true), json).await?;
+        }
+        Command::Resume(args) => {
+            settings::change(store, &args.queue, SettingsChange::new().paused(false), json).await?;
+        }
+        Command::Jobs { page, state } => jobs::list(store, page, state, json).await?,
+        Command::Signal { job, name, value } => signal(store, job, &name, &value, json).await?,
         Command::Enqueue(args) => {
             let start = match (args.delay, args.run_at) {
                 (Some(delay), _) => Start::After(delay),
@@ -158,24 +189,14 @@ async fn execute(store: &Store, command: Command, json: bool) -> anyhow::Result<
             enqueue(&queue(&args.queue)?, args.payloads, job).await?;
         }
         Command::Show(args) => match queue(&args.queue)?.get_job(args.id).await? {
-            Some(job) => show(&job, json)?,
+            Some(job) => jobs::show(&job, &queue(&args.queue)?.steps(job.id).await?, json)?,
             None => {
                 ensure_queue_exists(store, &args.queue).await?;
                 anyhow::bail!("no job {} in `{}`", args.id, printable(&args.queue));
             }
         },
-        Command::Dead(args) => list_dead(store, args, json).await?,
-        Command::Redrive(args) if args.which.all => {
-            let redriven = queue(&args.queue)?.redrive_all().await?;
-            report(store, &args.queue, "redriven", redriven, json).await?;
-        }
-        Command::Redrive(args) => {
-            let (queue, ids) = (queue(&args.queue)?, &args.which.ids);
-            let changed = Changed::each(ids, async |id| queue.redrive(id).await).await?;
-            changed
-                .report(store, &args.queue, ("redriven", "dead"), json)
-                .await?;
-        }
+        Command::Dead(args) => jobs::list(store, args, Some(Phase::Dead), json).await?,
+        Command::Redrive(args) => redrive(store, args, json).await?,
         Command::Purge(args) => {
             let deleted = queue(&args.queue)?.purge_dead().await?;
             report(store, &args.queue, "deleted", deleted, json).await?;
@@ -194,12 +215,60 @@ async fn execute(store: &Store, command: Command, json: bool) -> anyhow::Result<
     Ok(Exit::Done)
 }
 
-/// The queue with a name that `queue list` shows. It may belong to an outbox.
-fn queue(store: &Store, name: &str) -> esker_coord::Result<Queue> {
-    match Outbox::of_queue_name(name) {
-        Some(outbox) => Ok(store.outbox(outbox)?.queue().clone()),
-        None => store.queue(name, QueueOptions::default()),
+async fn redrive(store: &Store, Redrive { queue: name, which }: Redrive, json: bool) -> anyhow::Result<()> {
+    let queue = store.inspected_queue(&name)?;
+    let changed = if which.all {
+        Changed {
+            count: queue.redrive_all().await?,
+            missing: Vec::new(),
+        }
+    } else {
+        Changed::each(&which.ids, async |id| queue.redrive(id).await).await?
+    };
+    let left = if which.all {
+        queue
+            .jobs(esker_coord::JobPage::default().phase(Phase::Dead).limit(1))
+            .await?
+    } else {
+        Vec::new()
+    };
+    if !left.is_empty() {
+        eprintln!("warning: some jobs are still dead; a job stays dead while another has its unique key");
     }
+    for id in &changed.missing {
+        if queue
+            .get_job(id.parse()?)
+            .await?
+            .is_some_and(|job| job.died_at.is_some())
+        {
+            report(store, &name, "redriven", changed.count, json).await?;
+            anyhow::bail!(
+                "not redriven: {}; job {id} stays dead, because another job has its unique key",
+                changed.missing.join(", ")
+            );
+        }
+    }
+    changed.report(store, &name, ("redriven", "dead"), json).await
+}
+
+async fn signal(
+    store: &Store,
+    OneJob { queue, id }: OneJob,
+    name: &str,
+    value: &str,
+    json: bool,
+) -> anyhow::Result<()> {
+    let value: Value = serde_json::from_str(value)
+        .context("the value must be JSON; a text needs quotes, as in '\"yes\"'")?;
+    if !store.inspected_queue(&queue)?.signal(id, name, &value).await? {
+        ensure_queue_exists(store, &queue).await?;
+        let found = store.inspected_queue(&queue)?.get_job(id).await?;
+        anyhow::ensure!(found.is_some(), "no job {id} in `{}`", printable(&queue));
+        anyhow::bail!(
+            "the signal comes too late: job {id} has ended, has a step with this name already, or no longer waits"
+        );
+    }
+    report(store, &queue, "signalled", 1, json).await
 }
 
 async fn enqueue(queue: &Queue, payloads: Payloads, job: impl Fn(Payload) -> NewJob) -> anyhow::Result<()> {
@@ -277,12 +346,31 @@ impl Changed {
     }
 }
 
-fn list(queues: &[QueueInspection], json: bool) -> anyhow::Result<()> {
+async fn list(store: &Store, json: bool) -> anyhow::Result<()> {
+    let (queues, controls) = (store.inspect().await?.queues, store.controls().await?);
     if json {
-        output::line(format_args!("{:#}", serde_json::to_value(queues)?))?;
+        let mut all = json!(queues);
+        for (index, queue) in queues.iter().enumerate() {
+            all[index]["settings"] = json!(controls.of_queue(&queue.name));
+        }
+        output::line(format_args!("{all:#}"))?;
         return Ok(());
     }
-    let mut rows = table::new(["queue", "ready", "scheduled", "running", "dead", "oldest ready"]);
+    let settings = if controls.queues.is_empty() {
+        ""
+    } else {
+        "settings"
+    };
+    let mut rows = table::new([
+        "queue",
+        "ready",
+        "scheduled",
+        "running",
+        "dead",
+        "oldest ready",
+        settings,
+    ]);
+    table::left(&mut rows, [6]);
     for queue in queues {
         rows.add_row([
             printable(&queue.name),
@@ -293,115 +381,9 @@ fn list(queues: &[QueueInspection], json: bool) -> anyhow::Result<()> {
             queue
                 .oldest_ready_s
                 .map_or_else(String::new, esker_relay::internal::duration),
+            controls.of_queue(&queue.name).to_string(),
         ]);
     }
     output::line(rows.trim_fmt())?;
     Ok(())
-}
-
-/// Lists dead jobs page by page, because their payloads can be large.
-async fn list_dead(store: &Store, args: Dead, json: bool) -> anyhow::Result<()> {
-    let queue = queue(store, &args.queue)?;
-    let mut page = DeadPage {
-        after: args.after,
-        limit: args.limit,
-    };
-    let mut rows = table::new(["id", "died", "attempts", "error"]);
-    table::left(&mut rows, [3]);
-    let mut listed = 0;
-    loop {
-        let jobs = queue.dead_jobs(page).await?;
-        let Some(last) = jobs.last() else { break };
-        page.after = last.id;
-        page.limit -= i64::try_from(jobs.len())?;
-        for job in &jobs {
-            if json {
-                let before = if listed == 0 { '[' } else { ',' };
-                output::line(format_args!("{before}{:#}", to_json(job)))?;
-            } else {
-                rows.add_row([
-                    job.id.to_string(),
-                    job.died_at.map_or_else(String::new, table::time),
-                    format!("{}/{}", job.attempts, job.options.max_attempts),
-                    printable(job.last_error.as_deref().unwrap_or("")),
-                ]);
-            }
-            listed += 1;
-        }
-    }
-    if listed == 0 {
-        ensure_queue_exists(store, &args.queue).await?;
-    }
-    match (json, listed) {
-        (false, _) => output::line(rows.trim_fmt())?,
-        (true, 0) => output::line("[]")?,
-        (true, _) => output::line(']')?,
-    }
-    Ok(())
-}
-
-fn show(job: &Job, json: bool) -> anyhow::Result<()> {
-    if json {
-        output::line(format_args!("{:#}", to_json(job)))?;
-        return Ok(());
-    }
-    let time = |time: Option<i64>| time.map(table::time);
-    let lines = [
-        ("id", Some(job.id.to_string())),
-        ("queue", Some(job.queue.to_string())),
-        ("state", Some(state(job).to_owned())),
-        ("priority", Some(job.priority.to_string())),
-        (
-            "attempts",
-            Some(format!("{} of {}", job.attempts, job.options.max_attempts)),
-        ),
-        ("created", time(Some(job.created_at))),
-        ("run at", time(Some(job.run_at))),
-        ("boundary", time(job.boundary)),
-        ("expires", time(job.expires_at)),
-        ("worker", job.worker.as_ref().map(ToString::to_string)),
-        ("claimed", time(job.claimed_at)),
-        ("claimed until", time(job.claim_expires_at)),
-        ("last error", job.last_error.clone()),
-        ("died", time(job.died_at)),
-        ("payload", Some(payloads::text(&job.payload))),
-    ];
-    for (name, value) in lines {
-        if let Some(value) = value {
-            output::line(format_args!("{name:<14}{}", printable(&value)))?;
-        }
-    }
-    Ok(())
-}
-
-fn state(job: &Job) -> &'static str {
-    match job.state {
-        JobState::Pending => "pending",
-        JobState::Processing => "processing",
-        JobState::Dead => "dead",
-    }
-}
-
-fn to_json(job: &Job) -> Value {
-    json!({
-        "id": job.id,
-        "queue": job.queue.as_str(),
-        "state": state(job),
-        "payload": payloads::json(&job.payload),
-        "priority": job.priority,
-        "run_at": job.run_at,
-        "attempts": job.attempts,
-        "max_attempts": job.options.max_attempts,
-        "visibility_timeout_s": job.options.visibility_timeout_s,
-        "backoff_base_s": job.options.backoff_base_s,
-        "dead_letter_retention_s": job.options.dead_letter_retention_s,
-        "worker": job.worker.as_ref().map(ToString::to_string),
-        "claimed_at": job.claimed_at,
-        "claim_expires_at": job.claim_expires_at,
-        "created_at": job.created_at,
-        "expires_at": job.expires_at,
-        "boundary": job.boundary,
-        "last_error": job.last_error,
-        "died_at": job.died_at,
-    })
 }

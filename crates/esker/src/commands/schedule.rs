@@ -1,11 +1,11 @@
 //! `esker schedule`: adds and removes schedules, and runs them.
 
-use esker_coord::{CancellationToken, Error, SchedulerOptions, Store};
+use esker_coord::{SchedulerOptions, Store};
 use serde_json::json;
 
 use crate::{
     context::Context,
-    coordination::{self, pause_before_retry},
+    coordination,
     exit::Exit,
     job_options::JobOptions,
     output::{self, printable},
@@ -26,6 +26,7 @@ Examples:
   esker schedule add daily '0 3 * * * Europe/Berlin' reports '{\"kind\":\"daily\"}'
   esker schedule list
   esker schedule run                                 until Ctrl-C
+  esker schedule pause daily
   esker schedule remove nightly")]
 pub(crate) struct ScheduleArgs {
     #[command(subcommand)]
@@ -40,6 +41,16 @@ enum Command {
     Add(Add),
     /// Remove a schedule
     Remove {
+        /// The schedule
+        name: String,
+    },
+    /// Stop a schedule from enqueuing jobs, even if it is added again
+    Pause {
+        /// The schedule
+        name: String,
+    },
+    /// Let a paused schedule go on, without the runs that it missed
+    Resume {
         /// The schedule
         name: String,
     },
@@ -71,14 +82,20 @@ pub(crate) async fn run(context: Context, args: ScheduleArgs) -> anyhow::Result<
     let access = match args.command {
         Command::Add(_) => Access::Announce,
         Command::List => Access::Read,
-        Command::Remove { .. } | Command::Run { .. } => Access::Change,
+        _ => Access::Change,
     };
     let is_endless = matches!(args.command, Command::Run { .. });
     let work = async |store: &Store| match args.command {
         Command::Run { ttl } => run_schedules(&context, store, SchedulerOptions { ttl_s: ttl }).await,
         Command::List => context.interruptible(list(store, context.json)).await,
         Command::Add(args) => context.interruptible(add(store, args, context.json)).await,
-        Command::Remove { name } => context.interruptible(remove(store, &name, context.json)).await,
+        Command::Remove { name } => change(&context, store, "removed", &name, store.unschedule(&name)).await,
+        Command::Pause { name } => {
+            change(&context, store, "paused", &name, store.pause_schedule(&name)).await
+        }
+        Command::Resume { name } => {
+            change(&context, store, "resumed", &name, store.resume_schedule(&name)).await
+        }
     };
     if is_endless {
         let exit = coordination::run_when_available(&context, access, work).await?;
@@ -100,37 +117,36 @@ async fn add(store: &Store, args: Add, json: bool) -> anyhow::Result<Exit> {
     report("scheduled", &args.name, json)
 }
 
-async fn remove(store: &Store, name: &str, json: bool) -> anyhow::Result<Exit> {
-    if !store.unschedule(name).await? {
-        let schedules = store.inspect().await?.schedules;
-        unknown_name::find("schedule", name, schedules, |schedule| &schedule.name)?;
-        anyhow::bail!(
-            "another process has just added the schedule `{}`; try again",
-            printable(name)
-        );
-    }
-    report("removed", name, json)
+/// Makes a change that returns whether the schedule exists.
+async fn change(
+    context: &Context,
+    store: &Store,
+    done: &str,
+    name: &str,
+    work: impl Future<Output = esker_coord::Result<bool>>,
+) -> anyhow::Result<Exit> {
+    let changing = async {
+        if !work.await? {
+            let schedules = store.inspect().await?.schedules;
+            unknown_name::find("schedule", name, schedules, |schedule| &schedule.name)?;
+            anyhow::bail!(
+                "another process has just added the schedule `{}`; try again",
+                printable(name)
+            );
+        }
+        report(done, name, context.json)
+    };
+    context.interruptible(changing).await
 }
 
 async fn run_schedules(context: &Context, store: &Store, options: SchedulerOptions) -> anyhow::Result<Exit> {
-    let stop = CancellationToken::new();
-    let (stopping, mut interrupt) = (stop.clone(), context.interrupt.clone());
-    tokio::spawn(async move {
-        interrupt.wait().await;
-        stopping.cancel();
-    });
     if !context.json {
         eprintln!("running the schedules");
     }
-    loop {
-        match store.run_schedules_with(options, stop.clone()).await {
-            Err(Error::LeadershipLost) => {
-                tracing::warn!("another process is now the scheduler leader; waiting to take over");
-            }
-            Err(error) => pause_before_retry(store, error).await?,
-            Ok(()) => return Ok(Exit::Done),
-        }
-    }
+    store
+        .run_schedules_with(options, context.interrupt.token())
+        .await?;
+    Ok(Exit::Done)
 }
 
 fn report(done: &str, name: &str, json: bool) -> anyhow::Result<Exit> {
@@ -144,8 +160,13 @@ fn report(done: &str, name: &str, json: bool) -> anyhow::Result<Exit> {
 
 async fn list(store: &Store, json: bool) -> anyhow::Result<Exit> {
     let found = store.inspect().await?;
+    let paused = store.controls().await?.paused_schedules;
     if json {
-        output::line(format_args!("{:#}", serde_json::to_value(found.schedules)?))?;
+        let mut all = json!(found.schedules);
+        for (index, schedule) in found.schedules.iter().enumerate() {
+            all[index]["paused"] = paused.contains(&schedule.name).into();
+        }
+        output::line(format_args!("{all:#}"))?;
         return Ok(Exit::Done);
     }
     let mut rows = table::new(["schedule", "spec", "queue", "next (UTC)"]);
@@ -155,7 +176,11 @@ async fn list(store: &Store, json: bool) -> anyhow::Result<Exit> {
             printable(&schedule.name),
             schedule.spec.clone(),
             printable(&schedule.queue),
-            table::time(schedule.next),
+            if paused.contains(&schedule.name) {
+                "paused".to_owned()
+            } else {
+                table::time(schedule.next)
+            },
         ]);
     }
     output::line(rows.trim_fmt())?;

@@ -180,8 +180,16 @@ async fn execute(store: &Store, command: Command, json: bool) -> anyhow::Result<
         },
         Command::Trim(args) => {
             let deleted = store.stream(&args.stream)?.trim_to(args.offset).await?;
-            if deleted == 0 {
-                find(store, &args.stream).await?;
+            let stream = find(store, &args.stream).await?;
+            for consumer in stream
+                .consumers
+                .iter()
+                .filter(|consumer| deleted > 0 && stream.missed(consumer) > 0)
+            {
+                let (name, missed) = (printable(&consumer.name), stream.missed(consumer));
+                eprintln!(
+                    "warning: the consumer `{name}` had not read all deleted events; it misses {missed}"
+                );
             }
             if json {
                 output::line(json!({ "deleted": deleted }))?;

@@ -239,11 +239,12 @@ fn queue_measures_writes_claims_and_claims_among_other_jobs() {
         );
         figures.len()
     };
-    // 3 ways to enqueue, 4 sizes of a claim by one worker and by two, and 6 kinds of other jobs in 2 numbers.
-    assert_eq!(measure(&[], "50,2000"), 3 + 8 + 6 * 2);
+    // 3 ways to enqueue, 4 sizes of a claim by one worker and by two, and 7 kinds of other jobs in 2 numbers.
+    assert_eq!(measure(&[], "50,2000"), 3 + 8 + 7 * 2);
+    assert_eq!(measure(&["--among", "asleep"], "20"), 1);
     // Twice on one store: jobs that the first run left there do not matter.
-    assert_eq!(measure(&["--store", "sqlite:jobs.db"], "10"), 3 + 8 + 6);
-    assert_eq!(measure(&["--store", "sqlite:jobs.db"], "10"), 3 + 8 + 6);
+    assert_eq!(measure(&["--store", "sqlite:jobs.db"], "10"), 3 + 8 + 7);
+    assert_eq!(measure(&["--store", "sqlite:jobs.db"], "10"), 3 + 8 + 7);
 }
 
 #[test]

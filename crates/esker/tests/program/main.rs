@@ -17,6 +17,7 @@ mod files;
 mod following;
 mod formats;
 mod indexing;
+mod jobs;
 mod locking;
 mod moderating;
 mod nodes;

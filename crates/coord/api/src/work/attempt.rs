@@ -1,17 +1,24 @@
 //! A claimed job as its handler sees it.
 
 use std::{
+    collections::BTreeSet,
+    future::pending,
     ops::Deref,
+    pin::pin,
     sync::{
-        OnceLock,
+        Mutex, OnceLock, PoisonError,
         atomic::{AtomicBool, Ordering::Relaxed},
     },
+    time::{Duration, Instant},
 };
 
+use esker_db_api::sleep;
+use futures_util::future::select;
 use serde::Serialize;
+use tokio::sync::Notify;
 use tokio_util::sync::CancellationToken;
 
-use crate::{Effects, Job, JobError, JobHandle, Result};
+use crate::{Effects, Job, JobError, JobHandle, Result, StepCall};
 
 /// One attempt at running a job. It dereferences to the job, and provides the token that tells the handler to stop.
 pub struct Attempt {
@@ -20,18 +27,57 @@ pub struct Attempt {
     cancellation: OnceLock<CancellationToken>,
     /// True if the job ends with a transaction of the handler.
     pub(super) in_transaction: AtomicBool,
+    /// The worker's own token.
+    pub(super) stopping: CancellationToken,
+    /// A child of it, so that a handler cannot stop the worker.
+    stopping_child: OnceLock<CancellationToken>,
+    /// The names of the steps of this run.
+    pub(super) names: Mutex<BTreeSet<String>>,
+    timeout_at: Mutex<Option<Instant>>,
+    /// The call that puts the job to sleep.
+    sleep: OnceLock<Box<StepCall>>,
+    /// Tells of a change to the last two.
+    changed: Notify,
+}
+
+/// The reason to end a handler whose claim is valid.
+pub(super) enum Interruption {
+    Timeout,
+    Sleep(Box<StepCall>),
 }
 
 impl Attempt {
-    pub(crate) fn new(handle: JobHandle) -> Self {
+    pub(crate) fn new(handle: JobHandle, stopping: CancellationToken) -> Self {
         Self {
             handle,
             cancellation: OnceLock::new(),
             in_transaction: AtomicBool::new(false),
+            stopping,
+            stopping_child: OnceLock::new(),
+            names: Mutex::default(),
+            timeout_at: Mutex::default(),
+            sleep: OnceLock::new(),
+            changed: Notify::new(),
         }
     }
 
-    /// Returns a token that is cancelled as soon as the job is cancelled or its claim is lost (CJ-14).
+    /// Ends the handler after this time from now, and retries the job with the error `timed out` (CJ-19). A later call replaces the
+    /// timeout. There is none by default.
+    ///
+    /// A handler that has asked for the [`cancellation`](Self::cancellation) gets the worker's
+    /// [grace period](crate::WorkOptions::grace) to clean up.
+    pub fn set_timeout(&self, timeout: Duration) {
+        *self.timeout_at.lock().unwrap_or_else(PoisonError::into_inner) = Instant::now().checked_add(timeout);
+        self.changed.notify_one();
+    }
+
+    /// Returns a token that is cancelled when the worker is told to stop (CJ-20). The handler then has the
+    /// [grace period](crate::WorkOptions::grace) to finish, or to save its progress and [release](JobError::release) the job.
+    pub fn stopping(&self) -> &CancellationToken {
+        self.stopping_child.get_or_init(|| self.stopping.child_token())
+    }
+
+    /// Returns a token that is cancelled as soon as the job is cancelled, its claim is lost or it times out (CJ-14).
     ///
     /// A handler that never calls this is dropped at that point. A handler that has called it gets time to clean
     /// up, and is dropped when its claim would have expired. The token is also cancelled when the handler returns
@@ -79,6 +125,11 @@ impl Attempt {
         Ok(())
     }
 
+    /// Returns the [token](JobHandle::token) of the claim, with which another program saves steps in SQL (CP-02).
+    pub fn token(&self) -> i64 {
+        self.handle.token()
+    }
+
     /// Delegates the acknowledgement to another program or a stored procedure, and returns the
     /// [token](JobHandle::token) to pass to `ack_job` in SQL (CJ-04).
     ///
@@ -107,6 +158,33 @@ impl Attempt {
     /// Returns `false` if the claim has ended, so report a result before the job is acknowledged.
     pub async fn report<T: Serialize + ?Sized>(&self, value: &T) -> Result<bool> {
         self.handle.report(value).await
+    }
+
+    /// Asks the worker to drop the handler, and then to make this call. The first one counts.
+    pub(super) fn fall_asleep(&self, call: StepCall) {
+        self.sleep.get_or_init(|| Box::new(call));
+        self.changed.notify_one();
+    }
+
+    /// Resolves when the handler must end.
+    pub(super) async fn interrupted(&self) -> Interruption {
+        loop {
+            if let Some(call) = self.sleep.get() {
+                return Interruption::Sleep(call.clone());
+            }
+            let at = *self.timeout_at.lock().unwrap_or_else(PoisonError::into_inner);
+            let left = at.map(|at| at.saturating_duration_since(Instant::now()));
+            if left.is_some_and(|left| left.is_zero()) {
+                return Interruption::Timeout;
+            }
+            let over = async {
+                match left {
+                    Some(left) => sleep(left).await,
+                    None => pending().await,
+                }
+            };
+            select(pin!(self.changed.notified()), pin!(over)).await;
+        }
     }
 
     /// Cancels the token, and returns whether the handler has asked for it.

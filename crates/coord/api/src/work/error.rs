@@ -23,6 +23,8 @@ pub(super) enum Fate {
     Fail,
     /// Pending at once, without counting the attempt.
     Release,
+    /// The same after this many seconds.
+    Snooze(i64),
 }
 
 impl JobError {
@@ -48,11 +50,19 @@ impl JobError {
     /// Releases the job back to the queue without counting the attempt.
     ///
     /// The job can be claimed again immediately, even by the same worker. To wait for something, use
-    /// [`retry_after`](Self::retry_after).
+    /// [`snooze`](Self::snooze).
     pub fn release() -> Self {
         Self {
             text: None,
             fate: Fate::Release,
+        }
+    }
+
+    /// Runs the job again after `delay` seconds, at least one, without counting the attempt (CQ-15).
+    pub fn snooze(delay: i64) -> Self {
+        Self {
+            text: None,
+            fate: Fate::Snooze(delay),
         }
     }
 

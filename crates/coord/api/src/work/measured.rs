@@ -14,7 +14,7 @@ pub(super) async fn measured(queue: String, job: impl Future<Output = Result<End
         Ok(Ending::Acked) => "done",
         Ok(Ending::Retried { .. }) => "retried",
         Ok(Ending::Failed { .. }) => "dead",
-        Ok(Ending::Released) => "released",
+        Ok(Ending::Released | Ending::Snoozed) => "released",
         Ok(Ending::Lost) | Err(_) => "lost",
     };
     counter!("esker_jobs_total", "queue" => queue, "result" => result).increment(1);

@@ -5,17 +5,18 @@ use std::{
     panic::{AssertUnwindSafe, catch_unwind},
     pin::pin,
     sync::atomic::Ordering::Relaxed,
+    time::Duration,
 };
 
-use futures_util::{FutureExt as _, select_biased};
+use futures_util::{FutureExt as _, future::select, select_biased};
 use tokio::sync::{Semaphore, SemaphorePermit, watch};
 use tokio_util::sync::CancellationToken;
 use tracing::Instrument as _;
 
-use super::{Attempt, JobError, error::Fate};
-use esker_db_api::{Backoff, panic_message};
+use super::{Attempt, JobError, attempt::Interruption, error::Fate};
+use esker_db_api::{Backoff, panic_message, sleep};
 
-use crate::{Error, Job, JobHandle, Outcome, Result, lease::Lease};
+use crate::{Error, Job, JobHandle, Outcome, Result, StepCall, StepReply, last_error, lease::Lease};
 
 /// The settings that all jobs of a worker share.
 #[derive(Clone, Copy)]
@@ -28,6 +29,10 @@ pub(crate) struct Pace<'w> {
     pub(crate) stopping: &'w CancellationToken,
     /// Cancelled when handlers are dropped and failed calls are not repeated.
     pub(crate) over: &'w CancellationToken,
+    /// The time in which a handler may clean up after its timeout.
+    pub(crate) grace: Duration,
+    /// For a job that must run alone: cancelled when the worker's other jobs have ended (CJ-21).
+    pub(crate) alone: Option<&'w CancellationToken>,
 }
 
 /// The result of a claimed job.
@@ -41,6 +46,8 @@ pub(crate) enum Ending {
     Failed { panicked: bool },
     /// The job was given back without counting the attempt.
     Released,
+    /// The same, for a later time.
+    Snoozed,
     /// The claim had ended before.
     Lost,
 }
@@ -57,6 +64,8 @@ enum Verdict {
     },
     Fail(Option<String>),
     Release,
+    Snooze(i64),
+    Sleep(Box<StepCall>),
 }
 
 /// Runs the handler, renews the claim meanwhile, and stores the result. An error means that the result could not be
@@ -83,7 +92,7 @@ async fn attempt(
     handler: impl AsyncFnOnce(&Attempt) -> Result<(), JobError>,
     pace: Pace<'_>,
 ) -> Result<Ending> {
-    let attempt = Attempt::new(handle);
+    let attempt = Attempt::new(handle, pace.stopping.clone());
     let (handle, job) = (&attempt.handle, attempt.handle.job());
     let lease = Lease::of_claim(handle.asked, job.options.visibility_timeout_s, pace.heartbeats)
         .doubted_by(taken.clone());
@@ -101,16 +110,28 @@ async fn attempt(
     };
     let mut work = Box::pin(AssertUnwindSafe(work).catch_unwind());
     let mut over = pin!(pace.over.cancelled().fuse());
+    let (mut kept, mut has_timed_out) = (pin!(keep(&attempt, &lease).fuse()), false);
     let verdict = select_biased! {
         done = pin!(lease.during(work.as_mut()).fuse()) => done.map(Verdict::of).ok_or(None),
-        lost = pin!(keep(&attempt, &lease).fuse()) => Err(lost.err()),
+        lost = kept => Err(lost.err()),
         () = over => Ok(Verdict::Release),
+        why = pin!(attempt.interrupted().fuse()) => {
+            has_timed_out = matches!(why, Interruption::Timeout);
+            Ok(Verdict::after(why))
+        }
     };
-    // A handler that knows of the cancellation may clean up.
-    if attempt.cancel() && matches!(verdict, Err(None)) {
+    // A handler that knows of the cancellation may clean up. After a timeout, its claim is still renewed.
+    if attempt.cancel() && (has_timed_out || matches!(verdict, Err(None))) {
+        let time_is_over = async {
+            if has_timed_out {
+                select(pin!(sleep(pace.grace)), kept).await;
+            } else {
+                lease.ended().await;
+            }
+        };
         select_biased! {
             _ = pin!(lease.during(work.as_mut()).fuse()) => {}
-            () = pin!(lease.ended().fuse()) => {}
+            () = Box::pin(time_is_over).fuse() => {}
             () = over => {}
         }
     }
@@ -142,8 +163,11 @@ async fn turn<'w>(
     taken: Option<watch::Receiver<()>>,
     pace: Pace<'w>,
 ) -> Option<SemaphorePermit<'w>> {
-    let mut permit = pace.handlers.try_acquire().ok();
+    let mut permit = pace.handlers.try_acquire().ok().filter(|_| pace.alone.is_none());
     if permit.is_none() {
+        if let Some(alone) = pace.alone {
+            pace.stopping.run_until_cancelled(alone.cancelled()).await?;
+        }
         permit = pace
             .stopping
             .run_until_cancelled(pace.handlers.acquire())
@@ -196,7 +220,7 @@ async fn finish(
             Ok(held) => return Ok(held || unknown),
             Err(error) => error,
         };
-        let again = matches!(error, Error::Database { .. }) && !lease.has_ended() && !over.is_cancelled();
+        let again = error.is_transient() && !lease.has_ended() && !over.is_cancelled();
         if !again {
             return Err(error);
         }
@@ -223,12 +247,24 @@ impl Verdict {
                 },
                 Fate::Fail => Self::Fail(error),
                 Fate::Release => Self::Release,
+                Fate::Snooze(delay) => Self::Snooze(delay),
             },
             Err(panic) => Self::Retry {
                 error: Some(format!("panicked: {}", panic_message(&*panic))),
                 delay: None,
                 panicked: true,
             },
+        }
+    }
+
+    fn after(interruption: Interruption) -> Self {
+        match interruption {
+            Interruption::Timeout => Self::Retry {
+                error: Some(last_error::TIMED_OUT.to_owned()),
+                delay: None,
+                panicked: false,
+            },
+            Interruption::Sleep(call) => Self::Sleep(call),
         }
     }
 
@@ -243,6 +279,8 @@ impl Verdict {
             Self::Retry { error, delay, .. } => handle.retry(error.as_deref(), *delay).await,
             Self::Fail(error) => handle.fail(error.as_deref()).await,
             Self::Release => handle.release().await,
+            Self::Snooze(delay) => handle.snooze(*delay).await,
+            Self::Sleep(call) => Ok(handle.engine.step(StepCall::clone(call)).await? != StepReply::Refused),
         }
     }
 
@@ -263,6 +301,7 @@ impl Verdict {
             Self::Retry { panicked, .. } => retried(*panicked),
             Self::Fail(_) => Ending::Failed { panicked: false },
             Self::Release => Ending::Released,
+            Self::Snooze(_) | Self::Sleep(_) => Ending::Snoozed,
         }
     }
 }

@@ -1,6 +1,6 @@
 //! Runners of schedules, and the change of their leader.
 
-use esker_coord::{CancellationToken, Error, Outcome, QueueOptions, Result, SchedulerOptions, Store};
+use esker_coord::{CancellationToken, Error, QueueOptions, Result, SchedulerOptions, Store};
 use tokio::task::JoinHandle;
 
 use crate::{
@@ -127,7 +127,7 @@ fn cd_02_another_runner_takes_over_when_the_leader_has_died() {
 }
 
 #[test]
-fn cd_02_a_leader_that_has_lost_the_lock_says_so_and_fires_nothing() {
+fn cd_02_a_leader_that_has_lost_the_lock_stands_by_and_fires_nothing() {
     run(async {
         let world = World::new();
         let (second, script) = world.another();
@@ -146,7 +146,8 @@ fn cd_02_a_leader_that_has_lost_the_lock_says_so_and_fires_nothing() {
         run_ready_tasks().await;
         assert_eq!(fired(&world.store).await, 4);
         halted.cancel();
-        assert!(matches!(one.end().await, Err(Error::LeadershipLost)));
+        world.script.called("try_lock", 2).await;
+        one.stop().await.unwrap();
         // The other runner still leads.
         assert!(leader(&world.store).await.is_some());
         two.stop().await.unwrap();
@@ -162,10 +163,11 @@ fn cd_02_the_lock_is_renewed_while_the_leader_sleeps() {
         assert_eq!(world.script.calls("fire_schedules"), 1);
         let (_, fence) = leader(&world.store).await.unwrap();
         assert_eq!(fence, 1);
-        // The next renewal finds the lock lost and ends the waiting runner.
+        // The next renewal finds the lock lost, and the runner takes it anew.
         world.clock.advance(100);
-        assert!(matches!(leader_runs.end().await, Err(Error::LeadershipLost)));
-        assert_eq!(world.script.calls("fire_schedules"), 1);
+        world.script.called("fire_schedules", 2).await;
+        assert_eq!(leader(&world.store).await.map(|(_, fence)| fence), Some(2));
+        leader_runs.stop().await.unwrap();
     });
 }
 
@@ -188,23 +190,25 @@ fn cd_02_a_new_schedule_wakes_a_leader_that_sleeps_for_a_later_one() {
 }
 
 #[test]
-fn cd_02_a_runner_returns_a_database_error_and_releases_its_lock() {
+fn cd_02_a_runner_outlasts_a_database_that_fails() {
     run(async {
         for operation in ["listen", "try_lock", "fire_schedules"] {
             let world = World::new();
-            world.script.fail(operation, [Fault::Aborted]);
-            let error = Runner::start(&world.store, SchedulerOptions::default())
-                .end()
-                .await
-                .unwrap_err();
-            assert!(matches!(error, Error::Database { .. }), "{operation}: {error}");
-            assert_eq!(error.outcome(), Outcome::Aborted);
-            assert_eq!(leader(&world.store).await, None, "{operation}");
+            schedule(&world.store, "tick", "@every 10s").await;
+            world.clock.advance(10);
+            world.script.fail(operation, [Fault::Aborted, Fault::Aborted]);
+            let runner = Runner::start(&world.store, SchedulerOptions::default());
+            world
+                .script
+                .called(
+                    "fire_schedules",
+                    if operation == "fire_schedules" { 3 } else { 1 },
+                )
+                .await;
+            run_ready_tasks().await;
+            assert_eq!(fired(&world.store).await, 1, "{operation}");
+            runner.stop().await.unwrap();
         }
-        let world = World::new();
-        world.script.fail("renew_lock", vec![Fault::Aborted; 1000]);
-        let error = Runner::start(&world.store, BRIEF).end().await.unwrap_err();
-        assert!(matches!(error, Error::Database { .. }), "{error}");
     });
 }
 

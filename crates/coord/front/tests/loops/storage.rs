@@ -159,3 +159,23 @@ fn cq_09_handlers_finish_when_the_store_ends_under_them() {
         assert_eq!(left.state, JobState::Processing);
     });
 }
+
+#[test]
+fn cs_07_a_subscription_pauses_between_reads_that_fail() {
+    run(async {
+        let world = World::new();
+        let stream = world.store.stream("s").unwrap();
+        stream.publish("x").await.unwrap();
+        let mut receiver = stream.subscribe_after(0).await.unwrap();
+        world.script.fail("read", [Fault::Aborted, Fault::Aborted]);
+        assert!(receiver.recv().await.unwrap().is_err());
+        // The store answers at once, so a call that is not ready at once pauses.
+        let mut next = std::pin::pin!(receiver.recv());
+        assert!(
+            std::future::poll_fn(|context| std::task::Poll::Ready(next.as_mut().poll(context).is_pending()))
+                .await
+        );
+        assert_eq!(world.script.calls("read"), 1);
+        assert!(next.await.unwrap().is_err());
+    });
+}

@@ -41,7 +41,12 @@ impl esker_coord_suite::Engine for Postgres {
     const PAYLOAD_LIMIT: Option<usize> = Some(7999);
 
     async fn open(clock: Clock) -> Self {
-        Self::on(Arc::new(Database::new()), clock).await
+        let database = Database::new();
+        // `.ci/full` runs the suite with each default level (CX-13).
+        if let Ok(level) = std::env::var("ESKER_TEST_ISOLATION") {
+            database.default_to(&level).await;
+        }
+        Self::on(Arc::new(database), clock).await
     }
 
     fn store(&self) -> Store {

@@ -258,7 +258,7 @@ async fn cj_12_a_commit_settles_its_keys_whatever_its_role() {
 async fn cq_08_a_commit_and_a_claim_settle_a_limited_number_of_keys() {
     let database = Database::new();
     let (_store, client) = (database.open().await, database.client().await);
-    let settle = "SELECT esker.settle_keys('4')";
+    let settle = "SELECT esker.settle_keys(0, '4')";
     let enqueue =
         "SELECT esker.enqueue_job((n % 5)::text, 'x', serial_key => n::text) FROM generate_series(1, 1500) n";
     for (work, left) in [

@@ -4,8 +4,8 @@ use std::{ops::RangeInclusive, sync::Arc};
 
 use esker_coord_api::{
     BoxFuture, CheckedJob, Claim, Clock, Engine, EngineEffects, Error, ForeignError, ForeignTransaction, Job,
-    LocalName, Name, NewEvent, Payload, QueueOptions, ReadFrom, Result, SavedOffset, Start, Store,
-    StreamEvent, foreign::from_json,
+    LocalName, Name, NewEvent, Payload, QueueOptions, ReadFrom, Result, SavedOffset, Start, StepCall,
+    StepReply, Store, StreamEvent, foreign::from_json,
 };
 use esker_coord_postgres::PostgresEngine;
 use esker_coord_suite::{documented, joining::Joining};
@@ -170,7 +170,33 @@ impl InPlainSql {
     }
 }
 
+struct Borrowed<'t>(&'t mut dyn ForeignTransaction);
+
+impl ForeignTransaction for Borrowed<'_> {
+    fn database(&self) -> &'static str {
+        "postgres"
+    }
+
+    fn run<'a>(
+        &'a mut self,
+        sql: &'a str,
+        parameters: &'a [Option<&'a str>],
+    ) -> BoxFuture<'a, Result<Option<String>, ForeignError>> {
+        self.0.run(sql, parameters)
+    }
+}
+
 impl EngineEffects for InPlainSql {
+    /// The functions for steps have other answers, which `workers.rs` tests.
+    fn step(&mut self, call: StepCall) -> BoxFuture<'_, Result<StepReply>> {
+        Box::pin(async move {
+            self.engine
+                .join(Box::new(Borrowed(&mut *self.transaction)))?
+                .step(call)
+                .await
+        })
+    }
+
     fn enqueue(&mut self, queue: Name, jobs: Vec<CheckedJob>) -> BoxFuture<'_, Result<Vec<i64>>> {
         Box::pin(async move {
             let now = self.now();

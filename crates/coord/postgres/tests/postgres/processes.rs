@@ -5,7 +5,7 @@ use std::{collections::BTreeSet, time::Duration};
 use esker_coord_api::{Clock, QueueOptions, Store};
 use esker_coord_postgres::{Options, PostgresEngine};
 use esker_coord_suite::{
-    crowd,
+    crowd, killing,
     takeover::{self, Lead},
 };
 use esker_testing::processes::{self, Process, report};
@@ -191,4 +191,26 @@ async fn cd_02_another_leads_after_a_leaders_kill_and_each_boundary_fires_once()
     };
     let start = || Process::start(TEST, database.url(), 0);
     takeover::another_leads_after_a_kill(&store, start, lead, catch).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn cq_12_limits_and_steps_hold_while_eight_workers_are_killed() {
+    const TEST: &str = "cq_12_limits_and_steps_hold_while_eight_workers_are_killed";
+    if let Some((url, number)) = processes::child() {
+        let engine = PostgresEngine::open(
+            &url,
+            Options {
+                pool_size: 6,
+                ..Options::default()
+            },
+        )
+        .await
+        .unwrap();
+        return killing::work(&Store::new(engine), number).await;
+    }
+    let database = Database::new();
+    killing::limits_and_steps_hold(&database.open().await, |number| {
+        Process::start(TEST, database.url(), number)
+    })
+    .await;
 }

@@ -23,6 +23,15 @@ impl Database {
         Self(postgres::Database::new())
     }
 
+    /// Sets the default isolation level of the sessions that begin from now on.
+    pub(crate) async fn default_to(&self, level: &str) {
+        let alter = format!(
+            "ALTER DATABASE {} SET default_transaction_isolation = '{level}'",
+            self.name()
+        );
+        self.client().await.batch_execute(&alter).await.unwrap();
+    }
+
     pub(crate) fn on(admin: &str) -> Self {
         Self(postgres::Database::on(admin))
     }

@@ -206,3 +206,57 @@ async fn cj_04_a_job_ends_with_the_transaction_of_another_program() {
     let run = async |sql: &str| conn.execute_batch(sql).map_err(|error| error.to_string());
     documented::check_ack(&fixture.store, "INSERT INTO esker_ack_job", run).await;
 }
+
+#[tokio::test]
+async fn cj_22_another_program_saves_steps_and_sends_signals_and_no_step_outlives_its_job() {
+    let fixture = Fixture::new();
+    let conn = connect(&fixture);
+    let [jobs, parts] =
+        ["q", "parts"].map(|name| fixture.store.queue(name, QueueOptions::default()).unwrap());
+    let ids = jobs.enqueue_batch(["lives", "dies"]).await.unwrap();
+    let handler = async |job: &esker_coord_api::Attempt| {
+        job.spawn("parts", &parts, ["a"]).await?;
+        if job.id == ids[1] {
+            return Err(esker_coord_api::JobError::fail("bad"));
+        }
+        assert_eq!(job.wait("approval", i64::MAX).await?, Some(true));
+        Ok(())
+    };
+    assert_eq!(jobs.work_ready(handler).await.unwrap().claimed, 2);
+    let signal = |value| {
+        conn.execute(
+            "INSERT INTO esker_signal_job VALUES (?, 'approval', ?, ?)",
+            (ids[0], value, 0),
+        )
+    };
+    assert!(signal("yes").unwrap_err().to_string().contains("JSON"));
+    signal("true").unwrap();
+    assert!(signal("false").unwrap_err().to_string().contains("too late"));
+    assert_eq!(jobs.work_ready(handler).await.unwrap().acked, 1);
+
+    let child = parts.claim_one("w").await.unwrap().unwrap();
+    assert!(child.heartbeat(i64::MAX).await.unwrap());
+    let save = |token| {
+        conn.execute(
+            "INSERT INTO esker_save_step VALUES (?, ?, 'packed', '[7]')",
+            (child.job().id, token),
+        )
+    };
+    assert!(save(0).is_err() && save(child.token()).is_ok() && save(child.token()).is_err());
+    assert_eq!(
+        first(
+            &conn,
+            "SELECT value ->> 0 FROM esker_saved_step WHERE name = 'packed'"
+        )
+        .as_deref(),
+        Some("7")
+    );
+    conn.execute(
+        "INSERT INTO esker_ack_job (id, token) VALUES (?, ?)",
+        (child.job().id, child.token()),
+    )
+    .unwrap();
+    assert_eq!(jobs.purge_dead().await.unwrap(), 1);
+    let rows = "SELECT (SELECT count(*) FROM esker_job_steps) + (SELECT count(*) FROM esker_job_children)";
+    assert_eq!(first(&conn, rows).as_deref(), Some("0"));
+}

@@ -9,7 +9,7 @@ use std::{
 use esker_coord_api::{Clock, QueueOptions, Store};
 use esker_coord_sqlite::{Options, Settings, rusqlite::Connection};
 use esker_coord_suite::{
-    crowd,
+    crowd, killing,
     takeover::{self, Lead},
 };
 use esker_testing::processes::{self, Process, child, line_up, report};
@@ -317,5 +317,17 @@ async fn cd_02_after_a_leader_is_killed_another_leads_and_each_boundary_fires_on
     };
     let start = || Process::start(TEST, folder.path(), 0);
     takeover::another_leads_after_a_kill(&store, start, lead, catch).await;
+    is_whole(folder.path());
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn cq_12_limits_and_steps_hold_while_eight_workers_are_killed() {
+    const TEST: &str = "cq_12_limits_and_steps_hold_while_eight_workers_are_killed";
+    if let Some((folder, number)) = child() {
+        return killing::work(&open(Path::new(&folder), settings(Clock::system())), number).await;
+    }
+    let folder = tempfile::tempdir().unwrap();
+    let store = open(folder.path(), settings(Clock::system()));
+    killing::limits_and_steps_hold(&store, |number| Process::start(TEST, folder.path(), number)).await;
     is_whole(folder.path());
 }

@@ -9,6 +9,7 @@ use super::step::{
     CONSUMERS, End, History, LOCKS, NewEventStep, NewJobStep, OWNERS, Part, QUEUES, SCHEDULES, STREAMS, Step,
     WORKERS, Wrong,
 };
+use super::{CONTROLLED, controls::Control};
 use crate::world::{NOW, options as options_of};
 
 /// The specifications of schedules: short ones, the longest interval, and cron expressions.
@@ -26,10 +27,13 @@ impl histories::History for History {
 
     fn generate(seed: u64, steps: usize) -> Self {
         let random = &mut Random::new(seed);
+        let is_controlled = seed / CONTROLLED % 2 == 1;
+        let step = if is_controlled { controlled_step } else { step };
         Self {
             eager: random.once_in(3),
             two_handles: random.once_in(2),
             has_journal: random.once_in(2),
+            is_controlled,
             steps: (0..steps).map(|_| step(random)).collect(),
         }
     }
@@ -44,7 +48,7 @@ impl histories::History for History {
 }
 
 impl NewJobStep {
-    fn generate(random: &mut Random) -> Self {
+    pub(super) fn generate(random: &mut Random) -> Self {
         let mut some = |values: &[i64]| {
             random
                 .pick(&[None, None, None, Some(())])
@@ -161,6 +165,30 @@ fn step(random: &mut Random) -> Step {
         86 => Step::Reopen,
         87 => Step::Inspect { handle },
         _ => of_a_queue(handle, queue, random),
+    }
+}
+
+/// A step that concerns jobs. The clock is not set back, because engines may then differ in the claims that take a place.
+fn controlled_step(random: &mut Random) -> Step {
+    if random.once_in(3) {
+        return Step::Control {
+            handle: random.below(2),
+            control: Control::generate(random),
+        };
+    }
+    loop {
+        match step(random) {
+            Step::Clock(..0)
+            | Step::Publish { .. }
+            | Step::Read { .. }
+            | Step::ReadSaved { .. }
+            | Step::SaveOffset { .. }
+            | Step::GetOffset { .. }
+            | Step::Trim { .. }
+            | Step::Transaction { commit: false, .. }
+            | Step::Renew { .. } => {}
+            step => return step,
+        }
     }
 }
 

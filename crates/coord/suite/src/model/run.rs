@@ -6,7 +6,7 @@ use esker_coord_memory::{MemoryEngine, Options};
 use super::{
     Open,
     same::{Ids, Verdict, answered, same},
-    step::{End, History, NewEventStep, NewJobStep, QUEUES, Step, Wrong, new_schedule},
+    step::{End, History, NewEventStep, NewJobStep, QUEUES, Step, WORKERS, Wrong, new_schedule},
 };
 use crate::{
     World,
@@ -14,10 +14,10 @@ use crate::{
 };
 
 /// A claimed job on both sides.
-struct Held {
-    queue: Name,
-    engine: Claim,
-    memory: Claim,
+pub(crate) struct Held {
+    pub(crate) queue: Name,
+    pub(crate) engine: Claim,
+    pub(crate) memory: Claim,
 }
 
 pub(crate) struct Run {
@@ -26,6 +26,7 @@ pub(crate) struct Run {
     pub(crate) handles: Vec<Store>,
     pub(crate) memory: MemoryEngine,
     two_handles: bool,
+    is_controlled: bool,
     pub(crate) ids: Ids,
     claims: Vec<Held>,
     /// Every lock that was taken, with its name and fence.
@@ -62,6 +63,7 @@ pub(crate) async fn run(open: Open, history: &History) -> Verdict {
         world: None,
         handles: Vec::new(),
         two_handles: history.two_handles,
+        is_controlled: history.is_controlled,
         ids: Ids::default(),
         claims: Vec::new(),
         locks: Vec::new(),
@@ -75,6 +77,9 @@ pub(crate) async fn run(open: Open, history: &History) -> Verdict {
     for (number, step) in (1..).zip(&history.steps) {
         let at = |what| format!("at step {number}: {what}");
         run.step(step).await.map_err(at)?;
+        if history.is_controlled {
+            run.same_steps().await.map_err(at)?;
+        }
         if history.eager {
             run.read_back().await.map_err(at)?;
         }
@@ -115,6 +120,7 @@ impl Run {
                 self.attach(world.reopen().await).await;
                 Ok(())
             }
+            Step::Control { handle, control } => self.control(*handle, control).await,
             Step::Inspect { handle } => self.same_inspection(*handle).await,
             Step::Transaction {
                 handle,
@@ -305,12 +311,23 @@ impl Run {
     async fn claim(&mut self, handle: usize, queue: &str, worker: &str, n: usize) -> Verdict {
         self.last_token += 1;
         let token = self.last_token;
-        let (engine, memory) = both!(self, handle, |side| side.claim(
-            name(queue),
-            local(worker),
-            token,
-            n
-        ));
+        let (engine, memory) = if self.is_controlled && worker == WORKERS[0] {
+            let (engine, memory) = both!(self, handle, |side| side.claim_marked(
+                name(queue),
+                local(worker),
+                token,
+                n
+            ));
+            same("alone", &engine.1, &memory.1)?;
+            (engine.0, memory.0)
+        } else {
+            both!(self, handle, |side| side.claim(
+                name(queue),
+                local(worker),
+                token,
+                n
+            ))
+        };
         let jobs = |claimed: &[Claimed]| {
             claimed
                 .iter()
@@ -388,7 +405,7 @@ impl Run {
         }
     }
 
-    fn held(&self, back: usize) -> Option<&Held> {
+    pub(crate) fn held(&self, back: usize) -> Option<&Held> {
         let last = self.claims.len().checked_sub(1)?;
         self.claims.get(last - back % self.claims.len())
     }
@@ -407,6 +424,9 @@ impl Run {
         self.world().set(later).await;
         for queue in QUEUES {
             self.claim(0, queue, "last", 1_000_000).await?;
+        }
+        if self.is_controlled {
+            self.same_steps().await?;
         }
         self.read_back().await?;
         self.same_journals().await

@@ -5,6 +5,7 @@ use std::{fmt, ops::RangeInclusive};
 use esker_coord_api::{CheckedJob, CheckedSchedule, JobKeys, Name, NewEvent, Payload, QueueOptions, Start};
 use esker_testing::histories;
 
+use super::controls::Control;
 use crate::world::name;
 
 /// A few names, so that steps affect each other. Two differ only in case, which some databases ignore when they sort.
@@ -170,6 +171,10 @@ pub(crate) enum Step {
         parts: Vec<Part>,
         commit: bool,
     },
+    Control {
+        handle: usize,
+        control: Control,
+    },
     Clock(i64),
     Reopen,
 }
@@ -237,6 +242,7 @@ pub(crate) enum Part {
 
 /// A whole history.
 #[derive(Clone)]
+#[expect(clippy::struct_excessive_bools, reason = "they are independent")]
 pub(crate) struct History {
     /// `true` if all data is compared after each step, which shows a difference early. Otherwise the engine's caches
     /// are left alone.
@@ -245,6 +251,8 @@ pub(crate) struct History {
     pub(crate) two_handles: bool,
     /// `true` if one of the queues keeps a journal.
     pub(crate) has_journal: bool,
+    /// `true` if the steps use queue settings and the steps of jobs.
+    pub(crate) is_controlled: bool,
     pub(crate) steps: Vec<Step>,
 }
 

@@ -1,0 +1,103 @@
+//! Lists of a queue's jobs (CI-03).
+
+use crate::{DeadPage, Job, JobState, Queue, Result};
+
+/// The states in which an [inspection](crate::QueueInspection) counts jobs.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Phase {
+    /// Pending, and its start has come.
+    Ready,
+    /// Pending, with a later start: delayed, waiting for a retry, or asleep.
+    Scheduled,
+    /// Claimed.
+    Running,
+    /// Dead.
+    Dead,
+}
+
+impl Phase {
+    /// All of them.
+    pub const ALL: &'static [Self] = &[Self::Ready, Self::Scheduled, Self::Running, Self::Dead];
+
+    /// The phase of a job at a time.
+    pub fn of(job: &Job, now: i64) -> Self {
+        match job.state {
+            JobState::Pending if job.run_at <= now => Self::Ready,
+            JobState::Pending => Self::Scheduled,
+            JobState::Processing => Self::Running,
+            JobState::Dead => Self::Dead,
+        }
+    }
+
+    /// Its name, in lower case.
+    pub fn as_str(self) -> &'static str {
+        match self {
+            Self::Ready => "ready",
+            Self::Scheduled => "scheduled",
+            Self::Running => "running",
+            Self::Dead => "dead",
+        }
+    }
+
+    /// The phase with a [name](Self::as_str).
+    pub fn named(name: &str) -> Option<Self> {
+        Self::ALL.iter().copied().find(|phase| phase.as_str() == name)
+    }
+}
+
+/// Selects a page of jobs for [`Queue::jobs`]. The default is the first 100 that are not dead.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct JobPage {
+    /// Only jobs in this phase. `None` is all but dead ones.
+    pub phase: Option<Phase>,
+    /// Only jobs with a greater id.
+    pub after: i64,
+    /// The most jobs. A page may be shorter if the payloads are large (CX-05), so only an empty page marks the end.
+    pub limit: i64,
+}
+
+impl Default for JobPage {
+    fn default() -> Self {
+        Self {
+            phase: None,
+            after: 0,
+            limit: 100,
+        }
+    }
+}
+
+impl JobPage {
+    /// Selects only the jobs in a phase.
+    #[must_use]
+    pub fn phase(self, phase: impl Into<Option<Phase>>) -> Self {
+        Self {
+            phase: phase.into(),
+            ..self
+        }
+    }
+
+    /// Begins after the job with this id.
+    #[must_use]
+    pub fn after(self, after: i64) -> Self {
+        Self { after, ..self }
+    }
+
+    /// Selects at most this many jobs.
+    #[must_use]
+    pub fn limit(self, limit: i64) -> Self {
+        Self { limit, ..self }
+    }
+}
+
+impl Queue {
+    /// Returns a page of jobs, ordered by id (CI-03). Like an inspection, it may read through all live jobs.
+    pub async fn jobs(&self, page: JobPage) -> Result<Vec<Job>> {
+        let JobPage { phase, after, limit } = page;
+        if limit <= 0 || phase == Some(Phase::Dead) {
+            return self.dead_jobs(DeadPage { after, limit }).await;
+        }
+        self.engine.live_jobs(self.name.clone(), page).await
+    }
+}

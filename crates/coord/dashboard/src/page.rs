@@ -1,0 +1,154 @@
+//! What all pages have in common: the frame, links, forms and errors.
+
+use std::fmt::Display;
+
+use axum::{
+    http::{StatusCode, header},
+    response::{Html, IntoResponse, Response},
+};
+use esker_coord_api::{Error, Outbox};
+use maud::{DOCTYPE, Markup, PreEscaped, html};
+
+const POLICY: &str = "default-src 'none'; style-src 'unsafe-inline'; form-action 'self'; frame-ancestors 'none'; base-uri 'none'";
+
+/// The fields of a URL's query or of a form.
+pub(crate) struct Query(Vec<(String, String)>);
+
+impl Query {
+    pub(crate) fn new(encoded: &[u8]) -> Self {
+        Self(form_urlencoded::parse(encoded).into_owned().collect())
+    }
+
+    pub(crate) fn get(&self, name: &str) -> Option<&str> {
+        self.0
+            .iter()
+            .find(|field| field.0 == name)
+            .map(|field| field.1.as_str())
+    }
+
+    pub(crate) fn number(&self, name: &str) -> Result<Option<i64>, Problem> {
+        self.get(name)
+            .map(|text| {
+                text.parse()
+                    .map_err(|_| Problem::bad(format!("`{name}` must be a number.")))
+            })
+            .transpose()
+    }
+}
+
+/// A request that cannot be served, and the reason for its sender.
+pub(crate) struct Problem(pub(crate) StatusCode, pub(crate) String);
+
+impl Problem {
+    pub(crate) fn bad(reason: impl Into<String>) -> Self {
+        Self(StatusCode::BAD_REQUEST, reason.into())
+    }
+}
+
+impl From<Error> for Problem {
+    fn from(error: Error) -> Self {
+        let is_down = matches!(error, Error::Database { .. } | Error::Conflict(_) | Error::Closed);
+        Self(
+            if is_down {
+                StatusCode::SERVICE_UNAVAILABLE
+            } else {
+                StatusCode::BAD_REQUEST
+            },
+            error.report(),
+        )
+    }
+}
+
+impl IntoResponse for Problem {
+    fn into_response(self) -> Response {
+        (
+            self.0,
+            page(
+                self.0.canonical_reason().unwrap_or_default(),
+                &html! { p { (self.1) } },
+            ),
+        )
+            .into_response()
+    }
+}
+
+pub(crate) fn page(title: &str, body: &Markup) -> Response {
+    let all = html! {
+        (DOCTYPE)
+        html lang="en" {
+            head {
+                meta charset="utf-8";
+                meta name="viewport" content="width=device-width, initial-scale=1";
+                title { (title) " · Esker" }
+                style { (PreEscaped(include_str!("style.css"))) }
+            }
+            body {
+                header { a href="?" { "Esker" } }
+                main { h1 { (title) } (body) }
+            }
+        }
+    };
+    let headers = [
+        (header::CONTENT_SECURITY_POLICY, POLICY),
+        (header::CACHE_CONTROL, "no-store"),
+        (header::REFERRER_POLICY, "same-origin"),
+    ];
+    (headers, Html(all.into_string())).into_response()
+}
+
+/// The address of a queue's page, with more fields.
+pub(crate) fn link(queue: &str, more: &[(&str, &dyn Display)]) -> String {
+    let mut query = form_urlencoded::Serializer::for_suffix("?".to_owned(), 1);
+    query.append_pair("queue", queue);
+    query
+        .extend_pairs(more.iter().map(|(name, value)| (name, value.to_string())))
+        .finish()
+}
+
+/// A button that does an action, and then shows the same page.
+pub(crate) fn button(label: &str, action: &str, name: &str, job: Option<i64>) -> Markup {
+    html! {
+        form method="post" {
+            input type="hidden" name="name" value=(name);
+            @if let Some(job) = job { input type="hidden" name="job" value=(job); }
+            button name="action" value=(action) { (label) }
+        }
+    }
+}
+
+/// A table with these headings, or a sentence if it has no rows. Headings that begin with `#` are those of numbers.
+pub(crate) fn table(headings: &[&str], rows: &Markup, none: &str) -> Markup {
+    html! {
+        @if rows.0.is_empty() { p.none { (none) } } @else {
+            div.table { table {
+                thead { tr { @for heading in headings { th.number[heading.starts_with('#')] { (heading.trim_start_matches('#')) } } } }
+                tbody { (rows) }
+            } }
+        }
+    }
+}
+
+pub(crate) fn queue_name(queue: &str) -> String {
+    Outbox::of_queue_name(queue).map_or_else(|| queue.to_owned(), |outbox| format!("{outbox} (outbox)"))
+}
+
+pub(crate) fn time(seconds: i64) -> String {
+    jiff::Timestamp::from_second(seconds).map_or_else(
+        |_| "never".to_owned(),
+        |time| time.strftime("%F %T UTC").to_string(),
+    )
+}
+
+pub(crate) fn duration(seconds: i64) -> String {
+    format!("{:#}", jiff::SignedDuration::from_secs(seconds))
+}
+
+/// The first so many bytes as text.
+pub(crate) fn excerpt(bytes: &[u8], most: usize) -> String {
+    let text = String::from_utf8_lossy(&bytes[..most.min(bytes.len())]);
+    if bytes.len() > most {
+        format!("{text}… ({} bytes)", bytes.len())
+    } else {
+        text.into_owned()
+    }
+}

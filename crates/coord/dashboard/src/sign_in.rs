@@ -1,0 +1,75 @@
+//! Signing in by a link.
+
+use std::{fmt, io};
+
+use axum::{
+    Router,
+    extract::{Request, State},
+    http::{StatusCode, header},
+    middleware::{Next, from_fn_with_state},
+    response::{IntoResponse, Redirect, Response},
+};
+use subtle::ConstantTimeEq as _;
+
+use crate::page::{Problem, Query};
+
+/// Lets in only browsers that have opened a link with a random key. The key is valid as long as the process runs.
+#[derive(Clone)]
+pub struct SignIn {
+    key: String,
+    /// Random too, because all ports of a host share their cookies.
+    cookie: String,
+}
+
+impl SignIn {
+    /// Draws a new key.
+    pub fn new() -> io::Result<Self> {
+        let mut random = [0; 28];
+        getrandom::fill(&mut random).map_err(|error| io::Error::other(error.to_string()))?;
+        Ok(Self {
+            key: const_hex::encode(&random[4..]),
+            cookie: format!("esker_{}", const_hex::encode(&random[..4])),
+        })
+    }
+
+    /// What follows the address of the pages in the link: `?key=…`.
+    pub fn query(&self) -> String {
+        format!("?key={}", self.key)
+    }
+
+    /// Puts pages behind this sign-in.
+    pub fn guard<S: Clone + Send + Sync + 'static>(&self, pages: Router<S>) -> Router<S> {
+        pages.route_layer(from_fn_with_state(self.clone(), check))
+    }
+
+    fn accepts(&self, key: &str) -> bool {
+        self.key.as_bytes().ct_eq(key.as_bytes()).into()
+    }
+}
+
+impl fmt::Debug for SignIn {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("SignIn").finish_non_exhaustive()
+    }
+}
+
+async fn check(State(sign_in): State<SignIn>, request: Request, next: Next) -> Response {
+    let query = Query::new(request.uri().query().unwrap_or_default().as_bytes());
+    if query.get("key").is_some_and(|key| sign_in.accepts(key)) {
+        let cookie = format!("{}={}; HttpOnly; SameSite=Lax", sign_in.cookie, sign_in.key);
+        return ([(header::SET_COOKIE, cookie)], Redirect::to("?")).into_response();
+    }
+    let is_signed_in = request.headers().get_all(header::COOKIE).iter().any(|line| {
+        let line = String::from_utf8_lossy(line.as_bytes());
+        let mut cookies = line.split(';').filter_map(|cookie| cookie.trim().split_once('='));
+        cookies.any(|(name, key)| name == sign_in.cookie && sign_in.accepts(key))
+    });
+    if is_signed_in {
+        return next.run(request).await;
+    }
+    Problem(
+        StatusCode::FORBIDDEN,
+        "To sign in, open the link that the dashboard printed when it started.".to_owned(),
+    )
+    .into_response()
+}

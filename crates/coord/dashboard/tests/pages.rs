@@ -1,0 +1,211 @@
+//! The pages as a browser sees them, mounted in an app.
+
+use axum::{
+    Router,
+    body::{Body, to_bytes},
+    http::Request,
+};
+use esker_coord_api::{Clock, JobError, NewJob, Queue, QueueOptions, Start, Store};
+use esker_coord_memory::{MemoryEngine, Options};
+use esker_dashboard::{SignIn, pages};
+use tower_service::Service as _;
+
+const ODD: &str = "<b>a&b/\"?";
+const ODD_QUERY: &str = "?queue=%3Cb%3Ea%26b%2F%22%3F";
+
+struct Browser {
+    app: Router,
+    cookie: String,
+}
+
+impl Browser {
+    async fn send(&mut self, query: &str, form: Option<&str>, headers: &[(&str, &str)]) -> (u16, String) {
+        let mut request = Request::builder()
+            .uri(format!("/jobs{query}"))
+            .method(if form.is_some() { "POST" } else { "GET" });
+        for (name, value) in [("cookie", self.cookie.as_str()), ("host", "app.test")]
+            .iter()
+            .chain(headers)
+        {
+            request = request.header(*name, *value);
+        }
+        let request = request
+            .body(Body::from(form.unwrap_or_default().to_owned()))
+            .expect("a request");
+        let (head, body) = self.app.call(request).await.expect("an answer").into_parts();
+        let text = |name| head.headers.get(name).and_then(|value| value.to_str().ok());
+        if let Some(cookie) = text("set-cookie") {
+            self.cookie = format!("other=1; {}", cookie.split(';').next().unwrap_or_default());
+        }
+        let body = String::from_utf8_lossy(&to_bytes(body, usize::MAX).await.expect("a body")).into_owned();
+        (head.status.as_u16(), text("location").map_or(body, str::to_owned))
+    }
+
+    async fn sees(&mut self, query: &str, texts: &[&str]) -> String {
+        let (status, page) = self.send(query, None, &[]).await;
+        assert!(status == 200 && !page.contains("<b>"), "{status} {page}");
+        for text in texts {
+            assert!(page.contains(text), "{text} in {page}");
+        }
+        page
+    }
+
+    async fn presses(&mut self, form: &str) -> u16 {
+        self.send("", Some(form), &[("sec-fetch-site", "same-origin")])
+            .await
+            .0
+    }
+}
+
+async fn open(name: &str) -> (Store, Queue, Browser) {
+    let (store, sign_in) = (
+        Store::new(MemoryEngine::open(Options {
+            clock: Clock::manual(1000),
+        })),
+        SignIn::new().expect("a key"),
+    );
+    let app = Router::new().nest("/jobs", sign_in.guard(pages(store.clone())));
+    let mut browser = Browser {
+        app,
+        cookie: String::new(),
+    };
+    assert_eq!(browser.send("", None, &[]).await.0, 403);
+    assert_eq!(browser.send("?key=00", None, &[]).await.0, 403);
+    assert_eq!(browser.presses("action=pause&name=mails").await, 403);
+    assert_eq!(
+        browser.send(&sign_in.query(), None, &[]).await,
+        (303, "?".to_owned())
+    );
+    (
+        store.clone(),
+        store.queue(name, QueueOptions::default()).expect("a queue"),
+        browser,
+    )
+}
+
+#[tokio::test]
+async fn ci_04_the_pages_show_all_of_a_store_and_its_text_stays_text() {
+    let (store, queue, mut browser) = open(ODD).await;
+    queue.keep_journal(true).await.unwrap();
+    let id = queue.enqueue(ODD).await.unwrap();
+    let handler = async |job: &esker_coord_api::Attempt| {
+        job.step("<b>charge", async || Ok("<b>paid".to_owned())).await?;
+        Err(JobError::fail("<b>no stock"))
+    };
+    queue.work_ready(handler).await.unwrap();
+    queue
+        .enqueue_batch((0..51).map(|n| NewJob::new(format!("later {n}")).start(Start::After(60))))
+        .await
+        .unwrap();
+    let stream = store.stream("orders").unwrap();
+    stream.publish_batch(["1", "2", "3", "4"]).await.unwrap();
+    stream.save_offset("<b>billing", 1).await.unwrap();
+    stream.trim_to(3).await.unwrap();
+    let _lock = store.try_lock("printer", "<b>ann", 90).await.unwrap();
+    store
+        .schedule("nightly", "@every 1d", "reports", "{}")
+        .await
+        .unwrap();
+
+    browser
+        .sees(
+            "",
+            &[
+                ODD_QUERY,
+                "billing",
+                "3<span class=\"alarm\"> (2 trimmed)",
+                "printer",
+                "1m 30s",
+                "@every 1d",
+            ],
+        )
+        .await;
+    browser
+        .sees(
+            &format!("{ODD_QUERY}&state=dead"),
+            &["no stock", "Retry all", "51 scheduled"],
+        )
+        .await;
+    browser
+        .sees(
+            &format!("{ODD_QUERY}&job={id}"),
+            &["&lt;b&gt;charge", "&lt;b&gt;paid", "<td>processing", "<td>dead"],
+        )
+        .await;
+    let first = browser
+        .sees(ODD_QUERY, &["later 49", &format!("after={}", id + 50)])
+        .await;
+    let second = browser
+        .sees(&format!("{ODD_QUERY}&after={}", id + 50), &["later 50"])
+        .await;
+    assert!(!first.contains("later 50") && !second.contains("Next page"));
+    for (query, status) in [
+        ("?queue=typo", 404),
+        ("?queue=%00", 400),
+        ("?queue=a&job=x", 400),
+        ("?queue=a&job=1", 404),
+    ] {
+        assert_eq!(browser.send(query, None, &[]).await.0, status, "{query}");
+    }
+}
+
+#[tokio::test]
+async fn ci_04_an_operator_pauses_retries_and_cancels_but_another_site_does_not() {
+    let (store, queue, mut browser) = open("mails").await;
+    let id = queue.enqueue("welcome").await.unwrap();
+    queue
+        .work_ready(async |_| Err(JobError::fail("down")))
+        .await
+        .unwrap();
+    store
+        .schedule("nightly", "@every 1d", "mails", "{}")
+        .await
+        .unwrap();
+    for from in [
+        ("sec-fetch-site", "same-site"),
+        ("origin", "http://app.test:81"),
+        ("origin", "null"),
+    ] {
+        assert_eq!(
+            browser.send("", Some("action=pause&name=mails"), &[from]).await.0,
+            403
+        );
+    }
+    assert!(!queue.settings().await.unwrap().paused);
+    let paused = browser
+        .send(
+            "?queue=mails",
+            Some("action=pause&name=mails"),
+            &[("origin", "http://app.test")],
+        )
+        .await;
+    assert_eq!(
+        (paused, queue.settings().await.unwrap().paused),
+        ((303, "?queue=mails".to_owned()), true)
+    );
+    assert_eq!(browser.presses("action=pause_schedule&name=nightly").await, 303);
+    assert!(
+        store
+            .controls()
+            .await
+            .unwrap()
+            .paused_schedules
+            .contains("nightly")
+    );
+    for (action, status) in [
+        ("cancel", 409),
+        ("retry", 303),
+        ("retry", 409),
+        ("cancel", 303),
+        ("explode", 400),
+    ] {
+        assert_eq!(
+            browser
+                .presses(&format!("action={action}&name=mails&job={id}"))
+                .await,
+            status,
+            "{action}"
+        );
+    }
+    assert_eq!(queue.get_job(id).await.unwrap(), None);
+}

@@ -1,0 +1,436 @@
+-- Claims: how they begin, expire and end (CQ-*). What functions.sql says of plans holds here too.
+
+-- Lets jobs with an expired claim be claimed again: the first `wanted` in the order of claims. Each second in which claims
+-- expired costs one search, however many they are. Jobs that others have locked are left to them.
+CREATE OR REPLACE FUNCTION {schema}.expire_first_claims(now_s bigint, queue_name text, wanted bigint) RETURNS void
+LANGUAGE plpgsql
+SET jit = off SET enable_seqscan = off SET enable_bitmapscan = off SET plan_cache_mode = force_generic_plan
+AS $$
+DECLARE
+    found_jobs bigint[];
+    seen bigint[] := '{}';
+    changed bigint;
+BEGIN
+    WHILE wanted > 0 LOOP
+        found_jobs := ARRAY(
+            WITH RECURSIVE seconds (expiry) AS (
+                SELECT min(j.claim_expires_at) FROM {schema}.jobs j
+                    WHERE j.queue = queue_name AND j.state = 'processing' AND j.claim_expires_at < now_s
+                UNION ALL SELECT (SELECT min(j.claim_expires_at) FROM {schema}.jobs j
+                    WHERE j.queue = queue_name AND j.state = 'processing' AND j.claim_expires_at < now_s
+                        AND j.claim_expires_at > s.expiry)
+                    FROM seconds s WHERE s.expiry IS NOT NULL)
+            SELECT f.id FROM seconds s, LATERAL (SELECT j.id, j.priority, j.run_at FROM {schema}.jobs j
+                    WHERE j.queue = queue_name AND j.state = 'processing' AND j.claim_expires_at = s.expiry
+                        AND (j.expires_at IS NULL OR j.expires_at > now_s) AND j.id <> ALL (seen)
+                    ORDER BY j.priority DESC, j.run_at, j.id LIMIT wanted) f
+                ORDER BY f.priority DESC, f.run_at, f.id LIMIT wanted);
+        EXIT WHEN cardinality(found_jobs) = 0;
+        UPDATE {schema}.jobs j SET state = 'expired_claim', run_at = least(j.run_at, now_s)
+            WHERE j.id = ANY (ARRAY(SELECT c.id FROM {schema}.jobs c
+                WHERE c.id = ANY (found_jobs) AND c.state = 'processing' AND c.claim_expires_at < now_s
+                FOR UPDATE SKIP LOCKED));
+        GET DIAGNOSTICS changed = ROW_COUNT;
+        wanted := wanted - changed;
+        seen := seen || found_jobs;
+    END LOOP;
+END $$;
+
+-- Changes the jobs of a queue whose claim or time has expired, at most `max_jobs` of each kind. Expired jobs, and those
+-- without attempts left, become dead jobs. The others can be claimed again, and the first `wanted` of them are among those
+-- that are changed. Returns the number of jobs that died.
+CREATE OR REPLACE FUNCTION {schema}.expire_claims(now_s bigint, queue_name text, max_jobs bigint, wanted bigint)
+RETURNS bigint
+LANGUAGE plpgsql
+SET jit = off SET enable_seqscan = off SET enable_bitmapscan = off SET plan_cache_mode = force_generic_plan
+AS $$
+DECLARE
+    expired bigint[];
+    others bigint[];
+    died bigint := 0;
+BEGIN
+    SELECT array_agg(c.id) FILTER (WHERE c.is_expired), array_agg(c.id) FILTER (WHERE NOT c.is_expired)
+        INTO expired, others
+        FROM (SELECT j.id, j.expires_at IS NOT NULL AND j.expires_at <= now_s AS is_expired FROM {schema}.jobs j
+            WHERE j.queue = queue_name AND j.state = 'processing' AND j.claim_expires_at < now_s
+            ORDER BY j.claim_expires_at LIMIT max_jobs FOR UPDATE SKIP LOCKED) c;
+    IF expired IS NOT NULL THEN
+        died := died + {schema}.move_to_dead(now_s, expired, 'expired');
+    END IF;
+    IF others IS NOT NULL THEN
+        -- They were due before, although the clock may have been set back since.
+        UPDATE {schema}.jobs j SET state = 'expired_claim', run_at = least(j.run_at, now_s) WHERE j.id = ANY (others);
+    END IF;
+    IF coalesce(cardinality(expired), 0) + coalesce(cardinality(others), 0) = max_jobs THEN
+        PERFORM {schema}.expire_first_claims(now_s, queue_name, wanted);
+    END IF;
+    SELECT array_agg(c.id) FILTER (WHERE c.is_expired), array_agg(c.id) FILTER (WHERE NOT c.is_expired)
+        INTO expired, others
+        FROM (SELECT j.id, j.expires_at IS NOT NULL AND j.expires_at <= now_s AS is_expired FROM {schema}.jobs j
+            WHERE j.queue = queue_name AND j.state = 'final_attempt' AND j.claim_expires_at < now_s
+            ORDER BY j.claim_expires_at LIMIT max_jobs FOR UPDATE SKIP LOCKED) c;
+    IF expired IS NOT NULL THEN
+        died := died + {schema}.move_to_dead(now_s, expired, 'expired');
+    END IF;
+    IF others IS NOT NULL THEN
+        died := died + {schema}.move_to_dead(now_s, others, NULL);
+    END IF;
+    expired := ARRAY(SELECT j.id FROM {schema}.jobs j
+        WHERE j.queue = queue_name AND j.state IN ('pending', 'expired_claim', 'waiting')
+            AND j.expires_at IS NOT NULL AND j.expires_at <= now_s
+            AND (j.token IS NULL OR j.claim_expires_at < now_s)
+        ORDER BY j.expires_at LIMIT max_jobs FOR UPDATE SKIP LOCKED);
+    IF cardinality(expired) > 0 THEN
+        died := died + {schema}.move_to_dead(now_s, expired, 'expired');
+    END IF;
+    RETURN died;
+END $$;
+
+-- Has a row for each claim and job of a queue that has expired, and for each key that is unsettled. After them comes a 2
+-- if the queue has settings.
+CREATE OR REPLACE FUNCTION {schema}.overdue(now_s bigint, queue_name text) RETURNS SETOF int LANGUAGE sql STABLE
+AS $$ SELECT 1 FROM {schema}.jobs j WHERE j.queue = queue_name AND j.state = 'processing' AND j.claim_expires_at < now_s
+    UNION ALL SELECT 1 FROM {schema}.jobs j WHERE j.queue = queue_name AND j.state = 'final_attempt' AND j.claim_expires_at < now_s
+    UNION ALL SELECT 1 FROM {schema}.jobs j WHERE j.queue = queue_name AND j.state IN ('pending', 'expired_claim', 'waiting')
+        AND j.expires_at IS NOT NULL AND j.expires_at <= now_s
+    UNION ALL SELECT 1 FROM {schema}.unsettled_keys u WHERE u.queue = queue_name
+    UNION ALL SELECT 2 FROM {schema}.queue_settings s WHERE s.queue = queue_name
+        AND (s.paused OR s.concurrency IS NOT NULL OR s.rate_jobs IS NOT NULL OR s.fair OR NOT s.isolate) $$;
+
+-- Claims jobs for several requests. The requests must be sorted by queue; those for one queue share its jobs, and the first
+-- request gets the first jobs in the order of claims. It has enough when it has its number of jobs, or `max_bytes` of their
+-- payloads. Within a priority the due jobs come first in the index. Each priority is therefore read from its first job to the
+-- first that is not due, and jobs that wait cost nothing. If jobs died of an expiry, a row for request 0 has their number as
+-- its `rank`. A job that must run alone is the last of its request, and has the state `alone` (CJ-21).
+CREATE OR REPLACE FUNCTION {schema}.claim(
+    given_now bigint, request_queues text[], request_workers text[], request_tokens bigint[], request_counts bigint[],
+    max_expired bigint, max_bytes bigint, request_isolates boolean[] DEFAULT NULL
+) RETURNS TABLE (
+    request int, rank bigint, id bigint, state text, payload bytea, priority bigint, run_at bigint,
+    attempts bigint, max_attempts bigint, visibility_timeout_s bigint, backoff_base_s bigint,
+    dead_letter_retention_s bigint, worker text, claimed_at bigint, claim_expires_at bigint, created_at bigint,
+    expires_at bigint, boundary bigint, last_error text, died_at bigint, trace_context text
+) LANGUAGE plpgsql
+SET jit = off SET enable_seqscan = off SET enable_bitmapscan = off SET plan_cache_mode = force_generic_plan SET enable_nestloop = off
+AS $$
+#variable_conflict use_column
+DECLARE
+    now_s bigint := {schema}.clock(given_now);
+    queue_name text;
+    current_request int := 1;
+    next_request int := 1;
+    wanted bigint;
+    below bigint;
+    level bigint;
+    reason int;
+    gate {schema}.queue_settings;
+    alone bigint[];
+    -- The id of each job, the size of its payload, and 1 if its last attempt follows an expired claim.
+    due bigint[];
+    picked bigint[];
+    picked_count int;
+    -- The claimed jobs, and the request that gets each.
+    ids bigint[];
+    requests int[];
+    taken bigint;
+    bytes bigint;
+BEGIN
+    WHILE next_request <= cardinality(request_queues) LOOP
+        current_request := next_request;
+        queue_name := request_queues[current_request];
+        wanted := 0;
+        WHILE request_queues[next_request] = queue_name LOOP
+            wanted := {schema}.after(wanted, request_counts[next_request]);
+            next_request := next_request + 1;
+        END LOOP;
+        SELECT o INTO reason FROM {schema}.overdue(now_s, queue_name) o LIMIT 1;
+        IF reason IS NOT NULL OR gate.queue IS NOT NULL THEN
+            gate := {schema}.enter_gate(queue_name);
+        END IF;
+        IF reason = 1 THEN
+            rank := {schema}.expire_claims(now_s, queue_name, max_expired, wanted);
+            PERFORM {schema}.settle_changed_keys(), {schema}.settle_keys(now_s, queue_name);
+            IF rank > 0 THEN
+                request := 0;
+                RETURN NEXT;
+            END IF;
+        END IF;
+        IF gate.queue IS NOT NULL THEN
+            wanted := {schema}.open_gate(now_s, gate, wanted);
+        END IF;
+        picked := '{}';
+        picked_count := 0;
+        below := 9223372036854775807;
+        WHILE picked_count < wanted LOOP
+            SELECT f.priority, ARRAY(SELECT ARRAY[j.id, octet_length(j.payload),
+                        (j.token IS NOT NULL AND j.attempts + 1 >= j.max_attempts)::int] FROM {schema}.jobs j
+                    WHERE j.queue = queue_name AND j.state IN ('pending', 'expired_claim')
+                        AND j.priority = f.priority AND j.run_at <= now_s AND (j.run_at, j.turn, j.id) >= (f.run_at, f.turn, f.id)
+                        AND (j.expires_at IS NULL OR j.expires_at > now_s)
+                        AND (j.token IS NULL OR j.claim_expires_at < now_s)
+                    ORDER BY j.run_at, j.turn, j.id LIMIT wanted - picked_count FOR UPDATE SKIP LOCKED)
+                INTO level, due
+                FROM (SELECT j.priority, j.run_at, j.turn, j.id FROM {schema}.jobs j
+                    WHERE j.queue = queue_name AND j.state IN ('pending', 'expired_claim') AND j.priority <= below
+                    ORDER BY j.priority DESC, j.run_at, j.turn, j.id LIMIT 1) f;
+            EXIT WHEN NOT FOUND;
+            picked := picked || due;
+            picked_count := cardinality(picked) / 3;
+            EXIT WHEN level = -9223372036854775807 - 1;
+            below := level - 1;
+        END LOOP;
+        ids := '{}';
+        requests := '{}';
+        taken := 0;
+        bytes := 0;
+        FOR i IN 1 .. picked_count LOOP
+            IF taken = request_counts[current_request] OR bytes >= max_bytes THEN
+                current_request := current_request + 1;
+                EXIT WHEN current_request = next_request;
+                taken := 0;
+                bytes := 0;
+            END IF;
+            ids[i] := picked[i][1];
+            requests[i] := current_request;
+            taken := taken + 1;
+            bytes := bytes + picked[i][2];
+            IF picked[i][3] = 1 AND request_isolates[current_request] AND gate.isolate IS NOT FALSE THEN
+                alone := alone || ids[i];
+                taken := request_counts[current_request];
+            END IF;
+        END LOOP;
+        IF cardinality(ids) > 0 THEN
+            IF gate.fair OR gate.rate_jobs IS NOT NULL THEN
+                PERFORM {schema}.spend(now_s, gate, cardinality(ids));
+            END IF;
+            RETURN QUERY UPDATE {schema}.jobs j SET
+                    state = CASE WHEN j.attempts + 1 < j.max_attempts THEN 'processing' ELSE 'final_attempt' END,
+                    attempts = j.attempts + 1, token = request_tokens[p.request],
+                    worker = request_workers[p.request], claimed_at = now_s,
+                    claim_expires_at = {schema}.after(now_s, j.visibility_timeout_s),
+                    unique_key = CASE WHEN j.key_until_done THEN j.unique_key END, former_key = coalesce(j.unique_key, j.former_key),
+                    notes_end = j.notes_end OR nullif(gate.concurrency IS NOT NULL, false)
+                FROM unnest(ids, requests) WITH ORDINALITY AS p (id, request, rank)
+                WHERE j.id = ANY (ids) AND j.id = p.id
+                RETURNING p.request, p.rank, {schema}.changed(j), CASE WHEN j.id = ANY (alone) THEN 'alone' ELSE j.state END,
+                    j.payload, j.priority, j.run_at, j.attempts,
+                    j.max_attempts, j.visibility_timeout_s, j.backoff_base_s, j.dead_letter_retention_s, j.worker,
+                    j.claimed_at, j.claim_expires_at, j.created_at, j.expires_at, j.boundary, j.last_error,
+                    NULL::bigint, j.trace_context;
+        END IF;
+    END LOOP;
+END $$;
+
+-- As `claim`, for one job and without lists. It takes the first job of the index, and nothing if that job is not free or the queue has
+-- settings, or claims, jobs or keys that `claim` must change first. The job is one value, because the server takes 30 us to make columns of it.
+CREATE OR REPLACE FUNCTION {schema}.claim_first(given_now bigint, queue_name text, claim bigint, claimed_by text)
+RETURNS record LANGUAGE plpgsql
+SET jit = off SET enable_seqscan = off SET enable_bitmapscan = off SET plan_cache_mode = force_generic_plan
+AS $$
+DECLARE
+    now_s bigint := {schema}.clock(given_now);
+    claimed record;
+BEGIN
+    UPDATE {schema}.jobs j SET state = CASE WHEN j.attempts + 1 < j.max_attempts THEN 'processing' ELSE 'final_attempt' END,
+            attempts = j.attempts + 1, token = claim, worker = claimed_by, claimed_at = now_s,
+            claim_expires_at = {schema}.after(now_s, j.visibility_timeout_s),
+            unique_key = CASE WHEN j.key_until_done THEN j.unique_key END, former_key = coalesce(j.unique_key, j.former_key)
+        WHERE NOT EXISTS (SELECT FROM {schema}.overdue(now_s, queue_name)) AND j.ctid = (SELECT c.ctid FROM {schema}.jobs c
+            WHERE c.run_at <= now_s AND c.token IS NULL AND c.ctid = (SELECT f.ctid FROM {schema}.jobs f
+                WHERE f.queue = queue_name AND f.state IN ('pending', 'expired_claim')
+                ORDER BY f.priority DESC, f.run_at, f.turn, f.id LIMIT 1)
+            FOR UPDATE SKIP LOCKED)
+        RETURNING j.id, j.state, j.payload, j.priority, j.run_at, j.attempts, j.max_attempts,
+            j.visibility_timeout_s, j.backoff_base_s, j.dead_letter_retention_s, j.worker, j.claimed_at, j.claim_expires_at,
+            j.created_at, j.expires_at, j.boundary, j.last_error, NULL::bigint, j.trace_context, j.in_journal INTO claimed;
+    IF NOT FOUND THEN
+        RETURN NULL;
+    ELSIF claimed.in_journal THEN
+        PERFORM {schema}.changed(j) FROM {schema}.jobs j WHERE j.id = claimed.id;
+    END IF;
+    RETURN claimed;
+END $$;
+
+-- Deletes the jobs whose claims have not expired. Returns the positions of those claims in the arguments.
+CREATE OR REPLACE FUNCTION {schema}.ack(
+    given_now bigint, queues text[], ids bigint[], tokens bigint[], workers text[]
+) RETURNS SETOF bigint LANGUAGE plpgsql
+SET jit = off SET enable_seqscan = off SET enable_bitmapscan = off SET plan_cache_mode = force_generic_plan SET enable_nestloop = off
+AS $$
+DECLARE
+    now_s bigint := {schema}.clock(given_now);
+BEGIN
+    RETURN QUERY WITH acked AS (DELETE FROM {schema}.jobs j
+        USING unnest(queues, ids, tokens, workers) WITH ORDINALITY AS c (queue, id, token, worker, rank)
+        WHERE j.id = ANY (ids) AND j.id = c.id AND j.queue = c.queue AND j.token = c.token AND j.worker = c.worker
+            AND j.claim_expires_at >= now_s
+        RETURNING c.rank, {schema}.ended(j, 'done')) SELECT a.rank FROM acked a;
+END $$;
+
+-- As `ack`, for one claim. Returns whether it was valid.
+CREATE OR REPLACE FUNCTION {schema}.ack_one(given_now bigint, queue_name text, job bigint, claim bigint, claimed_by text)
+RETURNS boolean LANGUAGE plpgsql
+SET enable_seqscan = off SET plan_cache_mode = force_generic_plan
+AS $$
+BEGIN
+    DELETE FROM {schema}.jobs j WHERE j.id = job AND j.queue = queue_name AND j.token = claim AND j.worker = claimed_by
+        AND j.claim_expires_at >= {schema}.clock(given_now) AND j.in_journal IS NOT TRUE AND j.serial_key IS NULL
+        AND j.notes_end IS NOT TRUE;
+    IF NOT FOUND THEN
+        PERFORM {schema}.ack(given_now, ARRAY[queue_name], ARRAY[job], ARRAY[claim], ARRAY[claimed_by]);
+    END IF;
+    RETURN FOUND;
+END $$;
+
+-- Sets the deadline of a claim. Returns whether it is earlier than before, and null if the claim had expired.
+CREATE OR REPLACE FUNCTION {schema}.heartbeat(
+    given_now bigint, queue_name text, job bigint, claim bigint, claimed_by text, extend bigint
+) RETURNS boolean LANGUAGE plpgsql
+SET jit = off SET enable_seqscan = off SET enable_bitmapscan = off SET plan_cache_mode = force_generic_plan
+AS $$
+DECLARE
+    now_s bigint := {schema}.clock(given_now);
+    deadline bigint := {schema}.after(now_s, extend);
+    former bigint;
+BEGIN
+    SELECT j.claim_expires_at INTO former FROM {schema}.jobs j
+        WHERE j.id = job AND j.queue = queue_name AND j.token = claim AND j.worker = claimed_by
+            AND j.claim_expires_at >= now_s
+        FOR UPDATE;
+    -- During the wait for the row, a claim may have given the job's place to another.
+    IF NOT FOUND OR former < {schema}.clock(given_now) THEN
+        RETURN NULL;
+    END IF;
+    UPDATE {schema}.jobs j SET claim_expires_at = deadline,
+        state = CASE WHEN j.attempts < j.max_attempts THEN 'processing' ELSE 'final_attempt' END WHERE j.id = job;
+    RETURN deadline < former;
+END $$;
+
+-- Ends a claim by `retry`, `fail`, `release` or `snooze`. Returns whether the job is pending again, and null if the claim had expired.
+CREATE OR REPLACE FUNCTION {schema}.end_claim(
+    given_now bigint, queue_name text, job bigint, claim bigint, claimed_by text, verb text, error text, delay bigint
+) RETURNS boolean LANGUAGE plpgsql
+SET jit = off SET enable_seqscan = off SET enable_bitmapscan = off SET plan_cache_mode = force_generic_plan
+AS $$
+DECLARE
+    now_s bigint := {schema}.clock(given_now);
+    was_last boolean;
+BEGIN
+    SELECT j.attempts >= j.max_attempts INTO was_last FROM {schema}.jobs j
+        WHERE j.id = job AND j.queue = queue_name AND j.token = claim AND j.worker = claimed_by
+            AND j.claim_expires_at >= now_s
+        FOR UPDATE;
+    IF NOT FOUND THEN
+        RETURN NULL;
+    END IF;
+    IF verb = 'fail' THEN
+        PERFORM {schema}.move_to_dead(now_s, ARRAY[job], coalesce(error, 'failed'));
+        RETURN false;
+    ELSIF verb = 'retry' AND was_last THEN
+        PERFORM {schema}.move_to_dead(now_s, ARRAY[job], error);
+        RETURN false;
+    ELSE
+        UPDATE {schema}.jobs j SET state = 'pending', token = NULL, worker = NULL, claimed_at = NULL,
+            claim_expires_at = NULL,
+            attempts = CASE verb WHEN 'retry' THEN j.attempts ELSE j.attempts - 1 END,
+            sleeps_on = CASE WHEN verb = 'snooze' OR j.sleeps_on IS NOT NULL THEN '' END,
+            run_at = CASE verb WHEN 'release' THEN j.run_at ELSE {schema}.after(now_s, delay) END,
+            last_error = coalesce(error, j.last_error)
+            WHERE j.id = job RETURNING {schema}.changed(j) INTO job;
+        IF verb = 'release' THEN
+            PERFORM {schema}.restore_key(job);
+            INSERT INTO {schema}.changed_keys (queue, serial_key, serial_limit)
+                SELECT j.queue, j.serial_key, j.serial_limit FROM {schema}.jobs j
+                WHERE j.id = job AND j.serial_key IS NOT NULL;
+        END IF;
+        RETURN true;
+    END IF;
+END $$;
+
+-- Returns the time at which a claim next finds a job, and the milliseconds until then; nulls if no job will be ready.
+CREATE OR REPLACE FUNCTION {schema}.next_ready(given_now bigint, queue_name text)
+RETURNS TABLE (ready_at bigint, wait_ms bigint) LANGUAGE plpgsql
+SET jit = off SET enable_seqscan = off SET enable_bitmapscan = off SET plan_cache_mode = force_generic_plan
+AS $$
+DECLARE
+    exact double precision := {schema}.exact_clock(given_now);
+    now_s bigint := coalesce(given_now, floor(exact)::bigint);
+    below bigint := 9223372036854775807;
+    level bigint;
+    found_at bigint;
+    soonest bigint;
+BEGIN
+    PERFORM FROM {schema}.unsettled_keys u WHERE u.queue = queue_name LIMIT 1;
+    IF FOUND THEN
+        PERFORM {schema}.settle_keys(now_s, queue_name);
+        -- Other keys may still have a job for the next claim, or another claim is settling them.
+        PERFORM FROM {schema}.unsettled_keys u WHERE u.queue = queue_name LIMIT 1;
+        IF FOUND THEN
+            RETURN QUERY SELECT now_s, 0::bigint;
+            RETURN;
+        END IF;
+    END IF;
+    LOOP
+        SELECT j.priority INTO level FROM {schema}.jobs j
+            WHERE j.queue = queue_name AND j.state IN ('pending', 'expired_claim') AND j.priority <= below
+            ORDER BY j.priority DESC LIMIT 1;
+        EXIT WHEN NOT FOUND;
+        -- Jobs that will have expired when they are due do not count, unless their end lets others with their serial key go. A
+        -- job with an expired claim is due since the deadline.
+        SELECT greatest(j.run_at, now_s, {schema}.after(j.claim_expires_at, 1)) INTO found_at FROM {schema}.jobs j
+            WHERE j.queue = queue_name AND j.state IN ('pending', 'expired_claim') AND j.priority = level
+                AND (j.expires_at IS NULL OR j.serial_key IS NOT NULL
+                    OR j.expires_at > greatest(j.run_at, now_s, {schema}.after(j.claim_expires_at, 1)))
+            ORDER BY j.run_at, j.turn, j.id LIMIT 1;
+        IF FOUND THEN
+            soonest := least(soonest, found_at);
+        END IF;
+        EXIT WHEN soonest <= now_s OR level = -9223372036854775807 - 1;
+        below := level - 1;
+    END LOOP;
+    IF soonest IS NULL OR soonest > now_s THEN
+        -- A deadline at the largest time never passes.
+        SELECT j.claim_expires_at + 1 INTO found_at FROM {schema}.jobs j
+            WHERE j.queue = queue_name AND j.state = 'processing' AND j.claim_expires_at < 9223372036854775807
+                AND (j.expires_at IS NULL OR j.serial_key IS NOT NULL
+                    OR j.expires_at > greatest(j.claim_expires_at + 1, now_s))
+            ORDER BY j.claim_expires_at LIMIT 1;
+        IF FOUND THEN
+            soonest := least(soonest, greatest(found_at, now_s));
+        END IF;
+        SELECT j.claim_expires_at + 1 INTO found_at FROM {schema}.jobs j
+            WHERE j.queue = queue_name AND j.state = 'final_attempt' AND j.serial_key IS NOT NULL
+                AND j.claim_expires_at < 9223372036854775807
+            ORDER BY j.claim_expires_at LIMIT 1;
+        IF FOUND THEN
+            soonest := least(soonest, greatest(found_at, now_s));
+        END IF;
+    END IF;
+    IF soonest IS NOT NULL THEN
+        soonest := {schema}.allowed_from(now_s, queue_name, soonest);
+    END IF;
+    RETURN QUERY SELECT soonest, {schema}.wait_ms(soonest, exact);
+END $$;
+
+-- As `next_ready`, but no later than the time at which a claim marks a job as dead.
+CREATE OR REPLACE FUNCTION {schema}.next_work(given_now bigint, queue_name text)
+RETURNS TABLE (ready_at bigint, wait_ms bigint) LANGUAGE plpgsql
+SET jit = off SET enable_seqscan = off SET enable_bitmapscan = off SET plan_cache_mode = force_generic_plan
+AS $$
+DECLARE
+    exact double precision := {schema}.exact_clock(given_now);
+    now_s bigint := coalesce(given_now, floor(exact)::bigint);
+BEGIN
+    ready_at := (SELECT n.ready_at FROM {schema}.next_ready(given_now, queue_name) n);
+    IF (ready_at <= now_s) IS NOT TRUE THEN
+        ready_at := least(ready_at,
+            (SELECT {schema}.after(min(j.claim_expires_at), 1) FROM {schema}.jobs j WHERE j.queue = queue_name AND j.state = 'final_attempt'),
+            (SELECT greatest(j.expires_at, {schema}.after(j.claim_expires_at, 1)) FROM {schema}.jobs j
+                WHERE j.queue = queue_name AND j.state IN ('pending', 'expired_claim', 'waiting') AND j.expires_at IS NOT NULL
+                ORDER BY j.expires_at LIMIT 1),
+            (SELECT greatest(j.expires_at, {schema}.after(j.claim_expires_at, 1)) FROM {schema}.jobs j
+                WHERE j.queue = queue_name AND j.state = 'processing' AND j.expires_at IS NOT NULL
+                ORDER BY j.claim_expires_at LIMIT 1));
+    END IF;
+    RETURN QUERY SELECT greatest(ready_at, now_s), {schema}.wait_ms(ready_at, exact) WHERE ready_at IS NOT NULL;
+END $$;

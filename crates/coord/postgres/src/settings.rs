@@ -1,0 +1,75 @@
+//! The settings of queues (CQ-11). The functions of `settings.sql` obey them.
+
+use esker_coord_api::{Controls, Gate, Name, QueueSettings, Rate, SettingsChange, channels};
+use esker_db_postgres::Database;
+use tokio_postgres::{Row, types::Type};
+
+use crate::Error;
+
+const LOCK: &str = "SELECT pg_advisory_xact_lock({schema}.gate_lock($1))";
+const GATES: &str = "SELECT queue, paused, concurrency, rate_jobs, rate_seconds, fair, isolate, slot_second, slot_part, round \
+    FROM {schema}.queue_settings WHERE queue = $1 OR $1 IS NULL";
+const STORE: &str = "SELECT {schema}.configure(ROW($1, $2, $3, $4, $5, $6, $7, $8, $9, $10))";
+const PAUSED_SCHEDULES: &str = "SELECT name FROM {schema}.schedules WHERE paused";
+
+pub(crate) async fn configure(
+    database: &Database,
+    queue: &Name,
+    change: &SettingsChange,
+) -> Result<QueueSettings, Error> {
+    let mut transaction = database.begin().await?;
+    let name = (&queue.as_str() as _, Type::TEXT);
+    transaction.query(LOCK, std::slice::from_ref(&name)).await?;
+    let mut gate = transaction
+        .query(GATES, std::slice::from_ref(&name))
+        .await?
+        .first()
+        .map(read)
+        .unwrap_or_default();
+    gate.change(change);
+    let settings = gate.settings;
+    let row = [
+        name,
+        (&settings.paused, Type::BOOL),
+        (&settings.concurrency, Type::INT8),
+        (&settings.rate.map(|rate| rate.jobs), Type::INT8),
+        (&settings.rate.map(|rate| rate.seconds), Type::INT8),
+        (&settings.fair, Type::BOOL),
+        (&settings.isolate, Type::BOOL),
+        (&gate.slot_second, Type::INT8),
+        (&gate.slot_part, Type::INT8),
+        (&gate.round, Type::INT8),
+    ];
+    transaction.wake(channels::queue(queue));
+    transaction.commit_with(STORE, &row).await?;
+    Ok(settings)
+}
+
+pub(crate) async fn controls(database: &Database) -> Result<Controls, Error> {
+    let mut controls = Controls::default();
+    let gates = database.read(GATES, &[(&None::<&str>, Type::TEXT)]).await?;
+    controls.queues = gates.iter().map(|row| (row.get(0), read(row).settings)).collect();
+    controls.paused_schedules = database
+        .read(PAUSED_SCHEDULES, &[])
+        .await?
+        .iter()
+        .map(|row| row.get(0))
+        .collect();
+    Ok(controls)
+}
+
+fn read(row: &Row) -> Gate {
+    let mut gate = Gate::default();
+    let settings = &mut gate.settings;
+    (
+        settings.paused,
+        settings.concurrency,
+        settings.fair,
+        settings.isolate,
+    ) = (row.get(1), row.get(2), row.get(5), row.get(6));
+    settings.rate = row
+        .get::<_, Option<i64>>(3)
+        .map(|jobs| Rate::new(jobs, row.get(4)));
+    (gate.slot_second, gate.slot_part, gate.round) = (row.get(7), row.get(8), row.get(9));
+    gate
+}

@@ -1,0 +1,92 @@
+//! The settings of queues (CQ-11 to CQ-14).
+
+use esker_coord_api::{Controls, Gate, MAX_TURNS_PER_CLAIM, Name, QueueSettings, SettingsChange, channels};
+use rusqlite::{Connection, OptionalExtension, Row, params, types::Type};
+
+use crate::{Error, Savepoint, jobs::find_or_add_queue};
+
+pub(crate) const FIND: &str = "SELECT gate FROM esker_queue_settings WHERE queue_id = ?1";
+const STORE: &str =
+    "INSERT INTO esker_queue_settings VALUES (?1, ?2) ON CONFLICT DO UPDATE SET gate = excluded.gate";
+const ALL: &str = "SELECT gate, name FROM esker_queue_settings JOIN esker_queues ON id = queue_id";
+const PAUSED_SCHEDULES: &str = "SELECT name FROM esker_schedules WHERE paused";
+pub(crate) const VALID_CLAIMS: &str = "SELECT count(*), min(claim_expires_at) FROM esker_jobs INDEXED BY esker_jobs_claimed \
+     WHERE queue_id = ?1 AND state IN ('processing', 'final_attempt', 'expired_claim') AND claim_expires_at >= ?2";
+/// Due jobs that have the place of their serial key, but no turn.
+pub(crate) const WITHOUT_TURN: &str = "SELECT id FROM esker_job_keys k INDEXED BY esker_job_keys_without_turn \
+     CROSS JOIN esker_jobs j ON id = job_id WHERE k.queue_id = ?1 AND serial_key IS NOT NULL AND waits = 0 AND has_turn = 0 \
+     AND k.run_at <= ?2 AND j.run_at <= ?2 AND token IS NULL ORDER BY k.run_at, job_id";
+const GIVE_TURN: &str = "UPDATE esker_jobs SET run_at = ?2, turn = ?3 WHERE id = ?1";
+const NOTE_TURN: &str = "UPDATE esker_job_keys SET has_turn = 1 WHERE job_id = ?1";
+
+pub(crate) fn gate(conn: &Connection, queue: i64) -> rusqlite::Result<Gate> {
+    Ok(conn
+        .prepare_cached(FIND)?
+        .query_one([queue], read)
+        .optional()?
+        .unwrap_or_default())
+}
+
+pub(crate) fn store(conn: &Connection, queue: i64, gate: &Gate) -> rusqlite::Result<()> {
+    conn.prepare_cached(STORE)?
+        .execute(params![queue, gate.to_json()])
+        .map(drop)
+}
+
+pub(crate) fn configure(
+    tx: &mut Savepoint<'_>,
+    queue: &Name,
+    change: &SettingsChange,
+) -> Result<QueueSettings, Error> {
+    let id = find_or_add_queue(tx.connection(), queue)?;
+    let mut gate = gate(tx.connection(), id)?;
+    gate.change(change);
+    store(tx.connection(), id, &gate)?;
+    tx.wake(&channels::queue(queue));
+    Ok(gate.settings)
+}
+
+pub(crate) fn controls(conn: &Connection) -> Result<Controls, Error> {
+    let mut controls = Controls::default();
+    let (mut queues, mut schedules) = (conn.prepare_cached(ALL)?, conn.prepare_cached(PAUSED_SCHEDULES)?);
+    controls.queues = queues
+        .query_map([], |row| Ok((row.get(1)?, read(row)?.settings)))?
+        .collect::<Result<_, _>>()?;
+    controls.paused_schedules = schedules
+        .query_map([], |row| row.get(0))?
+        .collect::<Result<_, _>>()?;
+    Ok(controls)
+}
+
+/// The number of valid claims and their first deadline, if the queue limits them.
+pub(crate) fn held(
+    conn: &Connection,
+    queue: i64,
+    gate: &Gate,
+    now: i64,
+) -> rusqlite::Result<(i64, Option<i64>)> {
+    if gate.settings.concurrency.is_none() {
+        return Ok((0, None));
+    }
+    conn.prepare_cached(VALID_CLAIMS)?
+        .query_one([queue, now], |row| Ok((row.get(0)?, row.get(1)?)))
+}
+
+/// Puts the jobs that have gained the place of their serial key behind those that had theirs before (CQ-14).
+pub(crate) fn give_turns(conn: &Connection, queue: i64, gate: &Gate, now: i64) -> rusqlite::Result<()> {
+    let mut find = conn.prepare_cached(WITHOUT_TURN)?;
+    let jobs = find
+        .query_map([queue, now], |row| row.get(0))?
+        .take(MAX_TURNS_PER_CLAIM);
+    for job in jobs.collect::<Result<Vec<i64>, _>>()? {
+        conn.prepare_cached(GIVE_TURN)?
+            .execute([job, now, gate.round + 1])?;
+        conn.prepare_cached(NOTE_TURN)?.execute([job])?;
+    }
+    Ok(())
+}
+
+fn read(row: &Row<'_>) -> rusqlite::Result<Gate> {
+    Gate::from_json(row.get_ref(0)?.as_str()?)
+        .map_err(|error| rusqlite::Error::FromSqlConversionFailure(0, Type::Text, error.into()))
+}

@@ -1,0 +1,192 @@
+//! The steps of a history that use queue settings, snoozes, and the steps of jobs.
+
+use esker_coord_api::{
+    CheckedJob, Claim, Engine, JobPage, Name, Phase, Result, SettingsChange, StepAction, StepCall, StepReply,
+};
+use esker_testing::random::Random;
+
+use super::{
+    run::{Run, both, equal},
+    same::{Verdict, answered, same},
+    step::{NewJobStep, QUEUES, SCHEDULES},
+};
+use crate::world::name;
+
+#[derive(Clone, Debug)]
+pub(crate) enum Control {
+    Configure(&'static str, SettingsChange),
+    PauseSchedule(&'static str, bool),
+    List(&'static str, Option<Phase>),
+    /// Acts with a claim, counted from the newest, on the step with a name.
+    Act(usize, &'static str, Act),
+}
+
+#[derive(Clone, Debug)]
+pub(crate) enum Act {
+    Snooze(i64),
+    Read,
+    Save(u8),
+    Signal(u8),
+    /// Waits, and sleeps unless there is a value, as a handler does.
+    Wait(i64),
+    Spawn(&'static str, Vec<NewJobStep>),
+}
+
+impl Control {
+    pub(crate) fn generate(random: &mut Random) -> Self {
+        let (queue, change) = (random.pick(&QUEUES), SettingsChange::new());
+        let act = match random.below(20) {
+            0..5 => {
+                let limits = [
+                    change.concurrency(2),
+                    change.concurrency(None),
+                    change.rate(3, 2),
+                    change.rate(1, 7),
+                    change.no_rate(),
+                ];
+                let flags = [
+                    change.fair(true),
+                    change.fair(true),
+                    change.fair(false),
+                    change.isolate(false),
+                    change.paused(random.once_in(2)),
+                ];
+                return Self::Configure(queue, random.pick(&[limits, flags].concat()));
+            }
+            5 => return Self::PauseSchedule(random.pick(&SCHEDULES), random.once_in(2)),
+            6 => {
+                return Self::List(
+                    queue,
+                    random.pick(&[
+                        None,
+                        Some(Phase::Ready),
+                        Some(Phase::Scheduled),
+                        Some(Phase::Running),
+                    ]),
+                );
+            }
+            7..9 => Act::Snooze(random.pick(&[1, 20, i64::MAX])),
+            9 => Act::Read,
+            10 => Act::Save(random.pick(&[1, 2])),
+            11..13 => Act::Signal(random.pick(&[3, 4])),
+            13..17 => Act::Wait(random.pick(&[-1, 0, 10, 50, i64::MAX])),
+            _ => {
+                let mut children: Vec<_> = (0..random.below(3))
+                    .map(|_| NewJobStep::generate(random))
+                    .collect();
+                for child in &mut children {
+                    child.keys.unique_key = None;
+                }
+                Act::Spawn(queue, children)
+            }
+        };
+        Self::Act(
+            random.pick(&[0, 0, 0, 1, 2, 5]),
+            random.pick(&["a", "a", "B"]),
+            act,
+        )
+    }
+}
+
+impl Run {
+    pub(crate) async fn control(&mut self, handle: usize, control: &Control) -> Verdict {
+        match control {
+            Control::Configure(queue, change) => equal!("settings", self, handle, |side| side
+                .configure(name(queue), *change))?,
+            Control::PauseSchedule(schedule, paused) => equal!("paused", self, handle, |side| side
+                .pause_schedule(name(schedule), *paused))?,
+            Control::List(queue, phase) => {
+                let (engine, memory) = both!(self, handle, |side| side
+                    .live_jobs(name(queue), JobPage::default().phase(*phase)));
+                self.ids.same_jobs("listed", engine, &memory)?;
+            }
+            Control::Act(back, step, act) => {
+                let Some(held) = self.held(*back) else {
+                    return Ok(());
+                };
+                let engine = answered(
+                    "the engine",
+                    run(self.engine(handle), &held.queue, &held.engine, step, act).await,
+                )?;
+                let memory = answered(
+                    "memory",
+                    run(&self.memory, &held.queue, &held.memory, step, act).await,
+                )?;
+                same("the reply", &engine.0, &memory.0)?;
+                self.ids.given(&engine.1, &memory.1)?;
+            }
+        }
+        equal!("controls", self, handle, |side| side.controls())
+    }
+
+    /// Compares when jobs are next ready, which lets an engine wake those that it had left for later, and the steps of claimed jobs.
+    pub(crate) async fn same_steps(&self) -> Verdict {
+        for queue in QUEUES {
+            self.same_next(0, queue).await?;
+        }
+        for held in (0..3).filter_map(|back| self.held(back)) {
+            let engine = self
+                .engine(0)
+                .steps(held.queue.clone(), held.engine.id, String::new())
+                .await;
+            let memory = self
+                .memory
+                .steps(held.queue.clone(), held.memory.id, String::new())
+                .await;
+            same(
+                "steps",
+                &answered("the engine", engine)?,
+                &answered("memory", memory)?,
+            )?;
+        }
+        Ok(())
+    }
+}
+
+/// Returns the reply, and the ids of new jobs.
+async fn run(
+    engine: &dyn Engine,
+    queue: &Name,
+    claim: &Claim,
+    step: &str,
+    act: &Act,
+) -> Result<(StepReply, Vec<i64>)> {
+    let call = |action| StepCall::new(queue.clone(), claim.id, name(step), action);
+    let mut ids = Vec::new();
+    let reply = match act {
+        Act::Snooze(delay) if engine.snooze(queue.clone(), claim.clone(), *delay).await? => {
+            StepReply::Stored(None)
+        }
+        Act::Snooze(_) => StepReply::Refused,
+        Act::Read => engine.step(call(StepAction::Read)).await?,
+        Act::Save(value) => {
+            engine
+                .step(call(StepAction::Save(claim.clone(), value.to_string().into())))
+                .await?
+        }
+        Act::Signal(value) => {
+            engine
+                .step(call(StepAction::Signal(value.to_string().into())))
+                .await?
+        }
+        Act::Wait(seconds) => match engine
+            .step(call(StepAction::Wait(claim.clone(), *seconds)))
+            .await?
+        {
+            StepReply::Open => engine.step(call(StepAction::Sleep(claim.clone()))).await?,
+            reply => reply,
+        },
+        Act::Spawn(of, children) => {
+            let mut transaction = engine.begin().await?;
+            let reply = transaction.step(call(StepAction::Spawn(claim.clone()))).await?;
+            if matches!(reply, StepReply::Stored(_)) && !children.is_empty() {
+                let children: Vec<CheckedJob> = children.iter().map(NewJobStep::new_job).collect();
+                ids = transaction.enqueue(name(of), children).await?;
+                transaction.step(call(StepAction::Adopt(ids.clone()))).await?;
+            }
+            transaction.commit().await?;
+            reply
+        }
+    };
+    Ok((reply, ids))
+}

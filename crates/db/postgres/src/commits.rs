@@ -1,0 +1,158 @@
+//! Wakes after the commits of transactions that are not this handle's (CW-05).
+//!
+//! A transaction that notifies holds a lock of the whole server while its commit is flushed, so such commits cannot share a flush. When
+//! they are many, the handle watches for their ends and wakes the listeners itself.
+
+use std::{
+    collections::BTreeMap,
+    mem,
+    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    time::Duration,
+};
+
+use esker_db_api::Channel;
+use tokio::{
+    sync::Notify,
+    time::{Instant, sleep},
+};
+use tokio_postgres::types::Type;
+use tokio_util::sync::CancellationToken;
+
+use crate::{connections::Connections, wakes::Wakes};
+
+/// More transactions than this in a [`WINDOW`] are many.
+const FEW: u32 = 25;
+const WINDOW: Duration = Duration::from_millis(100);
+
+/// The pause between two looks. It is a tenth of the age of the newest transaction, if that is longer.
+const PAUSE: Duration = Duration::from_millis(5);
+
+/// A transaction is watched for this long. Listeners find a later commit at their safety poll.
+const PATIENCE: Duration = Duration::from_mins(1);
+
+const ENDED: &str = "SELECT id FROM unnest($1) id WHERE pg_visible_in_snapshot(id::text::xid8, (SELECT pg_current_snapshot()))";
+
+pub(crate) struct Commits {
+    connections: Connections,
+    wakes: Arc<Wakes>,
+    state: Mutex<State>,
+    ready: Notify,
+}
+
+#[derive(Default)]
+struct State {
+    pace: Pace,
+    /// The transactions with their channels, and since when they are watched.
+    open: BTreeMap<(i64, Channel), Instant>,
+}
+
+/// Counts the transactions of this window and of the one before.
+#[derive(Default)]
+struct Pace {
+    began: Option<Instant>,
+    counts: [u32; 2],
+}
+
+impl Pace {
+    fn is_slow(&mut self, now: Instant) -> bool {
+        let age = now - *self.began.get_or_insert(now);
+        if age >= WINDOW {
+            self.counts = [0, if age < WINDOW * 2 { self.counts[0] } else { 0 }];
+            self.began = Some(now);
+        }
+        self.counts[0] = self.counts[0].saturating_add(1);
+        self.counts.iter().all(|count| *count <= FEW)
+    }
+}
+
+impl Commits {
+    pub(crate) fn new(connections: Connections, wakes: Arc<Wakes>) -> Self {
+        Self {
+            connections,
+            wakes,
+            state: Mutex::default(),
+            ready: Notify::new(),
+        }
+    }
+
+    pub(crate) fn should_notify(&self) -> bool {
+        self.state().pace.is_slow(Instant::now())
+    }
+
+    pub(crate) fn wake_after(&self, transaction: i64, channel: Channel) {
+        self.state().open.insert((transaction, channel), Instant::now());
+        self.ready.notify_one();
+    }
+
+    /// Watches the transactions until the handle ends.
+    pub(crate) async fn run(self: Arc<Self>, stop: CancellationToken) {
+        let watching = async {
+            loop {
+                self.ready.notified().await;
+                while let Some(age) = self.newest_age() {
+                    if age / 10 > PAUSE {
+                        let _sooner = tokio::time::timeout(age / 10, self.ready.notified()).await;
+                    }
+                    sleep(PAUSE).await;
+                    self.look().await;
+                }
+            }
+        };
+        stop.run_until_cancelled(watching).await;
+    }
+
+    fn newest_age(&self) -> Option<Duration> {
+        self.state().open.values().max().map(Instant::elapsed)
+    }
+
+    /// Wakes the channels of the transactions that have ended. After a rollback, that wake finds nothing.
+    async fn look(&self) {
+        let ids: Vec<i64> = self.state().open.keys().map(|(id, _)| *id).collect();
+        let rows = self.connections.read(ENDED, &[(&ids, Type::INT8_ARRAY)]).await;
+        let ended: Vec<i64> = rows.map_or(ids, |rows| rows.iter().map(|row| row.get(0)).collect());
+        let mut state = self.state();
+        let over = state.open.extract_if(.., |(id, _), since| {
+            ended.binary_search(id).is_ok() || since.elapsed() > PATIENCE
+        });
+        let channels: Vec<Channel> = over.map(|((_, channel), _)| channel).collect();
+        drop(state);
+        if !channels.is_empty() {
+            self.wakes.wake(channels);
+        }
+    }
+
+    /// Wakes all channels, because nobody watches any more.
+    pub(crate) fn give_up(&self) {
+        let open = mem::take(&mut self.state().open);
+        self.wakes.wake(open.into_keys().map(|(_, channel)| channel));
+    }
+
+    /// A panic elsewhere cannot leave the state half changed.
+    fn state(&self) -> MutexGuard<'_, State> {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn cw_05_joined_transactions_notify_unless_they_are_many() {
+        let (mut pace, began) = (Pace::default(), Instant::now());
+        let mut notified = |window, count| {
+            (0..count)
+                .filter(|_| pace.is_slow(began + WINDOW * window))
+                .count()
+        };
+        assert_eq!(
+            [
+                notified(0, 20),
+                notified(1, 100),
+                notified(2, 100),
+                notified(5, 20)
+            ],
+            [20, 25, 0, 20]
+        );
+    }
+}

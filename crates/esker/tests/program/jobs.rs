@@ -1,0 +1,178 @@
+//! `queue work`, the controls of queues and schedules, and `dashboard`.
+
+use std::{
+    io::{BufRead as _, BufReader, Read as _, Write as _},
+    net::TcpStream,
+    process::Stdio,
+};
+
+use esker_coord::QueueOptions;
+use esker_testing::poll_while;
+use serde_json::json;
+
+use crate::support::{Folder, Running, wait_for_line, with_store};
+
+fn words(line: &str) -> Vec<&str> {
+    line.split(' ').collect()
+}
+
+/// Starts a worker with a shell script, and returns its standard error too.
+fn work(folder: &Folder, options: &str, script: &str) -> (Running, BufReader<std::process::ChildStderr>) {
+    let mut command = folder.esker(words(&format!("queue work q {options} --exec sh -c")));
+    let mut child = command.arg(script).stderr(Stdio::piped()).spawn().unwrap();
+    let errors = BufReader::new(child.stderr.take().unwrap());
+    (Running(child), errors)
+}
+
+#[test]
+fn cj_23_the_exit_code_of_a_program_decides_about_its_job() {
+    let folder = Folder::new();
+    let enqueue = |payloads: &[&'static str]| {
+        with_store(&folder, async |store| {
+            let options = QueueOptions {
+                backoff_base_s: 1000,
+                ..QueueOptions::default()
+            };
+            store
+                .queue("q", options)
+                .unwrap()
+                .enqueue_batch(payloads.iter().copied())
+                .await
+                .unwrap();
+        });
+    };
+    let job = |id| folder.json(&["queue", "show", "q", id]);
+    enqueue(&["0", "65", "75", "3"]);
+    let script = r#"read -r code; echo "job $ESKER_JOB_ID, attempt $ESKER_ATTEMPT" >&2; exit $code"#;
+    let (worker, _errors) = work(&folder, "--concurrency 1", script);
+    poll_while!(job("4")["last_error"].is_null(), std::thread::yield_now());
+    assert_eq!(worker.stop(), Some(0));
+    enqueue(&["hangs"]);
+    let (worker, _errors) = work(&folder, "--timeout 1", "sleep 1000");
+    poll_while!(job("5")["last_error"].is_null(), std::thread::yield_now());
+    assert_eq!(worker.stop(), Some(0));
+    let left = folder.json(&words("queue jobs q --state scheduled"));
+    let left: Vec<_> = left
+        .as_array()
+        .unwrap()
+        .iter()
+        .map(|job| json!([job["id"], job["attempts"], job["last_error"]]))
+        .collect();
+    assert_eq!(
+        left,
+        [
+            json!([3, 0, null]),
+            json!([4, 1, "job 4, attempt 1"]),
+            json!([5, 1, "timed out"])
+        ]
+    );
+    assert_eq!(job("2")["last_error"], "job 2, attempt 1");
+    assert_eq!(folder.run(&words("queue show q 1")).code, Some(1));
+}
+
+#[test]
+fn cj_23_a_stop_ends_the_program_and_its_children_and_gives_the_job_back() {
+    let folder = Folder::new();
+    folder.ok(&words("queue enqueue q x"));
+    let missing = folder.run(&words("queue work q --exec ./missing"));
+    assert!(
+        missing.code == Some(1) && missing.stderr.contains("cannot start `./missing`"),
+        "{missing:?}"
+    );
+    for script in [
+        "sleep 1000 & echo started >&2; wait",
+        "trap '' TERM; sleep 1000 & echo started >&2; wait",
+    ] {
+        let mut command = folder.esker(words("queue work q --grace 1 --exec sh -c"));
+        let mut child = command
+            .arg(script)
+            .stdout(Stdio::piped())
+            .stderr(Stdio::piped())
+            .spawn()
+            .unwrap();
+        let (mut output, mut errors) = (
+            child.stdout.take().unwrap(),
+            BufReader::new(child.stderr.take().unwrap()),
+        );
+        wait_for_line(&mut errors, "started");
+        assert_eq!(Running(child).stop(), Some(0));
+        // The pipe ends only when no process has it any more.
+        output.read_to_end(&mut Vec::new()).unwrap();
+        let job = folder.json(&words("queue show q 1"));
+        assert_eq!(json!([job["state"], job["attempts"]]), json!(["pending", 0]));
+    }
+}
+
+#[test]
+fn cq_11_the_command_line_controls_queues_and_schedules() {
+    let folder = Folder::new();
+    let ok = |line| folder.ok(&words(line));
+    ok("queue enqueue q x");
+    assert_eq!(ok("queue pause q"), "q: paused\n");
+    assert_eq!(
+        ok("queue configure q --concurrency 20 --rate 100/1m --fair"),
+        "q: paused, 20 at a time, 100 per 60 s, fair\n"
+    );
+    assert!(ok("queue list").contains("paused, 20 at a time"));
+    assert_eq!(
+        folder.json(&words("queue list"))[0]["settings"]["rate"],
+        json!({ "jobs": 100, "seconds": 60 })
+    );
+    ok("queue configure q --concurrency none --rate none --fair false");
+    assert_eq!(ok("queue resume q"), "q: no limits\n");
+    ok("queue signal q 1 approval true");
+    assert!(ok("queue show q 1").contains("approval: saved true"));
+    ok("schedule add s @daily q x");
+    ok("schedule pause s");
+    assert_eq!(folder.json(&words("schedule list"))[0]["paused"], true);
+    for (line, reason) in [
+        ("queue pause typo", "no queue `typo`"),
+        ("queue configure q --rate 5", "100/1m"),
+        ("queue configure q --concurrency 0", "from 1 to"),
+        ("queue signal q 1 approval false", "too late"),
+        ("queue signal q 9 approval", "no job 9"),
+        ("queue signal q 1 other yes", "JSON"),
+        ("schedule resume typo", "no schedule `typo`"),
+    ] {
+        let done = folder.run(&words(line));
+        assert!(
+            done.code != Some(0) && done.stderr.contains(reason),
+            "{line}: {done:?}"
+        );
+    }
+}
+
+#[test]
+fn ci_04_the_dashboard_serves_those_who_have_its_link() {
+    let folder = Folder::new();
+    folder.ok(&words("queue enqueue mails x"));
+    let mut child = folder
+        .esker(words("dashboard --listen 127.0.0.1:0"))
+        .stdout(Stdio::piped())
+        .spawn()
+        .unwrap();
+    let link = BufReader::new(child.stdout.take().unwrap())
+        .lines()
+        .next()
+        .unwrap()
+        .unwrap();
+    let dashboard = Running(child);
+    let (address, query) = link.strip_prefix("http://").unwrap().split_once('/').unwrap();
+    let get = |query: &str, cookie: &str| {
+        let (mut socket, mut answer) = (TcpStream::connect(address).unwrap(), String::new());
+        write!(socket, "GET /{query} HTTP/1.0\r\nCookie: {cookie}\r\n\r\n").unwrap();
+        socket.read_to_string(&mut answer).unwrap();
+        answer
+    };
+    assert!(get("", "").starts_with("HTTP/1.0 403"));
+    let signed_in = get(query, "");
+    let cookie = signed_in
+        .split_once("set-cookie: ")
+        .unwrap()
+        .1
+        .split_once(';')
+        .unwrap()
+        .0;
+    assert!(get("", cookie).contains(">mails</a>"));
+    assert_eq!(dashboard.stop(), Some(0));
+}
