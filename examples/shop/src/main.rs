@@ -1,6 +1,7 @@
 //! The shop's program: it opens the database, serves the pages, and does the work in the background.
 
 mod background;
+mod fulfilment;
 mod live;
 mod shop;
 
@@ -8,12 +9,13 @@ use std::{env, error::Error, fmt::Display};
 
 use axum::{
     Json, Router,
-    extract::State,
+    extract::{Path, State},
     http::StatusCode,
     routing::{get, post},
 };
 use esker_coord::CancellationToken;
-use shop::{Mail, NewOrder, Order, Shop};
+use esker_dashboard::{SignIn, pages};
+use shop::{Mail, NewOrder, Order, Placed, Shop};
 use sqlx::AnyPool;
 use tokio::net::TcpListener;
 
@@ -40,13 +42,17 @@ async fn main() -> Result<(), Box<dyn Error>> {
     };
     // The live page follows the journal, which has the mails that are ordered from now on.
     shop.store.tasks::<Mail>()?.queue().keep_journal(true).await?;
+    let sign_in = SignIn::new()?;
     let routes = Router::new()
         .route("/", get(live::page))
         .route("/mails", get(live::changes))
         .route("/orders", post(order))
         .route("/warehouse", post(receive))
+        .route("/delivered/{fulfilment}", post(delivered))
+        .nest("/jobs", sign_in.guard(pages(shop.store.clone())))
         .with_state(shop.clone());
     println!("the shop is open at {address}");
+    println!("its jobs are at {address}/jobs{}", sign_in.query());
 
     let serving = axum::serve(listener, routes).with_graceful_shutdown(stop.clone().cancelled_owned());
     let working = background::work(&shop);
@@ -63,8 +69,19 @@ async fn main() -> Result<(), Box<dyn Error>> {
 async fn order(
     State(shop): State<Shop>,
     Json(new): Json<NewOrder>,
-) -> Result<Json<Order>, (StatusCode, String)> {
+) -> Result<Json<Placed>, (StatusCode, String)> {
     shop.order(new).await.map(Json).map_err(failure)
+}
+
+/// The carrier says where it has left a parcel.
+async fn delivered(
+    State(shop): State<Shop>,
+    Path(job): Path<i64>,
+    place: String,
+) -> Result<StatusCode, (StatusCode, String)> {
+    let orders = shop.store.tasks::<Order>().map_err(failure)?;
+    let is_awaited = orders.queue().signal(job, "delivered", &place).await.map_err(failure)?;
+    Ok(if is_awaited { StatusCode::NO_CONTENT } else { StatusCode::CONFLICT })
 }
 
 fn failure(error: impl Display) -> (StatusCode, String) {

@@ -25,11 +25,19 @@ pub struct NewOrder {
     email: String,
 }
 
-#[derive(Serialize)]
+#[derive(Serialize, Deserialize)]
 pub struct Order {
-    id: i64,
+    pub id: i64,
     item: String,
     email: String,
+}
+
+#[derive(Serialize)]
+pub struct Placed {
+    #[serde(flatten)]
+    order: Order,
+    /// The id of the job that waits for the delivery.
+    fulfilment: i64,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -39,14 +47,14 @@ pub struct Mail {
 }
 
 impl Mail {
-    pub fn confirming(order: &Order) -> Self {
-        let text = format!("your {} is on its way", order.item);
+    pub fn about(order: &Order, news: &str) -> Self {
+        let text = format!("your {} {news}", order.item);
         Self { to: order.email.clone(), text }
     }
 }
 
 impl Shop {
-    pub async fn order(&self, new: NewOrder) -> Result<Order, Box<dyn std::error::Error + Send + Sync>> {
+    pub async fn order(&self, new: NewOrder) -> Result<Placed, Box<dyn std::error::Error + Send + Sync>> {
         let NewOrder { item, email } = new;
         let mut transaction = self.database.begin().await?;
         let id = sqlx::query_scalar("INSERT INTO orders (item, email) VALUES ($1, $2) RETURNING id")
@@ -55,9 +63,9 @@ impl Shop {
             .fetch_one(&mut *transaction)
             .await?;
         let order = Order { id, item, email };
-        background::follow_up(&self.store, &mut transaction, &order).await?;
+        let fulfilment = background::follow_up(&self.store, &mut transaction, &order).await?;
         transaction.commit().await?;
-        Ok(order)
+        Ok(Placed { order, fulfilment })
     }
 
     /// Stands for a mail server: it takes two seconds, is busy at the first mail to `busy@…`, and refuses what is no address.

@@ -31,11 +31,13 @@ async fn order(url: &str, database: &str) -> Result<(), Box<dyn Error>> {
     let mut printed = BufReader::new(shop.stdout.take().ok_or("no output")?).lines();
     let opened = printed.next_line().await?.ok_or("the shop did not open")?;
     let address = opened.rsplit(' ').next().ok_or("no address")?;
+    printed.next_line().await?;
 
     let order = r#"{"item":"tea","email":"ada@example.com"}"#;
     let request = reqwest::Client::new().post(format!("{address}/orders"));
     let answer = request.header("content-type", "application/json").body(order).send().await?;
-    assert_eq!(answer.status(), 200);
+    let placed = answer.error_for_status()?.text().await?;
+    let fulfilment = placed.trim_end_matches('}').rsplit(':').next().ok_or("no job")?;
     let script = concat!(env!("CARGO_MANIFEST_DIR"), "/../python/order.py");
     let ordered =
         Command::new("python3").args([script, database, "cake", "bob@example.com"]).status().await?;
@@ -61,6 +63,40 @@ async fn order(url: &str, database: &str) -> Result<(), Box<dyn Error>> {
     let mut received = String::new();
     while received.matches(r#""state":"done""#).count() < 2 {
         received += str::from_utf8(&changes.chunk().await?.ok_or("the changes have ended")?)?;
+    }
+
+    for status in [204, 409] {
+        let request = reqwest::Client::new().post(format!("{address}/delivered/{fulfilment}"));
+        assert_eq!(request.body("at the door").send().await?.status(), status);
+    }
+    for line in ["mail to ada@example.com: your tea is at the door", "order 1 is complete, with 1 more mail"]
+    {
+        assert_eq!(printed.next_line().await?.as_deref(), Some(line));
+    }
+    sqlx::any::install_default_drivers();
+    let payments = sqlx::query_scalar::<_, i64>("SELECT count(*) FROM payments");
+    assert_eq!(payments.fetch_one(&sqlx::AnyPool::connect(url).await?).await?, 1);
+    Ok(())
+}
+
+#[tokio::test]
+async fn cj_22_the_worker_in_python_sends_retries_and_fails_mails() -> Result<(), Box<dyn Error>> {
+    use esker_coord::{JobOutcome, QueueOptions};
+
+    let database = Database::new();
+    let options = QueueOptions { backoff_base_s: 1, ..QueueOptions::default() };
+    let mails = esker_coord::open(&database.url()).await?.queue("mails", options)?;
+    mails.keep_journal(true).await?;
+    let script = concat!(env!("CARGO_MANIFEST_DIR"), "/../python/worker.py");
+    let mut command = Command::new(std::env::var("ESKER_TEST_PYTHON")?);
+    let _worker = command.args([script, &database.url()]).kill_on_drop(true).spawn()?;
+    let dead = JobOutcome::Dead("nobody is no address".into());
+    for (to, outcome, attempts) in
+        [("ada@", JobOutcome::Done(None), 1), ("busy@", JobOutcome::Done(None), 2), ("nobody", dead, 1)]
+    {
+        let id = mails.enqueue(format!(r#"{{"to":"{to}","text":"hello"}}"#)).await?;
+        assert_eq!(mails.outcome(id).await?, outcome);
+        assert_eq!(mails.history(id).await?.last().map(|change| change.attempts), Some(attempts));
     }
     Ok(())
 }

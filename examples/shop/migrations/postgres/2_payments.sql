@@ -1,0 +1,1 @@
+CREATE TABLE payments (order_id bigint NOT NULL, receipt text NOT NULL);
