@@ -25,7 +25,7 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
     sqlx::query("INSERT INTO orders VALUES ('tea')")
         .execute(&mut *tx)
         .await?;
-    let mut effects = store.join(&mut *tx)?;
+    let mut effects = store.join(&mut tx)?;
     mails.enqueue_in(&mut effects, "your tea is on its way").await?;
     hooks.enqueue_in(&mut effects, "tea").await?;
     effects.publish("orders", "tea").await?;
