@@ -68,8 +68,8 @@ impl Joined {
     }
 }
 
-/// What an [engine](crate::Engine::step) does with a step. An action with a claim is [`Refused`](StepReply::Refused) unless that is
-/// valid.
+/// An operation on a step, for [`Engine::step`](crate::Engine::step). One that carries an invalid claim is
+/// [`Refused`](StepReply::Refused).
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum StepAction {
@@ -101,7 +101,7 @@ pub struct StepCall {
     pub job: i64,
     /// The step's name.
     pub name: Name,
-    /// What is done.
+    /// The operation to perform.
     pub action: StepAction,
 }
 
@@ -159,7 +159,7 @@ impl StepCall {
 pub enum StepReply {
     /// Nothing was done.
     Refused,
-    /// There is no such step.
+    /// The step does not exist.
     Missing,
     /// The step has no value yet.
     Open,

@@ -1,4 +1,4 @@
-//! What the buttons do.
+//! The handler for form submissions: pause, resume, retry and cancel.
 
 use axum::{
     body::Bytes,

@@ -43,7 +43,7 @@ pub(super) struct Merge {
     pub(super) is_stale: bool,
 }
 
-/// How the walks of a filter begin.
+/// The parameters for starting a filter's walks.
 #[derive(Clone, Copy)]
 struct Start {
     filter: usize,

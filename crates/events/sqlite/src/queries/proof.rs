@@ -4,7 +4,7 @@ use esker_nostr::Filter;
 
 use crate::{keys, queries::walk::Lead, tag_index::rows::Mark, view::View};
 
-/// How much of a filter its index rows cover. Its kinds and time range are always covered.
+/// The conditions of a filter that index rows alone can verify. These always include its kinds and time range.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(crate) enum Covers {
     /// The filter has further conditions.

@@ -159,7 +159,7 @@ impl Row {
     }
 }
 
-/// What the rows of an event share.
+/// The fields common to all of an event's rows.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Shared {
     pub(crate) key: Key,
