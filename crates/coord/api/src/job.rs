@@ -125,6 +125,11 @@ pub fn is_claimable(job: &Job, now: i64) -> bool {
     open && job.attempts < job.options.max_attempts && job.expires_at.is_none_or(|expires| expires > now)
 }
 
+/// Returns `true` if this claimable job may have killed its worker: its claim expired, and its next attempt is the last (CJ-21).
+pub fn is_suspect(job: &Job) -> bool {
+    job.state == JobState::Processing && job.attempts + 1 >= job.options.max_attempts
+}
+
 /// The key by which claims sort jobs (CQ-02): priority descending, then `run_at`, then id.
 pub fn claim_sort_key(job: &Job) -> (std::cmp::Reverse<i64>, i64, i64) {
     (std::cmp::Reverse(job.priority), job.run_at, job.id)

@@ -67,7 +67,7 @@ pub use inspect::{
 };
 pub use job::{
     Claim, Claimed, Job, JobState, MAX_EXPIRED_PER_CLAIM, claim_sort_key, death_reason, is_claim_expired,
-    is_claimable, last_attempt_error,
+    is_claimable, is_suspect, last_attempt_error,
 };
 pub use job_keys::{JobKeys, Repeat};
 pub use journal::{ChangedTo, JobChange, JobOutcome};

@@ -1,15 +1,15 @@
 //! The jobs of all queues, dead or not.
 
+mod claims;
+
 use std::{
     collections::{BTreeMap, BTreeSet},
     mem::take,
 };
 
 use esker_coord_api::{
-    Budget, ChangedTo, CheckedJob, Claim, Claimed, DeadPage, Gate, Job, JobChange, JobPage, JobState,
-    LocalName, MAX_EXPIRED_PER_CLAIM, MAX_TURNS_PER_CLAIM, Name, Phase, QueueSettings, Repeat,
-    SettingsChange, claim_sort_key, clamp_limit, death_reason, is_claim_expired, is_claimable,
-    last_attempt_error, last_error,
+    Budget, ChangedTo, CheckedJob, Claim, DeadPage, Gate, Job, JobChange, JobPage, JobState, Name, Phase,
+    Repeat, clamp_limit, death_reason, is_claim_expired, last_attempt_error, last_error,
 };
 
 use crate::steps::Steps;
@@ -146,101 +146,6 @@ impl Jobs {
                 }
             }
         }
-    }
-
-    /// [`Engine::claim_marked`](esker_coord_api::Engine::claim_marked), or without `isolates` a plain claim.
-    pub(crate) fn claim(
-        &mut self,
-        queue: &Name,
-        worker: &LocalName,
-        token: i64,
-        (n, isolates): (usize, bool),
-        now: i64,
-    ) -> (Vec<Claimed>, bool) {
-        self.move_to_dead(queue, now, false, MAX_EXPIRED_PER_CLAIM);
-        self.settle_steps(now);
-        let gate = self.gate(queue);
-        let (n, waiting) = (
-            gate.room(n, self.valid_claims(queue, now).0, now),
-            self.waiting_for_others(queue),
-        );
-        let mut claimable: Vec<&mut Row> = self
-            .of(queue)
-            .filter(|row| {
-                n > 0 && !row.is_held && is_claimable(&row.job, now) && !waiting.contains(&row.job.id)
-            })
-            .collect();
-        if gate.settings.fair {
-            claimable.sort_by_key(|row| row.job.run_at);
-            let new = claimable
-                .iter_mut()
-                .filter(|row| row.serial.is_some() && row.turn == 0 && row.job.state == JobState::Pending);
-            new.take(MAX_TURNS_PER_CLAIM)
-                .for_each(|row| (row.job.run_at, row.turn) = (now, gate.round + 1));
-        }
-        claimable.sort_by_key(|row| {
-            let (priority, run_at, id) = claim_sort_key(&row.job);
-            (priority, run_at, row.turn, id)
-        });
-        let is_suspect = |row: &&mut Row| {
-            row.job.state == JobState::Processing && row.job.attempts + 1 >= row.job.options.max_attempts
-        };
-        let suspect = claimable
-            .iter()
-            .position(is_suspect)
-            .filter(|_| isolates && gate.settings.isolate);
-        claimable.truncate(suspect.map_or(n, |suspect| suspect + 1));
-        let claim = |row: &mut Row| {
-            row.token = token;
-            if let Some(key) = row.unique.take_if(|(_, keeps)| !*keeps) {
-                row.former = Some(key);
-            }
-            let job = &mut row.job;
-            job.state = JobState::Processing;
-            job.worker = Some(worker.clone());
-            job.claimed_at = Some(now);
-            job.claim_expires_at = Some(now.saturating_add(job.options.visibility_timeout_s));
-            job.attempts += 1;
-            Claimed {
-                job: job.clone(),
-                token,
-            }
-        };
-        let bytes = |claimed: &Claimed| claimed.job.payload.as_bytes().len();
-        let claimed: Vec<_> = Budget::new(n)
-            .take(claimable.into_iter().map(claim), bytes)
-            .collect();
-        if !claimed.is_empty() && gate.counts_claims() {
-            self.gates
-                .entry(queue.clone())
-                .or_default()
-                .spend(claimed.len(), now);
-        }
-        let is_alone = suspect.is_some_and(|suspect| suspect < claimed.len());
-        (claimed, is_alone)
-    }
-
-    fn gate(&self, queue: &Name) -> Gate {
-        self.gates.get(queue).copied().unwrap_or_default()
-    }
-
-    pub(crate) fn configure(&mut self, queue: &Name, change: &SettingsChange) -> QueueSettings {
-        self.queues.insert(queue.clone());
-        let gate = self.gates.entry(queue.clone()).or_default();
-        gate.change(change);
-        gate.settings
-    }
-
-    /// The number of the queue's valid claims, and their first deadline.
-    fn valid_claims(&self, queue: &Name, now: i64) -> (i64, Option<i64>) {
-        let deadlines = self
-            .all()
-            .filter(|job| job.queue == *queue)
-            .filter_map(|job| job.claim_expires_at);
-        let valid = deadlines.filter(|deadline| *deadline >= now);
-        valid.fold((0, None), |(held, first), deadline| {
-            (held + 1, Some(deadline.min(first.unwrap_or(deadline))))
-        })
     }
 
     /// Ends a valid claim as if it had not been made.
@@ -384,47 +289,6 @@ impl Jobs {
         moved
     }
 
-    /// The time of the next claimable job.
-    pub(crate) fn next_ready(&self, queue: &Name, now: i64) -> Option<i64> {
-        let waiting = self.waiting_for_others(queue);
-        let claimable_from = |Row { job, serial, .. }: &Row| {
-            let time = match job.state {
-                JobState::Pending => job.run_at,
-                JobState::Processing => job.claim_expires_at?.saturating_add(1),
-                JobState::Dead => return None,
-            };
-            let time = time.max(now);
-            // The claim that moves a job with a serial key to dead finds the next with that key.
-            (is_claimable(job, time) || serial.is_some()).then_some(time)
-        };
-        let rows = self.rows.values().filter(|row| row.job.queue == *queue);
-        let ready = rows
-            .filter(|row| !waiting.contains(&row.job.id))
-            .filter_map(claimable_from)
-            .min()?;
-        let (held, deadline) = self.valid_claims(queue, now);
-        self.gate(queue).allows_from(ready, held, deadline)
-    }
-
-    /// The time at which a claim next marks a job as dead.
-    pub(crate) fn next_death(&self, queue: &Name, now: i64) -> Option<i64> {
-        let death = |job: &Job| {
-            let free = job
-                .claim_expires_at
-                .map_or(now, |deadline| deadline.saturating_add(1).max(now));
-            let is_last = job.state == JobState::Processing && job.attempts >= job.options.max_attempts;
-            if is_last {
-                Some(free)
-            } else {
-                Some(job.expires_at?.max(free))
-            }
-        };
-        self.all()
-            .filter(|job| job.queue == *queue && job.state != JobState::Dead)
-            .filter_map(death)
-            .min()
-    }
-
     pub(crate) fn keep_journal(&mut self, queue: Name, keep: bool) {
         if keep {
             self.journals.insert(queue);
@@ -503,30 +367,6 @@ impl Jobs {
         let is_limited =
             |row: &Row| row.serial.is_some() || self.gate(&row.job.queue).settings.concurrency.is_some();
         self.rows.get(&id).is_some_and(is_limited)
-    }
-
-    /// The jobs that cannot be claimed before others with their serial key have ended (CJ-12).
-    fn waiting_for_others(&self, queue: &Name) -> BTreeSet<i64> {
-        let mut keys: BTreeMap<&(String, i64), (usize, Vec<&Job>)> = BTreeMap::new();
-        for row in self.rows.values().filter(|row| row.job.queue == *queue) {
-            let Some(key) = &row.serial else { continue };
-            let (started, open) = keys.entry(key).or_default();
-            match row.job.state {
-                JobState::Dead => {}
-                JobState::Pending if row.job.attempts == 0 && row.turn == 0 && row.sleeps_on.is_none() => {
-                    open.push(&row.job);
-                }
-                _ => *started += 1,
-            }
-        }
-        let waiting = keys.into_iter().flat_map(|((_, limit), (started, mut open))| {
-            open.sort_by_key(|job| (job.run_at, job.id));
-            let free = usize::try_from(*limit)
-                .unwrap_or(usize::MAX)
-                .saturating_sub(started);
-            open.into_iter().skip(free).map(|job| job.id)
-        });
-        waiting.collect()
     }
 
     pub(crate) fn dead(&self, queue: &Name, page: DeadPage) -> Vec<Job> {

@@ -2,7 +2,7 @@
 
 use std::{cmp::Reverse, collections::BinaryHeap};
 
-use esker_coord_api::{Budget, Claimed, Job, JobState, LocalName, MAX_EXPIRED_PER_CLAIM, Name};
+use esker_coord_api::{Budget, Claimed, Job, JobState, LocalName, MAX_EXPIRED_PER_CLAIM, Name, is_suspect};
 use rusqlite::{Connection, OptionalExtension, params};
 
 use crate::{
@@ -119,10 +119,19 @@ const FIRST_FINAL: &str = concat!(
     " AND claim_expires_at IS NOT NULL ORDER BY claim_expires_at LIMIT 1"
 );
 /// The first expiry in each other state, and the deadline of that job's claim.
-const FIRST_EXPIRIES: &str = "SELECT expires_at, claim_expires_at \
-     FROM (VALUES ('pending'), ('processing'), ('expired_claim'), ('waiting')) CROSS JOIN esker_jobs ON id = \
+const FIRST_EXPIRIES: &str = concat!(
+    "SELECT expires_at, claim_expires_at FROM (VALUES (",
+    state!(Pending),
+    "), (",
+    state!(Processing),
+    "), (",
+    state!(ExpiredClaim),
+    "), (",
+    state!(Waiting),
+    ")) CROSS JOIN esker_jobs ON id = \
      (SELECT id FROM esker_jobs INDEXED BY esker_jobs_expiring WHERE queue_id = ?1 AND state = column1 AND expires_at IS NOT NULL \
-      ORDER BY expires_at LIMIT 1)";
+      ORDER BY expires_at LIMIT 1)"
+);
 
 /// Claims at most `n` jobs. With `isolates`, `true` says that the last one must run alone (CJ-21).
 pub(crate) fn claim(
@@ -143,8 +152,6 @@ pub(crate) fn claim(
         settings::give_turns(conn, id, &gate, now)?;
     }
     let mut claimed = due(conn, id, queue, n, now)?;
-    let is_suspect =
-        |job: &Job| job.state == JobState::Processing && job.attempts + 1 >= job.options.max_attempts;
     let suspect = claimed
         .iter()
         .position(is_suspect)
@@ -277,9 +284,10 @@ pub(crate) fn has_work(conn: &Connection, queue: &Name, now: i64) -> Result<bool
 
 /// The time at which a claim will next find a job (CQ-07).
 pub(crate) fn next_ready(conn: &Connection, queue: &Name, now: i64) -> Result<Option<i64>, Error> {
-    let Some(id) = find_queue(conn, queue)? else {
-        return Ok(None);
-    };
+    find_queue(conn, queue)?.map_or(Ok(None), |id| next_claim(conn, id, now))
+}
+
+fn next_claim(conn: &Connection, id: i64, now: i64) -> Result<Option<i64>, Error> {
     let deadline: Option<i64> = conn
         .prepare_cached(FIRST_DEADLINE)?
         .query_one([id, now], |row| row.get(0))
@@ -299,7 +307,9 @@ pub(crate) fn next_ready(conn: &Connection, queue: &Name, now: i64) -> Result<Op
 
 /// The same, but no later than the time at which a claim marks a job as dead.
 pub(crate) fn next_work(conn: &Connection, queue: &Name, now: i64) -> Result<Option<i64>, Error> {
-    let id = find_queue(conn, queue)?;
+    let Some(id) = find_queue(conn, queue)? else {
+        return Ok(None);
+    };
     let after = |deadline: Option<i64>| deadline.map(|deadline| deadline.saturating_add(1));
     let last = conn
         .prepare_cached(FIRST_FINAL)?
@@ -310,7 +320,7 @@ pub(crate) fn next_work(conn: &Connection, queue: &Name, now: i64) -> Result<Opt
         Ok(row.get::<_, Option<i64>>(0)?.max(after(row.get(1)?)))
     })?;
     let mut times: Vec<Option<i64>> = expiries.collect::<Result<_, _>>()?;
-    times.extend([after(last), next_ready(conn, queue, now)?]);
+    times.extend([after(last), next_claim(conn, id, now)?]);
     Ok(times.into_iter().flatten().min().map(|at| at.max(now)))
 }
 

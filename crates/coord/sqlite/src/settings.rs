@@ -3,15 +3,22 @@
 use esker_coord_api::{Controls, Gate, MAX_TURNS_PER_CLAIM, Name, QueueSettings, SettingsChange, channels};
 use rusqlite::{Connection, OptionalExtension, Row, params, types::Type};
 
-use crate::{Error, Savepoint, jobs::find_or_add_queue};
+use crate::{Error, Savepoint, jobs::find_or_add_queue, state::state};
 
 pub(crate) const FIND: &str = "SELECT gate FROM esker_queue_settings WHERE queue_id = ?1";
 const STORE: &str =
     "INSERT INTO esker_queue_settings VALUES (?1, ?2) ON CONFLICT DO UPDATE SET gate = excluded.gate";
 const ALL: &str = "SELECT gate, name FROM esker_queue_settings JOIN esker_queues ON id = queue_id";
 const PAUSED_SCHEDULES: &str = "SELECT name FROM esker_schedules WHERE paused";
-pub(crate) const VALID_CLAIMS: &str = "SELECT count(*), min(claim_expires_at) FROM esker_jobs INDEXED BY esker_jobs_claimed \
-     WHERE queue_id = ?1 AND state IN ('processing', 'final_attempt', 'expired_claim') AND claim_expires_at >= ?2";
+pub(crate) const VALID_CLAIMS: &str = concat!(
+    "SELECT count(*), min(claim_expires_at) FROM esker_jobs INDEXED BY esker_jobs_claimed WHERE queue_id = ?1 AND state IN (",
+    state!(Processing),
+    ", ",
+    state!(FinalAttempt),
+    ", ",
+    state!(ExpiredClaim),
+    ") AND claim_expires_at >= ?2"
+);
 /// Due jobs that have the place of their serial key, but no turn.
 pub(crate) const WITHOUT_TURN: &str = "SELECT id FROM esker_job_keys k INDEXED BY esker_job_keys_without_turn \
      CROSS JOIN esker_jobs j ON id = job_id WHERE k.queue_id = ?1 AND serial_key IS NOT NULL AND waits = 0 AND has_turn = 0 \

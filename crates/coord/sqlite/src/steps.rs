@@ -64,7 +64,9 @@ const STORE_ANSWER: &str = concat!(
     " AND ended IS NULL), deadline <= ?1 ->> 'now')"
 );
 const SLEEP: &str = concat!(
-    "UPDATE esker_jobs SET state = 'pending', attempts = attempts - 1, sleeps_on = ?1 ->> 'name', claim_expires_at = NULL, \
+    "UPDATE esker_jobs SET state = ",
+    crate::state::state!(Pending),
+    ", attempts = attempts - 1, sleeps_on = ?1 ->> 'name', claim_expires_at = NULL, \
      claimed_at = NULL, token = NULL, worker = NULL, run_at = max(?1 ->> 'now', ifnull((SELECT deadline FROM esker_job_steps WHERE",
     the_step!(),
     "), ?1 ->> 'now')) WHERE id = ?1 ->> 'job'"

@@ -5,7 +5,7 @@
 
 use tokio_postgres::types::Type;
 
-use crate::{Database, Error, connections::Connections, error::Phase};
+use crate::{Database, Error, connections::Connections};
 
 const TABLES: &str = "SELECT c.relname::text FROM pg_class c JOIN pg_namespace n ON n.oid = c.relnamespace \
     WHERE n.nspname = $1 AND c.relkind = 'r' ORDER BY pg_total_relation_size(c.oid)";
@@ -55,11 +55,10 @@ async fn bytes(connections: &Connections) -> Result<u64, Error> {
         .map_or(0, |row| u64::try_from(row.get::<_, i64>(0)).unwrap_or_default()))
 }
 
-/// Runs a command on a table or an index. It takes as long as it takes, on a connection of its own.
+/// Runs a command on a table or an index.
 async fn run(connections: &Connections, command: &str, name: &str) -> Result<(), Error> {
-    let client = connections.own_connection().await?;
     let name = name.replace('"', "\"\"");
-    let sql = connections.sql(&format!("{command} {{schema}}.\"{name}\""));
-    let done = client.batch_execute(&sql).await;
-    done.map_err(|error| Error::statement(error, Phase::Commit))
+    connections
+        .run_alone(&format!("{command} {{schema}}.\"{name}\""))
+        .await
 }

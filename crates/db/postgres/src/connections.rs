@@ -149,6 +149,13 @@ impl Connections {
         self.connection().await.map(Object::take)
     }
 
+    /// Runs a statement that no transaction may contain. It takes as long as it takes, on a connection of its own.
+    pub(crate) async fn run_alone(&self, template: &str) -> Result<(), Error> {
+        let client = self.own_connection().await?;
+        let done = client.batch_execute(&self.sql(template)).await;
+        done.map_err(|error| Error::statement(error, Phase::Commit))
+    }
+
     /// Cancels the connection's running statement, and closes the connection.
     pub(crate) fn cancel(&self, client: ClientWrapper) {
         let (maker, limit) = (self.tls.maker(), self.timeout);

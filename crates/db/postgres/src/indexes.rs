@@ -9,7 +9,7 @@ use tokio::time::sleep;
 use tokio_postgres::types::Type;
 use tokio_util::sync::CancellationToken;
 
-use crate::{Error, connections::Connections, error::Phase, stats::Counters};
+use crate::{Error, connections::Connections, stats::Counters};
 
 /// An index that only maintenance or inspection needs. New tables get it at once. For others it is built after the handle was opened,
 /// without blocking writers; until then the work that needs it reads more.
@@ -75,27 +75,18 @@ async fn build_missing(connections: &Connections, indexes: &[DeferredIndex]) -> 
                 continue;
             }
             Some(_) => {
-                alone(
-                    connections,
-                    &format!("DROP INDEX CONCURRENTLY IF EXISTS {{schema}}.{name}"),
-                )
-                .await?;
+                connections
+                    .run_alone(&format!("DROP INDEX CONCURRENTLY IF EXISTS {{schema}}.{name}"))
+                    .await?;
             }
             None => {}
         }
-        alone(
-            connections,
-            &format!("CREATE INDEX CONCURRENTLY IF NOT EXISTS {name} ON {{schema}}.{on}"),
-        )
-        .await?;
+        connections
+            .run_alone(&format!(
+                "CREATE INDEX CONCURRENTLY IF NOT EXISTS {name} ON {{schema}}.{on}"
+            ))
+            .await?;
         tracing::debug!(schema, index = name, "index built");
     }
     Ok(ready)
-}
-
-/// Runs a statement that may take long, and that no transaction may contain.
-async fn alone(connections: &Connections, template: &str) -> Result<(), Error> {
-    let connection = connections.own_connection().await?;
-    let done = connection.batch_execute(&connections.sql(template)).await;
-    done.map_err(|error| Error::statement(error, Phase::Commit))
 }

@@ -43,6 +43,8 @@ pub(crate) struct Wakes {
     stats: Arc<Counters>,
     unsent: Mutex<Unsent>,
     ready: Notify,
+    /// Held while a notification is sent, so that closing the handle waits for it.
+    sending: tokio::sync::Mutex<()>,
     /// Ends a long pause, because a channel is woken that is not among the busy ones.
     news: Notify,
 }
@@ -85,6 +87,7 @@ impl Wakes {
             stats,
             unsent: Mutex::default(),
             ready: Notify::new(),
+            sending: tokio::sync::Mutex::default(),
             news: Notify::new(),
         }
     }
@@ -116,6 +119,7 @@ impl Wakes {
 
     /// Notifies other processes of the wakes so far. Returns the pause that should follow.
     pub(crate) async fn send(&self) -> Duration {
+        let _sending = self.sending.lock().await;
         let (channels, pause) = self.unsent().take();
         if channels.is_empty() {
             return pause;

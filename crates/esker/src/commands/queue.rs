@@ -5,7 +5,7 @@ mod settings;
 mod work;
 
 use anyhow::Context as _;
-use esker_coord::{NewJob, Payload, Phase, Queue, SettingsChange, Start, Store};
+use esker_coord::{NewJob, Payload, Phase, Queue, Repeat, SettingsChange, Start, Store};
 use serde_json::{Value, json};
 
 use crate::{
@@ -125,6 +125,15 @@ struct Enqueue {
     /// Time at which the job is ready, in Unix seconds
     #[arg(long, value_name = "TIME", conflicts_with = "delay")]
     run_at: Option<i64>,
+    /// Skip the job if another with this key waits for a worker, and print that job's id
+    #[arg(long, value_name = "KEY")]
+    unique: Option<String>,
+    /// Run jobs with this key in order; in a fair queue, the key is the tenant
+    #[arg(long, value_name = "KEY")]
+    serial: Option<String>,
+    /// The number of jobs with the serial key that may run at the same time [default: 1]
+    #[arg(long, value_name = "N", requires = "serial")]
+    serial_limit: Option<i64>,
     #[command(flatten)]
     options: JobOptions,
 }
@@ -185,7 +194,16 @@ async fn execute(store: &Store, command: Command, json: bool) -> anyhow::Result<
                 (None, Some(time)) => Start::At(time),
                 (None, None) => Start::Now,
             };
-            let job = |payload| args.options.job(payload).start(start);
+            let job = |payload| {
+                let mut job = args.options.job(payload).start(start);
+                if let Some(key) = &args.unique {
+                    job = job.unique(key, Repeat::Skip);
+                }
+                if let Some(key) = &args.serial {
+                    job = job.serial(key, args.serial_limit.unwrap_or(1));
+                }
+                job
+            };
             enqueue(&queue(&args.queue)?, args.payloads, job).await?;
         }
         Command::Show(args) => match queue(&args.queue)?.get_job(args.id).await? {
@@ -235,16 +253,12 @@ async fn redrive(store: &Store, Redrive { queue: name, which }: Redrive, json: b
     if !left.is_empty() {
         eprintln!("warning: some jobs are still dead; a job stays dead while another has its unique key");
     }
-    for id in &changed.missing {
-        if queue
-            .get_job(id.parse()?)
-            .await?
-            .is_some_and(|job| job.died_at.is_some())
-        {
+    for &id in &changed.missing {
+        if queue.get_job(id).await?.is_some_and(|job| job.died_at.is_some()) {
             report(store, &name, "redriven", changed.count, json).await?;
             anyhow::bail!(
                 "not redriven: {}; job {id} stays dead, because another job has its unique key",
-                changed.missing.join(", ")
+                changed.missing_ids()
             );
         }
     }
@@ -307,7 +321,7 @@ async fn report(store: &Store, queue: &str, done: &str, count: u64, json: bool) 
 #[derive(Default)]
 struct Changed {
     count: u64,
-    missing: Vec<String>,
+    missing: Vec<i64>,
 }
 
 impl Changed {
@@ -321,10 +335,15 @@ impl Changed {
             if change(id).await? {
                 changed.count += 1;
             } else {
-                changed.missing.push(id.to_string());
+                changed.missing.push(id);
             }
         }
         Ok(changed)
+    }
+
+    fn missing_ids(&self) -> String {
+        let ids: Vec<String> = self.missing.iter().map(i64::to_string).collect();
+        ids.join(", ")
     }
 
     /// Prints the number of changed jobs, and fails if some were missing.
@@ -339,7 +358,7 @@ impl Changed {
         anyhow::ensure!(
             self.missing.is_empty(),
             "no {state} job {} in `{}`",
-            self.missing.join(", "),
+            self.missing_ids(),
             printable(queue)
         );
         Ok(())

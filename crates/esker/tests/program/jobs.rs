@@ -8,9 +8,10 @@ use std::{
 
 use esker_coord::QueueOptions;
 use esker_testing::poll_while;
+use rustix::process::Signal;
 use serde_json::json;
 
-use crate::support::{Folder, Running, wait_for_line, with_store};
+use crate::support::{Folder, Running, signal, wait_for_line, with_store};
 
 fn words(line: &str) -> Vec<&str> {
     line.split(' ').collect()
@@ -101,6 +102,50 @@ fn cj_23_a_stop_ends_the_program_and_its_children_and_gives_the_job_back() {
         let job = folder.json(&words("queue show q 1"));
         assert_eq!(json!([job["state"], job["attempts"]]), json!(["pending", 0]));
     }
+}
+
+#[cfg(target_os = "linux")]
+#[test]
+fn cj_23_a_closed_terminal_stops_the_worker_and_its_program() {
+    let folder = Folder::new();
+    folder.ok(&words("queue enqueue q x"));
+    // The tests may run under `nohup`.
+    let mut child = std::process::Command::new("env")
+        .args(["--default-signal=HUP", env!("CARGO_BIN_EXE_esker")])
+        .args(words("queue work q --store esker.db --exec sh -c"))
+        .arg("echo started >&2; exec sleep 1000")
+        .current_dir(folder.path(""))
+        .stderr(Stdio::piped())
+        .spawn()
+        .unwrap();
+    let mut errors = BufReader::new(child.stderr.take().unwrap());
+    wait_for_line(&mut errors, "started");
+    signal(&child, Signal::HUP);
+    assert_eq!(child.wait().unwrap().code(), Some(0));
+    wait_for_line(&mut errors, "1 given back");
+}
+
+#[test]
+fn cj_12_the_command_line_gives_jobs_keys() {
+    let folder = Folder::new();
+    let ok = |line| folder.ok(&words(line));
+    assert_eq!(["a", "b"].map(|_| ok("queue enqueue u x --unique k")), ["1\n"; 2]);
+    for _ in 0..3 {
+        ok("queue enqueue s x --serial k --serial-limit 2");
+    }
+    with_store(&folder, async |store| {
+        let queue = store.queue("s", QueueOptions::default()).unwrap();
+        let claimed = queue.claim_batch("w", 9).await.unwrap();
+        assert_eq!(claimed.len(), 2);
+        let error = format!("first {} last", "é".repeat(900));
+        claimed[0].fail(Some(&error)).await.unwrap();
+    });
+    let (live, dead) = (ok("queue jobs s"), ok("queue dead s"));
+    assert!(live.contains(" running ") && live.contains(" ready "), "{live}");
+    assert!(
+        dead.contains("first é") && dead.contains("é…é") && dead.ends_with("é last\n"),
+        "{dead}"
+    );
 }
 
 #[test]

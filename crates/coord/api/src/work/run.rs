@@ -148,7 +148,7 @@ async fn attempt(
                 queue = %job.queue,
                 job = job.id,
                 error,
-                "a claim was lost; its handler was dropped"
+                "a job was cancelled or its claim was lost; its handler was dropped"
             );
             return Ok(Ending::Lost);
         }

@@ -2,8 +2,8 @@
 
 use std::{future::poll_fn, time::Duration};
 
-use esker_coord_api::{Error, QueueOptions, Store};
-use esker_coord_postgres::{Options, PostgresEngine, WakeMode};
+use esker_coord_api::{Error, NewJob, QueueOptions, Store};
+use esker_coord_postgres::{Join as _, Options, PostgresEngine, WakeMode};
 use esker_testing::{
     poll_while,
     postgres::{Pooler, Server},
@@ -113,6 +113,32 @@ async fn cw_05_a_commit_wakes_other_processes() {
     assert!(waiting.recv().await.is_some());
     assert!(queue.claim_one("w").await.unwrap().is_some());
     assert_eq!(stats(&other).lost_wakes, 0);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn cw_05_one_of_many_joined_enqueues_wakes_other_processes() {
+    let database = Database::new();
+    let (one, other) = (database.open().await, database.open_with(only_wakes()).await);
+    let mut client = database.client().await;
+    // A job with a key takes another statement.
+    for (name, job) in [
+        ("plain", NewJob::new("x")),
+        ("keyed", NewJob::new("x").serial("k", 1)),
+    ] {
+        let queue = other.queue(name, QueueOptions::default()).unwrap();
+        let mut waiting = queue.listen().await.unwrap();
+        let mut transaction = client.transaction().await.unwrap();
+        while engine(&one).database().should_notify() {}
+        let id = one
+            .join(&mut transaction)
+            .unwrap()
+            .enqueue(name, job)
+            .await
+            .unwrap();
+        transaction.commit().await.unwrap();
+        assert!(waiting.recv().await.is_some());
+        assert_eq!(queue.claim_one("w").await.unwrap().unwrap().job().id, id);
+    }
 }
 
 #[tokio::test(flavor = "multi_thread")]

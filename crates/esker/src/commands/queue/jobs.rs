@@ -1,6 +1,6 @@
 //! Shows jobs: one, or a list.
 
-use esker_coord::{Job, JobPage, JobState, Phase, Step, Store};
+use esker_coord::{Clock, Job, JobPage, JobState, Phase, Step, Store};
 use serde_json::{Value, json};
 
 use super::ensure_queue_exists;
@@ -41,7 +41,7 @@ pub(super) async fn list(store: &Store, args: Page, phase: Option<Phase>, json: 
     };
     let mut rows = table::new(headings);
     table::left(&mut rows, [headings.len() - 1]);
-    let mut listed = 0;
+    let (mut listed, now) = (0, Clock::system().now());
     loop {
         let jobs = queue.jobs(page).await?;
         let Some(last) = jobs.last() else { break };
@@ -54,10 +54,10 @@ pub(super) async fn list(store: &Store, args: Page, phase: Option<Phase>, json: 
             } else {
                 let cells = [
                     Some(job.id.to_string()),
-                    (!is_dead).then(|| state(job).to_owned()),
+                    (!is_dead).then(|| phase.unwrap_or(Phase::of(job, now)).as_str().to_owned()),
                     Some(table::time(job.died_at.unwrap_or(job.run_at))),
                     Some(format!("{}/{}", job.attempts, job.options.max_attempts)),
-                    Some(printable(job.last_error.as_deref().unwrap_or(""))),
+                    Some(shortened(job.last_error.as_deref().unwrap_or(""))),
                 ];
                 rows.add_row(cells.into_iter().flatten());
             }
@@ -73,6 +73,20 @@ pub(super) async fn list(store: &Store, args: Page, phase: Option<Phase>, json: 
         (true, _) => output::line(']')?,
     }
     Ok(())
+}
+
+/// An error for a row of a list. A program's error says most at its end, and `queue show` has all of it.
+fn shortened(error: &str) -> String {
+    const HALF: usize = 60;
+    let letters: Vec<char> = error.chars().collect();
+    if letters.len() <= 2 * HALF {
+        return printable(error);
+    }
+    let kept = letters[..HALF]
+        .iter()
+        .chain(&['…'])
+        .chain(&letters[letters.len() - HALF..]);
+    printable(&kept.collect::<String>())
 }
 
 pub(super) fn show(job: &Job, steps: &[Step], json: bool) -> anyhow::Result<()> {
