@@ -12,7 +12,7 @@ use esker_events_api::{
     Accepted, Change, Filters, Observer, Removal,
     search::{Candidate, Matcher},
 };
-use esker_nostr::Canonical;
+use esker_nostr::{Canonical, Filter};
 
 use crate::{
     Budget, Counters, FilterIndex, Observation, Observed,
@@ -154,6 +154,13 @@ fn run(queue: &Queue, memory: &Arc<Budget>) {
 /// The capacity above which the memory of a batch is freed.
 const KEPT_CAPACITY: usize = 1024;
 
+/// A registration with more values than this is wide. To index them costs as much as to compare it with [`TRIAL`] events, and apps
+/// close most wide subscriptions at `EOSE`. So it is a candidate for that many events before it is indexed.
+const NARROW: usize = 32;
+const TRIAL: u64 = 32;
+/// The most registrations on trial.
+const MOST_ON_TRIAL: usize = 64;
+
 /// The state of the dispatcher's thread.
 struct Dispatch<'a> {
     queue: &'a Queue,
@@ -163,6 +170,9 @@ struct Dispatch<'a> {
     entries: Vec<Option<Entry>>,
     // The slots that are not in the index yet. Those of a query that is closed at once never get there.
     new: HashSet<u32>,
+    // The wide slots that are not indexed by their values yet, each with the number of events at which its trial began.
+    on_trial: VecDeque<(u32, u64)>,
+    events: u64,
     // The slots of observers.
     observers: Vec<u32>,
     // Sinks that panicked and observations that lag. They are removed after the lookup, which borrows the index.
@@ -185,6 +195,8 @@ impl<'a> Dispatch<'a> {
             index: FilterIndex::new(),
             entries: Vec::new(),
             new: HashSet::new(),
+            on_trial: VecDeque::new(),
+            events: 0,
             observers: Vec::new(),
             failed: Vec::new(),
             forgotten: Vec::new(),
@@ -255,6 +267,25 @@ impl<'a> Dispatch<'a> {
 
     fn index_new_entries(&mut self) {
         for slot in std::mem::take(&mut self.new) {
+            let Some(entry) = &self.entries[slot as usize] else {
+                continue;
+            };
+            let filters = entry.matcher.filters();
+            if self.on_trial.len() < MOST_ON_TRIAL && is_wide(filters) {
+                self.index.register_unindexed(slot);
+                self.on_trial.push_back((slot, self.events));
+            } else {
+                self.index.register(filters, slot);
+            }
+        }
+    }
+
+    fn end_trials(&mut self) {
+        while let Some((slot, _)) = self
+            .on_trial
+            .pop_front_if(|(_, began)| self.events - *began >= TRIAL)
+        {
+            self.index.unregister(slot);
             if let Some(entry) = &self.entries[slot as usize] {
                 self.index.register(entry.matcher.filters(), slot);
             }
@@ -313,6 +344,8 @@ impl<'a> Dispatch<'a> {
         counters.matches.add(matches);
         counters.deliveries.add(deliveries);
         self.forget_failed();
+        self.events += 1;
+        self.end_trials();
     }
 
     /// Dispatches a removal. Only observers get them. Without the event's content, each of them decides for itself.
@@ -360,6 +393,7 @@ impl<'a> Dispatch<'a> {
     }
 
     fn forget(&mut self, slot: u32) {
+        self.on_trial.retain(|(on_trial, _)| *on_trial != slot);
         self.index.unregister(slot);
         if let Some(entry) = self.entries.get_mut(slot as usize)
             && let Some(Entry {
@@ -370,6 +404,15 @@ impl<'a> Dispatch<'a> {
             self.observers.retain(|observer| *observer != slot);
         }
     }
+}
+
+fn is_wide(filters: &[Filter]) -> bool {
+    let values = |filter: &Filter| {
+        let tags: usize = filter.tags.iter().map(|tag| tag.values.len()).sum();
+        tags + filter.ids.as_ref().map_or(0, |ids| ids.len())
+            + filter.authors.as_ref().map_or(0, |authors| authors.len())
+    };
+    filters.iter().any(|filter| values(filter) > NARROW)
 }
 
 #[cfg(test)]

@@ -101,6 +101,21 @@ fn live_03_only_what_a_filter_matches_is_delivered_and_once() {
 }
 
 #[test]
+fn live_02_a_wide_subscription_is_indexed_once_it_has_lasted() {
+    let dispatcher = dispatcher();
+    let kept = Arc::new(Kept::default());
+    let wide =
+        |first| [Filter::default().authors((first..first + 40).map(|seed| Keys::from_seed(seed).public()))];
+    let _own = dispatcher.register(wide(1).into(), Arc::clone(&kept) as Arc<dyn Sink>);
+    let _other = dispatcher.register(wide(2).into(), Arc::new(Kept::default()));
+    let changes: Vec<_> = (0..100).map(|offset| change(offset, &event(1))).collect();
+    dispatcher.observer()(&changes);
+    dispatcher.flush();
+    assert_eq!(kept.offsets(), (0..100).map(Some).collect::<Vec<_>>());
+    assert_eq!(dispatcher.counters().candidates.get(), 100 + 32);
+}
+
+#[test]
 fn live_03_no_filters_and_filters_that_match_nothing_get_nothing() {
     let dispatcher = dispatcher();
     let kept = Arc::new(Kept::default());
