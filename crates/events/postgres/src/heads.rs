@@ -90,12 +90,29 @@ pub(crate) struct Head {
     pub(crate) end: SortKey,
 }
 
-/// A request for the newest keys of some paths of one index.
+/// A request for the newest keys of some values and kinds of one index.
 pub(crate) struct Merge {
-    pub(crate) paths: Vec<Path>,
+    pub(crate) index: Index,
+    pub(crate) values: Vec<i64>,
+    /// In ascending order.
+    pub(crate) kinds: Vec<u16>,
     pub(crate) from: SortKey,
     pub(crate) since: i64,
     pub(crate) limit: usize,
+}
+
+impl Merge {
+    pub(crate) fn paths_of(&self, value: i64) -> impl Iterator<Item = Path> {
+        let index = self.index;
+        self.kinds.iter().map(move |&kind| Path { index, value, kind })
+    }
+
+    pub(crate) fn paths(&self) -> Vec<Path> {
+        self.values
+            .iter()
+            .flat_map(|value| self.paths_of(*value))
+            .collect()
+    }
 }
 
 /// The reason for which the heads cannot answer.
@@ -174,7 +191,7 @@ impl Followed {
     }
 
     /// The newest keys of the heads together, each once.
-    fn newest(&self, heads: &[(Path, Head)], merge: &Merge, steps: &mut usize) -> Result<Vec<Key>, Lack> {
+    fn newest(&self, heads: &[(Path, &Head)], merge: &Merge, steps: &mut usize) -> Result<Vec<Key>, Lack> {
         let entry = |number: usize, place: usize| {
             let key = heads[number].1.keys.get(place)?;
             (key.time >= merge.since).then_some((*key, number, place))
@@ -217,21 +234,31 @@ impl Head {
 /// The keys that a query may look at without yielding. An event with many tags is in many heads.
 const MOST_STEPS: usize = 20_000;
 
-/// The bytes that a head takes beside its keys.
-const ENTRY: u64 = 180;
+/// The bytes that a value takes beside its heads.
+const ENTRY: u64 = 140;
+
+/// A value with more heads than this loses them when it gets another, so that no client can let it grow without end.
+const MOST_KINDS: usize = 64;
+
+/// The heads of one value, in the order of their kinds. A feed finds those of an author with one look-up.
+type OfValue = Arc<[(u16, Head)]>;
 
 #[derive(Clone)]
 struct Size;
 
-impl Weighter<Path, Head> for Size {
-    fn weight(&self, _: &Path, head: &Head) -> u64 {
-        ENTRY + size_of_val(&*head.keys) as u64
+impl Weighter<(Index, i64), OfValue> for Size {
+    fn weight(&self, _: &(Index, i64), heads: &OfValue) -> u64 {
+        let keys = heads.iter().filter(|(_, head)| !head.keys.is_empty());
+        let keys: usize = keys
+            .map(|(_, head)| 2 * size_of::<usize>() + size_of_val(&*head.keys))
+            .sum();
+        ENTRY + (size_of_val(&**heads) + keys) as u64
     }
 }
 
 /// The heads of one handle.
 pub(crate) struct Heads {
-    known: Cache<Path, Head, Size>,
+    known: Cache<(Index, i64), OfValue, Size>,
     /// `None` until a query needs heads.
     log: RwLock<Option<Followed>>,
     /// The size of each table of changes.
@@ -244,7 +271,7 @@ impl Heads {
     pub(crate) fn new(bytes: u64, secret: Secret) -> Self {
         let count = |size: u64| usize::try_from(bytes / size).unwrap_or(usize::MAX).max(1);
         Self {
-            known: Cache::with_weighter(count(ENTRY), bytes - bytes / 8, Size),
+            known: Cache::with_weighter(count(2 * ENTRY), bytes - bytes / 8, Size),
             log: RwLock::default(),
             places: count(8 * 4 * size_of::<i64>() as u64),
             secret,
@@ -274,8 +301,15 @@ impl Heads {
         log.to.offset = known.max(up_to);
     }
 
-    pub(crate) fn keep(&self, path: Path, head: Head) {
-        self.known.insert(path, head);
+    /// Keeps heads of one value, beside those of its other kinds.
+    pub(crate) fn keep(&self, index: Index, value: i64, mut heads: Vec<(u16, Head)>) {
+        let known = self.known.peek(&(index, value));
+        if let Some(known) = known.filter(|known| known.len() <= MOST_KINDS) {
+            heads.extend(known.iter().cloned());
+        }
+        heads.sort_by_key(|(kind, _)| *kind);
+        heads.dedup_by_key(|(kind, _)| *kind);
+        self.known.insert((index, value), heads.into());
     }
 
     /// The keys for each request, all as of one moment.
@@ -284,18 +318,33 @@ impl Heads {
         let mut steps = MOST_STEPS;
         let keys = |merge: &Merge| match &*log {
             Some(log) => self.keys(log, merge, &mut steps),
-            None => Err(Lack::Unknown(merge.paths.clone())),
+            None => Err(Lack::Unknown(merge.paths())),
         };
         (log.as_ref().map(|log| log.to), merges.iter().map(keys).collect())
     }
 
     fn keys(&self, log: &Followed, merge: &Merge, steps: &mut usize) -> Result<Vec<Key>, Lack> {
-        let (mut heads, mut unknown) = (Vec::with_capacity(merge.paths.len()), Vec::new());
-        for path in &merge.paths {
-            match self.known.get(path) {
-                Some(head) if head.end > merge.from => return Err(Lack::Unsuited),
-                Some(head) if log.has_all_events(*path, &head) => heads.push((*path, head)),
-                _ => unknown.push(*path),
+        let mut known = Vec::with_capacity(merge.values.len());
+        for &value in &merge.values {
+            let heads = self.known.get(&(merge.index, value)).unwrap_or_default();
+            let ends_above =
+                |(kind, head): &(u16, Head)| head.end > merge.from && merge.kinds.binary_search(kind).is_ok();
+            if heads.iter().any(ends_above) {
+                return Err(Lack::Unsuited);
+            }
+            known.push((value, heads));
+        }
+        let (mut heads, mut unknown) = (Vec::new(), Vec::new());
+        for (value, own) in &known {
+            for path in merge.paths_of(*value) {
+                let head = own
+                    .binary_search_by_key(&path.kind, |(kind, _)| *kind)
+                    .map(|place| &own[place].1);
+                match head.ok().filter(|head| log.has_all_events(path, head)) {
+                    Some(head) if head.keys.is_empty() && head.end == WHOLE => {}
+                    Some(head) => heads.push((path, head)),
+                    None => unknown.push(path),
+                }
             }
         }
         if !unknown.is_empty() {
@@ -339,18 +388,13 @@ mod tests {
             keys: keys.collect(),
             end: WHOLE,
         };
-        let paths: Vec<_> = (0..30)
-            .map(|value| Path {
-                index: Index::Tags,
-                value,
-                kind: 1,
-            })
-            .collect();
-        for path in &paths {
-            heads.keep(*path, head.clone());
+        for value in 0..30 {
+            heads.keep(Index::Tags, value, vec![(1, head.clone())]);
         }
         let merge = || Merge {
-            paths: paths.clone(),
+            index: Index::Tags,
+            values: (0..30).collect(),
+            kinds: vec![1],
             from: (500, 0),
             since: 0,
             limit: 500,

@@ -1,5 +1,5 @@
-//! Answers queries in rounds. The keys of the newest candidates of every filter come from remembered heads or from one statement, all as
-//! of one moment. Their texts come from memory, or from a further statement; each candidate is then compared with the filters.
+//! Answers queries in rounds. The keys of the newest candidates of every filter come from remembered heads and from one statement, as of
+//! the earlier of the two moments. Their texts come from memory, or from a further statement; each candidate is then compared with the filters.
 
 mod outline;
 mod plan;
@@ -75,6 +75,8 @@ const BYTES: usize = 4 << 20;
 const PROBE: usize = 1000;
 /// The most paths of a query that are merged from heads.
 const MOST_PATHS: usize = 8192;
+/// If the server must walk other paths anyway, it is as fast for this many as the heads are.
+const FEW_PATHS: usize = 32;
 
 const NEWEST_OFFSET: &str = "last_offset FROM {schema}.event_log";
 
@@ -88,11 +90,17 @@ const TEXTS: &str = "t.number, t.expires, CASE WHEN t.before < $2 THEN t.json EN
 
 impl<'w> Selection<'w> {
     pub(crate) fn new(writer: &'w Writer, progress: Progress, expired_by: Option<i64>) -> Self {
+        // Such a walk searches for each kind, so private events among its candidates must not cost a second one.
+        let meets_private_kinds = |filter: &Filter| {
+            filter.kinds.is_none()
+                && filter.reader.is_some()
+                && (filter.authors.is_some() || !filter.tags.is_empty())
+        };
         Self {
+            factor: 1 + usize::from(progress.filters.iter().any(meets_private_kinds)),
             progress,
             writer,
             expired_by,
-            factor: 1,
             stretch: 1,
             picks: true,
             remembers: writer.uses_heads,
@@ -161,34 +169,43 @@ impl<'w> Selection<'w> {
             return Ok(None);
         }
         let mut candidates = Candidates {
+            newest_offset: i64::MAX,
             ends: vec![None; self.progress.filters.len()],
             ..Candidates::default()
         };
-        if let Some(merges) = self.merges(source, &parts)
-            && let Some((newest_offset, keys)) = remembered::keys(self.writer, source, &merges).await?
-        {
-            candidates.newest_offset = newest_offset;
-            for (part, keys) in parts.iter().zip(keys) {
-                candidates.add(part, keys, WHOLE);
+        let merges = self.merges(source, &mut parts);
+        let mut rest = &parts[..];
+        if !merges.is_empty() {
+            let found = remembered::keys(self.writer, source, &merges).await?;
+            self.remembers = found.is_some();
+            if let Some((newest_offset, keys)) = found {
+                candidates.newest_offset = newest_offset;
+                for (part, keys) in parts.iter().zip(keys) {
+                    candidates.add(part, keys, WHOLE);
+                }
+                rest = &parts[merges.len()..];
             }
-        } else {
-            self.remembers = false;
-            self.walk(source, &parts, &mut candidates).await?;
+        }
+        if !rest.is_empty() {
+            self.walk(source, rest, &mut candidates).await?;
         }
         candidates.keys.sort_unstable_by(|a, b| b.cmp(a));
         candidates.keys.dedup();
         Ok(Some(candidates))
     }
 
-    /// The parts as requests to the heads, if these can answer all. They do not know the changes of an open transaction.
-    fn merges(&self, source: &Source<'_>, parts: &[Part]) -> Option<Vec<Merge>> {
-        let paths: usize = parts.iter().map(|part| part.walk.count_paths()).sum();
-        if !self.remembers || paths > MOST_PATHS || matches!(source, Source::Write(_)) {
-            return None;
+    /// Moves the parts that the heads should answer to the front, and returns their requests. Heads do not know the changes of an open
+    /// transaction.
+    fn merges(&self, source: &Source<'_>, parts: &mut [Part]) -> Vec<Merge> {
+        parts.sort_by_key(|part| !part.walk.has_heads());
+        let (own, others) = parts.split_at(parts.partition_point(|part| part.walk.has_heads()));
+        let paths: usize = own.iter().map(|part| part.walk.count_paths()).sum();
+        let pays = paths <= MOST_PATHS && (others.is_empty() || paths > FEW_PATHS);
+        if !self.remembers || !pays || matches!(source, Source::Write(_)) {
+            return Vec::new();
         }
-        parts
-            .iter()
-            .map(|part| part.walk.merge(part.range, part.limit))
+        own.iter()
+            .filter_map(|part| part.walk.merge(part.range, part.limit))
             .collect()
     }
 
@@ -222,7 +239,7 @@ impl<'w> Selection<'w> {
         for row in source.select(&sql, &parameters).await? {
             let part = &parts[usize::try_from(row.get::<_, i32>(2)).unwrap_or_default()];
             let end = row.get::<_, Option<i64>>(6).zip(row.get(7));
-            candidates.newest_offset = row.get(1);
+            candidates.newest_offset = candidates.newest_offset.min(row.get(1));
             candidates.add(part, read_keys(&row, 3).collect(), end.unwrap_or(WHOLE));
         }
         Ok(())

@@ -85,6 +85,7 @@ macro_rules! all_rules {
                 store_f09_a_merge_over_authors_finds_what_a_scan_finds,
                 store_f09_a_feed_is_complete_while_others_write,
                 store_f09_a_merge_over_tag_values_finds_what_a_scan_finds,
+                store_f09_many_rare_tags_and_a_frequent_one_are_found_in_all_kinds,
                 store_f10_the_empty_filter_matches_everything_and_deletes_nothing,
                 store_f11_an_empty_list_matches_nothing,
                 store_f12_limits_keep_the_newest,

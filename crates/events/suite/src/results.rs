@@ -269,6 +269,38 @@ pub async fn store_f09_a_merge_over_tag_values_finds_what_a_scan_finds(world: Wo
     }
 }
 
+pub async fn store_f09_many_rare_tags_and_a_frequent_one_are_found_in_all_kinds(world: World) {
+    let mut all: Vec<Arc<Event>> = (0..160)
+        .map(|n: usize| {
+            let value = format!("v{}", if n < 100 { 0 } else { n % 13 });
+            let time = i64::try_from(n % 37).expect("small");
+            event(
+                n % 4,
+                [1, 6, 7, 16, 9735][n % 5],
+                time,
+                &[["t", &value]],
+                &n.to_string(),
+            )
+        })
+        .collect();
+    world.store.insert_batch(all.clone()).await;
+    all.sort_by_key(|event| esker_events_api::admission::position(&**event));
+    let values: Vec<_> = (0..15).map(|value| format!("v{value}")).collect();
+    for (kinds, limit) in [([1, 6, 7], 10), ([1, 6, 7], 1000), ([6, 16, 9735], 1000)] {
+        let filter = format!(r##"{{"#t":{values:?},"kinds":{kinds:?},"limit":{limit}}}"##);
+        let matching = all.iter().filter(|event| kinds.contains(&event.kind()));
+        world.finds(&[&filter], matching.take(limit)).await;
+    }
+    // The other filter has no kinds, and takes another path.
+    let filter = format!(r##"{{"#t":{values:?},"kinds":[1,6,7]}}"##);
+    for _ in 0..2 {
+        let matching = all
+            .iter()
+            .filter(|event| event.kind() <= 7 || event.created_at() >= 30);
+        world.finds(&[r#"{"since":30}"#, &filter], matching).await;
+    }
+}
+
 pub async fn store_f10_the_empty_filter_matches_everything_and_deletes_nothing(world: World) {
     world.finds(&["{}"], []).await;
     let all = [

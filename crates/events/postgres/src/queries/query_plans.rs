@@ -7,7 +7,7 @@ use esker_testing::postgres;
 
 use super::{
     plan::ways,
-    walk::{Range, Walk, heads},
+    walk::{Range, Walk, heads, of_all_kinds},
 };
 use crate::{BY_INDEX, SCHEMA, parameters::Parameters};
 
@@ -101,7 +101,14 @@ async fn check_walks(events: &str) {
             }
             let mut parameters = Parameters::default();
             if let Some(merge) = walk.merge(range, limit) {
-                statements.push((heads(&merge.paths, limit, (100, 0), &mut parameters), parameters));
+                statements.push((
+                    heads(&merge.paths(), limit, (100, 0), &mut parameters),
+                    parameters,
+                ));
+            }
+            if let Walk::Tags(tags, _) = &walk {
+                let mut parameters = Parameters::default();
+                statements.push((of_all_kinds(tags.clone(), limit, &mut parameters), parameters));
             }
             let mut parameters = Parameters::default();
             let count = walk.count(range, limit, &mut parameters);
@@ -164,6 +171,25 @@ async fn store_f09_few_rows_are_read_for_a_tag_in_lists() {
         assert_eq!(times, expected);
         let read = rows_read(&mut transaction).await - before;
         assert!(read <= most_rows, "{read} rows were read for the tag {tag}");
+        transaction.rollback().await.unwrap();
+    }
+    database.close().await;
+}
+
+#[tokio::test]
+async fn store_f09_a_table_that_counts_as_large_gets_no_parallel_workers() {
+    let server = postgres::Database::new();
+    let database = database(&server, EVENTS).await;
+    let large = "SET LOCAL parallel_setup_cost = 0; SET LOCAL parallel_tuple_cost = 0; SET LOCAL min_parallel_table_scan_size = 0; \
+        SET LOCAL min_parallel_index_scan_size = 0; SET LOCAL max_parallel_workers_per_gather = 2";
+    for (settings, is_parallel) in [(large.to_owned(), true), (format!("{large}; {BY_INDEX}"), false)] {
+        let mut transaction = database.begin_with(&settings).await.unwrap();
+        let explain = "EXPLAIN SELECT count(json) FROM {schema}.events WHERE seq > 5";
+        let plan = transaction.query(explain, &[]).await.unwrap();
+        assert_eq!(
+            plan.iter().any(|row| row.get::<_, &str>(0).contains("Gather")),
+            is_parallel
+        );
         transaction.rollback().await.unwrap();
     }
     database.close().await;

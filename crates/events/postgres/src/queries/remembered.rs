@@ -1,5 +1,7 @@
 //! Finds keys in the [heads](crate::heads), and reads those heads from the server that are unknown or too short.
 
+use std::sync::Arc;
+
 use esker_db_postgres::Error;
 use esker_events_api::keys::Key;
 use tokio_postgres::Row;
@@ -9,7 +11,7 @@ use super::{
     walk,
 };
 use crate::{
-    heads::{Head, Heads, Lack, Merge, Moment, Path, SortKey, WHOLE, sort_key},
+    heads::{Head, Heads, Index, Lack, Merge, Moment, Path, SortKey, WHOLE, sort_key},
     log,
     parameters::Parameters,
     writing::Writer,
@@ -17,8 +19,13 @@ use crate::{
 
 const BEGIN_ERA: &str = "INSERT INTO {schema}.event_era DEFAULT VALUES ON CONFLICT DO NOTHING";
 
-/// Two statements read all heads. Writes may make some invalid meanwhile.
-const STATEMENTS: usize = 3;
+/// Three statements read all heads. Writes may make some invalid meanwhile.
+const STATEMENTS: usize = 4;
+
+/// Most tags have few rows, such as the reactions to a note. From this number of unknown paths on, one search for each tag is tried first.
+const MANY_PATHS: usize = 32;
+/// A tag with this many rows needs a search for each kind after all.
+const RARE: usize = 32;
 
 /// The most rows that one statement may read for heads.
 const MOST_ROWS: usize = 100_000;
@@ -36,8 +43,8 @@ pub(super) async fn keys(
     merges: &[Merge],
 ) -> Result<Option<(i64, Vec<Vec<Key>>)>, Error> {
     let (mut followed, mut found) = writer.heads.merge(merges);
-    for _ in 0..STATEMENTS {
-        let Some(reads) = Read::plan(merges, &found) else {
+    for statement in 0..STATEMENTS {
+        let Some(reads) = Read::plan(merges, &found, statement == 0) else {
             break;
         };
         let Some(now) = read(&writer.heads, source, &reads).await? else {
@@ -79,29 +86,41 @@ struct Read<'p> {
     paths: &'p [Path],
     depth: usize,
     end: SortKey,
+    /// True if one search reads all kinds of a tag.
+    is_by_tag: bool,
 }
 
 impl<'p> Read<'p> {
     /// The reads for all that is lacking; `None` if they would be too large.
-    fn plan(merges: &[Merge], found: &'p [Result<Vec<Key>, Lack>]) -> Option<Vec<Self>> {
+    fn plan(merges: &[Merge], found: &'p [Result<Vec<Key>, Lack>], is_first: bool) -> Option<Vec<Self>> {
         let mut reads = Vec::new();
         for (merge, found) in merges.iter().zip(found) {
-            // Most paths give less than four times their share.
-            let depth = (4 * merge.limit / merge.paths.len().max(1))
-                .max(2)
-                .min(merge.limit);
+            let has_kinds_of_tags = merge.index == Index::Tags && merge.kinds.len() > 2;
             reads.push(match found {
                 Ok(_) => continue,
                 Err(Lack::Unsuited) => return None,
-                Err(Lack::Unknown(paths)) => Self {
-                    paths,
-                    depth,
-                    end: WHOLE,
-                },
+                Err(Lack::Unknown(paths)) => {
+                    // The tags that are left are the frequent ones.
+                    let sharing = if has_kinds_of_tags && !is_first {
+                        paths.len()
+                    } else {
+                        merge.values.len() * merge.kinds.len()
+                    };
+                    Self {
+                        paths,
+                        // Most paths give less than four times their share.
+                        depth: (4 * merge.limit / sharing.max(1)).max(2).min(merge.limit),
+                        end: WHOLE,
+                        is_by_tag: has_kinds_of_tags && is_first && paths.len() >= MANY_PATHS,
+                    }
+                }
+                Err(Lack::Short { depth, .. }) if *depth > DEEPEST => return None,
                 Err(Lack::Short { paths, depth, end }) => Self {
                     paths,
-                    depth: *depth,
+                    // Few of many paths need their whole depth, and the next statement reads these.
+                    depth: (MOST_ROWS / merges.len() / paths.len()).max(RARE).min(*depth),
                     end: *end,
+                    is_by_tag: false,
                 },
             });
         }
@@ -109,24 +128,61 @@ impl<'p> Read<'p> {
         (rows <= MOST_ROWS && reads.iter().all(|read| read.depth <= DEEPEST)).then_some(reads)
     }
 
+    fn by_value(&self) -> impl Iterator<Item = &'p [Path]> {
+        self.paths.chunk_by(|a, b| a.value == b.value)
+    }
+
+    fn statement(&self, parameters: &mut Parameters<'_>) -> String {
+        if self.is_by_tag {
+            walk::of_all_kinds(
+                self.by_value().map(|paths| paths[0].value).collect(),
+                RARE,
+                parameters,
+            )
+        } else {
+            walk::heads(self.paths, self.depth, self.end, parameters)
+        }
+    }
+
     /// Keeps the heads in the server's answer.
     fn keep(&self, heads: &Heads, read: Moment, row: &Row) {
-        let mut of_paths = vec![Vec::new(); self.paths.len()];
+        // The keys of each search, with their kinds if it has several.
+        let mut found = vec![Vec::new(); self.paths.len()];
         let numbers = row.get::<_, Option<Vec<i64>>>(7).unwrap_or_default();
+        let mut kinds = row.get::<_, Option<Vec<i32>>>(8).unwrap_or_default().into_iter();
         for (key, number) in read_keys(row, 4).zip(numbers) {
-            of_paths[usize::try_from(number - 1).unwrap_or_default()].push(key);
+            found[usize::try_from(number - 1).unwrap_or_default()].push((key, kinds.next()));
         }
-        for (path, mut keys) in self.paths.iter().zip(of_paths) {
+        let head = |path: &Path, found: &[(Key, Option<i32>)]| {
+            let own = found
+                .iter()
+                .filter(|(_, kind)| kind.is_none_or(|kind| kind == i32::from(path.kind)));
+            let mut keys: Vec<Key> = own.map(|(key, _)| *key).collect();
             keys.sort_unstable_by(|a, b| b.cmp(a));
-            let end = keys.get(self.depth - 1).map_or(self.end, |key| sort_key(*key));
-            heads.keep(
-                *path,
-                Head {
-                    read,
-                    keys: keys.into(),
-                    end,
-                },
-            );
+            let last = keys.get(self.depth - 1).filter(|_| !self.is_by_tag);
+            let end = last.map_or(self.end, |key| sort_key(*key));
+            let keys = if keys.is_empty() {
+                Arc::default()
+            } else {
+                keys.into()
+            };
+            (path.kind, Head { read, keys, end })
+        };
+        let mut found = found.iter();
+        for paths in self.by_value() {
+            let own = if self.is_by_tag {
+                let Some(found) = found.next().filter(|found| found.len() < RARE) else {
+                    continue;
+                };
+                paths.iter().map(|path| head(path, found)).collect()
+            } else {
+                paths
+                    .iter()
+                    .zip(found.by_ref())
+                    .map(|(path, found)| head(path, found))
+                    .collect()
+            };
+            heads.keep(paths[0].index, paths[0].value, own);
         }
     }
 }
@@ -139,13 +195,10 @@ async fn read(heads: &Heads, source: &mut Source<'_>, reads: &[Read<'_>]) -> Res
         Some((Some(era), _)) if !reads.is_empty() => parameters.bigint(era),
         Some((era, offset)) => return Ok(era.map(|era| Moment { era, offset })),
     };
-    let parts = reads
-        .iter()
-        .enumerate()
-        .map(|(number, Read { paths, depth, end })| {
-            let keys = walk::heads(paths, *depth, *end, &mut parameters);
-            format!("SELECT {number} AS part, k.* FROM ({keys}) k")
-        });
+    let parts = reads.iter().enumerate().map(|(number, read)| {
+        let keys = read.statement(&mut parameters);
+        format!("SELECT {number} AS part, k.* FROM ({keys}) k")
+    });
     let sql = match parts.collect::<Vec<_>>().join(" UNION ALL ").as_str() {
         "" => format!("{era}, l.last_offset FROM {{schema}}.event_log l"),
         parts => format!(

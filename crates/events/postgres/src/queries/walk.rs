@@ -234,7 +234,14 @@ impl Walk {
         ))
     }
 
-    /// The walk as a request to the heads, if its index has some.
+    pub(crate) fn has_heads(&self) -> bool {
+        matches!(
+            self,
+            Self::Ids(_) | Self::Authors(_, Some(_)) | Self::Tags(_, Some(_))
+        )
+    }
+
+    /// The walk as a request to the heads, if it [has some](Self::has_heads).
     pub(crate) fn merge(&self, Range { from, since }: Range, limit: usize) -> Option<Merge> {
         let (index, values, kinds) = match self {
             Self::Ids(ids) => (Index::Ids, ids, &[0][..]),
@@ -242,11 +249,10 @@ impl Walk {
             Self::Tags(tags, Some(kinds)) => (Index::Tags, tags, &kinds[..]),
             _ => return None,
         };
-        let paths = values
-            .iter()
-            .flat_map(|&value| kinds.iter().map(move |&kind| Path { index, value, kind }));
         Some(Merge {
-            paths: paths.collect(),
+            index,
+            values: values.clone(),
+            kinds: kinds.to_vec(),
             from,
             since,
             limit,
@@ -334,10 +340,20 @@ pub(crate) fn heads(paths: &[Path], depth: usize, end: SortKey, parameters: &mut
     let [time, id_order, depth] =
         [end.0, end.1, i64::try_from(depth).unwrap_or(i64::MAX)].map(|number| parameters.bigint(number));
     format!(
-        "SELECT array_agg(w.time), array_agg(w.id_order), array_agg(w.seq), array_agg(p.number) \
+        "SELECT array_agg(w.time), array_agg(w.id_order), array_agg(w.seq), array_agg(p.number), NULL::int[] \
          FROM unnest({values}, {kinds}) WITH ORDINALITY p (value, kind, number) CROSS JOIN LATERAL (\
          SELECT x.time, x.id_order, x.seq FROM {{schema}}.{table} x WHERE {condition} \
          AND (x.time, x.id_order) >= ({time}, {id_order}) ORDER BY x.time DESC, x.id_order DESC LIMIT {depth}) w"
+    )
+}
+
+/// A query for at most `depth` rows of each tag, of any kind, as the same arrays and one more with the kinds.
+pub(crate) fn of_all_kinds(tags: Vec<i64>, depth: usize, parameters: &mut Parameters<'_>) -> String {
+    format!(
+        "SELECT array_agg(w.time), array_agg(w.id_order), array_agg(w.seq), array_agg(p.number), array_agg(w.kind) \
+         FROM unnest({}) WITH ORDINALITY p (value, number) CROSS JOIN LATERAL (\
+         SELECT x.time, x.id_order, x.seq, x.kind FROM {{schema}}.event_tags x WHERE x.tag = p.value ORDER BY x.kind LIMIT {depth}) w",
+        parameters.bigints(tags)
     )
 }
 
