@@ -12,6 +12,7 @@ mod query_plans;
 pub(crate) mod sinks;
 mod waiting;
 pub(crate) mod walk;
+mod walks;
 
 use std::time::{Duration, Instant};
 
@@ -46,7 +47,7 @@ pub(crate) enum Ended {
 
 /// The candidates between two looks at the clock, and the most if their rows are enough.
 const TURNS: u32 = 16;
-const STRETCH: u32 = 128;
+const STRETCH: u32 = 512;
 
 /// Continues a query and gives each event once, in order. `progress` is kept up to date, also after an error.
 ///

@@ -17,6 +17,7 @@ pub const SCHEMA: Schema = Schema {
         include_str!("indexes.sql"),
         include_str!("tag_index/runs.sql"),
         include_str!("tag_index/marks.sql"),
+        include_str!("tag_index/newest.sql"),
     ],
 };
 
@@ -141,7 +142,8 @@ INSERT INTO esker_event_store (one, secret, slices, flushes) VALUES (1, randombl
     include_str!("quarantine.sql"),
     include_str!("reader_states.sql"),
     include_str!("indexes.sql"),
-    include_str!("tag_index/runs.sql")
+    include_str!("tag_index/runs.sql"),
+    include_str!("tag_index/newest.sql")
 );
 
 /// From version 1 to 2: every name begins with `esker_`. Only the schema is rewritten, so the size of the store does not

@@ -48,7 +48,7 @@ use crate::{
         rows::TagRows,
         runs::RunCache,
         slices::{SLICES, Slices, slice_of},
-        waiting::{DIRECTORY_BYTES, Events, Waiting},
+        waiting::{DIRECTORY_BYTES, Events, Kinds, Waiting},
     },
 };
 
@@ -109,12 +109,17 @@ impl TagCache {
         kinds: Option<&[u16]>,
         newest: &mut Newest,
     ) -> bool {
-        let rows = self.read();
-        tags.iter().all(|tag| {
-            let number = slice_of(*tag);
-            let slice = &rows.slices[number];
-            slice.gather(*tag, kinds, last, &rows.events, newest);
-            last >= rows.oldest_snapshot && slices.complete_to[number] >= slice.given_up_to
+        let (rows, kinds) = (self.read(), Kinds::new(kinds));
+        // In a loop of their own, these look-ups wait for the memory at the same time.
+        let found: Vec<_> = tags
+            .iter()
+            .map(|&tag| (tag, rows.slices[slice_of(tag)].of(tag)))
+            .collect();
+        for of_tag in found {
+            newest.gather(of_tag, &kinds, last, &rows.events);
+        }
+        tags.iter().map(|tag| slice_of(*tag)).all(|slice| {
+            last >= rows.oldest_snapshot && slices.complete_to[slice] >= rows.slices[slice].given_up_to
         })
     }
 

@@ -56,6 +56,7 @@ impl<const WAITING: usize, const BACKGROUND: bool> Engine for Sqlite<WAITING, BA
         (Part::Index, "UPDATE esker_events_by_kind SET author = author + 1"),
         (Part::Index, "DELETE FROM esker_tag_blocks"),
         (Part::Index, "DELETE FROM esker_tag_runs"),
+        (Part::Index, "UPDATE esker_tag_runs SET newest = newest - 1"),
         (Part::Index, "UPDATE esker_tag_parts SET filter = zeroblob(8)"),
         // The last byte belongs to the `seq` of a row.
         (

@@ -10,7 +10,7 @@ use std::{sync::Arc, time::Duration};
 
 use esker_events_api::{Detail, EventStore, Indexes, Options, Outcome, PageLimits, Query, Selection};
 use esker_events_sqlite::{Cost, Settings, SqliteStore};
-use esker_nostr::{Event, EventFields, Filter, Keys};
+use esker_nostr::{Event, EventFields, Filter, Keys, Reader};
 
 const AUTHORS: u64 = 20;
 const THREADS: i64 = 40;
@@ -467,5 +467,70 @@ async fn store_c03_counts_and_outlines_of_one_condition_read_no_event() {
                 fresh.last_cost()
             );
         }
+    }
+}
+
+#[tokio::test]
+async fn store_f09_the_file_is_not_searched_for_rows_that_are_newer_than_its_own() {
+    let (_store, mut events, folder) = store(2_000, 0).await;
+    let store = handle(&folder, 1_000_000);
+    let notes = (0..60).map(|number| {
+        Keys::from_seed(number % AUTHORS).sign::<&str>(1, 5_000 + number.cast_signed(), &[], "")
+    });
+    add(&store, &mut events, notes.collect()).await;
+    let authors = list((0..AUTHORS).map(|number| Keys::from_seed(number).public().to_string()));
+    for rest in [r#""limit":50"#, r#""since":4000"#] {
+        let filter = format!(r#"{{"authors":[{authors}],{rest}}}"#);
+        assert_eq!(cost(&store, &events, &filter).await.statements, 0, "{rest}");
+    }
+    let further = format!(r#"{{"authors":[{authors}],"limit":200}}"#);
+    assert!(cost(&store, &events, &further).await.statements >= AUTHORS);
+}
+
+#[tokio::test]
+async fn store_c03_the_rows_of_an_author_have_the_whole_ids() {
+    let (store, events, folder) = store(2_000, 0).await;
+    let file = esker_db_sqlite::rusqlite::Connection::open(folder.path().join("cost.db")).unwrap();
+    file.execute("DELETE FROM esker_events_by_time", []).unwrap();
+    let filter = Filter::default().authors([Keys::from_seed(3).public()]);
+    let expected = events.iter().rev().filter(|event| filter.matches(*event));
+    let found = store.snapshot([filter.clone()].into(), 200).await.unwrap();
+    assert!(
+        found
+            .iter()
+            .map(|position| position.id)
+            .eq(expected.map(Event::id))
+    );
+    assert_eq!((found.len(), store.last_cost().events), (100, 0));
+}
+
+#[tokio::test]
+async fn store_c03_private_events_are_counted_from_the_index_for_their_author_and_a_stranger() {
+    let (_store, _, folder) = store(2_000, 0).await;
+    let [author, recipient] = [3, 4].map(|seed| Keys::from_seed(seed).public());
+    for (keys, expected, is_read) in [
+        (vec![], 75, false),
+        (vec![author], 100, false),
+        (vec![recipient], 100, true),
+    ] {
+        let reader = Reader {
+            private_kinds: [4].into_iter().collect(),
+            keys: keys.into_iter().collect(),
+        };
+        let filter = Filter {
+            reader: Some(reader),
+            ..Filter::default().authors([author])
+        };
+        let limits = PageLimits {
+            time: Duration::from_hours(1),
+            ..PageLimits::default()
+        };
+        let fresh = handle(&folder, 0);
+        let (count, _) = fresh
+            .count_page(Query::new([filter]).with_limits(limits))
+            .await
+            .unwrap();
+        // The few rows that still wait in memory do lead to their events.
+        assert_eq!((count, fresh.last_cost().events > 5), (expected, is_read));
     }
 }

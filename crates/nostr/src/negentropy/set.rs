@@ -70,7 +70,15 @@ impl Set {
     /// Creates a fully loaded set from these items. Items with a negative time are omitted.
     pub fn of_items(mut items: Vec<Item>) -> Self {
         items.retain(|item| (Item::START..Item::END).contains(item));
-        items.sort_unstable();
+        // A query gives the newest first, which leaves only each second to sort.
+        if items.is_sorted_by(|a, b| a.time >= b.time) {
+            items.reverse();
+            items
+                .chunk_by_mut(|a, b| a.time == b.time)
+                .for_each(<[Item]>::sort_unstable);
+        } else {
+            items.sort_unstable();
+        }
         items.dedup();
         let runs = cut(&items, RUN);
         let sums = runs.iter().map(|(start, items)| (*start, sum(items)));

@@ -11,14 +11,14 @@ use esker_nostr::Filter;
 
 use crate::{
     SqliteStore,
-    queries::{Ended, counting::fast_count, execute, sinks::Sink, walk::Cost},
+    queries::{Ended, counting::fast_count, execute, sinks::Sink, walk::Cost, walks::DIRECT_KINDS},
     store::error,
     view::{Scope, View},
     writing::EventWriter,
 };
 
 /// The most look-ups in the file with which a query begins on the thread of its caller.
-const FEW: usize = 64;
+const FEW: usize = 128;
 /// The number of remembered heads that take as long as one look-up in the file.
 const HEADS_PER_LOOKUP: usize = 32;
 
@@ -28,16 +28,18 @@ fn is_short(filters: &[Filter]) -> bool {
     let lookups = filters.iter().map(|filter| {
         let ids = filter.ids.iter().map(|ids| ids.len());
         let authors = filter.authors.iter().map(|authors| authors.len());
-        let kinds = filter.kinds.iter().map(|kinds| kinds.len());
+        let kinds = filter.kinds.as_ref().map_or(1, |kinds| kinds.len());
+        // One look-up serves all kinds of a value, if they are more.
+        let per_value = if kinds <= DIRECT_KINDS { kinds } else { 1 };
         let tags = filter
             .tags
             .iter()
             .chain(&filter.tags_all)
             .map(|tag| tag.values.len());
         let others = ids.chain(tags).reduce(usize::saturating_mul);
-        let walks = authors.chain(kinds).fold(1, usize::saturating_mul);
+        let walks = authors.fold(per_value, usize::saturating_mul);
         match (others, &filter.kinds) {
-            (None, Some(kinds)) => walks.div_ceil(HEADS_PER_LOOKUP).max(kinds.len()),
+            (None, Some(_)) => walks.div_ceil(HEADS_PER_LOOKUP).max(kinds),
             _ => walks.saturating_mul(others.unwrap_or(1)),
         }
     });

@@ -6,8 +6,8 @@ use esker_db_sqlite::{Error, rusqlite::Connection};
 use crate::{
     keys::Key,
     queries::{
-        plan::{FEW_KINDS, Walks},
         walk::{Cost, Range, pick_keys},
+        walks::{FEW_KINDS, Walks},
     },
     view::View,
 };

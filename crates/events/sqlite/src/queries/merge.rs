@@ -10,10 +10,11 @@ use crate::{
     keys::Key,
     queries::{
         feed::{Feed, Refill},
-        plan::{Plan, Walks, plan},
+        plan::{Plan, plan},
         proof::Proof,
         waiting::{Stale, WaitingWalk},
         walk::{Cost, Lead, Path, Range, Walk},
+        walks::Walks,
     },
     view::View,
 };
@@ -35,12 +36,18 @@ pub(super) struct Merge {
     /// The proof of each filter, or none.
     proofs: Vec<Proof>,
     needs_ids: bool,
-    /// The paths that are not walked yet, each with a key that none of its rows is above and the number of its [`Start`]. Most paths
-    /// of a feed never get their turn.
-    unbegun: BinaryHeap<(Key, Path, usize)>,
+    /// Each with a key that none of its rows is above, and the number of its [`Start`]. Most of a feed's never get their turn.
+    unbegun: BinaryHeap<(Key, Unbegun, usize)>,
     starts: Vec<Start>,
     /// True if sources are missing ([`Ended::Stale`](super::Ended::Stale)).
     pub(super) is_stale: bool,
+}
+
+/// A path that is not walked yet, or a tag that is not looked up.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Unbegun {
+    Path(Path),
+    Tag(i64),
 }
 
 /// The parameters for starting a filter's walks.
@@ -114,7 +121,7 @@ impl Merge {
                     if let Some(proof) = merge.proofs.get_mut(index) {
                         *proof = Proof::new(view, filter, walks.covers);
                     }
-                    merge.add_walks(view, index, walks, range, wanted)?;
+                    merge.add_walks(view, progress, index, walks, range)?;
                 }
                 Some(Plan::Feed { kinds, authors }) => {
                     let feed = Feed::new(kinds, authors, range, wanted);
@@ -137,43 +144,61 @@ impl Merge {
     fn add_walks(
         &mut self,
         view: &View<'_>,
+        progress: &Progress,
         filter: usize,
-        Walks {
-            paths,
-            mut leads,
-            waiting,
-            ..
-        }: Walks,
+        mut walks: Walks,
         range: Range,
-        wanted: u64,
     ) -> Result<(), Error> {
-        leads.retain(|lead| range.contains(lead.key));
-        let mut leads = BinaryHeap::from(leads);
-        self.add(filter, leads.pop(), From::Leads(leads));
-        if let Some(mut waiting) = waiting {
+        let wanted = progress.remaining[filter];
+        if let Some(mut waiting) = walks.waiting.take() {
             let newest = self.or_stale(waiting.next(view)?);
             self.add(filter, newest, From::Waiting(waiting));
         }
-        let share = wanted.saturating_mul(2) / paths.len().max(1) as u64;
+        let count = walks.paths.len() + walks.tags.len();
+        let share = wanted.saturating_mul(2) / count.max(1) as u64;
         let first_page = usize::try_from(share).unwrap_or(usize::MAX).clamp(2, 128);
         // A single walk reads one row more than asked, to learn whether it has ended.
-        let first_page = if paths.len() == 1 && wanted < 128 {
+        let first_page = if count == 1 && wanted < 128 {
             usize::try_from(wanted).unwrap_or(1) + 1
         } else {
             first_page
         };
-        let start = self.starts.len();
         self.starts.push(Start {
             filter,
             range,
             first_page,
         });
+        self.add_of_file(progress, walks, self.starts.len() - 1);
+        Ok(())
+    }
+
+    fn add_of_file(&mut self, progress: &Progress, mut walks: Walks, start: usize) {
+        let Start { filter, range, .. } = self.starts[start];
+        if let Some(stranger) = progress.filters[filter]
+            .reader
+            .as_ref()
+            .filter(|reader| reader.keys.is_empty())
+        {
+            walks.leave_out(&stranger.private_kinds);
+        }
+        let Walks {
+            paths,
+            tags,
+            mut leads,
+            ..
+        } = walks;
+        leads.retain(|lead| range.contains(lead.key));
+        let mut leads = BinaryHeap::from(leads);
+        self.add(filter, leads.pop(), From::Leads(leads));
+        let paths = paths
+            .into_iter()
+            .map(|(path, bound)| (Unbegun::Path(path), bound));
+        let tags = tags.into_iter().map(|(tag, bound)| (Unbegun::Tag(tag), bound));
         self.unbegun.extend(
             paths
-                .into_iter()
-                .map(|(path, newest)| (newest.min(range.below), path, start)),
+                .chain(tags)
+                .map(|(next, bound)| (bound.min(range.below), next, start)),
         );
-        Ok(())
     }
 
     fn or_stale(&mut self, next: Result<Option<Lead>, Stale>) -> Option<Lead> {
@@ -189,7 +214,7 @@ impl Merge {
         group: Option<Key>,
         cost: &mut Cost,
     ) -> Result<(), Error> {
-        while let Some(&(bound, path, start)) = self.unbegun.peek()
+        while let Some(&(bound, next, start)) = self.unbegun.peek()
             && Some(sort_key(bound)) >= group.or(self.heads.peek().map(|(key, _)| *key)).map(sort_key)
         {
             self.unbegun.pop();
@@ -198,9 +223,17 @@ impl Merge {
                 range,
                 first_page,
             } = self.starts[start];
-            if progress.remaining[filter] > 0 {
-                let mut walk = Walk::new(view, path, range, first_page, self.needs_ids)?;
-                self.add(filter, walk.next(view, cost)?, From::Walk(walk));
+            match next {
+                _ if progress.remaining[filter] == 0 => {}
+                Unbegun::Path(path) => {
+                    let mut walk = Walk::new(view, path, range, first_page, self.needs_ids)?;
+                    self.add(filter, walk.next(view, cost)?, From::Walk(walk));
+                }
+                Unbegun::Tag(tag) => {
+                    let (mut walks, kinds) = (Walks::default(), progress.filters[filter].kinds.as_deref());
+                    walks.look_up(view, (tag, bound), kinds, range, cost)?;
+                    self.add_of_file(progress, walks, start);
+                }
             }
         }
         Ok(())
@@ -265,7 +298,7 @@ impl Merge {
             self.is_stale = true;
             return Ok(());
         };
-        self.add_walks(view, filter, walks, range, progress.remaining[filter])
+        self.add_walks(view, progress, filter, walks, range)
     }
 
     /// The next sort key; `None` at the end, or if sources are missing. `group` gets its candidates, in order.
@@ -311,22 +344,27 @@ impl Merge {
         Ok(group_key.filter(|_| !self.is_stale))
     }
 
-    /// Gives the next rows to `take`, with their filter, while they come from one walk, prove their match and have a sort key of their
-    /// own. A row that `take` refuses stays the next. This spares a long walk the work of merging.
+    /// Gives the next rows to `take`, with their filter, while they come from walks, prove their match and have a sort key of their
+    /// own. A row that `take` refuses stays the next. This spares long walks most of the work of merging.
     pub(super) fn take_proven(
         &mut self,
         filters: &[Filter],
         mut take: impl FnMut(usize, Lead) -> Result<bool, Error>,
     ) -> Result<(), Error> {
-        let Some((mut key, number)) = self.heads.pop() else {
-            return Ok(());
-        };
-        let other = self.heads.peek().map(|(key, _)| *key);
-        let other = other
-            .max(self.unbegun.peek().map(|(bound, ..)| *bound))
-            .map(sort_key);
-        let Source { filter, lead, from } = &mut self.sources[number];
-        if let (From::Walk(walk), Some(proof), false) = (from, self.proofs.get(*filter), self.is_stale) {
+        while !self.is_stale
+            && let Some(&(_, number)) = self.heads.peek()
+            && let Source {
+                filter,
+                lead,
+                from: From::Walk(walk),
+            } = &mut self.sources[number]
+            && let Some(proof) = self.proofs.get(*filter)
+        {
+            self.heads.pop();
+            let other = self.heads.peek().map(|(key, _)| *key);
+            let other = other
+                .max(self.unbegun.peek().map(|(bound, ..)| *bound))
+                .map(sort_key);
             let mut taken = 0;
             for next in walk.ahead() {
                 let is_first = Some(sort_key(next.key)) > other;
@@ -336,9 +374,11 @@ impl Merge {
                 taken += 1;
             }
             *lead = walk.pass(taken);
-            key = lead.key;
+            self.heads.push((lead.key, number));
+            if taken == 0 {
+                break;
+            }
         }
-        self.heads.push((key, number));
         Ok(())
     }
 

@@ -25,8 +25,9 @@ use crate::{
     keys::{self, Key},
     queries::proof::Covers,
     queries::waiting::WaitingWalk,
-    queries::walk::{Cost, Lead, Path, Range, USUAL_KINDS, overview, read_keys},
-    tag_index::{Row, heads::OfKind},
+    queries::walk::{Cost, Path, Range},
+    queries::walks::Walks,
+    tag_index::Row,
     view::View,
 };
 
@@ -41,93 +42,6 @@ pub(crate) enum Plan {
     },
 }
 
-/// Walks and rows that together lead to all matches of a filter.
-#[derive(Debug, Default)]
-pub(crate) struct Walks {
-    /// Each with a key that none of its rows is above.
-    pub(crate) paths: Vec<(Path, Key)>,
-    /// Rows that were looked up. Some may be outside of the range.
-    pub(crate) leads: Vec<Lead>,
-    pub(crate) waiting: Option<WaitingWalk>,
-    pub(crate) covers: Covers,
-}
-
-impl Walks {
-    /// The rows of each tag's rare kinds, and a walk for each of its other kinds. `None` if the snapshot is too old for the tag
-    /// rows in memory.
-    pub(crate) fn of_tags(
-        view: &View<'_>,
-        tags: Vec<i64>,
-        kinds: Option<&[u16]>,
-        (range, wanted): (Range, u64),
-        cost: &mut Cost,
-    ) -> Result<Option<Self>, Error> {
-        let page = usize::try_from(wanted).unwrap_or(usize::MAX);
-        let Some(waiting) = WaitingWalk::begin(view, tags.clone(), kinds, range, page)? else {
-            return Ok(None);
-        };
-        let mut leads = Vec::new();
-        let is_asked = |kind: &u16| kinds.is_none_or(|kinds| kinds.binary_search(kind).is_ok());
-        let mut paths = Vec::new();
-        for tag in tags {
-            let overview = match kinds.map_or(usize::MAX, <[u16]>::len) {
-                ..=DIRECT_KINDS => None,
-                asked => overview(
-                    view,
-                    tag,
-                    if asked <= FEW_KINDS {
-                        USUAL_KINDS
-                    } else {
-                        usize::MAX
-                    },
-                    cost,
-                )?,
-            };
-            let path = |kind| Path::Tag { tag, kind };
-            let Some(overview) = overview else {
-                paths.extend(
-                    kinds
-                        .iter()
-                        .copied()
-                        .flatten()
-                        .map(|kind| (path(*kind), Key::TOP)),
-                );
-                continue;
-            };
-            for &OfKind {
-                kind,
-                rows,
-                first,
-                newest,
-            } in overview.kinds.iter().filter(|own| is_asked(&own.kind))
-            {
-                if rows == 0 {
-                    paths.push((
-                        path(kind),
-                        Key {
-                            time: newest,
-                            ..Key::TOP
-                        },
-                    ));
-                } else if newest >= range.since {
-                    let rows = &overview.rows[first as usize..][..rows.into()];
-                    leads.extend(rows.iter().map(|row| path(kind).lead(*row)));
-                }
-            }
-        }
-        Ok(Some(Self {
-            paths,
-            leads,
-            waiting: Some(waiting),
-            covers: Covers::Part,
-        }))
-    }
-}
-
-/// So few kinds are walked without an overview of the tag.
-const DIRECT_KINDS: usize = 2;
-/// For more kinds than this, a tag has no walk for each, so that the work does not grow with the product of two long lists.
-pub(crate) const FEW_KINDS: usize = 16;
 /// Fewer authors than this are always walked one by one.
 const FEED_AUTHORS: usize = 8;
 /// A filter with a higher limit is no feed. A relay asks for one event more than its largest limit.
@@ -304,7 +218,7 @@ fn by_tags(
         }
         alternatives.push(walks);
     }
-    smallest(view, alternatives, range, cost).map(Some)
+    smallest(view, alternatives, filter, range, cost).map(Some)
 }
 
 /// Tag keys that lead to all matches.
@@ -388,14 +302,15 @@ fn tag_alternatives(view: &View<'_>, filter: &Filter, has_pairs: bool) -> Vec<Al
 fn smallest(
     view: &View<'_>,
     mut alternatives: Vec<Walks>,
+    filter: &Filter,
     range: Range,
     cost: &mut Cost,
 ) -> Result<Walks, Error> {
     if alternatives.len() > 1 {
         for probe in PROBES {
             let (mut best, mut fewest) = (None, probe);
-            for (number, alternative) in alternatives.iter().enumerate() {
-                let rows = rows_up_to(view, alternative, range, fewest, cost)?;
+            for (number, alternative) in alternatives.iter_mut().enumerate() {
+                let rows = alternative.rows_up_to(view, filter.kinds.as_deref(), range, fewest, cost)?;
                 if rows < fewest {
                     (best, fewest) = (Some(number), rows);
                 }
@@ -406,21 +321,4 @@ fn smallest(
         }
     }
     Ok(alternatives.swap_remove(0))
-}
-
-fn rows_up_to(
-    view: &View<'_>,
-    alternative: &Walks,
-    range: Range,
-    most: usize,
-    cost: &mut Cost,
-) -> Result<usize, Error> {
-    let mut count = alternative.leads.len() + alternative.waiting.as_ref().map_or(0, WaitingWalk::len);
-    for (path, _) in &alternative.paths {
-        if count >= most {
-            break;
-        }
-        read_keys(view, *path, range, most - count, cost, |_, _, _| count += 1)?;
-    }
-    Ok(count)
 }

@@ -22,6 +22,8 @@ pub(crate) struct Proof {
     covers: Covers,
     /// The keys and marks of the authors, in order.
     authors: Vec<(i64, Mark)>,
+    /// True if the reader has the keys of all authors, and so sees their private events.
+    are_own: bool,
 }
 
 impl Proof {
@@ -35,7 +37,17 @@ impl Proof {
             .map(|author| (keys::author(*author), view.secret.author_mark(*author)))
             .collect();
         authors.sort_unstable();
-        Self { covers, authors }
+        let reader = filter.reader.as_ref().zip(filter.authors.as_ref());
+        let are_own = reader.is_some_and(|(reader, authors)| {
+            authors
+                .iter()
+                .all(|author| reader.keys.binary_search(author).is_ok())
+        });
+        Self {
+            covers,
+            authors,
+            are_own,
+        }
     }
 
     pub(crate) fn holds(&self, filter: &Filter, lead: Lead) -> bool {
@@ -48,6 +60,6 @@ impl Proof {
             Covers::All => true,
             Covers::Authors => self.authors.binary_search(&(lead.tag, lead.mark)).is_ok(),
         };
-        is_match && filter.reader.as_ref().is_none_or(is_public)
+        is_match && (self.are_own || filter.reader.as_ref().is_none_or(is_public))
     }
 }

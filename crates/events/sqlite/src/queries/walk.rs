@@ -75,6 +75,13 @@ impl From<tag_index::Row> for Lead {
 }
 
 impl Path {
+    pub(crate) fn kind(self) -> Option<u16> {
+        match self {
+            Self::Time => None,
+            Self::Kind(kind) | Self::Tag { kind, .. } => Some(kind),
+        }
+    }
+
     pub(crate) fn lead(self, (key, mark): (Key, Mark)) -> Lead {
         match self {
             Self::Time => key.into(),

@@ -194,8 +194,8 @@ impl<'c> Merger<'c> {
 
     fn create(&self, slice: usize) -> Result<i64, Error> {
         self.sql
-            .prepare_cached("INSERT INTO esker_tag_runs (slice, state, rows, began, clean_to) VALUES (?1, 'building', 0, ?2, ?3)")?
-            .execute(params![slice, self.now, self.newest])?;
+            .prepare_cached("INSERT INTO esker_tag_runs (slice, state, rows, began, clean_to, newest) VALUES (?1, 'building', 0, ?2, ?3, ?4)")?
+            .execute(params![slice, self.now, self.newest, i64::MIN])?;
         Ok(self.sql.last_insert_rowid())
     }
 

@@ -180,6 +180,8 @@ pub(super) fn append(sql: &Connection, run: i64, rows: &[Row]) -> Result<(), Err
             fences,
             filter(rows)
         ])?;
+        sql.prepare_cached("UPDATE esker_tag_runs SET newest = max(newest, ?2) WHERE run = ?1")?
+            .execute(params![run, rows.iter().map(|row| row.key.time).max()])?;
     }
     Ok(())
 }

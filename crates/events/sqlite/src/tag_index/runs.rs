@@ -5,17 +5,27 @@ use std::sync::{Arc, Mutex, PoisonError};
 use esker_db_sqlite::{Error, rusqlite::Connection};
 use quick_cache::{Weighter, sync::Cache};
 
-use crate::tag_index::{
-    Row,
-    cursor::Cursor,
-    part::{self, Directory, Part},
-    slices::{SLICES, Slices, slice_of},
+use crate::{
+    keys::Key,
+    tag_index::{
+        Row,
+        cursor::Cursor,
+        part::{self, Directory, Part},
+        slices::{SLICES, Slices, slice_of},
+    },
 };
 
 /// The parts of a run, in order.
 pub(super) type Parts = Arc<[Part]>;
-/// The runs of a slice that readers use, with the slice's stamp.
-type Listing = (i64, Arc<[Parts]>);
+
+/// The runs of a slice that readers use.
+#[derive(Debug)]
+struct Listing {
+    stamp: i64,
+    runs: Vec<Parts>,
+    /// None of their rows has a later time.
+    newest: i64,
+}
 
 #[derive(Clone)]
 struct Size;
@@ -29,7 +39,7 @@ impl Weighter<i64, Arc<Directory>> for Size {
 /// What a process remembers of the runs. Everything is kept by a stamp, so nothing is ever out of date.
 #[derive(Debug)]
 pub(crate) struct RunCache {
-    listings: Box<[Mutex<Option<Listing>>]>,
+    listings: Box<[Mutex<Option<Arc<Listing>>>]>,
     directories: Cache<i64, Arc<Directory>, Size>,
 }
 
@@ -88,35 +98,46 @@ impl<'c> Runs<'c> {
 
     /// The rows from `first` down to those of `last_tag`, which is in the same slice.
     pub(crate) fn cursor(&self, first: Row, last_tag: i64) -> Result<Cursor<'c>, Error> {
-        let runs = self.of_slice(slice_of(first.tag))?;
+        let listing = self.of_slice(slice_of(first.tag))?;
         Cursor::new(
             self.sql,
             self.cache,
-            &runs,
+            &listing.runs,
             self.slices.has_unpacked,
             first,
             last_tag,
         )
     }
 
-    fn of_slice(&self, slice: usize) -> Result<Arc<[Parts]>, Error> {
+    /// A key that no row of a tag is above. It needs no look-up.
+    pub(crate) fn bound(&self, tag: i64) -> Result<Key, Error> {
+        if self.slices.has_unpacked {
+            return Ok(Key::TOP);
+        }
+        let time = self.of_slice(slice_of(tag))?.newest;
+        Ok(Key { time, ..Key::TOP })
+    }
+
+    fn of_slice(&self, slice: usize) -> Result<Arc<Listing>, Error> {
         let stamp = self.slices.stamps[slice];
         let known = || {
             self.cache.listings[slice]
                 .lock()
                 .unwrap_or_else(PoisonError::into_inner)
         };
-        if let Some((_, runs)) = known().as_ref().filter(|(own, _)| *own == stamp) {
-            return Ok(Arc::clone(runs));
+        if let Some(listing) = known().as_ref().filter(|listing| listing.stamp == stamp) {
+            return Ok(Arc::clone(listing));
         }
         let mut statement = self
             .sql
-            .prepare_cached("SELECT run FROM esker_tag_runs WHERE slice = ?1 AND state = 'live'")?;
-        let runs = statement.query_map([slice], |row| row.get(0))?;
-        let runs = runs
-            .map(|run| Ok(part::list(self.sql, run?)?.into()))
-            .collect::<Result<Arc<[Parts]>, Error>>()?;
-        *known() = Some((stamp, Arc::clone(&runs)));
-        Ok(runs)
+            .prepare_cached("SELECT run, newest FROM esker_tag_runs WHERE slice = ?1 AND state = 'live'")?;
+        let (mut rows, mut runs, mut newest) = (statement.query([slice])?, Vec::new(), i64::MIN);
+        while let Some(row) = rows.next()? {
+            runs.push(part::list(self.sql, row.get(0)?)?.into());
+            newest = newest.max(row.get(1)?);
+        }
+        let listing = Arc::new(Listing { stamp, runs, newest });
+        *known() = Some(Arc::clone(&listing));
+        Ok(listing)
     }
 }

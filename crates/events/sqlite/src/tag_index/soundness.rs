@@ -17,18 +17,19 @@ const ORPHANS: &str = "
     DELETE FROM esker_tag_blocks WHERE block >= coalesce(
         (SELECT first_block + blocks FROM esker_tag_parts WHERE first_block <= block ORDER BY first_block DESC LIMIT 1), 0)";
 
-/// The number, the state and the rows of each run of a slice.
-fn runs(sql: &Connection, slice: usize) -> Result<Vec<(i64, String, usize)>, Error> {
-    let mut statement = sql.prepare_cached("SELECT run, state, rows FROM esker_tag_runs WHERE slice = ?1")?;
+/// The number, the state, the rows and the newest time of each run of a slice.
+fn runs(sql: &Connection, slice: usize) -> Result<Vec<(i64, String, usize, i64)>, Error> {
+    let mut statement =
+        sql.prepare_cached("SELECT run, state, rows, newest FROM esker_tag_runs WHERE slice = ?1")?;
     let runs = statement.query_map([slice], |row: &rusqlite::Row<'_>| row.try_into())?;
     Ok(runs.collect::<Result<_, _>>()?)
 }
 
 /// Returns `true` if a look-up finds every row that the runs of a slice should have.
 pub(crate) fn is_sound(sql: &Connection, slice: usize) -> Result<bool, Error> {
-    for (run, _, expected) in runs(sql, slice)?
+    for (run, _, expected, newest) in runs(sql, slice)?
         .into_iter()
-        .filter(|(_, state, _)| state != "obsolete")
+        .filter(|(_, state, ..)| state != "obsolete")
     {
         let (mut count, mut most) = (0, Some(Row::FIRST));
         for part in part::list(sql, run)? {
@@ -36,7 +37,7 @@ pub(crate) fn is_sound(sql: &Connection, slice: usize) -> Result<bool, Error> {
                 return Ok(false);
             };
             for row in rows {
-                if Some(row) > most || slice_of(row.tag) != slice {
+                if Some(row) > most || slice_of(row.tag) != slice || row.key.time > newest {
                     return Ok(false);
                 }
                 (count, most) = (count + 1, row.below());

@@ -70,6 +70,25 @@ pub(crate) struct Newest {
 }
 
 impl Newest {
+    /// Adds those of a tag's rows that have one of the kinds, and a `seq` up to `last`.
+    pub(crate) fn gather(
+        &mut self,
+        (tag, rows): (i64, &[Posting]),
+        kinds: &Kinds<'_>,
+        last: i64,
+        events: &Events,
+    ) {
+        for &(event, kind, mark) in rows.iter().rev().filter(|(_, kind, _)| kinds.contains(*kind)) {
+            let (event, latest) = events.get(event);
+            if *latest < self.floor.time {
+                break;
+            }
+            if event.key.seq <= last && (self.floor..self.below).contains(&event.key) {
+                self.add(event.row(tag, kind, mark));
+            }
+        }
+    }
+
     fn add(&mut self, row: Row) {
         self.rows.push(row);
         if self.rows.len() / 2 > self.least {
@@ -86,7 +105,27 @@ impl Newest {
 }
 
 /// A row of a tag: the number of its event, the kind, and the mark.
-type Posting = (u32, u16, Mark);
+pub(crate) type Posting = (u32, u16, Mark);
+
+/// The kinds of a query. A busy author has thousands of waiting rows, of which the mask rules most out at a glance.
+pub(crate) struct Kinds<'k> {
+    sorted: Option<&'k [u16]>,
+    mask: u64,
+}
+
+impl<'k> Kinds<'k> {
+    pub(crate) fn new(sorted: Option<&'k [u16]>) -> Self {
+        let mask = sorted.map_or(u64::MAX, |kinds| {
+            kinds.iter().fold(0, |mask, kind| mask | 1 << (kind % 64))
+        });
+        Self { sorted, mask }
+    }
+
+    fn contains(&self, kind: u16) -> bool {
+        self.mask >> (kind % 64) & 1 != 0
+            && self.sorted.is_none_or(|kinds| kinds.binary_search(&kind).is_ok())
+    }
+}
 
 /// The rows of one slice.
 #[derive(Debug, Default)]
@@ -111,33 +150,17 @@ impl Waiting {
         self.len += 1;
     }
 
-    /// Adds a tag's rows that have one of the kinds, which are sorted, and a `seq` up to `last`.
-    pub(crate) fn gather(
-        &self,
-        tag: i64,
-        kinds: Option<&[u16]>,
-        last: i64,
-        events: &Events,
-        newest: &mut Newest,
-    ) {
-        let rows = self.tags.get(&tag).into_iter().flatten().rev();
-        for &(event, kind, mark) in
-            rows.filter(|(_, kind, _)| kinds.is_none_or(|kinds| kinds.binary_search(kind).is_ok()))
-        {
-            let (event, latest) = events.get(event);
-            if *latest < newest.floor.time {
-                break;
-            }
-            if event.key.seq <= last && (newest.floor..newest.below).contains(&event.key) {
-                newest.add(event.row(tag, kind, mark));
-            }
-        }
+    /// The rows of a tag, the newest last.
+    pub(crate) fn of(&self, tag: i64) -> &[Posting] {
+        self.tags.get(&tag).map_or(&[], SmallVec::as_slice)
     }
 
     /// The events that have a row of a tag.
     pub(crate) fn seqs(&self, tag: i64, events: &Events) -> Vec<i64> {
-        let rows = self.tags.get(&tag).into_iter().flatten();
-        rows.map(|(event, ..)| events.get(*event).0.key.seq).collect()
+        self.of(tag)
+            .iter()
+            .map(|(event, ..)| events.get(*event).0.key.seq)
+            .collect()
     }
 
     /// The rows of events after a `seq`, in no order.

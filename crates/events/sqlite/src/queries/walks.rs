@@ -1,0 +1,140 @@
+//! The walks and rows that together lead to all matches of a filter.
+
+use esker_db_sqlite::Error;
+
+use crate::{
+    keys::Key,
+    queries::{
+        proof::Covers,
+        waiting::WaitingWalk,
+        walk::{Cost, Lead, Path, Range, USUAL_KINDS, Walk, overview},
+    },
+    view::View,
+};
+
+/// So few kinds are walked without an overview of the tag.
+pub(crate) const DIRECT_KINDS: usize = 2;
+/// For more kinds than this, a tag has no walk for each, so that the work does not grow with the product of two long lists.
+pub(crate) const FEW_KINDS: usize = 16;
+/// So few tags are looked up at once, so that their walks can share the limit.
+const FEW_TAGS: usize = 8;
+/// The first page of a walk whose rows are counted.
+const COUNTED_PAGE: usize = 32;
+
+/// One filter's sources of rows.
+#[derive(Debug, Default)]
+pub(crate) struct Walks {
+    /// Each with a key that none of its rows is above.
+    pub(crate) paths: Vec<(Path, Key)>,
+    /// The tags that were not [looked up](Self::look_up) yet, each with such a key. A feed mostly fills with the rows in memory, and
+    /// never needs them.
+    pub(crate) tags: Vec<(i64, Key)>,
+    /// Rows that were looked up. Some may be outside of the range.
+    pub(crate) leads: Vec<Lead>,
+    pub(crate) waiting: Option<WaitingWalk>,
+    pub(crate) covers: Covers,
+}
+
+impl Walks {
+    /// The sources of the rows with these tags. `None` if the snapshot is too old for the tag rows in memory.
+    pub(crate) fn of_tags(
+        view: &View<'_>,
+        tags: Vec<i64>,
+        kinds: Option<&[u16]>,
+        (range, wanted): (Range, u64),
+        cost: &mut Cost,
+    ) -> Result<Option<Self>, Error> {
+        let page = usize::try_from(wanted).unwrap_or(usize::MAX);
+        let Some(waiting) = WaitingWalk::begin(view, tags.clone(), kinds, range, page)? else {
+            return Ok(None);
+        };
+        let mut walks = Self {
+            waiting: Some(waiting),
+            ..Self::default()
+        };
+        let are_few = tags.len() <= FEW_TAGS;
+        for tag in tags {
+            let bound = view.runs()?.bound(tag)?;
+            match kinds {
+                _ if bound.time < range.since => {}
+                Some(kinds) if kinds.len() <= DIRECT_KINDS => walks.add_paths(tag, kinds, bound),
+                _ if are_few => walks.look_up(view, (tag, bound), kinds, range, cost)?,
+                _ => walks.tags.push((tag, bound)),
+            }
+        }
+        Ok(Some(walks))
+    }
+
+    fn add_paths(&mut self, tag: i64, kinds: &[u16], bound: Key) {
+        self.paths
+            .extend(kinds.iter().map(|&kind| (Path::Tag { tag, kind }, bound)));
+    }
+
+    /// Adds the rows of a tag's rare kinds, and a walk for each of its other kinds.
+    pub(crate) fn look_up(
+        &mut self,
+        view: &View<'_>,
+        (tag, bound): (i64, Key),
+        kinds: Option<&[u16]>,
+        range: Range,
+        cost: &mut Cost,
+    ) -> Result<(), Error> {
+        let are_few = kinds.is_some_and(|kinds| kinds.len() <= FEW_KINDS);
+        let most = if are_few { USUAL_KINDS } else { usize::MAX };
+        let Some(overview) = overview(view, tag, most, cost)? else {
+            self.add_paths(tag, kinds.unwrap_or_default(), bound);
+            return Ok(());
+        };
+        let is_asked = |kind: u16| kinds.is_none_or(|kinds| kinds.binary_search(&kind).is_ok());
+        for own in overview.kinds.iter().filter(|own| is_asked(own.kind)) {
+            let path = Path::Tag { tag, kind: own.kind };
+            if own.rows == 0 {
+                self.paths.push((
+                    path,
+                    Key {
+                        time: own.newest,
+                        ..Key::TOP
+                    },
+                ));
+            } else if own.newest >= range.since {
+                let rows = &overview.rows[own.first as usize..][..own.rows.into()];
+                self.leads.extend(rows.iter().map(|row| path.lead(*row)));
+            }
+        }
+        Ok(())
+    }
+
+    /// Drops the rows and paths that are known to have one of these kinds, which are sorted.
+    pub(crate) fn leave_out(&mut self, kinds: &[u16]) {
+        let stays = |kind: Option<u16>| kind.is_none_or(|kind| kinds.binary_search(&kind).is_err());
+        self.leads.retain(|lead| stays(lead.kind));
+        self.paths.retain(|(path, _)| stays(path.kind()));
+    }
+
+    /// The number of rows, counted until it reaches `most`.
+    pub(crate) fn rows_up_to(
+        &mut self,
+        view: &View<'_>,
+        kinds: Option<&[u16]>,
+        range: Range,
+        most: usize,
+        cost: &mut Cost,
+    ) -> Result<usize, Error> {
+        let (mut count, mut counted_paths) = (self.waiting.as_ref().map_or(0, WaitingWalk::len), 0);
+        while count + self.leads.len() < most {
+            if let Some(&(path, _)) = self.paths.get(counted_paths) {
+                let page = COUNTED_PAGE.min(most - count);
+                let mut walk = Walk::new(view, path, range, page, false)?;
+                while count < most && walk.next(view, cost)?.is_some() {
+                    count += 1;
+                }
+                counted_paths += 1;
+            } else if let Some(tag) = self.tags.pop() {
+                self.look_up(view, tag, kinds, range, cost)?;
+            } else {
+                break;
+            }
+        }
+        Ok(count + self.leads.len())
+    }
+}
