@@ -530,8 +530,8 @@ pub mod engine {
         EngineEffects, EngineTransaction, Firing, ForeignError, ForeignTransaction, Gate, JobKeys,
         LockAttempt, MAX_EXPIRED_PER_CLAIM, MAX_FIRED, MAX_REPLAYED, MAX_STEP_BYTES, MAX_TURNS_PER_CLAIM,
         NextTime, ReadFrom, SavedOffset, Spec, StepAction, StepCall, StepReply, WakeHub, backoff, channels,
-        claim_sort_key, clamp_limit, death_reason, is_claim_expired, is_claimable, last_attempt_error, sleep,
-        with_sources,
+        claim_sort_key, clamp_limit, death_reason, is_claim_expired, is_claimable, is_suspect,
+        last_attempt_error, sleep, with_sources,
     };
     #[doc(hidden)]
     #[expect(deprecated, reason = "older programs import these")]
