@@ -126,7 +126,7 @@ struct Enqueue {
     #[arg(long, value_name = "TIME", conflicts_with = "delay")]
     run_at: Option<i64>,
     /// Skip the job if another with this key waits for a worker, and print that job's id
-    #[arg(long, value_name = "KEY")]
+    #[arg(long, value_name = "KEY", conflicts_with = "lines")]
     unique: Option<String>,
     /// Run jobs with this key in order; in a fair queue, the key is the tenant
     #[arg(long, value_name = "KEY")]
@@ -251,7 +251,8 @@ async fn redrive(store: &Store, Redrive { queue: name, which }: Redrive, json: b
         Vec::new()
     };
     if !left.is_empty() {
-        eprintln!("warning: some jobs are still dead; a job stays dead while another has its unique key");
+        report(store, &name, "redriven", changed.count, json).await?;
+        anyhow::bail!("some jobs are still dead; a job stays dead while another has its unique key");
     }
     for &id in &changed.missing {
         if queue.get_job(id).await?.is_some_and(|job| job.died_at.is_some()) {

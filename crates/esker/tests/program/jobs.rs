@@ -149,6 +149,36 @@ fn cj_12_the_command_line_gives_jobs_keys() {
 }
 
 #[test]
+fn cj_12_a_redrive_that_leaves_a_job_dead_fails() {
+    let folder = Folder::new();
+    let ok = |line| folder.ok(&words(line));
+    ok("queue enqueue q x --unique k --attempts 1");
+    let (worker, _errors) = work(&folder, "--concurrency 1", "seq 1000 >&2; exit 1");
+    poll_while!(
+        folder.json(&words("queue show q 1"))["died_at"].is_null(),
+        std::thread::yield_now()
+    );
+    assert_eq!(worker.stop(), Some(0));
+    let shown = ok("queue show q 1");
+    assert!(
+        shown.contains("last error    …") && shown.contains("999\n              1000\n"),
+        "{shown}"
+    );
+    ok("queue enqueue q y --unique k");
+    for line in [
+        "queue redrive q 1",
+        "queue redrive q --all",
+        "queue enqueue q --lines --unique k",
+    ] {
+        let done = folder.run(&words(line));
+        assert!(
+            done.code != Some(0) && done.stderr.contains("unique"),
+            "{line}: {done:?}"
+        );
+    }
+}
+
+#[test]
 fn cq_11_the_command_line_controls_queues_and_schedules() {
     let folder = Folder::new();
     let ok = |line| folder.ok(&words(line));

@@ -118,8 +118,11 @@ pub(super) fn show(job: &Job, steps: &[Step], json: bool) -> anyhow::Result<()> 
         ("payload", Some(payloads::text(&job.payload))),
     ];
     for (name, value) in lines {
-        if let Some(value) = value {
-            output::line(format_args!("{name:<14}{}", printable(&value)))?;
+        let Some(value) = value else { continue };
+        let parts = if name == "last error" { usize::MAX } else { 1 };
+        for (number, line) in value.splitn(parts, '\n').enumerate() {
+            let name = if number == 0 { name } else { "" };
+            output::line(format_args!("{name:<14}{}", printable(line)))?;
         }
     }
     for step in steps {

@@ -243,11 +243,15 @@ async fn pass_on(errors: Option<ChildStderr>) -> String {
         end.extend_from_slice(&chunk[..read]);
         end.drain(..end.len().saturating_sub(ERROR_BYTES));
     }
+    let (mark, text) = (
+        if end.len() == ERROR_BYTES { "…" } else { "" },
+        String::from_utf8_lossy(&end),
+    );
     // The cut may have split a letter.
-    String::from_utf8_lossy(&end)
-        .trim_start_matches(char::REPLACEMENT_CHARACTER)
-        .trim()
-        .to_owned()
+    format!(
+        "{mark}{}",
+        text.trim_start_matches(char::REPLACEMENT_CHARACTER).trim()
+    )
 }
 
 /// A program with the processes that it starts. Dropping this kills them.
