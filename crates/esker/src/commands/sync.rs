@@ -40,7 +40,7 @@ pub(crate) struct Sync {
     /// The other relay, as ws://… or wss://…
     #[arg(value_name = "URL")]
     url: String,
-    /// Filters as in a REQ; each is synced separately, and a limit includes its whole last second
+    /// Filters as in a REQ; each is synced separately. A relay may exceed a limit to complete a second
     #[arg(value_name = "FILTER", default_value = "{}")]
     filters: Vec<String>,
     /// Download events, upload them, or both
