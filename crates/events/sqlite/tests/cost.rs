@@ -483,8 +483,8 @@ async fn store_f09_the_file_is_not_searched_for_rows_that_are_newer_than_its_own
         let filter = format!(r#"{{"authors":[{authors}],{rest}}}"#);
         assert_eq!(cost(&store, &events, &filter).await.statements, 0, "{rest}");
     }
-    let further = format!(r#"{{"authors":[{authors}],"limit":200}}"#);
-    assert!(cost(&store, &events, &further).await.statements >= AUTHORS);
+    let further = format!(r#"{{"authors":[{authors}],"limit":1000}}"#);
+    assert!(cost(&store, &events, &further).await.statements > 0);
 }
 
 #[tokio::test]

@@ -280,6 +280,8 @@ pub async fn store_s06_a_result_is_of_the_moment_of_its_first_page(world: World)
     ] {
         let limits = PageLimits {
             events: 2,
+            // A page also ends when its time is over.
+            time: std::time::Duration::from_hours(1),
             ..PageLimits::default()
         };
         let first = world
