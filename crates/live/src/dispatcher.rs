@@ -154,8 +154,8 @@ fn run(queue: &Queue, memory: &Arc<Budget>) {
 /// The capacity above which the memory of a batch is freed.
 const KEPT_CAPACITY: usize = 1024;
 
-/// A registration with more values than this is wide. To index them costs as much as to compare it with [`TRIAL`] events, and apps
-/// close most wide subscriptions at `EOSE`. So it is a candidate for that many events before it is indexed.
+/// A registration with more values than this is wide. Indexing it costs about as much as matching it against [`TRIAL`] events, and apps
+/// close most wide subscriptions at `EOSE`, so it is matched directly against its first events and indexed only if it outlives them.
 const NARROW: usize = 32;
 const TRIAL: u64 = 32;
 /// The most registrations on trial.

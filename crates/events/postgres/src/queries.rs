@@ -75,7 +75,7 @@ const BYTES: usize = 4 << 20;
 const PROBE: usize = 1000;
 /// The most paths of a query that are merged from heads.
 const MOST_PATHS: usize = 8192;
-/// If the server must walk other paths anyway, it is as fast for this many as the heads are.
+/// If the server has to walk other paths anyway, using the heads only pays for more paths than this.
 const FEW_PATHS: usize = 32;
 
 const NEWEST_OFFSET: &str = "last_offset FROM {schema}.event_log";
@@ -90,7 +90,7 @@ const TEXTS: &str = "t.number, t.expires, CASE WHEN t.before < $2 THEN t.json EN
 
 impl<'w> Selection<'w> {
     pub(crate) fn new(writer: &'w Writer, progress: Progress, expired_by: Option<i64>) -> Self {
-        // Such a walk searches for each kind, so private events among its candidates must not cost a second one.
+        // A walk without kinds is expensive, so it fetches extra candidates to make up for the private events among them.
         let meets_private_kinds = |filter: &Filter| {
             filter.kinds.is_none()
                 && filter.reader.is_some()
