@@ -16,6 +16,7 @@ use esker_coord::{
     sqlite::{SCHEMA as COORDINATION, Settings, SqliteEngine},
 };
 use esker_db_sqlite::{Database, Error, Schema};
+use esker_events::internal;
 use esker_events_api::EventStore;
 use esker_events_memory::MemoryStore;
 use esker_events_sqlite::{SCHEMA as EVENTS, SqliteStore};
@@ -77,7 +78,7 @@ pub(crate) fn configured(config: &Config) -> Result<Location, Usage> {
 pub(crate) fn search_folder(config: &Config, location: &Location) -> Option<PathBuf> {
     let usual = match location {
         Location::Memory => return None,
-        Location::Postgres(url) => esker_events::search_folder(esker_events::internal::postgres_name(url)),
+        Location::Postgres(url) => esker_events::search_folder(internal::postgres_name(url)),
         Location::Sqlite { path, .. } => esker_events::search_folder(path),
     };
     let chosen = config.some_text("search.folder").map(PathBuf::from);
@@ -99,14 +100,14 @@ pub(crate) async fn open_at(
     {
         events.set_indexes(config.indexes()).await?;
         if purpose == Purpose::Serving {
-            esker_events::internal::build_indexes(Arc::clone(events));
+            internal::build_indexes(Arc::clone(events));
         }
     }
     if let Some(events) = store.events.take_if(|_| config.bool("search.enabled")) {
         let budget = options::events(config, purpose).query_budget;
         let folder = search_folder(config, location);
         let serves = purpose == Purpose::Serving;
-        store.events = Some(esker_events::internal::with_search(events, folder, budget, serves).await?);
+        store.events = Some(internal::with_search(events, folder, budget, serves).await?);
     }
     Ok(store)
 }
@@ -149,32 +150,26 @@ async fn open_engine(
     }
 }
 
-/// Opens the component of a database that the purpose needs.
+/// Opens the components of a database that the purpose needs, on one handle.
 async fn open_postgres(
     config: &Config,
     url: &str,
     purpose: Purpose,
     creates: bool,
 ) -> anyhow::Result<OpenStore> {
-    let (mut events, mut coordination) = (None, None);
-    if purpose != Purpose::Coordination {
-        let replicas: Vec<_> = config
-            .entries("postgres.read_urls")
-            .filter(|_| purpose == Purpose::Serving)
-            .collect();
-        let options = options::events_on_postgres(config, purpose);
-        events = Some(
-            esker_events::internal::open_postgres_with_replicas(url, &replicas, options, creates).await?,
-        );
-    }
-    if purpose != Purpose::Events {
-        let opened = if creates {
-            esker_coord::open(url).await
-        } else {
-            esker_coord::open_existing(url).await
-        };
-        coordination = Some(opened?);
-    }
+    let options = options::events_on_postgres(config, purpose);
+    let (events, coordination) = match purpose {
+        Purpose::Coordination if creates => (None, Some(esker_coord::open(url).await?)),
+        Purpose::Coordination => (None, Some(esker_coord::open_existing(url).await?)),
+        Purpose::Events => (Some(internal::open_postgres(url, options, creates).await?), None),
+        Purpose::Serving | Purpose::Administration => {
+            let replicas = config.entries("postgres.read_urls");
+            let replicas: Vec<_> = replicas.filter(|_| purpose == Purpose::Serving).collect();
+            let (events, coordination) =
+                internal::open_postgres_with_coordination(url, &replicas, options, creates).await?;
+            (Some(events), Some(coordination))
+        }
+    };
     Ok(OpenStore {
         events,
         coordination,

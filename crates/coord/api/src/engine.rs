@@ -166,6 +166,13 @@ pub trait Engine: Any + Send + Sync {
     /// Begins a transaction (CT-01).
     fn begin(&self) -> BoxFuture<'_, Result<Box<dyn EngineTransaction>>>;
 
+    /// Continues a transaction that another component has begun on this engine's database handle. `None` if it is of another
+    /// handle.
+    fn continue_held(&self, held: Box<dyn Any + Send>) -> Option<Box<dyn EngineTransaction>> {
+        let _ = held;
+        None
+    }
+
     /// Joins a transaction that an application has opened with its own driver (CJ-01).
     fn join<'t>(&self, transaction: Box<dyn ForeignTransaction + 't>) -> Result<Box<dyn EngineEffects + 't>> {
         Err(Error::not_joined(self.kind(), transaction.database()))
@@ -303,6 +310,11 @@ pub trait EngineEffects: Send {
 
 /// An engine's transaction. Dropping it rolls it back (CT-03).
 pub trait EngineTransaction: EngineEffects + Any {
+    /// The transaction of the database handle, in which other components write too.
+    fn held(&mut self) -> Option<&mut (dyn Any + Send)> {
+        None
+    }
+
     /// Wakes the listeners of one of the store's own channels after the commit.
     fn wake(&mut self, channel: Channel) -> BoxFuture<'_, Result<()>>;
 

@@ -80,6 +80,12 @@ impl Store {
         Ok(Transaction::new(self.0.begin().await?))
     }
 
+    /// See [`Engine::continue_held`].
+    #[doc(hidden)]
+    pub fn continue_held(&self, held: Box<dyn Any + Send>) -> Option<Transaction> {
+        self.0.continue_held(held).map(Transaction::new)
+    }
+
     /// Runs `work` in a transaction and commits it. An error or a panic rolls the transaction back (CT-03).
     ///
     /// Inside `work`, write only through the transaction. Calls on a [`Queue`] or a [`Stream`] are not part of it.

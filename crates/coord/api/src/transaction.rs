@@ -43,6 +43,15 @@ impl Transaction {
         }
     }
 
+    /// See [`EngineTransaction::held`].
+    #[doc(hidden)]
+    pub fn held(&mut self) -> Option<&mut (dyn Any + Send)> {
+        match &mut self.0.0 {
+            Within::Own(transaction) => transaction.held(),
+            Within::Joined(_) => None,
+        }
+    }
+
     fn own(self) -> Box<dyn EngineTransaction> {
         match self.0.0 {
             Within::Own(transaction) => transaction,

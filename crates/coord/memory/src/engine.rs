@@ -1,6 +1,6 @@
 //! The engine on the shared state. Each operation is done during its call.
 
-use std::{future::ready, ops::RangeInclusive, sync::Arc};
+use std::{any::Any, future::ready, ops::RangeInclusive, sync::Arc};
 
 use esker_coord_api::{
     BoxFuture, ChangedTo, Channel, CheckedJob, CheckedSchedule, Claim, Claimed, Controls, DeadPage, Engine,
@@ -474,6 +474,12 @@ impl Engine for MemoryEngine {
             let transaction: Box<dyn EngineTransaction> = Box::new(MemoryTransaction::new(shared, number));
             transaction
         })
+    }
+
+    fn continue_held(&self, held: Box<dyn Any + Send>) -> Option<Box<dyn EngineTransaction>> {
+        // Another store in memory has no handle.
+        held.is::<()>()
+            .then(|| Box::new(MemoryTransaction::new(self.shared.clone(), self.number)) as _)
     }
 
     fn sleep_until(&self, time: NextTime) -> BoxFuture<'static, ()> {

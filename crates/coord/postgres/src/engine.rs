@@ -1,6 +1,6 @@
 //! The engine: each operation of the contract as calls on the database handle.
 
-use std::{future::Future, ops::RangeInclusive, time::Duration};
+use std::{any::Any, future::Future, ops::RangeInclusive, time::Duration};
 
 use esker_coord_api::{
     BoxFuture, Channel, CheckedJob, CheckedSchedule, Claim, Claimed, Controls, DeadPage, Engine,
@@ -8,7 +8,7 @@ use esker_coord_api::{
     LockAttempt, Name, NewEvent, NextTime, Payload, QueueSettings, ReadFrom, Result, SavedOffset,
     SettingsChange, Step, StepAction, StepCall, StepReply, StreamEvent, WakeReceiver, channels, sleep,
 };
-use esker_db_postgres::{Batcher, Call, Database, Options};
+use esker_db_postgres::{Batcher, Call, Database, HeldTransaction, Options};
 use tokio_postgres::types::Type;
 
 use crate::{
@@ -333,6 +333,12 @@ impl Engine for PostgresEngine {
                 Box::new(PostgresTransaction::on(database.begin().await?));
             Ok(transaction)
         })
+    }
+
+    fn continue_held(&self, held: Box<dyn Any + Send>) -> Option<Box<dyn EngineTransaction>> {
+        let held = held.downcast::<HeldTransaction>().ok();
+        let held = held.filter(|held| held.is_of(&self.database))?;
+        Some(Box::new(PostgresTransaction::on(*held)))
     }
 
     fn join<'t>(&self, transaction: Box<dyn ForeignTransaction + 't>) -> Result<Box<dyn EngineEffects + 't>> {

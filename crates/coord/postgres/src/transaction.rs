@@ -1,6 +1,6 @@
 //! Transactions of callers: their own SQL and its side effects commit together (CT-*).
 
-use std::{collections::BTreeMap, future::Future, ops::RangeInclusive};
+use std::{any::Any, collections::BTreeMap, future::Future, ops::RangeInclusive};
 
 use esker_coord_api::{
     BoxFuture, Channel, CheckedJob, Claim, EngineEffects, EngineTransaction, Job, LocalName, Name, NewEvent,
@@ -228,6 +228,10 @@ impl EngineEffects for PostgresTransaction {
 }
 
 impl EngineTransaction for PostgresTransaction {
+    fn held(&mut self) -> Option<&mut (dyn Any + Send)> {
+        Some(&mut self.held)
+    }
+
     fn wake(&mut self, channel: Channel) -> BoxFuture<'_, Result<()>> {
         self.if_open(move |this| async move {
             this.held.wake(channel);

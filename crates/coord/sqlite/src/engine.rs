@@ -1,6 +1,7 @@
 //! The engine: each operation is one write or one read of the database handle.
 
 use std::{
+    any::Any,
     collections::HashSet,
     ops::RangeInclusive,
     path::Path,
@@ -443,6 +444,12 @@ impl Engine for SqliteEngine {
                 Box::new(SqliteTransaction::new(held, self.clock.clone()));
             Ok(transaction)
         })
+    }
+
+    fn continue_held(&self, held: Box<dyn Any + Send>) -> Option<Box<dyn EngineTransaction>> {
+        let held = held.downcast::<HeldTransaction>().ok();
+        let held = held.filter(|held| held.is_of(&self.database))?;
+        Some(Box::new(SqliteTransaction::new(*held, self.clock.clone())))
     }
 
     fn join<'t>(&self, transaction: Box<dyn ForeignTransaction + 't>) -> Result<Box<dyn EngineEffects + 't>> {

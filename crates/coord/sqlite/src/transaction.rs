@@ -1,6 +1,6 @@
 //! A held transaction that takes jobs, events and the caller's own SQL (CT-*).
 
-use std::ops::RangeInclusive;
+use std::{any::Any, ops::RangeInclusive};
 
 use esker_coord_api::{
     BoxFuture, Channel, CheckedJob, Claim, Clock, EngineEffects, EngineTransaction, Job, LocalName, Name,
@@ -117,6 +117,10 @@ impl EngineEffects for SqliteTransaction {
 }
 
 impl EngineTransaction for SqliteTransaction {
+    fn held(&mut self) -> Option<&mut (dyn Any + Send)> {
+        Some(&mut self.held)
+    }
+
     fn wake(&mut self, channel: Channel) -> BoxFuture<'_, Result<()>> {
         self.write_at(move |tx, _| {
             tx.wake(&channel);

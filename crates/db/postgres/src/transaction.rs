@@ -61,6 +61,11 @@ impl HeldTransaction {
         }
     }
 
+    /// Returns `true` if it was begun on this handle, or on a clone of it.
+    pub fn is_of(&self, database: &crate::Database) -> bool {
+        std::ptr::eq(Arc::as_ptr(&self.shared), database.shared())
+    }
+
     /// The connection of the transaction, for the caller's own statements (CT-02). They must not end the transaction.
     pub fn client(&self) -> Result<&Client, Error> {
         self.session().map(|client| &**client)

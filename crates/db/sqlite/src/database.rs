@@ -27,7 +27,7 @@ const READ_ROW: Duration = Duration::from_secs(10);
 /// calls return [`Error::Forked`].
 #[derive(Clone)]
 pub struct Database {
-    handle: Arc<Handle>,
+    pub(crate) handle: Arc<Handle>,
 }
 
 /// A reference to a handle that ends with the last [`Database`].

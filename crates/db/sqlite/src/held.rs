@@ -38,6 +38,11 @@ impl HeldTransaction {
         Ok(held)
     }
 
+    /// Returns `true` if it was begun on this handle, or on a clone of it.
+    pub fn is_of(&self, database: &crate::Database) -> bool {
+        Arc::ptr_eq(&self.handle, &database.handle)
+    }
+
     /// Runs `work` on the writer thread, in a savepoint of this transaction. An error or a panic ([`Error::Panicked`])
     /// undoes the work of this call only, and the transaction continues.
     ///

@@ -9,8 +9,8 @@ use esker_nostr::{
 };
 
 use crate::{
-    ChangeLog, Check, Clock, Detail, Filters, Observer, Outcome, Outline, Page, Position, Quarantine, Query,
-    Reconcile, Refused, Reporter, search::TooManyWords,
+    ChangeLog, Check, Clock, Detail, Filters, Guard, Observer, Outcome, Outline, Page, Position, Quarantine,
+    Query, Reconcile, Refused, Reporter, search::TooManyWords, turn::Begun,
 };
 
 /// A boxed future, so that the trait is object safe and needs no runtime.
@@ -127,11 +127,21 @@ pub trait EventStore: Send + Sync + 'static {
         })
     }
 
+    /// Begins a write turn, once all other writes have ended (STORE-T01). Apps use `Events::begin`.
+    fn begin_turn(&self) -> BoxFuture<'_, Result<Begun<'_>, Error>> {
+        Box::pin(async { Err(Error::Engine("this store has no write turns".into())) })
+    }
+
     /// Returns whether each id is stored, in input order. Relays call this before verifying a signature.
     fn contains(&self, ids: Vec<EventId>) -> BoxFuture<'_, Result<Vec<bool>, Error>>;
 
     /// Reads one page of a query's result. The page contains the query for the next one (STORE-F07, F08).
     fn page(&self, query: Query) -> BoxFuture<'_, Result<Page, Error>>;
+
+    /// Like [`page`](Self::page), without the events that a guard hides. They do not count against any limit (STORE-F18).
+    fn guarded_page(&self, query: Query, guard: Arc<dyn Guard>) -> BoxFuture<'_, Result<Page, Error>> {
+        Box::pin(async move { crate::guard::page(self, query, &*guard).await })
+    }
 
     /// Reads the whole result of a query into memory: canonical JSON, newest first.
     fn query(&self, filters: Filters) -> BoxFuture<'_, Result<Vec<Bytes>, Error>> {

@@ -3,9 +3,9 @@
 #[doc(inline)]
 pub use esker_events_api::{
     Accepted, BoxFuture, Change, ChangeLog, Check, CheckReport, Clock, Cursor, Error, EventStore, Filters,
-    Finding, Gap, KindStats, LogPage, LogPosition, Observer, Observing, Options, Outcome, Page, PageLimits,
-    Part, Position, Quarantine, Query, Reason, Reconcile, Refused, Rejection, Removal, Reporter, Stats,
-    quarantine,
+    Finding, Gap, Guard, Guarded, KindStats, LogPage, LogPosition, Observer, Observing, Options, Outcome,
+    Page, PageLimits, Part, Position, Quarantine, Query, Reason, Reconcile, Refused, Rejection, Removal,
+    Reporter, Stats, quarantine, turn,
 };
 // The rules that engines share. Older programs may import them from here.
 #[doc(hidden)]

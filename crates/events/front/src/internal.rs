@@ -9,6 +9,9 @@ use std::{
 use esker_events_api::{Error as StoreError, EventStore, Options};
 use siphasher::sip::SipHasher13;
 
+#[cfg(feature = "coord")]
+pub use crate::together::open_postgres as open_postgres_with_coordination;
+
 /// Opens the events of a database such as `postgres://user@host/database`. `create` allows to create a schema that is
 /// missing. Call this on a tokio runtime, which the store uses from then on. The URL takes the options of libpq and `schema`,
 /// `pool_size` and `listener`.

@@ -52,6 +52,7 @@
 //! - `sqlite` (default): keeps the store in a file.
 //! - `postgres`, plus `tls` for encrypted connections: lets several machines share a store.
 //! - `search`: full-text search for filters with a `search` field (NIP-50). It takes minutes to compile.
+//! - `coord`: `Events::begin` commits events together with jobs, stream events and your own state.
 //! - `sync`: `Events::sync` compares the store with a relay, and transfers the events that only one side has
 //!   (NIP-77).
 //!
@@ -65,6 +66,8 @@ mod events;
 pub mod internal;
 mod open;
 mod preset;
+#[cfg(feature = "coord")]
+mod together;
 
 #[expect(deprecated, reason = "older programs import these")]
 pub use deprecated::{
@@ -78,6 +81,12 @@ pub use esker_nostr::{Event, EventFields, EventId, Filter, Keys, PublicKey};
 pub use events::{Error, Events};
 pub use open::{open, open_with, search_folder};
 pub use preset::{Preset, Settings};
+#[cfg(feature = "coord")]
+pub use {
+    esker_coord as coord,
+    esker_events_turn::{Turn, TurnError},
+    together::open_with_coordination,
+};
 
 /// True if this build can search.
 pub const HAS_SEARCH: bool = cfg!(feature = "search");

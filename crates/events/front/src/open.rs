@@ -26,16 +26,25 @@ impl Preset {
     /// As [`open()`], with this preset.
     pub async fn open(self, store: &str) -> Result<Events, Error> {
         let options = self.settings.options.clone();
-        let (mut events, folder): (Arc<dyn EventStore>, _) = match locate(store)? {
-            Location::Postgres(url) => (
-                open_postgres(&url, options, true).await?,
-                Some(search_folder(postgres_name(&url))),
-            ),
-            Location::Sqlite(path, of_url) => (
-                open_sqlite(path.clone(), &of_url, &self).await?,
-                Some(search_folder(path)),
-            ),
-            _ => (Arc::new(esker_events_memory::MemoryStore::open(options)), None),
+        let location = locate(store)?;
+        let events: Arc<dyn EventStore> = match &location {
+            Location::Postgres(url) => open_postgres(url, options, true).await?,
+            Location::Sqlite(path, of_url) => open_sqlite(path.clone(), of_url, &self).await?,
+            _ => Arc::new(esker_events_memory::MemoryStore::open(options)),
+        };
+        self.complete(events, &location).await
+    }
+
+    /// Adds the indexes and search to a store that was just opened.
+    pub(crate) async fn complete(
+        self,
+        mut events: Arc<dyn EventStore>,
+        location: &Location,
+    ) -> Result<Events, Error> {
+        let folder = match location {
+            Location::Postgres(url) => Some(search_folder(postgres_name(url))),
+            Location::Sqlite(path, _) => Some(search_folder(path)),
+            _ => None,
         };
         events.set_indexes(self.indexes.clone()).await?;
         build_indexes(Arc::clone(&events));
@@ -46,7 +55,7 @@ impl Preset {
     }
 }
 
-fn locate(store: &str) -> Result<Location, Error> {
+pub(crate) fn locate(store: &str) -> Result<Location, Error> {
     match (store.strip_prefix("sqlite:"), store.split_once("://")) {
         // The releases took the rest as a path, without decoding it.
         (Some(path), _) if Path::new(path).is_file() => Ok(Location::Sqlite(path.into(), String::new())),
@@ -66,7 +75,18 @@ pub fn search_folder(store: impl AsRef<Path>) -> PathBuf {
 
 #[cfg(feature = "sqlite")]
 async fn open_sqlite(path: PathBuf, of_url: &str, preset: &Preset) -> Result<Arc<dyn EventStore>, Error> {
-    use esker_events_sqlite::{Settings, SqliteStore};
+    let open = move |options, settings| esker_events_sqlite::SqliteStore::open(&path, options, settings);
+    Ok(Arc::new(on_sqlite(of_url, preset, open).await?))
+}
+
+/// Runs `open` on a thread of its own, with the options of a preset and a URL.
+#[cfg(feature = "sqlite")]
+pub(crate) async fn on_sqlite<T: Send + 'static>(
+    of_url: &str,
+    preset: &Preset,
+    open: impl FnOnce(crate::Options, esker_events_sqlite::Settings) -> Result<T, StoreError> + Send + 'static,
+) -> Result<T, Error> {
+    use esker_events_sqlite::Settings;
 
     let mut settings = if preset.is_small {
         Settings::small()
@@ -77,11 +97,8 @@ async fn open_sqlite(path: PathBuf, of_url: &str, preset: &Preset) -> Result<Arc
     let mut options = preset.settings.options.clone();
     options.query_budget = read_budget.unwrap_or(options.query_budget);
     // Opening may take a while, for example when an older file is brought up to date.
-    let open = move || SqliteStore::open(&path, options, settings);
-    let opened = tokio::task::spawn_blocking(open).await;
-    Ok(Arc::new(
-        opened.map_err(|error| StoreError::Engine(Box::new(error)))??,
-    ))
+    let opened = tokio::task::spawn_blocking(move || open(options, settings)).await;
+    Ok(opened.map_err(|error| StoreError::Engine(Box::new(error)))??)
 }
 
 #[cfg(not(feature = "sqlite"))]

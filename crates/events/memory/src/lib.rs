@@ -24,5 +24,6 @@
 mod quarantine;
 mod rows;
 mod store;
+mod turn;
 
 pub use store::MemoryStore;

@@ -12,7 +12,7 @@ use esker_nostr::{Event, EventFields, EventId, PublicKey};
 use crate::store::{MemoryStore, done};
 
 /// The events in the quarantine with their cases, by cursor.
-#[derive(Default)]
+#[derive(Clone, Default)]
 pub(crate) struct Cases {
     held: BTreeMap<i64, (i64, Arc<Event>)>,
     last_cursor: i64,
@@ -53,7 +53,7 @@ impl Cases {
 
 impl Quarantine for MemoryStore {
     fn hold(&self, case: i64, ids: Vec<EventId>) -> BoxFuture<'_, Result<u64, Error>> {
-        done(self.write(|rows, changes| {
+        self.write(move |rows, changes| {
             let is_held = |event: &Event| ids.contains(&event.id()) && quarantine::takes(event);
             let events: Vec<Event> = rows.events().filter(|event| is_held(event)).cloned().collect();
             for event in events {
@@ -61,19 +61,19 @@ impl Quarantine for MemoryStore {
             }
             let held = rows.removable(|event| is_held(event).then_some(Reason::Erased));
             self.remove(rows, held, changes)
-        }))
+        })
     }
 
     fn put(&self, case: i64, events: Vec<Arc<Event>>) -> BoxFuture<'_, Result<(), Error>> {
-        done(self.write(|rows, _| {
+        self.write(move |rows, _| {
             for event in events.into_iter().filter(|event| quarantine::takes(&**event)) {
                 rows.cases.put(case, event);
             }
-        }))
+        })
     }
 
     fn release(&self, ids: Vec<EventId>, to: Destination) -> BoxFuture<'_, Result<u64, Error>> {
-        done(self.write(|rows, changes| {
+        self.write(move |rows, changes| {
             let events = rows.cases.take(&ids);
             let taken = events.len() as u64;
             match to {
@@ -88,7 +88,7 @@ impl Quarantine for MemoryStore {
                 _ => {}
             }
             taken
-        }))
+        })
     }
 
     fn cases(&self) -> BoxFuture<'_, Result<Vec<Case>, Error>> {

@@ -16,13 +16,14 @@ use esker_nostr::{Event, EventFields};
 use crate::quarantine::Cases;
 
 /// One stored event and its sequence number.
+#[derive(Clone)]
 pub(crate) struct Row {
     pub(crate) offset: i64,
     pub(crate) event: Arc<Event>,
 }
 
 /// Everything that is stored.
-#[derive(Default)]
+#[derive(Clone, Default)]
 pub(crate) struct Rows {
     stored: BTreeMap<Position, Row>,
     last_offset: i64,
@@ -73,6 +74,13 @@ impl Rows {
             event: Some(event.json().clone()),
             ..removal
         })
+    }
+
+    pub(crate) fn save_state(&mut self, name: String, state: Option<Vec<u8>>) {
+        match state {
+            Some(state) => self.reader_states.insert(name, state),
+            None => self.reader_states.remove(&name),
+        };
     }
 
     /// Forgets the removals before a time.

@@ -13,8 +13,10 @@ use esker_events_api::{
     Position, Progress, Quarantine, Query, Reason, Refused, Reporter, Stats,
     admission::{is_expired, position},
     quarantine,
+    turn::Begun,
 };
 use esker_nostr::{Event, EventFields, EventId, PublicKey, kind};
+use tokio::sync::Semaphore;
 
 use crate::rows::Rows;
 
@@ -29,6 +31,8 @@ pub struct MemoryStore {
     /// not locked meanwhile, so observers may read the store.
     writing: Mutex<()>,
     observers: Mutex<Vec<Observer>>,
+    /// One permit, which a turn holds, and every other change for a moment.
+    pub(crate) turns: Semaphore,
 }
 
 impl MemoryStore {
@@ -40,6 +44,7 @@ impl MemoryStore {
             rows: Mutex::new(Some(Rows::default())),
             writing: Mutex::new(()),
             observers: Mutex::new(Vec::new()),
+            turns: Semaphore::new(1),
         }
     }
 
@@ -47,8 +52,22 @@ impl MemoryStore {
         lock(&self.rows).as_mut().map(work).ok_or(Error::Closed)
     }
 
+    /// Runs a change at once, or after the turns that are ahead of it.
+    pub(crate) fn write<'s, T: Send + 's>(
+        &'s self,
+        work: impl FnOnce(&mut Rows, &mut Vec<Change>) -> T + Send + 's,
+    ) -> BoxFuture<'s, Result<T, Error>> {
+        match self.turns.try_acquire() {
+            Ok(_turn) => done(self.change(work)),
+            Err(_) => Box::pin(async move {
+                let _turn = self.turns.acquire().await;
+                self.change(work)
+            }),
+        }
+    }
+
     /// Runs a change and calls the observers with it.
-    pub(crate) fn write<T>(&self, work: impl FnOnce(&mut Rows, &mut Vec<Change>) -> T) -> Result<T, Error> {
+    pub(crate) fn change<T>(&self, work: impl FnOnce(&mut Rows, &mut Vec<Change>) -> T) -> Result<T, Error> {
         let _writing = lock(&self.writing);
         let mut changes = Vec::new();
         let result = self.read(|rows| work(rows, &mut changes))?;
@@ -165,12 +184,13 @@ impl EventStore for MemoryStore {
     fn insert_batch(&self, events: Vec<Arc<Event>>) -> BoxFuture<'_, Vec<Outcome>> {
         let count = events.len();
         let outcomes = self.write(|rows, changes| self.insert_all(rows, events, changes));
-        done(outcomes.unwrap_or_else(|closed| vec![Outcome::Failed(closed.to_string()); count]))
+        let failed = move |closed: Error| vec![Outcome::Failed(closed.to_string()); count];
+        Box::pin(async move { outcomes.await.unwrap_or_else(failed) })
     }
 
     fn insert_together(&self, events: Vec<Arc<Event>>) -> BoxFuture<'_, Result<(), Refused>> {
         let now = self.options.clock.now();
-        let stored = self.write(|rows, changes| {
+        let stored = self.write(move |rows, changes| {
             let stored = rows.facts(&FactsRequest::of(&events));
             let mut facts = BatchFacts::new(stored, &self.options);
             let decisions: Vec<_> = events.iter().map(|event| facts.decide(event, now).0).collect();
@@ -185,7 +205,15 @@ impl EventStore for MemoryStore {
             }
             Ok(())
         });
-        done(stored.unwrap_or_else(|closed| Err(Refused::failed(&closed))))
+        Box::pin(async move {
+            stored
+                .await
+                .unwrap_or_else(|closed| Err(Refused::failed(&closed)))
+        })
+    }
+
+    fn begin_turn(&self) -> BoxFuture<'_, Result<Begun<'_>, Error>> {
+        Box::pin(crate::turn::begin(self))
     }
 
     fn contains(&self, ids: Vec<EventId>) -> BoxFuture<'_, Result<Vec<bool>, Error>> {
@@ -225,21 +253,21 @@ impl EventStore for MemoryStore {
                 *remaining = 0;
             }
         }
-        done(self.write(|rows, changes| {
+        self.write(move |rows, changes| {
             let selected = select(rows, progress, None, usize::MAX);
             let erased = selected.into_iter().map(|position| (position, Reason::Erased));
             self.remove(rows, erased, changes)
-        }))
+        })
     }
 
     fn delete_expired(&self) -> BoxFuture<'_, Result<u64, Error>> {
         let now = self.options.clock.now();
-        done(self.write(|rows, changes| {
+        self.write(move |rows, changes| {
             let is_expired = |event: &Event| is_expired(event.expiration(), now);
             let expired = rows.removable(|event| is_expired(event).then_some(Reason::Expired));
             rows.forget_removals(self.options.forgets_before(now));
             self.remove(rows, expired, changes)
-        }))
+        })
     }
 
     fn authors_missing_outbox(&self) -> BoxFuture<'_, Result<Vec<PublicKey>, Error>> {
@@ -344,14 +372,11 @@ impl ChangeLog for MemoryStore {
     }
 
     fn save_state(&self, name: String, state: Option<Vec<u8>>) -> BoxFuture<'_, Result<(), Error>> {
-        done(self.read(|rows| match state {
-            Some(state) => drop(rows.reader_states.insert(name, state)),
-            None => drop(rows.reader_states.remove(&name)),
-        }))
+        done(self.read(|rows| rows.save_state(name, state)))
     }
 }
 
-/// Wraps a result. All work is done when the method is called, so a dropped future undoes nothing.
+/// Wraps a result. The work is done when the method is called, so a dropped future undoes nothing.
 pub(crate) fn done<'a, T: Send + 'a>(result: T) -> BoxFuture<'a, T> {
     Box::pin(ready(result))
 }

@@ -52,9 +52,9 @@ const SAVE: &str = "INSERT INTO {schema}.event_consumers (name, epoch, last_offs
 const FORGET: &str = "DELETE FROM {schema}.event_consumers WHERE name = $1 RETURNING 1";
 
 const STATE_OF: &str = "SELECT state FROM {schema}.event_reader_states WHERE name = $1";
-const SAVE_STATE: &str = "INSERT INTO {schema}.event_reader_states VALUES ($1, $2) \
+pub(crate) const SAVE_STATE: &str = "INSERT INTO {schema}.event_reader_states VALUES ($1, $2) \
     ON CONFLICT (name) DO UPDATE SET state = excluded.state";
-const REMOVE_STATE: &str = "DELETE FROM {schema}.event_reader_states WHERE name = $1";
+pub(crate) const REMOVE_STATE: &str = "DELETE FROM {schema}.event_reader_states WHERE name = $1";
 
 /// The state of the log.
 pub(crate) struct State {

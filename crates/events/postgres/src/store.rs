@@ -9,7 +9,7 @@ use esker_db_postgres::{Batcher, Database, Error as DatabaseError, Options as Da
 use esker_events_api::{
     BoxFuture, ChangeLog, Check, Cursor, Detail, Error, EventStore, Filters, Indexes, Observer, Options,
     Outcome, Outline, Page, PageLimits, Position, Progress, Quarantine, Query, Reconcile, Refused, Reporter,
-    Stats, quarantine,
+    Stats, quarantine, turn::Begun,
 };
 use esker_nostr::{Event, EventId, PublicKey, negentropy::Answer};
 use tokio::time::timeout;
@@ -271,6 +271,10 @@ impl EventStore for PostgresStore {
             let inserted = Box::pin(self.database().run(|_| work)).await;
             inserted.unwrap_or_else(|error: DatabaseError| Err(Refused::failed(&error)))
         })
+    }
+
+    fn begin_turn(&self) -> BoxFuture<'_, Result<Begun<'_>, Error>> {
+        Box::pin(crate::writing::lent::begin(&self.writer))
     }
 
     fn contains(&self, ids: Vec<EventId>) -> BoxFuture<'_, Result<Vec<bool>, Error>> {

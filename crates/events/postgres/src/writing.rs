@@ -4,6 +4,7 @@ mod batch;
 pub(crate) mod facts;
 pub(crate) mod held;
 mod insert;
+pub(crate) mod lent;
 mod removals;
 pub(crate) mod stored;
 
@@ -46,10 +47,10 @@ pub(crate) struct Writer {
 /// waits for the lock does not see what was committed meanwhile.
 pub(crate) const LOCK: &str = "SELECT last_offset, (timeline <> {schema}.timeline()) IS TRUE, indexes FROM {schema}.event_log FOR UPDATE";
 
-/// A transaction in which nobody else changes events.
-struct Turn<'w> {
+/// A transaction in which nobody else changes events. `T` is the transaction or a borrow of it.
+struct Turn<'w, T = HeldTransaction> {
     writer: &'w Writer,
-    transaction: HeldTransaction,
+    transaction: T,
     /// The newest offset before the turn.
     first_offset: i64,
     /// The changes that the transaction has written already.
@@ -119,6 +120,11 @@ impl Writer {
         Batch::new(newest_offset, &self.options, self.secret, indexes)
     }
 
+    /// Notes the runs that a batch's statement has made too large.
+    fn note_large_runs(&self, rows: &[tokio_postgres::Row]) {
+        *self.large_runs.write().unwrap_or_else(PoisonError::into_inner) = sums::too_large(rows);
+    }
+
     pub(crate) fn has_observers(&self) -> bool {
         let observers = self.observers.read();
         !observers.unwrap_or_else(PoisonError::into_inner).is_empty()
@@ -167,31 +173,56 @@ impl Turn<'_> {
                 .batch(self.batch.first_offset, self.batch.indexes.clone());
             return Err(refused);
         }
+        self.next_batch();
+        Ok(())
+    }
+
+    /// Writes the batch, commits, and tells the observers.
+    async fn commit(self) -> Result<(), Error> {
+        let (turn, transaction) = self.with(());
+        match turn.batch.statement() {
+            Some((sql, parameters)) => {
+                let parameters = parameters.list();
+                let rows = transaction.commit_with(&sql, &parameters).await?;
+                turn.writer.note_large_runs(&rows);
+            }
+            None if turn.written.is_empty() && !turn.has_changed_quarantine => transaction.rollback().await?,
+            None => transaction.commit().await?,
+        }
+        turn.committed().await;
+        Ok(())
+    }
+}
+
+impl<'w, T> Turn<'w, T> {
+    /// The same turn with another form of its transaction, and the form that it had.
+    fn with<U>(self, transaction: U) -> (Turn<'w, U>, T) {
+        let turn = Turn {
+            writer: self.writer,
+            transaction,
+            first_offset: self.first_offset,
+            written: self.written,
+            batch: self.batch,
+            has_changed_quarantine: self.has_changed_quarantine,
+            known_offset: self.known_offset,
+        };
+        (turn, self.transaction)
+    }
+
+    /// Begins another batch, after this one was written.
+    fn next_batch(&mut self) {
         let next = self
             .writer
             .batch(self.batch.newest_offset, self.batch.indexes.clone());
         self.written.extend(mem::replace(&mut self.batch, next).changes);
-        Ok(())
     }
 
-    /// Writes the batch, commits, and tells the observers: first of the events that others committed before.
-    async fn commit(mut self) -> Result<(), Error> {
-        match self.batch.statement() {
-            Some((sql, parameters)) => {
-                let parameters = parameters.list();
-                let rows = self.transaction.commit_with(&sql, &parameters).await?;
-                let large_runs = &self.writer.large_runs;
-                *large_runs.write().unwrap_or_else(PoisonError::into_inner) = sums::too_large(&rows);
-            }
-            None if self.written.is_empty() && !self.has_changed_quarantine => {
-                self.transaction.rollback().await?;
-            }
-            None => self.transaction.commit().await?,
-        }
+    /// Tells the observers: first of the events that others committed before.
+    async fn committed(mut self) {
         let mut changes = self.written;
         changes.extend(self.batch.changes);
         if changes.is_empty() {
-            return Ok(());
+            return;
         }
         if self.batch.newest_offset > self.first_offset {
             let database = &self.writer.database;
@@ -201,13 +232,12 @@ impl Turn<'_> {
             let told = self.writer.tell_next(&mut self.known_offset, self.first_offset);
             if let Err(error) = told.await {
                 tracing::warn!(%error, "events from this commit will reach live subscribers late");
-                return Ok(());
+                return;
             }
         }
         self.writer
             .remember(self.first_offset, self.batch.newest_offset, &changes);
         self.writer.call_observers(&changes);
         *self.known_offset = self.batch.newest_offset;
-        Ok(())
     }
 }

@@ -4,8 +4,10 @@
 
 use std::sync::Arc;
 
+use esker_coord_api::Store;
+use esker_coord_postgres::PostgresEngine;
 use esker_events_api::{EventStore, Options, Part};
-use esker_events_postgres::{DatabaseOptions, PostgresStore};
+use esker_events_postgres::{DatabaseOptions, PostgresStore, SCHEMA};
 use esker_events_suite::Engine;
 use esker_testing::postgres::Database;
 
@@ -21,9 +23,9 @@ async fn open(database: &Database, options: &Options) -> PostgresStore {
         pool_size: 6,
         ..DatabaseOptions::default()
     };
-    PostgresStore::open(&database.url(), options.clone(), pool)
-        .await
-        .unwrap()
+    let schemas = [SCHEMA, esker_coord_postgres::SCHEMA];
+    let handle = esker_events_postgres::Database::open(&database.url(), pool, &schemas).await;
+    PostgresStore::on(handle.unwrap(), options.clone()).await.unwrap()
 }
 
 impl<const REMEMBERS: bool> Engine for Postgres<REMEMBERS> {
@@ -80,6 +82,10 @@ impl<const REMEMBERS: bool> Engine for Postgres<REMEMBERS> {
 
     fn store(&self) -> Arc<dyn EventStore> {
         Arc::new(self.store.clone())
+    }
+
+    fn coordination(&self) -> Option<Store> {
+        Some(Store::new(PostgresEngine::on(self.store.database().clone())))
     }
 
     async fn reopen(self) -> Self {

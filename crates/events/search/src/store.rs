@@ -8,9 +8,9 @@ use std::{
 
 use bytes::Bytes;
 use esker_events_api::{
-    BoxFuture, ChangeLog, Check, Detail, Error, EventStore, Filters, Indexes, LogPosition, Observer, Outcome,
-    Outline, Page, Position, Quarantine, Query, Reconcile, Refused, Reporter, Stats, admission::position,
-    search::searches,
+    BoxFuture, ChangeLog, Check, Detail, Error, EventStore, Filters, Guard, Guarded, Indexes, LogPosition,
+    Observer, Outcome, Outline, Page, Position, Quarantine, Query, Reconcile, Refused, Reporter, Stats,
+    admission::position, search::searches, turn::Begun,
 };
 use esker_nostr::{Canonical, Event, EventId, Filter, PublicKey, negentropy::Answer};
 use tokio::{sync::OnceCell, task::JoinSet, time::timeout};
@@ -89,24 +89,21 @@ impl SearchStore {
         }
     }
 
-    async fn read(&self, mut query: Query) -> Result<Page, Error> {
+    /// Reads a page of a search, and checks its candidates with `store`.
+    async fn read(&self, store: &dyn EventStore, mut query: Query) -> Result<Page, Error> {
         if query.spent > self.budget {
             return Err(Error::over_budget(self.budget, &query.filters));
         }
         if let Some(cursor) = query.cursor.take() {
             let as_of = query.as_of.unwrap_or(i64::MAX);
-            return cursor
-                .state::<Reading>()?
-                .clone()
-                .page(&*self.store, query, as_of)
-                .await;
+            return cursor.state::<Reading>()?.clone().page(store, query, as_of).await;
         }
         let upkeep = self.upkeep().await?;
         let end = self.store.log().end().await?;
         let snapshot = self.snapshot_at(upkeep, end).await?;
         let reading = Reading::begin(&query.filters, upkeep.folder().fields(), snapshot)?;
         let as_of = query.as_of.unwrap_or(end.offset());
-        reading.page(&*self.store, query, as_of).await
+        reading.page(store, query, as_of).await
     }
 
     /// The positions of a query's result in its order, `max` at most.
@@ -151,10 +148,22 @@ fn is_search(filters: &[Filter]) -> bool {
 impl EventStore for SearchStore {
     fn page(&self, query: Query) -> BoxFuture<'_, Result<Page, Error>> {
         if is_search(&query.filters) {
-            Box::pin(self.read(query))
+            Box::pin(self.read(&*self.store, query))
         } else {
             self.store.page(query)
         }
+    }
+
+    fn guarded_page(&self, query: Query, guard: Arc<dyn Guard>) -> BoxFuture<'_, Result<Page, Error>> {
+        if !is_search(&query.filters) {
+            return self.store.guarded_page(query, guard);
+        }
+        let guarded = Guarded::new(Arc::clone(&self.store), guard);
+        Box::pin(async move { self.read(&guarded, query).await })
+    }
+
+    fn begin_turn(&self) -> BoxFuture<'_, Result<Begun<'_>, Error>> {
+        self.store.begin_turn()
     }
 
     fn query(&self, filters: Filters) -> BoxFuture<'_, Result<Vec<Bytes>, Error>> {
@@ -164,7 +173,7 @@ impl EventStore for SearchStore {
         Box::pin(async move {
             let (mut events, mut next) = (Vec::new(), Some(Query::new(filters)));
             while let Some(query) = next {
-                let page = self.read(query).await?;
+                let page = self.read(&*self.store, query).await?;
                 events.extend(page.events);
                 next = page.next;
             }

@@ -18,6 +18,7 @@ mod schema;
 mod store;
 mod sums;
 mod tag_index;
+mod turn;
 mod upkeep;
 mod vanishing;
 mod view;

@@ -13,7 +13,7 @@ use esker_db_sqlite::{Database, Error as DatabaseError, Savepoint, Snapshot, blo
 use esker_events_api::{
     BoxFuture, Change, ChangeLog, Check, Detail, Error, EventStore, Filters, Indexes, Observer, Options,
     Outcome, Outline, Page, Position, Progress, Quarantine, Query, Reason, Reconcile, Refused, Reporter,
-    Stats,
+    Stats, turn::Begun,
 };
 use esker_nostr::{Canonical, Event, EventFields, EventId, Filter, PublicKey, negentropy::Answer};
 
@@ -87,7 +87,7 @@ impl Settings {
 pub struct SqliteStore {
     pub(crate) database: Database,
     pub(crate) writer: EventWriter,
-    observers: Arc<Observers>,
+    pub(crate) observers: Arc<Observers>,
     pub(crate) last_cost: Arc<Mutex<Cost>>,
     /// Fills the tag cache.
     catching_up: Background,
@@ -291,6 +291,10 @@ impl EventStore for SqliteStore {
                 Undone::Failed(error) => Refused::failed(&error),
             })
         })
+    }
+
+    fn begin_turn(&self) -> BoxFuture<'_, Result<Begun<'_>, Error>> {
+        Box::pin(crate::turn::begin(self))
     }
 
     fn contains(&self, ids: Vec<EventId>) -> BoxFuture<'_, Result<Vec<bool>, Error>> {

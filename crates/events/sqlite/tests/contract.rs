@@ -6,9 +6,11 @@
 
 use std::{sync::Arc, time::Duration};
 
-use esker_db_sqlite::{Error, Savepoint, block_on};
+use esker_coord_api::Store;
+use esker_coord_sqlite::SqliteEngine;
+use esker_db_sqlite::{Database, Error, Savepoint, block_on};
 use esker_events_api::{EventStore, Indexes, Options, Part};
-use esker_events_sqlite::{Settings, SqliteStore};
+use esker_events_sqlite::{SCHEMA, Settings, SqliteStore};
 use esker_events_suite::Engine;
 use tempfile::TempDir;
 
@@ -35,7 +37,13 @@ impl<const WAITING: usize, const BACKGROUND: bool> Sqlite<WAITING, BACKGROUND> {
                 Settings::default()
             }
         };
-        let store = SqliteStore::open(&folder.path().join("events.db"), options.clone(), settings).unwrap();
+        let schemas = [SCHEMA, esker_coord_sqlite::SCHEMA];
+        let database = Database::open(
+            &folder.path().join("events.db"),
+            settings.database.clone(),
+            &schemas,
+        );
+        let store = SqliteStore::on(database.unwrap(), options.clone(), &settings).unwrap();
         if WAITING == 0 || BACKGROUND {
             // These begin as an app's store. One of them becomes a relay's when it is opened again.
             let is_relay = WAITING == 0 && block_on(store.stats()).unwrap().events > 0;
@@ -116,6 +124,11 @@ impl<const WAITING: usize, const BACKGROUND: bool> Engine for Sqlite<WAITING, BA
 
     fn store(&self) -> Arc<dyn EventStore> {
         Arc::new(self.store.clone())
+    }
+
+    fn coordination(&self) -> Option<Store> {
+        let (database, clock) = (self.store.database().clone(), self.options.clock.clone());
+        Some(Store::new(SqliteEngine::on(database, clock, Duration::MAX)))
     }
 
     async fn reopen(self) -> Self {

@@ -67,6 +67,13 @@ async fn store(count: i64, waiting_tag_rows: usize) -> (SqliteStore, Vec<Event>,
     (store, events, folder)
 }
 
+/// Limits with which a result is one page, since only the last page's cost is kept.
+const WHOLE: PageLimits = PageLimits {
+    events: usize::MAX,
+    bytes: usize::MAX,
+    time: Duration::from_hours(1),
+};
+
 /// The cost of a filter. Its result is compared with the matcher's first.
 async fn cost(store: &SqliteStore, events: &[Event], filter: &str) -> Cost {
     let filter = Filter::parse(filter.as_bytes()).unwrap();
@@ -77,9 +84,9 @@ async fn cost(store: &SqliteStore, events: &[Event], filter: &str) -> Cost {
             .limit
             .map_or(usize::MAX, |limit| usize::try_from(limit).unwrap()),
     );
-    let found = store.query(Arc::from([filter])).await.unwrap();
+    let page = store.page(Query::new([filter]).with_limits(WHOLE)).await.unwrap();
     assert_eq!(
-        found,
+        page.events,
         expected
             .iter()
             .map(|event| event.json().clone())
@@ -281,7 +288,7 @@ async fn store_f15_a_subscription_costs_one_event_more_than_it_gets() {
         let matching = events.iter().rev().filter(|event| filter.matches(*event));
         let expected = matching.take(usize::try_from(filter.limit.unwrap()).unwrap());
         let expected: Vec<_> = expected.map(|event| event.json().clone()).collect();
-        let mut selection = Selection::new([filter].into(), PageLimits::default(), 500);
+        let mut selection = Selection::new([filter].into(), WHOLE, 500);
         let cold = handle(&folder, 1_000_000);
         let found = selection.next_page(&cold).await.unwrap();
         assert!(found.into_iter().map(|(_, event)| event).eq(expected));
@@ -411,7 +418,8 @@ async fn store_i01_an_optional_index_is_used_once_it_is_built() {
     for is_built in [false, true] {
         for filter in &filters {
             let fresh = handle(&folder, 100);
-            assert_eq!(fresh.query([filter.clone()].into()).await.unwrap().len(), 1);
+            let query = Query::new([filter.clone()]).with_limits(WHOLE);
+            assert_eq!(fresh.page(query).await.unwrap().events.len(), 1);
             assert_eq!(
                 fresh.last_cost().events == 1,
                 is_built,
@@ -444,11 +452,7 @@ async fn store_c03_counts_and_outlines_of_one_condition_read_no_event() {
         (topic.tag('p', [next.to_string()]), true),
     ] {
         let matches = events.iter().filter(|event| filter.matches(*event)).count() as u64;
-        let limits = PageLimits {
-            time: Duration::from_hours(1),
-            ..PageLimits::default()
-        };
-        let query = Query::new([filter.clone()]).with_limits(limits);
+        let query = Query::new([filter.clone()]).with_limits(WHOLE);
         for detail in [
             None,
             Some(Detail::Offsets),
@@ -521,13 +525,9 @@ async fn store_c03_private_events_are_counted_from_the_index_for_their_author_an
             reader: Some(reader),
             ..Filter::default().authors([author])
         };
-        let limits = PageLimits {
-            time: Duration::from_hours(1),
-            ..PageLimits::default()
-        };
         let fresh = handle(&folder, 0);
         let (count, _) = fresh
-            .count_page(Query::new([filter]).with_limits(limits))
+            .count_page(Query::new([filter]).with_limits(WHOLE))
             .await
             .unwrap();
         // The few rows that still wait in memory do lead to their events.

@@ -97,6 +97,10 @@ async fn store_k09_the_rows_of_an_old_file_are_found_before_and_after_they_are_p
         finds(&store, r##"{"#t":["topic 1"]}"##, &[202, 107, 104, 101]).await;
         // Only rows with marks can tell the authors.
         let (fresh, topic) = (open(&path), Query::new([Filter::default().tag('t', ["topic 1"])]));
+        let topic = topic.with_limits(esker_events_api::PageLimits {
+            time: std::time::Duration::from_hours(1),
+            ..Default::default()
+        });
         let outline = fresh.outline(topic.clone(), Detail::Authors).await.unwrap();
         assert_eq!(fresh.last_cost().events == 0, is_packed);
         assert_eq!(

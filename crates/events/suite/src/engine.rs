@@ -2,6 +2,7 @@
 
 use std::{future::Future, sync::Arc};
 
+use esker_coord_api::Store;
 use esker_events_api::{BoxFuture, EventStore, Options, Part};
 use esker_testing::rules::{Test, block_on};
 
@@ -24,6 +25,11 @@ pub trait Engine: Sized + Send + Sync + 'static {
 
     /// The store.
     fn store(&self) -> Arc<dyn EventStore>;
+
+    /// A coordination store on the same handle. Without one, write turns are not tested.
+    fn coordination(&self) -> Option<Store> {
+        None
+    }
 
     /// Closes the store and opens it again with the same options. An engine that keeps nothing returns itself.
     fn reopen(self) -> impl Future<Output = Self> + Send {
@@ -57,6 +63,7 @@ pub(crate) trait Subject: Send + Sync {
     fn has_budget(&self) -> bool;
     fn open(&self, options: Options) -> BoxFuture<'static, Box<dyn Subject>>;
     fn store(&self) -> Arc<dyn EventStore>;
+    fn coordination(&self) -> Option<Store>;
     fn reopen(self: Box<Self>) -> BoxFuture<'static, Box<dyn Subject>>;
     fn second(&self) -> BoxFuture<'_, Option<Arc<dyn EventStore>>>;
     fn fail_on(&self, kind: u16) -> BoxFuture<'_, bool>;
@@ -76,6 +83,10 @@ impl<E: Engine> Subject for E {
 
     fn store(&self) -> Arc<dyn EventStore> {
         Engine::store(self)
+    }
+
+    fn coordination(&self) -> Option<Store> {
+        Engine::coordination(self)
     }
 
     fn reopen(self: Box<Self>) -> BoxFuture<'static, Box<dyn Subject>> {

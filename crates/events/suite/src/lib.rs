@@ -39,6 +39,7 @@ pub mod events;
 pub mod expiring;
 pub mod filters;
 pub mod following;
+pub mod guarding;
 pub mod holding;
 pub mod keeping;
 pub mod model;
@@ -47,6 +48,7 @@ pub mod reconciling;
 pub mod results;
 pub mod searching;
 pub mod selecting;
+pub mod turns;
 pub mod versions;
 pub mod world;
 pub mod writing;
@@ -115,6 +117,17 @@ macro_rules! all_rules {
                 store_w11_a_dropped_future_undoes_nothing,
                 store_w12_any_valid_event_can_be_stored_and_found,
                 store_w13_a_group_is_stored_as_a_whole_or_not_at_all,
+            ],
+            turns: [
+                store_t01_everything_in_a_turn_commits_or_nothing_does,
+                store_t01_a_turn_removes_events_including_its_own,
+                store_t02_a_turn_sees_every_earlier_commit_and_others_wait_for_it,
+                store_t03_a_turn_with_a_failed_write_cannot_commit,
+                store_t03_a_turn_needs_stores_on_one_handle,
+            ],
+            guarding: [
+                store_f18_hidden_events_count_against_no_limit,
+                store_f18_the_log_and_observers_leave_out_hidden_events,
             ],
             versions: [
                 store_w01_a_newer_version_replaces_and_an_older_one_loses,
@@ -261,6 +274,7 @@ macro_rules! search_rules {
                 store_s06_a_result_is_of_the_moment_of_its_first_page,
                 store_s06_other_handles_find_the_same,
                 store_d08_what_a_search_finds_can_be_deleted,
+                store_f18_a_search_passes_over_hidden_events,
             ],
         }
     };

@@ -345,3 +345,11 @@ pub async fn store_d08_what_a_search_finds_can_be_deleted(world: World) {
     );
     world.holds([&all[3]]).await;
 }
+
+pub async fn store_f18_a_search_passes_over_hidden_events(mut world: World) {
+    let hidden: Vec<_> = (0..40).map(|time| note(BOB, 100 + time, "heron")).collect();
+    let shown = [2, 1].map(|time| note(ALICE, time, "a grey heron by the lake"));
+    world.put(hidden.iter().chain(&shown)).await;
+    crate::guarding::hide_bob(&mut world);
+    world.ranks(&[r#"{"search":"heron","limit":2}"#], &shown).await;
+}

@@ -77,6 +77,11 @@ impl World {
         Self::new(subject.reopen().await, clock)
     }
 
+    /// See [`Engine::coordination`].
+    pub fn coordination(&self) -> Option<esker_coord_api::Store> {
+        self.subject.coordination()
+    }
+
     /// See [`Engine::second`].
     pub async fn second(&self) -> Option<Arc<dyn EventStore>> {
         self.subject.second().await

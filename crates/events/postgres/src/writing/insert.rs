@@ -1,8 +1,8 @@
 //! Inserts events. Calls that are made at the same time share a transaction.
 
-use std::{slice, sync::Arc};
+use std::{borrow::BorrowMut, slice, sync::Arc};
 
-use esker_db_postgres::{Call, Database, Error};
+use esker_db_postgres::{Call, Database, Error, HeldTransaction};
 use esker_events_api::{BatchFacts, Decision, Outcome, Refused};
 use esker_nostr::Event;
 
@@ -88,15 +88,15 @@ impl Writer {
     }
 }
 
-impl Turn<'_> {
+impl<T: BorrowMut<HeldTransaction> + Send> Turn<'_, T> {
     /// Decides about the events, and adds their changes to the batch.
     pub(super) async fn insert(&mut self, events: &[Arc<Event>]) -> Result<Vec<Outcome>, Error> {
         let Writer { options, secret, .. } = self.writer;
         let now = options.clock.now();
         if events.len() >= MANY {
-            self.batch.newest_run = sums::newest_run(&mut self.transaction).await?;
+            self.batch.newest_run = sums::newest_run(self.transaction.borrow_mut()).await?;
         }
-        let stored = facts::fetch(&mut self.transaction, events, options, *secret).await?;
+        let stored = facts::fetch(self.transaction.borrow_mut(), events, options, *secret).await?;
         for (seq, event) in &stored {
             self.batch.know(*seq, event);
         }

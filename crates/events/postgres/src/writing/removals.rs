@@ -1,6 +1,8 @@
 //! Removes events: those that filters match, those that have expired, and those of an author who vanishes.
 
-use esker_db_postgres::Error;
+use std::borrow::BorrowMut;
+
+use esker_db_postgres::{Error, HeldTransaction};
 use esker_events_api::{Filters, Progress, Query, Reason, admission::Effects};
 use esker_nostr::{Filter, PublicKey, TagCondition, kind};
 use tokio_postgres::types::Type;
@@ -91,7 +93,7 @@ impl Writer {
     }
 }
 
-impl Turn<'_> {
+impl<T: BorrowMut<HeldTransaction> + Send> Turn<'_, T> {
     /// Removes all events that a vanish request removes (STORE-D07): the author's own, except gift wraps to others, and the
     /// gift wraps to the author (STORE-W06).
     pub(super) async fn vanish(&mut self, effects: &Effects) -> Result<(), Error> {
@@ -122,14 +124,14 @@ impl Turn<'_> {
     }
 
     /// Removes the next events of a selection whose owner passes the test. Gives their number, and whether there are more.
-    async fn remove_next(
+    pub(super) async fn remove_next(
         &mut self,
         selection: &mut Selection<'_>,
         reason: Reason,
         test: impl Fn(PublicKey) -> bool,
     ) -> Result<(u64, bool), Error> {
         let round = selection
-            .next(&mut Source::Write(&mut self.transaction), SLICE)
+            .next(&mut Source::Write(self.transaction.borrow_mut()), SLICE)
             .await?;
         let mut removed = 0;
         for (seq, json) in round.events {

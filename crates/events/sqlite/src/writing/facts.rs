@@ -54,18 +54,18 @@ impl FileFacts<'_> {
         )
     }
 
-    /// True if an event with this id is stored.
-    fn contains(&self, id: EventId) -> Result<bool, Error> {
+    /// The `seq` of the stored event with this id.
+    pub(crate) fn find(&self, id: EventId) -> Result<Option<i64>, Error> {
         for seq in self.with_id(id)? {
             if self
                 .vanishing
                 .stored(self.sql, seq)?
                 .is_some_and(|json| Canonical::new(&json).id() == id)
             {
-                return Ok(true);
+                return Ok(Some(seq));
             }
         }
-        Ok(false)
+        Ok(None)
     }
 
     /// The events that a new event may remove, each once, oldest first: those that it names, and those with its own id or
@@ -97,7 +97,7 @@ impl Facts for FileFacts<'_> {
     type Error = Error;
 
     fn holds(&mut self, event: &Event) -> Result<bool, Error> {
-        self.contains(event.id())
+        Ok(self.find(event.id())?.is_some())
     }
 
     fn vanished_at(&mut self, author: PublicKey) -> Result<Option<i64>, Error> {

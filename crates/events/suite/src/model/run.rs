@@ -4,10 +4,11 @@ use std::{fmt::Debug, sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use esker_events_api::{
-    BoxFuture, Check, Clock, Error, EventStore, Filters, Options, PageLimits, Query, Reconcile, Stats,
-    sums::PRIVATE,
+    BoxFuture, Check, Clock, Error, EventStore, Filters, Options, Outcome, PageLimits, Query, Reconcile,
+    Stats, sums::PRIVATE,
 };
 use esker_events_memory::MemoryStore;
+use esker_events_turn::{Turn, TurnError};
 use esker_nostr::{Event, Filter, SortedList, negentropy::Role};
 
 use super::{
@@ -135,6 +136,18 @@ impl Run {
                     same("outcomes", &engine, &memory.insert_batch(events.clone()).await),
                 )
             }
+            Step::Turn {
+                events,
+                commits: true,
+            } => {
+                offered = events;
+                let engine = self.turn(events, true).await?;
+                (
+                    0,
+                    same("outcomes", &engine, &memory.insert_batch(events.clone()).await),
+                )
+            }
+            Step::Turn { events, .. } => (0, self.turn(events, false).await.map(drop)),
             Step::Delete { handle, filters } => {
                 let (handle, store) = self.handle(*handle);
                 let engine = answered(store.delete(filters.clone()).await)?;
@@ -160,6 +173,26 @@ impl Run {
         self.expected.add(handle, &self.memory_log, offered);
         verdict?;
         if eager { self.same_content().await } else { Ok(()) }
+    }
+
+    async fn turn(&self, events: &[Arc<Event>], commits: bool) -> Result<Vec<Outcome>, String> {
+        let store = &*self.handles[0];
+        let Some(coordination) = self.engine.as_ref().and_then(|engine| engine.coordination()) else {
+            return Ok(store
+                .insert_batch(events.iter().filter(|_| commits).cloned().collect())
+                .await);
+        };
+        let work = async {
+            let (mut turn, mut outcomes) = (Turn::begin(store, &coordination).await?, Vec::new());
+            for event in events {
+                outcomes.extend(turn.insert_verified(vec![event.clone()]).await?);
+            }
+            if commits {
+                turn.commit().await?;
+            }
+            Ok::<_, TurnError>(outcomes)
+        };
+        work.await.map_err(|error| format!("an error: {error}"))
     }
 
     async fn step_that_changes_nothing(&mut self, step: &Step) -> Verdict {
@@ -208,7 +241,7 @@ impl Run {
                 self.gather();
                 self.attach(engine).await;
             }
-            Step::Insert { .. } | Step::Delete { .. } | Step::Sweep { .. } => {}
+            Step::Insert { .. } | Step::Turn { .. } | Step::Delete { .. } | Step::Sweep { .. } => {}
         }
         Ok(())
     }

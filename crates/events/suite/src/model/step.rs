@@ -19,6 +19,11 @@ pub(crate) enum Step {
         handle: usize,
         events: Vec<Arc<Event>>,
     },
+    /// Inserts events in a write turn of the first handle, one call for each, and commits or not.
+    Turn {
+        events: Vec<Arc<Event>>,
+        commits: bool,
+    },
     Delete {
         handle: usize,
         filters: Filters,
@@ -126,7 +131,11 @@ fn step(profile: Profile, scene: &mut Scene, now: &mut i64, random: &mut Random)
     let handle = random.below(2);
     let cursor = random.below(CURSORS);
     match random.below(40) {
-        0..16 => {
+        0..3 => Step::Turn {
+            events: random.some(6, |random| scene.event(random)),
+            commits: !random.once_in(3),
+        },
+        3..16 => {
             let most = match profile {
                 Profile::Wide => 30,
                 Profile::Narrow => random.pick(&[1, 1, 1, 4, 12]),
@@ -181,7 +190,7 @@ impl histories::Step for Step {
     /// The number of events or filters in the step.
     fn weight(&self) -> usize {
         match self {
-            Self::Insert { events, .. } => events.len(),
+            Self::Insert { events, .. } | Self::Turn { events, .. } => events.len(),
             Self::Delete { filters, .. } | Self::Ask { filters, .. } | Self::Begin { filters, .. } => {
                 filters.len()
             }
@@ -196,7 +205,7 @@ impl histories::Step for Step {
         }
         let mut step = self.clone();
         match &mut step {
-            Self::Insert { events, .. } => drop(events.remove(part)),
+            Self::Insert { events, .. } | Self::Turn { events, .. } => drop(events.remove(part)),
             Self::Delete { filters, .. } | Self::Ask { filters, .. } | Self::Begin { filters, .. } => {
                 let mut fewer = filters.to_vec();
                 fewer.remove(part);
@@ -234,6 +243,16 @@ impl fmt::Display for Step {
         match self {
             Self::Insert { handle, events } => {
                 write!(f, "[{handle}] insert")?;
+                events
+                    .iter()
+                    .try_for_each(|event| write!(f, "\n       {}", Shown(event)))
+            }
+            Self::Turn { events, commits } => {
+                write!(
+                    f,
+                    "[0] in a turn that {}, insert",
+                    if *commits { "commits" } else { "is dropped" }
+                )?;
                 events
                     .iter()
                     .try_for_each(|event| write!(f, "\n       {}", Shown(event)))

@@ -1,0 +1,96 @@
+//! Queries for a reader from whom a rule outside the store hides events (STORE-F18).
+
+mod view;
+
+use std::{iter::zip, time::Instant};
+
+use esker_nostr::Canonical;
+
+pub use self::view::Guarded;
+use crate::{BoxFuture, Cursor, Error, EventStore, Page, Progress, Query, admission::position};
+
+/// Decides which events a reader sees, by a state that follows the store's changes.
+pub trait Guard: Send + Sync {
+    /// Returns when the guard knows every change up to this offset.
+    fn catch_up(&self, offset: i64) -> BoxFuture<'_, Result<(), Error>>;
+
+    /// Returns `true` if the reader may see the event.
+    fn sees(&self, event: Canonical<'_>) -> bool;
+}
+
+/// Reads a page of a query without searches. Hidden events do not count against the limits of its filters.
+pub(crate) async fn page(
+    store: &(impl EventStore + ?Sized),
+    query: Query,
+    guard: &dyn Guard,
+) -> Result<Page, Error> {
+    let (began, mut own) = (Instant::now(), Progress::of(&query)?);
+    // The first page asks for no more than the limits, because most results have no hidden event.
+    let spare = query.cursor.as_ref().map_or(0, |_| query.limits.events as u64);
+    let with_spare = |index| {
+        if own.is_open(index) {
+            own.remaining[index].saturating_add(spare)
+        } else {
+            0
+        }
+    };
+    let mut asked: Vec<u64> = (0..own.filters.len()).map(with_spare).collect();
+    let cursor = query.cursor.as_ref().map(|_| {
+        Cursor::new(Progress {
+            remaining: asked.clone(),
+            ..own.clone()
+        })
+    });
+    let page = store
+        .page(Query {
+            cursor,
+            ..query.clone()
+        })
+        .await?;
+    let spent = page
+        .next
+        .as_ref()
+        .map_or_else(|| query.spent + began.elapsed(), |next| next.spent);
+    if !page.events.is_empty() {
+        guard.catch_up(page.as_of).await?;
+    }
+
+    let (mut events, mut offsets, mut is_cut) = (Vec::new(), Vec::new(), false);
+    for (offset, json) in zip(page.offsets, page.events) {
+        let event = Canonical::new(&json);
+        let (is_seen, mut is_given) = (guard.sees(event), false);
+        for (filter, (asked, remaining)) in zip(&*own.filters, zip(&mut asked, &mut own.remaining)) {
+            if *asked > 0 && *remaining > 0 && (own.filters.len() == 1 || filter.matches(&event)) {
+                *asked -= 1;
+                *remaining -= u64::from(is_seen);
+                is_given |= is_seen;
+                // The rest of the page lacks this filter's events.
+                is_cut |= *asked == 0 && *remaining > 0;
+            }
+        }
+        own.after = Some(position(&event));
+        if is_given {
+            events.push(json);
+            offsets.push(offset);
+        }
+        if is_cut {
+            break;
+        }
+    }
+    if let Some(next) = page.next.as_ref().filter(|_| !is_cut) {
+        own.after = Progress::of(next)?.after;
+    }
+    let has_more = (is_cut || page.next.is_some()) && (0..asked.len()).any(|index| own.is_open(index));
+    let next = has_more.then(|| Query {
+        cursor: Some(Cursor::new(own)),
+        as_of: Some(page.as_of),
+        spent,
+        ..query
+    });
+    Ok(Page {
+        events,
+        offsets,
+        as_of: page.as_of,
+        next,
+    })
+}

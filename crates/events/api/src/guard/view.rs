@@ -1,0 +1,206 @@
+//! A store as a reader with a guard sees it.
+
+use std::sync::{Arc, Mutex, PoisonError};
+
+use esker_nostr::{Canonical, Event, EventId, PublicKey};
+
+use super::Guard;
+use crate::{
+    BoxFuture, Change, ChangeLog, Error, EventStore, Filters, LogPage, LogPosition, Observer, Outcome, Page,
+    PageLimits, Position, Query, Refused, Stats, admission::position,
+};
+
+/// A store whose results, counts, log and observers lack the events that a guard hides. Counts and reconciliations read every
+/// event, because an index does not know the guard. Writes and statistics are those of the store itself.
+pub struct Guarded {
+    store: Arc<dyn EventStore>,
+    guard: Arc<dyn Guard>,
+    /// Each observer, with the one that stands for it in the store.
+    observers: Mutex<Vec<(Observer, Observer)>>,
+}
+
+impl Guarded {
+    /// Puts a guard before a store. A guard that observes the store must do so before this store's observers.
+    pub fn new(store: Arc<dyn EventStore>, guard: Arc<dyn Guard>) -> Self {
+        Self {
+            store,
+            guard,
+            observers: Mutex::default(),
+        }
+    }
+
+    async fn hide(&self, changes: &mut Vec<Change>) -> Result<(), Error> {
+        if let Some(offset) = changes.last().and_then(Change::offset) {
+            self.guard.catch_up(offset).await?;
+        }
+        changes.retain(|change| shows(&*self.guard, change));
+        Ok(())
+    }
+}
+
+fn shows(guard: &dyn Guard, change: &Change) -> bool {
+    match change {
+        Change::Accepted(accepted) => guard.sees(Canonical::new(accepted.event.json())),
+        Change::Removed(removal) => removal
+            .event
+            .as_ref()
+            .is_none_or(|json| guard.sees(Canonical::new(json))),
+    }
+}
+
+impl EventStore for Guarded {
+    fn page(&self, query: Query) -> BoxFuture<'_, Result<Page, Error>> {
+        self.store.guarded_page(query, Arc::clone(&self.guard))
+    }
+
+    fn count_page(&self, query: Query) -> BoxFuture<'_, Result<(u64, Option<Query>), Error>> {
+        Box::pin(async move {
+            let page = self.page(query).await?;
+            Ok((page.events.len() as u64, page.next))
+        })
+    }
+
+    fn count(&self, filters: Filters) -> BoxFuture<'_, Result<u64, Error>> {
+        Box::pin(async move { Ok(self.snapshot(filters, usize::MAX).await?.len() as u64) })
+    }
+
+    fn snapshot(&self, filters: Filters, max: usize) -> BoxFuture<'_, Result<Vec<Position>, Error>> {
+        Box::pin(async move {
+            let (mut positions, mut next) = (Vec::new(), Some(Query::new(filters)));
+            while let Some(query) = next.filter(|_| positions.len() <= max) {
+                let page = self.page(query).await?;
+                positions.extend(page.events.iter().map(|json| position(&Canonical::new(json))));
+                next = page.next;
+            }
+            positions.truncate(max.saturating_add(1));
+            positions.sort_unstable();
+            Ok(positions)
+        })
+    }
+
+    fn observe(&self, observer: Observer) {
+        let (guard, inner) = (Arc::clone(&self.guard), Arc::clone(&observer));
+        let guarded: Observer = Arc::new(move |changes| {
+            let shown = changes.iter().filter(|change| shows(&*guard, change));
+            let shown: Vec<_> = shown.cloned().collect();
+            // A call without changes means a fail-over.
+            if !shown.is_empty() || changes.is_empty() {
+                inner(&shown);
+            }
+        });
+        self.store.observe(Arc::clone(&guarded));
+        let mut observers = self.observers.lock().unwrap_or_else(PoisonError::into_inner);
+        observers.push((observer, guarded));
+    }
+
+    fn unobserve(&self, observer: &Observer) {
+        let mut observers = self.observers.lock().unwrap_or_else(PoisonError::into_inner);
+        for (_, guarded) in observers.extract_if(.., |(own, _)| Arc::ptr_eq(own, observer)) {
+            self.store.unobserve(&guarded);
+        }
+    }
+
+    fn log(&self) -> &dyn ChangeLog {
+        self
+    }
+
+    fn has_search(&self) -> bool {
+        self.store.has_search()
+    }
+
+    fn readers(&self) -> usize {
+        self.store.readers()
+    }
+
+    fn insert_batch(&self, events: Vec<Arc<Event>>) -> BoxFuture<'_, Vec<Outcome>> {
+        self.store.insert_batch(events)
+    }
+
+    fn insert_together(&self, events: Vec<Arc<Event>>) -> BoxFuture<'_, Result<(), Refused>> {
+        self.store.insert_together(events)
+    }
+
+    fn contains(&self, ids: Vec<EventId>) -> BoxFuture<'_, Result<Vec<bool>, Error>> {
+        self.store.contains(ids)
+    }
+
+    fn delete(&self, filters: Filters) -> BoxFuture<'_, Result<u64, Error>> {
+        self.store.delete(filters)
+    }
+
+    fn delete_expired(&self) -> BoxFuture<'_, Result<u64, Error>> {
+        self.store.delete_expired()
+    }
+
+    fn authors_missing_outbox(&self) -> BoxFuture<'_, Result<Vec<PublicKey>, Error>> {
+        self.store.authors_missing_outbox()
+    }
+
+    fn stats(&self) -> BoxFuture<'_, Result<Stats, Error>> {
+        self.store.stats()
+    }
+
+    fn close(&self) -> BoxFuture<'_, ()> {
+        self.store.close()
+    }
+}
+
+impl ChangeLog for Guarded {
+    fn changes(
+        &self,
+        after: Option<LogPosition>,
+        limits: PageLimits,
+    ) -> BoxFuture<'_, Result<LogPage, Error>> {
+        Box::pin(async move {
+            let mut page = self.store.log().changes(after, limits).await?;
+            if let LogPage::Changes { changes, .. } = &mut page {
+                self.hide(changes).await?;
+            }
+            Ok(page)
+        })
+    }
+
+    fn accepted_at(&self, mut offsets: Vec<i64>, bytes: usize) -> BoxFuture<'_, Result<Vec<Change>, Error>> {
+        Box::pin(async move {
+            let (mut found, mut left) = (Vec::new(), bytes.max(1));
+            // Hidden events do not count against the bytes.
+            while left > 0 && !offsets.is_empty() {
+                let mut part = self.store.log().accepted_at(offsets.clone(), left).await?;
+                let last = part.last().and_then(Change::offset).unwrap_or(i64::MAX);
+                offsets.retain(|offset| *offset > last);
+                self.hide(&mut part).await?;
+                left = left.saturating_sub(part.iter().map(Change::json_bytes).sum());
+                found.append(&mut part);
+            }
+            Ok(found)
+        })
+    }
+
+    fn end(&self) -> BoxFuture<'_, Result<LogPosition, Error>> {
+        self.store.log().end()
+    }
+
+    fn position_of(&self, consumer: String) -> BoxFuture<'_, Result<Option<LogPosition>, Error>> {
+        self.store.log().position_of(consumer)
+    }
+
+    fn save(&self, consumer: String, position: LogPosition) -> BoxFuture<'_, Result<(), Error>> {
+        self.store.log().save(consumer, position)
+    }
+
+    fn forget(&self, consumer: String) -> BoxFuture<'_, Result<bool, Error>> {
+        self.store.log().forget(consumer)
+    }
+
+    fn fork(&self, position: LogPosition) -> BoxFuture<'_, Result<Option<LogPosition>, Error>> {
+        self.store.log().fork(position)
+    }
+
+    fn state_of(&self, name: String) -> BoxFuture<'_, Result<Option<Vec<u8>>, Error>> {
+        self.store.log().state_of(name)
+    }
+
+    fn save_state(&self, name: String, state: Option<Vec<u8>>) -> BoxFuture<'_, Result<(), Error>> {
+        self.store.log().save_state(name, state)
+    }
+}

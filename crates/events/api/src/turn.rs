@@ -1,0 +1,44 @@
+//! An engine's part of a write turn (STORE-T01 to T03). `esker-events-turn` joins it with a transaction of the coordination store.
+
+use std::{any::Any, sync::Arc};
+
+use esker_nostr::{Event, EventId};
+
+use crate::{BoxFuture, Error, Outcome};
+
+/// The transaction of a database handle. The coordination store owns it during the turn, and commits it. A store in memory has none.
+pub type Lent<'t> = Option<&'t mut (dyn Any + Send)>;
+
+/// A turn that has just begun, and its transaction.
+pub type Begun<'s> = (Box<dyn EngineTurn + 's>, Box<dyn Any + Send>);
+
+/// The writes of an event store during a turn. Nobody else changes events until it ends. After an error or a dropped future,
+/// it must not be committed.
+pub trait EngineTurn: Send {
+    /// Inserts events, as [`insert_batch`](crate::EventStore::insert_batch) does.
+    fn insert<'t>(
+        &'t mut self,
+        held: Lent<'t>,
+        events: Vec<Arc<Event>>,
+    ) -> BoxFuture<'t, Result<Vec<Outcome>, Error>>;
+
+    /// Removes events, including those that this turn has inserted, and returns how many there were.
+    fn delete<'t>(&'t mut self, held: Lent<'t>, ids: Vec<EventId>) -> BoxFuture<'t, Result<u64, Error>>;
+
+    /// Saves a state, as [`save_state`](crate::ChangeLog::save_state) does.
+    fn save_state<'t>(
+        &'t mut self,
+        held: Lent<'t>,
+        name: String,
+        state: Option<Vec<u8>>,
+    ) -> BoxFuture<'t, Result<(), Error>>;
+
+    /// Tells the observers, after the transaction has committed.
+    fn committed(&mut self) -> BoxFuture<'_, ()>;
+}
+
+/// The transaction as the type that the engine has begun.
+pub fn lent<T: Any>(held: Lent<'_>) -> Result<&mut T, Error> {
+    let held = held.and_then(|held| held.downcast_mut());
+    held.ok_or_else(|| Error::Engine("the turn was given another store's transaction".into()))
+}

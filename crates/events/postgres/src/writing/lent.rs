@@ -1,0 +1,105 @@
+//! A write turn whose transaction belongs to the caller, and is lent for each call (STORE-T01).
+
+use std::sync::Arc;
+
+use esker_db_postgres::{Error as DatabaseError, HeldTransaction};
+use esker_events_api::{
+    BoxFuture, Error, Outcome, Progress, Reason,
+    turn::{Begun, EngineTurn, Lent, lent},
+};
+use esker_nostr::{Event, EventId, Filter};
+use tokio_postgres::types::Type;
+
+use super::{Turn, Writer};
+use crate::{
+    log::{REMOVE_STATE, SAVE_STATE},
+    queries::Selection,
+    store::error,
+};
+
+/// The turn between two calls. `None` once it has failed or committed.
+struct Waiting<'w>(Option<Turn<'w, ()>>);
+
+pub(crate) async fn begin(writer: &Writer) -> Result<Begun<'_>, Error> {
+    if writer.database.is_closed() {
+        return Err(Error::Closed);
+    }
+    let (turn, held) = writer.turn().await.map_err(error)?.with(());
+    Ok((Box::new(Waiting(Some(turn))), Box::new(held)))
+}
+
+impl<'w> Waiting<'w> {
+    fn resume<'t>(&mut self, held: Lent<'t>) -> Result<Turn<'w, &'t mut HeldTransaction>, Error> {
+        let turn = self
+            .0
+            .take()
+            .ok_or_else(|| Error::Engine("the turn has ended".into()))?;
+        Ok(turn.with(lent(held)?).0)
+    }
+
+    /// Writes the batch, so that the next call sees it.
+    async fn pause(&mut self, mut turn: Turn<'w, &mut HeldTransaction>) -> Result<(), DatabaseError> {
+        if let Some((sql, parameters)) = turn.batch.statement() {
+            let rows = turn.transaction.query(&sql, &parameters.list()).await?;
+            turn.writer.note_large_runs(&rows);
+        }
+        turn.next_batch();
+        self.0 = Some(turn.with(()).0);
+        Ok(())
+    }
+}
+
+impl EngineTurn for Waiting<'_> {
+    fn insert<'t>(
+        &'t mut self,
+        held: Lent<'t>,
+        events: Vec<Arc<Event>>,
+    ) -> BoxFuture<'t, Result<Vec<Outcome>, Error>> {
+        Box::pin(async move {
+            let mut turn = self.resume(held)?;
+            let outcomes = turn.insert(&events).await.map_err(error)?;
+            self.pause(turn).await.map_err(error)?;
+            Ok(outcomes)
+        })
+    }
+
+    fn delete<'t>(&'t mut self, held: Lent<'t>, ids: Vec<EventId>) -> BoxFuture<'t, Result<u64, Error>> {
+        Box::pin(async move {
+            let mut turn = self.resume(held)?;
+            let mut selection =
+                Selection::new(turn.writer, Progress::new([Filter::default().ids(ids)]), None);
+            let (mut removed, mut has_more) = (0, true);
+            while has_more {
+                let next = turn.remove_next(&mut selection, Reason::Erased, |_| true);
+                let (count, more) = next.await.map_err(error)?;
+                (removed, has_more) = (removed + count, more);
+            }
+            self.pause(turn).await.map_err(error)?;
+            Ok(removed)
+        })
+    }
+
+    fn save_state<'t>(
+        &'t mut self,
+        held: Lent<'t>,
+        name: String,
+        state: Option<Vec<u8>>,
+    ) -> BoxFuture<'t, Result<(), Error>> {
+        Box::pin(async move {
+            let (held, name) = (lent::<HeldTransaction>(held)?, (&name as _, Type::TEXT));
+            let saved = match &state {
+                Some(state) => held.query(SAVE_STATE, &[name, (state, Type::BYTEA)]).await,
+                None => held.query(REMOVE_STATE, &[name]).await,
+            };
+            saved.map(drop).map_err(error)
+        })
+    }
+
+    fn committed(&mut self) -> BoxFuture<'_, ()> {
+        Box::pin(async move {
+            if let Some(turn) = self.0.take() {
+                turn.committed().await;
+            }
+        })
+    }
+}

@@ -1,0 +1,93 @@
+//! A write turn: a held transaction, which occupies the file's only writer (STORE-T01).
+
+use std::sync::Arc;
+
+use esker_db_sqlite::{Error as DatabaseError, HeldTransaction, Savepoint};
+use esker_events_api::{
+    BoxFuture, Error, Outcome, Reason,
+    turn::{Begun, EngineTurn, Lent, lent},
+};
+use esker_nostr::{Event, EventId};
+
+use crate::{
+    SqliteStore, log,
+    store::error,
+    tag_index::runs::Runs,
+    vanishing::Vanishing,
+    writing::{added::Added, facts::FileFacts},
+};
+
+struct Turn<'s>(&'s SqliteStore);
+
+pub(crate) async fn begin(store: &SqliteStore) -> Result<Begun<'_>, Error> {
+    let held = store.database.begin().await.map_err(error)?;
+    Ok((Box::new(Turn(store)), Box::new(held)))
+}
+
+impl Turn<'_> {
+    fn run<'t, T: Send + 'static>(
+        &self,
+        held: Lent<'t>,
+        work: impl FnOnce(&SqliteStore, &mut Savepoint<'_>) -> Result<T, DatabaseError> + Send + 'static,
+    ) -> BoxFuture<'t, Result<T, Error>> {
+        let store = self.0.clone();
+        Box::pin(async move {
+            let done = lent::<HeldTransaction>(held)?.run(move |savepoint| work(&store, savepoint));
+            done.await.map_err(error)
+        })
+    }
+}
+
+impl EngineTurn for Turn<'_> {
+    fn insert<'t>(
+        &'t mut self,
+        held: Lent<'t>,
+        events: Vec<Arc<Event>>,
+    ) -> BoxFuture<'t, Result<Vec<Outcome>, Error>> {
+        self.run(held, move |store, savepoint| store.insert_in(savepoint, &events))
+    }
+
+    fn delete<'t>(&'t mut self, held: Lent<'t>, ids: Vec<EventId>) -> BoxFuture<'t, Result<u64, Error>> {
+        self.run(held, move |store, savepoint| {
+            let seqs = find(store, savepoint, &ids)?;
+            let (removed, changes) = store.writer.remove_slice(savepoint, &seqs, Reason::Erased)?;
+            store.observers.tell_after_commit(savepoint, changes)?;
+            Ok(removed)
+        })
+    }
+
+    fn save_state<'t>(
+        &'t mut self,
+        held: Lent<'t>,
+        name: String,
+        state: Option<Vec<u8>>,
+    ) -> BoxFuture<'t, Result<(), Error>> {
+        self.run(held, move |_, savepoint| {
+            log::save_state(savepoint.connection(), &name, state.as_deref())
+        })
+    }
+
+    fn committed(&mut self) -> BoxFuture<'_, ()> {
+        // The transaction's after-commit hooks have told the observers.
+        Box::pin(async {})
+    }
+}
+
+/// The events with these ids, as the transaction sees them.
+fn find(
+    store: &SqliteStore,
+    savepoint: &mut Savepoint<'_>,
+    ids: &[EventId],
+) -> Result<Vec<i64>, DatabaseError> {
+    let tag_cache = &*store.writer.tag_cache;
+    let added = Added::of(savepoint, tag_cache)?;
+    let sql = savepoint.connection();
+    let facts = FileFacts {
+        sql,
+        runs: &Runs::read(sql, &tag_cache.runs)?,
+        secret: store.writer.secret,
+        vanishing: Vanishing::read(sql)?,
+        waiting: (tag_cache, &added),
+    };
+    ids.iter().filter_map(|id| facts.find(*id).transpose()).collect()
+}
