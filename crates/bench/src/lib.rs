@@ -17,6 +17,7 @@ mod query;
 mod queue;
 mod random;
 mod relay;
+mod rooms;
 mod shapes;
 mod soak;
 mod stream;
@@ -29,7 +30,7 @@ pub use crate::program::Program;
 /// Arguments of `bench`.
 #[derive(Debug, Args)]
 #[command(after_help = "\
-`ingest`, `query`, `app`, `fanout`, `broadcast`, `hostile`, `ban` and `soak` measure a relay. Without --url, they start this program on a new store in a \
+`ingest`, `query`, `app`, `fanout`, `broadcast`, `rooms`, `hostile`, `ban` and `soak` measure a relay. Without --url, they start this program on a new store in a \
 temporary folder, with the keys that --set gives; client and relay then share the machine.
 
 `queue`, `stream` and `wake` measure a coordination store: a new SQLite file in a temporary folder, or the one that \
@@ -69,6 +70,8 @@ enum Command {
     Fanout(fanout::FanoutArgs),
     /// Publish events to all subscribers: deliveries per second
     Broadcast(broadcast::BroadcastArgs),
+    /// Chat in private rooms (NIP-29), beside plain notes: OKs per second, and latency to the members
+    Rooms(rooms::RoomsArgs),
     /// Attack the relay: latency of a well-behaved client, and memory of the relay
     Hostile(hostile::HostileArgs),
     /// Ban an author with many events, and undo it: latency of another client
@@ -93,6 +96,7 @@ impl Bench {
             Command::App(args) => app::run(program, args).await,
             Command::Fanout(args) => fanout::run(program, args).await,
             Command::Broadcast(args) => broadcast::run(program, args).await,
+            Command::Rooms(args) => rooms::run(program, args).await,
             Command::Hostile(args) => hostile::run(program, args).await,
             Command::Ban(args) => hostile::ban::run(program, args).await,
             Command::Soak(args) => soak::run(program, args).await,

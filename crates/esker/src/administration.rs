@@ -3,16 +3,18 @@
 use std::{fmt::Write as _, sync::Arc};
 
 use anyhow::{Context as _, anyhow};
+use esker_events_api::EventStore;
 use esker_nostr::nip19;
-use esker_relay::internal::{Administration, Effect, Listed, Operator, Subject, author, event};
+use esker_relay::internal::{Administration, Effect, Listed, Operator, ROOM_RECORD, Subject, author, event};
 use serde_json::json;
 
 use crate::{
     commands::serve::policies,
+    config::Config,
     context::Context,
     exit::Exit,
     output::{self, printable},
-    store::{self, Access, Purpose},
+    store::{self, Access, OpenStore, Purpose},
     table,
 };
 
@@ -20,6 +22,24 @@ use crate::{
 pub(crate) struct Settings {
     pub(crate) relay: Administration,
     pub(crate) json: bool,
+}
+
+/// True if the configuration or the store has rooms.
+pub(crate) async fn has_rooms(config: &Config, events: &dyn EventStore) -> anyhow::Result<bool> {
+    let stats = events.stats().await?;
+    Ok(config.bool("rooms.enabled") || stats.kinds.iter().any(|stats| stats.kind == ROOM_RECORD))
+}
+
+/// Opens the store for changes, and reads its settings. The caller closes the store.
+pub(crate) async fn open(config: &Config) -> anyhow::Result<(OpenStore, Administration)> {
+    let store = store::open(config, Purpose::Administration, Access::Change).await?;
+    let relay = Administration::open(
+        Arc::clone(store.events()),
+        store.coordination()?.clone(),
+        policies::rules(config),
+    )
+    .await?;
+    Ok((store, relay))
 }
 
 /// Runs `work` on them, and closes the store afterwards.

@@ -8,8 +8,8 @@ use clap::{Args, Parser, Subcommand};
 use crate::{
     commands::{
         admin, backup, bench, changes, check, compact, config, copy, count, dashboard, decide, delete,
-        export, follow, import, import_config, lock, prune, query, queue, reindex, role, schedule, serve,
-        stats, stream, sync,
+        export, follow, import, import_config, invite, lock, prune, query, queue, reindex, role, room,
+        schedule, serve, stats, stream, sync,
     },
     config::{Config, Sources},
     context::Context,
@@ -67,6 +67,10 @@ enum Command {
     Allow(decide::Allow),
     /// Appoint operators, and manage their roles
     Role(role::RoleArgs),
+    /// Create, list and delete invites for new members
+    Invite(invite::InviteArgs),
+    /// List the rooms (NIP-29 groups), or move one in from another relay
+    Room(room::RoomArgs),
     /// List the changes that operators have made
     Changes(changes::Changes),
     /// Undo a change, and bring back the events that it has hidden
@@ -170,6 +174,8 @@ impl Command {
             Self::Ban(args) => Box::pin(decide::ban(context, args)),
             Self::Allow(args) => Box::pin(decide::allow(context, args)),
             Self::Role(args) => Box::pin(role::run(context, args)),
+            Self::Invite(args) => Box::pin(invite::run(context, args)),
+            Self::Room(args) => Box::pin(room::run(context, args)),
             Self::Changes(args) => Box::pin(changes::list(context, args)),
             Self::Undo(args) => Box::pin(changes::undo(context, args)),
             Self::Purge(args) => Box::pin(changes::purge(context, args)),

@@ -1,11 +1,14 @@
 //! The settings of a relay as the commands of the program `esker` see and change them, whether or not a relay runs.
 
+mod community;
+
 use std::sync::Arc;
 
 use esker_coord_api::Store;
 use esker_events_api::{Clock, EventStore};
 use esker_nostr::EventId;
 
+pub use self::community::{ListedRoom, Moved};
 use crate::{
     node::{ChangeError, Node},
     services::{

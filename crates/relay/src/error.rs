@@ -40,9 +40,17 @@ pub enum Error {
     #[error("cannot read the relay's settings: {0}")]
     Coordination(#[from] esker_coord_api::Error),
     /// The event store failed.
-    #[error("cannot read the contact lists for groups: {0}")]
+    #[error("cannot read the rooms, or the contact lists for groups: {0}")]
     Events(#[from] esker_events_api::Error),
     /// The operating system could not start a thread.
     #[error("cannot start a thread: {0}")]
     Thread(#[source] io::Error),
+    /// A hook cannot work as it is described.
+    #[error("the hook `{name}` is invalid: {reason}")]
+    Hook {
+        /// The hook's name.
+        name: String,
+        /// What is wrong with it.
+        reason: String,
+    },
 }

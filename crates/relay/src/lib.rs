@@ -4,12 +4,14 @@
 //!
 //! Each module uses only those above it in this list. Rule ids (`RELAY-…`) name the contract in `docs/contracts/relay.md`.
 //!
+//! - `rooms` has the state of a NIP-29 group, and the decisions about it.
 //! - `settings` is one snapshot of the configuration and the operators' changes, with the four decisions made from it.
 //! - `node` follows the store and swaps in each next snapshot.
 //! - [`policy`] has the rules for writing and reading, which ask the settings.
+//! - `handlers` decide about events inside a write turn: those of members and rooms, and your own.
 //! - `net` accepts connections, and reads and writes their frames.
 //! - `protocol` answers the messages of each connection. Committed events reach subscribers through [`esker_live`].
-//! - `services` run in the background: moderation, retention, mirrors and others.
+//! - `services` run in the background: moderation, retention, mirrors, hooks and others.
 //! - `http` has the routes, the information document and the console.
 //! - `server` puts them together.
 
@@ -19,13 +21,17 @@ mod config;
 mod counters;
 mod deprecated;
 mod error;
+mod handlers;
 mod http;
 mod identity;
+mod kinds;
 mod limits;
+mod lists;
 mod net;
 mod node;
 pub mod policy;
 mod protocol;
+mod rooms;
 mod server;
 mod services;
 mod settings;
@@ -40,8 +46,10 @@ pub use counters::{Counters, Refusal};
 #[expect(deprecated, reason = "older programs import these")]
 pub use deprecated::{Pruning, SETTINGS_STREAM, sign_in_path};
 pub use error::Error;
-pub use esker_db_api::Counter;
+pub use esker_db_api::{BoxFuture, Counter};
 pub use esker_events_sync::Direction;
+pub use esker_events_turn::{Turn, TurnError};
+pub use handlers::{Handled, Handler, HandlerError, Incoming};
 pub use identity::Signer;
 pub use limits::Limits;
 pub use net::{
@@ -53,20 +61,22 @@ pub use policy::Policy;
 pub use server::{Builder, Reloader, Server, serve};
 pub use services::{
     Service, ServiceError,
+    hooks::Hook,
     mirrors::{Mirror, Mirrored},
 };
-pub use settings::{Demands, Group, Info, Keep, Retention, Rules};
+pub use settings::{Creators, Demands, Group, Info, Keep, Retention, Rules};
 
 /// Parts that the program `esker` shares with this crate. They may change in any release.
 #[doc(hidden)]
 pub mod internal {
     pub use crate::{
-        commands::{Administration, Listed},
+        commands::{Administration, Listed, ListedRoom, Moved},
         http::sign_in_path,
         identity::{RELAY_KEY, new_secret},
+        kinds::ROOM_RECORD,
         node::{ChangeError, SETTINGS_STREAM},
         services::{leader::leader_address, pruning::Pruning},
-        settings::{Change, Effect, Operator, Subject, Value, author, event},
+        settings::{Change, Effect, Invite, Operator, Subject, Value, author, event},
         text::duration,
         url::Url,
     };

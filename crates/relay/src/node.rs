@@ -2,19 +2,25 @@
 
 mod changes;
 mod members;
+mod membership;
+mod room_draft;
+mod rooms;
+mod sight;
 mod tokens;
 
 use std::sync::Arc;
 
 use arc_swap::{ArcSwap, Guard};
 use esker_coord_api::{Store, Stream};
-use esker_events_api::{Clock, EventStore};
+use esker_events_api::{Clock, EventStore, Refused};
+use esker_events_turn::{Turn, TurnError};
+use esker_nostr::Event;
 use parking_lot::Mutex;
 use tokio::sync::{OnceCell, watch};
 
 pub use self::changes::ChangeError;
-pub(crate) use self::members::Lists;
-use self::tokens::Tokens;
+pub(crate) use self::{members::Lists, membership::SettingsDraft, room_draft::RoomDraft, sight::Sight};
+use self::{rooms::Rooms, tokens::Tokens};
 use crate::{
     counters::Counters,
     error::Error,
@@ -31,6 +37,7 @@ pub struct Node {
     pub(crate) coordination: Store,
     pub(crate) clock: Clock,
     pub(crate) counters: Arc<Counters>,
+    pub(crate) rooms: Arc<Rooms>,
     settings: ArcSwap<Settings>,
     /// Locked while the next snapshot is built. Tells that it is there.
     swapped: Mutex<watch::Sender<()>>,
@@ -57,6 +64,7 @@ impl Node {
             coordination,
             clock,
             counters: Arc::default(),
+            rooms: Arc::default(),
             settings: ArcSwap::from_pointee(settings),
             swapped: Mutex::default(),
             read_to: tokio::sync::Mutex::default(),
@@ -78,19 +86,33 @@ impl Node {
 
     /// Returns the signer with the relay's own key, which the information document lists as `self` (RELAY-14).
     pub async fn signer(&self) -> Result<&Signer, Error> {
+        Ok(self.own_signer().await?)
+    }
+
+    /// Begins a write turn: events, own state and jobs commit together (STORE-T01). It passes no write policy and no handler.
+    /// Both stores must be on one database handle, as `esker_events::open_with_coordination` opens them.
+    pub async fn begin(&self) -> Result<Turn<'_>, TurnError> {
+        // Creating the key is a write of its own.
+        self.own_signer().await?;
+        Turn::begin(&*self.store, &self.coordination).await
+    }
+
+    async fn own_signer(&self) -> Result<&Signer, esker_coord_api::Error> {
         let load = async || {
             let signer = Signer::load(&self.coordination, RELAY_KEY, self.clock.clone()).await?;
+            self.rooms.own_key.get_or_init(|| signer.public_key());
             self.swap(|settings| settings.own_key.replace(signer.public_key()).is_none());
             Ok(signer)
         };
         self.signer.get_or_try_init(load).await
     }
 
-    /// Returns when this node applies every change of the settings, and every contact list, that any node has stored so
+    /// Returns when this node applies every change of the settings and the rooms, and every contact list, that any node has stored so
     /// far. A running node does this by itself within moments.
     pub async fn refresh(&self) -> Result<(), Error> {
         self.read_changes().await?;
         self.resolve_members().await?;
+        self.rooms.read(&*self.store).await?;
         Ok(())
     }
 
@@ -151,6 +173,12 @@ impl Node {
             true
         });
     }
+}
+
+/// Inserts events that the relay has signed. None of them may be refused.
+pub(crate) async fn insert_own(turn: &mut Turn<'_>, events: Vec<Arc<Event>>) -> Result<(), TurnError> {
+    let refused = Refused::check(&turn.insert_verified(events).await?);
+    refused.map_err(|refused| esker_events_api::Error::Engine(Box::new(refused)).into())
 }
 
 #[cfg(test)]

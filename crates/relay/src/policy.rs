@@ -19,7 +19,7 @@ use std::{
 use esker_db_api::BoxFuture;
 use esker_nostr::Event;
 
-pub(crate) use self::plugin::Source;
+pub(crate) use self::{admission::in_store as withdraws_stored, plugin::Source, rate::Senders};
 use self::{
     admission::{Admission, waiver},
     protected::ProtectedEvents,
@@ -46,6 +46,11 @@ pub trait Policy: fmt::Debug + Send + Sync {
     /// Decides whether to accept an event. This runs on a signature verification thread, so it must not block. A
     /// policy that has to look something up returns [`Answer::Pending`].
     fn check(&self, offered: &OfferedEvent<'_>) -> Answer;
+
+    /// Returns `true` if its lookups must wait until the connection's earlier events are stored.
+    fn reads_store(&self) -> bool {
+        false
+    }
 }
 
 /// The two points at which policies run.
@@ -245,7 +250,7 @@ impl Policies {
                     Some(verdict) => (verdict, true),
                     None => return Progress::Decided(refused),
                 },
-                Answer::Pending(verdict) => (verdict, false),
+                Answer::Pending(verdict) => (verdict, policy.reads_store()),
             };
             return Progress::Pending(Lookup {
                 verdict,

@@ -19,6 +19,7 @@ use tokio::sync::watch;
 use self::{ingest::Ingest, query_turns::QueryTurns, slow_queries::SlowQueries};
 use crate::{
     error::Error,
+    handlers::Handlers,
     limits::Limits,
     node::Node,
     policy::{Policies, ReadPolicy},
@@ -52,11 +53,12 @@ impl Relay {
     /// Starts the dispatcher and the verifying threads. Relays of one process share the memory. The store is used on the runtime
     /// that this is called in.
     pub(crate) fn start(
-        node: Arc<Node>,
+        handlers: &Arc<Handlers>,
         policies: Arc<Policies>,
         read_policies: Vec<Arc<dyn ReadPolicy>>,
         memory: Arc<Budget>,
     ) -> Result<Arc<Self>, Error> {
+        let node = Arc::clone(&handlers.node);
         let limits = node.settings().fixed.limits.clone();
         let options = Options {
             memory,
@@ -67,7 +69,7 @@ impl Relay {
         let observer = dispatcher.observer();
         Ok(Arc::new(Self {
             _observing: Observing::new(&node.store, move |changes| observer(changes)),
-            ingest: Ingest::start(&limits, policies, &node)?,
+            ingest: Ingest::start(&limits, policies, handlers)?,
             // Twice as many as the readers, so that each finds its next query when it has answered one.
             query_turns: QueryTurns::new(2 * node.store.readers()),
             node,

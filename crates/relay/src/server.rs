@@ -210,7 +210,8 @@ impl Server {
 async fn load(site: &Site) {
     let load = async || {
         site.node.signer().await?;
-        site.node.refresh().await
+        site.node.refresh().await?;
+        site.services.prepare(&site.node).await
     };
     while let Err(error) = load().await {
         tracing::warn!(%error, "cannot load the relay's settings; clients have to wait");

@@ -1,11 +1,14 @@
 //! Services: named tasks that run beside the connections, and start again when they fail (RELAY-43).
 
 pub(crate) mod activity;
+pub(crate) mod hooks;
 pub(crate) mod leader;
 pub(crate) mod members;
+pub(crate) mod membership;
 pub(crate) mod mirrors;
 pub(crate) mod moderation;
 pub(crate) mod pruning;
+pub(crate) mod rooms;
 pub(crate) mod summary;
 pub(crate) mod sweep;
 
@@ -41,6 +44,7 @@ pub struct Service {
     pub(crate) name: String,
     is_for_leader: bool,
     work: Box<Work>,
+    preparation: Option<Box<Work>>,
     detail: Option<Box<dyn Fn() -> String + Send + Sync>>,
     state: Mutex<State>,
 }
@@ -66,6 +70,7 @@ impl Service {
             name: name.into(),
             is_for_leader: false,
             work: Box::new(move |node| Box::pin(work(node))),
+            preparation: None,
             detail: None,
             state: Mutex::new(State::Waiting),
         }
@@ -90,6 +95,15 @@ impl Service {
     #[must_use]
     pub fn status(mut self, status: impl Fn() -> String + Send + Sync + 'static) -> Self {
         self.detail = Some(Box::new(status));
+        self
+    }
+
+    /// Sets work that each node finishes before it serves clients.
+    pub(crate) fn prepared<F>(mut self, work: impl Fn(Arc<Node>) -> F + Send + Sync + 'static) -> Self
+    where
+        F: Future<Output = Result<(), ServiceError>> + Send + 'static,
+    {
+        self.preparation = Some(Box::new(move |node| Box::pin(work(node))));
         self
     }
 
@@ -156,6 +170,15 @@ pub(crate) struct Services {
 }
 
 impl Services {
+    pub(crate) async fn prepare(&self, node: &Arc<Node>) -> Result<(), ServiceError> {
+        for service in &self.list {
+            if let Some(preparation) = &service.preparation {
+                preparation(Arc::clone(node)).await?;
+            }
+        }
+        Ok(())
+    }
+
     /// Runs them, without end. Each is a task, which ends when this future is dropped.
     pub(crate) async fn run(&self, node: &Arc<Node>) {
         let start = |for_leader| {

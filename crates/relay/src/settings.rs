@@ -14,6 +14,7 @@ mod document;
 mod info;
 mod keeping;
 mod members;
+mod membership;
 mod methods;
 mod reading;
 mod rights;
@@ -29,8 +30,9 @@ use esker_nostr::{PublicKey, SortedList};
 pub(crate) use self::{
     change::{ALL, ALLOWED, READERS, Record, WRITERS},
     document::Kinds,
-    keeping::{Fate, Hold, is_withdrawal},
+    keeping::{Fate, Hold, is_permanent, is_withdrawal},
     members::{Circle, Followed},
+    membership::{Claim, Entry},
     methods::{Call, METHODS},
     reading::{Access, may_gain_by_auth},
     rights::Action,
@@ -40,7 +42,8 @@ pub(crate) use self::{
 pub use self::{
     change::{Change, Operator, Subject, Value, author, event},
     info::Info,
-    rules::{Demands, Group, Keep, List, Lists, Retention, Rules},
+    membership::Invite,
+    rules::{Creators, Demands, Group, Keep, List, Lists, Retention, Rules},
     stored::Effect,
 };
 use crate::{limits::Limits, url::OwnUrls};

@@ -7,6 +7,7 @@ use indicatif::ProgressBar;
 use serde_json::json;
 
 use crate::{
+    administration,
     context::Context,
     exit::Exit,
     output, progress,
@@ -18,7 +19,7 @@ use crate::{
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Checks all derived data against the stored events: index tables, reconciliation sums, statistics, the \
-change log and the search index. It also validates each event and the structure of a SQLite file. The relay \
+change log, the search index, and the signed lists of members and rooms. It also validates each event and the structure of a SQLite file. The relay \
 can keep running.
 
 --repair fixes everything that can be rebuilt from the events. It never removes an event; the output shows \
@@ -100,6 +101,18 @@ async fn work(
         && let Some(folder) = folder
     {
         esker_events::internal::check_search(store, &folder, check.repair, &mut report).await?;
+    }
+    if context.config.bool("members.enabled") || administration::has_rooms(&context.config, store).await? {
+        let (store, relay) = administration::open(&context.config).await?;
+        let problems = relay.check_lists(check.repair).await;
+        store.close().await;
+        for (text, is_mended) in problems.map_err(|error| anyhow::anyhow!(error))? {
+            report(CheckReport::Found(Finding {
+                part: Part::Index,
+                text,
+                is_mended,
+            }));
+        }
     }
     Ok(())
 }

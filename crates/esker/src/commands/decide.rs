@@ -40,6 +40,7 @@ its ban. Without arguments, it lists what operators have allowed.
 
 Examples:
   esker allow npub1… --reason 'my sister'
+  esker allow npub1… --for 30d
   esker allow --writers allowed --readers allowed   closes the relay
   esker allow --writers config                      leaves it to the file
   esker allow --lift npub1…")]
@@ -52,6 +53,9 @@ pub(crate) struct Allow {
     /// Who may read
     #[arg(long, value_name = "WHO", conflicts_with = "lift")]
     readers: Option<Who>,
+    /// End the authors' memberships, with their roles, after this time, such as 30d
+    #[arg(long = "for", value_name = "DURATION", value_parser = super::invite::seconds, conflicts_with_all = ["lift", "event", "kind", "writers", "readers"], requires = "targets")]
+    seconds: Option<i64>,
 }
 
 #[derive(Debug, Clone, Copy, clap::ValueEnum)]
@@ -88,7 +92,7 @@ struct Decision {
 
 /// Runs `ban`.
 pub(crate) async fn ban(context: Context, Ban { decision }: Ban) -> anyhow::Result<Exit> {
-    decision.run(&context, false, Vec::new()).await
+    decision.run(&context, false, Vec::new(), None).await
 }
 
 /// Runs `allow`.
@@ -103,13 +107,24 @@ pub(crate) async fn allow(context: Context, args: Allow) -> anyhow::Result<Exit>
     };
     let whole = [("writers", args.writers), ("readers", args.readers)];
     args.decision
-        .run(&context, true, whole.into_iter().filter_map(change).collect())
+        .run(
+            &context,
+            true,
+            whole.into_iter().filter_map(change).collect(),
+            args.seconds,
+        )
         .await
 }
 
 impl Decision {
-    /// Makes the decisions, and then the further changes.
-    async fn run(self, context: &Context, allows: bool, further: Vec<Change>) -> anyhow::Result<Exit> {
+    /// Makes the decisions, and then the further changes. Authors are allowed for so many seconds, if that is given.
+    async fn run(
+        self,
+        context: &Context,
+        allows: bool,
+        further: Vec<Change>,
+        seconds: Option<i64>,
+    ) -> anyhow::Result<Exit> {
         let lists =
             self.targets.is_empty() && self.event.is_empty() && self.kind.is_empty() && further.is_empty();
         if lists && (self.lift || self.dry_run || self.reason.is_some()) {
@@ -128,6 +143,9 @@ impl Decision {
             if self.lift {
                 return lift(settings, changes, allows).await;
             }
+            if seconds.is_some() && changes.iter().any(|change| change.subject != Subject::Author) {
+                return Err(Usage("--for applies only to authors".into()).into());
+            }
             // All are checked first, so that a mistake in one changes nothing.
             for change in &changes {
                 let hidden = settings.relay.preview(change.clone()).await?;
@@ -136,7 +154,11 @@ impl Decision {
                 }
             }
             for change in changes.into_iter().filter(|_| !self.dry_run) {
-                settings.report(settings.relay.change(change).await?).await?;
+                let number = match seconds {
+                    Some(seconds) => settings.relay.allow_for(change, seconds).await?,
+                    None => settings.relay.change(change).await?,
+                };
+                settings.report(number).await?;
             }
             Ok(())
         };
@@ -237,10 +259,19 @@ fn list(settings: &Settings, allowed: bool) -> anyhow::Result<()> {
     let whole = settings.relay.entries(Subject::Relay).into_iter();
     let whole = whole.filter(|(entry, _)| allowed && ["writers", "readers"].contains(&entry.as_str()));
     found.extend(whole.map(|(entry, value)| (Subject::Relay, entry, value)));
+    let until = |subject: Subject, entry: &str| {
+        settings
+            .relay
+            .member_until(&author(entry).ok().filter(|_| subject == Subject::Author)?)
+    };
     if settings.json {
-        let objects = found.iter().map(
-            |(subject, entry, value)| json!({ "subject": subject, "entry": entry, "reason": value.text() }),
-        );
+        let objects = found.iter().map(|(subject, entry, value)| {
+            let mut object = json!({ "subject": subject, "entry": entry, "reason": value.text() });
+            if let Some(until) = until(*subject, entry) {
+                object["until"] = until.into();
+            }
+            object
+        });
         return Ok(output::line(format_args!(
             "{:#}",
             objects.collect::<serde_json::Value>()
@@ -253,7 +284,10 @@ fn list(settings: &Settings, allowed: bool) -> anyhow::Result<()> {
         );
     }
     for (subject, entry, value) in found {
-        output::line(format!("{}\t{}", shown(subject, &entry), printable(value.text())).trim_end())?;
+        let until = until(subject, &entry)
+            .map(|at| format!("until {}", crate::table::time(at)))
+            .unwrap_or_default();
+        output::line(format!("{}\t{}\t{until}", shown(subject, &entry), printable(value.text())).trim_end())?;
     }
     Ok(())
 }

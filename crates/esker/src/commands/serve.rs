@@ -1,5 +1,6 @@
 //! `esker serve`: the relay, until Ctrl-C or SIGTERM.
 
+pub(crate) mod hooks;
 pub(crate) mod policies;
 mod port;
 mod reload;
@@ -151,6 +152,9 @@ fn relay(config: &Config, limits: Limits, first: &Config, store: &OpenStore) -> 
         .rules(|rules| *rules = configured)
         .indexes(config.indexes())
         .private_app_data(config.bool("events.private_app_data"));
+    let builder = hooks::configured(config)?
+        .into_iter()
+        .fold(builder, Builder::hook);
     Ok(policies::mirrors(config)?
         .into_iter()
         .fold(builder, Builder::mirror))

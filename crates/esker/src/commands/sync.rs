@@ -11,6 +11,7 @@ use esker_nostr::Keys;
 use esker_relay::internal::{RELAY_KEY, new_secret};
 
 use crate::{
+    administration,
     context::Context,
     exit::{Exit, Usage},
     key_file,
@@ -108,8 +109,23 @@ pub(crate) async fn run(context: Context, args: Sync) -> anyhow::Result<Exit> {
         keys = Some(relay_keys(&context, if only_reads { Access::Change } else { access }).await?);
     }
     let store = store::open(&context.config, Purpose::Events, access).await?;
+    let sends = args.direction != Direction::Down;
+    let (store, events, filters) =
+        if sends && administration::has_rooms(&context.config, &**store.events()).await? {
+            store.close().await;
+            let (store, relay) = administration::open(&context.config).await?;
+            let (events, filters) = relay
+                .public_view(filters)
+                .await
+                .map_err(|error| anyhow::anyhow!(error))?;
+            eprintln!("note: only what a stranger may read of the rooms is sent");
+            (store, events, filters)
+        } else {
+            let events = Arc::clone(store.events());
+            (store, events, filters)
+        };
     let report = Report::new(context.json);
-    let mut sync = Synchronisation::new(connection, Arc::clone(store.events()), args.direction.into())
+    let mut sync = Synchronisation::new(connection, events, args.direction.into())
         .without(context.config.kinds("events.private_kinds").into_iter().collect())
         .telling(|progress| report.show(&progress));
     if args.dry_run {

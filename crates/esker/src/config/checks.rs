@@ -131,6 +131,19 @@ pub(super) fn filter(value: &str) -> Result<(), String> {
         .map_err(|error| error.to_string())
 }
 
+pub(super) fn fees(value: &str) -> Result<(), String> {
+    let is_fee = |fee: &serde_json::Value| fee["amount"].is_u64() && fee["unit"].is_string();
+    let is_list = |(name, list): (&String, &serde_json::Value)| {
+        ["admission", "subscription", "publication"].contains(&name.as_str())
+            && list.as_array().is_some_and(|list| list.iter().all(is_fee))
+    };
+    let fees = serde_json::from_str::<serde_json::Map<_, _>>(value);
+    if value.is_empty() || fees.is_ok_and(|fees| fees.iter().all(is_list)) {
+        return Ok(());
+    }
+    Err("expected the lists `admission`, `subscription` or `publication`, whose entries have an `amount` and a `unit`".into())
+}
+
 pub(super) fn color(value: &str) -> Result<(), String> {
     let digits = value.strip_prefix('#').unwrap_or_default();
     let is_color = digits.len() == 6 && digits.bytes().all(|digit| digit.is_ascii_hexdigit());

@@ -1,7 +1,10 @@
 //! Values that are valid alone, but contradict each other.
 
 use super::{Config, Problems, Setting};
-use crate::suggestion::{did_you_mean, nearest};
+use crate::{
+    commands::serve::hooks,
+    suggestion::{did_you_mean, nearest},
+};
 
 /// Pairs of limits of which the first must not be greater, if both are chosen and neither is 0.
 const ORDERED: [(&str, &str); 3] = [
@@ -54,6 +57,35 @@ impl Config {
             refuse(mirror, ["auth", "key_file"], "the key would never be used");
         }
         self.check_groups(problems);
+        self.check_hooks(problems);
+    }
+
+    /// Checks that each hook has one target, and only the keys that go with it.
+    fn check_hooks(&self, problems: &mut Problems) {
+        let mut names = std::collections::HashSet::new();
+        for hook in self.tables("hook") {
+            let has = |name: &str| !hook.text(name).trim().is_empty();
+            let reason = if ["exec", "url", "queue"]
+                .into_iter()
+                .filter(|name| has(name))
+                .count()
+                != 1
+            {
+                "it needs exactly one of `exec`, `url` and `queue`".to_owned()
+            } else if has("key_file") && !has("exec") || has("secret") && !has("url") {
+                "`key_file` goes only with `exec`, and `secret` only with `url`".to_owned()
+            } else if !names.insert(hook.text("name")) {
+                "another hook has the same name".to_owned()
+            } else if let Err(esker_relay::Error::Hook { reason, .. }) = hooks::of(self, hook).check() {
+                reason
+            } else {
+                continue;
+            };
+            let Setting { value, origin } = hook.setting("name");
+            problems
+                .0
+                .push(format!("{origin}: the hook {value} is invalid: {reason}"));
+        }
     }
 
     /// Checks that each rule for old events names a group that exists.

@@ -1,5 +1,6 @@
 //! The table of configuration keys, from which `esker config` and the reference are made.
 
+mod community;
 mod key;
 mod limits;
 mod policy;
@@ -18,7 +19,7 @@ const U32: i64 = 0xFFFF_FFFF;
 
 /// Every key, in the order of the reference.
 pub(crate) static KEYS: LazyLock<Vec<Key>> =
-    LazyLock::new(|| [RELAY, policy::KEYS, STORE, limits::KEYS, LOG].concat());
+    LazyLock::new(|| [RELAY, policy::KEYS, community::KEYS, STORE, limits::KEYS, LOG].concat());
 
 const RELAY: &[Key] = &[
     text(

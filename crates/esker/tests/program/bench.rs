@@ -281,3 +281,23 @@ fn wake_wakes_another_process() {
     let done = folder.run(&[&["bench", "wake", "--store", "memory:"], &small[..]].concat());
     assert!(done.code == Some(2) && done.stderr.contains("memory"), "{done:?}");
 }
+
+#[test]
+fn rooms_measures_chat_beside_notes() {
+    let figures = Folder::new().json(&[
+        "bench",
+        "rooms",
+        "--rooms",
+        "3",
+        "--members",
+        "2",
+        "--messages",
+        "50",
+    ]);
+    for sort in ["notes", "chat"] {
+        assert!(
+            figures[sort]["ok_per_second"].as_f64().unwrap() > 0.0,
+            "{figures}"
+        );
+    }
+}

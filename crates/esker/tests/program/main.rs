@@ -3,7 +3,9 @@
 #![allow(clippy::unwrap_used)]
 
 mod bench;
+mod bots;
 mod checking;
+mod community;
 mod configuration;
 mod connecting;
 mod coordination;

@@ -45,3 +45,19 @@ fn relay_10_an_operator_bans_a_spammer_in_a_browser() {
     let address = relay.url.replacen("ws", "http", 1);
     run("admin.mjs", &[&address, &const_hex::encode(secret)]);
 }
+
+#[test]
+fn relay_56_three_libraries_drive_a_community_through_its_life() {
+    let secret = [7; 32];
+    let operator = Keys::from_secret(secret).expect("a secret key").public();
+    let folder = Folder::new();
+    let settings = "members.enabled = true\nrooms.enabled = true\npolicy.writers = 'allowed'";
+    folder.write(
+        "esker.toml",
+        format!("relay.operators = '{operator}'\n{settings}"),
+    );
+    let relay = Relay::start(&folder, &[]);
+    let text = run("community.mjs", &[&relay.url, &const_hex::encode(secret)]);
+    assert!(text.ends_with("all steps passed\n"), "{text}");
+    folder.ok(&["check"]);
+}

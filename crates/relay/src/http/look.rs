@@ -4,12 +4,14 @@
 use std::{
     cmp::Reverse,
     collections::{HashMap, HashSet},
+    sync::Arc,
 };
 
-use esker_events_api::{Error, Filters, PageLimits, Query};
-use esker_nostr::{Event, EventFields, EventId, Filter, PublicKey, kind, nip19};
+use esker_events_api::{Error, EventStore, Filters, Guard as _, PageLimits, Query};
+use esker_nostr::{Canonical, Event, EventFields, EventId, Filter, PublicKey, kind, nip19};
 
 use crate::{
+    node::Sight,
     protocol::{Relay, fair_queue::Share},
     settings::{Access, Operator, Target},
     text::excerpt,
@@ -58,6 +60,9 @@ pub(super) struct Report {
 pub(super) struct Look<'r> {
     relay: &'r Relay,
     access: Access,
+    /// The store without the rooms that are closed to the operator.
+    store: Arc<dyn EventStore>,
+    sight: Sight,
 }
 
 impl<'r> Look<'r> {
@@ -67,7 +72,16 @@ impl<'r> Look<'r> {
             Operator::Key(key) => settings.access(&[key]),
             Operator::Local => settings.access(&[]),
         };
-        Self { relay, access }
+        let (store, sight) = (
+            relay.node.view(|| access.keys().clone()),
+            relay.node.sight(access.keys().clone()),
+        );
+        Self {
+            relay,
+            access,
+            store,
+            sight,
+        }
     }
 
     fn restricted(&self, mut filter: Filter) -> Filters {
@@ -81,7 +95,7 @@ impl<'r> Look<'r> {
         let mut next = Some(Query::new(self.restricted(filter)));
         while let Some(query) = next {
             let turn = self.relay.query_turns.next(&share).await;
-            let page = self.relay.node.store.page(query).await?;
+            let page = self.store.page(query).await?;
             turn.complete();
             let events = page.events.into_iter().map(Event::from_canonical);
             events.flatten().for_each(&mut look);
@@ -141,7 +155,7 @@ impl<'r> Look<'r> {
         Ok(Author {
             key,
             name: name(&self.names(vec![key]).await?, key),
-            events: self.relay.node.store.count(filters).await?,
+            events: self.store.count(filters).await?,
             latest: String::new(),
         })
     }
@@ -172,7 +186,9 @@ impl<'r> Look<'r> {
         };
         let held = quarantine.read(case, 0, limits).await?;
         let events = held.iter().filter_map(esker_events_api::quarantine::Held::event);
-        let visible = events.filter(|event| self.access.reader().sees(event));
+        let visible = events.filter(|event| {
+            self.access.reader().sees(event) && self.sight.sees(Canonical::new(event.json()))
+        });
         Ok(visible
             .map(|event| excerpt(&event.content(), 100))
             .filter(|text| !text.is_empty())

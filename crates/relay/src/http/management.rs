@@ -21,7 +21,10 @@ use super::{
     response,
     site::Site,
 };
-use crate::settings::{Action, Call, Change, METHODS, Operator, Settings, Subject, Value};
+use crate::{
+    node::ChangeError,
+    settings::{Action, Call, Change, Entry, Invite, METHODS, Operator, Record, Settings, Subject, Value},
+};
 
 const RPC: &str = "application/nostr+json+rpc";
 
@@ -72,22 +75,31 @@ async fn answer(site: &Site, request: Request) -> Result<Json, (StatusCode, Stri
     let by = Operator::Key(signed.key);
     // Another node may have changed the operator's rights a moment ago.
     node.read_changes().await.map_err(failed)?;
-    node.settings()
-        .may(by, Action::Look)
-        .map_err(refuse(StatusCode::FORBIDDEN))?;
+    let settings = node.snapshot();
+    let may_look = settings.may(by, Action::Look);
+    if !settings.may_invite(by) {
+        may_look.clone().map_err(refuse(StatusCode::FORBIDDEN))?;
+    }
     let question: Question = serde_json::from_slice(&body)
         .map_err(|error| {
             format!("the request must have the form `{{\"method\":\"…\",\"params\":[…]}}`: {error}")
         })
         .map_err(refuse(StatusCode::BAD_REQUEST))?;
     // A refused call is an answer too.
-    let Some((_, call)) = METHODS.iter().find(|(name, _)| *name == question.method) else {
+    let Some(method @ (name, call)) = METHODS.iter().find(|(name, _)| *name == question.method) else {
         let error = format!(
             "unknown method `{}`; call `supportedmethods` for a list",
             question.method
         );
         return Err((StatusCode::OK, error));
     };
+    if !settings.may_call(by, method) {
+        may_look.map_err(refuse(StatusCode::FORBIDDEN))?;
+        if call.is_for_invites() {
+            let error = format!("`{name}` needs `members.enabled = true`, and a role that has `createclaim`");
+            return Err((StatusCode::OK, error));
+        }
+    }
     // Also a call that changes nothing now could do so later.
     if !call.reads() && !signed.use_up(node).await.map_err(failed)? {
         return Err((StatusCode::UNAUTHORIZED, REPLAYED.into()));
@@ -126,6 +138,14 @@ async fn make(
         Call::AllowedKinds => return Ok(settings.decided_kinds(true).into()),
         Call::DeniedKinds => return Ok(settings.decided_kinds(false).into()),
         Call::Given => return Ok(given(&settings)),
+        Call::Invites => {
+            let open = settings
+                .invites_of(by)
+                .filter(|invite| invite.lapse(node.clock.now()).is_none());
+            return Ok(open.map(|invite| invite.code.clone()).collect());
+        }
+        Call::Invite => return done(node.invite(Invite::new(Some(needed(0)?), by)).await),
+        Call::Uninvite => return done(node.uninvite(by, &needed(0)?).await),
         Call::Reported => {
             let reports = Look::new(&site.relay, by)
                 .reports()
@@ -137,8 +157,7 @@ async fn make(
         // Only what was allowed is taken back by `unallow…`, and only what was denied by `un…`.
         Call::Unallow(subject) | Call::Undeny(subject) => {
             let entry = Change::new(subject, needed(0)?, None);
-            let lifted = node.lift(by, entry, matches!(call, Call::Unallow(_))).await;
-            return lifted.map(|_| true.into()).map_err(|error| error.to_string());
+            return done(node.lift(by, entry, matches!(call, Call::Unallow(_))).await);
         }
         Call::Allow(subject) => Change::new(subject, needed(0)?, Some(Value::Allowed(reason))),
         Call::Deny(subject) => Change::new(subject, needed(0)?, Some(Value::Denied(reason))),
@@ -148,14 +167,28 @@ async fn make(
                 .map(|index| parameter(index).unwrap_or_default())
                 .join(": ");
             let text = text.trim_matches([':', ' ']).to_owned();
-            Change::new(Subject::Role, needed(0)?, Some(Value::Text(text)))
+            let change = Change::new(Subject::Role, needed(0)?, Some(Value::Text(text)));
+            let [color, order] =
+                [3, 4].map(|index| parameter(index).filter(|text| text.parse::<i32>().is_ok()));
+            let looks = |change: &Change, _| {
+                let role = change.entry.clone();
+                let looks = settings
+                    .rules
+                    .has_members
+                    .then_some(Entry::Looks { role, color, order });
+                looks.map(Record::Members).into_iter().collect()
+            };
+            return done(node.change_with(by, change, looks).await);
         }
         Call::DeleteRole => Change::new(Subject::Role, needed(0)?, None),
         Call::Give => Change::new(Subject::Right, right()?, Some(Value::Allowed(String::new()))),
         Call::Take => Change::new(Subject::Right, right()?, None),
     };
-    let changed = node.change(by, change).await;
-    changed.map(|_| true.into()).map_err(|error| error.to_string())
+    done(node.change(by, change).await)
+}
+
+fn done<T>(result: Result<T, ChangeError>) -> Result<Json, String> {
+    result.map(|_| true.into()).map_err(|error| error.to_string())
 }
 
 /// The keys with the methods that were given to them.

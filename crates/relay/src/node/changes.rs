@@ -28,6 +28,9 @@ pub enum ChangeError {
     /// The event store failed.
     #[error("the event could not be read: {0}")]
     Events(#[from] esker_events_api::Error),
+    /// The write turn with the relay's lists failed.
+    #[error("the change could not be stored: {0}")]
+    Turn(#[from] esker_events_turn::TurnError),
 }
 
 impl Node {
@@ -121,18 +124,22 @@ impl Node {
 
     /// Stores a change, and returns its offset when it is in force on this node.
     pub(crate) async fn change(&self, by: Operator, change: Change) -> Result<i64, ChangeError> {
-        self.change_with(by, change, Vec::new()).await
+        self.change_with(by, change, |_, _| Vec::new()).await
     }
 
-    async fn change_with(
+    /// The same, with further records that follow from the checked change and its time.
+    pub(crate) async fn change_with(
         &self,
         by: Operator,
         change: Change,
-        others: Vec<Change>,
+        others: impl FnOnce(&Change, i64) -> Vec<Record>,
     ) -> Result<i64, ChangeError> {
         let (change, at) = (self.check(by, change).await?, self.clock.now());
-        let changes = [change].into_iter().chain(others);
-        let records: Vec<_> = changes.map(|change| Record::Change { change, by, at }).collect();
+        let mut records = others(&change, at);
+        records.insert(0, Record::Change { change, by, at });
+        if self.settings().signs_lists() {
+            return self.change_members(|_| Ok(records)).await;
+        }
         Ok(self.publish(records).await?)
     }
 
@@ -166,7 +173,14 @@ impl Node {
             .undoable(offset)
             .map(crate::settings::Made::undoing);
         let mut changes = undoing.map_err(ChangeError::Invalid)?;
-        self.change_with(by, changes.remove(0), changes).await
+        let first = changes.remove(0);
+        let others = |_: &Change, at| {
+            changes
+                .into_iter()
+                .map(|change| Record::Change { change, by, at })
+                .collect()
+        };
+        self.change_with(by, first, others).await
     }
 
     /// Returns when the leader has hidden, restored or deleted the events of a change, and of all before it.

@@ -94,7 +94,8 @@ fn is_honoured(node: &Node, request: &Event) -> bool {
     vanish::honours(request, Some(&node.settings().rules.info.url))
 }
 
-async fn in_store(node: &Node, request: &Event) -> Result<bool, Error> {
+/// True if a request withdraws a stored event.
+pub(crate) async fn in_store(node: &Node, request: &Event) -> Result<bool, Error> {
     let (store, author): (&dyn EventStore, _) = (&*node.store, request.pubkey());
     let own = Filter::default().authors([author]).until(request.created_at());
     let Targets { ids, addresses } = Targets::of(request);

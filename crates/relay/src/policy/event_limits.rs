@@ -5,7 +5,7 @@ use std::sync::Arc;
 use esker_nostr::{EventFields, kind};
 
 use super::{Answer, OfferedEvent, Policy, Stage, from_fn};
-use crate::{counters::Refusal, node::Node};
+use crate::{counters::Refusal, kinds::ROOM_RECORD, node::Node};
 
 /// The policies that the limits ask for, in order.
 pub(super) fn policies(node: &Arc<Node>) -> [Arc<dyn Policy>; 4] {
@@ -13,7 +13,7 @@ pub(super) fn policies(node: &Arc<Node>) -> [Arc<dyn Policy>; 4] {
     [
         Arc::new(max_size(Arc::clone(node))),
         Arc::new(MaxTags(limits.event_tags)),
-        Arc::new(NoAuthEvents),
+        Arc::new(ReservedKinds),
         Arc::new(MaxTimeAhead(limits.created_at_ahead_secs)),
     ]
 }
@@ -53,20 +53,21 @@ impl Policy for MaxTags {
     }
 }
 
-/// Refuses kind 22242: such an event would let others authenticate as its author (NIP-42).
+/// Refuses the records of rooms, and kind 22242, which would let others authenticate as its author (NIP-42).
 #[derive(Debug)]
-struct NoAuthEvents;
+struct ReservedKinds;
 
-impl Policy for NoAuthEvents {
+impl Policy for ReservedKinds {
     fn stage(&self) -> Stage {
         Stage::BeforeSignature
     }
 
     fn check(&self, offered: &OfferedEvent<'_>) -> Answer {
-        if offered.event.kind() != kind::AUTH {
-            return Answer::ACCEPT;
+        match offered.event.kind() {
+            kind::AUTH => Answer::refuse(Refusal::Kind, "invalid: kind 22242 belongs in an AUTH message"),
+            ROOM_RECORD => Answer::refuse(Refusal::Kind, "blocked: this relay keeps kind 9029 for itself"),
+            _ => Answer::ACCEPT,
         }
-        Answer::refuse(Refusal::Kind, "invalid: kind 22242 belongs in an AUTH message")
     }
 }
 

@@ -13,22 +13,29 @@ const SENDERS: usize = 10_000;
 
 /// The events of each sender that are not forgiven yet, in sixtieths of an event, and the time at which they were counted.
 #[derive(Debug)]
-struct Senders<S> {
+pub(crate) struct Senders<S> {
     used: HashMap<S, (i64, i64)>,
     /// The number at which some are forgotten, if it is more than [`SENDERS`].
     full_at: usize,
 }
 
 impl<S: Eq + Hash> Senders<S> {
-    fn new() -> Mutex<Self> {
+    pub(crate) fn new() -> Mutex<Self> {
         Mutex::new(Self {
             used: HashMap::new(),
             full_at: 0,
         })
     }
 
+    /// Takes back the last count of a sender.
+    pub(crate) fn forgive(&mut self, sender: &S) {
+        if let Some((used, _)) = self.used.get_mut(sender) {
+            *used -= 60;
+        }
+    }
+
     /// Counts an event, unless the sender has exceeded its limit.
-    fn count(&mut self, sender: S, max: u32, now: i64, (reason, name): (Refusal, &str)) -> Answer {
+    pub(crate) fn count(&mut self, sender: S, max: u32, now: i64, (reason, name): (Refusal, &str)) -> Answer {
         let max = i64::from(max);
         // Each second forgives a sixtieth of what a minute allows.
         let left = |(used, at): (i64, i64)| used.saturating_sub((now - at).max(0).saturating_mul(max)).max(0);

@@ -10,9 +10,10 @@
 //! queue, where a client with few events passes those with many.
 //!
 //! An offer whose policy looks something up leaves its chunk and waits in a task. Later offers of its connection
-//! stay behind it ([`order`]); nothing else waits.
+//! stay behind it ([`order`]); nothing else waits. An offer that a handler wants goes through the [`lane`].
 
 mod answers;
+mod lane;
 mod offer;
 mod order;
 
@@ -31,13 +32,13 @@ use parking_lot::{Condvar, Mutex, MutexGuard};
 use tokio::{runtime::Handle, sync::Semaphore};
 
 pub(crate) use self::offer::{Offer, Publisher};
-use self::order::Order;
+use self::{lane::Lane, order::Order};
 use super::fair_queue::FairQueue;
 use crate::{
     counters::{Counters, Refusal},
     error::Error,
+    handlers::Handlers,
     limits::Limits,
-    node::Node,
     policy::{Lookup, Policies, Progress, Stage, Verdict},
 };
 
@@ -69,6 +70,7 @@ struct Shared {
     chunks: Order,
     threads: usize,
     policies: Arc<Policies>,
+    lane: Lane,
     clock: Clock,
     store: Arc<dyn EventStore>,
     counters: Arc<Counters>,
@@ -116,14 +118,19 @@ struct Checked {
 
 impl Ingest {
     /// Starts the threads. They use the store on the runtime that this is called in.
-    pub(crate) fn start(limits: &Limits, policies: Arc<Policies>, node: &Node) -> Result<Self, Error> {
-        let threads = limits.verify_threads();
+    pub(crate) fn start(
+        limits: &Limits,
+        policies: Arc<Policies>,
+        handlers: &Arc<Handlers>,
+    ) -> Result<Self, Error> {
+        let (node, threads) = (&handlers.node, limits.verify_threads());
         let shared = Arc::new(Shared {
             queue: Mutex::default(),
             ready: Condvar::new(),
             chunks: Order::default(),
             threads,
             policies,
+            lane: Lane::start(Arc::clone(handlers)),
             clock: node.clock.clone(),
             store: Arc::clone(&node.store),
             counters: Arc::clone(&node.counters),
@@ -341,12 +348,14 @@ impl Shared {
     /// start last, so that none of them overtakes an earlier offer.
     fn pass_on(self: &Arc<Self>, chunk: Vec<Checked>, under_way: UnderWay) {
         let mut offers = Vec::with_capacity(chunk.len());
-        let mut events = Vec::with_capacity(chunk.len());
+        let mut diverted = Vec::new();
         let mut waiting: Vec<BoxFuture<'static, ()>> = Vec::new();
         for mut checked in chunk {
             if checked.lookup.is_none() && !checked.offer.keeps_order() {
-                events.push(Arc::clone(&checked.event));
-                offers.push((checked.offer, checked.event));
+                match self.lane.divert(checked.offer, checked.event) {
+                    Ok(waiting) => diverted.push(waiting),
+                    Err(direct) => offers.push(direct),
+                }
                 continue;
             }
             checked.offer.wait_in_order();
@@ -358,8 +367,11 @@ impl Shared {
                 lookup => Box::pin(shared.insert_in_order(checked, lookup)),
             });
         }
-        if !events.is_empty() {
-            self.insert(offers, events, under_way);
+        if !offers.is_empty() {
+            self.insert(offers, under_way);
+        }
+        for waiting in diverted {
+            self.lane.push(waiting);
         }
         for task in waiting {
             self.runtime.spawn(task);
@@ -395,10 +407,7 @@ impl Shared {
     /// connection. Then it inserts the event.
     async fn insert_in_order(self: Arc<Self>, checked: Checked, lookup: Option<Lookup>) {
         let Checked {
-            mut offer,
-            event,
-            now,
-            ..
+            offer, event, now, ..
         } = checked;
         if let Some(lookup) = lookup {
             let verdict = self.finish(lookup, &offer, &event, now).await;
@@ -407,11 +416,19 @@ impl Shared {
             }
         }
         offer.earlier_inserted().await;
+        let pass = offer.passing();
+        let (mut offer, event) = match self.lane.divert(offer, event) {
+            Ok(waiting) => {
+                self.lane.push(waiting);
+                return pass();
+            }
+            Err(direct) => direct,
+        };
         offer.inserts(event.id());
         let mut inserting = self.store.insert_batch(vec![Arc::clone(&event)]);
         // The first poll puts the event into the store's queue. Later events may follow it there at once.
         let polled = poll_fn(|cx| Poll::Ready(inserting.as_mut().poll(cx))).await;
-        offer.inserted();
+        pass();
         let outcomes = match polled {
             Poll::Ready(outcomes) => outcomes,
             Poll::Pending => inserting.await,
@@ -422,7 +439,8 @@ impl Shared {
     }
 
     /// Inserts a batch. It is in the store's queue when this returns, and a task waits for its outcomes.
-    fn insert(&self, mut offers: Vec<(Offer, Arc<Event>)>, events: Vec<Arc<Event>>, under_way: UnderWay) {
+    fn insert(&self, mut offers: Vec<(Offer, Arc<Event>)>, under_way: UnderWay) {
+        let events = offers.iter().map(|(_, event)| Arc::clone(event)).collect();
         for (offer, event) in &mut offers {
             offer.inserts(event.id());
         }

@@ -3,6 +3,7 @@
 mod admission;
 mod changes;
 mod filters;
+mod invites;
 mod queries;
 mod reconciliation;
 
@@ -12,8 +13,8 @@ use std::{
     time::Duration,
 };
 
-use esker_events_api::{Filters, Selection};
-use esker_live::{Charge, Outbound, Registration, Subscription};
+use esker_events_api::{EventStore, Filters, Selection};
+use esker_live::{Charge, Frame, Outbound, Registration, Subscription};
 use esker_nostr::{
     ClientMessage, DistinctAuthors, Event, EventFields, EventId, Filter, MessageError, PublicKey,
     RelayMessage, SortedList, event, message::Subject,
@@ -28,6 +29,7 @@ use self::{
 use super::{Relay, authentication::authenticate, fair_queue::Share, ingest::Publisher, reply};
 use crate::{
     client::{Client, KEYS_MAX},
+    node::Sight,
     settings::Group,
     text::shorten,
 };
@@ -183,7 +185,22 @@ impl Session {
             Ok(admitted) => admitted,
             Err(reason) => return self.refuse(id, &reason),
         };
+        let invite = match self.invite_for(&filters).await {
+            Ok(invite) => invite,
+            Err(reason) => return self.refuse(id, &reason),
+        };
+        if let Some(invite) = invite {
+            let (head, body) = (Frame::head(id), invite.json().clone());
+            self.outbound.push(Frame::Event {
+                head,
+                body,
+                live: false,
+            });
+        }
         let max = self.limit_of(|group| group.limit_max, limits.limit_max);
+        if self.relay.node.settings().rules.has_rooms {
+            filters::widen_for_rooms(&mut filters, max);
+        }
         filters::clamp(&mut filters, limits.limit_default, max);
         let bytes = filters::bytes(&filters);
         let query = Selection::new(filters.into(), self.page_limits(), limits.limit_extra);
@@ -251,6 +268,25 @@ impl Session {
         Ok(())
     }
 
+    /// The client's keys that are not banned.
+    fn keys(&self) -> SortedList<PublicKey> {
+        let keys = self.client.keys();
+        if keys.is_empty() {
+            keys
+        } else {
+            self.relay.node.settings().access(&keys).keys().clone()
+        }
+    }
+
+    /// The store without the events of rooms that this client may not see (RELAY-58).
+    fn store(&self) -> Arc<dyn EventStore> {
+        self.relay.node.view(|| self.keys())
+    }
+
+    fn sight(&self) -> Sight {
+        self.relay.node.sight(self.keys())
+    }
+
     /// A limit of this client: that of the group of its keys, or the usual one (RELAY-27).
     fn limit_of<T>(&self, of_group: impl FnOnce(&Group) -> Option<T>, usual: T) -> T {
         let settings = self.relay.node.settings();
@@ -297,13 +333,14 @@ impl Session {
         let (subscription, registration, ready) = match replaced {
             None => {
                 let subscription = Arc::new(subscription);
-                let registration = dispatcher.register(filters, Arc::clone(&subscription) as _);
+                let registration =
+                    dispatcher.register(filters, self.sight().before(Arc::clone(&subscription) as _));
                 (subscription, registration, None)
             }
             Some(replaced) => {
                 let subscription = Arc::new(subscription.replacing(replaced.subscription));
                 self.subscription_ended.notify_one();
-                let sink = Arc::clone(&subscription) as _;
+                let sink = self.sight().before(Arc::clone(&subscription) as _);
                 let registration = dispatcher.replace(replaced.registration, filters, sink);
                 (subscription, registration, Some(ready))
             }
@@ -343,7 +380,7 @@ impl Session {
                     [filter] => DistinctAuthors::of(filter),
                     _ => None,
                 },
-                parts: Part::of(filters, self.page_limits()),
+                parts: Part::of(filters, self.page_limits(), !self.relay.node.guards_rooms()),
                 counted: 0,
                 admitted,
             }));

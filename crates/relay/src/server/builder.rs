@@ -17,12 +17,15 @@ use super::{Reloader, Server};
 use crate::{
     config::Config,
     error::Error,
+    handlers::{Handler, Handlers},
     http::Site,
     net::listen::listen,
     node::Node,
     policy::{Policies, Policy, ReadPolicy},
     protocol::Relay,
-    services::{self, Service, Services, activity::Activity, leader::Leadership, mirrors::Mirror},
+    services::{
+        self, Service, Services, activity::Activity, hooks::Hook, leader::Leadership, mirrors::Mirror,
+    },
     settings::{Fixed, Rules, Settings},
     url::{OwnUrls, Url},
 };
@@ -42,6 +45,8 @@ pub struct Builder {
     read_policies: Vec<Arc<dyn ReadPolicy>>,
     services: Vec<Service>,
     mirrors: Vec<Mirror>,
+    handlers: Vec<Arc<dyn Handler>>,
+    hooks: Vec<Hook>,
     routes: Router<Arc<Node>>,
 }
 
@@ -91,6 +96,18 @@ impl Builder {
     /// Adds another relay to keep in sync with, after those of [`Config::mirrors`].
     pub fn mirror(mut self, mirror: Mirror) -> Self {
         self.mirrors.push(mirror);
+        self
+    }
+
+    /// Adds a handler that decides about events inside a write turn. Those of members and rooms are asked first.
+    pub fn handler(mut self, handler: impl Handler + 'static) -> Self {
+        self.handlers.push(Arc::new(handler));
+        self
+    }
+
+    /// Adds a hook, which turns matching events into jobs.
+    pub fn hook(mut self, hook: Hook) -> Self {
+        self.hooks.push(hook);
         self
     }
 
@@ -188,7 +205,7 @@ impl Builder {
             private_kinds: config.private_kinds.into_iter().chain(app_data).collect(),
             indexes: self.indexes,
             has_search: store.has_search(),
-            has_write_policies: !write_policies.is_empty(),
+            has_write_policies: !write_policies.is_empty() || !self.handlers.is_empty(),
             has_read_policies: !read_policies.is_empty(),
         };
         let in_memory = || {
@@ -199,7 +216,13 @@ impl Builder {
         let coordination = config.coordination.unwrap_or_else(in_memory);
         let leadership = Leadership::new(coordination.clone(), Some(address));
         let node = Node::new(store, coordination, config.clock, Settings::new(fixed, rules));
-        let policies = Arc::new(Policies::new(&node, write_policies));
+        let room_services = services::rooms::services(&node);
+        let handlers = Handlers::new(&node, self.handlers);
+        let hook_services = services::hooks::services(&handlers, self.hooks)?;
+        let policies = Arc::new(Policies::new(
+            &node,
+            [write_policies, handlers.policies()].concat(),
+        ));
         let mirrors = config
             .mirrors
             .into_iter()
@@ -207,11 +230,12 @@ impl Builder {
             .chain(self.mirrors)
             .collect();
         let (mirror_services, mirrors) = services::mirrors::services(&node, &policies, mirrors);
-        let relay = Relay::start(node, policies, read_policies, Arc::clone(memory))?;
+        let relay = Relay::start(&handlers, policies, read_policies, Arc::clone(memory))?;
         let activity = Arc::new(Activity::default());
         let own = [
             services::settings(),
             services::members::service(),
+            services::membership::service(),
             services::moderation::service(),
             services::pruning::service(),
             services::sweep::service(),
@@ -220,8 +244,10 @@ impl Builder {
         ];
         let list = mirror_services
             .into_iter()
+            .chain(hook_services)
             .chain(self.services)
             .chain(own)
+            .chain(room_services)
             .map(Arc::new)
             .collect();
         let services = Services {

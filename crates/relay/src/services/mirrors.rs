@@ -176,7 +176,9 @@ impl Task {
             // Older events would be fetched and refused in each pass.
             let (longest, clock) = (node.settings().longest_retention(), node.clock.clone());
             self.status.send_replace(Status::default());
-            let mut mirror = Synchronisation::with(url, Arc::clone(&node.store), *direction)
+            let (guards, mut rooms) = (node.guards_rooms(), node.rooms.news.subscribe());
+            let (store, filter) = node.public_view(filter.clone());
+            let mut mirror = Synchronisation::with(url, store, *direction)
                 .without(node.settings().fixed.private_kinds.clone())
                 .screening(Arc::clone(&self.screens.0), Arc::clone(&self.screens.1))
                 .not_before(move || longest.map(|seconds| clock.now().saturating_sub(seconds)))
@@ -187,8 +189,9 @@ impl Task {
                 mirror = mirror.authenticating(keys.clone());
             }
             tokio::select! {
-                never = Box::pin(mirror.follow(vec![filter.clone()])) => match never {},
-                _ = node.wait_for(|settings| settings.longest_retention() != longest) => {}
+                never = Box::pin(mirror.follow(vec![filter])) => match never {},
+                _ = node.wait_for(|settings| settings.longest_retention() != longest || node.guards_rooms() != guards) => {}
+                _ = rooms.wait_for(|()| node.guards_rooms()), if !guards => {}
             }
         }
     }

@@ -8,7 +8,7 @@ use esker_nostr::{Canonical, EventFields, EventId, Filter, PublicKey, kind, nip1
 use super::{Service, ServiceError};
 use crate::{
     node::{Lists, Node},
-    settings::{Fate, Fixed, Group, Retention, Rules, Settings, is_withdrawal},
+    settings::{Fate, Fixed, Group, Retention, Rules, Settings, is_permanent},
 };
 
 /// The seconds between two runs.
@@ -213,7 +213,7 @@ impl<'r> Run<'r> {
     async fn oldest_beyond(&self, max: u64) -> Result<Option<Filter>, Error> {
         let mut stats = self.store.stats().await?;
         let is_exempt =
-            |kind: u16| kind::is_replaceable(kind) || kind::is_addressable(kind) || is_withdrawal(kind);
+            |kind: u16| kind::is_replaceable(kind) || kind::is_addressable(kind) || is_permanent(kind);
         stats.kinds.retain(|stats| !is_exempt(stats.kind));
         let events: u64 = stats.kinds.iter().map(|kind| kind.events).sum();
         let bytes: u64 = stats.kinds.iter().map(|kind| kind.json_bytes).sum();

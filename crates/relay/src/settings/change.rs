@@ -308,6 +308,8 @@ pub(crate) enum Record {
         #[serde(default)]
         at: i64,
     },
+    /// An invite was made, used or deleted, or a membership was limited.
+    Members(super::Entry),
     /// Stands where a store had the relay's key before its migration.
     KeyCreated,
 }

@@ -51,8 +51,10 @@ impl Settings {
             (11, true),
             (13, self.rules.demands.pow_bits > 0),
             (17, guards_gift_wraps),
+            (29, self.rules.has_rooms),
             (40, true),
             (42, true),
+            (43, self.rules.has_members),
             (45, true),
             (50, fixed.has_search),
             (59, guards_gift_wraps),
@@ -85,6 +87,7 @@ impl Settings {
             ("posting_policy", info.posting_policy),
             ("terms_of_service", info.terms_of_service),
             ("privacy_policy", info.privacy_policy),
+            ("payments_url", self.rules.payments_url.clone()),
             ("software", HOMEPAGE.into()),
             ("version", env!("CARGO_PKG_VERSION").into()),
             (
@@ -97,6 +100,10 @@ impl Settings {
         let mut document: Map<_, _> = texts.map(|(name, text)| (name.into(), text.into())).collect();
         document.insert("supported_nips".into(), self.nips().into());
         document.insert("limitation".into(), self.limitation());
+        document.extend(self.rules.fees.clone().map(|fees| ("fees".into(), fees)));
+        if self.rules.has_rooms {
+            document.insert("nip29".into(), json!({ "subgroups": true }));
+        }
         document.into()
     }
 
@@ -118,8 +125,9 @@ impl Settings {
         if knows_all || demands.pow_bits > 0 {
             limitation["min_pow_difficulty"] = demands.pow_bits.into();
         }
-        if knows_all {
-            limitation["payment_required"] = false.into();
+        let is_paid = self.rules.fees.is_some() && self.limits_writers();
+        if knows_all || is_paid {
+            limitation["payment_required"] = is_paid.into();
         }
         let is_restricted = self.limits_writers()
             || demands.auth_to_write

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use esker_nostr::{EventFields, PublicKey, kind};
 
 use super::{Keep, Operator, Settings, Subject, Target, has};
+use crate::kinds;
 
 pub(super) const DAY: i64 = 86_400;
 
@@ -40,6 +41,11 @@ pub(crate) fn is_withdrawal(kind: u16) -> bool {
     matches!(kind, kind::DELETION | kind::VANISH)
 }
 
+/// True for the kinds that neither a ban nor a limit removes: requests to withdraw, and the records of rooms.
+pub(crate) fn is_permanent(kind: u16) -> bool {
+    is_withdrawal(kind) || kind == kinds::ROOM_RECORD
+}
+
 impl Keep {
     /// The latest `created_at` that the rule removes.
     pub(crate) fn removes_until(&self, now: i64) -> Option<i64> {
@@ -59,9 +65,11 @@ impl Settings {
         }
         // Without the contact lists that it reads, a group would lose its members.
         let is_needed = event.kind() == kind::CONTACTS && self.reads_list_of(&owner);
+        // A command does not know the relay's key, and spares the lists of all.
+        let is_own_list = kinds::is_list(event.kind()) && self.own_key.is_none_or(|own| own == owner);
         let rule = self
             .rule_of(event.kind(), owner)
-            .filter(|_| !is_needed && !is_withdrawal(event.kind()));
+            .filter(|_| !is_needed && !is_own_list && !is_permanent(event.kind()));
         let outdated = rule.and_then(|rule| {
             let keep = &self.rules.retention.rules[rule];
             let days = keep
@@ -74,7 +82,7 @@ impl Settings {
 
     /// The case of the ban that hides an event. Only an admin's ban reaches an event of an operator.
     pub(crate) fn hides(&self, event: &impl EventFields) -> Option<i64> {
-        if self.stored.bans.is_empty() || is_withdrawal(event.kind()) {
+        if self.stored.bans.is_empty() || is_permanent(event.kind()) {
             return None;
         }
         let author = event.pubkey();

@@ -8,6 +8,7 @@ pub(crate) const ADMIN: &str = "admin";
 /// The role of those who decide about authors, events and addresses.
 pub(crate) const MODERATOR: &str = "moderator";
 
+pub(super) const CREATE_CLAIM: &str = "createclaim";
 /// The subjects that moderators decide about.
 const MODERATED: [Subject; 3] = [Subject::Author, Subject::Event, Subject::Address];
 
@@ -37,12 +38,16 @@ pub(crate) enum Call {
     Take,
     /// Lists the keys with the methods that were given to them.
     Given,
+    /// Makes, deletes or lists invites (NIP-43).
+    Invite,
+    Uninvite,
+    Invites,
 }
 
 /// A method with its name.
 pub(crate) type Method = (&'static str, Call);
 
-pub(crate) const METHODS: [Method; 32] = [
+pub(crate) const METHODS: [Method; 35] = [
     ("supportedmethods", Call::Methods),
     ("banpubkey", Call::Deny(Subject::Author)),
     ("unbanpubkey", Call::Undeny(Subject::Author)),
@@ -75,6 +80,9 @@ pub(crate) const METHODS: [Method; 32] = [
     ("assignmethod", Call::Give),
     ("unassignmethod", Call::Take),
     ("listmethodassignees", Call::Given),
+    (CREATE_CLAIM, Call::Invite),
+    ("deleteclaim", Call::Uninvite),
+    ("listclaims", Call::Invites),
 ];
 
 impl Call {
@@ -110,12 +118,16 @@ impl Call {
         !matches!(self, Self::Role | Self::DeleteRole | Self::Give | Self::Take)
     }
 
+    pub(crate) fn is_for_invites(self) -> bool {
+        matches!(self, Self::Invite | Self::Uninvite | Self::Invites)
+    }
+
     pub(super) fn is_of_moderators(self) -> bool {
         match self {
             Self::Allow(subject) | Self::Deny(subject) | Self::Unallow(subject) | Self::Undeny(subject) => {
                 MODERATED.contains(&subject)
             }
-            _ => false,
+            other => other.is_for_invites(),
         }
     }
 }

@@ -5,7 +5,7 @@ use esker_nostr::{Event, EventFields, PublicKey};
 use super::{
     Change, Hold, Operator, Settings, Subject, Target, author, has,
     keeping::is_withdrawal,
-    methods::{ADMIN, METHODS, MODERATOR, Method},
+    methods::{ADMIN, CREATE_CLAIM, Call, METHODS, MODERATOR, Method},
     stored::Rights,
 };
 
@@ -44,21 +44,31 @@ impl Settings {
         self.stored.rights.get(key).filter(|_| self.ban_of(key).is_none())
     }
 
-    pub(super) fn is_admin(&self, operator: Operator) -> bool {
+    pub(crate) fn is_admin(&self, operator: Operator) -> bool {
         let Operator::Key(key) = operator else { return true };
         self.is_configured_operator(&key) || self.rights(&key).is_some_and(|rights| rights.is_admin)
     }
 
     pub(super) fn is_operator(&self, operator: Operator) -> bool {
-        self.is_admin(operator) || matches!(operator, Operator::Key(key) if self.rights(&key).is_some())
+        self.is_admin(operator)
+            || matches!(operator, Operator::Key(key) if self.rights(&key).is_some_and(|rights| rights.operates))
     }
 
-    fn may_call(&self, operator: Operator, (name, call): &Method) -> bool {
-        let is_given = |key| {
-            self.rights(&key)
-                .is_some_and(|rights| rights.methods.contains(name))
-        };
-        self.is_admin(operator) || call.reads() || matches!(operator, Operator::Key(key) if is_given(key))
+    pub(crate) fn may_invite(&self, operator: Operator) -> bool {
+        self.may_call(operator, &(CREATE_CLAIM, Call::Invite))
+    }
+
+    /// Decides whether a key may call a method at all. Whoever may invite may also list and delete their own invites.
+    pub(crate) fn may_call(&self, operator: Operator, (name, call): &Method) -> bool {
+        let is_given = |name| matches!(operator, Operator::Key(key) if self.rights(&key).is_some_and(|rights| rights.methods.contains(name)));
+        match call {
+            _ if call.is_for_invites() => {
+                self.rules.has_members
+                    && (self.is_admin(operator) || is_given(name) || is_given(&CREATE_CLAIM))
+            }
+            Call::Methods => true,
+            _ => self.is_admin(operator) || call.reads() && self.is_operator(operator) || is_given(name),
+        }
     }
 
     /// The names of the methods that an operator may call.

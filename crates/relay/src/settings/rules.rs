@@ -8,6 +8,7 @@ use super::Info;
 /// [`Builder::rules`](crate::Builder::rules) and [`Reloader::update`](crate::Reloader::update).
 #[derive(Debug, Clone)]
 #[non_exhaustive]
+#[expect(clippy::struct_excessive_bools, reason = "each is a switch of its own")]
 pub struct Rules {
     /// The operator's description of the relay. A running relay ignores changes to its URLs.
     pub info: Info,
@@ -28,6 +29,34 @@ pub struct Rules {
     pub accept_replies: bool,
     /// The days for which a ban keeps events in the quarantine, so that it can be undone (RELAY-35). Default 7.
     pub undo_days: u32,
+    /// Lets keys join with invites and leave, and publishes the list of members (NIP-43, RELAY-53). This and
+    /// [`has_rooms`](Self::has_rooms) need both stores on one database handle.
+    pub has_members: bool,
+    /// The page where people pay for a membership, for the information document. It may be empty.
+    pub payments_url: String,
+    /// The `fees` of the information document (NIP-11), if there are any.
+    pub fees: Option<serde_json::Value>,
+    /// Hosts rooms, which NIP-29 calls groups (RELAY-55). Private rooms stay private if this is switched off again.
+    pub has_rooms: bool,
+    /// Who may create a room.
+    pub room_creators: Creators,
+    /// The most rooms, deleted ones included. Default 10,000.
+    pub rooms_max: usize,
+    /// Refuses an edit that drops a room's flag `private` without saying `public`. Default `true`.
+    pub keeps_rooms_private: bool,
+}
+
+/// Who may create a room.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Creators {
+    /// Whoever may write to the relay.
+    #[default]
+    All,
+    /// Allowed authors and operators.
+    Allowed,
+    /// Operators.
+    Operators,
 }
 
 impl Default for Rules {
@@ -42,6 +71,13 @@ impl Default for Rules {
             only_allowed_read: false,
             accept_replies: false,
             undo_days: 7,
+            has_members: false,
+            payments_url: String::new(),
+            fees: None,
+            has_rooms: false,
+            room_creators: Creators::All,
+            rooms_max: 10_000,
+            keeps_rooms_private: true,
         }
     }
 }

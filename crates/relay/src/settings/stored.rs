@@ -13,6 +13,7 @@ use ipnet::IpNet;
 
 use super::{
     change::{self, Change, Operator, Record, Subject, Value},
+    membership::Membership,
     methods::{ADMIN, METHODS, MODERATOR},
 };
 
@@ -97,6 +98,8 @@ pub(crate) enum Target {
 pub(super) struct Rights {
     pub(super) is_admin: bool,
     pub(super) methods: Vec<&'static str>,
+    /// True unless its only methods are those for invites, which a mere member may have.
+    pub(super) operates: bool,
 }
 
 /// The settings after all changes up to an offset.
@@ -116,6 +119,7 @@ pub(crate) struct Stored {
     pub(crate) pending: BTreeMap<i64, Effect>,
     /// The latest changes, from the oldest to the newest.
     pub(crate) made: VecDeque<Arc<Made>>,
+    pub(crate) membership: Membership,
 }
 
 impl Stored {
@@ -132,6 +136,7 @@ impl Stored {
                     Arc::make_mut(made).events = Some(events);
                 }
             }
+            Record::Members(entry) => self.membership.apply(entry),
             Record::Used { .. } | Record::KeyCreated => {}
         }
     }
@@ -149,6 +154,9 @@ impl Stored {
             Subject::Author | Subject::Event => {
                 if let Some(target) = Target::of(&change) {
                     set(&mut self.targets, Some(target), is_allowed);
+                    if let Target::Author(key) = target {
+                        self.membership.until.remove(&key);
+                    }
                     effect = self.ban_or_lift(
                         offset,
                         change.denies(),
@@ -220,7 +228,10 @@ impl Stored {
             });
             let rights = rights.entry(key).or_default();
             rights.is_admin |= right == ADMIN;
-            rights.methods.extend(methods.map(|(name, _)| *name));
+            for (name, call) in methods {
+                rights.methods.push(name);
+                rights.operates |= !call.is_for_invites();
+            }
         }
         // A role without methods opens nothing.
         rights.retain(|_, rights| rights.is_admin || !rights.methods.is_empty());
@@ -291,7 +302,15 @@ impl Stored {
         self.targets.get(&target).copied()
     }
 
-    /// The same for a kind.
+    /// The authors whom operators have decided about.
+    pub(super) fn authors(&self) -> impl Iterator<Item = PublicKey> {
+        self.targets.keys().filter_map(|target| match target {
+            Target::Author(key) => Some(*key),
+            Target::Event(_) => None,
+        })
+    }
+
+    /// As [`allows`](Self::allows), for a kind.
     pub(super) fn allows_kind(&self, kind: u16) -> Option<bool> {
         self.kinds.get(&kind).copied()
     }

@@ -5,7 +5,7 @@ use std::borrow::Cow;
 use esker_nostr::{Event, EventFields, PublicKey, kind};
 
 use super::{Fate, Settings, has, keeping::DAY, keeping::is_withdrawal, standing::Standing};
-use crate::counters::Refusal;
+use crate::{counters::Refusal, kinds};
 
 /// An event on its way in.
 pub(crate) struct Write<'a> {
@@ -39,6 +39,15 @@ impl Settings {
     /// Decides about an event. It is asked before the signature check and again after it.
     pub(crate) fn may_write(&self, write: &Write<'_>) -> Result<(), Refused> {
         let event = write.event;
+        if self.rules.has_members && matches!(event.kind(), kinds::JOIN | kinds::LEAVE) {
+            // The lists of authors and kinds would keep out those who are invited.
+            let is_banned = write.is_verified && self.standing(&event.pubkey()) == Standing::Banned;
+            return if is_banned {
+                self.check_author(write)
+            } else {
+                Ok(())
+            };
+        }
         if write.is_verified {
             self.check_author(write)?;
             return self.check_fate(event, write.now);

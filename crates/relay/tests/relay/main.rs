@@ -6,6 +6,7 @@ mod administration;
 mod authentication;
 mod backpressure;
 mod changes;
+mod community;
 mod embedding;
 mod eose;
 mod event_stream;

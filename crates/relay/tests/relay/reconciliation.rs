@@ -32,7 +32,7 @@ fn bytes(text: &str) -> Vec<u8> {
 }
 
 /// The ids that only the client has, and those that only the relay has.
-async fn reconcile(
+pub(crate) async fn reconcile(
     client: &mut Client,
     filter: &str,
     events: &[Event],

@@ -3,7 +3,7 @@
 use std::{fs, path::Path};
 
 /// Each module may use only those before it.
-const LAYERS: [&str; 18] = [
+const LAYERS: [&str; 22] = [
     "identity",
     "client",
     "counters",
@@ -11,9 +11,13 @@ const LAYERS: [&str; 18] = [
     "limits",
     "text",
     "url",
+    "kinds",
+    "lists",
+    "rooms",
     "settings",
     "node",
     "policy",
+    "handlers",
     "net",
     "protocol",
     "services",

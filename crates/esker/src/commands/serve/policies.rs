@@ -3,7 +3,7 @@
 use std::{sync::Arc, time::Duration};
 
 use esker_relay::{
-    Demands, Direction, Group, Keep, Mirror, Mirrored, Policy, Retention, Rules,
+    Creators, Demands, Direction, Group, Keep, Mirror, Mirrored, Policy, Retention, Rules,
     policy::{List, Lists, MaxAge, NoWords, Plugin, Rate},
 };
 
@@ -21,6 +21,19 @@ pub(crate) fn rules(config: &Config) -> Rules {
     rules.only_allowed_read = config.text("policy.readers") == "allowed";
     rules.accept_replies = config.bool("policy.accept_replies");
     rules.undo_days = number(config, "moderation.undo_days");
+    rules.has_members = config.bool("members.enabled");
+    config
+        .text("members.payments_url")
+        .clone_into(&mut rules.payments_url);
+    rules.fees = serde_json::from_str(config.text("members.fees")).ok();
+    rules.has_rooms = config.bool("rooms.enabled");
+    rules.room_creators = match config.text("rooms.creators") {
+        "allowed" => Creators::Allowed,
+        "operators" => Creators::Operators,
+        _ => Creators::All,
+    };
+    rules.rooms_max = number(config, "rooms.max") as usize;
+    rules.keeps_rooms_private = config.bool("rooms.keep_private");
     rules
 }
 

@@ -7,10 +7,12 @@ use super::policies;
 use crate::config::{Config, Sources};
 
 /// The keys and tables that a running relay takes over. A name that ends with a dot stands for its whole section.
-const RELOADED: [&str; 6] = [
+const RELOADED: [&str; 8] = [
     "relay.",
     "policy.",
     "moderation.",
+    "members.",
+    "rooms.",
     "group",
     "retention",
     "events.kept_bytes",

@@ -22,10 +22,75 @@ pub(crate) const TABLES: &[(&str, &str, &[Key])] = &[
         MIRROR,
     ),
     (
+        "hook",
+        "Turns each stored event that matches a filter into a job, for one of `exec`, `url` and `queue`. Failed deliveries are \
+         retried, and end as dead jobs.",
+        HOOK,
+    ),
+    (
         "host",
         "An additional relay in the same process (a virtual host), for clients that connect to the hostname \
          in its `relay.url`. It has its own configuration file and store.",
         HOST,
+    ),
+];
+
+const HOOK: &[Key] = &[
+    text(
+        "name",
+        "",
+        checks::some,
+        "The hook's name, under which it continues after a restart. Its jobs are in the queue `hook.NAME`.",
+    ),
+    table(
+        "filter",
+        "{}",
+        checks::filter,
+        "A filter that selects the events. Private kinds and private rooms are included only if it names them, in `kinds` and `#h`.",
+    ),
+    text(
+        "exec",
+        "",
+        checks::any,
+        "A program that is run with `sh -c` for each event, which it reads from standard input. The events that it prints are \
+         stored exactly once.",
+    ),
+    text(
+        "key_file",
+        "",
+        checks::any,
+        "A file with the secret key that signs the program's answers. By default, the store keeps a key for each hook.",
+    ),
+    text("url", "", checks::any, "A URL to which each event is posted."),
+    text(
+        "secret",
+        "",
+        checks::any,
+        "The secret that signs the posts (Standard Webhooks): `whsec_`, and 24 to 64 bytes in base64.",
+    ),
+    text(
+        "queue",
+        "",
+        checks::any,
+        "A queue for your own workers, whose jobs have the event as their payload.",
+    ),
+    integer(
+        "concurrency",
+        1,
+        (1, 1024),
+        "Number of deliveries that each node makes at the same time.",
+    ),
+    integer(
+        "timeout_secs",
+        30,
+        (1, 86_400),
+        "Time limit for a delivery, in seconds.",
+    ),
+    integer(
+        "attempts",
+        10,
+        (1, 1000),
+        "Number of attempts before a job is dead. The pause between them starts at 5 s and doubles.",
     ),
 ];
 

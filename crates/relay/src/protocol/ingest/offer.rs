@@ -2,7 +2,7 @@
 
 use std::sync::{
     Arc,
-    atomic::{AtomicU64, Ordering},
+    atomic::{AtomicU32, AtomicU64, Ordering},
 };
 
 use bytes::Bytes;
@@ -34,6 +34,9 @@ pub(crate) struct Publisher {
     /// The order in which offers that waited are given to the store.
     insertions: Order,
     answers: Answers,
+    /// The offers that were given to the store, and to the lane, and are not answered yet.
+    in_store: AtomicU32,
+    in_lane: AtomicU32,
 }
 
 impl Publisher {
@@ -47,6 +50,8 @@ impl Publisher {
             turns: Share::default(),
             insertions: Order::default(),
             answers: Answers::default(),
+            in_store: AtomicU32::new(0),
+            in_lane: AtomicU32::new(0),
         }
     }
 
@@ -61,10 +66,23 @@ impl Publisher {
             number: self.offers.fetch_add(1, Ordering::Relaxed),
             answered: false,
             inserts: None,
+            is_in_lane: false,
             waits: false,
             share: None,
             accepted: None,
         }
+    }
+
+    pub(super) fn client(&self) -> &Arc<Client> {
+        &self.client
+    }
+
+    pub(super) fn has_offers_in_store(&self) -> bool {
+        self.in_store.load(Ordering::SeqCst) > 0
+    }
+
+    pub(super) fn has_offers_in_lane(&self) -> bool {
+        self.in_lane.load(Ordering::SeqCst) > 0
     }
 
     pub(super) fn turns(&self) -> &Share {
@@ -89,6 +107,7 @@ pub(crate) struct Offer {
     answered: bool,
     /// The id of the event once it is given to the store.
     inserts: Option<EventId>,
+    is_in_lane: bool,
     /// Set when later offers wait until this one is given to the store.
     waits: bool,
     /// The offer's share of the intake.
@@ -132,7 +151,22 @@ impl Offer {
     /// Announces that the event is about to be given to the store. The connection's subscriptions get it after its `OK`.
     pub(super) fn inserts(&mut self, id: EventId) {
         self.inserts = Some(id);
+        self.count().fetch_add(1, Ordering::SeqCst);
         self.publisher.outbound.announce(id);
+    }
+
+    /// The same for an event that reaches the store through the lane.
+    pub(super) fn enter_lane(&mut self, id: EventId) {
+        self.is_in_lane = true;
+        self.inserts(id);
+    }
+
+    fn count(&self) -> &AtomicU32 {
+        if self.is_in_lane {
+            &self.publisher.in_lane
+        } else {
+            &self.publisher.in_store
+        }
     }
 
     /// Returns when earlier offers that waited have been given to the store, or refused.
@@ -145,9 +179,10 @@ impl Offer {
         self.publisher.answers.reach(self.number).await;
     }
 
-    /// Lets later offers be given to the store.
-    pub(super) fn inserted(&self) {
-        self.publisher.insertions.pass(self.number);
+    /// A function that lets later offers be given to the store.
+    pub(super) fn passing(&self) -> impl FnOnce() + use<> {
+        let (publisher, number) = (Arc::clone(&self.publisher), self.number);
+        move || publisher.insertions.pass(number)
     }
 
     /// Answers with `OK`.
@@ -179,6 +214,9 @@ impl Offer {
 
     fn send(&mut self, message: &RelayMessage<'_>) {
         self.answered = true;
+        if self.inserts.is_some() {
+            self.count().fetch_sub(1, Ordering::SeqCst);
+        }
         let answer = Answer {
             frame: reply::frame(message),
             announced: self.inserts,

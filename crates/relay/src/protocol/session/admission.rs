@@ -64,17 +64,38 @@ impl Session {
             *filter = fixed.indexes.apply(std::mem::take(filter));
             access.restrict(filter);
         }
-        if filters.is_empty() || !filters.iter().all(Filter::needs_key) {
+        let whom = if !filters.is_empty() && filters.iter().all(Filter::needs_key) {
+            "their author and recipients"
+        } else if self.is_shut_out(filters).await? {
+            "the group's members"
+        } else {
             return Ok(admitted);
-        }
+        };
         let prefix = if self.client.keys().is_empty() {
             "auth-required"
         } else {
             "restricted"
         };
-        Err(format!(
-            "{prefix}: these events are only for their author and recipients (NIP-42)"
-        ))
+        Err(format!("{prefix}: these events are only for {whom} (NIP-42)"))
+    }
+
+    /// True if the filters ask for nothing but rooms that this client may not read (RELAY-58).
+    async fn is_shut_out(&self, filters: &[Filter]) -> Result<bool, String> {
+        let node = &self.relay.node;
+        if filters.is_empty() || !node.guards_rooms() {
+            return Ok(false);
+        }
+        let sight = self.sight();
+        let is_shut_out = || filters.iter().all(|filter| sight.is_shut_out(filter));
+        if !is_shut_out() {
+            return Ok(false);
+        }
+        // The client may just have joined on another node.
+        node.rooms
+            .read(&*node.store)
+            .await
+            .map_err(|error| format!("error: {error}"))?;
+        Ok(is_shut_out())
     }
 
     /// Checks that nothing was revoked while a request waited.

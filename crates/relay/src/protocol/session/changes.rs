@@ -4,16 +4,16 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use esker_events_api::{
-    Change, Error, EventStore, Filters, LogPosition, LogTail, Tailed,
+    Change, Error, EventStore, Filters, Guard as _, LogPosition, LogTail, Tailed,
     search::{Candidate, Matcher},
 };
 use esker_live::{Charge, Subscription};
-use esker_nostr::{Filter, RelayMessage};
+use esker_nostr::{Canonical, Filter, RelayMessage};
 use serde_json::{Map, Value};
 use tokio::sync::oneshot;
 
 use super::{Session, filters, queries::Job};
-use crate::text::shorten;
+use crate::{node::Sight, text::shorten};
 
 const OTHER_EPOCH: &str = "invalid: the offset is from another store, or from before this store was restored; start over with \
      since 0";
@@ -98,7 +98,7 @@ impl Session {
         let Some((_room, turn)) = self.begin_page(&subscription, reading.ready.take()).await else {
             return;
         };
-        let page = reading.next_page(&*self.relay.node.store).await;
+        let page = reading.next_page(&*self.relay.node.store, &self.sight()).await;
         turn.complete();
         match page {
             Ok(page) => {
@@ -147,7 +147,7 @@ impl Reading {
         &self.subscription
     }
 
-    async fn next_page(&mut self, store: &dyn EventStore) -> Result<Page, Refusal> {
+    async fn next_page(&mut self, store: &dyn EventStore, sight: &Sight) -> Result<Page, Refusal> {
         if self.tail.position().is_none() {
             let end = store.log().end().await?;
             let Start { since, epoch, .. } = self.start;
@@ -164,8 +164,14 @@ impl Reading {
             _ => return Err(Refusal::OtherEpoch),
         };
         self.memory.set(self.tail.memory());
+        if let Some(offset) = changes.last().and_then(Change::offset) {
+            sight.catch_up(offset).await?;
+        }
         let events = changes.into_iter().filter_map(|change| match change {
-            Change::Accepted(accepted) if self.matcher.matches(&Candidate::new(&accepted.event)) => {
+            Change::Accepted(accepted)
+                if self.matcher.matches(&Candidate::new(&accepted.event))
+                    && sight.sees(Canonical::new(accepted.event.json())) =>
+            {
                 Some((accepted.offset?, accepted.event.json().clone()))
             }
             _ => None,

@@ -3,7 +3,10 @@
 use esker_events_api::search::Search;
 use esker_nostr::Filter;
 
-use crate::limits::Limits;
+use crate::{
+    kinds::{ROOM_CONTROL, ROOM_LISTS},
+    limits::Limits,
+};
 
 /// Checks the filters of a REQ or COUNT. The error is the text of its CLOSED.
 pub(super) fn check(filters: &[Filter], limits: &Limits) -> Result<(), String> {
@@ -27,6 +30,20 @@ pub(super) fn check(filters: &[Filter], limits: &Limits) -> Result<(), String> {
 pub(super) fn clamp(filters: &mut [Filter], default: u64, max: u64) {
     for filter in filters {
         filter.limit = Some(filter.limit.unwrap_or(default).min(max));
+    }
+}
+
+/// Gives the greatest limit to filters that ask for the state of rooms without one. Flotilla asks so for all rooms at once.
+pub(super) fn widen_for_rooms(filters: &mut [Filter], max: u64) {
+    let is_state = |kind: &u16| ROOM_CONTROL.contains(kind) || ROOM_LISTS.contains(kind);
+    for filter in filters {
+        if filter
+            .kinds
+            .as_ref()
+            .is_some_and(|kinds| kinds.iter().all(is_state))
+        {
+            filter.limit.get_or_insert(max);
+        }
     }
 }
 

@@ -70,7 +70,7 @@ impl Part {
     ///
     /// An index can count kinds and times, but does not know who may see a private event. So these are taken off, and those that the
     /// reader sees are added.
-    pub(super) fn of(filters: Vec<Filter>, limits: PageLimits) -> Vec<Self> {
+    pub(super) fn of(filters: Vec<Filter>, limits: PageLimits, has_index: bool) -> Vec<Self> {
         let part = |is_subtracted, filters: Vec<Filter>| Self {
             query: Query::new(filters).with_limits(limits),
             is_subtracted,
@@ -91,7 +91,7 @@ impl Part {
             }
             _ => return vec![part(false, filters)],
         };
-        if Progress::plain(&[all.clone()].into()).is_none() {
+        if !has_index || Progress::plain(&[all.clone()].into()).is_none() {
             return vec![part(false, filters)];
         }
         let Reader { private_kinds, keys } = &reader;
@@ -198,7 +198,7 @@ impl Session {
             return;
         };
         let began = Instant::now();
-        let page = query.next_page(&*self.relay.node.store).await;
+        let page = query.next_page(&*self.store()).await;
         turn.complete();
         worked += began.elapsed();
         if page.is_err() || query.has_ended() {
@@ -225,7 +225,12 @@ impl Session {
 
     /// Sends EOSE. If it hints at AUTH, the challenge comes first (RELAY-13).
     fn end_stored(&self, subscription: &Subscription, query: &Selection) {
-        if query.filters().iter().any(may_gain_by_auth) {
+        let of_rooms = |filter| self.relay.node.guards_rooms() && self.sight().may_gain_by_auth(filter);
+        if query
+            .filters()
+            .iter()
+            .any(|filter| may_gain_by_auth(filter) || of_rooms(filter))
+        {
             self.client.ask_for_key(&self.outbound);
             subscription.stored_done_before_auth(query.completeness());
         } else {
@@ -261,7 +266,7 @@ impl Session {
         let Some(part) = count.parts.pop() else { return };
         self.wait_for_room().await;
         let turn = self.relay.query_turns.next(&self.query_share).await;
-        let store = &self.relay.node.store;
+        let store = self.store();
         let counted = match &mut count.authors {
             None => store.count_page(part.query).await,
             Some(authors) => store.outline(part.query, Detail::Authors).await.map(|outline| {

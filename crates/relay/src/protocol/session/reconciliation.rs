@@ -72,9 +72,9 @@ impl Session {
         if let Err(reason) = admitted.and_then(|admitted| self.confirm(admitted)) {
             return self.refuse_reconciliation(id, &reason);
         }
-        // The store leaves out private events by itself.
+        // The store leaves out private kinds by itself, but its sums include the events of rooms.
         let time_range = match &filters[..] {
-            [filter] => Reconcile::time_range(&Filter {
+            [filter] if !self.relay.node.guards_rooms() => Reconcile::time_range(&Filter {
                 reader: None,
                 ..filter.clone()
             }),
@@ -185,15 +185,10 @@ impl Session {
                     message: Some(mem::take(message)),
                     max,
                 };
-                Some(self.relay.node.store.reconcile(step).await?)
+                Some(self.store().reconcile(step).await?)
             }
             Events::Unread { query, items } => {
-                let page = self
-                    .relay
-                    .node
-                    .store
-                    .outline((**query).clone(), Detail::Positions)
-                    .await?;
+                let page = self.store().outline((**query).clone(), Detail::Positions).await?;
                 items.extend(page.positions.iter().flatten().map(|position| Item {
                     time: position.created_at,
                     id: position.id,

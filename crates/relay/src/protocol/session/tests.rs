@@ -41,7 +41,13 @@ async fn relay_20_a_connection_has_a_bounded_number_of_reqs_on_their_way_to_the_
         Settings::new(Fixed::default(), Rules::default()),
     );
     let policies = Arc::new(Policies::new(&node, Vec::new()));
-    let relay = Relay::start(node, policies, Vec::new(), Budget::new(1 << 30)).unwrap();
+    let relay = Relay::start(
+        &crate::handlers::Handlers::new(&node, Vec::new()),
+        policies,
+        Vec::new(),
+        Budget::new(1 << 30),
+    )
+    .unwrap();
     let (release, released) = sync_channel(0);
     let brake = Arc::new(Brake(Mutex::new(released)));
     let _registration = relay.dispatcher.register([Filter::default()].into(), brake);

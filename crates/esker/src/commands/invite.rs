@@ -1,0 +1,166 @@
+//! `esker invite`: the codes with which people become members (NIP-43).
+
+use esker_events_api::Clock;
+use esker_relay::internal::{Invite, Operator, duration};
+use serde_json::json;
+
+use crate::{
+    administration::{self, Settings},
+    context::Context,
+    exit::Exit,
+    output::{self, printable},
+    store::Access,
+    table,
+};
+
+/// Arguments of `invite`.
+#[derive(Debug, clap::Args)]
+#[command(after_help = "\
+Invites need members.enabled. A person enters the code in a client that supports NIP-43, and becomes an allowed author. `esker \
+allow` lists the members, and `esker allow --lift` removes one.
+
+Examples:
+  esker invite create                          for one person, within 7 days
+  esker invite create --uses 50 --expires 2d
+  esker invite create --role moderator
+  esker invite create --membership 30d         a second code extends it
+  esker invite list
+  esker invite delete CODE")]
+pub(crate) struct InviteArgs {
+    #[command(subcommand)]
+    command: Command,
+}
+
+#[derive(Debug, clap::Subcommand)]
+enum Command {
+    /// Create an invite, and print its code
+    Create {
+        /// The number of people who can use it; 0 means no limit
+        #[arg(long, value_name = "N", default_value_t = 1)]
+        uses: u32,
+        /// The time for which it can be used, such as 12h; 0 means no limit
+        #[arg(long, value_name = "DURATION", default_value = "7d", value_parser = seconds)]
+        expires: i64,
+        /// A role that it gives
+        #[arg(long, value_name = "ROLE")]
+        role: Option<String>,
+        /// The time after which each membership ends, such as 30d
+        #[arg(long, value_name = "DURATION", value_parser = seconds)]
+        membership: Option<i64>,
+        /// A code of your own, instead of a random one
+        #[arg(long, value_name = "TEXT")]
+        code: Option<String>,
+    },
+    /// List the invites
+    List,
+    /// Delete an invite; those who have used it stay members
+    Delete {
+        /// Its code
+        code: String,
+    },
+}
+
+/// Reads a duration such as `30d` as whole seconds.
+pub(super) fn seconds(text: &str) -> Result<i64, String> {
+    let parsed =
+        humantime::parse_duration(text).map_err(|_| "expected a duration with a unit, such as 12h or 30d")?;
+    let seconds = parsed
+        .as_secs()
+        .saturating_add(u64::from(parsed.subsec_nanos() > 0));
+    u32::try_from(seconds)
+        .map(i64::from)
+        .map_err(|_| "the limit is 136 years".to_owned())
+}
+
+/// Runs the command.
+pub(crate) async fn run(context: Context, args: InviteArgs) -> anyhow::Result<Exit> {
+    let now = Clock::system().now();
+    let access = match args.command {
+        Command::Create { .. } => Access::Announce,
+        Command::List => Access::Read,
+        Command::Delete { .. } => Access::Change,
+    };
+    let work = async |settings: &Settings| match args.command {
+        Command::Create {
+            uses,
+            expires,
+            role,
+            membership,
+            code,
+        } => {
+            let mut invite = Invite::new(code, Operator::Local);
+            invite.uses = Some(uses).filter(|uses| *uses > 0);
+            invite.expires = (expires > 0).then_some(now + expires);
+            (invite.role, invite.member_secs) = (role, membership.filter(|seconds| *seconds > 0));
+            settings.relay.invite(invite.clone()).await?;
+            if settings.json {
+                return Ok(output::line(to_json(&invite, now))?);
+            }
+            eprintln!("{}", describe(&invite, now));
+            Ok(output::line(printable(&invite.code))?)
+        }
+        Command::List => list(settings, now),
+        Command::Delete { code } => {
+            settings.relay.uninvite(&code).await?;
+            eprintln!("deleted the invite");
+            Ok(())
+        }
+    };
+    administration::run(&context, access, work).await
+}
+
+fn list(settings: &Settings, now: i64) -> anyhow::Result<()> {
+    let invites = settings.relay.invites();
+    if settings.json {
+        let all: serde_json::Value = invites.iter().map(|invite| to_json(invite, now)).collect();
+        return Ok(output::line(format_args!("{all:#}"))?);
+    }
+    if invites.is_empty() {
+        eprintln!("there are no invites; `esker invite create` makes one");
+    }
+    for invite in invites {
+        output::line(format_args!(
+            "{}\t{}",
+            printable(&invite.code),
+            describe(&invite, now)
+        ))?;
+    }
+    Ok(())
+}
+
+fn describe(invite: &Invite, now: i64) -> String {
+    let parts = [
+        Some(match invite.uses {
+            Some(uses) => format!("{} of {uses} used", invite.used),
+            None => format!("{} used", invite.used),
+        }),
+        invite.expires.map(|at| {
+            format!(
+                "{} {}",
+                if at > now { "expires" } else { "expired" },
+                table::time(at)
+            )
+        }),
+        invite
+            .role
+            .as_ref()
+            .map(|role| format!("gives the role {}", printable(role))),
+        invite
+            .member_secs
+            .map(|seconds| format!("memberships last {}", duration(seconds))),
+    ];
+    parts.into_iter().flatten().collect::<Vec<_>>().join(", ")
+}
+
+fn to_json(invite: &Invite, now: i64) -> serde_json::Value {
+    json!({
+        "code": invite.code,
+        "uses": invite.uses,
+        "used": invite.used,
+        "expires_at": invite.expires,
+        "role": invite.role,
+        "membership_secs": invite.member_secs,
+        "by": Some(String::from(invite.by)).filter(|key| !key.is_empty()),
+        "open": invite.lapse(now).is_none(),
+    })
+}

@@ -1,0 +1,273 @@
+//! Members, invites and rooms, as the commands of the program `esker` see and change them.
+
+use std::{sync::Arc, time::Duration};
+
+use esker_events_api::{EventStore, Outcome, Query};
+use esker_nostr::{Event, EventFields, Filter, PublicKey, kind, nip19};
+
+use super::Administration;
+use crate::{
+    kinds::{CREATE_INVITE, DELETE_EVENT, PUT_USER, REMOVE_USER, ROOM_LISTS, ROOM_METADATA, ROOM_RECORD},
+    lists::values,
+    node::{ChangeError, RoomDraft, SettingsDraft, insert_own},
+    rooms::{Flag, Moving, Rank, Room, room_of},
+    services::ServiceError,
+    settings::{Change, Entry, Invite, Operator, Record},
+};
+
+/// The rooms whose lists are compared in one turn.
+const AT_ONCE: usize = 100;
+
+/// A room, for a list.
+#[derive(Debug)]
+#[non_exhaustive]
+pub struct ListedRoom {
+    /// Its id.
+    pub id: String,
+    /// Its name, or nothing.
+    pub name: String,
+    /// Those of `private`, `restricted`, `hidden` and `closed` that it is.
+    pub flags: Vec<&'static str>,
+    /// The id of its parent.
+    pub parent: Option<String>,
+    /// The number of its members.
+    pub members: usize,
+    /// Its admins.
+    pub admins: Vec<PublicKey>,
+}
+
+impl ListedRoom {
+    fn new(id: &str, room: &Room) -> Self {
+        let tag = |name| room.about.metadata.iter().find(|tag| tag[0] == name);
+        let keys = room.members().map(|(key, _)| *key);
+        Self {
+            id: id.to_owned(),
+            name: tag("name")
+                .and_then(|tag| tag.get(1).cloned())
+                .unwrap_or_default(),
+            flags: Flag::NAMES
+                .into_iter()
+                .filter(|flag| tag(flag).is_some())
+                .collect(),
+            parent: room.about.parent.clone(),
+            members: room.members().count(),
+            admins: keys.filter(|key| room.rank(key) == Rank::Admin).collect(),
+        }
+    }
+}
+
+/// A room that has moved in.
+#[derive(Debug)]
+#[non_exhaustive]
+pub struct Moved {
+    /// The room as it is here.
+    pub room: ListedRoom,
+    /// The events that were new here.
+    pub copied: u64,
+}
+
+impl Administration {
+    /// Makes an invite.
+    pub async fn invite(&self, invite: Invite) -> Result<(), ChangeError> {
+        self.0.invite(invite).await
+    }
+
+    /// Deletes an invite. Those who have used it stay members.
+    pub async fn uninvite(&self, code: &str) -> Result<(), ChangeError> {
+        self.0.uninvite(Operator::Local, code).await
+    }
+
+    /// All invites.
+    pub fn invites(&self) -> Vec<Invite> {
+        self.0.settings().invites_of(Operator::Local).cloned().collect()
+    }
+
+    /// Allows an author for some seconds, and returns the number of the change.
+    pub async fn allow_for(&self, change: Change, seconds: i64) -> Result<i64, ChangeError> {
+        let until = |change: &Change, now: i64| {
+            vec![Record::Members(Entry::Until {
+                key: change.entry.clone(),
+                at: now.saturating_add(seconds),
+            })]
+        };
+        self.0.change_with(Operator::Local, change, until).await
+    }
+
+    /// The time at which a membership ends, if it does.
+    pub fn member_until(&self, key: &PublicKey) -> Option<i64> {
+        self.0.settings().stored.membership.until.get(key).copied()
+    }
+
+    async fn read_rooms(&self) -> Result<(), ServiceError> {
+        self.0.signer().await?;
+        Ok(self.0.refresh().await?)
+    }
+
+    /// The rooms that are not deleted.
+    pub async fn rooms(&self) -> Result<Vec<ListedRoom>, ServiceError> {
+        self.read_rooms().await?;
+        let rooms = self
+            .0
+            .rooms
+            .all()
+            .into_iter()
+            .filter(|(_, room)| !room.about.is_deleted);
+        Ok(rooms.map(|(id, room)| ListedRoom::new(&id, &room)).collect())
+    }
+
+    /// The store without what a stranger may not see of rooms, and the filters with which to synchronise it.
+    pub async fn public_view(
+        &self,
+        filters: Vec<Filter>,
+    ) -> Result<(Arc<dyn EventStore>, Vec<Filter>), ServiceError> {
+        self.read_rooms().await?;
+        let filters = filters.into_iter().map(|filter| self.0.public_view(filter).1);
+        Ok((self.0.public_view(Filter::default()).0, filters.collect()))
+    }
+
+    /// Compares the relay's signed lists with its members and rooms. Returns each problem, and whether it was repaired.
+    pub async fn check_lists(&self, repair: bool) -> Result<Vec<(String, bool)>, ServiceError> {
+        let node = &*self.0;
+        self.read_rooms().await?;
+        let (mut problems, rooms) = (Vec::new(), node.rooms.all());
+        // The first turn is for the lists about the relay itself.
+        for part in [&[][..]].into_iter().chain(rooms.chunks(AT_ONCE)) {
+            let mut turn = node.begin().await?;
+            let wrong = if part.is_empty() {
+                SettingsDraft::begin(node, &mut turn)
+                    .await?
+                    .finish(&mut turn)
+                    .await?
+                    .lists
+            } else {
+                let mut draft = RoomDraft::begin(node, &mut turn).await?;
+                for (id, _) in part {
+                    draft.touch(id);
+                }
+                draft.finish(&mut turn).await?
+            };
+            if repair {
+                turn.commit().await?;
+            }
+            let problem = |(kind, name): (u16, String)| match &*name {
+                "" => format!("the relay's list of kind {kind} is missing or out of date"),
+                _ => format!("the relay's list of kind {kind} for `{name}` is missing or out of date"),
+            };
+            problems.extend(wrong.into_iter().map(|list| (problem(list), repair)));
+        }
+        let (own, expected) = (node.signer().await?.public_key(), node.rooms.sizes().1);
+        let records = Filter::default().kinds([ROOM_RECORD]);
+        let all = node.store.count([records.clone()].into()).await?;
+        let found = node.store.count([records.authors([own])].into()).await?;
+        if found < expected {
+            problems.push((format!("{} of the records of rooms (kind {ROOM_RECORD}) were deleted; restore them from a backup", expected - found), false));
+        } else if found == 0 && all > 0 {
+            problems.push(("the store's rooms belong to another relay key; move a relay with `esker copy` or `esker backup`, which keep its key".into(), false));
+        }
+        Ok(problems)
+    }
+
+    /// The filters that find a room's lists and events on another relay.
+    pub fn filters_of_room(id: &str) -> Vec<Filter> {
+        vec![
+            Filter::default().kinds(ROOM_LISTS).tag('d', [id]),
+            Filter::default().tag('h', [id]),
+        ]
+    }
+
+    /// Makes a room from another relay's events, which are in `source`, and copies them (RELAY-60). `origin` is that relay's key.
+    /// A second call copies only the events that are new.
+    pub async fn move_in(
+        &self,
+        source: &dyn EventStore,
+        id: &str,
+        origin: Option<PublicKey>,
+    ) -> Result<Moved, ServiceError> {
+        let node = &*self.0;
+        if !node.settings().rules.has_rooms {
+            return Err("this relay hosts no rooms; set `rooms.enabled = true`".into());
+        }
+        let mut filters = Self::filters_of_room(id);
+        let all = filters[1].clone();
+        filters[1] = all.clone().kinds([PUT_USER, REMOVE_USER, DELETE_EVENT]);
+        let found = source.query(filters.into()).await?;
+        let events: Vec<_> = found.into_iter().rev().flat_map(Event::from_canonical).collect();
+        let origin = origin.map_or_else(|| only_signer(&events), Ok)?;
+
+        // The room comes first, so that its events are never without their guard.
+        let mut turn = node.begin().await?;
+        let mut draft = RoomDraft::begin(node, &mut turn).await?;
+        match draft.get(id) {
+            Some(room) if room.about.origin == Some(origin.to_string()) => {}
+            Some(_) => return Err(format!("this relay already has a room `{id}`").into()),
+            None => {
+                let edits = Moving {
+                    origin,
+                    events: &events,
+                }
+                .edits()?;
+                let record = draft.edit(edits.into_iter().map(|edit| (id.to_owned(), edit)).collect());
+                insert_own(&mut turn, vec![record]).await?;
+            }
+        }
+        let room = Arc::clone(draft.touch(id));
+        draft.finish(&mut turn).await?;
+        turn.commit().await?;
+
+        let belongs = |event: &Event| {
+            let is_left_behind = matches!(event.kind(), CREATE_INVITE | ROOM_RECORD | kind::VANISH)
+                || room.erased.contains(&event.id());
+            room_of(event).is_some()
+                && values(event, "h").all(|own| own == id)
+                && !is_left_behind
+                && node.settings().hides(event).is_none()
+        };
+        let (mut copied, mut next) = (0, Some(Query::new([all])));
+        while let Some(query) = next {
+            let page = source
+                .page(Query {
+                    spent: Duration::ZERO,
+                    ..query
+                })
+                .await?;
+            let events = page
+                .events
+                .into_iter()
+                .flat_map(Event::from_canonical)
+                .filter(belongs);
+            for outcome in node.store.insert_batch(events.map(Arc::new).collect()).await {
+                match outcome {
+                    Outcome::Failed(reason) => return Err(reason.into()),
+                    outcome => copied += u64::from(outcome == Outcome::Stored),
+                }
+            }
+            next = page.next;
+        }
+        Ok(Moved {
+            room: ListedRoom::new(id, &room),
+            copied,
+        })
+    }
+}
+
+/// The key that has signed a room's metadata, if there is only one.
+fn only_signer(events: &[Event]) -> Result<PublicKey, String> {
+    let signers: Vec<_> = events
+        .iter()
+        .filter(|event| event.kind() == ROOM_METADATA)
+        .map(Event::pubkey)
+        .collect();
+    match signers[..] {
+        [only] => Ok(only),
+        [] => Err(
+            "the relay did not send such a group; if it is hidden, use a member's key with --key-file".into(),
+        ),
+        _ => {
+            let keys: Vec<_> = signers.into_iter().map(nip19::npub).collect();
+            Err(format!(
+                "several keys describe this group ({}); name the relay's own with --relay-key",
+                keys.join(", ")
+            ))
+        }
+    }
+}

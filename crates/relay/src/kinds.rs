@@ -1,0 +1,41 @@
+//! The kinds of rooms (NIP-29) and of the relay's members (NIP-43).
+
+use std::ops::RangeInclusive;
+
+pub(crate) const PUT_USER: u16 = 9000;
+pub(crate) const REMOVE_USER: u16 = 9001;
+pub(crate) const EDIT_METADATA: u16 = 9002;
+pub(crate) const DELETE_EVENT: u16 = 9005;
+pub(crate) const CREATE_ROOM: u16 = 9007;
+pub(crate) const DELETE_ROOM: u16 = 9008;
+pub(crate) const CREATE_INVITE: u16 = 9009;
+pub(crate) const SET_PINS: u16 = 9010;
+pub(crate) const JOIN_ROOM: u16 = 9021;
+pub(crate) const LEAVE_ROOM: u16 = 9022;
+/// The kinds that change a room.
+pub(crate) const ROOM_CONTROL: RangeInclusive<u16> = PUT_USER..=LEAVE_ROOM;
+/// The kind in which Esker records each change of its rooms. No client gets it or may send it.
+pub const ROOM_RECORD: u16 = 9029;
+
+pub(crate) const ROOM_METADATA: u16 = 39000;
+pub(crate) const ROOM_ADMINS: u16 = 39001;
+pub(crate) const ROOM_MEMBERS: u16 = 39002;
+pub(crate) const ROOM_ROLES: u16 = 39003;
+pub(crate) const ROOM_PINS: u16 = 39005;
+/// The kinds that a relay signs about a room.
+pub(crate) const ROOM_LISTS: RangeInclusive<u16> = ROOM_METADATA..=ROOM_PINS;
+/// The keys to which clients offer to create a room (nips#2076).
+pub(crate) const ROOM_CREATORS: u16 = 19004;
+
+pub(crate) const MEMBER_ADDED: u16 = 8000;
+pub(crate) const MEMBER_REMOVED: u16 = 8001;
+pub(crate) const MEMBERS: u16 = 13534;
+pub(crate) const JOIN: u16 = 28934;
+pub(crate) const INVITE: u16 = 28935;
+pub(crate) const LEAVE: u16 = 28936;
+pub(crate) const ROLE: u16 = 33534;
+
+/// True for a kind of which the relay keeps one version up to date.
+pub(crate) fn is_list(kind: u16) -> bool {
+    ROOM_LISTS.contains(&kind) || matches!(kind, ROOM_CREATORS | MEMBERS | ROLE)
+}

@@ -1,0 +1,224 @@
+//! The state of one room, who sees what of it, and its lists.
+
+use std::{
+    cmp::Reverse,
+    collections::{BTreeMap, HashMap, HashSet},
+};
+
+use esker_nostr::{EventFields, EventId, PublicKey};
+use serde::{Deserialize, Serialize};
+
+use crate::{
+    kinds::{
+        CREATE_INVITE, CREATE_ROOM, DELETE_ROOM, EDIT_METADATA, JOIN_ROOM, LEAVE_ROOM, PUT_USER, REMOVE_USER,
+        ROOM_ADMINS, ROOM_LISTS, ROOM_MEMBERS, ROOM_METADATA, ROOM_PINS, ROOM_ROLES,
+    },
+    lists::{List, Tags, tag},
+};
+
+pub(super) const ADMIN: &str = "admin";
+pub(super) const MODERATOR: &str = "moderator";
+
+/// The rights of a key in a room, in ascending order.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Rank {
+    Stranger,
+    Member,
+    Moderator,
+    Admin,
+}
+
+/// The tags without a value that limit a room to its members.
+#[derive(Debug, Clone, Copy)]
+pub(crate) enum Flag {
+    /// Only members read.
+    Private,
+    /// Only members write.
+    Restricted,
+    /// Only members see the metadata.
+    Hidden,
+    /// Joining needs a code.
+    Closed,
+}
+
+impl Flag {
+    pub(crate) const NAMES: [&str; 4] = ["private", "restricted", "hidden", "closed"];
+}
+
+/// Everything about a room except its people and events.
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct About {
+    /// The tags of its metadata, without `d`, `parent` and `child`.
+    pub(crate) metadata: Tags,
+    pub(crate) parent: Option<String>,
+    pub(super) children: Vec<String>,
+    pub(super) pins: Tags,
+    pub(crate) is_deleted: bool,
+    /// The key of the relay from which it has moved here.
+    pub(crate) origin: Option<String>,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub(crate) enum Standing {
+    Member,
+    Left,
+    /// Only a moderator can bring the key back.
+    Removed,
+}
+
+/// A key that is or was a member.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub(crate) struct Person {
+    pub(crate) standing: Standing,
+    pub(crate) roles: Vec<String>,
+    /// `created_at` of the newest 9000 or 9001 about the key, which clients take for its membership.
+    pub(crate) dated: i64,
+}
+
+impl Person {
+    pub(super) fn rank(&self) -> Rank {
+        let has = |role| self.roles.iter().any(|own| own == role);
+        match self.standing {
+            Standing::Member if has(ADMIN) => Rank::Admin,
+            Standing::Member if has(MODERATOR) => Rank::Moderator,
+            Standing::Member => Rank::Member,
+            Standing::Left | Standing::Removed => Rank::Stranger,
+        }
+    }
+}
+
+/// A change of a room, as records have it. Keys and ids are hexadecimal.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub(crate) enum Edit {
+    About(About),
+    Person(String, Person),
+    /// The id of a 9009, and its code.
+    Invite(String, String),
+    /// Blocks an event for good, and ends its invite.
+    Erase(String),
+}
+
+#[derive(Debug, Clone, Default)]
+pub(crate) struct Room {
+    pub(crate) about: About,
+    /// Whether the metadata has each [`Flag`].
+    flags: [bool; 4],
+    pub(super) people: BTreeMap<PublicKey, Person>,
+    pub(super) invites: HashMap<EventId, String>,
+    pub(crate) erased: HashSet<EventId>,
+}
+
+impl Room {
+    pub(crate) fn apply(&mut self, edit: Edit) {
+        match edit {
+            Edit::About(about) => {
+                self.flags = Flag::NAMES.map(|name| about.metadata.iter().any(|tag| tag[0] == name));
+                self.about = about;
+            }
+            Edit::Person(key, person) => self
+                .people
+                .extend(PublicKey::from_hex(&key).map(|key| (key, person))),
+            Edit::Invite(id, code) => self.invites.extend(EventId::from_hex(&id).map(|id| (id, code))),
+            Edit::Erase(id) => {
+                if let Some(id) = EventId::from_hex(&id) {
+                    self.invites.remove(&id);
+                    self.erased.insert(id);
+                }
+            }
+        }
+    }
+
+    pub(crate) fn is(&self, flag: Flag) -> bool {
+        self.flags[flag as usize]
+    }
+
+    pub(crate) fn rank(&self, key: &PublicKey) -> Rank {
+        self.people.get(key).map_or(Rank::Stranger, Person::rank)
+    }
+
+    /// The members, in the order of their keys.
+    pub(crate) fn members(&self) -> impl Iterator<Item = (&PublicKey, &Person)> {
+        self.people
+            .iter()
+            .filter(|(_, person)| person.standing == Standing::Member)
+    }
+
+    /// The rank that a reader with these keys needs for an event of the room. `None` if nobody sees it (RELAY-58).
+    pub(crate) fn needs(&self, event: &impl EventFields, keys: &[PublicKey]) -> Option<Rank> {
+        let kind = event.kind();
+        if self.about.is_deleted && kind != DELETE_ROOM
+            || !self.erased.is_empty() && self.erased.contains(&event.id())
+        {
+            return None;
+        }
+        let is_own = |key: Option<PublicKey>| key.is_some_and(|key| keys.contains(&key));
+        let is_about_reader = match kind {
+            PUT_USER | REMOVE_USER => {
+                event.any_tag(&mut |name, key| name == 'p' && is_own(PublicKey::from_hex(key)))
+            }
+            CREATE_INVITE | JOIN_ROOM | LEAVE_ROOM => is_own(Some(event.pubkey())),
+            _ => false,
+        };
+        let describes =
+            matches!(kind, CREATE_ROOM | EDIT_METADATA | DELETE_ROOM) || ROOM_LISTS.contains(&kind);
+        Some(match kind {
+            _ if is_about_reader => Rank::Stranger,
+            CREATE_INVITE | JOIN_ROOM if event.any_long_tag(&mut |name, _| name == "code") => Rank::Moderator,
+            _ if describes && self.is(Flag::Hidden) => Rank::Member,
+            _ if kind != ROOM_METADATA && self.is(Flag::Private) => Rank::Member,
+            _ => Rank::Stranger,
+        })
+    }
+
+    /// The lists that the relay signs for the room.
+    pub(crate) fn lists(&self, id: &str) -> Vec<List> {
+        let About {
+            metadata,
+            parent,
+            children,
+            pins,
+            is_deleted,
+            ..
+        } = &self.about;
+        if *is_deleted {
+            return Vec::new();
+        }
+        let parent = parent.iter().map(|parent| tag(["parent", parent]));
+        let children = children.iter().map(|child| tag(["child", child]));
+        let mut members: Vec<_> = self.members().map(|(key, person)| (person.rank(), key)).collect();
+        // A list that is cut short keeps those with rights.
+        members.sort_by_key(|(rank, _)| Reverse(*rank));
+        // nostr-tools refuses a list in which a key has a second role.
+        let admins = members.iter().map_while(|(rank, key)| match rank {
+            Rank::Admin => Some(tag(["p", &key.to_string(), ADMIN])),
+            Rank::Moderator => Some(tag(["p", &key.to_string(), MODERATOR])),
+            Rank::Member | Rank::Stranger => None,
+        });
+        let roles = [
+            tag(["role", ADMIN, "Can do everything"]),
+            tag([
+                "role",
+                MODERATOR,
+                "Invites, adds and removes members without a role, and deletes their events",
+            ]),
+        ];
+        vec![
+            List::new(
+                ROOM_METADATA,
+                id,
+                metadata.iter().cloned().chain(parent).chain(children),
+            ),
+            List::new(ROOM_ADMINS, id, admins),
+            List::new(
+                ROOM_MEMBERS,
+                id,
+                members.iter().map(|(_, key)| tag(["p", &key.to_string()])),
+            ),
+            List::new(ROOM_ROLES, id, roles),
+            List::new(ROOM_PINS, id, pins.iter().cloned()),
+        ]
+    }
+}

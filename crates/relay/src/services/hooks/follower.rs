@@ -1,0 +1,178 @@
+//! Follows the change log, and commits the jobs of hooks together with their positions.
+//!
+//! Every node follows, so hooks do not pause while a leader is chosen. The saved positions decide who enqueues an event.
+
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
+
+use esker_events_api::{
+    Change, Guard as _, LogPosition, LogTail, Tailed,
+    search::{Candidate, Matcher},
+};
+use esker_events_turn::Turn;
+use esker_live::FilterIndex;
+use esker_nostr::{Canonical, Event, EventFields, EventId};
+use serde::{Deserialize, Serialize};
+use tokio::time::sleep;
+
+use super::Hook;
+use crate::{
+    node::Node,
+    services::{Service, ServiceError},
+    settings::has,
+};
+
+/// The name of the positions among the states of the event store.
+const STATE: &str = "relay.hooks";
+/// The changes without a match after which the positions are saved. A restart reads them again.
+const UNSAVED: i64 = 20_000;
+/// The pause after a read without a match, so that a busy relay's log is read in full pages.
+const PAUSE: Duration = Duration::from_millis(20);
+
+type Hooks = Arc<[Arc<Hook>]>;
+/// The matches of each hook, with their offsets.
+type Matches = BTreeMap<usize, Vec<(i64, Arc<Event>)>>;
+
+/// The offset up to which each hook has its jobs, by name. Other nodes may have other hooks.
+#[derive(Default, Serialize, Deserialize)]
+struct Positions(BTreeMap<String, i64>);
+
+impl Positions {
+    async fn read(turn: &mut Turn<'_>) -> Result<Self, ServiceError> {
+        Ok(turn
+            .state(STATE)
+            .await?
+            .map(|state| serde_json::from_slice(&state))
+            .transpose()?
+            .unwrap_or_default())
+    }
+
+    async fn commit(self, mut turn: Turn<'_>) -> Result<(), ServiceError> {
+        turn.save_state(STATE, Some(serde_json::to_vec(&self)?)).await?;
+        Ok(turn.commit().await?)
+    }
+}
+
+/// The answers of a hook that its filter matches and that others have signed, until the follower has passed them.
+pub(super) struct OwnAnswers {
+    name: String,
+    pub(super) ids: Vec<EventId>,
+}
+
+impl OwnAnswers {
+    pub(super) async fn read(turn: &mut Turn<'_>, hook: &Hook) -> Result<Self, esker_events_turn::TurnError> {
+        let name = format!("{STATE}.{}.answers", hook.name);
+        let state = turn.state(&name).await?.unwrap_or_default();
+        let ids = state.as_chunks().0.iter().map(|id| EventId(*id)).collect();
+        Ok(Self { name, ids })
+    }
+
+    pub(super) async fn save(self, turn: &mut Turn<'_>) -> Result<(), esker_events_turn::TurnError> {
+        let state = (!self.ids.is_empty()).then(|| self.ids.iter().flat_map(|id| id.0).collect());
+        turn.save_state(&self.name, state).await
+    }
+}
+
+pub(super) fn service(hooks: Hooks) -> Service {
+    let prepared = Arc::clone(&hooks);
+    let service = Service::on_every_node("hooks", move |node| follow(node, Arc::clone(&hooks)));
+    service.prepared(move |node| {
+        let hooks = Arc::clone(&prepared);
+        async move { start(&node, &hooks).await.map(drop) }
+    })
+}
+
+/// Gives new hooks the end of the log as their position. Returns the position of the hook that is furthest behind.
+async fn start(node: &Node, hooks: &Hooks) -> Result<LogPosition, ServiceError> {
+    for hook in hooks.iter() {
+        hook.load_keys(node).await?;
+    }
+    let end = node.store.log().end().await?;
+    let mut turn = node.begin().await?;
+    let (mut positions, mut first) = (Positions::read(&mut turn).await?, end.offset());
+    for hook in hooks.iter() {
+        first = first.min(*positions.0.entry(hook.name.clone()).or_insert(end.offset()));
+    }
+    positions.commit(turn).await?;
+    Ok(LogPosition::new(end.epoch(), first).without_removals(end))
+}
+
+async fn follow(node: Arc<Node>, hooks: Hooks) -> Result<(), ServiceError> {
+    let (mut index, mut conditions) = (FilterIndex::new(), Vec::new());
+    for (number, hook) in hooks.iter().enumerate() {
+        index.register(std::slice::from_ref(&hook.filter), number);
+        conditions.push(Matcher::new([hook.filter.clone()].into(), true));
+    }
+    let position = start(&node, &hooks).await?;
+    let mut tail = LogTail::new(Arc::clone(&node.store), Some(position)).ignoring_removals();
+    let mut saved = position.offset();
+    loop {
+        let Tailed::Changes(changes) = tail.read().await? else {
+            return Err(
+                "the store has lost commits or was replaced; continuing from the saved positions".into(),
+            );
+        };
+        let mut matches = Matches::new();
+        for change in &changes {
+            let Change::Accepted(accepted) = change else {
+                continue;
+            };
+            let (event, candidate) = (&accepted.event, Candidate::new(&accepted.event));
+            index.for_each_candidate(&**event, |number| {
+                if conditions[number].matches(&candidate) {
+                    matches
+                        .entry(number)
+                        .or_default()
+                        .extend(accepted.offset.map(|offset| (offset, Arc::clone(event))));
+                }
+            });
+        }
+        let offset = tail.position().map_or(saved, |position| position.offset());
+        if !matches.is_empty() || offset - saved >= UNSAVED {
+            enqueue(&node, &hooks, matches, offset).await?;
+            saved = offset;
+        } else if tail.is_at_end() && !changes.is_empty() {
+            sleep(PAUSE).await;
+        }
+        tail.wait().await;
+    }
+}
+
+/// Commits the jobs that no other node has, and moves all hooks to this offset.
+async fn enqueue(node: &Arc<Node>, hooks: &Hooks, matches: Matches, offset: i64) -> Result<(), ServiceError> {
+    let mut turn = node.begin().await?;
+    let mut positions = Positions::read(&mut turn).await?;
+    let private_kinds = node.settings().fixed.private_kinds.clone();
+    for (number, mut events) in matches {
+        let hook = &hooks[number];
+        let (own, done) = (
+            hook.keys.get().map(esker_nostr::Keys::public),
+            positions.0.get(&hook.name).copied(),
+        );
+        events.retain(|(offset, event)| Some(*offset) > done && Some(event.pubkey()) != own);
+        if own.is_some() && !events.is_empty() {
+            let mut answers = OwnAnswers::read(&mut turn, hook).await?;
+            let before = answers.ids.len();
+            events.retain(|(_, event)| answers.ids.extract_if(.., |id| *id == event.id()).count() == 0);
+            if answers.ids.len() < before {
+                answers.save(&mut turn).await?;
+            }
+        }
+        let sight = node.sight(own.into_iter().collect()).with_rooms_of(&hook.filter);
+        sight.catch_up(offset).await?;
+        let may_see = |event: &Event| {
+            (hook.filter.kinds.is_some() || !has(&private_kinds, &event.kind()))
+                && sight.sees(Canonical::new(event.json()))
+        };
+        let jobs: Vec<_> = events
+            .iter()
+            .filter(|(_, event)| may_see(event))
+            .map(|(_, event)| event.json().to_vec())
+            .collect();
+        hook.jobs(node)?.enqueue_batch_in(turn.effects(), jobs).await?;
+    }
+    for hook in hooks.iter() {
+        let position = positions.0.entry(hook.name.clone()).or_default();
+        *position = offset.max(*position);
+    }
+    positions.commit(turn).await
+}

@@ -1,0 +1,209 @@
+//! Runs the program of a hook, and commits the events that it prints together with the end of its job.
+
+use std::{
+    io,
+    process::{ExitStatus, Stdio},
+    sync::Arc,
+};
+
+use esker_coord_api::{Attempt, JobError};
+use esker_events_api::Outcome;
+use esker_nostr::{Event, EventFields, Keys};
+use rustix::process::{Pid, Signal, kill_process_group};
+use serde::Deserialize;
+use tokio::{
+    io::{AsyncRead, AsyncReadExt as _, AsyncWriteExt as _},
+    process::Command,
+    time::timeout,
+};
+
+use super::{Hook, follower::OwnAnswers};
+use crate::{
+    handlers::{Handled, Handlers},
+    limits::Limits,
+    text::{duration, excerpt},
+};
+
+/// The exit code of `sysexits.h` for bad data, after which a job is not retried.
+const FAIL: i32 = 65;
+/// The most bytes that a program may print.
+const OUTPUT_BYTES: usize = 4 << 20;
+/// The bytes at the end of standard error that become the job's error.
+const ERROR_BYTES: usize = 2000;
+
+/// An event for the hook's own key.
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct Template {
+    kind: u16,
+    #[serde(default)]
+    content: String,
+    #[serde(default)]
+    tags: Vec<Vec<String>>,
+    created_at: Option<i64>,
+}
+
+pub(super) async fn deliver(
+    hook: &Hook,
+    command: &str,
+    handlers: &Handlers,
+    job: &Attempt,
+) -> Result<(), JobError> {
+    let ended = timeout(hook.timeout, run(command, job)).await;
+    let seconds = hook.timeout.as_secs().cast_signed();
+    let (status, output, errors) = ended
+        .map_err(|_| JobError::retry(format!("the program took longer than {}", duration(seconds))))??;
+    let error = || {
+        format!(
+            "the program ended with {status}: {}",
+            String::from_utf8_lossy(&errors).trim()
+        )
+    };
+    match status.code() {
+        _ if output.len() > OUTPUT_BYTES => {
+            return Err(JobError::fail(format!(
+                "the program printed more than {OUTPUT_BYTES} bytes"
+            )));
+        }
+        Some(0) => {}
+        Some(FAIL) => return Err(JobError::fail(error())),
+        _ => return Err(JobError::retry(error())),
+    }
+    let (node, keys) = (&handlers.node, hook.keys.get().ok_or("the hook has no key")?);
+    let (limits, mut answers) = (node.settings().fixed.limits.clone(), Vec::new());
+    for line in output
+        .split(|byte| *byte == b'\n')
+        .map(<[u8]>::trim_ascii)
+        .filter(|line| !line.is_empty())
+    {
+        let quoted = || excerpt(&String::from_utf8_lossy(line), 200);
+        let answer = parse(line, keys, &limits, node.clock.now());
+        answers.push(Arc::new(answer.map_err(|reason| {
+            JobError::fail(format!(
+                "the program printed a line that is not an event ({reason}): {}",
+                quoted()
+            ))
+        })?));
+    }
+    if answers.is_empty() {
+        return Ok(());
+    }
+    store(hook, keys, handlers, job, &answers).await
+}
+
+async fn store(
+    hook: &Hook,
+    keys: &Keys,
+    handlers: &Handlers,
+    job: &Attempt,
+    answers: &[Arc<Event>],
+) -> Result<(), JobError> {
+    let mut turn = handlers.node.begin().await?;
+    let mut returning = Vec::new();
+    for (answer, handled) in answers.iter().zip(handlers.insert(&mut turn, answers).await?) {
+        let reason = match handled {
+            Handled::Inserted(Outcome::Stored)
+                if answer.pubkey() != keys.public() && hook.filter.matches(&**answer) =>
+            {
+                returning.push(answer.id());
+                continue;
+            }
+            Handled::Inserted(outcome) if !outcome.reply().0 => outcome.reply().1,
+            Handled::Refused(reason) => reason.into_owned(),
+            Handled::Inserted(_) | Handled::Accepted(_) => continue,
+        };
+        return Err(JobError::fail(format!(
+            "the relay refused an answer of kind {}, so none was stored: {reason}",
+            answer.kind()
+        )));
+    }
+    if !returning.is_empty() {
+        let mut own = OwnAnswers::read(&mut turn, hook).await?;
+        own.ids.append(&mut returning);
+        own.save(&mut turn).await?;
+    }
+    job.ack_in(turn.effects()).await?;
+    Ok(turn.commit().await?)
+}
+
+fn parse(line: &[u8], keys: &Keys, limits: &Limits, now: i64) -> Result<Event, String> {
+    let fields: serde_json::Value = serde_json::from_slice(line).map_err(|error| error.to_string())?;
+    let event = if fields.get("sig").is_some() {
+        Event::parse(line).and_then(|event| event.verify().map(|()| event))
+    } else {
+        let Template {
+            kind,
+            content,
+            tags,
+            created_at,
+        } = serde_json::from_value(fields).map_err(|error| error.to_string())?;
+        Event::parse(keys.sign(kind, created_at.unwrap_or(now), &tags, &content).json())
+    };
+    let event = event.map_err(|error| error.to_string())?;
+    if event.json().len() > limits.event_bytes || event.tags().len() > limits.event_tags {
+        return Err("it exceeds `limits.event_bytes` or `limits.event_tags`".into());
+    }
+    if event.created_at().saturating_sub(now) > limits.created_at_ahead_secs.into() {
+        return Err("its `created_at` is too far in the future; it counts seconds".into());
+    }
+    Ok(event)
+}
+
+/// A program with the processes that it starts. Dropping this kills them.
+struct Group(Option<Pid>);
+
+impl Drop for Group {
+    fn drop(&mut self) {
+        let _ended = self.0.map(|group| kill_process_group(group, Signal::KILL));
+    }
+}
+
+/// Returns the program's exit status, its output, and the end of its errors.
+async fn run(command: &str, job: &Attempt) -> io::Result<(ExitStatus, Vec<u8>, Vec<u8>)> {
+    let mut child = Command::new("sh")
+        .args(["-c", command])
+        .envs([
+            ("ESKER_JOB_ID", job.id.to_string()),
+            ("ESKER_ATTEMPT", job.attempts.to_string()),
+        ])
+        .stdin(Stdio::piped())
+        .stdout(Stdio::piped())
+        .stderr(Stdio::piped())
+        .process_group(0)
+        .spawn()?;
+    let group = Group(child.id().and_then(|id| Pid::from_raw(id.cast_signed())));
+    let pipes = child
+        .stdin
+        .take()
+        .zip(child.stdout.take())
+        .zip(child.stderr.take());
+    let ((mut input, output), errors) = pipes.expect("all three are piped");
+    let feed = async move {
+        // The program need not read its input.
+        let _unread = input.write_all(&[job.payload.as_bytes(), b"\n"].concat()).await;
+    };
+    let read = async move {
+        let mut printed = Vec::new();
+        output
+            .take(OUTPUT_BYTES as u64 + 1)
+            .read_to_end(&mut printed)
+            .await
+            .map(|_| printed)
+    };
+    let wait = async move {
+        let status = child.wait().await;
+        // Children that it leaves behind would keep the pipes open.
+        drop(group);
+        status
+    };
+    let ((), printed, errors, status) = tokio::join!(feed, read, end_of(errors), wait);
+    Ok((status?, printed?, errors))
+}
+
+async fn end_of(mut errors: impl AsyncRead + Unpin) -> Vec<u8> {
+    let mut end = Vec::with_capacity(2 * ERROR_BYTES);
+    while errors.read_buf(&mut end).await.is_ok_and(|read| read > 0) {
+        end.drain(..end.len().saturating_sub(ERROR_BYTES));
+    }
+    end
+}

@@ -1,0 +1,158 @@
+//! Posts events to a web hook, signed as the Standard Webhooks specification describes.
+
+use std::pin::pin;
+
+use axum::body::Body;
+use base64::{Engine as _, engine::general_purpose::STANDARD};
+use esker_coord_api::{Attempt, JobError};
+use esker_nostr::{Canonical, EventFields};
+use hmac::{Hmac, KeyInit as _, Mac as _};
+use hyper::{Request, StatusCode, Uri, client::conn::http1::handshake};
+use hyper_util::rt::TokioIo;
+use sha2::Sha256;
+use tokio::{
+    io::{AsyncRead, AsyncWrite},
+    net::TcpStream,
+    time::timeout,
+};
+
+use super::Hook;
+use crate::{services::ServiceError, text::duration};
+
+/// The URL of a web hook, and its secret.
+#[derive(Clone)]
+pub(super) struct Endpoint {
+    url: Uri,
+    secret: Vec<u8>,
+}
+
+impl Endpoint {
+    pub(super) fn new(url: &str, secret: &str) -> Result<Self, String> {
+        let is_plain = |url: &Uri| {
+            url.authority()
+                .is_some_and(|authority| !authority.as_str().contains('@'))
+        };
+        let url = url
+            .parse()
+            .ok()
+            .filter(|url: &Uri| matches!(url.scheme_str(), Some("http" | "https")) && is_plain(url));
+        let url = url.ok_or("its URL must begin with `https://` or `http://`, and have no user name")?;
+        if url.scheme_str() == Some("https") && !cfg!(feature = "tls") {
+            return Err("this build has no TLS support; enable the feature `tls`".into());
+        }
+        let secret = secret
+            .strip_prefix("whsec_")
+            .and_then(|secret| STANDARD.decode(secret).ok());
+        let secret = secret.filter(|secret| (24..=64).contains(&secret.len()));
+        let secret = secret.ok_or("its secret must be `whsec_` and 24 to 64 bytes in base64; make one with `echo whsec_$(openssl rand -base64 32)`")?;
+        Ok(Self { url, secret })
+    }
+
+    fn signature(&self, id: &str, time: i64, body: &[u8]) -> String {
+        let mac = Hmac::<Sha256>::new_from_slice(&self.secret).expect("a key may have any length");
+        let signature = mac
+            .chain_update(format!("{id}.{time}."))
+            .chain_update(body)
+            .finalize();
+        format!("v1,{}", STANDARD.encode(signature.into_bytes()))
+    }
+
+    /// Succeeds on a status of 2xx. After 410 the job is dead at once. Redirects are not followed.
+    pub(super) async fn deliver(&self, hook: &Hook, job: &Attempt, now: i64) -> Result<(), JobError> {
+        let answered = timeout(hook.timeout, self.post(job.payload.as_bytes(), now)).await;
+        let seconds = hook.timeout.as_secs().cast_signed();
+        let status = answered.map_err(|_| {
+            JobError::retry(format!("the server did not answer within {}", duration(seconds)))
+        })??;
+        let error = format!("the server answered {status}");
+        match status {
+            _ if status.is_success() => Ok(()),
+            StatusCode::GONE => Err(JobError::fail(error)),
+            _ => Err(JobError::retry(error)),
+        }
+    }
+
+    async fn post(&self, event: &[u8], now: i64) -> Result<StatusCode, ServiceError> {
+        // Every attempt has the same id, so that the receiver can tell a repetition.
+        let (url, id) = (&self.url, Canonical::new(event).id().to_string());
+        let request = Request::post(url.path_and_query().map_or("/", |path| path.as_str()))
+            .header("host", url.authority().map_or("", |authority| authority.as_str()))
+            .header("user-agent", concat!("esker/", env!("CARGO_PKG_VERSION")))
+            .header("content-type", "application/json")
+            .header("webhook-id", &id)
+            .header("webhook-timestamp", now)
+            .header("webhook-signature", self.signature(&id, now, event))
+            .body(Body::from(event.to_vec()))?;
+        let (host, is_secure) = (
+            url.host().unwrap_or_default().trim_matches(['[', ']']),
+            url.scheme_str() == Some("https"),
+        );
+        let stream =
+            TcpStream::connect((host, url.port_u16().unwrap_or(if is_secure { 443 } else { 80 }))).await;
+        let stream = stream.map_err(|error| format!("cannot connect to {host}: {error}"))?;
+        #[cfg(feature = "tls")]
+        if is_secure {
+            return send(tls::connect(host, stream).await?, request).await;
+        }
+        send(stream, request).await
+    }
+}
+
+async fn send(
+    stream: impl AsyncRead + AsyncWrite + Unpin + Send,
+    request: Request<Body>,
+) -> Result<StatusCode, ServiceError> {
+    let (mut sender, connection) = handshake(TokioIo::new(stream)).await?;
+    let mut response = pin!(sender.send_request(request));
+    let response = tokio::select! {
+        response = &mut response => response,
+        _ = connection => response.await,
+    };
+    Ok(response?.status())
+}
+
+#[cfg(feature = "tls")]
+mod tls {
+    use std::{
+        io,
+        sync::{Arc, LazyLock},
+    };
+
+    use rustls::{ClientConfig, RootCertStore};
+    use tokio::net::TcpStream;
+    use tokio_rustls::{TlsConnector, client::TlsStream};
+
+    /// Trusts Mozilla's roots, as mirrors do.
+    static CONNECTOR: LazyLock<TlsConnector> = LazyLock::new(|| {
+        let roots: RootCertStore = webpki_roots::TLS_SERVER_ROOTS.iter().cloned().collect();
+        let versions =
+            ClientConfig::builder_with_provider(Arc::new(rustls::crypto::ring::default_provider()));
+        let config = versions
+            .with_safe_default_protocol_versions()
+            .expect("ring has them");
+        Arc::new(config.with_root_certificates(roots).with_no_client_auth()).into()
+    });
+
+    pub(super) async fn connect(host: &str, stream: TcpStream) -> io::Result<TlsStream<TcpStream>> {
+        CONNECTOR
+            .connect(host.to_owned().try_into().map_err(io::Error::other)?, stream)
+            .await
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::Endpoint;
+
+    #[test]
+    fn relay_52_the_signature_is_that_of_the_reference_libraries() {
+        let endpoint = Endpoint::new("http://localhost/", "whsec_MfKQ9r8GKYqrTwjUPD8ILPZIo2LaLaSw")
+            .expect("an endpoint");
+        let signature = endpoint.signature(
+            "msg_p5jXN8AQM9LWM0D4loKWxJek",
+            1_614_265_330,
+            br#"{"test": 2432232314}"#,
+        );
+        assert_eq!(signature, "v1,g0hM9SsE+OTPJTGt/tmIKtSyZlE3uFJELVlNIOLJ1OE=");
+    }
+}

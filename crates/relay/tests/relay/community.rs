@@ -1,0 +1,29 @@
+//! Handlers, hooks, members and rooms, on two nodes of every engine.
+
+/// Makes a test of each scenario for each engine.
+macro_rules! on_every_engine {
+    ($($scenario:ident,)*) => {
+        on_every_engine!(@ memory Memory $($scenario)*);
+        on_every_engine!(@ sqlite Sqlite $($scenario)*);
+        on_every_engine!(@ postgres Postgres $($scenario)*);
+    };
+    (@ $module:ident $engine:ident $($scenario:ident)*) => {
+        mod $module {
+            $(
+                #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+                async fn $scenario() {
+                    Box::pin(super::$scenario(super::Engine::$engine)).await;
+                }
+            )*
+        }
+    };
+}
+
+mod handlers;
+mod hooks;
+mod members;
+mod model;
+mod nodes;
+mod person;
+mod privacy;
+mod rooms;

@@ -1,0 +1,307 @@
+//! Hooks (RELAY-52). `crates/esker/tests` has a bot that is killed.
+
+use std::{collections::HashMap, sync::Arc, time::Duration};
+
+use base64::{Engine as _, engine::general_purpose::STANDARD};
+use esker_coord_api::{DeadPage, QueueOptions};
+use esker_nostr::{Event, EventFields, Filter, Keys};
+use esker_relay::{Hook, Server};
+use hmac::{Hmac, KeyInit as _, Mac as _};
+use serde_json::json;
+use tokio::{
+    io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, BufReader},
+    net::TcpListener,
+};
+
+use super::{
+    nodes::{Engine, Nodes, community},
+    person::{sorted, tags},
+};
+use crate::support::{config, id, key, memory, patiently, sign, text, until};
+
+on_every_engine! {
+    relay_52_each_match_becomes_one_job_also_while_the_relay_is_down,
+    relay_52_a_hook_gets_private_events_only_if_its_filter_names_them,
+    relay_52_a_program_answers_once_and_never_itself,
+    relay_52_a_failed_delivery_stores_nothing_and_ends_as_a_dead_job,
+    relay_52_a_bot_in_a_room_is_held_to_its_rules,
+    relay_52_a_web_hook_is_signed_and_retried,
+}
+
+fn filter(json: &str) -> Filter {
+    Filter::parse(json.as_bytes()).unwrap()
+}
+
+/// A program that answers each event with a template that has these further fields.
+fn answering(kind: u16, tag: &str) -> String {
+    format!(r#"printf '{{"kind":{kind},"tags":[["e","%s"]{tag}]}}\n' "$(cut -c8-71)""#)
+}
+
+/// Takes the jobs of a queue, up to that of the last event.
+async fn jobs_before(nodes: &Nodes, queue: &str, last: &Event) -> Vec<String> {
+    let queue = nodes
+        .node(1)
+        .coordination()
+        .queue(queue, QueueOptions::default())
+        .unwrap();
+    let mut ids = Vec::new();
+    until(async || {
+        for job in queue.claim_batch("test", 100).await.unwrap() {
+            ids.push(id(&Event::parse(job.job().payload.as_bytes()).unwrap()));
+        }
+        ids.last() == Some(&id(last))
+    })
+    .await;
+    ids.pop();
+    ids
+}
+
+async fn dead(nodes: &Nodes, queue: &str, count: usize) -> Vec<String> {
+    let queue = nodes
+        .node(1)
+        .coordination()
+        .queue(queue, QueueOptions::default())
+        .unwrap();
+    until(async || queue.dead_jobs(DeadPage::default()).await.unwrap().len() == count).await;
+    let jobs = queue.dead_jobs(DeadPage::default()).await.unwrap();
+    jobs.into_iter().map(|job| job.last_error.unwrap()).collect()
+}
+
+async fn relay_52_each_match_becomes_one_job_also_while_the_relay_is_down(engine: Engine) {
+    let hook = || Hook::queue("topic", filter(r##"{"#t":["a"]}"##), "mine");
+    let mut nodes = Nodes::start(engine, move |builder| builder.hook(hook())).await;
+    let mut expected = Vec::new();
+    for number in 0..20 {
+        let mut person = nodes.person(number % 2, 1).await;
+        person.does(1, &["t b"]).await;
+        expected.push(id(&person.does(1, &["t a"]).await));
+    }
+    nodes.stop(1).await;
+    // The store outlives this node's relay, as it does an import.
+    let running = &mut nodes.all[0].relay;
+    running.stop();
+    (&mut running.running).await.unwrap();
+    let imported = sign(2, 1, &[vec!["t", "a"]], "imported");
+    running.store(std::slice::from_ref(&imported)).await;
+    expected.push(id(&imported));
+
+    nodes.resume(1).await;
+    let last = nodes.person(1, 1).await.does(1, &["t a"]).await;
+    assert_eq!(jobs_before(&nodes, "mine", &last).await, expected);
+}
+
+async fn relay_52_a_hook_gets_private_events_only_if_its_filter_names_them(engine: Engine) {
+    let nodes = Nodes::start(engine, |builder| {
+        let hooks = [
+            ("all", r##"{"#t":["x"]}"##),
+            ("kinds", r##"{"#t":["x"],"kinds":[4,9]}"##),
+            ("room", r##"{"#t":["x"],"#h":["secret","open"]}"##),
+        ];
+        let hooks = hooks.map(|(name, json)| Hook::queue(name, filter(json), name));
+        hooks
+            .into_iter()
+            .fold(community(builder), esker_relay::Builder::hook)
+    })
+    .await;
+    let mut ada = nodes.person(0, 1).await;
+    ada.does(9007, &["h secret", "private"]).await;
+    ada.does(9007, &["h open"]).await;
+    let message = ada.does(4, &["t x"]).await;
+    let chat = ada.does(9, &["h secret", "t x"]).await;
+    ada.does(9009, &["h open", "code 1234", "t x"]).await;
+    let last = ada.does(9, &["h open", "t x"]).await;
+    assert_eq!(jobs_before(&nodes, "all", &last).await, [""; 0]);
+    assert_eq!(jobs_before(&nodes, "kinds", &last).await, [id(&message)]);
+    assert_eq!(jobs_before(&nodes, "room", &last).await, [id(&chat)]);
+}
+
+async fn relay_52_a_program_answers_once_and_never_itself(engine: Engine) {
+    let signed = sign(7, 1, &[], "signed by the program");
+    let command = format!("{}; echo '{}'", answering(1, ""), text(&signed));
+    let hook = move || Hook::program("bot", filter(r#"{"kinds":[1]}"#), command.clone());
+    let nodes = Nodes::start(engine, move |builder| builder.hook(hook())).await;
+    let (mut ada, mut asked) = (nodes.person(0, 1).await, Vec::new());
+    for _ in 0..5 {
+        let question = id(&ada.does(1, &[]).await);
+        until(async || ada.count(json!({ "#e": [question] })).await["count"] != 0).await;
+        asked.push(question);
+    }
+    // Jobs for the earlier answers would have come before that of the last question.
+    until(async || {
+        nodes
+            .node(0)
+            .coordination()
+            .inspect()
+            .await
+            .unwrap()
+            .queues
+            .iter()
+            .all(|queue| queue.ready + queue.running == 0)
+    })
+    .await;
+    let stored = ada.find(json!({ "kinds": [1] })).await.unwrap();
+    assert!(stored.contains(&signed));
+    assert_eq!(
+        sorted(stored.iter().flat_map(|event| tags(event, "e"))),
+        sorted(asked)
+    );
+}
+
+async fn relay_52_a_failed_delivery_stores_nothing_and_ends_as_a_dead_job(engine: Engine) {
+    let cases = [
+        (
+            "exit",
+            "echo '{\"kind\":7}'; echo 'no luck' >&2; exit 3",
+            "exit status: 3: no luck",
+        ),
+        ("text", "echo '{\"kind\":7}'; echo hello", "not an event"),
+        (
+            "typo",
+            "echo '{\"kind\":7,\"contents\":\"x\"}'",
+            "unknown field `contents`",
+        ),
+        ("slow", "sleep 600", "took longer than 1 s"),
+        ("flood", "yes", "printed more than"),
+        (
+            "late",
+            "echo '{\"kind\":7}'; echo '{\"kind\":7,\"tags\":[[\"expiration\",\"1\"]]}'",
+            "none was stored: invalid: this event has expired",
+        ),
+    ];
+    let nodes = Nodes::start(engine, move |builder| {
+        cases.iter().fold(builder, |builder, (name, command, _)| {
+            let seconds = if *name == "slow" { 1 } else { 60 };
+            builder.hook(
+                Hook::program(*name, filter("{}"), *command)
+                    .attempts(1)
+                    .timeout(Duration::from_secs(seconds)),
+            )
+        })
+    })
+    .await;
+    let mut ada = nodes.person(0, 1).await;
+    let note = ada.does(1, &[]).await;
+    for (name, _, words) in cases {
+        let errors = dead(&nodes, &format!("hook.{name}"), 1).await;
+        assert!(errors[0].contains(words), "{name}: {errors:?}");
+    }
+    assert_eq!(ada.find(json!({})).await.unwrap(), [note]);
+}
+
+async fn relay_52_a_bot_in_a_room_is_held_to_its_rules(engine: Engine) {
+    let hook = || {
+        Hook::program(
+            "bot",
+            filter(r#"{"kinds":[9]}"#),
+            answering(9, r#",["h","lounge"]"#),
+        )
+        .signing(Keys::from_seed(7))
+    };
+    let nodes = Nodes::start(engine, move |builder| community(builder).hook(hook())).await;
+    let mut ada = nodes.person(0, 1).await;
+    ada.does(9007, &["h lounge", "restricted"]).await;
+    let first = ada.does(9, &["h lounge"]).await;
+    assert!(dead(&nodes, "hook.bot", 1).await[0].contains("only members may write"));
+
+    ada.does(9002, &["h lounge", "restricted", "private"]).await;
+    ada.does(9000, &["h lounge", &format!("p {}", key(7))]).await;
+    let second = ada.does(9, &["h lounge"]).await;
+    let queue = nodes.node(0).coordination().inspected_queue("hook.bot").unwrap();
+    assert_eq!(queue.redrive_all().await.unwrap(), 1);
+    let answers = json!({ "authors": [key(7)] });
+    until(async || ada.count(answers.clone()).await["count"] == 2).await;
+    let answered = ada.find(answers).await.unwrap();
+    assert_eq!(
+        sorted(answered.iter().flat_map(|answer| tags(answer, "e"))),
+        sorted([id(&first), id(&second)])
+    );
+}
+
+/// Answers one request with a status. Returns its first line, its headers and its body.
+async fn serve(listener: &TcpListener, status: u16) -> (String, HashMap<String, String>, String) {
+    let mut stream = BufReader::new(patiently(listener.accept()).await.unwrap().0);
+    let mut head = String::new();
+    while !head.ends_with("\r\n\r\n") {
+        assert!(stream.read_line(&mut head).await.unwrap() > 0);
+    }
+    let headers: HashMap<_, _> = head
+        .lines()
+        .filter_map(|line| line.split_once(": "))
+        .map(|(name, value)| (name.to_owned(), value.to_owned()))
+        .collect();
+    let mut body = vec![0; headers["content-length"].parse().unwrap()];
+    stream.read_exact(&mut body).await.unwrap();
+    let response = format!("HTTP/1.1 {status} X\r\nlocation: /other\r\ncontent-length: 0\r\n\r\n");
+    stream.write_all(response.as_bytes()).await.unwrap();
+    (
+        head.lines().next().unwrap().to_owned(),
+        headers,
+        String::from_utf8(body).unwrap(),
+    )
+}
+
+async fn relay_52_a_web_hook_is_signed_and_retried(engine: Engine) {
+    let (listener, secret) = (TcpListener::bind("127.0.0.1:0").await.unwrap(), [9; 32]);
+    let url = format!("http://{}/in?x=1", listener.local_addr().unwrap());
+    let hook = move || {
+        Hook::web(
+            "web",
+            filter("{}"),
+            &url,
+            &format!("whsec_{}", STANDARD.encode(secret)),
+        )
+        .attempts(2)
+    };
+    let nodes = Nodes::start(engine, move |builder| builder.hook(hook())).await;
+    let mut ada = nodes.person(0, 1).await;
+    let note = ada.does(1, &[]).await;
+    for status in [302, 204] {
+        let (line, headers, body) = serve(&listener, status).await;
+        assert_eq!(
+            (&*line, &body, &headers["webhook-id"]),
+            ("POST /in?x=1 HTTP/1.1", &text(&note), &id(&note))
+        );
+        let signed = format!("{}.{}.{body}", note.id(), headers["webhook-timestamp"]);
+        let mac = Hmac::<sha2::Sha256>::new_from_slice(&secret)
+            .unwrap()
+            .chain_update(signed);
+        assert_eq!(
+            headers["webhook-signature"],
+            format!("v1,{}", STANDARD.encode(mac.finalize().into_bytes()))
+        );
+    }
+    ada.does(1, &[]).await;
+    serve(&listener, 410).await;
+    assert_eq!(
+        dead(&nodes, "hook.web", 1).await,
+        ["the server answered 410 Gone"]
+    );
+}
+
+#[tokio::test]
+async fn relay_52_an_invalid_hook_keeps_the_relay_from_starting() {
+    let (all, secret) = (Filter::default, format!("whsec_{}", STANDARD.encode([9; 32])));
+    for (hooks, words) in [
+        (vec![Hook::queue("a b", all(), "q")], "its name must"),
+        (vec![Hook::queue("a", all(), "")], "blank"),
+        (vec![Hook::queue("a", all().kinds([]), "q")], "matches no event"),
+        (
+            vec![Hook::web("a", all(), "ftp://localhost/", &secret)],
+            "its URL must",
+        ),
+        (
+            vec![Hook::web("a", all(), "http://localhost/", "whsec_c2hvcnQ=")],
+            "its secret must",
+        ),
+        (
+            vec![Hook::queue("a", all(), "q"), Hook::program("a", all(), "true")],
+            "the same name",
+        ),
+    ] {
+        let builder = hooks
+            .into_iter()
+            .fold(Server::builder().config(config()), esker_relay::Builder::hook);
+        let error = builder.build(Arc::new(memory())).err().unwrap().to_string();
+        assert!(error.contains(words), "{error}");
+    }
+}

@@ -1,0 +1,316 @@
+//! Generated histories of rooms on two nodes, compared with a model of their rules (RELAY-45).
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    fmt,
+};
+
+use esker_nostr::{Event, EventFields};
+use esker_testing::{
+    histories::{self, compare, seeds},
+    random::Random,
+};
+use serde_json::json;
+
+use super::{
+    nodes::{Engine, Nodes, community},
+    person::{Person, sorted, tags},
+    privacy::{by_every_path, stored},
+    rooms::p,
+};
+use crate::support::{id, key};
+
+on_every_engine! {
+    relay_45_histories_of_rooms_agree_with_the_model,
+}
+
+async fn relay_45_histories_of_rooms_agree_with_the_model(engine: Engine) {
+    let seeds = seeds(match engine {
+        Engine::Memory => 0..12,
+        Engine::Sqlite => 100..106,
+        Engine::Postgres => 200..203,
+    });
+    compare(seeds, 60, |history| run(engine, history)).await.unwrap();
+}
+
+const PEOPLE: [u64; 4] = [1, 2, 3, 4];
+const ROLES: [&str; 4] = ["", "", "moderator", "admin"];
+const FLAGS: [&str; 4] = ["private", "restricted", "hidden", "closed"];
+
+#[derive(Debug, Clone)]
+enum Act {
+    Create(Vec<&'static str>),
+    Edit(Vec<&'static str>),
+    Put(u64, &'static str),
+    Remove(u64),
+    Invite,
+    Join {
+        with_code: bool,
+    },
+    Leave,
+    Chat,
+    /// Deletes the room's newest message.
+    Erase,
+    Delete,
+    Read,
+    Restart,
+}
+
+#[derive(Debug, Clone)]
+struct Step {
+    node: usize,
+    who: u64,
+    room: &'static str,
+    act: Act,
+}
+
+#[derive(Clone)]
+struct History(Vec<Step>);
+
+impl histories::History for History {
+    type Step = Step;
+
+    fn generate(seed: u64, steps: usize) -> Self {
+        let random = &mut Random::new(seed);
+        let step = |number: usize| {
+            let flags = FLAGS.into_iter().filter(|_| random.once_in(2)).collect();
+            let (other, role) = (random.pick(&PEOPLE), random.pick(&ROLES));
+            let act = match random.below(60) {
+                _ if number < 3 => Act::Create(flags),
+                0..4 => Act::Edit(flags),
+                4..14 => Act::Put(other, role),
+                14..19 => Act::Remove(other),
+                19..22 => Act::Invite,
+                22..30 => Act::Join {
+                    with_code: random.once_in(2),
+                },
+                30..33 => Act::Leave,
+                33..47 => Act::Chat,
+                47..51 => Act::Erase,
+                51 if number > steps / 2 => Act::Delete,
+                52 => Act::Restart,
+                _ => Act::Read,
+            };
+            Step {
+                node: random.below(2),
+                who: random.pick(&[1, 1, 2, 3, 4]),
+                room: random.pick(&["a", "b"]),
+                act,
+            }
+        };
+        Self((0..steps).map(step).collect())
+    }
+
+    fn steps(&self) -> &[Step] {
+        &self.0
+    }
+
+    fn steps_mut(&mut self) -> &mut Vec<Step> {
+        &mut self.0
+    }
+}
+
+impl histories::Step for Step {
+    fn weight(&self) -> usize {
+        0
+    }
+
+    fn simpler(&self, _: usize) -> Option<Self> {
+        None
+    }
+}
+
+impl fmt::Display for History {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.0.iter().try_for_each(|step| writeln!(f, "{step:?}"))
+    }
+}
+
+#[derive(Clone, Default)]
+struct Room {
+    flags: Vec<&'static str>,
+    roles: BTreeMap<u64, &'static str>,
+    removed: BTreeSet<u64>,
+    has_invite: bool,
+    is_deleted: bool,
+    chat: Vec<(u64, Event)>,
+}
+
+impl Room {
+    fn is(&self, flag: &str) -> bool {
+        self.flags.contains(&flag)
+    }
+
+    /// 0 for a stranger, and 3 for an admin.
+    fn rank(&self, who: u64) -> usize {
+        self.roles
+            .get(&who)
+            .map_or(0, |role| ROLES.iter().rposition(|known| known == role).unwrap())
+    }
+
+    fn shows_chat(&self, who: u64) -> bool {
+        !self.is_deleted && (!self.is("private") || self.rank(who) > 0)
+    }
+
+    /// The room after an act, if it is allowed.
+    fn after(mut self, Step { who, act, .. }: &Step, event: &Event) -> Option<Self> {
+        let (rank, is_removed) = (self.rank(*who), self.removed.contains(who));
+        let outranks = |other| rank == 3 || rank == 2 && self.rank(other) < 2;
+        match act {
+            _ if self.is_deleted => return None,
+            Act::Edit(flags) if rank == 3 => self.flags.clone_from(flags),
+            Act::Put(other, role) if outranks(*other) && (rank == 3 || role.is_empty()) => {
+                self.roles.insert(*other, role);
+                self.removed.remove(other);
+            }
+            Act::Remove(other) if outranks(*other) => {
+                self.roles.remove(other);
+                self.removed.insert(*other);
+            }
+            Act::Invite if rank >= 2 => self.has_invite = true,
+            Act::Join { with_code }
+                if rank == 0 && !is_removed && (!self.is("closed") || *with_code && self.has_invite) =>
+            {
+                self.roles.insert(*who, "");
+            }
+            Act::Leave if rank > 0 => drop(self.roles.remove(who)),
+            Act::Chat if !is_removed && (rank > 0 || !self.is("restricted")) => {
+                self.chat.push((*who, event.clone()));
+            }
+            Act::Erase
+                if self
+                    .chat
+                    .last()
+                    .is_some_and(|(author, _)| outranks(*author) || rank == 2 && author == who) =>
+            {
+                self.chat.pop();
+            }
+            Act::Delete if rank == 3 => self.is_deleted = true,
+            _ => return None,
+        }
+        self.roles.values().any(|role| *role == "admin").then_some(self)
+    }
+}
+
+fn event_of(step: &Step, room: Option<&Room>, person: &Person) -> Event {
+    let flags = |flags: &[&str]| flags.iter().chain(&["public"]).map(ToString::to_string).collect();
+    let (kind, mut tags): (u16, Vec<String>) = match &step.act {
+        Act::Create(own) => (9007, flags(own)),
+        Act::Edit(own) => (9002, flags(own)),
+        Act::Put(other, role) => (9000, vec![format!("{} {role}", p(*other))]),
+        Act::Remove(other) => (9001, vec![p(*other)]),
+        Act::Invite => (9009, vec!["code sesame".into()]),
+        Act::Join { with_code } => (
+            9021,
+            with_code.then(|| "code sesame".into()).into_iter().collect(),
+        ),
+        Act::Leave => (9022, Vec::new()),
+        Act::Erase => (
+            9005,
+            room.and_then(|room| room.chat.last())
+                .map(|(_, last)| format!("e {}", last.id()))
+                .into_iter()
+                .collect(),
+        ),
+        Act::Delete => (9008, Vec::new()),
+        Act::Chat | Act::Read | Act::Restart => (9, Vec::new()),
+    };
+    tags.push(format!("h {}", step.room));
+    person.sign(kind, &tags.iter().map(String::as_str).collect::<Vec<_>>())
+}
+
+fn same<T: PartialEq + fmt::Debug>(step: &Step, found: &T, expected: &T) -> Result<(), String> {
+    (found == expected)
+        .then_some(())
+        .ok_or_else(|| format!("{step:?} gives {found:?}, and the model {expected:?}"))
+}
+
+/// Each person on one of the nodes, with a subscription to messages and notes.
+async fn watchers(nodes: &Nodes) -> Vec<(u64, Person)> {
+    let mut watchers = Vec::new();
+    for (number, who) in PEOPLE.into_iter().enumerate() {
+        let mut watcher = nodes.person(number % 2, who).await;
+        watcher.watch(json!({ "kinds": [1, 9] })).await;
+        watchers.push((who, watcher));
+    }
+    watchers
+}
+
+async fn read(nodes: &Nodes, rooms: &BTreeMap<&str, Room>, step: &Step) -> Result<(), String> {
+    let mut person = nodes.person(step.node, step.who).await;
+    by_every_path(&mut person, &stored(nodes).await).await;
+    let chat = person.find(json!({ "kinds": [9], "limit": 5000 })).await?;
+    let shown = rooms
+        .values()
+        .filter(|room| room.shows_chat(step.who))
+        .flat_map(|room| &room.chat);
+    same(
+        step,
+        &sorted(chat.iter().map(id)),
+        &sorted(shown.map(|(_, event)| id(event))),
+    )?;
+
+    let lists = person.find(json!({ "kinds": [39000, 39002] })).await?;
+    let found = lists
+        .iter()
+        .map(|list| (list.identifier(), list.kind(), sorted(tags(list, "p"))));
+    let mut expected = Vec::new();
+    for (name, room) in rooms
+        .iter()
+        .filter(|(_, room)| !room.is_deleted && (!room.is("hidden") || room.rank(step.who) > 0))
+    {
+        expected.push((*name, 39000, Vec::new()));
+        expected.extend(
+            room.shows_chat(step.who)
+                .then(|| (*name, 39002, sorted(room.roles.keys().copied().map(key)))),
+        );
+    }
+    same(step, &sorted(found), &expected)
+}
+
+async fn run(engine: Engine, history: History) -> Result<(), String> {
+    let (mut nodes, mut rooms) = (
+        Nodes::start(engine, community).await,
+        BTreeMap::<&str, Room>::new(),
+    );
+    let mut watching = watchers(&nodes).await;
+    for step in &history.0 {
+        match step.act {
+            Act::Read => read(&nodes, &rooms, step).await?,
+            Act::Restart => {
+                watching.clear();
+                nodes.restart(step.node).await;
+                watching = watchers(&nodes).await;
+            }
+            _ => {
+                let (mut person, room) = (nodes.person(step.node, step.who).await, rooms.get(step.room));
+                let event = event_of(step, room, &person);
+                let after = match (&step.act, room) {
+                    (Act::Create(flags), None) => Some(Room {
+                        flags: flags.clone(),
+                        roles: [(step.who, "admin")].into(),
+                        ..Room::default()
+                    }),
+                    (_, room) => room.and_then(|room| room.clone().after(step, &event)),
+                };
+                same(step, &person.send(&event).await.is_ok(), &after.is_some())?;
+                let last = person.does(1, &[]).await;
+                for (who, watcher) in &mut watching {
+                    let gets = event.kind() == 9 && after.as_ref().is_some_and(|room| room.shows_chat(*who));
+                    same(
+                        step,
+                        &watcher.live_before(&last).await,
+                        &gets.then(|| event.clone()).into_iter().collect(),
+                    )?;
+                }
+                rooms.extend(after.map(|room| (step.room, room)));
+            }
+        }
+    }
+    nodes.check().await;
+    drop(watching);
+    for index in 0..2 {
+        nodes.stop(index).await;
+    }
+    Ok(())
+}
