@@ -18,6 +18,8 @@ pub(crate) struct Socket {
     read: usize,
     /// The frames so far of a message that has several.
     partial: Vec<u8>,
+    /// The relay's latest `AUTH`.
+    pub(crate) challenge: Vec<u8>,
 }
 
 /// The first byte of a message in one frame.
@@ -80,6 +82,7 @@ impl Socket {
             incoming,
             read: end,
             partial: Vec::new(),
+            challenge: Vec::new(),
         };
         Ok((socket, response))
     }
@@ -189,8 +192,10 @@ impl Socket {
             self.read = to;
             let (last, opcode) = (first & 0x80 != 0, first & 0x0F);
             match opcode {
-                // The relay may ask for a key at any time, and no benchmark has one.
-                TEXT if last && self.incoming[from..to].starts_with(b"[\"AUTH\"") => {}
+                // The relay may ask for a key at any time, so this is nobody's answer.
+                TEXT if last && self.incoming[from..to].starts_with(b"[\"AUTH\"") => {
+                    self.challenge = self.incoming[from..to].to_vec();
+                }
                 TEXT if last => return Ok(Some(Found::Whole(from, to))),
                 TEXT | 0 => {
                     if opcode == TEXT {

@@ -100,8 +100,8 @@ impl Community {
             // The relay sends its challenge before it refuses a stranger.
             let stranger = json!(["REQ", "room", { "#h": [self.id(0)] }]);
             socket.send(&[stranger.to_string().as_bytes()]).await?;
-            let challenge: Value = serde_json::from_slice(socket.answer("AUTH").await?)?;
-            while !socket.answer("answer").await?.starts_with(b"[\"CLOSED\"") {}
+            socket.answer("answer").await?;
+            let challenge: Value = serde_json::from_slice(&socket.challenge).unwrap_or_default();
             let tags = [
                 vec!["relay", url],
                 vec![

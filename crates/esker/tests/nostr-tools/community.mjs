@@ -138,3 +138,5 @@ for (const [id, library] of Object.entries(libraries)) {
   for (const { relay } of [ada, bob, eve]) relay.close();
 }
 console.log('all steps passed');
+// nostr-tools leaves the timer of a refused subscription running.
+process.exit(0);

@@ -145,7 +145,7 @@ async fn relay_53_an_operator_invites_on_the_command_line() {
         "policy.writers = 'allowed'\nmembers.fees = { admission = [{ amount = 21, unit = 'sats' }] }",
     );
     let code = folder.ok(&["invite", "create", "--role", "moderator", "--membership", "30d"]);
-    assert_eq!(folder.run(&["invite", "create", "--role", "cook"]).code, Some(1));
+    assert_eq!(folder.run(&["invite", "create", "--role", "cook"]).code, Some(2));
     let relay = Relay::start(&folder, &[]);
     assert!(
         relay

@@ -32,6 +32,8 @@ allow
 role create scribe
 role grant scribe allowkind
 role list
+invite create --role scribe --membership 1d --set members.enabled=true
+invite list
 changes
 prune --dry-run
 prune
@@ -67,6 +69,7 @@ bench fanout --subscriptions 2 --connections 1 --messages 2
 bench broadcast --connections 2 --messages 2
 bench hostile --attack unread --events 20 --seconds 0.2 --connections 1
 bench ban --events 20
+bench rooms --rooms 1 --members 1 --messages 10
 bench soak --minutes 0.02
 bench queue --seconds 0.01 --callers 1 --batch 2 --waiting 10 --workers 1 --depths 2
 bench stream --seconds 0.01 --callers 1 --batch 2 --events 10 --messages 2
@@ -98,7 +101,8 @@ pub(super) fn find() -> Lines {
             matches!(done.code, Some(0 | 3)) || words[1] == "soak",
             "{line}: {done:?}"
         );
-        let has_subcommands = ["queue", "stream", "lock", "schedule", "bench", "role"].contains(&words[0]);
+        let has_subcommands =
+            ["queue", "stream", "lock", "schedule", "bench", "role", "invite"].contains(&words[0]);
         let name = words[..=usize::from(has_subcommands)].join(" ");
         for value in Deserializer::from_str(&done.stdout).into_iter::<Value>() {
             add_fields(&mut found, &format!("{name} "), &value.unwrap());
