@@ -53,7 +53,7 @@ pub(crate) struct Allow {
     /// Who may read
     #[arg(long, value_name = "WHO", conflicts_with = "lift")]
     readers: Option<Who>,
-    /// End the authors' memberships, with their roles, after this time, such as 30d
+    /// End the authors' memberships, with their roles, after this time, such as 30d; 0 means never
     #[arg(long = "for", value_name = "DURATION", value_parser = super::invite::seconds, conflicts_with_all = ["lift", "event", "kind", "writers", "readers"], requires = "targets")]
     seconds: Option<i64>,
 }

@@ -5,6 +5,7 @@ use esker_nostr::{EventId, Filter};
 use serde_json::json;
 
 use crate::{
+    administration::{has_records, without_records},
     context::Context,
     exit::{Exit, Usage},
     filters, output, quarantine,
@@ -15,7 +16,8 @@ use crate::{
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Deleted events can be published again. A filter without conditions is refused. A filter with a limit \
-deletes only the newest matching events. Other filters, except searches, also delete events that a ban hides.
+deletes only the newest matching events. Other filters, except searches, also delete events that a ban hides. \
+The state of rooms (kind 9029) is never deleted.
 
 Examples:
   esker delete --dry-run '{\"kinds\":[4]}'            only counts the matches
@@ -74,6 +76,12 @@ fn filters_of(context: &Context, args: &Delete) -> Result<Filters, Usage> {
 }
 
 async fn act(store: &dyn EventStore, filters: Filters, dry_run: bool) -> anyhow::Result<u64> {
+    // Without its records, a private room would be public.
+    let filters = if has_records(store).await? {
+        without_records(&filters)
+    } else {
+        filters
+    };
     // An undo would bring the hidden ones back.
     let hidden = quarantine::delete(store, &filters, dry_run).await?;
     let stored = if dry_run {

@@ -5,6 +5,7 @@ use std::{io, path::PathBuf};
 use serde_json::json;
 
 use crate::{
+    administration::{has_records, without_records},
     context::Context,
     event_lines::{self, Written},
     exit::{Exit, Usage},
@@ -66,6 +67,14 @@ pub(crate) async fn run(context: Context, args: Export) -> anyhow::Result<Exit> 
     lines::format_of_name(&args.file)
         .map_err(|error| Usage(format!("cannot write {}: {error}", args.file.display())))?;
     let store = store::open(&context.config, Purpose::Events, Access::Read).await?;
+    let filters = if has_records(store.events().as_ref()).await? {
+        tracing::warn!(
+            "an export has the events of rooms, but not their state, so a relay that imports it makes private ones public; to move a relay, use `esker copy` or `esker backup`"
+        );
+        without_records(&filters).to_vec()
+    } else {
+        filters
+    };
     let total = if args.filter.is_empty() {
         Some(store.events().stats().await?.events)
     } else {

@@ -44,7 +44,7 @@ enum Command {
         /// A role that it gives
         #[arg(long, value_name = "ROLE")]
         role: Option<String>,
-        /// The time after which each membership ends, such as 30d
+        /// The time after which each membership ends, such as 30d; 0 means never
         #[arg(long, value_name = "DURATION", value_parser = seconds)]
         membership: Option<i64>,
         /// A code of your own, instead of a random one

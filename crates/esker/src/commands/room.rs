@@ -109,27 +109,15 @@ async fn move_in(settings: &Settings, args: &MoveIn) -> anyhow::Result<()> {
         options,
         Usual::small(),
     )?);
-    let mut sync = Synchronisation::new(
-        Connection::open(&args.url).await?,
-        Arc::clone(&source),
-        Direction::Down,
-    );
-    if let Some(keys) = keys {
-        sync = sync.authenticating(keys);
-    }
-    let hint = "nothing was moved; a private group needs a member's key in --key-file";
-    let done = Box::pin(sync.run(Administration::filters_of_room(&args.id))).await;
-    sync.finish().await?;
-    done.map_err(|error| anyhow!("{error}; {hint}"))?;
-    if !sync.status().is_up_to_date() {
-        bail!(
-            "the relay may have withheld events ({}); {hint}",
-            printable(&sync.status().to_string())
-        );
-    }
-    let moved = settings.relay.move_in(&*source, &args.id, args.relay_key).await;
+    let moved = async {
+        download(&source, args, keys).await?;
+        let moved = settings.relay.move_in(&*source, &args.id, args.relay_key).await;
+        moved.map_err(|error| anyhow!(error))
+    };
+    let moved = Box::pin(moved).await;
     source.close().await;
-    let moved = moved.map_err(|error| anyhow!(error))?;
+    let moved = moved?;
+
     if settings.json {
         return Ok(output::line(
             json!({ "room": to_json(&moved.room), "copied": moved.copied }),
@@ -140,6 +128,33 @@ async fn move_in(settings: &Settings, args: &MoveIn) -> anyhow::Result<()> {
         "copied {}; invites and subgroups stay behind",
         events(moved.copied)
     ))?)
+}
+
+async fn download(
+    source: &Arc<dyn EventStore>,
+    args: &MoveIn,
+    keys: Option<esker_nostr::Keys>,
+) -> anyhow::Result<()> {
+    let mut sync = Synchronisation::new(
+        Connection::open(&args.url).await?,
+        Arc::clone(source),
+        Direction::Down,
+    );
+    if let Some(keys) = keys {
+        sync = sync.authenticating(keys);
+    }
+    let hint =
+        "nothing was moved; check the id, and note that a private group needs a member's key in --key-file";
+    let done = Box::pin(sync.run(Administration::filters_of_room(&args.id))).await;
+    sync.finish().await?;
+    done.map_err(|error| anyhow!("{error}; {hint}"))?;
+    if !sync.status().is_up_to_date() {
+        bail!(
+            "the relay may have withheld events ({}); {hint}",
+            printable(&sync.status().to_string())
+        );
+    }
+    Ok(())
 }
 
 fn describe(room: &ListedRoom) -> String {

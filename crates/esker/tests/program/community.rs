@@ -94,7 +94,7 @@ async fn relay_60_a_room_moves_in_with_its_members_roles_and_deletions() {
     let (_, spam) = fill(&relay).await;
     let refused = new.run(&["room", "move-in", &relay.url, "pond"]);
     assert!(
-        refused.code == Some(1) && refused.stderr.contains("--key-file"),
+        refused.code == Some(1) && refused.stderr.contains("--key-file") && !refused.stderr.contains("ERROR"),
         "{refused:?}"
     );
     assert_eq!(new.json(&["room", "list"]), json!([]));
@@ -103,6 +103,15 @@ async fn relay_60_a_room_moves_in_with_its_members_roles_and_deletions() {
     let arguments = ["room", "move-in", &relay.url, "pond", "--key-file", "member.key"];
     assert!(new.json(&arguments)["copied"].as_u64().unwrap() >= 6);
     assert_eq!(new.json(&arguments)["copied"], 0);
+
+    let (mut client, late) = (Client::connect(&relay).await, sign(1, 9, &["h pond"]));
+    client.offer(&late).await.unwrap();
+    assert_eq!(new.json(&arguments)["copied"], 1);
+    client
+        .offer(&sign(1, 9005, &["h pond", &format!("e {}", late.id())]))
+        .await
+        .unwrap();
+    assert_eq!(new.json(&arguments)["copied"], 1);
     has_the_room(&new, &spam).await;
 }
 
@@ -171,4 +180,27 @@ async fn relay_53_an_operator_invites_on_the_command_line() {
     crate::support::until(async || client.count(json!({ "kinds": [8001], "#p": [guest] })).await == 1).await;
     folder.ok(&["invite", "delete", code.trim()]);
     assert_eq!(folder.json(&["invite", "list"]), json!([]));
+}
+
+#[tokio::test]
+async fn relay_57_the_state_is_neither_deleted_nor_exported() {
+    let database = Database::new();
+    for folder in [community(""), community(&format!("store = {:?}", database.url()))] {
+        fill(&Relay::start(&folder, &[])).await;
+        let (rooms, exported) = (folder.json(&["room", "list"]), folder.run(&["export"]));
+        assert!(
+            exported.stdout.contains(r#""kind":9,"#)
+                && !exported.stdout.contains(r#""kind":9029"#)
+                && exported.stderr.contains("makes private ones public"),
+            "{exported:?}"
+        );
+        let events = exported.stdout.lines().count();
+        assert_eq!(folder.json(&["delete", r#"{"kinds":[9029]}"#])["deleted"], 0);
+        assert_eq!(
+            folder.json(&["delete", r#"{"since":1}"#, "--dry-run"])["would_delete"],
+            events
+        );
+        assert_eq!(folder.json(&["delete", r#"{"since":1}"#])["deleted"], events);
+        assert_eq!(folder.json(&["room", "list"]), rooms);
+    }
 }

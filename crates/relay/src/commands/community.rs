@@ -3,14 +3,14 @@
 use std::{sync::Arc, time::Duration};
 
 use esker_events_api::{EventStore, Outcome, Query};
-use esker_nostr::{Event, EventFields, Filter, PublicKey, kind, nip19};
+use esker_nostr::{Event, EventFields, EventId, Filter, PublicKey, kind, nip19};
 
 use super::Administration;
 use crate::{
     kinds::{CREATE_INVITE, DELETE_EVENT, PUT_USER, REMOVE_USER, ROOM_LISTS, ROOM_METADATA, ROOM_RECORD},
     lists::values,
     node::{ChangeError, RoomDraft, SettingsDraft, insert_own},
-    rooms::{Flag, Moving, Rank, Room, room_of},
+    rooms::{Edit, Flag, Moving, Rank, Room, room_of},
     services::ServiceError,
     settings::{Change, Entry, Invite, Operator, Record},
 };
@@ -95,7 +95,14 @@ impl Administration {
 
     /// The time at which a membership ends, if it does.
     pub fn member_until(&self, key: &PublicKey) -> Option<i64> {
-        self.0.settings().stored.membership.until.get(key).copied()
+        let settings = self.0.settings();
+        settings
+            .stored
+            .membership
+            .until
+            .get(key)
+            .copied()
+            .filter(|_| settings.is_member(key))
     }
 
     async fn read_rooms(&self) -> Result<(), ServiceError> {
@@ -197,18 +204,25 @@ impl Administration {
         // The room comes first, so that its events are never without their guard.
         let mut turn = node.begin().await?;
         let mut draft = RoomDraft::begin(node, &mut turn).await?;
-        match draft.get(id) {
-            Some(room) if room.about.origin == Some(origin.to_string()) => {}
-            Some(_) => return Err(format!("this relay already has a room `{id}`").into()),
-            None => {
-                let edits = Moving {
-                    origin,
-                    events: &events,
-                }
-                .edits()?;
-                let record = draft.edit(edits.into_iter().map(|edit| (id.to_owned(), edit)).collect());
-                insert_own(&mut turn, vec![record]).await?;
+        let (known, mut edits) = (
+            draft.get(id),
+            Moving {
+                origin,
+                events: &events,
             }
+            .edits()?,
+        );
+        if let Some(room) = &known {
+            if room.about.origin != Some(origin.to_string()) || room.about.is_deleted {
+                return Err(format!("this relay already has a room `{id}`").into());
+            }
+            // The room is managed here now, so only deletions still count.
+            let is_new = |id: &str| EventId::from_hex(id).is_some_and(|id| !room.erased.contains(&id));
+            edits.retain(|edit| matches!(edit, Edit::Erase(id) if is_new(id)));
+        }
+        if !edits.is_empty() {
+            let record = draft.edit(edits.into_iter().map(|edit| (id.to_owned(), edit)).collect());
+            insert_own(&mut turn, vec![record]).await?;
         }
         let room = Arc::clone(draft.touch(id));
         draft.finish(&mut turn).await?;

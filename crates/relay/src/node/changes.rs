@@ -102,6 +102,15 @@ impl Node {
         {
             change.entry = self.settings().stored.case_of_change(number).to_string();
         }
+        if let Some(Target::Author(key)) = Target::of(&change)
+            && change.denies()
+            && self.settings().signs_lists()
+            && self.rooms.own_key.get() == Some(&key)
+        {
+            return Err(ChangeError::Invalid(
+                "this is the relay's own key, which signs the lists of members and rooms".into(),
+            ));
+        }
         let allowed = self.settings().may(by, Action::Change(&change, event.as_ref()));
         allowed.map(|()| change).map_err(ChangeError::Invalid)
     }
@@ -167,17 +176,15 @@ impl Node {
     /// Brings back what was there before the change at an offset, by a new change.
     pub(crate) async fn undo(&self, by: Operator, offset: i64) -> Result<i64, ChangeError> {
         self.read_changes().await?;
-        let undoing = self
-            .settings()
-            .stored
-            .undoable(offset)
-            .map(crate::settings::Made::undoing);
-        let mut changes = undoing.map_err(ChangeError::Invalid)?;
+        let settings = self.snapshot();
+        let made = settings.stored.undoable(offset).map_err(ChangeError::Invalid)?;
+        let (mut changes, end) = (made.undoing(), settings.earlier_end(made));
         let first = changes.remove(0);
         let others = |_: &Change, at| {
             changes
                 .into_iter()
                 .map(|change| Record::Change { change, by, at })
+                .chain(end)
                 .collect()
         };
         self.change_with(by, first, others).await

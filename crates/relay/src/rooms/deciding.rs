@@ -324,12 +324,28 @@ impl Request<'_> {
             ..room.about.clone()
         };
         let mut edits = vec![(id.to_owned(), Edit::About(about))];
-        if parent != room.about.parent.as_deref() {
+        let (is_hidden, moves) = (has("hidden"), parent != room.about.parent.as_deref());
+        if moves {
             edits.extend(self.leave_parent(id, room));
-            if let Some(parent) = parent {
-                self.check_parent(id, parent)?;
-                edits.extend(self.edit_about(parent, |about| about.children.push(id.to_owned())));
-            }
+            parent.map_or(Ok(()), |parent| self.check_parent(id, parent))?;
+        }
+        // The list of a visible subgroup names its parent.
+        let has_hidden_parent = parent
+            .and_then(self.rooms)
+            .is_some_and(|parent| parent.is(Flag::Hidden));
+        if is_hidden && !before.is_empty() || !is_hidden && has_hidden_parent {
+            return Err("invalid: the subgroups of a hidden group must be hidden too".into());
+        }
+        if let Some(parent) = parent.filter(|_| moves || is_hidden != room.is(Flag::Hidden)) {
+            edits.extend(self.edit_about(parent, |about| {
+                about.forget_child(id);
+                let children = if is_hidden {
+                    &mut about.hidden_children
+                } else {
+                    &mut about.children
+                };
+                children.push(id.to_owned());
+            }));
         }
         Ok(edits)
     }
@@ -355,9 +371,7 @@ impl Request<'_> {
     }
 
     fn leave_parent(&self, id: &str, room: &Room) -> Option<(String, Edit)> {
-        self.edit_about(room.about.parent.as_ref()?, |about| {
-            about.children.retain(|child| child != id);
-        })
+        self.edit_about(room.about.parent.as_ref()?, |about| about.forget_child(id))
     }
 
     /// A deleted room keeps its id, and the flags and members that decide who learns of its end.
@@ -376,6 +390,7 @@ impl Request<'_> {
             .about
             .children
             .iter()
+            .chain(&room.about.hidden_children)
             .filter_map(|child| self.edit_about(child, |about| about.parent = None));
         orphans
             .chain(self.leave_parent(id, room))

@@ -52,11 +52,20 @@ pub(crate) struct About {
     /// The tags of its metadata, without `d`, `parent` and `child`.
     pub(crate) metadata: Tags,
     pub(crate) parent: Option<String>,
+    /// The subgroups that its list names, and the hidden ones.
     pub(super) children: Vec<String>,
+    pub(super) hidden_children: Vec<String>,
     pub(super) pins: Tags,
     pub(crate) is_deleted: bool,
     /// The key of the relay from which it has moved here.
     pub(crate) origin: Option<String>,
+}
+
+impl About {
+    pub(super) fn forget_child(&mut self, id: &str) {
+        self.children.retain(|child| child != id);
+        self.hidden_children.retain(|child| child != id);
+    }
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]

@@ -2,6 +2,7 @@
 
 mod follower;
 mod program;
+pub(super) mod restored;
 mod web;
 
 use std::{collections::HashSet, sync::Arc, time::Duration};
@@ -105,6 +106,14 @@ impl Hook {
                 "it needs at least one attempt, and a concurrency of 1 to 1024".into()
             }
             _ if self.filter.matches_nothing() => "its filter matches no event".into(),
+            _ if self
+                .filter
+                .kinds
+                .as_ref()
+                .is_some_and(|kinds| kinds.iter().copied().all(esker_nostr::kind::is_ephemeral)) =>
+            {
+                "its filter names only ephemeral kinds, which are never stored".into()
+            }
             Target::Web(Err(reason)) => reason.clone(),
             _ => match Name::new(&self.queue_name()) {
                 Ok(_) => return Ok(()),

@@ -15,6 +15,7 @@ use tokio::sync::Notify;
 use super::{Service, ServiceError};
 use crate::{
     node::Node,
+    services::hooks::restored,
     settings::{Effect, Hold, Record, Settings, Target},
 };
 
@@ -260,9 +261,15 @@ impl Moderation<'_> {
                     self.renew(other).await?;
                     quarantine.release(ids, Destination::Case(other)).await?;
                 }
-                None if is_lifted => released.restored += quarantine.release(ids, Destination::Store).await?,
+                None if is_lifted => {
+                    restored::announce(self.0, &ids).await?;
+                    released.restored += quarantine.release(ids, Destination::Store).await?;
+                }
                 None => released.deleted += quarantine.release(ids, Destination::Nowhere).await?,
             }
+        }
+        if is_lifted && slice.is_empty() {
+            restored::announce(self.0, &[]).await?;
         }
         Ok(!slice.is_empty())
     }

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use esker_nostr::{PublicKey, text::has_secret_key};
 use serde::{Deserialize, Serialize};
 
-use super::{Change, Creators, Operator, Record, Settings, Subject, Target, Value, standing::Standing};
+use super::{Change, Creators, Made, Operator, Record, Settings, Subject, Target, Value, standing::Standing};
 use crate::{
     kinds::{MEMBERS, ROLE, ROOM_CREATORS},
     lists::{List, tag},
@@ -76,6 +76,8 @@ pub(crate) enum Entry {
         key: String,
         at: i64,
     },
+    /// This key has no membership that ends.
+    Untimed(String),
     /// How clients show a role.
     Looks {
         role: String,
@@ -88,6 +90,7 @@ pub(crate) enum Entry {
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Membership {
     pub(crate) invites: BTreeMap<String, Invite>,
+    /// The ends of memberships. One outlasts a ban, so that the roles still end.
     pub(crate) until: BTreeMap<PublicKey, i64>,
     looks: BTreeMap<String, [Option<String>; 2]>,
 }
@@ -103,6 +106,11 @@ impl Membership {
                 .into_iter()
                 .for_each(|invite| invite.used += 1),
             Entry::Until { key, at } => self.until.extend(PublicKey::from_hex(&key).map(|key| (key, at))),
+            Entry::Untimed(key) => {
+                if let Some(key) = PublicKey::from_hex(&key) {
+                    self.until.remove(&key);
+                }
+            }
             Entry::Looks { role, color, order } => drop(self.looks.insert(role, [color, order])),
         }
     }
@@ -274,7 +282,11 @@ impl Settings {
             .invites
             .get(code.trim())
             .filter(|invite| self.check_inviter(invite).is_ok());
-        let until = membership.until.get(&key).copied();
+        let until = membership
+            .until
+            .get(&key)
+            .copied()
+            .filter(|_| self.is_member(&key));
         let renews = until.is_some() && invite.is_some_and(|invite| invite.lapse(now).is_none());
         if self.is_member(&key) && !renews && (until.is_none() || code.is_empty() || invite.is_some()) {
             return Claim::Accepted("duplicate: you are already a member", Vec::new());
@@ -352,7 +364,24 @@ impl Settings {
         let rights = self.stored.grants().filter(|(own, _)| *own == holder);
         let rights = rights.map(|(_, right)| Change::new(Subject::Right, format!("{holder} {right}"), None));
         let changes = rights.chain(is_allowed.then(|| Change::new(Subject::Author, &*holder, None)));
-        changes.map(|change| Record::Change { change, by, at }).collect()
+        let is_timed = self.stored.membership.until.contains_key(&key);
+        changes
+            .map(|change| Record::Change { change, by, at })
+            .chain(is_timed.then(|| Record::Members(Entry::Untimed(key.to_string()))))
+            .collect()
+    }
+
+    /// The record that brings back the end that a membership had before a change.
+    pub(crate) fn earlier_end(&self, made: &Made) -> Option<Record> {
+        let Some(Target::Author(key)) = Target::of(&made.change) else {
+            return None;
+        };
+        let is_timed = self.stored.membership.until.contains_key(&key);
+        let entry = match (made.until, key.to_string()) {
+            (Some(at), key) => Some(Entry::Until { key, at }),
+            (None, key) => is_timed.then_some(Entry::Untimed(key)),
+        };
+        entry.map(Record::Members)
     }
 
     /// Applies a record that is not in the stream yet.

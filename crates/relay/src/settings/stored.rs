@@ -40,6 +40,8 @@ pub(crate) struct Made {
     before: Option<Value>,
     /// The rights that went with a deleted role.
     dropped: Vec<String>,
+    /// The end of the author's membership before it.
+    pub(super) until: Option<i64>,
     pub(crate) by: Operator,
     pub(crate) at: i64,
     pub(crate) effect: Option<Effect>,
@@ -148,14 +150,17 @@ impl Stored {
             None => self.entries.remove(&key),
         };
         let is_allowed = change.value.as_ref().map(|_| !change.denies());
-        let (entry, mut effect, mut dropped) = (&*change.entry, None, Vec::new());
+        let (entry, mut effect, mut dropped, mut until) = (&*change.entry, None, Vec::new(), None);
         // A later version may have entries that this one does not understand.
         match change.subject {
             Subject::Author | Subject::Event => {
                 if let Some(target) = Target::of(&change) {
                     set(&mut self.targets, Some(target), is_allowed);
                     if let Target::Author(key) = target {
-                        self.membership.until.remove(&key);
+                        until = self.membership.until.get(&key).copied();
+                        if is_allowed == Some(true) {
+                            self.membership.until.remove(&key);
+                        }
                     }
                     effect = self.ban_or_lift(
                         offset,
@@ -195,6 +200,7 @@ impl Stored {
             change,
             before,
             dropped,
+            until,
             by,
             at,
             effect,

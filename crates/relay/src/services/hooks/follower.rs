@@ -14,7 +14,7 @@ use esker_nostr::{Canonical, Event, EventFields, EventId};
 use serde::{Deserialize, Serialize};
 use tokio::time::sleep;
 
-use super::Hook;
+use super::{Hook, restored::Restored};
 use crate::{
     node::Node,
     services::{Service, ServiceError},
@@ -22,7 +22,7 @@ use crate::{
 };
 
 /// The name of the positions among the states of the event store.
-const STATE: &str = "relay.hooks";
+pub(super) const STATE: &str = "relay.hooks";
 /// The changes without a match after which the positions are saved. A restart reads them again.
 const UNSAVED: i64 = 20_000;
 /// The pause after a read without a match, so that a busy relay's log is read in full pages.
@@ -141,6 +141,7 @@ async fn follow(node: Arc<Node>, hooks: Hooks) -> Result<(), ServiceError> {
 async fn enqueue(node: &Arc<Node>, hooks: &Hooks, matches: Matches, offset: i64) -> Result<(), ServiceError> {
     let mut turn = node.begin().await?;
     let mut positions = Positions::read(&mut turn).await?;
+    let restored = Restored::read(&mut turn, offset).await?;
     let private_kinds = node.settings().fixed.private_kinds.clone();
     for (number, mut events) in matches {
         let hook = &hooks[number];
@@ -148,7 +149,9 @@ async fn enqueue(node: &Arc<Node>, hooks: &Hooks, matches: Matches, offset: i64)
             hook.keys.get().map(esker_nostr::Keys::public),
             positions.0.get(&hook.name).copied(),
         );
-        events.retain(|(offset, event)| Some(*offset) > done && Some(event.pubkey()) != own);
+        events.retain(|(offset, event)| {
+            Some(*offset) > done && Some(event.pubkey()) != own && !restored.has(event.id())
+        });
         if own.is_some() && !events.is_empty() {
             let mut answers = OwnAnswers::read(&mut turn, hook).await?;
             let before = answers.ids.len();

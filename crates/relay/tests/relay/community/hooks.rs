@@ -5,7 +5,10 @@ use std::{collections::HashMap, sync::Arc, time::Duration};
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use esker_coord_api::{DeadPage, QueueOptions};
 use esker_nostr::{Event, EventFields, Filter, Keys};
-use esker_relay::{Hook, Server};
+use esker_relay::{
+    Hook, Server,
+    internal::{Change, Subject, Value},
+};
 use hmac::{Hmac, KeyInit as _, Mac as _};
 use serde_json::json;
 use tokio::{
@@ -26,6 +29,7 @@ on_every_engine! {
     relay_52_a_failed_delivery_stores_nothing_and_ends_as_a_dead_job,
     relay_52_a_bot_in_a_room_is_held_to_its_rules,
     relay_52_a_web_hook_is_signed_and_retried,
+    relay_52_an_event_that_an_undo_brings_back_is_not_new,
 }
 
 fn filter(json: &str) -> Filter {
@@ -88,6 +92,28 @@ async fn relay_52_each_match_becomes_one_job_also_while_the_relay_is_down(engine
     nodes.resume(1).await;
     let last = nodes.person(1, 1).await.does(1, &["t a"]).await;
     assert_eq!(jobs_before(&nodes, "mine", &last).await, expected);
+}
+
+async fn relay_52_an_event_that_an_undo_brings_back_is_not_new(engine: Engine) {
+    let nodes = Nodes::start(engine, |builder| {
+        builder.hook(Hook::queue("notes", filter(r#"{"kinds":[1]}"#), "mine"))
+    })
+    .await;
+    let first = nodes.person(0, 1).await.does(1, &[]).await;
+    assert_eq!(jobs_before(&nodes, "mine", &first).await, [""; 0]);
+    let commands = nodes.commands().await;
+    let ban = Change::new(Subject::Author, key(1), Some(Value::Denied(String::new())));
+    let ban = commands.change(ban).await.unwrap();
+    commands.carry_out(ban).await.unwrap();
+    commands
+        .carry_out(commands.undo(ban).await.unwrap())
+        .await
+        .unwrap();
+
+    let mut other = nodes.person(1, 2).await;
+    assert_eq!(other.count(json!({ "kinds": [1] })).await["count"], 1);
+    let last = other.does(1, &[]).await;
+    assert_eq!(jobs_before(&nodes, "mine", &last).await, [""; 0]);
 }
 
 async fn relay_52_a_hook_gets_private_events_only_if_its_filter_names_them(engine: Engine) {
@@ -285,6 +311,7 @@ async fn relay_52_an_invalid_hook_keeps_the_relay_from_starting() {
         (vec![Hook::queue("a b", all(), "q")], "its name must"),
         (vec![Hook::queue("a", all(), "")], "blank"),
         (vec![Hook::queue("a", all().kinds([]), "q")], "matches no event"),
+        (vec![Hook::queue("a", all().kinds([20001]), "q")], "never stored"),
         (
             vec![Hook::web("a", all(), "ftp://localhost/", &secret)],
             "its URL must",

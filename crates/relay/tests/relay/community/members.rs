@@ -3,7 +3,7 @@
 use esker_nostr::EventFields;
 use esker_relay::{
     Builder,
-    internal::{Invite, Operator},
+    internal::{Change, Invite, Operator, Subject, Value as Setting},
 };
 use futures_util::future::join_all;
 use serde_json::{Value, json};
@@ -24,6 +24,7 @@ on_every_engine! {
     relay_53_members_invite_if_their_role_allows_it,
     relay_54_the_lists_follow_every_change_in_its_commit,
     relay_54_a_membership_ends_with_its_role_and_can_be_renewed,
+    relay_54_neither_a_ban_nor_an_undo_prolongs_a_membership_or_its_role,
 }
 
 fn closed(builder: Builder) -> Builder {
@@ -333,4 +334,43 @@ async fn relay_54_a_membership_ends_with_its_role_and_can_be_renewed(engine: Eng
     bob.does(1, &[]).await;
     nodes.clock.advance(3600);
     until(async || members(&nodes).await.is_empty()).await;
+}
+
+async fn relay_54_neither_a_ban_nor_an_undo_prolongs_a_membership_or_its_role(engine: Engine) {
+    let nodes = Nodes::start(engine, closed).await;
+    invite(&nodes, "hour", |invite| {
+        (invite.member_secs, invite.role) = (Some(3600), Some("moderator".into()));
+    })
+    .await;
+    let commands = nodes.commands().await;
+    let decide = async |key: String, value| {
+        commands
+            .change(Change::new(Subject::Author, key, Some(value)))
+            .await
+    };
+    let (ban, allow) = (Setting::Denied(String::new()), Setting::Allowed(String::new()));
+    for (seed, value, is_undone) in [(1, &ban, true), (2, &allow, true), (3, &ban, false)] {
+        nodes.person(0, seed).await.does(28934, &["claim hour"]).await;
+        let change = decide(key(seed), value.clone()).await.unwrap();
+        if is_undone {
+            commands.undo(change).await.unwrap();
+        }
+    }
+    assert_eq!(members(&nodes).await.len(), 2);
+    for index in [0, 1] {
+        nodes.node(index).refresh().await.unwrap();
+    }
+    nodes.clock.advance(3600);
+    until(async || members(&nodes).await.is_empty()).await;
+    decide(key(3), allow).await.unwrap();
+    assert_eq!(members(&nodes).await, [key(3)]);
+
+    let own = nodes.anonymous(0).await.list(13534, "").await.pubkey();
+    assert!(
+        decide(own.to_string(), ban)
+            .await
+            .unwrap_err()
+            .to_string()
+            .contains("own key")
+    );
 }

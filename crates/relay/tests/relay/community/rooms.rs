@@ -325,12 +325,29 @@ async fn relay_56_subgroups_form_a_tree(engine: Engine) {
     ada.does(9002, &["h root", "child b", "child a"]).await;
     assert_eq!(tags(&bob.list(39000, "root").await, "child"), ["b", "a"]);
 
+    ada.does(9007, &["h staff", "parent root", "hidden"]).await;
+    assert_eq!(tags(&bob.list(39000, "root").await, "child"), ["b", "a"]);
+    ada.cannot(9007, &["h open", "parent staff"], "must be hidden too")
+        .await;
+    ada.cannot(
+        9002,
+        &["h root", "child b", "child a", "hidden"],
+        "must be hidden too",
+    )
+    .await;
+    ada.does(9002, &["h staff", "parent root"]).await;
+    assert_eq!(tags(&bob.list(39000, "root").await, "child"), ["b", "a", "staff"]);
+    ada.does(9002, &["h staff", "parent root", "hidden"]).await;
+    assert_eq!(tags(&bob.list(39000, "root").await, "child"), ["b", "a"]);
+    ada.does(9002, &["h staff", "parent a", "hidden"]).await;
+
     ada.does(9002, &["h b", "parent a"]).await;
     assert_eq!(tags(&bob.list(39000, "root").await, "child"), ["a"]);
     assert_eq!(tags(&bob.list(39000, "b").await, "parent"), ["a"]);
     ada.does(9008, &["h a"]).await;
     assert_eq!(tags(&bob.list(39000, "root").await, "child"), [""; 0]);
     assert_eq!(tags(&bob.list(39000, "b").await, "parent"), [""; 0]);
+    assert_eq!(tags(&ada.list(39000, "staff").await, "parent"), [""; 0]);
     nodes.check().await;
 }
 
