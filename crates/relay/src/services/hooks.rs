@@ -1,6 +1,7 @@
 //! Hooks: each stored event that matches a filter becomes a job for a program, a web hook or a queue of the app (RELAY-52).
 
 mod follower;
+mod matching;
 mod program;
 pub(super) mod restored;
 mod web;
@@ -17,6 +18,8 @@ use crate::{error::Error, handlers::Handlers, identity::Signer, node::Node};
 
 /// The seconds after which a delivery that a stopped node had begun is tried again.
 const CLAIM_SECS: i64 = 15;
+/// The longest wait for the wake of a hook's first job, since one may be lost.
+const FIRST_JOB_PAUSE: Duration = Duration::from_mins(1);
 
 /// Turns each stored event that matches a filter into a job. Add it with [`Builder::hook`](crate::Builder::hook). It needs both
 /// stores on one database handle.
@@ -210,6 +213,12 @@ pub(crate) fn services(handlers: &Arc<Handlers>, hooks: Vec<Hook>) -> Result<Vec
 async fn work(hook: Arc<Hook>, handlers: Arc<Handlers>) -> Result<(), ServiceError> {
     tracing::info!("the hook `{}` {}", hook.name, hook.describe());
     let queue = hook.jobs(&handlers.node)?;
+    // A worker looks for jobs every few seconds, which adds up over many hooks that never have one.
+    let mut wakes = queue.listen().await?;
+    while queue.next_ready_at().await?.is_none() {
+        wakes.recv_timeout(FIRST_JOB_PAUSE).await?;
+    }
+    drop(wakes);
     let options = WorkOptions {
         concurrency: hook.concurrency,
         ..WorkOptions::default()

@@ -123,6 +123,16 @@ impl EventStore for Gated {
     }
 
     fn page(&self, query: Query) -> BoxFuture<'_, Result<Page, Error>> {
+        // A relay reads its rooms while it starts, and a test may have closed a gate by then.
+        let is_of_rooms = |filter: &esker_nostr::Filter| {
+            filter
+                .kinds
+                .as_ref()
+                .is_some_and(|kinds| kinds.contains(&esker_relay::internal::ROOM_RECORD))
+        };
+        if query.filters.iter().any(is_of_rooms) {
+            return self.inner.page(query);
+        }
         Box::pin(async move {
             self.before_page.pass().await;
             if let Some(error) = self.failure() {

@@ -4,17 +4,17 @@
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
-use esker_events_api::{
-    Change, Guard as _, LogPosition, LogTail, Tailed,
-    search::{Candidate, Matcher},
-};
+use esker_events_api::{Guard as _, LogPosition, LogTail, Tailed};
 use esker_events_turn::Turn;
-use esker_live::FilterIndex;
 use esker_nostr::{Canonical, Event, EventFields, EventId};
 use serde::{Deserialize, Serialize};
 use tokio::time::sleep;
 
-use super::{Hook, restored::Restored};
+use super::{
+    Hook,
+    matching::{Matches, Matching},
+    restored::Restored,
+};
 use crate::{
     node::Node,
     services::{Service, ServiceError},
@@ -25,12 +25,10 @@ use crate::{
 pub(super) const STATE: &str = "relay.hooks";
 /// The changes without a match after which the positions are saved. A restart reads them again.
 const UNSAVED: i64 = 20_000;
-/// The pause after a read without a match, so that a busy relay's log is read in full pages.
+/// The pause after changes without a match, in which a busy relay makes more of them.
 const PAUSE: Duration = Duration::from_millis(20);
 
 type Hooks = Arc<[Arc<Hook>]>;
-/// The matches of each hook, with their offsets.
-type Matches = BTreeMap<usize, Vec<(i64, Arc<Event>)>>;
 
 /// The offset up to which each hook has its jobs, by name. Other nodes may have other hooks.
 #[derive(Default, Serialize, Deserialize)]
@@ -97,40 +95,29 @@ async fn start(node: &Node, hooks: &Hooks) -> Result<LogPosition, ServiceError> 
 }
 
 async fn follow(node: Arc<Node>, hooks: Hooks) -> Result<(), ServiceError> {
-    let (mut index, mut conditions) = (FilterIndex::new(), Vec::new());
-    for (number, hook) in hooks.iter().enumerate() {
-        index.register(std::slice::from_ref(&hook.filter), number);
-        conditions.push(Matcher::new([hook.filter.clone()].into(), true));
-    }
-    let position = start(&node, &hooks).await?;
-    let mut tail = LogTail::new(Arc::clone(&node.store), Some(position)).ignoring_removals();
-    let mut saved = position.offset();
+    const LOST: &str = "the store has lost commits or was replaced; continuing from the saved positions";
+    let (mut matching, start) = (Matching::new(&node.store, &hooks), start(&node, &hooks).await?);
+    let mut tail = LogTail::new(Arc::clone(&node.store), Some(start)).ignoring_removals();
+    let mut saved = start.offset();
     loop {
-        let Tailed::Changes(changes) = tail.read().await? else {
-            return Err(
-                "the store has lost commits or was replaced; continuing from the saved positions".into(),
-            );
-        };
-        let mut matches = Matches::new();
-        for change in &changes {
-            let Change::Accepted(accepted) = change else {
-                continue;
-            };
-            let (event, candidate) = (&accepted.event, Candidate::new(&accepted.event));
-            index.for_each_candidate(&**event, |number| {
-                if conditions[number].matches(&candidate) {
-                    matches
-                        .entry(number)
-                        .or_default()
-                        .extend(accepted.offset.map(|offset| (offset, Arc::clone(event))));
-                }
-            });
+        let before = tail.position().unwrap_or(start);
+        let skipped = matching.skip(before.offset());
+        if matching.has_lost_commits() {
+            return Err(LOST.into());
         }
-        let offset = tail.position().map_or(saved, |position| position.offset());
+        let matches = if let Some(offset) = skipped {
+            tail.seek(Some(before.at(offset)));
+            Matches::new()
+        } else if let Tailed::Changes(changes) = tail.read().await? {
+            matching.find(&changes)
+        } else {
+            return Err(LOST.into());
+        };
+        let offset = tail.position().unwrap_or(start).offset();
         if !matches.is_empty() || offset - saved >= UNSAVED {
             enqueue(&node, &hooks, matches, offset).await?;
             saved = offset;
-        } else if tail.is_at_end() && !changes.is_empty() {
+        } else if skipped.is_some() {
             sleep(PAUSE).await;
         }
         tail.wait().await;

@@ -61,7 +61,8 @@ fn relay_32_each_operator_may_what_its_methods_do() {
     assert!(!refusal(&kind, SCRIBE, &clear(Subject::Kind, &1)).is_empty());
     assert!(refusal(&settings, SCRIBE, &ban(Subject::Kind, &1)).ends_with("`disallowkind`"));
     let counts = [ADMIN, MODERATOR, SCRIBE].map(|person| settings.methods_of(operator(person)).len());
-    assert_eq!(counts, [METHODS.len(), 20, 12]);
+    // The three methods for invites need members.
+    assert_eq!(counts, [METHODS.len() - 3, 20, 12]);
 }
 
 #[test]

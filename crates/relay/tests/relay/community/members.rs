@@ -338,11 +338,13 @@ async fn relay_54_a_membership_ends_with_its_role_and_can_be_renewed(engine: Eng
 
 async fn relay_54_neither_a_ban_nor_an_undo_prolongs_a_membership_or_its_role(engine: Engine) {
     let nodes = Nodes::start(engine, closed).await;
+    let commands = nodes.commands().await;
+    let role = Change::new(Subject::Role, "vip", Some(Setting::Text("pays".into())));
+    commands.change(role).await.unwrap();
     invite(&nodes, "hour", |invite| {
-        (invite.member_secs, invite.role) = (Some(3600), Some("moderator".into()));
+        (invite.member_secs, invite.role) = (Some(3600), Some("vip".into()));
     })
     .await;
-    let commands = nodes.commands().await;
     let decide = async |key: String, value| {
         commands
             .change(Change::new(Subject::Author, key, Some(value)))
