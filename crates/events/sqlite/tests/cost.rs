@@ -249,13 +249,16 @@ async fn store_f17_a_repeated_query_reads_only_what_has_changed() {
     assert_eq!(cost(&store, &events, &profile).await, at_most(0, 0, 2));
     cost(&store, &events, &format!(r#"{{"ids":["{removed}"]}}"#)).await;
 
-    // This one flushes the new row, so the remembered head lacks it. The row of the removed event stays until a merge.
+    // This one flushes the new row, so the remembered head lacks it.
     let flushing = handle(&folder, 0);
     let tags: Vec<_> = (0..2_000).map(|n| vec!["t".to_owned(), n.to_string()]).collect();
     flushing
         .insert_batch(vec![Arc::new(author.sign(7, 1, &tags, ""))])
         .await;
-    assert_eq!(cost(&store, &events, &profile).await, at_most(1, 26, 1));
+    // The row of the removed event stays until a merge, which runs in the background.
+    let (unmerged, merged) = (at_most(1, 26, 1), at_most(1, 25, 0));
+    let found = cost(&store, &events, &profile).await;
+    assert!(found == unmerged || found == merged, "{found:?}");
 }
 
 #[tokio::test]
