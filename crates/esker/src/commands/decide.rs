@@ -111,7 +111,7 @@ pub(crate) async fn allow(context: Context, args: Allow) -> anyhow::Result<Exit>
             &context,
             true,
             whole.into_iter().filter_map(change).collect(),
-            args.seconds,
+            args.seconds.filter(|seconds| *seconds > 0),
         )
         .await
 }

@@ -178,6 +178,14 @@ async fn relay_53_an_operator_invites_on_the_command_line() {
     let guest = keys(3).public().to_string();
     folder.ok(&["allow", &guest, "--for", "1s"]);
     crate::support::until(async || client.count(json!({ "kinds": [8001], "#p": [guest] })).await == 1).await;
+    folder.ok(&["allow", &guest, "--for", "0"]);
+    let allowed = folder.json(&["allow"]);
+    let entry = allowed
+        .as_array()
+        .unwrap()
+        .iter()
+        .find(|entry| entry["entry"] == guest);
+    assert_eq!(entry.unwrap().get("until"), None);
     folder.ok(&["invite", "delete", code.trim()]);
     assert_eq!(folder.json(&["invite", "list"]), json!([]));
 }
