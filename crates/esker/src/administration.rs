@@ -3,8 +3,8 @@
 use std::{fmt::Write as _, sync::Arc};
 
 use anyhow::{Context as _, anyhow};
-use esker_events_api::{EventStore, Filters};
-use esker_nostr::{Filter, Reader, SortedList, nip19};
+use esker_events_api::EventStore;
+use esker_nostr::{Filter, nip19};
 use esker_relay::internal::{Administration, Effect, Listed, Operator, ROOM_RECORD, Subject, author, event};
 use serde_json::json;
 
@@ -33,18 +33,6 @@ pub(crate) async fn has_rooms(config: &Config, events: &dyn EventStore) -> anyho
 pub(crate) async fn has_records(events: &dyn EventStore) -> anyhow::Result<bool> {
     let filter = Filter::default().kinds([ROOM_RECORD]).limit(1);
     Ok(!events.query([filter].into()).await?.is_empty())
-}
-
-/// Filters that match the same events, except for the state of rooms.
-pub(crate) fn without_records(filters: &[Filter]) -> Filters {
-    let spare = |mut filter: Filter| {
-        filter.reader = Some(Reader {
-            private_kinds: [ROOM_RECORD].into_iter().collect(),
-            keys: SortedList::default(),
-        });
-        filter
-    };
-    filters.iter().cloned().map(spare).collect()
 }
 
 /// Opens the store for changes, and reads its settings. The caller closes the store.

@@ -50,7 +50,7 @@ pub enum Error {
     Hook {
         /// The hook's name.
         name: String,
-        /// What is wrong with it.
+        /// The reason why the hook is invalid.
         reason: String,
     },
 }

@@ -2,6 +2,8 @@
 
 use std::ops::RangeInclusive;
 
+use esker_nostr::{Filter, Reader, SortedList};
+
 pub(crate) const PUT_USER: u16 = 9000;
 pub(crate) const REMOVE_USER: u16 = 9001;
 pub(crate) const EDIT_METADATA: u16 = 9002;
@@ -38,4 +40,13 @@ pub(crate) const ROLE: u16 = 33534;
 /// True for a kind of which the relay keeps one version up to date.
 pub(crate) fn is_list(kind: u16) -> bool {
     ROOM_LISTS.contains(&kind) || matches!(kind, ROOM_CREATORS | MEMBERS | ROLE)
+}
+
+/// Returns a filter that matches the same events, except for the records of rooms.
+pub fn without_records(mut filter: Filter) -> Filter {
+    filter.reader = Some(Reader {
+        private_kinds: [ROOM_RECORD].into_iter().collect(),
+        keys: SortedList::default(),
+    });
+    filter
 }

@@ -73,7 +73,7 @@ pub mod internal {
         commands::{Administration, Listed, ListedRoom, Moved},
         http::sign_in_path,
         identity::{RELAY_KEY, new_secret},
-        kinds::ROOM_RECORD,
+        kinds::{ROOM_RECORD, without_records},
         node::{ChangeError, SETTINGS_STREAM},
         services::{leader::leader_address, pruning::Pruning},
         settings::{Change, Effect, Invite, Operator, Subject, Value, author, event},

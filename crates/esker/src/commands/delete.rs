@@ -2,10 +2,11 @@
 
 use esker_events_api::{EventStore, Filters, Query};
 use esker_nostr::{EventId, Filter};
+use esker_relay::internal::without_records;
 use serde_json::json;
 
 use crate::{
-    administration::{has_records, without_records},
+    administration::has_records,
     context::Context,
     exit::{Exit, Usage},
     filters, output, quarantine,
@@ -78,7 +79,7 @@ fn filters_of(context: &Context, args: &Delete) -> Result<Filters, Usage> {
 async fn act(store: &dyn EventStore, filters: Filters, dry_run: bool) -> anyhow::Result<u64> {
     // Without its records, a private room would be public.
     let filters = if has_records(store).await? {
-        without_records(&filters)
+        filters.iter().cloned().map(without_records).collect()
     } else {
         filters
     };

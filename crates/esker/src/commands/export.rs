@@ -2,10 +2,11 @@
 
 use std::{io, path::PathBuf};
 
+use esker_relay::internal::without_records;
 use serde_json::json;
 
 use crate::{
-    administration::{has_records, without_records},
+    administration::has_records,
     context::Context,
     event_lines::{self, Written},
     exit::{Exit, Usage},
@@ -71,7 +72,7 @@ pub(crate) async fn run(context: Context, args: Export) -> anyhow::Result<Exit> 
         tracing::warn!(
             "an export has the events of rooms, but not their state, so a relay that imports it makes private ones public; to move a relay, use `esker copy` or `esker backup`"
         );
-        without_records(&filters).to_vec()
+        filters.into_iter().map(without_records).collect()
     } else {
         filters
     };

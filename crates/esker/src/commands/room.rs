@@ -7,7 +7,7 @@ use esker_events_api::EventStore;
 use esker_events_sqlite::{Settings as Usual, SqliteStore};
 use esker_events_sync::{Connection, Direction, Synchronisation};
 use esker_nostr::{PublicKey, nip19};
-use esker_relay::internal::{Administration, ListedRoom, Url};
+use esker_relay::internal::{Administration, ListedRoom};
 use serde_json::json;
 
 use crate::{
@@ -59,13 +59,7 @@ pub(crate) async fn run(context: Context, args: RoomArgs) -> anyhow::Result<Exit
     match args.command {
         Command::List => administration::run(&context, Access::Change, list).await,
         Command::MoveIn(args) => {
-            if Url::websocket(&args.url).is_none() {
-                return Err(Usage(format!(
-                    "`{}` is not a relay URL: it must start with wss:// or ws://",
-                    args.url
-                ))
-                .into());
-            }
+            super::sync::check_url(&args.url)?;
             if !context.config.bool("rooms.enabled") {
                 return Err(Usage("this relay hosts no rooms; set `rooms.enabled = true`".into()).into());
             }

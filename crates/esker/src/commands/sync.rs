@@ -79,16 +79,20 @@ impl From<Direction> for esker_events_sync::Direction {
     }
 }
 
+/// Fails unless this is the URL of a relay.
+pub(super) fn check_url(url: &str) -> Result<(), Usage> {
+    match esker_relay::internal::Url::websocket(url) {
+        Some(_) => Ok(()),
+        None => Err(Usage(format!(
+            "`{url}` is not a relay URL: it must start with wss:// or ws://"
+        ))),
+    }
+}
+
 /// Runs the command.
 pub(crate) async fn run(context: Context, args: Sync) -> anyhow::Result<Exit> {
     let filters = context.filters(&args.filters)?;
-    if esker_relay::internal::Url::websocket(&args.url).is_none() {
-        let url = &args.url;
-        return Err(Usage(format!(
-            "`{url}` is not a relay URL: it must start with wss:// or ws://"
-        ))
-        .into());
-    }
+    check_url(&args.url)?;
     let mut keys = args
         .key_file
         .as_deref()

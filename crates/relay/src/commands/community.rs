@@ -95,14 +95,7 @@ impl Administration {
 
     /// The time at which a membership ends, if it does.
     pub fn member_until(&self, key: &PublicKey) -> Option<i64> {
-        let settings = self.0.settings();
-        settings
-            .stored
-            .membership
-            .until
-            .get(key)
-            .copied()
-            .filter(|_| settings.is_member(key))
+        self.0.settings().member_until(key)
     }
 
     async fn read_rooms(&self) -> Result<(), ServiceError> {

@@ -23,7 +23,7 @@ impl Handler for Rooms {
     fn wants(&self, node: &Node, event: &Event) -> bool {
         let kind = event.kind();
         // Rooms that were switched off take no events, or anybody could write to them.
-        let is_known = |id| node.rooms.has_records() && node.rooms.get(id).is_some();
+        let is_known = |id| node.rooms.get(id).is_some();
         if !node.settings().rules.has_rooms {
             return node.rooms.has_records() && room_of(event).is_some_and(is_known);
         }

@@ -21,7 +21,7 @@ pub(crate) struct SettingsDraft<'n> {
     records: Vec<Record>,
 }
 
-/// What a draft has written.
+/// The result of finishing a draft.
 pub(crate) struct Written {
     /// The offset of its first record, or 0.
     offset: i64,

@@ -5,11 +5,11 @@ use std::sync::Arc;
 use bytes::Bytes;
 use esker_events_api::{BoxFuture, Error, EventStore, Guard, Guarded};
 use esker_live::Sink;
-use esker_nostr::{Canonical, EventFields, Filter, PublicKey, Reader, SortedList, kind};
+use esker_nostr::{Canonical, EventFields, Filter, PublicKey, SortedList, kind};
 
 use super::Node;
 use crate::{
-    kinds::{ROOM_LISTS, ROOM_METADATA, ROOM_RECORD},
+    kinds::{ROOM_LISTS, ROOM_METADATA, ROOM_RECORD, without_records},
     rooms::{Flag, Rank, Room},
     settings::{Operator, has},
 };
@@ -40,7 +40,7 @@ impl Node {
         }
     }
 
-    /// The store as a reader with these keys sees it. It is the store itself where there are no rooms.
+    /// Returns a view of the store for a reader with these keys, or the store itself if there are no rooms.
     pub(crate) fn view(
         self: &Arc<Self>,
         keys: impl FnOnce() -> SortedList<PublicKey>,
@@ -57,10 +57,7 @@ impl Node {
     pub(crate) fn public_view(self: &Arc<Self>, mut filter: Filter) -> (Arc<dyn EventStore>, Filter) {
         if self.guards_rooms() {
             // With a reader, a reconciliation reads the events once, instead of asking for the store's sums in each step.
-            filter.reader = Some(Reader {
-                private_kinds: [ROOM_RECORD].into_iter().collect(),
-                keys: SortedList::default(),
-            });
+            filter = without_records(filter);
         }
         (self.view(SortedList::default), filter)
     }

@@ -14,7 +14,7 @@ use crate::{
     lists::{owned, values},
 };
 
-/// What the other relay has of a room.
+/// The other relay's copy of a room.
 pub(crate) struct Moving<'m> {
     /// That relay's key.
     pub(crate) origin: PublicKey,

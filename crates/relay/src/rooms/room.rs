@@ -106,14 +106,14 @@ pub(crate) enum Edit {
     Person(String, Person),
     /// The id of a 9009, and its code.
     Invite(String, String),
-    /// Blocks an event for good, and ends its invite.
+    /// Blocks an event permanently. If the event is an invite, this revokes it.
     Erase(String),
 }
 
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Room {
     pub(crate) about: About,
-    /// Whether the metadata has each [`Flag`].
+    /// The flags in the metadata, indexed by [`Flag`].
     flags: [bool; 4],
     pub(super) people: BTreeMap<PublicKey, Person>,
     pub(super) invites: HashMap<EventId, String>,

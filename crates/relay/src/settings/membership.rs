@@ -33,7 +33,7 @@ pub struct Invite {
     pub role: Option<String>,
     /// The seconds after which the memberships end.
     pub member_secs: Option<i64>,
-    /// Who has made it.
+    /// Its creator.
     pub by: Operator,
 }
 
@@ -78,7 +78,7 @@ pub(crate) enum Entry {
     },
     /// This key has no membership that ends.
     Untimed(String),
-    /// How clients show a role.
+    /// The colour and sort order of a role, for clients.
     Looks {
         role: String,
         color: Option<String>,
@@ -134,6 +134,12 @@ impl Settings {
 
     pub(crate) fn is_member(&self, key: &PublicKey) -> bool {
         matches!(self.standing(key), Standing::Member | Standing::Reader)
+    }
+
+    /// The end of a member's membership, if it has one.
+    pub(crate) fn member_until(&self, key: &PublicKey) -> Option<i64> {
+        let until = self.stored.membership.until.get(key).copied();
+        until.filter(|_| self.is_member(key))
     }
 
     /// The members whom an operator or the configuration names. Those from contact lists are left out.
@@ -282,11 +288,7 @@ impl Settings {
             .invites
             .get(code.trim())
             .filter(|invite| self.check_inviter(invite).is_ok());
-        let until = membership
-            .until
-            .get(&key)
-            .copied()
-            .filter(|_| self.is_member(&key));
+        let until = self.member_until(&key);
         let renews = until.is_some() && invite.is_some_and(|invite| invite.lapse(now).is_none());
         if self.is_member(&key) && !renews && (until.is_none() || code.is_empty() || invite.is_some()) {
             return Claim::Accepted("duplicate: you are already a member", Vec::new());

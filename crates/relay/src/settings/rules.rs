@@ -38,7 +38,7 @@ pub struct Rules {
     pub fees: Option<serde_json::Value>,
     /// Hosts rooms, which NIP-29 calls groups (RELAY-55). Private rooms stay private if this is switched off again.
     pub has_rooms: bool,
-    /// Who may create a room.
+    /// The authors who are allowed to create rooms.
     pub room_creators: Creators,
     /// The most rooms, deleted ones included. Default 10,000.
     pub rooms_max: usize,
@@ -46,7 +46,7 @@ pub struct Rules {
     pub keeps_rooms_private: bool,
 }
 
-/// Who may create a room.
+/// A set of authors who are allowed to create rooms.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Creators {

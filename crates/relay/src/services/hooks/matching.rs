@@ -22,7 +22,7 @@ pub(super) struct Matching {
     _observing: Observing,
 }
 
-/// What the commits have shown. They come in the order of the log.
+/// A summary of the observed commits, which arrive in log order.
 #[derive(Default)]
 struct Heard {
     /// No hook matches a change after the first offset, up to the second.

@@ -1,4 +1,4 @@
-//! What strangers and former members learn of rooms (RELAY-58).
+//! The privacy of rooms from strangers and former members (RELAY-58).
 
 use esker_nostr::{Event, EventFields, Filter};
 use esker_relay::{Direction, Mirror, Mirrored};
