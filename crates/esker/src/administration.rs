@@ -111,7 +111,9 @@ pub(crate) fn shown(subject: Subject, entry: &str) -> String {
         (Subject::Right, .., Some((holder, right))) => {
             format!("{} to {}", printable(right), shown(Subject::Author, holder))
         }
-        (Subject::Kind | Subject::Role, ..) => format!("{} {}", subject.name(), printable(entry)),
+        (Subject::Kind | Subject::Role | Subject::Word, ..) => {
+            format!("{} {}", subject.name(), printable(entry))
+        }
         (Subject::Relay, ..) => format!("the relay's {entry}"),
         (Subject::Quarantine, ..) => format!("the events of change {entry}"),
         _ => printable(entry),

@@ -66,7 +66,7 @@ impl Administration {
     pub async fn preview(&self, change: Change) -> Result<u64, ChangeError> {
         let change = self.0.check(Operator::Local, change).await?;
         match Target::of(&change).filter(|_| change.denies()) {
-            Some(target) => Ok(moderation::count(&self.0, target).await?),
+            Some(target) => Ok(moderation::count(&self.0, &[target]).await?),
             None if change.subject == Subject::Quarantine => {
                 Ok(moderation::count_held(&self.0, change.entry.parse().unwrap_or_default()).await?)
             }
@@ -86,7 +86,7 @@ impl Administration {
 
     /// Undoes a change by a new one, and returns its number.
     pub async fn undo(&self, number: i64) -> Result<i64, ChangeError> {
-        self.0.undo(Operator::Local, number).await
+        self.0.undo(Operator::Local, &[number]).await
     }
 
     /// Returns when the events of all changes up to this one are hidden, restored or deleted. The leader does that. If no relay runs, this

@@ -2,14 +2,17 @@
 
 mod authorization;
 mod changes;
+mod chart;
 mod console;
 mod health;
 mod html;
+mod join;
 mod landing;
 mod look;
 mod management;
 mod metrics;
 mod pages;
+mod people;
 mod response;
 mod routes;
 mod site;

@@ -1,8 +1,11 @@
-//! The kinds of rooms (NIP-29) and of the relay's members (NIP-43).
+//! The kinds of reports, of rooms (NIP-29) and of the relay's members (NIP-43).
 
 use std::ops::RangeInclusive;
 
 use esker_nostr::{Filter, Reader, SortedList};
+
+/// A report (NIP-56).
+pub(crate) const REPORT: u16 = 1984;
 
 pub(crate) const PUT_USER: u16 = 9000;
 pub(crate) const REMOVE_USER: u16 = 9001;

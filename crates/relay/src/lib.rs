@@ -64,7 +64,7 @@ pub use services::{
     hooks::Hook,
     mirrors::{Mirror, Mirrored},
 };
-pub use settings::{Creators, Demands, Group, Info, Keep, Retention, Rules};
+pub use settings::{Configured, Creators, Demands, Group, Info, Keep, Retention, Rules};
 
 /// Parts that the program `esker` shares with this crate. They may change in any release.
 #[doc(hidden)]

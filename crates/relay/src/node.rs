@@ -1,5 +1,6 @@
 //! One node of a relay: its stores, and the settings that it follows.
 
+mod arrivals;
 mod changes;
 mod members;
 mod membership;
@@ -19,7 +20,14 @@ use parking_lot::Mutex;
 use tokio::sync::{OnceCell, watch};
 
 pub use self::changes::ChangeError;
-pub(crate) use self::{members::Lists, membership::SettingsDraft, room_draft::RoomDraft, sight::Sight};
+pub(crate) use self::{
+    arrivals::{Arrival, Arrivals, REMEMBERED},
+    changes::TOGETHER,
+    members::Lists,
+    membership::SettingsDraft,
+    room_draft::RoomDraft,
+    sight::Sight,
+};
 use self::{rooms::Rooms, tokens::Tokens};
 use crate::{
     counters::Counters,
@@ -38,6 +46,7 @@ pub struct Node {
     pub(crate) clock: Clock,
     pub(crate) counters: Arc<Counters>,
     pub(crate) rooms: Arc<Rooms>,
+    pub(crate) arrivals: Arc<Arrivals>,
     settings: ArcSwap<Settings>,
     /// Locked while the next snapshot is built. Tells that it is there.
     swapped: Mutex<watch::Sender<()>>,
@@ -65,6 +74,7 @@ impl Node {
             clock,
             counters: Arc::default(),
             rooms: Arc::default(),
+            arrivals: Arc::default(),
             settings: ArcSwap::from_pointee(settings),
             swapped: Mutex::default(),
             read_to: tokio::sync::Mutex::default(),

@@ -1,6 +1,7 @@
 //! Services: named tasks that run beside the connections, and start again when they fail (RELAY-43).
 
 pub(crate) mod activity;
+pub(crate) mod arrivals;
 pub(crate) mod hooks;
 pub(crate) mod leader;
 pub(crate) mod members;
@@ -9,6 +10,7 @@ pub(crate) mod mirrors;
 pub(crate) mod moderation;
 pub(crate) mod pruning;
 pub(crate) mod rooms;
+pub(crate) mod status;
 pub(crate) mod summary;
 pub(crate) mod sweep;
 
@@ -23,12 +25,18 @@ use tokio::{
 };
 use tracing::Instrument as _;
 
-use self::leader::Leadership;
+use self::{
+    leader::Leadership,
+    status::{Health, Status},
+};
 use crate::node::Node;
 
 /// The pause after the first failure, and the longest one.
 const PAUSE: Duration = Duration::from_millis(500);
 const LONGEST_PAUSE: Duration = Duration::from_secs(15);
+
+/// The time for which the status of a service names its last failure.
+const FAILURE_SHOWN: Duration = Duration::from_mins(5);
 
 /// Any error of a service.
 pub type ServiceError = Box<dyn std::error::Error + Send + Sync>;
@@ -45,15 +53,16 @@ pub struct Service {
     is_for_leader: bool,
     work: Box<Work>,
     preparation: Option<Box<Work>>,
-    detail: Option<Box<dyn Fn() -> String + Send + Sync>>,
+    detail: Option<Box<dyn Fn() -> (Health, String) + Send + Sync>>,
     state: Mutex<State>,
+    failure: Mutex<Option<(Instant, String)>>,
 }
 
-#[derive(Debug, Clone)]
+#[derive(Debug, Clone, Copy)]
 enum State {
     Waiting,
     Running,
-    Failed(String),
+    Failed,
     Finished,
 }
 
@@ -73,6 +82,7 @@ impl Service {
             preparation: None,
             detail: None,
             state: Mutex::new(State::Waiting),
+            failure: Mutex::default(),
         }
     }
 
@@ -93,8 +103,13 @@ impl Service {
 
     /// Sets the text that the console shows while the service runs.
     #[must_use]
-    pub fn status(mut self, status: impl Fn() -> String + Send + Sync + 'static) -> Self {
-        self.detail = Some(Box::new(status));
+    pub fn status(self, status: impl Fn() -> String + Send + Sync + 'static) -> Self {
+        self.health(move || (Health::Working, status()))
+    }
+
+    /// The same for a service that can be in trouble while it runs.
+    pub(crate) fn health(mut self, health: impl Fn() -> (Health, String) + Send + Sync + 'static) -> Self {
+        self.detail = Some(Box::new(health));
         self
     }
 
@@ -107,17 +122,33 @@ impl Service {
         self
     }
 
-    /// The status, for an operator.
-    pub(crate) fn describe(&self) -> String {
-        let state = self.state.lock().clone();
-        match state {
-            State::Waiting => "runs on the leader node, which shows its state".into(),
-            State::Running => self
-                .detail
-                .as_ref()
-                .map_or_else(|| "running".into(), |detail| detail()),
-            State::Failed(error) => format!("failed, and starts again: {error}"),
-            State::Finished => "finished".into(),
+    /// The status on this node.
+    fn report(&self) -> Status {
+        let (state, failure) = (*self.state.lock(), self.failure.lock().clone());
+        let failure = failure
+            .filter(|(at, _)| at.elapsed() < FAILURE_SHOWN)
+            .map(|(_, error)| error);
+        let (health, text) = match (state, failure) {
+            (State::Waiting, _) => (Health::Elsewhere, String::new()),
+            (State::Finished, _) => (Health::Finished, String::new()),
+            (State::Failed, error) => (
+                Health::Failing,
+                format!("failed, and starts again: {}", error.unwrap_or_default()),
+            ),
+            (State::Running, error) => match (self.detail.as_ref().map(|detail| detail()), error) {
+                (Some((Health::Working, text)), Some(error)) => (
+                    Health::Unsteady,
+                    format!("{text}; restarted after a failure: {error}"),
+                ),
+                (Some(detail), _) => detail,
+                (None, Some(error)) => (Health::Unsteady, format!("restarted after a failure: {error}")),
+                (None, None) => (Health::Working, String::new()),
+            },
+        };
+        Status {
+            name: self.name.clone(),
+            health,
+            text,
         }
     }
 
@@ -134,7 +165,8 @@ impl Service {
                 Err(_) => "it panicked".into(),
             };
             tracing::warn!(service = self.name, error, "a service failed; starting it again");
-            *self.state.lock() = State::Failed(error);
+            *self.failure.lock() = Some((Instant::now(), error));
+            *self.state.lock() = State::Failed;
             if began.elapsed() > LONGEST_PAUSE {
                 backoff.reset();
             }
@@ -166,6 +198,7 @@ impl Drop for Stopped<'_> {
 pub(crate) struct Services {
     pub(crate) list: Vec<Arc<Service>>,
     pub(crate) mirrors: Vec<mirrors::Watched>,
+    pub(crate) hooks: Vec<hooks::Listed>,
     pub(crate) leadership: Leadership,
 }
 
@@ -195,7 +228,7 @@ impl Services {
         let _tasks = start(false);
         let lead = async || {
             let _tasks = start(true);
-            pending::<()>().await;
+            self.share_statuses(node).await;
         };
         self.leadership.lead(|| Box::pin(lead())).await;
     }

@@ -43,7 +43,7 @@ pub use self::{
     change::{Change, Operator, Subject, Value, author, event},
     info::Info,
     membership::Invite,
-    rules::{Creators, Demands, Group, Keep, List, Lists, Retention, Rules},
+    rules::{Configured, Creators, Demands, Group, Keep, List, Lists, Retention, Rules},
     stored::Effect,
 };
 use crate::{limits::Limits, url::OwnUrls};

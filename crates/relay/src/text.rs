@@ -19,6 +19,19 @@ pub(crate) fn excerpt(text: &str, most: usize) -> String {
     start
 }
 
+/// True if a text has a word or a phrase, without a letter or a digit directly before or after it.
+pub(crate) fn has_word(text: &str, word: &str) -> bool {
+    let joins = |next: Option<char>| next.is_some_and(char::is_alphanumeric);
+    let is_apart =
+        |at: usize| !joins(text[..at].chars().next_back()) && !joins(text[at + word.len()..].chars().next());
+    text.match_indices(word).any(|(at, _)| is_apart(at))
+}
+
+/// The refusal of an event with this word.
+pub(crate) fn denied_word(word: &str) -> String {
+    format!("blocked: this relay does not accept events that contain `{word}`")
+}
+
 /// Kinds in order, with each run of three or more as a range: `0, 1, 10000-19999`.
 pub(crate) fn kinds(kinds: &[u16]) -> String {
     let run = |run: &[u16]| match run {

@@ -83,6 +83,12 @@ impl Url {
         host == "localhost" || address.is_ok_and(|address| address.is_loopback())
     }
 
+    /// The URL at which clients connect.
+    pub(crate) fn for_clients(&self) -> String {
+        let scheme = if self.is_encrypted { "wss" } else { "ws" };
+        format!("{scheme}://{}{}", self.authority, self.path)
+    }
+
     /// The URL of the relay's pages, which are at the root of its server.
     pub fn pages(&self) -> impl fmt::Display {
         let scheme = if self.is_encrypted { "https" } else { "http" };

@@ -1,4 +1,4 @@
-//! The handler for form submissions: pause, resume, retry and cancel.
+//! The handler for form submissions: pause, resume, retry, cancel and delete.
 
 use axum::{
     body::Bytes,
@@ -11,7 +11,7 @@ use esker_coord_api::Store;
 use crate::page::{Problem, Query, link};
 
 /// Does the action of a form, and sends the browser back to its page.
-pub(crate) async fn act(
+pub(crate) async fn post(
     State(store): State<Store>,
     uri: Uri,
     headers: HeaderMap,
@@ -23,7 +23,14 @@ pub(crate) async fn act(
             "The form was sent from another site.".to_owned(),
         ));
     }
-    let form = Query::new(&body);
+    Ok(Redirect::to(
+        &act(&store, &body, uri.query().unwrap_or_default()).await?,
+    ))
+}
+
+/// Does the action of a form on the page with this query. Returns the relative link to the next page.
+pub async fn act(store: &Store, form: &[u8], page: &str) -> Result<String, Problem> {
+    let form = Query::new(form);
     let (action, name) = (
         form.get("action").unwrap_or_default(),
         form.get("name").unwrap_or_default(),
@@ -50,16 +57,17 @@ pub(crate) async fn act(
             store.inspected_queue(name)?.cancel(job).await?,
             "The job has already ended.",
         )?,
+        ("delete", None) => drop(store.inspected_queue(name)?.purge_dead().await?),
         _ => return Err(Problem::bad(format!("There is no action {action:?}."))),
     }
-    let page = uri.query().unwrap_or_default();
     // A cancelled job has no page any more.
-    let is_gone = action == "cancel" && Query::new(page.as_bytes()).get("job").is_some();
-    Ok(Redirect::to(&if is_gone {
+    let query = Query::new(page.as_bytes());
+    let is_gone = action == "cancel" && query.get("job").is_some() || query.get("ask").is_some();
+    Ok(if is_gone {
         link(name, &[])
     } else {
         format!("?{page}")
-    }))
+    })
 }
 
 /// Browsers say where a form was. Older ones, and all without HTTPS or loopback, only name its origin.

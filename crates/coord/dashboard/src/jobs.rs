@@ -1,12 +1,12 @@
 //! The pages of a queue and of a job.
 
-use axum::{http::StatusCode, response::Response};
+use axum::http::StatusCode;
 use esker_coord_api::{Job, JobChange, JobPage, JobState, Phase, Queue, Step, Store};
 use maud::{Markup, html};
 
 use crate::{
     overview::{counts, pause_button},
-    page::{Problem, Query, button, excerpt, link, page, queue_name, table, time},
+    page::{Problem, Query, View, button, excerpt, link, queue_name, table, time},
 };
 
 const PER_PAGE: i64 = 50;
@@ -16,7 +16,7 @@ const SHORT: usize = 120;
 const LONG: usize = 64 << 10;
 
 /// A page of a queue's jobs in one state, by default the first that has any.
-pub(crate) async fn list(store: &Store, name: &str, query: &Query) -> Result<Response, Problem> {
+pub(crate) async fn list(store: &Store, name: &str, query: &Query) -> Result<View, Problem> {
     let queue = store.inspected_queue(name)?;
     let found = store
         .inspect()
@@ -60,21 +60,21 @@ pub(crate) async fn list(store: &Store, name: &str, query: &Query) -> Result<Res
         _ => "Runs from",
     };
     let body = html! {
-        nav { (pause_button(name, settings)) span.alarm[settings.paused] { (settings) } }
-        nav {
+        div.bar { (pause_button(name, settings)) span.alarm[settings.paused] { (settings) } }
+        nav.bar aria-label="States" {
             @for (phase, count) in counts {
                 a href=(link(name, &[("state", &phase.as_str())])) aria-current=[(phase == shown).then_some("page")] { (count) " " (phase.as_str()) }
             }
-            @if shown == Phase::Dead && !jobs.is_empty() { (button("Retry all", "retry", name, None)) }
+            @if shown == Phase::Dead && !jobs.is_empty() { (button("Retry all", "retry", name, None)) a href=(link(name, &[("ask", &"delete")])) { "Delete all…" } }
         }
         (table(&["Job", when, "#Attempts", "Payload", "Last error", ""], &rows, "No jobs."))
-        @if has_more { nav { a href=(link(name, &[("state", &shown.as_str()), ("after", &last)])) { "Next page" } } }
+        @if has_more { div.bar { a href=(link(name, &[("state", &shown.as_str()), ("after", &last)])) { "Next page" } } }
     };
-    Ok(page(&queue_name(name), &body))
+    Ok(View::new(queue_name(name), body))
 }
 
 /// A job with its steps and history. Of one that is gone, only the history is left.
-pub(crate) async fn one(queue: &Queue, id: i64) -> Result<Response, Problem> {
+pub(crate) async fn one(queue: &Queue, id: i64) -> Result<View, Problem> {
     let (job, steps, changes) = (
         queue.get_job(id).await?,
         queue.steps(id).await?,
@@ -87,7 +87,7 @@ pub(crate) async fn one(queue: &Queue, id: i64) -> Result<Response, Problem> {
         ));
     }
     let body = html! {
-        nav { a href=(link(queue.name(), &[])) { (queue_name(queue.name())) } @if let Some(job) = &job { (job_button(job)) } }
+        div.bar { a href=(link(queue.name(), &[])) { (queue_name(queue.name())) } @if let Some(job) = &job { (job_button(job)) } }
         @if let Some(job) = &job {
             (fields(job))
             h2 { "Payload" } pre { (excerpt(job.payload.as_bytes(), LONG)) }
@@ -95,16 +95,43 @@ pub(crate) async fn one(queue: &Queue, id: i64) -> Result<Response, Problem> {
         }
         h2 { "History" } (history(&changes))
     };
-    Ok(page(&format!("Job {id}"), &body))
+    Ok(View::new(format!("Job {id}"), body))
+}
+
+/// The question before a job is cancelled, or before all dead jobs are deleted.
+pub(crate) async fn ask(store: &Store, name: &str, job: Option<i64>) -> Result<View, Problem> {
+    let (title, what, button) = if let Some(id) = job {
+        let job = store.inspected_queue(name)?.get_job(id).await?;
+        let job =
+            job.ok_or_else(|| Problem(StatusCode::NOT_FOUND, "The job has already ended.".to_owned()))?;
+        let payload = html! { pre { (excerpt(job.payload.as_bytes(), 10 * SHORT)) } };
+        (
+            format!("Cancel job {id}?"),
+            payload,
+            button("Cancel the job", "cancel", name, Some(id)),
+        )
+    } else {
+        let queues = store.inspect().await?.queues;
+        let dead = queues
+            .iter()
+            .find(|queue| queue.name == name)
+            .map_or(0, |queue| queue.dead);
+        let count = html! { p { "Dead jobs in " (queue_name(name)) ": " b { (dead) } } };
+        (
+            "Delete all dead jobs?".to_owned(),
+            count,
+            button("Delete them", "delete", name, None),
+        )
+    };
+    let body = html! { (what) p { "This cannot be undone." } div.bar { (button) a href=(link(name, &[])) { "Back" } } };
+    Ok(View::new(title, body))
 }
 
 fn job_button(job: &Job) -> Markup {
-    let (label, action) = if job.state == JobState::Dead {
-        ("Retry", "retry")
-    } else {
-        ("Cancel", "cancel")
-    };
-    button(label, action, job.queue.as_str(), Some(job.id))
+    if job.state == JobState::Dead {
+        return button("Retry", "retry", job.queue.as_str(), Some(job.id));
+    }
+    html! { a href=(link(job.queue.as_str(), &[("job", &job.id), ("ask", &"cancel")])) { "Cancel…" } }
 }
 
 fn fields(job: &Job) -> Markup {

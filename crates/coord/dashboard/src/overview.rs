@@ -1,20 +1,20 @@
 //! The first page: queues, schedules, streams and locks.
 
-use axum::response::Response;
 use esker_coord_api::{Controls, Inspection, Phase, QueueInspection, QueueSettings, Store};
 use maud::{Markup, html};
 
-use crate::page::{Problem, button, duration, link, page, queue_name, table, time};
+use crate::page::{Problem, View, button, duration, link, queue_name, table, time};
 
-pub(crate) async fn show(store: &Store) -> Result<Response, Problem> {
-    let (found, controls) = (store.inspect().await?, store.controls().await?);
+/// The first page.
+pub async fn show(store: &Store, found: &Inspection) -> Result<View, Problem> {
+    let controls = store.controls().await?;
     let body = html! {
-        h2 { "Queues" } (queues(&found, &controls))
-        h2 { "Schedules" } (schedules(&found, &controls))
-        h2 { "Streams" } (streams(&found))
-        h2 { "Locks" } (locks(&found))
+        h2 { "Queues" } (queues(found, &controls))
+        h2 { "Schedules" } (schedules(found, &controls))
+        h2 { "Streams" } (streams(found))
+        h2 { "Locks" } (locks(found))
     };
-    Ok(page("Overview", &body))
+    Ok(View::new("Overview", body))
 }
 
 /// The number of a queue's jobs in each phase.

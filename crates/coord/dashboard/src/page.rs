@@ -37,7 +37,9 @@ impl Query {
 }
 
 /// A request that cannot be served, and the reason for its sender.
-pub(crate) struct Problem(pub(crate) StatusCode, pub(crate) String);
+#[derive(Debug)]
+#[non_exhaustive]
+pub struct Problem(pub StatusCode, pub String);
 
 impl Problem {
     pub(crate) fn bad(reason: impl Into<String>) -> Self {
@@ -72,7 +74,32 @@ impl IntoResponse for Problem {
     }
 }
 
-pub(crate) fn page(title: &str, body: &Markup) -> Response {
+/// A page without its frame.
+#[derive(Debug)]
+#[non_exhaustive]
+pub struct View {
+    /// Its heading.
+    pub title: String,
+    /// The rest.
+    pub body: Markup,
+}
+
+impl View {
+    pub(crate) fn new(title: impl Into<String>, body: Markup) -> Self {
+        Self {
+            title: title.into(),
+            body,
+        }
+    }
+}
+
+impl IntoResponse for View {
+    fn into_response(self) -> Response {
+        page(&self.title, &self.body)
+    }
+}
+
+fn page(title: &str, body: &Markup) -> Response {
     let all = html! {
         (DOCTYPE)
         html lang="en" {
@@ -120,8 +147,8 @@ pub(crate) fn button(label: &str, action: &str, name: &str, job: Option<i64>) ->
 pub(crate) fn table(headings: &[&str], rows: &Markup, none: &str) -> Markup {
     html! {
         @if rows.0.is_empty() { p.none { (none) } } @else {
-            div.table { table {
-                thead { tr { @for heading in headings { th.number[heading.starts_with('#')] { (heading.trim_start_matches('#')) } } } }
+            div.table tabindex="0" role="region" aria-label=(headings[0]) { table {
+                thead { tr { @for heading in headings { @if heading.is_empty() { td {} } @else { th.number[heading.starts_with('#')] { (heading.trim_start_matches('#')) } } } } }
                 tbody { (rows) }
             } }
         }

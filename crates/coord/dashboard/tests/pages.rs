@@ -209,3 +209,49 @@ async fn ci_04_an_operator_pauses_retries_and_cancels_but_another_site_does_not(
     }
     assert_eq!(queue.get_job(id).await.unwrap(), None);
 }
+
+#[tokio::test]
+async fn ci_04_cancelling_and_deleting_ask_first() {
+    let (_store, queue, mut browser) = open("mails").await;
+    queue.enqueue("old").await.unwrap();
+    queue
+        .work_ready(async |_| Err(JobError::fail("down")))
+        .await
+        .unwrap();
+    let id = queue.enqueue("welcome").await.unwrap();
+    let list = browser.send("?queue=mails&state=ready", None, &[]).await.1;
+    assert!(
+        list.contains("ask=cancel") && !list.contains("value=\"cancel\""),
+        "{list}"
+    );
+    for (query, shown, form) in [
+        (
+            format!("?queue=mails&job={id}&ask=cancel"),
+            "welcome",
+            format!("action=cancel&name=mails&job={id}"),
+        ),
+        (
+            "?queue=mails&ask=delete".into(),
+            "<b>1</b>",
+            "action=delete&name=mails".into(),
+        ),
+    ] {
+        let page = browser.send(&query, None, &[]).await.1;
+        assert!(
+            page.contains(shown) && page.contains("cannot be undone"),
+            "{page}"
+        );
+        assert_eq!(
+            browser.send(&query, Some(&form), &[]).await,
+            (303, "?queue=mails".into())
+        );
+    }
+    assert!(
+        queue
+            .jobs(esker_coord_api::JobPage::default())
+            .await
+            .unwrap()
+            .is_empty()
+    );
+    assert_eq!(queue.purge_dead().await.unwrap(), 0);
+}

@@ -1,4 +1,4 @@
-//! `esker ban` and `esker allow`: decisions about authors, events, kinds and addresses.
+//! `esker ban` and `esker allow`: decisions about authors, events, kinds, words and addresses.
 
 use anyhow::bail;
 use esker_relay::internal::{Change, Effect, Subject, Value, author, event};
@@ -12,20 +12,26 @@ use crate::{
     store::Access,
 };
 
-const SUBJECTS: [Subject; 4] = [Subject::Author, Subject::Event, Subject::Kind, Subject::Address];
+const SUBJECTS: [Subject; 5] = [
+    Subject::Author,
+    Subject::Event,
+    Subject::Kind,
+    Subject::Address,
+    Subject::Word,
+];
 
 /// Arguments of `ban`.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 A ban applies at once on every node, and overrides the configuration. The events of a banned author are hidden, and \
-come back if the ban is lifted or undone within moderation.undo_days. A ban of a kind or an address leaves stored events \
+come back if the ban is lifted or undone within moderation.undo_days. A ban of a kind, a word or an address leaves stored events \
 alone. Without arguments, it lists the bans.
 
 Examples:
   esker ban npub1… --dry-run       counts the events that would be hidden
   esker ban npub1… --reason spam
   esker ban note1… 203.0.113.0/24
-  esker ban --kind 4
+  esker ban --kind 4 --word 'free money'
   esker ban --lift npub1…")]
 pub(crate) struct Ban {
     #[command(flatten)]
@@ -54,7 +60,7 @@ pub(crate) struct Allow {
     #[arg(long, value_name = "WHO", conflicts_with = "lift")]
     readers: Option<Who>,
     /// End the authors' memberships, with their roles, after this time, such as 30d; 0 means never
-    #[arg(long = "for", value_name = "DURATION", value_parser = super::invite::seconds, conflicts_with_all = ["lift", "event", "kind", "writers", "readers"], requires = "targets")]
+    #[arg(long = "for", value_name = "DURATION", value_parser = super::invite::seconds, conflicts_with_all = ["lift", "event", "kind", "word", "writers", "readers"], requires = "targets")]
     seconds: Option<i64>,
 }
 
@@ -79,6 +85,9 @@ struct Decision {
     /// An event kind; may be repeated
     #[arg(long, value_name = "KIND")]
     kind: Vec<u16>,
+    /// A word or phrase in the content of events; may be repeated
+    #[arg(long, value_name = "TEXT")]
+    word: Vec<String>,
     /// The reason, which all operators can see
     #[arg(long, value_name = "TEXT", conflicts_with = "lift")]
     reason: Option<String>,
@@ -125,10 +134,13 @@ impl Decision {
         further: Vec<Change>,
         seconds: Option<i64>,
     ) -> anyhow::Result<Exit> {
-        let lists =
-            self.targets.is_empty() && self.event.is_empty() && self.kind.is_empty() && further.is_empty();
+        let lists = self.targets.is_empty()
+            && self.event.is_empty()
+            && self.kind.is_empty()
+            && self.word.is_empty()
+            && further.is_empty();
         if lists && (self.lift || self.dry_run || self.reason.is_some()) {
-            return Err(Usage("name an author, an event, an address or a --kind".into()).into());
+            return Err(Usage("name an author, an event, an address, a --kind or a --word".into()).into());
         }
         let access = if lists || self.dry_run {
             Access::Read
@@ -174,6 +186,7 @@ impl Decision {
         }
         entries.extend(self.event.iter().map(|id| (Subject::Event, id.clone())));
         entries.extend(self.kind.iter().map(|kind| (Subject::Kind, kind.to_string())));
+        entries.extend(self.word.iter().map(|word| (Subject::Word, word.clone())));
         let checked = |(subject, entry)| {
             Change::new(subject, entry, value.clone())
                 .checked()

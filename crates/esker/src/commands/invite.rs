@@ -1,7 +1,7 @@
 //! `esker invite`: the codes with which people become members (NIP-43).
 
 use esker_events_api::Clock;
-use esker_relay::internal::{Invite, Operator, duration};
+use esker_relay::internal::{Invite, Operator, Url, duration};
 use serde_json::json;
 
 use crate::{
@@ -16,7 +16,7 @@ use crate::{
 /// Arguments of `invite`.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
-Invites need members.enabled. A person enters the code in a client that supports NIP-43, and becomes an allowed author. `esker \
+Invites need members.enabled. A person opens the link, or enters the code in a client that supports NIP-43, and becomes an allowed author. `esker \
 allow` lists the members, and `esker allow --lift` removes one.
 
 Examples:
@@ -33,7 +33,7 @@ pub(crate) struct InviteArgs {
 
 #[derive(Debug, clap::Subcommand)]
 enum Command {
-    /// Create an invite, and print its code
+    /// Create an invite, and print its code and link
     Create {
         /// The number of people who can use it; 0 means no limit
         #[arg(long, value_name = "N", default_value_t = 1)]
@@ -75,6 +75,7 @@ pub(super) fn seconds(text: &str) -> Result<i64, String> {
 /// Runs the command.
 pub(crate) async fn run(context: Context, args: InviteArgs) -> anyhow::Result<Exit> {
     let now = Clock::system().now();
+    let url = Url::parse(context.config.text("relay.url"));
     let access = match args.command {
         Command::Create { .. } => Access::Announce,
         Command::List => Access::Read,
@@ -94,12 +95,16 @@ pub(crate) async fn run(context: Context, args: InviteArgs) -> anyhow::Result<Ex
             (invite.role, invite.member_secs) = (role, membership.filter(|seconds| *seconds > 0));
             settings.relay.invite(invite.clone()).await?;
             if settings.json {
-                return Ok(output::line(to_json(&invite, now))?);
+                return Ok(output::line(to_json(&invite, url.as_ref(), now))?);
             }
             eprintln!("{}", describe(&invite, now));
+            match &url {
+                Some(url) => eprintln!("send this link, or the code below: {}", invite.link(url)),
+                None => eprintln!("set `relay.url` to get a link as well as the code"),
+            }
             Ok(output::line(printable(&invite.code))?)
         }
-        Command::List => list(settings, now),
+        Command::List => list(settings, url.as_ref(), now),
         Command::Delete { code } => {
             settings.relay.uninvite(&code).await?;
             eprintln!("deleted the invite");
@@ -109,10 +114,10 @@ pub(crate) async fn run(context: Context, args: InviteArgs) -> anyhow::Result<Ex
     administration::run(&context, access, work).await
 }
 
-fn list(settings: &Settings, now: i64) -> anyhow::Result<()> {
+fn list(settings: &Settings, url: Option<&Url>, now: i64) -> anyhow::Result<()> {
     let invites = settings.relay.invites();
     if settings.json {
-        let all: serde_json::Value = invites.iter().map(|invite| to_json(invite, now)).collect();
+        let all: serde_json::Value = invites.iter().map(|invite| to_json(invite, url, now)).collect();
         return Ok(output::line(format_args!("{all:#}"))?);
     }
     if invites.is_empty() {
@@ -152,9 +157,10 @@ fn describe(invite: &Invite, now: i64) -> String {
     parts.into_iter().flatten().collect::<Vec<_>>().join(", ")
 }
 
-fn to_json(invite: &Invite, now: i64) -> serde_json::Value {
+fn to_json(invite: &Invite, url: Option<&Url>, now: i64) -> serde_json::Value {
     json!({
         "code": invite.code,
+        "link": url.map(|url| invite.link(url)),
         "uses": invite.uses,
         "used": invite.used,
         "expires_at": invite.expires,

@@ -1,5 +1,6 @@
 //! `esker serve`: the relay, until Ctrl-C or SIGTERM.
 
+mod effective;
 pub(crate) mod hooks;
 pub(crate) mod policies;
 mod port;
@@ -146,7 +147,8 @@ fn relay(config: &Config, limits: Limits, first: &Config, store: &OpenStore) -> 
         proxies: proxies(first),
         ..esker_relay::Config::default()
     };
-    let configured = policies::rules(config);
+    let mut configured = policies::rules(config);
+    configured.configured = effective::values(config, config);
     let builder = Server::builder()
         .config(fixed)
         .rules(|rules| *rules = configured)

@@ -30,6 +30,32 @@ impl Config {
         self.json_of(is_chosen)
     }
 
+    /// Each key with its value in TOML, and its origin unless it has its default. A table has only the keys that are set, with
+    /// names such as `hook[1].url`.
+    pub(crate) fn listed(&self) -> Vec<(String, String, Option<String>)> {
+        let row = |name: String, setting: &Setting| {
+            (
+                name,
+                setting.value.to_string(),
+                is_chosen(setting).then(|| setting.origin.to_string()),
+            )
+        };
+        let mut rows: Vec<_> = self
+            .by_key(|_| true)
+            .map(|(key, setting)| row(key.name.to_owned(), setting))
+            .collect();
+        for (name, _, _) in TABLES {
+            for (table, number) in self.tables(name).zip(1..) {
+                rows.extend(
+                    table
+                        .by_key(is_chosen)
+                        .map(|(key, setting)| row(format!("{name}[{number}].{}", key.name), setting)),
+                );
+            }
+        }
+        rows
+    }
+
     fn toml_of(&self, shows: fn(&Setting) -> bool) -> String {
         let mut text = toml(self.by_key(shows));
         for (name, table) in &self.tables {

@@ -4,6 +4,7 @@
 use std::process::Command;
 
 use esker_nostr::Keys;
+use esker_testing::postgres::Database;
 
 use crate::support::{Folder, Relay, tests_folder};
 
@@ -36,14 +37,43 @@ fn nostr_tools_publishes_queries_subscribes_counts_deletes_and_replaces() {
     assert!(text.ends_with("all steps passed\n"), "{text}");
 }
 
-#[test]
-fn relay_10_an_operator_bans_a_spammer_in_a_browser() {
+/// The operator's browser is on one node, and the clients are on another. `ESKER_TEST_PICTURES` names a folder for screenshots.
+fn operator_works_in_a_browser(store: &str) {
     let secret = [7; 32];
     let operator = Keys::from_secret(secret).expect("a secret key").public();
-    let folder = Folder::new();
-    let relay = Relay::start(&folder, &["--set", &format!("relay.operators={operator}")]);
-    let address = relay.url.replacen("ws", "http", 1);
-    run("admin.mjs", &[&address, &const_hex::encode(secret)]);
+    let (folder, elsewhere) = (Folder::new(), Folder::new());
+    let mirrored = Relay::start(&elsewhere, &[]);
+    folder.write(
+        "esker.toml",
+        format!(
+            "store = {store:?}\nmembers.enabled = true\nrooms.enabled = true\nproxy.trusted = '127.0.0.1'\nlog.level = 'error'\n\
+             policy.denied_words = ['casino']\n\
+             [relay]\nname = 'The Harbour'\ndescription = 'For those who live by the sea.'\npubkey = '{operator}'\n\
+             [[mirror]]\nurl = '{}'\n\
+             [[hook]]\nname = 'orders'\nfilter = {{ '#t' = ['order'] }}\nexec = '''\n\
+             test -e repaired || {{ echo the printer is offline >&2; exit 65; }}\n\
+             echo '{{\"kind\":1,\"content\":\"Printed.\",\"tags\":[[\"t\",\"printed\"]]}}'\n'''",
+            mirrored.url
+        ),
+    );
+    let nodes = [Relay::start(&folder, &[]), Relay::start(&folder, &[])];
+    let (repaired, secret) = (folder.path("repaired"), const_hex::encode(secret));
+    let text = run(
+        "console.mjs",
+        &[&nodes[0].url, &nodes[1].url, &secret, repaired.to_str().unwrap()],
+    );
+    assert!(text.ends_with("all steps passed\n"), "{text}");
+    folder.ok(&["check"]);
+}
+
+#[test]
+fn relay_61_an_operator_does_each_job_in_a_browser_on_sqlite() {
+    operator_works_in_a_browser("esker.db");
+}
+
+#[test]
+fn relay_61_an_operator_does_each_job_in_a_browser_on_postgres() {
+    operator_works_in_a_browser(&Database::new().url());
 }
 
 #[test]

@@ -230,14 +230,14 @@ async fn relay_30_sighup_loads_the_configuration_again() {
     client.publish(&note(1, 1_700_000_000, "x")).await;
     assert_eq!(client.next().await.unwrap()[2], true);
     configure(&format!(
-        "[policy]\ndenied_authors = '{author}'\ndenied_words = 'spam'\n[relay]\nname = 'new'"
+        "[policy]\ndenied_authors = '{author}'\ncreated_at_behind_secs = 5\n[relay]\nname = 'new'"
     ));
     signal(&relay.process, Signal::HUP);
     wait_for_line(&mut relay.stderr, "changed=\"relay.name, policy.denied_authors\"");
-    wait_for_line(&mut relay.stderr, "unchanged=\"policy.denied_words\"");
+    wait_for_line(&mut relay.stderr, "unchanged=\"policy.created_at_behind_secs\"");
     // Until the restart, each reload says so.
     signal(&relay.process, Signal::HUP);
-    wait_for_line(&mut relay.stderr, "unchanged=\"policy.denied_words\"");
+    wait_for_line(&mut relay.stderr, "unchanged=\"policy.created_at_behind_secs\"");
     // The connection has stayed.
     client.publish(&note(1, 1_700_000_001, "y")).await;
     assert_eq!(client.next().await.unwrap()[2], false);

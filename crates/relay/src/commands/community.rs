@@ -10,7 +10,7 @@ use crate::{
     kinds::{CREATE_INVITE, DELETE_EVENT, PUT_USER, REMOVE_USER, ROOM_LISTS, ROOM_METADATA, ROOM_RECORD},
     lists::values,
     node::{ChangeError, RoomDraft, SettingsDraft, insert_own},
-    rooms::{Edit, Flag, Moving, Rank, Room, room_of},
+    rooms::{Edit, Moving, Rank, Room, room_of},
     services::ServiceError,
     settings::{Change, Entry, Invite, Operator, Record},
 };
@@ -38,17 +38,11 @@ pub struct ListedRoom {
 
 impl ListedRoom {
     fn new(id: &str, room: &Room) -> Self {
-        let tag = |name| room.about.metadata.iter().find(|tag| tag[0] == name);
         let keys = room.members().map(|(key, _)| *key);
         Self {
             id: id.to_owned(),
-            name: tag("name")
-                .and_then(|tag| tag.get(1).cloned())
-                .unwrap_or_default(),
-            flags: Flag::NAMES
-                .into_iter()
-                .filter(|flag| tag(flag).is_some())
-                .collect(),
+            name: room.text("name").unwrap_or_default().to_owned(),
+            flags: room.flags().collect(),
             parent: room.about.parent.clone(),
             members: room.members().count(),
             admins: keys.filter(|key| room.rank(key) == Rank::Admin).collect(),

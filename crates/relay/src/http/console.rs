@@ -1,9 +1,18 @@
 //! `/admin`: the console, where operators see what happens and change the relay's settings (RELAY-10).
 
 mod actions;
+mod arrivals;
 mod browse;
+mod confirm;
+mod events;
+mod forms;
+mod frame;
 mod history;
-mod parts;
+mod invites;
+mod members;
+mod overview;
+mod reports;
+mod rooms;
 mod session;
 mod settings;
 mod work;
@@ -21,15 +30,20 @@ use super::site::Site;
 /// The routes of the pages.
 pub(super) fn routes() -> Router<Arc<Site>> {
     Router::new()
-        .route("/admin", get(browse::overview))
-        .route("/admin/figures", get(browse::figures))
+        .route("/admin", get(overview::page))
+        .route("/admin/figures", get(overview::figures))
+        .route("/admin/arrivals", get(arrivals::page))
+        .route("/admin/reports", get(reports::page))
         .route("/admin/find", get(browse::find))
         .route("/admin/author/{key}", get(browse::of_author))
         .route("/admin/event/{id}", get(browse::of_event))
+        .route("/admin/members", get(members::page))
+        .route("/admin/invites", get(invites::page).post(invites::change))
+        .route("/admin/rooms", get(rooms::page))
         .route("/admin/settings", get(settings::page))
         .route("/admin/changes", get(history::page))
-        .route("/admin/work", get(work::page))
-        .route("/admin/jobs", post(work::change_jobs))
+        .route("/admin/work", get(work::page).post(work::change))
+        .route("/admin/jobs", post(work::change_dead_jobs))
         .route("/admin/change", post(actions::change))
         .route("/admin/undo", post(actions::undo))
         .route("/admin/session", get(session::open_link).post(session::sign_in))

@@ -9,6 +9,7 @@ use hyper::{
 use maud::{DOCTYPE, Markup, PreEscaped, html};
 
 use super::response::with_type;
+use crate::settings::Info;
 
 /// The pages load nothing from elsewhere but the pictures that the operator has chosen.
 const CONTENT_POLICY: &str = "default-src 'none'; style-src 'unsafe-inline'; script-src 'self'; connect-src 'self'; \
@@ -32,7 +33,8 @@ pub(super) fn page(title: &str, color: &str, body: &Markup) -> Response {
             meta charset="utf-8";
             meta name="viewport" content="width=device-width,initial-scale=1";
             title { (title.replace(is_direction_mark, "")) }
-            style { (PreEscaped(STYLE)) @if !color.is_empty() { ":root{--accent:" (color) "}" } }
+            style { (PreEscaped(STYLE)) @if !color.is_empty() { ":root{--brand:" (color) "}" } }
+            link rel="icon" href="data:,";
             script src="/page.js" defer {}
             body { (body) }
         }
@@ -56,39 +58,77 @@ pub(super) async fn script() -> Response {
     with_type(SCRIPT.into(), "text/javascript; charset=utf-8")
 }
 
+/// A page for everybody, below the relay's name and description.
+pub(super) fn public(title: &str, info: &Info, body: &Markup) -> Response {
+    let body = html! { div.public { (hero(info)) main { (body) } } };
+    page(title, &info.color, &body)
+}
+
+fn hero(info: &Info) -> Markup {
+    html! {
+        header {
+            @if !info.banner.is_empty() { img.banner src=(info.banner) alt=""; }
+            div.hero { (mark(info)) div { h1 { (foreign(&info.name)) } div.none { (foreign(&info.description)) } } }
+        }
+    }
+}
+
+/// The relay's icon, or the first letter of its name.
+pub(super) fn mark(info: &Info) -> Markup {
+    html! {
+        @if info.icon.is_empty() {
+            span.mark aria-hidden="true" { @for letter in info.name.chars().filter(|letter| letter.is_alphanumeric()).take(1) { (letter.to_uppercase()) } }
+        } @else {
+            img.mark src=(info.icon) alt="";
+        }
+    }
+}
+
 /// A page that says why there is no other.
 pub(super) fn problem(status: StatusCode, text: &str) -> Response {
-    let body = html! { main { p.problem { (foreign(text)) } p { a href="/admin" { "Back" } } } };
+    let body = html! { main.public { h1 { "That did not work" } p.notice.problem { (foreign(text)) } p { a href="/admin" { "Back" } } } };
     let mut response = page("Esker", "", &body);
     *response.status_mut() = status;
     response
 }
 
-/// A small chart with a bar for each hour. It has a description for those who cannot see it.
-pub(super) fn chart(hours: &[u64]) -> Markup {
-    let (width, height) = (8, 48);
-    let most = hours.iter().copied().max().unwrap_or_default().max(1);
-    html! {
-        svg.chart role="img" viewBox={ "0 0 " (width * hours.len()) " " (height) } preserveAspectRatio="none" {
-            title { "Events per hour in the last 24 hours" }
-            @for (index, events) in hours.iter().enumerate() {
-                // A bar that stands for something can be seen.
-                @let bar = (events * height).div_ceil(most);
-                rect x=(width * index) y=(height - bar) width=(width - 1) height=(bar) {}
-            }
-        }
-    }
+/// A text with a button that copies it.
+pub(super) fn copyable(text: &str, what: &str) -> Markup {
+    let text = text.replace(is_direction_mark, "");
+    html! { div.copy { code { (text) } button type="button" data-copy=(text) title={ "Copy " (what) } hidden { "Copy" } } }
 }
 
-/// Large numbers with their labels.
-pub(super) fn figures(figures: &[(String, &str)]) -> Markup {
-    html! { div.figures { @for (figure, label) in figures { div { b { (figure) } (label) } } } }
+/// The values of the fields with a name, in a form or a query string.
+pub(super) fn fields<'f>(fields: &'f [u8], name: &'f str) -> impl Iterator<Item = String> + 'f {
+    let found = form_urlencoded::parse(fields).filter(move |(own, _)| own == name);
+    found.map(|(_, value)| value.into_owned())
+}
+
+/// The first of them. It is empty if there is none.
+pub(super) fn field(form: &[u8], name: &str) -> String {
+    fields(form, name).next().unwrap_or_default()
+}
+
+/// A size, such as `1.2 GB`.
+pub(super) fn bytes(bytes: u64) -> String {
+    let (unit, name) = if bytes < 1_000_000_000 {
+        (100_000, "MB")
+    } else {
+        (100_000_000, "GB")
+    };
+    format!("{}.{} {name}", number(bytes / unit / 10), bytes / unit % 10)
 }
 
 /// A time in the past, as people say it.
 pub(super) fn ago(seconds: i64) -> String {
     let (number, unit) = match seconds {
-        ..1 => return "now".into(),
+        ..-60 => {
+            return format!(
+                "{} in the future",
+                crate::text::duration(seconds.saturating_neg())
+            );
+        }
+        -60..1 => return "just now".into(),
         1..60 => (seconds, "second"),
         60..3600 => (seconds / 60, "minute"),
         3600..86_400 => (seconds / 3600, "hour"),
@@ -99,7 +139,12 @@ pub(super) fn ago(seconds: i64) -> String {
 
 /// A number with its noun, such as `1 event` or `1,200 events`.
 pub(super) fn counted(count: u64, noun: &str) -> String {
-    format!("{} {noun}{}", number(count), if count == 1 { "" } else { "s" })
+    let ending = match count {
+        1 => "",
+        _ if noun.ends_with('s') => "es",
+        _ => "s",
+    };
+    format!("{} {noun}{ending}", number(count))
 }
 
 /// A number with its thousands apart.
@@ -117,7 +162,7 @@ pub(super) fn number(number: u64) -> String {
 
 #[cfg(test)]
 mod tests {
-    use super::{ago, chart, foreign, number};
+    use super::{Info, ago, bytes, foreign, hero, number};
 
     #[test]
     fn numbers_and_times_are_readable() {
@@ -128,7 +173,7 @@ mod tests {
         assert_eq!(
             [-5, 1, 59, 60, 7200, 86_400].map(ago),
             [
-                "now",
+                "just now",
                 "1 second ago",
                 "59 seconds ago",
                 "1 minute ago",
@@ -136,14 +181,20 @@ mod tests {
                 "1 day ago"
             ]
         );
-        let svg = chart(&[0, 1, 1000]).into_string();
-        assert_eq!(svg.matches("<rect").count(), 3);
-        assert!(
-            ["y=\"0\"", "y=\"47\"", "height=\"0\""]
-                .iter()
-                .all(|part| svg.contains(part)),
-            "{svg}"
-        );
+        assert_eq!(ago(-7200), "2 h in the future");
+        assert_eq!([1_250_000, 13_400_000_000].map(bytes), ["1.2 MB", "13.4 GB"]);
+    }
+
+    #[test]
+    fn relay_09_the_page_escapes_what_the_operator_wrote() {
+        let info = Info {
+            name: "<script>alert('x')</script>".into(),
+            icon: "https://x/\" onerror=\"y".into(),
+            ..Info::default()
+        };
+        let html = hero(&info).into_string();
+        assert!(!html.contains("<script>") && !html.contains("\" onerror"));
+        assert!(html.contains("&lt;script&gt;"));
     }
 
     #[test]

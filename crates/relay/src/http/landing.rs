@@ -4,27 +4,30 @@ use esker_nostr::{PublicKey, nip19};
 use maud::{Markup, html};
 
 use super::{
-    html::{self, chart, foreign, number},
+    chart::{self, chart},
+    html::{copyable, number},
+    look::Look,
+    people::People,
     site::Site,
 };
 use crate::{
-    settings::{Info, Kinds, Settings},
+    settings::{Info, Kinds, Operator, Settings},
     text,
 };
 
 /// The body of the page.
-pub(super) fn body(site: &Site, settings: &Settings, info: &Info) -> Markup {
+pub(super) async fn body(site: &Site, settings: &Settings, info: &Info) -> Markup {
+    // The operator's profile is an event like any other, so a closed relay keeps it to itself.
+    let operator = PublicKey::from_hex(&info.pubkey).filter(|_| settings.is_public());
+    let people = Look::new(&site.relay, Operator::Local)
+        .people(operator.into_iter().collect())
+        .await;
     html! {
-        (heading(info))
-        main {
-            (address(info))
-            (rules(settings))
-            @if settings.is_public() {
-                h2 { "Last 24 hours" }
-                div data-live="/figures" { (figures(site)) }
-            }
-            (about(settings, info))
-        }
+        section.card { (address(info)) }
+        @if settings.is_public() { div data-live="/figures" { (figures(site)) } }
+        section.card { (rules(settings)) }
+        section.card { (about(settings, info, &people.unwrap_or_default())) }
+        p.small { a href="/admin" { "Sign in as an operator" } }
     }
 }
 
@@ -32,21 +35,11 @@ pub(super) fn body(site: &Site, settings: &Settings, info: &Info) -> Markup {
 pub(super) fn figures(site: &Site) -> Markup {
     let (hours, counters) = (site.activity.hours(), &site.node.counters);
     let figures = [
-        (number(hours.iter().sum()), "events"),
+        (number(hours.iter().sum()), "events in 24 hours"),
         (number(counters.sessions_open.get()), "open connections"),
         (number(counters.subscriptions_open.get()), "open subscriptions"),
     ];
-    html! { p { (chart(&hours)) } (html::figures(&figures)) }
-}
-
-fn heading(info: &Info) -> Markup {
-    html! {
-        @if !info.banner.is_empty() { img.banner src=(info.banner) alt=""; }
-        header {
-            @if !info.icon.is_empty() { img src=(info.icon) alt=""; }
-            div { h1 { (foreign(&info.name)) } div { (foreign(&info.description)) } }
-        }
-    }
+    html! { (chart::figures(&figures)) (chart(&hours)) }
 }
 
 /// The address for clients.
@@ -62,7 +55,7 @@ fn address(info: &Info) -> Markup {
             }
         }
         @if info.has_url() {
-            div.address { code { (info.url) } button data-copy=(info.url) hidden { "Copy" } }
+            (copyable(&info.url, "the URL"))
         }
     }
 }
@@ -115,7 +108,8 @@ fn rules(settings: &Settings) -> Markup {
     }
 }
 
-fn about(settings: &Settings, info: &Info) -> Markup {
+/// The rows for the operator's contact and policies.
+fn links(info: &Info) -> Markup {
     let links = [
         ("Contact", &info.contact),
         ("Posting policy", &info.posting_policy),
@@ -127,17 +121,29 @@ fn about(settings: &Settings, info: &Info) -> Markup {
             .iter()
             .any(|scheme| link.starts_with(scheme))
     };
+    html! {
+        @for (label, link) in links.into_iter().filter(|(_, link)| !link.is_empty()) {
+            dt { (label) }
+            dd { @if is_link(link) { a href=(link) { (link) } } @else { (link) } }
+        }
+    }
+}
+
+/// The same as a card, if there are any.
+pub(super) fn policies(info: &Info) -> Markup {
+    let links = links(info);
+    html! { @if !links.0.is_empty() { section.card { h2 { "About" } dl { (links) } } } }
+}
+
+fn about(settings: &Settings, info: &Info, people: &People) -> Markup {
     let nips: Vec<_> = settings.nips().iter().map(u16::to_string).collect();
     html! {
         h2 { "About" }
         dl {
             @if let Some(key) = PublicKey::from_hex(&info.pubkey) {
-                dt { "Operator" } dd { code { (nip19::npub(key)) } }
+                dt { "Operator" } dd { span.person { (people.label(key)) } br; code.small { (nip19::npub(key)) } }
             }
-            @for (label, link) in links.into_iter().filter(|(_, link)| !link.is_empty()) {
-                dt { (label) }
-                dd { @if is_link(link) { a href=(link) { (link) } } @else { (link) } }
-            }
+            (links(info))
             dt { "NIPs" } dd { (nips.join(", ")) }
             dt { "Software" } dd { "esker " (env!("CARGO_PKG_VERSION")) }
         }
@@ -146,19 +152,7 @@ fn about(settings: &Settings, info: &Info) -> Markup {
 
 #[cfg(test)]
 mod tests {
-    use super::{Info, address, heading};
-
-    #[test]
-    fn relay_09_the_page_escapes_what_the_operator_wrote() {
-        let info = Info {
-            name: "<script>alert('x')</script>".into(),
-            icon: "https://x/\" onerror=\"y".into(),
-            ..Info::default()
-        };
-        let html = heading(&info).into_string();
-        assert!(!html.contains("<script>") && !html.contains("\" onerror"));
-        assert!(html.contains("&lt;script&gt;"));
-    }
+    use super::{Info, address};
 
     #[test]
     fn relay_09_the_page_names_the_address_for_clients() {

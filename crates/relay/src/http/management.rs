@@ -17,7 +17,7 @@ use serde_json::{Value as Json, json};
 
 use super::{
     authorization::{REPLAYED, Signed},
-    look::{Look, Report},
+    look::{Look, Reported},
     response,
     site::Site,
 };
@@ -151,8 +151,10 @@ async fn make(
                 .reports()
                 .await
                 .map_err(|error| error.to_string())?;
-            let object = |report: Report| json!({ "id": report.event.to_string(), "reason": report.reason });
-            return Ok(reports.into_iter().map(object).collect());
+            let object = |Reported { target, reports, .. }| {
+                Some(json!({ "id": target.event()?.to_string(), "reason": reports.first()?.reason }))
+            };
+            return Ok(reports.into_iter().filter_map(object).collect());
         }
         // Only what was allowed is taken back by `unallow…`, and only what was denied by `un…`.
         Call::Unallow(subject) | Call::Undeny(subject) => {

@@ -1,39 +1,74 @@
 'use strict';
 
-// A button that copies a text.
+// A button that copies a text. Browsers have a clipboard only for encrypted and local pages.
 for (const button of document.querySelectorAll('button[data-copy]')) {
-  button.hidden = false;
+  button.hidden = !navigator.clipboard;
   button.addEventListener('click', async () => {
     await navigator.clipboard.writeText(button.dataset.copy);
     button.textContent = 'Copied';
   });
 }
 
-// Signing in with a Nostr key, which the browser's extension holds (NIP-07).
-const signIn = document.querySelector('button[data-sign-in]');
-if (signIn) {
+// The box "Select all" works without a script. With one, the other boxes follow it.
+for (const all of document.querySelectorAll('input[name=all]')) {
+  const boxes = [...all.form.querySelectorAll('input[name=entry]')];
+  all.form.addEventListener('change', ({ target }) => {
+    if (target === all) boxes.forEach((box) => (box.checked = all.checked));
+    all.checked = boxes.every((box) => box.checked);
+  });
+}
+
+// Signs with the key that the browser's extension holds (NIP-07).
+function sign(kind, tags) {
+  if (!window.nostr) throw new Error('This browser has no extension that holds a Nostr key (NIP-07).');
+  return window.nostr.signEvent({ kind, created_at: Math.floor(Date.now() / 1000), tags, content: '' });
+}
+
+// Runs an action when a button is pressed, and shows why it has failed.
+function onClick(selector, action) {
+  const button = document.querySelector(selector);
   const problem = document.querySelector('[data-problem]');
-  signIn.addEventListener('click', async () => {
+  button?.addEventListener('click', async () => {
     problem.hidden = true;
     try {
-      if (!window.nostr) throw new Error('This browser has no extension that holds a Nostr key (NIP-07).');
-      const url = new URL('/admin/session', location.href).href;
-      const event = await window.nostr.signEvent({
-        kind: 27235,
-        created_at: Math.floor(Date.now() / 1000),
-        tags: [['u', url], ['method', 'POST']],
-        content: '',
-      });
-      const authorization = 'Nostr ' + btoa(JSON.stringify(event));
-      const answer = await fetch(url, { method: 'POST', headers: { authorization } });
-      if (!answer.ok) throw new Error(await answer.text());
-      location.href = '/admin';
+      await action(button);
     } catch (error) {
-      problem.textContent = error.message;
+      problem.textContent = error.message ?? error;
       problem.hidden = false;
     }
   });
 }
+
+onClick('button[data-sign-in]', async () => {
+  const url = new URL('/admin/session', location.href).href;
+  const event = await sign(27235, [['u', url], ['method', 'POST']]);
+  const authorization = 'Nostr ' + btoa(JSON.stringify(event));
+  const answer = await fetch(url, { method: 'POST', headers: { authorization } });
+  if (!answer.ok) throw new Error(await answer.text());
+  location.href = '/admin';
+});
+
+// Sends the request to join (NIP-43) as a client does, so that the same rules and limits apply.
+onClick('button[data-join]', async (button) => {
+  const request = await sign(28934, [['claim', button.dataset.join]]);
+  const socket = new WebSocket(location.origin.replace('http', 'ws') + button.dataset.path);
+  const [accepted, message] = await new Promise((resolve, reject) => {
+    socket.onopen = () => socket.send(JSON.stringify(['EVENT', request]));
+    socket.onclose = () => reject(new Error('The relay did not answer. Try again.'));
+    socket.onmessage = ({ data }) => {
+      const [type, , ...answer] = JSON.parse(data);
+      if (type === 'OK') resolve(answer);
+    };
+  });
+  socket.close();
+  const text = message.replace(/^[a-z-]+: (.)/, (_, first) => first.toUpperCase()) + '.';
+  if (!accepted) throw new Error(text);
+  button.hidden = true;
+  const joined = document.querySelector('[data-joined]');
+  joined.querySelector('b').textContent = text;
+  joined.hidden = false;
+  joined.focus();
+});
 
 // Figures that update themselves while the page is visible.
 const live = document.querySelector('[data-live]');

@@ -43,9 +43,9 @@ pub(super) async fn document(State(site): State<Arc<Site>>, request: Request, ne
 
 /// `/`: the page for people.
 pub(super) async fn landing(State(site): State<Arc<Site>>) -> Response {
-    let settings = site.node.settings();
+    let settings = site.node.snapshot();
     let info = settings.info();
-    html::page(&info.name, &info.color, &landing::body(&site, &settings, &info))
+    html::public(&info.name, &info, &landing::body(&site, &settings, &info).await)
 }
 
 /// `/figures`: those of the landing page, as they are now. A relay that restricts reading has none.

@@ -12,7 +12,7 @@ use axum::{
 use hyper::{HeaderMap, Method, StatusCode, header::HOST};
 
 use super::{
-    changes, console, html, management, metrics, pages,
+    changes, console, html, join, management, metrics, pages,
     response::{self, plain},
     site::{Peer, Site},
     upgrade,
@@ -65,6 +65,7 @@ fn routes(site: &Arc<Site>) -> Router {
         .route("/healthz", get(pages::health))
         .route("/readyz", get(pages::ready))
         .route("/metrics", get(metrics::page))
+        .route("/join", get(join::page))
         .route("/page.js", get(html::script))
         .route("/figures", get(pages::figures))
         .merge(console::routes())

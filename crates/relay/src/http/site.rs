@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use axum::Router;
+use hyper::HeaderMap;
 use tokio::sync::{OnceCell, watch};
 
 use super::health::Health;
@@ -13,6 +14,7 @@ use crate::{
     node::Node,
     protocol::Relay,
     services::{Services, activity::Activity},
+    url::Url,
 };
 
 /// One relay, as HTTP sees it.
@@ -51,6 +53,16 @@ impl Site {
             epoch: OnceCell::new(),
             session_key: OnceCell::new(),
         })
+    }
+
+    /// The relay's URL. If none is configured, it is taken from a request.
+    pub(super) fn url(&self, headers: &HeaderMap) -> Option<Url> {
+        let text = |name| headers.get(name).and_then(|value| value.to_str().ok());
+        let scheme = text("x-forwarded-proto")
+            .filter(|scheme| *scheme == "https")
+            .unwrap_or("http");
+        Url::parse(&self.node.settings().rules.info.url)
+            .or_else(|| Url::parse(&format!("{scheme}://{}", text("host")?)))
     }
 }
 

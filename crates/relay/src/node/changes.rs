@@ -1,16 +1,19 @@
 //! Reads and writes the stream of the operators' changes (RELAY-10).
 
-use std::{convert::Infallible, sync::Arc, time::Duration};
+use std::{collections::HashMap, convert::Infallible, sync::Arc, time::Duration};
 
 use esker_coord_api::{Error, Payload};
 use esker_events_api::{Filters, Targets};
-use esker_nostr::{Event, EventId, Filter, text::without_secret_keys};
+use esker_nostr::{Event, EventFields as _, EventId, Filter, text::without_secret_keys};
 
 use super::Node;
 use crate::settings::{Action, Change, Operator, Record, Stored, Subject, Target, Value};
 
 /// The records that are read at once.
 const PAGE: i64 = 1000;
+
+/// The most changes of one action. Both it and its undo fit into the listed changes.
+pub(crate) const TOGETHER: usize = 500;
 
 /// The longest wait for a wake, since one may be lost.
 const WAKE_TIMEOUT: Duration = Duration::from_secs(5);
@@ -91,44 +94,78 @@ impl Node {
 
     /// Checks a change against the newest settings, and returns it in the form in which it would be stored.
     pub(crate) async fn check(&self, by: Operator, change: Change) -> Result<Change, ChangeError> {
-        let mut change = change.checked().map_err(ChangeError::Invalid)?;
-        let event = match Target::of(&change) {
-            Some(Target::Event(id)) => self.find(id).await?,
-            _ => None,
-        };
+        let mut checked = self.check_each(by, vec![change]).await?;
+        checked.remove(0).map_err(ChangeError::Invalid)
+    }
+
+    /// The same for several changes, with the reason for each that cannot be made.
+    pub(crate) async fn check_each(
+        &self,
+        by: Operator,
+        changes: Vec<Change>,
+    ) -> Result<Vec<Result<Change, String>>, ChangeError> {
+        if changes.len() > TOGETHER {
+            return Err(ChangeError::Invalid(format!(
+                "at most {TOGETHER} entries can be changed at once"
+            )));
+        }
+        let changes: Vec<_> = changes.into_iter().map(Change::checked).collect();
+        let id = |change: &Change| Target::of(change)?.event();
+        let events = self
+            .find_all(changes.iter().flatten().filter_map(id).collect())
+            .await?;
         self.read_changes().await?;
-        if change.subject == Subject::Quarantine
-            && let Ok(number) = change.entry.parse()
-        {
-            change.entry = self.settings().stored.case_of_change(number).to_string();
-        }
-        if let Some(Target::Author(key)) = Target::of(&change)
-            && change.denies()
-            && self.settings().signs_lists()
-            && self.rooms.own_key.get() == Some(&key)
-        {
-            return Err(ChangeError::Invalid(
-                "this is the relay's own key, which signs the lists of members and rooms".into(),
-            ));
-        }
-        let allowed = self.settings().may(by, Action::Change(&change, event.as_ref()));
-        allowed.map(|()| change).map_err(ChangeError::Invalid)
+        let settings = self.snapshot();
+        let check = |mut change: Change| {
+            if change.subject == Subject::Quarantine
+                && let Ok(number) = change.entry.parse()
+            {
+                change.entry = settings.stored.case_of_change(number).to_string();
+            }
+            if let Some(Target::Author(key)) = Target::of(&change)
+                && change.denies()
+                && settings.signs_lists()
+                && self.rooms.own_key.get() == Some(&key)
+            {
+                return Err("this is the relay's own key, which signs the lists of members and rooms".into());
+            }
+            let event = id(&change).and_then(|id| events.get(&id));
+            settings.may(by, Action::Change(&change, event)).map(|()| change)
+        };
+        Ok(changes.into_iter().map(|change| change.and_then(check)).collect())
     }
 
     /// The event with this id, in the store or in the quarantine.
     pub(crate) async fn find(&self, id: EventId) -> Result<Option<Event>, esker_events_api::Error> {
-        let mut found = self
-            .store
-            .query(Filters::from([Filter::default().ids([id])]))
-            .await?;
-        if let Some(quarantine) = self.store.quarantine().filter(|_| found.is_empty()) {
-            let targets = Targets {
-                ids: vec![id],
-                addresses: Vec::new(),
-            };
-            found.extend(quarantine.find(targets).await?.into_iter().map(|held| held.json));
+        Ok(self.find_all(vec![id]).await?.remove(&id))
+    }
+
+    async fn find_all(
+        &self,
+        mut ids: Vec<EventId>,
+    ) -> Result<HashMap<EventId, Event>, esker_events_api::Error> {
+        let mut found = HashMap::new();
+        if !ids.is_empty() {
+            let filters = Filters::from([Filter::default().ids(ids.iter().copied())]);
+            let events = self
+                .store
+                .query(filters)
+                .await?
+                .into_iter()
+                .flat_map(Event::from_canonical);
+            found.extend(events.map(|event| (event.id(), event)));
+            ids.retain(|id| !found.contains_key(id));
         }
-        Ok(found.pop().and_then(|json| Event::from_canonical(json).ok()))
+        if let Some(quarantine) = self.store.quarantine().filter(|_| !ids.is_empty()) {
+            let held = quarantine
+                .find(Targets {
+                    ids,
+                    addresses: Vec::new(),
+                })
+                .await?;
+            found.extend(held.iter().filter_map(|held| Some((held.id, held.event()?))));
+        }
+        Ok(found)
     }
 
     /// Stores a change, and returns its offset when it is in force on this node.
@@ -146,6 +183,35 @@ impl Node {
         let (change, at) = (self.check(by, change).await?, self.clock.now());
         let mut records = others(&change, at);
         records.insert(0, Record::Change { change, by, at });
+        self.store_action(records).await
+    }
+
+    /// Makes all of these changes as one action, or none. Further records commit with them. Returns the offset of the first.
+    pub(crate) async fn change_all(
+        &self,
+        by: Operator,
+        changes: Vec<Change>,
+        others: Vec<Record>,
+    ) -> Result<i64, ChangeError> {
+        let (checked, at) = (self.check_each(by, changes).await?, self.clock.now());
+        let records = checked
+            .into_iter()
+            .map(|change| change.map(|change| Record::Change { change, by, at }));
+        match records
+            .collect::<Result<Vec<_>, _>>()
+            .map_err(ChangeError::Invalid)?
+        {
+            records if records.is_empty() => Err(ChangeError::Invalid("nothing is selected".into())),
+            records => self.store_action([records, others].concat()).await,
+        }
+    }
+
+    async fn store_action(&self, mut records: Vec<Record>) -> Result<i64, ChangeError> {
+        let changes = records
+            .iter()
+            .filter(|record| matches!(record, Record::Change { .. }))
+            .count();
+        records.extend((changes > 1).then_some(Record::Together { changes }));
         if self.settings().signs_lists() {
             return self.change_members(|_| Ok(records)).await;
         }
@@ -173,21 +239,19 @@ impl Node {
         }
     }
 
-    /// Brings back what was there before the change at an offset, by a new change.
-    pub(crate) async fn undo(&self, by: Operator, offset: i64) -> Result<i64, ChangeError> {
+    /// Brings back what was there before the changes at these offsets, by new ones.
+    pub(crate) async fn undo(&self, by: Operator, offsets: &[i64]) -> Result<i64, ChangeError> {
         self.read_changes().await?;
-        let settings = self.snapshot();
-        let made = settings.stored.undoable(offset).map_err(ChangeError::Invalid)?;
-        let (mut changes, end) = (made.undoing(), settings.earlier_end(made));
-        let first = changes.remove(0);
-        let others = |_: &Change, at| {
-            changes
-                .into_iter()
-                .map(|change| Record::Change { change, by, at })
-                .chain(end)
-                .collect()
-        };
-        self.change_with(by, first, others).await
+        let (settings, at) = (self.snapshot(), self.clock.now());
+        let (mut changes, mut others) = (Vec::new(), Vec::new());
+        for offset in offsets {
+            let made = settings.stored.undoable(*offset).map_err(ChangeError::Invalid)?;
+            let mut undoing = made.undoing().into_iter();
+            changes.extend(undoing.next());
+            others.extend(undoing.map(|change| Record::Change { change, by, at }));
+            others.extend(settings.earlier_end(made));
+        }
+        self.change_all(by, changes, others).await
     }
 
     /// Returns when the leader has hidden, restored or deleted the events of a change, and of all before it.

@@ -3,7 +3,10 @@
 use esker_nostr::EventFields;
 
 use super::{Answer, OfferedEvent, Policy, Stage};
-use crate::counters::Refusal;
+use crate::{
+    counters::Refusal,
+    text::{denied_word, has_word},
+};
 
 /// Refuses events whose content contains any of these words. Only whole words match: there must be no letter or
 /// digit directly before or after the match.
@@ -24,23 +27,10 @@ impl Policy for NoWords {
 
     fn check(&self, offered: &OfferedEvent<'_>) -> Answer {
         let content = offered.event.content().to_lowercase();
-        let is_apart = |word: &str, at: usize| {
-            let (before, after) = (&content[..at], &content[at + word.len()..]);
-            let joins = |next: Option<char>| next.is_some_and(char::is_alphanumeric);
-            !joins(before.chars().next_back()) && !joins(after.chars().next())
-        };
-        let has = |word: &&String| {
-            content
-                .match_indices(word.as_str())
-                .any(|(at, _)| is_apart(word, at))
-        };
-        if let Some(word) = self.0.iter().find(has) {
-            return Answer::refuse(
-                Refusal::DeniedWord,
-                format!("blocked: this relay does not accept events that contain `{word}`"),
-            );
+        match self.0.iter().find(|word| has_word(&content, word)) {
+            Some(word) => Answer::refuse(Refusal::DeniedWord, denied_word(word)),
+            None => Answer::ACCEPT,
         }
-        Answer::ACCEPT
     }
 }
 

@@ -39,6 +39,7 @@ use crate::{
     error::Error,
     handlers::Handlers,
     limits::Limits,
+    node::Arrivals,
     policy::{Lookup, Policies, Progress, Stage, Verdict},
 };
 
@@ -74,6 +75,7 @@ struct Shared {
     clock: Clock,
     store: Arc<dyn EventStore>,
     counters: Arc<Counters>,
+    arrivals: Arc<Arrivals>,
     runtime: Handle,
 }
 
@@ -134,6 +136,7 @@ impl Ingest {
             clock: node.clock.clone(),
             store: Arc::clone(&node.store),
             counters: Arc::clone(&node.counters),
+            arrivals: Arc::clone(&node.arrivals),
             runtime: Handle::current(),
         });
         let intake_max = limits.intake_bytes;
@@ -283,7 +286,13 @@ impl Shared {
                 if !decided(&checked) {
                     Some(checked)
                 } else if known.next() == Some(true) {
-                    answer(&self.counters, checked.offer, &checked.event, &Outcome::Duplicate);
+                    answer(
+                        &self.counters,
+                        &self.arrivals,
+                        checked.offer,
+                        &checked.event,
+                        &Outcome::Duplicate,
+                    );
                     None
                 } else {
                     self.verify(checked)
@@ -307,7 +316,7 @@ impl Shared {
             // The store would say the same, but the event may still be there, and then count as a duplicate.
             Ok(event) if admission::is_expired(event.expiration(), now) => {
                 let outcome = Outcome::Rejected(Rejection::Expired);
-                answer(&self.counters, offer, &event, &outcome);
+                answer(&self.counters, &self.arrivals, offer, &event, &outcome);
                 None
             }
             Ok(event) => self.ask(Stage::BeforeSignature, of(offer, Arc::new(event))),
@@ -434,7 +443,7 @@ impl Shared {
             Poll::Pending => inserting.await,
         };
         if let Some(outcome) = outcomes.first() {
-            answer(&self.counters, offer, &event, outcome);
+            answer(&self.counters, &self.arrivals, offer, &event, outcome);
         }
     }
 
@@ -444,12 +453,16 @@ impl Shared {
         for (offer, event) in &mut offers {
             offer.inserts(event.id());
         }
-        let (store, counters) = (Arc::clone(&self.store), Arc::clone(&self.counters));
+        let (store, counters, arrivals) = (
+            Arc::clone(&self.store),
+            Arc::clone(&self.counters),
+            Arc::clone(&self.arrivals),
+        );
         let mut inserting: BoxFuture<'static, ()> = Box::pin(async move {
             let outcomes = store.insert_batch(events).await;
             drop(under_way);
             for ((offer, event), outcome) in offers.into_iter().zip(&outcomes) {
-                answer(&counters, offer, &event, outcome);
+                answer(&counters, &arrivals, offer, &event, outcome);
             }
         });
         let _runtime = self.runtime.enter();
@@ -483,7 +496,10 @@ impl Drop for UnderWay {
     }
 }
 
-fn answer(counters: &Counters, offer: Offer, event: &Event, outcome: &Outcome) {
+fn answer(counters: &Counters, arrivals: &Arrivals, offer: Offer, event: &Event, outcome: &Outcome) {
+    if *outcome == Outcome::Stored {
+        arrivals.sent(event.id(), offer.publisher().client().address());
+    }
     if matches!(outcome, Outcome::Stored | Outcome::Ephemeral) {
         counters.by_kind.increment(event.kind());
     }

@@ -144,6 +144,20 @@ impl Room {
         self.flags[flag as usize]
     }
 
+    /// The names of the flags that it has.
+    pub(crate) fn flags(&self) -> impl Iterator<Item = &'static str> {
+        Flag::NAMES
+            .into_iter()
+            .zip(self.flags)
+            .filter_map(|(name, is_set)| is_set.then_some(name))
+    }
+
+    /// A text of its metadata, such as its `name`, unless it is empty.
+    pub(crate) fn text(&self, name: &str) -> Option<&str> {
+        let tag = self.about.metadata.iter().find(|tag| tag[0] == name)?;
+        tag.get(1).map(String::as_str).filter(|text| !text.is_empty())
+    }
+
     pub(crate) fn rank(&self, key: &PublicKey) -> Rank {
         self.people.get(key).map_or(Rank::Stranger, Person::rank)
     }

@@ -218,6 +218,7 @@ impl Builder {
         let node = Node::new(store, coordination, config.clock, Settings::new(fixed, rules));
         let room_services = services::rooms::services(&node);
         let handlers = Handlers::new(&node, self.handlers);
+        let hooks = self.hooks.iter().map(Hook::listed).collect();
         let hook_services = services::hooks::services(&handlers, self.hooks)?;
         let policies = Arc::new(Policies::new(
             &node,
@@ -240,6 +241,7 @@ impl Builder {
             services::pruning::service(),
             services::sweep::service(),
             services::activity::service(&activity),
+            services::arrivals::service(&node),
             services::summary::service(&relay),
         ];
         let list = mirror_services
@@ -253,6 +255,7 @@ impl Builder {
         let services = Services {
             list,
             mirrors,
+            hooks,
             leadership,
         };
         Ok(Site::new(relay, services, activity, config.proxies, self.routes))

@@ -45,6 +45,14 @@ enum Target {
     Queue(String),
 }
 
+/// A hook, as the console lists it.
+pub(crate) struct Listed {
+    pub(crate) name: String,
+    pub(crate) queue: String,
+    /// The name of the service that delivers its jobs, unless the app does that.
+    pub(crate) service: Option<String>,
+}
+
 impl Hook {
     fn new(name: impl Into<String>, filter: Filter, target: Target) -> Self {
         let timeout = Duration::from_secs(30);
@@ -129,6 +137,18 @@ impl Hook {
         })
     }
 
+    pub(crate) fn listed(&self) -> Listed {
+        Listed {
+            name: self.name.clone(),
+            queue: self.queue_name(),
+            service: (!matches!(self.target, Target::Queue(_))).then(|| self.service_name()),
+        }
+    }
+
+    fn service_name(&self) -> String {
+        format!("hook {}", self.name)
+    }
+
     fn queue_name(&self) -> String {
         match &self.target {
             Target::Queue(queue) => queue.clone(),
@@ -197,7 +217,7 @@ pub(crate) fn services(handlers: &Arc<Handlers>, hooks: Vec<Hook>) -> Result<Vec
     let hooks: Vec<_> = hooks.into_iter().map(Arc::new).collect();
     let worker = |hook: &Arc<Hook>| {
         let (own, described, handlers) = (Arc::clone(hook), Arc::clone(hook), Arc::clone(handlers));
-        let service = Service::on_every_node(format!("hook {}", hook.name), move |_| {
+        let service = Service::on_every_node(hook.service_name(), move |_| {
             work(Arc::clone(&own), Arc::clone(&handlers))
         });
         service.status(move || described.describe())

@@ -2,7 +2,7 @@
 
 use std::net::SocketAddr;
 
-use esker_coord_api::{BoxFuture, Error, Lock, Outcome, Store};
+use esker_coord_api::{BoxFuture, Error, Inspection, Lock, Outcome, Store};
 use esker_nostr::hex;
 use tokio::time::sleep;
 
@@ -29,6 +29,10 @@ impl Leadership {
             store,
             owner: format!("{place} {}", hex::encode(&random::<8>())),
         }
+    }
+
+    pub(crate) fn name(&self) -> &str {
+        &self.owner
     }
 
     /// Does some work as the leader, as soon as no other node leads. The lock stays until [`resign`](Self::resign).
@@ -66,9 +70,14 @@ impl Leadership {
 
 /// Returns the address that the leader listens on, if a relay runs on this store.
 pub async fn leader_address(store: &Store) -> Result<Option<SocketAddr>, Error> {
-    let locks = store.inspect().await?.locks;
-    let leader = locks.iter().find(|lock| lock.name == LOCK);
-    Ok(leader.and_then(|lock| lock.owner.split(' ').next()?.parse().ok()))
+    let inspection = store.inspect().await?;
+    Ok(leader(&inspection).and_then(|name| name.split(' ').next()?.parse().ok()))
+}
+
+/// The name of the node that leads.
+pub(crate) fn leader(inspection: &Inspection) -> Option<&str> {
+    let lock = inspection.locks.iter().find(|lock| lock.name == LOCK);
+    lock.map(|lock| &*lock.owner)
 }
 
 async fn release(lock: Lock) {

@@ -3,11 +3,11 @@
 use std::sync::{Arc, Weak};
 
 use esker_events_api::Observing;
-use esker_events_sync::{Direction, Screen, Seen, Status, Synchronisation};
+use esker_events_sync::{Direction, Phase, Screen, Seen, Status, Synchronisation};
 use esker_nostr::{Event, Filter, Keys};
 use tokio::sync::watch;
 
-use super::{Service, ServiceError};
+use super::{Service, ServiceError, status::Health};
 use crate::{
     node::Node,
     policy::{Plugin, Policies, Source, Verdict},
@@ -144,9 +144,20 @@ fn service(task: Task) -> (Service, Watched) {
         task.clone().run(node)
     });
     (
-        service.status(move || format!("{direction}; {}", *status.borrow())),
+        service.health(move || {
+            let status = status.borrow();
+            (health(&status), format!("{direction}; {}", *status))
+        }),
         watched,
     )
+}
+
+fn health(status: &Status) -> Health {
+    match status.phase {
+        Phase::Interrupted(_) => Health::Failing,
+        _ if status.is_up_to_date() => Health::Working,
+        _ => Health::Lagging,
+    }
 }
 
 /// A URL without its login and its query.

@@ -298,9 +298,12 @@ fn filters(targets: &[Target]) -> [Filter; 2] {
     [Filter::default().authors(authors), Filter::default().ids(ids)]
 }
 
-/// The number of stored events that a ban of this target would hide.
-pub(crate) async fn count(node: &Node, target: Target) -> std::result::Result<u64, esker_events_api::Error> {
-    let all = filters(&[target]);
+/// The number of stored events that a ban of these targets would hide.
+pub(crate) async fn count(
+    node: &Node,
+    targets: &[Target],
+) -> std::result::Result<u64, esker_events_api::Error> {
+    let all = filters(targets);
     let requests = all
         .clone()
         .map(|filter| filter.kinds([esker_nostr::kind::DELETION, esker_nostr::kind::VANISH]));

@@ -13,6 +13,9 @@ use serde::{Deserialize, Serialize};
 /// The most characters of a reason or a description.
 const TEXT_MAX: usize = 2000;
 
+/// The most characters of a banned word or phrase.
+const WORD_MAX: usize = 100;
+
 /// The addresses of this machine, which are that of a proxy too, if the relay does not know the proxy.
 const LOCAL: [IpAddr; 2] = [IpAddr::V4(Ipv4Addr::LOCALHOST), IpAddr::V6(Ipv6Addr::LOCALHOST)];
 
@@ -45,10 +48,12 @@ pub enum Subject {
     Right,
     /// The quarantined events of a ban, by the number of that change. Denying them deletes them forever.
     Quarantine,
+    /// A word or a phrase in the content of events, in lower case.
+    Word,
 }
 
 impl Subject {
-    const NAMES: [(&str, Self); 8] = [
+    const NAMES: [(&str, Self); 9] = [
         ("author", Self::Author),
         ("event", Self::Event),
         ("kind", Self::Kind),
@@ -57,6 +62,7 @@ impl Subject {
         ("role", Self::Role),
         ("right", Self::Right),
         ("quarantine", Self::Quarantine),
+        ("word", Self::Word),
     ];
 
     /// The subject that a form names.
@@ -147,6 +153,7 @@ impl Change {
             Subject::Author => author(entry)?.to_string(),
             Subject::Event => event(entry)?.to_string(),
             Subject::Kind => kind(entry)?.to_string(),
+            Subject::Word => word(entry)?,
             Subject::Address => {
                 let network = network(entry)?;
                 if self.denies() && LOCAL.iter().any(|address| network.contains(address)) {
@@ -237,6 +244,15 @@ pub(crate) fn kind(text: &str) -> Result<u16, String> {
         .map_err(|_| format!("`{text}` is not a valid kind: expected a number from 0 to 65535"))
 }
 
+fn word(text: &str) -> Result<String, String> {
+    if !(1..=WORD_MAX).contains(&text.chars().count()) || text.contains(char::is_control) {
+        return Err(format!(
+            "a word or phrase must have 1 to {WORD_MAX} characters, on one line"
+        ));
+    }
+    Ok(text.to_lowercase())
+}
+
 pub(crate) fn network(text: &str) -> Result<IpNet, String> {
     let address = text
         .parse::<IpAddr>()
@@ -272,6 +288,15 @@ pub enum Operator {
     Local,
 }
 
+impl Operator {
+    pub(crate) fn key(self) -> Option<PublicKey> {
+        match self {
+            Self::Key(key) => Some(key),
+            Self::Local => None,
+        }
+    }
+}
+
 impl From<String> for Operator {
     fn from(text: String) -> Self {
         PublicKey::from_hex(&text).map_or(Self::Local, Self::Key)
@@ -298,6 +323,8 @@ pub(crate) enum Record {
         by: Operator,
         at: i64,
     },
+    /// So many changes before this record were one action.
+    Together { changes: usize },
     /// Something that works once was used: a link, a signed request, or a session by signing out.
     Used { token: String },
     /// The relay has hidden, restored or deleted the events of the change at this offset.

@@ -9,6 +9,7 @@ use super::{Change, Creators, Made, Operator, Record, Settings, Subject, Target,
 use crate::{
     kinds::{MEMBERS, ROLE, ROOM_CREATORS},
     lists::{List, tag},
+    url::Url,
 };
 
 /// The most bytes of a code.
@@ -50,6 +51,15 @@ impl Invite {
             member_secs: None,
             by,
         }
+    }
+
+    /// The link to the page that lets a person join the relay at this URL. Flotilla reads the same parameters.
+    pub fn link(&self, relay: &Url) -> String {
+        let mut query = form_urlencoded::Serializer::new(String::new());
+        query
+            .append_pair("r", &relay.for_clients())
+            .append_pair("c", &self.code);
+        format!("{}/join?{}", relay.pages(), query.finish())
     }
 
     /// Says why nobody can use it any more.
@@ -338,11 +348,8 @@ impl Settings {
 
     /// Decides about a request to leave.
     pub(crate) fn leave(&self, key: PublicKey, now: i64) -> Claim {
-        let (records, mut after) = (self.dismissal(key, Operator::Key(key), now), self.clone());
-        for record in &records {
-            after.anticipate(record.clone());
-        }
-        if after.is_member(&key) {
+        let records = self.dismissal(key, Operator::Key(key), now);
+        if self.stays_member(key) {
             return Claim::Refused(
                 "restricted: the relay's configuration makes you a member; ask its operator".into(),
             );
@@ -357,14 +364,41 @@ impl Settings {
         )
     }
 
+    /// True if the configuration makes a key a member, so that a dismissal cannot end that.
+    pub(crate) fn stays_member(&self, key: PublicKey) -> bool {
+        let configured = Self {
+            stored: std::sync::Arc::default(),
+            ..self.clone()
+        };
+        configured.is_member(&key) && !self.is_banned(&key)
+    }
+
+    /// The roles and methods that were given to a key.
+    pub(crate) fn roles_of(&self, key: PublicKey) -> impl Iterator<Item = &str> {
+        let holder = key.to_string();
+        self.stored
+            .grants()
+            .filter_map(move |(own, right)| (own == holder).then_some(right))
+    }
+
+    /// Says why nobody can use an invite now.
+    pub(crate) fn lapse_of(&self, invite: &Invite, now: i64) -> Option<&'static str> {
+        invite.lapse(now).or_else(|| {
+            self.check_inviter(invite)
+                .err()
+                .map(|_| "needs a right or role that is gone")
+        })
+    }
+
     /// The records that end a membership, with its roles.
     pub(crate) fn dismissal(&self, key: PublicKey, by: Operator, at: i64) -> Vec<Record> {
         let (holder, is_allowed) = (
             key.to_string(),
             self.stored.allows(Target::Author(key)) == Some(true),
         );
-        let rights = self.stored.grants().filter(|(own, _)| *own == holder);
-        let rights = rights.map(|(_, right)| Change::new(Subject::Right, format!("{holder} {right}"), None));
+        let rights = self
+            .roles_of(key)
+            .map(|right| Change::new(Subject::Right, format!("{holder} {right}"), None));
         let changes = rights.chain(is_allowed.then(|| Change::new(Subject::Author, &*holder, None)));
         let is_timed = self.stored.membership.until.contains_key(&key);
         changes

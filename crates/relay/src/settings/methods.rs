@@ -5,12 +5,12 @@ use super::{Change, Subject, Value};
 /// The role with all rights, those to give roles included.
 pub(crate) const ADMIN: &str = "admin";
 
-/// The role of those who decide about authors, events and addresses.
+/// The role of those who decide about authors, events, words and addresses.
 pub(crate) const MODERATOR: &str = "moderator";
 
 pub(super) const CREATE_CLAIM: &str = "createclaim";
 /// The subjects that moderators decide about.
-const MODERATED: [Subject; 3] = [Subject::Author, Subject::Event, Subject::Address];
+const MODERATED: [Subject; 4] = [Subject::Author, Subject::Event, Subject::Address, Subject::Word];
 
 /// The meaning of a method.
 #[derive(Debug, Clone, Copy)]
@@ -47,7 +47,7 @@ pub(crate) enum Call {
 /// A method with its name.
 pub(crate) type Method = (&'static str, Call);
 
-pub(crate) const METHODS: [Method; 35] = [
+pub(crate) const METHODS: [Method; 38] = [
     ("supportedmethods", Call::Methods),
     ("banpubkey", Call::Deny(Subject::Author)),
     ("unbanpubkey", Call::Undeny(Subject::Author)),
@@ -69,6 +69,10 @@ pub(crate) const METHODS: [Method; 35] = [
     ("blockip", Call::Deny(Subject::Address)),
     ("unblockip", Call::Undeny(Subject::Address)),
     ("listblockedips", Call::Denied(Subject::Address, "ip")),
+    // NIP-86 has none for words.
+    ("banword", Call::Deny(Subject::Word)),
+    ("unbanword", Call::Undeny(Subject::Word)),
+    ("listbannedwords", Call::Denied(Subject::Word, "word")),
     ("changerelayname", Call::Describe("name")),
     ("changerelaydescription", Call::Describe("description")),
     ("changerelayicon", Call::Describe("icon")),

@@ -20,6 +20,9 @@ pub(crate) enum Action<'a> {
     Change(&'a Change, Option<&'a Event>),
 }
 
+/// The most words that operators can ban, since every event is searched for each.
+const WORDS_MAX: usize = 1000;
+
 const FOR_ADMINS: &str = "only relay admins may do this";
 
 impl Settings {
@@ -49,7 +52,7 @@ impl Settings {
         self.is_configured_operator(&key) || self.rights(&key).is_some_and(|rights| rights.is_admin)
     }
 
-    pub(super) fn is_operator(&self, operator: Operator) -> bool {
+    pub(crate) fn is_operator(&self, operator: Operator) -> bool {
         self.is_admin(operator)
             || matches!(operator, Operator::Key(key) if self.rights(&key).is_some_and(|rights| rights.operates))
     }
@@ -130,6 +133,9 @@ impl Settings {
                     None => format!("there is no role `{entry}`"),
                 })
             }
+            (Subject::Word, _) if change.denies() && self.stored.words.len() >= WORDS_MAX => Err(format!(
+                "{WORDS_MAX} words are banned already, which is the limit"
+            )),
             (Subject::Right, _) => {
                 let (holder, right) = entry.split_once(' ').unwrap_or_default();
                 self.check_grant(holder, right)
@@ -169,8 +175,14 @@ impl Settings {
         is_grantable.then_some(()).ok_or_else(refusal)
     }
 
-    /// Says why there is nothing to lift, if the configuration has an author on one of its lists.
+    /// Says why there is nothing to lift, if the configuration has an author or a word on one of its lists.
     pub(crate) fn listed_in_configuration(&self, change: &Change, as_allowed: bool) -> Option<String> {
+        if change.subject == Subject::Word {
+            let is_in_force = !as_allowed
+                && self.rules.denied_words.contains(&change.entry)
+                && self.stored.get(Subject::Word, &change.entry).is_none();
+            return is_in_force.then(|| "the configuration has this word in `policy.denied_words`; remove it there, or allow it to override that".into());
+        }
         let Target::Author(key) = Target::of(change)? else {
             return None;
         };

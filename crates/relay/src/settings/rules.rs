@@ -44,6 +44,29 @@ pub struct Rules {
     pub rooms_max: usize,
     /// Refuses an edit that drops a room's flag `private` without saying `public`. Default `true`.
     pub keeps_rooms_private: bool,
+    /// Words and phrases in lower case. An event is refused if its content has one, unless an operator has allowed that word.
+    pub denied_words: Vec<String>,
+    /// The values of the program's configuration, which the console shows to admins.
+    pub configured: Vec<Configured>,
+}
+
+/// A value of the program's configuration, with its origin. Leave secrets out of it.
+#[derive(Debug, Clone)]
+pub struct Configured {
+    pub(crate) key: String,
+    pub(crate) value: String,
+    pub(crate) origin: Option<String>,
+}
+
+impl Configured {
+    /// Describes a value. The origin may name a file and a line, and is `None` for a default.
+    pub fn new(key: impl Into<String>, value: impl Into<String>, origin: Option<String>) -> Self {
+        Self {
+            key: key.into(),
+            value: value.into(),
+            origin,
+        }
+    }
 }
 
 /// A set of authors who are allowed to create rooms.
@@ -78,6 +101,8 @@ impl Default for Rules {
             room_creators: Creators::All,
             rooms_max: 10_000,
             keeps_rooms_private: true,
+            denied_words: Vec::new(),
+            configured: Vec::new(),
         }
     }
 }

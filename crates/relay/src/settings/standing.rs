@@ -46,7 +46,19 @@ impl Settings {
         case.filter(|_| !self.is_configured_operator(key))
     }
 
-    pub(super) fn is_configured_operator(&self, key: &PublicKey) -> bool {
+    pub(crate) fn is_banned(&self, key: &PublicKey) -> bool {
+        self.standing(key) == Standing::Banned
+    }
+
+    /// The operators of the configuration, each with the key that names them.
+    pub(crate) fn configured_operators(&self) -> impl Iterator<Item = (PublicKey, &'static str)> {
+        let owner = PublicKey::from_hex(&self.rules.info.pubkey).map(|key| (key, "relay.pubkey"));
+        owner
+            .into_iter()
+            .chain(self.rules.operators.iter().map(|key| (*key, "relay.operators")))
+    }
+
+    pub(crate) fn is_configured_operator(&self, key: &PublicKey) -> bool {
         self.rules.operators.contains(key) || PublicKey::from_hex(&self.rules.info.pubkey) == Some(*key)
     }
 

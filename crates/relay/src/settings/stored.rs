@@ -35,6 +35,8 @@ pub enum Effect {
 #[derive(Debug, Clone)]
 pub(crate) struct Made {
     pub(crate) offset: i64,
+    /// The offset of the first change that the same action has made.
+    pub(crate) action: i64,
     pub(crate) change: Change,
     /// The setting before it.
     before: Option<Value>,
@@ -89,7 +91,7 @@ pub(crate) struct Ban {
     pub(crate) held_at: i64,
 }
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(crate) enum Target {
     Author(PublicKey),
     Event(EventId),
@@ -113,6 +115,8 @@ pub(crate) struct Stored {
     targets: HashMap<Target, bool>,
     kinds: HashMap<u16, bool>,
     addresses: HashMap<IpNet, bool>,
+    /// The denied words.
+    pub(super) words: Arc<[String]>,
     pub(super) rights: Arc<HashMap<PublicKey, Rights>>,
     /// The bans by their cases, and the case of each target. A case lasts from a ban until it is lifted.
     pub(crate) bans: BTreeMap<i64, Ban>,
@@ -136,6 +140,12 @@ impl Stored {
                 let made = self.made.iter_mut().rev().find(|made| made.offset == change);
                 if let (Some(_), Some(made)) = (self.pending.remove(&change), made) {
                     Arc::make_mut(made).events = Some(events);
+                }
+            }
+            Record::Together { changes } => {
+                let mut first = None;
+                for made in self.made.range_mut(self.made.len().saturating_sub(changes)..) {
+                    Arc::make_mut(made).action = *first.get_or_insert(made.offset);
                 }
             }
             Record::Members(entry) => self.membership.apply(entry),
@@ -189,6 +199,13 @@ impl Stored {
                 self.collect_rights();
             }
             Subject::Right => self.collect_rights(),
+            Subject::Word => {
+                self.words = self
+                    .entries(Subject::Word)
+                    .filter(|(_, value)| matches!(value, Value::Denied(_)))
+                    .map(|(word, _)| word.to_owned())
+                    .collect();
+            }
             Subject::Relay | Subject::Role => {}
         }
         self.pending.extend(effect.map(|effect| (offset, effect)));
@@ -197,6 +214,7 @@ impl Stored {
         }
         self.made.push_back(Arc::new(Made {
             offset,
+            action: offset,
             change,
             before,
             dropped,
@@ -254,7 +272,7 @@ impl Stored {
     pub(crate) fn roles(&self) -> impl Iterator<Item = (&str, &str)> {
         let own = self.entries(Subject::Role).map(|(id, value)| (id, value.text()));
         [
-            (MODERATOR, "moderates authors, events and IP addresses"),
+            (MODERATOR, "moderates authors, events, words and IP addresses"),
             (ADMIN, "can do everything, including assigning roles"),
         ]
         .into_iter()
@@ -265,6 +283,12 @@ impl Stored {
     pub(crate) fn made_at(&self, offset: i64) -> Option<&Made> {
         let index = self.made.binary_search_by_key(&offset, |made| made.offset).ok()?;
         Some(&self.made[index])
+    }
+
+    /// The listed changes of an action.
+    pub(crate) fn made_in(&self, action: i64) -> Vec<&Made> {
+        let made = self.made.iter().map(|made| &**made);
+        made.filter(|made| made.action == action).collect()
     }
 
     /// The latest change of an entry.
@@ -310,10 +334,7 @@ impl Stored {
 
     /// The authors whom operators have decided about.
     pub(super) fn authors(&self) -> impl Iterator<Item = PublicKey> {
-        self.targets.keys().filter_map(|target| match target {
-            Target::Author(key) => Some(*key),
-            Target::Event(_) => None,
-        })
+        self.targets.keys().filter_map(|target| target.author())
     }
 
     /// As [`allows`](Self::allows), for a kind.
@@ -350,6 +371,20 @@ impl Stored {
 }
 
 impl Target {
+    pub(crate) fn author(self) -> Option<PublicKey> {
+        match self {
+            Self::Author(key) => Some(key),
+            Self::Event(_) => None,
+        }
+    }
+
+    pub(crate) fn event(self) -> Option<EventId> {
+        match self {
+            Self::Author(_) => None,
+            Self::Event(id) => Some(id),
+        }
+    }
+
     /// The author or event that a change is about.
     pub(crate) fn of(change: &Change) -> Option<Self> {
         match change.subject {

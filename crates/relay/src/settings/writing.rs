@@ -4,8 +4,8 @@ use std::borrow::Cow;
 
 use esker_nostr::{Event, EventFields, PublicKey, kind};
 
-use super::{Fate, Settings, has, keeping::DAY, keeping::is_withdrawal, standing::Standing};
-use crate::{counters::Refusal, kinds};
+use super::{Fate, Settings, Subject, has, keeping::DAY, keeping::is_withdrawal, standing::Standing};
+use crate::{counters::Refusal, kinds, text};
 
 /// An event on its way in.
 pub(crate) struct Write<'a> {
@@ -60,7 +60,8 @@ impl Settings {
             return Ok(());
         }
         self.check_work(event)?;
-        self.check_kind(event)
+        self.check_kind(event)?;
+        self.check_words(event)
     }
 
     /// The most bytes of this event.
@@ -136,12 +137,29 @@ impl Settings {
             Some(own) if has(own, &kind) => return Ok(()),
             Some(own) => format!(
                 "blocked: this relay does not accept kind {kind} from this author; allowed kinds: {}",
-                crate::text::kinds(own)
+                text::kinds(own)
             ),
             None if self.takes_kind(kind) => return Ok(()),
             None => format!("blocked: this relay does not accept events of kind {kind}"),
         };
         Err((Refusal::DeniedKind, message.into()))
+    }
+
+    fn check_words(&self, event: &Event) -> Result<(), Refused> {
+        let (configured, stored) = (&self.rules.denied_words, &self.stored.words);
+        if configured.is_empty() && stored.is_empty() {
+            return Ok(());
+        }
+        let content = event.content().to_lowercase();
+        let has = |word: &&String| text::has_word(&content, word);
+        let is_in_force = |word: &&String| self.stored.get(Subject::Word, word).is_none();
+        let found = stored
+            .iter()
+            .find(has)
+            .or_else(|| configured.iter().filter(has).find(is_in_force));
+        found.map_or(Ok(()), |word| {
+            Err((Refusal::DeniedWord, text::denied_word(word).into()))
+        })
     }
 
     fn check_author(&self, Write { event, keys, .. }: &Write<'_>) -> Result<(), Refused> {

@@ -206,7 +206,7 @@ async fn relay_29_operators_see_the_state_of_a_mirror() {
     let leader = TestRelay::with_config(config.clone(), Arc::new(memory()));
     shows(&leader, "up to date").await;
     let second = TestRelay::with_config(config, Arc::clone(&leader.store));
-    shows(&second, "runs on the leader node").await;
+    shows(&second, "up to date").await;
     other.stop();
     shows(&leader, "interrupted: ").await;
 }

@@ -127,13 +127,13 @@ async fn relay_32_the_pages_have_the_same_rights() {
     assert!(post(&admin, "/admin/change", &role).await.0);
     let page = settings(&admin).await;
     assert!(
-        page.contains("as <b><bdi>moderator</bdi></b>") && page.contains("Let only allowed"),
+        page.contains("as <b><bdi>moderator</bdi></b>") && page.contains("Let only members"),
         "{page}"
     );
 
     let moderator = cookie(&sign_in(MODERATOR).await);
     let page = settings(&moderator).await;
-    assert!(page.contains("Authors") && !page.contains("Let only allowed") && !page.contains("Permission"));
+    assert!(page.contains("Authors") && !page.contains("Let only members") && !page.contains("Permission"));
     let ban = format!("subject=author&entry={}&decision=deny", key(1));
     assert!(post(&moderator, "/admin/change", &ban).await.0);
     assert!(!relay.connect().await.publish(&note(1, 1, "")).await.0);

@@ -47,13 +47,23 @@ async fn relay_10_an_admin_tries_failed_jobs_again() {
             .collect::<Vec<_>>()
     };
     let admin = sign_in(&relay, OPERATOR).await;
-    let (_, page) = send(&relay, &format!("GET /admin/work HTTP/1.1\r\n{admin}"), "").await;
-    for part in [
-        "mails",
-        "no &lt;route&gt; to host. one",
-        "nightly copy",
-        "Retry all",
+    let get = async |query: &str, cookie: &str| {
+        send(
+            &relay,
+            &format!("GET /admin/work{query} HTTP/1.1\r\n{cookie}"),
+            "",
+        )
+        .await
+        .1
+    };
+    for (query, part) in [
+        ("", "?queue=mails"),
+        ("", "nightly copy"),
+        ("?queue=mails", "no &lt;route&gt; to host"),
+        ("?queue=mails", "Retry all"),
+        ("?queue=mails&ask=delete", "Dead jobs in mails: <b>2</b>"),
     ] {
+        let page = get(query, &admin).await;
         assert!(page.contains(part), "{part}: {page}");
     }
     ask(
@@ -63,11 +73,12 @@ async fn relay_10_an_admin_tries_failed_jobs_again() {
     )
     .await;
     let moderator = sign_in(&relay, 7).await;
-    let (_, page) = send(&relay, &format!("GET /admin/work HTTP/1.1\r\n{moderator}"), "").await;
+    let page = get("", &moderator).await;
     assert!(
-        page.contains("mails") && !page.contains("Retry all") && !page.contains("to host"),
+        page.contains("mails") && !page.contains("Pause") && !page.contains("nightly"),
         "{page}"
     );
+    assert!(!get("?queue=mails", &moderator).await.contains("to host"));
 
     let first = mails.dead_jobs(DeadPage::default()).await.unwrap()[0].id;
     let hooks = outbox.queue().name();

@@ -4,7 +4,7 @@ use std::{sync::Arc, time::Duration};
 
 use esker_relay::{
     Creators, Demands, Direction, Group, Keep, Mirror, Mirrored, Policy, Retention, Rules,
-    policy::{List, Lists, MaxAge, NoWords, Plugin, Rate},
+    policy::{List, Lists, MaxAge, Plugin, Rate},
 };
 
 use crate::{config::Config, exit::Usage, filters, key_file};
@@ -34,6 +34,14 @@ pub(crate) fn rules(config: &Config) -> Rules {
     };
     rules.rooms_max = number(config, "rooms.max") as usize;
     rules.keeps_rooms_private = config.bool("rooms.keep_private");
+    let words = config
+        .text("policy.denied_words")
+        .split([',', '\n'])
+        .map(str::trim);
+    rules.denied_words = words
+        .filter(|word| !word.is_empty())
+        .map(str::to_lowercase)
+        .collect();
     rules
 }
 
@@ -155,14 +163,6 @@ pub(super) fn configured(config: &Config) -> Vec<Arc<dyn Policy>> {
     }
     if let Some(events) = some_number(config, "policy.events_per_minute_per_ip") {
         policies.push(Arc::new(Rate::per_address(events)));
-    }
-    let words = config
-        .text("policy.denied_words")
-        .split([',', '\n'])
-        .map(str::trim);
-    let words: Vec<String> = words.filter(|word| !word.is_empty()).map(str::to_owned).collect();
-    if !words.is_empty() {
-        policies.push(Arc::new(NoWords::new(words)));
     }
     if let Some(plugin) = plugin(config, config.some_text("policy.plugin")) {
         policies.push(plugin);

@@ -3,7 +3,7 @@
 use esker_relay::Reloader;
 use tokio::signal::unix::{SignalKind, signal};
 
-use super::policies;
+use super::{effective, policies};
 use crate::config::{Config, Sources};
 
 /// The keys and tables that a running relay takes over. A name that ends with a dot stands for its whole section.
@@ -19,10 +19,9 @@ const RELOADED: [&str; 8] = [
 ];
 
 /// The exceptions, which the store, open connections or the list of policies depend on.
-const FIXED: [&str; 8] = [
+const FIXED: [&str; 7] = [
     "relay.url",
     "relay.other_urls",
-    "policy.denied_words",
     "policy.created_at_behind_secs",
     "policy.events_per_minute_per_ip",
     "policy.plugin",
@@ -30,7 +29,7 @@ const FIXED: [&str; 8] = [
     "policy.plugin_secs",
 ];
 
-fn is_reloaded(name: &str) -> bool {
+pub(super) fn is_reloaded(name: &str) -> bool {
     let is_meant = |known: &&str| *known == name || known.ends_with('.') && name.starts_with(*known);
     RELOADED.iter().any(is_meant) && !FIXED.contains(&name)
 }
@@ -48,7 +47,8 @@ pub(super) fn on_hangup(started: Config, sources: Sources, relay: Reloader) -> a
                     continue;
                 }
             };
-            let configured = policies::rules(&new);
+            let mut configured = policies::rules(&new);
+            configured.configured = effective::values(&started, &new);
             if let Err(error) = relay.update(|rules| *rules = configured).await {
                 tracing::error!(%error, "cannot apply the new configuration; keeping the current one");
                 continue;

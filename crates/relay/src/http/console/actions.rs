@@ -1,148 +1,168 @@
-//! The changes that operators make with the forms of the console.
+//! The changes that operators make with the forms of the console, to one entry or to many (RELAY-67).
 
-use std::{sync::Arc, time::Duration};
+use std::{collections::HashSet, time::Duration};
 
-use axum::{body::Bytes, extract::State, response::Response};
-use hyper::{HeaderMap, StatusCode, Uri, header::REFERER, http::uri::PathAndQuery};
-use maud::html;
+use axum::body::Bytes;
+use hyper::StatusCode;
 
 use super::{
-    parts::{Page, field, form, framed, hidden, link, see},
-    session::SignedIn,
+    confirm,
+    forms::see,
+    frame::{Console, DONE, Page, with},
 };
 use crate::{
-    http::{
-        html::{self, counted, foreign},
-        look::Look,
-        site::Site,
-    },
+    http::html::{field, fields},
     node::ChangeError,
-    services::moderation,
-    settings::{Change, Operator, Subject, Target, Value},
+    settings::{Change, Record, Subject, Target, Value},
 };
 
 /// The time for which a page waits for events to be hidden or restored, so that it can tell how many there were.
 const PATIENCE: Duration = Duration::from_secs(2);
 
-/// `POST /admin/change`: changes the setting of one entry.
-pub(super) async fn change(
-    State(site): State<Arc<Site>>,
-    SignedIn(by): SignedIn,
-    headers: HeaderMap,
-    body: Bytes,
-) -> Page {
-    let field = |name| field(&body, name);
-    let value = match &*field("decision") {
-        "allow" => Some(Value::Allowed(field("reason"))),
-        "deny" => Some(Value::Denied(field("reason"))),
-        "text" => Some(Value::Text(field("reason"))),
-        "clear" => None,
-        _ => return Ok(refused("choose whether to allow or to ban")),
-    };
-    let change = match Subject::named(&field("subject")) {
-        // The two parts have fields of their own in the form for a new one.
-        Some(Subject::Right) => Change::new(
-            Subject::Right,
-            format!("{} {}", field("entry"), field("right")),
-            value,
-        ),
-        Some(subject) => Change::new(subject, field("entry"), value),
-        None => return Ok(refused("the form contains an unknown subject")),
-    };
-    // A form that does not show what a ban hides asks for a second look, and so does whatever cannot be undone.
-    let asks = !field("ask").is_empty() && change.subject == Subject::Author
-        || change.subject == Subject::Quarantine;
-    if asks && change.denies() && field("confirmed").is_empty() {
-        return match site.node.check(by, change).await {
-            Ok(change) => confirmation(&site, by, &change).await,
-            Err(error) => Ok(refused(&error.to_string())),
+/// The decision that ends a membership, with its roles.
+pub(super) const DISMISS: &str = "dismiss";
+
+/// What a form asks for: the same decision about each of its entries.
+pub(super) struct Asked {
+    pub(super) subject: Subject,
+    pub(super) decision: String,
+    pub(super) reason: String,
+    pub(super) changes: Vec<Change>,
+}
+
+impl Asked {
+    fn read(form: &[u8]) -> Result<Self, &'static str> {
+        let (choice, reason) = (field(form, "choice"), field(form, "reason"));
+        let (subject, decision) = match choice.split_once(' ') {
+            Some((subject, decision)) => (subject.to_owned(), decision.to_owned()),
+            None => (field(form, "subject"), field(form, "decision")),
         };
-    }
-    let back = if asks {
-        "/admin/changes".to_owned()
-    } else {
-        page_before(&headers)
-    };
-    Ok(answer(&site, site.node.change(by, change).await, &back).await)
-}
-
-/// The page that says what a change would do to events.
-async fn confirmation(site: &Site, by: Operator, change: &Change) -> Page {
-    let (title, text, button) = match Target::of(change) {
-        Some(target @ Target::Author(key)) => {
-            let events = counted(moderation::count(&site.node, target).await?, "event");
-            let name = Look::new(&site.relay, by).author(key).await?.name;
-            let days = counted(site.node.settings().rules.undo_days.into(), "day");
-            let text = html! {
-                "Banning " (foreign(&name)) " (" (link(Subject::Author, &change.entry)) ") hides " b { (events) } ". "
-                "Undoing the ban within " (days) " brings them back."
-            };
-            ("Ban this author?", text, format!("Ban and hide {events}"))
+        let subject = Subject::named(&subject).ok_or("the form contains an unknown subject")?;
+        let value = match &*decision {
+            "allow" => Some(Value::Allowed(reason.clone())),
+            "deny" => Some(Value::Denied(reason.clone())),
+            "text" => Some(Value::Text(reason.clone())),
+            "clear" => None,
+            DISMISS if subject == Subject::Author => None,
+            _ => return Err("choose whether to allow or to ban"),
+        };
+        let (right, mut seen) = (field(form, "right"), HashSet::new());
+        let entry = |entry: String| match (subject, entry.split_once(' ').filter(|_| !choice.is_empty())) {
+            (Subject::Author, Some((part, _))) | (Subject::Event, Some((_, part))) => part.to_owned(),
+            // The two parts have fields of their own in the form for a new one.
+            (Subject::Right, _) if !right.is_empty() => format!("{} {right}", entry.trim()),
+            _ => entry,
+        };
+        let entries = fields(
+            form,
+            if field(form, "all").is_empty() {
+                "entry"
+            } else {
+                "listed"
+            },
+        )
+        .map(entry);
+        let entries = entries.filter(|entry| seen.insert(entry.clone()));
+        let changes: Vec<_> = entries
+            .map(|entry| Change::new(subject, entry, value.clone()))
+            .collect();
+        if changes.is_empty() {
+            return Err("nothing is selected");
         }
-        _ => {
-            let case = change.entry.parse().unwrap_or_default();
-            let events = counted(moderation::count_held(&site.node, case).await?, "event");
-            let text = html! { "This deletes the " b { (events) } " that change " (change.entry) " has hidden. It cannot be undone." };
-            ("Delete forever?", text, format!("Delete {events} forever"))
-        }
-    };
-    let fields = html! {
-        (hidden("reason", change.value.as_ref().map_or("", Value::text))) (hidden("ask", "yes")) (hidden("confirmed", "yes"))
-        button.danger { (button) }
-    };
-    let body = html! {
-        p { (text) }
-        (form(change.subject, &change.entry, "deny", &fields))
-        p { a href="/admin/settings" { "Cancel" } }
-    };
-    Ok(framed(&site.node, title, &body))
-}
-
-/// `POST /admin/undo`: brings back what was there before a change.
-pub(super) async fn undo(
-    State(site): State<Arc<Site>>,
-    SignedIn(by): SignedIn,
-    headers: HeaderMap,
-    body: Bytes,
-) -> Response {
-    let offset = field(&body, "change").parse().unwrap_or_default();
-    if let Err(reason) = site.node.settings().stored.undoable(offset) {
-        return html::problem(StatusCode::NOT_FOUND, &format!("Nothing was changed: {reason}."));
-    }
-    answer(&site, site.node.undo(by, offset).await, &page_before(&headers)).await
-}
-
-async fn answer(site: &Site, changed: Result<i64, ChangeError>, back: &str) -> Response {
-    match changed {
-        Ok(offset) => {
-            // Otherwise the page shows events that are about to go.
-            let _ = tokio::time::timeout(PATIENCE, site.node.carried_out(offset)).await;
-            see(back)
-        }
-        Err(error @ ChangeError::Invalid(_)) => refused(&error.to_string()),
-        Err(error) => html::problem(
-            StatusCode::SERVICE_UNAVAILABLE,
-            &format!("{error}. See Changes for whether it was made."),
-        ),
+        Ok(Self {
+            subject,
+            decision,
+            reason,
+            changes,
+        })
     }
 }
 
-fn refused(reason: &str) -> Response {
-    html::problem(
-        StatusCode::BAD_REQUEST,
-        &format!("Nothing was changed: {reason}."),
+/// `POST /admin/change`: changes settings, or asks first.
+pub(super) async fn change(console: Console, form: Bytes) -> Page {
+    let asked = match Asked::read(&form) {
+        Ok(asked) => asked,
+        Err(reason) => return console.refuse(reason).await,
+    };
+    // A form that does not show what it affects asks for a second look, and so does whatever cannot be undone.
+    let asks = !field(&form, "ask").is_empty() && asked.decision != "allow"
+        || asked.changes.len() > 1
+        || asked.subject == Subject::Quarantine;
+    if asks && field(&form, "confirmed").is_empty() {
+        return confirm::page(&console, asked, &console.back(&form)).await;
+    }
+    let (mut changes, mut others) = (asked.changes, Vec::new());
+    if asked.decision == DISMISS {
+        let keys: Vec<_> = changes
+            .iter()
+            .filter_map(|change| Target::of(change)?.author())
+            .collect();
+        let dismissals = keys
+            .into_iter()
+            .flat_map(|key| console.settings.dismissal(key, console.by, console.now));
+        changes.clear();
+        for record in dismissals {
+            match record {
+                Record::Change { change, .. } => changes.push(change),
+                other => others.push(other),
+            }
+        }
+    }
+    let action = console.site.node.change_all(console.by, changes, others).await;
+    answer(&console, action, &form).await
+}
+
+/// `POST /admin/undo`: brings back what was there before some changes.
+pub(super) async fn undo(console: Console, form: Bytes) -> Page {
+    let mut offsets: Vec<i64> = fields(&form, "change")
+        .map(|offset| offset.parse().unwrap_or_default())
+        .collect();
+    offsets.sort_unstable();
+    offsets.dedup();
+    if let Some(reason) = offsets
+        .iter()
+        .find_map(|offset| console.settings.stored.undoable(*offset).err())
+    {
+        return console
+            .problem(StatusCode::NOT_FOUND, &format!("Nothing was changed: {reason}."))
+            .await;
+    }
+    answer(
+        &console,
+        console.site.node.undo(console.by, &offsets).await,
+        &form,
     )
+    .await
 }
 
-/// The path of the page with the form.
-fn page_before(headers: &HeaderMap) -> String {
-    let referer = headers.get(REFERER).and_then(|value| value.to_str().ok());
-    let uri = referer.and_then(|referer| referer.parse::<Uri>().ok());
-    let path = uri
-        .as_ref()
-        .and_then(|uri| uri.path_and_query())
-        .map(PathAndQuery::as_str);
-    path.filter(|path| path.starts_with("/admin"))
-        .unwrap_or("/admin")
-        .to_owned()
+async fn answer(console: &Console, changed: Result<i64, ChangeError>, form: &[u8]) -> Page {
+    let node = &console.site.node;
+    match changed {
+        Ok(action) => {
+            let last = node
+                .settings()
+                .stored
+                .made_in(action)
+                .last()
+                .map_or(action, |made| made.offset);
+            // Otherwise the page shows events that are about to go.
+            let _ = tokio::time::timeout(PATIENCE, node.carried_out(last)).await;
+            Ok(see(&with(&console.back(form), DONE, &action.to_string())))
+        }
+        Err(error) => failure(console, &error).await,
+    }
+}
+
+pub(super) async fn failure(console: &Console, error: &ChangeError) -> Page {
+    match error {
+        ChangeError::Invalid(_) => console.refuse(&error.to_string()).await,
+        _ => {
+            console
+                .problem(
+                    StatusCode::SERVICE_UNAVAILABLE,
+                    &format!("{error}. Check whether it was made."),
+                )
+                .await
+        }
+    }
 }

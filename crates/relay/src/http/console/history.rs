@@ -1,131 +1,221 @@
-//! The changes that operators have made, with what each did to events, and the buttons that undo them.
+//! The actions of operators, with what each did to events, and the buttons that undo them.
 
-use std::sync::Arc;
-
-use axum::extract::State;
-use esker_events_api::Error;
+use esker_nostr::{Event, PublicKey};
 use maud::{Markup, html};
 
 use super::{
-    parts::{Page, decide, framed, hidden, link, list},
-    session::SignedIn,
+    events,
+    forms::{form, hidden, link, list, paged},
+    frame::{Console, Failed, Page},
 };
 use crate::{
     http::{
         html::{ago, counted, foreign},
-        look::{Look, short},
-        site::Site,
+        people::People,
     },
     services::moderation,
-    settings::{Action, Effect, Hold, Made, Operator, Settings, Subject},
+    settings::{Effect, Hold, Made, Subject, author},
     text::{duration, excerpt},
 };
 
-/// The changes on one page.
-const CHANGES: usize = 200;
+/// The actions on one page, the changes that are listed of each, and the hidden events that are shown.
+const ACTIONS: usize = 30;
+const LISTED: usize = 20;
+const EXAMPLES: usize = 3;
 
-pub(super) async fn page(State(site): State<Arc<Site>>, SignedIn(by): SignedIn) -> Page {
-    let settings = site.node.snapshot();
-    let latest: Vec<&Made> = settings
-        .stored
-        .made
-        .iter()
+pub(super) async fn page(console: Console) -> Page {
+    let made: Vec<&Made> = console.settings.stored.made.iter().map(|made| &**made).collect();
+    let actions: Vec<_> = made
+        .chunk_by(|one, next| one.action == next.action)
         .rev()
-        .take(CHANGES)
-        .map(|made| &**made)
         .collect();
-    Ok(framed(
-        &site.node,
-        "Changes",
-        &describe(&site, &settings, by, &latest).await?,
-    ))
+    let (shown, pages) = paged(&console, "page", &actions, ACTIONS);
+    let body = html! { div.card #page { (list(describe(&console, shown, true).await?, "No operator has changed anything.")) (pages) } };
+    console.page("Changes", "Changes", body).await
 }
 
-/// The change that has given an entry its setting, if it has one.
-pub(super) async fn decision(
-    site: &Site,
-    by: Operator,
-    subject: Subject,
-    entry: &str,
-) -> Result<Markup, Error> {
-    let settings = site.node.snapshot();
-    match settings
-        .stored
-        .latest(subject, entry)
-        .filter(|made| made.change.value.is_some())
-    {
-        Some(made) => describe(site, &settings, by, &[made]).await,
-        None => Ok(html! {}),
+/// What the action that has led to this page did.
+pub(super) async fn notice(console: &Console, action: i64) -> Result<Markup, Failed> {
+    let made = console.settings.stored.made_in(action);
+    Ok(html! {
+        @if !made.is_empty() { div.notice role="status" { @for item in describe(console, &[&made], false).await? { (item) } } }
+    })
+}
+
+/// The change that has given an entry its setting, if it has one and no notice tells of it.
+pub(super) async fn decision(console: &Console, subject: Subject, entry: &str) -> Result<Markup, Failed> {
+    let latest = console.settings.stored.latest(subject, entry);
+    let is_told = |made: &Made| console.parameter(super::frame::DONE) == made.action.to_string();
+    Ok(
+        match latest.filter(|made| made.change.value.is_some() && !is_told(made)) {
+            Some(made) => list(describe(console, &[&[made]], true).await?, ""),
+            None => html! {},
+        },
+    )
+}
+
+/// The people whom a change names.
+fn people_in(made: &Made) -> impl Iterator<Item = PublicKey> {
+    let is_about_key = matches!(made.change.subject, Subject::Author | Subject::Right);
+    let holder = made.change.entry.split(' ').next().filter(|_| is_about_key);
+    holder
+        .and_then(|holder| author(holder).ok())
+        .into_iter()
+        .chain(made.by.key())
+}
+
+async fn describe(console: &Console, actions: &[&[&Made]], in_full: bool) -> Result<Vec<Markup>, Failed> {
+    let (look, settings) = (console.look(), &console.settings);
+    let cases = if in_full {
+        moderation::cases(&console.site.node).await?
+    } else {
+        Vec::new()
+    };
+    let end_of = |made: &Made| match settings.hold(made.offset) {
+        Hold::Until(end)
+            if cases
+                .binary_search_by_key(&made.offset, |case| case.number)
+                .is_ok() =>
+        {
+            Some(end)
+        }
+        _ => None,
+    };
+    let (mut keys, mut examples) = (Vec::new(), Vec::new());
+    for action in actions {
+        let mut hidden: Vec<Event> = Vec::new();
+        for made in action.iter().filter(|made| end_of(made).is_some()).take(EXAMPLES) {
+            hidden.extend(
+                look.examples(made.offset, EXAMPLES.div_ceil(action.len()))
+                    .await?,
+            );
+        }
+        hidden.truncate(EXAMPLES);
+        keys.extend(action.iter().take(LISTED).flat_map(|made| people_in(made)));
+        keys.extend(events::people_in(&hidden));
+        examples.push(hidden);
     }
-}
-
-async fn describe(
-    site: &Site,
-    settings: &Settings,
-    by: Operator,
-    changes: &[&Made],
-) -> Result<Markup, Error> {
-    let (look, cases) = (Look::new(&site.relay, by), moderation::cases(&site.node).await?);
-    let (now, mut items) = (site.node.clock.now(), Vec::new());
-    for made in changes {
-        let is_held = cases.iter().any(|case| case.number == made.offset);
-        let held = match settings.hold(made.offset) {
-            Hold::Until(end) if is_held => Some((end, look.examples(made.offset).await?)),
-            _ => None,
-        };
-        let number = made.offset.to_string();
-        items.push(html! {
+    let people = look.people(keys).await?;
+    let item = |(action, examples): (&&[&Made], Vec<Event>)| {
+        let held: Vec<_> = action
+            .iter()
+            .filter_map(|made| Some((made.offset, end_of(made)?)))
+            .collect();
+        let is_lost = |made: &&Made| settings.stored.bans.contains_key(&made.offset) && made.events > Some(0);
+        let purge = html! { @for (case, _) in &held { (hidden("entry", &case.to_string())) } button.danger { "Delete forever…" } };
+        html! {
             div.row {
-                span { (sentence(made)) }
-                @if settings.stored.undoable(made.offset).is_ok() {
-                    form method="post" action="/admin/undo" { (hidden("change", &number)) button { "Undo" } }
+                div.grow {
+                    (sentence(&people, action))
+                    div.small {
+                        @match action { [only] => { "Change " (only.offset) }, _ => { "Changes " (action[0].offset) " to " (action[action.len() - 1].offset) } }
+                        ", " (ago(console.now - action[0].at)) (outcome(action))
+                        @if let Some(end) = held.iter().map(|(_, end)| end).min() {
+                            ". They can be restored for " (duration((end - console.now).max(0))) "."
+                        } @else if in_full && action.iter().any(is_lost) {
+                            ". They are deleted, so lifting the ban does not bring them back."
+                        }
+                    }
+                }
+                div.line {
+                    @if !held.is_empty() && console.is_admin() { (form(Subject::Quarantine, "deny", &purge)) }
+                    (undo(console, action))
                 }
             }
-            div.small {
-                "Change " (number) ", " (ago(now - made.at)) (outcome(made))
-                @if let Some((end, examples)) = &held {
-                    ". They can be restored for " (duration((end - now).max(0))) "."
-                    @for example in examples { div { "“" (foreign(example)) "”" } }
-                } @else if settings.stored.bans.contains_key(&made.offset) && made.events > Some(0) {
-                    ". They are deleted, so lifting the ban does not bring them back."
+            @for event in &examples { div.text.small { (events::noun(event)) ": " (events::content(&people, event, 100)) } }
+            @if in_full && action.len() > 1 {
+                details {
+                    summary { "The changes" }
+                    @for made in action.iter().take(LISTED) { p { (deed(&people, made)) } }
+                    @if action.len() > LISTED { p.small { "and " (action.len() - LISTED) " more, which " code { "esker changes" } " lists" } }
                 }
             }
-            @if held.is_some() && settings.may(by, Action::Inspect).is_ok() {
-                (decide(Subject::Quarantine, &number, "deny", "Delete forever…"))
+        }
+    };
+    Ok(actions.iter().zip(examples).map(item).collect())
+}
+
+/// The button for those changes of an action that the operator can undo.
+fn undo(console: &Console, action: &[&Made]) -> Markup {
+    let settings = &console.settings;
+    let may = |made: &Made| settings.check_permission(console.by, &made.undoing()[0]).is_ok();
+    let open: Vec<_> = action
+        .iter()
+        .filter(|made| settings.stored.undoable(made.offset).is_ok() && may(made))
+        .collect();
+    html! {
+        @if !open.is_empty() {
+            form method="post" action="/admin/undo" {
+                @for made in &open { (hidden("change", &made.offset.to_string())) }
+                button { "Undo" @if open.len() < action.len() { " " (open.len()) " of " (action.len()) } }
             }
-        });
+        }
     }
-    Ok(list(items))
 }
 
 /// Who did what.
-fn sentence(made: &Made) -> Markup {
-    let (subject, entry) = (made.change.subject, &*made.change.entry);
-    let text = made.change.value.as_ref().map_or("", |value| value.text());
+fn sentence(people: &People, action: &[&Made]) -> Markup {
+    let first = action[0];
+    let is_alike = |made: &&Made| (made.change.subject, made.verb()) == (first.change.subject, first.verb());
+    let count = action.len() as u64;
     html! {
-        @match made.by { Operator::Key(key) => (short(key)), Operator::Local => "The server's admin" }
-        " " (made.verb()) " "
+        (people.operator(first.by)) " "
+        @if count == 1 {
+            (deed(people, first))
+        } @else if first.change.subject == Subject::Quarantine {
+            "purged the events of " (counted(count, "ban"))
+        } @else if action.iter().all(is_alike) {
+            (first.verb()) " " b { (counted(count, first.change.subject.name())) } (reason(first))
+        } @else {
+            (deed(people, first)) ", and made " (counted(count - 1, "other change"))
+        }
+    }
+}
+
+fn deed(people: &People, made: &Made) -> Markup {
+    let subject = made.change.subject;
+    html! {
+        (made.verb()) " "
         @match subject {
             Subject::Author | Subject::Right => {},
             Subject::Relay => "the relay's ",
             Subject::Quarantine => "the events of change ",
-            _ => { (subject.name()) " " },
+            _ => { "the " (subject.name()) " " },
         }
-        (link(subject, entry))
-        @if !text.is_empty() { ": " (foreign(&excerpt(text, 200))) }
+        (link(people, subject, &made.change.entry)) (reason(made))
     }
 }
 
-/// What a change has done to events.
-fn outcome(made: &Made) -> String {
-    let (done, doing) = match made.effect {
-        None => return String::new(),
-        Some(Effect::Hide(_)) => ("hidden", "hiding"),
-        Some(Effect::Restore(_)) => ("restored", "restoring"),
-        Some(Effect::Purge(_)) => ("deleted", "deleting"),
-    };
-    match made.events {
-        Some(events) => format!(", {} {done}", counted(events, "event")),
-        None => format!(", still {doing} events"),
+fn reason(made: &Made) -> Markup {
+    let text = made.change.value.as_ref().map_or("", |value| value.text());
+    html! { @if !text.is_empty() { ": " (foreign(&excerpt(text, 200))) } }
+}
+
+/// What an action has done to events.
+fn outcome(action: &[&Made]) -> String {
+    let mut text = Vec::new();
+    for (done, doing, is_such) in [
+        (
+            "hidden",
+            "hiding",
+            (|effect| matches!(effect, Effect::Hide(_))) as fn(Effect) -> bool,
+        ),
+        ("restored", "restoring", |effect| {
+            matches!(effect, Effect::Restore(_))
+        }),
+        ("deleted", "deleting", |effect| matches!(effect, Effect::Purge(_))),
+    ] {
+        let mut counts = action
+            .iter()
+            .filter(|made| made.effect.is_some_and(is_such))
+            .map(|made| made.events)
+            .peekable();
+        if counts.peek().is_some() {
+            text.push(match counts.sum() {
+                Some(events) => format!(", {} {done}", counted(events, "event")),
+                None => format!(", still {doing} events"),
+            });
+        }
     }
+    text.concat()
 }

@@ -4,7 +4,7 @@
 use std::sync::Arc;
 
 use axum::{
-    extract::{FromRequestParts, RawQuery, Request, State},
+    extract::{RawQuery, Request, State},
     response::{IntoResponse, Response},
 };
 use base64::{Engine as _, engine::general_purpose::URL_SAFE_NO_PAD as BASE64};
@@ -18,11 +18,11 @@ use hyper::{
 };
 use maud::html;
 
-use super::parts::{Failed, Page, field};
+use super::frame::{Console, Failed, Page};
 use crate::{
     http::{
         authorization::{HTTP_AUTH, REPLAYED, Signed},
-        html,
+        html::{self, field},
         response::plain,
         site::Site,
     },
@@ -43,25 +43,19 @@ const NAME: &str = "esker_session";
 /// The parameter of a link to sign in, and the purpose of its token.
 const TOKEN: &str = "token";
 
-/// An operator who is signed in.
-pub(super) struct SignedIn(pub(super) Operator);
-
-impl FromRequestParts<Arc<Site>> for SignedIn {
-    type Rejection = Response;
-
-    async fn from_request_parts(parts: &mut Parts, site: &Arc<Site>) -> Result<Self, Response> {
-        if parts.method != Method::GET && !is_from_own_page(&parts.headers) {
-            let text = "This request came from another site and was refused.";
-            return Err(html::problem(StatusCode::FORBIDDEN, text));
-        }
-        for token in tokens(&parts.headers) {
-            let checked = check(site, token, NAME).await;
-            if let Some((operator, _)) = checked.map_err(|error| Failed::from(error).into_response())? {
-                return Ok(Self(operator));
-            }
-        }
-        Err(sign_in_page())
+/// The operator who has sent a request. The error is the answer for anybody else.
+pub(super) async fn operator(site: &Site, parts: &Parts) -> Result<Operator, Box<Response>> {
+    if parts.method != Method::GET && !is_from_own_page(&parts.headers) {
+        let text = "This request came from another site and was refused.";
+        return Err(html::problem(StatusCode::FORBIDDEN, text).into());
     }
+    for token in tokens(&parts.headers) {
+        let checked = check(site, token, NAME).await;
+        if let Some((operator, _)) = checked.map_err(|error| Failed::from(error).into_response())? {
+            return Ok(operator);
+        }
+    }
+    Err(sign_in_page(site).into())
 }
 
 /// True for a request that one of the relay's own pages has caused. A cookie is sent for those of other ports and neighbouring domains too.
@@ -149,22 +143,22 @@ pub async fn sign_in_path(store: &Store, clock: Clock) -> Result<String, Error> 
     ))
 }
 
-fn sign_in_page() -> Response {
+fn sign_in_page(site: &Site) -> Response {
     let body = html! {
-        header { h1 { "Sign in" } }
-        main {
+        section.card {
+            h2 { "Sign in" }
             p {
                 "This page is for the relay's operators: anyone whose key is in " code { "relay.pubkey" } " or "
                 code { "relay.operators" } ", or who has a role."
             }
             p { button.main data-sign-in { "Sign in with your Nostr key" } }
-            p.problem role="alert" data-problem hidden {}
+            p.notice.problem role="alert" data-problem hidden {}
             p.small {
                 "If this browser has no key, run " code { "esker admin" } " on the relay's machine. It prints a sign-in link."
             }
         }
     };
-    let mut page = html::page("Sign in", "", &body);
+    let mut page = html::public("Sign in", &site.node.settings().info(), &body);
     *page.status_mut() = StatusCode::UNAUTHORIZED;
     page
 }
@@ -234,7 +228,7 @@ async fn begin(site: &Site, operator: Operator, headers: &HeaderMap) -> Page {
 }
 
 /// `POST /admin/session/end`: signs out, on every node.
-pub(super) async fn end(State(site): State<Arc<Site>>, _: SignedIn, headers: HeaderMap) -> Page {
+pub(super) async fn end(Console { site, headers, .. }: Console) -> Page {
     for token in tokens(&headers) {
         if let Some((_, id)) = check(&site, token, NAME).await? {
             site.node.use_token(id).await?;
@@ -246,8 +240,7 @@ pub(super) async fn end(State(site): State<Arc<Site>>, _: SignedIn, headers: Hea
 fn with_cookie(token: &str, seconds: i64, secure: &str) -> Response {
     let cookie = format!("{NAME}={token}; Path=/admin; HttpOnly; SameSite=Strict; Max-Age={seconds}{secure}");
     // A browser does not send a strict cookie with the answer to a link from elsewhere. So the page itself goes on.
-    let go_on =
-        html! { meta http-equiv="refresh" content="0;url=/admin"; main { a href="/admin" { "Continue" } } };
+    let go_on = html! { meta http-equiv="refresh" content="0;url=/admin"; main.public { a href="/admin" { "Continue" } } };
     let mut response = html::page("Esker", "", &go_on);
     let cookie = HeaderValue::from_str(&cookie).expect("base64 is a header value");
     response.headers_mut().insert(SET_COOKIE, cookie);

@@ -1,162 +1,186 @@
-//! The page with the settings. Operators see the forms that they may use.
+//! The page with the settings in force, each with its origin (RELAY-64). Operators see the forms that they may use.
 
-use std::sync::Arc;
+mod lists;
+pub(super) mod origin;
 
-use axum::{extract::State, response::Response};
 use maud::{Markup, html};
 
 use super::{
-    parts::{decide, form, framed, hidden, link},
-    session::SignedIn,
+    forms::{decide, form, hidden, labelled, link, list},
+    frame::{Console, Page},
+    members::role_options,
 };
 use crate::{
-    http::{html::foreign, site::Site},
-    settings::{ALL, ALLOWED, Change, METHODS, READERS, Settings, Subject, Value, WRITERS},
+    http::{
+        html::{counted, foreign},
+        people::People,
+    },
+    settings::{ALL, ALLOWED, Configured, METHODS, READERS, Subject, Value, WRITERS, author},
+    text::excerpt,
 };
 
-/// The subjects with a list, with their heading and an example.
-const LISTS: [(Subject, &str, &str); 4] = [
-    (Subject::Author, "Authors", "npub1…"),
-    (Subject::Kind, "Event kinds", "30023"),
-    (Subject::Address, "Addresses", "203.0.113.7 or 203.0.113.0/24"),
-    (Subject::Event, "Events", "note1…"),
-];
-
-pub(super) async fn page(State(site): State<Arc<Site>>, SignedIn(by): SignedIn) -> Response {
-    let settings = site.node.snapshot();
-    let may = |subject, entry: &str, value: fn(String) -> Value| {
-        let change = Change::new(subject, entry, Some(value(String::new())));
-        settings.check_permission(by, &change).is_ok()
-    };
-    let info = settings.info();
-    let mut texts = vec![
-        ("name", "Name", &info.name),
-        ("description", "Description", &info.description),
-        ("icon", "Icon URL", &info.icon),
-    ];
-    texts.retain(|(name, ..)| may(Subject::Relay, name, Value::Text));
-    let is_admin = may(Subject::Right, "", Value::Allowed);
+pub(super) async fn page(console: Console) -> Page {
+    let (settings, lists) = (&console.settings, lists::all(&console));
+    let holders = settings
+        .stored
+        .grants()
+        .filter_map(|(holder, _)| author(holder).ok());
+    let keys = holders
+        .chain(settings.configured_operators().map(|(key, _)| key))
+        .chain(origin::operators(&console));
+    let people = console
+        .look()
+        .people(keys.chain(lists.iter().flat_map(lists::Listed::people)).collect())
+        .await?;
+    let (info, configured) = (settings.info(), &settings.rules.info);
     let body = html! {
-        @if !texts.is_empty() { h2 { "Description" } }
-        @for (name, label, text) in texts {
-            (form(Subject::Relay, name, "text", &html! {
-                input.wide name="reason" maxlength="2000" aria-label=(label) placeholder=(label) value=(text);
-                button { "Save" }
-            }))
-            (origin(&settings, name))
+        p.small { "A change on this page overrides the configuration, at once and on every node." }
+        section.card {
+            h2 { "Description" }
+            (text(&console, &people, ("name", "Name"), &info.name, &configured.name))
+            (text(&console, &people, ("description", "Description"), &info.description, &configured.description))
+            (text(&console, &people, ("icon", "Icon URL"), &info.icon, &configured.icon))
         }
-        @if may(Subject::Relay, WRITERS, Value::Text) {
-            (who(&settings, WRITERS, "write", settings.limits_writers()))
-            (who(&settings, READERS, "read", settings.limits_readers()))
-        }
-        @for (subject, heading, example) in LISTS {
-            @let is_allowed = may(subject, "", Value::Denied) || may(subject, "", Value::Allowed);
-            (decisions(&settings, subject, heading, is_allowed))
-            @if is_allowed { (new_decision(subject, heading, example)) }
-        }
-        (decisions(&settings, Subject::Right, "Operators", is_admin))
-        @if is_admin {
-            (new_operator(&settings))
-            (decisions(&settings, Subject::Role, "Roles", true))
-            form.line method="post" action="/admin/change" {
-                (hidden("subject", Subject::Role.name())) (hidden("decision", "text"))
-                input.wide name="entry" required aria-label="New role" placeholder="New role";
-                input.wide name="reason" maxlength="200" aria-label="Description" placeholder="Description";
-                button { "Add" }
+        section.card {
+            h2 { "Access" }
+            ul.list {
+                li { (who(&console, &people, WRITERS, settings.limits_writers())) }
+                li { (who(&console, &people, READERS, settings.limits_readers())) }
             }
         }
+        (operators(&console, &people))
+        @for listed in &lists { (listed.card(&console, &people)) }
+        @if console.is_admin() && !settings.rules.configured.is_empty() { (configuration(&settings.rules.configured)) }
     };
-    framed(&site.node, "Settings", &body)
+    console.page("Settings", "Settings", body).await
 }
 
-/// Says that a change overrides the configuration, with a button that ends this.
-fn origin(settings: &Settings, entry: &str) -> Markup {
+/// The origin of an entry of the relay, with a button that leaves it to the configuration.
+fn source(console: &Console, people: &People, entry: &str, key: &str, configured: &str) -> Markup {
     html! {
-        @if settings.stored.get(Subject::Relay, entry).is_some() {
-            div.row {
-                span.small { "An operator has changed this, which overrides the configuration." }
-                (decide(Subject::Relay, entry, "clear", "Use the configuration"))
-            }
-        }
-    }
-}
-
-/// The choice between everyone and the allowed authors.
-fn who(settings: &Settings, entry: &str, verb: &str, is_limited: bool) -> Markup {
-    let (now, other, whom) = if is_limited {
-        ("Only allowed authors", ALL, "everyone")
-    } else {
-        ("Everyone except banned authors", ALLOWED, "only allowed authors")
-    };
-    let now = if entry == READERS && !is_limited {
-        "Everyone"
-    } else {
-        now
-    };
-    html! {
-        h2 { "Who may " (verb) }
         div.row {
-            span { (now) " may " (verb) "." }
-            (form(Subject::Relay, entry, "text", &html! { (hidden("reason", other)) button { "Let " (whom) " " (verb) } }))
-        }
-        (origin(settings, entry))
-    }
-}
-
-/// The decisions about a subject. Those who may change them can take them back.
-fn decisions(settings: &Settings, subject: Subject, heading: &str, is_allowed: bool) -> Markup {
-    html! {
-        h2 { (heading) }
-        ul.list {
-            @for (entry, value) in settings.stored.entries(subject) {
-                li.row {
-                    span {
-                        @match value {
-                            Value::Denied(_) => "Banned: ",
-                            Value::Allowed(_) if subject != Subject::Right => "Allowed: ",
-                            _ => {},
-                        }
-                        (link(subject, entry)) " " span.small { (foreign(value.text())) }
-                    }
-                    @if is_allowed { (decide(subject, entry, "clear", if matches!(value, Value::Denied(_)) { "Lift ban" } else { "Remove" })) }
+            @if console.settings.stored.get(Subject::Relay, entry).is_some() {
+                span.small.grow {
+                    (origin::stored(console, people, Subject::Relay, entry)) ". The configuration says “" (foreign(&excerpt(configured, 80))) "”."
                 }
+                @if console.may(Subject::Relay, entry, Value::Text) { (decide(Subject::Relay, entry, "clear", "Use the configuration")) }
+            } @else {
+                span.small { (origin::configured(console, key)) }
             }
         }
     }
 }
 
-/// The form for a new decision. It has no default, so pressing Enter too early decides nothing.
-fn new_decision(subject: Subject, heading: &str, example: &str) -> Markup {
+fn text(
+    console: &Console,
+    people: &People,
+    (entry, label): (&str, &str),
+    value: &str,
+    configured: &str,
+) -> Markup {
     html! {
-        form.line method="post" action="/admin/change" {
-            (hidden("subject", subject.name())) (hidden("ask", "yes"))
-            input.wide name="entry" required aria-label=(heading) placeholder=(example);
-            input.wide name="reason" maxlength="200" aria-label="Reason" placeholder="Reason";
-            select name="decision" required aria-label="Decision" {
-                option value="" { "Choose…" } option value="allow" { "Allow" } option value="deny" { "Ban" }
-            }
-            button { "Add" }
+        @if console.may(Subject::Relay, entry, Value::Text) {
+            (form(Subject::Relay, "text", &html! {
+                (hidden("entry", entry)) (labelled(label, &html! { input name="reason" maxlength="2000" value=(value); })) button { "Save" }
+            }))
+        } @else {
+            p { b { (label) ": " } (foreign(value)) }
         }
+        (source(console, people, entry, &format!("relay.{entry}"), configured))
     }
 }
 
-/// The form that gives somebody a role or a single method. A role gets methods in the same way.
-fn new_operator(settings: &Settings) -> Markup {
+/// The choice between everyone and the members.
+fn who(console: &Console, people: &People, entry: &str, is_limited: bool) -> Markup {
+    let (rules, members) = (
+        &console.settings.rules,
+        counted(console.settings.members().len() as u64, "member"),
+    );
+    let has_list = !rules.lists.only_allowed && !rules.lists.authors.allowed.is_empty();
+    let (verb, key, is_configured) = match entry {
+        WRITERS if has_list => ("write", "policy.allowed_authors", true),
+        WRITERS => ("write", "policy.writers", rules.lists.only_allowed),
+        _ => ("read", "policy.readers", rules.only_allowed_read),
+    };
+    let (other, whom) = if is_limited {
+        (ALL, "everyone")
+    } else {
+        (ALLOWED, "only members")
+    };
+    let switch = html! { (hidden("entry", entry)) (hidden("reason", other)) (hidden("ask", "yes")) button { "Let " (whom) " " (verb) "…" } };
     html! {
-        form.line method="post" action="/admin/change" {
-            (hidden("subject", Subject::Right.name())) (hidden("decision", "allow"))
-            input.wide name="entry" required aria-label="Public key or role" placeholder="npub1… or a role";
-            select name="right" required aria-label="Permission" {
+        div.row {
+            b { @if is_limited { "Only members may " (verb) " (" (members) ")" } @else { "Everyone may " (verb) } }
+            @if console.may(Subject::Relay, entry, Value::Text) { (form(Subject::Relay, "text", &switch)) }
+        }
+        (source(console, people, entry, key, if is_configured { ALLOWED } else { ALL }))
+    }
+}
+
+fn operators(console: &Console, people: &People) -> Markup {
+    let (settings, is_admin) = (&console.settings, console.is_admin());
+    let row = |what: Markup, origin: Markup, button: Markup| html! { div.row { div.grow { (what) div.small { (origin) } } @if is_admin { (button) } } };
+    let configured = settings.configured_operators().map(|(key, name)| {
+        row(
+            html! { (people.link(key)) " with every right" },
+            origin::configured(console, name),
+            html! {},
+        )
+    });
+    let granted = settings.stored.entries(Subject::Right).map(|(entry, _)| {
+        row(
+            link(people, Subject::Right, entry),
+            origin::stored(console, people, Subject::Right, entry),
+            decide(Subject::Right, entry, "clear", "Revoke"),
+        )
+    });
+    let roles = settings.stored.roles().map(|(id, text)| {
+        let is_own = settings.stored.get(Subject::Role, id).is_some();
+        row(
+            html! { b { (foreign(id)) } },
+            foreign(text),
+            html! { @if is_own { (decide(Subject::Role, id, "clear", "Delete…")) } },
+        )
+    });
+    // A role gets methods in the same way as a key.
+    let grant = html! {
+        (labelled("Public key or role", &html! { input name="entry" required placeholder="npub1…"; }))
+        (labelled("Permission", &html! {
+            select name="right" required {
                 option value="" { "Choose…" }
-                optgroup label="Roles" {
-                    @for (id, text) in settings.stored.roles() { option value=(id) { (id) ": " (text) } }
-                }
-                optgroup label="NIP-86 methods" {
-                    @for (method, _) in METHODS.iter().filter(|(_, call)| call.can_be_given()) { option { (method) } }
-                }
+                optgroup label="Roles" { (role_options(console)) }
+                optgroup label="NIP-86 methods" { @for (method, _) in METHODS.iter().filter(|(_, call)| call.can_be_given()) { option { (method) } } }
             }
-            button { "Add" }
+        }))
+        button { "Grant" }
+    };
+    let role = html! {
+        (labelled("New role", &html! { input name="entry" required; }))
+        (labelled("What it is for", &html! { input name="reason" maxlength="200"; }))
+        button { "Add" }
+    };
+    html! {
+        section.card { h2 { "Operators" } (list(configured.chain(granted), "No key may sign in.")) @if is_admin { (form(Subject::Right, "allow", &grant)) } }
+        section.card { h2 { "Roles" } (list(roles, "")) @if is_admin { (form(Subject::Role, "text", &role)) } }
+    }
+}
+
+/// Every key of the configuration.
+fn configuration(values: &[Configured]) -> Markup {
+    let rows = |is_chosen: bool| {
+        let rows = values
+            .iter()
+            .filter(move |value| value.origin.is_some() == is_chosen);
+        rows.map(|Configured { key, value, origin }| {
+            html! { div.row { code { b { (key) } " = " (foreign(&excerpt(value, 300))) } @if let Some(origin) = origin { span.small { (foreign(origin)) } } } }
+        })
+    };
+    html! {
+        section.card {
+            h2 { "Configuration" }
+            p.small { "As this node has loaded it, before the changes above." }
+            (list(rows(true), "Every key has its default."))
+            details { summary { "Keys with their defaults" } (list(rows(false), "")) }
         }
-        p.small { "The keys in " code { "relay.pubkey" } " and " code { "relay.operators" } " have full access." }
     }
 }

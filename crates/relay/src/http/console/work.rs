@@ -1,179 +1,178 @@
-//! The page with the work behind the relay: services, slow queries, and the jobs, streams, locks and schedules of apps that
-//! share the store. Only admins see what may contain the data of others (RELAY-32).
+//! The work behind the relay: mirrors, hooks, services and slow queries, and the pages of `esker dashboard` for the jobs, streams, locks
+//! and schedules in its store (RELAY-66). Only admins see what may contain the data of others (RELAY-32).
 
-use std::sync::Arc;
-
-use axum::{body::Bytes, extract::State};
-use esker_coord_api::{
-    DeadPage, Inspection, Job, Outbox, Queue, QueueInspection, QueueOptions, Result, Store,
-};
+use axum::body::Bytes;
+use esker_coord_api::{Inspection, QueueInspection};
+use esker_dashboard::internal::{self as dashboard, Problem};
 use hyper::StatusCode;
 use maud::{Markup, html};
 
 use super::{
-    parts::{Page, field, framed, hidden, list, see},
-    session::SignedIn,
+    forms::{list, see},
+    frame::{Console, Failed, Page},
 };
 use crate::{
-    http::{
-        html::{self, ago, foreign, number},
-        site::Site,
+    http::html::{ago, field, foreign, number},
+    services::{
+        hooks::Listed,
+        leader::leader,
+        status::{Health, Status},
     },
-    settings::Action,
-    text::{duration, excerpt},
+    text::excerpt,
 };
 
-/// The failed jobs that are shown of a queue.
-const FAILED: i64 = 20;
+const FOR_ADMINS: &str = "Only relay admins may do this.";
 
-pub(super) async fn page(State(site): State<Arc<Site>>, SignedIn(by): SignedIn) -> Page {
-    let (node, now) = (&site.node, site.node.clock.now());
-    let is_admin = node.settings().may(by, Action::Inspect).is_ok();
-    let inspection = node.coordination.inspect().await?;
-    let mut queues = Vec::new();
-    for queue in &inspection.queues {
-        let failed = if is_admin && queue.dead > 0 {
-            failed_jobs(&node.coordination, &queue.name).await?
-        } else {
-            html! {}
-        };
-        queues.push(html! { (counts(queue)) (failed) });
-    }
-    let services = site
-        .services
-        .list
-        .iter()
-        .map(|service| row(&service.name, &excerpt(&service.describe(), 400)));
-    let slow = site.relay.slow_queries.past().into_iter().map(|slow| {
-        row(
-            &slow.filters,
-            &format!("{} ms, {}", slow.worked.as_millis(), ago(now - slow.at)),
-        )
-    });
-    let body = html! {
-        @if is_admin {
-            h2 { "Mirrors and other services" } (list(services))
-            h2 { "Slow queries" } (list(slow))
+pub(super) async fn page(console: Console) -> Page {
+    let store = &console.site.node.coordination;
+    if !console.parameter("queue").is_empty() {
+        if !console.is_admin() {
+            return console.problem(StatusCode::FORBIDDEN, FOR_ADMINS).await;
         }
-        h2 { "Queues" } (list(queues))
-        @if is_admin { (others(&inspection, now)) } @else { p.small { "Only admins see more." } }
+        return match dashboard::show(store, console.query()).await {
+            Ok(view) => console.page("Work", &view.title, view.body).await,
+            Err(Problem {
+                0: status, 1: text, ..
+            }) => console.problem(status, &text).await,
+        };
+    }
+    let inspection = store.inspect().await?;
+    let body = if console.is_admin() {
+        match dashboard::overview(store, &inspection).await {
+            Ok(view) => {
+                html! { (services(&console, &inspection).await?) (view.body) (slow_queries(&console)) }
+            }
+            Err(Problem {
+                0: status, 1: text, ..
+            }) => return console.problem(status, &text).await,
+        }
+    } else {
+        let queue = |queue: &QueueInspection| html! { div.row { b { (foreign(&queue.name)) } span.small { (counts(queue)) } } };
+        html! { h2 { "Queues" } div.card { (list(inspection.queues.iter().map(queue), "No queues.")) } p.small { "Only admins see more." } }
     };
-    Ok(framed(node, "Work", &body))
+    console.page("Work", "Work", body).await
 }
 
-fn row(name: &str, about: &str) -> Markup {
-    html! { div.row { span { (foreign(name)) } span.small { (foreign(about)) } } }
-}
-
-fn counts(queue: &QueueInspection) -> Markup {
+fn counts(queue: &QueueInspection) -> String {
     let [ready, scheduled, running, dead] =
         [queue.ready, queue.scheduled, queue.running, queue.dead].map(number);
-    row(
-        &queue.name,
-        &format!("{ready} ready, {scheduled} scheduled, {running} running, {dead} failed"),
-    )
+    format!("{ready} ready, {scheduled} scheduled, {running} running, {dead} dead")
 }
 
-async fn failed_jobs(store: &Store, name: &str) -> Result<Markup> {
-    let button = |job: &str, action: &str, label: &str| {
-        html! {
-            form method="post" action="/admin/jobs" {
-                (hidden("queue", name)) (hidden("job", job)) button name="action" value=(action) { (label) }
-            }
+fn badge(health: Health) -> Markup {
+    html! {
+        @match health {
+            Health::Working => span.badge.good { "working" },
+            Health::Lagging => span.badge.warn { "behind" },
+            Health::Unsteady => span.badge.warn { "unsteady" },
+            Health::Failing => span.badge.bad { "failing" },
+            Health::Finished => span.badge { "finished" },
+            Health::Elsewhere => span.badge.warn { "unknown" },
         }
+    }
+}
+
+fn item(name: &str, badge: &Markup, text: &str) -> Markup {
+    html! { div.row { b { (foreign(name)) } (badge) } div.small { (foreign(&excerpt(text, 600))) } }
+}
+
+async fn services(console: &Console, inspection: &Inspection) -> Result<Markup, Failed> {
+    let (services, node) = (&console.site.services, &console.site.node);
+    let (mut statuses, controls) = (
+        services.statuses(node, leader(inspection)).await?,
+        node.coordination.controls().await?,
+    );
+    let mirrors: Vec<_> = statuses.drain(..services.mirrors.len()).collect();
+    let hook = |hook: &Listed| {
+        let worker = statuses
+            .iter()
+            .position(|status| Some(&status.name) == hook.service.as_ref());
+        let worker = worker.map(|index| statuses.remove(index));
+        let queue = inspection.queues.iter().find(|queue| queue.name == hook.queue);
+        hook_item(hook, worker, queue, controls.of_queue(&hook.queue).paused)
     };
-    let page = DeadPage {
-        limit: FAILED,
-        ..DeadPage::default()
+    let hooks: Vec<_> = services.hooks.iter().map(hook).collect();
+    let status = |status: &Status| {
+        item(
+            status.name.trim_start_matches("mirror "),
+            &badge(status.health),
+            &status.text,
+        )
     };
-    let jobs = queue_of(store, name)?.dead_jobs(page).await?;
     Ok(html! {
-        @for job in jobs {
-            div.row { span.small { (foreign(&described(&job))) } (button(&job.id.to_string(), "retry", "Retry")) }
+        div.pair {
+            section.card { h2 { "Mirrors" } (list(mirrors.iter().map(status), "The configuration has no [[mirror]].")) }
+            section.card { h2 { "Hooks" } (list(hooks, "The configuration has no [[hook]].")) }
         }
-        div.row { (button("", "retry", "Retry all")) (button("", "delete", "Delete all failed jobs")) }
+        section.card { h2 { "Services" } (list(statuses.iter().map(status), "")) }
     })
 }
 
-/// The queue that an inspection names, which may be that of an outbox.
-fn queue_of(store: &Store, name: &str) -> Result<Queue> {
-    match Outbox::of_queue_name(name) {
-        Some(outbox) => Ok(store.outbox(outbox)?.queue().clone()),
-        None => store.queue(name, QueueOptions::default()),
-    }
-}
-
-fn described(job: &Job) -> String {
-    let payload = String::from_utf8_lossy(job.payload.as_bytes());
-    format!(
-        "Job {}, {} of {} attempts: {}. {}",
-        job.id,
-        job.attempts,
-        job.options.max_attempts,
-        excerpt(job.last_error.as_deref().unwrap_or("no error message"), 300),
-        excerpt(&payload, 200)
-    )
-}
-
-/// The streams, locks and schedules.
-fn others(inspection: &Inspection, now: i64) -> Markup {
-    let streams = inspection.streams.iter().map(|stream| {
-        let behind = stream.consumers.iter().map(|consumer| match consumer.lag {
-            0 => format!("{} is up to date", consumer.name),
-            lag => format!("{} is {} behind", consumer.name, number(lag.unsigned_abs())),
-        });
-        let parts: Vec<_> = [format!("latest offset {}", stream.last)]
-            .into_iter()
-            .chain(behind)
-            .collect();
-        row(&stream.name, &parts.join("; "))
-    });
-    let locks = inspection.locks.iter().map(|lock| {
-        row(
-            &lock.name,
-            &format!(
-                "held by {}, expires in {}",
-                lock.owner,
-                duration(lock.expires_in_s)
-            ),
-        )
-    });
-    let schedules = inspection.schedules.iter().map(|schedule| {
-        let due = match schedule.next - now {
-            ..=0 => "due".into(),
-            seconds => format!("due in {}", duration(seconds)),
-        };
-        row(
-            &schedule.name,
-            &format!("{} into queue {}, {due}", schedule.spec, schedule.queue),
-        )
-    });
+/// A hook whose worker runs is still in trouble if its deliveries fail.
+fn hook_item(
+    hook: &Listed,
+    worker: Option<Status>,
+    queue: Option<&QueueInspection>,
+    is_paused: bool,
+) -> Markup {
+    let (health, text) = worker.map_or_else(
+        || {
+            (
+                Health::Working,
+                format!("fills the queue {} for your own workers", hook.queue),
+            )
+        },
+        |status| (status.health, status.text),
+    );
+    let badge = match queue {
+        _ if is_paused => html! { span.badge.warn { "paused" } },
+        _ if health != Health::Working => badge(health),
+        Some(queue) if queue.dead > 0 => html! { span.badge.bad { "has dead jobs" } },
+        Some(queue) if queue.scheduled > 0 => html! { span.badge.warn { "retrying" } },
+        Some(queue) if queue.oldest_ready_s > Some(60) => badge(Health::Lagging),
+        _ => badge(health),
+    };
     html! {
-        h2 { "Streams" } (list(streams))
-        h2 { "Locks" } (list(locks))
-        h2 { "Schedules" } (list(schedules))
-    }
-}
-
-/// `POST /admin/jobs`: tries failed jobs again, or deletes them. Without an id, that means all of the queue.
-pub(super) async fn change_jobs(State(site): State<Arc<Site>>, SignedIn(by): SignedIn, body: Bytes) -> Page {
-    if site.node.settings().may(by, Action::Inspect).is_err() {
-        return Ok(html::problem(
-            StatusCode::FORBIDDEN,
-            "Only relay admins may do this.",
-        ));
-    }
-    let queue = queue_of(&site.node.coordination, &field(&body, "queue"))?;
-    match (&*field(&body, "action"), &*field(&body, "job")) {
-        ("retry", "") => drop(queue.redrive_all().await?),
-        ("delete", "") => drop(queue.purge_dead().await?),
-        ("retry", job) => drop(queue.redrive(job.parse().unwrap_or_default()).await?),
-        _ => {
-            return Ok(html::problem(
-                StatusCode::BAD_REQUEST,
-                "The form contains an unknown action.",
-            ));
+        (item(&hook.name, &badge, &text))
+        @if let Some(queue) = queue {
+            @let name: String = form_urlencoded::byte_serialize(queue.name.as_bytes()).collect();
+            a.small href={ "?queue=" (name) @if queue.dead > 0 { "&state=dead" } } { (counts(queue)) }
         }
     }
-    Ok(see("/admin/work"))
+}
+
+fn slow_queries(console: &Console) -> Markup {
+    let past = console.site.relay.slow_queries.past().into_iter();
+    let items = past.map(|slow| {
+        html! { code { (foreign(&slow.filters)) } div.small { (slow.worked.as_millis()) " ms, " (ago(console.now - slow.at)) } }
+    });
+    html! { h2 { "Slow queries" } div.card { (list(items, "None on this node.")) } }
+}
+
+/// `POST /admin/work`: a button of the dashboard's pages.
+pub(super) async fn change(console: Console, form: Bytes) -> Page {
+    act(&console, &form, console.query()).await
+}
+
+/// `POST /admin/jobs`: retries or deletes dead jobs. Without an id, that means all of the queue.
+pub(super) async fn change_dead_jobs(console: Console, form: Bytes) -> Page {
+    let fields = [("name", "queue"), ("job", "job"), ("action", "action")]
+        .map(|(name, own)| (name, field(&form, own)));
+    let fields = fields.iter().filter(|(_, value)| !value.is_empty());
+    let form = form_urlencoded::Serializer::new(String::new())
+        .extend_pairs(fields)
+        .finish();
+    act(&console, form.as_bytes(), "").await
+}
+
+async fn act(console: &Console, form: &[u8], query: &str) -> Page {
+    if !console.is_admin() {
+        return console.problem(StatusCode::FORBIDDEN, FOR_ADMINS).await;
+    }
+    match dashboard::act(&console.site.node.coordination, form, query).await {
+        Ok(next) => Ok(see(&format!("/admin/work{next}"))),
+        Err(Problem {
+            0: status, 1: text, ..
+        }) => console.problem(status, &text).await,
+    }
 }

@@ -151,7 +151,7 @@ fn reply(handlers: &Handlers, batch: Vec<Waiting>, answers: impl IntoIterator<It
     let counters = &handlers.node.counters;
     for (Waiting { offer, event, .. }, handled) in batch.into_iter().zip(answers) {
         match handled {
-            Handled::Inserted(outcome) => answer(counters, offer, &event, &outcome),
+            Handled::Inserted(outcome) => answer(counters, &handlers.node.arrivals, offer, &event, &outcome),
             Handled::Accepted(text) => offer.answer(event.id(), true, &text),
             Handled::Refused(reason) => {
                 counters.refused(Refusal::Policy).increment();

@@ -62,7 +62,7 @@ fn notes(author: u64, number: i64) -> Vec<Event> {
 async fn relay_35_an_undo_brings_back_every_event_that_no_other_ban_hides() {
     let events = [notes(1, 300), vec![event(1, 5, 0, &[]), event(2, 1, 0, &[])]].concat();
     let node = node_with(settings(|_| {}), &events).await;
-    assert_eq!(count(&node, Target::Author(key(1))).await.unwrap(), 300);
+    assert_eq!(count(&node, &[Target::Author(key(1))]).await.unwrap(), 300);
     let (case, hidden) = make(&node, ban(Subject::Author, &key(1))).await;
     assert_eq!((hidden, counts(&node).await), (Some(300), (2, vec![300])));
     assert_eq!(make(&node, ban(Subject::Event, &events[0].id())).await.1, Some(0));
@@ -71,7 +71,7 @@ async fn relay_35_an_undo_brings_back_every_event_that_no_other_ban_hides() {
         Some(&events[0])
     );
 
-    let undone = node.undo(Operator::Local, case).await.unwrap();
+    let undone = node.undo(Operator::Local, &[case]).await.unwrap();
     // The regular look leaves the work to the change, which counts the events.
     Moderation(&node).look_at_cases().await.unwrap();
     Moderation(&node).carry_out_pending().await.unwrap();
@@ -145,7 +145,7 @@ async fn relay_35_a_ban_reaches_an_event_once_its_author_is_no_operator() {
             .await
             .is_err()
     );
-    node.undo(Operator::Local, role).await.unwrap();
+    node.undo(Operator::Local, &[role]).await.unwrap();
     until(async || counts(&node).await == (0, vec![1, 1])).await;
     leader.abort();
 }

@@ -62,7 +62,7 @@ fn relay_32_each_operator_may_what_its_methods_do() {
     assert!(refusal(&settings, SCRIBE, &ban(Subject::Kind, &1)).ends_with("`disallowkind`"));
     let counts = [ADMIN, MODERATOR, SCRIBE].map(|person| settings.methods_of(operator(person)).len());
     // The three methods for invites need members.
-    assert_eq!(counts, [METHODS.len() - 3, 20, 12]);
+    assert_eq!(counts, [METHODS.len() - 3, 23, 13]);
 }
 
 #[test]
@@ -131,7 +131,7 @@ fn relay_32_undoing_the_deletion_of_a_role_gives_it_back_to_its_holders() {
     let methods =
         |settings: &Settings| [SCRIBE, MODERATOR].map(|person| settings.methods_of(operator(person)).len());
     let deleted = settings.make(clear(Subject::Role, &"scribe"));
-    assert_eq!(methods(&settings), [11, 20]);
+    assert_eq!(methods(&settings), [12, 23]);
     let undoing = settings.stored.undoable(deleted).unwrap().undoing();
     assert_eq!(undoing.len(), 3);
     assert_eq!(

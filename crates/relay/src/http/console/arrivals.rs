@@ -1,0 +1,208 @@
+//! The page on which an operator reviews a wave: the new keys, or the arrivals with one text, word or address (RELAY-62).
+
+use esker_events_api::Error;
+use esker_nostr::Event;
+use hyper::StatusCode;
+use ipnet::IpNet;
+use maud::{Markup, html};
+
+use super::{
+    events,
+    forms::{ban, decide, paged, selection},
+    frame::{Console, Page},
+};
+use crate::{
+    http::{
+        html::{ago, counted, number},
+        look::Recent,
+    },
+    node::{Arrival, TOGETHER},
+    services::arrivals::find_new_keys,
+    settings::{Subject, Value},
+    text::has_word,
+};
+
+/// The latest arrivals that are searched for a word.
+const SEARCHED: usize = 3000;
+
+/// A time up to now, by its name in URLs and its seconds.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) struct Period(&'static str, i64);
+
+impl Period {
+    const ALL: [Self; 3] = [Self("Hour", 3600), Self("Day", 86_400), Self::WEEK];
+    pub(super) const WEEK: Self = Self("Week", 7 * 86_400);
+
+    pub(super) fn of(console: &Console) -> Self {
+        let name = console.parameter("period");
+        Self::ALL
+            .into_iter()
+            .find(|period| period.0 == name)
+            .unwrap_or(Self::ALL[1])
+    }
+
+    /// Its arrivals, after a look for new keys among the latest.
+    pub(super) async fn recent(self, console: &Console) -> Result<Recent<'_>, Error> {
+        find_new_keys(&console.site.node).await?;
+        Ok(self.known(console))
+    }
+
+    pub(super) fn known(self, console: &Console) -> Recent<'_> {
+        Recent::new(&console.site.node, self.1)
+    }
+
+    pub(super) fn link(self, name: &str, value: &str) -> String {
+        let mut query = form_urlencoded::Serializer::new(String::new());
+        format!(
+            "/admin/arrivals?{}",
+            query
+                .append_pair(name, value)
+                .append_pair("period", self.0)
+                .finish()
+        )
+    }
+
+    pub(super) fn switch(self, console: &Console) -> Markup {
+        html! {
+            nav.switch aria-label="Period" {
+                @for period in Self::ALL { a href=(console.with("period", period.0)) aria-current=[(period == self).then_some("true")] { (period.0) } }
+            }
+        }
+    }
+}
+
+/// Says which events the lists are about.
+pub(super) fn coverage(console: &Console, recent: &Recent<'_>) -> Markup {
+    html! {
+        p.small {
+            (counted(recent.arrivals.len() as u64, "event")) " arrived, whatever date they claim. Private ones are not counted."
+            @if let Some(at) = recent.cut_at { " The oldest that this node remembers arrived " (ago(console.now - at)) "." }
+        }
+    }
+}
+
+pub(super) fn unknown(authors: usize) -> Markup {
+    html! { @if authors > 0 { p.small { "Still looking up " (counted(authors as u64, "author")) ", who may be new too." } } }
+}
+
+/// The latest arrivals with a word, and the number of those that were searched.
+pub(super) async fn with_word(
+    console: &Console,
+    recent: &Recent<'_>,
+    word: &str,
+) -> Result<(Vec<(i64, Event)>, usize), Error> {
+    let offsets: Vec<_> = recent
+        .arrivals
+        .iter()
+        .take(SEARCHED)
+        .map(|arrival| arrival.offset)
+        .collect();
+    let (searched, word) = (offsets.len(), word.to_lowercase());
+    let found = console
+        .look()
+        .at(offsets, |event| has_word(&event.content().to_lowercase(), &word))
+        .await?;
+    Ok((found, searched))
+}
+
+pub(super) async fn page(console: Console) -> Page {
+    let period = Period::of(&console);
+    let [text, word, address] = ["text", "word", "address"].map(|name| console.parameter(name));
+    let recent = period.recent(&console).await?;
+    let each = |test: &dyn Fn(&Arrival) -> bool| {
+        recent
+            .arrivals
+            .iter()
+            .filter(|arrival| test(arrival))
+            .map(|arrival| (*arrival, 1))
+            .collect()
+    };
+    let by_author = |test: &dyn Fn(&Arrival) -> bool| {
+        let tallies = recent
+            .by(|arrival| test(arrival).then_some(arrival.author))
+            .into_iter();
+        tallies.map(|(_, tally)| (tally.latest, tally.events)).collect()
+    };
+    // A row stands for one event, or for an author with a number of events.
+    let (title, about, is_by_author, found): (_, _, _, Vec<(Arrival, u64)>) =
+        if let Ok(text) = u64::from_str_radix(&text, 16) {
+            let about =
+                html! { p.small { "These begin with the same text, apart from numbers and punctuation." } };
+            (
+                "Repeated content".to_owned(),
+                about,
+                false,
+                each(&|arrival| arrival.text == Some(text)),
+            )
+        } else if !word.is_empty() {
+            let (found, searched) = with_word(&console, &recent, &word).await?;
+            let about = html! { p.small { "The latest " (number(searched as u64)) " were searched." } };
+            let has = |arrival: &Arrival| {
+                found
+                    .binary_search_by(|(offset, _)| arrival.offset.cmp(offset))
+                    .is_ok()
+            };
+            (format!("Arrivals with “{word}”"), about, false, each(&has))
+        } else if let Ok(network) = address.parse::<IpNet>() {
+            if !console.may(Subject::Address, "", Value::Denied) {
+                return console
+                    .problem(
+                        StatusCode::FORBIDDEN,
+                        "Only those who may block addresses see them.",
+                    )
+                    .await;
+            }
+            let sender = recent.senders();
+            let block = decide(Subject::Address, &address, "deny", "Block this address…");
+            (
+                format!("Authors from {}", network.addr()),
+                block,
+                true,
+                by_author(&|arrival| sender(arrival).is_some_and(|own| network.contains(&own))),
+            )
+        } else {
+            let (new, authors) = recent.new_keys();
+            (
+                "New keys".to_owned(),
+                unknown(authors),
+                true,
+                by_author(&|arrival| new.contains(&arrival.author)),
+            )
+        };
+    let (shown, pages) = paged(&console, "page", &found, TOGETHER);
+    let events = console
+        .look()
+        .at(shown.iter().map(|(arrival, _)| arrival.offset).collect(), |_| {
+            true
+        })
+        .await?;
+    let people = console
+        .look()
+        .people(events::people_in(events.iter().map(|(_, event)| event)))
+        .await?;
+    let row = |(arrival, count): &(Arrival, u64)| {
+        let (_, event) = events.iter().find(|(offset, _)| *offset == arrival.offset)?;
+        let more = if *count > 1 {
+            format!(", the latest of {}", number(*count))
+        } else {
+            String::new()
+        };
+        Some(events::row(
+            &console,
+            &people,
+            event,
+            &format!(", arrived {}{more}", ago(console.now - arrival.at)),
+        ))
+    };
+    let choices = if is_by_author {
+        ban(&console, Subject::Author, "Ban authors…")
+    } else {
+        events::choices(&console)
+    };
+    let body = html! {
+        div.row { (coverage(&console, &recent)) (period.switch(&console)) }
+        (about)
+        div.card #page { (selection(shown.iter().filter_map(row).collect(), &choices, "None in this period.")) (pages) }
+    };
+    console.page("Overview", &title, body).await
+}

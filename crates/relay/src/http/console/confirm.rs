@@ -1,0 +1,279 @@
+//! The question before a change, which says what it will affect and what it leaves out (RELAY-67).
+
+use esker_nostr::{PublicKey, text::without_secret_keys};
+use hyper::Uri;
+use ipnet::IpNet;
+use maud::{Markup, html};
+
+use super::{
+    actions::{Asked, DISMISS, failure},
+    arrivals::{self, Period},
+    events,
+    forms::{form, hidden, link, list, reason},
+    frame::{Console, Failed, Page},
+};
+use crate::{
+    http::html::{counted, foreign, number},
+    services::moderation,
+    settings::{ALLOWED, Change, READERS, Subject, Target, WRITERS, author},
+};
+
+/// The events that a question shows as examples.
+const EXAMPLES: usize = 5;
+
+/// The title of a question, what the change affects, and the label of its button.
+type Question = (String, Markup, String);
+
+pub(super) async fn page(console: &Console, mut asked: Asked, back: &Uri) -> Page {
+    let checked = match console
+        .site
+        .node
+        .check_each(console.by, asked.changes.clone())
+        .await
+    {
+        Ok(checked) => checked,
+        Err(error) => return failure(console, &error).await,
+    };
+    let (mut changes, mut skipped) = (Vec::new(), Vec::new());
+    for (change, checked) in asked.changes.iter().zip(checked) {
+        match checked.and_then(|change| has_effect(console, &asked, change)) {
+            Ok(change) => changes.push(change),
+            Err(reason) => skipped.push((change.entry.clone(), without_secret_keys(&reason))),
+        }
+    }
+    if let (true, Some((_, reason))) = (changes.is_empty(), skipped.first()) {
+        return console.refuse(reason).await;
+    }
+    asked.changes = changes;
+    let (title, text, button) = question(console, &asked).await?;
+    let entries = asked.changes.iter().map(|change| &change.entry);
+    let keys = entries
+        .chain(skipped.iter().map(|(entry, _)| entry))
+        .filter_map(|entry| author(entry).ok());
+    let keys: Vec<_> = keys.filter(|_| asked.subject == Subject::Author).collect();
+    let people = console.look().people(keys).await?;
+    let fields = html! {
+        @for change in &asked.changes { (hidden("entry", &change.entry)) }
+        (hidden("confirmed", "yes")) (hidden("back", &back.to_string()))
+        @if asked.decision == "deny" && asked.subject != Subject::Quarantine { (reason(&asked.reason)) } @else { (hidden("reason", &asked.reason)) }
+        button.main.danger[asked.decision != "clear" || asked.subject == Subject::Role] { (button) }
+    };
+    let body = html! {
+        section.card { (text) (form(asked.subject, &asked.decision, &fields)) a href=(back) { "Cancel" } }
+        @if !skipped.is_empty() {
+            h2 { "Left out" }
+            div.card {
+                (list(skipped.iter().map(|(entry, reason)| html! { (link(&people, asked.subject, &without_secret_keys(entry))) ": " (foreign(reason)) }), ""))
+            }
+        }
+        @if asked.subject == Subject::Author || asked.changes.len() > 1 && asked.subject != Subject::Event {
+            h2 { "Affected" }
+            div.card {
+                (list(asked.changes.iter().map(|change| html! {
+                    (link(&people, asked.subject, &change.entry)) " "
+                    @if let Some(key) = Target::of(change).and_then(Target::author) { (super::members::badges(console, key)) }
+                }), ""))
+            }
+        }
+    };
+    console.page("", &title, body).await
+}
+
+/// Passes a change on, or says why it would not do what its button promises.
+fn has_effect(console: &Console, asked: &Asked, change: Change) -> Result<Change, String> {
+    let settings = &console.settings;
+    if let Some(key) = Target::of(&change)
+        .and_then(Target::author)
+        .filter(|_| asked.decision == DISMISS)
+    {
+        if settings.stays_member(key) {
+            return Err("the configuration makes this key a member; remove it there".into());
+        }
+        if !console.is_admin() && settings.roles_of(key).next().is_some() {
+            return Err("this member has a role, which only an admin may take away".into());
+        }
+        return settings
+            .is_member(&key)
+            .then_some(change)
+            .ok_or_else(|| "this key is not a member".into());
+    }
+    match settings.stored.get(change.subject, &change.entry) {
+        None if change.value.is_none() => Err("no operator has decided about it".into()),
+        _ => Ok(change),
+    }
+}
+
+async fn question(console: &Console, asked: &Asked) -> Result<Question, Failed> {
+    let (node, count, entry) = (
+        &console.site.node,
+        asked.changes.len() as u64,
+        &*asked.changes[0].entry,
+    );
+    let targets: Vec<_> = asked.changes.iter().filter_map(Target::of).collect();
+    let what = match count {
+        1 => format!("this {}", asked.subject.name()),
+        _ => counted(count, asked.subject.name()),
+    };
+    let undo = html! { p { "Undoing this within " (counted(console.settings.rules.undo_days.into(), "day")) " brings them back." } };
+    Ok(match (asked.subject, &*asked.decision) {
+        (Subject::Author, "deny") => {
+            let events = counted(moderation::count(node, &targets).await?, "event");
+            let keys: Vec<PublicKey> = targets.iter().filter_map(|target| target.author()).collect();
+            let members = keys.iter().filter(|key| console.settings.is_member(key)).count() as u64;
+            let text = html! {
+                p { "The relay then refuses their events, and hides the " b { (events) } " that it has of them." }
+                @if members > 0 { p.alarm { "This includes " (counted(members, "member")) "." } }
+                (undo)
+            };
+            (format!("Ban {what}?"), text, format!("Ban and hide {events}"))
+        }
+        (Subject::Event, "deny") => {
+            let events = counted(moderation::count(node, &targets).await?, "event");
+            let examples = console
+                .look()
+                .events(
+                    targets
+                        .iter()
+                        .take(EXAMPLES)
+                        .filter_map(|target| target.event())
+                        .collect(),
+                )
+                .await?;
+            let text = html! { p { "This hides " b { (events) } ". Their authors can still write." } (undo) (shown(console, &examples).await?) };
+            (format!("Remove {what}?"), text, format!("Remove {events}"))
+        }
+        (Subject::Quarantine, _) => {
+            let mut held = 0;
+            for change in &asked.changes {
+                held += moderation::count_held(node, change.entry.parse().unwrap_or_default()).await?;
+            }
+            let events = counted(held, "event");
+            let text = html! { p { "This deletes the " b { (events) } " that the ban has hidden. It cannot be undone." } };
+            ("Delete forever?".into(), text, format!("Delete {events} forever"))
+        }
+        (Subject::Word | Subject::Kind | Subject::Address, "deny") if count == 1 => (
+            format!("Ban {what}?"),
+            refusal(console, asked.subject, entry).await?,
+            format!("Ban {what}"),
+        ),
+        _ => of_settings(console, asked, &what),
+    })
+}
+
+/// The question before a change that leaves events alone.
+fn of_settings(console: &Console, asked: &Asked, what: &str) -> Question {
+    let (count, entry) = (asked.changes.len() as u64, &*asked.changes[0].entry);
+    match (asked.subject, &*asked.decision) {
+        (Subject::Author, DISMISS) => {
+            let text = html! {
+                p { "They lose their membership and their roles. Their events stay, and you can undo this." }
+                @if asked.changes.iter().any(|change| change.entry == String::from(console.by)) { p.alarm { "This includes you." } }
+            };
+            (
+                format!("Remove {}?", counted(count, "member")),
+                text,
+                format!("Remove {}", counted(count, "member")),
+            )
+        }
+        (Subject::Role, "clear") => {
+            let holders = console
+                .settings
+                .stored
+                .grants()
+                .filter(|(_, role)| *role == entry)
+                .count();
+            let text = html! { p { "This takes the role " b { (foreign(entry)) } " from " (counted(holders as u64, "key")) ". You can undo it." } };
+            ("Delete this role?".into(), text, "Delete the role".into())
+        }
+        (Subject::Relay, "text") if [WRITERS, READERS].contains(&entry) => {
+            let (verb, members) = (
+                if entry == WRITERS { "write" } else { "read" },
+                console.settings.members().len() as u64,
+            );
+            let (whom, text) = match (&*asked.reason, entry) {
+                (ALLOWED, _) => (
+                    "only members",
+                    format!(
+                        "The relay has {}. Nobody else can {verb} afterwards.",
+                        counted(members, "member")
+                    ),
+                ),
+                (_, WRITERS) => (
+                    "everyone",
+                    "Anybody who is not banned can then store events here.".to_owned(),
+                ),
+                _ => (
+                    "everyone",
+                    "Anybody can then read all stored events, except for private messages and private rooms."
+                        .to_owned(),
+                ),
+            };
+            (
+                format!("Let {whom} {verb}?"),
+                html! { p { (text) " You can undo this." } },
+                format!("Let {whom} {verb}"),
+            )
+        }
+        (_, "clear") => {
+            let text = html! { p { "The configuration then decides again, and the events that a ban has hidden come back. You can undo this." } };
+            (
+                format!("Take back {}?", counted(count, "decision")),
+                text,
+                "Take back".into(),
+            )
+        }
+        _ => (
+            format!("Change {what}?"),
+            html! { p { "You can undo this." } },
+            "Change".into(),
+        ),
+    }
+}
+
+/// What a ban of a word, a kind or an address would have refused.
+async fn refusal(console: &Console, subject: Subject, entry: &str) -> Result<Markup, Failed> {
+    let recent = Period::WEEK.known(console);
+    let review = |name| html! { " " a href=(Period::WEEK.link(name, entry)) { "Review them" } };
+    let effect = if let (Subject::Address, Ok(network)) = (subject, entry.parse::<IpNet>()) {
+        let sender = recent.senders();
+        let sent = recent.by(|arrival| {
+            sender(arrival)
+                .filter(|own| network.contains(own) || own.contains(&network))
+                .map(drop)
+        });
+        let (events, authors) = sent
+            .first()
+            .map_or((0, 0), |((), tally)| (tally.events, tally.authors));
+        html! {
+            p { "Clients at " b { (entry) } " can then no longer connect." }
+            p { "This node has lately stored " b { (counted(events, "event")) } " by " (counted(authors, "key")) " from there." @if events > 0 { (review("address")) } }
+        }
+    } else if subject == Subject::Kind {
+        let kinds = console.site.node.store.stats().await?.kinds;
+        let events = kinds
+            .iter()
+            .find(|kind| kind.kind.to_string() == entry)
+            .map_or(0, |kind| kind.events);
+        html! { p { "The relay then refuses events of kind " b { (entry) } ". It has " b { (counted(events, "event")) } " of that kind." } }
+    } else {
+        let (found, searched) = arrivals::with_word(console, &recent, entry).await?;
+        let examples: Vec<_> = found
+            .iter()
+            .take(EXAMPLES)
+            .map(|(_, event)| event.clone())
+            .collect();
+        html! {
+            p { "The relay then refuses every event that contains “" b { (foreign(entry)) } "” as whole words, whoever sends it." }
+            p { "That is true of " b { (number(found.len() as u64)) } " of the latest " (counted(searched as u64, "arrival")) "." @if !found.is_empty() { (review("word")) } }
+            (shown(console, &examples).await?)
+        }
+    };
+    Ok(html! { (effect) p { "Stored events stay, and you can undo this." } })
+}
+
+async fn shown(console: &Console, examples: &[esker_nostr::Event]) -> Result<Markup, Failed> {
+    let people = console.look().people(events::people_in(examples)).await?;
+    Ok(
+        html! { @if !examples.is_empty() { (list(examples.iter().map(|event| events::item(console, &people, event, "")), "")) } },
+    )
+}

@@ -1,0 +1,192 @@
+//! Events as what they are: a profile, a note, a reaction, an article (RELAY-61).
+
+use esker_nostr::{Event, EventFields, EventId, PublicKey, kind};
+use maud::{Markup, html};
+
+use super::{
+    forms::{Row, ban, selection},
+    frame::{Console, Failed},
+};
+use crate::{
+    http::{
+        html::{ago, counted, foreign},
+        look::targets_of,
+        people::{People, Profile},
+    },
+    kinds::REPORT,
+    lists::values,
+    settings::{Subject, Target, author},
+    text::excerpt,
+};
+
+const REACTION: u16 = 7;
+const ARTICLE: u16 = 30_023;
+
+/// The characters of a text in a list.
+const SHORT: usize = 280;
+
+/// The name of an event's kind.
+pub(super) fn noun(event: &Event) -> String {
+    let noun = match event.kind() {
+        kind::METADATA => "Profile",
+        kind::TEXT_NOTE if values(event, "e").next().is_some() => "Reply",
+        kind::TEXT_NOTE => "Note",
+        kind::CONTACTS => "Follow list",
+        kind::DIRECT_MESSAGE | kind::GIFT_WRAP | kind::GROUP_MESSAGE => "Encrypted message",
+        kind::DELETION => "Deletion request",
+        kind::REPOST | kind::GENERIC_REPOST => "Repost",
+        REACTION => "Reaction",
+        9 => "Chat message",
+        11 => "Thread",
+        20 => "Picture",
+        21 | 22 => "Video",
+        kind::VANISH => "Request to vanish",
+        1111 => "Comment",
+        REPORT => "Report",
+        9735 => "Zap receipt",
+        9802 => "Highlight",
+        10_000 => "Mute list",
+        kind::RELAY_LIST | 10_050 => "Relay list",
+        ARTICLE => "Article",
+        9000..=9022 | 39_000..=39_005 => return format!("Room event (kind {})", event.kind()),
+        other => return format!("Kind {other}"),
+    };
+    noun.to_owned()
+}
+
+/// The words of a text, each with the person whom it mentions (NIP-27) and the length of that mention.
+fn words(text: &str) -> impl Iterator<Item = (&str, Option<(PublicKey, usize)>)> {
+    text.split_inclusive(char::is_whitespace).map(|word| {
+        let mention = word.strip_prefix("nostr:").and_then(|rest| {
+            let name = rest
+                .split(|letter: char| !letter.is_ascii_alphanumeric())
+                .next()?;
+            Some((
+                author(name).ok().filter(|_| name.starts_with('n'))?,
+                "nostr:".len() + name.len(),
+            ))
+        });
+        (word, mention)
+    })
+}
+
+/// The people whom these events show.
+pub(super) fn people_in<'e>(events: impl IntoIterator<Item = &'e Event>) -> Vec<PublicKey> {
+    let mut keys = Vec::new();
+    for event in events {
+        keys.push(event.pubkey());
+        match event.kind() {
+            REACTION | REPORT | kind::REPOST | kind::GENERIC_REPOST => {
+                keys.extend(last(event, "p").and_then(PublicKey::from_hex));
+            }
+            _ => keys.extend(
+                words(&event.content())
+                    .filter_map(|(_, mention)| Some(mention?.0))
+                    .take(5),
+            ),
+        }
+    }
+    keys
+}
+
+fn last<'e>(event: &'e Event, name: &'e str) -> Option<&'e str> {
+    values(event, name).last()
+}
+
+/// A text with names in place of the keys that it mentions. Its links stay text.
+fn text(people: &People, content: &str, most: usize) -> Markup {
+    let mut text = String::new();
+    for (word, mention) in words(content.trim()) {
+        match mention {
+            Some((key, length)) => text.extend(["@", &people.name(key), &word[length..]]),
+            None => text.push_str(word),
+        }
+        if text.len() > 4 * most {
+            break;
+        }
+    }
+    foreign(&excerpt(&text, most))
+}
+
+/// What an event says, with at most so many characters of its text.
+pub(super) fn content(people: &People, event: &Event, most: usize) -> Markup {
+    let link = |id: EventId| html! { a href={ "/admin/event/" (id) } { "an event" } };
+    let target = || {
+        html! {
+            @match last(event, "e").and_then(EventId::from_hex) { Some(id) => (link(id)), None => "something" }
+            @if let Some(key) = last(event, "p").and_then(PublicKey::from_hex) { " by " (people.link(key)) }
+        }
+    };
+    let (content, tags) = (event.content(), |name| values(event, name).count() as u64);
+    html! {
+        @match event.kind() {
+            kind::METADATA => {
+                @let profile = Profile::of(event);
+                b { (foreign(&profile.name().unwrap_or_else(|| "No name".into()))) }
+                @for field in ["about", "nip05", "website"].into_iter().filter_map(|name| profile.field(name)) { "\n" (text(people, field, most)) }
+            }
+            REACTION => {
+                @match &*content { "" | "+" => "Likes ", "-" => "Dislikes ", sign => { "Reacts with " (foreign(&excerpt(sign, most))) " to " } }
+                (target())
+            }
+            kind::REPOST | kind::GENERIC_REPOST => { "Reposts " (target()) }
+            kind::CONTACTS => { "Follows " (counted(tags("p"), "key")) }
+            kind::DELETION => { "Asks to delete " (counted(tags("e") + tags("a"), "event")) "\n" (text(people, &content, most)) }
+            kind::RELAY_LIST | 10_050 => {
+                (text(people, &values(event, "r").chain(values(event, "relay")).collect::<Vec<_>>().join(", "), most))
+            }
+            REPORT => {
+                @for (target, reason) in targets_of(event).into_iter().take(1) {
+                    "Reports "
+                    @match target { Target::Author(key) => (people.link(key)), Target::Event(id) => (link(id)) }
+                    @if !reason.is_empty() { " for " (foreign(&reason)) }
+                    "\n"
+                }
+                (text(people, &content, most))
+            }
+            _ => {
+                @if let Some(title) = values(event, "title").next() { b { (foreign(&excerpt(title, 120))) } "\n" }
+                @let summary = values(event, "summary").next().filter(|summary| most <= SHORT && !summary.is_empty());
+                (text(people, summary.or_else(|| values(event, "alt").next().filter(|_| content.is_empty())).unwrap_or(&content), most))
+            }
+        }
+    }
+}
+
+/// An event in a list, with further facts after its kind and age.
+pub(super) fn item(console: &Console, people: &People, event: &Event, facts: &str) -> Markup {
+    html! {
+        div.row {
+            (people.link(event.pubkey()))
+            span.small { a href={ "/admin/event/" (event.id()) } { (noun(event)) } ", signed " (ago(console.now - event.created_at())) (facts) }
+        }
+        div.text { (content(people, event, SHORT)) }
+    }
+}
+
+pub(super) fn row(console: &Console, people: &People, event: &Event, facts: &str) -> Row {
+    Row {
+        entry: format!("{} {}", event.pubkey(), event.id()),
+        label: format!(
+            "{} by {}",
+            noun(event).to_lowercase(),
+            people.name(event.pubkey())
+        ),
+        body: item(console, people, event, facts),
+    }
+}
+
+/// The buttons for selected events.
+pub(super) fn choices(console: &Console) -> Markup {
+    html! { (ban(console, Subject::Event, "Remove events…")) (ban(console, Subject::Author, "Ban authors…")) }
+}
+
+/// Events that an operator can select, to remove them or to ban their authors.
+pub(super) async fn selectable(console: &Console, events: &[Event]) -> Result<Markup, Failed> {
+    let people = console.look().people(people_in(events)).await?;
+    let rows = events
+        .iter()
+        .map(|event| row(console, &people, event, ""))
+        .collect();
+    Ok(html! { div.card { (selection(rows, &choices(console), "No events.")) } })
+}

@@ -1,0 +1,197 @@
+//! An operator's request, and the frame around each page of the console (RELAY-61).
+
+use std::sync::Arc;
+
+use axum::{
+    extract::FromRequestParts,
+    response::{IntoResponse, Response},
+};
+use hyper::{HeaderMap, StatusCode, Uri, header::REFERER, http::request::Parts};
+use maud::{Markup, html};
+
+use super::{history, session};
+use crate::{
+    http::{
+        html::{self, field, foreign, mark},
+        look::Look,
+        site::Site,
+    },
+    settings::{Action, Change, Operator, Settings, Subject, Value},
+};
+
+/// The parameter with the number of the action that has led to a page.
+pub(super) const DONE: &str = "done";
+
+/// The names of the sections, with their paths.
+const TABS: [(&str, &str); 8] = [
+    ("Overview", "/admin"),
+    ("Reports", "/admin/reports"),
+    ("Members", "/admin/members"),
+    ("Invites", "/admin/invites"),
+    ("Rooms", "/admin/rooms"),
+    ("Changes", "/admin/changes"),
+    ("Settings", "/admin/settings"),
+    ("Work", "/admin/work"),
+];
+
+/// The result of a page.
+pub(super) type Page = Result<Response, Failed>;
+
+/// An error of a store.
+pub(super) struct Failed(String);
+
+impl<E: std::error::Error> From<E> for Failed {
+    fn from(error: E) -> Self {
+        Self(error.to_string())
+    }
+}
+
+impl IntoResponse for Failed {
+    fn into_response(self) -> Response {
+        tracing::warn!(error = self.0, "an admin page failed");
+        html::problem(
+            StatusCode::SERVICE_UNAVAILABLE,
+            &format!("The store reported an error: {}", self.0),
+        )
+    }
+}
+
+/// The request of an operator who is signed in.
+pub(super) struct Console {
+    pub(super) site: Arc<Site>,
+    pub(super) by: Operator,
+    /// The settings and the time at its beginning.
+    pub(super) settings: Arc<Settings>,
+    pub(super) now: i64,
+    pub(super) headers: HeaderMap,
+    uri: Uri,
+}
+
+impl FromRequestParts<Arc<Site>> for Console {
+    type Rejection = Response;
+
+    async fn from_request_parts(parts: &mut Parts, site: &Arc<Site>) -> Result<Self, Response> {
+        Ok(Self {
+            by: session::operator(site, parts).await.map_err(|refusal| *refusal)?,
+            site: Arc::clone(site),
+            settings: site.node.snapshot(),
+            now: site.node.clock.now(),
+            headers: parts.headers.clone(),
+            uri: parts.uri.clone(),
+        })
+    }
+}
+
+impl Console {
+    pub(super) fn look(&self) -> Look<'_> {
+        Look::new(&self.site.relay, self.by)
+    }
+
+    pub(super) fn query(&self) -> &str {
+        self.uri.query().unwrap_or_default()
+    }
+
+    /// A parameter of the URL. It is empty if there is none.
+    pub(super) fn parameter(&self, name: &str) -> String {
+        field(self.query().as_bytes(), name)
+    }
+
+    /// The link to this page with another value for a parameter.
+    pub(super) fn with(&self, name: &str, value: &str) -> String {
+        with(&self.uri, name, value)
+    }
+
+    /// The page with the form that was sent. A question passes it on in the field `back`.
+    pub(super) fn back(&self, form: &[u8]) -> Uri {
+        let referer = self.headers.get(REFERER).and_then(|value| value.to_str().ok());
+        let named = field(form, "back")
+            .parse::<Uri>()
+            .ok()
+            .or_else(|| referer?.parse().ok());
+        let path = named.and_then(|uri| uri.into_parts().path_and_query);
+        let is_page = |path: &str| {
+            super::has_path(path) && !["/admin/change", "/admin/undo", "/admin/session"].contains(&path)
+        };
+        path.filter(|path| is_page(path.path()))
+            .map_or(Uri::from_static("/admin"), Uri::from)
+    }
+
+    pub(super) fn is_admin(&self) -> bool {
+        self.settings.may(self.by, Action::Inspect).is_ok()
+    }
+
+    /// True if the operator may give an entry of this subject such a value.
+    pub(super) fn may(&self, subject: Subject, entry: &str, value: fn(String) -> Value) -> bool {
+        let change = Change::new(subject, entry, Some(value(String::new())));
+        self.settings.check_permission(self.by, &change).is_ok()
+    }
+
+    /// A page of the section with this name, which may be empty.
+    pub(super) async fn page(&self, section: &str, title: &str, body: Markup) -> Page {
+        let (info, people) = (
+            self.settings.info(),
+            self.look().people(self.by.key().into_iter().collect()).await?,
+        );
+        let done = match self.parameter(DONE).parse() {
+            Ok(action) => history::notice(self, action).await?,
+            Err(_) => html! {},
+        };
+        let page = html! {
+            header.top {
+                a.skip href="#main" { "Skip to the content" }
+                a.brand href="/" { (mark(&info)) (foreign(&info.name)) }
+                form action="/admin/find" role="search" {
+                    input type="search" name="q" required aria-label="Search by author, event or word" placeholder="npub1…, note1…, or a word";
+                    button { "Find" }
+                }
+                form.me method="post" action="/admin/session/end" {
+                    span { span.unseen { "Signed in as " } (people.operator(self.by)) }
+                    button { "Sign out" }
+                }
+            }
+            div.console {
+                nav.tabs aria-label="Sections" {
+                    @for (name, path) in TABS { a href=(path) aria-current=[(name == section).then_some("page")] { (name) } }
+                }
+                main #main { (done) h1 { (foreign(title)) } (body) }
+            }
+        };
+        Ok(html::page(
+            &format!("{title} – {}", info.name),
+            &info.color,
+            &page,
+        ))
+    }
+
+    /// A page that says why there is no other.
+    pub(super) async fn problem(&self, status: StatusCode, text: &str) -> Page {
+        let body = html! { p.notice.problem role="alert" { (foreign(text)) } p { a href=(self.back(b"")) { "Back" } } };
+        let title = match status {
+            StatusCode::NOT_FOUND => "Not found",
+            StatusCode::FORBIDDEN => "Not allowed",
+            _ => "That did not work",
+        };
+        Ok((status, self.page("", title, body).await?).into_response())
+    }
+
+    /// The answer to a form that is wrong.
+    pub(super) async fn refuse(&self, reason: &str) -> Page {
+        self.problem(
+            StatusCode::BAD_REQUEST,
+            &format!("Nothing was changed: {reason}."),
+        )
+        .await
+    }
+}
+
+/// The link to a page with another value for a parameter, and without the notice of an earlier action.
+pub(super) fn with(page: &Uri, name: &str, value: &str) -> String {
+    let kept = form_urlencoded::parse(page.query().unwrap_or_default().as_bytes())
+        .filter(|(own, _)| own != name && own != DONE);
+    let mut query = form_urlencoded::Serializer::new(String::new());
+    format!(
+        "{}?{}",
+        page.path(),
+        query.extend_pairs(kept).append_pair(name, value).finish()
+    )
+}

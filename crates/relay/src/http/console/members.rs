@@ -1,0 +1,118 @@
+//! The page with the relay's members (RELAY-65).
+
+use esker_nostr::PublicKey;
+use maud::{Markup, html};
+
+use super::{
+    actions::DISMISS,
+    forms::{Row, choice, form, hidden, labelled, paged, reason, selection},
+    frame::{Console, Page},
+    settings::origin,
+};
+use crate::{
+    http::html::{counted, foreign},
+    settings::{Operator, Subject, Target, Value},
+    text::duration,
+};
+
+/// The members on a page.
+const MEMBERS: usize = 100;
+
+pub(super) async fn page(console: Console) -> Page {
+    let settings = &console.settings;
+    let mut all: Vec<_> = settings.members().into_iter().collect();
+    // Operators come first, then those who have joined last.
+    let joined: std::collections::HashMap<_, _> = settings
+        .stored
+        .made
+        .iter()
+        .filter_map(|made| Some((Target::of(&made.change)?, made.offset)))
+        .collect();
+    all.sort_by_cached_key(|key| {
+        std::cmp::Reverse((
+            settings.is_operator(Operator::Key(*key)),
+            joined.get(&Target::Author(*key)),
+        ))
+    });
+    let (shown, pages) = paged(&console, "page", &all, MEMBERS);
+    let people = console
+        .look()
+        .people([shown, &origin::operators(&console)].concat())
+        .await?;
+    let row = |key: &PublicKey| {
+        let (entry, stays) = (key.to_string(), settings.stays_member(*key));
+        let body = html! {
+            div.row { (people.link(*key)) span { (badges(&console, *key)) } }
+            div.small {
+                @match settings.stored.get(Subject::Author, &entry) {
+                    Some(value) => { (origin::stored(&console, &people, Subject::Author, &entry)) @if !value.text().is_empty() { ": " (foreign(value.text())) } },
+                    None if stays => "From the configuration",
+                    None => "Through a role",
+                }
+                @if let Some(until) = settings.member_until(key) { ". Ends in " (duration((until - console.now).max(0))) }
+            }
+        };
+        Row {
+            entry: if stays { String::new() } else { entry },
+            label: people.name(*key),
+            body,
+        }
+    };
+    let may_allow = console.may(Subject::Author, "", Value::Allowed);
+    let new = html! {
+        (labelled("Public key", &html! { input name="entry" required placeholder="npub1…"; })) (reason(""))
+        button.main { "Add the member" }
+    };
+    let body = html! {
+        p {
+            (counted(all.len() as u64, "member")) ". "
+            @match (settings.limits_writers(), settings.limits_readers()) {
+                (true, true) => "Only members may write and read.",
+                (true, false) => "Only members may write.",
+                (false, true) => "Only members may read.",
+                (false, false) => "Others may write and read too.",
+            }
+            @if settings.rules.groups.iter().any(|group| !group.follows_of.is_empty()) { " Those whom a group takes from follow lists are not listed." }
+        }
+        @if may_allow { div.card { (form(Subject::Author, "allow", &new)) } }
+        div.card #page {
+            (selection(shown.iter().map(row).collect(), &html! { @if may_allow { (choice(Subject::Author, DISMISS, "Remove members…")) } }, "The relay has no members."))
+            (pages)
+        }
+        @if console.is_admin() { p.small { "To appoint a moderator, open the person's page and give them the role." } }
+    };
+    console.page("Members", "Members", body).await
+}
+
+/// The standing and the roles of a key.
+pub(super) fn badges(console: &Console, key: PublicKey) -> Markup {
+    let settings = &console.settings;
+    html! {
+        @if settings.is_configured_operator(&key) {
+            span.badge.good { "operator" }
+        } @else if settings.is_banned(&key) {
+            span.badge.bad { "banned" }
+        } @else if settings.is_member(&key) {
+            span.badge { "member" }
+        }
+        @for role in settings.roles_of(key) { " " span.badge.good { (foreign(role)) } }
+    }
+}
+
+/// The form that gives a key a role.
+pub(super) fn role_form(console: &Console, key: PublicKey) -> Markup {
+    let fields = html! {
+        (hidden("entry", &key.to_string()))
+        (labelled("Role", &html! { select name="right" required { option value="" { "Choose…" } (role_options(console)) } }))
+        button { "Give the role" }
+    };
+    html! { @if !console.settings.is_configured_operator(&key) { (form(Subject::Right, "allow", &fields)) } }
+}
+
+pub(super) fn role_options(console: &Console) -> Markup {
+    html! {
+        @for (id, text) in console.settings.stored.roles() {
+            option value=(id) { (format!("{id}: {text}").replace(esker_nostr::text::is_direction_mark, "").trim_end_matches([':', ' '])) }
+        }
+    }
+}

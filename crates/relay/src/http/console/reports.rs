@@ -1,0 +1,109 @@
+//! The page with the open reports, by what they are about (RELAY-63).
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use esker_nostr::{Event, EventFields};
+use maud::{Markup, html};
+
+use super::{
+    events,
+    forms::{decide, form, hidden, paged},
+    frame::{Console, Page},
+};
+use crate::{
+    http::{
+        html::{counted, foreign, number},
+        look::{REPORTS, Reported},
+        people::People,
+    },
+    node::TOGETHER,
+    settings::{Subject, Target, Value},
+};
+
+/// The targets on a page, the reports of each that are open to view, and those that are listed at all.
+const TARGETS: usize = 20;
+const OPEN: usize = 3;
+const LISTED: usize = 25;
+
+pub(super) async fn page(console: Console) -> Page {
+    let look = console.look();
+    let all = look.reports().await?;
+    let (shown, pages) = paged(&console, "page", &all, TARGETS);
+    let events = look
+        .events(
+            shown
+                .iter()
+                .filter_map(|reported| reported.target.event())
+                .collect(),
+        )
+        .await?;
+    let mut keys = events::people_in(&events);
+    for reported in shown {
+        keys.extend(reported.target.author());
+        keys.extend(reported.reports.iter().take(LISTED).map(|report| report.by));
+    }
+    let people = look.people(keys).await?;
+    let event = |target: Target| events.iter().find(|event| target == Target::Event(event.id()));
+    let body = html! {
+        p.small #page { "The events and people that clients have named in their latest " (number(REPORTS)) " reports. Those with the most reporters come first." }
+        @for reported in shown { (card(&console, &people, reported, event(reported.target))) }
+        @if shown.is_empty() { p.card.none { "No reports are open." } }
+        (pages)
+    };
+    console.page("Reports", "Reports", body).await
+}
+
+fn card(console: &Console, people: &People, reported: &Reported, event: Option<&Event>) -> Markup {
+    let mut reasons: BTreeMap<&str, BTreeSet<_>> = BTreeMap::new();
+    for report in reported.reports.iter().filter(|report| !report.reason.is_empty()) {
+        reasons.entry(&report.reason).or_default().insert(report.by);
+    }
+    let lines = |skipped, taken| {
+        html! {
+            @for report in reported.reports.iter().skip(skipped).take(taken) {
+                p { (people.link(report.by)) " " span.small { (foreign(&report.reason)) } @if !report.comment.is_empty() { " “" (foreign(&report.comment)) "”" } }
+            }
+        }
+    };
+    let dismissal = html! {
+        @for report in reported.reports.iter().take(TOGETHER) { (hidden("entry", &report.id.to_string())) }
+        (hidden("reason", "report dismissed")) (hidden("confirmed", "yes"))
+        button { "Dismiss" }
+    };
+    let (count, author) = (
+        reported.reports.len(),
+        reported.target.author().or(event.map(Event::pubkey)),
+    );
+    html! {
+        section.card {
+            div.row {
+                h2 { @if event.is_some() { "An event" } @else { "A person" } ", reported by " (counted(reported.reporters as u64, "key")) }
+                span { @for (reason, keys) in reasons.iter().take(8) { span.badge.warn { (foreign(&crate::text::excerpt(reason, 20))) " × " (keys.len()) } " " } }
+            }
+            ul.list {
+                li {
+                    @if let Some(event) = event { (events::item(console, people, event, "")) } @else if let Some(key) = author { (people.link(key)) }
+                }
+                li {
+                    (lines(0, OPEN))
+                    @if count > OPEN {
+                        details {
+                            summary { (counted((count - OPEN) as u64, "more report")) }
+                            (lines(OPEN, LISTED - OPEN))
+                            @if count > LISTED { p.small { "and " (number((count - LISTED) as u64)) " earlier ones" } }
+                        }
+                    }
+                }
+            }
+            div.bar {
+                @if let Some(event) = event.filter(|_| console.may(Subject::Event, "", Value::Denied)) {
+                    (decide(Subject::Event, &event.id().to_string(), "deny", "Remove the event"))
+                }
+                @if let Some(key) = author.filter(|_| console.may(Subject::Author, "", Value::Denied)) {
+                    (decide(Subject::Author, &key.to_string(), "deny", "Ban the author…"))
+                }
+                @if console.may(Subject::Event, "", Value::Allowed) { (form(Subject::Event, "allow", &dismissal)) }
+            }
+        }
+    }
+}

@@ -1,0 +1,182 @@
+//! The allowed and banned authors, words, kinds, addresses and events: the operators' decisions, and the lists of the configuration.
+
+use std::collections::HashMap;
+
+use esker_nostr::PublicKey;
+use maud::{Markup, html};
+
+use super::origin;
+use crate::{
+    http::{
+        console::{
+            forms::{Row, choice, hidden, labelled, link, paged, reason, selection},
+            frame::Console,
+        },
+        html::foreign,
+        people::People,
+    },
+    settings::{Subject, Value, author},
+    text,
+};
+
+/// The entries of a list on one page.
+const ROWS: usize = 50;
+
+/// The subjects with a list, with their heading and an example.
+const LISTS: [(Subject, &str, &str); 5] = [
+    (Subject::Author, "Authors", "npub1…"),
+    (Subject::Word, "Words", "free money"),
+    (Subject::Kind, "Kinds", "30023"),
+    (Subject::Address, "Addresses", "203.0.113.7 or 203.0.113.0/24"),
+    (Subject::Event, "Events", "note1…"),
+];
+
+#[derive(Clone)]
+struct Entry {
+    name: String,
+    is_allowed: bool,
+    /// The key of the configuration that lists it. `None` for an operator's decision.
+    key: Option<&'static str>,
+}
+
+/// One page of a list.
+pub(super) struct Listed {
+    about: (Subject, &'static str, &'static str),
+    entries: Vec<Entry>,
+    pages: Markup,
+}
+
+pub(super) fn all(console: &Console) -> [Listed; 5] {
+    LISTS.map(|about @ (subject, ..)| {
+        let stored = &console.settings.stored;
+        let changes = stored.made.iter().filter(|made| made.change.subject == subject);
+        let offsets: HashMap<_, _> = changes.map(|made| (&*made.change.entry, made.offset)).collect();
+        let mut decided: Vec<_> = stored.entries(subject).collect();
+        decided.sort_by_key(|(entry, _)| std::cmp::Reverse(offsets.get(entry)));
+        let decided = decided.into_iter().map(|(entry, value)| Entry {
+            name: entry.to_owned(),
+            is_allowed: matches!(value, Value::Allowed(_)),
+            key: None,
+        });
+        let all: Vec<_> = decided.chain(configured(console, subject)).collect();
+        let (entries, pages) = paged(console, subject.name(), &all, ROWS);
+        Listed {
+            about,
+            entries: entries.to_vec(),
+            pages,
+        }
+    })
+}
+
+fn configured(console: &Console, subject: Subject) -> Vec<Entry> {
+    let rules = &console.settings.rules;
+    let keys = |keys: &[PublicKey]| keys.iter().map(ToString::to_string).collect::<Vec<_>>();
+    // Ranges can have thousands of kinds.
+    let kinds = |kinds: &[u16]| Vec::from_iter((!kinds.is_empty()).then(|| text::kinds(kinds)));
+    let lists = match subject {
+        Subject::Author => vec![
+            ("policy.denied_authors", false, keys(&rules.lists.authors.denied)),
+            ("policy.allowed_authors", true, keys(&rules.lists.authors.allowed)),
+        ],
+        Subject::Kind => vec![
+            ("policy.denied_kinds", false, kinds(&rules.lists.kinds.denied)),
+            ("policy.allowed_kinds", true, kinds(&rules.lists.kinds.allowed)),
+        ],
+        Subject::Word => vec![("policy.denied_words", false, rules.denied_words.clone())],
+        _ => Vec::new(),
+    };
+    let entries = |(key, is_allowed, entries): (_, _, Vec<_>)| {
+        entries.into_iter().map(move |entry| Entry {
+            name: entry,
+            is_allowed,
+            key: Some(key),
+        })
+    };
+    lists.into_iter().flat_map(entries).collect()
+}
+
+impl Listed {
+    pub(super) fn people(&self) -> impl Iterator<Item = PublicKey> {
+        let entries = self.entries.iter().filter(|_| self.about.0 == Subject::Author);
+        entries.filter_map(|entry| author(&entry.name).ok())
+    }
+
+    fn row(
+        &self,
+        console: &Console,
+        people: &People,
+        Entry {
+            name: entry,
+            is_allowed,
+            key,
+        }: &Entry,
+    ) -> Row {
+        let subject = self.about.0;
+        let decided = console.settings.stored.get(subject, entry);
+        let body = html! {
+            div.row {
+                span { (link(people, subject, entry)) }
+                @match (key.and(decided), is_allowed) {
+                    (Some(_), _) => span.badge { "overridden" },
+                    (None, true) => span.badge.good { "allowed" },
+                    (None, false) => span.badge.bad { "banned" },
+                }
+            }
+            div.small {
+                @if let Some(key) = key { (origin::configured(console, key)) } @else {
+                    (origin::stored(console, people, subject, entry))
+                    @if let Some(reason) = decided.map(Value::text).filter(|reason| !reason.is_empty()) { ": " (foreign(reason)) }
+                }
+            }
+        };
+        let label = author(entry)
+            .ok()
+            .filter(|_| subject == Subject::Author)
+            .map_or_else(|| entry.clone(), |key| people.name(key));
+        Row {
+            entry: if key.is_some() {
+                String::new()
+            } else {
+                entry.clone()
+            },
+            label,
+            body,
+        }
+    }
+
+    pub(super) fn card(&self, console: &Console, people: &People) -> Markup {
+        let (subject, heading, example) = self.about;
+        let (may_allow, may_ban) = (
+            console.may(subject, "", Value::Allowed),
+            console.may(subject, "", Value::Denied),
+        );
+        let rows = self
+            .entries
+            .iter()
+            .map(|entry| self.row(console, people, entry))
+            .collect();
+        html! {
+            section.card id=(subject.name()) {
+                h2 { (heading) }
+                @if may_allow || may_ban {
+                    // It has no default, so pressing Enter too early decides nothing.
+                    form.line method="post" action="/admin/change" {
+                        (hidden("subject", subject.name())) (hidden("ask", "yes"))
+                        (labelled(&format!("New {}", subject.name()), &html! { input name="entry" required placeholder=(example); }))
+                        (reason(""))
+                        (labelled("Decision", &html! {
+                            select name="decision" required {
+                                option value="" { "Choose…" }
+                                @if may_allow { option value="allow" { "Allow" } }
+                                @if may_ban { option value="deny" { "Ban" } }
+                            }
+                        }))
+                        button { "Add" }
+                    }
+                }
+                (selection(rows, &html! { @if may_allow || may_ban { (choice(subject, "clear", "Take back…")) } }, "None are allowed or banned."))
+                (self.pages)
+            }
+        }
+    }
+}

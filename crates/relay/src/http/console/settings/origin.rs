@@ -1,0 +1,59 @@
+//! Where the value of a setting comes from (RELAY-64).
+
+use esker_nostr::PublicKey;
+use maud::{Markup, html};
+
+use crate::{
+    http::{
+        console::frame::Console,
+        html::{ago, foreign},
+        people::People,
+    },
+    settings::Subject,
+};
+
+/// The keys of those who have made the listed changes.
+pub(in crate::http::console) fn operators(console: &Console) -> Vec<PublicKey> {
+    let mut keys: Vec<_> = console
+        .settings
+        .stored
+        .made
+        .iter()
+        .filter_map(|made| made.by.key())
+        .collect();
+    keys.sort_unstable();
+    keys.dedup();
+    keys
+}
+
+/// The operator who has set an entry.
+pub(in crate::http::console) fn stored(
+    console: &Console,
+    people: &People,
+    subject: Subject,
+    entry: &str,
+) -> Markup {
+    html! {
+        @match console.settings.stored.latest(subject, entry) {
+            Some(made) => { "By " (people.operator(made.by)) ", " (ago(console.now - made.at)) },
+            None => "By an operator",
+        }
+    }
+}
+
+/// The place in the configuration that sets a key. Only admins see the names of files.
+pub(super) fn configured(console: &Console, key: &str) -> Markup {
+    let found = console
+        .settings
+        .rules
+        .configured
+        .iter()
+        .find(|value| value.key == key);
+    html! {
+        @match found.map(|value| &value.origin) {
+            Some(None) => { "The default of " code { (key) } },
+            Some(Some(origin)) if console.is_admin() => { "From " code { (key) } " (" (foreign(origin)) ")" },
+            _ => { "From " code { (key) } " in the configuration" },
+        }
+    }
+}

@@ -1,0 +1,162 @@
+//! The latest events in the order of their arrival, whatever date they claim (RELAY-62). All of it is in memory only.
+
+use std::{
+    collections::{BTreeMap, HashMap, VecDeque},
+    net::IpAddr,
+};
+
+use esker_nostr::{Event, EventFields, EventId, PublicKey, kind};
+use parking_lot::Mutex;
+
+/// The arrivals that a node remembers.
+pub(crate) const REMEMBERED: usize = 50_000;
+
+/// The bytes of an event's content that are compared, and the fewest letters that count as a text.
+const COMPARED: usize = 256;
+const LETTERS_MIN: usize = 12;
+
+/// A stored event.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Arrival {
+    pub(crate) offset: i64,
+    pub(crate) at: i64,
+    pub(crate) author: PublicKey,
+    /// The [`fingerprint`] of its content.
+    pub(crate) text: Option<u64>,
+    /// False if only some readers see it.
+    pub(crate) is_public: bool,
+    id: u64,
+}
+
+impl Arrival {
+    pub(crate) fn new(event: &Event, offset: i64, at: i64, is_public: bool) -> Self {
+        // Reposts of one note have the same content by nature.
+        let has_text =
+            is_public && !matches!(event.kind(), kind::CONTACTS | kind::REPOST | kind::GENERIC_REPOST);
+        Self {
+            offset,
+            at,
+            author: event.pubkey(),
+            text: has_text.then(|| fingerprint(&event.content())).flatten(),
+            is_public,
+            id: prefix(event.id()),
+        }
+    }
+}
+
+fn prefix(id: EventId) -> u64 {
+    u64::from_le_bytes(id.0.as_chunks().0[0])
+}
+
+/// A number that is equal for texts that differ only in ASCII case, punctuation and words with digits, as the notes of a bot do.
+fn fingerprint(content: &str) -> Option<u64> {
+    let start = &content.as_bytes()[..content.len().min(COMPARED)];
+    let words = start.split(|byte| byte.is_ascii() && !byte.is_ascii_alphanumeric());
+    let letters = words
+        .filter(|word| !word.iter().any(u8::is_ascii_digit))
+        .flatten();
+    let (hash, count) = letters.fold((0_u64, 0), |(hash, count), letter| {
+        let mixed = hash.rotate_left(5) ^ u64::from(letter.to_ascii_lowercase());
+        (mixed.wrapping_mul(0x517c_c1b7_2722_0a95), count + 1)
+    });
+    (count >= LETTERS_MIN).then_some(hash)
+}
+
+#[derive(Default)]
+pub(crate) struct Arrivals {
+    stored: Mutex<Stored>,
+    /// The addresses from which this node got events, by their ids.
+    senders: Mutex<VecDeque<(u64, IpAddr)>>,
+    /// The authors who were looked up, with the time of their first event if the store had none before it.
+    pub(crate) first_seen: Mutex<HashMap<PublicKey, Option<i64>>>,
+}
+
+#[derive(Default)]
+struct Stored {
+    by_offset: BTreeMap<i64, Arrival>,
+    offsets: HashMap<u64, i64>,
+}
+
+impl Arrivals {
+    pub(crate) fn add(&self, arrival: Arrival) {
+        let mut stored = self.stored.lock();
+        stored.offsets.insert(arrival.id, arrival.offset);
+        stored.by_offset.entry(arrival.offset).or_insert(arrival);
+        if stored.by_offset.len() > REMEMBERED
+            && let Some((_, oldest)) = stored.by_offset.pop_first()
+        {
+            stored.offsets.remove(&oldest.id);
+        }
+    }
+
+    pub(crate) fn remove(&self, id: EventId) {
+        let mut stored = self.stored.lock();
+        if let Some(offset) = stored.offsets.remove(&prefix(id)) {
+            stored.by_offset.remove(&offset);
+        }
+    }
+
+    /// Notes that a client of this node has sent an event.
+    pub(crate) fn sent(&self, id: EventId, address: IpAddr) {
+        let mut senders = self.senders.lock();
+        if senders.len() == REMEMBERED {
+            senders.pop_front();
+        }
+        senders.push_back((prefix(id), address));
+    }
+
+    /// The arrivals, the newest first.
+    pub(crate) fn all(&self) -> Vec<Arrival> {
+        self.stored.lock().by_offset.values().rev().copied().collect()
+    }
+
+    /// A function that tells an arrival's address, if this node got it from a client.
+    pub(crate) fn senders(&self) -> impl Fn(&Arrival) -> Option<IpAddr> + use<> {
+        let senders = self.senders.lock().clone();
+        let senders: HashMap<_, _> = senders.into_iter().collect();
+        move |arrival| senders.get(&arrival.id).copied()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use esker_nostr::{EventFields as _, Keys};
+
+    use super::{Arrival, Arrivals, REMEMBERED, fingerprint};
+
+    #[test]
+    fn relay_62_texts_that_differ_only_in_numbers_and_punctuation_are_the_same() {
+        let spam = fingerprint("Win free coins at spam.example/a1b2, offer 17");
+        assert!(spam.is_some());
+        assert_eq!(fingerprint("win FREE coins at spam.example/9xy! Offer 204"), spam);
+        assert_ne!(fingerprint("Win free boats at spam.example/a1b2, offer 17"), spam);
+        assert_eq!(fingerprint("Good morning"), None);
+        assert_ne!(
+            fingerprint("おはようございます"),
+            fingerprint("おやすみなさいませ")
+        );
+    }
+
+    #[test]
+    fn relay_62_a_node_forgets_the_oldest_arrivals_and_removed_ones() {
+        let (arrivals, event) = (
+            Arrivals::default(),
+            Keys::from_seed(1).sign(1, 1, &[vec!["t", ""]], ""),
+        );
+        let first = Arrival::new(&event, 0, 0, true);
+        for offset in 1..=REMEMBERED as u64 + 5 {
+            arrivals.add(Arrival {
+                offset: offset.cast_signed(),
+                id: offset,
+                ..first
+            });
+            arrivals.sent(event.id(), [127, 0, 0, 1].into());
+        }
+        arrivals.add(Arrival::new(&event, i64::MAX, 0, true));
+        arrivals.remove(event.id());
+        let all = arrivals.all();
+        assert_eq!((all.len(), all[all.len() - 1].offset), (REMEMBERED - 1, 7));
+        assert_eq!(arrivals.stored.lock().offsets.len(), all.len());
+        assert_eq!(arrivals.senders.lock().len(), REMEMBERED);
+    }
+}
