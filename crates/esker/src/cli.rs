@@ -8,14 +8,14 @@ use clap::{Args, Parser, Subcommand};
 use crate::{
     commands::{
         admin, backup, bench, changes, check, compact, config, copy, count, dashboard, decide, delete,
-        export, follow, import, import_config, invite, lock, prune, query, queue, reindex, role, room,
-        schedule, serve, stats, stream, sync,
+        doctor, export, follow, import, import_config, init, invite, lock, prune, query, queue, reindex,
+        role, room, schedule, serve, stats, stream, sync,
     },
     config::{Config, Sources},
     context::Context,
     exit::{self, Exit},
     interrupt::Interrupt,
-    logging,
+    logging, package,
 };
 
 /// A Nostr relay on SQLite or PostgreSQL, with tools to manage it.
@@ -59,6 +59,10 @@ struct Global {
 enum Command {
     /// Run the relay
     Serve(serve::Serve),
+    /// Write a configuration for a public, personal, family, inbox or community relay
+    Init(init::Init),
+    /// Check the relay, its proxy and its machine, and say how to fix each problem
+    Doctor(doctor::Doctor),
     /// Print a sign-in link for the relay's admin console
     Admin(admin::Admin),
     /// Ban authors, events, kinds or addresses, or list the bans
@@ -137,12 +141,19 @@ impl Cli {
         if let Command::Serve(args) = &command {
             flags.extend(args.flags());
         }
-        let sources = Sources {
+        let mut sources = Sources {
             file: global.config,
             flags,
             sets: global.set,
             without_variables: false,
         };
+        if matches!(command, Command::Init(_) | Command::Doctor(_)) {
+            sources.file = sources.file.or_else(package::configuration);
+        }
+        // Its file may not exist yet, and Ctrl-C must end it at a question.
+        if let Command::Init(args) = &command {
+            return init::run(args, sources, global.json);
+        }
         let config = Config::load(&sources)?;
         let serving = matches!(command, Command::Serve(_));
         logging::start(&config, serving);
@@ -170,6 +181,8 @@ impl Command {
     fn run(self, context: Context) -> Running {
         match self {
             Self::Serve(_) => Box::pin(serve::run(context)),
+            Self::Init(_) => unreachable!("it runs before a configuration is loaded"),
+            Self::Doctor(_) => Box::pin(doctor::run(context)),
             Self::Admin(args) => Box::pin(admin::run(context, args)),
             Self::Ban(args) => Box::pin(decide::ban(context, args)),
             Self::Allow(args) => Box::pin(decide::allow(context, args)),

@@ -15,9 +15,11 @@ pub(crate) use render::reference;
 
 use std::{
     env, fmt,
+    net::{SocketAddr, ToSocketAddrs as _},
     path::{Path, PathBuf},
 };
 
+use anyhow::Context as _;
 use esker_events_api::Indexes;
 use esker_nostr::PublicKey;
 use keys::{Default, KEYS, Key, Kind};
@@ -276,7 +278,6 @@ impl Config {
     }
 
     /// The configuration file that was read.
-    #[cfg(feature = "bench")]
     pub(crate) fn file(&self) -> Option<&Path> {
         self.file.as_deref()
     }
@@ -298,6 +299,20 @@ impl Config {
     /// Returns `true` if the user sets the key.
     pub(crate) fn is_chosen(&self, name: &str) -> bool {
         self.setting(name).origin != Origin::Default
+    }
+
+    /// The names of the keys and tables that the user sets.
+    pub(crate) fn chosen(&self) -> impl Iterator<Item = &'static str> {
+        let keys = self.keys.iter().map(|key| key.name);
+        let tables = keys::TABLES.iter().map(|(name, ..)| *name);
+        keys.filter(|name| self.is_chosen(name))
+            .chain(tables.filter(|name| self.tables(name).next().is_some()))
+    }
+
+    /// The address on which the relay listens.
+    pub(crate) fn listen(&self) -> anyhow::Result<SocketAddr> {
+        let address = self.text("listen").to_socket_addrs()?.next();
+        address.context("`listen` does not resolve to an address")
     }
 
     fn setting(&self, name: &str) -> &Setting {

@@ -26,7 +26,7 @@ pub(crate) const HELP: &str = "\
 Exit codes:
   0    done
   1    failed: a disk, network or store error, an unknown name, or
-       a problem that `check` found and did not repair
+       a problem that `doctor` found, or that `check` did not repair
   2    invalid command line or configuration; nothing was done
   3    done, but some of the input was invalid, or some events were left out
   130  stopped by Ctrl-C or SIGTERM; completed work is kept

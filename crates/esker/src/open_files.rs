@@ -5,7 +5,7 @@ use std::fs;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
 /// The files that a relay may open while it serves, beside its connections: readers of the store, temporary files.
-const RESERVED: u64 = 32;
+pub(crate) const RESERVED: u64 = 32;
 
 /// Raises the limit as far as the system allows.
 pub(crate) fn raise() {

@@ -10,6 +10,7 @@ mod look;
 mod management;
 mod metrics;
 mod pages;
+mod proxy_check;
 mod response;
 mod routes;
 mod site;

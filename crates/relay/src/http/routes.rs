@@ -78,6 +78,7 @@ fn routes(site: &Arc<Site>) -> Router {
         .layer(from_fn_with_state(Arc::clone(site), management::calls))
         .layer(from_fn_with_state(Arc::clone(site), upgrade::websocket))
         .layer(from_fn_with_state(Arc::clone(site), name_client))
+        .route("/proxyz", super::proxy_check::route())
         .layer(map_response(response::last))
         .with_state(Arc::clone(site))
 }

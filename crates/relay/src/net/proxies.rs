@@ -51,6 +51,11 @@ impl Proxies {
         if !self.has(peer) {
             return None;
         }
+        self.named(headers).find(|address| !self.has(*address))
+    }
+
+    /// The addresses in the proxies' header, from the last one back to the first that is invalid.
+    pub(crate) fn named(&self, headers: &HeaderMap) -> impl Iterator<Item = IpAddr> {
         let values: Vec<_> = headers
             .get_all(&self.header)
             .iter()
@@ -58,9 +63,7 @@ impl Proxies {
             .flat_map(|value| value.split(','))
             .collect();
         let addresses = values.into_iter().rev().map_while(parse);
-        addresses
-            .map(|address| address.to_canonical())
-            .find(|address| !self.has(*address))
+        addresses.map(|address| address.to_canonical())
     }
 }
 

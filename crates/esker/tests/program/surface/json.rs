@@ -41,6 +41,9 @@ delete {"kinds":[1]} --dry-run
 delete {"kinds":[1]}
 admin
 import-config strfry.conf
+init family --config new.toml --url wss://localhost --operator AUTHOR
+init public --config new.toml --replace
+doctor --set listen=127.0.0.1:0
 queue enqueue mails later --delay 60 --expires 60
 queue list
 queue show mails 1
@@ -96,9 +99,9 @@ pub(super) fn find() -> Lines {
             .collect();
         let words: Vec<&str> = words.iter().map(String::as_str).chain(["--json"]).collect();
         let done = folder.run(&words);
-        // A soak of a second prints its figures, whatever its verdict.
+        // A soak of a second prints its figures whatever its verdict, and `doctor` judges the machine.
         assert!(
-            matches!(done.code, Some(0 | 3)) || words[1] == "soak",
+            matches!(done.code, Some(0 | 3)) || words[1] == "soak" || words[0] == "doctor",
             "{line}: {done:?}"
         );
         let has_subcommands =

@@ -1,0 +1,117 @@
+//! `esker doctor`: checks a set-up, and names the remedy for each problem (RELAY-74 to 78).
+
+mod clock;
+mod finding;
+mod http;
+mod local;
+mod machine;
+#[cfg(feature = "postgres")]
+mod postgres;
+mod process;
+mod programs;
+mod public;
+
+use esker_coord::Location;
+use serde_json::json;
+
+use self::{
+    finding::{Check, Finding, Status},
+    process::Process,
+};
+use crate::{
+    config::Config, context::Context, exit::Exit, hosts, output, package, public_url::PublicUrl, store,
+};
+
+/// Arguments of `doctor`.
+#[derive(Debug, clap::Args)]
+#[command(after_help = "\
+Run it on the relay's machine while the relay runs, as root or as the relay's user. It connects to relay.url as a client \
+does, to the address in listen, and to PostgreSQL. It changes nothing, and runs no plugin or hook. Run by root without a \
+configuration, it reads the package's /etc/esker.toml.
+
+Each check ends as ok, warning, problem or skipped. The exit code is 1 if there is a problem.
+
+Examples:
+  sudo esker doctor
+  esker doctor --json | jq '.checks[] | select(.status != \"ok\")'")]
+pub(crate) struct Doctor {}
+
+/// Runs the command.
+pub(crate) async fn run(context: Context) -> anyhow::Result<Exit> {
+    let Some(findings) = context.unless_interrupted(examine(&context.config)).await? else {
+        return Ok(Exit::Interrupted);
+    };
+    let count = |status| findings.iter().filter(|finding| finding.status == status).count();
+    let problems = count(Status::Problem);
+    if context.json {
+        output::line(json!({ "checks": findings, "problems": problems }))?;
+    } else {
+        findings.iter().try_for_each(output::line)?;
+        output::line(format_args!(
+            "\nok: {}, warnings: {}, problems: {problems}, skipped: {}",
+            count(Status::Ok),
+            count(Status::Warning),
+            count(Status::Skipped)
+        ))?;
+    }
+    Ok(if problems == 0 { Exit::Done } else { Exit::Failed })
+}
+
+async fn examine(config: &Config) -> anyhow::Result<Vec<Finding>> {
+    let (listen, store) = (config.listen()?, store::configured(config)?);
+    let mut findings = vec![configuration(config)];
+    let url = config.some_text("relay.url");
+    // The relay ignores a query and a fragment.
+    let url = url.map(|url| PublicUrl::parse(url.split(['?', '#']).next().unwrap_or_default()));
+
+    let (relay, document) = local::check(config, listen, url.clone().and_then(Result::ok)).await;
+    findings.push(relay);
+    let (public, skew) = public::check(config, listen, url, document.as_ref()).await;
+    findings.extend(public);
+
+    let process = document.and_then(|_| Process::listening_on(listen));
+    findings.push(machine::open_files(config, process.as_ref()));
+    findings.push(machine::free_space(config, &store));
+    findings.push(clock::check(skew));
+    findings.extend(programs::check(config, process.as_ref()));
+    match &store {
+        Location::Sqlite { path, .. } => findings.push(machine::store_file(config, path, process.as_ref())),
+        Location::Memory => findings.push(
+            Check("store")
+                .warning("the events are in memory, and are lost when the relay stops")
+                .remedy("set `store` to a path, such as /var/lib/esker/esker.db"),
+        ),
+        #[cfg(feature = "postgres")]
+        Location::Postgres(url) => findings.extend(postgres::check(config, url).await),
+        #[cfg(not(feature = "postgres"))]
+        Location::Postgres(_) => findings.push(
+            Check("store")
+                .problem("this build has no PostgreSQL support")
+                .remedy("rebuild with `--features postgres`"),
+        ),
+    }
+    for (other, _) in hosts::load(config)? {
+        let shared = format!(
+            "doctor --set listen={} --set proxy.header={}",
+            package::quoted(config.text("listen")),
+            package::quoted(config.text("proxy.header"))
+        );
+        findings.push(
+            Check("other relay")
+                .skipped(format!("{} has its own configuration", other.text("relay.url")))
+                .remedy(format!("run `{}`", package::command(other.file(), &shared))),
+        );
+    }
+    Ok(findings)
+}
+
+/// An invalid configuration does not get this far.
+fn configuration(config: &Config) -> Finding {
+    let check = Check("configuration");
+    match config.file() {
+        Some(file) => check.ok(format!("{} is valid", file.display())),
+        None => check
+            .skipped("no file was read, so the defaults and variables apply")
+            .remedy("name the relay's file with `--config FILE`, or write one with `esker init`"),
+    }
+}

@@ -1,0 +1,79 @@
+//! The relay on its own port: does it run, with this configuration, and can it store events?
+
+use std::net::SocketAddr;
+
+use serde_json::Value;
+
+use super::{Check, Finding, http::Server};
+use crate::{commands::admin::reachable, config::Config, package, public_url::PublicUrl};
+
+const RELAY: Check = Check("relay");
+
+/// Returns the finding, and the information document if a relay answers.
+pub(super) async fn check(
+    config: &Config,
+    listen: SocketAddr,
+    url: Option<PublicUrl>,
+) -> (Finding, Option<Value>) {
+    if listen.port() == 0 {
+        let finding = RELAY.skipped("`listen` has port 0, so the relay's port is unknown");
+        return (finding.remedy("pass `--set listen=ADDRESS:PORT`"), None);
+    }
+    let (address, has_url) = (reachable(listen), url.is_some());
+    let server = Server {
+        url: url.unwrap_or_else(|| PublicUrl {
+            is_encrypted: false,
+            host: "localhost".to_owned(),
+            port: address.port(),
+            path: String::new(),
+        }),
+        address: Some(address),
+    };
+    let start = package::start(config.file());
+    let answer = match server.document().await {
+        Ok(answer) => answer,
+        Err(error) => {
+            let finding = RELAY.problem(format!("no relay answers at {address}: {error:#}"));
+            return (
+                finding.remedy(format!("start it with `{start}`, and read its log")),
+                None,
+            );
+        }
+    };
+    let restart = format!("restart the relay with `{start}`");
+    let Some(document) = answer.document() else {
+        let found = format!(
+            "{address} answers {}, without an information document",
+            answer.status
+        );
+        let remedy = format!("{restart}; if another program has this port, change `listen`");
+        return (RELAY.problem(found).remedy(remedy), None);
+    };
+    let stale = |key| {
+        let found = format!("the relay at {address} runs with another `{key}` than this configuration");
+        RELAY.problem(found).remedy(&restart)
+    };
+    let finding = if document["pubkey"].as_str().unwrap_or_default() != config.info().pubkey {
+        stale("relay.pubkey")
+    } else if has_url
+        && server
+            .proxy_check()
+            .await
+            .is_ok_and(|seen| seen.json()["knows_host"] == false)
+    {
+        stale("relay.url")
+    } else if server
+        .get("/readyz")
+        .await
+        .is_ok_and(|ready| ready.status.is_success())
+    {
+        RELAY.ok(format!("it runs at {address}, and can store events"))
+    } else {
+        RELAY
+            .problem(format!(
+                "the relay at {address} cannot store events, or is shutting down"
+            ))
+            .remedy("its log names the cause; with the package, run `journalctl -u esker`")
+    };
+    (finding, Some(document))
+}

@@ -1,0 +1,131 @@
+//! The process of the running relay, as `/proc` shows it to root and to the relay's own user.
+
+use std::{
+    fs,
+    net::{IpAddr, SocketAddr},
+    os::unix::fs::MetadataExt as _,
+    path::{Path, PathBuf},
+};
+
+/// A process, by its folder in `/proc`.
+pub(super) struct Process(PathBuf);
+
+impl Process {
+    /// The process of this command.
+    pub(super) fn own() -> Self {
+        Self("/proc/self".into())
+    }
+
+    /// A process of Esker that listens on this address.
+    pub(super) fn listening_on(address: SocketAddr) -> Option<Self> {
+        let table = if address.is_ipv4() {
+            "/proc/net/tcp"
+        } else {
+            "/proc/net/tcp6"
+        };
+        let (table, local) = (fs::read_to_string(table).ok()?, in_table(address));
+        // The columns are the local address, the state (0A: listening), and the inode.
+        let socket = |line: &str| match line.split_whitespace().collect::<Vec<_>>()[..] {
+            [_, found, _, "0A", _, _, _, _, _, inode, ..] if found == local => {
+                Some(PathBuf::from(format!("socket:[{inode}]")))
+            }
+            _ => None,
+        };
+        let sockets: Vec<_> = table.lines().filter_map(socket).collect();
+        let processes = fs::read_dir("/proc")
+            .ok()?
+            .flatten()
+            .map(|entry| Self(entry.path()));
+        // A forwarder, such as Docker's, has other limits and files than the relay behind it.
+        let mut relays = processes.filter(|process| process.read("comm").starts_with("esker"));
+        relays.find(|process| process.targets().any(|target| sockets.contains(&target)))
+    }
+
+    /// Its limit of open files.
+    pub(super) fn file_limit(&self) -> Option<u64> {
+        self.numbers("limits", "Max open files").first().copied()
+    }
+
+    /// The number of its open files that are not sockets.
+    pub(super) fn files(&self) -> u64 {
+        self.targets()
+            .filter(|target| !target.to_string_lossy().starts_with("socket:"))
+            .count() as u64
+    }
+
+    pub(super) fn has_open(&self, file: &fs::Metadata) -> bool {
+        let mut open = self.descriptors().filter_map(|path| fs::metadata(path).ok());
+        open.any(|open| (open.dev(), open.ino()) == (file.dev(), file.ino()))
+    }
+
+    /// The absolute form of a path that the process uses.
+    pub(super) fn absolute(&self, path: &Path) -> PathBuf {
+        fs::read_link(self.0.join("cwd")).unwrap_or_default().join(path)
+    }
+
+    /// The path at which others find one of the process's paths. systemd hides some folders from a service.
+    pub(super) fn view(&self, path: &Path) -> PathBuf {
+        let path = self.absolute(path);
+        self.0.join("root").join(path.strip_prefix("/").unwrap_or(&path))
+    }
+
+    /// The folders in which its shell looks for programs.
+    pub(super) fn search_path(&self) -> Vec<PathBuf> {
+        let variables = self.read("environ");
+        let path = variables
+            .split('\0')
+            .find_map(|variable| variable.strip_prefix("PATH="));
+        std::env::split_paths(path.unwrap_or("/usr/local/bin:/usr/bin:/bin")).collect()
+    }
+
+    /// True if a file's mode gives the process a permission: 4 to read, or 1 to execute.
+    pub(super) fn may(&self, permission: u32, file: &fs::Metadata) -> bool {
+        let is_among = |name, id: u32| self.numbers("status", name).contains(&id.into());
+        let mode = file.mode();
+        let own = if is_among("Uid:", 0) {
+            6 | u32::from(file.is_dir() || mode & 0o111 != 0)
+        } else if is_among("Uid:", file.uid()) {
+            mode >> 6
+        } else if is_among("Gid:", file.gid()) || is_among("Groups:", file.gid()) {
+            mode >> 3
+        } else {
+            mode
+        };
+        own & permission == permission
+    }
+
+    fn descriptors(&self) -> impl Iterator<Item = PathBuf> {
+        let entries = fs::read_dir(self.0.join("fd")).into_iter().flatten();
+        entries.flatten().map(|entry| entry.path())
+    }
+
+    fn targets(&self) -> impl Iterator<Item = PathBuf> {
+        self.descriptors().filter_map(|path| fs::read_link(path).ok())
+    }
+
+    /// The numbers in the line of a file that begins with `name`.
+    fn numbers(&self, file: &str, name: &str) -> Vec<u64> {
+        let text = self.read(file);
+        let line = text.lines().find_map(|line| line.strip_prefix(name));
+        let words = line.unwrap_or_default().split_whitespace();
+        words.map_while(|word| word.parse().ok()).collect()
+    }
+
+    fn read(&self, file: &str) -> String {
+        String::from_utf8_lossy(&fs::read(self.0.join(file)).unwrap_or_default()).into_owned()
+    }
+}
+
+/// An address as the kernel's tables write it: words of 32 bits in the machine's byte order.
+fn in_table(address: SocketAddr) -> String {
+    let bytes = match address.ip() {
+        IpAddr::V4(address) => address.octets().to_vec(),
+        IpAddr::V6(address) => address.octets().to_vec(),
+    };
+    let words = bytes
+        .as_chunks()
+        .0
+        .iter()
+        .map(|word| format!("{:08X}", u32::from_ne_bytes(*word)));
+    format!("{}:{:04X}", words.collect::<Vec<_>>().concat(), address.port())
+}

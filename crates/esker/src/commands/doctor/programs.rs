@@ -1,0 +1,173 @@
+//! The programs of plugins and hooks: can the relay start them? None is run, as it may have effects (RELAY-77).
+
+use std::{
+    fs::{self, File},
+    io::Read as _,
+    path::{Path, PathBuf},
+};
+
+use super::{Check, Finding, Process};
+use crate::{config::Config, package::quoted};
+
+const PROGRAM: Check = Check("program");
+
+const READ: u32 = 4;
+const EXECUTE: u32 = 1;
+
+/// Programs whose first argument is a script.
+const INTERPRETERS: [&str; 8] = ["sh", "bash", "python", "node", "perl", "ruby", "php", "lua"];
+
+/// Words of the shell itself.
+const SHELL_WORDS: [&str; 13] = [
+    ".", ":", "case", "cd", "eval", "exit", "export", "for", "if", "read", "set", "until", "while",
+];
+
+/// What is wrong, and the remedy.
+type Fault = (String, String);
+
+pub(super) fn check(config: &Config, relay: Option<&Process>) -> Vec<Finding> {
+    let mut commands = Vec::new();
+    for key in ["policy.plugin", "policy.read_plugin"] {
+        commands.push((format!("`{key}`"), config.text(key)));
+    }
+    for mirror in config.tables("mirror") {
+        for key in ["plugin_down", "plugin_up"] {
+            commands.push((
+                format!("`{key}` of the mirror {}", mirror.text("url")),
+                mirror.text(key),
+            ));
+        }
+    }
+    for hook in config.tables("hook") {
+        commands.push((
+            format!("`exec` of the hook {}", hook.text("name")),
+            hook.text("exec"),
+        ));
+    }
+    commands.retain(|(_, command)| !command.is_empty());
+    if commands.is_empty() {
+        return vec![PROGRAM.skipped("no plugin or hook runs a program")];
+    }
+    commands
+        .iter()
+        .map(|(key, command)| examine(key, command, relay))
+        .collect()
+}
+
+fn examine(key: &str, command: &str, relay: Option<&Process>) -> Finding {
+    let is_plain = |word: &&str| {
+        word.chars()
+            .all(|letter| letter.is_alphanumeric() || "/._-+".contains(letter))
+    };
+    let mut words = command.split_whitespace().skip_while(|word| *word == "exec");
+    let shell = || {
+        PROGRAM
+            .skipped(format!("{key} needs a shell to find its program"))
+            .remedy("try the command by hand")
+    };
+    let Some(program) = words
+        .next()
+        .filter(|word| is_plain(word) && !SHELL_WORDS.contains(word))
+    else {
+        return shell();
+    };
+    let name = program.rsplit('/').next().unwrap_or(program);
+    let name = name.trim_end_matches(|letter: char| letter.is_ascii_digit() || letter == '.');
+    // `-u` is how Python plugins turn off buffering. Other options may take a value.
+    let script = words
+        .find(|word| *word != "-u")
+        .filter(|_| INTERPRETERS.contains(&name));
+    let own = Process::own();
+    let process = relay.unwrap_or(&own);
+    let checked = find(process, program)
+        .and_then(|path| interpreter(process, &path))
+        .and_then(|()| match script {
+            Some(script) if is_plain(&script) && !script.starts_with('-') => {
+                usable(process, Path::new(script), READ).map(|()| true)
+            }
+            script => Ok(script.is_none()),
+        });
+    match (checked, relay) {
+        (Err((found, remedy)), _) => PROGRAM.problem(format!("{key}: {found}")).remedy(remedy),
+        (Ok(false), _) => shell(),
+        (Ok(true), Some(_)) => PROGRAM.ok(format!("{key}: the relay can start {program}")),
+        (Ok(true), None) => PROGRAM.skipped(format!(
+            "{key}: you can start {program}, but the relay's process is not visible, so its rights are unknown"
+        )),
+    }
+}
+
+/// Finds a program as the shell does.
+fn find(process: &Process, program: &str) -> Result<PathBuf, Fault> {
+    if program.contains('/') {
+        return usable(process, Path::new(program), EXECUTE).map(|()| program.into());
+    }
+    let mut paths = process
+        .search_path()
+        .into_iter()
+        .map(|folder| folder.join(program));
+    paths
+        .find(|path| usable(process, path, EXECUTE).is_ok())
+        .ok_or_else(|| {
+            (
+                format!("{program} is not in the relay's PATH"),
+                "install it, or give its absolute path".to_owned(),
+            )
+        })
+}
+
+/// Checks the program that the first line of a script names.
+fn interpreter(process: &Process, script: &Path) -> Result<(), Fault> {
+    let mut head = Vec::new();
+    let _ = File::open(process.view(script)).and_then(|file| file.take(256).read_to_end(&mut head));
+    let head = String::from_utf8_lossy(&head);
+    let Some(line) = head.strip_prefix("#!").and_then(|rest| rest.split('\n').next()) else {
+        return Ok(());
+    };
+    usable(process, script, READ)?;
+    if line.ends_with('\r') {
+        return Err((
+            format!("{} has Windows line endings", script.display()),
+            format!(r"run `sed -i 's/\r$//' {}`", quoted(&script.to_string_lossy())),
+        ));
+    }
+    let mut words = line.split_whitespace();
+    let program = match words.next() {
+        Some("/usr/bin/env") => words.find(|word| !word.starts_with('-') && !word.contains('=')),
+        program => program,
+    };
+    match program {
+        Some(program) if find(process, program).is_err() => Err((
+            format!(
+                "{} needs {program}, which the relay cannot start",
+                script.display()
+            ),
+            "install it, or correct the script's first line".to_owned(),
+        )),
+        _ => Ok(()),
+    }
+}
+
+/// Checks that the process can reach a file, and has a permission for it.
+fn usable(process: &Process, path: &Path, permission: u32) -> Result<(), Fault> {
+    let path = process.absolute(path);
+    let metadata = |path| fs::metadata(process.view(path)).ok();
+    let Some(file) = metadata(&path).filter(fs::Metadata::is_file) else {
+        return Err((
+            format!("the relay sees no file at {}", path.display()),
+            "give the absolute path of the program; the systemd service cannot see /home, /root and /tmp"
+                .to_owned(),
+        ));
+    };
+    let is_closed = |folder| metadata(folder).is_some_and(|folder| !process.may(EXECUTE, &folder));
+    let (verb, denied) = match path.ancestors().skip(1).find(|folder| is_closed(folder)) {
+        Some(folder) => ("enter", folder),
+        None if process.may(permission, &file) => return Ok(()),
+        None if permission == READ => ("read", &*path),
+        None => ("execute", &*path),
+    };
+    Err((
+        format!("the relay may not {verb} {}", denied.display()),
+        format!("run `chmod a+rx {}`", quoted(&denied.to_string_lossy())),
+    ))
+}

@@ -1,0 +1,208 @@
+//! The relay as its clients reach it, through the public URL and the proxy (RELAY-75).
+
+use std::{
+    net::{IpAddr, SocketAddr},
+    time::Duration,
+};
+
+use serde_json::Value;
+
+use super::{
+    Check, Finding, clock,
+    http::{Answer, Server, TlsFailed},
+};
+use crate::{commands::admin::reachable, config::Config, package, public_url::PublicUrl};
+
+const URL: Check = Check("public URL");
+const WEBSOCKET: Check = Check("WebSocket");
+const HOST: Check = Check("Host header");
+const ADDRESS: Check = Check("client address");
+const METRICS: Check = Check("metrics");
+
+/// Returns the findings, and how far the server's clock is from this machine's. `own` is the information document of the relay
+/// on this machine.
+pub(super) async fn check(
+    config: &Config,
+    listen: SocketAddr,
+    url: Option<Result<PublicUrl, &str>>,
+    own: Option<&Value>,
+) -> (Vec<Finding>, Option<Duration>) {
+    let (mut findings, mut skew) = (Vec::new(), None);
+    let reached = match usable(config, url) {
+        Ok(server) => {
+            let answer = server.document().await;
+            skew = answer
+                .as_ref()
+                .ok()
+                .and_then(|answer| answer.date)
+                .map(clock::skew);
+            identify(&server.url, reachable(listen), answer, own).map(|finding| (server, finding))
+        }
+        Err(finding) => Err(finding),
+    };
+    match reached {
+        Ok((server, finding)) => {
+            let is_direct = server.url.is_direct(listen.port());
+            findings.extend([finding, websocket(&server).await]);
+            findings.extend(if is_direct {
+                [HOST, ADDRESS].map(|check| {
+                    check.skipped("`relay.url` names the relay's own port, so there is no proxy")
+                })
+            } else {
+                headers(config, &server).await
+            });
+            findings.push(metrics(&server, is_direct, listen).await);
+        }
+        Err(finding) => {
+            findings.push(finding);
+            let rest = [WEBSOCKET, HOST, ADDRESS, METRICS];
+            findings.extend(rest.map(|check| check.skipped("the relay was not reached at a public URL")));
+        }
+    }
+    (findings, skew)
+}
+
+/// The server of the configured URL, or the reason why it is not asked.
+fn usable(config: &Config, url: Option<Result<PublicUrl, &str>>) -> Result<Server, Finding> {
+    match url {
+        None => Err(URL
+            .warning("`relay.url` is not set, so clients on other machines cannot authenticate")
+            .remedy(format!(
+                "set `relay.url`, or run `{}`",
+                package::command(config.file(), "init")
+            ))),
+        Some(Err(why)) => Err(URL.skipped(format!("cannot connect to `relay.url`: {why}"))),
+        Some(Ok(url)) if url.host.rsplit('.').next() == Some("onion") => {
+            Err(URL.skipped("an onion address can be reached only through Tor"))
+        }
+        Some(Ok(url)) if url.is_encrypted && !cfg!(feature = "tls") => Err(URL
+            .skipped("this build has no TLS support")
+            .remedy("rebuild with `--features tls`")),
+        Some(Ok(url)) => Ok(Server { url, address: None }),
+    }
+}
+
+/// Decides whether the answer comes from this relay. After an error, further checks would describe something else.
+fn identify(
+    url: &PublicUrl,
+    relay: SocketAddr,
+    answer: anyhow::Result<Answer>,
+    own: Option<&Value>,
+) -> Result<Finding, Finding> {
+    let host = &url.host;
+    let answer = answer.map_err(|error| {
+        let remedy = if error.is::<TlsFailed>() {
+            format!("give the proxy a valid certificate for {host}; its log says why it has none")
+        } else {
+            format!(
+                "point {host} at this machine, start the proxy, and open port {} in the firewall",
+                url.port
+            )
+        };
+        URL.problem(format!("cannot reach {url}: {error:#}"))
+            .remedy(remedy)
+    })?;
+    let forward = format!(
+        "forward {host} to the relay: `reverse_proxy {relay}` in Caddy, `proxy_pass http://{relay};` in nginx"
+    );
+    let Some(document) = answer.document() else {
+        let found = format!(
+            "{url} answers {}, without an information document (NIP-11)",
+            answer.status
+        );
+        return Err(URL.problem(found).remedy(match own {
+            None if answer.status.is_server_error() => "start the relay first".to_owned(),
+            _ if answer.status.is_redirection() => {
+                "set `relay.url` to the URL that it redirects to".to_owned()
+            }
+            _ => forward,
+        }));
+    };
+    // All nodes of a store have the same key and epoch.
+    let identity = |document: &Value| [document["self"].clone(), document["epoch"].clone()];
+    match own.map(identity).filter(|own| own.iter().any(Value::is_string)) {
+        None => Ok(URL.skipped(format!(
+            "a relay answers at {url}, but there is none here to compare it with"
+        ))),
+        Some(own) if own != identity(&document) => Err(URL
+            .problem(format!("{url} leads to another relay than the one at {relay}"))
+            .remedy(format!("check the DNS record, and {forward}"))),
+        Some(_) => Ok(URL.ok(format!("{url} leads to this relay"))),
+    }
+}
+
+async fn websocket(server: &Server) -> Finding {
+    match server.websocket().await {
+        Ok(()) => WEBSOCKET.ok("clients can connect"),
+        Err(error) => WEBSOCKET.problem(format!("clients cannot connect: {error:#}")).remedy(
+            "pass the upgrade on; in nginx: `proxy_http_version 1.1; proxy_set_header Upgrade $http_upgrade; \
+             proxy_set_header Connection \"upgrade\";`",
+        ),
+    }
+}
+
+async fn headers(config: &Config, server: &Server) -> [Finding; 2] {
+    let seen = server
+        .proxy_check()
+        .await
+        .map(|answer| (answer.json(), answer.from));
+    let Some((seen, from)) = seen.ok().filter(|(seen, _)| seen["knows_host"].is_boolean()) else {
+        return [HOST, ADDRESS].map(|check| {
+            check
+                .skipped("the relay does not answer at /proxyz")
+                .remedy("let the proxy forward every path, and restart the relay if it was upgraded")
+        });
+    };
+    let host = if seen["knows_host"] == true {
+        HOST.ok("the proxy passes it on")
+    } else {
+        HOST.problem(format!("the relay does not get {} as its own host", server.url.host))
+            .remedy("pass the header on; in nginx: `proxy_set_header Host $host;`. If `relay.url` is new, restart the relay")
+    };
+    [
+        host,
+        address(config, seen["address"].as_str().unwrap_or_default(), from),
+    ]
+}
+
+fn address(config: &Config, verdict: &str, from: IpAddr) -> Finding {
+    let (header, start) = (config.text("proxy.header"), package::start(config.file()));
+    let shared = "so all clients share one address for limits and bans";
+    let chain = "if a CDN or another proxy is in front, add its addresses to `proxy.trusted`";
+    match verdict {
+        "missing" => ADDRESS
+            .problem(format!("the proxy sends no address in `{header}`, {shared}"))
+            .remedy(format!(
+                "in nginx, add `proxy_set_header {header} $remote_addr;`, or name the proxy's header in `proxy.header`"
+            )),
+        "untrusted" => ADDRESS
+            .problem(format!("the relay does not trust the proxy, {shared}"))
+            .remedy(format!(
+                "add the proxy's address to `proxy.trusted` (127.0.0.1 on this machine), and restart with `{start}`"
+            )),
+        _ if config.entries("proxy.trusted").any(|network| network.ends_with("/0")) => ADDRESS
+            .problem(format!("every client counts as a proxy, {shared}"))
+            .remedy("list only the proxy's address in `proxy.trusted`"),
+        "same" => ADDRESS.ok(format!("the relay sees this client's address, {from}")),
+        _ if matches!(from, IpAddr::V4(from) if from.is_private()) => ADDRESS
+            .skipped(format!("the proxy reports an address, but NAT may hide this client's own, {from}"))
+            .remedy(chain),
+        _ => ADDRESS
+            .warning(format!("the proxy reports another address than this client's, {from}"))
+            .remedy(chain),
+    }
+}
+
+async fn metrics(server: &Server, is_direct: bool, listen: SocketAddr) -> Finding {
+    if is_direct && listen.ip().is_loopback() {
+        return METRICS.ok("only this machine can reach /metrics");
+    }
+    match server.get("/metrics").await {
+        Ok(answer) if answer.body.contains("# TYPE ") => METRICS
+            .warning("/metrics is served at the public URL")
+            .remedy("block it in a proxy: `respond /metrics 404` in Caddy, `location = /metrics { return 404; }` in nginx"),
+        Ok(answer) if answer.status.is_server_error() => METRICS.skipped(format!("/metrics answers {}", answer.status)),
+        Ok(_) => METRICS.ok("/metrics is not public"),
+        Err(error) => METRICS.skipped(format!("/metrics does not answer: {error:#}")),
+    }
+}

@@ -1,0 +1,199 @@
+//! `esker init`: writes a configuration for a purpose (RELAY-70 to 73).
+
+mod file;
+mod proxy;
+mod questions;
+mod recipe;
+mod steps;
+
+use std::path::{Path, PathBuf};
+
+use esker_nostr::{PublicKey, text::has_secret_key};
+use serde_json::json;
+
+use self::{
+    proxy::Proxy,
+    recipe::{KEPT, Purpose, Recipe},
+};
+use super::admin::reachable;
+use crate::{
+    config::{Config, Sources},
+    exit::{Exit, Usage},
+    filters,
+    output::{self, printable},
+    public_url::PublicUrl,
+    secrets::without_password,
+};
+
+/// Arguments of `init`.
+#[derive(Debug, clap::Args)]
+#[command(after_help = "\
+On a terminal, it asks for what the arguments leave out. It writes the file given with --config, or ./esker.toml. Run by \
+root, it writes the package's /etc/esker.toml if that exists and ./esker.toml does not.
+
+An existing file is replaced only with your consent, and a copy stays beside it. The new file keeps its store, listen, \
+[proxy], and the relay's name and description.
+
+Purposes:
+  public      anyone reads and writes, within rate limits
+  personal    you write, and anyone reads
+  family      only you and the people you name read and write
+  inbox       anyone writes to you, and only you read your private messages
+  community   members join by invite, and talk in rooms
+
+Examples:
+  sudo esker init
+  esker init personal --url wss://relay.example.com --operator npub1…
+  esker init family --member npub1… --member npub1… --replace")]
+pub(crate) struct Init {
+    /// What the relay is for
+    purpose: Option<Purpose>,
+    /// The relay's public URL, or its host name
+    #[arg(long, value_name = "URL")]
+    url: Option<String>,
+    /// Your public key (npub1…)
+    #[arg(long, value_name = "KEY")]
+    operator: Option<String>,
+    /// The public key of another allowed author; may be repeated
+    #[arg(long, value_name = "KEY")]
+    member: Vec<String>,
+    /// The relay's name
+    #[arg(long, value_name = "TEXT")]
+    name: Option<String>,
+    /// The address and port to listen on
+    #[arg(long, value_name = "ADDR:PORT")]
+    listen: Option<String>,
+    /// Replace an existing file without asking, and keep a copy of it
+    #[arg(long)]
+    replace: bool,
+}
+
+/// Runs the command.
+pub(crate) fn run(args: &Init, mut sources: Sources, in_json: bool) -> anyhow::Result<Exit> {
+    let path = sources.file.take().unwrap_or_else(|| "esker.toml".into());
+    let exists = file::exists(&path)?;
+    let before = load(args, exists.then_some(&*path), sources)?;
+    let is_written = |name: &&str| KEPT.contains(name) || ["relay.url", "relay.pubkey"].contains(name);
+    let dropped: Vec<_> = before.chosen().filter(|name| !is_written(name)).collect();
+    if exists && !args.replace {
+        questions::confirm_replacing(&path, &dropped)?;
+    }
+    let recipe = recipe(args, &before)?;
+    let listen = before.listen()?;
+    let text = recipe.to_toml(&before, reachable(listen).ip());
+    if has_secret_key(&text) {
+        return Err(Usage("an argument contains a secret key, which you should never share".into()).into());
+    }
+    let backup = if exists {
+        Some(file::replace(&path, &text)?)
+    } else {
+        file::create(&path, &text)?;
+        None
+    };
+    if !exists && without_password(before.text("store")) != before.text("store") {
+        eprintln!(
+            "warning: all users can read the file, and `store` has a password; pass it in PGPASSWORD instead"
+        );
+    }
+    let proxy = Proxy::new(&recipe.url, listen, before.text("proxy.header"));
+    if in_json {
+        output::line(json!({
+            "file": path.to_string_lossy(),
+            "backup": backup.as_deref().map(Path::to_string_lossy),
+            "dropped": dropped,
+            "url": recipe.url.to_string(),
+            "caddy": proxy.as_ref().map(Proxy::caddy),
+            "nginx": proxy.as_ref().map(Proxy::nginx),
+        }))?;
+        return Ok(Exit::Done);
+    }
+    output::line(format_args!(
+        "Wrote {}: {}.",
+        shown(&path),
+        recipe.purpose.summary()
+    ))?;
+    if let Some(backup) = backup {
+        output::line(format_args!("The previous file is now {}.", shown(&backup)))?;
+    }
+    if !dropped.is_empty() {
+        output::line(format_args!("Not carried over: {}.", dropped.join(", ")))?;
+    }
+    output::line(steps::text(&recipe, &path, listen, proxy.as_ref()))?;
+    Ok(Exit::Done)
+}
+
+/// The values of the existing file, with those of the flags. Variables do not count, as they may hold passwords.
+fn load(args: &Init, existing: Option<&Path>, mut sources: Sources) -> Result<Config, Usage> {
+    let mut names = sources.sets.iter().filter_map(|set| set.split('=').next());
+    if let Some(name) = names.find(|name| !KEPT.contains(&name.trim())) {
+        return Err(Usage(format!(
+            "`init` does not take `--set {}`; add the key to the file afterwards",
+            printable(name)
+        )));
+    }
+    let flags = [
+        ("--listen", "listen", &args.listen),
+        ("--name", "relay.name", &args.name),
+    ];
+    let given = |(flag, key, value): (&str, _, &Option<String>)| Some((flag.to_owned(), key, value.clone()?));
+    sources.flags.extend(flags.into_iter().filter_map(given));
+    sources.without_variables = true;
+    // Without a file, ./esker.toml would be read.
+    sources.file = Some(existing.map_or_else(|| PathBuf::from("/dev/null"), Path::to_owned));
+    Config::load(&sources).map_err(|Usage(problems)| {
+        let lines: Vec<_> = problems.lines().map(printable).collect();
+        Usage(lines.join("\n"))
+    })
+}
+
+/// Checks the arguments, and asks for the missing ones.
+fn recipe(args: &Init, before: &Config) -> anyhow::Result<Recipe> {
+    let invalid = |flag: &str, why: String| Usage(format!("{flag}: {}", printable(&why)));
+    let url = args.url.as_deref().map(url).transpose();
+    let url = url.map_err(|why| invalid("--url", why))?;
+    let operator = args.operator.as_deref().map(key).transpose();
+    let operator = operator.map_err(|why| invalid("--operator", why))?;
+    let members = keys(&args.member.join(",")).map_err(|why| invalid("--member", why))?;
+
+    let purpose = args.purpose.map_or_else(questions::purpose, Ok)?;
+    if purpose == Purpose::Public && !members.is_empty() {
+        let why = "anyone may write to a public relay, so it has no members";
+        return Err(invalid("--member", why.into()).into());
+    }
+    let is_asked = url.is_none() || operator.is_none();
+    Ok(Recipe {
+        purpose,
+        url: url.map_or_else(|| questions::url(before.text("relay.url")), Ok)?,
+        operator: operator.map_or_else(|| questions::operator(before.text("relay.pubkey")), Ok)?,
+        members: match purpose {
+            Purpose::Family if is_asked && members.is_empty() => questions::members()?,
+            _ => members,
+        },
+    })
+}
+
+fn url(text: &str) -> Result<PublicUrl, String> {
+    let url = PublicUrl::parse(text).and_then(|url| match url {
+        _ if has_secret_key(text) => Err("it contains a secret key, which you should never share"),
+        _ if url.path.split('/').nth(1) == Some("admin") => Err("`/admin` is the path of the console"),
+        _ if url.host.starts_with("npub1") && !url.host.contains('.') => Err("it is a public key"),
+        url => Ok(url),
+    });
+    url.map_err(|why| format!("this is not a valid URL for a relay: {why}"))
+}
+
+fn key(text: &str) -> Result<PublicKey, String> {
+    if text.to_ascii_lowercase().contains("nsec1") {
+        return Err("this is a secret key, which you should never share; give the public key, npub1…".into());
+    }
+    filters::public_key(text.trim())
+}
+
+fn keys(text: &str) -> Result<Vec<PublicKey>, String> {
+    let words = text.split(|letter: char| letter == ',' || letter.is_whitespace());
+    words.filter(|word| !word.is_empty()).map(key).collect()
+}
+
+fn shown(path: &Path) -> String {
+    printable(&path.to_string_lossy())
+}

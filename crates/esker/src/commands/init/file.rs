@@ -1,0 +1,82 @@
+//! Writes the configuration file, and never loses an existing one (RELAY-71).
+
+use std::{
+    fs::{self, File, OpenOptions, Permissions},
+    io::{self, Write as _},
+    os::unix::fs::{OpenOptionsExt as _, PermissionsExt as _},
+    path::{Path, PathBuf},
+};
+
+use anyhow::{Context as _, anyhow};
+
+use super::shown;
+use crate::exit::Usage;
+
+/// The service runs as a user that systemd makes up, so the file must be readable by all, whatever the umask.
+const MODE: u32 = 0o644;
+
+/// Returns `true` if there is a file to replace. It fails if that is not possible, before any question is asked.
+pub(super) fn exists(path: &Path) -> anyhow::Result<bool> {
+    match fs::metadata(path) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(false),
+        Ok(found) if !found.is_file() => {
+            Err(Usage(format!("{} is not a file; choose one with --config", shown(path))).into())
+        }
+        _ => open(path).map(|_| true),
+    }
+}
+
+/// Writes a file that does not exist.
+pub(super) fn create(path: &Path, text: &str) -> anyhow::Result<()> {
+    write_new(path, text.as_bytes(), MODE).map_err(|error| unwritable(path, &error))
+}
+
+/// Copies a file, overwrites it, and returns the path of the copy. Writing in place keeps its owner, permissions and links.
+pub(super) fn replace(path: &Path, text: &str) -> anyhow::Result<PathBuf> {
+    let mut file = open(path)?;
+    let backup = back_up(path, file.metadata()?.permissions().mode())?;
+    let written = file.set_len(0).and_then(|()| file.write_all(text.as_bytes()));
+    written
+        .and_then(|()| file.sync_all())
+        .with_context(|| format!("cannot write {}; restore it from {}", shown(path), shown(&backup)))?;
+    Ok(backup)
+}
+
+fn open(path: &Path) -> anyhow::Result<File> {
+    let file = OpenOptions::new().write(true).open(path);
+    file.map_err(|error| unwritable(path, &error))
+}
+
+/// Copies a file to the first free name of `FILE.1.bak`, `FILE.2.bak` and so on.
+fn back_up(path: &Path, mode: u32) -> anyhow::Result<PathBuf> {
+    let content = fs::read(path)?;
+    let mut number = 1;
+    loop {
+        let backup = path.with_added_extension(format!("{number}.bak"));
+        match write_new(&backup, &content, mode) {
+            Ok(()) => return Ok(backup),
+            Err(error) if error.kind() == io::ErrorKind::AlreadyExists => number += 1,
+            Err(error) => return Err(unwritable(&backup, &error)),
+        }
+    }
+}
+
+fn write_new(path: &Path, content: &[u8], mode: u32) -> io::Result<()> {
+    let mut file = OpenOptions::new()
+        .write(true)
+        .create_new(true)
+        .mode(mode)
+        .open(path)?;
+    file.set_permissions(Permissions::from_mode(mode))
+        .and_then(|()| file.write_all(content))
+        .and_then(|()| file.sync_all())
+        .inspect_err(|_| drop(fs::remove_file(path)))
+}
+
+fn unwritable(path: &Path, error: &io::Error) -> anyhow::Error {
+    let remedy = match error.kind() {
+        io::ErrorKind::PermissionDenied => "; use sudo, or choose another file with --config",
+        _ => "",
+    };
+    anyhow!("cannot write {}: {error}{remedy}", shown(path))
+}

@@ -1,0 +1,110 @@
+//! The questions of `init`. Without a terminal, a missing answer is an error that names its flag.
+
+use std::{
+    io::{self, IsTerminal as _, Write as _},
+    path::Path,
+};
+
+use clap::ValueEnum as _;
+use esker_nostr::PublicKey;
+
+use super::{Purpose, shown};
+use crate::{exit::Usage, output::printable, public_url::PublicUrl, secrets::Stderr};
+
+/// Succeeds if the user agrees to replace the file.
+pub(super) fn confirm_replacing(path: &Path, dropped: &[&str]) -> anyhow::Result<()> {
+    let mut effect =
+        "A new file keeps its `store` and `listen`, and a copy of the old one stays beside it.".to_owned();
+    if !dropped.is_empty() {
+        effect = format!("{effect} Not carried over: {}.", dropped.join(", "));
+    }
+    let path = shown(path);
+    if !has_terminal() {
+        return Err(Usage(format!("{path} exists; pass --replace to replace it. {effect}")).into());
+    }
+    eprintln!("{path} exists. {effect}");
+    let agrees = |answer: &str| Ok(["y", "yes"].contains(&answer.to_lowercase().as_str()));
+    if ask("Replace it? (y/n)", "n", agrees)? {
+        Ok(())
+    } else {
+        Err(Usage("nothing was written; choose another file with --config".into()).into())
+    }
+}
+
+pub(super) fn purpose() -> anyhow::Result<Purpose> {
+    let purposes = Purpose::value_variants();
+    let names: Vec<_> = purposes.iter().map(|purpose| purpose.name()).collect();
+    let names = names.join(", ");
+    if !has_terminal() {
+        return Err(Usage(format!("the purpose is missing; pass one of {names}")).into());
+    }
+    eprintln!("What is the relay for?");
+    for purpose in purposes {
+        eprintln!("  {:11} {}", purpose.name(), purpose.summary());
+    }
+    ask("Purpose", "", |answer| {
+        Purpose::from_str(answer, true).map_err(|_| format!("type one of {names}"))
+    })
+}
+
+/// `known` is the value in the existing file, if any.
+pub(super) fn url(known: &str) -> anyhow::Result<PublicUrl> {
+    let question = "Public URL, such as wss://relay.example.com";
+    required(question, known, "--url wss://relay.example.com", super::url)
+}
+
+/// `known` is the value in the existing file, if any.
+pub(super) fn operator(known: &str) -> anyhow::Result<PublicKey> {
+    required("Your public key (npub1…)", known, "--operator npub1…", super::key)
+}
+
+pub(super) fn members() -> anyhow::Result<Vec<PublicKey>> {
+    if !has_terminal() {
+        return Ok(Vec::new());
+    }
+    ask(
+        "The others' public keys, or Enter to add them later",
+        "",
+        super::keys,
+    )
+}
+
+fn required<T>(
+    question: &str,
+    known: &str,
+    flag: &str,
+    parse: fn(&str) -> Result<T, String>,
+) -> anyhow::Result<T> {
+    if has_terminal() {
+        return ask(question, known, parse);
+    }
+    parse(known).map_err(|_| Usage(format!("an argument is missing: {flag}")).into())
+}
+
+/// Asks until the answer is valid. An empty answer means `default`.
+fn ask<T>(question: &str, default: &str, parse: impl Fn(&str) -> Result<T, String>) -> anyhow::Result<T> {
+    let prompt = match default {
+        "" => format!("{question}: "),
+        _ => format!("{question} [{}]: ", printable(default)),
+    };
+    loop {
+        Stderr.write_all(prompt.as_bytes())?;
+        let mut line = String::new();
+        if io::stdin().read_line(&mut line)? == 0 {
+            eprintln!("");
+            return Err(Usage("the input has ended; nothing was written".into()).into());
+        }
+        match parse(
+            Some(line.trim())
+                .filter(|line| !line.is_empty())
+                .unwrap_or(default),
+        ) {
+            Ok(answer) => return Ok(answer),
+            Err(why) => eprintln!("  {}", printable(&why)),
+        }
+    }
+}
+
+fn has_terminal() -> bool {
+    io::stdin().is_terminal()
+}

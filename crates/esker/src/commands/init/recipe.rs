@@ -1,0 +1,160 @@
+//! The purposes of a relay, and the configuration for each. `docs/recipes.md` shows the same.
+
+use std::net::IpAddr;
+
+use esker_nostr::{PublicKey, nip19::npub, text::printable_json};
+
+use crate::{config::Config, public_url::PublicUrl};
+
+/// The keys that a new file takes over from the one that it replaces.
+pub(super) const KEPT: [&str; 6] = [
+    "store",
+    "listen",
+    "relay.name",
+    "relay.description",
+    "proxy.trusted",
+    "proxy.header",
+];
+
+/// What a relay is for.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
+pub(super) enum Purpose {
+    Public,
+    Personal,
+    Family,
+    Inbox,
+    Community,
+}
+
+/// The operator's choices.
+pub(super) struct Recipe {
+    pub(super) purpose: Purpose,
+    pub(super) url: PublicUrl,
+    pub(super) operator: PublicKey,
+    pub(super) members: Vec<PublicKey>,
+}
+
+impl Purpose {
+    pub(super) fn name(self) -> String {
+        format!("{self:?}").to_lowercase()
+    }
+
+    pub(super) fn summary(self) -> &'static str {
+        match self {
+            Self::Public => "anyone reads and writes, within rate limits",
+            Self::Personal => "you write, and anyone reads",
+            Self::Family => "only you and the people you name read and write",
+            Self::Inbox => "anyone writes to you, and only you read your private messages",
+            Self::Community => "members join by invite, and talk in rooms",
+        }
+    }
+
+    /// The rest of the section `[policy]`, and the sections after it.
+    fn rules(self) -> &'static str {
+        match self {
+            Self::Public => {
+                r#"# Anyone may write, within these limits.
+events_per_minute_per_ip = 300
+events_per_minute_per_author = 120
+
+[events]
+# Remove the oldest events above this size. By default, all are kept.
+# kept_bytes = "20GB"
+"#
+            }
+            Self::Personal => {
+                r#"# Only you may write. Anyone may send you a private message (a gift wrap).
+writers = "allowed"
+# Also accept replies, reactions and zaps that tag you.
+# accept_replies = true
+"#
+            }
+            Self::Family => {
+                r#"# Only you and the allowed authors may write and read. Add one with `esker allow npub1…`.
+# Anyone may send one of you a private message (a gift wrap).
+writers = "allowed"
+readers = "allowed"
+# Also accept strangers' replies, and your group messages under one-time keys.
+# accept_replies = true
+"#
+            }
+            Self::Inbox => {
+                r#"# Strangers may write only events that tag you. Only you can read the gift wraps for you.
+writers = "allowed"
+accept_replies = true
+events_per_minute_per_ip = 120
+# Hide the replies and reactions too.
+# readers = "allowed"
+"#
+            }
+            Self::Community => {
+                r#"# Only members may write and read. Remove `readers` to let anyone read.
+writers = "allowed"
+readers = "allowed"
+
+[members]
+# People join with a code from `esker invite create` (NIP-43).
+enabled = true
+
+[rooms]
+# Members create and moderate rooms in their clients (NIP-29).
+enabled = true
+creators = "allowed"
+"#
+            }
+        }
+    }
+}
+
+impl Recipe {
+    /// The configuration file. `before` has the values that are kept, and `proxy` is the address of a proxy on this machine.
+    pub(super) fn to_toml(&self, before: &Config, proxy: IpAddr) -> String {
+        let kept = |name: &str| assignment(name, before.text(name));
+        let if_chosen = |name| {
+            if before.is_chosen(name) {
+                kept(name)
+            } else {
+                String::new()
+            }
+        };
+        let mut text = format!(
+            "# The configuration of this relay: {}.\n# `esker config --reference` describes every key.\n\n",
+            self.purpose.summary()
+        );
+        text += &(kept("store") + &kept("listen"));
+
+        text += "\n[relay]\n";
+        text += &(kept("relay.name") + &kept("relay.description"));
+        text += "# The public URL. Clients name it when they authenticate.\n";
+        text += &assignment("url", &self.url.to_string());
+        text += "# Your public key, which may always write, read and sign in at /admin.\n";
+        text += &assignment("pubkey", &npub(self.operator));
+
+        text += "\n[proxy]\n# Trust the reverse proxy at this address to report each client's IP address.\n";
+        text += &if before.is_chosen("proxy.trusted") {
+            kept("proxy.trusted")
+        } else {
+            assignment("trusted", &proxy.to_string())
+        };
+        text += &if_chosen("proxy.header");
+
+        text += "\n[policy]\n";
+        if !self.members.is_empty() {
+            text += "allowed_authors = [\n";
+            text.extend(
+                self.members
+                    .iter()
+                    .map(|key| format!("    \"{}\",\n", npub(*key))),
+            );
+            text += "]\n";
+        }
+        text + self.purpose.rules()
+    }
+}
+
+/// One line that sets a key within its section. The escapes of JSON are also those of TOML.
+fn assignment(name: &str, value: &str) -> String {
+    let name = name.rsplit('.').next().unwrap_or(name);
+    let value = serde_json::Value::from(value).to_string();
+    format!("{name} = {}\n", printable_json(&value))
+}

@@ -1,0 +1,137 @@
+//! The public URL of a relay, in parts that are safe to put into a proxy's configuration or an HTTP request.
+
+use std::{
+    fmt,
+    net::{IpAddr, Ipv6Addr},
+};
+
+/// A `wss://` or `ws://` URL.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct PublicUrl {
+    pub(crate) is_encrypted: bool,
+    /// In lower case. An IPv6 address has its brackets.
+    pub(crate) host: String,
+    pub(crate) port: u16,
+    /// Empty for `/`.
+    pub(crate) path: String,
+}
+
+impl PublicUrl {
+    /// Parses a URL. A bare host name, or one with `https://`, means `wss://`. The error does not quote the text.
+    pub(crate) fn parse(text: &str) -> Result<Self, &'static str> {
+        let (scheme, rest) = text.trim().split_once("://").unwrap_or(("wss", text.trim()));
+        let (is_encrypted, usual_port) = match scheme.to_ascii_lowercase().as_str() {
+            "wss" | "https" => (true, 443),
+            "ws" | "http" => (false, 80),
+            _ => return Err("it must start with `wss://` or `ws://`"),
+        };
+        let (authority, path) = rest.split_at(rest.find('/').unwrap_or(rest.len()));
+        let (host, port) = match authority.rsplit_once(':') {
+            Some((host, port)) if !authority.ends_with(']') => (host, port.parse().ok()),
+            _ => (authority, Some(usual_port)),
+        };
+        let is_made_of = |text: &str, others: &str| {
+            text.chars()
+                .all(|letter| letter.is_ascii_alphanumeric() || others.contains(letter))
+        };
+        let is_host = match host.strip_prefix('[').and_then(|host| host.strip_suffix(']')) {
+            Some(address) => address.parse::<Ipv6Addr>().is_ok(),
+            None => host
+                .split('.')
+                .all(|label| !label.is_empty() && is_made_of(label, "-_")),
+        };
+        if !is_host {
+            return Err(
+                "its host must be an IP address, or a name of ASCII letters, digits, dots and hyphens",
+            );
+        }
+        if !is_made_of(path, "/-._~%") {
+            return Err("its path may have only ASCII letters, digits and `/-._~%`");
+        }
+        Ok(Self {
+            is_encrypted,
+            host: host.to_ascii_lowercase(),
+            port: port
+                .filter(|port| *port > 0)
+                .ok_or("its port must be a number from 1 to 65535")?,
+            path: path.trim_end_matches('/').to_owned(),
+        })
+    }
+
+    /// The host, and the port unless it is the usual one.
+    pub(crate) fn authority(&self) -> String {
+        match (self.is_encrypted, self.port) {
+            (true, 443) | (false, 80) => self.host.clone(),
+            (_, port) => format!("{}:{port}", self.host),
+        }
+    }
+
+    /// The host without brackets.
+    pub(crate) fn name(&self) -> &str {
+        self.host.trim_matches(['[', ']'])
+    }
+
+    /// True if only clients on the same machine can use it.
+    pub(crate) fn is_loopback(&self) -> bool {
+        self.host == "localhost"
+            || self
+                .name()
+                .parse()
+                .is_ok_and(|address: IpAddr| address.is_loopback())
+    }
+
+    /// True if it names the relay's own port, so that there is no proxy.
+    pub(crate) fn is_direct(&self, listening_port: u16) -> bool {
+        !self.is_encrypted && self.port == listening_port
+    }
+}
+
+impl fmt::Display for PublicUrl {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let scheme = if self.is_encrypted { "wss" } else { "ws" };
+        write!(f, "{scheme}://{}{}", self.authority(), self.path)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::PublicUrl;
+
+    #[test]
+    fn relay_72_a_url_has_one_form_and_no_syntax_of_a_proxy() {
+        for (text, url) in [
+            ("Relay.example.com", "wss://relay.example.com"),
+            (" https://relay.example.com:443/ ", "wss://relay.example.com"),
+            (
+                "wss://relay.example.com:8443/Nostr/",
+                "wss://relay.example.com:8443/Nostr",
+            ),
+            ("http://[::1]", "ws://[::1]"),
+            ("ws://[::1]:7447", "ws://[::1]:7447"),
+        ] {
+            assert_eq!(PublicUrl::parse(text).unwrap().to_string(), url);
+        }
+        for wrong in [
+            "",
+            "wss://",
+            "ftp://a",
+            "a;b",
+            "a{b}",
+            "a b",
+            "a\nb",
+            "$host",
+            "*.a",
+            "a..b",
+            "me:word@a",
+            "a:0",
+            "a:70000",
+            "a:",
+            "a/b?c",
+            "a/\"",
+            "[a]",
+            "bücher.example",
+        ] {
+            assert!(PublicUrl::parse(wrong).is_err(), "{wrong}");
+        }
+    }
+}

@@ -1,0 +1,62 @@
+//! `/proxyz`: whether a request's proxy has passed on the host and the client's address (RELAY-76). `esker doctor` asks this.
+//!
+//! Anybody may ask, because a broken proxy makes strangers look local. So the answer has verdicts only, and no address.
+
+use std::{net::IpAddr, sync::Arc};
+
+use axum::{
+    extract::{Extension, RawQuery, State},
+    response::Response,
+    routing::{MethodRouter, get},
+};
+use hyper::{
+    HeaderMap,
+    header::{CACHE_CONTROL, HOST, HeaderValue},
+};
+use serde_json::json;
+
+use super::{
+    response::with_type,
+    site::{Peer, Site},
+};
+use crate::{net::proxies::Proxies, url::Url};
+
+/// The route must be outside the layer that replaces the peer by the client behind it.
+pub(super) fn route() -> MethodRouter<Arc<Site>> {
+    get(answer)
+}
+
+async fn answer(
+    State(site): State<Arc<Site>>,
+    Extension(peer): Extension<Peer>,
+    RawQuery(query): RawQuery,
+    headers: HeaderMap,
+) -> Response {
+    let host = headers
+        .get(HOST)
+        .and_then(|host| Url::of_host(host.to_str().ok()?));
+    let urls = &site.node.settings().fixed.urls;
+    let knows_host = host.is_some_and(|host| urls.all().any(|own| own.host() == host.host()));
+    let from = form_urlencoded::parse(query.as_deref().unwrap_or_default().as_bytes())
+        .find(|(name, _)| name == "from")
+        .and_then(|(_, address)| address.parse().ok());
+    let address = verdict(&site.proxies, peer.client.address(), &headers, from);
+    let answer = json!({ "knows_host": knows_host, "address": address });
+    let mut response = with_type(answer.to_string().into(), "application/json");
+    let uncached = HeaderValue::from_static("no-store");
+    response.headers_mut().insert(CACHE_CONTROL, uncached);
+    response
+}
+
+/// Compares the address in the proxy's header with the one that the client says it has.
+fn verdict(proxies: &Proxies, peer: IpAddr, headers: &HeaderMap, from: Option<IpAddr>) -> &'static str {
+    let Some(last) = proxies.named(headers).next() else {
+        return "missing";
+    };
+    if !proxies.has(peer) {
+        return "untrusted";
+    }
+    // A client on the proxy's machine has a trusted address itself.
+    let client = proxies.client_behind(peer, headers).unwrap_or(last);
+    if Some(client) == from { "same" } else { "other" }
+}
