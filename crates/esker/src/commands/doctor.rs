@@ -11,12 +11,14 @@ mod process;
 mod programs;
 mod public;
 
+use std::path::Path;
+
 use esker_coord::Location;
 use serde_json::json;
 
 use self::{
     finding::{Check, Finding, Status},
-    process::Process,
+    process::{Process, READ},
 };
 use crate::{
     config::Config, context::Context, exit::Exit, hosts, output, package, public_url::PublicUrl, store,
@@ -59,17 +61,17 @@ pub(crate) async fn run(context: Context) -> anyhow::Result<Exit> {
 
 async fn examine(config: &Config) -> anyhow::Result<Vec<Finding>> {
     let (listen, store) = (config.listen()?, store::configured(config)?);
-    let mut findings = vec![configuration(config)];
+
     let url = config.some_text("relay.url");
     // The relay ignores a query and a fragment.
     let url = url.map(|url| PublicUrl::parse(url.split(['?', '#']).next().unwrap_or_default()));
 
     let (relay, document) = local::check(config, listen, url.clone().and_then(Result::ok)).await;
-    findings.push(relay);
+    let process = document.as_ref().and_then(|_| Process::listening_on(listen));
+    let mut findings = vec![configuration(config, process.as_ref()), relay];
     let (public, skew) = public::check(config, listen, url, document.as_ref()).await;
     findings.extend(public);
 
-    let process = document.and_then(|_| Process::listening_on(listen));
     findings.push(machine::open_files(config, process.as_ref()));
     findings.push(machine::free_space(config, &store));
     findings.push(clock::check(skew));
@@ -106,9 +108,23 @@ async fn examine(config: &Config) -> anyhow::Result<Vec<Finding>> {
 }
 
 /// An invalid configuration does not get this far.
-fn configuration(config: &Config) -> Finding {
+fn configuration(config: &Config, relay: Option<&Process>) -> Finding {
+    let is_closed = |file: &Path| {
+        relay
+            .zip(file.metadata().ok())
+            .is_some_and(|(relay, file)| !relay.may(READ, &file))
+    };
     let check = Check("configuration");
     match config.file() {
+        Some(file) if is_closed(file) => check
+            .warning(format!(
+                "the relay's user may not read {}, which it needs to restart",
+                file.display()
+            ))
+            .remedy(format!(
+                "run `chmod a+r {}`, and keep passwords in /etc/esker.env",
+                package::quoted(&file.to_string_lossy())
+            )),
         Some(file) => check.ok(format!("{} is valid", file.display())),
         None => check
             .skipped("no file was read, so the defaults and variables apply")

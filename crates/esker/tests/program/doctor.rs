@@ -198,6 +198,9 @@ fn relay_75_an_untrusted_proxy_and_another_relay_are_problems() {
     other
         .examine(&["--set", "proxy.trusted=0.0.0.0/0"])
         .has("client address", "problem", "every client");
+    let everywhere = format!("listen={}", site.relay.address().replace("127.0.0.1", "0.0.0.0"));
+    site.examine(&["--set", &everywhere])
+        .has("metrics", "skipped", "firewall");
     site.proxy.route(other.relay.address(), Mistake::None);
     let report = site.examine(&[]);
     report.has("public URL", "problem", "another relay");

@@ -7,6 +7,10 @@ use std::{
     path::{Path, PathBuf},
 };
 
+/// The permissions in a file's mode.
+pub(super) const READ: u32 = 4;
+pub(super) const EXECUTE: u32 = 1;
+
 /// A process, by its folder in `/proc`.
 pub(super) struct Process(PathBuf);
 
@@ -78,12 +82,16 @@ impl Process {
         std::env::split_paths(path.unwrap_or("/usr/local/bin:/usr/bin:/bin")).collect()
     }
 
-    /// True if a file's mode gives the process a permission: 4 to read, or 1 to execute.
+    /// True if a file's mode gives the process a permission.
     pub(super) fn may(&self, permission: u32, file: &fs::Metadata) -> bool {
         let is_among = |name, id: u32| self.numbers("status", name).contains(&id.into());
         let mode = file.mode();
         let own = if is_among("Uid:", 0) {
-            6 | u32::from(file.is_dir() || mode & 0o111 != 0)
+            if file.is_dir() || mode & 0o111 != 0 {
+                READ | EXECUTE
+            } else {
+                READ
+            }
         } else if is_among("Uid:", file.uid()) {
             mode >> 6
         } else if is_among("Gid:", file.gid()) || is_among("Groups:", file.gid()) {

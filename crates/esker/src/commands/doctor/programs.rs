@@ -6,13 +6,13 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use super::{Check, Finding, Process};
+use super::{
+    Check, Finding,
+    process::{EXECUTE, Process, READ},
+};
 use crate::{config::Config, package::quoted};
 
 const PROGRAM: Check = Check("program");
-
-const READ: u32 = 4;
-const EXECUTE: u32 = 1;
 
 /// Programs whose first argument is a script.
 const INTERPRETERS: [&str; 8] = ["sh", "bash", "python", "node", "perl", "ruby", "php", "lua"];
@@ -160,14 +160,18 @@ fn usable(process: &Process, path: &Path, permission: u32) -> Result<(), Fault> 
         ));
     };
     let is_closed = |folder| metadata(folder).is_some_and(|folder| !process.may(EXECUTE, &folder));
-    let (verb, denied) = match path.ancestors().skip(1).find(|folder| is_closed(folder)) {
-        Some(folder) => ("enter", folder),
-        None if process.may(permission, &file) => return Ok(()),
-        None if permission == READ => ("read", &*path),
-        None => ("execute", &*path),
-    };
+    if let Some(folder) = path.ancestors().skip(1).find(|folder| is_closed(folder)) {
+        return Err((
+            format!("the relay may not enter {}", folder.display()),
+            "move the program to a folder such as /usr/local/bin".to_owned(),
+        ));
+    }
+    if process.may(permission, &file) {
+        return Ok(());
+    }
+    let verb = if permission == READ { "read" } else { "execute" };
     Err((
-        format!("the relay may not {verb} {}", denied.display()),
-        format!("run `chmod a+rx {}`", quoted(&denied.to_string_lossy())),
+        format!("the relay may not {verb} {}", path.display()),
+        format!("run `chmod a+rx {}`", quoted(&path.to_string_lossy())),
     ))
 }
