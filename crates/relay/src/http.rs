@@ -13,6 +13,7 @@ mod management;
 mod metrics;
 mod pages;
 mod people;
+mod proxy_check;
 mod response;
 mod routes;
 mod site;
