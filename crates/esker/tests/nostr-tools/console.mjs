@@ -111,7 +111,7 @@ async function banAWord() {
   assert.equal(await words.getByLabel('Decision').evaluate((choice) => choice.validity.valueMissing), true);
   await words.getByLabel('Decision').selectOption('Ban');
   await press('Add', words);
-  await shows('That is true of 150 of the latest');
+  await shows('It occurs in 150 of the latest');
   await see(page, 'word-question');
   await press('Ban this word');
   await shows(/banned the word/);
@@ -203,7 +203,7 @@ async function retryAFailedDelivery() {
   await see(page, 'work');
   await follow('0 running, 1 dead');
   await see(page, 'queue');
-  await page.getByRole('cell').first().getByRole('link').click();
+  await page.locator('tbody a').first().click();
   await shows('the printer is offline');
   await see(page, 'job');
   writeFileSync(repaired, '');

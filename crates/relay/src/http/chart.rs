@@ -11,7 +11,7 @@ pub(super) fn chart(hours: &[u64]) -> Markup {
     let (top, total) = (round_up(most), hours.iter().sum());
     html! {
         figure.card {
-            figcaption { "Events per hour " span.small { "by the time at which they were signed" } }
+            figcaption { "New events per hour" }
             div.chart role="img" aria-label={ (counted(total, "event")) " in the last 24 hours, and " (number(most)) " in the busiest hour" } {
                 div.scale { span { (number(top)) } span { (number(top / 2)) } span { "0" } }
                 svg viewBox={ "0 0 " (width * hours.len()) " " (height) } preserveAspectRatio="none" {

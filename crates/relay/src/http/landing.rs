@@ -33,7 +33,7 @@ pub(super) async fn body(site: &Site, settings: &Settings, info: &Info) -> Marku
 
 /// The figures, which update themselves.
 pub(super) fn figures(site: &Site) -> Markup {
-    let (hours, counters) = (site.activity.hours(), &site.node.counters);
+    let (hours, counters) = (site.activity.hours(site.node.clock.now()), &site.node.counters);
     let figures = [
         (number(hours.iter().sum()), "events in 24 hours"),
         (number(counters.sessions_open.get()), "open connections"),

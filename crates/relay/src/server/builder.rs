@@ -240,7 +240,7 @@ impl Builder {
             services::moderation::service(),
             services::pruning::service(),
             services::sweep::service(),
-            services::activity::service(&activity),
+            services::activity::service(&node, &activity),
             services::arrivals::service(&node),
             services::summary::service(&relay),
         ];

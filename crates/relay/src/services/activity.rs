@@ -1,11 +1,10 @@
-//! The number of events in each hour of the last day, for the charts.
+//! The number of events that have arrived in each hour of the last day, for the charts.
 
-use std::{collections::BTreeMap, sync::Arc, time::Duration};
+use std::{collections::BTreeMap, sync::Arc};
 
-use esker_events_api::Filters;
+use esker_events_api::{Change, Observing};
 use esker_nostr::Filter;
-use parking_lot::{Mutex, MutexGuard};
-use tokio::time::sleep;
+use parking_lot::Mutex;
 
 use super::{Service, ServiceError};
 use crate::node::Node;
@@ -13,52 +12,55 @@ use crate::node::Node;
 const HOUR: i64 = 3600;
 const HOURS: i64 = 24;
 
-/// The pause between two counts of the current hour.
-const PAUSE: Duration = Duration::from_secs(15);
-
-/// The counts by hour, in hours since 1970. Every node shows the same, because they come from the store.
+/// The counts by hour, in hours since 1970.
 #[derive(Default)]
 pub(crate) struct Activity(Mutex<BTreeMap<i64, u64>>);
 
-pub(crate) fn service(activity: &Arc<Activity>) -> Service {
-    let activity = Arc::clone(activity);
-    Service::on_every_node("activity chart", move |node| Arc::clone(&activity).follow(node))
+pub(crate) fn service(node: &Node, activity: &Arc<Activity>) -> Service {
+    let (activity, counted) = (Arc::clone(activity), Arc::clone(activity));
+    let (clock, started) = (node.clock.clone(), node.clock.now());
+    let observing = Observing::new(&node.store, move |changes| {
+        let is_stored = |change: &&Change| matches!(change, Change::Accepted(_)) && change.offset().is_some();
+        counted.add(
+            clock.now() / HOUR,
+            changes.iter().filter(is_stored).count() as u64,
+        );
+    });
+    Service::on_every_node("activity chart", move |node| {
+        let _ = &observing;
+        Arc::clone(&activity).recall(node, started)
+    })
 }
 
 impl Activity {
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<i64, u64>> {
-        self.0.lock()
+    fn add(&self, hour: i64, events: u64) {
+        let mut hours = self.0.lock();
+        *hours.entry(hour).or_default() += events;
+        if hours.len() as u64 > HOURS.unsigned_abs() {
+            hours.pop_first();
+        }
     }
 
     /// The counts, from the oldest hour to the current one.
-    pub(crate) fn hours(&self) -> Vec<u64> {
-        self.lock().values().copied().collect()
+    pub(crate) fn hours(&self, now: i64) -> Vec<u64> {
+        let (hours, last) = (self.0.lock(), now / HOUR);
+        (last - HOURS + 1..=last)
+            .map(|hour| hours.get(&hour).copied().unwrap_or_default())
+            .collect()
     }
 
-    /// Counts the hours that are missing and the current one, at intervals and without end. An hour that is over is counted once
-    /// more, since some of its events came late.
-    async fn follow(self: Arc<Self>, node: Arc<Node>) -> Result<(), ServiceError> {
-        loop {
-            let now = node.clock.now() / HOUR;
-            for hour in now - HOURS + 1..=now {
-                if hour < now - 1 && self.lock().contains_key(&hour) {
-                    continue;
-                }
-                let filter = Filter {
-                    since: Some(hour * HOUR),
-                    until: Some((hour + 1) * HOUR - 1),
-                    ..Filter::default()
-                };
-                match node.store.count(Filters::from([filter])).await {
-                    Ok(events) => drop(self.lock().insert(hour, events)),
-                    Err(error) => {
-                        tracing::debug!(%error, "cannot count the events for an hour of the activity chart");
-                    }
-                }
-            }
-            self.lock()
-                .retain(|hour, _| (now - HOURS + 1..=now).contains(hour));
-            sleep(PAUSE).await;
+    /// The store has no times of arrival, so events from before the node's start count by their dates.
+    async fn recall(self: Arc<Self>, node: Arc<Node>, started: i64) -> Result<(), ServiceError> {
+        let (last, mut counts) = (started / HOUR, Vec::new());
+        for hour in last - HOURS + 1..=last {
+            let filter = Filter::default()
+                .since(hour * HOUR)
+                .until(started.min((hour + 1) * HOUR) - 1);
+            counts.push((hour, node.store.count([filter].into()).await?));
         }
+        for (hour, events) in counts {
+            self.add(hour, events);
+        }
+        std::future::pending().await
     }
 }

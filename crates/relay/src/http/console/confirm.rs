@@ -121,7 +121,7 @@ async fn question(console: &Console, asked: &Asked) -> Result<Question, Failed> 
             let keys: Vec<PublicKey> = targets.iter().filter_map(|target| target.author()).collect();
             let members = keys.iter().filter(|key| console.settings.is_member(key)).count() as u64;
             let text = html! {
-                p { "The relay then refuses their events, and hides the " b { (events) } " that it has of them." }
+                p { "This hides their " b { (events) } ", and the relay refuses new ones." }
                 @if members > 0 { p.alarm { "This includes " (counted(members, "member")) "." } }
                 (undo)
             };
@@ -264,7 +264,7 @@ async fn refusal(console: &Console, subject: Subject, entry: &str) -> Result<Mar
             .collect();
         html! {
             p { "The relay then refuses every event that contains “" b { (foreign(entry)) } "” as whole words, whoever sends it." }
-            p { "That is true of " b { (number(found.len() as u64)) } " of the latest " (counted(searched as u64, "arrival")) "." @if !found.is_empty() { (review("word")) } }
+            p { "It occurs in " b { (number(found.len() as u64)) } " of the latest " (counted(searched as u64, "arrival")) "." @if !found.is_empty() { (review("word")) } }
             (shown(console, &examples).await?)
         }
     };

@@ -35,7 +35,10 @@ pub(super) async fn figures(console: Console) -> Page {
 }
 
 fn figures_of(console: &Console, stats: &Stats) -> Markup {
-    let (hours, counters) = (console.site.activity.hours(), &console.site.node.counters);
+    let (hours, counters) = (
+        console.site.activity.hours(console.now),
+        &console.site.node.counters,
+    );
     let figures = [
         (number(stats.events), "stored events"),
         (bytes(stats.disk_bytes), "on disk"),
@@ -91,9 +94,13 @@ pub(super) async fn page(console: Console) -> Page {
     let tallied = |name: &str, value: String, tally: &Tally| {
         html! { a href=(period.link(name, &value)) { (counted(tally.events, "event")) " by " (counted(tally.authors, "key")) } }
     };
+    let reported = reports
+        .iter()
+        .filter(|reported| reported.target.event().is_some())
+        .count() as u64;
     let body = html! {
         @if !reports.is_empty() {
-            p.notice { a href="/admin/reports" { "Open reports" } " about " (counted(reports.len() as u64, "target")) }
+            p.notice { a href="/admin/reports" { "Open reports" } ": " (counted(reported, "event")) " and " (counted(reports.len() as u64 - reported, "author")) }
         }
         div data-live="/admin/figures" { (figures_of(&console, &stats)) }
         div.row.heading { h2 { "Arrivals" } (period.switch(&console)) }

@@ -33,8 +33,13 @@ pub(super) async fn page(console: Console) -> Page {
         .people(keys.chain(lists.iter().flat_map(lists::Listed::people)).collect())
         .await?;
     let (info, configured) = (settings.info(), &settings.rules.info);
+    let has_configuration = console.is_admin() && !settings.rules.configured.is_empty();
     let body = html! {
         p.small { "A change on this page overrides the configuration, at once and on every node." }
+        nav.bar aria-label="On this page" {
+            @for (id, heading) in [("access", "Access"), ("operators", "Operators")].into_iter().chain(lists.iter().map(lists::Listed::anchor)) { a href={ "#" (id) } { (heading) } }
+            @if has_configuration { a href="#configuration" { "Configuration" } }
+        }
         section.card {
             h2 { "Description" }
             (text(&console, &people, ("name", "Name"), &info.name, &configured.name))
@@ -42,7 +47,7 @@ pub(super) async fn page(console: Console) -> Page {
             (text(&console, &people, ("icon", "Icon URL"), &info.icon, &configured.icon))
         }
         section.card {
-            h2 { "Access" }
+            h2 #access { "Access" }
             ul.list {
                 li { (who(&console, &people, WRITERS, settings.limits_writers())) }
                 li { (who(&console, &people, READERS, settings.limits_readers())) }
@@ -50,7 +55,7 @@ pub(super) async fn page(console: Console) -> Page {
         }
         (operators(&console, &people))
         @for listed in &lists { (listed.card(&console, &people)) }
-        @if console.is_admin() && !settings.rules.configured.is_empty() { (configuration(&settings.rules.configured)) }
+        @if has_configuration { (configuration(&settings.rules.configured)) }
     };
     console.page("Settings", "Settings", body).await
 }
@@ -102,6 +107,13 @@ fn who(console: &Console, people: &People, entry: &str, is_limited: bool) -> Mar
         WRITERS => ("write", "policy.writers", rules.lists.only_allowed),
         _ => ("read", "policy.readers", rules.only_allowed_read),
     };
+    let condition = match (entry, is_limited) {
+        (WRITERS, true) if rules.accept_replies => ", and others may answer them",
+        (WRITERS, false) if rules.demands.auth_to_write => " after authenticating",
+        (READERS, false) if rules.demands.auth_to_read => " after authenticating",
+        (READERS, false) if !console.settings.is_public() => ", but only with some filters",
+        _ => "",
+    };
     let (other, whom) = if is_limited {
         (ALL, "everyone")
     } else {
@@ -110,7 +122,7 @@ fn who(console: &Console, people: &People, entry: &str, is_limited: bool) -> Mar
     let switch = html! { (hidden("entry", entry)) (hidden("reason", other)) (hidden("ask", "yes")) button { "Let " (whom) " " (verb) "…" } };
     html! {
         div.row {
-            b { @if is_limited { "Only members may " (verb) " (" (members) ")" } @else { "Everyone may " (verb) } }
+            b { @if is_limited { "Only members may " (verb) " (" (members) ")" } @else { "Everyone may " (verb) } (condition) }
             @if console.may(Subject::Relay, entry, Value::Text) { (form(Subject::Relay, "text", &switch)) }
         }
         (source(console, people, entry, key, if is_configured { ALLOWED } else { ALL }))
@@ -160,7 +172,7 @@ fn operators(console: &Console, people: &People) -> Markup {
         button { "Add" }
     };
     html! {
-        section.card { h2 { "Operators" } (list(configured.chain(granted), "No key may sign in.")) @if is_admin { (form(Subject::Right, "allow", &grant)) } }
+        section.card { h2 #operators { "Operators" } (list(configured.chain(granted), "No key may sign in.")) @if is_admin { (form(Subject::Right, "allow", &grant)) } }
         section.card { h2 { "Roles" } (list(roles, "")) @if is_admin { (form(Subject::Role, "text", &role)) } }
     }
 }
@@ -177,7 +189,7 @@ fn configuration(values: &[Configured]) -> Markup {
     };
     html! {
         section.card {
-            h2 { "Configuration" }
+            h2 #configuration { "Configuration" }
             p.small { "As this node has loaded it, before the changes above." }
             (list(rows(true), "Every key has its default."))
             details { summary { "Keys with their defaults" } (list(rows(false), "")) }

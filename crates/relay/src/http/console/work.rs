@@ -104,7 +104,7 @@ async fn services(console: &Console, inspection: &Inspection) -> Result<Markup, 
             section.card { h2 { "Mirrors" } (list(mirrors.iter().map(status), "The configuration has no [[mirror]].")) }
             section.card { h2 { "Hooks" } (list(hooks, "The configuration has no [[hook]].")) }
         }
-        section.card { h2 { "Services" } (list(statuses.iter().map(status), "")) }
+        section.card { h2 { "Services" } div.states { @for service in &statuses { div { (status(service)) } } } }
     })
 }
 

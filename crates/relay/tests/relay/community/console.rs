@@ -137,6 +137,7 @@ async fn relay_62_a_backdated_wave_shows_on_every_node_and_after_a_restart(engin
     has(
         &page,
         &[
+            "21 events in 24 hours",
             "Review 20 new keys",
             "Repeated content 20 events by 20 keys Win free coins",
             "127.0.0.1 21 events by 21 keys",
@@ -608,7 +609,7 @@ async fn relay_68_a_banned_word_is_refused_on_every_node(engine: Engine) {
         .post(relay, "/change", "subject=word&entry=Coins&decision=deny&ask=yes")
         .await
         .1;
-    has(&text(&question), &["true of 3 of the latest 3 arrivals"]);
+    has(&text(&question), &["occurs in 3 of the latest 3 arrivals"]);
     browser
         .post(relay, "/change", &form_of(&question, "Ban this word"))
         .await;

@@ -96,6 +96,11 @@ fn configured(console: &Console, subject: Subject) -> Vec<Entry> {
 }
 
 impl Listed {
+    /// The id of its card, and its heading.
+    pub(super) fn anchor(&self) -> (&'static str, &'static str) {
+        (self.about.0.name(), self.about.1)
+    }
+
     pub(super) fn people(&self) -> impl Iterator<Item = PublicKey> {
         let entries = self.entries.iter().filter(|_| self.about.0 == Subject::Author);
         entries.filter_map(|entry| author(&entry.name).ok())
