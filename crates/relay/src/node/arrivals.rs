@@ -105,6 +105,12 @@ impl Arrivals {
         senders.push_back((prefix(id), address));
     }
 
+    /// The number of arrivals and the newest offset. One of them changes with each arrival.
+    pub(crate) fn newest(&self) -> Option<(usize, i64)> {
+        let stored = self.stored.lock();
+        Some((stored.by_offset.len(), *stored.by_offset.last_key_value()?.0))
+    }
+
     /// The arrivals, the newest first.
     pub(crate) fn all(&self) -> Vec<Arrival> {
         self.stored.lock().by_offset.values().rev().copied().collect()

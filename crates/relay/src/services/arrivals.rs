@@ -1,6 +1,10 @@
 //! Keeps a node's arrivals up to date, and finds out which of their authors are new (RELAY-62).
 
-use std::{collections::HashMap, sync::Arc, time::Duration};
+use std::{
+    collections::{HashMap, HashSet},
+    sync::Arc,
+    time::Duration,
+};
 
 use esker_events_api::{Accepted, Change, Error, Guard as _, LogPage, LogPosition, Observing, PageLimits};
 use esker_nostr::{Canonical, EventFields, Filter, PublicKey, SortedList, kind};
@@ -14,7 +18,10 @@ use crate::{
 
 /// The authors that are looked up at a time, and the pause after that. This bounds the work during a flood.
 const LOOK_UPS: usize = 200;
-const PAUSE: Duration = Duration::from_secs(2);
+const PAUSE: Duration = Duration::from_secs(1);
+
+/// The events that an author may add during a look-up.
+const MARGIN: u64 = 20;
 
 /// Call this after the rooms observe the store.
 pub(crate) fn service(node: &Arc<Node>) -> Service {
@@ -59,9 +66,13 @@ fn note(node: &Arc<Node>, changes: &[Change], mut time_of: impl FnMut(i64) -> i6
 
 async fn run(node: Arc<Node>) -> Result<(), ServiceError> {
     recall(&node).await?;
+    let mut done_to = None;
     loop {
         sleep(PAUSE).await;
-        find_new_keys(&node).await?;
+        let newest = node.arrivals.newest();
+        if newest != done_to && find_new_keys(&node).await? < LOOK_UPS {
+            done_to = newest;
+        }
     }
 }
 
@@ -89,50 +100,47 @@ async fn recall(node: &Arc<Node>) -> Result<(), Error> {
     Ok(())
 }
 
-/// Looks up some authors, those of the newest arrivals first. One is new if the store has nothing else of theirs.
-pub(crate) async fn find_new_keys(node: &Node) -> Result<(), Error> {
-    let arrivals = node.arrivals.all();
-    let (known, mut unknown) = (tally(&arrivals), Vec::new());
+/// Looks up some authors, those of the newest arrivals first, and returns their number. One is new if the store has nothing else of theirs.
+async fn find_new_keys(node: &Node) -> Result<usize, Error> {
+    let (arrivals, mut unknown) = (node.arrivals.all(), HashSet::new());
     {
         let mut first_seen = node.arrivals.first_seen.lock();
-        first_seen.retain(|key, _| known.contains_key(key));
-        for arrival in arrivals.iter().filter(|arrival| arrival.is_public) {
-            if unknown.len() < LOOK_UPS
-                && !first_seen.contains_key(&arrival.author)
-                && !unknown.contains(&arrival.author)
-            {
-                unknown.push(arrival.author);
+        if first_seen.len() > REMEMBERED + REMEMBERED / 4 {
+            let present: HashSet<_> = arrivals.iter().map(|arrival| arrival.author).collect();
+            first_seen.retain(|key, _| present.contains(key));
+        }
+        for arrival in &arrivals {
+            if unknown.len() < LOOK_UPS && arrival.is_public && !first_seen.contains_key(&arrival.author) {
+                unknown.insert(arrival.author);
             }
         }
     }
-    if unknown.is_empty() {
-        return Ok(());
-    }
     let mut counts = Vec::new();
-    for key in unknown {
-        // The margin is for events that arrive meanwhile.
-        let limit = known[&key].0 + 100;
-        let filter = Filter::default().authors([key]).limit(limit);
-        counts.push((key, node.store.count([filter].into()).await?, limit));
+    for (key, (events, first)) in tally(&arrivals, &unknown) {
+        let filter = Filter::default().authors([key]).limit(events + MARGIN);
+        counts.push((key, events, first, node.store.count([filter].into()).await?));
     }
-    let later = tally(&node.arrivals.all());
-    let verdicts = counts.into_iter().map(|(key, stored, limit)| {
-        let ((before, first), after) = (known[&key], later.get(&key).map_or(0, |(events, _)| *events));
+    let later = tally(&node.arrivals.all(), &unknown);
+    let verdicts = counts.into_iter().map(|(key, before, first, stored)| {
+        let after = later.get(&key).map_or(0, |(events, _)| *events);
         (
             key,
-            (stored < limit && stored <= before.max(after)).then_some(first),
+            (stored < before + MARGIN && stored <= before.max(after)).then_some(first),
         )
     });
     node.arrivals.first_seen.lock().extend(verdicts);
-    Ok(())
+    Ok(unknown.len())
 }
 
-/// The number of each author's arrivals, and the time of the first.
-fn tally(arrivals: &[Arrival]) -> HashMap<PublicKey, (u64, i64)> {
-    let mut authors = HashMap::new();
-    for arrival in arrivals {
-        let (events, first) = authors.entry(arrival.author).or_default();
+/// The number of arrivals of each of these authors, and the time of the first.
+fn tally(arrivals: &[Arrival], authors: &HashSet<PublicKey>) -> HashMap<PublicKey, (u64, i64)> {
+    let mut tallies = HashMap::new();
+    for arrival in arrivals
+        .iter()
+        .filter(|arrival| authors.contains(&arrival.author))
+    {
+        let (events, first) = tallies.entry(arrival.author).or_default();
         (*events, *first) = (*events + 1, arrival.at);
     }
-    authors
+    tallies
 }

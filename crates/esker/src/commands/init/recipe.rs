@@ -93,7 +93,7 @@ writers = "allowed"
 readers = "allowed"
 
 [members]
-# People join with a code from `esker invite create` (NIP-43).
+# People join with a link from `esker invite create` (NIP-43).
 enabled = true
 
 [rooms]

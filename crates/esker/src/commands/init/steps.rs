@@ -50,7 +50,7 @@ pub(super) fn text(recipe: &Recipe, file: &Path, listen: SocketAddr, proxy: Opti
             "Add {url} to your client as a read (inbox) relay, and as a relay for private messages.\n"
         ),
         Purpose::Community => format!(
-            "Create an invite, and share its code along with {url}:\n\n{}",
+            "Create an invite to {url}, and share its link:\n\n{}",
             command("invite create --uses 10")
         ),
     });

@@ -17,7 +17,6 @@ use crate::{
         look::Recent,
     },
     node::{Arrival, TOGETHER},
-    services::arrivals::find_new_keys,
     settings::{Subject, Value},
     text::has_word,
 };
@@ -41,13 +40,7 @@ impl Period {
             .unwrap_or(Self::ALL[1])
     }
 
-    /// Its arrivals, after a look for new keys among the latest.
-    pub(super) async fn recent(self, console: &Console) -> Result<Recent<'_>, Error> {
-        find_new_keys(&console.site.node).await?;
-        Ok(self.known(console))
-    }
-
-    pub(super) fn known(self, console: &Console) -> Recent<'_> {
+    pub(super) fn recent(self, console: &Console) -> Recent<'_> {
         Recent::new(&console.site.node, self.1)
     }
 
@@ -108,7 +101,7 @@ pub(super) async fn with_word(
 pub(super) async fn page(console: Console) -> Page {
     let period = Period::of(&console);
     let [text, word, address] = ["text", "word", "address"].map(|name| console.parameter(name));
-    let recent = period.recent(&console).await?;
+    let recent = period.recent(&console);
     let each = |test: &dyn Fn(&Arrival) -> bool| {
         recent
             .arrivals

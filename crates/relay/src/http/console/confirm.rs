@@ -232,7 +232,7 @@ fn of_settings(console: &Console, asked: &Asked, what: &str) -> Question {
 
 /// What a ban of a word, a kind or an address would have refused.
 async fn refusal(console: &Console, subject: Subject, entry: &str) -> Result<Markup, Failed> {
-    let recent = Period::WEEK.known(console);
+    let recent = Period::WEEK.recent(console);
     let review = |name| html! { " " a href=(Period::WEEK.link(name, entry)) { "Review them" } };
     let effect = if let (Subject::Address, Ok(network)) = (subject, entry.parse::<IpNet>()) {
         let sender = recent.senders();

@@ -52,11 +52,8 @@ fn figures_of(console: &Console, stats: &Stats) -> Markup {
 
 pub(super) async fn page(console: Console) -> Page {
     let (look, period) = (console.look(), Period::of(&console));
-    let (stats, reports, recent) = tokio::try_join!(
-        console.site.node.store.stats(),
-        look.reports(),
-        period.recent(&console)
-    )?;
+    let (stats, reports) = tokio::try_join!(console.site.node.store.stats(), look.reports())?;
+    let recent = period.recent(&console);
     let (new_keys, unknown) = recent.new_keys();
     let mut authors = recent.by(|arrival| Some(arrival.author));
     let mut newest: Vec<_> = authors

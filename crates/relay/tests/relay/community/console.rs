@@ -133,19 +133,21 @@ async fn relay_62_a_backdated_wave_shows_on_every_node_and_after_a_restart(engin
     {
         answer.unwrap();
     }
-    let page = browser.sees(nodes.relay(0), "", "21 events arrived").await;
+    let page = browser.sees(nodes.relay(0), "", "Review 20 new keys").await;
     has(
         &page,
         &[
             "21 events in 24 hours",
-            "Review 20 new keys",
+            "21 events arrived",
             "Repeated content 20 events by 20 keys Win free coins",
             "127.0.0.1 21 events by 21 keys",
         ],
     );
     has(
-        &browser.read(nodes.relay(0), "?period=Week").await,
-        &["22 events arrived", "Review 21 new keys"],
+        &browser
+            .sees(nodes.relay(0), "?period=Week", "Review 21 new keys")
+            .await,
+        &["22 events arrived"],
     );
     for path in ["keys=new", "word=COINS"] {
         let page = browser.html(nodes.relay(0), &format!("/arrivals?{path}")).await;
@@ -167,11 +169,11 @@ async fn relay_62_a_backdated_wave_shows_on_every_node_and_after_a_restart(engin
         &["None in this period"],
     );
     for _ in 0..2 {
-        let page = browser.sees(nodes.relay(1), "", "21 events arrived").await;
+        let page = browser.sees(nodes.relay(1), "", "Review 20 new keys").await;
         has(
             &page,
             &[
-                "Review 20 new keys",
+                "21 events arrived",
                 "20 events by 20 keys",
                 "No client has sent an event",
             ],
