@@ -8,6 +8,7 @@ mod checking;
 mod community;
 mod configuration;
 mod connecting;
+mod console;
 mod coordination;
 mod copying;
 mod crash;

@@ -235,7 +235,7 @@ impl Relay {
 
     /// The host and port.
     pub(crate) fn address(&self) -> &str {
-        self.url.strip_prefix("ws://").unwrap()
+        self.url.strip_prefix("ws://").unwrap().split('/').next().unwrap()
     }
 }
 

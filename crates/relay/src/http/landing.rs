@@ -1,7 +1,10 @@
 //! The landing page for people: the relay's address, what it takes, and how busy it is.
 
+use std::time::Duration;
+
 use esker_nostr::{PublicKey, nip19};
 use maud::{Markup, html};
+use tokio::time::timeout;
 
 use super::{
     chart::{self, chart},
@@ -15,18 +18,21 @@ use crate::{
     text,
 };
 
+/// The longest wait for the operator's name. The page also appears while the database is down.
+const PATIENCE: Duration = Duration::from_millis(500);
+
 /// The body of the page.
 pub(super) async fn body(site: &Site, settings: &Settings, info: &Info) -> Markup {
     // The operator's profile is an event like any other, so a closed relay keeps it to itself.
     let operator = PublicKey::from_hex(&info.pubkey).filter(|_| settings.is_public());
-    let people = Look::new(&site.relay, Operator::Local)
-        .people(operator.into_iter().collect())
-        .await;
+    let look = Look::new(&site.relay, Operator::Local);
+    let people = timeout(PATIENCE, look.people(operator.into_iter().collect())).await;
+    let people = people.ok().and_then(Result::ok).unwrap_or_default();
     html! {
         section.card { (address(info)) }
         @if settings.is_public() { div data-live="/figures" { (figures(site)) } }
         section.card { (rules(settings)) }
-        section.card { (about(settings, info, &people.unwrap_or_default())) }
+        section.card { (about(settings, info, &people)) }
         p.small { a href="/admin" { "Sign in as an operator" } }
     }
 }

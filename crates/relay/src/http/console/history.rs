@@ -7,6 +7,7 @@ use super::{
     events,
     forms::{form, hidden, link, list, paged},
     frame::{Console, Failed, Page},
+    reports::DISMISSED,
 };
 use crate::{
     http::{
@@ -14,7 +15,7 @@ use crate::{
         people::People,
     },
     services::moderation,
-    settings::{Effect, Hold, Made, Subject, author},
+    settings::{Effect, Hold, Made, Subject, Value, author},
     text::{duration, excerpt},
 };
 
@@ -160,7 +161,9 @@ fn sentence(people: &People, action: &[&Made]) -> Markup {
     let count = action.len() as u64;
     html! {
         (people.operator(first.by)) " "
-        @if count == 1 {
+        @if first.change.subject == Subject::Event && first.change.value == Some(Value::Allowed(DISMISSED.into())) {
+            "dismissed " a href={ "/admin/event/" (first.change.entry) } { (counted(count, "report")) }
+        } @else if count == 1 {
             (deed(people, first))
         } @else if first.change.subject == Subject::Quarantine {
             "purged the events of " (counted(count, "ban"))

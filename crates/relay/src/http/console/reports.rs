@@ -20,6 +20,9 @@ use crate::{
     settings::{Subject, Target, Value},
 };
 
+/// The reason with which a report is allowed when an operator dismisses it.
+pub(super) const DISMISSED: &str = "dismissed report";
+
 /// The targets on a page, the reports of each that are open to view, and those that are listed at all.
 const TARGETS: usize = 20;
 const OPEN: usize = 3;
@@ -67,7 +70,7 @@ fn card(console: &Console, people: &People, reported: &Reported, event: Option<&
     };
     let dismissal = html! {
         @for report in reported.reports.iter().take(TOGETHER) { (hidden("entry", &report.id.to_string())) }
-        (hidden("reason", "report dismissed")) (hidden("confirmed", "yes"))
+        (hidden("reason", DISMISSED)) (hidden("confirmed", "yes"))
         button { "Dismiss" }
     };
     let (count, author) = (

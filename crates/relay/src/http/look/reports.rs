@@ -51,7 +51,7 @@ impl Look<'_> {
     pub(in crate::http) async fn reports(&self) -> Result<Vec<Reported>, Error> {
         let (settings, mut by_target) = (self.relay.node.snapshot(), HashMap::<Target, Vec<Report>>::new());
         let is_open = |target: Target| match target {
-            Target::Author(_) => settings.stored.allows(target) != Some(false),
+            Target::Author(key) => !settings.is_banned(&key),
             Target::Event(_) => settings.stored.allows(target).is_none(),
         };
         self.each(Filter::default().kinds([REPORT]).limit(REPORTS), |report| {
