@@ -80,7 +80,7 @@ impl PublicUrl {
                 .is_ok_and(|address: IpAddr| address.is_loopback())
     }
 
-    /// True if it names the relay's own port, so that there is no proxy.
+    /// True if clients connect straight to the listening port, without a proxy.
     pub(crate) fn is_direct(&self, listening_port: u16) -> bool {
         !self.is_encrypted && self.port == listening_port
     }

@@ -68,7 +68,7 @@ impl Administration {
         match Target::of(&change).filter(|_| change.denies()) {
             Some(target) => Ok(moderation::count(&self.0, &[target]).await?),
             None if change.subject == Subject::Quarantine => {
-                Ok(moderation::count_held(&self.0, change.entry.parse().unwrap_or_default()).await?)
+                Ok(moderation::count_held(&self.0, &[change.entry.parse().unwrap_or_default()]).await?)
             }
             None => Ok(0),
         }

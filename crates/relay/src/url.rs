@@ -47,6 +47,11 @@ impl Url {
         Self::parse(&format!("http://{host}"))
     }
 
+    /// The same for the `Host` header of a request.
+    pub(crate) fn of_request(headers: &hyper::HeaderMap) -> Option<Self> {
+        Self::of_host(headers.get(hyper::header::HOST)?.to_str().ok()?)
+    }
+
     /// The host, without the port.
     pub(crate) fn host(&self) -> String {
         let parsed = self.authority.parse::<Authority>();

@@ -46,7 +46,7 @@ Examples:
   esker init personal --url wss://relay.example.com --operator npub1…
   esker init family --member npub1… --member npub1… --replace")]
 pub(crate) struct Init {
-    /// What the relay is for
+    /// The relay's purpose
     purpose: Option<Purpose>,
     /// The relay's public URL, or its host name
     #[arg(long, value_name = "URL")]

@@ -6,9 +6,8 @@ pub(crate) mod policies;
 mod port;
 mod reload;
 
-use std::{hint::black_box, io, net::ToSocketAddrs as _, sync::Arc, thread, time::Duration};
+use std::{hint::black_box, io, sync::Arc, thread, time::Duration};
 
-use anyhow::Context as _;
 use esker_relay::{Builder, Limits, Proxies, Server};
 use futures_util::future::select_all;
 use sd_notify::NotifyState;
@@ -72,11 +71,7 @@ const LARGE_BLOCK: usize = 1 << 20;
 pub(crate) async fn run(context: Context) -> anyhow::Result<Exit> {
     let (config, mut interrupt) = (&context.config, context.interrupt.clone());
     open_files::raise();
-    let listen = config
-        .text("listen")
-        .to_socket_addrs()?
-        .next()
-        .context("`listen` does not resolve to an address")?;
+    let listen = config.listen()?;
     let others = hosts::load(config)?;
     // The port comes first, so that a failed start creates no store. It is closed again while the database is waited for, so
     // that clients go elsewhere.

@@ -4,24 +4,6 @@ use rustix::process::Signal;
 
 use crate::support::{Client, Folder, Relay, note, signal, until, wait_for_line};
 
-/// A page of the console, after signing in with a link.
-fn page(folder: &Folder, relay: &Relay, path: &str) -> String {
-    let origin = format!("http://{}", relay.address());
-    let link = folder.ok(&["admin", "--url", &origin]);
-    let signed_in = relay.request(
-        &format!("GET {} HTTP/1.1", link.trim().strip_prefix(&origin).unwrap()),
-        "",
-    );
-    let cookie = signed_in
-        .split_once("set-cookie: ")
-        .unwrap()
-        .1
-        .split(';')
-        .next()
-        .unwrap();
-    relay.request(&format!("GET {path} HTTP/1.1\r\nCookie: {cookie}"), "")
-}
-
 #[test]
 fn relay_64_after_a_reload_the_console_shows_the_values_in_use() {
     let folder = Folder::new();
@@ -37,7 +19,8 @@ fn relay_64_after_a_reload_the_console_shows_the_values_in_use() {
     );
     signal(&relay.process, Signal::HUP);
     wait_for_line(&mut relay.stderr, "need a restart");
-    let page = page(&folder, &relay, "/admin/settings");
+    let cookie = relay.sign_in(&folder, &[]);
+    let page = relay.request(&format!("GET /admin/settings HTTP/1.1\r\nCookie: {cookie}"), "");
     for (key, value, origin) in [
         ("policy.pow_bits", "2", "esker.toml:2"),
         (

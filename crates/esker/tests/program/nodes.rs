@@ -176,12 +176,8 @@ async fn relay_10_a_ban_through_one_node_on_postgres_holds_on_the_other() {
     client.offer(&spam).await.unwrap();
     client.offer(&note(2, 0, "hello")).await.unwrap();
 
-    let page = format!("http://{}", one.address());
-    let link = folder.ok(&["admin", "--url", &page, "--store", &url]);
-    let path = link.trim().strip_prefix(&page).unwrap();
-    let answer = one.request(&format!("GET {path} HTTP/1.1"), "");
-    let cookie = answer.lines().find_map(|line| line.strip_prefix("set-cookie: "));
-    let head = format!("POST /admin/change HTTP/1.1\r\nCookie: {}", cookie.unwrap());
+    let cookie = one.sign_in(&folder, &["--store", &url]);
+    let head = format!("POST /admin/change HTTP/1.1\r\nCookie: {cookie}");
     let answer = one.request(
         &head,
         &format!("subject=author&decision=deny&entry={}", spam.pubkey()),

@@ -147,19 +147,7 @@ impl Released {
         let refusal = Client::connect(&relay).await.offer(&denied).await.unwrap_err();
         assert!(refusal.starts_with("blocked:"), "{refusal}");
 
-        let page = format!("http://{}", relay.address());
-        let link = self.folder.ok(&["admin", "--url", &page]);
-        let signed_in = relay.request(
-            &format!("GET {} HTTP/1.1", link.trim().strip_prefix(&page).unwrap()),
-            "",
-        );
-        let cookie = signed_in
-            .split_once("set-cookie: ")
-            .unwrap()
-            .1
-            .split(';')
-            .next()
-            .unwrap();
+        let cookie = relay.sign_in(&self.folder, &[]);
         let settings = relay.request(&format!("GET /admin/settings HTTP/1.1\r\nCookie: {cookie}"), "");
         for kept in [&format!("{:064}", 3), "spam", "helper"] {
             assert!(settings.contains(kept), "{kept}: {settings}");

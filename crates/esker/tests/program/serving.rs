@@ -165,10 +165,7 @@ async fn relay_16_the_url_decides_where_clients_connect_and_what_vanishes() {
     ] {
         let folder = Folder::new();
         let relay = Relay::start(&folder, flags);
-        let (_, printed) = relay
-            .address()
-            .split_at(relay.address().find('/').unwrap_or(relay.address().len()));
-        assert_eq!(printed, path);
+        assert_eq!(relay.url, format!("ws://{}{path}", relay.address()));
         let mut client = Client::connect(&relay).await;
         client.publish(&note(1, 1_700_000_000, "old")).await;
         assert_eq!(client.next().await.unwrap()[2], true);

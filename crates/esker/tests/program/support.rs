@@ -226,6 +226,18 @@ impl Relay {
         answer
     }
 
+    /// Signs in with a link from `esker admin` with these further arguments, and returns the cookie.
+    pub(crate) fn sign_in(&self, folder: &Folder, args: &[&str]) -> String {
+        let origin = format!("http://{}", self.address());
+        let link = folder.ok(&[&["admin", "--url", &origin], args].concat());
+        let answer = self.request(
+            &format!("GET {} HTTP/1.1", link.trim().strip_prefix(&origin).unwrap()),
+            "",
+        );
+        let cookie = answer.split_once("set-cookie: ").unwrap().1;
+        cookie.split(';').next().unwrap().to_owned()
+    }
+
     /// Returns `true` if `/metrics` has this line.
     pub(crate) fn has_metric(&self, line: &str) -> bool {
         self.request("GET /metrics HTTP/1.1", "")

@@ -84,7 +84,7 @@ pub(super) fn mark(info: &Info) -> Markup {
     }
 }
 
-/// A page that says why there is no other.
+/// An error page.
 pub(super) fn problem(status: StatusCode, text: &str) -> Response {
     let body = html! { main.public { h1 { "That did not work" } p.notice.problem { (foreign(text)) } p { a href="/admin" { "Back" } } } };
     let mut response = page("Esker", "", &body);

@@ -86,7 +86,7 @@ impl<'r> Look<'r> {
             .map(|key| Address {
                 kind: kind::METADATA,
                 pubkey: *key,
-                identifier: "".into(),
+                identifier: String::new(),
             })
             .collect();
         if let Some(quarantine) = node.store.quarantine().filter(|_| !addresses.is_empty()) {

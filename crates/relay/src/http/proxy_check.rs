@@ -11,11 +11,12 @@ use axum::{
 };
 use hyper::{
     HeaderMap,
-    header::{CACHE_CONTROL, HOST, HeaderValue},
+    header::{CACHE_CONTROL, HeaderValue},
 };
 use serde_json::json;
 
 use super::{
+    html::field,
     response::with_type,
     site::{Peer, Site},
 };
@@ -32,14 +33,10 @@ async fn answer(
     RawQuery(query): RawQuery,
     headers: HeaderMap,
 ) -> Response {
-    let host = headers
-        .get(HOST)
-        .and_then(|host| Url::of_host(host.to_str().ok()?));
+    let host = Url::of_request(&headers);
     let urls = &site.node.settings().fixed.urls;
     let knows_host = host.is_some_and(|host| urls.all().any(|own| own.host() == host.host()));
-    let from = form_urlencoded::parse(query.as_deref().unwrap_or_default().as_bytes())
-        .find(|(name, _)| name == "from")
-        .and_then(|(_, address)| address.parse().ok());
+    let from = field(query.unwrap_or_default().as_bytes(), "from").parse().ok();
     let address = verdict(&site.proxies, peer.client.address(), &headers, from);
     let answer = json!({ "knows_host": knows_host, "address": address });
     let mut response = with_type(answer.to_string().into(), "application/json");

@@ -9,7 +9,7 @@ use axum::{
     response::Response,
     routing::get,
 };
-use hyper::{HeaderMap, Method, StatusCode, header::HOST};
+use hyper::{HeaderMap, Method, StatusCode};
 
 use super::{
     changes, console, html, join, management, metrics, pages,
@@ -48,9 +48,7 @@ impl Hosts {
 
     /// The routes of the relay that a request is for. The port does not matter, since a proxy has one of its own.
     pub(super) fn routes(&self, headers: &HeaderMap) -> Router {
-        let host = headers
-            .get(HOST)
-            .and_then(|host| Url::of_host(host.to_str().ok()?));
+        let host = Url::of_request(headers);
         let other = host.and_then(|host| self.others.get(&host.host()));
         other.unwrap_or(&self.first).clone()
     }

@@ -314,14 +314,23 @@ pub(crate) async fn count(
     Ok(all.saturating_sub(requests))
 }
 
-/// The number of hidden events that purging a case would delete.
-pub(crate) async fn count_held(node: &Node, case: i64) -> std::result::Result<u64, esker_events_api::Error> {
-    let target = node.settings().stored.bans.get(&case).map(|ban| ban.target);
-    if let Some(Target::Event(id)) = target {
-        return Ok(node.find(id).await?.map_or(0, |_| 1));
+/// The number of hidden events that purging these cases would delete.
+pub(crate) async fn count_held(
+    node: &Node,
+    numbers: &[i64],
+) -> std::result::Result<u64, esker_events_api::Error> {
+    let (all, mut events) = (cases(node).await?, 0);
+    for case in numbers {
+        let target = node.settings().stored.bans.get(case).map(|ban| ban.target);
+        events += match target.and_then(Target::event) {
+            Some(id) => node.find(id).await?.map_or(0, |_| 1),
+            None => all
+                .iter()
+                .find(|held| held.number == *case)
+                .map_or(0, |held| held.events),
+        };
     }
-    let held = cases(node).await?.into_iter().find(|held| held.number == case);
-    Ok(held.map_or(0, |held| held.events))
+    Ok(events)
 }
 
 /// The cases that have events. A store without a quarantine has none.

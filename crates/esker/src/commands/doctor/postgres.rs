@@ -21,7 +21,7 @@ const SETTINGS: &str = "SELECT name, setting, clock_timestamp() FROM (SELECT nam
     UNION ALL SELECT 'standbys', count(*)::text FROM pg_stat_replication \
     UNION ALL SELECT 'sessions', sum(numbackends)::text FROM pg_stat_database) AS found";
 
-/// What a server says about itself.
+/// A server's settings and state.
 struct Server {
     settings: HashMap<String, String>,
     skew: std::time::Duration,

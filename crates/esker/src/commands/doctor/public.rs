@@ -203,8 +203,9 @@ async fn metrics(server: &Server, is_direct: bool, listen: SocketAddr) -> Findin
             .remedy("block it in a proxy: `respond /metrics 404` in Caddy, `location = /metrics { return 404; }` in nginx"),
         Ok(answer) if answer.status.is_server_error() => METRICS.skipped(format!("/metrics answers {}", answer.status)),
         Ok(_) if listen.ip().is_loopback() => METRICS.ok("/metrics is not public"),
-Ok(_) => METRICS.skipped(format!("the proxy blocks /metrics, but whoever can reach {listen} bypasses it"))
-.remedy(format!("set `listen = \"127.0.0.1:{0}\"`, or keep port {0} closed in the firewall", listen.port())),
+        Ok(_) => METRICS
+            .skipped(format!("the proxy blocks /metrics, but whoever can reach {listen} bypasses it"))
+            .remedy(format!("set `listen = \"127.0.0.1:{0}\"`, or keep port {0} closed in the firewall", listen.port())),
         Err(error) => METRICS.skipped(format!("/metrics does not answer: {error:#}")),
     }
 }

@@ -16,7 +16,7 @@ pub(super) const KEPT: [&str; 6] = [
     "proxy.header",
 ];
 
-/// What a relay is for.
+/// The purpose of a relay.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
 pub(super) enum Purpose {
     Public,

@@ -1,4 +1,4 @@
-//! What the operator does after `init`.
+//! The next steps that `init` prints.
 
 use std::{fmt::Write as _, net::SocketAddr, path::Path};
 

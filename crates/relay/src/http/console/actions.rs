@@ -22,7 +22,7 @@ const PATIENCE: Duration = Duration::from_secs(2);
 /// The decision that ends a membership, with its roles.
 pub(super) const DISMISS: &str = "dismiss";
 
-/// What a form asks for: the same decision about each of its entries.
+/// A submitted form: one decision, applied to each of its entries.
 pub(super) struct Asked {
     pub(super) subject: Subject,
     pub(super) decision: String,

@@ -143,11 +143,12 @@ async fn question(console: &Console, asked: &Asked) -> Result<Question, Failed> 
             (format!("Remove {what}?"), text, format!("Remove {events}"))
         }
         (Subject::Quarantine, _) => {
-            let mut held = 0;
-            for change in &asked.changes {
-                held += moderation::count_held(node, change.entry.parse().unwrap_or_default()).await?;
-            }
-            let events = counted(held, "event");
+            let cases: Vec<_> = asked
+                .changes
+                .iter()
+                .map(|change| change.entry.parse().unwrap_or_default())
+                .collect();
+            let events = counted(moderation::count_held(node, &cases).await?, "event");
             let text = html! { p { "This deletes the " b { (events) } " that the ban has hidden. It cannot be undone." } };
             ("Delete forever?".into(), text, format!("Delete {events} forever"))
         }

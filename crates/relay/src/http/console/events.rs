@@ -13,7 +13,7 @@ use crate::{
         look::targets_of,
         people::{People, Profile},
     },
-    kinds::REPORT,
+    kinds::{REPORT, ROOM_CONTROL, ROOM_LISTS},
     lists::values,
     settings::{Subject, Target, author},
     text::excerpt,
@@ -48,7 +48,9 @@ pub(super) fn noun(event: &Event) -> String {
         10_000 => "Mute list",
         kind::RELAY_LIST | 10_050 => "Relay list",
         ARTICLE => "Article",
-        9000..=9022 | 39_000..=39_005 => return format!("Room event (kind {})", event.kind()),
+        other if ROOM_CONTROL.contains(&other) || ROOM_LISTS.contains(&other) => {
+            return format!("Room event (kind {other})");
+        }
         other => return format!("Kind {other}"),
     };
     noun.to_owned()

@@ -163,7 +163,7 @@ impl Console {
         ))
     }
 
-    /// A page that says why there is no other.
+    /// An error page.
     pub(super) async fn problem(&self, status: StatusCode, text: &str) -> Page {
         let body = html! { p.notice.problem role="alert" { (foreign(text)) } p { a href=(self.back(b"")) { "Back" } } };
         let title = match status {

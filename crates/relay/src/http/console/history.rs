@@ -35,7 +35,7 @@ pub(super) async fn page(console: Console) -> Page {
     console.page("Changes", "Changes", body).await
 }
 
-/// What the action that has led to this page did.
+/// A summary of the action that redirected to this page.
 pub(super) async fn notice(console: &Console, action: i64) -> Result<Markup, Failed> {
     let made = console.settings.stored.made_in(action);
     Ok(html! {
@@ -194,7 +194,7 @@ fn reason(made: &Made) -> Markup {
     html! { @if !text.is_empty() { ": " (foreign(&excerpt(text, 200))) } }
 }
 
-/// What an action has done to events.
+/// The number of events that an action hid, restored or deleted.
 fn outcome(action: &[&Made]) -> String {
     let mut text = Vec::new();
     for (done, doing, is_such) in [

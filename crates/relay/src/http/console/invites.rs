@@ -39,14 +39,14 @@ pub(super) async fn page(console: Console) -> Page {
             Reverse(invite.expires),
         )
     });
-    let named = |name| all.iter().find(|invite| invite.code == console.parameter(name));
+    let [created, deleted] = ["new", "delete"].map(|name| {
+        let code = console.parameter(name);
+        all.iter().find(|invite| invite.code == code)
+    });
     let (shown, pages) = paged(&console, "page", &all, INVITES);
-    let makers = shown
-        .iter()
-        .chain(named("delete"))
-        .filter_map(|invite| invite.by.key());
+    let makers = shown.iter().chain(deleted).filter_map(|invite| invite.by.key());
     let people = console.look().people(makers.collect()).await?;
-    if let Some(invite) = named("delete") {
+    if let Some(invite) = deleted {
         let body = html! {
             section.card {
                 (item(&console, &people, invite))
@@ -61,14 +61,14 @@ pub(super) async fn page(console: Console) -> Page {
         html! { (item(&console, &people, invite)) a.small href=(console.with("delete", &invite.code)) { "Delete…" } }
     };
     let body = html! {
-        @if let Some(invite) = named("new") {
+        @if let Some(invite) = created {
             div.notice role="status" { "Send this link to the person you invite:" (link(&console, invite)) }
         }
         @if settings.may_invite(console.by) { (new_form(&console)) }
         @if !settings.limits_writers() && !settings.limits_readers() {
             p.small { "Everybody may write and read here, so an invite only puts a person on the list of members." }
         }
-        div.card #page { (list(shown.iter().map(deletable), "There are no invites.")) (pages) }
+        div.card #page { (list(shown.iter().map(deletable), "No invites yet.")) (pages) }
     };
     console.page("Invites", "Invites", body).await
 }

@@ -45,7 +45,7 @@ pub(super) async fn page(console: Console) -> Page {
             div.row { (people.link(*key)) span { (badges(&console, *key)) } }
             div.small {
                 @match settings.stored.get(Subject::Author, &entry) {
-                    Some(value) => { (origin::stored(&console, &people, Subject::Author, &entry)) @if !value.text().is_empty() { ": " (foreign(value.text())) } },
+                    Some(_) => (origin::with_reason(&console, &people, Subject::Author, &entry)),
                     None if stays => "From the configuration",
                     None => "Through a role",
                 }

@@ -86,7 +86,7 @@ pub(super) async fn page(console: Console) -> Page {
         } @else {
             p.card { "Rooms (NIP-29 groups) are off. Set " code { "rooms.enabled = true" } " in the configuration, and reload the relay." }
         }
-        @if console.settings.rules.has_rooms || !all.is_empty() { div.card #page { (list(shown.iter().map(item), "There are no rooms.")) (pages) } }
+        @if console.settings.rules.has_rooms || !all.is_empty() { div.card #page { (list(shown.iter().map(item), "No rooms yet.")) (pages) } }
     };
     console.page("Rooms", "Rooms", body).await
 }

@@ -13,7 +13,7 @@ use esker_events_api::Clock;
 use esker_nostr::{Event, EventFields as _, hex};
 use hyper::{
     HeaderMap, Method, StatusCode,
-    header::{COOKIE, HOST, HeaderValue, ORIGIN, SET_COOKIE},
+    header::{COOKIE, HeaderValue, ORIGIN, SET_COOKIE},
     http::request::Parts,
 };
 use maud::html;
@@ -64,15 +64,11 @@ fn is_from_own_page(headers: &HeaderMap) -> bool {
     match (text("sec-fetch-site"), text("origin")) {
         (Some(site), _) => matches!(site, "same-origin" | "none"),
         (None, Some(origin)) => Url::parse(origin)
-            .zip(host(headers))
+            .zip(Url::of_request(headers))
             .is_some_and(|(origin, host)| origin.has_server_of(&host)),
         // No browser leaves out both.
         (None, None) => true,
     }
-}
-
-fn host(headers: &HeaderMap) -> Option<Url> {
-    Url::of_host(headers.get(HOST)?.to_str().ok()?)
 }
 
 /// The tokens of all cookies with the name. A neighbouring domain can add one.
@@ -210,7 +206,7 @@ async fn begin(site: &Site, operator: Operator, headers: &HeaderMap) -> Page {
     let origin = headers
         .get(ORIGIN)
         .and_then(|origin| Url::parse(origin.to_str().ok()?));
-    let is_asked = |url: &&Url| host(headers).is_some_and(|host| url.has_server_of(&host));
+    let is_asked = |url: &&Url| Url::of_request(headers).is_some_and(|host| url.has_server_of(&host));
     let is_encrypted = site
         .node
         .settings()

@@ -3,7 +3,7 @@
 
 use axum::body::Bytes;
 use esker_coord_api::{Inspection, QueueInspection};
-use esker_dashboard::internal::{self as dashboard, Problem};
+use esker_dashboard::internal as dashboard;
 use hyper::StatusCode;
 use maud::{Markup, html};
 
@@ -31,9 +31,7 @@ pub(super) async fn page(console: Console) -> Page {
         }
         return match dashboard::show(store, console.query()).await {
             Ok(view) => console.page("Work", &view.title, view.body).await,
-            Err(Problem {
-                0: status, 1: text, ..
-            }) => console.problem(status, &text).await,
+            Err(problem) => console.problem(problem.0, &problem.1).await,
         };
     }
     let inspection = store.inspect().await?;
@@ -42,9 +40,7 @@ pub(super) async fn page(console: Console) -> Page {
             Ok(view) => {
                 html! { (services(&console, &inspection).await?) (view.body) (slow_queries(&console)) }
             }
-            Err(Problem {
-                0: status, 1: text, ..
-            }) => return console.problem(status, &text).await,
+            Err(problem) => return console.problem(problem.0, &problem.1).await,
         }
     } else {
         let queue = |queue: &QueueInspection| html! { div.row { b { (foreign(&queue.name)) } span.small { (counts(queue)) } } };
@@ -171,8 +167,6 @@ async fn act(console: &Console, form: &[u8], query: &str) -> Page {
     }
     match dashboard::act(&console.site.node.coordination, form, query).await {
         Ok(next) => Ok(see(&format!("/admin/work{next}"))),
-        Err(Problem {
-            0: status, 1: text, ..
-        }) => console.problem(status, &text).await,
+        Err(problem) => console.problem(problem.0, &problem.1).await,
     }
 }

@@ -173,7 +173,7 @@ async fn relay_35_a_purge_reaches_its_events_wherever_they_are() {
     let (again, _) = make(&node, ban(Subject::Author, &key(1))).await;
     let (of_event, _) = make(&node, ban(Subject::Event, &events[0].id())).await;
     for (case, held) in [(first, 3), (of_event, 1), (earlier, 0)] {
-        assert_eq!(count_held(&node, case).await.unwrap(), held);
+        assert_eq!(count_held(&node, &[case]).await.unwrap(), held);
     }
     assert!(
         node.check(Operator::Local, ban(Subject::Quarantine, &earlier))

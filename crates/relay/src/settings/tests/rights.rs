@@ -140,7 +140,7 @@ fn relay_32_undoing_the_deletion_of_a_role_gives_it_back_to_its_holders() {
                 .with(undoing)
                 .with([set(Subject::Role, "scribe", "edited")])
         ),
-        [12, 20]
+        [13, 23]
     );
 }
 

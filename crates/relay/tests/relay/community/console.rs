@@ -6,11 +6,13 @@ use esker_nostr::Event;
 use esker_relay::{Configured, Direction, Mirror, Mirrored, Service};
 use serde_json::json;
 
-use super::nodes::{Engine, Nodes, community};
+use super::{
+    browser::{Browser, MODERATOR, form_of, has, text},
+    nodes::{Engine, Nodes, community},
+};
 use crate::{
     administration::{OPERATOR, ask, send},
-    support::{TestRelay, id, key, note, sign, until},
-    work::sign_in,
+    support::{TestRelay, id, key, note, sign},
 };
 
 on_every_engine! {
@@ -27,85 +29,6 @@ on_every_engine! {
 }
 
 const YEAR: i64 = 365 * 86_400;
-const MODERATOR: u64 = 101;
-
-/// An operator who is signed in. A session holds on every node.
-struct Browser(String);
-
-impl Browser {
-    async fn of(nodes: &Nodes, seed: u64) -> Self {
-        if seed == MODERATOR {
-            ask(nodes.relay(0), "assignrole", json!([key(seed), "moderator"])).await;
-        }
-        Self(sign_in(nodes.relay(0), seed).await)
-    }
-
-    async fn html(&self, relay: &TestRelay, path: &str) -> String {
-        send(relay, &format!("GET /admin{path} HTTP/1.1\r\n{}", self.0), "")
-            .await
-            .1
-    }
-
-    async fn read(&self, relay: &TestRelay, path: &str) -> String {
-        text(&self.html(relay, path).await)
-    }
-
-    /// Waits until a page has these words, and returns its text.
-    async fn sees(&self, relay: &TestRelay, path: &str, words: &str) -> String {
-        let mut page = String::new();
-        until(async || {
-            page = self.read(relay, path).await;
-            page.contains(words)
-        })
-        .await;
-        page
-    }
-
-    /// The status and the page.
-    async fn post(&self, relay: &TestRelay, path: &str, form: &str) -> (u16, String) {
-        let (head, page) = send(relay, &format!("POST /admin{path} HTTP/1.1\r\n{}", self.0), form).await;
-        (head[9..12].parse().unwrap(), page)
-    }
-}
-
-/// The words in the main part of a page.
-fn text(html: &str) -> String {
-    let main = html.split_once("<main").unwrap().1;
-    let pieces = main.split('<').map(|piece| piece.split_once('>').unwrap().1);
-    pieces
-        .flat_map(str::split_whitespace)
-        .collect::<Vec<_>>()
-        .join(" ")
-}
-
-/// The fields of the first form that has this button, as a browser sends them.
-fn form_of(html: &str, button: &str) -> String {
-    let form = html.split("<form").find(|form| {
-        form.split("</form>")
-            .next()
-            .unwrap()
-            .contains(&format!(">{button}</button>"))
-    });
-    let inputs = form
-        .unwrap()
-        .split("</form>")
-        .next()
-        .unwrap()
-        .split("<input type=\"hidden\" name=\"")
-        .skip(1);
-    let field = |input: &str| {
-        let parts: Vec<_> = input.split('"').collect();
-        format!("{}={}", parts[0], parts[2])
-    };
-    inputs.map(field).collect::<Vec<_>>().join("&")
-}
-
-#[track_caller]
-fn has(page: &str, parts: &[&str]) {
-    for part in parts {
-        assert!(page.contains(part), "{part}: {page}");
-    }
-}
 
 fn profile(seed: u64, name: &str) -> Event {
     sign(seed, 0, &[], &json!({ "name": name }).to_string())

@@ -12,7 +12,6 @@ use crate::{
             forms::{Row, choice, hidden, labelled, link, paged, reason, selection},
             frame::Console,
         },
-        html::foreign,
         people::People,
     },
     settings::{Subject, Value, author},
@@ -128,10 +127,7 @@ impl Listed {
                 }
             }
             div.small {
-                @if let Some(key) = key { (origin::configured(console, key)) } @else {
-                    (origin::stored(console, people, subject, entry))
-                    @if let Some(reason) = decided.map(Value::text).filter(|reason| !reason.is_empty()) { ": " (foreign(reason)) }
-                }
+                @if let Some(key) = key { (origin::configured(console, key)) } @else { (origin::with_reason(console, people, subject, entry)) }
             }
         };
         let label = author(entry)

@@ -1,4 +1,4 @@
-//! Where the value of a setting comes from (RELAY-64).
+//! The origin of each setting (RELAY-64).
 
 use esker_nostr::PublicKey;
 use maud::{Markup, html};
@@ -9,7 +9,7 @@ use crate::{
         html::{ago, foreign},
         people::People,
     },
-    settings::Subject,
+    settings::{Subject, Value},
 };
 
 /// The keys of those who have made the listed changes.
@@ -27,18 +27,28 @@ pub(in crate::http::console) fn operators(console: &Console) -> Vec<PublicKey> {
 }
 
 /// The operator who has set an entry.
-pub(in crate::http::console) fn stored(
-    console: &Console,
-    people: &People,
-    subject: Subject,
-    entry: &str,
-) -> Markup {
+pub(super) fn stored(console: &Console, people: &People, subject: Subject, entry: &str) -> Markup {
     html! {
         @match console.settings.stored.latest(subject, entry) {
             Some(made) => { "By " (people.operator(made.by)) ", " (ago(console.now - made.at)) },
             None => "By an operator",
         }
     }
+}
+
+/// The same, with the operator's reason.
+pub(in crate::http::console) fn with_reason(
+    console: &Console,
+    people: &People,
+    subject: Subject,
+    entry: &str,
+) -> Markup {
+    let reason = console
+        .settings
+        .stored
+        .get(subject, entry)
+        .map_or("", Value::text);
+    html! { (stored(console, people, subject, entry)) @if !reason.is_empty() { ": " (foreign(reason)) } }
 }
 
 /// The place in the configuration that sets a key. Only admins see the names of files.
