@@ -19,12 +19,31 @@ pub(crate) fn excerpt(text: &str, most: usize) -> String {
     start
 }
 
-/// True if a text has a word or a phrase, without a letter or a digit directly before or after it.
+/// True if a text has a word or a phrase, without a letter or a digit directly before or after it. In scripts without spaces, a word
+/// may begin and end anywhere.
 pub(crate) fn has_word(text: &str, word: &str) -> bool {
-    let joins = |next: Option<char>| next.is_some_and(char::is_alphanumeric);
-    let is_apart =
-        |at: usize| !joins(text[..at].chars().next_back()) && !joins(text[at + word.len()..].chars().next());
-    text.match_indices(word).any(|(at, _)| is_apart(at))
+    let joins = |edge: Option<char>, next: Option<char>| {
+        next.is_some_and(|next| next.is_alphanumeric() && !is_unspaced(next))
+            && !edge.is_some_and(is_unspaced)
+    };
+    text.match_indices(word).any(|(at, _)| {
+        !joins(word.chars().next(), text[..at].chars().next_back())
+            && !joins(word.chars().next_back(), text[at + word.len()..].chars().next())
+    })
+}
+
+/// True for a letter of a script that does not end each word with a space. Korean is one, since it attaches particles to words.
+fn is_unspaced(letter: char) -> bool {
+    matches!(
+        u32::from(letter),
+        0x0E00..=0x109F // Thai, Lao, Tibetan, Myanmar
+        | 0x1780..=0x17FF // Khmer
+        | 0x1950..=0x1AAF | 0xAA60..=0xAADF // the Tai scripts, Buginese
+        | 0x1B00..=0x1B7F | 0xA980..=0xA9FF // Balinese, Javanese
+        | 0x2E80..=0xA4CF | 0xF900..=0xFAFF | 0x2_0000..=0x3_FFFF // Han, kana, Bopomofo, Yi
+        | 0x1100..=0x11FF | 0xAC00..=0xD7FF // Hangul
+        | 0xFF66..=0xFFDC // half-width kana and Hangul
+    )
 }
 
 /// The refusal of an event with this word.
@@ -61,6 +80,22 @@ pub fn duration(seconds: i64) -> String {
 #[cfg(test)]
 mod tests {
     use super::duration;
+
+    #[test]
+    fn relay_68_a_word_is_found_in_scripts_without_spaces() {
+        for (text, word, is_found) in [
+            ("欢迎来赌场玩", "赌场", true),
+            ("vip赌场888", "赌场", true),
+            ("免费领取usdt空投", "usdt", true),
+            ("オンラインカジノで遊ぶ", "カジノ", true),
+            ("เล่นคาสิโนออนไลน์", "คาสิโน", true),
+            ("카지노에서", "카지노", true),
+            ("免费bitcoins空投", "coins", false),
+            ("котлета", "кот", false),
+        ] {
+            assert_eq!(super::has_word(text, word), is_found, "{word} in {text}");
+        }
+    }
 
     #[test]
     fn runs_of_kinds_are_ranges() {

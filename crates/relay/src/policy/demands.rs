@@ -9,7 +9,7 @@ use crate::{
 };
 
 /// Refuses events whose content contains any of these words. Only whole words match: there must be no letter or
-/// digit directly before or after the match.
+/// digit directly before or after the match. In scripts without spaces, such as Chinese, a word matches anywhere.
 #[derive(Debug)]
 pub struct NoWords(Vec<String>);
 
