@@ -2,6 +2,8 @@
 
 use std::io::{self, Write};
 
+pub(crate) use esker_events_sync::internal::redact_url;
+use esker_events_sync::internal::redact_urls;
 use esker_nostr::text::without_secret_keys;
 
 /// Standard error. Each write must be a whole message.
@@ -18,10 +20,18 @@ impl Write for Stderr {
     }
 }
 
-/// A message without secret keys, and without the passwords in its URLs.
+/// A message without secret keys, the passwords in its URLs, and the queries of relays' URLs.
 pub(crate) fn hide(message: &str) -> String {
     let words = message.split_inclusive(|letter: char| letter.is_whitespace() || letter == '"');
-    without_secret_keys(&words.map(without_password).collect::<String>())
+    // A path alone stays, since that of the relay's own URL is public.
+    let shown = |word: &str| {
+        if word.contains('?') {
+            without_password(&redact_urls(word))
+        } else {
+            without_password(word)
+        }
+    };
+    without_secret_keys(&words.map(shown).collect::<String>())
 }
 
 /// A URL without its password. Other texts stay as they are.

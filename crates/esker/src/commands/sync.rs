@@ -84,7 +84,8 @@ pub(super) fn check_url(url: &str) -> Result<(), Usage> {
     match esker_relay::internal::Url::websocket(url) {
         Some(_) => Ok(()),
         None => Err(Usage(format!(
-            "`{url}` is not a relay URL: it must start with wss:// or ws://"
+            "`{}` is not a relay URL: it must start with wss:// or ws://",
+            crate::secrets::redact_url(url)
         ))),
     }
 }

@@ -62,7 +62,14 @@ impl Answer {
             return Self::Unknown;
         };
         let raw = |at: usize| message[at].as_str().unwrap_or_default().to_owned();
-        let shown = |at: usize| printable(&raw(at).chars().take(TEXT_MAX).collect::<String>());
+        let shown = |at: usize| {
+            printable(
+                &crate::redact::text(&raw(at))
+                    .chars()
+                    .take(TEXT_MAX)
+                    .collect::<String>(),
+            )
+        };
         let reason = |at: usize| Reason {
             text: shown(at),
             wait: raw(at + 1).parse().ok().map(Duration::from_millis),

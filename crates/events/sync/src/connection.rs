@@ -138,7 +138,7 @@ impl Connection {
                     let reason = format!(
                         "the relay closed the connection: {} {}",
                         frame.code,
-                        printable(&frame.reason)
+                        printable(&crate::redact::text(&frame.reason))
                     );
                     return Err(Failure::Lost(reason.trim_end().to_owned()));
                 }

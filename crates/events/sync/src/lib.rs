@@ -22,6 +22,7 @@ mod narrowing;
 mod outbox;
 mod peer;
 mod receiver;
+mod redact;
 mod refusal;
 mod seen;
 mod sender;
@@ -45,6 +46,12 @@ pub use self::{
     status::{Phase, Status, Tally},
     synchronisation::Synchronisation,
 };
+
+/// Parts that the relay and the program `esker` share with this crate. They may change in any release.
+#[doc(hidden)]
+pub mod internal {
+    pub use crate::redact::{text as redact_urls, url as redact_url};
+}
 
 /// The ways that events take.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -79,9 +86,9 @@ pub type Screen = Arc<dyn Fn(Arc<Event>) -> BoxFuture<'static, Result<(), String
 #[non_exhaustive]
 pub enum Error {
     /// There is no connection to the relay.
-    #[error("cannot connect to {url}: {reason}")]
+    #[error("cannot connect to {}: {reason}", redact::url(.url))]
     Unreachable {
-        /// The relay's URL.
+        /// The relay's URL. The message leaves out its login, path and query.
         url: String,
         /// The reason.
         reason: String,

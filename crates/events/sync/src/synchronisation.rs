@@ -259,8 +259,7 @@ impl<'a> Synchronisation<'a> {
         (self.filters, self.resumes) = (filters, true);
         self.following = Some(Following::new(&self.store, Arc::clone(&self.ephemeral)));
         self.watchers.get_or_insert_default();
-        // The query of a URL may hold a secret.
-        let span = tracing::warn_span!("mirror", relay = self.peer.url.split('?').next());
+        let span = tracing::warn_span!("mirror", relay = crate::redact::url(&self.peer.url));
         let mut backoff = RATE;
         loop {
             let Err(error) = Box::pin(self.follow_until_failure())

@@ -3,7 +3,7 @@
 use std::sync::{Arc, Weak};
 
 use esker_events_api::Observing;
-use esker_events_sync::{Direction, Phase, Screen, Seen, Status, Synchronisation};
+use esker_events_sync::{Direction, Phase, Screen, Seen, Status, Synchronisation, internal::redact_url};
 use esker_nostr::{Event, Filter, Keys};
 use tokio::sync::watch;
 
@@ -130,7 +130,7 @@ struct Task {
 fn service(task: Task) -> (Service, Watched) {
     let Mirrored { url, direction, .. } = &task.mirror.mirrored;
     let watched = Watched {
-        url: without_secrets(url),
+        url: redact_url(url),
         status: task.status.subscribe(),
         running: Arc::downgrade(&task.running),
     };
@@ -158,16 +158,6 @@ fn health(status: &Status) -> Health {
         _ if status.is_up_to_date() => Health::Working,
         _ => Health::Lagging,
     }
-}
-
-/// A URL without its login and its query.
-fn without_secrets(url: &str) -> String {
-    let (scheme, rest) = url.split_once("://").unwrap_or(("", url));
-    let rest = rest.split('?').next().unwrap_or_default();
-    let host = rest[..rest.find('/').unwrap_or(rest.len())]
-        .rfind('@')
-        .map_or(0, |at| at + 1);
-    format!("{scheme}://{}", &rest[host..])
 }
 
 impl Task {
@@ -247,16 +237,5 @@ fn result_of(verdict: Verdict) -> Result<(), String> {
     match verdict {
         Verdict::Accept => Ok(()),
         Verdict::Refuse { message, .. } => Err(esker_nostr::text::printable(crate::text::shorten(&message))),
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    #[test]
-    fn relay_41_the_name_of_a_mirror_has_no_secret() {
-        assert_eq!(
-            super::without_secrets("wss://me:secret@relay.example/a@b?token=secret"),
-            "wss://relay.example/a@b"
-        );
     }
 }

@@ -33,7 +33,10 @@ pub(super) fn check(config: &Config, relay: Option<&Process>) -> Vec<Finding> {
     for mirror in config.tables("mirror") {
         for key in ["plugin_down", "plugin_up"] {
             commands.push((
-                format!("`{key}` of the mirror {}", mirror.text("url")),
+                format!(
+                    "`{key}` of the mirror {}",
+                    crate::secrets::redact_url(mirror.text("url"))
+                ),
                 mirror.text(key),
             ));
         }

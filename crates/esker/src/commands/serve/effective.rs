@@ -38,10 +38,9 @@ fn without_secrets(key: &str, value: &str) -> String {
     let (value, name) = (secrets::hide(value), key.rsplit('.').next().unwrap_or(key));
     let end = match name {
         "secret" => Some(1),
-        "url" if key.contains('[') => value.find("://").and_then(|scheme| {
-            let host = scheme + "://".len();
-            Some(host + value[host..].find(['/', '?'])? + 1)
-        }),
+        "url" if key.contains('[') => {
+            return format!("\"{}\"", secrets::redact_url(value.trim_matches(['"', '\''])));
+        }
         _ if name == "exec" || name.contains("plugin") => value.find(' ').map(|space| space + 1),
         _ => None,
     };
