@@ -26,7 +26,7 @@ use keys::{Default, KEYS, Key, Kind};
 
 use crate::{
     exit::Usage,
-    secrets::without_password,
+    secrets::{redact_url, without_password},
     suggestion::{did_you_mean, nearest},
 };
 
@@ -169,6 +169,13 @@ impl Config {
         } else {
             Err(Usage(problems.0.join("\n       ")))
         }
+    }
+
+    /// The valid values in the text of a file.
+    pub(crate) fn of_text(text: &str, path: &Path) -> Self {
+        let mut config = Self::defaults();
+        file::read(text, path, &mut config, &mut Problems::default());
+        config
     }
 
     /// The names of the keys and tables whose values differ from those of another configuration.
@@ -371,6 +378,7 @@ impl Config {
             (Kind::Text(_, check), Value::Text(text)) => check(text).err().map(|why| match name {
                 // Nobody can tell where the password is in a mistyped list of URLs.
                 "postgres.read_urls" => format!("`{name}` is not valid: {why}"),
+                "url" => format!("`{name}` cannot be `{}`: {why}", redact_url(text)),
                 _ => format!("`{name}` cannot be `{}`: {why}", without_password(text)),
             }),
             (Kind::Choice(choices), Value::Text(text)) if choices.contains(&text.as_str()) => None,
@@ -398,8 +406,9 @@ impl Problems {
     fn unknown(&mut self, keys: &[Key], origin: &Origin, name: &str) {
         // The name may be right, but without its section or in a wrong one.
         let bare = name.rsplit('.').next().unwrap_or(name);
-        let same = keys.iter().find(|key| key.section_and_name().1 == bare);
+        let same = keys.iter().filter(|key| key.section_and_name().1 == bare);
         let near = same
+            .min_by_key(|key| strsim::damerau_levenshtein(name, key.name))
             .map(|key| key.name.to_owned())
             .or_else(|| nearest(name, keys.iter().map(|key| key.name.to_owned())));
         self.0

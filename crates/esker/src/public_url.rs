@@ -2,7 +2,7 @@
 
 use std::{
     fmt,
-    net::{IpAddr, Ipv6Addr},
+    net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr},
 };
 
 /// A `wss://` or `ws://` URL.
@@ -78,6 +78,13 @@ impl PublicUrl {
                 .name()
                 .parse()
                 .is_ok_and(|address: IpAddr| address.is_loopback())
+    }
+
+    /// The address of a `ws://` URL on this machine, if a relay can listen there without privileges.
+    pub(crate) fn local_address(&self) -> Option<SocketAddr> {
+        let address = self.name().parse().unwrap_or(IpAddr::V4(Ipv4Addr::LOCALHOST));
+        (self.is_loopback() && !self.is_encrypted && self.port >= 1024)
+            .then_some(SocketAddr::new(address, self.port))
     }
 
     /// True if clients connect straight to the listening port, without a proxy.

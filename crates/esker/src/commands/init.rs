@@ -1,6 +1,7 @@
 //! `esker init`: writes a configuration for a purpose (RELAY-70 to 73).
 
 mod file;
+mod losses;
 mod proxy;
 mod questions;
 mod recipe;
@@ -12,10 +13,10 @@ use esker_nostr::{PublicKey, text::has_secret_key};
 use serde_json::json;
 
 use self::{
+    losses::Losses,
     proxy::Proxy,
     recipe::{KEPT, Purpose, Recipe},
 };
-use super::admin::reachable;
 use crate::{
     config::{Config, Sources},
     exit::{Exit, Usage},
@@ -73,16 +74,16 @@ pub(crate) fn run(args: &Init, mut sources: Sources, in_json: bool) -> anyhow::R
     let path = sources.file.take().unwrap_or_else(|| "esker.toml".into());
     let exists = file::exists(&path)?;
     let before = load(args, exists.then_some(&*path), sources)?;
-    let is_written = |name: &&str| KEPT.contains(name) || ["relay.url", "relay.pubkey"].contains(name);
-    let dropped: Vec<_> = before.chosen().filter(|name| !is_written(name)).collect();
-    if exists && !args.replace {
-        questions::confirm_replacing(&path, &dropped)?;
-    }
     let recipe = recipe(args, &before)?;
-    let listen = before.listen()?;
-    let text = recipe.to_toml(&before, reachable(listen).ip());
+    let local = recipe.url.local_address().filter(|_| !before.is_chosen("listen"));
+    let listen = local.map_or_else(|| before.listen(), Ok)?;
+    let text = recipe.to_toml(&before, listen);
     if has_secret_key(&text) {
         return Err(Usage("an argument contains a secret key, which you should never share".into()).into());
+    }
+    let losses = Losses::between(&before, &Config::of_text(&text, &path));
+    if exists && !args.replace {
+        questions::confirm_replacing(&path, &losses)?;
     }
     let backup = if exists {
         Some(file::replace(&path, &text)?)
@@ -100,7 +101,8 @@ pub(crate) fn run(args: &Init, mut sources: Sources, in_json: bool) -> anyhow::R
         output::line(json!({
             "file": path.to_string_lossy(),
             "backup": backup.as_deref().map(Path::to_string_lossy),
-            "dropped": dropped,
+            "dropped": losses.dropped,
+            "changed": losses.changed,
             "url": recipe.url.to_string(),
             "caddy": proxy.as_ref().map(Proxy::caddy),
             "nginx": proxy.as_ref().map(Proxy::nginx),
@@ -115,9 +117,7 @@ pub(crate) fn run(args: &Init, mut sources: Sources, in_json: bool) -> anyhow::R
     if let Some(backup) = backup {
         output::line(format_args!("The previous file is now {}.", shown(&backup)))?;
     }
-    if !dropped.is_empty() {
-        output::line(format_args!("Not carried over: {}.", dropped.join(", ")))?;
-    }
+    losses.sentences().try_for_each(output::line)?;
     output::line(steps::text(&recipe, &path, listen, proxy.as_ref()))?;
     Ok(Exit::Done)
 }
@@ -177,6 +177,11 @@ fn url(text: &str) -> Result<PublicUrl, String> {
         _ if has_secret_key(text) => Err("it contains a secret key, which you should never share"),
         _ if url.path.split('/').nth(1) == Some("admin") => Err("`/admin` is the path of the console"),
         _ if url.host.starts_with("npub1") && !url.host.contains('.') => Err("it is a public key"),
+        // `localhost:7777` has no certificate.
+        _ if url.is_loopback() && url.port != 443 && !text.contains("://") => Ok(PublicUrl {
+            is_encrypted: false,
+            ..url
+        }),
         url => Ok(url),
     });
     url.map_err(|why| format!("this is not a valid URL for a relay: {why}"))

@@ -107,6 +107,18 @@ fn the_error_for_an_unknown_key_names_its_line_and_the_nearest_key() {
 }
 
 #[test]
+fn relay_50_a_mistyped_section_suggests_the_key_of_the_nearest_one() {
+    for (section, key) in [
+        ("room", "rooms.enabled"),
+        ("member", "members.enabled"),
+        ("serch", "search.enabled"),
+    ] {
+        let problem = problem(&format!("[{section}]\nenabled = true"));
+        assert!(problem.ends_with(&format!("did you mean `{key}`?")), "{problem}");
+    }
+}
+
+#[test]
 fn the_error_for_an_invalid_value_names_its_line_and_the_accepted_values() {
     assert_eq!(
         problem("[events]\nquery_secs = 0"),

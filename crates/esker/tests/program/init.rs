@@ -248,6 +248,27 @@ fn relay_71_a_file_is_replaced_only_on_request_and_every_version_is_kept() {
 }
 
 #[test]
+fn relay_71_only_keys_that_are_gone_or_different_are_listed() {
+    let folder = Folder::new();
+    init(&folder, &["public"]);
+    let same = init(&folder, &["public", "--replace"]);
+    assert!(
+        same.code == Some(0) && !same.stdout.contains("policy."),
+        "{same:?}"
+    );
+    for printed in [
+        init(&folder, &["inbox"]).stderr,
+        init(&folder, &["inbox", "--replace"]).stdout,
+    ] {
+        assert!(
+            printed.contains("Not carried over: policy.events_per_minute_per_author.")
+                && printed.contains("Set to a new value: policy.events_per_minute_per_ip."),
+            "{printed}"
+        );
+    }
+}
+
+#[test]
 fn relay_71_a_file_whose_store_is_unknown_is_not_replaced() {
     let folder = Folder::new();
     folder.write("esker.toml", "store = \"elsewhere.db");
@@ -363,7 +384,7 @@ fn relay_72_on_a_terminal_it_asks_until_each_answer_is_valid() {
     folder.write("esker.toml", PACKAGED);
     let (operator, member) = (key(OPERATOR), key(MEMBER));
     let answers = format!("pubic\nFamily\n\nlocalhost\n{NSEC}\n{operator}\n{member}\n");
-    for typed in [format!("\n{answers}"), "y\nfamily\n".to_owned()] {
+    for typed in [format!("{answers}\n"), "family\n".to_owned()] {
         let done = answer(&folder, &typed);
         assert!(
             done.code == Some(2) && done.stderr.contains("nothing was written"),
@@ -371,7 +392,7 @@ fn relay_72_on_a_terminal_it_asks_until_each_answer_is_valid() {
         );
         assert_eq!((folder.read("esker.toml"), files(&folder)), (PACKAGED.into(), 1));
     }
-    let done = answer(&folder, &format!("y\n{answers}"));
+    let done = answer(&folder, &format!("{answers}y\n"));
     assert!(
         done.code == Some(0) && done.stderr.contains("secret key"),
         "{done:?}"
@@ -407,4 +428,23 @@ fn relay_73_the_proxy_snippets_are_those_of_the_manual() {
         "{nginx}"
     );
     assert_eq!(snippets(&["--url", "ws://localhost:7447"]), [None, None]);
+}
+
+#[test]
+fn relay_73_a_loopback_url_sets_the_port_and_needs_no_proxy() {
+    for (url, listen) in [
+        ("ws://127.0.0.1:7001", "127.0.0.1:7001"),
+        ("localhost:7002", "127.0.0.1:7002"),
+        ("ws://[::1]:7003", "[::1]:7003"),
+    ] {
+        let folder = Folder::new();
+        let done = init(&folder, &["public", "--url", url]);
+        assert!(!done.stdout.contains("proxy"), "{done:?}");
+        assert_eq!(value(&folder, "listen"), listen);
+        let moved = init(&folder, &["public", "--replace", "--url", "ws://localhost:7004"]);
+        assert!(
+            moved.stdout.contains("set `listen = \"127.0.0.1:7004\"`"),
+            "{moved:?}"
+        );
+    }
 }

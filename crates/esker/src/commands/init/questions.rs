@@ -8,16 +8,14 @@ use std::{
 use clap::ValueEnum as _;
 use esker_nostr::PublicKey;
 
-use super::{Purpose, shown};
+use super::{Losses, Purpose, shown};
 use crate::{exit::Usage, output::printable, public_url::PublicUrl, secrets::Stderr};
 
 /// Succeeds if the user agrees to replace the file.
-pub(super) fn confirm_replacing(path: &Path, dropped: &[&str]) -> anyhow::Result<()> {
+pub(super) fn confirm_replacing(path: &Path, losses: &Losses) -> anyhow::Result<()> {
     let mut effect =
         "A new file keeps its `store` and `listen`, and a copy of the old one stays beside it.".to_owned();
-    if !dropped.is_empty() {
-        effect = format!("{effect} Not carried over: {}.", dropped.join(", "));
-    }
+    effect.extend(losses.sentences().map(|sentence| format!(" {sentence}")));
     let path = shown(path);
     if !has_terminal() {
         return Err(Usage(format!("{path} exists; pass --replace to replace it. {effect}")).into());

@@ -1,10 +1,10 @@
 //! The purposes of a relay, and the configuration for each. `docs/recipes.md` shows the same.
 
-use std::net::IpAddr;
+use std::net::SocketAddr;
 
 use esker_nostr::{PublicKey, nip19::npub, text::printable_json};
 
-use crate::{config::Config, public_url::PublicUrl};
+use crate::{commands::admin::reachable, config::Config, public_url::PublicUrl};
 
 /// The keys that a new file takes over from the one that it replaces.
 pub(super) const KEPT: [&str; 6] = [
@@ -107,8 +107,8 @@ creators = "allowed"
 }
 
 impl Recipe {
-    /// The configuration file. `before` has the values that are kept, and `proxy` is the address of a proxy on this machine.
-    pub(super) fn to_toml(&self, before: &Config, proxy: IpAddr) -> String {
+    /// The configuration file. `before` has the values that are kept.
+    pub(super) fn to_toml(&self, before: &Config, listen: SocketAddr) -> String {
         let kept = |name: &str| assignment(name, before.text(name));
         let if_chosen = |name| {
             if before.is_chosen(name) {
@@ -121,7 +121,12 @@ impl Recipe {
             "# The configuration of this relay: {}.\n# `esker config --reference` describes every key.\n\n",
             self.purpose.summary()
         );
-        text += &(kept("store") + &kept("listen"));
+        text += &kept("store");
+        text += &if before.is_chosen("listen") {
+            kept("listen")
+        } else {
+            assignment("listen", &listen.to_string())
+        };
 
         text += "\n[relay]\n";
         text += &(kept("relay.name") + &kept("relay.description"));
@@ -134,7 +139,7 @@ impl Recipe {
         text += &if before.is_chosen("proxy.trusted") {
             kept("proxy.trusted")
         } else {
-            assignment("trusted", &proxy.to_string())
+            assignment("trusted", &reachable(listen).ip().to_string())
         };
         text += &if_chosen("proxy.header");
 

@@ -16,6 +16,9 @@ pub(super) fn text(recipe: &Recipe, file: &Path, listen: SocketAddr, proxy: Opti
             url.port
         ));
     }
+    if let (Some(local), Some(_)) = (url.local_address(), proxy) {
+        steps.push(format!("The relay listens on {listen}. To do without the proxy below, set `listen = \"{local}\"` in the file.\n"));
+    }
     steps.push(format!(
         "Start the relay:\n\n{}",
         indented(&package::start(Some(file)))
