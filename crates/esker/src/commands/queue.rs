@@ -179,7 +179,10 @@ async fn execute(store: &Store, command: Command, json: bool) -> anyhow::Result<
     match command {
         Command::List => list(store, json).await?,
         Command::Work(_) => unreachable!("a worker opens the store itself"),
-        Command::Configure(args) => settings::change(store, &args.queue, args.change(), json).await?,
+        Command::Configure(args) => {
+            let (name, change) = args.read()?;
+            settings::change(store, &name, change, json).await?;
+        }
         Command::Pause(args) => {
             settings::change(store, &args.queue, SettingsChange::new().paused(true), json).await?;
         }

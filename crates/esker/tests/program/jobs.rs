@@ -72,6 +72,37 @@ fn cj_23_the_exit_code_of_a_program_decides_about_its_job() {
 }
 
 #[test]
+fn cj_23_the_error_of_a_timeout_has_the_programs_standard_error() {
+    for script in [
+        "echo stuck >&2; exec sleep 1000",
+        "trap '' TERM; echo stuck >&2; exec sleep 1000",
+    ] {
+        let folder = Folder::new();
+        folder.ok(&words("queue enqueue q x --attempts 1"));
+        let error = || folder.json(&words("queue show q 1"))["last_error"].take();
+        let (_worker, _errors) = work(&folder, "--timeout 2 --grace 1", script);
+        poll_while!(error().is_null(), std::thread::yield_now());
+        assert_eq!(error(), "timed out: stuck");
+    }
+}
+
+#[test]
+fn cq_11_a_switch_may_come_before_the_queue() {
+    let folder = Folder::new();
+    folder.ok(&words("queue enqueue q x"));
+    for line in ["queue configure --fair q", "queue configure --isolate q"] {
+        assert_eq!(folder.ok(&words(line)), "q: fair\n");
+    }
+    assert_eq!(
+        folder.ok(&words("queue configure --fair false q")),
+        "q: no limits\n"
+    );
+    for line in ["queue configure q --fair no", "queue configure --fair"] {
+        assert_eq!(folder.run(&words(line)).code, Some(2), "{line}");
+    }
+}
+
+#[test]
 fn cj_23_a_stop_ends_the_program_and_its_children_and_gives_the_job_back() {
     let folder = Folder::new();
     folder.ok(&words("queue enqueue q x"));

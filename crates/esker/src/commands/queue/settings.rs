@@ -4,10 +4,14 @@ use esker_coord::{QueueSettings, Rate, SettingsChange, Store};
 use serde_json::json;
 
 use super::ensure_queue_exists;
-use crate::output::{self, printable};
+use crate::{
+    exit::Usage,
+    output::{self, printable},
+};
 
 /// Arguments of `queue configure`.
 #[derive(Debug, clap::Args)]
+#[command(override_usage = "esker queue configure [OPTIONS] <QUEUE>")]
 #[command(after_help = "\
 Settings that you do not name stay as they are. The queue need not exist yet.
 
@@ -17,19 +21,19 @@ Examples:
   esker queue configure mails --rate none")]
 pub(super) struct Configure {
     /// The queue
-    pub(super) queue: String,
+    queue: Option<String>,
     /// The most jobs that run at the same time, over all workers, or `none`
     #[arg(long, value_name = "N", value_parser = concurrency)]
     concurrency: Option<Limit<i64>>,
     /// The most jobs that start in a period, such as 100/1m, or `none`
     #[arg(long, value_name = "N/PERIOD", value_parser = rate)]
     rate: Option<Limit<Rate>>,
-    /// Let serial keys take turns, so that one tenant's backlog does not hold up another
+    /// Let serial keys take turns, so that one tenant's backlog does not hold up another [possible values: true, false]
     #[arg(long, value_name = "BOOL", num_args = 0..=1, default_missing_value = "true")]
-    fair: Option<bool>,
-    /// Let a job that may have killed its worker have its last attempt alone
+    fair: Option<String>,
+    /// Let a job that may have killed its worker have its last attempt alone [possible values: true, false]
     #[arg(long, value_name = "BOOL", num_args = 0..=1, default_missing_value = "true")]
-    isolate: Option<bool>,
+    isolate: Option<String>,
 }
 
 /// A limit, or none.
@@ -58,7 +62,21 @@ fn rate(text: &str) -> Result<Limit<Rate>, &'static str> {
 }
 
 impl Configure {
-    pub(super) fn change(&self) -> SettingsChange {
+    /// The queue, and the change of its settings.
+    pub(super) fn read(self) -> Result<(String, SettingsChange), Usage> {
+        let mut queue = self.queue;
+        // In `--fair QUEUE`, the parser takes the queue for the optional value.
+        let mut switch = |flag: &str, word: String| match word.parse::<bool>() {
+            Ok(value) => Ok(value),
+            Err(_) if queue.is_none() => {
+                queue = Some(word);
+                Ok(true)
+            }
+            Err(_) => Err(Usage(format!(
+                "{flag} takes `true` or `false`, not `{}`",
+                printable(&word)
+            ))),
+        };
         let mut change = SettingsChange::new();
         change = self
             .concurrency
@@ -66,8 +84,14 @@ impl Configure {
         change = self.rate.map_or(change, |Limit(rate)| {
             rate.map_or(change.no_rate(), |rate| change.rate(rate.jobs, rate.seconds))
         });
-        change = self.fair.map_or(change, |fair| change.fair(fair));
-        self.isolate.map_or(change, |isolate| change.isolate(isolate))
+        if let Some(word) = self.fair {
+            change = change.fair(switch("--fair", word)?);
+        }
+        if let Some(word) = self.isolate {
+            change = change.isolate(switch("--isolate", word)?);
+        }
+        let missing = || Usage("the queue is missing; run `esker queue configure QUEUE`".into());
+        Ok((queue.ok_or_else(missing)?, change))
     }
 }
 

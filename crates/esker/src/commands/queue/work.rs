@@ -20,7 +20,7 @@ use tokio::{
     io::{AsyncReadExt as _, AsyncWriteExt as _},
     process::{Child, ChildStderr, Command},
     signal::unix::{SignalKind, signal},
-    time::timeout,
+    time::{sleep, timeout},
 };
 
 use crate::{config::OF_JOB, context::Context, coordination, exit::Exit, output, store::Access};
@@ -170,9 +170,6 @@ impl Worker {
         if self.args.ack_in_sql {
             job.leave_ack_to_sql();
         }
-        if let Some(seconds) = self.args.timeout {
-            job.set_timeout(Duration::from_secs(seconds));
-        }
         let (input, errors) = (child.stdin.take(), child.stderr.take());
         let feed = async {
             // The program need not read its input.
@@ -189,10 +186,20 @@ impl Worker {
             .fuse()
         );
         let mut reading = pipes.clone().fuse();
+        // The worker's own timeout would replace the job's error, and lose the program's standard error.
+        let limit = self.args.timeout.map_or(Duration::MAX, Duration::from_secs);
+        let mut overdue = pin!(sleep(limit).fuse());
+        let mut grace_over = pin!(sleep(limit.saturating_add(Duration::from_secs(self.args.grace))).fuse());
+        let mut has_timed_out = false;
         let status = loop {
             tokio::select! {
                 status = child.wait() => break status?,
                 _ = &mut ending => send(group.id, Signal::TERM),
+                () = &mut overdue => {
+                    has_timed_out = true;
+                    send(group.id, Signal::TERM);
+                }
+                () = &mut grace_over, if has_timed_out => send(group.id, Signal::KILL),
                 _ = &mut reading => {}
             }
         };
@@ -201,6 +208,10 @@ impl Worker {
         let end = timeout(Duration::from_secs(1), &mut pipes)
             .await
             .unwrap_or_default();
+        if has_timed_out {
+            let colon = if end.is_empty() { "" } else { ": " };
+            return Err(JobError::retry(format!("timed out{colon}{end}")));
+        }
         verdict(job, status, &end)
     }
 
