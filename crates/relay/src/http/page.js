@@ -18,17 +18,29 @@ for (const all of document.querySelectorAll('input[name=all]')) {
   });
 }
 
+// A browser cannot go back to the answer to a form without sending the form again. So the form's own page takes its place in the history.
+const answered = document.querySelector('[data-sent-from]');
+if (answered) history.replaceState(null, '', answered.dataset.sentFrom);
+
+// A double click sends a form once. A repeated ban would be a second action, whose undo leaves the first in force.
+document.addEventListener('click', (click) => {
+  if (click.detail > 1 && click.target.closest('form button')) click.preventDefault();
+});
+
 // Signs with the key that the browser's extension holds (NIP-07).
 function sign(kind, tags) {
   if (!window.nostr) throw new Error('This browser has no extension that holds a Nostr key (NIP-07).');
   return window.nostr.signEvent({ kind, created_at: Math.floor(Date.now() / 1000), tags, content: '' });
 }
 
-// Runs an action when a button is pressed, and shows why it has failed.
+// Runs an action when a button is pressed, unless it is running already, and shows why it has failed.
 function onClick(selector, action) {
   const button = document.querySelector(selector);
   const problem = document.querySelector('[data-problem]');
+  let running = false;
   button?.addEventListener('click', async () => {
+    if (running) return;
+    running = true;
     problem.hidden = true;
     try {
       await action(button);
@@ -36,6 +48,7 @@ function onClick(selector, action) {
       problem.textContent = error.message ?? error;
       problem.hidden = false;
     }
+    running = false;
   });
 }
 
