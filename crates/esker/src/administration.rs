@@ -86,18 +86,27 @@ pub(crate) async fn run(
 impl Settings {
     /// Waits until a change is carried out, and prints what it did.
     pub(crate) async fn report(&self, number: i64) -> anyhow::Result<()> {
-        let carried_out = self.relay.carry_out(number).await.map_err(|error| anyhow!(error));
-        carried_out.with_context(|| {
-            format!("change {number} is in force, but not all of its events are moved yet")
-        })?;
-        let mut changes = self.relay.changes().into_iter();
-        let made = changes
-            .find(|made| made.number == number)
-            .context("the change is no longer listed")?;
-        if self.json {
-            output::line(to_json(&made))?;
-        } else {
-            output::line(format_args!("change {number}: {}", sentence(&made)))?;
+        self.report_all(&[number]).await
+    }
+
+    /// The same for several changes, the oldest first.
+    pub(crate) async fn report_all(&self, numbers: &[i64]) -> anyhow::Result<()> {
+        const UNLISTED: &str = "the change is no longer listed";
+        let last = *numbers.last().context(UNLISTED)?;
+        let carried_out = self.relay.carry_out(last).await.map_err(|error| anyhow!(error));
+        carried_out
+            .with_context(|| format!("change {last} is in force, but not all of its events are moved yet"))?;
+        let changes = self.relay.changes();
+        for number in numbers {
+            let made = changes
+                .iter()
+                .find(|made| made.number == *number)
+                .context(UNLISTED)?;
+            if self.json {
+                output::line(to_json(made))?;
+            } else {
+                output::line(format_args!("change {number}: {}", sentence(made)))?;
+            }
         }
         Ok(())
     }
@@ -144,6 +153,9 @@ pub(crate) fn sentence(made: &Listed) -> String {
     if made.change.subject == Subject::Right && made.change.value.is_none() {
         sentence = sentence.replacen(" to ", " from ", 1);
     }
+    if let Some(until) = made.until {
+        let _ = write!(sentence, " until {}", table::time(until));
+    }
     if let Some(value) = made
         .change
         .value
@@ -164,6 +176,7 @@ pub(crate) fn sentence(made: &Listed) -> String {
 pub(crate) fn to_json(made: &Listed) -> serde_json::Value {
     json!({
         "change": made.number,
+        "action": made.action,
         "at": made.at,
         "by": match made.by {
             Operator::Key(key) => Some(key.to_string()),
@@ -172,6 +185,7 @@ pub(crate) fn to_json(made: &Listed) -> serde_json::Value {
         "subject": made.change.subject,
         "entry": made.change.entry,
         "value": made.change.value,
+        "until": made.until,
         "effect": effect(made),
         "events": made.events,
         "undoable": made.is_undoable,

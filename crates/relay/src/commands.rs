@@ -28,6 +28,10 @@ pub struct Administration(Arc<Node>, Leadership);
 pub struct Listed {
     /// Its number, which is its offset in the stream.
     pub number: i64,
+    /// The number of the first change of its action.
+    pub action: i64,
+    /// The end of the membership that it has given, in unix seconds.
+    pub until: Option<i64>,
     /// What was changed.
     pub change: Change,
     /// The words for what was done, to be followed by the entry.
@@ -86,7 +90,23 @@ impl Administration {
 
     /// Undoes a change by a new one, and returns its number.
     pub async fn undo(&self, number: i64) -> Result<i64, ChangeError> {
-        self.0.undo(Operator::Local, &[number]).await
+        self.undo_all(&[number]).await
+    }
+
+    /// Undoes changes by one new action, and returns the number of its first change.
+    pub async fn undo_all(&self, numbers: &[i64]) -> Result<i64, ChangeError> {
+        self.0.undo(Operator::Local, numbers).await
+    }
+
+    /// The numbers of an action's changes whose entries do not have their earlier settings back.
+    pub fn not_undone(&self, action: i64) -> Vec<i64> {
+        let settings = self.0.snapshot();
+        settings
+            .stored
+            .not_undone(action)
+            .iter()
+            .map(|made| made.offset)
+            .collect()
     }
 
     /// Returns when the events of all changes up to this one are hidden, restored or deleted. The leader does that. If no relay runs, this
@@ -114,6 +134,8 @@ impl Administration {
         let settings = self.0.snapshot();
         let listed = |made: &Arc<Made>| Listed {
             number: made.offset,
+            action: made.action,
+            until: made.ends,
             change: made.change.clone(),
             verb: made.verb(),
             by: made.by,

@@ -4,7 +4,7 @@ use std::io::{self, IsTerminal as _};
 
 use anyhow::bail;
 use esker_nostr::nip19;
-use esker_relay::internal::{Change, Operator, Subject, Value};
+use esker_relay::internal::{Change, Listed, Operator, Subject, Value};
 
 use crate::{
     administration::{self, Settings, events, sentence, to_json},
@@ -25,8 +25,8 @@ Examples:
   esker changes
   esker changes --limit 1000 --json")]
 pub(crate) struct Changes {
-    /// Maximum number of changes, up to 1000
-    #[arg(long, value_name = "N", default_value_t = 50, value_parser = clap::value_parser!(u16).range(1..=1000))]
+    /// Maximum number of changes
+    #[arg(long, value_name = "N", default_value_t = 50, value_parser = clap::value_parser!(u16).range(1..))]
     limit: u16,
 }
 
@@ -36,12 +36,19 @@ pub(crate) struct Changes {
 Restores what was there before a change, by making a new one. Undoing a ban brings back its events, unless they were \
 purged, moderation.undo_days have passed, or their author has deleted them.
 
+A selection in the console is one action with many changes. --action undoes them together. It spares entries that \
+were changed since, names them, and then exits with 3.
+
 Examples:
   esker changes
-  esker undo 12")]
+  esker undo 12
+  esker undo 12 --action")]
 pub(crate) struct Undo {
     /// The number of the change, from `esker changes`
     change: i64,
+    /// Also undo the other changes of the same action
+    #[arg(long)]
+    action: bool,
 }
 
 /// Arguments of `purge`.
@@ -90,9 +97,63 @@ pub(crate) async fn list(context: Context, Changes { limit }: Changes) -> anyhow
 }
 
 /// Runs `undo`.
-pub(crate) async fn undo(context: Context, Undo { change }: Undo) -> anyhow::Result<Exit> {
-    let work = async |settings: &Settings| settings.report(settings.relay.undo(change).await?).await;
-    administration::run(&context, Access::Change, work).await
+pub(crate) async fn undo(context: Context, args: Undo) -> anyhow::Result<Exit> {
+    let mut is_partial = false;
+    let work = async |settings: &Settings| {
+        let (relay, number) = (&settings.relay, args.change);
+        let action = action_of(settings, number);
+        let open = action.iter().filter(|made| args.action && made.is_undoable);
+        let mut numbers: Vec<_> = open.map(|made| made.number).collect();
+        if numbers.is_empty() {
+            numbers.push(number);
+        }
+        // The undo may push the action off the list.
+        let mut left = action
+            .first()
+            .map_or_else(Vec::new, |first| relay.not_undone(first.action));
+        left.retain(|number| !numbers.contains(number));
+        let undone = relay.undo_all(&numbers).await?;
+        if !args.action {
+            if !left.is_empty() {
+                eprintln!(
+                    "note: this undoes one of an action's {} changes; `esker undo {number} --action` undoes the rest",
+                    action.len()
+                );
+            }
+            return settings.report(undone).await;
+        }
+        let undoing: Vec<_> = action_of(settings, undone)
+            .iter()
+            .map(|made| made.number)
+            .collect();
+        settings.report_all(&undoing).await?;
+        for made in action.iter().filter(|made| left.contains(&made.number)) {
+            eprintln!(
+                "change {} was not undone, because its entry was changed since: {}",
+                made.number,
+                sentence(made)
+            );
+            is_partial = true;
+        }
+        Ok(())
+    };
+    Ok(match administration::run(&context, Access::Change, work).await? {
+        Exit::Done if is_partial => Exit::Partly,
+        exit => exit,
+    })
+}
+
+/// The changes of the action that a change belongs to, the oldest first.
+fn action_of(settings: &Settings, number: i64) -> Vec<Listed> {
+    let all = settings.relay.changes();
+    let action = all
+        .iter()
+        .find(|made| made.number == number)
+        .map(|made| made.action);
+    all.into_iter()
+        .rev()
+        .filter(|made| Some(made.action) == action)
+        .collect()
 }
 
 /// Runs `purge`.

@@ -166,11 +166,21 @@ impl Decision {
                 }
             }
             for change in changes.into_iter().filter(|_| !self.dry_run) {
+                let member = author(&change.entry)
+                    .ok()
+                    .filter(|_| allows && change.subject == Subject::Author);
+                let end = member.and_then(|key| settings.relay.member_until(&key));
                 let number = match seconds {
                     Some(seconds) => settings.relay.allow_for(change, seconds).await?,
                     None => settings.relay.change(change).await?,
                 };
                 settings.report(number).await?;
+                if let (Some(end), None) = (end, seconds) {
+                    eprintln!(
+                        "note: this membership was to end at {}, and now has no end; `esker undo {number}` restores it",
+                        crate::table::time(end)
+                    );
+                }
             }
             Ok(())
         };

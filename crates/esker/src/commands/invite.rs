@@ -95,9 +95,9 @@ pub(crate) async fn run(context: Context, args: InviteArgs) -> anyhow::Result<Ex
             (invite.role, invite.member_secs) = (role, membership.filter(|seconds| *seconds > 0));
             settings.relay.invite(invite.clone()).await?;
             if settings.json {
-                return Ok(output::line(to_json(&invite, url.as_ref(), now))?);
+                return Ok(output::line(to_json(settings, &invite, url.as_ref(), now))?);
             }
-            eprintln!("{}", describe(&invite, now));
+            eprintln!("{}", describe(settings, &invite, now));
             match &url {
                 Some(url) => eprintln!("send this link, or the code below: {}", invite.link(url)),
                 None => eprintln!("set `relay.url` to get a link as well as the code"),
@@ -117,7 +117,10 @@ pub(crate) async fn run(context: Context, args: InviteArgs) -> anyhow::Result<Ex
 fn list(settings: &Settings, url: Option<&Url>, now: i64) -> anyhow::Result<()> {
     let invites = settings.relay.invites();
     if settings.json {
-        let all: serde_json::Value = invites.iter().map(|invite| to_json(invite, url, now)).collect();
+        let all: serde_json::Value = invites
+            .iter()
+            .map(|invite| to_json(settings, invite, url, now))
+            .collect();
         return Ok(output::line(format_args!("{all:#}"))?);
     }
     if invites.is_empty() {
@@ -127,13 +130,13 @@ fn list(settings: &Settings, url: Option<&Url>, now: i64) -> anyhow::Result<()> 
         output::line(format_args!(
             "{}\t{}",
             printable(&invite.code),
-            describe(&invite, now)
+            describe(settings, &invite, now)
         ))?;
     }
     Ok(())
 }
 
-fn describe(invite: &Invite, now: i64) -> String {
+fn describe(settings: &Settings, invite: &Invite, now: i64) -> String {
     let parts = [
         Some(match invite.uses {
             Some(uses) => format!("{} of {uses} used", invite.used),
@@ -153,11 +156,15 @@ fn describe(invite: &Invite, now: i64) -> String {
         invite
             .member_secs
             .map(|seconds| format!("memberships last {}", duration(seconds))),
+        settings
+            .relay
+            .lapse_of(invite, now)
+            .map(|lapse| format!("unusable: it {lapse}")),
     ];
     parts.into_iter().flatten().collect::<Vec<_>>().join(", ")
 }
 
-fn to_json(invite: &Invite, url: Option<&Url>, now: i64) -> serde_json::Value {
+fn to_json(settings: &Settings, invite: &Invite, url: Option<&Url>, now: i64) -> serde_json::Value {
     json!({
         "code": invite.code,
         "link": url.map(|url| invite.link(url)),
@@ -167,6 +174,6 @@ fn to_json(invite: &Invite, url: Option<&Url>, now: i64) -> serde_json::Value {
         "role": invite.role,
         "membership_secs": invite.member_secs,
         "by": Some(String::from(invite.by)).filter(|key| !key.is_empty()),
-        "open": invite.lapse(now).is_none(),
+        "open": settings.relay.lapse_of(invite, now).is_none(),
     })
 }

@@ -183,7 +183,7 @@ async function appointAModerator(guest) {
   await follow('Finn');
   await page.getByLabel('Role').selectOption('moderator');
   await press('Give the role');
-  await shows(/granted .*Finn.* as moderator/);
+  await shows(/granted the role moderator to .*Finn/);
   await open('Members');
   await see(page, 'members');
   await guest.goto('/admin');

@@ -1,5 +1,8 @@
 //! The console together with the configuration file and the commands.
 
+use std::io::{BufRead as _, Read as _};
+
+use esker_nostr::Keys;
 use rustix::process::Signal;
 
 use crate::support::{Client, Folder, Relay, note, signal, until, wait_for_line};
@@ -90,5 +93,135 @@ fn relay_65_the_command_prints_the_link_of_an_invite() {
     assert!(
         page.contains("data-join=\"a&amp;&lt;b\" data-path=\"/nostr\""),
         "{page}"
+    );
+}
+
+fn key(person: u64) -> String {
+    Keys::from_seed(person).public().to_string()
+}
+
+#[tokio::test]
+async fn relay_41_no_secret_in_the_url_of_a_mirror_a_hook_or_a_sync_is_shown() {
+    // A server that hangs up on everybody.
+    let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+    let server = listener.local_addr().unwrap();
+    std::thread::spawn(move || listener.incoming().for_each(drop));
+    let (folder, url) = (Folder::new(), format!("ws://me:t0ken@{server}/t0ken?key=t0ken"));
+    folder.write(
+        "esker.toml",
+        format!(
+            "[[mirror]]\nurl = '{url}'\nplugin_down = 'cat'\n\
+             [[hook]]\nname = 'web'\nurl = 'http://{server}/t0ken?key=t0ken'\nsecret = 'whsec_c2VjcmV0c2VjcmV0c2VjcmV0c2VjcmV0'"
+        ),
+    );
+    let mut relay = Relay::start(&folder, &[]);
+    let mut shown = String::new();
+    while !shown.contains("cannot connect") {
+        assert!(relay.stderr.read_line(&mut shown).unwrap() > 0, "{shown}");
+    }
+    assert!(
+        Client::connect(&relay)
+            .await
+            .publish(&note(1, 1_700_000_000, ""))
+            .await
+    );
+    let job = || folder.run(&["queue", "show", "hook.web", "1"]).stdout;
+    until(async || job().contains("last error")).await;
+    shown += &job();
+    let cookie = relay.sign_in(&folder, &[]);
+    let page = |path| relay.request(&format!("GET {path} HTTP/1.1\r\nCookie: {cookie}"), "");
+    until(async || page("/admin/work").contains("cannot connect")).await;
+    shown.extend(["/admin/work", "/admin/settings", "/metrics"].map(page));
+    folder.write(
+        "mistyped.toml",
+        format!("[[mirror]]\nurl = 'http://{server}/t0ken'"),
+    );
+    for args in [
+        &["sync", &url][..],
+        &["sync", &format!("{server}/t0ken")],
+        &["sync", "--direction", &url],
+        &["config", "--config", "mistyped.toml"],
+        &["doctor", "--set", &format!("listen={}", relay.address())],
+    ] {
+        let done = folder.run(args);
+        let printed = done.stdout + &done.stderr;
+        assert!(printed.contains(&server.to_string()), "{args:?}: {printed}");
+        shown += &printed;
+    }
+    signal(&relay.process, Signal::TERM);
+    relay.stderr.read_to_string(&mut shown).unwrap();
+    assert_eq!(shown.lines().find(|line| line.contains("t0ken")), None);
+}
+
+#[test]
+fn relay_67_the_command_undoes_an_action_and_names_what_it_leaves() {
+    let folder = Folder::new();
+    let relay = Relay::start(&folder, &[]);
+    relay.request(
+        &format!(
+            "POST /admin/change HTTP/1.1\r\nCookie: {}",
+            relay.sign_in(&folder, &[])
+        ),
+        "choice=kind+deny&confirmed=yes&entry=1&entry=2&entry=3&entry=4",
+    );
+    let first = folder.json(&["changes"])[0]["action"].to_string();
+    let one = folder.run(&["undo", &first]);
+    assert!(one.stderr.contains("one of an action's 4 changes"), "{one:?}");
+    folder.ok(&["ban", "--kind", "4"]);
+    let rest = folder.run(&["undo", &first, "--action"]);
+    assert_eq!(
+        (
+            rest.code,
+            rest.stdout.lines().count(),
+            rest.stderr.lines().count()
+        ),
+        (Some(3), 2, 1),
+        "{rest:?}"
+    );
+    assert!(
+        rest.stderr.ends_with("changed since: banned kind 4\n"),
+        "{rest:?}"
+    );
+    assert_eq!(folder.ok(&["ban"]), "kind 4\n");
+}
+
+#[test]
+fn relay_44_allow_prints_the_end_of_a_membership_that_it_sets_or_drops() {
+    let folder = Folder::new();
+    let _relay = Relay::start(&folder, &[]);
+    let printed = folder.ok(&["allow", &key(1), "--for", "30d"]);
+    let end = printed.trim().split_once(" until ").expect("an end").1;
+    assert!(folder.ok(&["allow"]).contains(end));
+    assert_eq!(
+        folder.json(&["changes"])[0]["until"],
+        folder.json(&["allow"])[0]["until"]
+    );
+    let again = folder.run(&["allow", &key(1)]);
+    assert!(
+        !again.stdout.contains(" until ") && again.stderr.contains(end),
+        "{again:?}"
+    );
+}
+
+#[tokio::test]
+async fn relay_53_the_list_marks_an_invite_whose_maker_may_not_invite_any_more() {
+    let folder = Folder::new();
+    folder.write("esker.toml", "members.enabled = true");
+    let operator = format!("relay.operators={}", key(1));
+    let relay = Relay::start(&folder, &["--set", &operator]);
+    let mut maker = Client::connect_as(&relay, &Keys::from_seed(1)).await;
+    maker
+        .send(&serde_json::json!(["REQ", "invite", { "kinds": [28935] }]))
+        .await;
+    assert_eq!(maker.next().await.unwrap()[0], "EVENT");
+    assert_eq!(
+        folder.json(&["invite", "list", "--set", &operator])[0]["open"],
+        true
+    );
+    assert_eq!(folder.json(&["invite", "list"])[0]["open"], false);
+    assert!(
+        folder
+            .ok(&["invite", "list"])
+            .contains("unusable: it needs a right")
     );
 }

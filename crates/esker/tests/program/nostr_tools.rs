@@ -76,6 +76,29 @@ fn relay_61_an_operator_does_each_job_in_a_browser_on_postgres() {
     operator_works_in_a_browser(&Database::new().url());
 }
 
+/// Runs one step of `habits.mjs`.
+fn habit(step: &str) {
+    let folder = Folder::new();
+    let relay = Relay::start(&folder, &["--set", "members.enabled=true"]);
+    let link = folder.ok(&["admin", "--url", &format!("http://{}", relay.address())]);
+    run("habits.mjs", &[step, link.trim()]);
+}
+
+#[test]
+fn relay_61_going_back_after_a_ban_shows_the_page_before_the_question() {
+    habit("goBack");
+}
+
+#[test]
+fn relay_61_a_double_click_sends_a_form_once() {
+    habit("doubleClickAForm");
+}
+
+#[test]
+fn relay_65_a_double_click_joins_once() {
+    habit("doubleClickJoin");
+}
+
 #[test]
 fn relay_56_three_libraries_drive_a_community_through_its_life() {
     let secret = [7; 32];

@@ -76,6 +76,11 @@ impl Administration {
         self.0.settings().invites_of(Operator::Local).cloned().collect()
     }
 
+    /// Says why nobody can use an invite now.
+    pub fn lapse_of(&self, invite: &Invite, now: i64) -> Option<&'static str> {
+        self.0.settings().lapse_of(invite, now)
+    }
+
     /// Allows an author for some seconds, and returns the number of the change.
     pub async fn allow_for(&self, change: Change, seconds: i64) -> Result<i64, ChangeError> {
         let until = |change: &Change, now: i64| {

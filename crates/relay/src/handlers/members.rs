@@ -15,7 +15,7 @@ use crate::{
     lists::values,
     node::{Node, SettingsDraft},
     policy::{Answer, Senders, Verdict},
-    settings::{Claim, Settings},
+    settings::{Claim, Record, Settings},
 };
 
 /// The seconds by which the time of a request may differ from the relay's.
@@ -92,7 +92,7 @@ impl Handler for Members {
             let (mut draft, now) = (SettingsDraft::begin(node, turn).await?, node.clock.now());
             let mut answer = |incoming| match self.decide(&draft.after, incoming, now) {
                 Claim::Accepted(text, records) => {
-                    draft.add(records);
+                    draft.add(Record::together(records));
                     Handled::Accepted(text.into())
                 }
                 Claim::Refused(reason) => Handled::Refused(reason.into()),

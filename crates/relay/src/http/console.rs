@@ -4,6 +4,7 @@ mod actions;
 mod arrivals;
 mod browse;
 mod confirm;
+mod deeds;
 mod events;
 mod forms;
 mod frame;

@@ -23,7 +23,7 @@ use crate::{
 };
 
 /// The events that are shown of an author, of a room, or for a search.
-const EVENTS: u64 = 50;
+pub(super) const EVENTS: u64 = 50;
 
 /// The store, as one operator sees it.
 pub(super) struct Look<'r> {

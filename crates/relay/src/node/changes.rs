@@ -12,7 +12,7 @@ use crate::settings::{Action, Change, Operator, Record, Stored, Subject, Target,
 /// The records that are read at once.
 const PAGE: i64 = 1000;
 
-/// The most changes of one action. Both it and its undo fit into the listed changes.
+/// The most changes of one action.
 pub(crate) const TOGETHER: usize = 500;
 
 /// The longest wait for a wake, since one may be lost.
@@ -69,6 +69,9 @@ impl Node {
                     }
                 }
             }
+        }
+        if let Some(next) = &mut next {
+            next.forget_old_actions();
         }
         self.swap(|settings| next.map(|next| settings.stored = Arc::new(next)).is_some());
         *read_to = offset;
@@ -206,12 +209,8 @@ impl Node {
         }
     }
 
-    async fn store_action(&self, mut records: Vec<Record>) -> Result<i64, ChangeError> {
-        let changes = records
-            .iter()
-            .filter(|record| matches!(record, Record::Change { .. }))
-            .count();
-        records.extend((changes > 1).then_some(Record::Together { changes }));
+    async fn store_action(&self, records: Vec<Record>) -> Result<i64, ChangeError> {
+        let records = Record::together(records);
         if self.settings().signs_lists() {
             return self.change_members(|_| Ok(records)).await;
         }

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use super::{Service, ServiceError};
 use crate::{
     node::Node,
-    settings::{Operator, Settings},
+    settings::{Operator, Record, Settings},
 };
 
 /// It runs on every node, so that no membership outlasts its time while the nodes choose a leader.
@@ -29,7 +29,7 @@ async fn tidy(node: &Node) -> Result<(), ServiceError> {
                 .iter()
                 .filter(|(_, until)| **until <= now);
             Ok(over
-                .flat_map(|(key, _)| settings.dismissal(*key, Operator::Local, now))
+                .flat_map(|(key, _)| Record::together(settings.dismissal(*key, Operator::Local, now)))
                 .collect())
         };
         node.change_members(dismiss).await?;

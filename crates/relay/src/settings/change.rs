@@ -340,3 +340,15 @@ pub(crate) enum Record {
     /// Stands where a store had the relay's key before its migration.
     KeyCreated,
 }
+
+impl Record {
+    /// Marks the changes among these records as one action.
+    pub(crate) fn together(mut records: Vec<Self>) -> Vec<Self> {
+        let changes = records
+            .iter()
+            .filter(|record| matches!(record, Self::Change { .. }))
+            .count();
+        records.extend((changes > 1).then_some(Self::Together { changes }));
+        records
+    }
+}

@@ -383,6 +383,9 @@ impl Settings {
 
     /// Says why nobody can use an invite now.
     pub(crate) fn lapse_of(&self, invite: &Invite, now: i64) -> Option<&'static str> {
+        if !self.rules.has_members {
+            return Some("needs `members.enabled = true`");
+        }
         invite.lapse(now).or_else(|| {
             self.check_inviter(invite)
                 .err()

@@ -13,11 +13,11 @@ use ipnet::IpNet;
 
 use super::{
     change::{self, Change, Operator, Record, Subject, Value},
-    membership::Membership,
+    membership::{Entry, Membership},
     methods::{ADMIN, METHODS, MODERATOR},
 };
 
-/// The number of changes that are listed, and can be undone. The stream has all.
+/// The number of latest changes whose actions are listed, and can be undone. The stream has all.
 const LISTED: usize = 1000;
 
 /// What a change does to stored events. Each names a case of the quarantine, which is the offset of a ban.
@@ -44,6 +44,8 @@ pub(crate) struct Made {
     dropped: Vec<String>,
     /// The end of the author's membership before it.
     pub(super) until: Option<i64>,
+    /// The end of the membership that it has given.
+    pub(crate) ends: Option<i64>,
     pub(crate) by: Operator,
     pub(crate) at: i64,
     pub(crate) effect: Option<Effect>,
@@ -148,8 +150,28 @@ impl Stored {
                     Arc::make_mut(made).action = *first.get_or_insert(made.offset);
                 }
             }
-            Record::Members(entry) => self.membership.apply(entry),
+            Record::Members(entry) => {
+                if let Entry::Until { key, at } = &entry
+                    && let Some(made) = self
+                        .made
+                        .iter_mut()
+                        .rfind(|made| made.change.subject == Subject::Author && made.change.entry == *key)
+                    && matches!(made.change.value, Some(Value::Allowed(_)))
+                {
+                    Arc::make_mut(made).ends = Some(*at);
+                }
+                self.membership.apply(entry);
+            }
             Record::Used { .. } | Record::KeyCreated => {}
+        }
+    }
+
+    /// Drops old actions from the list, each as a whole. Call it between actions: only the last record of one tells where it began.
+    pub(crate) fn forget_old_actions(&mut self) {
+        if let Some(oldest) = self.made.iter().nth_back(LISTED - 1) {
+            let old = self.made.partition_point(|made| made.action < oldest.action);
+            self.made.drain(..old);
+            self.made.shrink_to_fit();
         }
     }
 
@@ -209,9 +231,6 @@ impl Stored {
             Subject::Relay | Subject::Role => {}
         }
         self.pending.extend(effect.map(|effect| (offset, effect)));
-        if self.made.len() == LISTED {
-            self.made.pop_front();
-        }
         self.made.push_back(Arc::new(Made {
             offset,
             action: offset,
@@ -219,6 +238,7 @@ impl Stored {
             before,
             dropped,
             until,
+            ends: None,
             by,
             at,
             effect,
@@ -289,6 +309,13 @@ impl Stored {
     pub(crate) fn made_in(&self, action: i64) -> Vec<&Made> {
         let made = self.made.iter().map(|made| &**made);
         made.filter(|made| made.action == action).collect()
+    }
+
+    /// The changes of an action whose entries do not have their earlier settings back.
+    pub(crate) fn not_undone(&self, action: i64) -> Vec<&Made> {
+        let mut made = self.made_in(action);
+        made.retain(|made| self.get(made.change.subject, &made.change.entry) != made.before.as_ref());
+        made
     }
 
     /// The latest change of an entry.

@@ -106,6 +106,7 @@ impl Settings {
     fn record(&mut self, record: Record) -> i64 {
         let offset = self.stored.offset + 1;
         Arc::make_mut(&mut self.stored).apply(offset, record);
+        Arc::make_mut(&mut self.stored).forget_old_actions();
         offset
     }
 

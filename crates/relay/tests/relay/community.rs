@@ -19,6 +19,7 @@ macro_rules! on_every_engine {
     };
 }
 
+mod actions;
 mod browser;
 mod console;
 mod handlers;

@@ -8,7 +8,7 @@ use hyper::StatusCode;
 use super::{
     confirm,
     forms::see,
-    frame::{Console, DONE, Page, with},
+    frame::{Console, DONE, Page, SPARED, with},
 };
 use crate::{
     http::html::{field, fields},
@@ -85,7 +85,8 @@ pub(super) async fn change(console: Console, form: Bytes) -> Page {
         Err(reason) => return console.refuse(reason).await,
     };
     // A form that does not show what it affects asks for a second look, and so does whatever cannot be undone.
-    let asks = !field(&form, "ask").is_empty() && asked.decision != "allow"
+    let asks = !field(&form, "ask").is_empty()
+        && (asked.decision != "allow" || confirm::overridden(&console, &asked.changes[0]).is_some())
         || asked.changes.len() > 1
         || asked.subject == Subject::Quarantine;
     if asks && field(&form, "confirmed").is_empty() {
@@ -147,7 +148,11 @@ async fn answer(console: &Console, changed: Result<i64, ChangeError>, form: &[u8
                 .map_or(action, |made| made.offset);
             // Otherwise the page shows events that are about to go.
             let _ = tokio::time::timeout(PATIENCE, node.carried_out(last)).await;
-            Ok(see(&with(&console.back(form), DONE, &action.to_string())))
+            let page = with(&console.back(form), DONE, &action.to_string());
+            Ok(match field(form, SPARED).parse::<u64>() {
+                Ok(spared) => see(&format!("{page}&{SPARED}={spared}")),
+                Err(_) => see(&page),
+            })
         }
         Err(error) => failure(console, &error).await,
     }

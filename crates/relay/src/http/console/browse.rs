@@ -18,10 +18,11 @@ use super::{
 use crate::{
     http::{
         html::{ago, copyable, counted},
+        look::EVENTS,
         people::avatar,
     },
     services::moderation,
-    settings::{Action, Change, Subject, Target, Value, author, event},
+    settings::{Action, Change, Subject, Target, Value, author, event, is_withdrawal},
     text::excerpt,
 };
 
@@ -78,6 +79,8 @@ pub(super) async fn of_author(console: Console, Path(key): Path<String>) -> Page
             .settings
             .may(console.by, Action::Change(&change, None))
             .is_ok();
+    let listed = latest.iter().filter(|event| !is_withdrawal(event.kind())).count();
+    let unlisted = count.saturating_sub(listed as u64);
     let ban = html! { (hidden("entry", &entry)) (reason("")) button.danger { "Ban and hide " (counted(count, "event")) } };
     let body = html! {
         section.card {
@@ -97,6 +100,13 @@ pub(super) async fn of_author(console: Console, Path(key): Path<String>) -> Page
             @if may_ban { (form(Subject::Author, "deny", &ban)) }
         }
         h2 { "Latest events" }
+        @if unlisted > 0 {
+            p.small {
+                "This list leaves out " (counted(unlisted, "event")) ". "
+                @if latest.len() as u64 == EVENTS { "It has the latest " (EVENTS) ". " }
+                "Private events, such as direct messages, appear only if you could read them as a client."
+            }
+        }
         (events::selectable(&console, &latest).await?)
     };
     console.page("", &people.name(key), body).await

@@ -15,7 +15,8 @@ use super::{
 use crate::{
     http::html::{counted, foreign, number},
     services::moderation,
-    settings::{ALLOWED, Change, READERS, Subject, Target, WRITERS, author},
+    settings::{ALLOWED, Change, READERS, Subject, Target, Value, WRITERS, author},
+    text::duration,
 };
 
 /// The events that a question shows as examples.
@@ -46,11 +47,22 @@ pub(super) async fn page(console: &Console, mut asked: Asked, back: &Uri) -> Pag
     }
     asked.changes = changes;
     let (title, text, button) = question(console, &asked).await?;
-    let entries = asked.changes.iter().map(|change| &change.entry);
-    let keys = entries
-        .chain(skipped.iter().map(|(entry, _)| entry))
-        .filter_map(|entry| author(entry).ok());
-    let keys: Vec<_> = keys.filter(|_| asked.subject == Subject::Author).collect();
+    let affected: Vec<_> = asked
+        .changes
+        .iter()
+        .map(|change| named(console, asked.subject, &change.entry))
+        .collect();
+    let skipped: Vec<_> = skipped
+        .into_iter()
+        .map(|(entry, reason)| (named(console, asked.subject, &entry), reason))
+        .collect();
+    let key =
+        |(subject, entry): &(Subject, String)| author(entry).ok().filter(|_| *subject == Subject::Author);
+    let keys = affected
+        .iter()
+        .chain(skipped.iter().map(|(named, _)| named))
+        .filter_map(key)
+        .collect();
     let people = console.look().people(keys).await?;
     let fields = html! {
         @for change in &asked.changes { (hidden("entry", &change.entry)) }
@@ -63,20 +75,65 @@ pub(super) async fn page(console: &Console, mut asked: Asked, back: &Uri) -> Pag
         @if !skipped.is_empty() {
             h2 { "Left out" }
             div.card {
-                (list(skipped.iter().map(|(entry, reason)| html! { (link(&people, asked.subject, &without_secret_keys(entry))) ": " (foreign(reason)) }), ""))
+                (list(skipped.iter().map(|((subject, entry), reason)| html! { (link(&people, *subject, &without_secret_keys(entry))) ": " (foreign(reason)) }), ""))
             }
         }
-        @if asked.subject == Subject::Author || asked.changes.len() > 1 && asked.subject != Subject::Event {
+        @if matches!(asked.subject, Subject::Author | Subject::Quarantine) || asked.changes.len() > 1 && asked.subject != Subject::Event {
             h2 { "Affected" }
             div.card {
-                (list(asked.changes.iter().map(|change| html! {
-                    (link(&people, asked.subject, &change.entry)) " "
-                    @if let Some(key) = Target::of(change).and_then(Target::author) { (super::members::badges(console, key)) }
+                (list(affected.iter().map(|named| html! {
+                    @match named.0 { Subject::Event => "The event ", Subject::Quarantine => "Change ", _ => {} }
+                    (link(&people, named.0, &named.1)) " "
+                    @if let Some(key) = key(named) { (super::members::badges(console, key)) }
                 }), ""))
             }
         }
     };
     console.page("", &title, body).await
+}
+
+/// The entry that a question shows. For hidden events, that is the banned author or event.
+fn named(console: &Console, subject: Subject, entry: &str) -> (Subject, String) {
+    let case = entry
+        .parse::<i64>()
+        .ok()
+        .filter(|_| subject == Subject::Quarantine);
+    match case.and_then(|case| Some(console.settings.stored.bans.get(&case)?.target)) {
+        Some(Target::Author(key)) => (Subject::Author, key.to_string()),
+        Some(Target::Event(id)) => (Subject::Event, id.to_string()),
+        None => (subject, entry.to_owned()),
+    }
+}
+
+/// The question before an entry is allowed, if that lifts a ban or drops the end of a membership.
+pub(super) fn overridden(console: &Console, change: &Change) -> Option<Question> {
+    let (settings, change) = (&console.settings, change.clone().checked().ok()?);
+    let target = Target::of(&change);
+    let (key, noun) = (target.and_then(Target::author), change.subject.name());
+    let ban = settings
+        .stored
+        .get(change.subject, &change.entry)
+        .filter(|value| matches!(value, Value::Denied(_)));
+    let (action, text) = if ban.is_some() || settings.listed_in_configuration(&change, false).is_some() {
+        let text = html! {
+            "This " (noun) " is banned"
+            @match ban.map(Value::text) { None => " in the configuration", Some("") => {}, Some(reason) => { " (" (foreign(reason)) ")" } }
+            ". Allowing the " (noun) " lifts the ban"
+            @if ban.is_some() && target.is_some() { ", and brings back the events that it still holds" }
+            "."
+            @if key.is_some() { " They become a member with no end date." }
+        };
+        ("Lift the ban", text)
+    } else {
+        let left = duration((settings.member_until(&key?)? - console.now).max(0));
+        let text = html! { "This key is already a member, and the membership ends in " b { (left) } ". Adding the key again removes that end date." };
+        ("Make the membership permanent", text)
+    };
+    Some((
+        format!("{action}?"),
+        html! { p { (text) " You can undo this." } },
+        action.into(),
+    ))
 }
 
 /// Passes a change on, or says why it would not do what its button promises.
@@ -149,7 +206,7 @@ async fn question(console: &Console, asked: &Asked) -> Result<Question, Failed> 
                 .map(|change| change.entry.parse().unwrap_or_default())
                 .collect();
             let events = counted(moderation::count_held(node, &cases).await?, "event");
-            let text = html! { p { "This deletes the " b { (events) } " that the ban has hidden. It cannot be undone." } };
+            let text = html! { p { "This deletes the " b { (events) } " that the " @if count == 1 { "ban has" } @else { "bans have" } " hidden. It cannot be undone." } };
             ("Delete forever?".into(), text, format!("Delete {events} forever"))
         }
         (Subject::Word | Subject::Kind | Subject::Address, "deny") if count == 1 => (
@@ -157,6 +214,9 @@ async fn question(console: &Console, asked: &Asked) -> Result<Question, Failed> 
             refusal(console, asked.subject, entry).await?,
             format!("Ban {what}"),
         ),
+        (_, "allow") if count == 1 => {
+            overridden(console, &asked.changes[0]).unwrap_or_else(|| of_settings(console, asked, &what))
+        }
         _ => of_settings(console, asked, &what),
     })
 }
@@ -264,7 +324,7 @@ async fn refusal(console: &Console, subject: Subject, entry: &str) -> Result<Mar
             .map(|(_, event)| event.clone())
             .collect();
         html! {
-            p { "The relay then refuses every event that contains “" b { (foreign(entry)) } "” as whole words, whoever sends it." }
+            p { "The relay then refuses every event that contains “" b { (foreign(entry)) } "”, whoever sends it. In scripts that put spaces between words, only whole words match." }
             p { "It occurs in " b { (number(found.len() as u64)) } " of the latest " (counted(searched as u64, "arrival")) "." @if !found.is_empty() { (review("word")) } }
             (shown(console, &examples).await?)
         }

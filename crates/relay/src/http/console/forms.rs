@@ -125,10 +125,10 @@ pub(super) fn form(subject: Subject, decision: &str, fields: &Markup) -> Markup 
     }
 }
 
-/// Such a form with one button. If its label ends with an ellipsis, a question follows.
+/// Such a form with one button. If its label ends with an ellipsis, a question follows, as it does before a ban is overridden.
 pub(super) fn decide(subject: Subject, entry: &str, decision: &str, label: &str) -> Markup {
     let fields = html! {
-        (hidden("entry", entry)) @if label.ends_with('…') { (hidden("ask", "yes")) }
+        (hidden("entry", entry)) @if label.ends_with('…') || decision == "allow" { (hidden("ask", "yes")) }
         button.danger[decision == "deny"] { (label) }
     };
     form(subject, decision, &fields)

@@ -6,7 +6,7 @@ use axum::{
     extract::FromRequestParts,
     response::{IntoResponse, Response},
 };
-use hyper::{HeaderMap, StatusCode, Uri, header::REFERER, http::request::Parts};
+use hyper::{HeaderMap, Method, StatusCode, Uri, header::REFERER, http::request::Parts};
 use maud::{Markup, html};
 
 use super::{history, session};
@@ -21,6 +21,9 @@ use crate::{
 
 /// The parameter with the number of the action that has led to a page.
 pub(super) const DONE: &str = "done";
+
+/// The field and the parameter with the number of changes that an undo leaves in place.
+pub(super) const SPARED: &str = "spared";
 
 /// The names of the sections, with their paths.
 const TABS: [(&str, &str); 8] = [
@@ -65,6 +68,7 @@ pub(super) struct Console {
     pub(super) now: i64,
     pub(super) headers: HeaderMap,
     uri: Uri,
+    method: Method,
 }
 
 impl FromRequestParts<Arc<Site>> for Console {
@@ -78,6 +82,7 @@ impl FromRequestParts<Arc<Site>> for Console {
             now: site.node.clock.now(),
             headers: parts.headers.clone(),
             uri: parts.uri.clone(),
+            method: parts.method.clone(),
         })
     }
 }
@@ -136,6 +141,7 @@ impl Console {
             Ok(action) => history::notice(self, action).await?,
             Err(_) => html! {},
         };
+        let sent_from = (self.method == Method::POST).then(|| self.back(b""));
         let page = html! {
             header.top {
                 a.skip href="#main" { "Skip to the content" }
@@ -153,7 +159,7 @@ impl Console {
                 nav.tabs aria-label="Sections" {
                     @for (name, path) in TABS { a href=(path) aria-current=[(name == section).then_some("page")] { (name) } }
                 }
-                main #main { (done) h1 { (foreign(title)) } (body) }
+                main #main data-sent-from=[sent_from] { (done) h1 { (foreign(title)) } (body) }
             }
         };
         Ok(html::page(
@@ -187,7 +193,7 @@ impl Console {
 /// The link to a page with another value for a parameter, and without the notice of an earlier action.
 pub(super) fn with(page: &Uri, name: &str, value: &str) -> String {
     let kept = form_urlencoded::parse(page.query().unwrap_or_default().as_bytes())
-        .filter(|(own, _)| own != name && own != DONE);
+        .filter(|(own, _)| own != name && own != DONE && own != SPARED);
     let mut query = form_urlencoded::Serializer::new(String::new());
     format!(
         "{}?{}",

@@ -4,19 +4,16 @@ use esker_nostr::{Event, PublicKey};
 use maud::{Markup, html};
 
 use super::{
+    deeds::{deed, groups, sentence},
     events,
-    forms::{form, hidden, link, list, paged},
-    frame::{Console, Failed, Page},
-    reports::DISMISSED,
+    forms::{form, hidden, list, paged},
+    frame::{Console, Failed, Page, SPARED},
 };
 use crate::{
-    http::{
-        html::{ago, counted, foreign},
-        people::People,
-    },
+    http::html::{ago, counted},
     services::moderation,
-    settings::{Effect, Hold, Made, Subject, Value, author},
-    text::{duration, excerpt},
+    settings::{Effect, Hold, Made, Subject, author},
+    text::duration,
 };
 
 /// The actions on one page, the changes that are listed of each, and the hidden events that are shown.
@@ -40,6 +37,12 @@ pub(super) async fn notice(console: &Console, action: i64) -> Result<Markup, Fai
     let made = console.settings.stored.made_in(action);
     Ok(html! {
         @if !made.is_empty() { div.notice role="status" { @for item in describe(console, &[&made], false).await? { (item) } } }
+        @if let Ok(spared) = console.parameter(SPARED).parse() {
+            p.notice.problem role="alert" {
+                "This undo left " b { (counted(spared, "change")) } " in place. It spares entries that were changed since, and those that your role "
+                "may not change. " a href="/admin/settings" { "Settings" } " shows what is in force."
+            }
+        }
     })
 }
 
@@ -92,7 +95,14 @@ async fn describe(console: &Console, actions: &[&[&Made]], in_full: bool) -> Res
             );
         }
         hidden.truncate(EXAMPLES);
-        keys.extend(action.iter().take(LISTED).flat_map(|made| people_in(made)));
+        keys.extend(
+            action
+                .iter()
+                .take(LISTED)
+                .copied()
+                .chain(groups(action).iter().map(|group| group[0]))
+                .flat_map(people_in),
+        );
         keys.extend(events::people_in(&hidden));
         examples.push(hidden);
     }
@@ -142,56 +152,22 @@ fn undo(console: &Console, action: &[&Made]) -> Markup {
     let may = |made: &Made| settings.check_permission(console.by, &made.undoing()[0]).is_ok();
     let open: Vec<_> = action
         .iter()
+        .copied()
         .filter(|made| settings.stored.undoable(made.offset).is_ok() && may(made))
         .collect();
+    let is_in =
+        |list: &[&Made], made: &Made| list.binary_search_by_key(&made.offset, |own| own.offset).is_ok();
+    let mut spared = settings.stored.not_undone(action[0].action);
+    spared.retain(|made| is_in(action, made) && !is_in(&open, made));
     html! {
         @if !open.is_empty() {
             form method="post" action="/admin/undo" {
                 @for made in &open { (hidden("change", &made.offset.to_string())) }
+                @if !spared.is_empty() { (hidden(SPARED, &spared.len().to_string())) }
                 button { "Undo" @if open.len() < action.len() { " " (open.len()) " of " (action.len()) } }
             }
         }
     }
-}
-
-/// Who did what.
-fn sentence(people: &People, action: &[&Made]) -> Markup {
-    let first = action[0];
-    let is_alike = |made: &&Made| (made.change.subject, made.verb()) == (first.change.subject, first.verb());
-    let count = action.len() as u64;
-    html! {
-        (people.operator(first.by)) " "
-        @if first.change.subject == Subject::Event && first.change.value == Some(Value::Allowed(DISMISSED.into())) {
-            "dismissed " a href={ "/admin/event/" (first.change.entry) } { (counted(count, "report")) }
-        } @else if count == 1 {
-            (deed(people, first))
-        } @else if first.change.subject == Subject::Quarantine {
-            "purged the events of " (counted(count, "ban"))
-        } @else if action.iter().all(is_alike) {
-            (first.verb()) " " b { (counted(count, first.change.subject.name())) } (reason(first))
-        } @else {
-            (deed(people, first)) ", and made " (counted(count - 1, "other change"))
-        }
-    }
-}
-
-fn deed(people: &People, made: &Made) -> Markup {
-    let subject = made.change.subject;
-    html! {
-        (made.verb()) " "
-        @match subject {
-            Subject::Author | Subject::Right => {},
-            Subject::Relay => "the relay's ",
-            Subject::Quarantine => "the events of change ",
-            _ => { "the " (subject.name()) " " },
-        }
-        (link(people, subject, &made.change.entry)) (reason(made))
-    }
-}
-
-fn reason(made: &Made) -> Markup {
-    let text = made.change.value.as_ref().map_or("", |value| value.text());
-    html! { @if !text.is_empty() { ": " (foreign(&excerpt(text, 200))) } }
 }
 
 /// The number of events that an action hid, restored or deleted.

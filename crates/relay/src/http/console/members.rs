@@ -61,7 +61,7 @@ pub(super) async fn page(console: Console) -> Page {
     let may_allow = console.may(Subject::Author, "", Value::Allowed);
     let new = html! {
         (labelled("Public key", &html! { input name="entry" required placeholder="npub1…"; })) (reason(""))
-        button.main { "Add the member" }
+        (hidden("ask", "yes")) button.main { "Add the member" }
     };
     let body = html! {
         p {

@@ -43,6 +43,16 @@ impl Browser {
         page
     }
 
+    /// Sends a form that must succeed, and returns the text of the page that follows.
+    pub(super) async fn submit(&self, relay: &TestRelay, path: &str, form: &str) -> String {
+        let (head, page) = send(relay, &format!("POST /admin{path} HTTP/1.1\r\n{}", self.0), form).await;
+        let next = head
+            .lines()
+            .find_map(|line| line.strip_prefix("location: /admin"));
+        self.read(relay, next.unwrap_or_else(|| panic!("{head}: {}", text(&page))))
+            .await
+    }
+
     /// The status and the page.
     pub(super) async fn post(&self, relay: &TestRelay, path: &str, form: &str) -> (u16, String) {
         let (head, page) = send(relay, &format!("POST /admin{path} HTTP/1.1\r\n{}", self.0), form).await;

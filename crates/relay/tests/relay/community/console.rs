@@ -16,6 +16,7 @@ use crate::{
 };
 
 on_every_engine! {
+    relay_61_an_authors_page_says_why_it_lists_fewer_events_than_it_counts,
     relay_62_a_backdated_wave_shows_on_every_node_and_after_a_restart,
     relay_62_private_events_are_not_counted,
     relay_63_reports_are_grouped_by_target_until_they_are_dismissed,
@@ -37,6 +38,19 @@ fn profile(seed: u64, name: &str) -> Event {
 fn wave(bots: std::ops::Range<u64>) -> Vec<Event> {
     bots.map(|bot| note(bot, YEAR, &format!("Win free coins at coins.example/r{bot}")))
         .collect()
+}
+
+async fn relay_61_an_authors_page_says_why_it_lists_fewer_events_than_it_counts(engine: Engine) {
+    let nodes = Nodes::start(engine, |builder| builder).await;
+    let (relay, browser) = (nodes.relay(0), Browser::of(&nodes, MODERATOR).await);
+    let path = format!("/author/{}", key(1));
+    relay.store(&[note(1, 0, "hello")]).await;
+    assert!(!browser.read(relay, &path).await.contains("leaves out"));
+    relay.store(&[sign(1, 4, &[vec!["p", &key(2)]], "psst")]).await;
+    has(
+        &browser.read(relay, &path).await,
+        &["2 events stored", "This list leaves out 1 event. Private events"],
+    );
 }
 
 async fn relay_62_a_backdated_wave_shows_on_every_node_and_after_a_restart(engine: Engine) {
