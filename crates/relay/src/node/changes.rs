@@ -245,6 +245,11 @@ impl Node {
         let (mut changes, mut others) = (Vec::new(), Vec::new());
         for offset in offsets {
             let made = settings.stored.undoable(*offset).map_err(ChangeError::Invalid)?;
+            if made.has_lapsed(at) {
+                return Err(ChangeError::Invalid(format!(
+                    "change {offset} removed a membership whose time is over; add the member again instead"
+                )));
+            }
             let mut undoing = made.undoing().into_iter();
             changes.extend(undoing.next());
             others.extend(undoing.map(|change| Record::Change { change, by, at }));

@@ -68,6 +68,13 @@ impl Made {
             .collect()
     }
 
+    /// True if it has removed a member whose time is over, so that an undo would not last.
+    pub(crate) fn has_lapsed(&self, now: i64) -> bool {
+        self.change.value.is_none()
+            && matches!(self.before, Some(Value::Allowed(_)))
+            && self.until.is_some_and(|end| end <= now)
+    }
+
     /// The words for what it did, to be followed by the entry.
     pub(crate) fn verb(&self) -> &'static str {
         match (self.change.subject, &self.change.value, &self.before) {

@@ -121,7 +121,7 @@ pub(super) fn overridden(console: &Console, change: &Change) -> Option<Question>
             ". Allowing the " (noun) " lifts the ban"
             @if ban.is_some() && target.is_some() { ", and brings back the events that it still holds" }
             "."
-            @if key.is_some() { " They become a member with no end date." }
+            @if key.is_some() { " The author becomes a member with no end date." }
         };
         ("Lift the ban", text)
     } else {

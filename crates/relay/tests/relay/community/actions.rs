@@ -2,6 +2,7 @@
 
 use std::ops::Range;
 
+use esker_relay::internal::{Invite, Operator};
 use serde_json::json;
 
 use super::{
@@ -14,6 +15,7 @@ use crate::{
 };
 
 on_every_engine! {
+    relay_54_the_undo_of_a_lapse_is_refused,
     relay_65_adding_a_member_asks_before_it_lifts_a_ban_or_drops_an_end,
     relay_67_an_action_is_listed_and_undone_whole_or_not_at_all,
     relay_67_an_undo_says_what_it_has_left,
@@ -60,6 +62,23 @@ async fn invite_ada(nodes: &Nodes, browser: &Browser) {
 fn by_name(page: &str) -> String {
     let words = page.split(' ').filter(|word| !word.starts_with("npub1"));
     words.collect::<Vec<_>>().join(" ")
+}
+
+async fn relay_54_the_undo_of_a_lapse_is_refused(engine: Engine) {
+    let (nodes, browser) = start(engine).await;
+    let relay = nodes.relay(0);
+    let mut invite = Invite::new(Some("hour".into()), Operator::Local);
+    (invite.member_secs, invite.role) = (Some(3600), Some("moderator".into()));
+    nodes.commands().await.invite(invite).await.unwrap();
+    nodes.person(0, 1).await.does(28934, &["claim hour"]).await;
+    nodes.clock.advance(3600);
+    browser.sees(relay, "/members", "1 member.").await;
+    let undo = form_of(&browser.html(relay, "/changes").await, "Undo");
+    assert_eq!(undo.matches("change=").count(), 2);
+    has(
+        &browser.post(relay, "/undo", &undo).await.1,
+        &["Nothing was changed", "whose time is over"],
+    );
 }
 
 async fn relay_65_adding_a_member_asks_before_it_lifts_a_ban_or_drops_an_end(engine: Engine) {
