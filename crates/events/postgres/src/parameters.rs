@@ -17,6 +17,11 @@ impl<'v> Parameters<'v> {
         self.add(value, Type::INT8)
     }
 
+    /// A limit or a length. In a statement's text, each value would need a plan of its own.
+    pub(crate) fn size(&mut self, value: usize) -> String {
+        self.bigint(i64::try_from(value).unwrap_or(i64::MAX))
+    }
+
     pub(crate) fn bigints(&mut self, values: Vec<i64>) -> String {
         self.add(values, Type::INT8_ARRAY)
     }

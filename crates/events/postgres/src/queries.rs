@@ -1,12 +1,14 @@
 //! Answers queries in rounds. The keys of the newest candidates of every filter come from remembered heads and from one statement, as of
 //! the earlier of the two moments. Their texts come from memory, or from a further statement; each candidate is then compared with the filters.
 
+mod moment;
 mod outline;
 mod plan;
 #[cfg(test)]
 mod query_plans;
 mod remembered;
 mod source;
+mod texts;
 mod walk;
 
 use bytes::Bytes;
@@ -14,7 +16,7 @@ use esker_db_postgres::Error;
 use esker_events_api::{Progress, admission::position, indexes::IndexStates, keys::Key, recent::Stored};
 use esker_nostr::{Canonical, EventFields, Filter};
 
-pub(crate) use self::source::Source;
+pub(crate) use self::{moment::Now, source::Source};
 use crate::{
     heads::{Merge, SortKey, WHOLE, sort_key},
     parameters::Parameters,
@@ -69,7 +71,7 @@ pub(crate) struct Selection<'w> {
 
 /// The most candidates that a statement finds for a filter, unless they all share a sort key.
 const CANDIDATES: usize = 2048;
-/// The most bytes of JSON that a statement gives, or one event.
+/// The most bytes of JSON that a round asks for.
 const BYTES: usize = 4 << 20;
 /// The number of rows up to which ways to answer a filter are counted.
 const PROBE: usize = 1000;
@@ -79,14 +81,6 @@ const MOST_PATHS: usize = 8192;
 const FEW_PATHS: usize = 32;
 
 const NEWEST_OFFSET: &str = "last_offset FROM {schema}.event_log";
-
-/// The events with these numbers, each with the bytes of those before it. Without JSON, the events before it are as large as the answer
-/// may be.
-const TEXTS: &str = "t.number, t.expires, CASE WHEN t.before < $2 THEN t.json END FROM (\
-    SELECT k.number, e.expires, e.json, coalesce(sum(octet_length(e.json)) OVER \
-    (ORDER BY k.number ROWS BETWEEN UNBOUNDED PRECEDING AND 1 PRECEDING), 0) AS before \
-    FROM unnest($1) WITH ORDINALITY k (seq, number) CROSS JOIN LATERAL (\
-    SELECT expires, json FROM {schema}.events WHERE seq = k.seq LIMIT 1) e) t";
 
 impl<'w> Selection<'w> {
     pub(crate) fn new(writer: &'w Writer, progress: Progress, expired_by: Option<i64>) -> Self {
@@ -255,32 +249,13 @@ impl<'w> Selection<'w> {
     ) -> Result<Vec<Option<Stored>>, Error> {
         let most = self.scaled(wanted.events, CANDIDATES) + 1;
         let keys = &keys[..keys.len().min(most)];
-        let mut texts: Vec<_> = keys.iter().map(|key| self.writer.recent.get(*key)).collect();
-        let missing = texts.iter().enumerate().filter(|(_, text)| text.is_none());
-        let missing: Vec<usize> = missing.map(|(index, _)| index).collect();
-        if missing.is_empty() {
-            return Ok(texts);
-        }
-        let mut parameters = Parameters::default();
-        parameters.bigints(missing.iter().map(|index| keys[*index].seq).collect());
-        let bytes = self.scaled(wanted.bytes, BYTES);
-        parameters.bigint(i64::try_from(bytes).unwrap_or(i64::MAX));
-        let mut end = texts.len();
-        for row in source.select(TEXTS, &parameters).await? {
-            let index = missing[usize::try_from(row.get::<_, i64>(1) - 1).unwrap_or_default()];
-            let Some(json) = row.get::<_, Option<&[u8]>>(3) else {
-                end = end.min(index);
-                continue;
-            };
-            let stored = Stored {
-                json: Bytes::copy_from_slice(json),
-                expires: row.get(2),
-            };
-            self.writer.recent.keep(keys[index], stored.clone());
-            texts[index] = Some(stored);
-        }
-        texts.truncate(end);
-        Ok(texts)
+        texts::of(
+            &self.writer.recent,
+            source,
+            keys,
+            self.scaled(wanted.bytes, BYTES),
+        )
+        .await
     }
 
     /// The way with the fewest rows.

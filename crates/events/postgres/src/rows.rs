@@ -74,6 +74,11 @@ pub(crate) fn mark(author: PublicKey, secret: Secret) -> i32 {
     secret.author_mark(author).into()
 }
 
+/// The bytes of an id that its key lacks.
+pub(crate) fn id_rest(event: &Event) -> Vec<u8> {
+    event.id().0[8..].to_vec()
+}
+
 /// The keys of the tags that have rows. Those of a replaceable event are in its [`Lists`].
 pub(crate) fn tags(event: &Event, secret: Secret) -> Vec<i64> {
     if kind::is_replaceable(event.kind()) {

@@ -9,7 +9,8 @@ pub const SCHEMA: Schema = Schema {
         include_str!("tables.sql"),
         include_str!("upgrades/5_to_6.sql"),
         include_str!("upgrades/6_to_7.sql"),
-        include_str!("upgrades/7_to_8.sql")
+        include_str!("upgrades/7_to_8.sql"),
+        include_str!("upgrades/8_to_9.sql")
     ),
     upgrades: &[
         include_str!("upgrades/1_to_2.sql"),
@@ -19,6 +20,7 @@ pub const SCHEMA: Schema = Schema {
         include_str!("upgrades/5_to_6.sql"),
         include_str!("upgrades/6_to_7.sql"),
         include_str!("upgrades/7_to_8.sql"),
+        include_str!("upgrades/8_to_9.sql"),
     ],
     functions: include_str!("functions.sql"),
     indexes: &[],
@@ -65,7 +67,7 @@ mod tests {
             database.write(insert, &values).await.unwrap();
         }
         for statement in [
-            "ALTER TABLE {schema}.events DROP lists, DROP mark, DROP list_proof",
+            "ALTER TABLE {schema}.events DROP lists, DROP mark, DROP list_proof, DROP id_rest",
             "CREATE INDEX events_by_author ON {schema}.events (author, kind, time, id_order) INCLUDE (seq)",
             "DROP TABLE {schema}.event_era, {schema}.event_quarantine, {schema}.event_forks, {schema}.event_reader_states",
             "ALTER TABLE {schema}.event_log DROP timeline, DROP resumed_at, DROP indexes",
@@ -78,7 +80,7 @@ mod tests {
 
     #[tokio::test(flavor = "multi_thread")]
     async fn store_k04_a_store_of_version_1_is_brought_up_to_date() {
-        assert_eq!(SCHEMA.upgrades.len(), 7);
+        assert_eq!(SCHEMA.upgrades.len(), 8);
         let server = postgres::Database::new();
         let store = open(&server).await;
         let [ann, ben, eve] = [1, 2, 3].map(Keys::from_seed);
@@ -104,6 +106,8 @@ mod tests {
         assert_eq!(store.query(followers_of(&eve)).await.unwrap().len(), 2);
         assert_eq!(store.count(followers_of(&eve)).await.unwrap(), 2);
         let of_ann = Filter::default().authors([ann.public()]);
+        let listed = store.snapshot([of_ann.clone()].into(), 20).await.unwrap();
+        assert_eq!(listed[13].id, events[0].id());
         assert_eq!(store.count([of_ann].into()).await.unwrap(), 14);
         let check = Check {
             repair: false,

@@ -13,7 +13,7 @@ use std::{
     sync::{PoisonError, RwLock},
 };
 
-use esker_db_postgres::{Database, Error, HeldTransaction};
+use esker_db_postgres::{Batcher, Database, Error, HeldTransaction};
 use esker_events_api::{
     Change, Observer, Options, indexes::IndexStates, keys::Secret, recent::Recent, sums::RunStart,
 };
@@ -21,7 +21,7 @@ use tokio::sync::{Mutex, MutexGuard};
 
 use self::batch::Batch;
 pub(crate) use self::insert::Insert;
-use crate::{BY_INDEX, fail_over, following, heads::Heads, replicas::Replicas, sums};
+use crate::{BY_INDEX, fail_over, following, heads::Heads, queries::Now, replicas::Replicas, sums};
 
 /// The parts of a store that every write uses.
 pub(crate) struct Writer {
@@ -31,6 +31,7 @@ pub(crate) struct Writer {
     pub(crate) secret: Secret,
     pub(crate) recent: Recent,
     pub(crate) heads: Heads,
+    pub(crate) moments: Batcher<Now>,
     /// False without memory for heads, and on a replica, which cannot tell the era.
     pub(crate) uses_heads: bool,
     /// Held by the query that lets the heads follow the log.
@@ -73,6 +74,7 @@ impl Writer {
         Self {
             recent: Recent::new(options.cached_bytes - head_bytes),
             heads: Heads::new(head_bytes, secret),
+            moments: Batcher::new(&database),
             uses_heads: head_bytes > 0 && !is_read_only,
             catching_up: Mutex::default(),
             database,

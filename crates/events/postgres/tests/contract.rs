@@ -48,6 +48,7 @@ impl<const REMEMBERS: bool> Engine for Postgres<REMEMBERS> {
         ),
         (Part::Index, "UPDATE esker.events SET lists = NULL"),
         (Part::Index, "UPDATE esker.events SET mark = mark + 1"),
+        (Part::Index, "UPDATE esker.events SET id_rest = 'x'"),
         (Part::Index, "UPDATE esker.events SET list_proof = 'x'"),
         (
             Part::Index,

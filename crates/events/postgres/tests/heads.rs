@@ -202,3 +202,44 @@ async fn store_c03_a_count_reads_only_the_events_of_an_older_version() {
         }
     }
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn store_c03_the_ids_of_an_author_come_from_the_index() {
+    let (database, notes) = (Database::new(), notes());
+    let store = relay(&database, 0).await;
+    store.insert_batch(notes.clone()).await;
+    let spoil = "UPDATE esker.events SET id_rest = NULL WHERE time % 4 = 0; UPDATE esker.events SET json = 'x' WHERE id_rest IS NOT NULL";
+    database.client().await.batch_execute(spoil).await.unwrap();
+    let listed = store.snapshot([of_authors(1, 1)].into(), 1_000).await.unwrap();
+    let own = notes.iter().step_by(2).rev().map(|note| note.id());
+    assert!(listed.iter().map(|position| position.id).eq(own));
+}
+
+#[tokio::test]
+async fn store_f17_concurrent_queries_share_the_question_for_the_newest_offset() {
+    let database = Database::new();
+    let store = relay(&database, MEMORY).await;
+    store.insert_batch(notes()).await;
+    let ask = || store.query([of_authors(25, 1).limit(40)].into());
+    let expected = ask().await.unwrap();
+    let before = store.database().stats().statements;
+    for answer in futures_util::future::join_all((0..30).map(|_| ask())).await {
+        assert_eq!(answer.unwrap(), expected);
+    }
+    let statements = store.database().stats().statements - before;
+    assert!(statements < 10, "{statements}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn store_f08_long_texts_among_short_ones_keep_their_places() {
+    let database = Database::new();
+    let store = relay(&database, 0).await;
+    let note = |at: i64| {
+        let text = "x".repeat(if at % 7 == 0 { 60_000 } else { 1 });
+        Arc::new(Keys::from_seed(0).sign::<&str>(1, at, &[], &text))
+    };
+    let notes: Vec<_> = (0..700).map(note).collect();
+    store.insert_batch(notes.clone()).await;
+    let found = store.query([of_authors(1, 1)].into()).await.unwrap();
+    assert!(found.iter().eq(notes.iter().rev().map(|note| note.json())));
+}

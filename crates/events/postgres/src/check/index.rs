@@ -32,16 +32,16 @@ const NEWEST: &str = "SELECT last_offset FROM {schema}.event_log";
 /// The next events, at most 250 and about 4 MiB.
 const NEXT: &str = "SELECT * FROM (SELECT *, sum(octet_length(json)) OVER (ORDER BY seq ROWS UNBOUNDED PRECEDING) \
     - octet_length(json) AS before FROM (SELECT seq, time, id_order, author, kind::bigint, coalesce(expires, 0), \
-    coalesce(address, 0), coalesce((SELECT sum(entry) FROM unnest(lists) entry), 0), json, mark, list_proof \
+    coalesce(address, 0), coalesce((SELECT sum(entry) FROM unnest(lists) entry), 0), json, mark, list_proof, id_rest \
     FROM {schema}.events WHERE seq > $1 ORDER BY seq LIMIT 250) e) e \
     WHERE before < 4194304 ORDER BY seq";
 
 const STORED: &str = "SELECT seq, time, id_order, author, kind::bigint, coalesce(expires, 0), coalesce(address, 0), \
-    coalesce((SELECT sum(entry) FROM unnest(lists) entry), 0), json, mark, list_proof \
+    coalesce((SELECT sum(entry) FROM unnest(lists) entry), 0), json, mark, list_proof, id_rest \
     FROM {schema}.events WHERE seq = ANY ($1)";
 
 const SET_OWN: &str = "UPDATE {schema}.events SET time = $2, id_order = $3, author = $4, kind = $5::bigint::int, \
-    expires = nullif($6, 0), address = nullif($7, 0), lists = nullif($8, '{}'), list_proof = $9, mark = $10 \
+    expires = nullif($6, 0), address = nullif($7, 0), lists = nullif($8, '{}'), list_proof = $9, mark = $10, id_rest = $11 \
     WHERE seq = $1";
 
 /// The tables during one check.
@@ -283,16 +283,20 @@ async fn set_own(
     parameters.ints(entries);
     parameters.bytea(proof);
     parameters.bigint(rows::mark(event.pubkey(), secret).into());
+    parameters.bytea(Some(rows::id_rest(event)));
     transaction.query(SET_OWN, &parameters.list()).await.map(drop)
 }
 
-/// The columns of an event. A wrong mark or proof shows as a wrong sum of the lists. An older event may have neither.
+/// The columns of an event. A wrong mark, proof or rest of the id shows as a wrong sum of the lists. An older event may lack them.
 fn own(row: &Row, secret: Secret) -> IndexRow {
     let mut columns = [1, 2, 3, 4, 5, 6, 7].map(|column| row.get(column));
     let (mark, proof): (Option<i32>, Option<Vec<u8>>) = (row.get(9), row.get(10));
     let is_wrong = |event: Event| {
         mark.is_some_and(|mark| mark != rows::mark(event.pubkey(), secret))
             || proof.is_some() && proof != Lists::of(&event, secret).proof
+            || row
+                .get::<_, Option<&[u8]>>(11)
+                .is_some_and(|rest| rest != rows::id_rest(&event))
     };
     if Event::from_canonical(json(row)).is_ok_and(is_wrong) {
         columns[6] = i64::MIN;

@@ -2,10 +2,10 @@
 
 use esker_db_postgres::Error;
 use esker_events_api::{
-    Outline, Position,
+    Outline,
     keys::{self, Key, Secret},
 };
-use esker_nostr::{Canonical, EventId, Filter, PublicKey};
+use esker_nostr::{Canonical, Filter, PublicKey};
 
 use super::{
     Selection, Source, Wanted,
@@ -21,11 +21,11 @@ const MOST_EXPIRED: usize = 10_000;
 /// A part reads the texts of events with at most this many statements.
 const MOST_READS: usize = 16;
 
-/// The first characters of the id and of the author in canonical JSON.
-const ID_AT: usize = 8;
-const AUTHOR_AT: usize = 84;
+/// The places of the [rest of the id](rows::id_rest) and of the author in canonical JSON.
+const ID_REST: &str = "FROM 24 FOR 48";
+const AUTHOR: &str = "FROM 84 FOR 64";
 
-/// An index row. If it proves a match, it has the id or the author that the outline needs, or no bytes.
+/// An index row. If it proves a match, it has the rest of the id or the author that the outline needs, or no bytes.
 type Lead = (Key, Option<Vec<u8>>);
 
 /// The next rows of a filter.
@@ -97,22 +97,30 @@ impl Selection<'_> {
         outline: &Outline,
         most: usize,
     ) -> Result<Option<Leads>, Error> {
-        let [filter] = &self.progress.filters[..] else {
+        let mut open = (0..self.progress.filters.len()).filter(|index| self.progress.is_open(*index));
+        let (Some(0), None) = (open.next(), open.next()) else {
             return Ok(None);
         };
+        let filter = &self.progress.filters[0];
         // Only whole ids tell which events with the last sort key were given already.
         let after = self.progress.after;
         let is_between = after.is_none_or(|after| Key::after(after).position() == after);
-        let range = Range::after(after, filter.since, filter.until)
-            .filter(|_| is_between && self.progress.is_open(0));
+        let range = Range::after(after, filter.since, filter.until).filter(|_| is_between);
         let Some((range, walk)) = range.zip(only_walk(filter, self.writer.secret)) else {
             return Ok(None);
         };
         let remaining = usize::try_from(self.progress.remaining[0]).unwrap_or(usize::MAX);
         let limit = most.min(remaining).clamp(1, 1 << 20) + 1;
         let mut parameters = Parameters::default();
-        let Some(proofs) = walk.proofs(range, limit, marks(filter, self.writer.secret), &mut parameters)
-        else {
+        let stranger = filter.reader.as_ref().filter(|reader| reader.keys.is_empty());
+        let unseen = stranger.map_or(&[][..], |reader| &reader.private_kinds);
+        let Some(proofs) = walk.proofs(
+            range,
+            limit,
+            marks(filter, self.writer.secret),
+            unseen,
+            &mut parameters,
+        ) else {
             return Ok(None);
         };
         let private = filter
@@ -170,14 +178,14 @@ fn marks(filter: &Filter, secret: Secret) -> Vec<i64> {
 
 /// An expression for the bytes that an outline needs of the event of a row `w`.
 fn needed(outline: &Outline) -> String {
-    let field = |at: usize| {
+    let field = |place: &str| {
         format!(
-            "(SELECT decode(encode(substring(e.json FROM {at} FOR 64), 'escape'), 'hex') FROM {{schema}}.events e WHERE e.seq = w.seq)"
+            "(SELECT decode(encode(substring(e.json {place}), 'escape'), 'hex') FROM {{schema}}.events e WHERE e.seq = w.seq)"
         )
     };
     match (&outline.positions, &outline.authors) {
-        (Some(_), _) => field(ID_AT),
-        (_, Some(_)) => format!("coalesce(pubkey, {})", field(AUTHOR_AT)),
+        (Some(_), _) => format!("coalesce(id_rest, {})", field(ID_REST)),
+        (_, Some(_)) => format!("coalesce(pubkey, {})", field(AUTHOR)),
         _ => "''::bytea".to_owned(),
     }
 }
@@ -196,14 +204,12 @@ fn order(rows: &mut Vec<Lead>, is_cut: bool) -> bool {
 
 fn add(outline: &mut Outline, key: Key, needed: &[u8]) {
     outline.offsets.push(key.seq);
-    let bytes = needed.try_into().unwrap_or_default();
     if let Some(positions) = &mut outline.positions {
-        positions.push(Position {
-            created_at: key.time,
-            id: EventId(bytes),
-        });
+        let mut position = key.position();
+        position.id.0[8..].copy_from_slice(&<[u8; 24]>::try_from(needed).unwrap_or_default());
+        positions.push(position);
     }
     if let Some(authors) = &mut outline.authors {
-        authors.add(PublicKey(bytes));
+        authors.add(PublicKey(needed.try_into().unwrap_or_default()));
     }
 }

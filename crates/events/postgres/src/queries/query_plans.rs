@@ -7,6 +7,7 @@ use esker_testing::postgres;
 
 use super::{
     plan::ways,
+    texts::TEXTS,
     walk::{Range, Walk, heads, of_all_kinds},
 };
 use crate::{BY_INDEX, SCHEMA, parameters::Parameters};
@@ -88,6 +89,10 @@ async fn check_walks(events: &str) {
         (Walk::Authors(vec![0], Some(vec![1])), &[author]),
         (Walk::Authors(vec![7], None), &[author]),
         (Walk::Authors(many.clone(), Some(vec![1])), &[author, kind]),
+        (
+            Walk::Authors(many.clone(), None),
+            &[author, ("events_by_time", "ROW")],
+        ),
         (Walk::Tags(vec![7], Some(vec![1])), &[tag]),
         (Walk::Tags(many, None), &[tag]),
     ] {
@@ -111,6 +116,10 @@ async fn check_walks(events: &str) {
                 statements.push((of_all_kinds(tags.clone(), limit, &mut parameters), parameters));
             }
             let mut parameters = Parameters::default();
+            if let Some(proofs) = walk.proofs(range, limit, vec![0], &[4], &mut parameters) {
+                statements.push((proofs, parameters));
+            }
+            let mut parameters = Parameters::default();
             let count = walk.count(range, limit, &mut parameters);
             statements.push((count, parameters));
             for (sql, parameters) in statements {
@@ -129,7 +138,30 @@ async fn check_walks(events: &str) {
             }
         }
     }
+    let mut parameters = Parameters::default();
+    parameters.bigints(vec![1, 2]);
+    parameters.size(100);
+    assert_eq!(
+        scans(&database, &format!("SELECT {TEXTS}"), &parameters).await,
+        ["Index Scan using events_pkey on events Index Cond: (seq = ANY ($1))"]
+    );
     database.close().await;
+}
+
+#[test]
+fn store_f09_other_limits_and_longer_lists_need_no_other_statement() {
+    let range = Range::after(None, None, None).unwrap();
+    let statements = |authors: i64, limit| {
+        let (many, mut parameters) = (Walk::Authors((0..authors).collect(), None), Parameters::default());
+        let one = Walk::Authors(vec![authors], None);
+        [
+            many.feed(range, limit, &mut parameters).unwrap(),
+            many.newest(range, limit, &mut parameters),
+            one.newest(range, limit, &mut parameters),
+            one.proofs(range, limit, vec![0], &[], &mut parameters).unwrap(),
+        ]
+    };
+    assert_eq!(statements(50, 21), statements(333, 501));
 }
 
 /// The rows of events that the session has read.

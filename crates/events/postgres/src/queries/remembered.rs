@@ -7,6 +7,7 @@ use esker_events_api::keys::Key;
 use tokio_postgres::Row;
 
 use super::{
+    Now,
     source::{ERA, Source, read_keys},
     walk,
 };
@@ -47,7 +48,7 @@ pub(super) async fn keys(
         let Some(reads) = Read::plan(merges, &found, statement == 0) else {
             break;
         };
-        let Some(now) = read(&writer.heads, source, &reads).await? else {
+        let Some(now) = read(writer, source, &reads).await? else {
             // A role that may only read does without heads until another has done this.
             let _refused = writer.database.write(BEGIN_ERA, &[]).await;
             break;
@@ -188,9 +189,10 @@ impl<'p> Read<'p> {
 }
 
 /// Reads heads, or only the moment, with one statement. `None` if no era has begun.
-async fn read(heads: &Heads, source: &mut Source<'_>, reads: &[Read<'_>]) -> Result<Option<Moment>, Error> {
+async fn read(writer: &Writer, source: &mut Source<'_>, reads: &[Read<'_>]) -> Result<Option<Moment>, Error> {
     let mut parameters = Parameters::default();
     let era = match source.primary().await? {
+        None if reads.is_empty() => return writer.moments.submit(Now).await,
         None => ERA.to_owned(),
         Some((Some(era), _)) if !reads.is_empty() => parameters.bigint(era),
         Some((era, offset)) => return Ok(era.map(|era| Moment { era, offset })),
@@ -199,12 +201,10 @@ async fn read(heads: &Heads, source: &mut Source<'_>, reads: &[Read<'_>]) -> Res
         let keys = read.statement(&mut parameters);
         format!("SELECT {number} AS part, k.* FROM ({keys}) k")
     });
-    let sql = match parts.collect::<Vec<_>>().join(" UNION ALL ").as_str() {
-        "" => format!("{era}, l.last_offset FROM {{schema}}.event_log l"),
-        parts => format!(
-            "{era}, l.last_offset, h.* FROM {{schema}}.event_log l CROSS JOIN ({parts}) h ORDER BY h.part"
-        ),
-    };
+    let parts = parts.collect::<Vec<_>>().join(" UNION ALL ");
+    let sql = format!(
+        "{era}, l.last_offset, h.* FROM {{schema}}.event_log l CROSS JOIN ({parts}) h ORDER BY h.part"
+    );
     let rows = source.select(&sql, &parameters).await?;
     let first = log::only_row(&rows)?;
     let Some(era) = first.get(1) else { return Ok(None) };
@@ -213,7 +213,7 @@ async fn read(heads: &Heads, source: &mut Source<'_>, reads: &[Read<'_>]) -> Res
         offset: first.get(2),
     };
     for (read, row) in reads.iter().zip(&rows) {
-        read.keep(heads, now, row);
+        read.keep(&writer.heads, now, row);
     }
     Ok(Some(now))
 }

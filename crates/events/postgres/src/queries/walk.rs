@@ -99,8 +99,9 @@ impl Walk {
     /// A query for the time, the `id_order` and the `seq` of the newest events in the range, each once, in order.
     pub(crate) fn newest(&self, range: Range, limit: usize, parameters: &mut Parameters<'_>) -> String {
         let order = "ORDER BY time DESC, id_order DESC";
+        let (is_one_pass, limit) = (self.needs_one_pass(limit), parameters.size(limit));
         if let Self::Lists(tags, kinds) = self {
-            let lists = lists(tags, kinds.as_deref(), range, limit, parameters);
+            let lists = lists(tags, kinds.as_deref(), range, &limit, parameters);
             return format!("{lists} {order} LIMIT {limit}");
         }
         let Some((paths, condition)) = self.paths(parameters) else {
@@ -108,7 +109,7 @@ impl Walk {
             return format!("SELECT time, id_order, seq FROM ({rows} LIMIT {limit}) w");
         };
         let rows = self.rows(condition, range, parameters);
-        if self.count_paths() < TWO_PASSES || limit <= 2 || self.has_one_event_per_path() {
+        if is_one_pass {
             return format!(
                 "SELECT DISTINCT w.* FROM ({paths}) p CROSS JOIN LATERAL ({rows} LIMIT {limit}) w {order} LIMIT {limit}"
             );
@@ -133,12 +134,10 @@ impl Walk {
     /// A query for the number of rows in the range, counted up to `most`.
     pub(crate) fn count(&self, range: Range, most: usize, parameters: &mut Parameters<'_>) -> String {
         if let Self::Lists(tags, kinds) = self {
-            let lists = lists(tags, kinds.as_deref(), range, most, parameters);
+            let lists = lists(tags, kinds.as_deref(), range, &most.to_string(), parameters);
             return format!("SELECT count(*) FROM ({lists} LIMIT {most}) counted");
         }
-        let (paths, condition) = self
-            .paths(parameters)
-            .unwrap_or_else(|| ("SELECT".to_owned(), "true"));
+        let (paths, condition) = self.paths(parameters).unwrap_or_else(one_path);
         let rows = self.rows(condition, range, parameters);
         format!(
             "SELECT count(*) FROM (SELECT FROM ({paths}) p CROSS JOIN LATERAL ({rows} LIMIT {most}) w LIMIT {most}) counted"
@@ -146,29 +145,36 @@ impl Walk {
     }
 
     /// A query for the newest rows in the range, with their `kind`. `is_match` tells whether a row proves that its event is on the walk,
-    /// and `pubkey` is its author if the row has it. `marks` are those of the authors, each combined with the key. `None` if the walk has
-    /// no such rows, or too many paths to read `limit` rows of each.
+    /// and `pubkey` and `id_rest` are there if the row has them. `marks` are those of the authors, each combined with the key. The
+    /// `unseen` kinds may be left out. `None` if the walk has no such rows, or too many paths to read `limit` rows of each.
     pub(crate) fn proofs(
         &self,
         range: Range,
         limit: usize,
         marks: Vec<i64>,
+        unseen: &[u16],
         parameters: &mut Parameters<'_>,
     ) -> Option<String> {
-        let is_match = match self {
+        let (is_match, id_rest) = match self {
             Self::Lists(tags, Some(kinds)) if tags.len() == 1 && kinds.len() == 1 => {
                 return Some(whole_list(tags[0], kinds[0], range, parameters));
             }
             _ if self.count_paths() >= TWO_PASSES => return None,
-            Self::Authors(..) => format!("x.author # x.mark = ANY ({})", parameters.bigints(marks)),
-            Self::Tags(..) | Self::Kinds(_) => "true".to_owned(),
+            Self::Authors(..) => (
+                format!("x.author # x.mark = ANY ({})", parameters.bigints(marks)),
+                "x.id_rest",
+            ),
+            Self::Tags(..) | Self::Kinds(_) => ("true".to_owned(), "NULL::bytea"),
             _ => return None,
         };
         let (paths, condition) = self.paths(parameters)?;
-        let columns = format!(", x.kind, {is_match} AS is_match, NULL::bytea AS pubkey");
+        let columns =
+            format!(", x.kind, {is_match} AS is_match, NULL::bytea AS pubkey, {id_rest} AS id_rest");
         let rows = self.rows_with(&columns, condition, range, parameters);
+        let (limit, unseen) = (parameters.size(limit), parameters.kinds(unseen.iter().copied()));
         Some(format!(
-            "SELECT w.* FROM ({paths}) p CROSS JOIN LATERAL ({rows} LIMIT {limit}) w ORDER BY time DESC, id_order DESC LIMIT {limit}"
+            "SELECT w.* FROM ({paths}) p CROSS JOIN LATERAL ({rows} LIMIT {limit}) w WHERE p.kind <> ALL ({unseen}) \
+             ORDER BY time DESC, id_order DESC LIMIT {limit}"
         ))
     }
 
@@ -202,30 +208,27 @@ impl Walk {
         )
     }
 
-    /// A query that picks the events of many authors out of the newest of each kind, for as long as that is faster than a look at every
+    /// A query that picks the events of many authors out of the newest of each kind, or of all, for as long as that is faster than a look at every
     /// author. It gives a row for each kind: the keys, and where the look ended if it found less than the limit. Postgres makes a
     /// hash table of a subquery's values, and `IS TRUE` keeps it from making a join.
     pub(crate) fn feed(&self, range: Range, limit: usize, parameters: &mut Parameters<'_>) -> Option<String> {
-        let Self::Authors(authors, Some(kinds)) = self else {
+        let Self::Authors(authors, kinds) = self else {
             return None;
         };
-        if self.count_paths() < TWO_PASSES || limit <= 2 || self.has_one_event_per_path() {
+        if self.needs_one_pass(limit) {
             return None;
         }
         let most = authors.len().saturating_mul(FEED_ROWS).min(MOST_FEED_ROWS);
-        let all = Self::Kinds(kinds.clone());
-        let rows = all.rows_with(", x.author", "x.kind = k.kind", range, parameters);
-        let authors = parameters.bigints(authors.clone());
-        let last = all.rows(
-            &format!("x.kind = k.kind AND f.found < {limit}"),
-            range,
-            parameters,
-        );
-        let kinds = parameters.kinds(kinds.iter().copied());
-        let is_picked = format!("(author IN (SELECT unnest({authors}))) IS TRUE");
         let enough = limit.saturating_mul(SAMPLE).div_ceil(2 * most);
+        let [limit, most, enough] = [limit, most, enough].map(|number| parameters.size(number));
+        let all = kinds.clone().map_or(Self::Time, Self::Kinds);
+        let (paths, condition) = all.paths(parameters).unwrap_or_else(one_path);
+        let rows = all.rows_with(", x.author", condition, range, parameters);
+        let last = all.rows(&format!("{condition} AND f.found < {limit}"), range, parameters);
+        let authors = parameters.bigints(authors.clone());
+        let is_picked = format!("(author IN (SELECT unnest({authors}))) IS TRUE");
         Some(format!(
-            "SELECT f.times, f.id_orders, f.seqs, e.time, e.id_order FROM unnest({kinds}) AS k (kind) CROSS JOIN LATERAL (\
+            "SELECT f.times, f.id_orders, f.seqs, e.time, e.id_order FROM ({paths}) p CROSS JOIN LATERAL (\
              SELECT CASE WHEN count(*) = {enough} THEN {most} ELSE {SAMPLE} END AS most FROM (\
              SELECT FROM ({rows} LIMIT {SAMPLE}) s WHERE {is_picked} LIMIT {enough}) s) sample CROSS JOIN LATERAL (\
              SELECT array_agg(time) AS times, array_agg(id_order) AS id_orders, array_agg(seq) AS seqs, count(*) AS found FROM (\
@@ -317,6 +320,11 @@ impl Walk {
         }
     }
 
+    /// True if reading `limit` rows of every path is the cheapest way.
+    fn needs_one_pass(&self, limit: usize) -> bool {
+        self.count_paths() < TWO_PASSES || limit <= 2 || self.has_one_event_per_path()
+    }
+
     fn has_one_event_per_path(&self) -> bool {
         match self {
             Self::Ids(_) | Self::Addresses(_) => true,
@@ -328,6 +336,11 @@ impl Walk {
     }
 }
 
+/// Stands in for the [paths](Walk::paths) of a walk through all events.
+fn one_path() -> (String, &'static str) {
+    ("SELECT".to_owned(), "true")
+}
+
 /// A query for the newest keys of some paths of one index, each with the number of its path, as one row of arrays.
 pub(crate) fn heads(paths: &[Path], depth: usize, end: SortKey, parameters: &mut Parameters<'_>) -> String {
     let (table, condition) = match paths.first().map(|path| path.index) {
@@ -337,8 +350,8 @@ pub(crate) fn heads(paths: &[Path], depth: usize, end: SortKey, parameters: &mut
     };
     let values = parameters.bigints(paths.iter().map(|path| path.value).collect());
     let kinds = parameters.kinds(paths.iter().map(|path| path.kind));
-    let [time, id_order, depth] =
-        [end.0, end.1, i64::try_from(depth).unwrap_or(i64::MAX)].map(|number| parameters.bigint(number));
+    let [time, id_order] = [end.0, end.1].map(|number| parameters.bigint(number));
+    let depth = parameters.size(depth);
     format!(
         "SELECT array_agg(w.time), array_agg(w.id_order), array_agg(w.seq), array_agg(p.number), NULL::int[] \
          FROM unnest({values}, {kinds}) WITH ORDINALITY p (value, kind, number) CROSS JOIN LATERAL (\
@@ -362,7 +375,7 @@ fn lists(
     tags: &[i64],
     kinds: Option<&[u16]>,
     range: Range,
-    most: usize,
+    most: &str,
     parameters: &mut Parameters<'_>,
 ) -> String {
     let kinds = match kinds {
@@ -390,7 +403,7 @@ fn whole_list(tag: i64, kind: u16, Range { from, since }: Range, parameters: &mu
     .map(|number| parameters.bigint(number));
     let rest = parameters.bytea(Some(list_rest(tag).into()));
     format!(
-        "SELECT at AS time, id_order, seq, kind, pubkey IS NOT NULL AS is_match, pubkey \
+        "SELECT at AS time, id_order, seq, kind, pubkey IS NOT NULL AS is_match, pubkey, NULL::bytea AS id_rest \
          FROM {{schema}}.events_with_entry({entry}::int, {rest}) \
          WHERE kind = {kind} AND (at, id_order) <= ({from}, {id_order}) AND at >= {since}"
     )

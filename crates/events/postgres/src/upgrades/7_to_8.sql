@@ -6,5 +6,3 @@ ALTER TABLE {schema}.events
     -- Of an event with `lists`: its author, and then the first 32 bits of each tag's key.
     ADD list_proof bytea,
     ALTER list_proof SET STORAGE MAIN;
-DROP INDEX {schema}.events_by_author;
-CREATE INDEX events_by_author ON {schema}.events (author, kind, time, id_order) INCLUDE (seq, mark);

@@ -280,11 +280,12 @@ impl<'w> Batch<'w> {
                     .collect(),
             ),
             parameters.optional_byteas(proofs),
+            parameters.optional_byteas(events().map(|(_, event)| Some(rows::id_rest(event))).collect()),
             parameters.bigints(ends.iter().map(|(first, _)| place(*first)).collect()),
             parameters.bigints(ends.iter().map(|(_, last)| place(*last)).collect()),
         ];
         let (columns, lists) = (rows_of(&columns), parameters.ints(lists));
-        let own = "seq, time, id_order, author, kind, expires, address, json, mark, list_proof";
+        let own = "seq, time, id_order, author, kind, expires, address, json, mark, list_proof, id_rest";
         format!(
             "INSERT INTO {{schema}}.events ({own}, lists) \
              SELECT {own}, CASE WHEN first <= last THEN ({lists})[first:last] END \

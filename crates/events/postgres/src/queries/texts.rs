@@ -1,0 +1,64 @@
+//! Takes the texts of candidates from memory, and reads the others from the server.
+
+use std::collections::HashMap;
+
+use bytes::Bytes;
+use esker_db_postgres::Error;
+use esker_events_api::{
+    keys::Key,
+    recent::{Recent, Stored},
+};
+
+use super::Source;
+use crate::parameters::Parameters;
+
+/// The events with these offsets, without the texts that are longer than `$2`. A running sum of the lengths would bound the answer
+/// exactly, but takes the server a third longer.
+pub(super) const TEXTS: &str = "seq, octet_length(json), expires, CASE WHEN octet_length(json) <= $2 THEN json END \
+    FROM {schema}.events WHERE seq = ANY ($1)";
+
+/// A text may have this many times its share of the bytes before it needs a second statement.
+const SLACK: usize = 4;
+
+/// The texts of the first keys: of all, or of enough to have read `bytes`. An event that was removed meanwhile has none.
+pub(super) async fn of(
+    recent: &Recent,
+    source: &mut Source<'_>,
+    keys: &[Key],
+    bytes: usize,
+) -> Result<Vec<Option<Stored>>, Error> {
+    let mut texts: Vec<_> = keys.iter().map(|key| recent.get(*key)).collect();
+    let mut missing: Vec<usize> = (0..keys.len()).filter(|index| texts[*index].is_none()).collect();
+    let mut longest = bytes.saturating_mul(SLACK) / missing.len().max(1);
+    while !missing.is_empty() {
+        let mut parameters = Parameters::default();
+        parameters.bigints(missing.iter().map(|index| keys[*index].seq).collect());
+        parameters.size(longest);
+        let rows = source.select(TEXTS, &parameters).await?;
+        let rows: HashMap<i64, _> = rows.iter().map(|row| (row.get(1), row)).collect();
+        let mut read = 0;
+        for index in std::mem::take(&mut missing) {
+            let Some(row) = rows.get(&keys[index].seq) else {
+                continue;
+            };
+            match row.get::<_, Option<&[u8]>>(4) {
+                Some(json) => {
+                    let stored = Stored {
+                        json: Bytes::copy_from_slice(json),
+                        expires: row.get(3),
+                    };
+                    recent.keep(keys[index], stored.clone());
+                    texts[index] = Some(stored);
+                }
+                None if read < bytes => missing.push(index),
+                None => {
+                    texts.truncate(index);
+                    break;
+                }
+            }
+            read += usize::try_from(row.get::<_, i32>(2)).unwrap_or_default();
+        }
+        longest = usize::MAX;
+    }
+    Ok(texts)
+}
