@@ -15,6 +15,7 @@ mod index;
 mod query;
 mod ranking;
 mod reading;
+mod removal;
 mod schema;
 mod store;
 mod upkeep;

@@ -5,7 +5,7 @@ use std::ops::Deref;
 use esker_events_api::{Change, Error, EventStore, LogPosition, LogTail, PageLimits, Tailed};
 use tantivy::IndexWriter;
 
-use crate::{blocking, failed, index::State, schema::Fields};
+use crate::{blocking, failed, index::State, removal::Removal, schema::Fields};
 
 /// The part of the log that is read at once.
 const PAGE: usize = 2_000;
@@ -124,7 +124,8 @@ impl Writer {
                 }
             }
             Change::Removed(removal) => {
-                self.documents.delete_term(self.fields.with_id(&removal.id));
+                let removal = Box::new(Removal(self.fields.with_id(&removal.id)));
+                self.documents.delete_query(removal).map_err(failed)?;
             }
         }
         Ok(())
