@@ -2,6 +2,7 @@
 
 mod memory;
 mod options;
+mod preload;
 mod waiting;
 
 use std::{
@@ -142,6 +143,9 @@ async fn open_engine(
                 open_file(config, (path, options), purpose, false)
             };
             let store = opened.with_context(|| format!("cannot open the store at {}", path.display()))?;
+            if exists && purpose == Purpose::Serving {
+                preload::start(path, config.integer("sqlite.preload_mib") << 20)?;
+            }
             if !exists && access == Access::Announce {
                 eprintln!("created a new store at {}", path.display());
             }

@@ -245,6 +245,13 @@ const STORE: &[Key] = &[
         (1 << 20, 1 << 34),
         "Size at which the write-ahead log is checkpointed, in bytes.",
     ),
+    integer(
+        "sqlite.preload_mib",
+        4096,
+        (0, 1 << 23),
+        "How much of the file's end a starting relay loads into the system's cache, in MiB. It uses at most half of the \
+         free memory.",
+    ),
     bool(
         "sqlite.inotify",
         true,

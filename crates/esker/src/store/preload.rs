@@ -1,0 +1,72 @@
+//! Loads the end of a SQLite file, which has the newest events, into the system's cache (DB-13). SQLite reads single pages, so
+//! queries alone fill that cache slowly after a reboot.
+
+use std::{fs::File, io, mem::ManuallyDrop, num::NonZeroU64, os::unix::fs::FileExt as _, path::Path, thread};
+
+use rustix::{
+    fs::{Advice, fadvise},
+    system::sysinfo,
+};
+
+/// Linux may cut a longer request down to the read-ahead of the disk, whose default this is.
+const REQUEST: u64 = 128 << 10;
+/// The bytes that are on their way at a time. Queries and commits may have to wait for them.
+const STEP: u64 = 16 * REQUEST;
+
+/// Loads up to `most` bytes in the background, and no more than half of the free memory.
+pub(super) fn start(path: &Path, most: u64) -> io::Result<()> {
+    let (path, system) = (path.to_owned(), sysinfo());
+    let free = u128::from(system.freeram) * u128::from(system.mem_unit);
+    let most = u64::try_from(free / 2).map_or(most, |half| half.min(most));
+    let work = move || match load(&path, most) {
+        Ok(bytes) => tracing::debug!(bytes, "preloaded the store"),
+        Err(error) => tracing::warn!(%error, "cannot preload the store; the first queries may be slow"),
+    };
+    thread::Builder::new()
+        .name("esker-preload".into())
+        .spawn(work)
+        .map(drop)
+}
+
+/// Returns the number of bytes that it has asked for.
+fn load(path: &Path, most: u64) -> io::Result<u64> {
+    // Closing any descriptor of the file would drop SQLite's locks, so this one stays open until the process ends.
+    let file = ManuallyDrop::new(File::open(path)?);
+    let length = file.metadata()?.len();
+    let (first, mut end) = (length.saturating_sub(most), length);
+    while end > first {
+        let start = end.saturating_sub(STEP).max(first);
+        for request in start / REQUEST..end.div_ceil(REQUEST) {
+            fadvise(
+                &*file,
+                request * REQUEST,
+                NonZeroU64::new(REQUEST),
+                Advice::WillNeed,
+            )?;
+        }
+        // This waits for the disk. The file may have become shorter.
+        let _bytes = file.read_at(&mut [0], end - 1)?;
+        end = start;
+    }
+    Ok(length - end)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::{fs, os::fd::AsRawFd as _};
+
+    use rustix::fs::{FlockOperation, fcntl_lock};
+
+    use super::{STEP, load};
+
+    #[test]
+    fn db_13_preloading_keeps_to_its_limit_and_drops_no_lock() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        file.as_file().set_len(3 * STEP + 5).unwrap();
+        fcntl_lock(&file, FlockOperation::LockShared).unwrap();
+        let loaded = [0, STEP + 7, u64::MAX].map(|most| load(file.path(), most).unwrap());
+        assert_eq!(loaded, [0, STEP + 7, 3 * STEP + 5]);
+        let state = fs::read_to_string(format!("/proc/self/fdinfo/{}", file.as_raw_fd())).unwrap();
+        assert!(state.contains("POSIX"), "{state}");
+    }
+}
