@@ -70,7 +70,9 @@ impl Administration {
     pub async fn preview(&self, change: Change) -> Result<u64, ChangeError> {
         let change = self.0.check(Operator::Local, change).await?;
         match Target::of(&change).filter(|_| change.denies()) {
-            Some(target) => Ok(moderation::count(&self.0, &[target]).await?),
+            Some(target) => Ok(moderation::count(&self.0, &[target], None)
+                .await?
+                .unwrap_or_default()),
             None if change.subject == Subject::Quarantine => {
                 Ok(moderation::count_held(&self.0, &[change.entry.parse().unwrap_or_default()]).await?)
             }

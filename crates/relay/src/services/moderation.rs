@@ -298,20 +298,22 @@ fn filters(targets: &[Target]) -> [Filter; 2] {
     [Filter::default().authors(authors), Filter::default().ids(ids)]
 }
 
-/// The number of stored events that a ban of these targets would hide.
+/// The number of stored events that a ban of these targets would hide. `None` if they have more than `most` events.
 pub(crate) async fn count(
     node: &Node,
     targets: &[Target],
-) -> std::result::Result<u64, esker_events_api::Error> {
-    let all = filters(targets);
+    most: Option<u64>,
+) -> std::result::Result<Option<u64>, esker_events_api::Error> {
+    let limit = most.map(|most| most + 1);
+    let all = filters(targets).map(|filter| Filter { limit, ..filter });
     let requests = all
         .clone()
         .map(|filter| filter.kinds([esker_nostr::kind::DELETION, esker_nostr::kind::VANISH]));
-    let (all, requests) = (
-        node.store.count(all.into()).await?,
-        node.store.count(requests.into()).await?,
-    );
-    Ok(all.saturating_sub(requests))
+    let all = node.store.count(all.into()).await?;
+    if most.is_some_and(|most| all > most) {
+        return Ok(None);
+    }
+    Ok(Some(all.saturating_sub(node.store.count(requests.into()).await?)))
 }
 
 /// The number of hidden events that purging these cases would delete.

@@ -21,7 +21,6 @@ use crate::{
         look::EVENTS,
         people::avatar,
     },
-    services::moderation,
     settings::{Action, Change, Subject, Target, Value, author, event, is_withdrawal},
     text::excerpt,
 };
@@ -66,11 +65,9 @@ pub(super) async fn of_author(console: Console, Path(key): Path<String>) -> Page
     };
     let (look, entry, target) = (console.look(), key.to_string(), [Target::Author(key)]);
     let own = Filter::default().authors([key]);
-    let (profile, latest, count) = tokio::try_join!(
-        look.first(own.clone().kinds([kind::METADATA])),
-        look.first(own),
-        moderation::count(&console.site.node, &target)
-    )?;
+    let (profile, latest) =
+        tokio::try_join!(look.first(own.clone().kinds([kind::METADATA])), look.first(own))?;
+    let (count, stored) = events::affected(&console, &target).await?;
     let people = look.people(events::people_in(&profile)).await?;
     let decided = console.settings.stored.allows(target[0]);
     let change = Change::new(Subject::Author, &entry, Some(Value::Denied(String::new())));
@@ -80,15 +77,15 @@ pub(super) async fn of_author(console: Console, Path(key): Path<String>) -> Page
             .may(console.by, Action::Change(&change, None))
             .is_ok();
     let listed = latest.iter().filter(|event| !is_withdrawal(event.kind())).count();
-    let unlisted = count.saturating_sub(listed as u64);
-    let ban = html! { (hidden("entry", &entry)) (reason("")) button.danger { "Ban and hide " (counted(count, "event")) } };
+    let unlisted = count.map(|count| count.saturating_sub(listed as u64));
+    let ban = html! { (hidden("entry", &entry)) (reason("")) button.danger { "Ban and hide " (stored) } };
     let body = html! {
         section.card {
             div.profile {
                 (avatar(key))
                 div {
                     @for profile in &profile { div.text { (events::content(&people, profile, 500)) } }
-                    p.small { (counted(count, "event")) " stored " (members::badges(&console, key)) }
+                    p.small { (stored) " stored " (members::badges(&console, key)) }
                 }
             }
             (copyable(&nip19::npub(key), "the key"))
@@ -100,9 +97,9 @@ pub(super) async fn of_author(console: Console, Path(key): Path<String>) -> Page
             @if may_ban { (form(Subject::Author, "deny", &ban)) }
         }
         h2 { "Latest events" }
-        @if unlisted > 0 {
+        @if unlisted != Some(0) {
             p.small {
-                "This list leaves out " (counted(unlisted, "event")) ". "
+                "This list leaves out " (unlisted.map_or_else(|| "most events".into(), |events| counted(events, "event"))) ". "
                 @if latest.len() as u64 == EVENTS { "It has the latest " (EVENTS) ". " }
                 "Private events, such as direct messages, appear only if you could read them as a client."
             }

@@ -174,7 +174,7 @@ async fn question(console: &Console, asked: &Asked) -> Result<Question, Failed> 
     let undo = html! { p { "Undoing this within " (counted(console.settings.rules.undo_days.into(), "day")) " brings them back." } };
     Ok(match (asked.subject, &*asked.decision) {
         (Subject::Author, "deny") => {
-            let events = counted(moderation::count(node, &targets).await?, "event");
+            let (_, events) = events::affected(console, &targets).await?;
             let keys: Vec<PublicKey> = targets.iter().filter_map(|target| target.author()).collect();
             let members = keys.iter().filter(|key| console.settings.is_member(key)).count() as u64;
             let text = html! {
@@ -185,7 +185,7 @@ async fn question(console: &Console, asked: &Asked) -> Result<Question, Failed> 
             (format!("Ban {what}?"), text, format!("Ban and hide {events}"))
         }
         (Subject::Event, "deny") => {
-            let events = counted(moderation::count(node, &targets).await?, "event");
+            let (_, events) = events::affected(console, &targets).await?;
             let examples = console
                 .look()
                 .events(

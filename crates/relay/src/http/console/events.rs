@@ -15,6 +15,7 @@ use crate::{
     },
     kinds::{REPORT, ROOM_CONTROL, ROOM_LISTS},
     lists::values,
+    services::moderation,
     settings::{Subject, Target, author},
     text::excerpt,
 };
@@ -191,4 +192,17 @@ pub(super) async fn selectable(console: &Console, events: &[Event]) -> Result<Ma
         .map(|event| row(console, &people, event, ""))
         .collect();
     Ok(html! { div.card { (selection(rows, &choices(console), "No events.")) } })
+}
+
+/// Pages stop counting here, because the busiest authors have millions of events.
+const COUNTED: u64 = 2_000;
+
+/// The events that a ban would hide: their number unless they are too many, and the same in words.
+pub(super) async fn affected(console: &Console, targets: &[Target]) -> Result<(Option<u64>, String), Failed> {
+    let count = moderation::count(&console.site.node, targets, Some(COUNTED)).await?;
+    let over = if count.is_none() { "over " } else { "" };
+    Ok((
+        count,
+        format!("{over}{}", counted(count.unwrap_or(COUNTED), "event")),
+    ))
 }

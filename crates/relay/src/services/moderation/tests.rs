@@ -62,7 +62,10 @@ fn notes(author: u64, number: i64) -> Vec<Event> {
 async fn relay_35_an_undo_brings_back_every_event_that_no_other_ban_hides() {
     let events = [notes(1, 300), vec![event(1, 5, 0, &[]), event(2, 1, 0, &[])]].concat();
     let node = node_with(settings(|_| {}), &events).await;
-    assert_eq!(count(&node, &[Target::Author(key(1))]).await.unwrap(), 300);
+    assert_eq!(
+        count(&node, &[Target::Author(key(1))], None).await.unwrap(),
+        Some(300)
+    );
     let (case, hidden) = make(&node, ban(Subject::Author, &key(1))).await;
     assert_eq!((hidden, counts(&node).await), (Some(300), (2, vec![300])));
     assert_eq!(make(&node, ban(Subject::Event, &events[0].id())).await.1, Some(0));

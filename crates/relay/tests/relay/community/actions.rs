@@ -16,6 +16,7 @@ use crate::{
 
 on_every_engine! {
     relay_54_the_undo_of_a_lapse_is_refused,
+    relay_67_pages_stop_counting_the_events_of_a_busy_author,
     relay_65_adding_a_member_asks_before_it_lifts_a_ban_or_drops_an_end,
     relay_67_an_action_is_listed_and_undone_whole_or_not_at_all,
     relay_67_an_undo_says_what_it_has_left,
@@ -215,4 +216,29 @@ async fn relay_67_the_question_before_a_purge_names_the_banned(engine: Engine) {
             "Affected Ada banned Ben banned",
         ],
     );
+}
+
+async fn relay_67_pages_stop_counting_the_events_of_a_busy_author(engine: Engine) {
+    let (nodes, browser) = start(engine).await;
+    let relay = nodes.relay(0);
+    // Ada has a profile already.
+    for (notes, button) in [
+        (1..2000, "Ban and hide 2,000 events"),
+        (2000..2001, "Ban and hide over 2,000 events"),
+    ] {
+        let notes: Vec<_> = notes.map(|number| sign(1, 1, &[], &number.to_string())).collect();
+        relay.store(&notes).await;
+        has(
+            &browser.read(relay, &format!("/author/{}", key(1))).await,
+            &[button],
+        );
+        let (_, question) = browser
+            .post(
+                relay,
+                "/change",
+                &format!("ask=yes&choice=author+deny&entry={}", key(1)),
+            )
+            .await;
+        has(&text(&question), &[button]);
+    }
 }
