@@ -168,26 +168,27 @@ pub(crate) async fn run(context: Context, args: QueueArgs) -> anyhow::Result<Exi
     };
     coordination::run(&context, access, async |store| {
         context
-            .interruptible(execute(store, args.command, context.json))
+            .interruptible(execute(store, args.command, &context))
             .await
     })
     .await
 }
 
-async fn execute(store: &Store, command: Command, json: bool) -> anyhow::Result<Exit> {
+async fn execute(store: &Store, command: Command, context: &Context) -> anyhow::Result<Exit> {
+    let json = context.json;
     let queue = |name: &str| store.inspected_queue(name);
     match command {
         Command::List => list(store, json).await?,
         Command::Work(_) => unreachable!("a worker opens the store itself"),
         Command::Configure(args) => {
             let (name, change) = args.read()?;
-            settings::change(store, &name, change, json).await?;
+            settings::change(store, &name, change, context).await?;
         }
         Command::Pause(args) => {
-            settings::change(store, &args.queue, SettingsChange::new().paused(true), json).await?;
+            settings::change(store, &args.queue, SettingsChange::new().paused(true), context).await?;
         }
         Command::Resume(args) => {
-            settings::change(store, &args.queue, SettingsChange::new().paused(false), json).await?;
+            settings::change(store, &args.queue, SettingsChange::new().paused(false), context).await?;
         }
         Command::Jobs { page, state } => jobs::list(store, page, state, json).await?,
         Command::Signal { job, name, value } => signal(store, job, &name, &value, json).await?,

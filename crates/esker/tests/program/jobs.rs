@@ -87,6 +87,18 @@ fn cj_23_the_error_of_a_timeout_has_the_programs_standard_error() {
 }
 
 #[test]
+fn cq_11_the_queue_of_a_hook_can_be_paused_before_its_first_job() {
+    let folder = Folder::new();
+    folder.write(
+        "esker.toml",
+        "[[hook]]\nname = 'bot'\nfilter = { kinds = [1] }\nexec = 'true'\n",
+    );
+    folder.ok(&words("queue enqueue q x"));
+    assert_eq!(folder.ok(&words("queue pause hook.bot")), "hook.bot: paused\n");
+    assert_eq!(folder.run(&words("queue pause hook.bit")).code, Some(1));
+}
+
+#[test]
 fn cq_11_a_switch_may_come_before_the_queue() {
     let folder = Folder::new();
     folder.ok(&words("queue enqueue q x"));

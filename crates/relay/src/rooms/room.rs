@@ -10,8 +10,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::{
     kinds::{
-        CREATE_INVITE, CREATE_ROOM, DELETE_ROOM, EDIT_METADATA, JOIN_ROOM, LEAVE_ROOM, PUT_USER, REMOVE_USER,
-        ROOM_ADMINS, ROOM_LISTS, ROOM_MEMBERS, ROOM_METADATA, ROOM_PINS, ROOM_ROLES,
+        CREATE_INVITE, DELETE_EVENT, DELETE_ROOM, JOIN_ROOM, LEAVE_ROOM, PUT_USER, REMOVE_USER, ROOM_ADMINS,
+        ROOM_CONTROL, ROOM_LISTS, ROOM_MEMBERS, ROOM_METADATA, ROOM_PINS, ROOM_ROLES,
     },
     lists::{List, Tags, tag},
 };
@@ -185,8 +185,8 @@ impl Room {
             CREATE_INVITE | JOIN_ROOM | LEAVE_ROOM => is_own(Some(event.pubkey())),
             _ => false,
         };
-        let describes =
-            matches!(kind, CREATE_ROOM | EDIT_METADATA | DELETE_ROOM) || ROOM_LISTS.contains(&kind);
+        // The lists could be rebuilt from the events that change them.
+        let describes = ROOM_CONTROL.contains(&kind) && kind != DELETE_EVENT || ROOM_LISTS.contains(&kind);
         Some(match kind {
             _ if is_about_reader => Rank::Stranger,
             CREATE_INVITE | JOIN_ROOM if event.any_long_tag(&mut |name, _| name == "code") => Rank::Moderator,

@@ -8,13 +8,13 @@ mod web;
 
 use std::{collections::HashSet, sync::Arc, time::Duration};
 
-use esker_coord_api::{Attempt, CancellationToken, Name, Queue, QueueOptions, WorkOptions};
-use esker_nostr::{Filter, Keys, nip19};
+use esker_coord_api::{Attempt, CancellationToken, JobError, Name, Queue, QueueOptions, WorkOptions};
+use esker_nostr::{Event, Filter, Keys, nip19};
 use tokio::sync::OnceCell;
 
 use self::web::Endpoint;
 use super::{Service, ServiceError};
-use crate::{error::Error, handlers::Handlers, identity::Signer, node::Node};
+use crate::{error::Error, handlers::Handlers, identity::Signer, node::Node, settings::Fate};
 
 /// The seconds after which a delivery that a stopped node had begun is tried again.
 const CLAIM_SECS: i64 = 15;
@@ -149,7 +149,8 @@ impl Hook {
         format!("hook {}", self.name)
     }
 
-    fn queue_name(&self) -> String {
+    /// The name of the queue that gets its jobs.
+    pub fn queue_name(&self) -> String {
         match &self.target {
             Target::Queue(queue) => queue.clone(),
             Target::Program(_) | Target::Web(_) => format!("hook.{}", self.name),
@@ -243,11 +244,36 @@ async fn work(hook: Arc<Hook>, handlers: Arc<Handlers>) -> Result<(), ServiceErr
         concurrency: hook.concurrency,
         ..WorkOptions::default()
     };
-    let deliver = async move |job: &Attempt| match &hook.target {
-        Target::Program(command) => program::deliver(&hook, command, &handlers, job).await,
-        Target::Web(Ok(endpoint)) => endpoint.deliver(&hook, job, handlers.node.clock.now()).await,
-        Target::Web(Err(_)) | Target::Queue(_) => unreachable!("such a hook has no worker"),
+    let deliver = async move |job: &Attempt| {
+        let delivered = deliver(&hook, &handlers, job).await;
+        delivered.inspect_err(|error| {
+            tracing::warn!(
+                error = error.text(),
+                "a delivery of the hook `{}` failed",
+                hook.name
+            )
+        })
     };
     queue.work(options, deliver, CancellationToken::new()).await?;
     Ok(())
+}
+
+async fn deliver(hook: &Hook, handlers: &Handlers, job: &Attempt) -> Result<(), JobError> {
+    let (node, now) = (&handlers.node, handlers.node.clock.now());
+    let is_banned = |event: Event| {
+        matches!(
+            node.settings().fate(&event, event.owner(), now),
+            Fate::Hidden { .. }
+        )
+    };
+    if Event::parse(job.payload.as_bytes()).is_ok_and(is_banned) {
+        return Err(JobError::fail(
+            "the event or its author was banned before the delivery",
+        ));
+    }
+    match &hook.target {
+        Target::Program(command) => program::deliver(hook, command, handlers, job).await,
+        Target::Web(Ok(endpoint)) => endpoint.deliver(hook, job, now).await,
+        Target::Web(Err(_)) | Target::Queue(_) => unreachable!("such a hook has no worker"),
+    }
 }

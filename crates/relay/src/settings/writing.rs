@@ -172,6 +172,12 @@ impl Settings {
         match self.standing(&writer) {
             Standing::Member => return Ok(()),
             Standing::Stranger if !self.limits_writers() || self.own_key == Some(author) => return Ok(()),
+            // The room refuses this unless the author is in it.
+            Standing::Stranger
+                if self.rules.has_rooms && event.kind() == kinds::LEAVE_ROOM && keys.is_some() =>
+            {
+                return Ok(());
+            }
             // Nothing removes a withdrawal, so a tag must not be enough to store one.
             Standing::Stranger if self.rules.accept_replies && !is_withdrawal(event.kind()) => {}
             _ => return blocked(),

@@ -28,6 +28,11 @@ pub(super) enum Fate {
 }
 
 impl JobError {
+    /// Returns the text that becomes the job's error, if it has one.
+    pub fn text(&self) -> Option<&str> {
+        self.text.as_deref()
+    }
+
     /// Retries the job after the default back-off.
     ///
     /// The message does not include the error's sources. For an [`Error`], pass its [`report`](Error::report).

@@ -5,6 +5,8 @@ use serde_json::json;
 
 use super::ensure_queue_exists;
 use crate::{
+    commands::serve::hooks,
+    context::Context,
     exit::Usage,
     output::{self, printable},
 };
@@ -100,11 +102,13 @@ pub(super) async fn change(
     store: &Store,
     name: &str,
     change: SettingsChange,
-    json: bool,
+    context: &Context,
 ) -> anyhow::Result<()> {
     let (queue, nothing) = (store.inspected_queue(name)?, SettingsChange::new());
     // A mistyped name must not look like a pause.
-    if [nothing, nothing.paused(true), nothing.paused(false)].contains(&change) {
+    if [nothing, nothing.paused(true), nothing.paused(false)].contains(&change)
+        && !hooks::has_queue(&context.config, name)
+    {
         ensure_queue_exists(store, name).await?;
     }
     let settings = if change == nothing {
@@ -112,7 +116,7 @@ pub(super) async fn change(
     } else {
         queue.configure(change).await?
     };
-    if json {
+    if context.json {
         output::line(json!(settings))?;
     } else if settings == QueueSettings::default() {
         output::line(format_args!("{}: no limits", printable(name)))?;

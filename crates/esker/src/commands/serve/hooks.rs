@@ -36,3 +36,10 @@ pub(super) fn configured(config: &Config) -> Result<Vec<Hook>, Usage> {
     };
     config.tables("hook").map(hook).collect()
 }
+
+/// True if a configured hook puts its jobs into this queue, which may have had none yet.
+pub(crate) fn has_queue(config: &Config, queue: &str) -> bool {
+    config
+        .tables("hook")
+        .any(|table| of(config, table).queue_name() == queue)
+}

@@ -20,9 +20,13 @@ use super::{
     nodes::{Engine, Nodes, community},
     person::{sorted, tags},
 };
-use crate::support::{config, id, key, memory, patiently, sign, text, until};
+use crate::{
+    administration::ask,
+    support::{config, id, key, memory, patiently, sign, text, until},
+};
 
 on_every_engine! {
+    relay_52_an_event_that_is_banned_while_its_job_waits_is_not_delivered,
     relay_52_each_match_becomes_one_job_also_while_the_relay_is_down,
     relay_52_a_hook_gets_private_events_only_if_its_filter_names_them,
     relay_52_a_program_answers_once_and_never_itself,
@@ -331,4 +335,34 @@ async fn relay_52_an_invalid_hook_keeps_the_relay_from_starting() {
         let error = builder.build(Arc::new(memory())).err().unwrap().to_string();
         assert!(error.contains(words), "{error}");
     }
+}
+
+async fn relay_52_an_event_that_is_banned_while_its_job_waits_is_not_delivered(engine: Engine) {
+    let hook = || Hook::program("bot", filter(r#"{"kinds":[1]}"#), answering(7, ""));
+    let mut nodes = Nodes::start(engine, move |builder| builder.hook(hook())).await;
+    let queue = nodes
+        .node(0)
+        .coordination()
+        .queue("hook.bot", QueueOptions::default())
+        .unwrap();
+    queue.pause().await.unwrap();
+    nodes.person(0, 1).await.does(1, &[]).await;
+    let mut ben = nodes.person(0, 2).await;
+    let wanted = id(&ben.does(1, &[]).await);
+    until(async || {
+        let queues = nodes.node(0).coordination().inspect().await.unwrap().queues;
+        queues.iter().any(|queue| queue.ready == 2)
+    })
+    .await;
+    // Each node knows of the ban before the queue goes on.
+    nodes.stop(1).await;
+    ask(nodes.relay(0), "banpubkey", json!([key(1)])).await;
+    nodes.resume(1).await;
+    queue.resume().await.unwrap();
+    assert_eq!(
+        dead(&nodes, "hook.bot", 1).await,
+        ["the event or its author was banned before the delivery"]
+    );
+    until(async || ben.count(json!({ "#e": [wanted] })).await["count"] == 1).await;
+    assert_eq!(ben.count(json!({ "kinds": [7] })).await["count"], 1);
 }

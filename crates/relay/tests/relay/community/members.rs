@@ -18,6 +18,7 @@ use crate::{
 };
 
 on_every_engine! {
+    relay_55_a_former_member_of_the_relay_can_still_leave_a_room,
     relay_53_of_200_who_race_on_two_nodes_for_10_uses_exactly_10_join,
     relay_53_a_key_joins_with_a_code_and_leaves,
     relay_53_guessing_codes_is_limited,
@@ -375,4 +376,22 @@ async fn relay_54_neither_a_ban_nor_an_undo_prolongs_a_membership_or_its_role(en
             .to_string()
             .contains("own key")
     );
+}
+
+async fn relay_55_a_former_member_of_the_relay_can_still_leave_a_room(engine: Engine) {
+    let nodes = Nodes::start(engine, |builder| {
+        community(builder).rules(|rules| rules.lists.only_allowed = true)
+    })
+    .await;
+    invite(&nodes, "code", |_| {}).await;
+    let (mut operator, mut ada) = (nodes.person(0, OPERATOR).await, nodes.person(0, 1).await);
+    operator.does(9007, &["h a", "private"]).await;
+    ada.does(28934, &["claim code"]).await;
+    ada.does(9021, &["h a"]).await;
+    ada.does(28936, &[]).await;
+    ada.cannot(9, &["h a"], "blocked").await;
+    ada.does(9022, &["h a"]).await;
+    assert_eq!(tags(&operator.list(39002, "a").await, "p"), [key(OPERATOR)]);
+    ada.cannot(9022, &["h a"], "not a member").await;
+    ada.cannot(9022, &[], "`h` tag").await;
 }

@@ -16,6 +16,7 @@ use crate::{
 };
 
 on_every_engine! {
+    relay_58_the_lists_of_a_hidden_room_cannot_be_rebuilt_from_its_events,
     relay_58_a_stranger_learns_nothing_of_a_private_room_by_any_path,
     relay_58_a_hidden_room_answers_like_none,
     relay_58_a_mirror_sends_what_a_stranger_sees_and_brings_nothing_into_a_room,
@@ -316,4 +317,18 @@ async fn relay_58_fault_9_a_removed_member_gets_nothing_later_on_any_node(engine
             );
         }
     }
+}
+
+async fn relay_58_the_lists_of_a_hidden_room_cannot_be_rebuilt_from_its_events(engine: Engine) {
+    let nodes = Nodes::start(engine, community).await;
+    let (mut ada, mut ben) = (nodes.person(0, 1).await, nodes.person(0, 2).await);
+    ada.does(9007, &["h a", "hidden"]).await;
+    ben.does(9021, &["h a"]).await;
+    let chat = ada.does(9, &["h a"]).await;
+    ada.does(9010, &["h a", &format!("e {}", id(&chat))]).await;
+    ben.does(9022, &["h a"]).await;
+    assert_eq!(
+        nodes.person(1, 3).await.find(json!({ "#h": ["a"] })).await,
+        Ok(vec![chat])
+    );
 }
