@@ -251,7 +251,7 @@ async fn work(hook: Arc<Hook>, handlers: Arc<Handlers>) -> Result<(), ServiceErr
                 error = error.text(),
                 "a delivery of the hook `{}` failed",
                 hook.name
-            )
+            );
         })
     };
     queue.work(options, deliver, CancellationToken::new()).await?;

@@ -222,12 +222,14 @@ async fn relay_67_pages_stop_counting_the_events_of_a_busy_author(engine: Engine
     let (nodes, browser) = start(engine).await;
     let relay = nodes.relay(0);
     // Ada has a profile already.
-    for (notes, button) in [
+    for (numbers, button) in [
         (1..2000, "Ban and hide 2,000 events"),
         (2000..2001, "Ban and hide over 2,000 events"),
     ] {
-        let notes: Vec<_> = notes.map(|number| sign(1, 1, &[], &number.to_string())).collect();
-        relay.store(&notes).await;
+        let events: Vec<_> = numbers
+            .map(|number| sign(1, 1, &[], &number.to_string()))
+            .collect();
+        relay.store(&events).await;
         has(
             &browser.read(relay, &format!("/author/{}", key(1))).await,
             &[button],
