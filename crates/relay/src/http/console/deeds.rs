@@ -25,7 +25,7 @@ pub(super) fn groups<'m>(action: &[&'m Made]) -> Vec<Vec<&'m Made>> {
     groups
 }
 
-/// Who did what.
+/// Describes an action in a sentence that names the operator.
 pub(super) fn sentence(people: &People, action: &[&Made]) -> Markup {
     let groups = groups(action);
     html! {
@@ -37,7 +37,7 @@ pub(super) fn sentence(people: &People, action: &[&Made]) -> Markup {
     }
 }
 
-/// What one change did.
+/// Describes a single change.
 pub(super) fn deed(people: &People, made: &Made) -> Markup {
     clause(people, &[made], true)
 }
