@@ -143,8 +143,9 @@ async fn open_engine(
                 open_file(config, (path, options), purpose, false)
             };
             let store = opened.with_context(|| format!("cannot open the store at {}", path.display()))?;
-            if exists && purpose == Purpose::Serving {
-                preload::start(path, config.integer("sqlite.preload_mib") << 20)?;
+            let preloaded = config.integer("sqlite.preload_mib") << 20;
+            if exists && purpose == Purpose::Serving && preloaded > 0 {
+                preload::start(path, preloaded)?;
             }
             if !exists && access == Access::Announce {
                 eprintln!("created a new store at {}", path.display());

@@ -113,13 +113,7 @@ async fn relay_67_an_action_is_listed_and_undone_whole_or_not_at_all(engine: Eng
     let relay = nodes.relay(0);
     ban(&browser, relay, 1000..1500).await;
     ban(&browser, relay, 2000..2300).await;
-    browser
-        .submit(
-            relay,
-            "/undo",
-            &form_of(&browser.html(relay, "/changes").await, "Undo"),
-        )
-        .await;
+    browser.undo(relay, "Undo").await;
     let page = browser.html(nodes.relay(1), "/changes").await;
     let oldest = page.split_once("500 authors").expect("the whole action").1;
     browser.submit(relay, "/undo", &form_of(oldest, "Undo")).await;
@@ -152,15 +146,7 @@ async fn relay_67_an_undo_says_what_it_has_left(engine: Engine) {
 async fn relay_67_joining_and_leaving_are_each_one_action(engine: Engine) {
     let (nodes, browser) = start(engine).await;
     let relay = nodes.relay(0);
-    let undo = async || {
-        browser
-            .submit(
-                relay,
-                "/undo",
-                &form_of(&browser.html(relay, "/changes").await, "Undo"),
-            )
-            .await
-    };
+    let undo = async || browser.undo(relay, "Undo").await;
     invite_ada(&nodes, &browser).await;
     undo().await;
     has(&browser.read(relay, "/members").await, &["1 member."]);
@@ -178,13 +164,7 @@ async fn relay_67_the_history_names_each_part_of_an_action(engine: Engine) {
     let relay = nodes.relay(0);
     ask(relay, "allowpubkey", json!([key(2), "a friend"])).await;
     ban(&browser, relay, 1..4).await;
-    browser
-        .submit(
-            relay,
-            "/undo",
-            &form_of(&browser.html(relay, "/changes").await, "Undo"),
-        )
-        .await;
+    browser.undo(relay, "Undo").await;
     for form in [
         "subject=role&entry=scribe&decision=text",
         "subject=right&entry=scribe&right=banevent&decision=allow",

@@ -53,6 +53,12 @@ impl Browser {
             .await
     }
 
+    /// Presses the first such button in the list of changes, and returns the text of the page that follows.
+    pub(super) async fn undo(&self, relay: &TestRelay, button: &str) -> String {
+        let form = form_of(&self.html(relay, "/changes").await, button);
+        self.submit(relay, "/undo", &form).await
+    }
+
     /// The status and the page.
     pub(super) async fn post(&self, relay: &TestRelay, path: &str, form: &str) -> (u16, String) {
         let (head, page) = send(relay, &format!("POST /admin{path} HTTP/1.1\r\n{}", self.0), form).await;

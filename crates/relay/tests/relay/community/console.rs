@@ -325,13 +325,7 @@ async fn relay_65_an_invite_is_a_link_and_a_member_leaves_with_their_roles(engin
         .post(relay, "/change", &form_of(&question, "Remove 1 member"))
         .await;
     friend.cannot(1, &[], "blocked").await;
-    browser
-        .post(
-            relay,
-            "/undo",
-            &form_of(&browser.html(relay, "/changes").await, "Undo"),
-        )
-        .await;
+    browser.undo(relay, "Undo").await;
     has(&browser.read(relay, "/members").await, &member);
 
     let question = browser.html(relay, &format!("/invites?delete={code}")).await;
@@ -488,13 +482,7 @@ async fn relay_67_many_bans_are_one_action_with_one_undo(engine: Engine) {
 
     // A later decision about one of them stays.
     ask(relay, "banpubkey", json!([key(1009), "the leader"])).await;
-    browser
-        .post(
-            relay,
-            "/undo",
-            &form_of(&browser.html(relay, "/changes").await, "Undo 9 of 10"),
-        )
-        .await;
+    browser.undo(relay, "Undo 9 of 10").await;
     has(
         &browser.sees(relay, "/changes", "10 events restored").await,
         &["lifted the ban on 9 authors"],
