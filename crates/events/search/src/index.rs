@@ -13,11 +13,13 @@ use tantivy::{
     Index, IndexReader, ReloadPolicy, Searcher, TantivyError,
     directory::{MmapDirectory, error::LockError},
     index::SegmentId,
+    indexer::IndexWriterOptions,
     tokenizer::TextAnalyzer,
 };
 
 use crate::{
     failed,
+    merging::BoundedMerges,
     schema::{DIVIDER, Divider, Fields},
     writer::Writer,
 };
@@ -170,8 +172,14 @@ impl EventIndex {
 
     /// The right to write the index, or `None` while another process has it.
     pub(crate) fn writer(&self, memory: usize) -> Result<Option<Writer>, Error> {
-        match self.index.writer_with_num_threads(1, memory) {
-            Ok(writer) => Writer::new(writer, self.fields, self.state()?).map(Some),
+        let options = IndexWriterOptions::builder()
+            .memory_budget_per_thread(memory)
+            .num_merge_threads(1);
+        match self.index.writer_with_options(options.build()) {
+            Ok(writer) => {
+                writer.set_merge_policy(Box::new(BoundedMerges));
+                Writer::new(writer, self.fields, self.state()?).map(Some)
+            }
             Err(TantivyError::LockFailure(LockError::LockBusy, _)) => Ok(None),
             Err(error) => Err(failed(error)),
         }

@@ -12,6 +12,7 @@
 
 mod checking;
 mod index;
+mod merging;
 mod query;
 mod ranking;
 mod reading;
