@@ -24,7 +24,7 @@ use tokio_postgres::{
 };
 
 use crate::{
-    Error, Options,
+    BY_INDEX, Error, Options, Planner,
     channel::postgres_name,
     error::Phase,
     pool::{Manager, Object, Pool},
@@ -146,7 +146,7 @@ impl Connections {
     /// Takes a connection out of the pool for good, for a statement without a time limit. The pool makes another in its
     /// place.
     pub(crate) async fn own_connection(&self) -> Result<ClientWrapper, Error> {
-        self.connection().await.map(Object::take)
+        Ok(Object::take(self.connection().await?).client)
     }
 
     /// Runs a statement that no transaction may contain. It takes as long as it takes, on a connection of its own.
@@ -176,8 +176,15 @@ impl Connections {
     }
 
     pub(crate) async fn connection_by(&self, deadline: Instant) -> Result<Object, Error> {
+        self.planned(Planner::Usual, deadline).await
+    }
+
+    async fn planned(&self, planner: Planner, deadline: Instant) -> Result<Object, Error> {
         match timeout_at(deadline, self.pool.get()).await {
-            Ok(Ok(connection)) => Ok(connection),
+            Ok(Ok(mut connection)) => {
+                connection.plan(planner);
+                Ok(connection)
+            }
             Ok(Err(PoolError::Backend(error))) => Err(error),
             Ok(Err(PoolError::Closed)) => Err(Error::Closed),
             Ok(Err(_)) | Err(_) => Err(self.timed_out(Phase::BeforeCommit)),
@@ -203,21 +210,47 @@ impl Connections {
         parameters: &[Parameter<'_>],
     ) -> Result<Vec<Row>, Error> {
         let begin = format!("{BEGIN} READ ONLY; {settings}");
+        self.read_within(limit, (Planner::Usual, Some(&begin)), template, parameters)
+            .await
+    }
+
+    /// As [`read`](Self::read), with a choice of the planner, and cancelled after `limit`.
+    pub(crate) async fn read_planned(
+        &self,
+        planner: Planner,
+        limit: Duration,
+        template: &str,
+        parameters: &[Parameter<'_>],
+    ) -> Result<Vec<Row>, Error> {
+        if self.sessions.is_some() {
+            return self
+                .read_within(limit, (planner, None), template, parameters)
+                .await;
+        }
+        let settings = if planner == Planner::ByIndex { BY_INDEX } else { "" };
+        self.read_with(settings, limit, template, parameters).await
+    }
+
+    async fn read_within(
+        &self,
+        limit: Duration,
+        (planner, begin): (Planner, Option<&str>),
+        template: &str,
+        parameters: &[Parameter<'_>],
+    ) -> Result<Vec<Row>, Error> {
         let mut is_second = false;
         loop {
-            let connection = self.connection().await?;
+            let connection = self.planned(planner, self.deadline()).await?;
             let deadline = Instant::now() + limit.min(self.timeout);
-            match self
-                .run_after(
-                    &begin,
-                    connection,
-                    template,
-                    parameters,
-                    deadline,
-                    Phase::BeforeCommit,
-                )
-                .await
-            {
+            let rows = self.run_on(
+                connection,
+                begin,
+                template,
+                parameters,
+                deadline,
+                Phase::BeforeCommit,
+            );
+            match rows.await {
                 Err(error) if error.is_lost_connection() && !is_second => is_second = true,
                 other => return other,
             }
@@ -257,8 +290,23 @@ impl Connections {
     ) -> Result<Vec<Row>, Error> {
         let deadline = self.deadline();
         let connection = self.connection_by(deadline).await?;
-        if self.sessions.is_none() {
-            return Box::pin(self.run_after(BEGIN, connection, template, parameters, deadline, phase)).await;
+        let begin = self.sessions.is_none().then_some(BEGIN);
+        self.run_on(connection, begin, template, parameters, deadline, phase)
+            .await
+    }
+
+    /// Runs a statement by itself, or in a transaction with this beginning.
+    async fn run_on(
+        &self,
+        connection: Object,
+        begin: Option<&str>,
+        template: &str,
+        parameters: &[Parameter<'_>],
+        deadline: Instant,
+        phase: Phase,
+    ) -> Result<Vec<Row>, Error> {
+        if let Some(begin) = begin {
+            return Box::pin(self.run_after(begin, connection, template, parameters, deadline, phase)).await;
         }
         match self.query(&connection, template, parameters, deadline).await {
             Some(answer) => answer.map_err(|error| failed(connection, error, phase)),
@@ -347,7 +395,7 @@ impl Connections {
 
     /// Cancels the running statement of a connection that did not answer in time, and closes the connection.
     pub(crate) fn give_up(&self, connection: Object, phase: Phase) -> Error {
-        self.cancel(Object::take(connection));
+        self.cancel(Object::take(connection).client);
         self.timed_out(phase)
     }
 

@@ -10,7 +10,7 @@ use esker_db_api::{Channel, WakeReceiver};
 use tokio_postgres::Row;
 
 use crate::{
-    Error, HeldTransaction, Options, Schema, Stats, WakeMode,
+    Error, HeldTransaction, Options, Planner, Schema, Stats, WakeMode,
     connections::{Connections, Parameter},
     conninfo::process_environment,
     indexes,
@@ -101,6 +101,20 @@ impl Database {
     ) -> Result<Vec<Row>, Error> {
         let connections = &self.shared().connections;
         connections.read_with(settings, limit, template, parameters).await
+    }
+
+    /// As [`read`](Self::read), with a choice of the planner, and cancelled after `limit`. Waiting for a connection does not count.
+    pub async fn read_planned(
+        &self,
+        planner: Planner,
+        limit: Duration,
+        template: &str,
+        parameters: &[Parameter<'_>],
+    ) -> Result<Vec<Row>, Error> {
+        let connections = &self.shared().connections;
+        connections
+            .read_planned(planner, limit, template, parameters)
+            .await
     }
 
     /// Runs a statement that commits by itself. `{schema}` in it becomes the schema's name.

@@ -1,9 +1,12 @@
 //! Makes the connections of the pool.
 
+use std::ops::Deref;
+
 use deadpool::managed::{self, Metrics, RecycleError, RecycleResult};
 use deadpool_postgres::ClientWrapper;
+use futures_util::FutureExt as _;
 
-use crate::{Error, target::Target};
+use crate::{Error, Planner, target::Target};
 
 /// All statements expect this level, whatever the database's default is (CX-13). Behind a pooler, each transaction names it.
 const ISOLATION: &str = r"default_transaction_isolation=read\ committed";
@@ -14,6 +17,30 @@ pub(crate) type Pool = managed::Pool<Manager>;
 
 /// A connection of the pool.
 pub(crate) type Object = managed::Object<Manager>;
+
+/// A client, and the state of its session.
+pub(crate) struct Connection {
+    pub(crate) client: ClientWrapper,
+    planner: Planner,
+}
+
+impl Connection {
+    /// Sets the planner for the next statements, without waiting for the server.
+    pub(crate) fn plan(&mut self, planner: Planner) {
+        if let Some(statements) = self.planner.change_to(planner) {
+            // The first poll queues them. If the connection has failed, the next statement says so.
+            let _pending = self.client.batch_execute(&statements).now_or_never();
+        }
+    }
+}
+
+impl Deref for Connection {
+    type Target = ClientWrapper;
+
+    fn deref(&self) -> &ClientWrapper {
+        &self.client
+    }
+}
 
 pub(crate) struct Manager {
     target: Target,
@@ -35,10 +62,10 @@ impl Manager {
 }
 
 impl managed::Manager for Manager {
-    type Type = ClientWrapper;
+    type Type = Connection;
     type Error = Error;
 
-    async fn create(&self) -> Result<ClientWrapper, Error> {
+    async fn create(&self) -> Result<Connection, Error> {
         let (client, connection) = Box::pin(self.target.connect()).await?;
         let driving = tokio::spawn(async move {
             if let Err(error) = connection.await {
@@ -52,10 +79,13 @@ impl managed::Manager for Manager {
                 return Err(Error::Pooler);
             }
         }
-        Ok(client)
+        Ok(Connection {
+            client,
+            planner: Planner::Usual,
+        })
     }
 
-    async fn recycle(&self, client: &mut ClientWrapper, _: &Metrics) -> RecycleResult<Error> {
+    async fn recycle(&self, client: &mut Connection, _: &Metrics) -> RecycleResult<Error> {
         if client.is_closed() {
             Err(RecycleError::message("the connection is closed"))
         } else {

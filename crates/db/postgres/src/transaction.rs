@@ -74,7 +74,7 @@ impl HeldTransaction {
     fn session(&self) -> Result<&ClientWrapper, Error> {
         // A lost connection has rolled the transaction back.
         let connection = self.connection.as_deref().filter(|client| !client.is_closed());
-        connection.ok_or_else(|| self.ended())
+        Ok(connection.ok_or_else(|| self.ended())?)
     }
 
     /// Gives [`Error::Closed`] after the handle was closed. The transaction itself goes on, so that work under way can end.

@@ -1,6 +1,8 @@
 //! Statements that the server keeps, and poolers that do not allow it.
 
-use esker_db_postgres::{Database, Options};
+use std::time::Duration;
+
+use esker_db_postgres::{BY_INDEX, Database, Error, Options, Planner, tokio_postgres::Row};
 use esker_testing::postgres::{self, Pooler};
 
 use crate::support::{NOTES, notes};
@@ -27,4 +29,31 @@ async fn cw_08_the_server_keeps_repeated_statements_unless_a_pooler_is_in_betwee
     assert!(kept_after_reads(&database.url()).await > 0);
     let pooler = Pooler::start(&database);
     assert_eq!(kept_after_reads(&pooler.url()).await, 0);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn cw_08_the_planner_settings_of_a_read_reach_no_other_work() {
+    const SETTINGS: &str = "SELECT md5(string_agg(setting, ' ' ORDER BY name)) FROM pg_settings \
+        WHERE category LIKE 'Query Tuning%' OR category LIKE 'Resource Usage%'";
+    let database = postgres::Database::new();
+    let pooler = Pooler::start(&database);
+    for (url, has_sessions) in [(database.url(), true), (pooler.url(), false)] {
+        let handle = Database::open(&url, Options::default(), &[NOTES]).await.unwrap();
+        let text = |rows: Result<Vec<Row>, Error>| rows.unwrap()[0].get::<_, String>(0);
+        let planned = async |planner| text(handle.read_planned(planner, Duration::MAX, SETTINGS, &[]).await);
+        let usual = text(handle.read(SETTINGS, &[]).await);
+        let by_index = text(handle.read_with(BY_INDEX, Duration::MAX, SETTINGS, &[]).await);
+        assert_ne!(usual, by_index);
+
+        assert_eq!(planned(Planner::ByIndex).await, by_index);
+        assert_eq!(planned(Planner::Any).await == by_index, has_sessions);
+        assert_eq!(text(handle.write(SETTINGS, &[]).await), usual);
+
+        assert_eq!(planned(Planner::ByIndex).await, by_index);
+        let mut transaction = handle.begin().await.unwrap();
+        assert_eq!(text(transaction.query(SETTINGS, &[]).await), usual);
+        transaction.rollback().await.unwrap();
+        assert_eq!(planned(Planner::Any).await, usual);
+        handle.close().await;
+    }
 }
