@@ -5,7 +5,7 @@ use std::{
     time::Duration,
 };
 
-use esker_db_postgres::{Database, Error};
+use esker_db_postgres::{Database, Error, Planner};
 use esker_events_api::{
     KindStats, Stats,
     keys::{Secret, id_order},
@@ -13,15 +13,11 @@ use esker_events_api::{
 use esker_nostr::{Canonical, EventFields, EventId, Filter, PublicKey};
 use tokio_postgres::{Row, types::Type};
 
-use crate::{BY_INDEX, parameters::Parameters};
+use crate::{parameters::Parameters, rows::with_ids};
 
 const SECRET: &str = "SELECT secret FROM {schema}.event_log";
 
 const READ_ONLY: &str = "SELECT current_setting('transaction_read_only') = 'on'";
-
-/// The beginnings of the events whose ids have these keys, with the whole id.
-const IDS: &str = "SELECT e.json FROM unnest($1) AS i (id_order) CROSS JOIN LATERAL (\
-    SELECT substring(json FOR 100) AS json FROM {schema}.events x WHERE x.id_order = i.id_order OFFSET 0) e";
 
 const KINDS: &str = "SELECT kind, events, bytes FROM {schema}.event_kinds WHERE events > 0 ORDER BY kind";
 
@@ -68,9 +64,14 @@ pub(crate) async fn is_read_only(database: &Database) -> Result<bool, Error> {
 pub(crate) async fn stored(database: &Database, ids: &[EventId]) -> Result<HashSet<EventId>, Error> {
     let keys: Vec<i64> = ids.iter().map(|id| id_order(*id)).collect();
     let rows = database
-        .read_with(BY_INDEX, Duration::MAX, IDS, &[(&keys, Type::INT8_ARRAY)])
+        .read_planned(
+            Planner::ByIndex,
+            Duration::MAX,
+            &with_ids(),
+            &[(&keys, Type::INT8_ARRAY)],
+        )
         .await?;
-    Ok(rows.iter().map(|row| Canonical::new(row.get(0)).id()).collect())
+    Ok(rows.iter().map(|row| Canonical::new(row.get(1)).id()).collect())
 }
 
 /// Events and bytes by kind, the oldest and newest time, and the size on disk.
@@ -160,7 +161,7 @@ pub(crate) async fn count(
             format!("SELECT ({sql}) WHERE NOT EXISTS (SELECT FROM {{schema}}.events WHERE expires <= {now})");
     }
     let rows = database
-        .read_with(BY_INDEX, limit, &sql, &parameters.list())
+        .read_planned(Planner::ByIndex, limit, &sql, &parameters.list())
         .await?;
     let count = rows
         .first()

@@ -186,8 +186,14 @@ impl Followed {
         }
     }
 
-    fn has_all_events(&self, path: Path, head: &Head) -> bool {
-        self.to.includes(head.read) && self.added[path.index as usize].last(path.number()) <= head.read.offset
+    /// The offset of the last new event of each path. In a loop of their own, these look-ups wait for the memory at the same time.
+    fn last_added(&self, merge: &Merge) -> Vec<i64> {
+        let added = &self.added[merge.index as usize];
+        let mut offsets = Vec::with_capacity(merge.values.len() * merge.kinds.len());
+        for &value in &merge.values {
+            offsets.extend(merge.paths_of(value).map(|path| added.last(path.number())));
+        }
+        offsets
     }
 
     /// The newest keys of the heads together, each once.
@@ -323,6 +329,26 @@ impl Heads {
         (log.as_ref().map(|log| log.to), merges.iter().map(keys).collect())
     }
 
+    /// The moment up to which the log was followed, if no change since `then` concerns these keys.
+    pub(crate) fn confirm(
+        &self,
+        merges: &[Merge],
+        found: &[Result<Vec<Key>, Lack>],
+        then: Moment,
+    ) -> Option<Moment> {
+        let log = self.log.read().unwrap_or_else(PoisonError::into_inner);
+        let log = log
+            .as_ref()
+            .filter(|log| log.to.includes(then) && found.iter().all(Result::is_ok))?;
+        let added = merges.iter().flat_map(|merge| log.last_added(merge));
+        let removed = found
+            .iter()
+            .flatten()
+            .flatten()
+            .map(|key| log.removed.last(key.id_order));
+        (added.chain(removed).max() <= Some(then.offset)).then_some(log.to)
+    }
+
     fn keys(&self, log: &Followed, merge: &Merge, steps: &mut usize) -> Result<Vec<Key>, Lack> {
         let mut known = Vec::with_capacity(merge.values.len());
         for &value in &merge.values {
@@ -335,12 +361,16 @@ impl Heads {
             known.push((value, heads));
         }
         let (mut heads, mut unknown) = (Vec::new(), Vec::new());
+        let mut last_added = log.last_added(merge).into_iter();
         for (value, own) in &known {
-            for path in merge.paths_of(*value) {
+            for (path, added) in merge.paths_of(*value).zip(&mut last_added) {
                 let head = own
                     .binary_search_by_key(&path.kind, |(kind, _)| *kind)
                     .map(|place| &own[place].1);
-                match head.ok().filter(|head| log.has_all_events(path, head)) {
+                match head
+                    .ok()
+                    .filter(|head| log.to.includes(head.read) && added <= head.read.offset)
+                {
                     Some(head) if head.keys.is_empty() && head.end == WHOLE => {}
                     Some(head) => heads.push((path, head)),
                     None => unknown.push(path),
@@ -369,7 +399,68 @@ impl Heads {
 
 #[cfg(test)]
 mod tests {
+    use esker_events_api::{Reason, Removal};
+    use esker_nostr::Keys;
+
     use super::*;
+
+    #[test]
+    fn store_f17_merged_keys_hold_until_a_change_concerns_them() {
+        let note = |seed, time| Arc::new(Keys::from_seed(seed).sign::<&str>(1, time, &[], ""));
+        let (own, read) = (note(1, 5), Moment { era: 1, offset: 1 });
+        let accepted = |event| {
+            Change::Accepted(Accepted {
+                offset: Some(2),
+                event,
+            })
+        };
+        let removed = |id| {
+            Change::Removed(Removal {
+                offset: 2,
+                id,
+                reason: Reason::Erased,
+                event: None,
+            })
+        };
+        let merges = [Merge {
+            index: Index::Authors,
+            values: vec![keys::author(own.pubkey())],
+            kinds: vec![1],
+            from: (i64::MAX, i64::MAX),
+            since: 0,
+            limit: 10,
+        }];
+        for (change, holds) in [
+            (accepted(note(2, 6)), true),
+            (removed(note(2, 6).id()), true),
+            (accepted(note(1, 6)), false),
+            (removed(own.id()), false),
+        ] {
+            let heads = Heads::new(1 << 20, Secret::from([7; 16]));
+            heads.begin_at(read);
+            let keys = [Key::of(&*own, 1)].into();
+            heads.keep(
+                Index::Authors,
+                merges[0].values[0],
+                vec![(
+                    1,
+                    Head {
+                        read,
+                        keys,
+                        end: WHOLE,
+                    },
+                )],
+            );
+            let (_, found) = heads.merge(&merges);
+            heads.follow(1, 2, &[change]);
+            assert_eq!(
+                heads.confirm(&merges, &found, read),
+                holds.then_some(Moment { offset: 2, ..read })
+            );
+            heads.begin_at(Moment { era: 2, ..read });
+            assert_eq!(heads.confirm(&merges, &found, read), None);
+        }
+    }
 
     #[test]
     fn store_k05_heads_with_the_same_events_take_a_bounded_number_of_steps() {

@@ -27,12 +27,7 @@ mod store;
 mod sums;
 mod writing;
 
+use esker_db_postgres::BY_INDEX;
 pub use esker_db_postgres::{Database, Options as DatabaseOptions};
 pub use schema::SCHEMA;
 pub use store::PostgresStore;
-
-/// The settings of every transaction. Statements find events by an index that has their order, whatever the statistics say:
-/// those of a table that has just been filled, or of an author who writes more than others, are wrong. So a statement has one plan for all
-/// values. For a large table the planner would start parallel workers, which takes longer than the work.
-const BY_INDEX: &str = "SET LOCAL enable_seqscan = off; SET LOCAL enable_bitmapscan = off; SET LOCAL jit = off; \
-    SET LOCAL plan_cache_mode = force_generic_plan; SET LOCAL max_parallel_workers_per_gather = 0";

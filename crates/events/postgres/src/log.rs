@@ -3,12 +3,12 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use esker_db_postgres::{Database, Error, HeldTransaction};
+use esker_db_postgres::{Database, Error, HeldTransaction, Planner};
 use esker_events_api::{Accepted, Change, Gap, LogPage, LogPosition, PageLimits, Reason, Removal};
 use esker_nostr::{EventFields, EventId, kind};
 use tokio_postgres::{Row, types::Type};
 
-use crate::{BY_INDEX, fail_over, writing::stored};
+use crate::{fail_over, writing::stored};
 
 /// The columns of a [`State`], and whether the server has failed over since. A database that was restored from a dump has other
 /// table numbers.
@@ -77,6 +77,11 @@ impl State {
     }
 }
 
+/// Runs a query of the log's only row.
+pub(crate) async fn read_row(database: &Database, sql: &str) -> Result<Vec<Row>, Error> {
+    database.read_planned(Planner::Any, Duration::MAX, sql, &[]).await
+}
+
 /// The row of the log in an answer.
 pub(crate) fn only_row(rows: &[Row]) -> Result<&Row, Error> {
     rows.first()
@@ -85,10 +90,10 @@ pub(crate) fn only_row(rows: &[Row]) -> Result<&Row, Error> {
 
 /// The state of the log. After a fail-over, the log is resumed first, so that its end is not behind any reader.
 pub(crate) async fn state(database: &Database) -> Result<State, Error> {
-    let mut rows = database.read(STATE, &[]).await?;
+    let mut rows = read_row(database, STATE).await?;
     // A role that may only read leaves this to the next write.
     if only_row(&rows)?.get(4) && fail_over::resume(database).await.is_ok() {
-        rows = database.read(STATE, &[]).await?;
+        rows = read_row(database, STATE).await?;
     }
     State::of(&rows)
 }
@@ -127,7 +132,12 @@ async fn next(
         (&bytes as _, Type::INT8),
     ];
     let rows = database
-        .read_with(BY_INDEX, Duration::MAX, &next_changes(changes), &parameters)
+        .read_planned(
+            Planner::ByIndex,
+            Duration::MAX,
+            &next_changes(changes),
+            &parameters,
+        )
         .await?;
     let state = State::of(&rows)?;
     let found = rows.iter().filter(|row| row.get::<_, Option<i64>>(3).is_some());
@@ -233,7 +243,7 @@ pub(crate) async fn accepted_at(
     let bytes = i64::try_from(bytes.max(1)).unwrap_or(i64::MAX);
     let parameters = [(&offsets as _, Type::INT8_ARRAY), (&bytes as _, Type::INT8)];
     let rows = database
-        .read_with(BY_INDEX, Duration::MAX, ACCEPTED_AT, &parameters)
+        .read_planned(Planner::ByIndex, Duration::MAX, ACCEPTED_AT, &parameters)
         .await?;
     let accepted = |row: &Row| {
         let event = stored::parse(Bytes::copy_from_slice(row.get(1)))?;
@@ -306,7 +316,7 @@ mod tests {
         let database = Database::open(&server.url(), Options::default(), &[SCHEMA])
             .await
             .unwrap();
-        let mut transaction = database.begin_with(BY_INDEX).await.unwrap();
+        let mut transaction = database.begin_with(crate::BY_INDEX).await.unwrap();
         let page = next_changes(&format!("{ACCEPTED_AND_REMOVED} {EPHEMERAL}"));
         for statement in [
             "INSERT INTO {schema}.events SELECT s, s, s, s, 1, NULL, NULL, 'x' FROM generate_series(1, 3000, 3) s",

@@ -2,7 +2,7 @@
 
 use std::{sync::Arc, time::Duration};
 
-use esker_db_postgres::Parameter;
+use esker_db_postgres::{Parameter, Planner};
 use esker_events_api::{
     BoxFuture, Error, PageLimits, Targets,
     quarantine::{Case, Destination, Held, Quarantine, address_key},
@@ -10,7 +10,7 @@ use esker_events_api::{
 use esker_nostr::{Event, EventId, PublicKey};
 use tokio_postgres::{Row, types::Type};
 
-use crate::{BY_INDEX, PostgresStore, store::error, writing::held::of_row};
+use crate::{PostgresStore, store::error, writing::held::of_row};
 
 const CASES: &str = "SELECT case_number, count(*) FROM {schema}.event_quarantine GROUP BY 1 ORDER BY 1";
 
@@ -30,7 +30,7 @@ impl PostgresStore {
     async fn look(&self, sql: &str, parameters: &[Parameter<'_>]) -> Result<Vec<Row>, Error> {
         let rows = self
             .database()
-            .read_with(BY_INDEX, Duration::MAX, sql, parameters);
+            .read_planned(Planner::ByIndex, Duration::MAX, sql, parameters);
         rows.await.map_err(error)
     }
 }

@@ -14,6 +14,21 @@ use crate::parameters::{Parameters, rows_of};
 /// The target of a vanish request: everything that its author owns.
 pub(crate) const EVERYTHING: i64 = 0;
 
+/// A subquery for the events whose `id_order` is `p.value`. Four indexes have this column, and while the table is small they all look
+/// equally good to Postgres. The order names the right one, and the array keeps Postgres from dropping the order.
+pub(crate) const WITH_ID: &str =
+    "(SELECT * FROM {schema}.events WHERE id_order = ANY (ARRAY[p.value]) ORDER BY id_order OFFSET 0)";
+
+/// A subquery for the events whose `address` is `p.value`. `OFFSET` keeps out the conditions that would suit other indexes.
+pub(crate) const AT_ADDRESS: &str = "(SELECT * FROM {schema}.events WHERE address = p.value OFFSET 0)";
+
+/// A query for the `seq` and the first bytes of the events whose `id_order` is among `$1`.
+pub(crate) fn with_ids() -> String {
+    format!(
+        "SELECT x.seq, substring(x.json FOR 100) FROM unnest($1) p (value) CROSS JOIN LATERAL {WITH_ID} x"
+    )
+}
+
 /// An index table, with its columns in the order of its index. The last one is the event's `seq`.
 pub(crate) struct Table {
     name: &'static str,

@@ -12,7 +12,7 @@ use esker_nostr::{Canonical, EventFields as _, EventId};
 use tokio_postgres::{Row, types::Type};
 
 use super::begin;
-use crate::writing::Writer;
+use crate::{rows::with_ids, writing::Writer};
 
 const COUNTER: &str = "SELECT last_offset, greatest(coalesce((SELECT max(seq) FROM {schema}.events), 0), \
     coalesce((SELECT max(seq) FROM {schema}.event_removals), 0)) FROM {schema}.event_log";
@@ -21,10 +21,6 @@ const SET_COUNTER: &str = "UPDATE {schema}.event_log SET last_offset = greatest(
 
 const REMOVALS: &str = "SELECT seq, id, reason, EXISTS (SELECT FROM {schema}.events e WHERE e.seq = r.seq) \
     FROM {schema}.event_removals r WHERE seq > $1 ORDER BY seq LIMIT 1000";
-
-/// The beginnings of the events whose ids have these keys, with the whole id.
-const STORED: &str = "SELECT e.seq, e.json FROM unnest($1) AS i (id_order) CROSS JOIN LATERAL (\
-    SELECT seq, substring(json FOR 100) AS json FROM {schema}.events x WHERE x.id_order = i.id_order OFFSET 0) e";
 
 /// Forgets the removals up to an offset, as those that are old. Readers that have not come so far begin again.
 const FORGET: &str = "WITH gone AS (DELETE FROM {schema}.event_removals WHERE seq <= $1) \
@@ -75,7 +71,7 @@ async fn stored(snapshot: &mut HeldTransaction, removals: &[Row]) -> Result<Hash
         .iter()
         .filter_map(|row| row.get::<_, &[u8]>(1).try_into().ok());
     let keys: Vec<i64> = ids.map(|id| id_order(EventId(id))).collect();
-    let rows = snapshot.query(STORED, &[(&keys, Type::INT8_ARRAY)]).await?;
+    let rows = snapshot.query(&with_ids(), &[(&keys, Type::INT8_ARRAY)]).await?;
     let event = |row: &Row| (Canonical::new(row.get(1)).id().0, row.get(0));
     Ok(rows.iter().map(event).collect())
 }

@@ -19,7 +19,7 @@ impl Call for Now {
 
     async fn run(database: &Database, calls: &[&Self]) -> Result<Vec<Option<Moment>>, Error> {
         let sql = format!("SELECT {ERA}, last_offset FROM {{schema}}.event_log");
-        let rows = database.read(&sql, &[]).await?;
+        let rows = log::read_row(database, &sql).await?;
         let row = log::only_row(&rows)?;
         let (era, offset): (Option<i64>, i64) = (row.get(0), row.get(1));
         Ok(vec![era.map(|era| Moment { era, offset }); calls.len()])

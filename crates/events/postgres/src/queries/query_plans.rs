@@ -73,6 +73,13 @@ async fn store_f09_the_walks_are_the_same_in_a_store_of_one_author() {
     check_walks(&EVENTS.replace("ELSE s % 300", "ELSE 0")).await;
 }
 
+#[tokio::test]
+async fn store_f09_plans_from_a_nearly_empty_store_hold_when_it_grows() {
+    for events in ["1", "60"] {
+        check_walks(&EVENTS.replace("60000", events)).await;
+    }
+}
+
 async fn check_walks(events: &str) {
     let server = postgres::Database::new();
     let database = database(&server, events).await;
@@ -162,6 +169,18 @@ fn store_f09_other_limits_and_longer_lists_need_no_other_statement() {
         ]
     };
     assert_eq!(statements(50, 21), statements(333, 501));
+}
+
+#[tokio::test]
+async fn store_f09_a_feed_reads_no_kind_further_back_than_its_limit_needs() {
+    let server = postgres::Database::new();
+    let database = database(&server, EVENTS).await;
+    let (range, mut parameters) = (Range::after(None, None, None).unwrap(), Parameters::default());
+    let feed = Walk::Authors((0..300).collect(), Some(vec![1, 6, 7])).feed(range, 100, &mut parameters);
+    let rows = database.read(&feed.unwrap(), &parameters.list()).await.unwrap();
+    let found: Vec<_> = rows.iter().map(|row| row.get::<_, Vec<i64>>(0).len()).collect();
+    assert_eq!(found, [100, 51, 51]);
+    database.close().await;
 }
 
 /// The rows of events that the session has read.

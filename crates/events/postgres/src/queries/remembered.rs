@@ -56,7 +56,10 @@ pub(super) async fn keys(
         let is_current = |followed: &Moment| followed.includes(now);
         if !reads.is_empty() || !followed.as_ref().is_some_and(is_current) {
             catch_up(writer, now).await;
-            (followed, found) = writer.heads.merge(merges);
+            followed = followed.and_then(|then| writer.heads.confirm(merges, &found, then));
+            if followed.is_none() {
+                (followed, found) = writer.heads.merge(merges);
+            }
         }
         let Some(followed) = followed.filter(is_current) else {
             break;

@@ -2,12 +2,12 @@
 
 use std::{sync::Arc, time::Duration};
 
-use esker_db_postgres::{Error, HeldTransaction};
+use esker_db_postgres::{Error, HeldTransaction, Planner};
 use esker_events_api::keys::Key;
 use tokio_postgres::Row;
 
 use crate::{
-    BY_INDEX, log,
+    log,
     parameters::Parameters,
     replicas::{End, Replica},
     writing::Writer,
@@ -114,7 +114,7 @@ impl Pool<'_> {
         let now = format!(
             "SELECT epoch # tableoid::bigint, last_offset, {ERA}, (timeline <> {{schema}}.timeline()) IS TRUE FROM {{schema}}.event_log"
         );
-        let rows = self.writer.database.read(&now, &[]).await?;
+        let rows = log::read_row(&self.writer.database, &now).await?;
         let now = log::only_row(&rows)?;
         let end = End {
             epoch: now.get(0),
@@ -137,9 +137,12 @@ impl Pool<'_> {
         self.route = Route::Primary;
         let database = &self.writer.database;
         match &parameters.list()[..] {
-            // It reads the log's only row, for which the settings would take longer than any plan.
-            [] => database.read(sql, &[]).await,
-            parameters => database.read_with(BY_INDEX, *self.left, sql, parameters).await,
+            [] => log::read_row(database, sql).await,
+            parameters => {
+                database
+                    .read_planned(Planner::ByIndex, *self.left, sql, parameters)
+                    .await
+            }
         }
     }
 }

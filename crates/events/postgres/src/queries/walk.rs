@@ -9,7 +9,7 @@ use esker_events_api::{Position, keys::Key};
 use crate::{
     heads::{Index, Merge, Path, SortKey},
     parameters::Parameters,
-    rows::{list_entry, list_rest},
+    rows::{AT_ADDRESS, WITH_ID, list_entry, list_rest},
 };
 
 /// The index and the values that a walk begins at.
@@ -79,15 +79,17 @@ const SAMPLE: usize = 48;
 /// The conditions that a row `x` is on the path `p`.
 const BY_AUTHOR: &str = "x.author = p.value AND x.kind = p.kind";
 const BY_TAG: &str = "x.tag = p.value AND x.kind = p.kind";
-const BY_ID: &str = "x.id_order = p.value";
+
+const EVENTS: &str = "{schema}.events";
+const TAGS: &str = "{schema}.event_tags";
 
 /// The kinds under a leading value, with one search for each. The order includes the time, which only the leading value's index
 /// has. In a store of mostly one author, Postgres would otherwise look for another among all events by kind.
 const KINDS_PRESENT: &str = "
     WITH RECURSIVE present AS (
-        (SELECT kind FROM {schema}.TABLE x WHERE x.LEADING = l.value ORDER BY kind, time LIMIT 1)
+        (SELECT kind FROM TABLE x WHERE x.LEADING = l.value ORDER BY kind, time LIMIT 1)
         UNION ALL
-        SELECT (SELECT x.kind FROM {schema}.TABLE x WHERE x.LEADING = l.value AND x.kind > p.kind ORDER BY x.kind, x.time LIMIT 1)
+        SELECT (SELECT x.kind FROM TABLE x WHERE x.LEADING = l.value AND x.kind > p.kind ORDER BY x.kind, x.time LIMIT 1)
         FROM present p WHERE p.kind IS NOT NULL
     ) SELECT kind FROM present WHERE kind IS NOT NULL";
 
@@ -202,15 +204,15 @@ impl Walk {
         let (from, id_order) = (parameters.bigint(from), parameters.bigint(id_order));
         let since = parameters.bigint(range.since);
         format!(
-            "SELECT x.time, x.id_order, x.seq{columns} FROM {{schema}}.{table} x WHERE {condition} \
+            "SELECT x.time, x.id_order, x.seq{columns} FROM {table} x WHERE {condition} \
              AND ({time}, x.id_order) <= ({from}, {id_order}) AND {time} >= {since} \
              ORDER BY {time} DESC {nulls}, x.id_order DESC"
         )
     }
 
     /// A query that picks the events of many authors out of the newest of each kind, or of all, for as long as that is faster than a look at every
-    /// author. It gives a row for each kind: the keys, and where the look ended if it found less than the limit. Postgres makes a
-    /// hash table of a subquery's values, and `IS TRUE` keeps it from making a join.
+    /// author. It gives a row for each kind: the keys, and where the look ended if it found less than the limit. No later kind
+    /// is read further back than that look. Postgres makes a hash table of a subquery's values, and `IS TRUE` keeps it from making a join.
     pub(crate) fn feed(&self, range: Range, limit: usize, parameters: &mut Parameters<'_>) -> Option<String> {
         let Self::Authors(authors, kinds) = self else {
             return None;
@@ -222,18 +224,30 @@ impl Walk {
         let enough = limit.saturating_mul(SAMPLE).div_ceil(2 * most);
         let [limit, most, enough] = [limit, most, enough].map(|number| parameters.size(number));
         let all = kinds.clone().map_or(Self::Time, Self::Kinds);
-        let (paths, condition) = all.paths(parameters).unwrap_or_else(one_path);
-        let rows = all.rows_with(", x.author", condition, range, parameters);
+        let condition = match kinds {
+            Some(kinds) => format!(
+                "x.kind = ({})[p.done + 1] AND x.time >= p.since",
+                parameters.kinds(kinds.iter().copied())
+            ),
+            None => "true".to_owned(),
+        };
+        let (paths, since) = (parameters.size(all.count_paths()), parameters.bigint(range.since));
+        let rows = all.rows_with(", x.author", &condition, range, parameters);
         let last = all.rows(&format!("{condition} AND f.found < {limit}"), range, parameters);
         let authors = parameters.bigints(authors.clone());
         let is_picked = format!("(author IN (SELECT unnest({authors}))) IS TRUE");
         Some(format!(
-            "SELECT f.times, f.id_orders, f.seqs, e.time, e.id_order FROM ({paths}) p CROSS JOIN LATERAL (\
+            "WITH RECURSIVE picked (done, since, times, id_orders, seqs, time, id_order) AS (\
+             SELECT 0, {since}, NULL::bigint[], NULL::bigint[], NULL::bigint[], NULL::bigint, NULL::bigint UNION ALL \
+             SELECT p.done + 1, CASE WHEN f.found = {limit} THEN f.oldest ELSE coalesce(e.time, p.since) END, \
+             f.times, f.id_orders, f.seqs, e.time, e.id_order FROM picked p CROSS JOIN LATERAL (\
              SELECT CASE WHEN count(*) = {enough} THEN {most} ELSE {SAMPLE} END AS most FROM (\
              SELECT FROM ({rows} LIMIT {SAMPLE}) s WHERE {is_picked} LIMIT {enough}) s) sample CROSS JOIN LATERAL (\
-             SELECT array_agg(time) AS times, array_agg(id_order) AS id_orders, array_agg(seq) AS seqs, count(*) AS found FROM (\
+             SELECT array_agg(time) AS times, array_agg(id_order) AS id_orders, array_agg(seq) AS seqs, \
+             count(*) AS found, min(time) AS oldest FROM (\
              SELECT * FROM ({rows} LIMIT sample.most) s WHERE {is_picked} LIMIT {limit}) s) f \
-             LEFT JOIN LATERAL ({last} OFFSET sample.most - 1 LIMIT 1) e ON true"
+             LEFT JOIN LATERAL ({last} OFFSET sample.most - 1 LIMIT 1) e ON true WHERE p.done < {paths}) \
+             SELECT times, id_orders, seqs, time, id_order FROM picked WHERE done > 0"
         ))
     }
 
@@ -264,8 +278,10 @@ impl Walk {
 
     fn table(&self) -> &'static str {
         match self {
-            Self::Tags(..) => "event_tags",
-            _ => "events",
+            Self::Tags(..) => TAGS,
+            Self::Ids(_) => WITH_ID,
+            Self::Addresses(_) => AT_ADDRESS,
+            _ => EVENTS,
         }
     }
 
@@ -290,10 +306,9 @@ impl Walk {
             Self::Time | Self::Lists(..) => return None,
             Self::Authors(authors, kinds) => (with_kinds("author", authors, kinds), BY_AUTHOR),
             Self::Tags(tags, kinds) => (with_kinds("tag", tags, kinds), BY_TAG),
-            Self::Ids(ids) => (format!("SELECT l.value FROM {}", leading(parameters, ids)), BY_ID),
-            Self::Addresses(addresses) => (
-                format!("SELECT l.value FROM {}", leading(parameters, addresses)),
-                "x.address = p.value",
+            Self::Ids(keys) | Self::Addresses(keys) => (
+                format!("SELECT l.value FROM {}", leading(parameters, keys)),
+                "true",
             ),
             Self::Kinds(kinds) => {
                 let kinds = parameters.kinds(kinds.iter().copied());
@@ -344,9 +359,9 @@ fn one_path() -> (String, &'static str) {
 /// A query for the newest keys of some paths of one index, each with the number of its path, as one row of arrays.
 pub(crate) fn heads(paths: &[Path], depth: usize, end: SortKey, parameters: &mut Parameters<'_>) -> String {
     let (table, condition) = match paths.first().map(|path| path.index) {
-        Some(Index::Authors) => ("events", BY_AUTHOR),
-        Some(Index::Tags) => ("event_tags", BY_TAG),
-        Some(Index::Ids) | None => ("events", BY_ID),
+        Some(Index::Authors) => (EVENTS, BY_AUTHOR),
+        Some(Index::Tags) => (TAGS, BY_TAG),
+        Some(Index::Ids) | None => (WITH_ID, "true"),
     };
     let values = parameters.bigints(paths.iter().map(|path| path.value).collect());
     let kinds = parameters.kinds(paths.iter().map(|path| path.kind));
@@ -355,7 +370,7 @@ pub(crate) fn heads(paths: &[Path], depth: usize, end: SortKey, parameters: &mut
     format!(
         "SELECT array_agg(w.time), array_agg(w.id_order), array_agg(w.seq), array_agg(p.number), NULL::int[] \
          FROM unnest({values}, {kinds}) WITH ORDINALITY p (value, kind, number) CROSS JOIN LATERAL (\
-         SELECT x.time, x.id_order, x.seq FROM {{schema}}.{table} x WHERE {condition} \
+         SELECT x.time, x.id_order, x.seq FROM {table} x WHERE {condition} \
          AND (x.time, x.id_order) >= ({time}, {id_order}) ORDER BY x.time DESC, x.id_order DESC LIMIT {depth}) w"
     )
 }

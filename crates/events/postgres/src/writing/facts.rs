@@ -10,7 +10,10 @@ use esker_events_api::{
 use esker_nostr::{Event, EventFields};
 
 use super::stored;
-use crate::{parameters::Parameters, rows::EVERYTHING};
+use crate::{
+    parameters::Parameters,
+    rows::{AT_ADDRESS, EVERYTHING, WITH_ID},
+};
 
 /// The number of requests that are read for an author and a target, newest first, because the newest decides. The others
 /// stand in for requests that only share its key.
@@ -39,10 +42,8 @@ pub(crate) async fn fetch(
     let (authors, targets) = (parameters.bigints(authors), parameters.bigints(targets));
     let sql = format!(
         "SELECT e.seq, e.json FROM (\
-           SELECT f.seq FROM unnest({ids}) AS i (id_order) CROSS JOIN LATERAL (\
-             SELECT seq FROM {{schema}}.events x WHERE x.id_order = i.id_order OFFSET 0) f \
-           UNION SELECT f.seq FROM unnest({addresses}) AS a (address) CROSS JOIN LATERAL (\
-             SELECT seq FROM {{schema}}.events x WHERE x.address = a.address OFFSET 0) f \
+           SELECT f.seq FROM unnest({ids}) AS p (value) CROSS JOIN LATERAL {WITH_ID} f \
+           UNION SELECT f.seq FROM unnest({addresses}) AS p (value) CROSS JOIN LATERAL {AT_ADDRESS} f \
            UNION SELECT f.seq FROM unnest({authors}, {targets}) AS r (author, target) CROSS JOIN LATERAL (\
              SELECT seq FROM {{schema}}.event_requests x WHERE x.author = r.author AND x.target = r.target \
              ORDER BY x.time DESC LIMIT {requests}) f\
