@@ -16,6 +16,10 @@ const SEARCH: u64 = esker_events::internal::SEARCH_MEMORY;
 /// SQLite walks through the writer's whole cache after each commit, so a larger one slows down writes.
 const WRITER_CACHE: u64 = 16 * MIB;
 
+/// Each commit empties the page caches of readers, so more memory serves better as the store's own cache. Pages are also read faster into
+/// buffers that the processor has cached.
+const READER_CACHE: u64 = MIB / 2;
+
 /// A cache that holds all pages that the batch of an import changes.
 const BATCH_CACHE: u64 = 32 * MIB;
 
@@ -47,7 +51,8 @@ impl Shares {
         );
         if purpose == Purpose::Events {
             // Commands read each event once, and write large batches.
-            shares.writer_cache = BATCH_CACHE.min(shares.writer_cache + shares.events);
+            shares.reader_cache = shares.events / 8 / readers as u64;
+            shares.writer_cache = BATCH_CACHE.min(shares.writer_cache + shares.events / 8 * 7);
             shares.events = 0;
         }
         shares.with_chosen_page_caches(config, readers as u64)
@@ -75,8 +80,7 @@ impl Shares {
         let writer_cache = WRITER_CACHE.min(caches / 8);
         let waiting_rows = most_rows.min(caches / 3 / WAITING_ROW_BYTES);
         let left = caches - writer_cache - waiting_rows * WAITING_ROW_BYTES;
-        // Each commit empties the readers' page caches, so most of the rest serves better as the store's own cache.
-        let reader_cache = left / 8 / readers;
+        let reader_cache = READER_CACHE.min(left / 8 / readers);
         Self {
             writer_cache,
             reader_cache,

@@ -32,11 +32,12 @@ pub(super) fn events(config: &Config, purpose: Purpose) -> Options {
     }
 }
 
-/// As [`events`]. A relay on PostgreSQL keeps no pages and no waiting rows, so its queries get all of the memory.
+/// As [`events`]. A relay on PostgreSQL keeps no pages and no waiting rows, so its caches get the memory, apart from a
+/// fifth for the buffers of its connections and for the gaps that evictions leave in the heap.
 pub(super) fn events_on_postgres(config: &Config, purpose: Purpose) -> Options {
     Options {
         cached_bytes: if purpose == Purpose::Serving {
-            caches(config)
+            caches(config) / 5 * 4
         } else {
             0
         },
@@ -105,7 +106,7 @@ mod tests {
             ..Sources::default()
         };
         let options = events_on_postgres(&Config::load(&sources).unwrap(), Purpose::Serving);
-        assert_eq!(options.cached_bytes, 210 << 20);
+        assert_eq!(options.cached_bytes, 168 << 20);
     }
 
     #[test]
