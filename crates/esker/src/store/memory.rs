@@ -51,8 +51,7 @@ impl Shares {
         );
         if purpose == Purpose::Events {
             // Commands read each event once, and write large batches.
-            shares.reader_cache = shares.events / 8 / readers as u64;
-            shares.writer_cache = BATCH_CACHE.min(shares.writer_cache + shares.events / 8 * 7);
+            shares.writer_cache = BATCH_CACHE.min(shares.writer_cache + shares.events);
             shares.events = 0;
         }
         shares.with_chosen_page_caches(config, readers as u64)
