@@ -5,6 +5,8 @@ use std::{collections::BTreeMap, panic::RefUnwindSafe};
 use esker_db_api::Counter;
 use parking_lot::Mutex;
 
+use crate::warning::Warning;
+
 /// Why an event was refused.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[repr(usize)]
@@ -179,6 +181,8 @@ pub struct Counters {
     pub reconciliations: Counter,
     /// Queries, counts and reconciliations that failed in the store.
     pub queries_failed: Counter,
+    /// The warning about them.
+    pub(crate) query_warning: Warning,
     /// Events removed because they had expired.
     pub expired: Counter,
     refused: [Counter; Refusal::ALL.len()],

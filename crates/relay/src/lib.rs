@@ -37,6 +37,7 @@ mod services;
 mod settings;
 mod text;
 mod url;
+mod warning;
 
 /// The version of axum that [`Builder::routes`] takes.
 pub use axum;

@@ -25,7 +25,7 @@ Examples:
   xdg-open \"$(esker admin)\"
   esker admin --url https://relay.example.com")]
 pub(crate) struct Admin {
-    /// The base URL of the relay's pages, if it differs from the configured one
+    /// The base URL of the relay's pages. Without it and `relay.url`, the link has the address of the leader
     #[arg(long, value_name = "URL")]
     url: Option<String>,
 }

@@ -1,10 +1,15 @@
 //! Accepts connections up to the limits, and turns the others away.
 
-use std::{io, net::SocketAddr, sync::Arc, time::Duration};
+use std::{
+    io,
+    net::SocketAddr,
+    sync::Arc,
+    time::{Duration, Instant},
+};
 
 use tokio::{
     net::{TcpListener, TcpSocket, TcpStream},
-    time::{Instant, sleep, timeout},
+    time::{sleep, timeout},
 };
 
 use super::{
@@ -12,13 +17,10 @@ use super::{
     proxies::Proxies,
     transport::websocket::UNSENT_MAX,
 };
-use crate::{client::Client, counters::Counters};
+use crate::{client::Client, counters::Counters, warning::Warning};
 
 /// The pause after a failed accept: without free descriptors it would fail again at once.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
-
-/// The time between two warnings about connections that cannot be accepted.
-const WARNING_PAUSE: Duration = Duration::from_mins(1);
 
 /// The bytes that the system buffers of a client until the relay reads them. Linux doubles this number.
 const UNREAD_MAX: usize = 256 << 10;
@@ -73,22 +75,21 @@ fn prepare(stream: &TcpStream) {
 /// and turn it away. Otherwise the client would wait without an answer.
 struct Reserve {
     socket: Option<TcpSocket>,
-    warned: Option<Instant>,
+    warning: Warning,
 }
 
 impl Reserve {
     fn new() -> Self {
         Self {
             socket: TcpSocket::new_v4().ok(),
-            warned: None,
+            warning: Warning::default(),
         }
     }
 
     /// Accepts a connection with the reserved descriptor after accepting failed. Returns it if descriptors are free again, and
     /// otherwise turns it away. The system reports too many open files even if no connection waits.
     async fn accept(&mut self, listener: &TcpListener, error: &io::Error) -> Option<(TcpStream, SocketAddr)> {
-        if self.warned.is_none_or(|warned| warned.elapsed() > WARNING_PAUSE) {
-            self.warned = Some(Instant::now());
+        if self.warning.is_due(Instant::now()) {
             tracing::warn!(%error, "cannot accept connections; is the open file limit too low?");
         }
         drop(self.socket.take());

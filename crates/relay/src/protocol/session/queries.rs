@@ -301,11 +301,15 @@ impl Session {
 
     /// Counts and logs a query that failed.
     pub(super) fn note_failure(&self, error: &Error) {
-        self.relay.node.counters.queries_failed.increment();
+        let counters = &self.relay.node.counters;
+        counters.queries_failed.increment();
         let client = self.client.address();
         match error {
             Error::OverBudget { .. } => tracing::debug!(%client, %error, "a query exceeded its time budget"),
-            error => tracing::warn!(%client, %error, "a query failed"),
+            _ if counters.query_warning.is_due(std::time::Instant::now()) => {
+                tracing::warn!(%client, %error, failed = counters.queries_failed.get(), "a query failed");
+            }
+            _ => tracing::debug!(%client, %error, "a query failed"),
         }
     }
 }
