@@ -3,9 +3,10 @@
 use std::{fs, path::Path};
 
 /// Each module may use only those before it.
-const LAYERS: [&str; 22] = [
+const LAYERS: [&str; 23] = [
     "identity",
     "client",
+    "warning",
     "counters",
     "error",
     "limits",
