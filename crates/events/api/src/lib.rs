@@ -7,6 +7,7 @@
 
 pub mod address;
 pub mod admission;
+pub mod cache;
 pub mod change;
 pub mod check;
 pub mod cursor;

@@ -5,10 +5,10 @@
 
 use bytes::Bytes;
 use esker_nostr::{Canonical, EventFields, EventId};
-use quick_cache::{Weighter, sync::Cache};
 
 use crate::{
     Accepted, Change,
+    cache::Cache,
     keys::{Key, id_order},
 };
 
@@ -21,43 +21,57 @@ pub struct Stored {
     pub expires: Option<i64>,
 }
 
-/// The bytes that an entry takes beside its JSON.
-const ENTRY: u64 = 300;
-
-#[derive(Clone)]
-struct Size;
-
-impl Weighter<i64, (Key, Stored)> for Size {
-    fn weight(&self, _: &i64, (_, stored): &(Key, Stored)) -> u64 {
-        ENTRY + stored.json.len() as u64
-    }
-}
+/// The numbers before an event's JSON: its time, its `seq`, whether it expires, and when.
+type Header = [[u8; 8]; 4];
 
 /// Events by the first 64 bits of their ids. Of events that share these, one is kept.
-pub struct Recent(Cache<i64, (Key, Stored), Size>);
+pub struct Recent(Cache);
 
 impl Recent {
     /// Keeps events up to a number of bytes.
     pub fn new(bytes: u64) -> Self {
-        let events = usize::try_from(bytes / 1024).unwrap_or(usize::MAX);
-        Self(Cache::with_weighter(events, bytes, Size))
+        Self(Cache::new(bytes))
     }
 
     /// The event with this key.
     pub fn get(&self, key: Key) -> Option<Stored> {
-        let (found, stored) = self.0.get(&key.id_order)?;
-        (found == key).then_some(stored)
+        self.read(key.id_order, |found, json, expires| {
+            (found == key).then(|| Stored {
+                json: Bytes::copy_from_slice(json),
+                expires,
+            })
+        })
     }
 
     /// The key of the event with this id.
     pub fn key_of(&self, id: EventId) -> Option<Key> {
-        let (key, stored) = self.0.get(&id_order(id))?;
-        (Canonical::new(&stored.json).id() == id).then_some(key)
+        self.read(id_order(id), |key, json, _| {
+            (Canonical::new(json).id() == id).then_some(key)
+        })
     }
 
-    /// Keeps an event. Others may be dropped for it.
-    pub fn keep(&self, key: Key, stored: Stored) {
-        self.0.insert(key.id_order, (key, stored));
+    fn read<T>(&self, id_order: i64, read: impl FnOnce(Key, &[u8], Option<i64>) -> Option<T>) -> Option<T> {
+        self.0.read(id_order, |value| {
+            let header: &Header = value.as_chunks().0.first_chunk()?;
+            let [time, seq, does_expire, expires] = header.map(i64::from_ne_bytes);
+            read(
+                Key { time, id_order, seq },
+                &value[size_of::<Header>()..],
+                (does_expire != 0).then_some(expires),
+            )
+        })
+    }
+
+    /// Keeps an event, unless there is no room. Others may be dropped for it.
+    pub fn keep(&self, key: Key, Stored { json, expires }: Stored) {
+        self.keep_copy(key, &json, expires);
+    }
+
+    /// Does the same for a borrowed event.
+    pub fn keep_copy(&self, key: Key, json: &[u8], expires: Option<i64>) {
+        let header: Header =
+            [key.time, key.seq, expires.is_some().into(), expires.unwrap_or(0)].map(i64::to_ne_bytes);
+        self.0.keep(key.id_order, &[header.as_flattened(), json]);
     }
 
     /// Keeps the events of changes, which subscribers are about to ask for.
@@ -68,18 +82,14 @@ impl Recent {
                 event,
             }) = change
             {
-                let stored = Stored {
-                    json: event.json().clone(),
-                    expires: event.expiration(),
-                };
-                self.keep(Key::of(&**event, *seq), stored);
+                self.keep_copy(Key::of(&**event, *seq), event.json(), event.expiration());
             }
         }
     }
 
     /// Drops an event.
     pub fn forget(&self, id: EventId) {
-        self.0.remove(&id_order(id));
+        self.0.forget(id_order(id));
     }
 
     /// Drops all events.

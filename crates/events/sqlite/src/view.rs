@@ -14,13 +14,7 @@ use crate::{
     columns::blob,
     event_cache::{Cached, EventCache},
     keys::{Key, Secret},
-    tag_index::{
-        Newest, TagCache,
-        heads::{Head, Heads},
-        removed::Removed,
-        runs::Runs,
-        slices::Slices,
-    },
+    tag_index::{Newest, TagCache, heads::Heads, removed::Removed, runs::Runs, slices::Slices},
     upkeep,
     vanishing::Vanishing,
 };
@@ -182,23 +176,12 @@ impl<'c> View<'c> {
         Ok(self.runs.get().expect("it was just set"))
     }
 
-    fn slices(&self) -> Result<&Slices, Error> {
+    pub(crate) fn slices(&self) -> Result<&Slices, Error> {
         Ok(&self.runs()?.slices)
     }
 
     pub(crate) fn heads(&self) -> &Heads {
         &self.tag_cache.heads
-    }
-
-    /// The head of a walk through the tag index, if it is known.
-    pub(crate) fn head(&self, tag: i64, kind: u16) -> Result<Option<Head>, Error> {
-        Ok(self.tag_cache.heads.get(self.slices()?, tag, kind))
-    }
-
-    /// Keeps a head that was read from this snapshot.
-    pub(crate) fn keep_head(&self, tag: i64, kind: u16, head: Head) -> Result<(), Error> {
-        self.tag_cache.heads.keep(self.slices()?, tag, kind, head);
-        Ok(())
     }
 }
 

@@ -27,8 +27,8 @@ pub(super) async fn of(
     keys: &[Key],
     bytes: usize,
 ) -> Result<Vec<Option<Stored>>, Error> {
-    let mut texts: Vec<_> = keys.iter().map(|key| recent.get(*key)).collect();
-    let mut missing: Vec<usize> = (0..keys.len()).filter(|index| texts[*index].is_none()).collect();
+    let mut texts = cached(recent, keys, bytes);
+    let mut missing: Vec<usize> = (0..texts.len()).filter(|index| texts[*index].is_none()).collect();
     let mut longest = bytes.saturating_mul(SLACK) / missing.len().max(1);
     while !missing.is_empty() {
         let mut parameters = Parameters::default();
@@ -47,7 +47,7 @@ pub(super) async fn of(
                         json: Bytes::copy_from_slice(json),
                         expires: row.get(3),
                     };
-                    recent.keep(keys[index], stored.clone());
+                    recent.keep_copy(keys[index], &stored.json, stored.expires);
                     texts[index] = Some(stored);
                 }
                 None if read < bytes => missing.push(index),
@@ -61,4 +61,34 @@ pub(super) async fn of(
         longest = usize::MAX;
     }
     Ok(texts)
+}
+
+/// Copies of the cached texts of the first keys: of all, or of enough to exceed `bytes`.
+fn cached(recent: &Recent, keys: &[Key], bytes: usize) -> Vec<Option<Stored>> {
+    let (mut texts, mut copied) = (Vec::with_capacity(keys.len()), 0);
+    for key in keys {
+        let text = recent.get(*key);
+        copied += text.as_ref().map_or(0, |text| text.json.len());
+        texts.push(text);
+        if copied > bytes {
+            break;
+        }
+    }
+    texts
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn store_f17_a_page_copies_only_the_cached_texts_that_it_needs() {
+        let recent = Recent::new(1 << 20);
+        let keys = [1, 2, 3, 4, 5].map(|id_order| Key { id_order, ..Key::TOP });
+        for key in &keys[1..] {
+            recent.keep_copy(*key, &[0; 1_000], None);
+        }
+        let lengths = [0, 1_500, 9_000].map(|bytes| cached(&recent, &keys, bytes).len());
+        assert_eq!(lengths, [2, 3, 5]);
+    }
 }

@@ -226,7 +226,7 @@ impl Merge {
             match next {
                 _ if progress.remaining[filter] == 0 => {}
                 Unbegun::Path(path) => {
-                    let mut walk = Walk::new(view, path, range, first_page, self.needs_ids)?;
+                    let mut walk = Walk::new(path, range, first_page, self.needs_ids);
                     self.add(filter, walk.next(view, cost)?, From::Walk(walk));
                 }
                 Unbegun::Tag(tag) => {

@@ -3,8 +3,6 @@
 //! Each page is read by a statement that runs to its end. One prepared statement therefore serves any number of walks,
 //! and no walk holds anything while its keys are used.
 
-use std::sync::Arc;
-
 use esker_db_sqlite::{
     Error,
     rusqlite::{self, Connection, Row, params_from_iter},
@@ -14,7 +12,7 @@ use crate::{
     keys::Key,
     tag_index::{
         self,
-        heads::{Head, OfKind, Overview},
+        heads::{LONG_HEAD, Listed, Page},
         rows::{IdRest, Mark, NO_REST, UNMARKED},
     },
     view::View,
@@ -239,7 +237,7 @@ fn key(row: &Row<'_>) -> Result<Key, rusqlite::Error> {
 }
 
 /// The most rows of a kind that an overview has.
-const RARE: u8 = 8;
+const RARE: usize = 8;
 /// An overview with more kinds than this is not kept.
 pub(crate) const USUAL_KINDS: usize = 64;
 
@@ -249,44 +247,38 @@ pub(crate) fn overview(
     tag: i64,
     most: usize,
     cost: &mut Cost,
-) -> Result<Option<Arc<Overview>>, Error> {
+) -> Result<Option<Vec<Listed>>, Error> {
     let runs = view.runs()?;
     if let Some(known) = view.heads().overview(&runs.slices, tag) {
         return Ok(Some(known));
     }
     let mut rows = runs.of_tag(tag_index::Row::first_of(tag))?;
     cost.statements += 1;
-    let mut overview = Overview::default();
+    let mut overview: Vec<Listed> = Vec::new();
+    let (mut kinds, mut first_of_kind) = (0, 0);
     while let Some(row) = rows.next()? {
         cost.rows += 1;
-        if overview.kinds.last().is_none_or(|last| last.kind != row.kind) {
-            if overview.kinds.len() == most {
+        if overview.last().is_none_or(|last| last.kind != row.kind) {
+            if kinds == most {
                 return Ok(None);
             }
-            let first = u32::try_from(overview.rows.len()).expect("each kind has few rows");
-            overview.kinds.push(OfKind {
-                kind: row.kind,
-                rows: 0,
-                first,
-                newest: row.key.time,
-            });
+            (kinds, first_of_kind) = (kinds + 1, overview.len());
         }
-        let of_kind = overview.kinds.last_mut().expect("it has this kind");
-        if of_kind.rows < RARE {
-            of_kind.rows += 1;
-            overview.rows.push((row.key, row.mark));
+        if overview.len() - first_of_kind < RARE {
+            overview.push(Listed {
+                key: row.key,
+                mark: row.mark,
+                kind: row.kind,
+                has_more: false,
+            });
         } else {
-            of_kind.rows = 0;
-            overview.rows.truncate(of_kind.first as usize);
+            overview.truncate(first_of_kind + 1);
+            overview[first_of_kind].has_more = true;
             rows.seek(row.below_kind());
         }
     }
-    overview.kinds.shrink_to_fit();
-    overview.rows.shrink_to_fit();
-    let overview = Arc::new(overview);
-    if overview.kinds.len() <= USUAL_KINDS {
-        view.heads()
-            .keep_overview(&runs.slices, tag, Arc::clone(&overview));
+    if kinds <= USUAL_KINDS {
+        view.heads().keep_overview(&runs.slices, tag, &overview);
     }
     Ok(Some(overview))
 }
@@ -300,55 +292,32 @@ pub(crate) struct Walk {
     range: Range,
     page: usize,
     /// The keys at hand, and the place of the next one among them.
-    read: Head,
+    read: Page,
     next: usize,
-    /// True while the keys at hand begin with the newest of the path.
-    is_head: bool,
     /// The rest of the id of each key at hand, if that is needed. Heads do not have it.
     ids: Option<Vec<IdRest>>,
 }
 
 const LARGEST_PAGE: usize = 2_048;
-/// A head with this many keys grows no further.
-const LONG_HEAD: usize = 512;
 
 impl Walk {
-    pub(crate) fn new(
-        view: &View<'_>,
-        path: Path,
-        range: Range,
-        first_page: usize,
-        needs_ids: bool,
-    ) -> Result<Self, Error> {
-        let head = match path {
-            Path::Tag { tag, kind } if !needs_ids => {
-                view.head(tag, kind)?.filter(|head| head.floor <= range.below)
-            }
-            _ => None,
-        };
-        let is_head = head.is_some() || range.below == Key::TOP && !needs_ids;
-        let read = head.unwrap_or_else(|| Head {
-            keys: Arc::default(),
-            floor: range.below,
-        });
-        Ok(Self {
+    pub(crate) fn new(path: Path, range: Range, first_page: usize, needs_ids: bool) -> Self {
+        Self {
             path,
             range,
             page: first_page.clamp(1, LARGEST_PAGE),
-            next: read
-                .keys
-                .iter()
-                .take_while(|(key, _)| *key >= range.below)
-                .count(),
-            read,
-            is_head,
+            read: Page {
+                keys: Vec::new(),
+                floor: range.below,
+            },
+            next: 0,
             ids: needs_ids.then(Vec::new),
-        })
+        }
     }
 
     pub(crate) fn next(&mut self, view: &View<'_>, cost: &mut Cost) -> Result<Option<Lead>, Error> {
         loop {
-            if self.next == self.read.keys.len() && self.read.floor > self.range.floor() {
+            while self.next == self.read.keys.len() && self.read.floor > self.range.floor() {
                 self.read_page(view, cost)?;
             }
             let key = self.read.keys.get(self.next).copied();
@@ -382,29 +351,27 @@ impl Walk {
     }
 
     fn read_page(&mut self, view: &View<'_>, cost: &mut Cost) -> Result<(), Error> {
-        self.is_head &= self.next < LONG_HEAD;
-        if !self.is_head {
-            self.next = 0;
-        }
-        let mut keys = self.read.keys[..self.next].to_vec();
-        let rest = Range {
-            below: self.read.floor,
-            ..self.range
+        let below = self.read.floor;
+        let head = match self.path {
+            Path::Tag { tag, kind } if self.ids.is_none() => Some((view.slices()?, (tag, kind))),
+            _ => None,
         };
+        self.next = 0;
+        if let Some(known) = head.and_then(|(slices, path)| view.heads().page(slices, path, below)) {
+            self.read = known;
+            return Ok(());
+        }
+        let (rest, keys) = (Range { below, ..self.range }, &mut self.read.keys);
+        keys.clear();
         self.ids.iter_mut().for_each(Vec::clear);
         read_keys(view, self.path, rest, self.page, cost, |key, mark, id_rest| {
             keys.push((key, mark));
             self.ids.iter_mut().for_each(|ids| ids.push(*id_rest));
         })?;
-        let end_of_full_page = keys.get(self.next + self.page - 1).map(|(key, _)| *key);
-        self.read = Head {
-            floor: end_of_full_page.unwrap_or(rest.floor()),
-            keys: keys.into(),
-        };
-        self.page = (self.page * 4).min(if self.is_head { LONG_HEAD } else { LARGEST_PAGE });
-        match self.path {
-            Path::Tag { tag, kind } if self.is_head => view.keep_head(tag, kind, self.read.clone()),
-            _ => Ok(()),
-        }
+        let end_of_full_page = keys.get(self.page - 1).map(|(key, _)| *key);
+        self.read.floor = end_of_full_page.unwrap_or(rest.floor());
+        let is_head = head.is_some_and(|(slices, path)| view.heads().extend(slices, path, below, &self.read));
+        self.page = (self.page * 4).min(if is_head { LONG_HEAD } else { LARGEST_PAGE });
+        Ok(())
     }
 }

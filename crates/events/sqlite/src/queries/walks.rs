@@ -86,19 +86,20 @@ impl Walks {
             return Ok(());
         };
         let is_asked = |kind: u16| kinds.is_none_or(|kinds| kinds.binary_search(&kind).is_ok());
-        for own in overview.kinds.iter().filter(|own| is_asked(own.kind)) {
-            let path = Path::Tag { tag, kind: own.kind };
-            if own.rows == 0 {
-                self.paths.push((
-                    path,
-                    Key {
-                        time: own.newest,
-                        ..Key::TOP
-                    },
-                ));
-            } else if own.newest >= range.since {
-                let rows = &overview.rows[own.first as usize..][..own.rows.into()];
-                self.leads.extend(rows.iter().map(|row| path.lead(*row)));
+        let of_kinds = overview.chunk_by(|a, b| a.kind == b.kind);
+        for rows in of_kinds.filter(|rows| is_asked(rows[0].kind)) {
+            let (path, time) = (
+                Path::Tag {
+                    tag,
+                    kind: rows[0].kind,
+                },
+                rows[0].key.time,
+            );
+            if rows[0].has_more {
+                self.paths.push((path, Key { time, ..Key::TOP }));
+            } else if time >= range.since {
+                self.leads
+                    .extend(rows.iter().map(|row| path.lead((row.key, row.mark))));
             }
         }
         Ok(())
@@ -124,7 +125,7 @@ impl Walks {
         while count + self.leads.len() < most {
             if let Some(&(path, _)) = self.paths.get(counted_paths) {
                 let page = COUNTED_PAGE.min(most - count);
-                let mut walk = Walk::new(view, path, range, page, false)?;
+                let mut walk = Walk::new(path, range, page, false);
                 while count < most && walk.next(view, cost)?.is_some() {
                     count += 1;
                 }

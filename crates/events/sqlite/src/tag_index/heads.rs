@@ -2,110 +2,215 @@
 //!
 //! Each is kept with the stamp of its slice. So it holds for every snapshot with that stamp, also if other processes write.
 
-use std::sync::Arc;
-
-use quick_cache::{Weighter, sync::Cache};
+use esker_events_api::cache::Cache;
 
 use crate::{
     keys::Key,
-    tag_index::{rows::Mark, slices::Slices},
+    tag_index::{
+        rows::{Mark, UNMARKED},
+        slices::Slices,
+    },
 };
 
-/// The beginning of a walk through one kind of a tag.
-#[derive(Debug, Clone)]
-pub(crate) struct Head {
+/// A head with this many keys grows no further.
+pub(crate) const LONG_HEAD: usize = 512;
+/// The most keys that a walk copies from a head at a time.
+const COPIED: usize = 64;
+
+/// A stretch of a walk.
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) struct Page {
     /// The keys with their marks, newest first.
-    pub(crate) keys: Arc<[(Key, Mark)]>,
+    pub(crate) keys: Vec<(Key, Mark)>,
     /// All further keys are below this one.
     pub(crate) floor: Key,
 }
 
-/// All kinds of a tag.
-#[derive(Debug, Default)]
-pub(crate) struct Overview {
-    pub(crate) kinds: Vec<OfKind>,
-    /// All rows of the kinds that have few.
-    pub(crate) rows: Vec<(Key, Mark)>,
-}
-
-/// A kind of an [`Overview`]. It is small, because a feed reads those of hundreds of authors.
+/// A row in the overview of a tag. That has all rows of the kinds that have few, and the newest of each other kind.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct OfKind {
+pub(crate) struct Listed {
+    pub(crate) key: Key,
+    pub(crate) mark: Mark,
     pub(crate) kind: u16,
-    /// The number of its rows in the overview, which is 0 if it has many.
-    pub(crate) rows: u8,
-    /// The place of the first.
-    pub(crate) first: u32,
-    /// The time of its newest row.
-    pub(crate) newest: i64,
+    /// True if the further rows of its kind are left out.
+    pub(crate) has_more: bool,
 }
 
-#[derive(Debug, Clone)]
-enum Entry {
-    Head(Head),
-    Overview(Arc<Overview>),
-}
+/// A row in the cache.
+type Packed = [[u8; 8]; 4];
 
-/// A tag, and the kind of a head.
-type Name = (i64, Option<u16>);
+impl Listed {
+    fn pack(self) -> Packed {
+        let Key { time, id_order, seq } = self.key;
+        let ([m0, m1], [k0, k1]) = (self.mark.to_ne_bytes(), self.kind.to_ne_bytes());
+        let rest = [m0, m1, k0, k1, self.has_more.into(), 0, 0, 0];
+        [
+            time.to_ne_bytes(),
+            id_order.to_ne_bytes(),
+            seq.to_ne_bytes(),
+            rest,
+        ]
+    }
 
-/// The bytes that an entry takes beside its keys.
-const ENTRY: u64 = 180;
-
-#[derive(Clone)]
-struct Size;
-
-impl Weighter<Name, (i64, Entry)> for Size {
-    fn weight(&self, _: &Name, (_, entry): &(i64, Entry)) -> u64 {
-        let keys = match entry {
-            Entry::Head(head) => size_of_val(&*head.keys),
-            Entry::Overview(overview) => 64 + size_of_val(&*overview.rows) + size_of_val(&*overview.kinds),
-        };
-        ENTRY + keys as u64
+    fn unpack(&[key @ .., [m0, m1, k0, k1, has_more, ..]]: &Packed) -> Self {
+        let [time, id_order, seq] = key.map(i64::from_ne_bytes);
+        Self {
+            key: Key { time, id_order, seq },
+            mark: Mark::from_ne_bytes([m0, m1]),
+            kind: u16::from_ne_bytes([k0, k1]),
+            has_more: has_more != 0,
+        }
     }
 }
 
-/// Heads and overviews, each with the stamp of its slice.
+/// Overviews of tags, and the beginnings of walks through one kind of a tag, their *heads*. Each value begins with its [`label`], and the
+/// last row of a head is its floor.
 #[derive(Debug)]
-pub(crate) struct Heads(Cache<Name, (i64, Entry), Size>);
+pub(crate) struct Heads(Cache);
 
 impl Heads {
     /// Keeps them up to a number of bytes.
     pub(crate) fn new(bytes: u64) -> Self {
-        let heads = usize::try_from(bytes / ENTRY).unwrap_or(usize::MAX);
-        Self(Cache::with_weighter(heads, bytes, Size))
+        Self(Cache::new(bytes))
     }
 
-    fn entry(&self, slices: &Slices, name: Name) -> Option<Entry> {
-        let (stamp, entry) = self.0.get(&name)?;
-        (stamp == slices.stamp_of(name.0)).then_some(entry)
+    /// The next keys below a key, if the head in a snapshot with these slices reaches there.
+    pub(crate) fn page(&self, slices: &Slices, (tag, kind): (i64, u16), below: Key) -> Option<Page> {
+        self.0.read(head_key(tag, kind), |value| {
+            let (rows, floor) = head(value, slices, tag).filter(|(_, floor)| *floor < below)?;
+            let rows = &rows[rows.partition_point(|row| Listed::unpack(row).key >= below)..];
+            let copied = rows.iter().take(COPIED).map(Listed::unpack);
+            let keys: Vec<_> = copied.map(|row| (row.key, row.mark)).collect();
+            let floor = if rows.len() > COPIED {
+                keys[COPIED - 1].0
+            } else {
+                floor
+            };
+            Some(Page { keys, floor })
+        })
     }
 
-    /// The head in a snapshot with these slices, if it is known.
-    pub(crate) fn get(&self, slices: &Slices, tag: i64, kind: u16) -> Option<Head> {
-        match self.entry(slices, (tag, Some(kind)))? {
-            Entry::Head(head) => Some(head),
-            Entry::Overview(_) => None,
+    /// Adds the page that was read below a key to the head. Returns `false` if the head does not end there, or is long enough.
+    pub(crate) fn extend(&self, slices: &Slices, (tag, kind): (i64, u16), below: Key, page: &Page) -> bool {
+        let known = if below == Key::TOP {
+            Some(Vec::new())
+        } else {
+            self.0.read(head_key(tag, kind), |value| {
+                let (rows, floor) = head(value, slices, tag)?;
+                (floor == below && rows.len() < LONG_HEAD).then(|| rows.to_vec())
+            })
+        };
+        let Some(mut rows) = known else { return false };
+        for (key, mark) in page.keys.iter().copied().chain([(page.floor, UNMARKED)]) {
+            let row = Listed {
+                key,
+                mark,
+                kind,
+                has_more: false,
+            };
+            rows.push(row.pack());
         }
+        self.keep(head_key(tag, kind), slices, tag, &rows);
+        true
     }
 
     /// The overview in a snapshot with these slices, if it is known.
-    pub(crate) fn overview(&self, slices: &Slices, tag: i64) -> Option<Arc<Overview>> {
-        match self.entry(slices, (tag, None))? {
-            Entry::Overview(overview) => Some(overview),
-            Entry::Head(_) => None,
-        }
-    }
-
-    /// Keeps a head that was read from a snapshot with these slices.
-    pub(crate) fn keep(&self, slices: &Slices, tag: i64, kind: u16, head: Head) {
-        self.0
-            .insert((tag, Some(kind)), (slices.stamp_of(tag), Entry::Head(head)));
+    pub(crate) fn overview(&self, slices: &Slices, tag: i64) -> Option<Vec<Listed>> {
+        self.0.read(tag, |value| {
+            Some(rows(value, slices, tag)?.iter().map(Listed::unpack).collect())
+        })
     }
 
     /// Keeps an overview that was read from a snapshot with these slices.
-    pub(crate) fn keep_overview(&self, slices: &Slices, tag: i64, overview: Arc<Overview>) {
-        self.0
-            .insert((tag, None), (slices.stamp_of(tag), Entry::Overview(overview)));
+    pub(crate) fn keep_overview(&self, slices: &Slices, tag: i64, overview: &[Listed]) {
+        let rows: Vec<_> = overview.iter().copied().map(Listed::pack).collect();
+        self.keep(tag, slices, tag, &rows);
+    }
+
+    fn keep(&self, key: i64, slices: &Slices, tag: i64, rows: &[Packed]) {
+        let rows = rows.as_flattened().as_flattened();
+        self.0.keep(key, &[label(slices, tag).as_flattened(), rows]);
+    }
+}
+
+/// It differs for each kind of a tag, and from the key of the overview, which is the tag itself.
+fn head_key(tag: i64, kind: u16) -> i64 {
+    tag ^ ((i64::from(kind) + 1) << 16)
+}
+
+/// Tells apart the tags that share a key, and the states of a slice.
+fn label(slices: &Slices, tag: i64) -> [[u8; 8]; 2] {
+    [tag, slices.stamp_of(tag)].map(i64::to_ne_bytes)
+}
+
+/// The rows of a value in the cache, if they hold for this tag and snapshot.
+fn rows<'v>(value: &'v [u8], slices: &Slices, tag: i64) -> Option<&'v [Packed]> {
+    Some(
+        value
+            .as_chunks()
+            .0
+            .strip_prefix(&label(slices, tag))?
+            .as_chunks()
+            .0,
+    )
+}
+
+/// The same for a head, with its floor.
+fn head<'v>(value: &'v [u8], slices: &Slices, tag: i64) -> Option<(&'v [Packed], Key)> {
+    let (floor, rows) = rows(value, slices, tag)?.split_last()?;
+    Some((rows, Listed::unpack(floor).key))
+}
+
+#[cfg(test)]
+mod tests {
+    use std::ops::Range;
+
+    use esker_db_sqlite::rusqlite::Connection;
+
+    use super::*;
+
+    const PATH: (i64, u16) = (5, 0);
+
+    fn key(time: i64) -> Key {
+        Key {
+            time,
+            id_order: -2,
+            seq: 3,
+        }
+    }
+
+    fn page(times: Range<i64>) -> Page {
+        Page {
+            floor: key(times.start),
+            keys: times.rev().map(|time| (key(time), 258)).collect(),
+        }
+    }
+
+    /// A cache with a head for the times from 990 to 999.
+    fn heads() -> (Slices, Heads) {
+        let sql = Connection::open_in_memory().unwrap();
+        sql.execute_batch(crate::SCHEMA.tables).unwrap();
+        let (slices, heads) = (Slices::read(&sql).unwrap(), Heads::new(1 << 20));
+        assert!(heads.extend(&slices, PATH, Key::TOP, &page(990..1_000)));
+        (slices, heads)
+    }
+
+    #[test]
+    fn store_f17_a_head_grows_without_gaps_and_is_copied_in_pages() {
+        let (slices, heads) = heads();
+        let extended = [900..980, 400..990, 0..400]
+            .map(|times| heads.extend(&slices, PATH, key(times.end), &page(times)));
+        assert_eq!(extended, [false, true, false]);
+        assert_eq!(heads.page(&slices, PATH, Key::TOP), Some(page(936..1_000)));
+        assert_eq!(heads.page(&slices, PATH, key(410)), Some(page(400..410)));
+        assert_eq!(heads.page(&slices, PATH, key(400)), None);
+    }
+
+    #[test]
+    fn store_f17_tags_that_share_a_key_in_the_cache_do_not_share_rows() {
+        let ((slices, heads), shared) = (heads(), head_key(PATH.0, PATH.1));
+        assert!(heads.overview(&slices, PATH.0).is_none());
+        assert!(heads.overview(&slices, shared).is_none());
+        assert_eq!(heads.page(&slices, (head_key(shared, 7), 7), Key::TOP), None);
     }
 }

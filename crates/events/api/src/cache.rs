@@ -1,0 +1,269 @@
+//! A cache of byte strings, packed into segments of one size that are used again in turn (STORE-F17).
+//!
+//! A cache with an allocation for each value cannot use the memory of evicted reactions for articles, so it outgrows its budget whenever
+//! the queries change. Readers copy what they need, so a slow client holds no segment.
+
+use std::{
+    collections::{HashMap, VecDeque},
+    fmt,
+    sync::{Mutex, MutexGuard, PoisonError},
+};
+
+use quick_cache::DefaultHashBuilder;
+
+/// The cache has a shard, with a lock of its own, for so many bytes.
+const SHARD: usize = 4 << 20;
+const MOST_SHARDS: usize = 256;
+/// The size of a segment. A larger value is not kept.
+const SEGMENT: usize = 256 << 10;
+/// A value outlasts a turn of its segment for each use, up to this many. So one scan does not evict the popular values.
+const MOST_USES: u8 = 3;
+/// The bytes before a value: its key and its length.
+const HEADER: usize = 8 + size_of::<usize>();
+
+/// Values by keys whose last bits are random.
+pub struct Cache(Box<[Mutex<Shard>]>);
+
+impl Cache {
+    /// Takes up to a number of bytes, as it fills.
+    pub fn new(bytes: u64) -> Self {
+        let bytes = usize::try_from(bytes).unwrap_or(usize::MAX);
+        let shards = (bytes / SHARD).clamp(1, MOST_SHARDS);
+        Self(
+            (0..shards)
+                .map(|_| Mutex::new(Shard::new(bytes / shards)))
+                .collect(),
+        )
+    }
+
+    /// Reads a value. Other threads wait meanwhile.
+    pub fn read<T>(&self, key: i64, read: impl FnOnce(&[u8]) -> Option<T>) -> Option<T> {
+        read(self.shard(key).get(key)?)
+    }
+
+    /// Keeps a value that consists of these parts, unless there is no room. Either way, the key's earlier value is dropped.
+    pub fn keep(&self, key: i64, parts: &[&[u8]]) {
+        self.shard(key).keep(key, parts);
+    }
+
+    /// Drops a value.
+    pub fn forget(&self, key: i64) {
+        self.shard(key).places.remove(&key);
+    }
+
+    /// Drops all values.
+    pub fn clear(&self) {
+        self.0.iter().for_each(|shard| lock(shard).places.clear());
+    }
+
+    fn shard(&self, key: i64) -> MutexGuard<'_, Shard> {
+        let [.., high, low] = key.to_be_bytes();
+        lock(&self.0[usize::from(u16::from_be_bytes([high, low])) % self.0.len()])
+    }
+}
+
+impl fmt::Debug for Cache {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        formatter.debug_struct("Cache").finish_non_exhaustive()
+    }
+}
+
+fn lock(shard: &Mutex<Shard>) -> MutexGuard<'_, Shard> {
+    shard.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+struct Place {
+    segment: u16,
+    start: u32,
+    uses: u8,
+}
+
+impl Place {
+    fn new(segment: u16, start: usize, uses: u8) -> Self {
+        let start = u32::try_from(start).expect("a segment is small");
+        Self { segment, start, uses }
+    }
+}
+
+struct Shard {
+    places: HashMap<i64, Place, DefaultHashBuilder>,
+    /// The newest is the first, and gets new values.
+    segments: VecDeque<Vec<u8>>,
+    /// The number of the newest. Numbers begin again after the largest.
+    newest: u16,
+    segment_bytes: usize,
+    budget: usize,
+}
+
+impl Shard {
+    fn new(bytes: usize) -> Self {
+        Self {
+            places: HashMap::default(),
+            segments: VecDeque::new(),
+            newest: 0,
+            segment_bytes: SEGMENT.min(bytes / 8),
+            budget: bytes.min(SEGMENT.saturating_mul(u16::MAX.into())),
+        }
+    }
+
+    fn get(&mut self, key: i64) -> Option<&[u8]> {
+        let place = self.places.get_mut(&key)?;
+        place.uses = MOST_USES.min(place.uses + 1);
+        let segment = &self.segments[self.newest.wrapping_sub(place.segment).into()];
+        Some(entry(&segment[place.start as usize..]).1)
+    }
+
+    /// Looks for room in two segments only, which bounds the work.
+    fn keep(&mut self, key: i64, parts: &[&[u8]]) {
+        let length: usize = parts.iter().map(|part| part.len()).sum();
+        let size = self.segment_bytes;
+        let fits = |filled: usize| filled + HEADER + length <= size;
+        if fits(0) && !self.segments.front().is_some_and(|newest| fits(newest.len())) {
+            self.begin_segment();
+        }
+        let Some(segment) = self.segments.front_mut().filter(|newest| fits(newest.len())) else {
+            self.places.remove(&key);
+            return;
+        };
+        self.places.insert(key, Place::new(self.newest, segment.len(), 0));
+        segment.extend(key.to_ne_bytes());
+        segment.extend(length.to_ne_bytes());
+        for part in parts {
+            segment.extend_from_slice(part);
+        }
+        // The table of places may have grown.
+        while self.bytes() > self.budget && self.take_oldest(false).is_some() {}
+    }
+
+    fn bytes(&self) -> usize {
+        let table = self.places.capacity().next_power_of_two() * (size_of::<(i64, Place)>() + 1);
+        table + self.segments.len() * self.segment_bytes
+    }
+
+    fn begin_segment(&mut self) {
+        self.places.shrink_to(4 * self.places.len());
+        let is_full = self.bytes() + self.segment_bytes > self.budget;
+        let oldest = if is_full { self.take_oldest(true) } else { None };
+        self.segments
+            .push_front(oldest.unwrap_or_else(|| Vec::with_capacity(self.segment_bytes)));
+        self.newest = self.newest.wrapping_add(1);
+    }
+
+    /// Removes the oldest segment with its values. If it is to become the newest, those that were used stay in it.
+    fn take_oldest(&mut self, is_reused: bool) -> Option<Vec<u8>> {
+        let mut segment = self.segments.pop_back()?;
+        let (mut start, mut kept) = (0, 0);
+        while start < segment.len() {
+            let (key, value) = entry(&segment[start..]);
+            let end = start + HEADER + value.len();
+            // The value may have been forgotten or replaced.
+            if let Some(place) = self.places.get_mut(&key)
+                && usize::from(self.newest.wrapping_sub(place.segment)) == self.segments.len()
+                && place.start as usize == start
+            {
+                if is_reused && place.uses > 0 {
+                    *place = Place::new(self.newest.wrapping_add(1), kept, place.uses - 1);
+                    segment.copy_within(start..end, kept);
+                    kept += end - start;
+                } else {
+                    self.places.remove(&key);
+                }
+            }
+            start = end;
+        }
+        segment.truncate(kept);
+        Some(segment)
+    }
+}
+
+/// The key and the value with which these bytes begin.
+fn entry(bytes: &[u8]) -> (i64, &[u8]) {
+    let (key, rest) = bytes.split_first_chunk().expect("an entry has a key");
+    let (length, rest) = rest.split_first_chunk().expect("an entry has a length");
+    (i64::from_ne_bytes(*key), &rest[..usize::from_ne_bytes(*length)])
+}
+
+#[cfg(test)]
+mod tests {
+    use std::ops::Range;
+
+    use esker_testing::random::Random;
+
+    use super::*;
+
+    const BYTES: u64 = 4 << 20;
+
+    /// Reads values of one length as a query does, and counts those that were not there.
+    fn misses(cache: &Cache, keys: Range<i64>, length: usize) -> usize {
+        let value = vec![7; length];
+        keys.filter(|key| cache.read(*key, |_| Some(())).is_none())
+            .inspect(|key| cache.keep(*key, &[&value]))
+            .count()
+    }
+
+    #[test]
+    fn store_f17_a_full_cache_takes_new_values_at_their_first_reading() {
+        let cache = Cache::new(3 * BYTES);
+        misses(&cache, -60_000..0, 400);
+        assert_eq!(misses(&cache, 0..9_000, 1_000), 9_000);
+        assert_eq!(misses(&cache, 0..9_000, 1_000), 0);
+    }
+
+    #[test]
+    fn store_f17_popular_values_outlast_a_scan_but_not_forever() {
+        let cache = Cache::new(BYTES);
+        assert_eq!([(); 4].map(|()| misses(&cache, -500..0, 1_000)), [500, 0, 0, 0]);
+        misses(&cache, 0..8_000, 1_000);
+        assert_eq!(misses(&cache, -500..0, 1_000), 0);
+        misses(&cache, 8_000..24_000, 1_000);
+        assert_eq!(misses(&cache, -500..0, 1_000), 500);
+    }
+
+    #[test]
+    fn store_f17_the_cache_stays_within_its_bytes_when_the_sizes_change() {
+        for bytes in [0, 100, 50_000, BYTES] {
+            let cache = Cache::new(bytes);
+            for (round, length) in (0..).zip([350, 5_000, 16, 20_000, SEGMENT, 350]) {
+                misses(&cache, round * 40_000..(round + 1) * 40_000, length);
+                let shard = cache.shard(0);
+                let places = shard.places.capacity() * size_of::<(i64, Place)>();
+                let taken = places + shard.segments.iter().map(Vec::capacity).sum::<usize>();
+                assert!(
+                    taken as u64 <= bytes,
+                    "{taken} of {bytes}, with values of {length}"
+                );
+            }
+        }
+    }
+
+    #[test]
+    fn store_f17_the_cache_gives_only_the_last_value_of_a_key() {
+        let (mut random, cache) = (Random::new(1), Cache::new(20_000));
+        let (mut kept, mut hits) = (HashMap::new(), 0);
+        cache.shard(0).newest = u16::MAX - 50;
+        for step in 0..30_000_u64 {
+            let key = (random.bits() % 100).cast_signed();
+            if let Some(value) = cache.read(key, |value| Some(value.to_vec())) {
+                assert_eq!(kept.get(&key), Some(&value));
+                hits += 1;
+            }
+            match random.bits() % 500 {
+                0 => {
+                    cache.clear();
+                    kept.clear();
+                }
+                1..50 => {
+                    cache.forget(key);
+                    kept.remove(&key);
+                }
+                50..250 => {
+                    let half = step.to_be_bytes().repeat(random.pick(&[0, 1, 9, 40, 100, 300]));
+                    cache.keep(key, &[&half, &half]);
+                    kept.insert(key, half.repeat(2));
+                }
+                _ => {}
+            }
+        }
+        assert!(hits > 5_000, "{hits}");
+    }
+}
