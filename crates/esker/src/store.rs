@@ -93,6 +93,9 @@ pub(crate) async fn open_at(
     purpose: Purpose,
     access: Access,
 ) -> anyhow::Result<OpenStore> {
+    if purpose != Purpose::Coordination {
+        memory::avoid_huge_pages();
+    }
     let mut store = open_engine(config, location, purpose, access).await?;
     if let Some(events) = store
         .events

@@ -368,6 +368,14 @@ fn relay_19_the_limit_of_open_files_limits_the_connections_and_a_warning_says_so
     process.wait().unwrap();
 }
 
+#[test]
+fn store_f17_a_relay_uses_no_huge_pages() {
+    let folder = Folder::new();
+    let relay = Relay::start(&folder, &["--store", "memory:"]);
+    let status = std::fs::read_to_string(format!("/proc/{}/status", relay.process.id())).unwrap();
+    assert!(!status.contains("THP_enabled:\t1"), "{status}");
+}
+
 #[tokio::test]
 async fn relay_19_without_free_files_a_client_is_refused_instead_of_left_waiting() {
     let folder = Folder::new();

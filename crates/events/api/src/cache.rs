@@ -6,7 +6,7 @@
 use std::{
     collections::{HashMap, VecDeque},
     fmt,
-    sync::{Mutex, MutexGuard, PoisonError},
+    sync::{Arc, Mutex, MutexGuard, PoisonError},
 };
 
 use quick_cache::DefaultHashBuilder;
@@ -21,8 +21,9 @@ const MOST_USES: u8 = 3;
 /// The bytes before a value: its key and its length.
 const HEADER: usize = 8 + size_of::<usize>();
 
-/// Values by keys whose last bits are random.
-pub struct Cache(Box<[Mutex<Shard>]>);
+/// Values by keys whose last bits are random. Clones share them.
+#[derive(Clone)]
+pub struct Cache(Arc<[Mutex<Shard>]>);
 
 impl Cache {
     /// Takes up to a number of bytes, as it fills.

@@ -24,13 +24,18 @@ pub struct Stored {
 /// The numbers before an event's JSON: its time, its `seq`, whether it expires, and when.
 type Header = [[u8; 8]; 4];
 
-/// Events by the first 64 bits of their ids. Of events that share these, one is kept.
+/// Events by the first bits of their ids. Of events that share these, one is kept.
 pub struct Recent(Cache);
 
 impl Recent {
     /// Keeps events up to a number of bytes.
     pub fn new(bytes: u64) -> Self {
         Self(Cache::new(bytes))
+    }
+
+    /// The cache that has the events. Its negative keys are free for other values, which then share the memory as the queries need it.
+    pub fn cache(&self) -> Cache {
+        self.0.clone()
     }
 
     /// The event with this key.
@@ -51,7 +56,7 @@ impl Recent {
     }
 
     fn read<T>(&self, id_order: i64, read: impl FnOnce(Key, &[u8], Option<i64>) -> Option<T>) -> Option<T> {
-        self.0.read(id_order, |value| {
+        self.0.read(cache_key(id_order), |value| {
             let header: &Header = value.as_chunks().0.first_chunk()?;
             let [time, seq, does_expire, expires] = header.map(i64::from_ne_bytes);
             read(
@@ -71,7 +76,8 @@ impl Recent {
     pub fn keep_copy(&self, key: Key, json: &[u8], expires: Option<i64>) {
         let header: Header =
             [key.time, key.seq, expires.is_some().into(), expires.unwrap_or(0)].map(i64::to_ne_bytes);
-        self.0.keep(key.id_order, &[header.as_flattened(), json]);
+        self.0
+            .keep(cache_key(key.id_order), &[header.as_flattened(), json]);
     }
 
     /// Keeps the events of changes, which subscribers are about to ask for.
@@ -89,11 +95,15 @@ impl Recent {
 
     /// Drops an event.
     pub fn forget(&self, id: EventId) {
-        self.0.forget(id_order(id));
+        self.0.forget(cache_key(id_order(id)));
     }
 
-    /// Drops all events.
+    /// Empties the cache.
     pub fn clear(&self) {
         self.0.clear();
     }
+}
+
+fn cache_key(id_order: i64) -> i64 {
+    id_order & i64::MAX
 }

@@ -36,9 +36,9 @@ pub(crate) struct Cached<'c> {
 }
 
 impl EventCache {
-    pub(crate) fn new(bytes: u64) -> Self {
+    pub(crate) fn new(events: Recent) -> Self {
         Self {
-            events: Recent::new(bytes),
+            events,
             log: RwLock::default(),
         }
     }
@@ -114,7 +114,7 @@ mod tests {
     #[test]
     fn store_f17_an_older_snapshot_does_not_bring_a_removed_event_back() {
         let (sql, id, key, stored) = store();
-        let cache = EventCache::new(1 << 20);
+        let cache = EventCache::new(Recent::new(1 << 20));
         let older = cache.at(&sql, 1).unwrap();
         older.keep(key, &stored);
         assert_eq!(older.key_of(id), Some(key));
@@ -128,7 +128,7 @@ mod tests {
     fn store_f17_removals_that_are_forgotten_or_too_many_empty_the_cache() {
         for (others, forgotten) in [(0, 1), (MOST_REMOVALS + 5, 0)] {
             let (sql, id, key, stored) = store();
-            let cache = EventCache::new(1 << 20);
+            let cache = EventCache::new(Recent::new(1 << 20));
             cache.at(&sql, 1).unwrap().keep(key, &stored);
             for _ in 0..others {
                 add_removal(&sql, EventId([7; 32]), Reason::Erased, 0).unwrap();

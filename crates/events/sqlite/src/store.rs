@@ -13,7 +13,7 @@ use esker_db_sqlite::{Database, Error as DatabaseError, Savepoint, Snapshot, blo
 use esker_events_api::{
     BoxFuture, Change, ChangeLog, Check, Detail, Error, EventStore, Filters, Indexes, Observer, Options,
     Outcome, Outline, Page, Position, Progress, Quarantine, Query, Reason, Reconcile, Refused, Reporter,
-    Stats, turn::Begun,
+    Stats, recent::Recent, turn::Begun,
 };
 use esker_nostr::{Canonical, Event, EventFields, EventId, Filter, PublicKey, negentropy::Answer};
 
@@ -112,15 +112,14 @@ impl SqliteStore {
         let secret = block_on(database.read(Duration::MAX, upkeep::secret)).map_err(error)?;
         let observers = Arc::new(Observers::new(options.clock.clone()));
         block_on(sums::ensure_built(&database)).map_err(error)?;
-        let head_bytes = options.cached_bytes / 4;
-        let event_bytes = options.cached_bytes - head_bytes;
+        let recent = Recent::new(options.cached_bytes);
         Ok(Self {
             database,
             writer: EventWriter {
                 options: Arc::new(options),
                 secret,
-                tag_cache: Arc::new(TagCache::new(secret, head_bytes, settings.waiting_tag_rows)),
-                event_cache: Arc::new(EventCache::new(event_bytes)),
+                tag_cache: Arc::new(TagCache::new(secret, recent.cache(), settings.waiting_tag_rows)),
+                event_cache: Arc::new(EventCache::new(recent)),
                 waiting_tag_rows: settings.waiting_tag_rows,
             },
             observers,

@@ -38,6 +38,7 @@ use esker_db_sqlite::{
     Error,
     rusqlite::{self, Connection, ffi},
 };
+use esker_events_api::cache::Cache;
 use esker_nostr::Canonical;
 
 use crate::{
@@ -83,11 +84,11 @@ struct Rows {
 }
 
 impl TagCache {
-    pub(crate) fn new(secret: Secret, head_bytes: u64, waiting_rows: usize) -> Self {
+    pub(crate) fn new(secret: Secret, cache: Cache, waiting_rows: usize) -> Self {
         let directory_bytes = DIRECTORY_BYTES.saturating_mul(waiting_rows as u64);
         Self {
             secret,
-            heads: Heads::new(head_bytes),
+            heads: Heads::new(cache),
             runs: RunCache::new(directory_bytes.clamp(LEAST_DIRECTORY_BYTES, 1 << 32)),
             rows: RwLock::default(),
             deriving: Mutex::default(),

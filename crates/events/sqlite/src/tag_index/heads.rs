@@ -69,9 +69,9 @@ impl Listed {
 pub(crate) struct Heads(Cache);
 
 impl Heads {
-    /// Keeps them up to a number of bytes.
-    pub(crate) fn new(bytes: u64) -> Self {
-        Self(Cache::new(bytes))
+    /// Keeps them under the negative keys of a cache.
+    pub(crate) fn new(cache: Cache) -> Self {
+        Self(cache)
     }
 
     /// The next keys below a key, if the head in a snapshot with these slices reaches there.
@@ -116,7 +116,7 @@ impl Heads {
 
     /// The overview in a snapshot with these slices, if it is known.
     pub(crate) fn overview(&self, slices: &Slices, tag: i64) -> Option<Vec<Listed>> {
-        self.0.read(tag, |value| {
+        self.0.read(overview_key(tag), |value| {
             Some(rows(value, slices, tag)?.iter().map(Listed::unpack).collect())
         })
     }
@@ -124,7 +124,7 @@ impl Heads {
     /// Keeps an overview that was read from a snapshot with these slices.
     pub(crate) fn keep_overview(&self, slices: &Slices, tag: i64, overview: &[Listed]) {
         let rows: Vec<_> = overview.iter().copied().map(Listed::pack).collect();
-        self.keep(tag, slices, tag, &rows);
+        self.keep(overview_key(tag), slices, tag, &rows);
     }
 
     fn keep(&self, key: i64, slices: &Slices, tag: i64, rows: &[Packed]) {
@@ -133,9 +133,13 @@ impl Heads {
     }
 }
 
-/// It differs for each kind of a tag, and from the key of the overview, which is the tag itself.
+fn overview_key(tag: i64) -> i64 {
+    tag | i64::MIN
+}
+
+/// It differs for each kind of a tag, and from the key of the overview.
 fn head_key(tag: i64, kind: u16) -> i64 {
-    tag ^ ((i64::from(kind) + 1) << 16)
+    overview_key(tag) ^ ((i64::from(kind) + 1) << 16)
 }
 
 /// Tells apart the tags that share a key, and the states of a slice.
@@ -190,7 +194,7 @@ mod tests {
     fn heads() -> (Slices, Heads) {
         let sql = Connection::open_in_memory().unwrap();
         sql.execute_batch(crate::SCHEMA.tables).unwrap();
-        let (slices, heads) = (Slices::read(&sql).unwrap(), Heads::new(1 << 20));
+        let (slices, heads) = (Slices::read(&sql).unwrap(), Heads::new(Cache::new(1 << 20)));
         assert!(heads.extend(&slices, PATH, Key::TOP, &page(990..1_000)));
         (slices, heads)
     }
