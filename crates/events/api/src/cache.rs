@@ -6,7 +6,10 @@
 use std::{
     collections::{HashMap, VecDeque},
     fmt,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::{
+        Arc, PoisonError, RwLock, RwLockWriteGuard,
+        atomic::{AtomicU8, Ordering::Relaxed},
+    },
 };
 
 use quick_cache::DefaultHashBuilder;
@@ -23,7 +26,7 @@ const HEADER: usize = 8 + size_of::<usize>();
 
 /// Values by keys whose last bits are random. Clones share them.
 #[derive(Clone)]
-pub struct Cache(Arc<[Mutex<Shard>]>);
+pub struct Cache(Arc<[RwLock<Shard>]>);
 
 impl Cache {
     /// Takes up to a number of bytes, as it fills.
@@ -32,24 +35,25 @@ impl Cache {
         let shards = (bytes / SHARD).clamp(1, MOST_SHARDS);
         Self(
             (0..shards)
-                .map(|_| Mutex::new(Shard::new(bytes / shards)))
+                .map(|_| RwLock::new(Shard::new(bytes / shards)))
                 .collect(),
         )
     }
 
-    /// Reads a value. Other threads wait meanwhile.
+    /// Reads a value. Writers wait meanwhile.
     pub fn read<T>(&self, key: i64, read: impl FnOnce(&[u8]) -> Option<T>) -> Option<T> {
-        read(self.shard(key).get(key)?)
+        let shard = self.shard(key).read().unwrap_or_else(PoisonError::into_inner);
+        read(shard.get(key)?)
     }
 
     /// Keeps a value that consists of these parts, unless there is no room. Either way, the key's earlier value is dropped.
     pub fn keep(&self, key: i64, parts: &[&[u8]]) {
-        self.shard(key).keep(key, parts);
+        lock(self.shard(key)).keep(key, parts);
     }
 
     /// Drops a value.
     pub fn forget(&self, key: i64) {
-        self.shard(key).places.remove(&key);
+        lock(self.shard(key)).places.remove(&key);
     }
 
     /// Drops all values.
@@ -57,9 +61,9 @@ impl Cache {
         self.0.iter().for_each(|shard| lock(shard).places.clear());
     }
 
-    fn shard(&self, key: i64) -> MutexGuard<'_, Shard> {
+    fn shard(&self, key: i64) -> &RwLock<Shard> {
         let [.., high, low] = key.to_be_bytes();
-        lock(&self.0[usize::from(u16::from_be_bytes([high, low])) % self.0.len()])
+        &self.0[usize::from(u16::from_be_bytes([high, low])) % self.0.len()]
     }
 }
 
@@ -69,23 +73,29 @@ impl fmt::Debug for Cache {
     }
 }
 
-fn lock(shard: &Mutex<Shard>) -> MutexGuard<'_, Shard> {
-    shard.lock().unwrap_or_else(PoisonError::into_inner)
+fn lock(shard: &RwLock<Shard>) -> RwLockWriteGuard<'_, Shard> {
+    shard.write().unwrap_or_else(PoisonError::into_inner)
 }
 
 struct Place {
     segment: u16,
     start: u32,
-    uses: u8,
+    uses: AtomicU8,
 }
 
 impl Place {
     fn new(segment: u16, start: usize, uses: u8) -> Self {
         let start = u32::try_from(start).expect("a segment is small");
-        Self { segment, start, uses }
+        Self {
+            segment,
+            start,
+            uses: uses.into(),
+        }
     }
 }
 
+/// The alignment keeps its fields out of the cache line of its lock, to which each reader writes.
+#[repr(align(64))]
 struct Shard {
     places: HashMap<i64, Place, DefaultHashBuilder>,
     /// The newest is the first, and gets new values.
@@ -107,9 +117,12 @@ impl Shard {
         }
     }
 
-    fn get(&mut self, key: i64) -> Option<&[u8]> {
-        let place = self.places.get_mut(&key)?;
-        place.uses = MOST_USES.min(place.uses + 1);
+    fn get(&self, key: i64) -> Option<&[u8]> {
+        let place = self.places.get(&key)?;
+        let uses = place.uses.load(Relaxed);
+        if uses < MOST_USES {
+            place.uses.store(uses + 1, Relaxed);
+        }
         let segment = &self.segments[self.newest.wrapping_sub(place.segment).into()];
         Some(entry(&segment[place.start as usize..]).1)
     }
@@ -162,8 +175,8 @@ impl Shard {
                 && usize::from(self.newest.wrapping_sub(place.segment)) == self.segments.len()
                 && place.start as usize == start
             {
-                if is_reused && place.uses > 0 {
-                    *place = Place::new(self.newest.wrapping_add(1), kept, place.uses - 1);
+                if is_reused && let Some(uses) = place.uses.get_mut().checked_sub(1) {
+                    *place = Place::new(self.newest.wrapping_add(1), kept, uses);
                     segment.copy_within(start..end, kept);
                     kept += end - start;
                 } else {
@@ -226,7 +239,7 @@ mod tests {
             let cache = Cache::new(bytes);
             for (round, length) in (0..).zip([350, 5_000, 16, 20_000, SEGMENT, 350]) {
                 misses(&cache, round * 40_000..(round + 1) * 40_000, length);
-                let shard = cache.shard(0);
+                let shard = lock(cache.shard(0));
                 let places = shard.places.capacity() * size_of::<(i64, Place)>();
                 let taken = places + shard.segments.iter().map(Vec::capacity).sum::<usize>();
                 assert!(
@@ -241,7 +254,7 @@ mod tests {
     fn store_f17_the_cache_gives_only_the_last_value_of_a_key() {
         let (mut random, cache) = (Random::new(1), Cache::new(20_000));
         let (mut kept, mut hits) = (HashMap::new(), 0);
-        cache.shard(0).newest = u16::MAX - 50;
+        lock(cache.shard(0)).newest = u16::MAX - 50;
         for step in 0..30_000_u64 {
             let key = (random.bits() % 100).cast_signed();
             if let Some(value) = cache.read(key, |value| Some(value.to_vec())) {
