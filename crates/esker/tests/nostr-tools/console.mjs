@@ -60,7 +60,11 @@ const shows = (text, on = page) => on.getByText(text).first().waitFor();
 /** Reloads the page until the leader or another node has caught up. */
 async function comesToShow(text) {
   await page.waitForLoadState();
-  while (!(await page.getByText(text).count())) await page.reload();
+  const deadline = Date.now() + 120_000;
+  while (!(await page.getByText(text).count())) {
+    if (Date.now() > deadline) assert.fail(`the page never showed "${text}":\n${await page.getByRole('main').innerText()}`);
+    await page.reload();
+  }
 }
 const stored = (filter) => relay.count([filter], {});
 

@@ -6,8 +6,11 @@ use std::{
     time::Duration,
 };
 
-use esker_events_api::{Accepted, Change, Error, Guard as _, LogPage, LogPosition, Observing, PageLimits};
-use esker_nostr::{Canonical, EventFields, Filter, PublicKey, SortedList, kind};
+use esker_events_api::{
+    Accepted, Change, Detail, Error, EventStore, Guard as _, LogPage, LogPosition, Observing, PageLimits,
+    Query,
+};
+use esker_nostr::{Canonical, EventFields, Filter, SortedList, kind};
 use tokio::time::sleep;
 
 use super::{Service, ServiceError};
@@ -19,9 +22,6 @@ use crate::{
 /// The authors that are looked up at a time, and the pause after that. This bounds the work during a flood.
 const LOOK_UPS: usize = 200;
 const PAUSE: Duration = Duration::from_secs(1);
-
-/// The events that an author may add during a look-up.
-const MARGIN: u64 = 20;
 
 /// Call this after the rooms observe the store.
 pub(crate) fn service(node: &Arc<Node>) -> Service {
@@ -100,7 +100,7 @@ async fn recall(node: &Arc<Node>) -> Result<(), Error> {
     Ok(())
 }
 
-/// Looks up some authors, those of the newest arrivals first, and returns their number. One is new if the store has nothing else of theirs.
+/// Looks up some authors, those of the newest arrivals first, and returns their number.
 async fn find_new_keys(node: &Node) -> Result<usize, Error> {
     let (arrivals, mut unknown) = (node.arrivals.all(), HashSet::new());
     {
@@ -115,32 +115,51 @@ async fn find_new_keys(node: &Node) -> Result<usize, Error> {
             }
         }
     }
-    let mut counts = Vec::new();
-    for (key, (events, first)) in tally(&arrivals, &unknown) {
-        let filter = Filter::default().authors([key]).limit(events + MARGIN);
-        counts.push((key, events, first, node.store.count([filter].into()).await?));
+    // The oldest arrival of each comes last, and stays.
+    let firsts: HashMap<_, _> = arrivals
+        .into_iter()
+        .filter(|arrival| unknown.contains(&arrival.author))
+        .map(|arrival| (arrival.author, arrival))
+        .collect();
+    for (key, first) in firsts {
+        let seen = is_first(&*node.store, &first).await?.then_some(first.at);
+        node.arrivals.first_seen.lock().insert(key, seen);
     }
-    let later = tally(&node.arrivals.all(), &unknown);
-    let verdicts = counts.into_iter().map(|(key, before, first, stored)| {
-        let after = later.get(&key).map_or(0, |(events, _)| *events);
-        (
-            key,
-            (stored < before + MARGIN && stored <= before.max(after)).then_some(first),
-        )
-    });
-    node.arrivals.first_seen.lock().extend(verdicts);
     Ok(unknown.len())
 }
 
-/// The number of arrivals of each of these authors, and the time of the first.
-fn tally(arrivals: &[Arrival], authors: &HashSet<PublicKey>) -> HashMap<PublicKey, (u64, i64)> {
-    let mut tallies = HashMap::new();
-    for arrival in arrivals
-        .iter()
-        .filter(|arrival| authors.contains(&arrival.author))
-    {
-        let (events, first) = tallies.entry(arrival.author).or_default();
-        (*events, *first) = (*events + 1, arrival.at);
+/// Returns `true` if the store has no earlier event by this author. It may have later ones, of which this node has not heard yet.
+async fn is_first(store: &dyn EventStore, arrival: &Arrival) -> Result<bool, Error> {
+    let mut next = Some(Query {
+        as_of: Some(arrival.offset - 1),
+        ..Query::new([Filter::default().authors([arrival.author]).limit(1)])
+    });
+    while let Some(query) = next {
+        let earlier = store.outline(query, Detail::Offsets).await?;
+        if !earlier.offsets.is_empty() {
+            return Ok(false);
+        }
+        next = earlier.next;
     }
-    tallies
+    Ok(true)
+}
+
+#[cfg(test)]
+mod tests {
+    use esker_events_api::Options;
+    use esker_events_memory::MemoryStore;
+    use esker_nostr::Keys;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn relay_62_a_key_is_new_even_if_the_store_is_ahead_of_the_node() {
+        let store = MemoryStore::open(Options::default());
+        let notes = [20, 10, 30].map(|time| Arc::new(Keys::from_seed(1).sign::<&str>(1, time, &[], "")));
+        store.insert_batch(notes.to_vec()).await;
+        for (offset, note) in (1..).zip(&notes) {
+            let arrival = Arrival::new(note, offset, 0, true);
+            assert_eq!(is_first(&store, &arrival).await.unwrap(), offset == 1);
+        }
+    }
 }
