@@ -7,8 +7,7 @@ use std::{
 };
 
 use esker_events_api::{
-    Accepted, Change, Detail, Error, EventStore, Guard as _, LogPage, LogPosition, Observing, PageLimits,
-    Query,
+    Accepted, Change, Error, EventStore, Guard as _, LogPage, LogPosition, Observing, PageLimits, Query,
 };
 use esker_nostr::{Canonical, EventFields, Filter, SortedList, kind};
 use tokio::time::sleep;
@@ -135,7 +134,7 @@ async fn is_first(store: &dyn EventStore, arrival: &Arrival) -> Result<bool, Err
         ..Query::new([Filter::default().authors([arrival.author]).limit(1)])
     });
     while let Some(query) = next {
-        let earlier = store.outline(query, Detail::Offsets).await?;
+        let earlier = store.page(query).await?;
         if !earlier.offsets.is_empty() {
             return Ok(false);
         }
