@@ -100,12 +100,7 @@ impl Reader {
     /// The next row that is not above `most`.
     pub(super) fn next(&mut self, most: &Row) -> Result<Option<Row>, Malformed> {
         while self.at < self.bytes.len() {
-            if self.at >= self.group_end {
-                let [tag @ .., k0, k1, l0, l1] = self.take::<HEADER>()?;
-                self.row = Row::unmarked(i64::from_be_bytes(tag), u16::from_be_bytes([k0, k1]), ZERO);
-                self.flags = u16::from_be_bytes([l0, l1]);
-                self.group_end = self.at + usize::from(self.flags & !(HAS_MARKS | HAS_IDS));
-            }
+            self.enter_group()?;
             if self.row.group() > most.group() {
                 self.at = self.group_end;
                 continue;
@@ -136,6 +131,36 @@ impl Reader {
             }
         }
         Ok(self.row)
+    }
+
+    /// Adds the next rows to `rows`, while they descend and are wanted. Returns the last row that was read, which may not have been added.
+    pub(super) fn extend(
+        &mut self,
+        rows: &mut Vec<Row>,
+        wants: impl Fn(&[Row], &Row) -> bool,
+    ) -> Result<Row, Malformed> {
+        while self.at < self.bytes.len() {
+            let previous = (self.row.group(), self.row.key);
+            self.enter_group()?;
+            self.read_row()?;
+            if (self.row.group(), self.row.key) >= previous || !wants(rows, &self.row) {
+                break;
+            }
+            rows.push(self.row);
+        }
+        Ok(self.row)
+    }
+
+    /// Reads the beginning of the next group, if the last one has ended.
+    #[inline]
+    fn enter_group(&mut self) -> Result<(), Malformed> {
+        if self.at >= self.group_end {
+            let [tag @ .., k0, k1, l0, l1] = self.take::<HEADER>()?;
+            self.row = Row::unmarked(i64::from_be_bytes(tag), u16::from_be_bytes([k0, k1]), ZERO);
+            self.flags = u16::from_be_bytes([l0, l1]);
+            self.group_end = self.at + usize::from(self.flags & !(HAS_MARKS | HAS_IDS));
+        }
+        Ok(())
     }
 
     #[inline(always)]

@@ -101,6 +101,43 @@ impl<'c> Cursor<'c> {
         Ok(next)
     }
 
+    /// The next rows, up to a number.
+    pub(super) fn take(&mut self, most: usize) -> Result<Vec<Row>, Error> {
+        let mut rows = Vec::with_capacity(most);
+        while rows.len() < most
+            && let Some(row) = self.next()?
+        {
+            rows.push(row);
+            // One run is much larger than the others, so it often has the next rows too.
+            let (mut first, mut second) = (None, None);
+            for source in &mut self.sources {
+                if first.is_none() && source.0 == Some(row) {
+                    first = Some(source);
+                } else {
+                    second = second.max(source.0);
+                }
+            }
+            let second = second.map(Row::at_most);
+            if let Some((
+                last,
+                Source::Run(Run {
+                    block: Some((_, block)),
+                    ..
+                }),
+            )) = first
+            {
+                let wants = |rows: &[Row], row: &Row| {
+                    rows.len() < most
+                        && row.tag >= self.last_tag
+                        && second.as_ref().is_none_or(|second| row > second)
+                };
+                *last = Some(block.extend(&mut rows, wants).map_err(|_| damaged())?);
+                self.most = rows.last().and_then(|row| row.below());
+            }
+        }
+        Ok(rows)
+    }
+
     /// Gives the next rows of a tag and kind to `take`, while they are not below `floor` and it wants more.
     pub(crate) fn take_down_to(
         &mut self,

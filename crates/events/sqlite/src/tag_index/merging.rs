@@ -74,12 +74,8 @@ impl<'c> Merger<'c> {
 
     /// Adds rows of a slice, which are in descending order, and merges in proportion to their number.
     pub(crate) fn add(&mut self, slice: usize, rows: &[Row]) -> Result<(), Error> {
-        let mut live = Vec::with_capacity(rows.len());
-        for row in rows {
-            if !self.removed.has(row.key.seq)? {
-                live.push(*row);
-            }
-        }
+        let mut live = rows.to_vec();
+        self.removed.drop_from(&mut live)?;
         if live.is_empty() {
             return Ok(());
         }
@@ -220,14 +216,9 @@ impl<'c> Merger<'c> {
         let parts: Vec<Parts> = parts.collect::<Result<_, Error>>()?;
         let first = output.rest.map_or(Row::FIRST, Row::from_bytes);
         let mut cursor = Cursor::new(self.sql, self.cache, &parts, false, first, slice_start(slice))?;
-        let (mut rows, mut read) = (Vec::with_capacity(most.min(total)), 0);
-        let rest = loop {
-            match cursor.next()? {
-                Some(row) if read < most => rows.extend((!self.removed.has(row.key.seq)?).then_some(row)),
-                rest => break rest,
-            }
-            read += 1;
-        };
+        let mut rows = cursor.take(most)?;
+        let (read, rest) = (rows.len(), cursor.next()?);
+        self.removed.drop_from(&mut rows)?;
         part::append(self.sql, output.number, &rows)?;
         let rows = output.rows + rows.len();
         match rest {

@@ -5,6 +5,8 @@ use esker_db_sqlite::{
     rusqlite::{Connection, OptionalExtension as _, params},
 };
 
+use super::Row;
+
 /// The bytes of a row of `esker_removed_events`. It is part of the file format.
 const BYTES: usize = 1_000;
 const SEQS: usize = 8 * BYTES;
@@ -16,6 +18,7 @@ fn place(seq: i64) -> (usize, usize, u8) {
 }
 
 /// The bits of a row, which are none if it is absent.
+#[cold]
 fn read(sql: &Connection, page: usize) -> Result<Vec<u8>, Error> {
     let mut statement = sql.prepare_cached("SELECT bits FROM esker_removed_events WHERE page = ?1")?;
     Ok(statement
@@ -58,6 +61,20 @@ impl<'c> Removed<'c> {
         }
     }
 
+    /// Drops the rows of removed events.
+    pub(super) fn drop_from(&mut self, rows: &mut Vec<Row>) -> Result<(), Error> {
+        // Without a branch on the bits, their look-ups wait for the memory at the same time.
+        let mut kept = 0;
+        for number in 0..rows.len() {
+            let row = rows[number];
+            rows[kept] = row;
+            kept += usize::from(!self.has(row.key.seq)?);
+        }
+        rows.truncate(kept);
+        Ok(())
+    }
+
+    #[inline]
     pub(crate) fn has(&mut self, seq: i64) -> Result<bool, Error> {
         if seq > self.last {
             return Ok(false);
