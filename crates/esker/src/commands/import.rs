@@ -2,6 +2,7 @@
 
 mod check;
 mod database;
+mod pace;
 mod read;
 mod report;
 mod source;
@@ -22,6 +23,7 @@ use crate::{
     store::{self, Access, Purpose},
 };
 use check::Verdict;
+use pace::Pace;
 use read::{Item, Reading};
 use report::Report;
 use source::Source;
@@ -105,19 +107,20 @@ async fn commit(
     reading: &Reading,
     report: &mut Report,
 ) -> anyhow::Result<()> {
-    let mut batch = Batch::default();
+    let (mut batch, mut pace) = (Batch::default(), Pace::new());
     loop {
         let interrupted = context.interrupt.is_set();
         if interrupted {
             reading.stop();
         }
-        let item = match items.try_recv() {
+        let item = match pace.receive(&mut items).await {
             Ok(item) => Some(item),
             Err(TryRecvError::Disconnected) => None,
             Err(TryRecvError::Empty) if interrupted => None,
             Err(TryRecvError::Empty) => {
-                // The input pauses: the gathered events need not wait for more.
+                // The gathered events have waited long enough for more.
                 batch.commit(store, report).await?;
+                pace = Pace::new();
                 tokio::select! {
                     item = items.recv() => item,
                     _ = context.interrupt.wait() => continue,
@@ -151,6 +154,7 @@ async fn commit(
                 let bytes: usize = batch.events.iter().map(|event| event.json().len()).sum();
                 if batch.events.len() >= BATCH || bytes >= BATCH_BYTES {
                     batch.send(store, report).await?;
+                    pace = Pace::new();
                 }
             }
         }
