@@ -3,6 +3,8 @@
 //! A cache with an allocation for each value cannot use the memory of evicted reactions for articles, so it outgrows its budget whenever
 //! the queries change. Readers copy what they need, so a slow client holds no segment.
 
+mod admission;
+
 use std::{
     collections::{HashMap, VecDeque},
     fmt,
@@ -14,6 +16,8 @@ use std::{
 
 use quick_cache::DefaultHashBuilder;
 
+use admission::Admission;
+
 /// The cache has a shard, with a lock of its own, for so many bytes.
 const SHARD: usize = 4 << 20;
 const MOST_SHARDS: usize = 256;
@@ -21,6 +25,8 @@ const MOST_SHARDS: usize = 256;
 const SEGMENT: usize = 256 << 10;
 /// A value outlasts a turn of its segment for each use, up to this many. So one scan does not evict the popular values.
 const MOST_USES: u8 = 3;
+/// The cache remembers one offered key for so many bytes.
+const BYTES_PER_OFFER: usize = 1 << 10;
 /// The bytes before a value: its key and its length.
 const HEADER: usize = 8 + size_of::<usize>();
 
@@ -49,6 +55,14 @@ impl Cache {
     /// Keeps a value that consists of these parts, unless there is no room. Either way, the key's earlier value is dropped.
     pub fn keep(&self, key: i64, parts: &[&[u8]]) {
         lock(self.shard(key)).keep(key, parts);
+    }
+
+    /// Does the same for a value that was missed. A full cache that serves its readers well takes a new key only at the second offer.
+    pub fn offer(&self, key: i64, parts: &[&[u8]]) {
+        let mut shard = lock(self.shard(key));
+        if !shard.is_full() || shard.places.contains_key(&key) || shard.admission.admits(key) {
+            shard.keep(key, parts);
+        }
     }
 
     /// Drops a value.
@@ -104,21 +118,26 @@ struct Shard {
     newest: u16,
     segment_bytes: usize,
     budget: usize,
+    admission: Admission,
 }
 
 impl Shard {
     fn new(bytes: usize) -> Self {
+        let bytes = bytes.min(SEGMENT.saturating_mul(u16::MAX.into()));
+        let offers = bytes.min(4 * SHARD) / BYTES_PER_OFFER;
         Self {
             places: HashMap::default(),
             segments: VecDeque::new(),
             newest: 0,
             segment_bytes: SEGMENT.min(bytes / 8),
-            budget: bytes.min(SEGMENT.saturating_mul(u16::MAX.into())),
+            budget: bytes - offers,
+            admission: Admission::new(offers),
         }
     }
 
     fn get(&self, key: i64) -> Option<&[u8]> {
         let place = self.places.get(&key)?;
+        self.admission.hit();
         let uses = place.uses.load(Relaxed);
         if uses < MOST_USES {
             place.uses.store(uses + 1, Relaxed);
@@ -154,10 +173,17 @@ impl Shard {
         table + self.segments.len() * self.segment_bytes
     }
 
+    fn is_full(&self) -> bool {
+        self.bytes() + self.segment_bytes > self.budget
+    }
+
     fn begin_segment(&mut self) {
         self.places.shrink_to(4 * self.places.len());
-        let is_full = self.bytes() + self.segment_bytes > self.budget;
-        let oldest = if is_full { self.take_oldest(true) } else { None };
+        let oldest = if self.is_full() {
+            self.take_oldest(true)
+        } else {
+            None
+        };
         self.segments
             .push_front(oldest.unwrap_or_else(|| Vec::with_capacity(self.segment_bytes)));
         self.newest = self.newest.wrapping_add(1);
@@ -211,7 +237,7 @@ mod tests {
     fn misses(cache: &Cache, keys: Range<i64>, length: usize) -> usize {
         let value = vec![7; length];
         keys.filter(|key| cache.read(*key, |_| Some(())).is_none())
-            .inspect(|key| cache.keep(*key, &[&value]))
+            .inspect(|key| cache.offer(*key, &[&value]))
             .count()
     }
 
@@ -221,6 +247,18 @@ mod tests {
         misses(&cache, -60_000..0, 400);
         assert_eq!(misses(&cache, 0..9_000, 1_000), 9_000);
         assert_eq!(misses(&cache, 0..9_000, 1_000), 0);
+    }
+
+    #[test]
+    fn store_f17_a_full_cache_is_selective_only_while_most_reads_hit() {
+        let cache = Cache::new(BYTES);
+        misses(&cache, -9_000..0, 1_000);
+        let among_hits = |keys| misses(&cache, -300..0, 1_000) + misses(&cache, keys, 1_000);
+        assert_eq!([(); 3].map(|()| among_hits(1..21)), [20, 20, 0]);
+        cache.offer(20, &[b"new"]);
+        assert_eq!(cache.read(20, |value| Some(value.len())), Some(3));
+        assert_eq!(among_hits(100..1_100), 1_000);
+        assert_eq!(among_hits(150..1_100), 0);
     }
 
     #[test]
@@ -272,7 +310,7 @@ mod tests {
                 }
                 50..250 => {
                     let half = step.to_be_bytes().repeat(random.pick(&[0, 1, 9, 40, 100, 300]));
-                    cache.keep(key, &[&half, &half]);
+                    random.pick(&[Cache::keep, Cache::offer])(&cache, key, &[&half, &half]);
                     kept.insert(key, half.repeat(2));
                 }
                 _ => {}

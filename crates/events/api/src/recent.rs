@@ -74,10 +74,18 @@ impl Recent {
 
     /// Does the same for a borrowed event.
     pub fn keep_copy(&self, key: Key, json: &[u8], expires: Option<i64>) {
-        let header: Header =
-            [key.time, key.seq, expires.is_some().into(), expires.unwrap_or(0)].map(i64::to_ne_bytes);
-        self.0
-            .keep(cache_key(key.id_order), &[header.as_flattened(), json]);
+        self.0.keep(
+            cache_key(key.id_order),
+            &[header(key, expires).as_flattened(), json],
+        );
+    }
+
+    /// [Offers](Cache::offer) an event that is cheap to read again.
+    pub fn offer(&self, key: Key, Stored { json, expires }: &Stored) {
+        self.0.offer(
+            cache_key(key.id_order),
+            &[header(key, *expires).as_flattened(), json],
+        );
     }
 
     /// Keeps the events of changes, which subscribers are about to ask for.
@@ -102,6 +110,10 @@ impl Recent {
     pub fn clear(&self) {
         self.0.clear();
     }
+}
+
+fn header(key: Key, expires: Option<i64>) -> Header {
+    [key.time, key.seq, expires.is_some().into(), expires.unwrap_or(0)].map(i64::to_ne_bytes)
 }
 
 fn cache_key(id_order: i64) -> i64 {

@@ -81,7 +81,7 @@ impl Cached<'_> {
     pub(crate) fn keep(self, key: Key, stored: &Stored) {
         let log = self.cache.followed();
         if self.last >= log.last_removal {
-            self.cache.events.keep_copy(key, &stored.json, stored.expires);
+            self.cache.events.offer(key, stored);
         }
     }
 }

@@ -129,7 +129,7 @@ impl Heads {
 
     fn keep(&self, key: i64, slices: &Slices, tag: i64, rows: &[Packed]) {
         let rows = rows.as_flattened().as_flattened();
-        self.0.keep(key, &[label(slices, tag).as_flattened(), rows]);
+        self.0.offer(key, &[label(slices, tag).as_flattened(), rows]);
     }
 }
 

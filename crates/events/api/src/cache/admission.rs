@@ -1,0 +1,48 @@
+//! Chooses the values that a full cache takes.
+//!
+//! While most reads hit, most misses are values that nobody reads again, and they would evict better ones. A value must then come twice.
+//! When the queries change, the hits stop, and every value is taken until they are back.
+
+use std::{
+    mem::replace,
+    sync::atomic::{AtomicU8, Ordering::Relaxed},
+};
+
+/// The cache is selective while it has more than this many hits for each miss.
+const HITS_PER_MISS: u8 = 3;
+
+pub(super) struct Admission {
+    /// Rises with the hits and falls with the misses. Readers may lose each other's updates.
+    credit: AtomicU8,
+    /// Eight bits of each of the keys that were offered last.
+    offered: Box<[u8]>,
+}
+
+impl Admission {
+    /// Remembers about this many keys, with a byte for each.
+    pub(super) fn new(keys: usize) -> Self {
+        Self {
+            credit: AtomicU8::new(0),
+            offered: vec![0; keys.max(1)].into(),
+        }
+    }
+
+    pub(super) fn hit(&self) {
+        if let Some(credit) = self.credit.load(Relaxed).checked_add(1) {
+            self.credit.store(credit, Relaxed);
+        }
+    }
+
+    /// Counts a miss, and returns whether its value should be kept.
+    pub(super) fn admits(&mut self, key: i64) -> bool {
+        let credit = self.credit.get_mut();
+        *credit = credit.saturating_sub(HITS_PER_MISS);
+        // The keys of a shard are alike in their last bits.
+        let [bits, place @ .., _, _, _] = key
+            .cast_unsigned()
+            .wrapping_mul(0x9E37_79B9_7F4A_7C15)
+            .to_be_bytes();
+        let place = u32::from_be_bytes(place) as usize % self.offered.len();
+        replace(&mut self.offered[place], bits) == bits || *credit < u8::MAX / 2
+    }
+}
