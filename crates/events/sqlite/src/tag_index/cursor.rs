@@ -18,8 +18,11 @@ use crate::{
 pub(crate) struct Cursor<'c> {
     sql: &'c Connection,
     cache: &'c RunCache,
-    /// The sources that have not ended, each with the row that it gave last.
-    sources: Vec<(Option<Row>, Source)>,
+    sources: Vec<Source>,
+    /// The number of the first sources, which were not read yet.
+    unread: usize,
+    /// The row that each source gave last, with its number, in ascending order. A source that has ended has none.
+    heads: Vec<(Row, usize)>,
     /// The next row is not above this one. `None` at the end.
     most: Option<Row>,
     last_tag: i64,
@@ -61,13 +64,15 @@ impl<'c> Cursor<'c> {
                     directory: Some((number, directory)),
                     block: None,
                 };
-                sources.push((None, Source::Run(run)));
+                sources.push(Source::Run(run));
             }
         }
-        sources.extend(has_unpacked.then(|| (None, Source::Unpacked(Pages::default()))));
+        sources.extend(has_unpacked.then(|| Source::Unpacked(Pages::default())));
         Ok(Self {
             sql,
             cache,
+            unread: sources.len(),
+            heads: Vec::with_capacity(sources.len()),
             sources,
             most: Some(first),
             last_tag,
@@ -83,57 +88,75 @@ impl<'c> Cursor<'c> {
         let Some(most) = self.most.filter(|most| most.tag >= self.last_tag) else {
             return Ok(None);
         };
-        let (mut next, mut number) = (None, 0);
-        while let Some((row, source)) = self.sources.get_mut(number) {
-            if row.is_none_or(|row| row > most) {
-                *row = match source {
-                    Source::Run(run) => run.next(self.sql, self.cache, &most)?,
-                    Source::Unpacked(pages) => pages.next(self.sql, &most, self.last_tag)?,
-                };
-            }
-            if row.is_some_and(|row| row.tag >= self.last_tag) {
-                (next, number) = (next.max(*row), number + 1);
-            } else {
-                self.sources.swap_remove(number);
-            }
+        while self.unread > 0 {
+            self.unread -= 1;
+            self.advance(self.unread, &most)?;
         }
+        while let Some((_, number)) = self.heads.pop_if(|(row, _)| *row > most) {
+            self.advance(number, &most)?;
+        }
+        let next = self.heads.last().map(|(row, _)| *row);
         self.most = next.and_then(Row::below);
         Ok(next)
     }
 
+    fn advance(&mut self, number: usize, most: &Row) -> Result<(), Error> {
+        let row = match &mut self.sources[number] {
+            Source::Run(run) => run.next(self.sql, self.cache, most)?,
+            Source::Unpacked(pages) => pages.next(self.sql, most, self.last_tag)?,
+        };
+        if let Some(row) = row {
+            self.add_head(row, number);
+        }
+        Ok(())
+    }
+
+    fn add_head(&mut self, row: Row, number: usize) {
+        if row.tag >= self.last_tag {
+            let lower = self.heads.iter().rposition(|(other, _)| *other < row);
+            self.heads
+                .insert(lower.map_or(0, |lower| lower + 1), (row, number));
+        }
+    }
+
+    /// Reads on in the block of the last row, which often has the next rows too. `read` also gets the highest row of the other sources, and
+    /// returns the last row that it has read.
+    fn streak(
+        &mut self,
+        read: impl FnOnce(&mut block::Reader, Option<&Row>) -> Result<Row, block::Malformed>,
+    ) -> Result<Option<Row>, Error> {
+        let Some((&(_, number), others)) = self.heads.split_last() else {
+            return Ok(None);
+        };
+        let Source::Run(Run {
+            block: Some((_, block)),
+            ..
+        }) = &mut self.sources[number]
+        else {
+            return Ok(None);
+        };
+        let last = read(block, others.last().map(|(row, _)| row)).map_err(|_| damaged())?;
+        self.heads.pop();
+        self.add_head(last, number);
+        Ok(Some(last))
+    }
+
     /// The next rows, up to a number.
     pub(super) fn take(&mut self, most: usize) -> Result<Vec<Row>, Error> {
-        let mut rows = Vec::with_capacity(most);
+        let (mut rows, last_tag) = (Vec::with_capacity(most), self.last_tag);
         while rows.len() < most
             && let Some(row) = self.next()?
         {
             rows.push(row);
-            // One run is much larger than the others, so it often has the next rows too.
-            let (mut first, mut second) = (None, None);
-            for source in &mut self.sources {
-                if first.is_none() && source.0 == Some(row) {
-                    first = Some(source);
-                } else {
-                    second = second.max(source.0);
-                }
-            }
-            let second = second.map(Row::at_most);
-            if let Some((
-                last,
-                Source::Run(Run {
-                    block: Some((_, block)),
-                    ..
-                }),
-            )) = first
-            {
-                let wants = |rows: &[Row], row: &Row| {
+            self.streak(|block, second| {
+                let second = second.copied().map(Row::at_most);
+                block.extend(&mut rows, |rows, row| {
                     rows.len() < most
-                        && row.tag >= self.last_tag
+                        && row.tag >= last_tag
                         && second.as_ref().is_none_or(|second| row > second)
-                };
-                *last = Some(block.extend(&mut rows, wants).map_err(|_| damaged())?);
-                self.most = rows.last().and_then(|row| row.below());
-            }
+                })
+            })?;
+            self.most = rows.last().and_then(|row| row.below());
         }
         Ok(rows)
     }
@@ -152,31 +175,14 @@ impl<'c> Cursor<'c> {
                 .filter(|row| row.group() == group && row.key >= floor)
             && take(&row)
         {
-            // Runs mostly have different times, so the one with this row probably has the next ones too.
-            let (mut first, mut floor) = (None, floor);
-            for (last, source) in &mut self.sources {
-                match (*last, source) {
-                    (
-                        Some(own),
-                        Source::Run(Run {
-                            block: Some((_, block)),
-                            ..
-                        }),
-                    ) if own == row && first.is_none() => {
-                        first = Some((last, block));
-                    }
-                    (Some(other), _) if other.group() == group => floor = floor.max(other.key),
-                    _ => {}
-                }
-            }
-            if let Some((last, block)) = first {
-                let take = |row: &Row| {
+            let last = self.streak(|block, second| {
+                let second = second.filter(|second| second.group() == group);
+                block.take_above(second.map_or(floor, |second| floor.max(second.key)), |row| {
                     wants_more = take(row);
                     wants_more
-                };
-                *last = Some(block.take_above(floor, take).map_err(|_| damaged())?);
-                self.most = last.and_then(Row::below);
-            }
+                })
+            })?;
+            self.most = last.unwrap_or(row).below();
         }
         Ok(())
     }
