@@ -10,7 +10,7 @@ use esker_events_api::{Cursor, Error, Filters, Progress, Query};
 use esker_nostr::Filter;
 
 use crate::{
-    SqliteStore,
+    SqliteStore, keys,
     queries::{Ended, counting::fast_count, execute, sinks::Sink, walk::Cost, walks::DIRECT_KINDS},
     store::error,
     view::{Scope, View},
@@ -40,6 +40,10 @@ fn is_short(filters: &[Filter]) -> bool {
         let walks = authors.fold(per_value, usize::saturating_mul);
         match (others, &filter.kinds) {
             (None, Some(_)) => walks.div_ceil(HEADS_PER_LOOKUP).max(kinds),
+            // Without rows for the pairs of authors and values, each list is looked up alone.
+            (Some(others), Some(kinds)) if !kinds.iter().all(|kind| keys::has_pair_keys(*kind)) => {
+                walks.saturating_add(per_value.saturating_mul(others))
+            }
             _ => walks.saturating_mul(others.unwrap_or(1)),
         }
     });

@@ -50,6 +50,8 @@ const FEED_LIMIT: u64 = 5001;
 const COMBINED: usize = 1024;
 /// The numbers of rows up to which alternatives are counted, until the smallest is known.
 const PROBES: [usize; 3] = [32, 256, 2048];
+/// The number of events that take as long to read as a tag's rows, which are in several runs.
+const EVENTS_PER_LOOKUP: usize = 3;
 
 /// Chooses the path for a filter that can match something. `None` if the snapshot is too old for the tag rows in memory.
 pub(crate) fn plan(
@@ -194,7 +196,7 @@ fn by_tags(
     (range, wanted): (Range, u64),
     cost: &mut Cost,
 ) -> Result<Option<Walks>, Error> {
-    let (ways, mut alternatives) = (tag_alternatives(view, filter, has_pairs), Vec::new());
+    let (ways, mut alternatives) = (tag_alternatives(view, filter, has_pairs), Vec::<Walks>::new());
     // Their waiting rows count too, as far as a probe does.
     let wanted = if ways.len() > 1 {
         wanted.max(PROBES[2] as u64)
@@ -207,6 +209,14 @@ fn by_tags(
         covers,
     } in ways
     {
+        // So few events are read sooner than the next condition is looked up.
+        let few = tags.len().saturating_mul(EVENTS_PER_LOOKUP).min(PROBES[2]);
+        if few >= PROBES[0]
+            && let Some(last) = alternatives.last_mut()
+            && last.rows_up_to(view, filter.kinds.as_deref(), range, few, cost)? < few
+        {
+            break;
+        }
         let Some(mut walks) = Walks::of_tags(view, tags, filter.kinds.as_deref(), (range, wanted), cost)?
         else {
             return Ok(None);

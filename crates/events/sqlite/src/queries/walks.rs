@@ -112,7 +112,7 @@ impl Walks {
         self.paths.retain(|(path, _)| stays(path.kind()));
     }
 
-    /// The number of rows, counted until it reaches `most`.
+    /// The number of rows, counted until it reaches `most`. A path that ends before is replaced with its rows, so it is not read again.
     pub(crate) fn rows_up_to(
         &mut self,
         view: &View<'_>,
@@ -121,21 +121,25 @@ impl Walks {
         most: usize,
         cost: &mut Cost,
     ) -> Result<usize, Error> {
-        let (mut count, mut counted_paths) = (self.waiting.as_ref().map_or(0, WaitingWalk::len), 0);
-        while count + self.leads.len() < most {
-            if let Some(&(path, _)) = self.paths.get(counted_paths) {
-                let page = COUNTED_PAGE.min(most - count);
-                let mut walk = Walk::new(path, range, page, false);
-                while count < most && walk.next(view, cost)?.is_some() {
-                    count += 1;
+        let waiting = self.waiting.as_ref().map_or(0, WaitingWalk::len);
+        while waiting + self.leads.len() < most {
+            if let Some(&(path, _)) = self.paths.last() {
+                let known = self.leads.len();
+                let mut walk = Walk::new(path, range, COUNTED_PAGE.min(most - waiting - known), false);
+                while let Some(lead) = walk.next(view, cost)? {
+                    self.leads.push(lead);
+                    if waiting + self.leads.len() == most {
+                        self.leads.truncate(known);
+                        return Ok(most);
+                    }
                 }
-                counted_paths += 1;
+                self.paths.pop();
             } else if let Some(tag) = self.tags.pop() {
                 self.look_up(view, tag, kinds, range, cost)?;
             } else {
                 break;
             }
         }
-        Ok(count + self.leads.len())
+        Ok(waiting + self.leads.len())
     }
 }
