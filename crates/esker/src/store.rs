@@ -57,6 +57,8 @@ pub(crate) struct OpenStore {
     coordination: Option<Store>,
     /// The file of both. A store in memory or on PostgreSQL has none.
     database: Option<Database>,
+    /// The events in that file.
+    sqlite: Option<SqliteStore>,
 }
 
 const NOT_IN_MEMORY: &str =
@@ -131,6 +133,7 @@ async fn open_engine(
             events: Some(Arc::new(MemoryStore::open(options::events(config, purpose)))),
             coordination: None,
             database: None,
+            sqlite: None,
         }),
         Location::Postgres(url) => open_postgres(config, url, purpose, creates)
             .await
@@ -182,6 +185,7 @@ async fn open_postgres(
         events,
         coordination,
         database: None,
+        sqlite: None,
     })
 }
 
@@ -247,15 +251,14 @@ fn open_file(
         events: None,
         coordination: None,
         database: Some(database.clone()),
+        sqlite: None,
     };
     if purpose != Purpose::Coordination {
         let mut events = options::events(config, purpose);
         events.query_budget = read_budget.unwrap_or(events.query_budget);
-        store.events = Some(Arc::new(SqliteStore::on(
-            database.clone(),
-            events,
-            &options::rows(config, purpose),
-        )?));
+        let sqlite = SqliteStore::on(database.clone(), events, &options::rows(config, purpose))?;
+        store.events = Some(Arc::new(sqlite.clone()));
+        store.sqlite = Some(sqlite);
     }
     if purpose != Purpose::Events {
         let usual = Settings::default();
@@ -281,6 +284,24 @@ impl OpenStore {
         self.coordination
             .as_ref()
             .ok_or_else(|| Usage(NOT_IN_MEMORY.into()))
+    }
+
+    /// Prepares the store for many events, for whose commits no client waits. A size of the log that the user has chosen holds.
+    pub(crate) fn begin_bulk_load(&self, config: &Config) {
+        let Some(sqlite) = &self.sqlite else { return };
+        sqlite.begin_bulk_load();
+        if !config.is_chosen("sqlite.wal_bytes") && !config.text("store").contains("wal_limit_bytes=") {
+            sqlite.database().checkpoint_late();
+        }
+    }
+
+    /// Does the work that a bulk load has put off.
+    pub(crate) async fn end_bulk_load(&self) -> Result<(), esker_events_api::Error> {
+        self.events().finish_removals().await?;
+        match &self.sqlite {
+            Some(sqlite) => sqlite.end_bulk_load().await,
+            None => Ok(()),
+        }
     }
 
     /// Resolves when somebody has removed or replaced the files of the store. It is useless then.

@@ -229,6 +229,13 @@ impl Database {
         self.shared().wants_short_log.store(true, Relaxed);
     }
 
+    /// Lets the log grow to a sixteenth of the file, up to 1 GiB, while no other process uses the file (DB-03). A page that changes often is
+    /// then copied less often, but a checkpoint can take seconds. This is for bulk loads, and overrides
+    /// [`checkpoint_early`](Self::checkpoint_early).
+    pub fn checkpoint_late(&self) {
+        self.shared().wants_long_log.store(true, Relaxed);
+    }
+
     /// The size of the file and its write-ahead log, in bytes.
     pub fn disk_bytes(&self) -> u64 {
         let size = |file: &Path| metadata(file).map_or(0, |file| file.len());

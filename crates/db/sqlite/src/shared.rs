@@ -40,6 +40,8 @@ pub(crate) struct Shared {
     pub(crate) is_failing: AtomicBool,
     /// The next restart of the log comes early.
     pub(crate) wants_short_log: AtomicBool,
+    /// The log may grow beyond its limit.
+    pub(crate) wants_long_log: AtomicBool,
     /// A write found the file damaged. That does not end by itself.
     is_damaged: AtomicBool,
     /// The listeners of this process.
@@ -61,6 +63,7 @@ impl Shared {
             replaced: OnceLock::new(),
             is_failing: AtomicBool::new(false),
             wants_short_log: AtomicBool::new(false),
+            wants_long_log: AtomicBool::new(false),
             is_damaged: AtomicBool::new(false),
             hub: WakeHub::new(),
             origin: fastrand::i64(..),

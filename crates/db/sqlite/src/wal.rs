@@ -14,6 +14,7 @@ use std::{
 };
 
 use rusqlite::{MAIN_DB, config::DbConfig, wal::CheckpointMode};
+use rustix::fs::statvfs;
 
 use crate::{
     Error, Options, lock_holders, log_mark, open::WriterConnection, options::PAGE_SIZE, shared::Shared,
@@ -36,6 +37,9 @@ const SMALL_LIMIT: u64 = 256;
 
 /// The limit of the log, in pages, during work in the background.
 const SHORT_LIMIT: u64 = 1024;
+
+/// The largest limit of the log, in bytes, during a bulk load.
+const LONG_LIMIT: u64 = 1 << 30;
 
 /// Decides when to checkpoint.
 pub(crate) struct Checkpoints {
@@ -125,6 +129,8 @@ impl Checkpoints {
         let pages = shared.counters.wal_pages.get();
         let limit = if little_space {
             self.limit.min(SMALL_LIMIT)
+        } else if let Some(long) = long_limit(shared) {
+            self.limit.max(long)
         } else if shared.wants_short_log.load(Ordering::Relaxed) {
             self.limit.min(SHORT_LIMIT)
         } else {
@@ -139,10 +145,13 @@ impl Checkpoints {
             .as_ref()
             .is_none_or(|held_up| held_up.retry_at <= Instant::now());
         if is_due {
+            let kept = self.limit.max(limit) * u64::from(PAGE_SIZE);
+            // Without it, the file is only cut to another size.
+            drop(db.conn.pragma_update(None, "journal_size_limit", kept));
             self.restart(db, shared);
         }
         if let Some(held_up) = &self.held_up
-            && pages >= self.warn_at
+            && pages >= self.warn_at.max(2 * limit)
         {
             self.warn_at = 2 * pages;
             warn(&held_up.reason, pages, shared);
@@ -193,6 +202,16 @@ impl Checkpoints {
             tracing::error!(%path, "commits since the last checkpoint may be lost, because the files now belong to another store or process");
         }
     }
+}
+
+/// The limit of the log, in pages, during a bulk load that has the file to itself.
+fn long_limit(shared: &Shared) -> Option<u64> {
+    let path = &shared.location.path;
+    if !shared.wants_long_log.load(Ordering::Relaxed) || lock_holders::others(path).is_some() {
+        return None;
+    }
+    let free = statvfs(path).map_or(0, |disk| disk.f_bavail * disk.f_frsize);
+    Some((log_mark::size(path) / 16).min(free / 4).min(LONG_LIMIT) / u64::from(PAGE_SIZE))
 }
 
 fn warn(error: &Error, pages: u64, shared: &Shared) {

@@ -280,6 +280,7 @@ impl Writer {
         let begun = data_version(conn).and_then(|version| {
             if version != self.data_version && self.data_version != 0 {
                 self.contended_until = Some(Instant::now() + CONTENDED);
+                self.shared.wants_long_log.store(false, Relaxed);
             }
             self.data_version = version;
             self.log_mark.after_begin(conn, version);

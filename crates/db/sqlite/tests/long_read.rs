@@ -54,6 +54,51 @@ mod processes {
     }
 
     #[tokio::test]
+    async fn db_03_a_bulk_load_has_a_long_log_only_while_it_is_alone() {
+        if let Some((file, _)) = child() {
+            let _open = Database::open(Path::new(&file), Options::default(), &[NOTES]).unwrap();
+            report("open", 1);
+            return until_finished();
+        }
+        let folder = tempfile::tempdir().unwrap();
+        let path = folder.path().join("notes.db");
+        let options = Options {
+            wal_limit: LIMIT * 4096,
+            idle_checkpoint: Duration::from_hours(1),
+            ..Options::default()
+        };
+        let db = Database::open(&path, options, &[NOTES]).unwrap();
+        let insert = "INSERT INTO note (body) VALUES (zeroblob(?1))";
+        let checkpoints_after = async |bytes: u32| {
+            db.write(move |tx| Ok::<_, Error>(tx.connection().execute(insert, [bytes])?))
+                .await
+                .unwrap();
+            // The checkpoint comes after the answer, but before the next write.
+            db.write(|_| Ok::<_, Error>(())).await.unwrap();
+            db.stats().checkpoints
+        };
+        db.checkpoint_late();
+        assert_eq!(checkpoints_after(16_000_000).await, 1);
+        assert_eq!(checkpoints_after(800_000).await, 1);
+        assert_eq!(checkpoints_after(300_000).await, 2);
+
+        let mut other = Process::start(
+            "db_03_a_bulk_load_has_a_long_log_only_while_it_is_alone",
+            &path,
+            0,
+        );
+        let mut reports = other.reports("open");
+        assert_eq!(reports.next(), Some(1));
+        assert_eq!(checkpoints_after(300_000).await, 3);
+        other.finish();
+        assert_eq!(checkpoints_after(300_000).await, 3);
+
+        // The system does not show every process, but its commits do.
+        Connection::open(&path).unwrap().execute(insert, [1]).unwrap();
+        assert_eq!(checkpoints_after(1).await, 4);
+    }
+
+    #[tokio::test]
     async fn db_03_a_long_read_of_another_process_delays_no_write_and_is_named() {
         if let Some((file, _)) = child() {
             return read_until_finished(&file);

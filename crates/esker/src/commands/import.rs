@@ -20,7 +20,7 @@ use crate::{
     context::Context,
     exit::Exit,
     progress,
-    store::{self, Access, Purpose},
+    store::{self, Access, OpenStore, Purpose},
 };
 use check::Verdict;
 use pace::Pace;
@@ -73,18 +73,13 @@ pub(crate) async fn run(mut context: Context, args: Import) -> anyhow::Result<Ex
     let mut report = Report::new(args.rejects.as_deref(), bar.clone())?;
     let store = store::open(&context.config, Purpose::Events, Access::Announce).await?;
     store.events().observe(report.count_removals());
+    store.begin_bulk_load(&context.config);
 
     let checkers = check::start(store.events(), !args.no_verify)?;
     let (items, reading) = read::start(sources, checkers, bar.clone())?;
-    let failure = commit(
-        &mut context,
-        store.events().as_ref(),
-        items,
-        &reading,
-        &mut report,
-    )
-    .await
-    .err();
+    let failure = commit(&mut context, &store, items, &reading, &mut report)
+        .await
+        .err();
     reading.stop();
     store.close().await;
     bar.finish_and_clear();
@@ -102,11 +97,12 @@ pub(crate) async fn run(mut context: Context, args: Import) -> anyhow::Result<Ex
 /// Commits checked events in the order of the input. After an interrupt it still commits what was already read.
 async fn commit(
     context: &mut Context,
-    store: &dyn EventStore,
+    open: &OpenStore,
     mut items: mpsc::Receiver<Item>,
     reading: &Reading,
     report: &mut Report,
 ) -> anyhow::Result<()> {
+    let store = open.events().as_ref();
     let (mut batch, mut pace) = (Batch::default(), Pace::new());
     loop {
         let interrupted = context.interrupt.is_set();
@@ -131,7 +127,7 @@ async fn commit(
             None => {
                 batch.commit(store, report).await?;
                 // The report counts vanished events too.
-                context.unless_interrupted(store.finish_removals()).await?;
+                context.unless_interrupted(open.end_bulk_load()).await?;
                 return Ok(());
             }
             Some(Item::Failed(failure)) => {

@@ -17,6 +17,7 @@ mod flush;
 pub(crate) mod heads;
 pub(crate) mod merging;
 pub(crate) mod part;
+mod policy;
 pub(crate) mod removed;
 pub(crate) mod rows;
 pub(crate) mod runs;
@@ -46,6 +47,7 @@ use crate::{
     keys::Secret,
     tag_index::{
         heads::Heads,
+        policy::BulkLoad,
         rows::TagRows,
         runs::RunCache,
         slices::{SLICES, Slices, slice_of},
@@ -68,6 +70,7 @@ pub(crate) struct TagCache {
     secret: Secret,
     pub(crate) heads: Heads,
     pub(crate) runs: RunCache,
+    bulk_load: BulkLoad,
     rows: RwLock<Rows>,
     /// Held while rows are derived, so that the first queries after a start do not all do the same work.
     deriving: Mutex<()>,
@@ -90,6 +93,7 @@ impl TagCache {
             secret,
             heads: Heads::new(cache),
             runs: RunCache::new(directory_bytes.clamp(LEAST_DIRECTORY_BYTES, 1 << 32)),
+            bulk_load: BulkLoad::default(),
             rows: RwLock::default(),
             deriving: Mutex::default(),
         }

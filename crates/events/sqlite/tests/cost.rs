@@ -537,3 +537,56 @@ async fn store_c03_private_events_are_counted_from_the_index_for_their_author_an
         assert_eq!((count, fresh.last_cost().events > 5), (expected, is_read));
     }
 }
+
+#[tokio::test]
+async fn store_f09_articles_by_rare_names_need_no_look_up_of_their_authors() {
+    let (store, mut events, folder) = store(0, 0).await;
+    let article = |n: u64| Keys::from_seed(n % AUTHORS).sign(30_023, 1, &[vec!["d", &n.to_string()]], "");
+    add(&store, &mut events, (0..200).map(article).collect()).await;
+    add(&store, &mut events, (200..500).map(article).collect()).await;
+    let authors = list((1..=AUTHORS).map(|seed| Keys::from_seed(seed).public().to_string()));
+    let names = list((0..20).map(|name| name.to_string()));
+    let filter = format!(r##"{{"kinds":[30023],"authors":[{authors}],"#d":[{names}]}}"##);
+    let uncached = Options {
+        cached_bytes: 0,
+        ..Options::default()
+    };
+    let settings = Settings {
+        short_read: Duration::ZERO,
+        ..Settings::default()
+    };
+    let fresh = SqliteStore::open(&folder.path().join("cost.db"), uncached, settings).unwrap();
+    assert_eq!(cost(&fresh, &events, &filter).await, at_most(20, 20, 20));
+}
+
+#[tokio::test]
+async fn store_k09_a_bulk_load_merges_less_and_its_end_or_a_sweep_catches_up() {
+    let note = |time: i64| {
+        let topics: Vec<_> = (0..50)
+            .map(|topic| vec!["t".to_owned(), topic.to_string()])
+            .collect();
+        Keys::from_seed(1).sign(1, time, &topics, "")
+    };
+    for is_ended in [true, false] {
+        let (store, mut events, folder) = store(0, 0).await;
+        let file = esker_db_sqlite::rusqlite::Connection::open(folder.path().join("cost.db")).unwrap();
+        let most_runs = || -> u32 {
+            let most = "SELECT coalesce(max(runs), 0) FROM (SELECT count(*) AS runs FROM esker_tag_runs WHERE state = 'live' GROUP BY slice)";
+            file.query_row(most, [], |row| row.get(0)).unwrap()
+        };
+        store.begin_bulk_load();
+        for time in 0..40 {
+            add(&store, &mut events, vec![note(time)]).await;
+            assert!(most_runs() <= 20);
+        }
+        assert!(most_runs() >= 8);
+        cost(&store, &events, r##"{"#t":["7"]}"##).await;
+        if is_ended {
+            store.end_bulk_load().await.unwrap();
+        } else {
+            handle(&folder, 0).delete_expired().await.unwrap();
+        }
+        assert!(most_runs() <= 4);
+        cost(&store, &events, r##"{"#t":["7"]}"##).await;
+    }
+}

@@ -15,6 +15,7 @@ impl EventWriter {
         Added::of(savepoint, &self.tag_cache)?;
         let sql = savepoint.connection();
         let (mut slices, mut merger) = (Slices::read(sql)?, self.merger(sql)?);
+        merger.least_inputs = self.tag_cache.bulk_load.least_inputs();
         let (mut flushed, mut done) = (Vec::new(), 0);
         while flushed.len() < most && done < due {
             let slice = slices.next();
@@ -26,6 +27,7 @@ impl EventWriter {
             done += rows.len();
         }
         slices.write(sql)?;
+        self.tag_cache.bulk_load.count(done);
         let tag_cache = Arc::clone(&self.tag_cache);
         savepoint.after_commit(move || tag_cache.flushed(flushed));
         Ok(())

@@ -1,18 +1,19 @@
 //! Adds runs to a slice and merges them, so that a slice has few (STORE-K09).
 //!
 //! A merge writes its output in parts, over several transactions if it is large, and any process may write the next. Readers use the
-//! inputs until the output is complete. Then the inputs are obsolete, and are deleted part by part.
+//! inputs until the output is complete. Then the inputs are obsolete, and give up their pages to later parts.
 
 use esker_db_sqlite::{
     Error,
-    rusqlite::{self, Connection, params},
+    rusqlite::{self, Connection, OptionalExtension as _, params},
 };
 
 use crate::{
     tag_index::{
         Row,
         cursor::Cursor,
-        part::{self, PART_ROWS},
+        part::{self, PART_ROWS, Packed},
+        policy::due,
         removed::Removed,
         runs::{Parts, RunCache},
         slices::{self, slice_of, slice_start},
@@ -20,10 +21,8 @@ use crate::{
     view::newest_offset,
 };
 
-/// A run is merged with the smaller ones once it has at most this many times their rows.
-const RATIO: usize = 3;
-/// The rows that may be merged for each new row. A row is merged about six times on its way into an index of ten million events.
-const EFFORT: usize = 16;
+/// The rows that may be merged for each new row. A row is merged about eight times on its way into an index of ten million events.
+pub(super) const EFFORT: usize = 16;
 /// A merge takes at most this many steps, unless its parts would be too large.
 const STEPS: usize = 16;
 /// The work of deleting a block, in rows.
@@ -48,6 +47,17 @@ enum State {
     Obsolete,
 }
 
+/// Work on the runs that no flush has done.
+#[derive(Debug, Clone, Copy)]
+pub(super) enum Task {
+    /// A merge has begun, or is due.
+    Merge { slice: usize },
+    /// All runs are live, and are to be merged into one.
+    Purge { slice: usize },
+    /// The run is obsolete.
+    Delete { run: i64 },
+}
+
 /// Changes the runs within one write.
 pub(crate) struct Merger<'c> {
     sql: &'c Connection,
@@ -57,6 +67,8 @@ pub(crate) struct Merger<'c> {
     now: i64,
     /// The work so far, in rows.
     spent: usize,
+    /// The fewest runs with which a merge begins.
+    pub(super) least_inputs: usize,
 }
 
 impl<'c> Merger<'c> {
@@ -69,6 +81,7 @@ impl<'c> Merger<'c> {
             newest,
             now,
             spent: 0,
+            least_inputs: 2,
         })
     }
 
@@ -80,7 +93,7 @@ impl<'c> Merger<'c> {
             return Ok(());
         }
         let run = self.create(slice)?;
-        part::append(self.sql, run, &live)?;
+        self.append(run, &live)?;
         self.publish(slice, run, live.len())?;
         self.work(slice, EFFORT * live.len())
     }
@@ -119,7 +132,7 @@ impl<'c> Merger<'c> {
             }
             rows.retain(|row| slice_of(row.tag) == slice && without.binary_search(row).is_err());
             self.add_all(rows)?;
-            part::delete(self.sql, &part)?;
+            part::delete(self.sql, &part, usize::MAX)?;
         }
         self.sql
             .execute("DELETE FROM esker_tag_runs WHERE slice = -1", [])?;
@@ -131,13 +144,16 @@ impl<'c> Merger<'c> {
         self.spent < PART_ROWS
     }
 
-    /// Takes a step of a slice's work. If it has none left and a purge is due, that is a merge of all its runs.
-    pub(crate) fn purge(&mut self, slice: usize, is_due: bool) -> Result<(), Error> {
-        let runs = self.list(slice)?;
-        if is_due && runs.iter().all(|run| run.state == State::Live) {
-            self.begin(slice, &runs)?;
+    /// Takes a step of a task.
+    pub(super) fn perform(&mut self, task: Task) -> Result<(), Error> {
+        match task {
+            Task::Merge { slice } => self.work(slice, PART_ROWS),
+            Task::Purge { slice } => self.begin(slice, &self.list(slice)?),
+            Task::Delete { run } => {
+                self.spent += self.shorten(run, usize::MAX)?.saturating_sub(1) * DELETION;
+                Ok(())
+            }
         }
-        self.work(slice, PART_ROWS)
     }
 
     /// Merges about this many rows, if there is work. Small merges come first, because they keep the runs few.
@@ -146,10 +162,8 @@ impl<'c> Merger<'c> {
             let runs = self.list(slice)?;
             let in_state = |state| runs.iter().filter(move |run| run.state == state);
             let free: Vec<&Run> = in_state(State::Live).filter(|run| run.output.is_none()).collect();
-            let due = &free[..due(free.iter().map(|run| run.rows))];
-            let spent = if let Some(run) = in_state(State::Obsolete).next() {
-                self.delete_part(run.number)?
-            } else if !due.is_empty() {
+            let due = &free[..due(slice, free.iter().map(|run| run.rows))];
+            let spent = if due.len() >= self.least_inputs {
                 self.begin(slice, due.iter().copied())?;
                 0
             } else if let Some(output) = in_state(State::Building).max_by_key(|run| run.number) {
@@ -209,7 +223,7 @@ impl<'c> Merger<'c> {
     /// Writes the next part of a merge, and returns the number of rows that it has read.
     fn step(&mut self, slice: usize, output: &Run, inputs: &[&Run], budget: usize) -> Result<usize, Error> {
         let total: usize = inputs.iter().map(|run| run.rows).sum();
-        let most = budget.max(total / STEPS).min(PART_ROWS);
+        let most = budget.max(total / STEPS).min(total + 1).min(PART_ROWS);
         let parts = inputs
             .iter()
             .map(|run| Ok(part::list(self.sql, run.number)?.into()));
@@ -219,7 +233,7 @@ impl<'c> Merger<'c> {
         let mut rows = cursor.take(most)?;
         let (read, rest) = (rows.len(), cursor.next()?);
         self.removed.drop_from(&mut rows)?;
-        part::append(self.sql, output.number, &rows)?;
+        self.append(output.number, &rows)?;
         let rows = output.rows + rows.len();
         match rest {
             Some(rest) => {
@@ -228,7 +242,13 @@ impl<'c> Merger<'c> {
                     .prepare_cached("UPDATE esker_tag_runs SET rows = ?2, rest = ?3 WHERE run = ?1")?;
                 statement.execute(params![output.number, rows, rest.bytes()])?;
             }
-            None => self.publish(slice, output.number, rows)?,
+            None => {
+                self.publish(slice, output.number, rows)?;
+                parts
+                    .iter()
+                    .flat_map(|run| &**run)
+                    .for_each(|part| self.cache.forget(part));
+            }
         }
         Ok(read)
     }
@@ -244,28 +264,34 @@ impl<'c> Merger<'c> {
         slices::restamp(self.sql, slice)
     }
 
-    /// Deletes a part of an obsolete run, and with its last part the run. Returns the work in rows.
-    fn delete_part(&self, run: i64) -> Result<usize, Error> {
-        let parts = part::list(self.sql, run)?;
-        if parts.len() <= 1 {
-            self.sql
-                .prepare_cached("DELETE FROM esker_tag_runs WHERE run = ?1")?
-                .execute([run])?;
+    /// Adds rows to the end of a run, in place of obsolete blocks. SQLite writes the page of a deleted block too, so a page that is used
+    /// again in the same transaction saves a write. The newest go first, because the log may have their pages already.
+    fn append(&self, run: i64, rows: &[Row]) -> Result<(), Error> {
+        let mut newest_obsolete = self.sql.prepare_cached(
+            "SELECT run FROM esker_tag_runs WHERE state = 'obsolete' AND slice >= 0 ORDER BY run DESC LIMIT 1",
+        )?;
+        for packed in rows.chunks(PART_ROWS).map(Packed::of) {
+            let mut needed = packed.blocks.len();
+            while needed > 0
+                && let Some(obsolete) = newest_obsolete.query_row([], |row| row.get(0)).optional()?
+            {
+                needed -= self.shorten(obsolete, needed)?;
+            }
+            packed.append(self.sql, run)?;
         }
-        let Some(part) = parts.last() else { return Ok(0) };
-        self.cache.forget(part);
-        Ok(part::delete(self.sql, part)?.saturating_sub(1) * DELETION)
+        Ok(())
     }
-}
 
-/// The number of the smallest runs that should be merged, from the rows of each in ascending order.
-fn due(sizes: impl Iterator<Item = usize>) -> usize {
-    let (mut due, mut smaller) = (0, 0_usize);
-    for (number, rows) in (1..).zip(sizes) {
-        if number > 1 && rows <= smaller.saturating_mul(RATIO) {
-            due = number;
+    /// Deletes up to a number of blocks from the last part of an obsolete run, and the run once it is empty. Returns their number.
+    fn shorten(&self, run: i64, most: usize) -> Result<usize, Error> {
+        let mut deleted = 0;
+        if let Some(part) = part::list(self.sql, run)?.last() {
+            self.cache.forget(part);
+            deleted = part::delete(self.sql, part, most)?;
         }
-        smaller = smaller.saturating_add(rows);
+        self.sql
+            .prepare_cached("DELETE FROM esker_tag_runs WHERE run = ?1 AND NOT EXISTS (SELECT 1 FROM esker_tag_parts WHERE run = ?1)")?
+            .execute([run])?;
+        Ok(deleted)
     }
-    due
 }

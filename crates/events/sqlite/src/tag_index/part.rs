@@ -155,35 +155,45 @@ pub(crate) const BLOCK: &str = "SELECT packed FROM esker_tag_blocks WHERE block 
 const NEXT_BLOCK: &str = "SELECT 1 + max(coalesce((SELECT max(block) FROM esker_tag_blocks), 0), \
     coalesce((SELECT first_block + blocks - 1 FROM esker_tag_parts ORDER BY first_block DESC LIMIT 1), 0))";
 
-/// Adds rows to the end of a run.
-pub(super) fn append(sql: &Connection, run: i64, rows: &[Row]) -> Result<(), Error> {
-    let mut insert = sql.prepare_cached("INSERT INTO esker_tag_blocks (block, packed) VALUES (?1, ?2)")?;
-    let mut packed = Vec::new();
-    for rows in rows.chunks(PART_ROWS) {
-        let first: i64 = sql.prepare_cached(NEXT_BLOCK)?.query_row([], |row| row.get(0))?;
-        let (mut fences, mut done, mut number) = (Vec::new(), 0, first);
+/// A part that is not in the file yet.
+pub(super) struct Packed<'r> {
+    rows: &'r [Row],
+    pub(super) blocks: Vec<Vec<u8>>,
+    fences: Vec<u8>,
+}
+
+impl<'r> Packed<'r> {
+    /// Packs at least one row.
+    pub(super) fn of(rows: &'r [Row]) -> Self {
+        let (mut blocks, mut fences, mut done) = (Vec::new(), Vec::new(), 0);
+        let mut block = Vec::new();
         while done < rows.len() {
-            done += block::pack(&rows[done..], &mut packed);
-            insert.execute(params![number, packed])?;
+            done += block::pack(&rows[done..], &mut block);
+            blocks.push(block.clone());
             fences.extend(Fence::of(&rows[done - 1]).bytes());
-            number += 1;
         }
+        Self { rows, blocks, fences }
+    }
+
+    /// Adds it to the end of a run.
+    pub(super) fn append(self, sql: &Connection, run: i64) -> Result<(), Error> {
+        let Self { rows, blocks, fences } = self;
+        let first: i64 = sql.prepare_cached(NEXT_BLOCK)?.query_row([], |row| row.get(0))?;
+        let mut insert =
+            sql.prepare_cached("INSERT INTO esker_tag_blocks (block, packed) VALUES (?1, ?2)")?;
+        for (number, block) in (first..).zip(&blocks) {
+            insert.execute(params![number, block])?;
+        }
+        let last = &fences[fences.len() - Fence::BYTES..];
         sql.prepare_cached(
             "INSERT INTO esker_tag_parts (first_block, blocks, run, stamp, last, fences, filter) \
              VALUES (?1, ?2, ?3, random(), ?4, ?5, ?6)",
         )?
-        .execute(params![
-            first,
-            number - first,
-            run,
-            &fences[fences.len() - Fence::BYTES..],
-            fences,
-            filter(rows)
-        ])?;
+        .execute(params![first, blocks.len(), run, last, fences, filter(rows)])?;
         sql.prepare_cached("UPDATE esker_tag_runs SET newest = max(newest, ?2) WHERE run = ?1")?
             .execute(params![run, rows.iter().map(|row| row.key.time).max()])?;
+        Ok(())
     }
-    Ok(())
 }
 
 fn filter(rows: &[Row]) -> Vec<u8> {
@@ -196,13 +206,22 @@ fn filter(rows: &[Row]) -> Vec<u8> {
     words.into_iter().flat_map(u64::to_be_bytes).collect()
 }
 
-/// Deletes a part, and returns the number of its blocks.
-pub(super) fn delete(sql: &Connection, part: &Part) -> Result<usize, Error> {
+/// Deletes up to a number of a part's blocks, and with the last of them the part. Returns their number.
+pub(super) fn delete(sql: &Connection, part: &Part, most: usize) -> Result<usize, Error> {
     let Range { start, end } = part.blocks;
-    sql.prepare_cached("DELETE FROM esker_tag_parts WHERE first_block = ?1")?
-        .execute([start])?;
+    let from = end.saturating_sub_unsigned(most as u64).max(start);
+    if from == start {
+        sql.prepare_cached("DELETE FROM esker_tag_parts WHERE first_block = ?1")?
+            .execute([start])?;
+    } else {
+        sql.prepare_cached(
+            "UPDATE esker_tag_parts SET blocks = ?2 - ?1, fences = x'', filter = x'' WHERE first_block = ?1",
+        )?
+        .execute([start, from])?;
+    }
     let mut blocks = sql.prepare_cached("DELETE FROM esker_tag_blocks WHERE block >= ?1 AND block < ?2")?;
-    Ok(blocks.execute([start, end])?)
+    blocks.execute([from, end])?;
+    Ok((from..end).count())
 }
 
 #[cfg(test)]

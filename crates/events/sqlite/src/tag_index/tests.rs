@@ -8,6 +8,7 @@ use esker_testing::random::Random;
 use super::{
     Row,
     merging::Merger,
+    policy,
     removed::{self, Removed},
     rows::{NO_REST, UNMARKED},
     runs::{RunCache, Runs},
@@ -207,6 +208,34 @@ fn store_k09_runs_stay_few_and_no_write_rewrites_the_index() {
         "{most_runs} runs, {written} of {blocks} blocks"
     );
     assert!(largest <= blocks / 6, "{largest} of {blocks} blocks");
+}
+
+#[test]
+fn store_k09_a_new_block_takes_the_page_of_an_obsolete_one() {
+    let (mut file, mut before) = (File::new(1), 0);
+    for _ in 0..64 {
+        file.add(400);
+        let blocks = file.count("esker_tag_blocks");
+        let needed = file.count(
+            "esker_tag_runs JOIN esker_tag_parts USING (run), esker_tag_blocks \
+             WHERE state <> 'obsolete' AND block - first_block BETWEEN 0 AND blocks - 1",
+        );
+        assert!(
+            (before..=3 * needed).contains(&blocks),
+            "{before}, {blocks}, {needed}"
+        );
+        before = blocks;
+    }
+}
+
+#[test]
+fn store_k09_slices_of_one_size_are_not_merged_at_the_same_time() {
+    let merged = |rows| {
+        (0..SLICES)
+            .filter(|slice| policy::due(*slice, [100, rows].into_iter()) > 0)
+            .count()
+    };
+    assert_eq!([150, 250, 340].map(merged), [SLICES, SLICES / 2, 0]);
 }
 
 #[test]

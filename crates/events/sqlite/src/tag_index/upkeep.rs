@@ -2,12 +2,17 @@
 
 use std::time::Duration;
 
-use esker_db_sqlite::{
-    Error, Savepoint, Snapshot,
-    rusqlite::{Connection, OptionalExtension as _},
-};
+use esker_db_sqlite::{Error, Savepoint, Snapshot, rusqlite::Connection};
 
-use crate::{SqliteStore, tag_index::merging::Merger};
+use crate::{
+    SqliteStore,
+    store::error,
+    tag_index::{
+        merging::{EFFORT, Merger, Task},
+        part::PART_ROWS,
+        policy,
+    },
+};
 
 /// The age in seconds at which a run is rewritten, if it may have rows of removed events.
 pub(crate) const PURGE_AFTER: i64 = 86_400;
@@ -15,11 +20,48 @@ pub(crate) const PURGE_AFTER: i64 = 86_400;
 pub(crate) const SWEEP_STEPS: u32 = 16;
 
 const LAST_REMOVAL: &str = "SELECT max(forgotten_to, coalesce((SELECT max(seq) FROM esker_event_removals), 0)) FROM esker_event_store";
-/// A slice with work, and whether that is a purge.
-const DUE: &str = "SELECT slice, state = 'live' FROM esker_tag_runs \
-    WHERE state <> 'live' OR began <= ?1 AND clean_to < ?2 LIMIT 1";
+
+/// The most urgent task. Runs are purged if they were begun up to a time, and before the removal at an offset.
+pub(super) fn next_task(sql: &Connection, began: i64, removed_to: i64) -> Result<Option<Task>, Error> {
+    let mut statement = sql.prepare_cached(
+        "SELECT run, slice, state, rows, began <= ?1 AND clean_to < ?2 FROM esker_tag_runs WHERE state <> 'live' OR output IS NULL",
+    )?;
+    let mut found = statement.query([began, removed_to])?;
+    let (mut sizes, mut delete, mut purge) = (Vec::<(usize, usize)>::new(), None, None);
+    while let Some(row) = found.next()? {
+        let (run, slice, state, rows, is_old): (_, _, String, _, bool) = row.try_into()?;
+        match state.as_str() {
+            "building" => return Ok(Some(Task::Merge { slice })),
+            "live" => {
+                sizes.push((slice, rows));
+                purge = purge.or(is_old.then_some(Task::Purge { slice }));
+            }
+            _ => delete = Some(Task::Delete { run }),
+        }
+    }
+    sizes.sort_unstable();
+    let merge = sizes.chunk_by(|a, b| a.0 == b.0).find_map(|runs| {
+        let slice = runs[0].0;
+        (policy::due(slice, runs.iter().map(|(_, rows)| *rows)) > 0).then_some(Task::Merge { slice })
+    });
+    // A merge uses the pages of obsolete runs, which is cheaper than to delete them first.
+    Ok(merge.or(delete).or(purge))
+}
 
 impl SqliteStore {
+    /// Makes the inserts of this handle write less, but queries slower, until [`end_bulk_load`](Self::end_bulk_load). If that is never
+    /// called, sweeps and the inserts of other handles catch up (STORE-K09).
+    pub fn begin_bulk_load(&self) {
+        self.writer.tag_cache.bulk_load.begin();
+    }
+
+    /// Does the merges that a bulk load has put off. The work is in proportion to the load, whatever the size of the store.
+    pub async fn end_bulk_load(&self) -> Result<(), esker_events_api::Error> {
+        let rows = self.writer.tag_cache.bulk_load.end().saturating_mul(EFFORT);
+        let steps = u32::try_from(rows.div_ceil(PART_ROWS)).unwrap_or(u32::MAX);
+        self.purge_tag_rows(i64::MIN, steps).await.map_err(error)
+    }
+
     /// Finishes merges, and drops the rows of removed events from the runs that were begun up to a time, in at most some writes.
     pub(crate) async fn purge_tag_rows(&self, began: i64, steps: u32) -> Result<(), Error> {
         let last_removal = |snapshot: &mut Snapshot<'_>| {
@@ -30,12 +72,7 @@ impl SqliteStore {
             )
         };
         let removed_to = self.database.read(Duration::MAX, last_removal).await?;
-        let due = move |sql: &Connection| -> Result<Option<(usize, bool)>, Error> {
-            let mut statement = sql.prepare_cached(DUE)?;
-            Ok(statement
-                .query_row([began, removed_to], |row| row.try_into())
-                .optional()?)
-        };
+        let due = move |sql: &Connection| next_task(sql, began, removed_to);
         let look = move |snapshot: &mut Snapshot<'_>| due(snapshot.connection());
         for _ in 0..steps {
             if self.database.read(Duration::MAX, look).await?.is_none() {
@@ -43,10 +80,10 @@ impl SqliteStore {
             }
             self.merge(move |merger, sql| {
                 // Many small slices share a commit.
-                while let Some((slice, is_purge)) = due(sql)?
-                    && merger.has_time()
+                while merger.has_time()
+                    && let Some(task) = due(sql)?
                 {
-                    merger.purge(slice, is_purge)?;
+                    merger.perform(task)?;
                 }
                 Ok(())
             })

@@ -1,0 +1,54 @@
+//! Decides which runs are merged, and when (STORE-K09).
+
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::Relaxed};
+
+/// A bulk load merges at least this many runs at once.
+const WIDE: usize = 16;
+
+/// The number of a slice's smallest runs that should be merged, from the rows of each in ascending order.
+///
+/// A run is merged with the smaller ones once it has at most 1.5 to 3.4 times their rows. The ratio differs between slices, so that their
+/// large merges do not all come at the same time.
+pub(super) fn due(slice: usize, sizes: impl Iterator<Item = usize>) -> usize {
+    let eighths = 12 + slice % 16;
+    let (mut due, mut smaller) = (0, 0_usize);
+    for (number, rows) in (1..).zip(sizes) {
+        if number > 1 && rows <= smaller.saturating_mul(eighths) / 8 {
+            due = number;
+        }
+        smaller = smaller.saturating_add(rows);
+    }
+    due
+}
+
+/// A handle's bulk load. It leaves small merges to its end, so that it rewrites each row less often.
+#[derive(Debug, Default)]
+pub(crate) struct BulkLoad {
+    is_running: AtomicBool,
+    rows: AtomicUsize,
+}
+
+impl BulkLoad {
+    pub(super) fn begin(&self) {
+        self.rows.store(0, Relaxed);
+        self.is_running.store(true, Relaxed);
+    }
+
+    /// Returns the number of rows that it has written.
+    pub(super) fn end(&self) -> usize {
+        if self.is_running.swap(false, Relaxed) {
+            self.rows.load(Relaxed)
+        } else {
+            0
+        }
+    }
+
+    pub(super) fn count(&self, rows: usize) {
+        self.rows.fetch_add(rows, Relaxed);
+    }
+
+    /// The fewest runs with which a flush begins a merge.
+    pub(super) fn least_inputs(&self) -> usize {
+        if self.is_running.load(Relaxed) { WIDE } else { 2 }
+    }
+}
