@@ -44,9 +44,9 @@ pub(super) struct Shares {
     pub(super) writer_cache: u64,
     /// The page cache of each of SQLite's readers.
     pub(super) reader_cache: u64,
-    /// The number of rows of the tag index that wait to be written. The directories of its runs get a share of their memory.
+    /// The number of rows of the tag index that wait to be written.
     pub(super) waiting_rows: u64,
-    /// The events and index rows that queries have read last.
+    /// The events and index rows that queries have read last, and the directories of the tag index's runs.
     pub(super) events: u64,
 }
 

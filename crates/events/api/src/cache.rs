@@ -65,6 +65,14 @@ impl Cache {
         }
     }
 
+    /// Leaves this many of its bytes to others from now on, but at most half. It shrinks as it takes new values.
+    pub fn set_aside(&self, bytes: u64) {
+        let share = usize::try_from(bytes).unwrap_or(usize::MAX) / self.0.len();
+        for mut shard in self.0.iter().map(lock) {
+            shard.aside = share.min(shard.budget / 2);
+        }
+    }
+
     /// Drops a value.
     pub fn forget(&self, key: i64) {
         lock(self.shard(key)).places.remove(&key);
@@ -118,6 +126,8 @@ struct Shard {
     newest: u16,
     segment_bytes: usize,
     budget: usize,
+    /// The part of the budget that others use.
+    aside: usize,
     admission: Admission,
 }
 
@@ -131,6 +141,7 @@ impl Shard {
             newest: 0,
             segment_bytes: SEGMENT.min(bytes / 8),
             budget: bytes - offers,
+            aside: 0,
             admission: Admission::new(offers),
         }
     }
@@ -170,7 +181,7 @@ impl Shard {
 
     fn bytes(&self) -> usize {
         let table = self.places.capacity().next_power_of_two() * (size_of::<(i64, Place)>() + 1);
-        table + self.segments.len() * self.segment_bytes
+        self.aside + table + self.segments.len() * self.segment_bytes
     }
 
     fn is_full(&self) -> bool {
@@ -259,6 +270,20 @@ mod tests {
         assert_eq!(cache.read(20, |value| Some(value.len())), Some(3));
         assert_eq!(among_hits(100..1_100), 1_000);
         assert_eq!(among_hits(150..1_100), 0);
+    }
+
+    #[test]
+    fn store_f17_the_cache_leaves_up_to_half_of_its_bytes_to_others() {
+        let cache = Cache::new(BYTES);
+        for (turn, aside, thousands) in [(0, 0, 3), (1, BYTES / 4, 2), (2, BYTES, 1), (3, 0, 3)] {
+            let keys = turn * 20_000..(turn + 1) * 20_000;
+            cache.set_aside(aside);
+            misses(&cache, keys.clone(), 1_000);
+            assert_eq!(
+                keys.filter_map(|key| cache.read(key, |_| Some(()))).count() / 1_000,
+                thousands
+            );
+        }
     }
 
     #[test]

@@ -91,8 +91,8 @@ impl TagCache {
         let directory_bytes = DIRECTORY_BYTES.saturating_mul(waiting_rows as u64);
         Self {
             secret,
-            heads: Heads::new(cache),
-            runs: RunCache::new(directory_bytes.clamp(LEAST_DIRECTORY_BYTES, 1 << 32)),
+            heads: Heads::new(cache.clone()),
+            runs: RunCache::new(directory_bytes.clamp(LEAST_DIRECTORY_BYTES, 1 << 32)).borrowing_from(cache),
             bulk_load: BulkLoad::default(),
             rows: RwLock::default(),
             deriving: Mutex::default(),

@@ -18,7 +18,6 @@ fn place(seq: i64) -> (usize, usize, u8) {
 }
 
 /// The bits of a row, which are none if it is absent.
-#[cold]
 fn read(sql: &Connection, page: usize) -> Result<Vec<u8>, Error> {
     let mut statement = sql.prepare_cached("SELECT bits FROM esker_removed_events WHERE page = ?1")?;
     Ok(statement
@@ -76,17 +75,20 @@ impl<'c> Removed<'c> {
 
     #[inline]
     pub(crate) fn has(&mut self, seq: i64) -> Result<bool, Error> {
-        if seq > self.last {
-            return Ok(false);
-        }
         let (page, byte, bit) = place(seq);
+        let bits = match self.pages.get(page) {
+            _ if seq > self.last => return Ok(false),
+            Some(Some(bits)) => bits,
+            _ => self.load(page)?,
+        };
+        Ok(bits.get(byte).is_some_and(|byte| byte & bit != 0))
+    }
+
+    #[cold]
+    fn load(&mut self, page: usize) -> Result<&[u8], Error> {
         if page >= self.pages.len() {
             self.pages.resize(page + 1, None);
         }
-        let bits = match &mut self.pages[page] {
-            Some(bits) => bits,
-            unread => unread.insert(read(self.sql, page)?),
-        };
-        Ok(bits.get(byte).is_some_and(|byte| byte & bit != 0))
+        Ok(self.pages[page].insert(read(self.sql, page)?))
     }
 }

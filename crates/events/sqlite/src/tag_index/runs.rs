@@ -3,6 +3,7 @@
 use std::sync::{Arc, Mutex, PoisonError};
 
 use esker_db_sqlite::{Error, rusqlite::Connection};
+use esker_events_api::cache;
 use quick_cache::{Weighter, sync::Cache};
 
 use crate::{
@@ -41,6 +42,8 @@ impl Weighter<i64, Arc<Directory>> for Size {
 pub(crate) struct RunCache {
     listings: Box<[Mutex<Option<Arc<Listing>>>]>,
     directories: Cache<i64, Arc<Directory>, Size>,
+    /// The cache that shrinks by the size of the directories.
+    lender: Option<cache::Cache>,
 }
 
 impl RunCache {
@@ -54,6 +57,15 @@ impl RunCache {
                 bytes,
                 Size,
             ),
+            lender: None,
+        }
+    }
+
+    /// Takes the memory of the directories from another cache (STORE-F17).
+    pub(super) fn borrowing_from(self, lender: cache::Cache) -> Self {
+        Self {
+            lender: Some(lender),
+            ..self
         }
     }
 
@@ -66,6 +78,9 @@ impl RunCache {
         let has_room = self.directories.weight() < self.directories.capacity() / 8 * eighths;
         let directory = Arc::new(Directory::read(sql, part, has_room)?);
         self.directories.insert(part.stamp, Arc::clone(&directory));
+        if let Some(lender) = &self.lender {
+            lender.set_aside(self.directories.weight());
+        }
         Ok(directory)
     }
 

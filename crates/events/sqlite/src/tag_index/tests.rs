@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 
 use esker_db_sqlite::rusqlite::Connection;
+use esker_events_api::cache::Cache;
 use esker_testing::random::Random;
 
 use super::{
@@ -236,6 +237,21 @@ fn store_k09_slices_of_one_size_are_not_merged_at_the_same_time() {
             .count()
     };
     assert_eq!([150, 250, 340].map(merged), [SLICES, SLICES / 2, 0]);
+}
+
+#[test]
+fn store_f17_directories_take_their_memory_from_the_cache_of_events() {
+    let (mut file, events) = (File::new(1), Cache::new(8_000));
+    let room = || {
+        events.clear();
+        (0..100).for_each(|key| events.keep(key, &[&[0; 400]]));
+        (0..100).filter_map(|key| events.read(key, |_| Some(()))).count()
+    };
+    let before = room();
+    file.cache = RunCache::new(1 << 20).borrowing_from(events.clone());
+    file.add(10_000);
+    file.compare(Row::FIRST, i64::MAX, 5);
+    assert!(room() + 4 <= before);
 }
 
 #[test]

@@ -14,9 +14,9 @@ use crate::{
 };
 
 /// The bytes of the tag index for each row that may wait: the row, its part of the event, the room in which the tables grow, and
-/// a share of the directories of runs.
-pub const WAITING_ROW_BYTES: u64 = 64 + DIRECTORY_BYTES;
-/// That share.
+/// as much again for flushes and merges.
+pub const WAITING_ROW_BYTES: u64 = 128;
+/// The most bytes of the directories of runs, for each row that may wait.
 pub(crate) const DIRECTORY_BYTES: u64 = 64;
 
 /// The events that have waiting rows, in order.
