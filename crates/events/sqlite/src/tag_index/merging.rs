@@ -48,11 +48,11 @@ enum State {
 }
 
 /// Work on the runs that no flush has done.
-#[derive(Debug, Clone, Copy)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Task {
     /// A merge has begun, or is due.
     Merge { slice: usize },
-    /// All runs are live, and are to be merged into one.
+    /// All runs are to be merged into one, after any merge that has begun.
     Purge { slice: usize },
     /// The run is obsolete.
     Delete { run: i64 },
@@ -147,8 +147,17 @@ impl<'c> Merger<'c> {
     /// Takes a step of a task.
     pub(super) fn perform(&mut self, task: Task) -> Result<(), Error> {
         match task {
-            Task::Merge { slice } => self.work(slice, PART_ROWS),
-            Task::Purge { slice } => self.begin(slice, &self.list(slice)?),
+            Task::Merge { slice } | Task::Purge { slice } => {
+                let mut runs = self.list(slice)?;
+                runs.retain(|run| run.state != State::Obsolete);
+                if runs.iter().all(|run| run.state == State::Live) {
+                    if matches!(task, Task::Merge { .. }) {
+                        runs.truncate(due(slice, runs.iter().map(|run| run.rows)));
+                    }
+                    self.begin(slice, &runs)?;
+                }
+                self.work(slice, PART_ROWS)
+            }
             Task::Delete { run } => {
                 self.spent += self.shorten(run, usize::MAX)?.saturating_sub(1) * DELETION;
                 Ok(())

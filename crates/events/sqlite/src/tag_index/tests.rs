@@ -8,13 +8,14 @@ use esker_testing::random::Random;
 
 use super::{
     Row,
-    merging::Merger,
+    merging::{Merger, Task},
     policy,
     removed::{self, Removed},
     rows::{NO_REST, UNMARKED},
     runs::{RunCache, Runs},
     slices::{SLICES, slice_start},
     soundness,
+    upkeep::next_task,
 };
 use crate::{keys::Key, rows, schema::SCHEMA};
 
@@ -252,6 +253,26 @@ fn store_f17_directories_take_their_memory_from_the_cache_of_events() {
     file.add(10_000);
     file.compare(Row::FIRST, i64::MAX, 5);
     assert!(room() + 4 <= before);
+}
+
+#[test]
+fn store_k10_merges_never_delay_a_purge() {
+    let sql = File::new(1).sql;
+    let runs = "INSERT INTO esker_tag_runs (slice, state, rows, began, clean_to) VALUES \
+        (1, 'obsolete', 9, 50, 0), (2, 'live', 9, 50, 0), (2, 'live', 9, 50, 0), (3, 'building', 0, 50, 0), \
+        (4, 'obsolete', 9, 10, 0), (5, 'live', 9, 10, 0)";
+    sql.execute_batch(runs).unwrap();
+    for (slice, task) in [
+        (4, Task::Delete { run: 5 }),
+        (5, Task::Purge { slice: 5 }),
+        (3, Task::Merge { slice: 3 }),
+        (2, Task::Merge { slice: 2 }),
+        (1, Task::Delete { run: 1 }),
+    ] {
+        assert_eq!(next_task(&sql, 20, 1).unwrap(), Some(task));
+        sql.execute("DELETE FROM esker_tag_runs WHERE slice = ?1", [slice])
+            .unwrap();
+    }
 }
 
 #[test]

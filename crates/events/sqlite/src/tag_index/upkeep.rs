@@ -24,18 +24,18 @@ const LAST_REMOVAL: &str = "SELECT max(forgotten_to, coalesce((SELECT max(seq) F
 /// The most urgent task. Runs are purged if they were begun up to a time, and before the removal at an offset.
 pub(super) fn next_task(sql: &Connection, began: i64, removed_to: i64) -> Result<Option<Task>, Error> {
     let mut statement = sql.prepare_cached(
-        "SELECT run, slice, state, rows, began <= ?1 AND clean_to < ?2 FROM esker_tag_runs WHERE state <> 'live' OR output IS NULL",
+        "SELECT run, slice, state, rows, began <= ?1 AND clean_to < ?2 FROM esker_tag_runs ORDER BY run",
     )?;
     let mut found = statement.query([began, removed_to])?;
-    let (mut sizes, mut delete, mut purge) = (Vec::<(usize, usize)>::new(), None, None);
+    let (mut sizes, mut building, mut delete) = (Vec::<(usize, usize)>::new(), None, None);
     while let Some(row) = found.next()? {
         let (run, slice, state, rows, is_old): (_, _, String, _, bool) = row.try_into()?;
+        // Purges come first, because a busy store always has merges.
         match state.as_str() {
-            "building" => return Ok(Some(Task::Merge { slice })),
-            "live" => {
-                sizes.push((slice, rows));
-                purge = purge.or(is_old.then_some(Task::Purge { slice }));
-            }
+            "building" | "live" if is_old => return Ok(Some(Task::Purge { slice })),
+            "building" => building = Some(Task::Merge { slice }),
+            "live" => sizes.push((slice, rows)),
+            _ if is_old => return Ok(Some(Task::Delete { run })),
             _ => delete = Some(Task::Delete { run }),
         }
     }
@@ -45,7 +45,7 @@ pub(super) fn next_task(sql: &Connection, began: i64, removed_to: i64) -> Result
         (policy::due(slice, runs.iter().map(|(_, rows)| *rows)) > 0).then_some(Task::Merge { slice })
     });
     // A merge uses the pages of obsolete runs, which is cheaper than to delete them first.
-    Ok(merge.or(delete).or(purge))
+    Ok(building.or(merge).or(delete))
 }
 
 impl SqliteStore {
