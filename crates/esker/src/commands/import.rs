@@ -104,7 +104,7 @@ async fn commit(
 ) -> anyhow::Result<()> {
     let store = open.events().as_ref();
     let (mut batch, mut pace) = (Batch::default(), Pace::new());
-    loop {
+    let read = loop {
         let interrupted = context.interrupt.is_set();
         if interrupted {
             reading.stop();
@@ -124,16 +124,8 @@ async fn commit(
             }
         };
         match item {
-            None => {
-                batch.commit(store, report).await?;
-                // The report counts vanished events too.
-                context.unless_interrupted(open.end_bulk_load()).await?;
-                return Ok(());
-            }
-            Some(Item::Failed(failure)) => {
-                batch.commit(store, report).await?;
-                return Err(failure);
-            }
+            None => break Ok(()),
+            Some(Item::Failed(failure)) => break Err(failure),
             Some(Item::Block(block)) => {
                 let checked = block.await.context("an event verification thread exited early")?;
                 for (line, verdict) in checked.verdicts {
@@ -154,7 +146,14 @@ async fn commit(
                 }
             }
         }
-    }
+    };
+    batch.commit(store, report).await?;
+    report.show_finishing();
+    // The report counts vanished events too.
+    let finished = context.unless_interrupted(open.end_bulk_load()).await;
+    read?;
+    finished?;
+    Ok(())
 }
 
 /// Events to commit together, and the source and line of each.

@@ -139,6 +139,14 @@ impl Report {
             .set_message(format!("{} stored", table::number(self.stored)));
     }
 
+    /// Shows that no more events will be stored.
+    pub(super) fn show_finishing(&self) {
+        self.bar.set_message(format!(
+            "{} stored; tidying the index",
+            table::number(self.stored)
+        ));
+    }
+
     /// Closes the file of refused lines and prints the figures.
     pub(super) fn finish(&mut self, json: bool, interrupted: bool) -> anyhow::Result<()> {
         if let Some(rejects) = self.rejects.take() {
