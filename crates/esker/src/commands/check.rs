@@ -186,6 +186,6 @@ impl Findings {
         } else {
             ""
         };
-        format!("found {}{hint}", parts.join(", "))
+        format!("found problems: {}{hint}", parts.join(", "))
     }
 }

@@ -60,7 +60,8 @@ fn store_k06_what_is_wrong_is_named_and_mended() {
         found.stdout.contains("is missing rows in esker_events_by_kind\n"),
         "{found:?}"
     );
-    let summary = "found index 39, figures 1; run `esker check --repair` to fix what can be rebuilt\n";
+    let summary =
+        "found problems: index 39, figures 1; run `esker check --repair` to fix what can be rebuilt\n";
     assert!(found.stdout.ends_with(summary), "{found:?}");
     let mended = folder.json(&["check", "--repair"]);
     assert_eq!((&mended["found"], &mended["mended"]), (&40.into(), &40.into()));
