@@ -543,7 +543,9 @@ async fn store_f09_articles_by_rare_names_need_no_look_up_of_their_authors() {
     let (store, mut events, folder) = store(0, 0).await;
     let article = |n: u64| Keys::from_seed(n % AUTHORS).sign(30_023, 1, &[vec!["d", &n.to_string()]], "");
     add(&store, &mut events, (0..200).map(article).collect()).await;
-    add(&store, &mut events, (200..500).map(article).collect()).await;
+    // These push the articles' rows into the file.
+    let note = |time| Keys::from_seed(99).sign::<&str>(1, time, &[], "");
+    add(&store, &mut events, (0..500).map(note).collect()).await;
     let authors = list((1..=AUTHORS).map(|seed| Keys::from_seed(seed).public().to_string()));
     let names = list((0..20).map(|name| name.to_string()));
     let filter = format!(r##"{{"kinds":[30023],"authors":[{authors}],"#d":[{names}]}}"##);
