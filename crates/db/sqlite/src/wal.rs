@@ -146,7 +146,7 @@ impl Checkpoints {
             .is_none_or(|held_up| held_up.retry_at <= Instant::now());
         if is_due {
             let kept = self.limit.max(limit) * u64::from(PAGE_SIZE);
-            // Without it, the file is only cut to another size.
+            // SQLite cuts a restarted log to this size. If this fails, the earlier size applies, which is harmless.
             drop(db.conn.pragma_update(None, "journal_size_limit", kept));
             self.restart(db, shared);
         }

@@ -25,6 +25,15 @@ mod processes {
     /// The limit of the log, in pages.
     const LIMIT: u64 = 64;
 
+    fn open_with_small_log(path: &Path) -> Database {
+        let options = Options {
+            wal_limit: LIMIT * 4096,
+            idle_checkpoint: Duration::from_hours(1),
+            ..Options::default()
+        };
+        Database::open(path, options, &[NOTES]).unwrap()
+    }
+
     fn read_until_finished(file: &str) {
         let conn = Connection::open(Path::new(file)).unwrap();
         conn.execute_batch("BEGIN").unwrap();
@@ -62,12 +71,7 @@ mod processes {
         }
         let folder = tempfile::tempdir().unwrap();
         let path = folder.path().join("notes.db");
-        let options = Options {
-            wal_limit: LIMIT * 4096,
-            idle_checkpoint: Duration::from_hours(1),
-            ..Options::default()
-        };
-        let db = Database::open(&path, options, &[NOTES]).unwrap();
+        let db = open_with_small_log(&path);
         let insert = "INSERT INTO note (body) VALUES (zeroblob(?1))";
         let checkpoints_after = async |bytes: u32| {
             db.write(move |tx| Ok::<_, Error>(tx.connection().execute(insert, [bytes])?))
@@ -106,12 +110,7 @@ mod processes {
         let log = Log::collect();
         let folder = tempfile::tempdir().unwrap();
         let path = folder.path().join("notes.db");
-        let options = Options {
-            wal_limit: LIMIT * 4096,
-            idle_checkpoint: Duration::from_hours(1),
-            ..Options::default()
-        };
-        let db = Database::open(&path, options, &[NOTES]).unwrap();
+        let db = open_with_small_log(&path);
         let write = async || {
             let written = db.write(|tx| {
                 let insert = "INSERT INTO note (body) VALUES (zeroblob(3000))";
