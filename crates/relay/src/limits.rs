@@ -43,8 +43,8 @@ pub struct Limits {
     pub counts: usize,
     /// Maximum number of open reconciliations per connection (NIP-77). Default 20.
     pub reconciliations: usize,
-    /// Maximum number of events that a connection's reconciliations keep in memory in total, at 40 bytes each. Only
-    /// reconciliations with conditions other than `since` and `until` keep any. Default 1,000,000.
+    /// Maximum number of events that a connection's reconciliations cover in total, each with up to 40 bytes of memory. Only
+    /// reconciliations with conditions other than `since` and `until` count. Default 1,000,000.
     pub reconciliation_events: usize,
     /// Maximum number of filters in a REQ or COUNT. Default 100.
     pub filters: usize,

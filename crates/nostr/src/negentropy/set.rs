@@ -140,6 +140,25 @@ impl Set {
         self.runs[run].items = Some(Items::new(items.into()));
     }
 
+    /// Does the same for items that may have changed since the run's sum was taken, and corrects that sum.
+    pub fn replace(&mut self, run: usize, items: Vec<Item>) {
+        self.load(run, items);
+        let Run { before, items, .. } = &self.runs[run];
+        let new = *before + items.iter().map(|items| items.first(items.sorted.len())).sum();
+        let old = self.runs.get(run + 1).map_or(self.total, |next| next.before);
+        if new != old {
+            let later = self.runs[run + 1..].iter_mut().map(|run| &mut run.before);
+            later
+                .chain([&mut self.total])
+                .for_each(|sum| *sum = *sum - old + new);
+        }
+    }
+
+    /// Drops the items of a run, and keeps their sum.
+    pub fn unload(&mut self, run: usize) {
+        self.runs[run].items = None;
+    }
+
     /// Returns the set's memory use in bytes, excluding its hidden items.
     pub fn memory(&self) -> usize {
         let items = self.runs.iter().filter_map(|run| run.items.as_ref());

@@ -33,8 +33,9 @@ impl Lazy {
                     assert!(!runs.is_empty());
                     for run in runs {
                         let (from, to) = set.bounds(run);
-                        let of_run = self.items.iter().filter(|item| (from..to).contains(*item));
-                        set.load(run, of_run.copied().collect());
+                        let [from, to] =
+                            [from, to].map(|bound| self.items.partition_point(|item| *item < bound));
+                        set.load(run, self.items[from..to].to_vec());
                     }
                 }
             }

@@ -74,8 +74,8 @@ pub(super) const KEYS: &[Key] = &[
         "limits.reconciliation_events",
         1_000_000,
         (0, 1_000_000_000),
-        "Maximum number of events that a connection's reconciliations hold in memory in total, at 40 bytes \
-         each. Only filters with conditions other than `since` and `until` hold any.",
+        "Maximum number of events that a connection's reconciliations cover in total, each with up to 40 bytes \
+         of memory. Only filters with conditions other than `since` and `until` count.",
     ),
     integer(
         "limits.filters",

@@ -1,28 +1,28 @@
 //! Reconciliations (NIP-77): a client finds out which events only one side has.
 
-use std::{mem, time::Duration};
+mod matches;
 
-use esker_events_api::{Detail, Error, Query, Reconcile};
+use std::mem;
+
+use esker_events_api::{Error, Query, Reconcile};
 use esker_live::Charge;
 use esker_nostr::{
     Filter, RelayMessage, hex,
-    negentropy::{Item, MESSAGE_MIN, Role, Set, Step},
+    negentropy::{MESSAGE_MIN, Role},
 };
 
 use super::{Session, filters, queries::Job};
 use crate::text::shorten;
+use matches::Matches;
 
 /// The most bytes of an answer. In hexadecimal it has twice as many.
 const ANSWER_MAX: usize = 500_000;
-
-/// The time that each event adds to the budget of its query: a read from a disk. The number of events has a limit of its own.
-const EVENT_TIME: Duration = Duration::from_micros(200);
 
 /// A client's open reconciliation, as its connection knows it.
 pub(super) struct Open {
     /// Tells it apart from others with the same id.
     number: u64,
-    /// The events that it keeps in memory.
+    /// The events that it has found.
     events: usize,
     /// The reconciliation, while it waits for the client's next message.
     waiting: Option<Box<Reconciliation>>,
@@ -34,7 +34,8 @@ pub(super) struct Reconciliation {
     number: u64,
     events: Events,
     message: Vec<u8>,
-    /// The memory of the events and the message.
+    filter_bytes: usize,
+    /// The memory of the filters, the events and the message.
     memory: Charge,
 }
 
@@ -42,10 +43,8 @@ pub(super) struct Reconciliation {
 enum Events {
     /// All events of a range of time. The store has their sums, and nothing is kept between two messages.
     Time { since: Option<i64>, until: Option<i64> },
-    /// Those of another filter, of which some are still to be read.
-    Unread { query: Box<Query>, items: Vec<Item> },
     /// Those that matched another filter when the reconciliation began.
-    Read(Set),
+    Matches(Box<Matches>),
 }
 
 /// The reason why a reconciliation ends.
@@ -81,19 +80,19 @@ impl Session {
             _ => None,
         };
         let message = decode(message);
-        let bytes = filters::bytes(&filters);
+        let filter_bytes = filters::bytes(&filters);
         let events = match time_range {
             Some((since, until)) => Events::Time { since, until },
-            None => Events::Unread {
-                query: Box::new(Query::new(filters).with_limits(self.page_limits())),
-                items: Vec::new(),
-            },
+            None => Events::Matches(Box::new(Matches::new(
+                Query::new(filters).with_limits(self.page_limits()),
+            ))),
         };
         let mut reconciliation = Box::new(Reconciliation {
             id: id.into(),
             number: 0,
             events,
-            memory: self.charge(bytes + message.len()),
+            filter_bytes,
+            memory: self.charge(filter_bytes + message.len()),
             message,
         });
         {
@@ -187,43 +186,22 @@ impl Session {
                 };
                 Some(self.store().reconcile(step).await?)
             }
-            Events::Unread { query, items } => {
-                let page = self.store().outline((**query).clone(), Detail::Positions).await?;
-                items.extend(page.positions.iter().flatten().map(|position| Item {
-                    time: position.created_at,
-                    id: position.id,
-                }));
-                let (count, bytes) = (items.len(), items.capacity() * size_of::<Item>());
-                if let Some(next) = page.next {
-                    let found = u32::try_from(page.offsets.len()).unwrap_or(u32::MAX);
-                    **query = next;
-                    query.spent = query.spent.saturating_sub(EVENT_TIME * found);
-                    reconciliation.memory.set(bytes + message.len());
-                } else {
-                    // The set copies the items. It can take a while, and a thread of the runtime serves many connections.
-                    reconciliation.memory.set(2 * bytes + message.len());
-                    let items = mem::take(items);
-                    let sorted = tokio::task::spawn_blocking(|| Set::of_items(items)).await;
-                    let set = sorted.map_err(|error| Error::Engine(Box::new(error)))?;
-                    reconciliation.memory.set(set.memory() + message.len());
-                    reconciliation.events = Events::Read(set);
+            Events::Matches(matches) => {
+                let answer = matches.answer(&*self.store(), message, max).await?;
+                if answer.is_some() {
+                    *message = Vec::new();
                 }
+                let (count, bytes) = (matches.count(), matches.memory() + message.len());
+                reconciliation.memory.set(reconciliation.filter_bytes + bytes);
                 self.hold(reconciliation, count)?;
-                None
-            }
-            Events::Read(set) => {
-                let step = set.answer(Role::Responder, &mem::take(message), max);
-                match step.map_err(Error::from)? {
-                    Step::Done(answer) => Some(answer),
-                    Step::Load(_) => unreachable!("every item of the set is loaded"),
-                }
+                answer
             }
         };
         turn.complete();
         Ok(answer.map(|answer| answer.message.unwrap_or_default()))
     }
 
-    /// Notes how many events a reconciliation keeps. All of a connection may keep a limited number.
+    /// Notes how many events a reconciliation covers. All of a connection may cover a limited number.
     fn hold(&self, reconciliation: &Reconciliation, events: usize) -> Result<(), Refusal> {
         let mut state = self.lock();
         let open = state.reconciliations.get_mut(&reconciliation.id);

@@ -1,0 +1,213 @@
+//! The events that matched a filter when a reconciliation began (RELAY-11).
+//!
+//! Most of a large set is the same on both sides, and its sums show that. So older runs keep only their sums, and are read again if a
+//! message asks about their events.
+
+use std::{collections::VecDeque, mem::take, ops::RangeInclusive, time::Duration};
+
+use esker_events_api::{Detail, Error, EventStore, Query};
+use esker_nostr::{
+    Filter,
+    negentropy::{Answer, Item, RUN, Role, Set, Step, Sum, cut},
+};
+
+/// The time that each event adds to the budget of its query: a read from a disk. The number of events has a limit of its own.
+const EVENT_TIME: Duration = Duration::from_micros(200);
+
+pub(super) struct Matches {
+    /// The query for all events, from its beginning.
+    query: Query,
+    /// The next page of the query at work.
+    reading: Option<Query>,
+    /// Its events that are in no run yet, newest first.
+    items: Vec<Item>,
+    /// The runs of the first reading, newest first, until they become the set.
+    runs: Vec<Run>,
+    set: Option<Set>,
+    /// The runs that the next answer lacks. The first are being read.
+    missing: VecDeque<RangeInclusive<usize>>,
+    /// The runs that were read again, in that order.
+    reread: VecDeque<usize>,
+    count: usize,
+    /// So many of the newest runs keep their events, because the two sides mostly differ there.
+    keeps_newest: usize,
+    /// So many others keep theirs after an answer. The next message mostly asks about the same runs.
+    keeps_reread: usize,
+}
+
+struct Run {
+    start: Item,
+    sum: Sum,
+    items: Option<Vec<Item>>,
+}
+
+impl Matches {
+    pub(super) fn new(query: Query) -> Self {
+        Self {
+            reading: Some(query.clone()),
+            query,
+            items: Vec::new(),
+            runs: Vec::new(),
+            set: None,
+            missing: VecDeque::new(),
+            reread: VecDeque::new(),
+            count: 0,
+            keeps_newest: 32,
+            keeps_reread: 160,
+        }
+    }
+
+    /// The number of events so far.
+    pub(super) fn count(&self) -> usize {
+        self.count
+    }
+
+    /// Its memory in bytes.
+    pub(super) fn memory(&self) -> usize {
+        let kept = self.runs.iter().filter_map(|run| run.items.as_ref());
+        let items: usize = kept.chain([&self.items]).map(Vec::capacity).sum();
+        items * size_of::<Item>() + size_of_val(&*self.runs) + self.set.as_ref().map_or(0, Set::memory)
+    }
+
+    /// Answers a message with at most `max` bytes, or takes a step towards that, which reads at most one page.
+    pub(super) async fn answer(
+        &mut self,
+        store: &dyn EventStore,
+        message: &[u8],
+        max: usize,
+    ) -> Result<Option<Answer>, Error> {
+        if let Some(query) = self.reading.take() {
+            self.read(store, query).await?;
+            return Ok(None);
+        }
+        let Some(set) = &mut self.set else {
+            // This can take a while, and a thread of the runtime serves many connections.
+            let (runs, oldest) = (take(&mut self.runs), take(&mut self.items));
+            let set = tokio::task::spawn_blocking(|| set_of(runs, oldest)).await;
+            self.set = Some(set.map_err(|error| Error::Engine(Box::new(error)))?);
+            return Ok(None);
+        };
+        if let Some(runs) = self.missing.pop_front() {
+            let items = take(&mut self.items);
+            for run in runs {
+                let (start, end) = set.bounds(run);
+                let [from, to] =
+                    [end, start].map(|bound| items.partition_point(|item| item.time >= bound.time));
+                set.replace(run, items[from..to].to_vec());
+                self.reread.push_back(run);
+            }
+        }
+        if self.missing.is_empty() {
+            match set.answer(Role::Responder, message, max)? {
+                Step::Done(answer) => {
+                    let surplus = self.reread.len().saturating_sub(self.keeps_reread);
+                    self.reread.drain(..surplus).for_each(|run| set.unload(run));
+                    return Ok(Some(answer));
+                }
+                Step::Load(mut runs) => {
+                    runs.sort_unstable();
+                    let neighbours = runs.chunk_by(|a, b| a + 1 == *b);
+                    self.missing = neighbours.map(|runs| runs[0]..=runs[runs.len() - 1]).collect();
+                }
+            }
+        }
+        self.reading = self.missing.front().map(|runs| {
+            let ((start, _), (_, end)) = (set.bounds(*runs.start()), set.bounds(*runs.end()));
+            within(&self.query, start.time, end.time - 1)
+        });
+        Ok(None)
+    }
+
+    async fn read(&mut self, store: &dyn EventStore, query: Query) -> Result<(), Error> {
+        let page = store.outline(query, Detail::Positions).await?;
+        let found = page.offsets.len();
+        self.reading = page.next.map(|next| Query {
+            spent: next
+                .spent
+                .saturating_sub(EVENT_TIME * u32::try_from(found).unwrap_or(u32::MAX)),
+            ..next
+        });
+        self.query.as_of.get_or_insert(page.as_of);
+        let is_first = self.set.is_none();
+        if is_first {
+            self.count += found;
+        }
+        // A limit or a search would choose other events from a part of the time.
+        let is_repeatable = |filter: &Filter| filter.limit.is_none() && filter.search.is_none();
+        let makes_runs = is_first && self.query.filters.iter().all(is_repeatable);
+        let items = page.positions.into_iter().flatten().map(|position| Item {
+            time: position.created_at,
+            id: position.id,
+        });
+        for item in items.filter(|item| (Item::START..Item::END).contains(item)) {
+            if makes_runs
+                && self.items.len() >= RUN
+                && let Some(last) = self.items.last().filter(|last| last.time > item.time)
+            {
+                self.end_run(Item::at(last.time));
+            }
+            self.items.push(item);
+        }
+        Ok(())
+    }
+
+    fn end_run(&mut self, start: Item) {
+        // A crowded second has several runs, and a query cannot ask for one of them.
+        if self.runs.len() < self.keeps_newest || self.items.len() > 2 * RUN {
+            self.runs.extend(kept_runs(start, take(&mut self.items)));
+        } else {
+            let sum = sum(&self.items);
+            self.runs.push(Run {
+                start,
+                sum,
+                items: None,
+            });
+            self.items.clear();
+        }
+    }
+}
+
+fn sum(items: &[Item]) -> Sum {
+    items.iter().map(|item| Sum::of(item.id)).sum()
+}
+
+/// The runs of the items from a bound on, newest first.
+fn kept_runs(from: Item, mut items: Vec<Item>) -> Vec<Run> {
+    // This sort is fast for the long ordered stretches that a query gives.
+    items.sort();
+    let runs = cut(&items, 2 * RUN).into_iter().rev();
+    runs.map(|(start, items)| Run {
+        start: start.max(from),
+        sum: sum(items),
+        items: Some(items.to_vec()),
+    })
+    .collect()
+}
+
+fn set_of(mut runs: Vec<Run>, oldest: Vec<Item>) -> Set {
+    runs.extend(kept_runs(Item::START, oldest));
+    runs.reverse();
+    let mut set = Set::of_sums(runs.iter().map(|run| (run.start, run.sum)), Vec::new());
+    for (number, run) in runs.into_iter().enumerate() {
+        if let Some(items) = run.items {
+            set.load(number, items);
+        }
+    }
+    set
+}
+
+/// The same query for some seconds only.
+fn within(query: &Query, since: i64, until: i64) -> Query {
+    let narrow = |filter: &Filter| Filter {
+        since: filter.since.max(Some(since)),
+        until: Some(filter.until.map_or(until, |own| own.min(until))),
+        ..filter.clone()
+    };
+    Query {
+        filters: query.filters.iter().map(narrow).collect(),
+        ..query.clone()
+    }
+}
+
+#[cfg(test)]
+mod tests;
