@@ -1,7 +1,7 @@
 //! The latest events in the order of their arrival, whatever date they claim (RELAY-62). All of it is in memory only.
 
 use std::{
-    collections::{BTreeMap, HashMap, VecDeque},
+    collections::{BTreeMap, HashMap, HashSet, VecDeque},
     net::IpAddr,
 };
 
@@ -39,13 +39,13 @@ impl Arrival {
             author: event.pubkey(),
             text: has_text.then(|| fingerprint(&event.content())).flatten(),
             is_public,
-            id: prefix(event.id()),
+            id: prefix(event.id().0),
         }
     }
 }
 
-fn prefix(id: EventId) -> u64 {
-    u64::from_le_bytes(id.0.as_chunks().0[0])
+fn prefix(bytes: [u8; 32]) -> u64 {
+    u64::from_le_bytes(bytes.as_chunks().0[0])
 }
 
 /// A number that is equal for texts that differ only in ASCII case, punctuation and words with digits, as the notes of a bot do.
@@ -75,11 +75,19 @@ pub(crate) struct Arrivals {
 struct Stored {
     by_offset: BTreeMap<i64, Arrival>,
     offsets: HashMap<u64, i64>,
+    /// The offsets of the public arrivals whose authors may not have been looked up, in the order in which they were added.
+    unchecked: VecDeque<i64>,
 }
 
 impl Arrivals {
     pub(crate) fn add(&self, arrival: Arrival) {
         let mut stored = self.stored.lock();
+        if arrival.is_public {
+            if stored.unchecked.len() == REMEMBERED {
+                stored.unchecked.pop_front();
+            }
+            stored.unchecked.push_back(arrival.offset);
+        }
         stored.offsets.insert(arrival.id, arrival.offset);
         stored.by_offset.entry(arrival.offset).or_insert(arrival);
         if stored.by_offset.len() > REMEMBERED
@@ -91,7 +99,7 @@ impl Arrivals {
 
     pub(crate) fn remove(&self, id: EventId) {
         let mut stored = self.stored.lock();
-        if let Some(offset) = stored.offsets.remove(&prefix(id)) {
+        if let Some(offset) = stored.offsets.remove(&prefix(id.0)) {
             stored.by_offset.remove(&offset);
         }
     }
@@ -102,13 +110,41 @@ impl Arrivals {
         if senders.len() == REMEMBERED {
             senders.pop_front();
         }
-        senders.push_back((prefix(id), address));
+        senders.push_back((prefix(id.0), address));
     }
 
-    /// The number of arrivals and the newest offset. One of them changes with each arrival.
-    pub(crate) fn newest(&self) -> Option<(usize, i64)> {
-        let stored = self.stored.lock();
-        Some((stored.by_offset.len(), *stored.by_offset.last_key_value()?.0))
+    /// The oldest arrival of each of up to `most` authors who were not looked up yet, chosen by their latest public arrivals. An arrival
+    /// names its author only once.
+    pub(crate) fn take_unknown(&self, most: usize) -> Vec<Arrival> {
+        let (mut first_seen, mut stored) = (self.first_seen.lock(), self.stored.lock());
+        if first_seen.len() > REMEMBERED + REMEMBERED / 8 {
+            let present: HashSet<_> = stored
+                .by_offset
+                .values()
+                .map(|arrival| prefix(arrival.author.0))
+                .collect();
+            first_seen.retain(|key, _| present.contains(&prefix(key.0)));
+        }
+        let mut unknown = HashSet::new();
+        while unknown.len() < most
+            && let Some(offset) = stored.unchecked.pop_back()
+        {
+            let author = stored.by_offset.get(&offset).map(|arrival| arrival.author);
+            unknown.extend(author.filter(|author| !first_seen.contains_key(author)));
+        }
+        // Commits wait meanwhile, so most arrivals are ruled out without a hash.
+        let mut prefixes: Vec<_> = unknown.iter().map(|author| prefix(author.0)).collect();
+        prefixes.sort_unstable();
+        let is_oldest = |arrival: &&Arrival| {
+            prefixes.binary_search(&prefix(arrival.author.0)).is_ok() && unknown.remove(&arrival.author)
+        };
+        stored
+            .by_offset
+            .values()
+            .filter(is_oldest)
+            .take(prefixes.len())
+            .copied()
+            .collect()
     }
 
     /// The arrivals, the newest first.
@@ -144,6 +180,39 @@ mod tests {
     }
 
     #[test]
+    fn relay_62_unknown_authors_are_looked_up_once_by_their_oldest_arrival() {
+        let arrivals = Arrivals::default();
+        let authors = [
+            (1, false),
+            (2, true),
+            (3, true),
+            (4, false),
+            (1, true),
+            (5, true),
+            (3, true),
+        ];
+        for (offset, (seed, is_public)) in (1..).zip(authors) {
+            let event = Keys::from_seed(seed).sign::<&str>(1, offset, &[], "");
+            arrivals.add(Arrival::new(&event, offset, 0, is_public));
+        }
+        arrivals
+            .first_seen
+            .lock()
+            .insert(Keys::from_seed(5).public(), None);
+        for expected in [&[1, 3][..], &[2], &[]] {
+            let taken = arrivals.take_unknown(2);
+            assert_eq!(
+                taken.iter().map(|arrival| arrival.offset).collect::<Vec<_>>(),
+                expected
+            );
+            arrivals
+                .first_seen
+                .lock()
+                .extend(taken.iter().map(|arrival| (arrival.author, None)));
+        }
+    }
+
+    #[test]
     fn relay_62_a_node_forgets_the_oldest_arrivals_and_removed_ones() {
         let (arrivals, event) = (
             Arrivals::default(),
@@ -163,6 +232,7 @@ mod tests {
         let all = arrivals.all();
         assert_eq!((all.len(), all[all.len() - 1].offset), (REMEMBERED - 1, 7));
         assert_eq!(arrivals.stored.lock().offsets.len(), all.len());
+        assert_eq!(arrivals.stored.lock().unchecked.len(), REMEMBERED);
         assert_eq!(arrivals.senders.lock().len(), REMEMBERED);
     }
 }

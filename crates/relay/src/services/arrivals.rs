@@ -1,10 +1,6 @@
 //! Keeps a node's arrivals up to date, and finds out which of their authors are new (RELAY-62).
 
-use std::{
-    collections::{HashMap, HashSet},
-    sync::Arc,
-    time::Duration,
-};
+use std::{sync::Arc, time::Duration};
 
 use esker_events_api::{
     Accepted, Change, Error, EventStore, Guard as _, LogPage, LogPosition, Observing, PageLimits, Query,
@@ -65,12 +61,11 @@ fn note(node: &Arc<Node>, changes: &[Change], mut time_of: impl FnMut(i64) -> i6
 
 async fn run(node: Arc<Node>) -> Result<(), ServiceError> {
     recall(&node).await?;
-    let mut done_to = None;
     loop {
         sleep(PAUSE).await;
-        let newest = node.arrivals.newest();
-        if newest != done_to && find_new_keys(&node).await? < LOOK_UPS {
-            done_to = newest;
+        for first in node.arrivals.take_unknown(LOOK_UPS) {
+            let seen = is_first(&*node.store, &first).await?.then_some(first.at);
+            node.arrivals.first_seen.lock().insert(first.author, seen);
         }
     }
 }
@@ -97,34 +92,6 @@ async fn recall(node: &Arc<Node>) -> Result<(), Error> {
         position = if is_end { end } else { next };
     }
     Ok(())
-}
-
-/// Looks up some authors, those of the newest arrivals first, and returns their number.
-async fn find_new_keys(node: &Node) -> Result<usize, Error> {
-    let (arrivals, mut unknown) = (node.arrivals.all(), HashSet::new());
-    {
-        let mut first_seen = node.arrivals.first_seen.lock();
-        if first_seen.len() > REMEMBERED + REMEMBERED / 4 {
-            let present: HashSet<_> = arrivals.iter().map(|arrival| arrival.author).collect();
-            first_seen.retain(|key, _| present.contains(key));
-        }
-        for arrival in &arrivals {
-            if unknown.len() < LOOK_UPS && arrival.is_public && !first_seen.contains_key(&arrival.author) {
-                unknown.insert(arrival.author);
-            }
-        }
-    }
-    // The oldest arrival of each comes last, and stays.
-    let firsts: HashMap<_, _> = arrivals
-        .into_iter()
-        .filter(|arrival| unknown.contains(&arrival.author))
-        .map(|arrival| (arrival.author, arrival))
-        .collect();
-    for (key, first) in firsts {
-        let seen = is_first(&*node.store, &first).await?.then_some(first.at);
-        node.arrivals.first_seen.lock().insert(key, seen);
-    }
-    Ok(unknown.len())
 }
 
 /// Returns `true` if the store has no earlier event by this author. It may have later ones, of which this node has not heard yet.
