@@ -60,7 +60,7 @@ impl Default for Settings {
             database: esker_db_sqlite::Options::default(),
             waiting_tag_rows: 600_000,
             background_removal: true,
-            short_read: Duration::from_millis(1),
+            short_read: Duration::from_millis(2),
         }
     }
 }
