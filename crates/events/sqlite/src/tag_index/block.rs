@@ -17,6 +17,8 @@ use crate::{
 
 /// The size from which a block is full. With its last row, it still fits into one page of the file.
 const FULL: usize = 3_984;
+/// No block has more rows, because each takes at least twelve bytes.
+pub(super) const MOST_ROWS: usize = FULL / 12;
 /// The bytes of a group before its rows.
 const HEADER: usize = 12;
 const HAS_MARKS: u16 = 1 << 15;

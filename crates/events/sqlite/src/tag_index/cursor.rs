@@ -51,21 +51,27 @@ impl<'c> Cursor<'c> {
         first: Row,
         last_tag: i64,
     ) -> Result<Self, Error> {
-        let mut sources = Vec::new();
+        let mut starts = Vec::with_capacity(runs.len());
         for parts in runs {
             // The rows of a tag begin in this part, if there are any.
             let number = parts.partition_point(|part| part.last > Fence::of(&Row::first_of(first.tag)));
             let Some(part) = parts.get(number) else { continue };
-            let directory = cache.directory(sql, part)?;
-            if first.tag != last_tag || directory.may_have(last_tag) {
-                let run = Run {
-                    parts: Arc::clone(parts),
-                    next: (number, 0),
-                    directory: Some((number, directory)),
-                    block: None,
-                };
-                sources.push(Source::Run(run));
+            starts.push((parts, number, cache.directory(sql, part)?, true));
+        }
+        if first.tag == last_tag {
+            // In a loop of their own, the filters wait for the memory at the same time.
+            for (.., directory, may_have) in &mut starts {
+                *may_have = directory.may_have(last_tag);
             }
+        }
+        let mut sources = Vec::new();
+        for (parts, number, directory, _) in starts.into_iter().filter(|(.., may_have)| *may_have) {
+            sources.push(Source::Run(Run {
+                parts: Arc::clone(parts),
+                next: (number, 0),
+                directory: Some((number, directory)),
+                block: None,
+            }));
         }
         sources.extend(has_unpacked.then(|| Source::Unpacked(Pages::default())));
         Ok(Self {
@@ -141,16 +147,16 @@ impl<'c> Cursor<'c> {
         Ok(Some(last))
     }
 
-    /// The next rows, up to a number.
-    pub(super) fn take(&mut self, most: usize) -> Result<Vec<Row>, Error> {
-        let (mut rows, last_tag) = (Vec::with_capacity(most), self.last_tag);
+    /// Adds the next rows to `rows`, up to a number, and returns how many there were.
+    pub(super) fn take(&mut self, count: usize, rows: &mut Vec<Row>) -> Result<usize, Error> {
+        let (before, most, last_tag) = (rows.len(), rows.len() + count, self.last_tag);
         while rows.len() < most
             && let Some(row) = self.next()?
         {
             rows.push(row);
             self.streak(|block, second| {
                 let second = second.copied().map(Row::at_most);
-                block.extend(&mut rows, |rows, row| {
+                block.extend(rows, |rows, row| {
                     rows.len() < most
                         && row.tag >= last_tag
                         && second.as_ref().is_none_or(|second| row > second)
@@ -158,7 +164,7 @@ impl<'c> Cursor<'c> {
             })?;
             self.most = rows.last().and_then(|row| row.below());
         }
-        Ok(rows)
+        Ok(rows.len() - before)
     }
 
     /// Gives the next rows of a tag and kind to `take`, while they are not below `floor` and it wants more.

@@ -25,6 +25,8 @@ use crate::{
 pub(super) const EFFORT: usize = 16;
 /// A merge takes at most this many steps, unless its parts would be too large.
 const STEPS: usize = 16;
+/// A merge reads this many rows at a time, so that they stay in the processor's cache until they are packed.
+const CHUNK: usize = 2_048;
 /// The work of deleting a block, in rows.
 const DELETION: usize = 25;
 
@@ -93,7 +95,11 @@ impl<'c> Merger<'c> {
             return Ok(());
         }
         let run = self.create(slice)?;
-        self.append(run, &live)?;
+        for rows in live.chunks(PART_ROWS) {
+            let mut packed = Packed::default();
+            packed.add(rows, true);
+            self.append(run, packed)?;
+        }
         self.publish(slice, run, live.len())?;
         self.work(slice, EFFORT * live.len())
     }
@@ -147,13 +153,11 @@ impl<'c> Merger<'c> {
     /// Takes a step of a task.
     pub(super) fn perform(&mut self, task: Task) -> Result<(), Error> {
         match task {
-            Task::Merge { slice } | Task::Purge { slice } => {
+            Task::Merge { slice } => self.work(slice, PART_ROWS),
+            Task::Purge { slice } => {
                 let mut runs = self.list(slice)?;
                 runs.retain(|run| run.state != State::Obsolete);
                 if runs.iter().all(|run| run.state == State::Live) {
-                    if matches!(task, Task::Merge { .. }) {
-                        runs.truncate(due(slice, runs.iter().map(|run| run.rows)));
-                    }
                     self.begin(slice, &runs)?;
                 }
                 self.work(slice, PART_ROWS)
@@ -239,11 +243,15 @@ impl<'c> Merger<'c> {
         let parts: Vec<Parts> = parts.collect::<Result<_, Error>>()?;
         let first = output.rest.map_or(Row::FIRST, Row::from_bytes);
         let mut cursor = Cursor::new(self.sql, self.cache, &parts, false, first, slice_start(slice))?;
-        let mut rows = cursor.take(most)?;
-        let (read, rest) = (rows.len(), cursor.next()?);
-        self.removed.drop_from(&mut rows)?;
-        self.append(output.number, &rows)?;
-        let rows = output.rows + rows.len();
+        let (mut packed, mut rows, mut read) = (Packed::default(), Vec::new(), 0);
+        while let taken @ 1.. = cursor.take(CHUNK.min(most - read), &mut rows)? {
+            read += taken;
+            self.removed.drop_from(&mut rows)?;
+            rows.drain(..packed.add(&rows, false));
+        }
+        packed.add(&rows, true);
+        let (rows, rest) = (output.rows + packed.rows, cursor.next()?);
+        self.append(output.number, packed)?;
         match rest {
             Some(rest) => {
                 let mut statement = self
@@ -273,22 +281,19 @@ impl<'c> Merger<'c> {
         slices::restamp(self.sql, slice)
     }
 
-    /// Adds rows to the end of a run, in place of obsolete blocks. SQLite writes the page of a deleted block too, so a page that is used
+    /// Adds a part to the end of a run, in place of obsolete blocks. SQLite writes the page of a deleted block too, so a page that is used
     /// again in the same transaction saves a write. The newest go first, because the log may have their pages already.
-    fn append(&self, run: i64, rows: &[Row]) -> Result<(), Error> {
+    fn append(&self, run: i64, packed: Packed) -> Result<(), Error> {
         let mut newest_obsolete = self.sql.prepare_cached(
             "SELECT run FROM esker_tag_runs WHERE state = 'obsolete' AND slice >= 0 ORDER BY run DESC LIMIT 1",
         )?;
-        for packed in rows.chunks(PART_ROWS).map(Packed::of) {
-            let mut needed = packed.blocks.len();
-            while needed > 0
-                && let Some(obsolete) = newest_obsolete.query_row([], |row| row.get(0)).optional()?
-            {
-                needed -= self.shorten(obsolete, needed)?;
-            }
-            packed.append(self.sql, run)?;
+        let mut needed = packed.blocks.len();
+        while needed > 0
+            && let Some(obsolete) = newest_obsolete.query_row([], |row| row.get(0)).optional()?
+        {
+            needed -= self.shorten(obsolete, needed)?;
         }
-        Ok(())
+        packed.append(self.sql, run)
     }
 
     /// Deletes up to a number of blocks from the last part of an obsolete run, and the run once it is empty. Returns their number.

@@ -156,50 +156,67 @@ const NEXT_BLOCK: &str = "SELECT 1 + max(coalesce((SELECT max(block) FROM esker_
     coalesce((SELECT first_block + blocks - 1 FROM esker_tag_parts ORDER BY first_block DESC LIMIT 1), 0))";
 
 /// A part that is not in the file yet.
-pub(super) struct Packed<'r> {
-    rows: &'r [Row],
+#[derive(Default)]
+pub(super) struct Packed {
     pub(super) blocks: Vec<Vec<u8>>,
+    pub(super) rows: usize,
     fences: Vec<u8>,
+    tags: Vec<i64>,
+    newest: Option<i64>,
 }
 
-impl<'r> Packed<'r> {
-    /// Packs at least one row.
-    pub(super) fn of(rows: &'r [Row]) -> Self {
-        let (mut blocks, mut fences, mut done) = (Vec::new(), Vec::new(), 0);
-        let mut block = Vec::new();
-        while done < rows.len() {
+impl Packed {
+    /// Packs the next rows and returns their number. Unless they are the last, it leaves those that might not fill a block.
+    pub(super) fn add(&mut self, rows: &[Row], are_last: bool) -> usize {
+        let (mut done, left) = (0, if are_last { 0 } else { block::MOST_ROWS });
+        while done + left < rows.len() {
+            let mut block = Vec::with_capacity(4 << 10);
             done += block::pack(&rows[done..], &mut block);
-            blocks.push(block.clone());
-            fences.extend(Fence::of(&rows[done - 1]).bytes());
+            self.blocks.push(block);
+            self.fences.extend(Fence::of(&rows[done - 1]).bytes());
         }
-        Self { rows, blocks, fences }
+        for row in &rows[..done] {
+            self.newest = self.newest.max(Some(row.key.time));
+            if self.tags.last() != Some(&row.tag) {
+                self.tags.push(row.tag);
+            }
+        }
+        self.rows += done;
+        done
     }
 
-    /// Adds it to the end of a run.
+    /// Adds it to the end of a run, unless it is empty.
     pub(super) fn append(self, sql: &Connection, run: i64) -> Result<(), Error> {
-        let Self { rows, blocks, fences } = self;
+        let Self {
+            blocks,
+            fences,
+            tags,
+            newest,
+            ..
+        } = self;
+        let Some(last) = fences.last_chunk::<{ Fence::BYTES }>() else {
+            return Ok(());
+        };
         let first: i64 = sql.prepare_cached(NEXT_BLOCK)?.query_row([], |row| row.get(0))?;
         let mut insert =
             sql.prepare_cached("INSERT INTO esker_tag_blocks (block, packed) VALUES (?1, ?2)")?;
         for (number, block) in (first..).zip(&blocks) {
             insert.execute(params![number, block])?;
         }
-        let last = &fences[fences.len() - Fence::BYTES..];
         sql.prepare_cached(
             "INSERT INTO esker_tag_parts (first_block, blocks, run, stamp, last, fences, filter) \
              VALUES (?1, ?2, ?3, random(), ?4, ?5, ?6)",
         )?
-        .execute(params![first, blocks.len(), run, last, fences, filter(rows)])?;
+        .execute(params![first, blocks.len(), run, last, fences, filter(&tags)])?;
         sql.prepare_cached("UPDATE esker_tag_runs SET newest = max(newest, ?2) WHERE run = ?1")?
-            .execute(params![run, rows.iter().map(|row| row.key.time).max()])?;
+            .execute(params![run, newest])?;
         Ok(())
     }
 }
 
-fn filter(rows: &[Row]) -> Vec<u8> {
-    let tags = || rows.chunk_by(|a, b| a.tag == b.tag).map(|rows| rows[0].tag);
-    let mut words = vec![0_u64; (tags().count() * BITS).div_ceil(64)];
-    for tag in tags() {
+fn filter(tags: &[i64]) -> Vec<u8> {
+    let mut words = vec![0_u64; (tags.len() * BITS).div_ceil(64)];
+    for &tag in tags {
         let (word, bits) = probe(tag, words.len());
         words[word] |= bits;
     }
@@ -237,12 +254,42 @@ mod tests {
     }
 
     #[test]
+    fn store_k09_rows_that_come_in_chunks_fill_the_same_blocks() {
+        let rows: Vec<_> = (0..5_000)
+            .rev()
+            .map(|seq| {
+                Row::unmarked(
+                    seq / 700,
+                    1,
+                    keys::Key {
+                        time: seq / 9,
+                        id_order: seq,
+                        seq,
+                    },
+                )
+            })
+            .collect();
+        let (mut whole, mut chunked, mut waiting) = (Packed::default(), Packed::default(), Vec::new());
+        whole.add(&rows, true);
+        for chunk in rows.chunks(100) {
+            waiting.extend(chunk);
+            waiting.drain(..chunked.add(&waiting, false));
+        }
+        chunked.add(&waiting, true);
+        assert!((chunked.blocks, chunked.fences) == (whole.blocks, whole.fences));
+        assert_eq!(
+            (chunked.rows, chunked.tags.len(), chunked.newest),
+            (5_000, 8, Some(555))
+        );
+    }
+
+    #[test]
     fn a_filter_passes_its_tags_and_few_others() {
         let mut random = esker_testing::random::Random::new(1);
         let mut tags =
             |count| -> Vec<i64> { (0..count).map(|_| (random.bits() >> 7).cast_signed()).collect() };
         let (own, others) = (tags(5_000), tags(10_000));
-        let bytes = filter(&own.iter().copied().map(Row::first_of).collect::<Vec<_>>());
+        let bytes = filter(&own);
         let words = bytes.as_chunks().0.iter().copied().map(u64::from_be_bytes);
         let directory = Directory {
             fences: Box::default(),
