@@ -10,7 +10,7 @@ use std::{
     fmt,
     sync::{
         Arc, PoisonError, RwLock, RwLockWriteGuard,
-        atomic::{AtomicU8, Ordering::Relaxed},
+        atomic::{AtomicU8, AtomicUsize, Ordering::Relaxed},
     },
 };
 
@@ -32,18 +32,23 @@ const HEADER: usize = 8 + size_of::<usize>();
 
 /// Values by keys whose last bits are random. Clones share them.
 #[derive(Clone)]
-pub struct Cache(Arc<[RwLock<Shard>]>);
+pub struct Cache {
+    shards: Arc<[RwLock<Shard>]>,
+    /// The bytes that each shard should leave to others.
+    aside: Arc<AtomicUsize>,
+}
 
 impl Cache {
     /// Takes up to a number of bytes, as it fills.
     pub fn new(bytes: u64) -> Self {
         let bytes = usize::try_from(bytes).unwrap_or(usize::MAX);
         let shards = (bytes / SHARD).clamp(1, MOST_SHARDS);
-        Self(
-            (0..shards)
-                .map(|_| RwLock::new(Shard::new(bytes / shards)))
-                .collect(),
-        )
+        let aside = Arc::default();
+        let shard = |_| RwLock::new(Shard::new(bytes / shards, Arc::clone(&aside)));
+        Self {
+            shards: (0..shards).map(shard).collect(),
+            aside,
+        }
     }
 
     /// Reads a value. Writers wait meanwhile.
@@ -67,10 +72,8 @@ impl Cache {
 
     /// Leaves this many of its bytes to others from now on, but at most half. It shrinks as it takes new values.
     pub fn set_aside(&self, bytes: u64) {
-        let share = usize::try_from(bytes).unwrap_or(usize::MAX) / self.0.len();
-        for mut shard in self.0.iter().map(lock) {
-            shard.aside = share.min(shard.budget / 2);
-        }
+        let share = usize::try_from(bytes).unwrap_or(usize::MAX) / self.shards.len();
+        self.aside.store(share, Relaxed);
     }
 
     /// Drops a value.
@@ -80,12 +83,12 @@ impl Cache {
 
     /// Drops all values.
     pub fn clear(&self) {
-        self.0.iter().for_each(|shard| lock(shard).places.clear());
+        self.shards.iter().for_each(|shard| lock(shard).places.clear());
     }
 
     fn shard(&self, key: i64) -> &RwLock<Shard> {
         let [.., high, low] = key.to_be_bytes();
-        &self.0[usize::from(u16::from_be_bytes([high, low])) % self.0.len()]
+        &self.shards[usize::from(u16::from_be_bytes([high, low])) % self.shards.len()]
     }
 }
 
@@ -126,13 +129,12 @@ struct Shard {
     newest: u16,
     segment_bytes: usize,
     budget: usize,
-    /// The part of the budget that others use.
-    aside: usize,
+    aside: Arc<AtomicUsize>,
     admission: Admission,
 }
 
 impl Shard {
-    fn new(bytes: usize) -> Self {
+    fn new(bytes: usize, aside: Arc<AtomicUsize>) -> Self {
         let bytes = bytes.min(SEGMENT.saturating_mul(u16::MAX.into()));
         let offers = bytes.min(4 * SHARD) / BYTES_PER_OFFER;
         Self {
@@ -141,7 +143,7 @@ impl Shard {
             newest: 0,
             segment_bytes: SEGMENT.min(bytes / 8),
             budget: bytes - offers,
-            aside: 0,
+            aside,
             admission: Admission::new(offers),
         }
     }
@@ -181,7 +183,7 @@ impl Shard {
 
     fn bytes(&self) -> usize {
         let table = self.places.capacity().next_power_of_two() * (size_of::<(i64, Place)>() + 1);
-        self.aside + table + self.segments.len() * self.segment_bytes
+        self.aside.load(Relaxed).min(self.budget / 2) + table + self.segments.len() * self.segment_bytes
     }
 
     fn is_full(&self) -> bool {
