@@ -1,0 +1,251 @@
+//! Sends one kind of query to relays in turns, so that a change in the machine's speed affects all alike.
+
+use std::{
+    sync::{
+        Arc,
+        atomic::{AtomicUsize, Ordering},
+    },
+    time::{Duration, Instant},
+};
+
+use anyhow::{Context as _, bail, ensure};
+use serde_json::Value;
+use tokio::task::JoinSet;
+
+use super::Figures;
+use crate::{
+    client::{Reply, Socket},
+    measure::{self, Latencies},
+    shapes::{Request, Shape},
+};
+
+/// The turns of each relay in a measurement.
+const TURNS: u32 = 8;
+
+/// Measures each relay, until its first error.
+pub(super) async fn measure(
+    urls: &[&String],
+    shape: &Arc<Shape>,
+    connections: usize,
+    time: Duration,
+) -> Vec<anyhow::Result<Figures>> {
+    let mut relays: Vec<_> = urls.iter().map(|url| Ok(Asking::new(url, shape))).collect();
+    // Each filter comes once at first, so that both other measurements find the same caches.
+    let firsts = shape
+        .filters
+        .chunks(shape.filters.len().div_ceil(TURNS as usize).max(1));
+    let ends = (1..=TURNS).map(|turn| time / TURNS * turn);
+    for turn in firsts
+        .map(Turn::First)
+        .chain(ends.clone().map(Turn::Alone))
+        .chain(ends.map(|end| Turn::Together(end, connections)))
+    {
+        for relay in &mut relays {
+            if let Ok(asking) = relay
+                && let Err(error) = asking.take(turn).await
+            {
+                *relay = Err(error);
+            }
+        }
+    }
+    relays
+        .into_iter()
+        .map(|relay| relay.map(Asking::figures))
+        .collect()
+}
+
+/// A part of a measurement: some filters, or its time so far at the end of the turn.
+#[derive(Clone, Copy)]
+enum Turn<'s> {
+    First(&'s [String]),
+    Alone(Duration),
+    Together(Duration, usize),
+}
+
+/// One relay's connections and results.
+struct Asking {
+    url: String,
+    shape: Arc<Shape>,
+    sockets: Vec<Socket>,
+    next: Arc<AtomicUsize>,
+    first: Tally,
+    alone: Tally,
+    together: Tally,
+}
+
+impl Asking {
+    fn new(url: &str, shape: &Arc<Shape>) -> Self {
+        Self {
+            url: url.to_owned(),
+            shape: Arc::clone(shape),
+            sockets: Vec::new(),
+            next: Arc::default(),
+            first: Tally::default(),
+            alone: Tally::default(),
+            together: Tally::default(),
+        }
+    }
+
+    async fn take(&mut self, turn: Turn<'_>) -> anyhow::Result<()> {
+        let connections = if let Turn::Together(_, connections) = turn {
+            connections
+        } else {
+            1
+        };
+        while self.sockets.len() < connections {
+            self.sockets.push(Socket::connect(&self.url).await?);
+        }
+        let (all, end) = match turn {
+            Turn::First(filters) => {
+                for filter in filters {
+                    self.first.ask(&mut self.sockets[0], &self.shape, filter).await?;
+                }
+                return Ok(());
+            }
+            Turn::Alone(end) => (&mut self.alone, end),
+            Turn::Together(end, _) => (&mut self.together, end),
+        };
+        let Some(time) = end.checked_sub(all.took) else {
+            return Ok(());
+        };
+        let (began, mut tasks) = (Instant::now(), JoinSet::new());
+        for mut socket in self.sockets.drain(..) {
+            let (shape, next) = (Arc::clone(&self.shape), Arc::clone(&self.next));
+            tasks.spawn(async move {
+                let mut tally = Tally::default();
+                while tally.queries == 0 || began.elapsed() < time {
+                    let filter = &shape.filters[next.fetch_add(1, Ordering::Relaxed) % shape.filters.len()];
+                    tally.ask(&mut socket, &shape, filter).await?;
+                }
+                anyhow::Ok((socket, tally))
+            });
+        }
+        while let Some(done) = tasks.join_next().await {
+            let (socket, tally) = done??;
+            self.sockets.push(socket);
+            all.latencies.extend(tally.latencies);
+            all.queries += tally.queries;
+            all.events += tally.events;
+            all.bytes += tally.bytes;
+        }
+        all.took += began.elapsed();
+        Ok(())
+    }
+
+    fn figures(self) -> Figures {
+        let Self {
+            mut first,
+            mut alone,
+            together,
+            ..
+        } = self;
+        Figures {
+            events: measure::per(alone.events, alone.queries),
+            kib: measure::per(alone.bytes / 1024, alone.queries),
+            first_p50_ms: first.latencies.percentile(50.0),
+            p50_ms: alone.latencies.percentile(50.0),
+            p99_ms: alone.latencies.percentile(99.0),
+            queries_per_second: measure::rate(together.queries, together.took),
+        }
+    }
+}
+
+/// The results of one connection, or of all.
+#[derive(Default)]
+struct Tally {
+    latencies: Latencies,
+    queries: u64,
+    events: u64,
+    bytes: u64,
+    took: Duration,
+}
+
+/// A message with the fingerprint of all events, which is wrong. The relay answers with those of the parts.
+const FINGERPRINT: &str = "6100000100000000000000000000000000000000";
+
+impl Tally {
+    async fn ask(&mut self, socket: &mut Socket, shape: &Shape, filter: &str) -> anyhow::Result<()> {
+        match shape.request {
+            Request::Events => self.query(socket, filter).await,
+            Request::Count => self.count(socket, filter).await,
+            Request::Reconciliation => self.reconcile(socket, filter).await,
+            Request::Changes => self.changes(socket, filter).await,
+        }
+    }
+
+    /// Sends a COUNT, and takes its answer for the number of events.
+    async fn count(&mut self, socket: &mut Socket, filter: &str) -> anyhow::Result<()> {
+        let began = Instant::now();
+        socket
+            .send(&[b"[\"COUNT\",\"q\",", filter.as_bytes(), b"]"])
+            .await?;
+        let answer = socket.answer("answer to a COUNT").await?;
+        self.latencies.push(began.elapsed());
+        let count = serde_json::from_slice::<Value>(answer)
+            .ok()
+            .and_then(|answer| answer[2]["count"].as_u64());
+        self.events +=
+            count.with_context(|| format!("the relay answered with {}", String::from_utf8_lossy(answer)))?;
+        self.queries += 1;
+        Ok(())
+    }
+
+    /// Begins a reconciliation and awaits the first answer.
+    async fn reconcile(&mut self, socket: &mut Socket, filter: &str) -> anyhow::Result<()> {
+        let began = Instant::now();
+        let message = format!("[\"NEG-OPEN\",\"q\",{filter},\"{FINGERPRINT}\"]");
+        socket.send(&[message.as_bytes()]).await?;
+        let answer = socket.answer("NEG-MSG").await?;
+        ensure!(
+            answer.starts_with(b"[\"NEG-MSG\""),
+            "the relay answered a NEG-OPEN with {}",
+            String::from_utf8_lossy(answer)
+        );
+        self.bytes += answer.len() as u64;
+        self.latencies.push(began.elapsed());
+        self.queries += 1;
+        socket.queue(&[b"[\"NEG-CLOSE\",\"q\"]"]);
+        Ok(())
+    }
+
+    /// Sends a CHANGES that has no events, and awaits its end.
+    async fn changes(&mut self, socket: &mut Socket, filter: &str) -> anyhow::Result<()> {
+        let began = Instant::now();
+        socket
+            .send(&[b"[\"CHANGES\",\"q\",", filter.as_bytes(), b"]"])
+            .await?;
+        let answer = socket.answer("EOSE").await?;
+        ensure!(
+            answer.starts_with(b"[\"CHANGES\",\"q\",\"EOSE\""),
+            "the relay answered a CHANGES with {}",
+            String::from_utf8_lossy(answer)
+        );
+        self.latencies.push(began.elapsed());
+        self.queries += 1;
+        Ok(())
+    }
+
+    /// Sends a REQ and reads up to its EOSE. The CLOSE is sent with the next REQ.
+    async fn query(&mut self, socket: &mut Socket, filter: &str) -> anyhow::Result<()> {
+        let began = Instant::now();
+        socket
+            .send(&[b"[\"REQ\",\"q\",", filter.as_bytes(), b"]"])
+            .await?;
+        loop {
+            let message = socket.answer("EOSE").await?;
+            self.bytes += message.len() as u64;
+            match Reply::of(message) {
+                Reply::Event => self.events += 1,
+                Reply::Eose => break,
+                _ => bail!(
+                    "the relay answered {filter} with {}",
+                    String::from_utf8_lossy(message)
+                ),
+            }
+        }
+        self.latencies.push(began.elapsed());
+        self.queries += 1;
+        socket.queue(&[b"[\"CLOSE\",\"q\"]"]);
+        Ok(())
+    }
+}
