@@ -63,9 +63,9 @@ impl Serve {
 /// The time between two returns of free memory to the system.
 const RETURN_PAUSE: Duration = Duration::from_secs(1);
 
-/// The bytes of a block that mimalloc keeps apart from others: more than 512 KiB. Nothing is written to it, so it takes no
-/// memory.
-const LARGE_BLOCK: usize = 1 << 20;
+/// The bytes of a block that mimalloc keeps apart from others: more than 512 KiB, and less than the 768 from which it asks
+/// the system (`.cargo/config.toml`). Nothing is written to it, so it takes no memory.
+const LARGE_BLOCK: usize = 600 << 10;
 
 /// Runs the command.
 pub(crate) async fn run(context: Context) -> anyhow::Result<Exit> {

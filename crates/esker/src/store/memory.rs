@@ -10,8 +10,8 @@ const MIB: u64 = 1 << 20;
 /// The memory of the program itself, and of the small things that have bounds of their own.
 const PROGRAM: u64 = 40 * MIB;
 
-/// The memory of the search index's two writers.
-const SEARCH: u64 = esker_events::internal::SEARCH_MEMORY;
+/// The memory of the search index's two writers, and a fifth more for the documents that wait for them and for merges.
+const SEARCH: u64 = esker_events::internal::SEARCH_MEMORY / 5 * 6;
 
 /// SQLite walks through the writer's whole cache after each commit, so a larger one slows down writes.
 const WRITER_CACHE: u64 = 16 * MIB;
