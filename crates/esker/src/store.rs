@@ -59,6 +59,8 @@ pub(crate) struct OpenStore {
     database: Option<Database>,
     /// The events in that file.
     sqlite: Option<SqliteStore>,
+    /// False if the user has chosen the size of its write-ahead log.
+    may_lengthen_log: bool,
 }
 
 const NOT_IN_MEMORY: &str =
@@ -134,6 +136,7 @@ async fn open_engine(
             coordination: None,
             database: None,
             sqlite: None,
+            may_lengthen_log: false,
         }),
         Location::Postgres(url) => open_postgres(config, url, purpose, creates)
             .await
@@ -186,6 +189,7 @@ async fn open_postgres(
         coordination,
         database: None,
         sqlite: None,
+        may_lengthen_log: false,
     })
 }
 
@@ -252,6 +256,10 @@ fn open_file(
         coordination: None,
         database: Some(database.clone()),
         sqlite: None,
+        may_lengthen_log: !config.is_chosen("sqlite.wal_bytes")
+            && !of_url
+                .split('&')
+                .any(|option| option.starts_with("wal_limit_bytes=")),
     };
     if purpose != Purpose::Coordination {
         let mut events = options::events(config, purpose);
@@ -287,10 +295,10 @@ impl OpenStore {
     }
 
     /// Prepares the store for many events, for whose commits no client waits. A size of the log that the user has chosen holds.
-    pub(crate) fn begin_bulk_load(&self, config: &Config) {
+    pub(crate) fn begin_bulk_load(&self) {
         let Some(sqlite) = &self.sqlite else { return };
         sqlite.begin_bulk_load();
-        if !config.is_chosen("sqlite.wal_bytes") && !config.text("store").contains("wal_limit_bytes=") {
+        if self.may_lengthen_log {
             sqlite.database().checkpoint_late();
         }
     }

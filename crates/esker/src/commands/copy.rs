@@ -62,10 +62,10 @@ async fn copy(
     context: &Context,
     args: &Copy,
     source: &OpenStore,
-    target: &OpenStore,
+    open: &OpenStore,
     settings: &mut Settings,
 ) -> anyhow::Result<Exit> {
-    let (source, target) = (source.events(), target.events());
+    let (source, target) = (source.events(), open.events());
     let log = source.log();
     let to = target.log().end().await?.epoch();
     let end = log.end().await?;
@@ -96,6 +96,9 @@ async fn copy(
         bar: progress::count(Some(end.offset().unsigned_abs()), context.json),
     };
     let mut interrupt = context.interrupt.clone();
+    if !args.follow {
+        open.begin_bulk_load();
+    }
     loop {
         // They come first: a relay that finds no key in its store makes a new one.
         settings.copy().await?;
@@ -127,7 +130,7 @@ async fn copy(
     }
     settings.copy().await?;
     quarantine::copy(&**source, &**target, settings.equal_to()).await?;
-    target.finish_removals().await?;
+    open.end_bulk_load().await?;
     work.report(context)?;
     let hidden = crate::quarantine::count(&**target).await?;
     if hidden > 0 {

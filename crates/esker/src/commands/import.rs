@@ -73,7 +73,7 @@ pub(crate) async fn run(mut context: Context, args: Import) -> anyhow::Result<Ex
     let mut report = Report::new(args.rejects.as_deref(), bar.clone())?;
     let store = store::open(&context.config, Purpose::Events, Access::Announce).await?;
     store.events().observe(report.count_removals());
-    store.begin_bulk_load(&context.config);
+    store.begin_bulk_load();
 
     let checkers = check::start(store.events(), !args.no_verify)?;
     let (items, reading) = read::start(sources, checkers, bar.clone())?;

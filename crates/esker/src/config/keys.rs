@@ -243,7 +243,7 @@ const STORE: &[Key] = &[
         "sqlite.wal_bytes",
         40 << 20,
         (1 << 20, 1 << 34),
-        "Size at which the write-ahead log is checkpointed, in bytes. Unless this is set, an `import` that has the \
+        "Size at which the write-ahead log is checkpointed, in bytes. Unless this is set, an `import` or `copy` that has the \
          store to itself lets the log grow to a sixteenth of the store, up to 1 GiB.",
     ),
     integer(

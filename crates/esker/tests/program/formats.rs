@@ -190,7 +190,7 @@ fn store_k08_import_names_what_it_cannot_read() {
 }
 
 #[test]
-fn store_k09_an_import_leaves_no_merge_undone() {
+fn store_k09_an_import_or_a_copy_leaves_no_merge_undone() {
     let folder = Folder::new();
     for round in 0..5 {
         let events: Vec<_> = (0..20).map(|time| note(1, 20 * round + time, "")).collect();
@@ -199,9 +199,13 @@ fn store_k09_an_import_leaves_no_merge_undone() {
             &lines(&events),
         );
         assert_eq!(done.code, Some(0), "{done:?}");
+        let done = folder.pipe(&["copy", "-s", "sqlite.waiting_tag_rows=0", "copy.db"], b"");
+        assert_eq!(done.code, Some(0), "{done:?}");
     }
-    let file = Connection::open(folder.path("esker.db")).unwrap();
-    let most = "SELECT count(*) FROM esker_tag_runs GROUP BY slice ORDER BY sum(rows) DESC LIMIT 1";
-    let runs: u32 = file.query_row(most, [], |row| row.get(0)).unwrap();
-    assert!(runs <= 2, "{runs}");
+    for name in ["esker.db", "copy.db"] {
+        let file = Connection::open(folder.path(name)).unwrap();
+        let most = "SELECT count(*) FROM esker_tag_runs GROUP BY slice ORDER BY sum(rows) DESC LIMIT 1";
+        let runs: u32 = file.query_row(most, [], |row| row.get(0)).unwrap();
+        assert!(runs <= 2, "{name}: {runs}");
+    }
 }
