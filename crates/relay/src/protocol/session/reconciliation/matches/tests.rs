@@ -129,7 +129,7 @@ async fn relay_11_runs_that_are_read_again_lose_removed_events_and_gain_none() {
 #[tokio::test]
 async fn relay_11_a_crowded_second_has_runs_of_the_usual_size() {
     let ((store, mut all, _folder), mut relay) = (notes().await, matches(&[of_kind(1), of_kind(7)]));
-    all.extend(add(&*store, 7, [600; 5_000]).await);
+    all.extend(add(&*store, 7, vec![600; 5_000]).await);
     assert_eq!(reconcile(&mut relay, &*store, &[]).await, [ids([]), ids(&all)]);
     let set = relay.set.unwrap();
     assert_eq!((0..12).filter(|run| set.bounds(*run).0.time == 600).count(), 4);
