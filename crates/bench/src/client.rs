@@ -69,7 +69,7 @@ impl Socket {
                 "{url}: the response to the handshake is too long"
             );
             ensure!(
-                stream.read_buf(&mut incoming).await? > 0,
+                in_time(url, stream.read_buf(&mut incoming)).await? > 0,
                 "{url}: the connection was closed during the handshake"
             );
         };
@@ -250,12 +250,18 @@ pub(crate) async fn get(url: &str, path: &str) -> anyhow::Result<u16> {
     let host = Address::of(url)?.host;
     let request = format!("GET {path} HTTP/1.1\r\nHost: {host}\r\nConnection: close\r\n\r\n");
     let mut response = Vec::new();
-    send(url, &request).await?.read_to_end(&mut response).await?;
+    in_time(url, send(url, &request).await?.read_to_end(&mut response)).await?;
     String::from_utf8_lossy(&response)
         .split(' ')
         .nth(1)
         .and_then(|status| status.parse().ok())
         .with_context(|| format!("{url}: the response to GET {path} has no status"))
+}
+
+/// Waits for a response. The system accepts connections even for a relay that hangs.
+async fn in_time(url: &str, read: impl Future<Output = std::io::Result<usize>>) -> anyhow::Result<usize> {
+    let read = tokio::time::timeout(ANSWER_TIMEOUT, read).await;
+    Ok(read.with_context(|| format!("{url} did not respond in time"))??)
 }
 
 /// Connects to the host of a URL and sends a request.
@@ -359,7 +365,19 @@ pub(crate) fn key(id: &[u8]) -> Option<u64> {
 
 #[cfg(test)]
 mod tests {
-    use super::{Reply, event_key};
+    use super::{Reply, Socket, event_key, get};
+
+    #[tokio::test(start_paused = true)]
+    async fn a_relay_that_hangs_is_an_error() {
+        let silent = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+        let url = format!("ws://{}", silent.local_addr().unwrap());
+        for error in [Socket::connect(&url).await.err(), get(&url, "/").await.err()] {
+            assert_eq!(
+                error.unwrap().to_string(),
+                format!("{url} did not respond in time")
+            );
+        }
+    }
 
     #[test]
     fn the_first_bytes_give_the_type_of_a_reply() {

@@ -97,6 +97,31 @@ fn query_gets_events_for_every_kind_of_query() {
 }
 
 #[test]
+fn query_keeps_the_figures_of_a_peer_apart() {
+    let folder = Folder::new();
+    corpus(&folder);
+    let empty = Relay::start(&folder, &["--store", "memory:"]);
+    let figures = folder.json(&[
+        "bench",
+        "query",
+        "--corpus",
+        "corpus.jsonl",
+        "--only",
+        "50 ids",
+        "--seconds",
+        "0.01",
+        "--peer",
+        &empty.url,
+    ]);
+    let (own, peer) = (&figures["shapes"][0], &figures["shapes"][0]["peer"]);
+    assert!(
+        own["events"].as_f64() > Some(30.0) && peer["queries_per_second"].as_f64() > Some(0.0),
+        "{figures}"
+    );
+    assert_eq!(peer["events"], json!(0.0));
+}
+
+#[test]
 fn a_corpus_has_the_chosen_authors_and_end() {
     let folder = Folder::new();
     let text = folder.ok(&[
