@@ -32,6 +32,28 @@ fn count(folder: &Folder) -> u64 {
 }
 
 #[test]
+fn relay_11_a_long_dry_run_lists_each_event_once() {
+    let (keys, there) = (Keys::from_seed(1), Folder::new());
+    let all: Vec<_> = (0..50_100)
+        .map(|time| keys.unsigned::<&str>(1, time, &[], ""))
+        .collect();
+    let done = there.pipe(
+        &["import", "--no-verify", "-s", "search.enabled=false", "-"],
+        &lines(&all),
+    );
+    assert_eq!(done.code, Some(0), "{done:?}");
+    let relay = Relay::start(&there, &["-s", "search.enabled=false"]);
+    let listed = with_events(&notes(0..1)).ok(&[
+        "sync",
+        "--dry-run",
+        &relay.url,
+        r#"{"kinds":[1]}"#,
+        r#"{"kinds":[1,7]}"#,
+    ]);
+    assert_eq!(listed.lines().count(), all.len());
+}
+
+#[test]
 fn relay_11_sync_transfers_what_only_one_side_has() {
     let all = notes(0..1_500);
     let (here, there) = (with_events(&all[..1_000]), with_events(&all[450..]));

@@ -64,6 +64,8 @@ pub(crate) struct CatchUp {
     learnt: Learnt,
     /// The events that this pass has dealt with. Answers overlap by a second, and a step may be repeated.
     handled: Seen,
+    /// The last 64 bits of each id that a dry run has listed. Nothing is transferred, so an event may be found again much later.
+    listed: HashSet<[u8; 8]>,
     /// The failures since the last progress.
     attempts: Backoff,
     /// The refusals in a row that have led to narrower filters: of pages, and of reconciliations.
@@ -113,6 +115,7 @@ impl CatchUp {
             doubts: Vec::new(),
             learnt: Learnt::default(),
             handled: Seen::default(),
+            listed: HashSet::new(),
             attempts: RETRY,
             narrowed: [0; 2],
             rate: RATE,
@@ -201,6 +204,7 @@ impl Synchronisation<'_> {
             );
         }
         self.catch_up.tasks = tasks;
+        self.catch_up.listed.clear();
         (self.catch_up.work, self.catch_up.handled) = (Work::default(), Seen::default());
         (self.catch_up.owes_upload, self.is_whole_pass) = (false, true);
     }
@@ -351,6 +355,7 @@ impl Synchronisation<'_> {
         if self.only_compares {
             return Ok(ids
                 .into_iter()
+                .filter(|id| self.catch_up.listed.insert(id.0.as_chunks().0[3]))
                 .try_for_each(|id| (self.tell)(Progress::Missing(direction, id)))?);
         }
         let work = &mut self.catch_up.work;

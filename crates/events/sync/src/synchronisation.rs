@@ -109,7 +109,7 @@ impl<'a> Synchronisation<'a> {
         }
     }
 
-    /// Transfers nothing, and tells of each event that would be transferred.
+    /// Transfers nothing, and tells of each event that would be transferred. That takes up to 30 bytes of memory for each.
     #[must_use]
     pub fn only_compare(mut self) -> Self {
         self.only_compares = true;
