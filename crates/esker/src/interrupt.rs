@@ -26,6 +26,15 @@ pub(crate) struct Interrupt {
     ignores_ctrl_c: Arc<AtomicBool>,
 }
 
+/// Held while the second signal ends the process.
+static EXITING: Mutex<()> = Mutex::new(());
+
+/// Makes the second signal wait for some work, such as starting a child and noting it for [`Interrupt::before_exit`].
+pub(crate) fn delay_exit<T>(work: impl FnOnce() -> T) -> T {
+    let _delay = EXITING.lock();
+    work()
+}
+
 /// Work to do before the second signal ends the process.
 type BeforeExit = Box<dyn FnOnce() + Send>;
 
@@ -60,6 +69,7 @@ impl Interrupt {
                 eprintln!("stopping; press Ctrl-C again to exit immediately");
             }
             next().await;
+            let _exiting = EXITING.lock();
             if let Some(work) = before_exit.lock().take() {
                 work();
             }

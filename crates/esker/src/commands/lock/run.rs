@@ -19,7 +19,11 @@ use tokio::{
 };
 
 use crate::{
-    config::FENCE, context::Context, coordination::pause_before_retry, exit::Exit, interrupt::Interrupt,
+    config::FENCE,
+    context::Context,
+    coordination::pause_before_retry,
+    exit::Exit,
+    interrupt::{Interrupt, delay_exit},
     output::printable,
 };
 
@@ -90,7 +94,8 @@ pub(super) async fn run(context: &Context, store: &Store, args: Run) -> anyhow::
         release(&lock, args.ttl).await;
         return Ok(Exit::Interrupted);
     }
-    let mut running = match Running::start(&args.command, lock.fence(), on_terminal, &context.interrupt) {
+    let start = || Running::start(&args.command, lock.fence(), on_terminal, &context.interrupt);
+    let mut running = match delay_exit(start) {
         Ok(running) => running,
         Err(error) => {
             release(&lock, args.ttl).await;

@@ -23,7 +23,9 @@ use tokio::{
     time::{sleep, timeout},
 };
 
-use crate::{config::OF_JOB, context::Context, coordination, exit::Exit, output, store::Access};
+use crate::{
+    config::OF_JOB, context::Context, coordination, exit::Exit, interrupt::delay_exit, output, store::Access,
+};
 
 /// The exit codes of `sysexits.h` for bad data, and for "try again later".
 const FAIL: i32 = 65;
@@ -161,12 +163,16 @@ impl Worker {
     }
 
     async fn handle(&self, job: &Attempt) -> Result<(), JobError> {
-        let mut child = self.start(job).map_err(|error| {
+        let start = || {
+            let child = self.start(job)?;
+            let group = Group::of(&child, &self.groups);
+            Ok((child, group))
+        };
+        let (mut child, group) = delay_exit(start).map_err(|error| {
             *self.cannot_start.lock() = Some(error);
             self.stop.cancel();
             JobError::release()
         })?;
-        let group = Group::of(&child, &self.groups);
         if self.args.ack_in_sql {
             job.leave_ack_to_sql();
         }
