@@ -51,27 +51,21 @@ impl<'c> Cursor<'c> {
         first: Row,
         last_tag: i64,
     ) -> Result<Self, Error> {
-        let mut starts = Vec::with_capacity(runs.len());
+        let mut sources = Vec::new();
         for parts in runs {
             // The rows of a tag begin in this part, if there are any.
             let number = parts.partition_point(|part| part.last > Fence::of(&Row::first_of(first.tag)));
             let Some(part) = parts.get(number) else { continue };
-            starts.push((parts, number, cache.directory(sql, part)?, true));
-        }
-        if first.tag == last_tag {
-            // In a loop of their own, the filters wait for the memory at the same time.
-            for (.., directory, may_have) in &mut starts {
-                *may_have = directory.may_have(last_tag);
+            let directory = cache.directory(sql, part)?;
+            if first.tag != last_tag || directory.may_have(last_tag) {
+                let run = Run {
+                    parts: Arc::clone(parts),
+                    next: (number, 0),
+                    directory: Some((number, directory)),
+                    block: None,
+                };
+                sources.push(Source::Run(run));
             }
-        }
-        let mut sources = Vec::new();
-        for (parts, number, directory, _) in starts.into_iter().filter(|(.., may_have)| *may_have) {
-            sources.push(Source::Run(Run {
-                parts: Arc::clone(parts),
-                next: (number, 0),
-                directory: Some((number, directory)),
-                block: None,
-            }));
         }
         sources.extend(has_unpacked.then(|| Source::Unpacked(Pages::default())));
         Ok(Self {
