@@ -10,7 +10,8 @@ pub const SCHEMA: Schema = Schema {
         include_str!("upgrades/5_to_6.sql"),
         include_str!("upgrades/6_to_7.sql"),
         include_str!("upgrades/7_to_8.sql"),
-        include_str!("upgrades/8_to_9.sql")
+        include_str!("upgrades/8_to_9.sql"),
+        include_str!("upgrades/9_to_10.sql")
     ),
     upgrades: &[
         include_str!("upgrades/1_to_2.sql"),
@@ -21,6 +22,7 @@ pub const SCHEMA: Schema = Schema {
         include_str!("upgrades/6_to_7.sql"),
         include_str!("upgrades/7_to_8.sql"),
         include_str!("upgrades/8_to_9.sql"),
+        include_str!("upgrades/9_to_10.sql"),
     ],
     functions: include_str!("functions.sql"),
     indexes: &[],
@@ -51,6 +53,12 @@ mod tests {
         Arc::from([Filter::parse(filter.as_bytes()).unwrap()])
     }
 
+    async fn tables_with_early_vacuum(store: &PostgresStore) -> Vec<String> {
+        let tables = "SELECT relname::text FROM pg_class WHERE 'autovacuum_vacuum_insert_scale_factor=0.02' = ANY (reloptions) ORDER BY 1";
+        let rows = store.database().read(tables, &[]).await.unwrap();
+        rows.iter().map(|row| row.get(0)).collect()
+    }
+
     /// Gives the tables their state of version 1: each tag has a row.
     async fn downgrade(database: &Database, events: &[Arc<Event>]) {
         let secret = figures::secret(database).await.unwrap();
@@ -72,6 +80,8 @@ mod tests {
             "DROP TABLE {schema}.event_era, {schema}.event_quarantine, {schema}.event_forks, {schema}.event_reader_states",
             "ALTER TABLE {schema}.event_log DROP timeline, DROP resumed_at, DROP indexes",
             "ALTER TABLE {schema}.event_sums DROP private_events, DROP private_total",
+            "ALTER TABLE {schema}.events RESET (autovacuum_vacuum_insert_scale_factor)",
+            "ALTER TABLE {schema}.event_tags RESET (autovacuum_vacuum_insert_scale_factor)",
             "UPDATE {schema}.schema SET version = 1 WHERE component = 'events'",
         ] {
             database.write(statement, &[]).await.unwrap();
@@ -80,9 +90,10 @@ mod tests {
 
     #[tokio::test(flavor = "multi_thread")]
     async fn store_k04_a_store_of_version_1_is_brought_up_to_date() {
-        assert_eq!(SCHEMA.upgrades.len(), 8);
+        assert_eq!(SCHEMA.upgrades.len(), 9);
         let server = postgres::Database::new();
         let store = open(&server).await;
+        assert_eq!(tables_with_early_vacuum(&store).await, ["event_tags", "events"]);
         let [ann, ben, eve] = [1, 2, 3].map(Keys::from_seed);
         let follow = |keys: &Keys, at, follows: &[&Keys]| {
             let tags = follows
@@ -105,6 +116,7 @@ mod tests {
         );
         assert_eq!(store.query(followers_of(&eve)).await.unwrap().len(), 2);
         assert_eq!(store.count(followers_of(&eve)).await.unwrap(), 2);
+        assert_eq!(tables_with_early_vacuum(&store).await, ["event_tags", "events"]);
         let of_ann = Filter::default().authors([ann.public()]);
         let listed = store.snapshot([of_ann.clone()].into(), 20).await.unwrap();
         assert_eq!(listed[13].id, events[0].id());
