@@ -317,10 +317,12 @@ fn decimal(sum: &Sum) -> String {
 /// A sum from the columns of a row.
 fn sum(count: i64, decimal: &str) -> Sum {
     let mut limbs = [0_u64; 4];
-    for digit in decimal.bytes() {
-        let mut carry = u128::from(digit.wrapping_sub(b'0'));
+    for group in decimal.as_bytes().rchunks(DIGITS).rev() {
+        let mut carry = group
+            .iter()
+            .fold(0, |value, digit| value * 10 + u128::from(digit & 0xf));
         for limb in &mut limbs {
-            let part = u128::from(*limb) * 10 + carry;
+            let part = u128::from(*limb) * BASE + carry;
             *limb = low_half(part);
             carry = part >> 64;
         }
