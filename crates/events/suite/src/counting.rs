@@ -97,6 +97,31 @@ pub async fn store_c03_an_outline_leaves_out_what_a_query_leaves_out(world: Worl
     world.finds(&[&followers], [&lists[2]]).await;
 }
 
+pub async fn store_c03_a_long_outline_of_several_kinds_has_no_gaps(world: World) {
+    // The commonest kind changes, and one second has more events than a part.
+    let events = (0..1_200).map(|n| {
+        let kind = if n % 9 == 0 {
+            6
+        } else if n < 500 {
+            1
+        } else {
+            7
+        };
+        let at = if (150..450).contains(&n) { 50 } else { n / 3 };
+        event(ALICE, kind, at, &[["t", "x"], ["t", "y"]], &n.to_string())
+    });
+    world.store.insert_batch(events.collect()).await;
+    for (filter, expected) in [
+        (&*format!(r#"{{"authors":["{}"]}}"#, key(ALICE)), 1_200),
+        (r#"{"kinds":[1,6,7],"limit":700}"#, 700),
+        (r##"{"kinds":[1,6,7],"#t":["x","y"],"until":299}"##, 900),
+    ] {
+        let filters = parse(&[filter]);
+        assert_eq!(world.count(&filters).await, expected, "{filter}");
+        assert_eq!(outlines_agree(&*world.store, &filters, 8).await, Ok(()));
+    }
+}
+
 pub async fn store_c01_a_count_is_the_size_of_the_result(world: World) {
     let count = async |filters: &[&str]| world.count(&parse(filters)).await;
     assert_eq!(count(&["{}"]).await, 0);

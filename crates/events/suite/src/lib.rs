@@ -179,6 +179,7 @@ macro_rules! all_rules {
             counting: [
                 store_c01_a_count_is_the_size_of_the_result,
                 store_c01_no_default_limit_applies_to_a_count,
+                store_c03_a_long_outline_of_several_kinds_has_no_gaps,
                 store_c03_an_outline_leaves_out_what_a_query_leaves_out,
                 store_n01_a_snapshot_has_at_most_one_more_than_asked,
             ],

@@ -134,7 +134,7 @@ impl Selection<'_> {
         let sql = format!(
             "l.last_offset, ARRAY (SELECT seq FROM {{schema}}.events WHERE expires <= {expired} LIMIT {MOST_EXPIRED} + 1), k.* \
              FROM {{schema}}.event_log l CROSS JOIN (SELECT array_agg(time), array_agg(id_order), array_agg(seq), \
-             array_agg(CASE WHEN is_match AND kind <> ALL ({private}) THEN {needed} END) FROM ({proofs}) w) k"
+             array_agg(CASE WHEN is_match AND kind <> ALL ({private}) THEN {needed} END), bool_or(ends_early) IS TRUE FROM ({proofs}) w) k"
         );
         let found = source.select(&sql, &parameters).await?;
         let found = crate::log::only_row(&found)?;
@@ -147,7 +147,7 @@ impl Selection<'_> {
             .unwrap_or_default();
         let mut rows: Vec<Lead> = read_keys(found, 3).zip(proofs).collect();
         let is_cut = rows.len() >= limit && !matches!(walk, Walk::Lists(..));
-        let more = order(&mut rows, is_cut);
+        let more = order(&mut rows, is_cut) || found.get(7);
         let is_stuck = more && rows.is_empty() || hidden.len() > MOST_EXPIRED;
         Ok((!is_stuck).then_some(Leads { rows, more, hidden }))
     }

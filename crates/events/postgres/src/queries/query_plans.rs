@@ -183,6 +183,64 @@ async fn store_f09_a_feed_reads_no_kind_further_back_than_its_limit_needs() {
     database.close().await;
 }
 
+#[tokio::test]
+async fn store_c03_an_outline_of_many_kinds_reads_few_rows_in_vain() {
+    let server = postgres::Database::new();
+    // Half of the events are notes, and the others have twenty kinds.
+    let kinds = "CASE WHEN s % 2 = 0 THEN 1 ELSE 100 + s % 40 END";
+    let database = database(
+        &server,
+        &EVENTS.replace("(ARRAY[1, 1, 7, 6, 30023])[1 + s % 5]", kinds),
+    )
+    .await;
+    let (range, mut parameters) = (Range::after(None, None, None).unwrap(), Parameters::default());
+    let proofs = Walk::Authors(vec![0], None).proofs(range, 1_000, vec![0], &[], &mut parameters);
+    let mut transaction = database.begin_with(BY_INDEX).await.unwrap();
+    let found = transaction
+        .query(&proofs.unwrap(), &parameters.list())
+        .await
+        .unwrap();
+    let read = "SELECT pg_stat_get_xact_tuples_returned('{schema}.events_by_author'::regclass)";
+    let read: i64 = transaction.query(read, &[]).await.unwrap()[0].get(0);
+    assert_eq!(found.len(), 1_000);
+    assert!((1_000..3_000).contains(&read), "{read}");
+    transaction.rollback().await.unwrap();
+    database.close().await;
+}
+
+#[tokio::test]
+async fn store_f09_a_filter_without_kinds_searches_most_kinds_of_an_author_once() {
+    let server = postgres::Database::new();
+    // Each author has seven kinds.
+    let database = database(
+        &server,
+        &EVENTS.replace("(ARRAY[1, 1, 7, 6, 30023])[1 + s % 5]", "100 + s % 7"),
+    )
+    .await;
+    let searches = "SELECT pg_stat_get_xact_numscans('{schema}.events_by_author'::regclass)";
+    for (until, most) in [(9_000, 1_900), (8_500, 2_300)] {
+        let (range, mut parameters) = (
+            Range::after(None, None, Some(until)).unwrap(),
+            Parameters::default(),
+        );
+        let newest = Walk::Authors((0..300).collect(), None).newest(range, 10, &mut parameters);
+        let plain = format!(
+            "SELECT time, id_order, seq FROM {{schema}}.events WHERE time + 0 <= {until} ORDER BY time + 0 DESC, 2 DESC LIMIT 10"
+        );
+        let mut transaction = database.begin_with(BY_INDEX).await.unwrap();
+        let expected = transaction.query(&plain, &[]).await.unwrap();
+        let before: i64 = transaction.query(searches, &[]).await.unwrap()[0].get(0);
+        let found = transaction.query(&newest, &parameters.list()).await.unwrap();
+        let after: i64 = transaction.query(searches, &[]).await.unwrap()[0].get(0);
+        let [found, expected] =
+            [found, expected].map(|rows| rows.iter().map(|row| row.get(2)).collect::<Vec<i64>>());
+        assert_eq!(found, expected);
+        assert!((1_400..most).contains(&(after - before)), "{before} {after}");
+        transaction.rollback().await.unwrap();
+    }
+    database.close().await;
+}
+
 /// The rows of events that the session has read.
 async fn rows_read(transaction: &mut HeldTransaction) -> i64 {
     let read = "SELECT pg_stat_get_xact_tuples_fetched('{schema}.events'::regclass)";

@@ -76,6 +76,9 @@ const MOST_FEED_ROWS: usize = 10_000;
 /// The rows by which a feed judges whether it would find enough. On a public relay they are mostly by other authors.
 const SAMPLE: usize = 48;
 
+/// Below this limit, spare rows cost less than the further statements that a part of the limit may need.
+const HALVED: usize = 256;
+
 /// The conditions that a row `x` is on the path `p`.
 const BY_AUTHOR: &str = "x.author = p.value AND x.kind = p.kind";
 const BY_TAG: &str = "x.tag = p.value AND x.kind = p.kind";
@@ -83,15 +86,15 @@ const BY_TAG: &str = "x.tag = p.value AND x.kind = p.kind";
 const EVENTS: &str = "{schema}.events";
 const TAGS: &str = "{schema}.event_tags";
 
-/// The kinds under a leading value, with one search for each. The order includes the time, which only the leading value's index
-/// has. In a store of mostly one author, Postgres would otherwise look for another among all events by kind.
+/// The kinds under a leading value and their newest times, with one search for each. The order includes the time, which only the leading
+/// value's index has. In a store of mostly one author, Postgres would otherwise look for another among all events by kind.
 const KINDS_PRESENT: &str = "
     WITH RECURSIVE present AS (
-        (SELECT kind FROM TABLE x WHERE x.LEADING = l.value ORDER BY kind, time LIMIT 1)
+        (SELECT kind, time FROM TABLE x WHERE x.LEADING = l.value ORDER BY kind DESC, time DESC LIMIT 1)
         UNION ALL
-        SELECT (SELECT x.kind FROM TABLE x WHERE x.LEADING = l.value AND x.kind > p.kind ORDER BY x.kind, x.time LIMIT 1)
-        FROM present p WHERE p.kind IS NOT NULL
-    ) SELECT kind FROM present WHERE kind IS NOT NULL";
+        SELECT n.* FROM present p CROSS JOIN LATERAL (
+            SELECT x.kind, x.time FROM TABLE x WHERE x.LEADING = l.value AND x.kind < p.kind ORDER BY x.kind DESC, x.time DESC LIMIT 1) n
+    ) SELECT kind, time AS newest FROM present";
 
 /// The kinds below 20,000 without regular ones (NIP-01).
 const REPLACEABLE: &str = "SELECT kind FROM {schema}.event_kinds WHERE events > 0 \
@@ -116,6 +119,10 @@ impl Walk {
                 "SELECT DISTINCT w.* FROM ({paths}) p CROSS JOIN LATERAL ({rows} LIMIT {limit}) w {order} LIMIT {limit}"
             );
         }
+        let paths = match self {
+            Self::Authors(_, None) | Self::Tags(_, None) => promising(&paths, range, &limit, parameters),
+            _ => paths,
+        };
         let columns = match self {
             Self::Kinds(_) | Self::Replaceable => "kind",
             _ => "value, kind",
@@ -148,7 +155,10 @@ impl Walk {
 
     /// A query for the newest rows in the range, with their `kind`. `is_match` tells whether a row proves that its event is on the walk,
     /// and `pubkey` and `id_rest` are there if the row has them. `marks` are those of the authors, each combined with the key. The
-    /// `unseen` kinds may be left out. `None` if the walk has no such rows, or too many paths to read `limit` rows of each.
+    /// `unseen` kinds may be left out. `None` if the walk has no such rows, or too many paths.
+    ///
+    /// Several paths are read back to one time, at which the densest has given half of a large limit. Reading the whole limit from each would
+    /// waste most rows. `ends_early` is true if that time has ended the rows.
     pub(crate) fn proofs(
         &self,
         range: Range,
@@ -173,10 +183,23 @@ impl Walk {
         let columns =
             format!(", x.kind, {is_match} AS is_match, NULL::bytea AS pubkey, {id_rest} AS id_rest");
         let rows = self.rows_with(&columns, condition, range, parameters);
-        let (limit, unseen) = (parameters.size(limit), parameters.kinds(unseen.iter().copied()));
+        let unseen = parameters.kinds(unseen.iter().copied());
+        let paths = format!("SELECT * FROM ({paths}) p WHERE p.kind <> ALL ({unseen})");
+        let most = parameters.size(limit);
+        if self.count_paths() == 1 {
+            return Some(format!(
+                "SELECT w.*, false AS ends_early FROM ({paths}) p CROSS JOIN LATERAL ({rows} LIMIT {most}) w"
+            ));
+        }
+        let recent = format!("{condition} AND x.time >= coalesce(f.time, {})", i64::MIN);
+        let recent = self.rows_with(&columns, &recent, range, parameters);
+        let half = parameters.size(if limit < HALVED { limit } else { limit / 2 });
         Some(format!(
-            "SELECT w.* FROM ({paths}) p CROSS JOIN LATERAL ({rows} LIMIT {limit}) w WHERE p.kind <> ALL ({unseen}) \
-             ORDER BY time DESC, id_order DESC LIMIT {limit}"
+            "WITH paths AS MATERIALIZED ({paths}), \
+             densest AS (SELECT p.* FROM paths p CROSS JOIN LATERAL ({rows} OFFSET {SAMPLE} LIMIT 1) w ORDER BY w.time DESC LIMIT 1), \
+             floor AS MATERIALIZED (SELECT max(w.time) AS time FROM densest p CROSS JOIN LATERAL ({rows} OFFSET {half} LIMIT 1) w) \
+             SELECT w.*, f.time IS NOT NULL AS ends_early FROM floor f CROSS JOIN paths p CROSS JOIN LATERAL ({recent} LIMIT {most}) w \
+             ORDER BY w.time DESC, w.id_order DESC LIMIT {most}"
         ))
     }
 
@@ -300,7 +323,7 @@ impl Walk {
                     format!("LATERAL ({})", present.replace("LEADING", column))
                 }
             };
-            format!("SELECT l.value, k.kind FROM {leading} CROSS JOIN {kinds} AS k (kind)")
+            format!("SELECT l.value, k.* FROM {leading} CROSS JOIN {kinds} AS k (kind)")
         };
         let (paths, condition) = match self {
             Self::Time | Self::Lists(..) => return None,
@@ -349,6 +372,16 @@ impl Walk {
             _ => false,
         }
     }
+}
+
+/// A query for the paths that may have one of the newest rows in the range, of [those that know](KINDS_PRESENT) their newest time.
+/// Only different times count towards the limit, because an event may be on several paths.
+fn promising(paths: &str, range: Range, limit: &str, parameters: &mut Parameters<'_>) -> String {
+    let [from, since] = [range.from.0, range.since].map(|time| parameters.bigint(time));
+    format!(
+        "WITH known AS MATERIALIZED ({paths}) SELECT * FROM known WHERE newest >= greatest({since}, (\
+         SELECT DISTINCT newest FROM known WHERE newest < {from} ORDER BY newest DESC OFFSET {limit} - 1 LIMIT 1))"
+    )
 }
 
 /// Stands in for the [paths](Walk::paths) of a walk through all events.
@@ -418,7 +451,7 @@ fn whole_list(tag: i64, kind: u16, Range { from, since }: Range, parameters: &mu
     .map(|number| parameters.bigint(number));
     let rest = parameters.bytea(Some(list_rest(tag).into()));
     format!(
-        "SELECT at AS time, id_order, seq, kind, pubkey IS NOT NULL AS is_match, pubkey, NULL::bytea AS id_rest \
+        "SELECT at AS time, id_order, seq, kind, pubkey IS NOT NULL AS is_match, pubkey, NULL::bytea AS id_rest, false AS ends_early \
          FROM {{schema}}.events_with_entry({entry}::int, {rest}) \
          WHERE kind = {kind} AND (at, id_order) <= ({from}, {id_order}) AND at >= {since}"
     )
