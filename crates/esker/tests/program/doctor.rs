@@ -350,6 +350,7 @@ fn relay_78_settings_of_postgres_that_can_lose_events_are_named() {
     );
     report.has("durability", "problem", "SET synchronous_commit = on");
     report.has("autovacuum", "warning", "SET autovacuum = on");
+    report.has("sizing", "ok", "KiB");
     report.has("connections", "warning", "max_connections");
     report.has("read replica", "warning", "not a standby");
 }

@@ -1,25 +1,30 @@
-//! The settings of PostgreSQL that the relay's guarantees depend on (RELAY-78).
+//! The settings of PostgreSQL that the relay's guarantees and speed depend on (RELAY-78).
 
 use std::{collections::HashMap, time::SystemTime};
 
-use esker_db_postgres::{Database, Error, Options, WakeMode};
+use esker_db_postgres::{Database, Error, Options, WakeMode, tokio_postgres::types::Type};
 
 use super::{Check, Finding, Status, clock};
-use crate::{config::Config, package};
+use crate::{config::Config, package, table};
 
 const STORE: Check = Check("store");
 const DURABILITY: Check = Check("durability");
 const VACUUM: Check = Check("autovacuum");
+const SIZING: Check = Check("sizing");
 const CONNECTIONS: Check = Check("connections");
 const WAKES: Check = Check("notifications");
 const FAIL_OVER: Check = Check("fail-over");
 const CLOCK: Check = Check("database clock");
 const REPLICA: Check = Check("read replica");
 
-/// The settings as this role's sessions have them, and two counts in the same form.
+/// The settings as this role's sessions have them, and three counts in the same form.
 const SETTINGS: &str = "SELECT name, setting, clock_timestamp() FROM (SELECT name, setting FROM pg_settings \
     UNION ALL SELECT 'standbys', count(*)::text FROM pg_stat_replication \
+    UNION ALL SELECT 'index_bytes', sum(pg_indexes_size(c.oid))::text FROM pg_class c JOIN pg_namespace n ON n.oid = c.relnamespace \
+    WHERE n.nspname = $1 AND c.relname IN ('events', 'event_tags') \
     UNION ALL SELECT 'sessions', sum(numbackends)::text FROM pg_stat_database) AS found";
+
+const GIB: u64 = 1 << 30;
 
 /// A server's settings and state.
 struct Server {
@@ -36,6 +41,7 @@ pub(super) async fn check(config: &Config, url: &str) -> Vec<Finding> {
             server.store(),
             server.durability(),
             server.vacuum(),
+            server.sizing(),
             server.connections(),
             server.wakes(),
             server.fail_over(),
@@ -51,7 +57,7 @@ pub(super) async fn check(config: &Config, url: &str) -> Vec<Finding> {
                     "check `store` with `psql`; if the service has variables such as PGPASSWORD in /etc/esker.env, set them here too",
                 ),
             };
-            let rest = [DURABILITY, VACUUM, CONNECTIONS, WAKES, FAIL_OVER, CLOCK];
+            let rest = [DURABILITY, VACUUM, SIZING, CONNECTIONS, WAKES, FAIL_OVER, CLOCK];
             let rest = rest.map(|check| check.skipped("the store could not be opened"));
             std::iter::once(store).chain(rest).collect()
         }
@@ -92,16 +98,19 @@ impl Server {
             ..Options::default()
         };
         let database = Database::open(url, options, &[]).await?;
-        let server = database.read(SETTINGS, &[]).await.map(|rows| Self {
-            settings: rows
-                .iter()
-                .map(|row| (row.get(0), row.get::<_, Option<_>>(1).unwrap_or_default()))
-                .collect(),
-            skew: clock::skew(rows.last().map_or(SystemTime::UNIX_EPOCH, |row| row.get(2))),
-            is_standby: database.is_standby(),
-            wakes: database.wake_mode(),
-            pool_size: database.options().pool_size,
-        });
+        let server = database
+            .read(SETTINGS, &[(&database.schema(), Type::TEXT)])
+            .await
+            .map(|rows| Self {
+                settings: rows
+                    .iter()
+                    .map(|row| (row.get(0), row.get::<_, Option<_>>(1).unwrap_or_default()))
+                    .collect(),
+                skew: clock::skew(rows.last().map_or(SystemTime::UNIX_EPOCH, |row| row.get(2))),
+                is_standby: database.is_standby(),
+                wakes: database.wake_mode(),
+                pool_size: database.options().pool_size,
+            });
         database.close().await;
         server
     }
@@ -166,6 +175,34 @@ impl Server {
         }
     }
 
+    /// Inserts change pages all over the indexes, and each page is logged whole once after every checkpoint.
+    fn sizing(&self) -> Finding {
+        let number = |setting| self.text(setting).parse::<u64>().unwrap_or(0);
+        let indexes = number("index_bytes");
+        let found = format!("the indexes of the events take {}", table::bytes(indexes));
+        let settings = [
+            ("shared_buffers", number("block_size"), indexes),
+            ("max_wal_size", 1 << 20, 2 * indexes),
+        ];
+        let mut advice: Vec<_> = settings
+            .into_iter()
+            .filter(|(setting, unit, needed)| number(setting) * unit < *needed)
+            .map(|(setting, _, needed)| format!("`{setting} = {}GB`", needed.div_ceil(GIB)))
+            .collect();
+        advice.extend(
+            (number("checkpoint_timeout") < 15 * 60).then(|| "`checkpoint_timeout = 30min`".to_owned()),
+        );
+        if indexes < GIB || advice.is_empty() {
+            return SIZING.ok(found);
+        }
+        SIZING
+            .warning(format!("{found}, so the server's settings slow down writes"))
+            .remedy(format!(
+                "as far as its memory and disk allow, set {}",
+                advice.join(", ")
+            ))
+    }
+
     fn connections(&self) -> Finding {
         let reserved = self.number("superuser_reserved_connections") + self.number("reserved_connections");
         let usable = self.number("max_connections").saturating_sub(reserved);
@@ -199,5 +236,42 @@ impl Server {
                 .warning("replication is asynchronous, so a fail-over can lose the last commits")
                 .remedy("set `synchronous_standby_names`, and `synchronous_commit = on`"),
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn sizing(index_bytes: u64, [buffers, log, seconds]: [u64; 3]) -> String {
+        let settings = [
+            ("index_bytes", index_bytes),
+            ("block_size", 8_192),
+            ("shared_buffers", buffers),
+            ("max_wal_size", log),
+            ("checkpoint_timeout", seconds),
+        ];
+        let server = Server {
+            settings: settings
+                .map(|(name, value)| (name.to_owned(), value.to_string()))
+                .into(),
+            skew: std::time::Duration::ZERO,
+            is_standby: false,
+            wakes: WakeMode::Listening,
+            pool_size: 1,
+        };
+        server.sizing().to_string()
+    }
+
+    #[test]
+    fn relay_78_a_large_store_gets_the_settings_that_it_lacks() {
+        let defaults = [16_384, 1_024, 300];
+        assert!(sizing(GIB - 1, defaults).starts_with("ok"));
+        assert!(
+            sizing(6 * GIB + 1, defaults)
+                .ends_with("set `shared_buffers = 7GB`, `max_wal_size = 13GB`, `checkpoint_timeout = 30min`")
+        );
+        assert!(sizing(2 * GIB, [262_144, 4_095, 900]).ends_with("set `max_wal_size = 4GB`"));
+        assert!(sizing(2 * GIB, [262_144, 4_096, 900]).starts_with("ok"));
     }
 }
