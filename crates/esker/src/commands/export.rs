@@ -46,6 +46,17 @@ pub(crate) struct Export {
 
 /// Runs the command.
 pub(crate) async fn run(context: Context, args: Export) -> anyhow::Result<Exit> {
+    if args
+        .file
+        .to_str()
+        .is_some_and(|name| name.starts_with('{') && name.ends_with('}'))
+    {
+        return Err(Usage(
+            "the file's name looks like a filter; put --filter before a filter, or ./ before such a name"
+                .into(),
+        )
+        .into());
+    }
     let filters = if args.filter.is_empty() {
         filters::parse(&["{}"])?
     } else {
