@@ -102,7 +102,7 @@ pub(crate) async fn run(program: &dyn Program, args: QueryArgs) -> anyhow::Resul
                     bar.suspend(|| eprintln!("not measured at {url}: {name}: {}", output::printable(&error)));
                     break;
                 }
-                Err(error) => return Err(error.context(format!("cannot measure {url}"))),
+                Err(error) => return Err(error.context(format!("cannot measure {url}: {name}"))),
             }
         }
         bar.inc(1);

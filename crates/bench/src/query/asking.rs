@@ -238,7 +238,7 @@ impl Tally {
                 Reply::Event => self.events += 1,
                 Reply::Eose => break,
                 _ => bail!(
-                    "the relay answered {filter} with {}",
+                    "the relay answered a REQ with {}",
                     String::from_utf8_lossy(message)
                 ),
             }
