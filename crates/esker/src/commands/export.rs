@@ -44,13 +44,16 @@ pub(crate) struct Export {
     filter: Vec<String>,
 }
 
+/// Returns `true` for the beginning of a filter or a list of them, but not for a name such as `{date}.jsonl`.
+fn looks_like_filter(name: &str) -> bool {
+    let name = name.trim();
+    let inner = name.trim_start_matches('[').trim_start().strip_prefix('{');
+    inner.is_some_and(|inner| inner.contains('"') || name.ends_with(['}', ']']))
+}
+
 /// Runs the command.
 pub(crate) async fn run(context: Context, args: Export) -> anyhow::Result<Exit> {
-    if args
-        .file
-        .to_str()
-        .is_some_and(|name| name.starts_with('{') && name.ends_with('}'))
-    {
+    if looks_like_filter(&args.file.to_string_lossy()) {
         return Err(Usage(
             "the file's name looks like a filter; put --filter before a filter, or ./ before such a name"
                 .into(),

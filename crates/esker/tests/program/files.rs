@@ -224,10 +224,13 @@ async fn db_08_a_store_cannot_be_opened_by_two_names() {
 fn an_export_does_not_take_a_filter_for_its_file() {
     let (folder, filter) = (Folder::new(), r#"{"kinds":[7]}"#);
     store_one(&folder);
-    let refused = folder.run(&["export", filter]);
-    assert_eq!(refused.code, Some(2), "{refused:?}");
-    assert!(refused.stderr.contains("put --filter before"), "{refused:?}");
-    assert!(!folder.path(filter).exists());
+    for name in [filter, "{}", r#" [ {"kinds":[7]} ]"#, r#"{"limit":7"#] {
+        let refused = folder.run(&["export", name]);
+        assert_eq!(refused.code, Some(2), "{refused:?}");
+        assert!(refused.stderr.contains("put --filter before"), "{refused:?}");
+        assert!(!folder.path(name).exists());
+    }
+    folder.ok(&["export", "{date}.jsonl"]);
     folder.ok(&["export", &format!("./{filter}")]);
     assert!(folder.path(filter).exists());
 }
