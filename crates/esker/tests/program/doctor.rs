@@ -4,6 +4,7 @@ mod proxy;
 
 use std::{
     fs::{self, Permissions},
+    io::{BufRead as _, BufReader},
     os::unix::fs::PermissionsExt as _,
 };
 
@@ -13,7 +14,7 @@ use rustix::process::{Pid, Resource, Rlimit, prlimit};
 use serde_json::{Value, json};
 
 use self::proxy::{Mistake, Proxy};
-use crate::support::{Folder, Relay};
+use crate::support::{Folder, Relay, Running};
 
 /// The checks that go through the public URL.
 const PUBLIC: [&str; 5] = [
@@ -310,6 +311,39 @@ async fn relay_78_postgres_is_checked_without_creating_a_store() {
     let report = examine(&folder, &["--store", &missing]);
     report.has("store", "problem", "does not exist");
     assert!(!format!("{report:?}").contains("hunter2"));
+}
+
+#[test]
+fn relay_78_missing_rights_are_named_by_the_doctor_and_the_relay() {
+    let (server, folder) = (
+        esker_testing::postgres::Server::start_with("", &[]),
+        Folder::new(),
+    );
+    assert!(
+        Relay::start(&folder, &["--store", &server.admin()])
+            .stop()
+            .success()
+    );
+    let url = server.admin().replacen("postgres@", "guest@", 1);
+    folder.write("esker.toml", format!("store = '{url}'\nlisten = '127.0.0.1:0'"));
+    for step in [
+        "CREATE ROLE guest LOGIN",
+        "GRANT ALL ON ALL TABLES IN SCHEMA esker TO guest",
+        "GRANT USAGE ON SCHEMA esker TO guest; REVOKE INSERT, UPDATE, DELETE ON esker.secrets FROM guest",
+        "REVOKE ALL ON esker.secrets FROM guest",
+    ] {
+        server.ask(step);
+        examine(&folder, &[]).has("store", "problem", "lacks rights");
+    }
+    let mut relay = Running::start(&folder, &["serve"]);
+    let mut log = BufReader::new(relay.0.stderr.take().unwrap())
+        .lines()
+        .map(Result::unwrap);
+    let line = log.find(|line| line.contains("clients have to wait")).unwrap();
+    assert!(line.contains("permission denied for table secrets"), "{line}");
+    drop(relay);
+    server.ask("GRANT ALL ON esker.secrets TO guest");
+    assert_eq!(examine(&folder, &[]).statuses(&["store"]), "ok");
 }
 
 #[test]

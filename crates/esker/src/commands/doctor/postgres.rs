@@ -17,11 +17,14 @@ const FAIL_OVER: Check = Check("fail-over");
 const CLOCK: Check = Check("database clock");
 const REPLICA: Check = Check("read replica");
 
-/// The settings as this role's sessions have them, and three counts in the same form.
+/// The settings as this role's sessions have them, and some facts about the server and the schema `$1` in the same form.
 const SETTINGS: &str = "SELECT name, setting, clock_timestamp() FROM (SELECT name, setting FROM pg_settings \
     UNION ALL SELECT 'standbys', count(*)::text FROM pg_stat_replication \
     UNION ALL SELECT 'index_bytes', sum(pg_indexes_size(c.oid))::text FROM pg_class c JOIN pg_namespace n ON n.oid = c.relnamespace \
     WHERE n.nspname = $1 AND c.relname IN ('events', 'event_tags') \
+    UNION ALL SELECT 'denied_table', min(c.relname::text) FROM pg_class c JOIN pg_namespace n ON n.oid = c.relnamespace \
+    WHERE n.nspname = $1 AND c.relkind = 'r' AND NOT (has_schema_privilege(n.oid, 'USAGE') AND has_table_privilege(c.oid, 'SELECT') \
+    AND (c.relname = 'schema' OR has_table_privilege(c.oid, 'INSERT, UPDATE, DELETE'))) \
     UNION ALL SELECT 'sessions', sum(numbackends)::text FROM pg_stat_database) AS found";
 
 const GIB: u64 = 1 << 30;
@@ -133,6 +136,12 @@ impl Server {
                 "name the primary in `store`, or list all servers and add `?target_session_attrs=read-write`",
             );
         }
+        let denied = self.text("denied_table");
+        if !denied.is_empty() {
+            return STORE
+                .problem(format!("this role lacks rights on the table `{denied}`"))
+                .remedy("connect as the schema's owner, or grant USAGE on the schema and ALL on its tables and sequences");
+        }
         STORE.ok(format!(
             "PostgreSQL {} has the store",
             self.text("server_version")
@@ -179,6 +188,9 @@ impl Server {
     fn sizing(&self) -> Finding {
         let number = |setting| self.text(setting).parse::<u64>().unwrap_or(0);
         let indexes = number("index_bytes");
+        if indexes == 0 {
+            return SIZING.skipped("the store has no tables for events");
+        }
         let found = format!("the indexes of the events take {}", table::bytes(indexes));
         let settings = [
             ("shared_buffers", number("block_size"), indexes),
@@ -198,7 +210,7 @@ impl Server {
         SIZING
             .warning(format!("{found}, so the server's settings slow down writes"))
             .remedy(format!(
-                "as far as its memory and disk allow, set {}",
+                "as far as its disk and 40 % of its memory allow, set {}",
                 advice.join(", ")
             ))
     }
@@ -266,6 +278,7 @@ mod tests {
     #[test]
     fn relay_78_a_large_store_gets_the_settings_that_it_lacks() {
         let defaults = [16_384, 1_024, 300];
+        assert!(sizing(0, defaults).starts_with("skipped"));
         assert!(sizing(GIB - 1, defaults).starts_with("ok"));
         assert!(
             sizing(6 * GIB + 1, defaults)

@@ -50,6 +50,7 @@ pub(super) fn on_hangup(started: Config, sources: Sources, relay: Reloader) -> a
             let mut configured = policies::rules(&new);
             configured.configured = effective::values(&started, &new);
             if let Err(error) = relay.update(|rules| *rules = configured).await {
+                let error = esker_coord::engine::with_sources(&error);
                 tracing::error!(%error, "cannot apply the new configuration; keeping the current one");
                 continue;
             }
