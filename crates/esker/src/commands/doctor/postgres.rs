@@ -122,7 +122,7 @@ impl Server {
         self.settings.get(setting).map_or("", String::as_str)
     }
 
-    fn number(&self, setting: &str) -> usize {
+    fn number(&self, setting: &str) -> u64 {
         self.text(setting).parse().unwrap_or(0)
     }
 
@@ -186,23 +186,22 @@ impl Server {
 
     /// Inserts change pages all over the indexes, and each page is logged whole once after every checkpoint.
     fn sizing(&self) -> Finding {
-        let number = |setting| self.text(setting).parse::<u64>().unwrap_or(0);
-        let indexes = number("index_bytes");
+        let indexes = self.number("index_bytes");
         if indexes == 0 {
             return SIZING.skipped("the store has no tables for events");
         }
         let found = format!("the indexes of the events take {}", table::bytes(indexes));
         let settings = [
-            ("shared_buffers", number("block_size"), indexes),
+            ("shared_buffers", self.number("block_size"), indexes),
             ("max_wal_size", 1 << 20, 2 * indexes),
         ];
         let mut advice: Vec<_> = settings
             .into_iter()
-            .filter(|(setting, unit, needed)| number(setting) * unit < *needed)
+            .filter(|(setting, unit, needed)| self.number(setting) * unit < *needed)
             .map(|(setting, _, needed)| format!("`{setting} = {}GB`", needed.div_ceil(GIB)))
             .collect();
         advice.extend(
-            (number("checkpoint_timeout") < 15 * 60).then(|| "`checkpoint_timeout = 30min`".to_owned()),
+            (self.number("checkpoint_timeout") < 15 * 60).then(|| "`checkpoint_timeout = 30min`".to_owned()),
         );
         if indexes < GIB || advice.is_empty() {
             return SIZING.ok(found);
@@ -219,7 +218,7 @@ impl Server {
         let reserved = self.number("superuser_reserved_connections") + self.number("reserved_connections");
         let usable = self.number("max_connections").saturating_sub(reserved);
         // One more than the pool listens.
-        let (used, needed) = (self.number("sessions"), self.pool_size + 1);
+        let (used, needed) = (self.number("sessions"), self.pool_size as u64 + 1);
         let found = format!("{used} of {usable} are in use, and a relay needs up to {needed}");
         if used + needed <= usable {
             return CONNECTIONS.ok(found);
