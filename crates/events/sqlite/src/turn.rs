@@ -88,6 +88,7 @@ fn find(
         secret: store.writer.secret,
         vanishing: Vanishing::read(sql)?,
         waiting: (tag_cache, &added),
+        version: None,
     };
     ids.iter().filter_map(|id| facts.find(*id).transpose()).collect()
 }

@@ -223,6 +223,7 @@ impl EventWriter {
             secret: self.secret,
             vanishing: *vanishing,
             waiting: (&self.tag_cache, added),
+            version: None,
         };
         match admission::decide(event, now, &self.options, &mut facts)? {
             Decision::Refuse(outcome) => Ok(outcome),
@@ -234,8 +235,7 @@ impl EventWriter {
             }
             Decision::Keep(effects) => {
                 for seq in facts.removable(event, &effects)? {
-                    let Some(json) = fetch(sql, seq)? else { continue };
-                    let stored = parse_stored(json)?;
+                    let Some(stored) = facts.event(seq)? else { continue };
                     let reason = if vanishing.hides(sql, seq, Canonical::new(stored.json()))? {
                         Some(Reason::Vanished)
                     } else {

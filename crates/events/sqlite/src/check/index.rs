@@ -175,6 +175,7 @@ impl Rules {
             secret: self.writer.secret,
             vanishing,
             waiting: (&self.writer.tag_cache, &Added::default()),
+            version: None,
         };
         let relay_url = self.writer.options.relay_url.as_deref();
         let mut statement = sql.prepare_cached(NEXT)?;

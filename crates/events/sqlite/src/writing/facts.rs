@@ -11,7 +11,10 @@ use crate::{
     keys::{self, Secret},
     tag_index::{Row, TagCache, runs::Runs},
     vanishing::Vanishing,
-    writing::{added::Added, remove::parse_stored},
+    writing::{
+        added::Added,
+        remove::{fetch, parse_stored},
+    },
 };
 
 /// The facts as a connection sees them.
@@ -22,6 +25,8 @@ pub(crate) struct FileFacts<'c> {
     pub(crate) vanishing: Vanishing,
     /// The events whose ids are not in the file yet.
     pub(crate) waiting: (&'c TagCache, &'c Added),
+    /// The last version that was found at an address, with its `seq`. An insert usually removes it next.
+    pub(crate) version: Option<(i64, Event)>,
 }
 
 impl FileFacts<'_> {
@@ -66,6 +71,14 @@ impl FileFacts<'_> {
             }
         }
         Ok(None)
+    }
+
+    /// The event that has rows under this `seq`, even if it has vanished.
+    pub(crate) fn event(&mut self, seq: i64) -> Result<Option<Event>, Error> {
+        match self.version.take_if(|(known, _)| *known == seq) {
+            Some((_, event)) => Ok(Some(event)),
+            None => fetch(self.sql, seq)?.map(parse_stored).transpose(),
+        }
     }
 
     /// The events that a new event may remove, each once, oldest first: those that it names, and those with its own id or
@@ -147,7 +160,8 @@ impl Facts for FileFacts<'_> {
             if let Some(json) = self.vanishing.stored(self.sql, seq)? {
                 let version = parse_stored(json)?;
                 if Address::of(&version).as_ref() == Some(address) {
-                    return Ok(Some(position(&version)));
+                    let (_, version) = self.version.insert((seq, version));
+                    return Ok(Some(position(version)));
                 }
             }
         }
