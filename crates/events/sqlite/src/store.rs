@@ -30,7 +30,7 @@ use crate::{
     sums,
     tag_index::{
         TagCache,
-        upkeep::{PURGE_AFTER, SWEEP_STEPS},
+        upkeep::{PURGE_AFTER, SWEEP_ROWS},
     },
     upkeep,
     view::{Scope, newest_offset},
@@ -421,7 +421,7 @@ impl EventStore for SqliteStore {
             self.remove_vanished().await?;
             self.trim_log().await?;
             let began = self.writer.options.clock.now().saturating_sub(PURGE_AFTER);
-            self.purge_tag_rows(began, SWEEP_STEPS).await.map_err(error)?;
+            self.purge_tag_rows(began, SWEEP_ROWS).await.map_err(error)?;
             Ok(removed)
         })
     }
@@ -474,7 +474,7 @@ impl EventStore for SqliteStore {
                 .await
                 .map_err(error)?;
             self.complete_indexes().await.map_err(error)?;
-            self.purge_tag_rows(i64::MAX, u32::MAX).await.map_err(error)?;
+            self.purge_tag_rows(i64::MAX, usize::MAX).await.map_err(error)?;
             let (_, after) = self.database.compact(report).await.map_err(error)?;
             Ok((before, after))
         })

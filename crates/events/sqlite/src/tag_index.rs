@@ -23,6 +23,7 @@ pub(crate) mod rows;
 pub(crate) mod runs;
 pub(crate) mod slices;
 pub(crate) mod soundness;
+mod step;
 #[cfg(test)]
 mod tests;
 pub(crate) mod unpacked;

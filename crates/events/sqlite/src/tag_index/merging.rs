@@ -11,12 +11,12 @@ use esker_db_sqlite::{
 use crate::{
     tag_index::{
         Row,
-        cursor::Cursor,
         part::{self, PART_ROWS, Packed},
         policy::due,
         removed::Removed,
-        runs::{Parts, RunCache},
-        slices::{self, slice_of, slice_start},
+        runs::RunCache,
+        slices::{self, slice_of},
+        step::{Merge, Step},
     },
     view::newest_offset,
 };
@@ -25,8 +25,8 @@ use crate::{
 pub(super) const EFFORT: usize = 16;
 /// A merge takes at most this many steps, unless its parts would be too large.
 const STEPS: usize = 16;
-/// A merge reads this many rows at a time, so that they stay in the processor's cache until they are packed.
-const CHUNK: usize = 2_048;
+/// A task leaves the reading of a merge with more rows to a reader, so that other writes need not wait for it.
+const LARGE: usize = PART_ROWS / 4;
 /// The work of deleting a block, in rows.
 const DELETION: usize = 25;
 
@@ -60,7 +60,7 @@ pub(super) enum Task {
     Delete { run: i64 },
 }
 
-/// Changes the runs within one write.
+/// Changes the runs within one write, or prepares that in a snapshot.
 pub(crate) struct Merger<'c> {
     sql: &'c Connection,
     cache: &'c RunCache,
@@ -68,7 +68,9 @@ pub(crate) struct Merger<'c> {
     newest: i64,
     now: i64,
     /// The work so far, in rows.
-    spent: usize,
+    pub(super) spent: usize,
+    /// True if a task has come to a large merge.
+    needs_reader: bool,
     /// The fewest runs with which a merge begins.
     pub(super) least_inputs: usize,
 }
@@ -83,6 +85,7 @@ impl<'c> Merger<'c> {
             newest,
             now,
             spent: 0,
+            needs_reader: false,
             least_inputs: 2,
         })
     }
@@ -101,7 +104,7 @@ impl<'c> Merger<'c> {
             self.append(run, packed)?;
         }
         self.publish(slice, run, live.len())?;
-        self.work(slice, EFFORT * live.len())
+        self.work(slice, EFFORT * live.len(), usize::MAX)
     }
 
     /// Adds rows of any slices, in any order.
@@ -147,20 +150,39 @@ impl<'c> Merger<'c> {
 
     /// Returns `true` until this write has done enough work.
     pub(crate) fn has_time(&self) -> bool {
-        self.spent < PART_ROWS
+        self.spent < PART_ROWS && !self.needs_reader
+    }
+
+    /// Reads the next step of a task's merge, if one has begun. It changes nothing.
+    pub(super) fn prepare(&mut self, task: Task) -> Result<Option<Step>, Error> {
+        let (Task::Merge { slice } | Task::Purge { slice }) = task else {
+            return Ok(None);
+        };
+        self.newest_merge(slice, &self.list(slice)?)?
+            .map(|merge| merge.step(self.sql, self.cache, &mut self.removed, PART_ROWS))
+            .transpose()
+    }
+
+    /// Writes a step that was prepared in an earlier snapshot, unless another write has come first.
+    pub(super) fn apply(&mut self, step: Step) -> Result<(), Error> {
+        let slice = step.merge.slice;
+        match self.newest_merge(slice, &self.list(slice)?)? {
+            Some(merge) if merge.is_level_with(&step.merge) => self.write(step),
+            _ => Ok(()),
+        }
     }
 
     /// Takes a step of a task.
     pub(super) fn perform(&mut self, task: Task) -> Result<(), Error> {
         match task {
-            Task::Merge { slice } => self.work(slice, PART_ROWS),
+            Task::Merge { slice } => self.work(slice, PART_ROWS, LARGE),
             Task::Purge { slice } => {
                 let mut runs = self.list(slice)?;
                 runs.retain(|run| run.state != State::Obsolete);
                 if runs.iter().all(|run| run.state == State::Live) {
                     self.begin(slice, &runs)?;
                 }
-                self.work(slice, PART_ROWS)
+                self.work(slice, PART_ROWS, LARGE)
             }
             Task::Delete { run } => {
                 self.spent += self.shorten(run, usize::MAX)?.saturating_sub(1) * DELETION;
@@ -169,26 +191,51 @@ impl<'c> Merger<'c> {
         }
     }
 
-    /// Merges about this many rows, if there is work. Small merges come first, because they keep the runs few.
-    fn work(&mut self, slice: usize, mut budget: usize) -> Result<(), Error> {
+    /// Merges about `budget` rows, but stops at a merge of more than `largest`. Small merges come first, because they keep the runs few.
+    fn work(&mut self, slice: usize, mut budget: usize, largest: usize) -> Result<(), Error> {
         while budget > 0 {
             let runs = self.list(slice)?;
-            let in_state = |state| runs.iter().filter(move |run| run.state == state);
-            let free: Vec<&Run> = in_state(State::Live).filter(|run| run.output.is_none()).collect();
+            let is_free = |run: &&Run| run.state == State::Live && run.output.is_none();
+            let free: Vec<&Run> = runs.iter().filter(is_free).collect();
             let due = &free[..due(slice, free.iter().map(|run| run.rows))];
-            let spent = if due.len() >= self.least_inputs {
+            if due.len() >= self.least_inputs {
                 self.begin(slice, due.iter().copied())?;
-                0
-            } else if let Some(output) = in_state(State::Building).max_by_key(|run| run.number) {
-                let inputs = in_state(State::Live).filter(|run| run.output == Some(output.number));
-                self.step(slice, output, &inputs.collect::<Vec<_>>(), budget)?
-            } else {
+                continue;
+            }
+            let Some(merge) = self.newest_merge(slice, &runs)? else {
                 break;
             };
-            budget = budget.saturating_sub(spent);
-            self.spent += spent;
+            if merge.total > largest {
+                self.needs_reader = true;
+                break;
+            }
+            let most = budget
+                .max(merge.total / STEPS)
+                .min(merge.total + 1)
+                .min(PART_ROWS);
+            let step = merge.step(self.sql, self.cache, &mut self.removed, most)?;
+            budget = budget.saturating_sub(step.read);
+            self.write(step)?;
         }
         Ok(())
+    }
+
+    /// The unfinished merge that began last among a slice's runs.
+    fn newest_merge(&self, slice: usize, runs: &[Run]) -> Result<Option<Merge>, Error> {
+        let in_state = |state| runs.iter().filter(move |run| run.state == state);
+        let Some(output) = in_state(State::Building).max_by_key(|run| run.number) else {
+            return Ok(None);
+        };
+        let inputs = in_state(State::Live).filter(|run| run.output == Some(output.number));
+        let parts = |run: &Run| part::list(self.sql, run.number).map(Into::into);
+        Ok(Some(Merge {
+            slice,
+            output: output.number,
+            written: output.rows,
+            total: inputs.clone().map(|run| run.rows).sum(),
+            inputs: inputs.map(parts).collect::<Result<_, _>>()?,
+            first: output.rest.map_or(Row::FIRST, Row::from_bytes),
+        }))
     }
 
     /// The runs of a slice, the smallest first.
@@ -211,7 +258,7 @@ impl<'c> Merger<'c> {
             .sql
             .prepare_cached("SELECT run, state, rows, output, rest FROM esker_tag_runs WHERE slice = ?1")?;
         let mut runs: Vec<Run> = statement.query_map([slice], run)?.collect::<Result<_, _>>()?;
-        runs.sort_unstable_by_key(|run| run.rows);
+        runs.sort_unstable_by_key(|run| (run.rows, run.number));
         Ok(runs)
     }
 
@@ -233,41 +280,21 @@ impl<'c> Merger<'c> {
         Ok(())
     }
 
-    /// Writes the next part of a merge, and returns the number of rows that it has read.
-    fn step(&mut self, slice: usize, output: &Run, inputs: &[&Run], budget: usize) -> Result<usize, Error> {
-        let total: usize = inputs.iter().map(|run| run.rows).sum();
-        let most = budget.max(total / STEPS).min(total + 1).min(PART_ROWS);
-        let parts = inputs
-            .iter()
-            .map(|run| Ok(part::list(self.sql, run.number)?.into()));
-        let parts: Vec<Parts> = parts.collect::<Result<_, Error>>()?;
-        let first = output.rest.map_or(Row::FIRST, Row::from_bytes);
-        let mut cursor = Cursor::new(self.sql, self.cache, &parts, false, first, slice_start(slice))?;
-        let (mut packed, mut rows, mut read) = (Packed::default(), Vec::new(), 0);
-        while let taken @ 1.. = cursor.take(CHUNK.min(most - read), &mut rows)? {
-            read += taken;
-            self.removed.drop_from(&mut rows)?;
-            rows.drain(..packed.add(&rows, false));
+    /// Writes the next part of a merge.
+    fn write(&mut self, step: Step) -> Result<(), Error> {
+        let (merge, rows) = (&step.merge, step.merge.written + step.packed.rows);
+        self.spent += step.read;
+        self.append(merge.output, step.packed)?;
+        if let Some(rest) = step.rest {
+            self.sql
+                .prepare_cached("UPDATE esker_tag_runs SET rows = ?2, rest = ?3 WHERE run = ?1")?
+                .execute(params![merge.output, rows, rest.bytes()])?;
+            return Ok(());
         }
-        packed.add(&rows, true);
-        let (rows, rest) = (output.rows + packed.rows, cursor.next()?);
-        self.append(output.number, packed)?;
-        match rest {
-            Some(rest) => {
-                let mut statement = self
-                    .sql
-                    .prepare_cached("UPDATE esker_tag_runs SET rows = ?2, rest = ?3 WHERE run = ?1")?;
-                statement.execute(params![output.number, rows, rest.bytes()])?;
-            }
-            None => {
-                self.publish(slice, output.number, rows)?;
-                parts
-                    .iter()
-                    .flat_map(|run| &**run)
-                    .for_each(|part| self.cache.forget(part));
-            }
+        for part in merge.inputs.iter().flat_map(|run| &**run) {
+            self.cache.forget(part);
         }
-        Ok(read)
+        self.publish(merge.slice, merge.output, rows)
     }
 
     /// Lets readers use a run in place of its inputs.

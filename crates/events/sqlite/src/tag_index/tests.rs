@@ -213,6 +213,28 @@ fn store_k09_runs_stay_few_and_no_write_rewrites_the_index() {
 }
 
 #[test]
+fn store_k09_a_reader_prepares_a_large_merge_and_only_a_current_step_is_written() {
+    let (mut file, purge) = (File::new(1), Task::Purge { slice: SLICE });
+    file.add(70_000);
+    let merger = || Merger::new(&file.sql, &file.cache, 0).unwrap();
+    let mut first = merger();
+    first.perform(purge).unwrap();
+    assert_eq!((first.spent, first.has_time()), (0, false));
+    for rows in [65_536, 4_464] {
+        let steps = [(); 2].map(|()| merger().prepare(purge).unwrap().unwrap());
+        let spent = steps.map(|step| {
+            let mut merger = merger();
+            merger.apply(step).unwrap();
+            merger.spent
+        });
+        assert_eq!(spent, [rows, 0]);
+    }
+    assert_eq!(file.count("esker_tag_runs WHERE state = 'building'"), 0);
+    assert!(soundness::is_sound(&file.sql, SLICE).unwrap());
+    file.compare(Row::FIRST, slice_start(SLICE), usize::MAX);
+}
+
+#[test]
 fn store_k09_a_new_block_takes_the_page_of_an_obsolete_one() {
     let (mut file, mut before) = (File::new(1), 0);
     for _ in 0..64 {
@@ -269,7 +291,7 @@ fn store_k10_merges_never_delay_a_purge() {
         (2, Task::Merge { slice: 2 }),
         (1, Task::Delete { run: 1 }),
     ] {
-        assert_eq!(next_task(&sql, 20, 1).unwrap(), Some(task));
+        assert_eq!(next_task(&sql, |_| true, 20, 1).unwrap(), Some(task));
         sql.execute("DELETE FROM esker_tag_runs WHERE slice = ?1", [slice])
             .unwrap();
     }

@@ -1,8 +1,12 @@
 //! The work on the runs that no insert pays for: finishing merges, and dropping the rows of removed events (STORE-K10).
 
-use std::time::Duration;
+use std::{
+    sync::atomic::{AtomicUsize, Ordering::Relaxed},
+    time::Duration,
+};
 
 use esker_db_sqlite::{Error, Savepoint, Snapshot, rusqlite::Connection};
+use futures_util::future::try_join;
 
 use crate::{
     SqliteStore,
@@ -16,13 +20,23 @@ use crate::{
 
 /// The age in seconds at which a run is rewritten, if it may have rows of removed events.
 pub(crate) const PURGE_AFTER: i64 = 86_400;
-/// The most writes with which a sweep purges, about a million rows. A large index would otherwise keep the disk busy for minutes.
-pub(crate) const SWEEP_STEPS: u32 = 16;
+/// The rows that a sweep rewrites at most. A large index would otherwise keep the disk busy for minutes.
+pub(crate) const SWEEP_ROWS: usize = 16 * PART_ROWS;
+/// The work of a commit itself, in rows.
+const COMMIT: usize = 1_024;
 
 const LAST_REMOVAL: &str = "SELECT max(forgotten_to, coalesce((SELECT max(seq) FROM esker_event_removals), 0)) FROM esker_event_store";
 
+/// Tells which slices a worker looks after.
+type Share = fn(usize) -> bool;
+
 /// The most urgent task. Runs are purged if they were begun up to a time, and before the removal at an offset.
-pub(super) fn next_task(sql: &Connection, began: i64, removed_to: i64) -> Result<Option<Task>, Error> {
+pub(super) fn next_task(
+    sql: &Connection,
+    share: Share,
+    began: i64,
+    removed_to: i64,
+) -> Result<Option<Task>, Error> {
     let mut statement = sql.prepare_cached(
         "SELECT run, slice, state, rows, began <= ?1 AND clean_to < ?2 FROM esker_tag_runs ORDER BY run",
     )?;
@@ -32,6 +46,7 @@ pub(super) fn next_task(sql: &Connection, began: i64, removed_to: i64) -> Result
         let (run, slice, state, rows, is_old): (_, _, String, _, bool) = row.try_into()?;
         // Purges come first, because a busy store always has merges.
         match state.as_str() {
+            _ if !share(slice) => {}
             "building" | "live" if is_old => return Ok(Some(Task::Purge { slice })),
             "building" => building = Some(Task::Merge { slice }),
             "live" => sizes.push((slice, rows)),
@@ -58,12 +73,19 @@ impl SqliteStore {
     /// Does the merges that a bulk load has put off. The work is in proportion to the load, whatever the size of the store.
     pub async fn end_bulk_load(&self) -> Result<(), esker_events_api::Error> {
         let rows = self.writer.tag_cache.bulk_load.end().saturating_mul(EFFORT);
-        let steps = u32::try_from(rows.div_ceil(PART_ROWS)).unwrap_or(u32::MAX);
-        self.purge_tag_rows(i64::MIN, steps).await.map_err(error)
+        // One reads while the other writes.
+        let left = AtomicUsize::new(rows);
+        let even = self.work_on(|slice| slice % 2 == 0, i64::MIN, &left);
+        let odd = self.work_on(|slice| slice % 2 == 1, i64::MIN, &left);
+        try_join(even, odd).await.map(drop).map_err(error)
     }
 
-    /// Finishes merges, and drops the rows of removed events from the runs that were begun up to a time, in at most some writes.
-    pub(crate) async fn purge_tag_rows(&self, began: i64, steps: u32) -> Result<(), Error> {
+    /// Finishes merges, and drops the rows of removed events from the runs that were begun up to a time. It stops after about `rows`.
+    pub(crate) async fn purge_tag_rows(&self, began: i64, rows: usize) -> Result<(), Error> {
+        self.work_on(|_| true, began, &AtomicUsize::new(rows)).await
+    }
+
+    async fn work_on(&self, share: Share, began: i64, left: &AtomicUsize) -> Result<(), Error> {
         let last_removal = |snapshot: &mut Snapshot<'_>| {
             Ok::<i64, Error>(
                 snapshot
@@ -72,22 +94,30 @@ impl SqliteStore {
             )
         };
         let removed_to = self.database.read(Duration::MAX, last_removal).await?;
-        let due = move |sql: &Connection| next_task(sql, began, removed_to);
-        let look = move |snapshot: &mut Snapshot<'_>| due(snapshot.connection());
-        for _ in 0..steps {
-            if self.database.read(Duration::MAX, look).await?.is_none() {
+        let due = move |sql: &Connection| next_task(sql, share, began, removed_to);
+        while left.load(Relaxed) > 0 {
+            let writer = self.writer.clone();
+            let prepare = move |snapshot: &mut Snapshot<'_>| {
+                let sql = snapshot.connection();
+                due(sql)?
+                    .map(|task| writer.merger(sql)?.prepare(task))
+                    .transpose()
+            };
+            let Some(step) = self.database.read(Duration::MAX, prepare).await? else {
                 break;
-            }
-            self.merge(move |merger, sql| {
+            };
+            let spent = self.merge(move |merger, sql| {
+                step.map_or(Ok(()), |step| merger.apply(step))?;
                 // Many small slices share a commit.
                 while merger.has_time()
                     && let Some(task) = due(sql)?
                 {
                     merger.perform(task)?;
                 }
-                Ok(())
-            })
-            .await?;
+                Ok(merger.spent.max(COMMIT))
+            });
+            let spent = spent.await?;
+            left.store(left.load(Relaxed).saturating_sub(spent), Relaxed);
         }
         Ok(())
     }

@@ -1,0 +1,80 @@
+//! One step of a merge. Its inputs never change, so any connection can read and pack its rows.
+
+use esker_db_sqlite::{Error, rusqlite::Connection};
+
+use crate::tag_index::{
+    Row,
+    cursor::Cursor,
+    part::Packed,
+    removed::Removed,
+    runs::{Parts, RunCache},
+    slices::slice_start,
+};
+
+/// A merge reads this many rows at a time, so that they stay in the processor's cache until they are packed.
+const CHUNK: usize = 2_048;
+
+/// A merge that has begun, as one snapshot has it.
+pub(super) struct Merge {
+    pub(super) slice: usize,
+    pub(super) output: i64,
+    /// The rows of the output so far.
+    pub(super) written: usize,
+    pub(super) inputs: Vec<Parts>,
+    /// The rows of all inputs.
+    pub(super) total: usize,
+    /// The first row that was not read yet.
+    pub(super) first: Row,
+}
+
+/// The next part of a merge's output, which is not in the file yet.
+pub(super) struct Step {
+    pub(super) merge: Merge,
+    pub(super) packed: Packed,
+    /// The rows that were read, with those of removed events.
+    pub(super) read: usize,
+    /// The first row of the next step, if there is one.
+    pub(super) rest: Option<Row>,
+}
+
+impl Merge {
+    /// True if both are the same merge at the same row. The number of a run may be used again, but the stamps of its parts are not.
+    pub(super) fn is_level_with(&self, other: &Self) -> bool {
+        (self.output, self.first) == (other.output, other.first) && self.stamps().eq(other.stamps())
+    }
+
+    fn stamps(&self) -> impl Iterator<Item = i64> {
+        self.inputs.iter().flat_map(|run| &**run).map(|part| part.stamp)
+    }
+
+    /// Reads and packs the next rows, up to a number.
+    pub(super) fn step(
+        self,
+        sql: &Connection,
+        cache: &RunCache,
+        removed: &mut Removed<'_>,
+        most: usize,
+    ) -> Result<Step, Error> {
+        let mut cursor = Cursor::new(
+            sql,
+            cache,
+            &self.inputs,
+            false,
+            self.first,
+            slice_start(self.slice),
+        )?;
+        let (mut packed, mut rows, mut read) = (Packed::default(), Vec::new(), 0);
+        while let taken @ 1.. = cursor.take(CHUNK.min(most - read), &mut rows)? {
+            read += taken;
+            removed.drop_from(&mut rows)?;
+            rows.drain(..packed.add(&rows, false));
+        }
+        packed.add(&rows, true);
+        Ok(Step {
+            merge: self,
+            packed,
+            read,
+            rest: cursor.next()?,
+        })
+    }
+}
