@@ -65,11 +65,12 @@ pub(crate) struct LogMark {
 
 impl LogMark {
     /// Looks whether the next transaction should add the mark. Usually the first one after a complete checkpoint does. If there
-    /// is no mark later, something has removed it without copying the whole log, and this copies the rest.
-    pub(crate) fn before_begin(&mut self, conn: &Connection, database: &Path) {
+    /// is no mark later, something has removed it without copying the whole log, and this copies the rest, unless
+    /// the log is being copied already.
+    pub(crate) fn before_begin(&mut self, conn: &Connection, database: &Path, is_copying: bool) {
         self.complete_at = None;
         let now = Instant::now();
-        if is_in(size(database)) || self.retry_at.is_some_and(|at| now < at) {
+        if is_copying || is_in(size(database)) || self.retry_at.is_some_and(|at| now < at) {
             return;
         }
         let version = data_version(conn).ok();

@@ -8,6 +8,8 @@
 //! A read that takes long, such as a backup by another program, prevents the restart. Writes then continue, the log grows,
 //! and a warning names the reader (DB-03).
 
+mod copier;
+
 use std::{
     sync::atomic::Ordering,
     time::{Duration, Instant},
@@ -18,6 +20,7 @@ use rustix::fs::statvfs;
 
 use crate::{
     Error, Options, lock_holders, log_mark, open::WriterConnection, options::PAGE_SIZE, shared::Shared,
+    wal::copier::Copier,
 };
 
 /// The time that one attempt to restart the log waits for readers. Writes wait meanwhile.
@@ -56,6 +59,8 @@ pub(crate) struct Checkpoints {
     copy_at: Option<Instant>,
     /// The pause before that time.
     pause: Duration,
+    /// The copy of a long log that has nearly reached its limit.
+    copier: Option<Copier>,
 }
 
 struct HeldUp {
@@ -74,6 +79,7 @@ impl Checkpoints {
             idle: options.idle_checkpoint,
             copy_at: None,
             pause: options.idle_checkpoint,
+            copier: None,
         };
         // A process that was killed may have left a log.
         if !options.read_only {
@@ -98,9 +104,15 @@ impl Checkpoints {
         Some(at.saturating_duration_since(Instant::now()))
     }
 
+    /// Returns `true` while the log is copied in the background. No other checkpoint can run then.
+    pub(crate) fn is_copying(&self) -> bool {
+        self.copier.is_some()
+    }
+
     /// Copies the log to the database file, without waiting for readers. After that, a copy of this file alone is complete
     /// (DB-02).
     pub(crate) fn copy(&mut self, db: &WriterConnection, shared: &Shared) {
+        self.copier = None;
         if log_mark::copy_log(&db.conn) && Self::has_no_mark(db, shared) {
             // The next commit begins the log anew.
             shared.counters.wal_pages.set(0);
@@ -136,9 +148,13 @@ impl Checkpoints {
         } else {
             self.limit
         };
-        if pages < limit {
+        if pages < limit && !self.copier.as_ref().is_some_and(Copier::is_finished) {
+            if pages >= self.limit.max(limit / 8 * 7) && self.held_up.is_none() {
+                self.copier.get_or_insert_with(|| Copier::start(shared));
+            }
             return;
         }
+        self.copier = None;
         shared.wants_short_log.store(false, Ordering::Relaxed);
         let is_due = self
             .held_up
@@ -184,7 +200,7 @@ impl Checkpoints {
 
     /// Copies a log that was removed or replaced to the database file. SQLite can do that as long as it has the log open.
     pub(crate) fn save_removed_log(&mut self, db: &WriterConnection, shared: &Shared) {
-        self.copy_at = None;
+        (self.copy_at, self.copier) = (None, None);
         // At its close, SQLite would remove the files that are in these places now.
         drop(
             db.conn

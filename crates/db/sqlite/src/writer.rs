@@ -275,7 +275,8 @@ impl Writer {
         self.flusher.as_ref().map_or(Ok(()), Flusher::check)?;
         let conn = &self.db.conn;
         roll_back(conn);
-        self.log_mark.before_begin(conn, &self.shared.location.path);
+        self.log_mark
+            .before_begin(conn, &self.shared.location.path, self.checkpoints.is_copying());
         execute(conn, "BEGIN IMMEDIATE")?;
         let begun = data_version(conn).and_then(|version| {
             if version != self.data_version && self.data_version != 0 {

@@ -8,7 +8,11 @@
 )]
 
 mod processes {
-    use std::{path::Path, time::Duration};
+    use std::{
+        path::Path,
+        thread::yield_now,
+        time::{Duration, Instant},
+    };
 
     use esker_db_sqlite::{Database, Error, Options, Schema, rusqlite::Connection};
     use esker_testing::{
@@ -100,6 +104,40 @@ mod processes {
         // The system does not show every process, but its commits do.
         Connection::open(&path).unwrap().execute(insert, [1]).unwrap();
         assert_eq!(checkpoints_after(1).await, 4);
+    }
+
+    #[tokio::test]
+    async fn db_03_a_long_log_is_copied_while_the_writer_is_busy() {
+        let folder = tempfile::tempdir().unwrap();
+        let path = folder.path().join("notes.db");
+        let db = open_with_small_log(&path);
+        let insert = async |bytes: u32| {
+            let insert = "INSERT INTO note (body) VALUES (zeroblob(?1))";
+            db.write(move |tx| Ok::<_, Error>(tx.connection().execute(insert, [bytes])?))
+                .await
+                .unwrap();
+        };
+        db.checkpoint_late();
+        insert(16_000_000).await;
+        insert(930_000).await;
+        let (size, file) = (|file: &Path| file.metadata().unwrap().len(), path.clone());
+        let hold_until_copied = db.write(move |_| {
+            let began = Instant::now();
+            while size(&file) < 16_930_000 {
+                assert!(began.elapsed() < Duration::from_mins(1), "nothing copies the log");
+                yield_now();
+            }
+            Ok::<_, Error>(())
+        });
+        hold_until_copied.await.unwrap();
+
+        // The log begins anew, and the file is marked as incomplete again (DB-02).
+        while db.stats().checkpoints < 2 {
+            insert(1).await;
+        }
+        insert(1).await;
+        assert!(db.stats().wal_pages < LIMIT);
+        assert_eq!(size(&path) % 4096, 1);
     }
 
     #[tokio::test]
