@@ -7,10 +7,13 @@ use std::{
 };
 
 use esker_events_api::EventStore;
-use esker_nostr::{Event, EventFields as _};
+use esker_nostr::{Event, EventFields as _, EventId};
 use esker_terminal::text::from_windows_1252;
 use parking_lot::Mutex;
 use tokio::{runtime::Handle, sync::oneshot};
+
+/// One event in this many shows whether a block has duplicates.
+const SAMPLE: usize = 32;
 
 /// Consecutive entries of one source, from the reading thread to a checking thread.
 pub(super) struct Block {
@@ -81,11 +84,9 @@ fn check(block: Block, store: &dyn EventStore, verify: bool, runtime: &Handle) -
         Verdict::Valid(event) => Some(event.id()),
         _ => None,
     });
-    // If the store fails here, the insertion will report the error.
-    let stored = runtime
-        .block_on(store.contains(ids.collect()))
-        .unwrap_or_default();
-    let mut stored = stored.into_iter();
+    let mut stored = runtime
+        .block_on(are_stored(store, ids.collect(), verify))
+        .into_iter();
     for (_, verdict) in &mut verdicts {
         let Verdict::Valid(event) = verdict else { continue };
         if stored.next().unwrap_or(false) {
@@ -97,6 +98,21 @@ fn check(block: Block, store: &dyn EventStore, verify: bool, runtime: &Handle) -
     Checked {
         source: block.source,
         verdicts,
+    }
+}
+
+/// Tells which events are stored, or leaves that to the insertion, which also reports a failure of the store.
+async fn are_stored(store: &dyn EventStore, ids: Vec<EventId>, verify: bool) -> Vec<bool> {
+    let contains = async |ids| store.contains(ids).await.unwrap_or_default();
+    // Without signature checks to save, the look-up is worth its time only where there are duplicates.
+    if verify
+        || contains(ids.iter().copied().step_by(SAMPLE).collect())
+            .await
+            .contains(&true)
+    {
+        contains(ids).await
+    } else {
+        Vec::new()
     }
 }
 
