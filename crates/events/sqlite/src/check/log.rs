@@ -9,7 +9,7 @@ use esker_nostr::EventId;
 
 use crate::{
     SqliteStore,
-    tag_index::removed::{self, Removed},
+    tag_index::{removed::Removed, soundness},
     view::{Scope, newest_offset},
 };
 
@@ -43,7 +43,7 @@ impl SqliteStore {
                 let text = format!("the tag index is about to lose the rows of event {seq}, which is stored");
                 found(report, Part::Log, text, repair);
                 if repair {
-                    self.read_or_write(true, move |sql| removed::set(sql, seq, false))
+                    self.read_or_write(true, move |sql| soundness::keep_rows(sql, seq))
                         .await?;
                 }
             }

@@ -13,7 +13,7 @@ use crate::{
         Row,
         part::{self, PART_ROWS, Packed},
         policy::due,
-        removed::Removed,
+        removed::{Known, Removed},
         runs::RunCache,
         slices::{self, slice_of},
         step::{Merge, Step},
@@ -154,12 +154,16 @@ impl<'c> Merger<'c> {
     }
 
     /// Reads the next step of a task's merge, if one has begun. It changes nothing.
-    pub(super) fn prepare(&mut self, task: Task) -> Result<Option<Step>, Error> {
+    pub(super) fn prepare(&mut self, task: Task, known: &mut Known) -> Result<Option<Step>, Error> {
         let (Task::Merge { slice } | Task::Purge { slice }) = task else {
             return Ok(None);
         };
         self.newest_merge(slice, &self.list(slice)?)?
-            .map(|merge| merge.step(self.sql, self.cache, &mut self.removed, PART_ROWS))
+            .map(|merge| {
+                self.removed.with(known, merge.identity(), |removed| {
+                    merge.step(self.sql, self.cache, removed, PART_ROWS)
+                })
+            })
             .transpose()
     }
 
@@ -311,8 +315,9 @@ impl<'c> Merger<'c> {
     /// Adds a part to the end of a run, in place of obsolete blocks. SQLite writes the page of a deleted block too, so a page that is used
     /// again in the same transaction saves a write. The newest go first, because the log may have their pages already.
     fn append(&self, run: i64, packed: Packed) -> Result<(), Error> {
+        // The plus sign keeps SQLite from reading all runs through their index.
         let mut newest_obsolete = self.sql.prepare_cached(
-            "SELECT run FROM esker_tag_runs WHERE state = 'obsolete' AND slice >= 0 ORDER BY run DESC LIMIT 1",
+            "SELECT run FROM esker_tag_runs WHERE state = 'obsolete' AND +slice >= 0 ORDER BY run DESC LIMIT 1",
         )?;
         let mut needed = packed.blocks.len();
         while needed > 0

@@ -1,5 +1,7 @@
 //! A bit for each removed event. Its rows stay in their runs until a merge drops them.
 
+use std::mem::swap;
+
 use esker_db_sqlite::{
     Error,
     rusqlite::{Connection, OptionalExtension as _, params},
@@ -43,6 +45,16 @@ pub(crate) fn set(sql: &Connection, seq: i64, is_removed: bool) -> Result<(), Er
     Ok(())
 }
 
+/// The bits that the earlier steps of a merge have read. Each step needs nearly all of them, and they grow with the store.
+///
+/// Later removals may be missing, because the output is only clean up to the merge's beginning.
+#[derive(Default)]
+pub(super) struct Known {
+    /// The merge's identity.
+    merge: Vec<i64>,
+    pages: Vec<Option<Vec<u8>>>,
+}
+
 /// The removed events of a snapshot. Each row of bits is read when it is first needed.
 pub(crate) struct Removed<'c> {
     sql: &'c Connection,
@@ -58,6 +70,25 @@ impl<'c> Removed<'c> {
             last,
             pages: Vec::new(),
         }
+    }
+
+    /// Runs a step of the merge with this identity, with the bits that its earlier steps have read.
+    pub(super) fn with<T>(
+        &mut self,
+        known: &mut Known,
+        merge: Vec<i64>,
+        step: impl FnOnce(&mut Self) -> T,
+    ) -> T {
+        if known.merge != merge {
+            *known = Known {
+                merge,
+                pages: Vec::new(),
+            };
+        }
+        swap(&mut self.pages, &mut known.pages);
+        let done = step(self);
+        swap(&mut self.pages, &mut known.pages);
+        done
     }
 
     /// Drops the rows of removed events.

@@ -8,6 +8,7 @@ use esker_db_sqlite::{
 use crate::tag_index::{
     Row,
     part::{self, Directory, Fence, Part},
+    removed,
     slices::slice_of,
 };
 
@@ -74,4 +75,13 @@ pub(crate) fn has_orphans(sql: &Connection) -> Result<bool, Error> {
 /// Deletes what damage has cut off from its run.
 pub(crate) fn delete_orphans(sql: &Connection) -> Result<(), Error> {
     Ok(sql.execute_batch(ORPHANS)?)
+}
+
+/// Clears the bit of an event that is stored. Unfinished merges begin again, because they may have dropped its rows already.
+pub(crate) fn keep_rows(sql: &Connection, seq: i64) -> Result<(), Error> {
+    sql.execute_batch(
+        "UPDATE esker_tag_runs SET state = 'obsolete', rest = NULL WHERE state = 'building';
+         UPDATE esker_tag_runs SET output = NULL WHERE output IS NOT NULL",
+    )?;
+    removed::set(sql, seq, false)
 }

@@ -38,13 +38,15 @@ pub(super) struct Step {
 }
 
 impl Merge {
-    /// True if both are the same merge at the same row. The number of a run may be used again, but the stamps of its parts are not.
+    /// True if both are the same merge at the same row.
     pub(super) fn is_level_with(&self, other: &Self) -> bool {
-        (self.output, self.first) == (other.output, other.first) && self.stamps().eq(other.stamps())
+        self.first == other.first && self.identity() == other.identity()
     }
 
-    fn stamps(&self) -> impl Iterator<Item = i64> {
-        self.inputs.iter().flat_map(|run| &**run).map(|part| part.stamp)
+    /// The number of a run may be used again, but the stamps of its parts are not.
+    pub(super) fn identity(&self) -> Vec<i64> {
+        let parts = self.inputs.iter().flat_map(|run| &**run);
+        parts.map(|part| part.stamp).chain([self.output]).collect()
     }
 
     /// Reads and packs the next rows, up to a number.

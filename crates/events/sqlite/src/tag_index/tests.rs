@@ -10,7 +10,7 @@ use super::{
     Row,
     merging::{Merger, Task},
     policy,
-    removed::{self, Removed},
+    removed::{self, Known, Removed},
     rows::{NO_REST, UNMARKED},
     runs::{RunCache, Runs},
     slices::{SLICES, slice_start},
@@ -95,6 +95,17 @@ impl File {
             .rewrite(SLICE, without)
             .unwrap();
         assert!(soundness::is_sound(&self.sql, SLICE).unwrap());
+    }
+
+    /// Takes a step of a large purge, as a sweep does.
+    fn purge_step(&self, known: &mut Known) {
+        let (mut merger, purge) = (
+            Merger::new(&self.sql, &self.cache, 0).unwrap(),
+            Task::Purge { slice: SLICE },
+        );
+        merger.perform(purge).unwrap();
+        let step = merger.prepare(purge, known).unwrap().unwrap();
+        merger.apply(step).unwrap();
     }
 
     fn count(&self, rows: &str) -> i64 {
@@ -221,7 +232,7 @@ fn store_k09_a_reader_prepares_a_large_merge_and_only_a_current_step_is_written(
     first.perform(purge).unwrap();
     assert_eq!((first.spent, first.has_time()), (0, false));
     for rows in [65_536, 4_464] {
-        let steps = [(); 2].map(|()| merger().prepare(purge).unwrap().unwrap());
+        let steps = [(); 2].map(|()| merger().prepare(purge, &mut Known::default()).unwrap().unwrap());
         let spent = steps.map(|step| {
             let mut merger = merger();
             merger.apply(step).unwrap();
@@ -232,6 +243,39 @@ fn store_k09_a_reader_prepares_a_large_merge_and_only_a_current_step_is_written(
     assert_eq!(file.count("esker_tag_runs WHERE state = 'building'"), 0);
     assert!(soundness::is_sound(&file.sql, SLICE).unwrap());
     file.compare(Row::FIRST, slice_start(SLICE), usize::MAX);
+}
+
+#[test]
+fn store_k10_a_merge_reads_the_removals_once_and_the_next_merge_reads_them_again() {
+    let (mut file, mut known) = (File::new(1), Known::default());
+    file.add(70_000);
+    file.purge_step(&mut known);
+    removed::set(&file.sql, file.live.first().unwrap().key.seq, true).unwrap();
+    file.purge_step(&mut known);
+    assert_eq!(
+        file.count("esker_tag_runs WHERE state = 'live' AND rows = 70000"),
+        1
+    );
+    file.purge_step(&mut known);
+    file.purge_step(&mut known);
+    assert_eq!(
+        file.count("esker_tag_runs WHERE state = 'live' AND rows = 69999"),
+        1
+    );
+}
+
+#[test]
+fn store_k06_a_repair_keeps_the_rows_that_an_unfinished_merge_has_dropped() {
+    let (mut file, mut known) = (File::new(1), Known::default());
+    file.add(70_000);
+    let seq = file.live.last().unwrap().key.seq;
+    removed::set(&file.sql, seq, true).unwrap();
+    file.purge_step(&mut known);
+    soundness::keep_rows(&file.sql, seq).unwrap();
+    file.purge_step(&mut known);
+    file.purge_step(&mut known);
+    file.compare(Row::FIRST, slice_start(SLICE), usize::MAX);
+    assert_eq!(file.count("esker_tag_runs WHERE state = 'building'"), 0);
 }
 
 #[test]

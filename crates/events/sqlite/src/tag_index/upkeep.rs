@@ -6,7 +6,7 @@ use std::{
 };
 
 use esker_db_sqlite::{Error, Savepoint, Snapshot, rusqlite::Connection};
-use futures_util::future::try_join;
+use futures_util::future::try_join_all;
 
 use crate::{
     SqliteStore,
@@ -15,6 +15,7 @@ use crate::{
         merging::{EFFORT, Merger, Task},
         part::PART_ROWS,
         policy,
+        removed::Known,
     },
 };
 
@@ -24,16 +25,15 @@ pub(crate) const PURGE_AFTER: i64 = 86_400;
 pub(crate) const SWEEP_ROWS: usize = 16 * PART_ROWS;
 /// The work of a commit itself, in rows.
 const COMMIT: usize = 1_024;
+/// The workers that share the slices at the end of a bulk load, so that neither the readers nor the writer run out of steps.
+const WORKERS: usize = 4;
 
 const LAST_REMOVAL: &str = "SELECT max(forgotten_to, coalesce((SELECT max(seq) FROM esker_event_removals), 0)) FROM esker_event_store";
 
-/// Tells which slices a worker looks after.
-type Share = fn(usize) -> bool;
-
-/// The most urgent task. Runs are purged if they were begun up to a time, and before the removal at an offset.
+/// The most urgent task in a share of the slices. Runs are purged if they were begun up to a time, and before the removal at an offset.
 pub(super) fn next_task(
     sql: &Connection,
-    share: Share,
+    share: impl Fn(usize) -> bool,
     began: i64,
     removed_to: i64,
 ) -> Result<Option<Task>, Error> {
@@ -73,11 +73,12 @@ impl SqliteStore {
     /// Does the merges that a bulk load has put off. The work is in proportion to the load, whatever the size of the store.
     pub async fn end_bulk_load(&self) -> Result<(), esker_events_api::Error> {
         let rows = self.writer.tag_cache.bulk_load.end().saturating_mul(EFFORT);
-        // One reads while the other writes.
         let left = AtomicUsize::new(rows);
-        let even = self.work_on(|slice| slice % 2 == 0, i64::MIN, &left);
-        let odd = self.work_on(|slice| slice % 2 == 1, i64::MIN, &left);
-        try_join(even, odd).await.map(drop).map_err(error)
+        let worker = |number| self.work_on(move |slice| slice % WORKERS == number, i64::MIN, &left);
+        try_join_all((0..WORKERS).map(worker))
+            .await
+            .map(drop)
+            .map_err(error)
     }
 
     /// Finishes merges, and drops the rows of removed events from the runs that were begun up to a time. It stops after about `rows`.
@@ -85,7 +86,12 @@ impl SqliteStore {
         self.work_on(|_| true, began, &AtomicUsize::new(rows)).await
     }
 
-    async fn work_on(&self, share: Share, began: i64, left: &AtomicUsize) -> Result<(), Error> {
+    async fn work_on(
+        &self,
+        share: impl Fn(usize) -> bool + Copy + Send + 'static,
+        began: i64,
+        left: &AtomicUsize,
+    ) -> Result<(), Error> {
         let last_removal = |snapshot: &mut Snapshot<'_>| {
             Ok::<i64, Error>(
                 snapshot
@@ -95,17 +101,18 @@ impl SqliteStore {
         };
         let removed_to = self.database.read(Duration::MAX, last_removal).await?;
         let due = move |sql: &Connection| next_task(sql, share, began, removed_to);
+        let mut known = Known::default();
         while left.load(Relaxed) > 0 {
             let writer = self.writer.clone();
             let prepare = move |snapshot: &mut Snapshot<'_>| {
                 let sql = snapshot.connection();
-                due(sql)?
-                    .map(|task| writer.merger(sql)?.prepare(task))
-                    .transpose()
+                let step = due(sql)?.map(|task| writer.merger(sql)?.prepare(task, &mut known));
+                Ok::<_, Error>(step.transpose()?.map(|step| (step, known)))
             };
-            let Some(step) = self.database.read(Duration::MAX, prepare).await? else {
+            let Some((step, read)) = self.database.read(Duration::MAX, prepare).await? else {
                 break;
             };
+            known = read;
             let spent = self.merge(move |merger, sql| {
                 step.map_or(Ok(()), |step| merger.apply(step))?;
                 // Many small slices share a commit.
