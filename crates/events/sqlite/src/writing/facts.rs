@@ -88,11 +88,12 @@ impl FileFacts<'_> {
         // An event that has vanished may still have rows with the new event's id or address.
         if self.vanishing.any {
             seqs.extend(self.with_id(event.id())?);
+            if let Some(address) = Address::of(event) {
+                seqs.extend(self.at_address(&address)?);
+            }
         }
-        if (effects.replaced.is_some() || self.vanishing.any)
-            && let Some(address) = Address::of(event)
-        {
-            seqs.extend(self.at_address(&address)?);
+        if effects.replaced.is_some() {
+            seqs.extend(self.version.as_ref().map(|(seq, _)| *seq));
         }
         for id in &effects.deleted.ids {
             seqs.extend(self.with_id(*id)?);
