@@ -64,10 +64,19 @@ pub(crate) async fn run(program: &dyn Program, args: QueryArgs) -> anyhow::Resul
     let (corpus, _folder) = corpus::provide(program, &args.source)?;
     let holdings = Holdings::read(&corpus)?;
     let mut shapes = shapes::of(&holdings, args.search);
-    if args.target.url.is_none() {
-        // Many other relays do not support these.
-        shapes.extend(shapes::reconciliations(&holdings));
-        shapes.push(shapes::changes());
+    // Many other relays do not support these, and some never answer them.
+    let unusual = shapes::reconciliations(&holdings)
+        .into_iter()
+        .chain([shapes::changes()]);
+    let mut skipped = Vec::new();
+    if args.target.url.is_some() && args.only.is_none() {
+        skipped.extend(unusual.map(|shape| shape.name));
+        eprintln!(
+            "not measured with --url, unless --only selects them: {}",
+            skipped.join("; ")
+        );
+    } else {
+        shapes.extend(unusual);
     }
     if let Some(only) = &args.only {
         let names: Vec<_> = shapes.iter().map(|shape| shape.name).collect();
@@ -81,7 +90,7 @@ pub(crate) async fn run(program: &dyn Program, args: QueryArgs) -> anyhow::Resul
     let relay = Relay::start(program, &args.target, &[], Some(&corpus)).await?;
     let time = Duration::try_from_secs_f64(args.seconds).context("`--seconds` is too large")?;
     let bar = progress::count(Some(shapes.len() as u64), program.json());
-    let (mut figures, mut skipped) = (Vec::new(), Vec::new());
+    let mut figures = Vec::new();
     let mut rows = table::new(headings(&args));
     for shape in shapes {
         bar.set_message(shape.name);

@@ -122,6 +122,30 @@ fn query_keeps_the_figures_of_a_peer_apart() {
 }
 
 #[test]
+fn query_names_what_it_leaves_out_for_another_relay_and_measures_it_on_request() {
+    let folder = Folder::new();
+    corpus(&folder);
+    let relay = Relay::start(&folder, &[]);
+    let all = [
+        "bench",
+        "query",
+        "--corpus",
+        "corpus.jsonl",
+        "--seconds",
+        "0.01",
+        "--url",
+        &relay.url,
+    ];
+    let left_out = &folder.json(&all)["not_measured"];
+    assert_eq!(left_out.as_array().unwrap().len(), 3, "{left_out}");
+    let figures = folder.json(&[&all[..], &["--only", "NEG-OPEN"]].concat());
+    assert_eq!(
+        (&figures["shapes"][0]["shape"], &figures["not_measured"]),
+        (&left_out[0], &json!([]))
+    );
+}
+
+#[test]
 fn a_corpus_has_the_chosen_authors_and_end() {
     let folder = Folder::new();
     let text = folder.ok(&[
