@@ -5,6 +5,8 @@
 //! the database, which blocks nobody. New readers then no longer need the log, so the restart waits only for the
 //! readers that began before. The log file is not shortened but overwritten, which saves work in the file system.
 //!
+//! Most of a bulk load's long log is copied by a second thread before that (`copier.rs`).
+//!
 //! A read that takes long, such as a backup by another program, prevents the restart. Writes then continue, the log grows,
 //! and a warning names the reader (DB-03).
 

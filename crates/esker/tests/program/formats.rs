@@ -190,9 +190,9 @@ fn store_k08_import_names_what_it_cannot_read() {
 }
 
 #[test]
-fn store_k09_an_import_or_a_copy_leaves_no_merge_undone() {
+fn store_k09_an_import_or_a_copy_leaves_few_runs() {
     let folder = Folder::new();
-    for round in 0..5 {
+    for round in 0..8 {
         let events: Vec<_> = (0..20).map(|time| note(1, 20 * round + time, "")).collect();
         let done = folder.pipe(
             &["import", "-s", "sqlite.waiting_tag_rows=0", "-"],
@@ -204,8 +204,8 @@ fn store_k09_an_import_or_a_copy_leaves_no_merge_undone() {
     }
     for name in ["esker.db", "copy.db"] {
         let file = Connection::open(folder.path(name)).unwrap();
-        let most = "SELECT count(*) FROM esker_tag_runs GROUP BY slice ORDER BY sum(rows) DESC LIMIT 1";
+        let most = "SELECT count(*) FROM esker_tag_runs WHERE state = 'live' GROUP BY slice ORDER BY sum(rows) DESC LIMIT 1";
         let runs: u32 = file.query_row(most, [], |row| row.get(0)).unwrap();
-        assert!(runs <= 2, "{name}: {runs}");
+        assert!(runs <= 3, "{name}: {runs}");
     }
 }

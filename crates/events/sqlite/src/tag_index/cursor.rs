@@ -43,10 +43,10 @@ struct Run {
 }
 
 impl<'c> Cursor<'c> {
-    pub(super) fn new(
+    pub(super) fn new<'r>(
         sql: &'c Connection,
         cache: &'c RunCache,
-        runs: &[Parts],
+        runs: impl IntoIterator<Item = &'r Parts>,
         has_unpacked: bool,
         first: Row,
         last_tag: i64,

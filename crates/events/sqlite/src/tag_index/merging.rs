@@ -3,6 +3,8 @@
 //! A merge writes its output in parts, over several transactions if it is large, and any process may write the next. Readers use the
 //! inputs until the output is complete. Then the inputs are obsolete, and give up their pages to later parts.
 
+use std::mem::take;
+
 use esker_db_sqlite::{
     Error,
     rusqlite::{self, Connection, OptionalExtension as _, params},
@@ -12,7 +14,7 @@ use crate::{
     tag_index::{
         Row,
         part::{self, PART_ROWS, Packed},
-        policy::due,
+        policy::Policy,
         removed::{Known, Removed},
         runs::RunCache,
         slices::{self, slice_of},
@@ -21,7 +23,7 @@ use crate::{
     view::newest_offset,
 };
 
-/// The rows that may be merged for each new row. A row is merged about eight times on its way into an index of ten million events.
+/// The rows that may be merged for each new row. A row is merged about five times on its way into an index of ten million events.
 pub(super) const EFFORT: usize = 16;
 /// A merge takes at most this many steps, unless its parts would be too large.
 const STEPS: usize = 16;
@@ -53,7 +55,7 @@ enum State {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Task {
     /// A merge has begun, or is due.
-    Merge { slice: usize },
+    Merge { slice: usize, policy: Policy },
     /// All runs are to be merged into one, after any merge that has begun.
     Purge { slice: usize },
     /// The run is obsolete.
@@ -104,7 +106,7 @@ impl<'c> Merger<'c> {
             self.append(run, packed)?;
         }
         self.publish(slice, run, live.len())?;
-        self.work(slice, EFFORT * live.len(), usize::MAX)
+        self.work(slice, Policy::Lazy, EFFORT * live.len(), usize::MAX)
     }
 
     /// Adds rows of any slices, in any order.
@@ -154,17 +156,18 @@ impl<'c> Merger<'c> {
     }
 
     /// Reads the next step of a task's merge, if one has begun. It changes nothing.
-    pub(super) fn prepare(&mut self, task: Task, known: &mut Known) -> Result<Option<Step>, Error> {
-        let (Task::Merge { slice } | Task::Purge { slice }) = task else {
+    pub(super) fn prepare(&self, task: Task, known: &mut Known) -> Result<Option<Step>, Error> {
+        let (Task::Merge { slice, .. } | Task::Purge { slice }) = task else {
             return Ok(None);
         };
-        self.newest_merge(slice, &self.list(slice)?)?
-            .map(|merge| {
-                self.removed.with(known, merge.identity(), |removed| {
-                    merge.step(self.sql, self.cache, removed, PART_ROWS)
-                })
-            })
-            .transpose()
+        let Some(merge) = self.newest_merge(slice, &self.list(slice)?)? else {
+            return Ok(None);
+        };
+        let identity = merge.identity();
+        let mut removed = Removed::resume(self.sql, self.newest, take(known), &identity);
+        let step = merge.step(self.sql, self.cache, &mut removed, PART_ROWS)?;
+        *known = removed.into_known(identity);
+        Ok(Some(step))
     }
 
     /// Writes a step that was prepared in an earlier snapshot, unless another write has come first.
@@ -179,14 +182,14 @@ impl<'c> Merger<'c> {
     /// Takes a step of a task.
     pub(super) fn perform(&mut self, task: Task) -> Result<(), Error> {
         match task {
-            Task::Merge { slice } => self.work(slice, PART_ROWS, LARGE),
+            Task::Merge { slice, policy } => self.work(slice, policy, PART_ROWS, LARGE),
             Task::Purge { slice } => {
                 let mut runs = self.list(slice)?;
                 runs.retain(|run| run.state != State::Obsolete);
                 if runs.iter().all(|run| run.state == State::Live) {
                     self.begin(slice, &runs)?;
                 }
-                self.work(slice, PART_ROWS, LARGE)
+                self.work(slice, Policy::Eager, PART_ROWS, LARGE)
             }
             Task::Delete { run } => {
                 self.spent += self.shorten(run, usize::MAX)?.saturating_sub(1) * DELETION;
@@ -196,12 +199,12 @@ impl<'c> Merger<'c> {
     }
 
     /// Merges about `budget` rows, but stops at a merge of more than `largest`. Small merges come first, because they keep the runs few.
-    fn work(&mut self, slice: usize, mut budget: usize, largest: usize) -> Result<(), Error> {
+    fn work(&mut self, slice: usize, policy: Policy, mut budget: usize, largest: usize) -> Result<(), Error> {
         while budget > 0 {
             let runs = self.list(slice)?;
             let is_free = |run: &&Run| run.state == State::Live && run.output.is_none();
             let free: Vec<&Run> = runs.iter().filter(is_free).collect();
-            let due = &free[..due(slice, free.iter().map(|run| run.rows))];
+            let due = &free[..policy.due(slice, free.iter().map(|run| run.rows))];
             if due.len() >= self.least_inputs {
                 self.begin(slice, due.iter().copied())?;
                 continue;

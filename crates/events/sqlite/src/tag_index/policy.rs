@@ -5,20 +5,32 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::Relaxed};
 /// A bulk load merges at least this many runs at once.
 const WIDE: usize = 16;
 
-/// The number of a slice's smallest runs that should be merged, from the rows of each in ascending order.
-///
-/// A run is merged with the smaller ones once it has at most 1.5 to 3.4 times their rows. The ratio differs between slices, so that their
-/// large merges do not all come at the same time.
-pub(super) fn due(slice: usize, sizes: impl Iterator<Item = usize>) -> usize {
-    let eighths = 12 + slice % 16;
-    let (mut due, mut smaller) = (0, 0_usize);
-    for (number, rows) in (1..).zip(sizes) {
-        if number > 1 && rows <= smaller.saturating_mul(eighths) / 8 {
-            due = number;
+/// How soon a run is merged with the smaller ones. The ratio differs between slices, so that their large merges do not all come at the
+/// same time.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Policy {
+    /// Once it has at most 0.6 to 1.4 times their rows. That rewrites less, so it is for the writes that somebody waits for.
+    Lazy,
+    /// Once it has at most 1.5 to 3.4 times their rows. That leaves fewer runs to read, so it is for sweeps.
+    Eager,
+}
+
+impl Policy {
+    /// The number of a slice's smallest runs that should be merged, from the rows of each in ascending order.
+    pub(super) fn due(self, slice: usize, sizes: impl Iterator<Item = usize>) -> usize {
+        let divisor = match self {
+            Self::Lazy => 20,
+            Self::Eager => 8,
+        };
+        let (mut due, mut smaller) = (0, 0_usize);
+        for (number, rows) in (1..).zip(sizes) {
+            if number > 1 && rows <= smaller.saturating_mul(12 + slice % 16) / divisor {
+                due = number;
+            }
+            smaller = smaller.saturating_add(rows);
         }
-        smaller = smaller.saturating_add(rows);
+        due
     }
-    due
 }
 
 /// A handle's bulk load. It leaves small merges to its end, so that it rewrites each row less often.

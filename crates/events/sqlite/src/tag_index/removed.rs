@@ -1,7 +1,5 @@
 //! A bit for each removed event. Its rows stay in their runs until a merge drops them.
 
-use std::mem::swap;
-
 use esker_db_sqlite::{
     Error,
     rusqlite::{Connection, OptionalExtension as _, params},
@@ -13,26 +11,29 @@ use super::Row;
 const BYTES: usize = 1_000;
 const SEQS: usize = 8 * BYTES;
 
+type Bits = Box<[u8; BYTES]>;
+
 /// The row of an event, and its byte and its bit there.
 fn place(seq: i64) -> (usize, usize, u8) {
     let seq = usize::try_from(seq).unwrap_or(0);
     (seq / SEQS, seq % SEQS / 8, 1 << (seq % 8))
 }
 
-/// The bits of a row, which are none if it is absent.
-fn read(sql: &Connection, page: usize) -> Result<Vec<u8>, Error> {
+/// The bits of a row. Those that the file lacks are not set.
+fn read(sql: &Connection, page: usize) -> Result<Bits, Error> {
     let mut statement = sql.prepare_cached("SELECT bits FROM esker_removed_events WHERE page = ?1")?;
-    Ok(statement
+    let mut bits: Vec<u8> = statement
         .query_row([page], |row| row.get(0))
         .optional()?
-        .unwrap_or_default())
+        .unwrap_or_default();
+    bits.resize(BYTES, 0);
+    Ok(bits.try_into().expect("it was resized"))
 }
 
 /// Marks an event as removed, or takes that back.
 pub(crate) fn set(sql: &Connection, seq: i64, is_removed: bool) -> Result<(), Error> {
     let (page, byte, bit) = place(seq);
     let mut bits = read(sql, page)?;
-    bits.resize(BYTES, 0);
     bits[byte] = if is_removed {
         bits[byte] | bit
     } else {
@@ -41,7 +42,7 @@ pub(crate) fn set(sql: &Connection, seq: i64, is_removed: bool) -> Result<(), Er
     sql.prepare_cached(
         "INSERT INTO esker_removed_events (page, bits) VALUES (?1, ?2) ON CONFLICT DO UPDATE SET bits = excluded.bits",
     )?
-    .execute(params![page, bits])?;
+    .execute(params![page, &bits[..]])?;
     Ok(())
 }
 
@@ -52,7 +53,7 @@ pub(crate) fn set(sql: &Connection, seq: i64, is_removed: bool) -> Result<(), Er
 pub(super) struct Known {
     /// The merge's identity.
     merge: Vec<i64>,
-    pages: Vec<Option<Vec<u8>>>,
+    pages: Vec<Option<Bits>>,
 }
 
 /// The removed events of a snapshot. Each row of bits is read when it is first needed.
@@ -60,7 +61,7 @@ pub(crate) struct Removed<'c> {
     sql: &'c Connection,
     /// The newest offset. Only damage names a later one.
     last: i64,
-    pages: Vec<Option<Vec<u8>>>,
+    pages: Vec<Option<Bits>>,
 }
 
 impl<'c> Removed<'c> {
@@ -72,35 +73,33 @@ impl<'c> Removed<'c> {
         }
     }
 
-    /// Runs a step of the merge with this identity, with the bits that its earlier steps have read.
-    pub(super) fn with<T>(
-        &mut self,
-        known: &mut Known,
-        merge: Vec<i64>,
-        step: impl FnOnce(&mut Self) -> T,
-    ) -> T {
-        if known.merge != merge {
-            *known = Known {
-                merge,
-                pages: Vec::new(),
-            };
+    /// Begins with the bits that are known, if they were read for the merge with this identity.
+    pub(super) fn resume(sql: &'c Connection, last: i64, known: Known, merge: &[i64]) -> Self {
+        let pages = if known.merge == merge {
+            known.pages
+        } else {
+            Vec::new()
+        };
+        Self { sql, last, pages }
+    }
+
+    /// The bits so far, for the next step of the merge with this identity.
+    pub(super) fn into_known(self, merge: Vec<i64>) -> Known {
+        Known {
+            merge,
+            pages: self.pages,
         }
-        swap(&mut self.pages, &mut known.pages);
-        let done = step(self);
-        swap(&mut self.pages, &mut known.pages);
-        done
     }
 
     /// Drops the rows of removed events.
     pub(super) fn drop_from(&mut self, rows: &mut Vec<Row>) -> Result<(), Error> {
-        // Without a branch on the bits, their look-ups wait for the memory at the same time.
-        let mut kept = 0;
-        for number in 0..rows.len() {
-            let row = rows[number];
-            rows[kept] = row;
-            kept += usize::from(!self.has(row.key.seq)?);
+        // In a loop of their own, these look-ups wait for the memory at the same time.
+        let mut are_removed = vec![false; rows.len()];
+        for (is_removed, row) in are_removed.iter_mut().zip(&*rows) {
+            *is_removed = self.has(row.key.seq)?;
         }
-        rows.truncate(kept);
+        let mut are_removed = are_removed.into_iter();
+        rows.retain(|_| are_removed.next() == Some(false));
         Ok(())
     }
 
@@ -112,11 +111,11 @@ impl<'c> Removed<'c> {
             Some(Some(bits)) => bits,
             _ => self.load(page)?,
         };
-        Ok(bits.get(byte).is_some_and(|byte| byte & bit != 0))
+        Ok(bits[byte] & bit != 0)
     }
 
     #[cold]
-    fn load(&mut self, page: usize) -> Result<&[u8], Error> {
+    fn load(&mut self, page: usize) -> Result<&Bits, Error> {
         if page >= self.pages.len() {
             self.pages.resize(page + 1, None);
         }

@@ -1,6 +1,9 @@
 //! The runs of each slice, as one snapshot has them.
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::{
+    cmp::Reverse,
+    sync::{Arc, Mutex, PoisonError},
+};
 
 use esker_db_sqlite::{Error, rusqlite::Connection};
 use esker_events_api::cache;
@@ -23,9 +26,8 @@ pub(super) type Parts = Arc<[Part]>;
 #[derive(Debug)]
 struct Listing {
     stamp: i64,
-    runs: Vec<Parts>,
-    /// None of their rows has a later time.
-    newest: i64,
+    /// Each with a time that none of its rows is after, the latest first.
+    runs: Vec<(i64, Parts)>,
 }
 
 #[derive(Clone)]
@@ -111,13 +113,23 @@ impl<'c> Runs<'c> {
         self.cursor(first, first.tag)
     }
 
+    /// The same, but it skips the runs that have only rows before a time.
+    pub(crate) fn of_tag_since(&self, first: Row, since: i64) -> Result<Cursor<'c>, Error> {
+        self.cursor_since(first, first.tag, since)
+    }
+
     /// The rows from `first` down to those of `last_tag`, which is in the same slice.
     pub(crate) fn cursor(&self, first: Row, last_tag: i64) -> Result<Cursor<'c>, Error> {
+        self.cursor_since(first, last_tag, i64::MIN)
+    }
+
+    fn cursor_since(&self, first: Row, last_tag: i64, since: i64) -> Result<Cursor<'c>, Error> {
         let listing = self.of_slice(slice_of(first.tag))?;
+        let runs = listing.runs.iter().take_while(|(newest, _)| *newest >= since);
         Cursor::new(
             self.sql,
             self.cache,
-            &listing.runs,
+            runs.map(|(_, parts)| parts),
             self.slices.has_unpacked,
             first,
             last_tag,
@@ -129,7 +141,8 @@ impl<'c> Runs<'c> {
         if self.slices.has_unpacked {
             return Ok(Key::TOP);
         }
-        let time = self.of_slice(slice_of(tag))?.newest;
+        let listing = self.of_slice(slice_of(tag))?;
+        let time = listing.runs.first().map_or(i64::MIN, |(newest, _)| *newest);
         Ok(Key { time, ..Key::TOP })
     }
 
@@ -146,12 +159,12 @@ impl<'c> Runs<'c> {
         let mut statement = self
             .sql
             .prepare_cached("SELECT run, newest FROM esker_tag_runs WHERE slice = ?1 AND state = 'live'")?;
-        let (mut rows, mut runs, mut newest) = (statement.query([slice])?, Vec::new(), i64::MIN);
+        let (mut rows, mut runs) = (statement.query([slice])?, Vec::new());
         while let Some(row) = rows.next()? {
-            runs.push(part::list(self.sql, row.get(0)?)?.into());
-            newest = newest.max(row.get(1)?);
+            runs.push((row.get(1)?, part::list(self.sql, row.get(0)?)?.into()));
         }
-        let listing = Arc::new(Listing { stamp, runs, newest });
+        runs.sort_by_key(|(newest, _)| Reverse(*newest));
+        let listing = Arc::new(Listing { stamp, runs });
         *known() = Some(Arc::clone(&listing));
         Ok(listing)
     }

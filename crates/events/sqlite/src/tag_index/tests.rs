@@ -9,7 +9,7 @@ use esker_testing::random::Random;
 use super::{
     Row,
     merging::{Merger, Task},
-    policy,
+    policy::Policy,
     removed::{self, Known, Removed},
     rows::{NO_REST, UNMARKED},
     runs::{RunCache, Runs},
@@ -217,7 +217,7 @@ fn store_k09_runs_stay_few_and_no_write_rewrites_the_index() {
     }
     let (written, blocks) = (file.count("written"), file.count("esker_tag_blocks"));
     assert!(
-        most_runs <= 8 && written <= 12 * blocks,
+        most_runs <= 9 && written <= 4 * blocks,
         "{most_runs} runs, {written} of {blocks} blocks"
     );
     assert!(largest <= blocks / 6, "{largest} of {blocks} blocks");
@@ -298,12 +298,14 @@ fn store_k09_a_new_block_takes_the_page_of_an_obsolete_one() {
 
 #[test]
 fn store_k09_slices_of_one_size_are_not_merged_at_the_same_time() {
-    let merged = |rows| {
+    let merged = |policy: Policy, rows| {
         (0..SLICES)
-            .filter(|slice| policy::due(*slice, [100, rows].into_iter()) > 0)
+            .filter(|slice| policy.due(*slice, [100, rows].into_iter()) > 0)
             .count()
     };
-    assert_eq!([150, 250, 340].map(merged), [SLICES, SLICES / 2, 0]);
+    for (policy, sizes) in [(Policy::Lazy, [60, 100, 140]), (Policy::Eager, [150, 250, 340])] {
+        assert_eq!(sizes.map(|rows| merged(policy, rows)), [SLICES, SLICES / 2, 0]);
+    }
 }
 
 #[test]
@@ -331,11 +333,26 @@ fn store_k10_merges_never_delay_a_purge() {
     for (slice, task) in [
         (4, Task::Delete { run: 5 }),
         (5, Task::Purge { slice: 5 }),
-        (3, Task::Merge { slice: 3 }),
-        (2, Task::Merge { slice: 2 }),
+        (
+            3,
+            Task::Merge {
+                slice: 3,
+                policy: Policy::Eager,
+            },
+        ),
+        (
+            2,
+            Task::Merge {
+                slice: 2,
+                policy: Policy::Eager,
+            },
+        ),
         (1, Task::Delete { run: 1 }),
     ] {
-        assert_eq!(next_task(&sql, |_| true, 20, 1).unwrap(), Some(task));
+        assert_eq!(
+            next_task(&sql, |_| true, Policy::Eager, 20, 1).unwrap(),
+            Some(task)
+        );
         sql.execute("DELETE FROM esker_tag_runs WHERE slice = ?1", [slice])
             .unwrap();
     }

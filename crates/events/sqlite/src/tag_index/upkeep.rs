@@ -14,7 +14,7 @@ use crate::{
     tag_index::{
         merging::{EFFORT, Merger, Task},
         part::PART_ROWS,
-        policy,
+        policy::Policy,
         removed::Known,
     },
 };
@@ -34,6 +34,7 @@ const LAST_REMOVAL: &str = "SELECT max(forgotten_to, coalesce((SELECT max(seq) F
 pub(super) fn next_task(
     sql: &Connection,
     share: impl Fn(usize) -> bool,
+    policy: Policy,
     began: i64,
     removed_to: i64,
 ) -> Result<Option<Task>, Error> {
@@ -48,7 +49,7 @@ pub(super) fn next_task(
         match state.as_str() {
             _ if !share(slice) => {}
             "building" | "live" if is_old => return Ok(Some(Task::Purge { slice })),
-            "building" => building = Some(Task::Merge { slice }),
+            "building" => building = Some(Task::Merge { slice, policy }),
             "live" => sizes.push((slice, rows)),
             _ if is_old => return Ok(Some(Task::Delete { run })),
             _ => delete = Some(Task::Delete { run }),
@@ -57,7 +58,7 @@ pub(super) fn next_task(
     sizes.sort_unstable();
     let merge = sizes.chunk_by(|a, b| a.0 == b.0).find_map(|runs| {
         let slice = runs[0].0;
-        (policy::due(slice, runs.iter().map(|(_, rows)| *rows)) > 0).then_some(Task::Merge { slice })
+        (policy.due(slice, runs.iter().map(|(_, rows)| *rows)) > 0).then_some(Task::Merge { slice, policy })
     });
     // A merge uses the pages of obsolete runs, which is cheaper than to delete them first.
     Ok(building.or(merge).or(delete))
@@ -70,11 +71,24 @@ impl SqliteStore {
         self.writer.tag_cache.bulk_load.begin();
     }
 
-    /// Does the merges that a bulk load has put off. The work is in proportion to the load, whatever the size of the store.
+    /// Does the merges that a bulk load has put off. The work is in proportion to the load, whatever the size of the store. Obsolete
+    /// runs are left to sweeps, because a further load can take their pages for less than it costs to delete them.
     pub async fn end_bulk_load(&self) -> Result<(), esker_events_api::Error> {
         let rows = self.writer.tag_cache.bulk_load.end().saturating_mul(EFFORT);
         let left = AtomicUsize::new(rows);
-        let worker = |number| self.work_on(move |slice| slice % WORKERS == number, i64::MIN, &left);
+        let worker = |number| {
+            let due = move |sql: &Connection| {
+                let task = next_task(
+                    sql,
+                    |slice| slice % WORKERS == number,
+                    Policy::Lazy,
+                    i64::MIN,
+                    i64::MIN,
+                )?;
+                Ok(task.filter(|task| matches!(task, Task::Merge { .. })))
+            };
+            self.work_on(due, &left)
+        };
         try_join_all((0..WORKERS).map(worker))
             .await
             .map(drop)
@@ -83,15 +97,6 @@ impl SqliteStore {
 
     /// Finishes merges, and drops the rows of removed events from the runs that were begun up to a time. It stops after about `rows`.
     pub(crate) async fn purge_tag_rows(&self, began: i64, rows: usize) -> Result<(), Error> {
-        self.work_on(|_| true, began, &AtomicUsize::new(rows)).await
-    }
-
-    async fn work_on(
-        &self,
-        share: impl Fn(usize) -> bool + Copy + Send + 'static,
-        began: i64,
-        left: &AtomicUsize,
-    ) -> Result<(), Error> {
         let last_removal = |snapshot: &mut Snapshot<'_>| {
             Ok::<i64, Error>(
                 snapshot
@@ -100,7 +105,16 @@ impl SqliteStore {
             )
         };
         let removed_to = self.database.read(Duration::MAX, last_removal).await?;
-        let due = move |sql: &Connection| next_task(sql, share, began, removed_to);
+        let due = move |sql: &Connection| next_task(sql, |_| true, Policy::Eager, began, removed_to);
+        self.work_on(due, &AtomicUsize::new(rows)).await
+    }
+
+    /// Performs the tasks that are due, while there are rows `left`.
+    async fn work_on(
+        &self,
+        due: impl Fn(&Connection) -> Result<Option<Task>, Error> + Copy + Send + 'static,
+        left: &AtomicUsize,
+    ) -> Result<(), Error> {
         let mut known = Known::default();
         while left.load(Relaxed) > 0 {
             let writer = self.writer.clone();

@@ -39,11 +39,14 @@ impl FileFacts<'_> {
         Ok(found)
     }
 
-    /// The events whose id may be this one, some of them more than once.
-    fn with_id(&self, id: EventId) -> Result<Vec<i64>, Error> {
+    /// The events whose id may be this one, some of them more than once. Those before a time may be missing.
+    fn with_id(&self, id: EventId, since: i64) -> Result<Vec<i64>, Error> {
         let key = keys::id(id);
         let (tag_cache, added) = self.waiting;
-        let (mut seqs, mut rows) = (tag_cache.seqs(key), self.runs.of_tag(Row::first_of(key))?);
+        let (mut seqs, mut rows) = (
+            tag_cache.seqs(key),
+            self.runs.of_tag_since(Row::first_of(key), since)?,
+        );
         while let Some(row) = rows.next()? {
             seqs.push(row.key.seq);
         }
@@ -61,7 +64,11 @@ impl FileFacts<'_> {
 
     /// The `seq` of the stored event with this id.
     pub(crate) fn find(&self, id: EventId) -> Result<Option<i64>, Error> {
-        for seq in self.with_id(id)? {
+        self.find_since(id, i64::MIN)
+    }
+
+    fn find_since(&self, id: EventId, since: i64) -> Result<Option<i64>, Error> {
+        for seq in self.with_id(id, since)? {
             if self
                 .vanishing
                 .stored(self.sql, seq)?
@@ -87,7 +94,7 @@ impl FileFacts<'_> {
         let mut seqs = Vec::new();
         // An event that has vanished may still have rows with the new event's id or address.
         if self.vanishing.any {
-            seqs.extend(self.with_id(event.id())?);
+            seqs.extend(self.with_id(event.id(), event.created_at())?);
             if let Some(address) = Address::of(event) {
                 seqs.extend(self.at_address(&address)?);
             }
@@ -96,7 +103,7 @@ impl FileFacts<'_> {
             seqs.extend(self.version.as_ref().map(|(seq, _)| *seq));
         }
         for id in &effects.deleted.ids {
-            seqs.extend(self.with_id(*id)?);
+            seqs.extend(self.with_id(*id, i64::MIN)?);
         }
         for address in &effects.deleted.addresses {
             seqs.extend(self.at_address(address)?);
@@ -111,7 +118,8 @@ impl Facts for FileFacts<'_> {
     type Error = Error;
 
     fn holds(&mut self, event: &Event) -> Result<bool, Error> {
-        Ok(self.find(event.id())?.is_some())
+        // The id is a hash of the time too, so a new event needs no look at the older runs.
+        Ok(self.find_since(event.id(), event.created_at())?.is_some())
     }
 
     fn vanished_at(&mut self, author: PublicKey) -> Result<Option<i64>, Error> {
