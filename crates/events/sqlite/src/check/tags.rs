@@ -78,7 +78,8 @@ pub(super) fn next(runs: &Runs<'_>, after: Option<IndexRow>) -> Result<Vec<Index
     };
     let mut found = Vec::new();
     for slice in (0..=slice_of(first.tag)).rev() {
-        let mut rows = runs.cursor(first.min(Row::first_of(slice_end(slice))), slice_start(slice))?;
+        let start = first.min(Row::first_of(slice_end(slice)));
+        let mut rows = runs.cursor(start, slice_start(slice), i64::MIN)?;
         while let Some(row) = rows.next()? {
             found.extend((!removed.has(row.key.seq)?).then(|| row.to_index_row()));
             if found.len() == PAGE {

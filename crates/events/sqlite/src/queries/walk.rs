@@ -167,7 +167,7 @@ pub(crate) fn read_keys(
                 tag_index::Row::highest(tag, kind, range.below),
                 cost.rows + limit as u64,
             );
-            let mut rows = view.runs()?.of_tag_since(bound, range.since)?;
+            let mut rows = view.runs()?.cursor(bound, tag, range.since)?;
             rows.seek(bound.below());
             cost.statements += 1;
             rows.take_down_to((tag, kind), range.floor(), |row| {

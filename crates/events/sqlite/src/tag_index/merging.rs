@@ -23,7 +23,7 @@ use crate::{
     view::newest_offset,
 };
 
-/// The rows that may be merged for each new row. A row is merged about five times on its way into an index of ten million events.
+/// The rows that may be merged for each new row. Merges keep up while a row is merged less often than that in its life.
 pub(super) const EFFORT: usize = 16;
 /// A merge takes at most this many steps, unless its parts would be too large.
 const STEPS: usize = 16;

@@ -110,20 +110,11 @@ impl<'c> Runs<'c> {
 
     /// The rows of a tag, from `first` down.
     pub(crate) fn of_tag(&self, first: Row) -> Result<Cursor<'c>, Error> {
-        self.cursor(first, first.tag)
+        self.cursor(first, first.tag, i64::MIN)
     }
 
-    /// The same, but it skips the runs that have only rows before a time.
-    pub(crate) fn of_tag_since(&self, first: Row, since: i64) -> Result<Cursor<'c>, Error> {
-        self.cursor_since(first, first.tag, since)
-    }
-
-    /// The rows from `first` down to those of `last_tag`, which is in the same slice.
-    pub(crate) fn cursor(&self, first: Row, last_tag: i64) -> Result<Cursor<'c>, Error> {
-        self.cursor_since(first, last_tag, i64::MIN)
-    }
-
-    fn cursor_since(&self, first: Row, last_tag: i64, since: i64) -> Result<Cursor<'c>, Error> {
+    /// The rows from `first` down to those of `last_tag`, which is in the same slice. It skips the runs that end before `since`.
+    pub(crate) fn cursor(&self, first: Row, last_tag: i64, since: i64) -> Result<Cursor<'c>, Error> {
         let listing = self.of_slice(slice_of(first.tag))?;
         let runs = listing.runs.iter().take_while(|(newest, _)| *newest >= since);
         Cursor::new(

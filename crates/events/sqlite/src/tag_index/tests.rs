@@ -133,7 +133,7 @@ impl File {
     fn compare(&self, first: Row, last_tag: i64, limit: usize) {
         let mut cursor = Runs::read(&self.sql, &self.cache)
             .unwrap()
-            .cursor(first, last_tag)
+            .cursor(first, last_tag, i64::MIN)
             .unwrap();
         let (mut removed, mut most) = (Removed::new(&self.sql, i64::MAX), Some(first));
         for _ in 0..2 {

@@ -45,7 +45,7 @@ impl FileFacts<'_> {
         let (tag_cache, added) = self.waiting;
         let (mut seqs, mut rows) = (
             tag_cache.seqs(key),
-            self.runs.of_tag_since(Row::first_of(key), since)?,
+            self.runs.cursor(Row::first_of(key), key, since)?,
         );
         while let Some(row) = rows.next()? {
             seqs.push(row.key.seq);
