@@ -82,6 +82,11 @@ impl ScriptedRelay {
         is_new
     }
 
+    /// Removes the events whose time a function selects. Open reconciliations go on listing them.
+    pub fn remove(&self, is_selected: impl Fn(i64) -> bool) {
+        self.state().events.retain(|(time, _), _| !is_selected(*time));
+    }
+
     /// The ids of the stored events.
     pub fn ids(&self) -> Vec<String> {
         self.state().events.keys().map(|(_, id)| id.clone()).collect()

@@ -85,6 +85,10 @@ struct Work {
     /// The events to fetch, and those of them that are being asked for.
     needed: VecDeque<EventId>,
     asked: HashSet<EventId>,
+    /// The events that the relay has listed but not sent. They count as unavailable, unless it turns out that they were removed.
+    unsent: Vec<EventId>,
+    /// An event that the relay had a moment ago.
+    control: Option<EventId>,
     /// The events to put into the outbox.
     offered: VecDeque<EventId>,
     listing: Option<Listing>,
@@ -257,6 +261,8 @@ impl Synchronisation<'_> {
             self.list_page(task).await
         } else if work.comparison.is_some() {
             self.compare(task).await
+        } else if !work.unsent.is_empty() {
+            self.discount_removed(task).await
         } else if let Some(next) = work.next.take() {
             if !work.has_failed {
                 self.catch_up.narrowed[usize::from(self.catch_up.reconciles(task))] = 0;

@@ -139,6 +139,7 @@ impl Synchronisation<'_> {
             self.catch_up.work.next = Some(Vec::new());
             return Ok(());
         }
+        self.catch_up.work.control = oldest.ids().last().copied();
         let mut range = task.filter.clone();
         let mut next = Vec::new();
         if let Some(time) = self.time_of_oldest(task, &oldest).await? {
@@ -250,15 +251,16 @@ impl Synchronisation<'_> {
         }
     }
 
-    /// The size of the relay's set for a filter, counted until it is above `most`.
-    pub(super) async fn size_of_set(&mut self, filter: &Filter, most: usize) -> Result<usize, Failure> {
+    /// The relay's set for a filter, read until it has more than `most` ids.
+    pub(super) async fn ids_of_set(&mut self, filter: &Filter, most: usize) -> Result<Vec<EventId>, Failure> {
         let (id, empty) = (self.peer.new_id(), Set::of_items(Vec::new()));
-        let (mut step, mut opening, mut size) = (empty.begin(negentropy::MESSAGE_MIN), Some(filter), 0);
-        let counted = async {
+        let (mut step, mut opening, mut ids) =
+            (empty.begin(negentropy::MESSAGE_MIN), Some(filter), Vec::new());
+        let listed = async {
             for _ in 0..FRUITLESS {
                 let Step::Done(answer) = &step else { break };
-                size += answer.need.len();
-                let Some(message) = answer.message.as_ref().filter(|_| size <= most) else {
+                ids.extend(&answer.need);
+                let Some(message) = answer.message.as_ref().filter(|_| ids.len() <= most) else {
                     break;
                 };
                 let message = self.exchange_messages(&id, opening.take(), message).await?;
@@ -266,11 +268,11 @@ impl Synchronisation<'_> {
                     .answer(Role::Initiator, &message, negentropy::MESSAGE_MIN)
                     .map_err(|error| faulty(&error))?;
             }
-            Ok(size)
+            Ok(ids)
         };
-        let counted = counted.await;
+        let listed = listed.await;
         self.peer.close_later("NEG-CLOSE", &id);
-        counted
+        listed
     }
 
     /// Sends a message of a reconciliation, and returns the relay's. The first one has the filter.

@@ -255,3 +255,46 @@ async fn relay_46_a_key_gets_the_inbox_that_a_relay_hides_without_a_word() {
     assert!(pair.sync(Down).await.is_up_to_date());
     assert!(pair.here().await.contains(&wrap.id().to_string()));
 }
+
+/// Gets 300 notes, while `change` happens at the relay after its first answers. Returns the numbers of stored and unavailable events.
+async fn gets_during(pair: Pair, change: impl FnOnce(&Pair)) -> (usize, u64) {
+    pair.relay.change(|script| script.cap = Some(10));
+    pair.add_there(&notes(0..300));
+    let meanwhile = async {
+        while pair.relay.heard("REQ").len() < 3 {
+            tokio::task::yield_now().await;
+        }
+        change(&pair);
+    };
+    let (status, ()) = tokio::join!(pair.sync(Down), meanwhile);
+    assert_eq!(
+        status.is_up_to_date(),
+        status.figures.unavailable == 0,
+        "{status}"
+    );
+    (pair.here().await.len(), status.figures.unavailable)
+}
+
+#[tokio::test(start_paused = true)]
+async fn relay_47_an_event_that_is_removed_after_it_was_listed_is_not_missing() {
+    for unreadable in [0, 1] {
+        let pair = Pair::new(Script::default());
+        if unreadable > 0 {
+            let json = String::from_utf8_lossy(event(2, 1, NOW, "true").json()).replace("true", "fake");
+            pair.relay.add(json.as_bytes());
+        }
+        let remove = |pair: &Pair| {
+            pair.relay
+                .remove(|time| (140..150).contains(&((NOW - time) / 3_600)))
+        };
+        assert_eq!(gets_during(pair, remove).await, (290, unreadable));
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn relay_47_events_are_missing_if_the_relay_stops_showing_any() {
+    let (stored, unavailable) =
+        gets_during(Pair::new(Script::default()), |pair| pair.relay.remove(|_| true)).await;
+    assert!(stored < 100, "{stored}");
+    assert_eq!(stored as u64 + unavailable, 300);
+}
