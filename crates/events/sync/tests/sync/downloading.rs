@@ -285,7 +285,7 @@ async fn relay_47_an_event_that_is_removed_after_it_was_listed_is_not_missing() 
         }
         let remove = |pair: &Pair| {
             pair.relay
-                .remove(|time| (140..150).contains(&((NOW - time) / 3_600)))
+                .remove(|time| (140..150).contains(&((NOW - time) / 3_600)));
         };
         assert_eq!(gets_during(pair, remove).await, (290, unreadable));
     }
