@@ -7,6 +7,7 @@ mod comparing;
 mod crowded;
 mod fetching;
 mod paging;
+mod rechecking;
 mod refusals;
 
 use std::{
@@ -87,8 +88,6 @@ struct Work {
     asked: HashSet<EventId>,
     /// The events that the relay has listed but not sent. They count as unavailable, unless it turns out that they were removed.
     unsent: Vec<EventId>,
-    /// An event that the relay had a moment ago.
-    control: Option<EventId>,
     /// The events to put into the outbox.
     offered: VecDeque<EventId>,
     listing: Option<Listing>,
@@ -167,6 +166,8 @@ impl CatchUp {
     /// Forgets the reconciliation, because its connection is gone. Its task begins again.
     pub(crate) fn lose_connection(&mut self) {
         self.work.comparison = None;
+        // A new connection may be shown less, until it has authenticated.
+        self.work.unsent.clear();
     }
 }
 
@@ -261,8 +262,8 @@ impl Synchronisation<'_> {
             self.list_page(task).await
         } else if work.comparison.is_some() {
             self.compare(task).await
-        } else if !work.unsent.is_empty() {
-            self.discount_removed(task).await
+        } else if work.next.is_some() && !work.unsent.is_empty() {
+            self.recheck_unsent(task).await
         } else if let Some(next) = work.next.take() {
             if !work.has_failed {
                 self.catch_up.narrowed[usize::from(self.catch_up.reconciles(task))] = 0;

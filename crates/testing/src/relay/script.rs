@@ -13,6 +13,8 @@ pub struct Script {
     pub cap: Option<usize>,
     /// The cap also cuts the set behind a reconciliation (khatru on SQL).
     pub caps_sets: bool,
+    /// Events of this kind match no filter with `ids`, so they are listed but cannot be fetched (strfry's private kinds).
+    pub withheld_kind: Option<u16>,
     /// Refuses to reconcile more events than this (strfry).
     pub set_limit: Option<usize>,
     /// Forgets a reconciliation after this silence (khatru: 7 s).

@@ -374,7 +374,9 @@ impl Session {
                 match (name.as_str(), wanted.as_array()) {
                     ("since", _) => wanted.as_i64() <= Some(time - edge),
                     ("until", _) => wanted.as_i64() >= Some(time + edge),
-                    ("ids", Some(ids)) => ids.contains(&event["id"]),
+                    ("ids", Some(ids)) => {
+                        ids.contains(&event["id"]) && event["kind"] != json!(self.script.withheld_kind)
+                    }
                     ("authors", Some(authors)) => authors.contains(&event["pubkey"]),
                     ("kinds", Some(kinds)) => kinds.contains(&event["kind"]),
                     (tag, Some(values)) => values.iter().any(|value| has_tag(&tag[1..], value)),

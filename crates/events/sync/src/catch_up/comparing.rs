@@ -37,7 +37,7 @@ pub(super) struct Comparison {
 }
 
 /// The events of this store that a filter matches.
-enum Local {
+pub(super) enum Local {
     /// Those of a range of time, of which the store has the sums.
     Time(Option<i64>, Option<i64>),
     /// Any others.
@@ -45,7 +45,7 @@ enum Local {
 }
 
 impl Local {
-    async fn read(
+    pub(super) async fn read(
         store: &dyn EventStore,
         filter: &Filter,
         without: &SortedList<u16>,
@@ -79,7 +79,7 @@ impl Local {
     }
 
     /// The answer to a message of the relay, or the first message.
-    async fn answer(
+    pub(super) async fn answer(
         &self,
         store: &dyn EventStore,
         mut step: Reconcile,
@@ -125,12 +125,18 @@ impl Synchronisation<'_> {
         begun
     }
 
-    async fn begin_comparison_as(&mut self, id: &str, task: &Task) -> Result<(), Failure> {
-        let (mut oldest, mut opening) = (Oldest::default(), Some(&task.filter));
+    /// Opens a reconciliation, and finds the oldest events in the relay's set.
+    pub(super) async fn open_at_oldest(&mut self, id: &str, filter: &Filter) -> Result<Oldest, Failure> {
+        let (mut oldest, mut opening) = (Oldest::default(), Some(filter));
         while let Some(message) = oldest.message() {
             let answer = self.exchange_messages(id, opening.take(), &message).await?;
             oldest.take(&answer).map_err(|error| faulty(&error))?;
         }
+        Ok(oldest)
+    }
+
+    async fn begin_comparison_as(&mut self, id: &str, task: &Task) -> Result<(), Failure> {
+        let oldest = self.open_at_oldest(id, &task.filter).await?;
         self.catch_up
             .learnt
             .note_size(Method::Reconciliation, oldest.at_least());
@@ -139,7 +145,6 @@ impl Synchronisation<'_> {
             self.catch_up.work.next = Some(Vec::new());
             return Ok(());
         }
-        self.catch_up.work.control = oldest.ids().last().copied();
         let mut range = task.filter.clone();
         let mut next = Vec::new();
         if let Some(time) = self.time_of_oldest(task, &oldest).await? {
@@ -178,7 +183,11 @@ impl Synchronisation<'_> {
     }
 
     /// The time of the oldest event in the relay's set, if it can be known.
-    async fn time_of_oldest(&mut self, task: &Task, oldest: &Oldest) -> Result<Option<i64>, Failure> {
+    pub(super) async fn time_of_oldest(
+        &mut self,
+        task: &Task,
+        oldest: &Oldest,
+    ) -> Result<Option<i64>, Failure> {
         let ids = &oldest.ids()[..oldest.ids().len().min(LOOKED_UP)];
         let stored = self
             .store
@@ -197,7 +206,7 @@ impl Synchronisation<'_> {
         Ok(time.or(oldest.before()).filter(is_in_range))
     }
 
-    fn reconcile_step(&self, task: &Task, message: Option<Vec<u8>>) -> Reconcile {
+    pub(super) fn reconcile_step(&self, task: &Task, message: Option<Vec<u8>>) -> Reconcile {
         Reconcile {
             since: None,
             until: None,
@@ -251,16 +260,15 @@ impl Synchronisation<'_> {
         }
     }
 
-    /// The relay's set for a filter, read until it has more than `most` ids.
-    pub(super) async fn ids_of_set(&mut self, filter: &Filter, most: usize) -> Result<Vec<EventId>, Failure> {
+    /// The size of the relay's set for a filter, counted until it is above `most`.
+    pub(super) async fn size_of_set(&mut self, filter: &Filter, most: usize) -> Result<usize, Failure> {
         let (id, empty) = (self.peer.new_id(), Set::of_items(Vec::new()));
-        let (mut step, mut opening, mut ids) =
-            (empty.begin(negentropy::MESSAGE_MIN), Some(filter), Vec::new());
-        let listed = async {
+        let (mut step, mut opening, mut size) = (empty.begin(negentropy::MESSAGE_MIN), Some(filter), 0);
+        let counted = async {
             for _ in 0..FRUITLESS {
                 let Step::Done(answer) = &step else { break };
-                ids.extend(&answer.need);
-                let Some(message) = answer.message.as_ref().filter(|_| ids.len() <= most) else {
+                size += answer.need.len();
+                let Some(message) = answer.message.as_ref().filter(|_| size <= most) else {
                     break;
                 };
                 let message = self.exchange_messages(&id, opening.take(), message).await?;
@@ -268,15 +276,15 @@ impl Synchronisation<'_> {
                     .answer(Role::Initiator, &message, negentropy::MESSAGE_MIN)
                     .map_err(|error| faulty(&error))?;
             }
-            Ok(ids)
+            Ok(size)
         };
-        let listed = listed.await;
+        let counted = counted.await;
         self.peer.close_later("NEG-CLOSE", &id);
-        listed
+        counted
     }
 
     /// Sends a message of a reconciliation, and returns the relay's. The first one has the filter.
-    async fn exchange_messages(
+    pub(super) async fn exchange_messages(
         &mut self,
         id: &str,
         opening: Option<&Filter>,

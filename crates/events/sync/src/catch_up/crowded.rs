@@ -77,7 +77,7 @@ impl Synchronisation<'_> {
     /// The number of events that the relay returns for a filter, counted until it is above `most`.
     async fn size(&mut self, filter: &Filter, most: usize, method: Method) -> Result<usize, Failure> {
         let size = match method {
-            Method::Reconciliation => self.ids_of_set(filter, most).await?.len(),
+            Method::Reconciliation => self.size_of_set(filter, most).await?,
             Method::Pages => self.size_of_page(filter, most as u64 + 1).await?,
         };
         self.catch_up.learnt.note_size(method, size);

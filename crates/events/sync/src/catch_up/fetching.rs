@@ -4,7 +4,7 @@ use std::collections::HashMap;
 
 use esker_nostr::{Event, EventFields as _, EventId, Filter};
 
-use super::{Task, crowded::Method};
+use super::{Task, rechecking::UNSENT};
 use crate::{Failure, Synchronisation, peer::Part};
 
 /// The longest filter that is repeated beside the ids, in bytes. Some relays demand kinds, authors or a tag in every filter.
@@ -12,9 +12,6 @@ const REPEATED: usize = 4096;
 
 /// The most messages that are read for each id, from a relay that sends other events too.
 const MESSAGES_PER_ID: usize = 100;
-
-/// The most events of a task that are checked for their removal.
-const UNSENT: usize = 50_000;
 
 fn by_ids(task: &Task, ids: impl ExactSizeIterator<Item = EventId>) -> Filter {
     let mut filter = Filter {
@@ -53,7 +50,6 @@ impl Synchronisation<'_> {
             {
                 self.catch_up_made_progress();
                 if task.filter.matches(&event) {
-                    self.catch_up.work.control = Some(event.id());
                     self.receive(event).await?;
                 }
             }
@@ -68,33 +64,6 @@ impl Synchronisation<'_> {
             self.catch_up.work.unsent.extend(ids);
             self.catch_up.work.unsent.truncate(UNSENT);
             self.catch_up_made_progress();
-        }
-        Ok(())
-    }
-
-    /// Asks whether the relay still lists some of the events that it did not send. The others were replaced or deleted meanwhile,
-    /// perhaps by this run's uploads, so they are not missing (RELAY-47). After a failure, the rest stay counted.
-    pub(super) async fn discount_removed(&mut self, task: &Task) -> Result<(), Failure> {
-        let mut rest = std::mem::take(&mut self.catch_up.work.unsent);
-        let (Some(control), most @ 2..) = (self.catch_up.work.control, self.catch_up.learnt.ids) else {
-            return Ok(());
-        };
-        let mut ids = rest.split_off(rest.len().saturating_sub(most - 1));
-        ids.push(control);
-        let listed = match self
-            .ids_of_set(&by_ids(task, ids.iter().copied()), ids.len())
-            .await
-        {
-            Err(Failure::Refused(_)) => return Ok(()),
-            listed => listed?,
-        };
-        // An absence proves nothing if the relay does not list by ids, or may have capped the list.
-        let is_whole = listed.len() < self.catch_up.learnt.largest(Method::Reconciliation);
-        if is_whole && listed.contains(&control) && listed.iter().all(|id| ids.contains(id)) {
-            ids.retain(|id| !listed.contains(id));
-            let unavailable = &mut self.status.figures.unavailable;
-            *unavailable = unavailable.saturating_sub(ids.len() as u64);
-            self.catch_up.work.unsent = rest;
         }
         Ok(())
     }

@@ -277,17 +277,16 @@ async fn gets_during(pair: Pair, change: impl FnOnce(&Pair)) -> (usize, u64) {
 
 #[tokio::test(start_paused = true)]
 async fn relay_47_an_event_that_is_removed_after_it_was_listed_is_not_missing() {
-    for unreadable in [0, 1] {
-        let pair = Pair::new(Script::default());
-        if unreadable > 0 {
-            let json = String::from_utf8_lossy(event(2, 1, NOW, "true").json()).replace("true", "fake");
-            pair.relay.add(json.as_bytes());
+    for withheld in [0, 1] {
+        let pair = Pair::new(script(|script| script.withheld_kind = Some(4)));
+        if withheld > 0 {
+            // It becomes the oldest event.
+            pair.add_there(&[event(2, 4, NOW - 290 * 3_600 - 1, "")]);
         }
         let remove = |pair: &Pair| {
-            pair.relay
-                .remove(|time| (140..150).contains(&((NOW - time) / 3_600)));
+            pair.relay.remove(|time| time <= NOW - 291 * 3_600);
         };
-        assert_eq!(gets_during(pair, remove).await, (290, unreadable));
+        assert_eq!(gets_during(pair, remove).await, (290, withheld));
     }
 }
 
@@ -297,4 +296,19 @@ async fn relay_47_events_are_missing_if_the_relay_stops_showing_any() {
         gets_during(Pair::new(Script::default()), |pair| pair.relay.remove(|_| true)).await;
     assert!(stored < 100, "{stored}");
     assert_eq!(stored as u64 + unavailable, 300);
+}
+
+#[tokio::test(start_paused = true)]
+async fn relay_47_a_withheld_event_stays_missing_when_newer_ones_push_it_out_of_a_capped_set() {
+    for spacing in [0, 1] {
+        let pair = Pair::new(script(|script| {
+            (script.withheld_kind, script.caps_sets) = (Some(4), true);
+        }));
+        pair.add_there(&[event(2, 4, NOW - 5_000, "")]);
+        let newer: Vec<_> = (0..10)
+            .map(|n| event(3, 1, NOW - n * spacing, &n.to_string()))
+            .collect();
+        let (_, unavailable) = gets_during(pair, |pair| pair.add_there(&newer)).await;
+        assert_eq!(unavailable, 1);
+    }
 }
