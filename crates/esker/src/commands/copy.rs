@@ -3,7 +3,7 @@
 mod quarantine;
 mod settings;
 
-use std::{mem, sync::Arc};
+use std::{mem, sync::Arc, time::Duration};
 
 use anyhow::{Context as _, bail};
 use esker_events_api::{
@@ -12,6 +12,7 @@ use esker_events_api::{
 use esker_nostr::{Event, EventId, Filter};
 use indicatif::ProgressBar;
 use serde_json::json;
+use tokio::time::{Instant, sleep_until};
 
 use self::settings::Settings;
 use crate::{
@@ -99,7 +100,17 @@ async fn copy(
     if !args.follow {
         open.begin_bulk_load();
     }
+    let sweep_period = Duration::from_secs(context.config.integer("limits.expiry_sweep_secs"));
+    let mut sweep_at = Instant::now() + sweep_period;
     loop {
+        // No relay serves the destination yet, so nothing else erases what has vanished or expired.
+        if args.follow && sweep_at <= Instant::now() {
+            work.deleted += target
+                .delete_expired()
+                .await
+                .context("cannot sweep the destination store")?;
+            sweep_at = Instant::now() + sweep_period;
+        }
         // They come first: a relay that finds no key in its store makes a new one.
         settings.copy().await?;
         let before = tail.position();
@@ -121,6 +132,7 @@ async fn copy(
             tokio::select! {
                 () = tail.wait() => {}
                 () = settings.changed() => {}
+                () = sleep_until(sweep_at) => {}
                 _ = interrupt.wait() => break,
             }
         } else if interrupt.is_set() {

@@ -123,3 +123,22 @@ async fn relay_14_a_busy_relay_moves_to_postgres_and_back_with_its_events_and_se
     assert_eq!(export(&folder, "back.db").lines().count(), 701);
     assert_eq!(settings("back.db").len(), 2, "two bans");
 }
+
+#[tokio::test]
+async fn relay_14_vanished_events_leave_the_destination_while_a_copy_follows() {
+    let database = Database::new();
+    for to in ["new.db", &database.url()] {
+        let folder = Folder::new();
+        folder.write("in.jsonl", lines(&notes(0, 300)));
+        folder.ok(&["import", "in.jsonl"]);
+        folder.ok(&["copy", to]);
+        let _copying = Running::start(
+            &folder,
+            &["copy", "--follow", to, "-s", "limits.expiry_sweep_secs=1"],
+        );
+        let request = Keys::from_seed(1).sign(62, 1_700_001_000, &[vec!["relay", "ALL_RELAYS"]], "");
+        folder.write("request.jsonl", lines(&[request]));
+        folder.ok(&["import", "request.jsonl"]);
+        until(async || folder.json(&["stats", "--store", to])["events"] == 1).await;
+    }
+}
