@@ -1,5 +1,8 @@
 //! The stores of each release open whole (REL-03). `tests/fixtures/write` wrote them with that release's own program.
 
+mod community;
+mod steps;
+
 use std::fs;
 
 use esker_coord::{DeadPage, JobState, NewJob, QueueOptions, Repeat, Store};
@@ -95,9 +98,10 @@ impl Released {
     }
 
     /// Checks the events, their indexes, and that deleted and vanished events stay out.
-    async fn check_events(&self) {
+    /// `further` has the events that are newer than those of the first format.
+    async fn check_events(&self, further: &[u8]) {
         let written = fixture("first-format.jsonl.zst");
-        assert!(self.folder.ok(&["export"]).as_bytes() == written);
+        assert!(self.folder.ok(&["export"]).as_bytes() == [further, &written].concat());
         self.folder.ok(&["check"]);
 
         let stored = written
@@ -121,6 +125,24 @@ impl Released {
         assert_eq!(client.count(json!({ "#t": ["lasting"] })).await, 1);
         assert_eq!(client.count(json!({ "search": "until 2096" })).await, 1);
         client.offer(&note(1000, 1_700_000_000, "new")).await.unwrap();
+        drop(client);
+        assert!(relay.stop().success());
+    }
+
+    /// Checks all of a store that has steps and a community, with the configuration that wrote it.
+    async fn check_all(&self, release: &str, engine: &str) {
+        let configuration = [
+            self.folder.read("esker.toml"),
+            fixture(&format!("{release}/esker.toml")),
+        ];
+        self.folder.write("esker.toml", configuration.join(&b'\n'));
+        let store = self.check_coordination().await;
+        steps::check(&store).await;
+        check_keys_and_journal(store).await;
+        self.check_events(&fixture(&format!("{release}/{engine}.jsonl.zst")))
+            .await;
+        self.check_relay(&format!("{release}/{engine}.nip11.json")).await;
+        community::check(self).await;
     }
 
     /// Checks the relay's key and the operator's changes.
@@ -136,12 +158,14 @@ impl Released {
         );
 
         // The migration has taken the secret key out of the stream (RELAY-41).
-        let settings = self.folder.ok(&["stream", "read", "relay.settings"]);
-        let first = settings.lines().next().unwrap();
-        assert!(
-            first.ends_with("\"key_created\"") && !settings.contains("\"key\""),
-            "{settings}"
-        );
+        if document.starts_with("0cfab71") {
+            let settings = self.folder.ok(&["stream", "read", "relay.settings"]);
+            let first = settings.lines().next().unwrap();
+            assert!(
+                first.ends_with("\"key_created\"") && !settings.contains("\"key\""),
+                "{settings}"
+            );
+        }
 
         let denied = Keys::from_seed(1000).sign(1234, 1_700_000_000, &[vec!["t", "x"]], "");
         let refusal = Client::connect(&relay).await.offer(&denied).await.unwrap_err();
@@ -152,6 +176,7 @@ impl Released {
         for kept in [&format!("{:064}", 3), "spam", "helper"] {
             assert!(settings.contains(kept), "{kept}: {settings}");
         }
+        assert!(relay.stop().success());
     }
 }
 
@@ -218,7 +243,7 @@ async fn check_keys_and_journal(store: Store) {
 async fn rel_03_the_sqlite_store_of_7176708_opens_whole() {
     let released = Released::on_sqlite("7176708");
     released.check_coordination().await.close().await;
-    released.check_events().await;
+    released.check_events(&[]).await;
 }
 
 #[tokio::test]
@@ -235,7 +260,7 @@ async fn rel_03_the_postgres_store_of_7176708_opens_whole() {
 async fn rel_03_the_sqlite_store_of_0cfab71_opens_whole() {
     let released = Released::on_sqlite("0cfab71");
     check_keys_and_journal(released.check_coordination().await).await;
-    released.check_events().await;
+    released.check_events(&[]).await;
     released.check_relay("0cfab71/sqlite.nip11.json").await;
 }
 
@@ -243,6 +268,19 @@ async fn rel_03_the_sqlite_store_of_0cfab71_opens_whole() {
 async fn rel_03_the_postgres_store_of_0cfab71_opens_whole() {
     let released = Released::on_postgres("0cfab71").await;
     check_keys_and_journal(released.check_coordination().await).await;
-    released.check_events().await;
+    released.check_events(&[]).await;
     released.check_relay("0cfab71/postgres.nip11.json").await;
+}
+
+#[tokio::test]
+async fn rel_03_the_sqlite_store_of_084b191_opens_whole() {
+    Released::on_sqlite("084b191")
+        .check_all("084b191", "sqlite")
+        .await;
+}
+
+#[tokio::test]
+async fn rel_03_the_postgres_store_of_084b191_opens_whole() {
+    let released = Released::on_postgres("084b191").await;
+    released.check_all("084b191", "postgres").await;
 }
