@@ -324,6 +324,7 @@ macro_rules! all_rules {
                 cp_04_no_wake_is_lost_while_jobs_fall_asleep_and_their_children_end,
                 cp_05_a_join_returns_when_each_child_is_done_dead_or_cancelled,
                 cp_05_children_that_could_never_be_joined_are_refused,
+                cp_05_a_child_may_share_its_parents_queue_or_its_serial_key,
                 cp_06_a_dead_job_keeps_its_steps_and_a_cancelled_one_its_children,
             ],
             journals: [

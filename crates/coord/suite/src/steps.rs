@@ -242,10 +242,39 @@ pub async fn cp_05_children_that_could_never_be_joined_are_refused(world: World)
         } else {
             NewJob::new("").unique("k", Repeat::Skip)
         };
-        job.spawn("parts", &jobs, [child]).await
+        job.spawn("parts", &jobs, [NewJob::new("harmless"), child]).await
     };
     let report = jobs.work_ready(handler).await.unwrap();
     assert_eq!((report.claimed, report.failed), (2, 2));
+}
+
+pub async fn cp_05_a_child_may_share_its_parents_queue_or_its_serial_key(world: World) {
+    let jobs = world.queue("q");
+    let keyed = |payload: &str, key: Option<&str>| match key {
+        Some(key) => NewJob::new(payload).serial(key, 1),
+        None => NewJob::new(payload),
+    };
+    for case @ (parent_key, child_queue, child_key) in [
+        (Some("s"), "parts", Some("s")),
+        (Some("s"), "q", Some("t")),
+        (Some("s"), "q", None),
+        (None, "q", None),
+    ] {
+        let children = world.queue(child_queue);
+        let handler = async |job: &Attempt| {
+            if job.payload.as_bytes() == b"parent" {
+                job.spawn("parts", &children, [keyed("child", child_key)]).await?;
+                assert_eq!(job.join("parts").await?, Joined::new(1, 0, 0));
+            }
+            Ok(())
+        };
+        jobs.enqueue(keyed("parent", parent_key)).await.unwrap();
+        let mut acked = 0;
+        for queue in [&jobs, &children, &jobs] {
+            acked += queue.work_ready(handler).await.unwrap().acked;
+        }
+        assert_eq!(acked, 2, "{case:?}");
+    }
 }
 
 pub async fn cp_06_a_dead_job_keeps_its_steps_and_a_cancelled_one_its_children(world: World) {

@@ -153,6 +153,8 @@ pub async fn store_q02_a_failed_restoration_loses_nothing(world: World) {
     if world.fail_on(30_023).await {
         let released = quarantine(&world).release(ids(&events), Destination::Store).await;
         assert!(released.is_err());
+    } else {
+        esker_testing::rules::skip("STORE-Q02", "this engine has no database that could fail");
     }
     world.holds([]).await;
     has(&world, 1, &events).await;
@@ -183,6 +185,23 @@ pub async fn store_q03_requests_to_withdraw_reach_the_quarantine(world: World) {
         .await;
     world.finish_removals().await;
     has(&world, 1, [&late, &foreign]).await;
+}
+
+pub async fn store_q03_a_request_covers_its_own_second_and_no_later_one(world: World) {
+    let articles = [("a", 19), ("b", 20), ("c", 21)].map(|(d, at)| version(ALICE, 30_023, d, at, ""));
+    let foreign = [("a", 19), ("b", 20), ("c", 21)].map(|(d, at)| version(BOB, 30_023, d, at, ""));
+    world.put(articles.iter().chain(&foreign)).await;
+    hold(&world, 1, &articles).await;
+    hold(&world, 2, &foreign).await;
+    for d in ["a", "b", "c"] {
+        let [own, other] = [ALICE, BOB].map(|author| format!("30023:{}:{d}", key(author)));
+        world.put([&address_deletion(ALICE, 20, &[&own, &other])]).await;
+    }
+    has(&world, 1, &articles[2..]).await;
+    has(&world, 2, &foreign).await;
+    world.put([&vanish(BOB, 20, &["ALL_RELAYS"])]).await;
+    world.finish_removals().await;
+    has(&world, 2, &foreign[2..]).await;
 }
 
 pub async fn store_q04_a_check_names_a_damaged_event_in_the_quarantine(world: World) {

@@ -150,6 +150,7 @@ macro_rules! all_rules {
                 store_q02_released_events_pass_the_ordinary_rules,
                 store_q02_a_failed_restoration_loses_nothing,
                 store_q03_requests_to_withdraw_reach_the_quarantine,
+                store_q03_a_request_covers_its_own_second_and_no_later_one,
                 store_q04_a_check_names_a_damaged_event_in_the_quarantine,
             ],
             deleting: [

@@ -131,3 +131,61 @@ fn roles(list: &Event) -> Vec<(PublicKey, &'static str)> {
     }
     roles
 }
+
+#[cfg(test)]
+mod tests {
+    use esker_nostr::Keys;
+
+    use super::*;
+
+    const RELAY: u64 = 1;
+    const OWNER: u64 = 2;
+    const GUEST: u64 = 3;
+
+    /// The guest's standing after events about the guest, each given by its author, kind and time.
+    fn standing(history: &[(u64, u16, i64)]) -> Standing {
+        let key = |seed| Keys::from_seed(seed).public().to_string();
+        let sign = |(author, kind, time), about| {
+            Keys::from_seed(author).sign(kind, time, &[vec!["p", &key(about)]], "")
+        };
+        let mut events = Vec::from([ROOM_METADATA, ROOM_ADMINS].map(|kind| sign((RELAY, kind, 1), OWNER)));
+        events.extend(history.iter().map(|event| sign(*event, GUEST)));
+        let moving = Moving {
+            origin: Keys::from_seed(RELAY).public(),
+            events: &events,
+        };
+        let of_guest = |edit| match edit {
+            Edit::Person(about, person) if about == key(GUEST) => Some(person.standing),
+            _ => None,
+        };
+        moving.edits().unwrap().into_iter().find_map(of_guest).unwrap()
+    }
+
+    #[test]
+    fn relay_60_only_a_list_of_a_later_second_brings_a_member_back() {
+        for (remover, gone) in [(OWNER, Standing::Removed), (RELAY, Standing::Left)] {
+            for (listed, expected) in [(10, gone), (11, Standing::Member)] {
+                let history = [(remover, REMOVE_USER, 10), (RELAY, ROOM_MEMBERS, listed)];
+                assert_eq!(standing(&history), expected, "{history:?}");
+            }
+        }
+    }
+
+    #[test]
+    fn relay_60_only_an_addition_in_a_later_second_ends_a_removal() {
+        for (added, expected) in [(10, Standing::Removed), (11, Standing::Left)] {
+            let history = [
+                (OWNER, REMOVE_USER, 10),
+                (OWNER, PUT_USER, added),
+                (RELAY, REMOVE_USER, 12),
+            ];
+            assert_eq!(standing(&history), expected, "{history:?}");
+        }
+    }
+
+    #[test]
+    fn relay_60_only_the_list_that_the_other_relay_has_signed_counts() {
+        let history = [(OWNER, REMOVE_USER, 10), (GUEST, ROOM_MEMBERS, 11)];
+        assert_eq!(standing(&history), Standing::Removed);
+    }
+}

@@ -97,10 +97,10 @@ async fn relay_23_many_questions_are_on_their_way_at_once() {
 /// Offers events until one is accepted.
 async fn recovers(relay: &TestRelay, client: &mut Client, author: u64) {
     let mut ago = 0;
-    while !client.publish(&note(author, ago, "yes")).await.0 {
+    esker_testing::poll_while!(!client.publish(&note(author, ago, "yes")).await.0, {
         ago += 1;
-        tokio::task::yield_now().await;
-    }
+        tokio::time::sleep(Duration::from_millis(20)).await;
+    });
     assert!(relay.counters.refused(Refusal::Plugin).get() > 0);
 }
 
@@ -183,6 +183,48 @@ async fn relay_31_a_program_decides_about_reading() {
         refused,
         json!(["CLOSED", "likes", "restricted: req 0 127.0.0.1 2"])
     );
+}
+
+/// Refuses every request with the number of its question. The filter's `since` is the answer's `ttl`.
+const COUNTER: &str = r#"#!/usr/bin/env node
+let asked = 0;
+require("readline").createInterface({ input: process.stdin }).on("line", (line) => {
+    const { id, filters } = JSON.parse(line);
+    asked += 1;
+    console.log(JSON.stringify({ id, action: "reject", msg: `restricted: ${asked}`, ttl: filters[0].since }));
+});
+"#;
+
+#[tokio::test]
+async fn relay_31_an_answer_holds_for_its_ttl_in_seconds_and_for_one_connection() {
+    let folder = tempfile::tempdir().unwrap();
+    let path = folder.path().join("counter");
+    write(&path, COUNTER);
+    let mut config = crate::support::config();
+    config.read_plugin = Some(Plugin::start(&path.display().to_string(), PATIENT));
+    config.limits.ping_interval_ms = 3_600_000;
+    config.limits.idle_timeout_ms = 7_200_000;
+    let relay = TestRelay::with_config(config, Arc::new(memory()));
+    let mut clients = [relay.connect().await, relay.connect().await];
+    let lasting = r#"["REQ","s",{"since":1000}]"#;
+    let passing = r#"["REQ","s",{}]"#;
+    for (seconds, client, request, question) in [
+        (0, 0, lasting, 1),
+        (0, 1, lasting, 2),
+        (900, 0, lasting, 1),
+        (100, 0, lasting, 3),
+        (0, 0, passing, 4),
+        (0, 0, passing, 5),
+    ] {
+        // A clock that stayed paused would skip to the next timeout while the program works.
+        tokio::time::pause();
+        tokio::time::advance(Duration::from_secs(seconds)).await;
+        tokio::time::resume();
+        assert_eq!(
+            clients[client].ask(request).await[2],
+            format!("restricted: {question}")
+        );
+    }
 }
 
 #[tokio::test]

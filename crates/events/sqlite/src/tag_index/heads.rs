@@ -211,6 +211,34 @@ mod tests {
     }
 
     #[test]
+    fn store_f17_a_page_has_the_floor_of_its_head_only_if_no_row_is_left() {
+        let copied = i64::try_from(COPIED).unwrap();
+        for (rows, first, floor) in [(copied - 1, 0, -9), (copied, 0, -9), (copied + 1, 1, 1)] {
+            let (slices, heads) = heads();
+            let head = Page {
+                floor: key(-9),
+                ..page(0..rows)
+            };
+            assert!(heads.extend(&slices, PATH, Key::TOP, &head));
+            let expected = Page {
+                floor: key(floor),
+                ..page(first..rows)
+            };
+            assert_eq!(heads.page(&slices, PATH, Key::TOP), Some(expected), "{rows} rows");
+        }
+    }
+
+    #[test]
+    fn store_f17_a_head_grows_until_it_is_long() {
+        let long = i64::try_from(LONG_HEAD).unwrap();
+        for (rows, grows) in [(long - 1, true), (long, false)] {
+            let (slices, heads) = heads();
+            assert!(heads.extend(&slices, PATH, Key::TOP, &page(0..rows)));
+            assert_eq!(heads.extend(&slices, PATH, key(0), &page(-1..0)), grows);
+        }
+    }
+
+    #[test]
     fn store_f17_tags_that_share_a_key_in_the_cache_do_not_share_rows() {
         let ((slices, heads), shared) = (heads(), head_key(PATH.0, PATH.1));
         assert!(heads.overview(&slices, PATH.0).is_none());
