@@ -15,6 +15,10 @@ macro_rules! poll_while {
             let waited = began.elapsed();
             assert!(waited < $crate::polling::PATIENCE, "still true after {waited:?}: {}", stringify!($condition));
             $($between;)?
+            // A long poll leaves the processor to whatever it waits for.
+            if waited.as_millis() >= 20 {
+                ::std::thread::sleep(::std::time::Duration::from_millis(1));
+            }
         }
     }};
 }

@@ -132,9 +132,7 @@ mod processes {
         hold_until_copied.await.unwrap();
 
         // The log begins anew, and the file is marked as incomplete again (DB-02).
-        while db.stats().checkpoints < 2 {
-            insert(1).await;
-        }
+        esker_testing::poll_while!(db.stats().checkpoints < 2, insert(1).await);
         insert(1).await;
         assert!(db.stats().wal_pages < LIMIT);
         assert_eq!(size(&path) % 4096, 1);
@@ -162,9 +160,7 @@ mod processes {
         // Kept, because the child also writes at its end.
         let mut reads = reader.reports("reads");
         assert_eq!(reads.next(), Some(1));
-        while db.stats().wal_pages < 20 * LIMIT {
-            write().await;
-        }
+        esker_testing::poll_while!(db.stats().wal_pages < 20 * LIMIT, write().await);
         let stats = db.stats();
         assert_eq!(stats.checkpoints, 0);
         // An attempt for each eighth of the limit would be one for each few commits.
@@ -173,9 +169,7 @@ mod processes {
         assert!(text.contains(&format!("because process {id} (")), "{text}");
 
         reader.finish();
-        while db.stats().checkpoints == 0 {
-            write().await;
-        }
+        esker_testing::poll_while!(db.stats().checkpoints == 0, write().await);
         db.close().await;
     }
 }

@@ -55,6 +55,7 @@ async fn store_s07_a_part_that_was_changed_is_noticed() {
     let first = searching(&inner, folder.path());
     assert_eq!(first.count(word()).await.unwrap(), 500);
     drop(first);
+    let mut damaged = 0;
     for file in fs::read_dir(folder.path()).unwrap() {
         let path = file.unwrap().path();
         if path.extension().is_some_and(|extension| extension == "fast") {
@@ -62,13 +63,16 @@ async fn store_s07_a_part_that_was_changed_is_noticed() {
             let middle = bytes.len() / 3;
             bytes[middle..middle + 100].fill(0x55);
             fs::write(&path, bytes).unwrap();
+            damaged += 1;
         }
     }
+    assert!(damaged > 0, "the index has no file to damage");
     // The first handle may hold the folder for a moment. The second looks through the files when it can write them.
     let second = searching(&inner, folder.path());
-    while second.count(word()).await.unwrap() != 500 {
-        tokio::time::sleep(Duration::from_millis(10)).await;
-    }
+    esker_testing::poll_while!(
+        second.count(word()).await.unwrap() != 500,
+        tokio::time::sleep(Duration::from_millis(10)).await
+    );
 }
 
 #[tokio::test]

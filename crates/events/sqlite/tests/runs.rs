@@ -41,9 +41,7 @@ impl Notes {
     /// Inserts notes, and writes all their rows to the file.
     async fn add(&self, times: Range<i64>) {
         self.insert(times).await;
-        while self.store.waiting_tag_rows() > 0 {
-            self.insert(0..0).await;
-        }
+        esker_testing::poll_while!(self.store.waiting_tag_rows() > 0, self.insert(0..0).await);
     }
 
     /// The number of live runs in the author's slice.

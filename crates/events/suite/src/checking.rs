@@ -47,6 +47,9 @@ pub async fn store_k06_a_healthy_store_is_clean(world: World) {
 }
 
 pub async fn store_k06_each_disagreement_is_named_and_mended(world: World) {
+    if world.damages().is_empty() {
+        return esker_testing::rules::skip("STORE-K06", "this engine has no tables to damage");
+    }
     let stay = newest_first(&history(&world).await);
     let stats = world.store.stats().await.expect("stats");
     for (part, damage) in world.damages() {
@@ -87,7 +90,7 @@ pub async fn store_k06_events_that_should_not_be_stored_are_named(world: World) 
     let forged = forged(&note(BOB, 1, "forged"), other.id(), other.pubkey());
     world.put([&forged]).await;
     if !world.forget_requests().await {
-        return;
+        return esker_testing::rules::skip("STORE-K06", "this engine has no tables to damage");
     }
     named(Part::Events, &forged).await;
     world.delete(&[r#"{"kinds":[1]}"#]).await;

@@ -6,12 +6,15 @@ use esker_coord_api::Store;
 use esker_events_api::Outcome;
 use esker_events_turn::{Turn, TurnError};
 use esker_nostr::{Event, EventFields, Filter};
+use esker_testing::rules::skip;
 
 use crate::{
     World,
     events::{ALICE, BOB, note, untagged},
     world::Seen,
 };
+
+const NO_COORDINATION: &str = "this engine has no coordination store";
 
 async fn begin<'w>(world: &'w World, coordination: &Store) -> Turn<'w> {
     Turn::begin(&*world.store, coordination).await.expect("a turn")
@@ -35,7 +38,7 @@ async fn effects(world: &World, coordination: &Store) -> (u64, usize, i64, Optio
 
 pub async fn store_t01_everything_in_a_turn_commits_or_nothing_does(world: World) {
     let Some(coordination) = world.coordination() else {
-        return;
+        return skip("write turns", NO_COORDINATION);
     };
     let [old, new] = [1, 2].map(|time| untagged(ALICE, 0, time, "profile"));
     world.put([&old]).await;
@@ -71,7 +74,7 @@ pub async fn store_t01_everything_in_a_turn_commits_or_nothing_does(world: World
 
 pub async fn store_t01_a_turn_removes_events_including_its_own(world: World) {
     let Some(coordination) = world.coordination() else {
-        return;
+        return skip("write turns", NO_COORDINATION);
     };
     let [old, own, kept, unknown] = [1, 2, 3, 4].map(|time| note(ALICE, time, "note"));
     world.put([&old]).await;
@@ -88,7 +91,7 @@ pub async fn store_t01_a_turn_removes_events_including_its_own(world: World) {
 
 pub async fn store_t02_a_turn_sees_every_earlier_commit_and_others_wait_for_it(world: World) {
     let Some(coordination) = world.coordination() else {
-        return;
+        return skip("write turns", NO_COORDINATION);
     };
     let other = world.second().await.unwrap_or_else(|| Arc::clone(&world.store));
     let [earlier, own, later] = [1, 2, 3].map(|time| note(BOB, time, "note"));
@@ -108,7 +111,7 @@ pub async fn store_t02_a_turn_sees_every_earlier_commit_and_others_wait_for_it(w
 
 pub async fn store_t03_a_turn_with_a_failed_write_cannot_commit(world: World) {
     let Some(coordination) = world.coordination() else {
-        return;
+        return skip("write turns", NO_COORDINATION);
     };
     let fails = world.fail_on(7).await;
     let (kept, mut turn) = (note(ALICE, 1, "note"), begin(&world, &coordination).await);
@@ -123,12 +126,17 @@ pub async fn store_t03_a_turn_with_a_failed_write_cannot_commit(world: World) {
         );
         assert!(matches!(turn.commit().await, Err(TurnError::Broken)));
         world.put([&kept]).await;
+    } else {
+        skip("STORE-T03", "this engine has no database that could fail");
     }
 }
 
 pub async fn store_t03_a_turn_needs_stores_on_one_handle(world: World) {
-    let (Some(coordination), Some(second)) = (world.coordination(), world.second().await) else {
-        return;
+    let Some(coordination) = world.coordination() else {
+        return skip("write turns", NO_COORDINATION);
+    };
+    let Some(second) = world.second().await else {
+        return skip("STORE-T03", "this engine has one handle");
     };
     let turn = Turn::begin(&*second, &coordination).await;
     assert!(matches!(turn, Err(TurnError::Separate)));

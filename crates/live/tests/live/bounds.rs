@@ -130,10 +130,10 @@ fn live_12_a_writer_that_is_ahead_of_the_dispatcher_waits_and_loses_nothing() {
     let waits = || dispatcher.counters().waits.get();
     thread::scope(|scope| {
         let writer = scope.spawn(|| (1..=7).for_each(|offset| observer(&[change(offset, &event)])));
-        while waits() == 0 {
+        esker_testing::poll_while!(waits() == 0, {
             assert!(!writer.is_finished(), "the fourth waits");
             thread::yield_now();
-        }
+        });
         // Registering does not wait.
         drop(dispatcher.register(all(), Arc::new(Kept::default())));
         pedal.go_on.send(()).unwrap();

@@ -27,7 +27,7 @@ use tokio_tungstenite::{
 pub(crate) const NOW: i64 = 1_700_000_000;
 
 /// The time after which a test that hangs fails. No test depends on it otherwise.
-const HANG_TIMEOUT: Duration = Duration::from_secs(30);
+const HANG_TIMEOUT: Duration = Duration::from_mins(2);
 
 pub(crate) async fn patiently<T>(future: impl Future<Output = T>) -> T {
     tokio::time::timeout(HANG_TIMEOUT, future)

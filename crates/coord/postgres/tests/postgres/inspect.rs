@@ -67,12 +67,14 @@ async fn ci_01_counting_jobs_reads_the_indexes_not_the_jobs() {
     client.query_typed(expire, &now).await.unwrap();
     // A vacuum marks pages as visible to all only if no older transaction is open, such as that of an automatic analysis.
     let all_visible = "SELECT relallvisible >= relpages FROM pg_class WHERE oid = 'esker.jobs'::regclass";
-    loop {
+    esker_testing::poll_while!({
         client.batch_execute("VACUUM ANALYZE esker.jobs").await.unwrap();
-        if client.query_one(all_visible, &[]).await.unwrap().get(0) {
-            break;
-        }
-    }
+        !client
+            .query_one(all_visible, &[])
+            .await
+            .unwrap()
+            .get::<_, bool>(0)
+    });
     let seen = &store.inspect().await.unwrap().queues[0];
     assert_eq!(
         (seen.ready, seen.scheduled, seen.running, seen.oldest_ready_s),

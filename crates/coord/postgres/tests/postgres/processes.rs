@@ -184,9 +184,10 @@ async fn cd_02_another_leads_after_a_leaders_kill_and_each_boundary_fires_once()
         let lock = "BEGIN; LOCK TABLE esker.jobs IN EXCLUSIVE MODE";
         hold.batch_execute(lock).await.unwrap();
         let waits = "SELECT count(*) FROM pg_locks WHERE NOT granted AND relation = 'esker.jobs'::regclass";
-        while client.query_one(waits, &[]).await.unwrap().get::<_, i64>(0) == 0 {
-            tokio::time::sleep(Duration::from_millis(1)).await;
-        }
+        esker_testing::poll_while!(
+            client.query_one(waits, &[]).await.unwrap().get::<_, i64>(0) == 0,
+            tokio::time::sleep(Duration::from_millis(1)).await
+        );
         hold
     };
     let start = || Process::start(TEST, database.url(), 0);

@@ -425,7 +425,7 @@ async fn cq_02_a_database_with_serializable_isolation_fails_no_call() {
             store.stream("s")?.publish("event").await?;
             let queue = store.queue("q", QueueOptions::default())?;
             queue.enqueue("job").await?;
-            while queue.claim_one("w").await?.is_none() {}
+            poll_while!(queue.claim_one("w").await?.is_none());
             Ok::<_, esker_coord_api::Error>(())
         }
     });

@@ -170,8 +170,9 @@ async fn cw_05_no_commit_waits_for_the_lock_of_notifications() {
             .batch_execute("SET synchronous_commit = on")
             .await
             .unwrap();
-        // It waits as soon as the server has read the settings.
-        while notifier.batch_execute("NOTIFY elsewhere").await.is_ok() {}
+        // It waits as soon as the server has read the settings, but only if it has written to the log.
+        let notify = "SELECT pg_logical_emit_message(true, '', ''); NOTIFY elsewhere";
+        while notifier.batch_execute(notify).await.is_ok() {}
     });
     let waits = "SELECT 1 FROM pg_stat_activity a JOIN pg_locks l USING (pid) WHERE a.wait_event = 'SyncRep' \
         AND l.classid = 'pg_database'::regclass AND l.objid = 0 AND l.mode = 'AccessExclusiveLock' AND l.granted";
@@ -337,11 +338,11 @@ async fn cw_03_after_a_lost_listening_connection_listeners_read_again_and_wakes_
             news.recv().await.unwrap().channel,
             "__alkstore_listener_reconnected__"
         );
-        while engine(&other).database().wake_mode() != WakeMode::Listening
-            || engine(&one).database().wake_mode() != WakeMode::Listening
-        {
-            tokio::task::yield_now().await;
-        }
+        poll_while!(
+            engine(&other).database().wake_mode() != WakeMode::Listening
+                || engine(&one).database().wake_mode() != WakeMode::Listening,
+            tokio::task::yield_now().await
+        );
         assert!(stats(&other).reconnects >= round);
         while news.try_recv().unwrap().is_some() {}
         one.notify("news", "arrives again").await.unwrap();

@@ -132,7 +132,8 @@ async fn cw_08_opening_gives_up_if_nothing_answers() {
         .unwrap();
     assert!(matches!(refused, Error::Timeout { .. }), "{refused:?}");
     // The statement that waited is cancelled.
-    let waits = "SELECT 1 FROM pg_locks WHERE locktype = 'advisory' AND NOT granted";
+    let waits =
+        "SELECT 1 FROM pg_stat_activity WHERE wait_event = 'advisory' AND datname = current_database()";
     poll_while!(
         !client.query(waits, &[]).await.unwrap().is_empty(),
         tokio::task::yield_now().await

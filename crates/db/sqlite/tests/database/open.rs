@@ -200,9 +200,10 @@ async fn cx_09_readers_notice_a_removed_file() {
     fx.db.read(MINUTE, |_| Ok::<_, Error>(())).await.unwrap();
     fs::remove_file(fx.path()).unwrap();
     // A reader checks the file only every 100 ms.
-    while fx.db.read(MINUTE, |_| Ok::<_, Error>(())).await.is_ok() {
-        assert!(!fx.db.is_closed());
-    }
+    esker_testing::poll_while!(
+        fx.db.read(MINUTE, |_| Ok::<_, Error>(())).await.is_ok(),
+        assert!(!fx.db.is_closed())
+    );
     assert!(fx.db.is_closed());
     assert!(matches!(write_note(&fx.db, 1).await, Err(Error::Replaced(_))));
     fx.db.close().await;

@@ -81,9 +81,7 @@ async fn foundation_busy_readers_do_not_make_the_log_grow() {
         })
         .collect();
     // Without the wait for readers, the log would grow for ever.
-    while fx.db.stats().checkpoints < 10 {
-        write_page(&fx.db).await;
-    }
+    esker_testing::poll_while!(fx.db.stats().checkpoints < 10, write_page(&fx.db).await);
     stop.store(true, Relaxed);
     for reader in readers {
         reader.await.unwrap();
@@ -122,9 +120,7 @@ async fn foundation_a_long_read_delays_the_restart_and_fails_no_write() {
     assert!(held_up.checkpoints_held_up > 0, "{held_up:?}");
     go_on.send(()).unwrap();
     assert_eq!(lingering.await.unwrap(), (0, 0));
-    while fx.db.stats().checkpoints == 0 {
-        write_page(&fx.db).await;
-    }
+    esker_testing::poll_while!(fx.db.stats().checkpoints == 0, write_page(&fx.db).await);
 }
 
 #[tokio::test]
