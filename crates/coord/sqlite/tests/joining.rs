@@ -1,7 +1,11 @@
 //! The suite for all engines, in transactions of an application that has the file open by itself (CJ-01, CJ-02).
 #![allow(clippy::unwrap_used, reason = "tests fail by panicking")]
 
-use std::{path::PathBuf, time::Duration};
+use std::{
+    path::PathBuf,
+    sync::{Arc, Mutex},
+    time::Duration,
+};
 
 use esker_coord_api::{BoxFuture, Clock, ForeignError, ForeignTransaction, Store};
 use esker_coord_sqlite::{
@@ -15,15 +19,19 @@ use esker_coord_suite::{
 use tempfile::TempDir;
 use tokio::task::spawn_blocking;
 
+/// The application's idle connections. A new one costs much more than a transaction.
+type Pool = Arc<Mutex<Vec<Connection>>>;
+
 /// A transaction on a connection of its own, which begins without the write lock, as those of most drivers do. Waits for the lock
 /// do not block the test's other tasks.
-struct Own(Option<Connection>);
+struct Own(Option<Connection>, Pool);
 
 impl Own {
-    async fn begin(path: PathBuf) -> Result<Self, ForeignError> {
-        let opened = Connection::open(path).map_err(foreign)?;
+    async fn begin(path: PathBuf, pool: Pool) -> Result<Self, ForeignError> {
+        let idle = pool.lock().unwrap().pop();
+        let opened = idle.map_or_else(|| Connection::open(path), Ok).map_err(foreign)?;
         opened.busy_timeout(Duration::from_mins(1)).map_err(foreign)?;
-        let mut own = Self(Some(opened));
+        let mut own = Self(Some(opened), pool);
         own.call(|conn| conn.execute_batch("BEGIN")).await?;
         Ok(own)
     }
@@ -75,7 +83,11 @@ impl ForeignTransaction for Own {
 impl AppTransaction for Own {
     fn end(mut self: Box<Self>, commit: bool) -> BoxFuture<'static, Result<(), ForeignError>> {
         let end = if commit { "COMMIT" } else { "ROLLBACK" };
-        Box::pin(async move { self.call(move |conn| conn.execute_batch(end)).await })
+        Box::pin(async move {
+            self.call(move |conn| conn.execute_batch(end)).await?;
+            self.1.lock().unwrap().extend(self.0.take());
+            Ok(())
+        })
     }
 }
 
@@ -92,8 +104,9 @@ fn open(folder: &TempDir, clock: &Clock) -> Store {
         ..Settings::default()
     };
     let engine = SqliteEngine::open(&path, settings).unwrap();
+    let pool = Pool::default();
     Store::new(Joining::new(engine, move || {
-        let begun = Own::begin(path.clone());
+        let begun = Own::begin(path.clone(), pool.clone());
         Box::pin(async move {
             let transaction: Box<dyn AppTransaction> = Box::new(begun.await?);
             Ok(transaction)

@@ -1,6 +1,6 @@
 //! The contract in transactions of an application that uses tokio-postgres by itself (CJ-01, CJ-02).
 
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
 
 use esker_coord_api::{BoxFuture, Clock, Engine, EngineEffects, ForeignError, ForeignTransaction, Store};
 use esker_coord_postgres::{Join as _, PostgresEngine};
@@ -9,8 +9,26 @@ use tokio_postgres::{Client, Transaction, types::Type};
 
 use crate::{contract::options, support::Database};
 
+/// The application's idle connections. A new one costs much more than a transaction.
+type Pool = Arc<Mutex<Vec<Client>>>;
+
 /// A transaction on a connection of its own.
-struct Own(Client);
+struct Own(Client, Pool);
+
+impl Own {
+    async fn begin(database: Arc<Database>, pool: Pool) -> Result<Self, ForeignError> {
+        let idle = pool.lock().unwrap().pop();
+        // The test may have cut it.
+        if let Some(client) = idle
+            && client.batch_execute("BEGIN").await.is_ok()
+        {
+            return Ok(Self(client, pool));
+        }
+        let client = database.client().await;
+        client.batch_execute("BEGIN").await.map_err(foreign)?;
+        Ok(Self(client, pool))
+    }
+}
 
 fn foreign(error: tokio_postgres::Error) -> ForeignError {
     ForeignError {
@@ -40,7 +58,12 @@ impl ForeignTransaction for Own {
 impl AppTransaction for Own {
     fn end(self: Box<Self>, commit: bool) -> BoxFuture<'static, Result<(), ForeignError>> {
         let end = if commit { "COMMIT" } else { "ROLLBACK" };
-        Box::pin(async move { self.0.batch_execute(end).await.map_err(foreign) })
+        Box::pin(async move {
+            let Self(client, pool) = *self;
+            client.batch_execute(end).await.map_err(foreign)?;
+            pool.lock().unwrap().push(client);
+            Ok(())
+        })
     }
 }
 
@@ -72,12 +95,11 @@ async fn open(database: &Arc<Database>, clock: &Clock, join: Join) -> Store {
         .await
         .unwrap();
     let database = database.clone();
+    let pool = Pool::default();
     let begin = move || -> BoxFuture<'static, _> {
-        let database = database.clone();
+        let begun = Own::begin(database.clone(), pool.clone());
         Box::pin(async move {
-            let client = database.client().await;
-            client.batch_execute("BEGIN").await.map_err(foreign)?;
-            let transaction: Box<dyn AppTransaction> = Box::new(Own(client));
+            let transaction: Box<dyn AppTransaction> = Box::new(begun.await?);
             Ok(transaction)
         })
     };
