@@ -15,4 +15,5 @@ pub mod random;
 #[cfg(feature = "relay")]
 pub mod relay;
 pub mod rules;
+pub mod thorough;
 pub mod wire;

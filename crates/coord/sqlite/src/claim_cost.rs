@@ -4,6 +4,7 @@
 use esker_coord_api::{
     CheckedJob, Claimed, LocalName, MAX_EXPIRED_PER_CLAIM, Name, NewJob, QueueOptions, Start,
 };
+use esker_testing::thorough::scaled;
 use rusqlite::{Connection, StatementStatus};
 
 use crate::{claims, dead, jobs, queues, schema::in_memory};
@@ -125,7 +126,7 @@ const KINDS: [(&str, Fill); 7] = [
 #[test]
 fn cq_08_the_cost_of_a_claim_does_not_depend_on_the_queue() {
     for (kind, fill) in KINDS {
-        let [few, many] = [1000, 100_000].map(|count| {
+        let [few, many] = [1000, scaled(5000, 100_000)].map(|count| {
             let backlog = Backlog::new();
             fill(&backlog, count);
             backlog.enqueue(16, "x");
@@ -137,7 +138,7 @@ fn cq_08_the_cost_of_a_claim_does_not_depend_on_the_queue() {
 
 #[test]
 fn cq_08_a_job_with_a_key_ends_at_the_same_cost_however_many_wait_for_it() {
-    let [few, many] = [1000, 100_000].map(|count| {
+    let [few, many] = [1000, scaled(5000, 100_000)].map(|count| {
         let backlog = Backlog::new();
         backlog.enqueue(count, NewJob::new("x").serial("key", 2));
         let end = || {

@@ -12,16 +12,17 @@ mod transaction;
 use std::ops::Range;
 
 use esker_coord_api::BoxFuture;
-use esker_testing::histories;
 pub use esker_testing::histories::Failure;
+use esker_testing::{histories, thorough::sample};
 
 use crate::{Engine, World, block_on};
 use step::History;
 
-/// The seeds of the histories that a normal test run uses.
+/// The seeds of the histories of a thorough run. An ordinary run takes a [`sample`].
 pub const SEEDS: Range<u64> = 0..40;
 
-/// From this seed on, every other thousand histories use queue settings and the steps of jobs. A normal run has as many of them.
+/// From this seed on, every other thousand histories use queue settings and the steps of jobs. A run has as
+/// many of them.
 const CONTROLLED: u64 = 1000;
 
 /// The number of steps of a history.
@@ -54,7 +55,7 @@ pub fn check_controls<E: Engine>() {
 
 fn check_seeds<E: Engine>(usual: Range<u64>) {
     // Each seed has its own time limit, so that a slow run differs from one that hangs.
-    for seed in histories::seeds(usual) {
+    for seed in histories::seeds(sample(usual)) {
         block_on(Box::pin(async move {
             if let Err(failure) = run_model::<E>(seed..seed + 1, STEPS).await {
                 panic!("{failure}");

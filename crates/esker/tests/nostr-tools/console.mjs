@@ -1,5 +1,6 @@
 // An operator does the daily jobs in a real browser. Arguments: the URL of the node for clients, that of the node for browsers, the
-// operator's secret key in hexadecimal, and the file without which the relay's hook fails.
+// operator's secret key in hexadecimal, the file without which the relay's hook fails, and the checks:
+// `all`, or `behaviour` without layout and accessibility.
 import assert from 'node:assert/strict';
 import { writeFileSync } from 'node:fs';
 import WebSocket from 'ws';
@@ -7,9 +8,10 @@ import { npubEncode } from 'nostr-tools/nip19';
 import { finalizeEvent, generateSecretKey, getPublicKey } from 'nostr-tools/pure';
 import { Relay } from 'nostr-tools/relay';
 import { hexToBytes } from 'nostr-tools/utils';
-import { browser, problems, see, tab } from './browser.mjs';
+import { browser, problems, see as checkPage, tab } from './browser.mjs';
 
-const [clientsUrl, pagesUrl, secret, repaired] = process.argv.slice(2);
+const [clientsUrl, pagesUrl, secret, repaired, checks] = process.argv.slice(2);
+const see = checks === 'behaviour' ? (page) => page.waitForLoadState() : checkPage;
 const origin = pagesUrl.replace('ws', 'http');
 const YEAR = 365 * 86_400;
 

@@ -3,7 +3,7 @@
 use std::collections::HashMap;
 
 use esker_nostr::{Event, EventFields};
-use esker_testing::postgres::Database;
+use esker_testing::{postgres::Database, thorough::scaled};
 use serde_json::json;
 
 use crate::support::{Client, Folder, Relay, lines, note, tests_folder, until};
@@ -23,9 +23,9 @@ echo "{\"kind\":7,\"content\":\"$$ $ESKER_ATTEMPT\",\"tags\":[[\"e\",\"$id\"]]}"
 '''
 "#;
 
-/// `ESKER_TEST_KILLS` sets the number of kills. There are a hundred events for each.
+/// There are a hundred events for each kill.
 async fn bot_is_killed(store: &str) {
-    let kills: u64 = std::env::var("ESKER_TEST_KILLS").map_or(10, |kills| kills.parse().unwrap());
+    let kills: u64 = scaled(3, 100);
     let folder = Folder::new();
     folder.write(
         "esker.toml",

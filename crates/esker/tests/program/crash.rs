@@ -12,6 +12,7 @@ use esker_coord::sqlite::{Database, Error, Options};
 use esker_events_api::{EventStore as _, Options as StoreOptions};
 use esker_events_sqlite::{Settings, SqliteStore};
 use esker_nostr::{Event, EventFields as _, EventId, Filter, Keys, kind};
+use esker_testing::thorough::sample;
 use futures_util::{SinkExt as _, StreamExt as _};
 use tokio::sync::Notify;
 use tokio_tungstenite::tungstenite::Message;
@@ -98,13 +99,13 @@ async fn publish(
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn store_w11_twenty_kills_during_ingest_lose_no_accepted_event() {
+async fn store_w11_kills_during_ingest_lose_no_accepted_event() {
     let folder = Folder::new();
     // Accepted notes without a deletion. They must be stored from now on.
     let mut promised: Vec<EventId> = Vec::new();
     let mut random = SEED;
     // All rows of the tag index wait in memory, some, or none.
-    for (round, rows) in (0..ROUNDS).zip([200_000, 50, 0].iter().cycle()) {
+    for (round, rows) in sample(0..ROUNDS).zip([200_000, 50, 0].iter().cycle()) {
         let waiting = format!("sqlite.waiting_tag_rows={rows}");
         let relay = Relay::start(&folder, &["--set", "log.level=warn", "--set", &waiting]);
         random = random

@@ -4,7 +4,7 @@
 use std::process::Command;
 
 use esker_nostr::Keys;
-use esker_testing::postgres::Database;
+use esker_testing::{postgres::Database, thorough::scaled};
 
 use crate::support::{Folder, Relay, tests_folder};
 
@@ -38,7 +38,7 @@ fn nostr_tools_publishes_queries_subscribes_counts_deletes_and_replaces() {
 }
 
 /// The operator's browser is on one node, and the clients are on another. `ESKER_TEST_PICTURES` names a folder for screenshots.
-fn operator_works_in_a_browser(store: &str) {
+fn operator_works_in_a_browser(store: &str, checks: &str) {
     let secret = [7; 32];
     let operator = Keys::from_secret(secret).expect("a secret key").public();
     let (folder, elsewhere) = (Folder::new(), Folder::new());
@@ -60,7 +60,13 @@ fn operator_works_in_a_browser(store: &str) {
     let (repaired, secret) = (folder.path("repaired"), const_hex::encode(secret));
     let text = run(
         "console.mjs",
-        &[&nodes[0].url, &nodes[1].url, &secret, repaired.to_str().unwrap()],
+        &[
+            &nodes[0].url,
+            &nodes[1].url,
+            &secret,
+            repaired.to_str().unwrap(),
+            checks,
+        ],
     );
     assert!(text.ends_with("all steps passed\n"), "{text}");
     folder.ok(&["check"]);
@@ -68,12 +74,13 @@ fn operator_works_in_a_browser(store: &str) {
 
 #[test]
 fn relay_61_an_operator_does_each_job_in_a_browser_on_sqlite() {
-    operator_works_in_a_browser("esker.db");
+    operator_works_in_a_browser("esker.db", "all");
 }
 
 #[test]
 fn relay_61_an_operator_does_each_job_in_a_browser_on_postgres() {
-    operator_works_in_a_browser(&Database::new().url());
+    // Layout and accessibility do not depend on the engine.
+    operator_works_in_a_browser(&Database::new().url(), scaled("behaviour", "all"));
 }
 
 /// Runs one step of `habits.mjs`.

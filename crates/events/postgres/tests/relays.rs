@@ -2,13 +2,16 @@
 
 #![allow(clippy::unwrap_used)]
 
-use std::{env, sync::Arc};
+use std::sync::Arc;
 
 use esker_events_api::{EventStore, Options, Outcome, Rejection};
 use esker_events_postgres::{DatabaseOptions, PostgresStore};
 use esker_events_suite::world::{Log, Seen};
 use esker_nostr::{Event, EventFields, Filter, Keys};
-use esker_testing::postgres::{Database, Pooler};
+use esker_testing::{
+    postgres::{Database, Pooler},
+    thorough::scaled,
+};
 
 /// A store of its own, as each relay has one.
 async fn relay(url: &str) -> (Arc<dyn EventStore>, Arc<Log>) {
@@ -23,9 +26,9 @@ fn event(author: u64, kind: u16, at: i64, tags: &[[&str; 2]]) -> Arc<Event> {
     Arc::new(Keys::from_seed(author).sign(kind, at, &tags, ""))
 }
 
-/// The rounds of each race: 60, or as many as `ESKER_TEST_RACES` says.
+/// The rounds of each race.
 fn races() -> i64 {
-    env::var("ESKER_TEST_RACES").map_or(60, |rounds| rounds.parse().unwrap())
+    scaled(20, 60)
 }
 
 async fn everything(store: &Arc<dyn EventStore>) -> usize {

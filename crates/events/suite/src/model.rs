@@ -9,14 +9,14 @@ mod step;
 use std::ops::Range;
 
 pub use esker_testing::histories::Failure;
-use esker_testing::{histories, rules::block_on};
+use esker_testing::{histories, rules::block_on, thorough::sample};
 pub(crate) use scene::WORDS;
 pub use scene::{Profile, Scene};
 use step::History;
 
 use crate::{Engine, engine::open};
 
-/// The number of histories that an ordinary test run covers, of [`STEPS`] each.
+/// The seeds of the histories of a thorough run. An ordinary run takes a [`sample`].
 pub const SEEDS: Range<u64> = 0..40;
 
 /// The number of steps in a history.
@@ -40,7 +40,7 @@ pub async fn run_model<E: Engine>(
 /// malformed.
 pub fn check_model<E: Engine>() {
     // One by one, so that a test that hangs differs from many that take their time.
-    for seed in histories::seeds(SEEDS) {
+    for seed in histories::seeds(sample(SEEDS)) {
         if let Err(failure) = block_on(run_model::<E>([seed], STEPS)) {
             panic!("{failure}");
         }

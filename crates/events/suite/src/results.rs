@@ -3,6 +3,7 @@
 use std::{collections::BTreeSet, sync::Arc};
 
 use esker_nostr::{Event, EventFields, Filter, Reader};
+use esker_testing::thorough::scaled;
 
 use crate::{
     events::{
@@ -398,7 +399,7 @@ pub async fn store_f12_no_limit_is_no_hidden_limit(world: World) {
 
 pub async fn store_f13_store_and_matcher_agree(world: World) {
     let mut random = esker_testing::random::Random::new(13);
-    for _ in 0..4 {
+    for _ in 0..scaled(2, 4) {
         let world = world.open_with(|_| {}).await;
         let mut scene = crate::model::Scene::new(crate::model::Profile::Wide, &mut random);
         let offered: Vec<_> = (0..120).map(|_| scene.event(&mut random)).collect();

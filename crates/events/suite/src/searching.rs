@@ -8,7 +8,10 @@ use esker_events_api::{
     search::{Candidate, Matcher},
 };
 use esker_nostr::{Canonical, Event, EventFields, Filter};
-use esker_testing::random::Random;
+use esker_testing::{
+    random::Random,
+    thorough::{sample, scaled},
+};
 
 use crate::{
     events::{ALICE, BOB, deletion, event, expiring, id, key, note, ties, untagged, vanish, version},
@@ -131,7 +134,7 @@ pub async fn store_s02_several_searches_give_each_event_once(world: World) {
 
 /// Compares searches with a look at every event.
 pub async fn store_s03_a_search_and_the_other_conditions_must_match(world: World) {
-    for seed in 0..12 {
+    for seed in sample(0..12) {
         let mut random = Random::new(seed);
         let world = world.open_with(|_| {}).await;
         let mut scene = Scene::new(random.pick(&[Profile::Narrow, Profile::Wide]), &mut random);
@@ -221,7 +224,7 @@ pub async fn store_s04_a_search_with_too_many_words_is_an_error(world: World) {
 
 pub async fn store_s06_a_search_covers_everything_that_is_stored(world: World) {
     let mut all: Vec<Arc<Event>> = Vec::new();
-    for n in 0..40 {
+    for n in 0..scaled(10, 40) {
         let next = note(ALICE, n, "word");
         world.put([&next]).await;
         all.insert(0, next);
@@ -234,7 +237,10 @@ pub async fn store_s06_a_search_covers_everything_that_is_stored(world: World) {
     let world = world.reopen().await;
     let many = (100..1_300).map(|n| note(BOB, n, "word")).collect();
     world.store.insert_batch(many).await;
-    assert_eq!(world.count(&parse(&[r#"{"search":"word"}"#])).await, 1_240);
+    assert_eq!(
+        world.count(&parse(&[r#"{"search":"word"}"#])).await,
+        1_200 + all.len() as u64
+    );
 }
 
 pub async fn store_s06_removed_events_are_in_no_result(world: World) {
@@ -308,7 +314,7 @@ pub async fn store_s06_a_result_is_of_the_moment_of_its_first_page(world: World)
 
 pub async fn store_s06_other_handles_find_the_same(world: World) {
     let Some(second) = world.second().await else {
-        return;
+        return esker_testing::rules::skip("STORE-S06", "this engine has one handle");
     };
     let search = || parse(&[r#"{"search":"word"}"#]);
     for n in 0..10 {

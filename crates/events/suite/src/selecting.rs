@@ -4,7 +4,7 @@ use std::{collections::HashSet, sync::Arc};
 
 use esker_events_api::{PageLimits, Selection, admission::position};
 use esker_nostr::{Event, EventFields, EventId, Filter, message::Completeness};
-use esker_testing::random::Random;
+use esker_testing::{random::Random, thorough::sample};
 
 use crate::{
     events::{ALICE, BOB, expiring, id, note, ties, untagged},
@@ -163,7 +163,7 @@ fn first_page(sorted: &[&Arc<Event>], limit: usize, until: Option<i64>, extra: u
 }
 
 pub async fn store_f15_clients_that_continue_with_until_get_everything(world: World) {
-    for seed in 0..60 {
+    for seed in sample(0..60) {
         let mut random = Random::new(seed);
         let world = world.open_with(|_| {}).await;
         let mut scene = Scene::new(random.pick(&[Profile::Narrow, Profile::Wide]), &mut random);

@@ -11,6 +11,7 @@ use esker_events_api::{
     PageLimits, Part, Position, Query, admission::position,
 };
 use esker_nostr::{Event, EventFields, EventId, Filter};
+use esker_testing::thorough::scaled;
 
 use tokio::runtime::Handle;
 
@@ -166,9 +167,11 @@ impl World {
             &bytes,
             &asked,
         );
+        // An ordinary run reads a long result in at most 100 pages.
+        let factor = scaled(1 + bytes.len() / 100, 1);
         for size in [1, 2, 7] {
             let limits = PageLimits {
-                events: size,
+                events: size * factor,
                 ..PageLimits::default()
             };
             same(&self.paged(filters, limits).await, &bytes, &asked);

@@ -10,7 +10,7 @@ use esker_events_api::{
 use esker_events_memory::MemoryStore;
 use esker_events_suite::{Engine, run_model};
 use esker_nostr::{Event, EventFields, EventId, Filter, PublicKey, kind};
-use esker_testing::rules::block_on;
+use esker_testing::{rules::block_on, thorough::sample};
 
 /// The difference between a faulty engine and memory.
 trait Fault: Send + Sync + 'static {
@@ -142,7 +142,7 @@ impl Fault for Faultless {}
 
 #[test]
 fn an_engine_without_a_fault_passes() {
-    block_on(run_model::<Broken<Faultless>>(0..30, 80)).expect("the wrapper itself is sound");
+    block_on(run_model::<Broken<Faultless>>(sample(0..30), 80)).expect("the wrapper itself is sound");
 }
 
 struct WrongTies;

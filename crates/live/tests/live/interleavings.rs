@@ -9,6 +9,7 @@ use std::{
 
 use esker_live::{Dispatcher, Options, Outbound, Registration, Sink, Subscription};
 use esker_nostr::Event;
+use esker_testing::thorough::scaled;
 
 use crate::support::{Store, all, brake, eose, event, kind_event, kinds, message, outbound, sent};
 
@@ -234,7 +235,7 @@ fn live_10_each_event_once_in_every_interleaving() {
 fn live_10_a_limit_cuts_stored_events_and_never_live_ones() {
     for limit in [0, 1] {
         let at = |world: &mut World, _: usize| world.limit = limit;
-        walk(3, &at, &|world| {
+        walk(scaled(2, 3), &at, &|world| {
             assert_eq!(sent(&world.outbound).0, world.wanted(0));
         });
     }
@@ -268,7 +269,7 @@ fn live_10_nothing_is_sent_after_a_close_in_mid_query() {
 #[test]
 fn live_10_the_same_id_in_mid_query_serves_the_new_one_alone_and_whole() {
     // The number of steps before the second REQ, and the number of events.
-    for (replaced, events) in (0..8).map(|steps| (steps, 1)).chain([(4, 2)]) {
+    for (replaced, events) in (0..8).map(|steps| (steps, 1)).chain(scaled(None, Some((4, 2)))) {
         let at = |world: &mut World, taken: usize| {
             if taken == replaced {
                 world.reqs[0].subscription.cancel();

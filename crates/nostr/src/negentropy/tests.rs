@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 
 use ::negentropy::{Id, Negentropy, NegentropyStorageVector};
+use esker_testing::thorough::sample;
 
 use super::{Answer, Item, MESSAGE_MIN, Role, Set, Step, Sum, cut};
 use crate::{EventId, testing::Rng};
@@ -90,7 +91,7 @@ fn ids<'i>(items: impl Iterator<Item = &'i Item>) -> BTreeSet<EventId> {
 
 #[test]
 fn relay_11_both_sides_find_every_difference() {
-    for seed in 0..40 {
+    for seed in sample(0..40) {
         let mut rng = Rng::new(seed);
         let (ours, theirs) = sets(&mut rng);
         let size = *rng.pick(&[1, 50, 750]);
@@ -127,7 +128,7 @@ fn vector(items: &BTreeSet<Item>) -> NegentropyStorageVector {
 
 #[test]
 fn relay_11_a_client_that_others_wrote_finds_every_difference() {
-    for seed in 100..130 {
+    for seed in sample(100..130) {
         let mut rng = Rng::new(seed);
         let (ours, theirs) = sets(&mut rng);
         let relay = Lazy::new(&theirs, 750, &[]);
@@ -150,7 +151,7 @@ fn relay_11_a_client_that_others_wrote_finds_every_difference() {
 
 #[test]
 fn relay_11_a_relay_that_others_wrote_is_understood() {
-    for seed in 200..230 {
+    for seed in sample(200..230) {
         let mut rng = Rng::new(seed);
         let (ours, theirs) = sets(&mut rng);
         let client = Lazy::new(&ours, 750, &[]);

@@ -233,12 +233,14 @@ pub fn is_json(text: &str) -> bool {
 
 #[cfg(test)]
 mod tests {
+    use esker_testing::thorough::sample;
+
     use super::round;
 
     /// `cargo run -p esker-nostr --features testing --example fuzz` runs without end.
     #[test]
     fn parsers_keep_their_promises_on_generated_input() {
-        for seed in 0..10_000 {
+        for seed in sample(0..10_000) {
             if let Err(failure) = round(seed) {
                 panic!("{failure}");
             }

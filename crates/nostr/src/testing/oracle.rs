@@ -2,6 +2,7 @@
 
 use std::collections::HashSet;
 
+use esker_testing::thorough::{sample, scaled};
 use serde::de::{Deserialize, Deserializer, MapAccess, Visitor};
 use serde_json::{Value, json};
 use sha2::{Digest, Sha256};
@@ -73,7 +74,8 @@ fn canonical(input: &[u8]) -> Option<String> {
 #[test]
 fn relay_02_a_second_parser_accepts_and_refuses_the_same_events() {
     let (mut taken, mut refused) = (0, 0);
-    for seed in 0..20_000 {
+    let seeds = scaled(4_000, 20_000);
+    for seed in 0..seeds {
         let mut rng = Rng::new(seed);
         let event = testing::event(&mut rng);
         let mut input = json::respelled(&mut rng, &event);
@@ -100,14 +102,14 @@ fn relay_02_a_second_parser_accepts_and_refuses_the_same_events() {
     }
     // Both sides of the comparison must have accepted and refused some.
     assert!(
-        taken > 5_000 && refused > 5_000,
+        taken > seeds / 4 && refused > seeds / 4,
         "{taken} taken, {refused} refused"
     );
 }
 
 #[test]
 fn store_w10_each_spelling_of_an_event_is_kept_as_the_same_bytes() {
-    for seed in 0..3_000 {
+    for seed in sample(0..3_000) {
         let mut rng = Rng::new(seed);
         let event = testing::event(&mut rng);
         let input = json::respelled(&mut rng, &event);

@@ -11,6 +11,7 @@ mod run;
 use esker_testing::{
     histories::{compare, seeds},
     postgres::Database,
+    thorough::sample,
 };
 
 use self::cluster::Engine;
@@ -19,14 +20,16 @@ const STEPS: usize = 30;
 
 #[tokio::test]
 async fn relay_45_histories_agree_with_the_model_in_memory() {
-    compare(seeds(0..60), STEPS, |history| run::run(Engine::Memory, history))
-        .await
-        .unwrap();
+    compare(seeds(sample(0..60)), STEPS, |history| {
+        run::run(Engine::Memory, history)
+    })
+    .await
+    .unwrap();
 }
 
 #[tokio::test]
 async fn relay_45_histories_agree_with_the_model_on_sqlite() {
-    compare(seeds(100..120), STEPS, |history| {
+    compare(seeds(sample(100..120)), STEPS, |history| {
         run::run(Engine::Sqlite, history)
     })
     .await
@@ -36,7 +39,7 @@ async fn relay_45_histories_agree_with_the_model_on_sqlite() {
 #[tokio::test]
 async fn relay_45_histories_agree_with_the_model_on_postgres() {
     let database = Database::new();
-    compare(seeds(200..210), STEPS, |history| {
+    compare(seeds(sample(200..210)), STEPS, |history| {
         run::run(Engine::Postgres(&database), history)
     })
     .await

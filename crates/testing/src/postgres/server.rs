@@ -211,11 +211,11 @@ impl Pooler {
             .spawn()
             .unwrap();
         // It listens a moment after it was started.
-        while TcpStream::connect(("127.0.0.1", port)).is_err() {
+        crate::poll_while!(TcpStream::connect(("127.0.0.1", port)).is_err(), {
             let ended = process.try_wait().unwrap();
             assert!(ended.is_none(), "pgbouncer has ended; is it installed?");
             thread::yield_now();
-        }
+        });
         Self {
             folder,
             process,
@@ -259,7 +259,8 @@ fn is_root() -> bool {
 /// A folder that an ordinary user may write to.
 fn folder(what: &str) -> PathBuf {
     let made = ordinary("mktemp")
-        .args(["-d", &format!("/tmp/esker-test-{what}.XXXXXX")])
+        .arg("-d")
+        .arg(std::env::temp_dir().join(format!("esker-{what}.XXXXXX")))
         .output()
         .unwrap();
     let path = String::from_utf8(made.stdout).unwrap();

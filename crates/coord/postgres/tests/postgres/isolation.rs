@@ -10,7 +10,7 @@ use std::{
 
 use esker_coord_api::{Attempt, CancellationToken, Error, NewJob, QueueOptions, Repeat, Store, WorkOptions};
 use esker_coord_postgres::{Join as _, Options, PostgresEngine};
-use esker_testing::postgres::Pooler;
+use esker_testing::{postgres::Pooler, thorough::scaled};
 use futures_util::future::join_all;
 use tokio_postgres::{IsolationLevel, types::Type};
 
@@ -18,7 +18,7 @@ use crate::support::{Database, engine};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn cx_13_keys_hold_and_workers_go_on_under_any_default_level() {
-    const JOBS: usize = 120;
+    let jobs: usize = scaled(32, 120);
     for (level, is_pooled) in [
         ("repeatable read", false),
         ("serializable", false),
@@ -61,14 +61,14 @@ async fn cx_13_keys_hold_and_workers_go_on_under_any_default_level() {
             let was_free = running.lock().unwrap().insert(key);
             tokio::task::yield_now().await;
             running.lock().unwrap().remove(&key);
-            if done.fetch_add(1, SeqCst) + 1 == JOBS {
+            if done.fetch_add(1, SeqCst) + 1 == jobs {
                 stop.cancel();
             }
             assert!(was_free);
             Ok(())
         };
         let enqueue = async {
-            for n in 0..JOBS {
+            for n in 0..jobs {
                 let unique = || {
                     NewJob::new("x")
                         .unique(n.to_string(), Repeat::Skip)
@@ -97,7 +97,7 @@ async fn cx_13_keys_hold_and_workers_go_on_under_any_default_level() {
             .into_iter()
             .map(|report| report.unwrap().acked)
             .sum();
-        assert_eq!(usize::try_from(acked), Ok(JOBS), "{level}");
+        assert_eq!(usize::try_from(acked), Ok(jobs), "{level}");
     }
 }
 

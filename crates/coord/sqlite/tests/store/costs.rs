@@ -5,6 +5,7 @@ use std::time::Duration;
 use esker_coord_api::Clock;
 use esker_coord_sqlite::{Error, Options, Settings, SqliteEngine, Synchronous};
 use esker_db_sqlite::Error as DatabaseError;
+use esker_testing::thorough::scaled;
 
 use crate::support::{Fixture, batch, queue};
 
@@ -102,7 +103,7 @@ async fn cx_08_a_long_run_of_operations_keeps_the_log_within_its_bound() {
     });
     // For a longer run by hand, set `ESKER_TEST_OPERATIONS=1000000`.
     let asked = std::env::var("ESKER_TEST_OPERATIONS").ok();
-    let operations: u64 = asked.map_or(24_000, |asked| asked.parse().unwrap());
+    let operations: u64 = asked.map_or(scaled(2_400, 24_000), |asked| asked.parse().unwrap());
     let (jobs, stream) = (fx.queue(), fx.store.stream("events").unwrap());
     for _ in 0..operations / 8 {
         jobs.enqueue("1").await.unwrap();

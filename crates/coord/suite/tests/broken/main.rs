@@ -13,6 +13,7 @@ use esker_coord_api::{
 };
 use esker_coord_memory::MemoryEngine;
 use esker_coord_suite::{block_on, run, run_model};
+use esker_testing::thorough::sample;
 use faulty::{Fault, Faulty};
 
 /// Asserts that the model test finds the fault in a few steps, and that the message contains these words.
@@ -46,7 +47,7 @@ impl Fault for Faultless {}
 #[test]
 fn an_engine_without_a_fault_passes() {
     block_on(Box::pin(async {
-        run_model::<Faulty<Faultless>>(0..20, 60)
+        run_model::<Faulty<Faultless>>(sample(0..20), 60)
             .await
             .expect("the wrapper itself is sound");
     }));

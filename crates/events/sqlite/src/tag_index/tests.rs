@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use esker_db_sqlite::rusqlite::Connection;
 use esker_events_api::cache::Cache;
-use esker_testing::random::Random;
+use esker_testing::{random::Random, thorough::scaled};
 
 use super::{
     Row,
@@ -159,7 +159,7 @@ impl File {
 #[test]
 fn store_k09_a_cursor_finds_every_row_whatever_the_runs_and_merges() {
     let mut unfinished = 0;
-    for seed in 0..4 {
+    for seed in 0..scaled(2, 4) {
         let mut file = File::new(seed);
         for _ in 0..120 {
             let most = file.random.pick(&[3, 3, 30, 30, 30, 1_500]);

@@ -9,6 +9,7 @@ use esker_nostr::{Event, EventFields};
 use esker_testing::{
     histories::{self, compare, seeds},
     random::Random,
+    thorough::sample,
 };
 use serde_json::json;
 
@@ -25,11 +26,11 @@ on_every_engine! {
 }
 
 async fn relay_45_histories_of_rooms_agree_with_the_model(engine: Engine) {
-    let seeds = seeds(match engine {
+    let seeds = seeds(sample(match engine {
         Engine::Memory => 0..12,
         Engine::Sqlite => 100..106,
         Engine::Postgres => 200..203,
-    });
+    }));
     compare(seeds, 60, |history| run(engine, history)).await.unwrap();
 }
 

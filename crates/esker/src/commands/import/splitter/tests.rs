@@ -1,6 +1,6 @@
 use std::io::{self, Read};
 
-use esker_testing::random::Random;
+use esker_testing::{random::Random, thorough::sample};
 
 use super::{Sink, split};
 
@@ -137,7 +137,7 @@ fn store_k08_any_line_between_events_loses_none() {
         "\0",
     ];
     let mut random = Random::new(1);
-    for _ in 0..3_000 {
+    for _ in sample(0..3_000) {
         let mut junk = || random.some(6, |random| random.pick(&pieces)).concat();
         let text = format!("{}\n@a\n{}\n@b\n{}", junk(), junk(), junk());
         let found = entries(&text);
