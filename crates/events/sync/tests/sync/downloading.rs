@@ -2,16 +2,27 @@
 
 use std::time::Duration;
 
-use esker_events_sync::{Direction::Down, Error};
-use esker_nostr::{EventFields as _, Filter, Keys};
-use esker_testing::relay::{Auth, Fault, Oversize, Rate, Reconciliation, Script};
+use esker_events_sync::{
+    Direction::{Both, Down},
+    Error,
+};
+use esker_nostr::{Event, EventFields as _, Filter, Keys};
+use esker_testing::{
+    relay::{Auth, Fault, Oversize, Rate, Reconciliation, Script},
+    thorough::scaled,
+};
 use tokio::time::{Instant, timeout};
 
 use crate::support::{MINUTE, NOW, Pair, event, notes, script};
 
-/// Checks that a run gets all of 1,000 notes, of which the store has some, with and without NIP-77.
+/// The number of notes at the relay: more than any cap or limit in these tests.
+fn many() -> u16 {
+    scaled(350, 1_000)
+}
+
+/// Checks that a run gets all notes, of which the store has some, with and without NIP-77.
 async fn gets_all(edit: impl Fn(&mut Script)) {
-    gets_all_of(1_000, edit).await;
+    gets_all_of(many(), edit).await;
 }
 
 async fn gets_all_of(count: u16, edit: impl Fn(&mut Script)) {
@@ -40,7 +51,7 @@ async fn gets_all_of(count: u16, edit: impl Fn(&mut Script)) {
 #[tokio::test(start_paused = true)]
 async fn relay_46_a_cap_on_every_query_hides_nothing() {
     gets_all_of(100, |script| (script.cap, script.caps_sets) = (Some(2), true)).await;
-    for cap in [100, 999] {
+    for cap in [100, usize::from(many()) - 1] {
         gets_all(|script| (script.cap, script.caps_sets) = (Some(cap), true)).await;
     }
     gets_all(|script| script.cap = Some(100)).await;
@@ -135,6 +146,68 @@ async fn relay_46_paging_continues_where_the_last_run_ended() {
         pages < (1_000 - stored) / 49 + 10,
         "{pages} pages after {stored} events"
     );
+}
+
+/// Interrupts a run after it has paged past the time of `unseen`, which it does not get.
+async fn interrupted(keys: Option<Keys>, filter: Filter, unseen: Event) -> Pair {
+    let mut pair = Pair::new(script(|script| {
+        script.reconciliation = Reconciliation::Unknown;
+        script.auth = Auth::ForPrivate;
+        script.cap = Some(10);
+        script.request_rate = Some(Rate::per_minute(4));
+    }));
+    pair.keys = keys;
+    pair.add_there(&notes(0..200));
+    pair.add_there(std::slice::from_ref(&unseen));
+    assert!(timeout(3 * MINUTE, pair.try_sync(Down, filter)).await.is_err());
+    let stored = pair.here().await;
+    assert!(stored.len() > 50 && !stored.contains(&unseen.id().to_string()));
+    pair.relay.change(|script| script.request_rate = None);
+    pair
+}
+
+#[tokio::test(start_paused = true)]
+async fn relay_46_a_run_with_another_key_starts_over() {
+    let owner = Keys::from_seed(7);
+    let recipient = owner.public().to_string();
+    let wrap = Keys::from_seed(9).sign(1_059, NOW - 100_000, &[vec!["p", &recipient]], "sealed");
+    for earlier in [None, Some(Keys::from_seed(8))] {
+        let mut pair = interrupted(earlier, Filter::default(), wrap.clone()).await;
+        pair.keys = Some(owner.clone());
+        assert!(pair.sync(Down).await.is_up_to_date());
+        assert_eq!(pair.counts().await, (201, 201));
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn relay_46_a_run_with_another_filter_starts_over() {
+    let pair = interrupted(
+        None,
+        Filter::default().kinds([1]),
+        event(2, 7, NOW - 100_000, "+"),
+    )
+    .await;
+    pair.sync(Down).await;
+    assert_eq!(pair.counts().await, (201, 201));
+}
+
+#[tokio::test(start_paused = true)]
+async fn relay_46_a_run_in_another_direction_starts_over() {
+    let filter = Filter::default().kinds([1]);
+    let pair = interrupted(None, filter.clone(), event(2, 7, NOW - 100_000, "+")).await;
+    pair.add_here(&[event(2, 1, NOW - 100_000, "only here")]).await;
+    pair.try_sync(Both, filter).await.unwrap();
+    assert_eq!(pair.counts().await, (201, 202));
+}
+
+#[tokio::test(start_paused = true)]
+async fn relay_46_a_run_with_another_relay_starts_over() {
+    let filter = Filter::default().kinds([1]);
+    let mut pair = interrupted(None, filter.clone(), event(2, 7, NOW - 100_000, "+")).await;
+    pair.url = "ws://other.test";
+    pair.add_there(&[event(2, 1, NOW - 100_000, "only at the other")]);
+    pair.try_sync(Down, filter).await.unwrap();
+    assert_eq!(pair.counts().await, (201, 202));
 }
 
 #[tokio::test(start_paused = true)]
@@ -261,9 +334,7 @@ async fn gets_during(pair: Pair, change: impl FnOnce(&Pair)) -> (usize, u64) {
     pair.relay.change(|script| script.cap = Some(10));
     pair.add_there(&notes(0..300));
     let meanwhile = async {
-        while pair.relay.heard("REQ").len() < 3 {
-            tokio::task::yield_now().await;
-        }
+        esker_testing::poll_while!(pair.relay.heard("REQ").len() < 3, tokio::task::yield_now().await);
         change(&pair);
     };
     let (status, ()) = tokio::join!(pair.sync(Down), meanwhile);

@@ -8,6 +8,7 @@ use esker_testing::{
     histories::seeds,
     random::Random,
     relay::{Auth, Fault, Oversize, Rate, Reconciliation, Script},
+    thorough::sample,
 };
 use tokio::time::{sleep, timeout};
 
@@ -196,7 +197,7 @@ impl History {
 
 #[tokio::test(start_paused = true)]
 async fn relay_47_in_any_history_a_mirror_delivers_or_reports_every_event() {
-    for seed in seeds(0..40) {
+    for seed in seeds(sample(0..40)) {
         let mut history = History::new(seed);
         let mut mirror = None;
         println!("seed {seed}: {:?}", history.script);
@@ -236,7 +237,7 @@ async fn relay_47_in_any_history_a_mirror_delivers_or_reports_every_event() {
 
 #[tokio::test(start_paused = true)]
 async fn relay_47_in_any_history_a_run_delivers_or_reports_every_event() {
-    for seed in seeds(0..40) {
+    for seed in seeds(sample(0..40)) {
         let mut history = History::new(seed);
         for _ in 0..3 {
             for _ in 0..5 {

@@ -37,6 +37,7 @@ pub(crate) fn script(edit: impl FnOnce(&mut Script)) -> Script {
 pub(crate) struct Pair {
     pub(crate) store: Arc<dyn EventStore>,
     pub(crate) relay: ScriptedRelay,
+    pub(crate) url: &'static str,
     pub(crate) clock: Clock,
     pub(crate) keys: Option<Keys>,
     /// Keeps the date in step with the paused clock.
@@ -62,6 +63,7 @@ impl Pair {
             })),
             relay: ScriptedRelay::new(script),
             clock,
+            url: URL,
             keys: None,
             _ticker: ticker,
         }
@@ -98,10 +100,11 @@ impl Pair {
 
     pub(crate) fn synchronisation(&self, direction: Direction) -> Synchronisation<'static> {
         let relay = self.relay.clone();
-        let synchronisation = Synchronisation::with(URL, Arc::clone(&self.store), direction)
+        let url = self.url;
+        let synchronisation = Synchronisation::with(url, Arc::clone(&self.store), direction)
             .resumable()
             .with_clock(self.clock.clone())
-            .connecting_with(move || Box::pin(Connection::open_on(URL, relay.dial())));
+            .connecting_with(move || Box::pin(Connection::open_on(url, relay.dial())));
         match self.keys.clone() {
             Some(keys) => synchronisation.authenticating(keys),
             None => synchronisation,
