@@ -2,6 +2,7 @@
 
 use std::collections::HashSet;
 
+use esker_testing::thorough::scaled;
 use serde_json::{Value, json};
 
 use crate::support::{Folder, Relay};
@@ -14,6 +15,19 @@ fn corpus(folder: &Folder) {
         "3000",
         "--seed",
         "5",
+        "corpus.jsonl",
+    ]);
+}
+
+/// Making the filters of feeds takes most of a short measurement, and less with few authors.
+fn corpus_of_few_authors(folder: &Folder) {
+    let authors = scaled("--authors=20", "--authors=400");
+    folder.ok(&[
+        "bench",
+        "corpus",
+        "--events=3000",
+        "--seed=5",
+        authors,
         "corpus.jsonl",
     ]);
 }
@@ -99,7 +113,7 @@ fn query_gets_events_for_every_kind_of_query() {
 #[test]
 fn query_keeps_the_figures_of_a_peer_apart() {
     let folder = Folder::new();
-    corpus(&folder);
+    corpus_of_few_authors(&folder);
     let empty = Relay::start(&folder, &["--store", "memory:"]);
     let figures = folder.json(&[
         "bench",
@@ -124,7 +138,7 @@ fn query_keeps_the_figures_of_a_peer_apart() {
 #[test]
 fn query_names_what_it_leaves_out_for_another_relay_and_measures_it_on_request() {
     let folder = Folder::new();
-    corpus(&folder);
+    corpus_of_few_authors(&folder);
     let relay = Relay::start(&folder, &[]);
     let all = [
         "bench",
@@ -182,7 +196,7 @@ fn a_corpus_has_the_chosen_authors_and_end() {
 #[test]
 fn app_gets_more_than_the_feed_and_says_when_the_relay_has_nothing() {
     let folder = Folder::new();
-    corpus(&folder);
+    corpus_of_few_authors(&folder);
     let small = [
         "bench",
         "app",
