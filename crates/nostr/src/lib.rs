@@ -1,6 +1,14 @@
 //! Internal to Esker. Applications use `esker-events`.
 //!
 //! Nostr as pure values: events, filters, messages, kinds. No I/O, no clock, no runtime.
+//!
+//! # Code map
+//!
+//! - `event.rs`: a parsed event. `canonical.rs`: an event that is read in place.
+//! - `filter.rs`: the one matcher for both.
+//! - `message.rs`: the protocol's messages.
+//! - `scan.rs`: the strict JSON scanner.
+//! - `negentropy/`: both sides of a reconciliation (NIP-77).
 
 pub mod canonical;
 pub mod distinct;

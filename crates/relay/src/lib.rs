@@ -6,11 +6,14 @@
 //!
 //! - `rooms` has the state of a NIP-29 group, and the decisions about it.
 //! - `settings` is one snapshot of the configuration and the operators' changes, with the four decisions made from it.
-//! - `node` follows the store and swaps in each next snapshot.
+//!   They are in `writing.rs`, `reading.rs`, `keeping.rs` and `rights.rs`.
+//! - `node` follows the store, swaps in each next snapshot, and remembers the latest arrivals.
 //! - [`policy`] has the rules for writing and reading, which ask the settings.
 //! - `handlers` decide about events inside a write turn: those of members and rooms, and your own.
-//! - `net` accepts connections, and reads and writes their frames.
+//! - `net` accepts and limits connections. It has the WebSocket codec and server-sent events.
 //! - `protocol` answers the messages of each connection. Committed events reach subscribers through [`esker_live`].
+//!   `session/` has the messages of one client, and `ingest/` leads from an offer to its `OK`.
+//!   `fair_queue.rs` and `query_turns.rs` share the relay among busy clients.
 //! - `services` run in the background: moderation, retention, mirrors, hooks and others.
 //! - `http` has the routes, the information document and the console.
 //! - `server` puts them together.

@@ -7,6 +7,17 @@
 //! stores.
 //!
 //! The crate needs no runtime and no driver (CX-01).
+//!
+//! # Code map
+//!
+//! Each mechanism has a file for its handle and values, such as `queue.rs`, `stream.rs` and `lock.rs`.
+//!
+//! - `engine.rs`: the trait that engines implement.
+//! - `effects.rs`: changes that commit with a transaction. `foreign.rs`: transactions of other libraries.
+//! - `work.rs`: workers. `lease.rs` renews claims and locks.
+//! - `settings.rs`: queue settings, and the limiter (`Gate`) that decides how many jobs a claim gets.
+//! - `steps.rs`: the engines' side of steps. `work/steps.rs`: the handlers' side.
+//! - `scheduler.rs` runs schedules. `spec.rs` and `cron.rs` compute their due times.
 
 mod backoff;
 mod budget;

@@ -31,6 +31,15 @@
 //! # let folder = tempfile::tempdir().unwrap();
 //! # tokio::runtime::Runtime::new().unwrap().block_on(tour(folder.path())).unwrap();
 //! ```
+//!
+//! # Code map
+//!
+//! - `schema.rs`: the tables. `state.rs`: the states of a job in SQL.
+//! - `claims.rs`, `queues.rs`, `settings.rs`, `steps.rs`, `streams.rs`, `locks.rs` and `schedules.rs`: the
+//!   statements of each mechanism.
+//! - `joined.rs`: effects in a transaction of the application.
+//! - `plain.sql`, `ack.sql` and `steps.sql`: the SQL interface for other programs.
+//! - `keys.sql` and `journal.sql`: triggers that maintain unique and serial keys, and write journals.
 
 #[cfg(test)]
 mod claim_cost;

@@ -32,6 +32,14 @@
 //! # Ok(())
 //! # }
 //! ```
+//!
+//! # Code map
+//!
+//! - `database.rs`: the handle. `connections.rs`: the pool.
+//! - `conninfo.rs`: libpq's parameters. `target.rs`: the choice of a server. `tls/`: certificates.
+//! - `batch.rs`: calls that share a statement and a commit. `eager.rs` lets a caller start its batch itself.
+//! - `listener.rs` and `wakes.rs`: notifications. `commits.rs` sends them after an application's commits.
+//! - `schema.rs`: components and their versions. `indexes.rs`: indexes that are built later.
 
 pub use tokio_postgres;
 

@@ -37,6 +37,16 @@
 //! # let folder = tempfile::tempdir().unwrap();
 //! # tokio::runtime::Runtime::new().unwrap().block_on(tour(folder.path())).unwrap();
 //! ```
+//!
+//! # Code map
+//!
+//! - `database.rs`: the handle. `schema.rs`: components and their versions.
+//! - `writer.rs`: the group commit. `flusher.rs`: the flush to the disk.
+//! - `readers.rs`: the pool of readers.
+//! - `wal.rs`: checkpoints of the write-ahead log. `wal/copier.rs`: checkpoints during a bulk load.
+//! - `watcher.rs` and `wakes.rs` detect the commits of other processes.
+//! - `files.rs` and `log_mark.rs` detect lost files and incomplete copies.
+//! - `backup.rs`: online backups. `compact.rs` returns free space to the file system.
 
 pub use rusqlite;
 

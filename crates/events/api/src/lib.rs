@@ -4,6 +4,21 @@
 //! no driver and no runtime. Engines call these rules and never repeat them.
 //!
 //! Rule ids (`STORE-…`) refer to `docs/contracts/event-store.md`.
+//!
+//! # Code map
+//!
+//! - Writing: `admission.rs` decides whether an event is stored and what it removes, from the input in
+//!   `facts.rs`. `deletion.rs`, `replacement.rs` and `vanish.rs` have the rules. `turn.rs` is an engine's
+//!   part of a write turn.
+//! - Reading: `query.rs` and `cursor.rs` have paged queries, `selection.rs` the stored events of a
+//!   subscription, and `outline.rs` index-only results. `guard.rs` wraps a store and hides events.
+//! - Caching: `cache.rs` packs values into a fixed amount of memory, `cache/admission.rs` chooses them, and
+//!   `recent.rs` caches events.
+//! - The change log: `log.rs` has its positions, `tail.rs` follows it, and `shortcut.rs` is a skip scan.
+//! - `reconciliation.rs` and `sums.rs`: the comparison with another store.
+//! - `search/`: the search grammar, the tokenizer, and the searchable text of each kind.
+//! - `quarantine.rs`: removed events that can be restored.
+//! - `check.rs` verifies a store's derived data against its events.
 
 pub mod address;
 pub mod admission;

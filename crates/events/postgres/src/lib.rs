@@ -8,6 +8,23 @@
 //! commit. Every decision therefore sees all that is committed, and offsets follow the order of commits.
 //!
 //! No statement depends on a session, so a transaction pooler may stand before the server.
+//!
+//! # Code map
+//!
+//! - `writing.rs`: the turns of writes. `writing/`: a batch's facts, its decisions, and the one statement
+//!   that writes it.
+//! - `queries.rs` finds the candidates of all filters in the cached first rows of scans (`heads.rs`), or with
+//!   one statement. It takes their texts from memory if it can.
+//! - `following.rs`: the events that other relays commit.
+//! - `fail_over.rs`: the jump of the offsets. `replicas.rs`: the standbys that take queries.
+//! - `sums.rs`: the sums of ids for reconciliations.
+//!
+//! In `queries/`:
+//!
+//! - `plan.rs` chooses the index scans (walks) of a filter, and `walk.rs` writes them in SQL.
+//! - `moment.rs` asks for the newest offset, which validates the caches.
+//! - `remembered.rs` reads missing heads, and `texts.rs` missing texts.
+//! - `outline.rs` counts from index rows.
 
 mod change_log;
 mod check;

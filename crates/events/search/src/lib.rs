@@ -9,6 +9,14 @@
 //!
 //! The index only finds candidates. Each is read from the store with the filter's other conditions, so a result has no event that
 //! was removed, hidden or replaced.
+//!
+//! # Code map
+//!
+//! - `index.rs`: the folder. `upkeep.rs`: the two tasks that follow the change log.
+//! - `query.rs` and `ranking.rs`: candidates in the order of relevance.
+//! - `reading.rs`: pages of results, checked against the store.
+//!
+//! The grammar, the tokenizer and the searchable text of each kind are in `crates/events/api/src/search`.
 
 mod checking;
 mod index;

@@ -1,6 +1,33 @@
 //! Internal to Esker. Applications use `esker-events`.
 //!
 //! The event store on one SQLite file: statements and transactions. Every decision is made by `esker_events_api`.
+//!
+//! # Code map
+//!
+//! - `writing/`: inserts and removals. `rows.rs`: the index rows of an event.
+//! - `removal.rs` removes many events in short transactions. `vanishing.rs`: vanished events that still have
+//!   rows.
+//! - `log.rs`: the change log. `following.rs`: observers, and the commits of other processes.
+//! - `queries.rs` returns the events that index scans (walks) find. `event_cache.rs` caches them.
+//! - `sums.rs`: the sums of ids for reconciliations.
+//! - `check/` verifies and repairs the tables.
+//!
+//! In `queries/`:
+//!
+//! - `plan.rs` chooses a filter's access path, `walks.rs` lists its scans, and `walk.rs` has their
+//!   statements.
+//! - `merge.rs` merges the scans.
+//! - `proof.rs` decides when an index row is enough for a count.
+//! - `feed.rs` picks the events of many authors out of the newest events.
+//!
+//! The tag index, in `tag_index/`, finds events by tag value, author and id. It is a log-structured merge
+//! tree (LSM tree), stored in tables of the same file and split into shards (slices) by key range:
+//!
+//! - `waiting.rs`: the memtable, which holds the newest rows. `flush.rs` writes it.
+//! - `part.rs` and `block.rs`: the format of the sorted, immutable runs. `cursor.rs` reads them.
+//! - `merging.rs`: compaction. `policy.rs` decides when it is due, and `step.rs` divides it into steps that a
+//!   reader can prepare.
+//! - `heads.rs` caches the first rows of scans.
 
 mod background;
 mod change_log;

@@ -10,6 +10,12 @@
 //!
 //! The relay's limits are learnt from its refusals. Each event ends as delivered, refused or waiting, and whatever cannot be known is
 //! a doubt in the [`Status`]. The `ledger` keeps the unfinished work across restarts.
+//!
+//! The other modules:
+//!
+//! - `following` and `subscription`: what a mirror adds to a single sync.
+//! - `refusal` classifies a relay's refusal, and `narrowing` finds filters to ask for instead.
+//! - `peer`, `connection` and `answer`: the other relay.
 
 mod answer;
 mod catch_up;
