@@ -11,10 +11,6 @@ use rusqlite::{
     Connection, OpenFlags,
     backup::{Backup, StepResult},
 };
-use rustix::{
-    fs::{CWD, RenameFlags, renameat_with},
-    io::Errno,
-};
 
 use crate::{
     Error, Options,
@@ -22,8 +18,8 @@ use crate::{
     epoch,
     files::{index_path, log_path},
     log_mark,
-    open::{Location, create_private, open_reader, page_size},
-    path_check,
+    open::{Location, open_reader, page_size},
+    path_check, system,
 };
 
 /// The pages that are copied between two reports of progress.
@@ -91,9 +87,7 @@ impl Unfinished {
         let mut path = to.as_os_str().to_owned();
         path.push(format!(".unfinished-{:08x}", fastrand::u32(..)));
         let path = PathBuf::from(path);
-        create_private(&path);
-        // SQLite would give no reason.
-        fs::metadata(&path).map_err(|error| Error::io(to, error))?;
+        system::create_private(&path).map_err(|error| Error::io(to, error))?;
         Ok(Self(path))
     }
 
@@ -114,17 +108,11 @@ impl Unfinished {
         };
         let file = OpenOptions::new().append(true).open(&self.0);
         file.and_then(mark).map_err(failed)?;
-        match renameat_with(CWD, &self.0, CWD, to, RenameFlags::NOREPLACE) {
-            Ok(()) => {}
-            Err(Errno::EXIST) => return Err(Error::Exists(to.to_owned())),
-            // The file system cannot check for an existing file.
-            Err(Errno::INVAL | Errno::NOSYS) if !to.exists() => fs::rename(&self.0, to).map_err(failed)?,
-            Err(error) => return Err(failed(error.into())),
+        match system::rename_new(&self.0, to) {
+            Ok(()) => system::flush_name(to).map_err(failed),
+            Err(error) if error.kind() == io::ErrorKind::AlreadyExists => Err(Error::Exists(to.to_owned())),
+            Err(error) => Err(failed(error)),
         }
-        let folder = to.parent().filter(|folder| !folder.as_os_str().is_empty());
-        File::open(folder.unwrap_or(Path::new(".")))
-            .and_then(|folder| folder.sync_all())
-            .map_err(failed)
     }
 }
 

@@ -10,8 +10,9 @@ use rusqlite::{Connection, MAIN_DB, OpenFlags, wal::CheckpointMode};
 use tokio::sync::oneshot;
 
 use crate::{
-    Database, Error, Options, Savepoint, Snapshot, lock_holders,
+    Database, Error, Options, Savepoint, Snapshot,
     open::{Location, connect, page_size},
+    system::lock_holders,
 };
 
 /// The pages that one write moves or cuts off. That takes some milliseconds.

@@ -7,10 +7,11 @@
 //! The check reads metadata only. Closing a descriptor of the database file or of the index would drop SQLite's locks.
 
 use std::{
-    fs::{self, Metadata},
-    os::unix::fs::MetadataExt as _,
+    fs,
     path::{Path, PathBuf},
 };
+
+use crate::system::file_id as id;
 
 /// The identities of the files that this process has open.
 #[derive(Default)]
@@ -56,10 +57,6 @@ impl Files {
             && !is_new(log)
             && !is_new(index)
     }
-}
-
-fn id(file: &Metadata) -> (u64, u64) {
-    (file.dev(), file.ino())
 }
 
 /// The path of a database's write-ahead log.

@@ -10,7 +10,6 @@
 //! the log only after the last connection. After each flush, a check confirms that nobody else has removed it (DB-01).
 
 use std::{
-    fs::File,
     sync::{
         Arc, OnceLock,
         atomic::{
@@ -22,7 +21,7 @@ use std::{
     thread::{self, JoinHandle},
 };
 
-use crate::{Error, files::log_path, shared::Shared, stats::Counters};
+use crate::{Error, files::log_path, shared::Shared, stats::Counters, system};
 
 /// The most commits that can wait for a flush. The writer waits when there are more.
 const MOST_WAITING: usize = 64;
@@ -44,7 +43,7 @@ impl Flusher {
     /// Starts the thread for this database. Its log must exist, which an open connection ensures.
     pub(crate) fn start(shared: &Arc<Shared>) -> Result<Self, Error> {
         let log = log_path(&shared.location.path);
-        let file = File::open(&log).map_err(|error| Error::io(&log, error))?;
+        let file = system::open_for_flush(&log).map_err(|error| Error::io(&log, error))?;
         let (confirming, queue) = (shared.clone(), shared.clone());
         let flush = move || {
             let flushed = file.sync_data().map_err(|error| Error::Flush {

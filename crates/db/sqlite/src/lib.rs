@@ -80,17 +80,16 @@ mod write;
 mod backup;
 mod busy_timeout;
 pub mod epoch;
-mod file_changes;
 mod files;
 mod filesystem;
 mod flusher;
 mod library;
-mod lock_holders;
 mod log_mark;
 mod open;
 mod path_check;
 mod schema;
 mod space;
+mod system;
 mod wakes;
 mod wal;
 
@@ -110,3 +109,9 @@ pub use savepoint::Savepoint;
 pub use schema::Schema;
 pub use snapshot::Snapshot;
 pub use stats::Stats;
+
+/// Parts that the program `esker` shares with this crate. They may change in any release.
+#[doc(hidden)]
+pub mod internal {
+    pub use crate::system::{Disk, disk};
+}

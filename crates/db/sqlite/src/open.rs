@@ -4,7 +4,6 @@ use std::{
     ffi::c_int,
     fmt::Write as _,
     fs,
-    os::unix::ffi::OsStrExt as _,
     path::{Path, PathBuf, absolute},
     sync::{
         Arc,
@@ -15,16 +14,16 @@ use std::{
 };
 
 use rusqlite::{Connection, ErrorCode, MAIN_DB, OpenFlags, config::DbConfig};
-use rustix::fs::{CWD, FileType, Mode, mknodat};
 
 use crate::{
     Error, Options, Schema, Synchronous,
     busy_timeout::{BusyTimeout, LOCK_POLL},
     files::{Files, log_path},
-    filesystem, library, lock_holders, log_mark,
+    filesystem, library, log_mark,
     options::PAGE_SIZE,
     path_check, schema,
     stats::Counters,
+    system::{self, lock_holders},
     wakes,
 };
 
@@ -106,7 +105,7 @@ fn follow_links(mut path: PathBuf) -> PathBuf {
             _ => break,
         }
     }
-    let real_folder = path.parent().and_then(|folder| fs::canonicalize(folder).ok());
+    let real_folder = path.parent().and_then(|folder| system::canonicalize(folder).ok());
     match (real_folder, path.file_name()) {
         (Some(folder), Some(name)) => folder.join(name),
         _ => path,
@@ -133,7 +132,8 @@ pub(crate) fn open(
         open_existing(&mut location, options, schemas, counters)
     } else {
         let had_log = log_path(&location.path).exists();
-        let is_new = create_private(&location.path);
+        // SQLite gives the log the same permissions. If this fails, so does SQLite, and the reason is found then.
+        let is_new = system::create_private(&location.path).is_ok();
         let prepared = prepare(&location, options, schemas, counters, had_log);
         if prepared.is_err() && is_new && fs::metadata(&location.path).is_ok_and(|file| file.len() == 0) {
             // A failed start leaves no empty store.
@@ -208,14 +208,6 @@ fn prepare(
     WriterConnection::new(conn, busy_timeout, counters)
 }
 
-/// Creates the file for its owner alone, unless it exists (DB-04). SQLite gives its log the same permissions.
-/// Returns whether it did.
-pub(crate) fn create_private(path: &Path) -> bool {
-    // Unlike opening the file, this has no descriptor. Closing one would drop the locks of a connection that another thread
-    // has just opened. If it fails, so does SQLite, and the reason is found then.
-    mknodat(CWD, path, FileType::RegularFile, Mode::RUSR | Mode::WUSR, 0).is_ok()
-}
-
 /// Opens a file for reading only (DB-07).
 fn open_existing(
     location: &mut Location,
@@ -275,12 +267,14 @@ pub(crate) fn connect(location: &Location, flags: OpenFlags, options: &Options) 
     // Each statement is planned once, not again for other bound values.
     conn.set_db_config(DbConfig::SQLITE_DBCONFIG_ENABLE_QPSG, true)?;
     conn.pragma_update(None, "temp_store", "memory")?;
+    // On macOS, a plain `fsync` leaves the data in the drive's cache. Other systems ignore this (CX-08).
+    conn.pragma_update(None, "fullfsync", true)?;
     Ok(conn)
 }
 
 fn immutable_uri(path: &Path) -> String {
     let mut uri = "file:".to_owned();
-    for byte in path.as_os_str().as_bytes() {
+    for byte in path.as_os_str().as_encoded_bytes() {
         if byte.is_ascii_alphanumeric() || b"/.-_".contains(byte) {
             uri.push(char::from(*byte));
         } else {
@@ -369,4 +363,20 @@ fn prepare_file(
         conn.query_row(&format!("PRAGMA max_page_count = {pages}"), [], |_| Ok(()))?;
     }
     schema::migrate(conn, path, options.adopt, schemas)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn cx_08_every_connection_asks_macos_to_flush_the_drive() {
+        let folder = tempfile::tempdir().unwrap();
+        let location = Location {
+            path: folder.path().join("a.db"),
+            immutable: false,
+        };
+        let conn = connect(&location, OpenFlags::default(), &Options::default()).unwrap();
+        assert_eq!(conn.query_row("PRAGMA fullfsync", [], |row| row.get(0)), Ok(true));
+    }
 }

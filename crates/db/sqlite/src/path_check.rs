@@ -6,9 +6,13 @@ use std::{
 };
 
 use rusqlite::{ErrorCode, ffi};
-use rustix::fs::{Access, access};
 
-use crate::{Error, error::extended_code, filesystem};
+use crate::{
+    Error,
+    error::extended_code,
+    filesystem,
+    system::{Access, has_access},
+};
 
 /// Refuses a path that leads to something else than a file, or into no folder. Opens and creates nothing.
 pub(crate) fn check(file: &Path) -> Result<(), Error> {
@@ -63,7 +67,6 @@ pub(crate) fn is_refusal(cause: &rusqlite::Error) -> bool {
 
 /// Replaces SQLite's refusal to open or write the file by an error that names the reason.
 pub(crate) fn explain(file: &Path, read_only: bool, error: Error) -> Error {
-    let has_access = |path: &Path, wanted| access(path, wanted).is_ok();
     match &error {
         Error::NotWritable(_) if filesystem::is_read_only(file) => Error::ReadOnlyFileSystem(file.to_owned()),
         Error::Sqlite(cause) if !read_only && is_refusal(cause) && filesystem::is_read_only(file) => {
@@ -76,7 +79,7 @@ pub(crate) fn explain(file: &Path, read_only: bool, error: Error) -> Error {
 
 /// The error for a store that cannot be opened for reading.
 fn explain_reading(file: &Path, has_access: impl Fn(&Path, Access) -> bool) -> Error {
-    let refused = existing_files(file).find(|path| !has_access(path, Access::READ_OK));
+    let refused = existing_files(file).find(|path| !has_access(path, Access::Read));
     refused.map_or_else(|| Error::NoIndex(file.to_owned()), Error::NotReadable)
 }
 
@@ -99,11 +102,9 @@ fn explain_with(file: &Path, error: Error, has_access: impl Fn(&Path, Access) ->
         return error;
     };
     let folder = file.parent().unwrap_or(file);
-    let needed = Access::READ_OK | Access::WRITE_OK;
-    if let Some(refused) = existing_files(file).find(|path| !has_access(path, needed)) {
+    if let Some(refused) = existing_files(file).find(|path| !has_access(path, Access::ReadWrite)) {
         Error::NotWritable(refused)
-    } else if !has_access(folder, Access::WRITE_OK) || extended_code(*code) == ffi::SQLITE_READONLY_DIRECTORY
-    {
+    } else if !has_access(folder, Access::Write) || extended_code(*code) == ffi::SQLITE_READONLY_DIRECTORY {
         Error::NotWritable(folder.to_owned())
     } else if code.code == ErrorCode::CannotOpen {
         Error::CannotOpen {

@@ -6,7 +6,7 @@ use rusqlite::{
     Connection, MAIN_DB, OptionalExtension, Transaction, TransactionBehavior, wal::CheckpointMode,
 };
 
-use crate::{Error, epoch, lock_holders};
+use crate::{Error, epoch, system::lock_holders};
 
 /// `ESKR` in ASCII, the file's `application_id`.
 const APPLICATION_ID: i32 = 0x4553_4B52;
@@ -99,6 +99,12 @@ pub(crate) fn migrate(
     // A program that has the old tables open would fail from now on.
     if is_upgrade && let Some(others) = lock_holders::other_programs(path) {
         return Err(Error::InUse(others));
+    }
+    if is_upgrade && !lock_holders::ARE_KNOWN {
+        tracing::warn!(
+            "upgrading the store; this system does not show who else has it open, so restart any older program \
+             that uses it"
+        );
     }
     for (schema, version) in outdated {
         upgrade(&tx, schema, version)?;

@@ -4,9 +4,8 @@
 //! full: SQLite then refuses statements that need new pages, and accepts those that reuse free ones.
 
 use rusqlite::Connection;
-use rustix::fs::statvfs;
 
-use crate::{Error, Options, filesystem, options::PAGE_SIZE, shared::Shared};
+use crate::{Error, Options, filesystem, options::PAGE_SIZE, shared::Shared, system};
 
 /// The largest default reserve.
 const RESERVE: u64 = 64 << 20;
@@ -52,16 +51,13 @@ impl Growth {
 
 /// Returns `true` if the disk has less free space than the reserve and the log need together.
 pub(crate) fn is_low(shared: &Shared) -> bool {
-    let Ok(disk) = statvfs(&shared.location.path) else {
+    let Ok(disk) = system::disk(&shared.location.path) else {
         return false;
     };
-    let reserve = shared
-        .options
-        .disk_reserve
-        .unwrap_or(RESERVE.min(disk.f_blocks * disk.f_frsize / 8));
+    let reserve = shared.options.disk_reserve.unwrap_or(RESERVE.min(disk.total / 8));
     let log = shared.counters.wal_pages.get() * u64::from(PAGE_SIZE);
     // Some file systems do not tell their size.
-    disk.f_blocks > 0 && disk.f_bavail * disk.f_frsize < reserve.saturating_add(log)
+    disk.total > 0 && disk.free < reserve.saturating_add(log)
 }
 
 /// Fails if the file system is read-only, or has too little space to store more.

@@ -18,10 +18,13 @@ use std::{
 };
 
 use rusqlite::{MAIN_DB, config::DbConfig, wal::CheckpointMode};
-use rustix::fs::statvfs;
 
 use crate::{
-    Error, Options, lock_holders, log_mark, open::WriterConnection, options::PAGE_SIZE, shared::Shared,
+    Error, Options, log_mark,
+    open::WriterConnection,
+    options::PAGE_SIZE,
+    shared::Shared,
+    system::{self, lock_holders},
     wal::copier::Copier,
 };
 
@@ -228,7 +231,7 @@ fn long_limit(shared: &Shared) -> Option<u64> {
     if !shared.wants_long_log.load(Ordering::Relaxed) || lock_holders::others(path).is_some() {
         return None;
     }
-    let free = statvfs(path).map_or(0, |disk| disk.f_bavail * disk.f_frsize);
+    let free = system::disk(path).map_or(0, |disk| disk.free);
     Some((log_mark::size(path) / 16).min(free / 4).min(LONG_LIMIT) / u64::from(PAGE_SIZE))
 }
 

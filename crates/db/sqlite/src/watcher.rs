@@ -14,10 +14,10 @@ use rusqlite::Connection;
 
 use crate::{
     Error,
-    file_changes::{Change, FileChanges},
     open::open_reader,
     savepoint::data_version,
     shared::Shared,
+    system::file_changes::{Change, FileChanges},
     wakes,
     watcher_thread::Report,
 };

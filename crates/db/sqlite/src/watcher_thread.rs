@@ -10,7 +10,7 @@ use std::{
 
 use tokio::sync::watch;
 
-use crate::{Error, file_changes::FileChanges};
+use crate::{Error, system::file_changes::FileChanges};
 
 #[derive(Default)]
 pub(crate) struct WatcherThread {

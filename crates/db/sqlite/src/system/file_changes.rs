@@ -12,7 +12,7 @@ use std::{
 
 /// The reason why a wait ended.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-#[cfg_attr(not(target_os = "linux"), allow(dead_code))]
+#[cfg_attr(not(all(target_os = "linux", not(esker_portable))), allow(dead_code))]
 pub(crate) enum Change {
     /// The write-ahead log was written.
     Log,
@@ -23,7 +23,7 @@ pub(crate) enum Change {
 }
 
 pub(crate) enum FileChanges {
-    #[cfg(target_os = "linux")]
+    #[cfg(all(target_os = "linux", not(esker_portable)))]
     Inotify(inotify::Inotify),
     Timer(Timer),
 }
@@ -31,7 +31,7 @@ pub(crate) enum FileChanges {
 impl FileChanges {
     /// Notifies of all changes from now on.
     pub(crate) fn new(database: &Path, inotify: bool) -> io::Result<Self> {
-        #[cfg(target_os = "linux")]
+        #[cfg(all(target_os = "linux", not(esker_portable)))]
         if inotify {
             match inotify::Inotify::new(database) {
                 // Common on a host where many programs watch files.
@@ -53,7 +53,7 @@ impl FileChanges {
     /// Waits for a change, for [`stop`](Self::stop), or for `timeout`.
     pub(crate) fn wait(&self, timeout: Duration) -> io::Result<Change> {
         match self {
-            #[cfg(target_os = "linux")]
+            #[cfg(all(target_os = "linux", not(esker_portable)))]
             Self::Inotify(inotify) => inotify.wait(timeout),
             Self::Timer(timer) => {
                 timer.wait(timeout);
@@ -65,7 +65,7 @@ impl FileChanges {
     /// Ends this wait and all later ones.
     pub(crate) fn stop(&self) {
         match self {
-            #[cfg(target_os = "linux")]
+            #[cfg(all(target_os = "linux", not(esker_portable)))]
             Self::Inotify(inotify) => inotify.stop(),
             Self::Timer(timer) => timer.stop(),
         }
@@ -94,7 +94,7 @@ impl Timer {
     }
 }
 
-#[cfg(target_os = "linux")]
+#[cfg(all(target_os = "linux", not(esker_portable)))]
 mod inotify {
     //! Notifications from Linux, for the changes of every process.
 

@@ -1,15 +1,18 @@
 //! The processes that hold SQLite's locks on a store, for messages that name them. Only Linux tells.
 
 use std::{
-    fs::{self, File, Metadata},
+    fs::{self, File},
     io::Read as _,
     ops::RangeInclusive,
-    os::unix::fs::MetadataExt as _,
     path::Path,
     process,
 };
 
+use super::file_id;
 use crate::files::index_path;
+
+/// Whether the system lists its locks. If it does not, no function here finds a process.
+pub(crate) const ARE_KNOWN: bool = cfg!(all(target_os = "linux", not(esker_portable)));
 
 /// The bytes of the log's index that readers lock, as SQLite's file format defines them.
 const READ_LOCKS: RangeInclusive<u64> = 123..=127;
@@ -41,7 +44,7 @@ pub(crate) fn other_programs(database: &Path) -> Option<String> {
 
 /// Returns `true` only if the system confirms it. It does not show the program of another user's process.
 fn runs_this_program(pid: u32) -> bool {
-    let program = |pid: u32| fs::metadata(format!("/proc/{pid}/exe")).map(|program| id(&program));
+    let program = |pid: u32| fs::metadata(format!("/proc/{pid}/exe")).map(|program| file_id(&program));
     matches!((program(pid), program(process::id())), (Ok(other), Ok(own)) if other == own)
 }
 
@@ -51,9 +54,9 @@ pub(crate) fn others(database: &Path) -> Option<String> {
     (!others.is_empty()).then(|| describe(&others))
 }
 
-/// Returns `true` if a process has the database open.
+/// Returns `true` if a process has the database open, or may have.
 pub(crate) fn has_any(database: &Path) -> bool {
-    !holders(database, &CONNECTION_LOCKS).is_empty()
+    !ARE_KNOWN || !holders(database, &CONNECTION_LOCKS).is_empty()
 }
 
 /// Names the other processes that have the database open, but not the log beside it. They have opened the file by another name,
@@ -74,10 +77,6 @@ fn other_holders(database: &Path) -> Vec<u32> {
     others
 }
 
-fn id(file: &Metadata) -> (u64, u64) {
-    (file.dev(), file.ino())
-}
-
 /// The processes that have a shared lock on some of these bytes, each once.
 fn holders(file: &Path, bytes: &RangeInclusive<u64>) -> Vec<u32> {
     let Ok(file) = fs::metadata(file) else {
@@ -86,7 +85,7 @@ fn holders(file: &Path, bytes: &RangeInclusive<u64>) -> Vec<u32> {
     let locks = system_locks();
     let mut holders: Vec<u32> = locks
         .lines()
-        .filter_map(|lock| holder(lock, file.ino(), bytes))
+        .filter_map(|lock| holder(lock, file_id(&file).1, bytes))
         .collect();
     holders.sort_unstable();
     holders.dedup();
@@ -100,7 +99,7 @@ fn holders(file: &Path, bytes: &RangeInclusive<u64>) -> Vec<u32> {
 fn system_locks() -> String {
     let mut locks = Vec::new();
     let mut page = vec![0; 64 << 10];
-    if let Ok(mut file) = File::open("/proc/locks") {
+    if ARE_KNOWN && let Ok(mut file) = File::open("/proc/locks") {
         while let Ok(length @ 1..) = file.read(&mut page) {
             locks.extend_from_slice(&page[..length]);
         }
@@ -138,7 +137,7 @@ fn describe(pids: &[u32]) -> String {
     names.join(", ")
 }
 
-#[cfg(test)]
+#[cfg(all(test, target_os = "linux"))]
 mod tests {
     use super::{READ_LOCKS, holder, runs_this_program};
 

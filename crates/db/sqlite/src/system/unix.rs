@@ -1,0 +1,52 @@
+//! The calls that Linux and macOS share.
+
+pub(crate) use std::fs::canonicalize;
+use std::{
+    fs::{File, Metadata},
+    io,
+    os::unix::fs::MetadataExt as _,
+    path::Path,
+};
+
+use rustix::fs::{Access as Mode, CWD, RenameFlags, StatVfsMountFlags, access, renameat_with, statvfs};
+
+use super::{Access, Disk};
+
+/// The file system that has this path. Fails if the path does not exist.
+pub fn disk(path: &Path) -> io::Result<Disk> {
+    let found = statvfs(path)?;
+    Ok(Disk {
+        total: found.f_blocks.saturating_mul(found.f_frsize),
+        free: found.f_bavail.saturating_mul(found.f_frsize),
+        is_read_only: found.f_flag.contains(StatVfsMountFlags::RDONLY),
+    })
+}
+
+/// The device and the inode of a file.
+pub(crate) fn file_id(file: &Metadata) -> (u64, u64) {
+    (file.dev(), file.ino())
+}
+
+pub(crate) fn has_access(path: &Path, wanted: Access) -> bool {
+    let mode = match wanted {
+        Access::Read => Mode::READ_OK,
+        Access::Write => Mode::WRITE_OK,
+        Access::ReadWrite => Mode::READ_OK | Mode::WRITE_OK,
+    };
+    access(path, mode).is_ok()
+}
+
+pub(super) fn rename_exclusively(from: &Path, to: &Path) -> io::Result<()> {
+    Ok(renameat_with(CWD, from, CWD, to, RenameFlags::NOREPLACE)?)
+}
+
+/// Opens a file only to flush it. On macOS, the standard library flushes with `F_FULLFSYNC`.
+pub(crate) fn open_for_flush(file: &Path) -> io::Result<File> {
+    File::open(file)
+}
+
+/// Makes the name of a new or renamed file durable.
+pub(crate) fn flush_name(file: &Path) -> io::Result<()> {
+    let folder = file.parent().filter(|folder| !folder.as_os_str().is_empty());
+    File::open(folder.unwrap_or(Path::new(".")))?.sync_all()
+}

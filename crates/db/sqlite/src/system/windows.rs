@@ -1,0 +1,68 @@
+//! The calls of Windows. Its locks belong to a handle, so closing another handle of the file drops none.
+
+use std::{
+    fs::{self, File, Metadata, OpenOptions},
+    io,
+    path::{Component, Path, Prefix},
+};
+
+pub(crate) use dunce::canonicalize;
+
+use super::{Access, Disk};
+
+/// The file system that has this path. Fails if the path does not exist.
+pub fn disk(path: &Path) -> io::Result<Disk> {
+    fs::metadata(path)?;
+    let found = fs4::statvfs(path)?;
+    Ok(Disk {
+        total: found.total_space(),
+        free: found.available_space(),
+        is_read_only: false,
+    })
+}
+
+/// The same for all files: Windows lets nobody remove or replace a file that SQLite has open.
+pub(crate) fn file_id(_file: &Metadata) -> (u64, u64) {
+    (0, 0)
+}
+
+/// A folder always counts as accessible, because only creating a file in it would tell.
+pub(crate) fn has_access(path: &Path, wanted: Access) -> bool {
+    let mut options = OpenOptions::new();
+    options
+        .read(wanted != Access::Write)
+        .write(wanted != Access::Read);
+    path.is_dir() || options.open(path).is_ok()
+}
+
+/// Creates an empty file, and fails if it exists. It inherits the access rights of its folder (DB-04).
+pub(crate) fn create_private(path: &Path) -> io::Result<()> {
+    File::create_new(path).map(drop)
+}
+
+/// The name of the network file system that has this path, or `None` for a local one.
+pub(crate) fn network_file_system(path: &Path) -> io::Result<Option<&'static str>> {
+    // A mapped drive resolves to its share.
+    let real = fs::canonicalize(path).or_else(|_| fs::metadata(path).map(|_| path.to_owned()))?;
+    let Some(Component::Prefix(prefix)) = real.components().next() else {
+        return Ok(None);
+    };
+    Ok(matches!(prefix.kind(), Prefix::UNC(..) | Prefix::VerbatimUNC(..)).then_some("SMB"))
+}
+
+pub(super) fn rename_exclusively(from: &Path, to: &Path) -> io::Result<()> {
+    fs::hard_link(from, to)?;
+    // The file has its name, even if a virus scanner still holds the old one.
+    let _ = fs::remove_file(from);
+    Ok(())
+}
+
+/// Opens a file only to flush it. `FlushFileBuffers` needs write access.
+pub(crate) fn open_for_flush(file: &Path) -> io::Result<File> {
+    OpenOptions::new().write(true).open(file)
+}
+
+/// Makes the name of a new or renamed file durable. A flush includes the file's metadata.
+pub(crate) fn flush_name(file: &Path) -> io::Result<()> {
+    open_for_flush(file)?.sync_all()
+}
