@@ -10,16 +10,17 @@ use std::{
 
 use deadpool::managed::{PoolError, QueueMode};
 use deadpool_postgres::ClientWrapper;
-use esker_db_api::{Channel, Clock, Outcome};
+use esker_db_api::{Backoff, Channel, Clock, Outcome};
 use futures_util::future::join3;
 use tokio::{
     runtime::Handle,
     sync::{OwnedSemaphorePermit, Semaphore},
     task::JoinHandle,
-    time::{Instant, timeout, timeout_at},
+    time::{Instant, sleep, timeout, timeout_at},
 };
 use tokio_postgres::{
     Row,
+    error::SqlState,
     types::{ToSql, Type},
 };
 
@@ -30,7 +31,9 @@ use crate::{
     pool::{Manager, Object, Pool},
     sessions::{Ready, Sessions},
     stats::Counters,
+    switch_over::{self, SwitchOver},
     target::Target,
+    timeouts::{self, Scope},
     tls::Connector,
 };
 
@@ -80,8 +83,9 @@ impl Connections {
     }
 
     fn new(target: &Target, options: &Options, stats: Arc<Counters>, sessions: Option<Sessions>) -> Self {
+        let manager = Manager::new(target.clone(), sessions.is_some(), options.operation_timeout);
         // The connection that was used last has its statements prepared.
-        let pool = Pool::builder(Manager::new(target.clone(), sessions.is_some()))
+        let pool = Pool::builder(manager)
             .max_size(options.pool_size)
             .queue_mode(QueueMode::Lifo)
             .build()
@@ -146,7 +150,30 @@ impl Connections {
     /// Takes a connection out of the pool for good, for a statement without a time limit. The pool makes another in its
     /// place.
     pub(crate) async fn own_connection(&self) -> Result<ClientWrapper, Error> {
-        Ok(Object::take(self.connection().await?).client)
+        let client = Object::take(self.connection().await?).client;
+        if self.sessions.is_some() {
+            let lift = timeouts::lift(Scope::Session);
+            self.in_time(async { Ok(client.batch_execute(&lift).await?) })
+                .await?;
+        }
+        Ok(client)
+    }
+
+    pub(crate) fn switch_over(&self) -> &SwitchOver {
+        &self.pool.manager().switch_over
+    }
+
+    /// Returns `true` if the pool's next connection answers that it cannot write.
+    pub(crate) async fn is_read_only(&self) -> bool {
+        let deadline = self.deadline();
+        let Ok(connection) = self.planned(Planner::Any, deadline).await else {
+            return false;
+        };
+        if let Ok(Ok(answer)) = timeout_at(deadline, switch_over::is_read_only(&connection)).await {
+            return answer;
+        }
+        drop(Object::take(connection));
+        false
     }
 
     /// Runs a statement that no transaction may contain. It takes as long as it takes, on a connection of its own.
@@ -180,14 +207,24 @@ impl Connections {
     }
 
     async fn planned(&self, planner: Planner, deadline: Instant) -> Result<Object, Error> {
-        match timeout_at(deadline, self.pool.get()).await {
-            Ok(Ok(mut connection)) => {
-                connection.plan(planner);
-                Ok(connection)
+        let mut backoff = Backoff::new(Duration::from_millis(20), Duration::from_secs(1));
+        loop {
+            let error = match timeout_at(deadline, self.pool.get()).await {
+                Ok(Ok(mut connection)) => {
+                    connection.plan(planner);
+                    return Ok(connection);
+                }
+                Ok(Err(PoolError::Backend(error))) => error,
+                Ok(Err(PoolError::Closed)) => return Err(Error::Closed),
+                Ok(Err(_)) | Err(_) => return Err(self.timed_out(Phase::BeforeCommit)),
+            };
+            // The server may allow fewer connections than the pool does. One in use will come back (DB-15).
+            let is_full = error.code() == Some(&SqlState::TOO_MANY_CONNECTIONS);
+            let pause = backoff.pause();
+            if !is_full || self.pool.status().size == 0 || Instant::now() + pause >= deadline {
+                return Err(error);
             }
-            Ok(Err(PoolError::Backend(error))) => Err(error),
-            Ok(Err(PoolError::Closed)) => Err(Error::Closed),
-            Ok(Err(_)) | Err(_) => Err(self.timed_out(Phase::BeforeCommit)),
+            sleep(pause).await;
         }
     }
 
@@ -309,7 +346,7 @@ impl Connections {
             return Box::pin(self.run_after(begin, connection, template, parameters, deadline, phase)).await;
         }
         match self.query(&connection, template, parameters, deadline).await {
-            Some(answer) => answer.map_err(|error| failed(connection, error, phase)),
+            Some(answer) => answer.map_err(|error| self.failed(connection, error, phase)),
             None => Err(self.give_up(connection, phase)),
         }
     }
@@ -326,11 +363,12 @@ impl Connections {
     ) -> Result<Vec<Row>, Error> {
         let ready = match timeout_at(deadline, self.prepare(&connection, template, parameters)).await {
             Ok(Ok(ready)) => ready,
-            Ok(Err(error)) => return Err(failed(connection, error, Phase::BeforeCommit)),
+            Ok(Err(error)) => return Err(self.failed(connection, error, Phase::BeforeCommit)),
             Err(_) => return Err(self.give_up(connection, Phase::BeforeCommit)),
         };
+        let begin = format!("{begin}{}", connection.timeouts);
         let (_, rows, end) = join3(
-            timeout_at(deadline, connection.batch_execute(begin)),
+            timeout_at(deadline, connection.batch_execute(&begin)),
             self.send(&connection, &ready, parameters, deadline),
             timeout_at(deadline, connection.batch_execute("COMMIT")),
         )
@@ -339,7 +377,7 @@ impl Connections {
             return Err(self.give_up(connection, phase));
         };
         rows.and_then(|rows| end.map(|()| rows))
-            .map_err(|error| failed(connection, error, phase))
+            .map_err(|error| self.failed(connection, error, phase))
     }
 
     /// Runs a statement on this connection; `None` if the deadline passes.
@@ -399,6 +437,18 @@ impl Connections {
         self.timed_out(phase)
     }
 
+    /// The error of a statement. A lost connection leaves the pool now, because the driver may notice the
+    /// loss only later.
+    fn failed(&self, connection: Object, error: tokio_postgres::Error, phase: Phase) -> Error {
+        let error = Error::statement(error, phase);
+        if error.is_lost_connection() {
+            drop(Object::take(connection));
+        } else if error.code() == Some(&SqlState::READ_ONLY_SQL_TRANSACTION) {
+            self.switch_over().suspect();
+        }
+        error
+    }
+
     fn timed_out(&self, phase: Phase) -> Error {
         let outcome = match phase {
             Phase::BeforeCommit => Outcome::Aborted,
@@ -420,12 +470,22 @@ impl Connections {
         let this = self.clone();
         self.runtime.spawn(async move {
             let _permit = permit;
-            let ended = timeout(this.timeout, connection.batch_execute("ROLLBACK")).await;
+            let ended = timeout(
+                this.timeout,
+                switch_over::is_read_only_after("ROLLBACK", &connection),
+            )
+            .await;
             match ended {
-                Ok(Ok(())) => Ok(()),
+                Ok(Ok(is_read_only)) => {
+                    // The handle does not see the errors of the caller's own statements.
+                    if is_read_only {
+                        this.switch_over().suspect();
+                    }
+                    Ok(())
+                }
                 Ok(Err(error)) => {
                     drop(Object::take(connection));
-                    Err(Error::statement(error, Phase::BeforeCommit))
+                    Err(error)
                 }
                 Err(_) => Err(this.give_up(connection, Phase::BeforeCommit)),
             }
@@ -437,13 +497,4 @@ impl Connections {
         self.waits.close();
         self.pool.close();
     }
-}
-
-/// The error of a statement. A lost connection leaves the pool now, because the driver may notice the loss only later.
-fn failed(connection: Object, error: tokio_postgres::Error, phase: Phase) -> Error {
-    let error = Error::statement(error, phase);
-    if error.is_lost_connection() {
-        drop(Object::take(connection));
-    }
-    error
 }

@@ -19,6 +19,7 @@ use crate::{
     schema,
     shared::Shared,
     stats::Counters,
+    switch_over,
     target::Target,
     vacuum,
 };
@@ -72,6 +73,8 @@ impl Database {
             shared.stats.clone(),
             stop.clone(),
         ));
+        let following = switch_over::follow(shared.connections.clone(), main, shared.options.heartbeat);
+        runtime.spawn(stop.clone().run_until_cancelled_owned(following));
         runtime.spawn(shared.wakes.clone().run(stop.clone()));
         runtime.spawn(shared.commits.clone().run(stop.clone()));
         runtime.spawn(vacuum::run(

@@ -3,7 +3,7 @@
 use std::{sync::Arc, time::Duration};
 
 use esker_db_api::Outcome;
-use tokio_postgres::error::{Severity, SqlState};
+use tokio_postgres::error::{DbError, Severity, SqlState};
 
 use crate::tls;
 
@@ -229,6 +229,12 @@ fn is_certain(error: &tokio_postgres::Error) -> bool {
     })
 }
 
+/// Tells whether `CREATE SCHEMA` was denied. A denied connection has the same words, but is fatal.
+fn is_schema_denied(error: &DbError) -> bool {
+    error.parsed_severity() == Some(Severity::Error)
+        && error.message().starts_with("permission denied for database")
+}
+
 /// The text of the driver's error. The driver's own is only "db error" for what the server reports.
 pub(crate) fn text(error: &tokio_postgres::Error) -> String {
     if let Some(cause) = tls::cause(error) {
@@ -237,6 +243,11 @@ pub(crate) fn text(error: &tokio_postgres::Error) -> String {
     match error.as_db_error() {
         Some(db) if *db.code() == SqlState::READ_ONLY_SQL_TRANSACTION => format!(
             "{} (25006); if the server is a standby, list all servers in the URL, with target_session_attrs=read-write",
+            db.message()
+        ),
+        Some(db) if is_schema_denied(db) => format!(
+            "{} (42501); grant this role CREATE on the database, or create the store's schema for it, for \
+             example with `CREATE SCHEMA esker AUTHORIZATION role_name`",
             db.message()
         ),
         Some(db) => match db.detail() {

@@ -14,7 +14,7 @@ use tokio::{
 };
 use tokio_postgres::{AsyncMessage, Client, Notification, types::Type};
 
-use crate::{Error, shared::Shared, target::Target};
+use crate::{Error, shared::Shared, switch_over, target::Target, timeouts};
 
 /// The way in which wakes of other processes arrive.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -140,6 +140,7 @@ impl Task {
         ready: oneshot::Sender<Result<(), Error>>,
     ) {
         let stop = self.shared.stop.clone();
+        let mut moves = self.shared.connections.switch_over().generations();
         let work = async {
             let mut session = match self.connect().await {
                 Ok(session) => session,
@@ -151,8 +152,8 @@ impl Task {
             let _gone = ready.send(Ok(()));
             loop {
                 match session.take() {
-                    Some(session) => self.serve(session, &mut requests).await,
-                    None => self.poll(&mut requests).await,
+                    Some(session) => self.serve(session, &mut requests, &mut moves).await,
+                    None => self.poll(&mut requests, &mut moves).await,
                 }
                 session = self.reconnect(&mut requests).await;
                 self.shared.stats.reconnects.increment();
@@ -172,7 +173,11 @@ impl Task {
         let connections = &self.shared.connections;
         let recovery = connections.read("SELECT pg_is_in_recovery()", &[]).await?;
         let is_standby = recovery.first().is_some_and(|row| row.get(0));
-        self.shared.is_standby.store(is_standby, Relaxed);
+        let was_standby = self.shared.is_standby.swap(is_standby, Relaxed);
+        if is_standby != was_standby {
+            // The pool may have connections to both servers.
+            connections.switch_over().suspect();
+        }
         if is_standby {
             self.mode.send_replace(WakeMode::Polling);
             return Ok(None);
@@ -216,6 +221,9 @@ impl Task {
             );
             return Ok(None);
         }
+        // A notification has arrived, so no other client shares this session.
+        let stay_open = async { Ok(session.client.batch_execute(timeouts::STAY_OPEN).await?) };
+        connections.in_time(stay_open).await?;
         self.forget_unused();
         connections.in_time(session.listen(self.channels.names())).await?;
         self.mode.send_replace(WakeMode::Listening);
@@ -263,13 +271,19 @@ impl Task {
         }
     }
 
-    /// Listens to the requested channels until the connection ends or does not answer.
-    async fn serve(&self, mut session: Session, requests: &mut mpsc::Receiver<ListenRequest>) {
+    /// Listens to the requested channels until the connection ends or does not answer, or the primary moves.
+    async fn serve(
+        &self,
+        mut session: Session,
+        requests: &mut mpsc::Receiver<ListenRequest>,
+        moves: &mut watch::Receiver<u64>,
+    ) {
         let heartbeat = self.shared.options.heartbeat;
         let mut beats = interval(heartbeat);
         beats.reset();
         loop {
             tokio::select! {
+                _ = moves.changed() => return,
                 _ = &mut session.ended => return tracing::warn!("the listening connection was lost"),
                 Some(request) = requests.recv() => {
                     let mut all = vec![request];
@@ -295,11 +309,11 @@ impl Task {
                 _ = beats.tick() => {
                     let beat = async {
                         session.unlisten(self.forget_unused()).await?;
-                        session.client.check_connection().await?;
-                        Ok::<_, Error>(())
+                        self.is_left_behind(&session).await
                     };
                     match timeout(heartbeat, beat).await {
-                        Ok(Ok(())) => {}
+                        Ok(Ok(false)) => {}
+                        Ok(Ok(true)) => return self.shared.connections.switch_over().suspect(),
                         Ok(Err(error)) => return tracing::warn!(%error, "the listening connection failed"),
                         Err(_) => return tracing::warn!("the listening connection is not responding"),
                     }
@@ -308,8 +322,14 @@ impl Task {
         }
     }
 
+    /// Returns `true` if the session is on a former primary. The pool may have left that server already.
+    async fn is_left_behind(&self, session: &Session) -> Result<bool, Error> {
+        Ok(switch_over::is_read_only(&session.client).await?
+            && switch_over::is_writable(&self.shared.connections, &self.target).await)
+    }
+
     /// Wakes every listener at each poll interval, until it is time to try to listen again.
-    async fn poll(&self, requests: &mut mpsc::Receiver<ListenRequest>) {
+    async fn poll(&self, requests: &mut mpsc::Receiver<ListenRequest>, moves: &mut watch::Receiver<u64>) {
         let mut beats = interval(self.shared.options.poll_interval);
         let until = sleep(if self.shared.is_standby.load(Relaxed) {
             POLLING_A_STANDBY
@@ -319,6 +339,7 @@ impl Task {
         tokio::pin!(until);
         loop {
             tokio::select! {
+                _ = moves.changed() => return,
                 () = &mut until => return,
                 _ = beats.tick() => {
                     self.shared.stats.polls.increment();

@@ -1,12 +1,17 @@
 //! Makes the connections of the pool.
 
-use std::ops::Deref;
+use std::{ops::Deref, time::Duration};
 
 use deadpool::managed::{self, Metrics, RecycleError, RecycleResult};
 use deadpool_postgres::ClientWrapper;
 use futures_util::FutureExt as _;
 
-use crate::{Error, Planner, target::Target};
+use crate::{
+    Error, Planner,
+    switch_over::SwitchOver,
+    target::Target,
+    timeouts::{self, Scope},
+};
 
 /// All statements expect this level, whatever the database's default is (CX-13). Behind a pooler, each transaction names it.
 const ISOLATION: &str = r"default_transaction_isolation=read\ committed";
@@ -22,6 +27,9 @@ pub(crate) type Object = managed::Object<Manager>;
 pub(crate) struct Connection {
     pub(crate) client: ClientWrapper,
     planner: Planner,
+    /// The statements that follow each `BEGIN` behind a pooler, where the session cannot keep settings.
+    pub(crate) timeouts: String,
+    generation: u64,
 }
 
 impl Connection {
@@ -46,18 +54,37 @@ pub(crate) struct Manager {
     target: Target,
     /// The mark that each session must have ([`sessions`](crate::sessions)).
     mark: Option<String>,
+    operation_timeout: Duration,
+    pub(crate) switch_over: SwitchOver,
 }
 
 impl Manager {
     /// With `marks`, a connection that leads to a pooler fails.
-    pub(crate) fn new(mut target: Target, marks: bool) -> Self {
+    pub(crate) fn new(mut target: Target, marks: bool, operation_timeout: Duration) -> Self {
         let mark = marks.then(|| format!("{:016x}", fastrand::u64(..)));
         if let Some(mark) = &mark {
             target = target
                 .with_setting(&format!("esker.session={mark}"))
                 .with_setting(ISOLATION);
         }
-        Self { target, mark }
+        Self {
+            target,
+            mark,
+            operation_timeout,
+            switch_over: SwitchOver::default(),
+        }
+    }
+
+    /// Adjusts the timeouts of a new session. Returns the statements that each transaction needs instead.
+    async fn set_timeouts(&self, client: &ClientWrapper) -> Result<String, tokio_postgres::Error> {
+        if self.mark.is_none() {
+            return timeouts::raise(client, self.operation_timeout, Scope::Transaction).await;
+        }
+        let raise = timeouts::raise(client, self.operation_timeout, Scope::Session).await?;
+        client
+            .batch_execute(&format!("{raise}; {}", timeouts::STAY_OPEN))
+            .await?;
+        Ok(String::new())
     }
 }
 
@@ -66,6 +93,7 @@ impl managed::Manager for Manager {
     type Error = Error;
 
     async fn create(&self) -> Result<Connection, Error> {
+        let generation = self.switch_over.generation();
         let (client, connection) = Box::pin(self.target.connect()).await?;
         let driving = tokio::spawn(async move {
             if let Err(error) = connection.await {
@@ -80,6 +108,10 @@ impl managed::Manager for Manager {
             }
         }
         Ok(Connection {
+            timeouts: Box::pin(self.set_timeouts(&client))
+                .await
+                .map_err(Error::connect)?,
+            generation,
             client,
             planner: Planner::Usual,
         })
@@ -88,6 +120,8 @@ impl managed::Manager for Manager {
     async fn recycle(&self, client: &mut Connection, _: &Metrics) -> RecycleResult<Error> {
         if client.is_closed() {
             Err(RecycleError::message("the connection is closed"))
+        } else if client.generation != self.switch_over.generation() {
+            Err(RecycleError::message("the primary has moved"))
         } else {
             Ok(())
         }

@@ -3,9 +3,15 @@
 use std::time::Duration;
 
 use tokio::time::{Instant, sleep, timeout, timeout_at};
-use tokio_postgres::{Client, types::Type};
+use tokio_postgres::types::Type;
 
-use crate::{DeferredIndex, Error, connections::Connections, error::Phase};
+use crate::{
+    DeferredIndex, Error,
+    connections::Connections,
+    error::Phase,
+    pool::Connection,
+    timeouts::{self, Scope},
+};
 
 /// The tables of one component. Scripts name the schema as `{schema}`. They run inside a transaction and must not end it.
 #[derive(Debug, Clone, Copy)]
@@ -104,7 +110,7 @@ fn check_server(number: i32, version: &str) -> Result<(), Error> {
 
 struct Migration<'m> {
     connections: &'m Connections,
-    client: &'m Client,
+    client: &'m Connection,
     schemas: &'m [Schema],
 }
 
@@ -123,7 +129,12 @@ impl Migration<'_> {
         }
         // This isolation shows the changes that were committed while the transaction waited for the lock.
         let begin = "BEGIN ISOLATION LEVEL READ COMMITTED";
-        self.client.batch_execute(begin).await?;
+        let begin = format!(
+            "{begin}{}; {}",
+            self.client.timeouts,
+            timeouts::lift(Scope::Transaction)
+        );
+        self.client.batch_execute(&begin).await?;
         let name = self.connections.schema();
         if let Err(error) = self.client.query_typed(LOCK, &[(&name, Type::TEXT)]).await {
             self.client.batch_execute("ROLLBACK").await?;

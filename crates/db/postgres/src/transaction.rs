@@ -40,6 +40,7 @@ impl HeldTransaction {
     ) -> Result<Self, Error> {
         let deadline = shared.connections.deadline();
         let connection = shared.connections.connection_by(deadline).await?;
+        let begin = format!("BEGIN {mode}{}", connection.timeouts);
         let mut transaction = Self {
             shared: shared.clone(),
             connection: Some(connection),
@@ -52,7 +53,7 @@ impl HeldTransaction {
             .idle_transaction
             .as_millis()
             .clamp(1, i32::MAX as u128);
-        let sql = format!("BEGIN {mode}; SET LOCAL idle_in_transaction_session_timeout = {idle}");
+        let sql = format!("{begin}; SET LOCAL idle_in_transaction_session_timeout = {idle}");
         let begun = timeout_at(deadline, transaction.client()?.batch_execute(&sql)).await;
         match begun {
             Ok(Ok(())) => Ok(transaction),

@@ -10,5 +10,6 @@ mod held;
 mod listening;
 mod schemas;
 mod sessions;
+mod settings;
 mod support;
 mod tls;

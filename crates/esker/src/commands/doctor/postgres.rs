@@ -25,6 +25,9 @@ const SETTINGS: &str = "SELECT name, setting, clock_timestamp() FROM (SELECT nam
     UNION ALL SELECT 'denied_table', min(c.relname::text) FROM pg_class c JOIN pg_namespace n ON n.oid = c.relnamespace \
     WHERE n.nspname = $1 AND c.relkind = 'r' AND NOT (has_schema_privilege(n.oid, 'USAGE') AND has_table_privilege(c.oid, 'SELECT') \
     AND (c.relname = 'schema' OR has_table_privilege(c.oid, 'INSERT, UPDATE, DELETE'))) \
+    UNION ALL SELECT 'connection_limit', least(nullif(rolconnlimit, -1), nullif(datconnlimit, -1))::text \
+    FROM pg_roles, pg_database WHERE rolname = session_user AND NOT rolsuper \
+    AND datname = current_database() \
     UNION ALL SELECT 'sessions', sum(numbackends)::text FROM pg_stat_database) AS found";
 
 const GIB: u64 = 1 << 30;
@@ -219,6 +222,14 @@ impl Server {
         let usable = self.number("max_connections").saturating_sub(reserved);
         // One more than the pool listens.
         let (used, needed) = (self.number("sessions"), self.pool_size as u64 + 1);
+        let limit = self.number("connection_limit");
+        if (1..needed).contains(&limit) {
+            return CONNECTIONS
+                .warning(format!(
+                    "the role or database allows {limit}, and a relay needs up to {needed}"
+                ))
+                .remedy("raise its `CONNECTION LIMIT`, or lower `?pool_size=` in `store`");
+        }
         let found = format!("{used} of {usable} are in use, and a relay needs up to {needed}");
         if used + needed <= usable {
             return CONNECTIONS.ok(found);
@@ -262,7 +273,11 @@ mod tests {
             ("max_wal_size", log),
             ("checkpoint_timeout", seconds),
         ];
-        let server = Server {
+        server(settings).sizing().to_string()
+    }
+
+    fn server<const N: usize>(settings: [(&str, u64); N]) -> Server {
+        Server {
             settings: settings
                 .map(|(name, value)| (name.to_owned(), value.to_string()))
                 .into(),
@@ -270,8 +285,15 @@ mod tests {
             is_standby: false,
             wakes: WakeMode::Listening,
             pool_size: 1,
-        };
-        server.sizing().to_string()
+        }
+    }
+
+    #[test]
+    fn relay_78_a_connection_limit_below_the_pool_is_reported() {
+        for (limit, status) in [(0, "ok"), (1, "warning"), (2, "ok")] {
+            let found = server([("max_connections", 100), ("connection_limit", limit)]).connections();
+            assert!(found.to_string().starts_with(status), "{found}");
+        }
     }
 
     #[test]

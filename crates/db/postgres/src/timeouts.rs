@@ -1,0 +1,52 @@
+//! Adjusts the timeouts that a server, a database or a role sets for its sessions (DB-15).
+//!
+//! Calls wait for each other's locks, and the handle cancels them after the operation timeout. A shorter
+//! timeout of the server would fail them early, so it is raised. One from the URL's `options` is kept.
+
+use std::{fmt::Write as _, time::Duration};
+
+use tokio_postgres::{Client, Error};
+
+/// The timeouts that are set, in milliseconds. `transaction_timeout` exists from Postgres 17 on.
+const FIND: &str = "SELECT name, setting::bigint FROM pg_settings \
+    WHERE setting <> '0' AND source <> 'client' AND name IN \
+    ('statement_timeout', 'lock_timeout', 'transaction_timeout', 'idle_in_transaction_session_timeout')";
+
+/// Keeps the server from closing an idle session. A write that is sent at that moment has an unknown outcome.
+pub(crate) const STAY_OPEN: &str = "SELECT set_config(name, '0', false) FROM pg_settings \
+    WHERE name = 'idle_session_timeout' AND source <> 'client'";
+
+/// How long a changed setting lasts. Behind a pooler, other clients share the session.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Scope {
+    Session,
+    Transaction,
+}
+
+/// The statements that raise shorter timeouts to `least`, each after a semicolon. Usually there are none.
+pub(crate) async fn raise(client: &Client, least: Duration, scope: Scope) -> Result<String, Error> {
+    let least = i32::try_from(least.as_millis()).unwrap_or(i32::MAX);
+    let set = if scope == Scope::Session {
+        "SET"
+    } else {
+        "SET LOCAL"
+    };
+    let mut statements = String::new();
+    for row in client.query_typed(FIND, &[]).await? {
+        if row.get::<_, i64>(1) < i64::from(least) {
+            let name: &str = row.get(0);
+            // Only 0 stops the timer of a transaction that has begun.
+            let _ = write!(statements, "; {set} {name} = 0; {set} {name} = {least}");
+        }
+    }
+    Ok(statements)
+}
+
+/// The statement that turns the timeouts off, for work that takes as long as its tables are large.
+pub(crate) fn lift(scope: Scope) -> String {
+    let is_local = scope == Scope::Transaction;
+    format!(
+        "SELECT set_config(name, '0', {is_local}) FROM pg_settings WHERE source <> 'client' \
+         AND name IN ('statement_timeout', 'lock_timeout', 'transaction_timeout')"
+    )
+}
