@@ -3,7 +3,7 @@
 
 -- Whether a text is empty or has only white space.
 CREATE OR REPLACE FUNCTION {schema}.is_blank(given text) RETURNS boolean LANGUAGE sql IMMUTABLE
-AS $$ SELECT coalesce(given !~ '[^\s\u0085\u00a0\u1680\u2000-\u200a\u2028\u2029\u202f\u205f\u3000]', true) $$;
+AS $$ SELECT coalesce(given !~ '[^[:space:]\u0085\u00a0\u1680\u2000-\u200a\u2028\u2029\u202f\u205f\u3000]', true) $$;
 
 -- Raises an error unless the name of a queue, an outbox, a stream or a channel is allowed (CX-06).
 CREATE OR REPLACE FUNCTION {schema}.check_name(kind text, name text) RETURNS void LANGUAGE plpgsql STABLE

@@ -8,7 +8,8 @@ pub const SCHEMA: Schema = Schema {
     tables: concat!(
         include_str!("tables.sql"),
         include_str!("upgrades/9_to_10.sql"),
-        include_str!("upgrades/10_to_11.sql")
+        include_str!("upgrades/10_to_11.sql"),
+        include_str!("upgrades/11_to_12.sql")
     ),
     upgrades: &[
         include_str!("upgrades/1_to_2.sql"),
@@ -21,6 +22,7 @@ pub const SCHEMA: Schema = Schema {
         include_str!("upgrades/8_to_9.sql"),
         include_str!("upgrades/9_to_10.sql"),
         include_str!("upgrades/10_to_11.sql"),
+        include_str!("upgrades/11_to_12.sql"),
     ],
     functions: concat!(
         include_str!("functions.sql"),
@@ -31,7 +33,8 @@ pub const SCHEMA: Schema = Schema {
         include_str!("journal.sql"),
         include_str!("settings.sql"),
         include_str!("steps.sql"),
-        include_str!("workers.sql")
+        include_str!("workers.sql"),
+        include_str!("reals.sql")
     ),
     indexes: &[
         DeferredIndex {
@@ -78,7 +81,7 @@ mod tests {
             });
         assert_eq!(
             (SCHEMA.upgrades.len(), sum),
-            (10, 6_644_843_469_813_889_279),
+            (11, 7_618_785_636_420_375_569),
             "functions.sql has changed: add an upgrade, which drops the functions whose arguments or results changed"
         );
     }

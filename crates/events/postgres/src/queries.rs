@@ -97,7 +97,8 @@ impl<'w> Selection<'w> {
             expired_by,
             stretch: 1,
             picks: true,
-            remembers: writer.uses_heads,
+            // A standby cannot tell the era.
+            remembers: writer.uses_heads && !writer.database.is_standby(),
         }
     }
 

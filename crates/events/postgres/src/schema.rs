@@ -11,10 +11,15 @@ pub const SCHEMA: Schema = Schema {
         include_str!("upgrades/6_to_7.sql"),
         include_str!("upgrades/7_to_8.sql"),
         include_str!("upgrades/8_to_9.sql"),
-        include_str!("upgrades/9_to_10.sql")
+        include_str!("upgrades/9_to_10.sql"),
+        include_str!("upgrades/10_to_11.sql")
     ),
     upgrades: &[
-        include_str!("upgrades/1_to_2.sql"),
+        // It deletes tags, so it needs their replica identity already.
+        concat!(
+            include_str!("upgrades/10_to_11.sql"),
+            include_str!("upgrades/1_to_2.sql")
+        ),
         include_str!("upgrades/2_to_3.sql"),
         include_str!("upgrades/3_to_4.sql"),
         include_str!("upgrades/4_to_5.sql"),
@@ -23,6 +28,7 @@ pub const SCHEMA: Schema = Schema {
         include_str!("upgrades/7_to_8.sql"),
         include_str!("upgrades/8_to_9.sql"),
         include_str!("upgrades/9_to_10.sql"),
+        include_str!("upgrades/10_to_11.sql"),
     ],
     functions: include_str!("functions.sql"),
     indexes: &[],
@@ -82,6 +88,8 @@ mod tests {
             "ALTER TABLE {schema}.event_sums DROP private_events, DROP private_total",
             "ALTER TABLE {schema}.events RESET (autovacuum_vacuum_insert_scale_factor)",
             "ALTER TABLE {schema}.event_tags RESET (autovacuum_vacuum_insert_scale_factor)",
+            "ALTER TABLE {schema}.event_tags REPLICA IDENTITY DEFAULT",
+            "CREATE PUBLICATION tags FOR TABLE {schema}.event_tags",
             "UPDATE {schema}.schema SET version = 1 WHERE component = 'events'",
         ] {
             database.write(statement, &[]).await.unwrap();
@@ -90,7 +98,7 @@ mod tests {
 
     #[tokio::test(flavor = "multi_thread")]
     async fn store_k04_a_store_of_version_1_is_brought_up_to_date() {
-        assert_eq!(SCHEMA.upgrades.len(), 9);
+        assert_eq!(SCHEMA.upgrades.len(), 10);
         let server = postgres::Database::new();
         let store = open(&server).await;
         assert_eq!(tables_with_early_vacuum(&store).await, ["event_tags", "events"]);

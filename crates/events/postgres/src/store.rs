@@ -336,12 +336,10 @@ impl EventStore for PostgresStore {
     }
 
     fn check_writable(&self) -> BoxFuture<'_, Result<(), Error>> {
-        Box::pin(async move {
-            if figures::is_read_only(self.database()).await.map_err(error)? {
-                return Err(Error::Engine("this database is read-only".into()));
-            }
-            Ok(())
-        })
+        // It changes nothing, but a read-only server, a missing right or a publication can refuse it.
+        let trial = "WITH tags AS (DELETE FROM {schema}.event_tags WHERE false) \
+            DELETE FROM {schema}.events WHERE false";
+        Box::pin(async move { self.database().read(trial, &[]).await.map(drop).map_err(error) })
     }
 
     fn check<'c>(&'c self, check: Check, report: Reporter<'c>) -> BoxFuture<'c, Result<(), Error>> {

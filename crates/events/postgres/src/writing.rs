@@ -32,7 +32,7 @@ pub(crate) struct Writer {
     pub(crate) recent: Recent,
     pub(crate) heads: Heads,
     pub(crate) moments: Batcher<Now>,
-    /// False without memory for heads, and on a replica, which cannot tell the era.
+    /// False without memory for heads, and on a read-only server other than a standby.
     pub(crate) uses_heads: bool,
     /// Held by the query that lets the heads follow the log.
     pub(crate) catching_up: Mutex<()>,
@@ -75,7 +75,7 @@ impl Writer {
             recent: Recent::new(options.cached_bytes - head_bytes),
             heads: Heads::new(head_bytes, secret),
             moments: Batcher::new(&database),
-            uses_heads: head_bytes > 0 && !is_read_only,
+            uses_heads: head_bytes > 0 && (!is_read_only || database.is_standby()),
             catching_up: Mutex::default(),
             database,
             replicas: Replicas::default(),

@@ -9,7 +9,7 @@ use esker_coord_api::{
 };
 use esker_coord_postgres::PostgresEngine;
 use esker_coord_suite::{documented, joining::Joining};
-use tokio_postgres::{Client, SimpleQueryMessage};
+use tokio_postgres::{Client, SimpleQueryMessage, types::Type};
 
 use crate::{joining::InTheirs, support::Database};
 
@@ -84,6 +84,10 @@ async fn cj_04_what_the_functions_refuse_changes_nothing() {
         "enqueue_job('q', 'x', unique_key => ' ')",
         "enqueue_job('q', 'x', unique_key => 'k', on_repeat => 'never')",
         "enqueue_job('q', 'x', serial_key => 'k', serial_limit => 0)",
+        "enqueue_job('q', 'x', max_attempts => 1.5)",
+        "enqueue_job('q', 'x', priority => 9007199254740993, delay => 1.0)",
+        "enqueue_job('q', 'x', delay => 'NaN'::float8)",
+        "enqueue_job('q', 'x', visibility_timeout_s => 0.0)",
         "publish_event('s', NULL::text)",
         "publish_event_at_commit('s', NULL::text)",
         "publish_event('s', 'x', '')",
@@ -111,6 +115,55 @@ async fn cj_04_a_job_ends_with_the_transaction_of_another_program() {
             .map_err(|error| format!("{error:?}"))
     };
     documented::check_ack(&store, "SELECT esker.ack_job", run).await;
+}
+
+#[tokio::test]
+async fn cj_04_real_numbers_are_accepted_and_seconds_are_rounded_up() {
+    let database = Database::new();
+    database.open().await.close().await;
+    let client = database.client().await;
+    let job = async |call: &str| {
+        let id = first(&client, &format!("SELECT esker.{call}, given_now => 1000)"))
+            .await
+            .unwrap();
+        let row = format!("SELECT to_jsonb(j) - 'id' FROM esker.jobs j WHERE id = {id}");
+        first(&client, &row).await.unwrap()
+    };
+    for (real, whole) in [
+        ("delay => 60::float8", "delay => 60"),
+        ("delay => 0.001", "delay => 1::smallint"),
+        ("delay => -1.5::real", "delay => '-1'"),
+        ("run_at => 'Infinity'::float8", "run_at => 9223372036854775807"),
+        ("run_at => -1e30", "run_at => -9223372036854775808"),
+        (
+            "1.0, NULL, 1.1, 2.1, 4.0, 4.1, 5.1, 6.1",
+            "1, NULL, 2, 3, 4, 5, 6, 7",
+        ),
+    ] {
+        for start in [
+            "'q', '1'",
+            "'q'::text, '1'::bytea",
+            "'q'::varchar, '1'::json",
+            "'q'::name, '1'::jsonb",
+        ] {
+            let expected = job(&format!("enqueue_job({start}, {whole}")).await;
+            assert_eq!(
+                job(&format!("enqueue_job({start}, {real}")).await,
+                expected,
+                "{real}"
+            );
+        }
+    }
+    assert_eq!(
+        job("enqueue_delivery('o', 'x', 1.5").await,
+        job("enqueue_delivery('o', 'x', 2").await
+    );
+    // Drivers that ask for the types of their parameters get those of the functions for integers.
+    for function in ["enqueue_job", "enqueue_delivery"] {
+        let sql = format!("SELECT esker.{function}($1, $2, delay => $3)");
+        let statement = client.prepare(&sql).await.unwrap();
+        assert_eq!(statement.params(), [Type::TEXT, Type::TEXT, Type::INT8]);
+    }
 }
 
 /// The effects of a joined transaction, with the documented functions wherever they do the same.

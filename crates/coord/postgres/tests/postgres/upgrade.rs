@@ -37,7 +37,7 @@ async fn definition(client: &Client) -> Vec<String> {
             FROM pg_class c JOIN pg_attribute a ON a.attrelid = c.oid AND a.attnum > 0 AND NOT a.attisdropped
             LEFT JOIN pg_attrdef d ON d.adrelid = c.oid AND d.adnum = a.attnum
             WHERE c.relnamespace = 'esker'::regnamespace AND c.relkind = 'r'
-        UNION ALL SELECT concat_ws(' ', 'relation', c.relkind, c.relname,
+        UNION ALL SELECT concat_ws(' ', 'relation', c.relkind, c.relname, c.relreplident,
                 (SELECT string_agg(o, ' ' ORDER BY o) FROM unnest(c.reloptions) o),
                 (SELECT string_agg(o, ' ' ORDER BY o) FROM unnest(t.reloptions) o))
             FROM pg_class c LEFT JOIN pg_class t ON t.oid = c.reltoastrelid

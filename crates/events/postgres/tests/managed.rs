@@ -1,0 +1,233 @@
+//! Both stores on a managed server: without a superuser, in a publication, and behind a name that moves.
+
+#![allow(clippy::unwrap_used)]
+
+use std::{
+    io,
+    net::{Shutdown, TcpListener, TcpStream},
+    sync::{
+        Arc,
+        atomic::{AtomicU16, Ordering::SeqCst},
+    },
+    thread,
+    time::Duration,
+};
+
+use esker_coord_api::{NewJob, QueueOptions, Store};
+use esker_coord_postgres::PostgresEngine;
+use esker_db_postgres::{Channel, Database, Options, Schema, WakeMode};
+use esker_events_api::{EventStore as _, Outcome};
+use esker_events_postgres::PostgresStore;
+use esker_nostr::{Filter, Keys};
+use esker_testing::{
+    poll_while,
+    polling::PATIENCE,
+    postgres::{self, Server},
+};
+use tokio::time::{sleep, timeout};
+
+const SCHEMAS: &[Schema] = &[esker_events_postgres::SCHEMA, esker_coord_postgres::SCHEMA];
+const MOMENT: Duration = Duration::from_millis(20);
+const NEVER: Duration = Duration::from_hours(1);
+
+async fn open(url: &str, heartbeat: Duration) -> PostgresStore {
+    let options = Options {
+        heartbeat,
+        probe_timeout: PATIENCE,
+        ..Options::default()
+    };
+    let database = Database::open(url, options, SCHEMAS).await.unwrap();
+    PostgresStore::on(database, esker_events_api::Options::default())
+        .await
+        .unwrap()
+}
+
+async fn stores_note(events: &PostgresStore, at: i64) -> bool {
+    let note = Keys::from_seed(1).sign(1, at, &[vec!["t".to_owned(), "x".to_owned()]], "");
+    matches!(events.insert(Arc::new(note)).await, Outcome::Stored)
+}
+
+fn notes() -> Arc<[Filter]> {
+    [Filter::parse(br##"{"kinds":[1],"#t":["x"],"limit":10}"##).unwrap()].into()
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn db_14_every_table_that_can_be_published_has_a_replica_identity() {
+    let database = postgres::Database::new();
+    let events = open(&database.url(), NEVER).await;
+    let tables = "SELECT relname::text, relreplident = 'f' \
+        OR relreplident = 'd' AND EXISTS (SELECT FROM pg_index WHERE indrelid = c.oid AND indisprimary) \
+        FROM pg_class c WHERE relnamespace = 'esker'::regnamespace \
+        AND relkind = 'r' AND relpersistence = 'p'";
+    let tables = events.database().read(tables, &[]).await.unwrap();
+    assert!(tables.len() > 20);
+    for table in tables {
+        let name: &str = table.get(0);
+        assert!(
+            table.get::<_, bool>(1),
+            "{name} needs a primary key, or REPLICA IDENTITY FULL"
+        );
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn db_14_both_stores_work_for_a_role_that_owns_only_its_schema() {
+    let server = Server::start_with("-c wal_level=logical -c fsync=off", &[]);
+    server.ask(
+        "CREATE PUBLICATION everything FOR ALL TABLES; DROP SCHEMA public;
+        CREATE ROLE guest LOGIN; REVOKE ALL ON DATABASE postgres FROM PUBLIC;
+        GRANT CONNECT ON DATABASE postgres TO guest;
+        ALTER DEFAULT PRIVILEGES FOR ROLE guest REVOKE ALL ON FUNCTIONS FROM PUBLIC;
+        ALTER ROLE guest SET search_path = ''; ALTER ROLE guest SET bytea_output = escape;
+        ALTER ROLE guest SET timezone = 'Asia/Kathmandu'; ALTER ROLE guest SET datestyle = 'German'",
+    );
+    let url = server.admin().replace("postgres@", "guest@");
+    let refused = Database::open(&url, Options::default(), SCHEMAS)
+        .await
+        .unwrap_err();
+    assert!(
+        refused.to_string().contains("CREATE SCHEMA esker AUTHORIZATION"),
+        "{refused}"
+    );
+    server.ask("CREATE SCHEMA esker AUTHORIZATION guest");
+
+    let events = open(&url, NEVER).await;
+    assert!(stores_note(&events, 1).await);
+    assert_eq!(events.delete(notes()).await.unwrap(), 1);
+    events.database().compact(|_, _| ()).await.unwrap();
+    let store = Store::new(PostgresEngine::on(events.database().clone()));
+    let queue = store.queue("mails", QueueOptions::default()).unwrap();
+    queue.keep_journal(true).await.unwrap();
+    queue.enqueue(NewJob::new("x").serial("key", 1)).await.unwrap();
+    assert!(queue.claim_one("w").await.unwrap().unwrap().ack().await.unwrap());
+
+    events.check_writable().await.unwrap();
+    server.ask("ALTER TABLE esker.event_tags REPLICA IDENTITY DEFAULT");
+    let unhealthy = events.check_writable().await.unwrap_err();
+    assert!(unhealthy.to_string().contains("replica identity"), "{unhealthy}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn db_15_calls_share_the_connections_that_a_role_is_allowed() {
+    let server = Server::start_with("-c fsync=off", &[]);
+    server.ask("CREATE ROLE guest LOGIN CONNECTION LIMIT 3; CREATE SCHEMA esker AUTHORIZATION guest");
+    let url = server.admin().replace("postgres@", "guest@");
+    let database = Database::open(&url, Options::default(), &[]).await.unwrap();
+    let calls = (0..6).map(|_| database.write("SELECT pg_sleep(0.1)", &[]));
+    futures_util::future::try_join_all(calls).await.unwrap();
+    // A handle without any connection has nothing to wait for.
+    server.ask("ALTER ROLE guest CONNECTION LIMIT 0");
+    let refused = Database::open(&url, Options::default(), &[]).await.unwrap_err();
+    assert!(refused.to_string().contains("too many connections"), "{refused}");
+}
+
+/// A port that acts as a DNS name does: when it moves, open connections stay where they are.
+struct Name {
+    url: String,
+    port: Arc<AtomicU16>,
+}
+
+impl Name {
+    fn of(server: &Server) -> Self {
+        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+        let url = format!("postgres://postgres@{}/postgres", listener.local_addr().unwrap());
+        let port = Arc::new(AtomicU16::new(server.port()));
+        let current = port.clone();
+        thread::spawn(move || {
+            for client in listener.incoming().flatten() {
+                if let Ok(server) = TcpStream::connect(("127.0.0.1", current.load(SeqCst))) {
+                    forward(client.try_clone().unwrap(), server.try_clone().unwrap());
+                    forward(server, client);
+                }
+            }
+        });
+        Self { url, port }
+    }
+
+    fn promote(&self, standby: &Server) {
+        assert_eq!(standby.ask("SELECT pg_promote()"), "t");
+        self.port.store(standby.port(), SeqCst);
+    }
+}
+
+fn forward(mut from: TcpStream, mut to: TcpStream) {
+    to.set_nodelay(true).unwrap();
+    thread::spawn(move || {
+        let _ended = io::copy(&mut from, &mut to);
+        let _ended = to.shutdown(Shutdown::Both);
+    });
+}
+
+/// Waits until the handle reads from this server and gets its notifications.
+async fn wait_until_on(server: &Server, database: &Database) {
+    let port = async || {
+        let rows = database.read("SELECT inet_server_port()", &[]).await.unwrap();
+        rows[0].get::<_, i32>(0)
+    };
+    poll_while!(port().await != i32::from(server.port()), sleep(MOMENT).await);
+    poll_while!(
+        database.stats().reconnects == 0 || database.wake_mode() != WakeMode::Listening,
+        sleep(MOMENT).await
+    );
+    let mut wakes = database.listen(Channel::new("prices")).await.unwrap();
+    server.ask("NOTIFY prices");
+    assert!(timeout(PATIENCE, wakes.recv()).await.unwrap().is_some());
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn db_16_every_kind_of_caller_leaves_a_primary_that_became_read_only() {
+    let old = Server::start_with("-c fsync=off", &[]);
+    let name = Name::of(&old);
+    let writer = open(&name.url, NEVER).await;
+    let checked = open(&name.url, NEVER).await;
+    let holder = open(&name.url, NEVER).await;
+    let reader = open(&name.url, Duration::from_secs(2)).await;
+    assert!(stores_note(&writer, 1).await);
+    let new = old.standby();
+    let held = holder.database().begin().await.unwrap();
+    old.ask("ALTER SYSTEM SET default_transaction_read_only = on");
+    old.ask("SELECT pg_reload_conf()");
+    poll_while!(checked.check_writable().await.is_ok(), sleep(MOMENT).await);
+    assert_eq!(checked.query(notes()).await.unwrap().len(), 1);
+
+    name.promote(&new);
+    poll_while!(!stores_note(&writer, 2).await, sleep(MOMENT).await);
+    poll_while!(checked.check_writable().await.is_err(), sleep(MOMENT).await);
+    let own_sql = async || {
+        let transaction = holder.database().begin().await.unwrap();
+        transaction
+            .client()
+            .unwrap()
+            .batch_execute("CREATE TABLE own ()")
+            .await
+    };
+    poll_while!(own_sql().await.is_err(), sleep(MOMENT).await);
+    // A connection that was in use all the time is not used again either.
+    held.rollback().await.unwrap();
+    own_sql().await.unwrap();
+    for events in [writer, checked, holder, reader] {
+        wait_until_on(&new, events.database()).await;
+        assert_eq!(events.query(notes()).await.unwrap().len(), 2);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn db_16_a_store_reads_from_a_demoted_primary_until_the_name_moves() {
+    let old = Server::start_with("-c fsync=off", &[]);
+    let name = Name::of(&old);
+    let events = open(&name.url, NEVER).await;
+    assert!(stores_note(&events, 1).await);
+    let new = old.standby();
+    let signal = old.ask("SHOW data_directory") + "/standby.signal";
+    old.ask(&format!("COPY (SELECT) TO '{signal}'"));
+    old.stop("fast");
+    old.start_again();
+    poll_while!(!events.database().is_standby(), sleep(MOMENT).await);
+    assert!(!stores_note(&events, 2).await);
+    assert_eq!(events.query(notes()).await.unwrap().len(), 1);
+
+    name.promote(&new);
+    poll_while!(!stores_note(&events, 2).await, sleep(MOMENT).await);
+    wait_until_on(&new, events.database()).await;
+    assert_eq!(events.query(notes()).await.unwrap().len(), 2);
+}
