@@ -5,12 +5,15 @@ CREATE TRIGGER esker_ack_job_insert INSTEAD OF INSERT ON esker_ack_job
 BEGIN
     SELECT RAISE(ABORT, 'the job was not acknowledged: it has no valid claim with this token; roll the transaction back')
         WHERE NOT EXISTS (SELECT 1 FROM esker_jobs
-            WHERE id = NEW.id AND token = NEW.token AND claim_expires_at >= ifnull(NEW.acked_at, unixepoch()));
+            WHERE id = NEW.id AND token = NEW.token
+                AND claim_expires_at >= ifnull(NEW.acked_at, CAST(strftime('%s', 'now') AS INTEGER)));
     -- Workers may wait for a place within the concurrency limit.
     INSERT INTO esker_wakes (origin, channel) SELECT 0, '__alkstore_queue:' || q.name
         FROM esker_jobs j JOIN esker_queue_settings s USING (queue_id) JOIN esker_queues q ON q.id = j.queue_id
-        WHERE j.id = NEW.id AND s.gate ->> '$.settings.concurrency' IS NOT NULL;
-    INSERT INTO esker_end_steps SELECT NEW.id, 'done', ifnull(NEW.acked_at, unixepoch()) WHERE EXISTS (SELECT 1 FROM esker_job_steps);
+        WHERE j.id = NEW.id AND json_extract(s.gate, '$.settings.concurrency') IS NOT NULL;
+    INSERT INTO esker_end_steps
+        SELECT NEW.id, 'done', ifnull(NEW.acked_at, CAST(strftime('%s', 'now') AS INTEGER))
+        WHERE EXISTS (SELECT 1 FROM esker_job_steps);
     DELETE FROM esker_jobs WHERE id = NEW.id;
     DELETE FROM esker_job_payloads WHERE job_id = NEW.id;
     UPDATE esker_job_keys SET waits = 2 WHERE job_id = NEW.id;

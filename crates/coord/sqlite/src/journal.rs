@@ -6,7 +6,8 @@ use rusqlite::{Connection, params};
 use crate::{Error, Savepoint, jobs::find_or_add_queue, queues::with_claimed, streams::MOST_OFFSET};
 
 const TRIGGERS: &str = include_str!("journal.sql");
-const HAS_TRIGGERS: &str = "SELECT EXISTS (SELECT 1 FROM sqlite_schema WHERE name = 'esker_add_change')";
+const HAS_TRIGGERS: &str =
+    "SELECT EXISTS (SELECT 1 FROM sqlite_schema WHERE name = 'esker_jobs_begin_in_journal')";
 const KEEP: &str =
     "UPDATE esker_queues SET keeps_journal = ?2 WHERE id = ?1 AND ifnull(keeps_journal, 0) <> ?2";
 pub(crate) const CHANGES: &str = "SELECT stream_and_offset, created_at, payload FROM esker_stream_events \

@@ -1,6 +1,6 @@
 -- The views for plain SQL, which docs/sql.md describes (CJ-04). Joined transactions write through them too (CJ-01).
 --
--- Any program that opens the file must be able to parse them, so they use nothing that is newer than SQLite 3.38, and their
+-- Any program that opens the file must be able to parse them, so they use nothing that is newer than SQLite 3.37, and their
 -- errors are fixed texts.
 
 CREATE VIEW esker_check_name (name, is_key) AS SELECT NULL, NULL WHERE false;
@@ -30,11 +30,14 @@ BEGIN
     INSERT INTO esker_check_name (name)
         VALUES (iif(substr(NEW.queue, 1, 18) = '__alkstore_outbox:', substr(NEW.queue, 19), NEW.queue));
     SELECT RAISE(ABORT, 'a job needs a payload') WHERE NEW.payload IS NULL;
-    SELECT RAISE(ABORT, 'the times, durations, attempts and the priority of a job must be whole numbers')
-        WHERE replace(replace(typeof(NEW.priority) || typeof(NEW.delay) || typeof(NEW.run_at) || typeof(NEW.expires_after)
-            || typeof(NEW.max_attempts) || typeof(NEW.visibility_timeout_s) || typeof(NEW.backoff_base_s)
-            || typeof(NEW.dead_letter_retention_s) || typeof(NEW.created_at) || typeof(NEW.serial_limit), 'integer', ''),
-            'null', '') <> '';
+    -- Text and blobs sort after all numbers.
+    SELECT RAISE(ABORT, 'the times and durations of a job must be numbers of seconds')
+        WHERE NEW.delay >= '' OR NEW.run_at >= '' OR NEW.expires_after >= '' OR NEW.visibility_timeout_s >= ''
+            OR NEW.backoff_base_s >= '' OR NEW.dead_letter_retention_s >= '' OR NEW.created_at >= '';
+    -- Some drivers bind every number as a real. `| 0` makes an integer, which equals no text.
+    SELECT RAISE(ABORT, 'priority, max_attempts and serial_limit must be whole numbers')
+        WHERE NEW.priority <> NEW.priority | 0 OR NEW.max_attempts <> NEW.max_attempts | 0
+            OR NEW.serial_limit <> NEW.serial_limit | 0;
     SELECT RAISE(ABORT, 'max_attempts, visibility_timeout_s, backoff_base_s, dead_letter_retention_s and serial_limit must be positive')
         WHERE min(ifnull(NEW.max_attempts, 1), ifnull(NEW.visibility_timeout_s, 1), ifnull(NEW.backoff_base_s, 1),
             ifnull(NEW.dead_letter_retention_s, 1), ifnull(NEW.serial_limit, 1)) <= 0;
@@ -42,15 +45,36 @@ BEGIN
     INSERT INTO esker_check_name SELECT NEW.serial_key, true WHERE NEW.serial_key IS NOT NULL;
     SELECT RAISE(ABORT, 'on_repeat must be "skip", "skip_until_done", "replace" or "postpone"')
         WHERE ifnull(NEW.on_repeat, 'skip') NOT IN ('skip', 'skip_until_done', 'replace', 'postpone');
+    -- Fractions of a second are rounded up. `ceil` is missing from many builds of SQLite.
+    INSERT INTO esker_add_job VALUES (NEW.queue, NEW.payload, NEW.priority | 0, NEW.max_attempts | 0,
+        ((NEW.delay | 0) + (NEW.delay > NEW.delay | 0)) | 0,
+        ((NEW.run_at | 0) + (NEW.run_at > NEW.run_at | 0)) | 0,
+        ((NEW.expires_after | 0) + (NEW.expires_after > NEW.expires_after | 0)) | 0,
+        ((NEW.visibility_timeout_s | 0) + (NEW.visibility_timeout_s > NEW.visibility_timeout_s | 0)) | 0,
+        ((NEW.backoff_base_s | 0) + (NEW.backoff_base_s > NEW.backoff_base_s | 0)) | 0,
+        ((NEW.dead_letter_retention_s | 0)
+            + (NEW.dead_letter_retention_s > NEW.dead_letter_retention_s | 0)) | 0,
+        ifnull(NEW.created_at | 0, CAST(strftime('%s', 'now') AS INTEGER)),
+        NEW.unique_key, NEW.on_repeat, NEW.serial_key, NEW.serial_limit | 0, NEW.trace_context);
+END;
+
+-- Stores a job that was checked, and whose numbers are integers.
+CREATE VIEW esker_add_job (queue, payload, priority, max_attempts, delay, run_at, expires_after,
+    visibility_timeout_s, backoff_base_s, dead_letter_retention_s, created_at, unique_key, on_repeat,
+    serial_key, serial_limit, trace_context)
+    AS SELECT NULL, NULL, NULL, NULL, NULL, NULL, NULL, NULL, NULL, NULL, NULL, NULL, NULL, NULL, NULL, NULL
+    WHERE false;
+CREATE TRIGGER esker_add_job_insert INSTEAD OF INSERT ON esker_add_job
+BEGIN
     INSERT INTO esker_queues (name)
         SELECT NEW.queue WHERE NOT EXISTS (SELECT 1 FROM esker_queues WHERE name = NEW.queue);
     -- A sum that is too large becomes a real number, and the cast makes it the largest time (CX-05).
     UPDATE esker_job_ids SET standing_id = NULL;
     INSERT INTO esker_take_key (queue_id, unique_key, on_repeat, run_at, expires_at, taken_at)
         SELECT q.id, NEW.unique_key, ifnull(NEW.on_repeat, 'skip'), run_at, CAST(run_at + NEW.expires_after AS INTEGER),
-            ifnull(NEW.created_at, unixepoch())
+            NEW.created_at
         FROM esker_queues q, (SELECT ifnull(NEW.run_at,
-            CAST(ifnull(NEW.created_at, unixepoch()) + ifnull(NEW.delay, 0) AS INTEGER)) AS run_at)
+            CAST(NEW.created_at + ifnull(NEW.delay, 0) AS INTEGER)) AS run_at)
         WHERE q.name = NEW.queue AND NEW.unique_key IS NOT NULL;
     UPDATE esker_job_ids SET last_id = last_id + 1 WHERE standing_id IS NULL;
     INSERT INTO esker_job_payloads (job_id, payload)
@@ -60,11 +84,10 @@ BEGIN
             backoff_base_s, dead_letter_retention_s, created_at, expires_at, payload, in_journal, trace_context)
         SELECT last_id, q.id, iif(NEW.serial_key IS NULL, 'pending', 'waiting'), ifnull(NEW.priority, 0), run_at, 0,
             ifnull(NEW.max_attempts, 3), ifnull(NEW.visibility_timeout_s, 300), ifnull(NEW.backoff_base_s, 5),
-            NEW.dead_letter_retention_s, created_at, CAST(run_at + NEW.expires_after AS INTEGER),
+            NEW.dead_letter_retention_s, NEW.created_at, CAST(run_at + NEW.expires_after AS INTEGER),
             iif(length(CAST(NEW.payload AS BLOB)) > 1024, NULL, CAST(NEW.payload AS BLOB)), q.keeps_journal, NEW.trace_context
         FROM esker_job_ids, esker_queues q,
-            (SELECT created_at, ifnull(NEW.run_at, CAST(created_at + ifnull(NEW.delay, 0) AS INTEGER)) AS run_at
-                FROM (SELECT ifnull(NEW.created_at, unixepoch()) AS created_at))
+            (SELECT ifnull(NEW.run_at, CAST(NEW.created_at + ifnull(NEW.delay, 0) AS INTEGER)) AS run_at)
         WHERE q.name = NEW.queue AND standing_id IS NULL;
     INSERT INTO esker_job_keys (job_id, queue_id, unique_key, key_until_done, serial_key, serial_limit, run_at, waits)
         SELECT id, queue_id, NEW.unique_key, ifnull(NEW.on_repeat, 'skip') = 'skip_until_done', NEW.serial_key,
@@ -100,7 +123,8 @@ BEGIN
     SELECT RAISE(ABORT, 'no more offsets of the stream, or streams, can be numbered') FROM esker_streams
         WHERE name = NEW.stream AND (last_offset >> 40 > 0 OR id >> 23 > 0);
     INSERT INTO esker_stream_events (stream_and_offset, created_at, key, payload)
-        SELECT id << 40 | last_offset, ifnull(NEW.created_at, unixepoch()), NEW.key, CAST(NEW.payload AS BLOB)
+        SELECT id << 40 | last_offset, ifnull(NEW.created_at, CAST(strftime('%s', 'now') AS INTEGER)),
+            NEW.key, CAST(NEW.payload AS BLOB)
         FROM esker_streams WHERE name = NEW.stream;
     INSERT INTO esker_wakes (origin, channel) VALUES (0, '__alkstore_stream:' || NEW.stream);
 END;
@@ -121,7 +145,8 @@ BEGIN
     INSERT INTO esker_check_name (name) VALUES (NEW.stream);
     SELECT RAISE(ABORT, 'the name of a consumer must be text, and it must not be blank')
         WHERE typeof(NEW.consumer) <> 'text' OR trim(NEW.consumer) = '';
-    SELECT RAISE(ABORT, 'the offset must be a whole number') WHERE typeof(NEW.new_offset) <> 'integer';
+    SELECT RAISE(ABORT, 'the offset must be a whole number')
+        WHERE NEW.new_offset IS NULL OR NEW.new_offset <> NEW.new_offset | 0;
     SELECT RAISE(ABORT, 'the offset is beyond the newest event of the stream')
         WHERE NEW.new_offset > ifnull((SELECT last_offset FROM esker_streams WHERE name = NEW.stream), 0);
     -- A consumer can begin before the first event.

@@ -3,14 +3,15 @@
 use esker_db_sqlite::Schema;
 
 /// The last upgrade with the views. Those of earlier versions are not kept, so the next upgrade takes the views over.
-macro_rules! to_version_8 {
+macro_rules! to_version_9 {
     () => {
         concat!(
-            include_str!("upgrades/7_to_8.sql"),
+            include_str!("upgrades/8_to_9.sql"),
             include_str!("keys.sql"),
             include_str!("plain.sql"),
             include_str!("ack.sql"),
-            include_str!("steps.sql")
+            include_str!("steps.sql"),
+            include_str!("changes.sql")
         )
     };
 }
@@ -27,7 +28,8 @@ pub const SCHEMA: Schema = Schema {
         // Version 6 only had another view.
         "",
         concat!(include_str!("secrets.sql"), include_str!("upgrades/6_to_7.sql")),
-        to_version_8!(),
+        include_str!("upgrades/7_to_8.sql"),
+        to_version_9!(),
     ],
 };
 
@@ -166,7 +168,8 @@ const TABLES: &str = concat!(
 ",
     include_str!("key_table.sql"),
     include_str!("secrets.sql"),
-    to_version_8!()
+    include_str!("upgrades/7_to_8.sql"),
+    to_version_9!()
 );
 
 /// The tables in memory, with the one for wakes that the database handle has.

@@ -47,10 +47,12 @@ CREATE TRIGGER esker_save_step_insert INSTEAD OF INSERT ON esker_save_step
 BEGIN
     INSERT INTO esker_check_step VALUES (NEW.name, NEW.value);
     SELECT RAISE(ABORT, 'the step was not saved: the job has no valid claim with this token; roll the transaction back')
-        WHERE NOT EXISTS (SELECT 1 FROM esker_jobs WHERE id = NEW.id AND token = NEW.token AND claim_expires_at >= unixepoch());
+        WHERE NOT EXISTS (SELECT 1 FROM esker_jobs WHERE id = NEW.id AND token = NEW.token
+            AND claim_expires_at >= CAST(strftime('%s', 'now') AS INTEGER));
     SELECT RAISE(ABORT, 'the step was saved already; roll the transaction back')
         FROM esker_job_steps WHERE job_id = NEW.id AND name = NEW.name;
-    INSERT INTO esker_job_steps (job_id, name, created_at, value) VALUES (NEW.id, NEW.name, unixepoch(), CAST(NEW.value AS BLOB));
+    INSERT INTO esker_job_steps (job_id, name, created_at, value)
+        VALUES (NEW.id, NEW.name, CAST(strftime('%s', 'now') AS INTEGER), CAST(NEW.value AS BLOB));
 END;
 
 CREATE VIEW esker_signal_job (id, name, value, sent_at) AS SELECT NULL, NULL, NULL, NULL WHERE false;
@@ -59,10 +61,13 @@ BEGIN
     INSERT INTO esker_check_step VALUES (NEW.name, NEW.value);
     SELECT RAISE(ABORT, 'the signal comes too late: the job has ended, has a signal with this name, or no longer waits')
         WHERE NOT EXISTS (SELECT 1 FROM esker_jobs WHERE id = NEW.id)
-            OR (SELECT value IS NOT NULL OR has_children OR deadline <= ifnull(NEW.sent_at, unixepoch())
+            OR (SELECT value IS NOT NULL OR has_children
+                    OR deadline <= ifnull(NEW.sent_at, CAST(strftime('%s', 'now') AS INTEGER))
                 FROM esker_job_steps WHERE job_id = NEW.id AND name = NEW.name);
     INSERT INTO esker_job_steps (job_id, name, created_at, value)
-        VALUES (NEW.id, NEW.name, ifnull(NEW.sent_at, unixepoch()), CAST(NEW.value AS BLOB))
+        VALUES (NEW.id, NEW.name, ifnull(NEW.sent_at, CAST(strftime('%s', 'now') AS INTEGER)),
+            CAST(NEW.value AS BLOB))
         ON CONFLICT DO UPDATE SET value = excluded.value;
-    INSERT INTO esker_wake_job VALUES (NEW.id, NEW.name, ifnull(NEW.sent_at, unixepoch()));
+    INSERT INTO esker_wake_job
+        VALUES (NEW.id, NEW.name, ifnull(NEW.sent_at, CAST(strftime('%s', 'now') AS INTEGER)));
 END;

@@ -38,18 +38,3 @@ CREATE TABLE esker_job_children (
     ended TEXT
 ) STRICT;
 CREATE INDEX esker_job_children_of_step ON esker_job_children (job_id, name, ended);
-
--- The views are made again. Older files have none.
-DROP VIEW IF EXISTS esker_take_key;
-DROP VIEW IF EXISTS esker_settle_key;
-DROP VIEW IF EXISTS esker_ack_job;
-DROP VIEW IF EXISTS esker_check_name;
-DROP VIEW IF EXISTS esker_newest_job;
-DROP VIEW IF EXISTS esker_enqueue_job;
-DROP VIEW IF EXISTS esker_enqueue_delivery;
-DROP VIEW IF EXISTS esker_newest_event;
-DROP VIEW IF EXISTS esker_publish_event;
-DROP VIEW IF EXISTS esker_notify_listeners;
-DROP VIEW IF EXISTS esker_saved_offset;
-DROP VIEW IF EXISTS esker_save_offset;
-DROP VIEW IF EXISTS esker_new_events;

@@ -99,7 +99,7 @@ async fn cj_04_what_the_views_refuse_changes_nothing() {
         ("INSERT INTO esker_enqueue_job (queue) VALUES ('q')", "payload"),
         (
             "INSERT INTO esker_enqueue_job (queue, payload, delay) VALUES ('q', 'x', 'soon')",
-            "whole numbers",
+            "numbers of seconds",
         ),
         (
             "INSERT INTO esker_enqueue_job (queue, payload, max_attempts) VALUES ('q', 'x', 0)",
@@ -259,4 +259,67 @@ async fn cj_22_another_program_saves_steps_and_sends_signals_and_no_step_outlive
     assert_eq!(jobs.purge_dead().await.unwrap(), 1);
     let rows = "SELECT (SELECT count(*) FROM esker_job_steps) + (SELECT count(*) FROM esker_job_children)";
     assert_eq!(first(&conn, rows).as_deref(), Some("0"));
+}
+
+#[tokio::test]
+async fn cj_04_real_numbers_are_accepted_and_seconds_are_rounded_up() {
+    let fixture = Fixture::new();
+    let conn = connect(&fixture);
+    let enqueue = |column: &str, value: &str| {
+        conn.execute_batch(&format!(
+            "INSERT INTO esker_enqueue_job (queue, payload, created_at, {column}) \
+             VALUES ('jobs', 'x', 1000.0, {value})"
+        ))
+    };
+    let job = async |column, value| {
+        enqueue(column, value).unwrap();
+        let id = fixture.ask("SELECT id FROM esker_newest_job");
+        Job {
+            id: 0,
+            ..fixture.queue().get_job(id).await.unwrap().unwrap()
+        }
+    };
+    let seconds = "delay run_at expires_after visibility_timeout_s backoff_base_s dead_letter_retention_s";
+    for column in seconds.split(' ') {
+        for (real, whole) in [("60.0", "60"), ("0.001", "1"), ("1e999", "9223372036854775807")] {
+            assert_eq!(
+                job(column, real).await,
+                job(column, whole).await,
+                "{column} {real}"
+            );
+        }
+        for bad in ["'60'", "''", "x'01'"] {
+            assert!(
+                enqueue(column, bad)
+                    .unwrap_err()
+                    .to_string()
+                    .contains("numbers of seconds")
+            );
+        }
+    }
+    assert_eq!(job("delay", "-1.5").await.run_at, 999);
+    for column in ["priority", "max_attempts", "serial_limit"] {
+        assert_eq!(job(column, "2.0").await, job(column, "2").await, "{column}");
+        for bad in ["2.5", "1e19", "'2'"] {
+            assert!(
+                enqueue(column, bad)
+                    .unwrap_err()
+                    .to_string()
+                    .contains("whole numbers")
+            );
+        }
+    }
+
+    let stream = fixture.store.stream("s").unwrap();
+    stream.publish("x").await.unwrap();
+    let save = |offset| {
+        conn.execute_batch(&format!(
+            "INSERT INTO esker_save_offset VALUES ('s', 'c', {offset})"
+        ))
+    };
+    for bad in ["0.5", "'1'", "NULL"] {
+        assert!(save(bad).unwrap_err().to_string().contains("whole number"));
+    }
+    save("1.0").unwrap();
+    assert_eq!(stream.get_offset("c").await.unwrap(), 1);
 }
