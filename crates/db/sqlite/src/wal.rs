@@ -11,6 +11,7 @@
 //! and a warning names the reader (DB-03).
 
 mod copier;
+mod others;
 
 use std::{
     sync::atomic::Ordering,
@@ -25,7 +26,7 @@ use crate::{
     options::PAGE_SIZE,
     shared::Shared,
     system::{self, lock_holders},
-    wal::copier::Copier,
+    wal::{copier::Copier, others::OtherWriters},
 };
 
 /// The time that one attempt to restart the log waits for readers. Writes wait meanwhile.
@@ -66,6 +67,9 @@ pub(crate) struct Checkpoints {
     pause: Duration,
     /// The copy of a long log that has nearly reached its limit.
     copier: Option<Copier>,
+    others: OtherWriters,
+    /// False for a handle that only reads, and after its log was removed.
+    is_active: bool,
 }
 
 struct HeldUp {
@@ -85,6 +89,8 @@ impl Checkpoints {
             copy_at: None,
             pause: options.idle_checkpoint,
             copier: None,
+            others: OtherWriters::new(),
+            is_active: !options.read_only,
         };
         // A process that was killed may have left a log.
         if !options.read_only {
@@ -107,6 +113,27 @@ impl Checkpoints {
     pub(crate) fn pause(&self) -> Option<Duration> {
         let at = self.copy_at?;
         Some(at.saturating_duration_since(Instant::now()))
+    }
+
+    /// The time until [`run_due`](Self::run_due) has work. `None` if it never has.
+    pub(crate) fn next_due(&self) -> Option<Duration> {
+        let poll = self.is_active.then(|| self.others.pause());
+        poll.into_iter().chain(self.pause()).min()
+    }
+
+    /// Does the work whose time has come: a poll for others' commits, and the copy of an idle log.
+    pub(crate) fn run_due(&mut self, db: &WriterConnection, shared: &Shared) {
+        if self.is_active && self.others.pause().is_zero() {
+            self.run_for_others(db, shared);
+        }
+        if self.pause() != Some(Duration::ZERO) {
+            return;
+        }
+        if shared.check_files().is_ok() {
+            self.copy(db, shared);
+        } else {
+            self.save_removed_log(db, shared);
+        }
     }
 
     /// Returns `true` while the log is copied in the background. No other checkpoint can run then.
@@ -194,6 +221,10 @@ impl Checkpoints {
             });
             return;
         }
+        self.note_restart(shared);
+    }
+
+    fn note_restart(&mut self, shared: &Shared) {
         shared.counters.checkpoints.increment();
         shared.counters.wal_pages.set(0);
         if self.warn_at > 2 * self.limit {
@@ -206,6 +237,7 @@ impl Checkpoints {
     /// Copies a log that was removed or replaced to the database file. SQLite can do that as long as it has the log open.
     pub(crate) fn save_removed_log(&mut self, db: &WriterConnection, shared: &Shared) {
         (self.copy_at, self.copier) = (None, None);
+        self.is_active = false;
         // At its close, SQLite would remove the files that are in these places now.
         drop(
             db.conn

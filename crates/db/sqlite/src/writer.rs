@@ -127,9 +127,9 @@ impl Writer {
         })
     }
 
-    /// Waits for a request, and copies the log to the database file when there was no commit for a while.
+    /// Waits for a request, and runs the checkpoints that become due meanwhile.
     fn wait_for_request(&mut self) -> Option<Request> {
-        while let Some(pause) = self.checkpoints.pause() {
+        while let Some(pause) = self.checkpoints.next_due() {
             if !pause.is_zero() {
                 match self.shared.writes.pop_within(pause) {
                     Popped::Item(request) => return Some(request),
@@ -137,11 +137,7 @@ impl Writer {
                     Popped::TimedOut => {}
                 }
             }
-            if self.shared.check_files().is_ok() {
-                self.checkpoints.copy(&self.db, &self.shared);
-            } else {
-                self.checkpoints.save_removed_log(&self.db, &self.shared);
-            }
+            self.checkpoints.run_due(&self.db, &self.shared);
         }
         self.shared.writes.pop()
     }

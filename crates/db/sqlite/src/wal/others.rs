@@ -1,0 +1,109 @@
+//! Checkpoints for other programs that leave them to Esker (DB-18).
+//!
+//! The writer polls for their commits, because a handle without listeners has no watcher. It steps in well
+//! above the limit of the log, so that another Esker process restarts its own log undisturbed.
+
+use std::time::{Duration, Instant};
+
+use rusqlite::{MAIN_DB, wal::CheckpointMode};
+
+use super::{Checkpoints, WAIT, warn};
+use crate::{
+    Error, files::log_path, log_mark, open::WriterConnection, options::PAGE_SIZE, savepoint::data_version,
+    shared::Shared,
+};
+
+/// The time between two polls. It doubles from the first to the second while nobody commits.
+const SHORTEST: Duration = Duration::from_millis(20);
+const LONGEST: Duration = Duration::from_millis(250);
+
+/// What the writer knows about the commits of other connections.
+pub(super) struct OtherWriters {
+    poll_at: Instant,
+    interval: Duration,
+    data_version: Option<i64>,
+    /// Their commits have left a log that is still too large.
+    is_pending: bool,
+    /// The frames that the last unfinished attempt could copy.
+    copied: Option<i32>,
+}
+
+impl OtherWriters {
+    pub(super) fn new() -> Self {
+        Self {
+            poll_at: Instant::now(),
+            interval: LONGEST,
+            data_version: None,
+            is_pending: false,
+            copied: None,
+        }
+    }
+
+    /// The time until the next poll.
+    pub(super) fn pause(&self) -> Duration {
+        self.poll_at.saturating_duration_since(Instant::now())
+    }
+
+    /// Returns `true` if another connection has committed since the last poll.
+    fn poll(&mut self, db: &WriterConnection) -> bool {
+        let version = data_version(&db.conn).ok();
+        let has_changed = std::mem::replace(&mut self.data_version, version) != version;
+        self.interval = if has_changed {
+            SHORTEST
+        } else {
+            LONGEST.min(2 * self.interval)
+        };
+        self.poll_at = Instant::now() + self.interval;
+        has_changed
+    }
+
+    /// Empties the log. Only truncating shrinks its file, as other programs set no `journal_size_limit`.
+    fn truncate(&mut self, db: &WriterConnection, shared: &Shared) -> Result<(), Error> {
+        let checkpoint = |mode| db.conn.wal_checkpoint_v2(Some(MAIN_DB), mode);
+        let (frames, copied) = checkpoint(CheckpointMode::PASSIVE)?;
+        // Without progress, a long read is in the way, and waiting for it would only block writers (DB-03).
+        let is_stuck = self.copied.replace(copied) == Some(copied);
+        if is_stuck && copied < frames {
+            return Err(Error::Busy);
+        }
+        let wait = if is_stuck { Duration::ZERO } else { WAIT };
+        db.busy_timeout.set(wait.min(shared.options.busy_timeout));
+        let truncated = checkpoint(CheckpointMode::TRUNCATE);
+        db.busy_timeout.set(shared.options.busy_timeout);
+        truncated?;
+        self.copied = None;
+        Ok(())
+    }
+}
+
+impl Checkpoints {
+    /// Polls for the commits of other connections, and empties the log if they have made it too large.
+    pub(super) fn run_for_others(&mut self, db: &WriterConnection, shared: &Shared) {
+        if self.others.poll(db) {
+            self.others.is_pending = true;
+            self.note_commit();
+        }
+        if !self.others.is_pending {
+            return;
+        }
+        let pages = log_mark::size(&log_path(&shared.location.path)) / u64::from(PAGE_SIZE);
+        if pages <= self.limit + self.limit / 2 || shared.check_files().is_err() {
+            self.others.is_pending = false;
+            return;
+        }
+        let copied = self.others.copied;
+        let truncated = self.others.truncate(db, shared);
+        // However long that took, this handle's own writes come first now.
+        self.others.poll_at = Instant::now() + self.others.interval;
+        match truncated {
+            Ok(()) => self.note_restart(shared),
+            Err(error) => {
+                shared.counters.checkpoints_held_up.increment();
+                if self.others.copied == copied && pages >= self.warn_at {
+                    self.warn_at = 2 * pages;
+                    warn(&error, pages, shared);
+                }
+            }
+        }
+    }
+}
