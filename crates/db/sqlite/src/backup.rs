@@ -17,7 +17,7 @@ use crate::{
     busy_timeout::LOCK_POLL,
     epoch,
     files::{index_path, log_path},
-    log_mark,
+    integrity, log_mark,
     open::{Location, open_reader, page_size},
     path_check, system,
 };
@@ -71,12 +71,9 @@ pub(crate) fn back_up(
 fn check(copy: &Connection) -> Result<(), Error> {
     copy.pragma_update(None, "locking_mode", "exclusive")?;
     copy.query_row("PRAGMA journal_mode = delete", [], |_| Ok(()))?;
-    let problem: String = copy.query_row("PRAGMA quick_check(1)", [], |row| row.get(0))?;
-    if problem == "ok" {
-        Ok(())
-    } else {
-        Err(Error::DamagedCopy(problem))
-    }
+    // They may call an application's functions, and say nothing about the copy.
+    copy.pragma_update(None, "ignore_check_constraints", true)?;
+    integrity::check_file(copy)?.map_or(Ok(()), |problem| Err(Error::DamagedCopy(problem)))
 }
 
 /// A copy without its final name. Dropping it removes the file.

@@ -10,7 +10,7 @@ use rusqlite::{Connection, MAIN_DB, OpenFlags, wal::CheckpointMode};
 use tokio::sync::oneshot;
 
 use crate::{
-    Database, Error, Options, Savepoint, Snapshot,
+    Database, Error, Options, Savepoint, Snapshot, integrity,
     open::{Location, connect, page_size},
     system::lock_holders,
 };
@@ -51,7 +51,7 @@ impl Database {
     /// log, about a second later.
     ///
     /// A file that an older version has made is written anew once. That fails with [`Error::OthersUse`] while another process has it
-    /// open.
+    /// open, and with [`Error::NeedsApplication`] if a table needs an application's own code.
     pub async fn compact(&self, mut report: impl FnMut(u64, u64) + Send) -> Result<(u64, u64), Error> {
         let read = |snapshot: &mut Snapshot<'_>| {
             let conn = snapshot.connection();
@@ -104,7 +104,12 @@ fn write_anew(store: &Location, options: &Options) -> Result<(), Error> {
     // The copy may be larger than the memory.
     conn.pragma_update(None, "temp_store", "file")?;
     conn.pragma_update(None, "auto_vacuum", "incremental")?;
-    conn.execute_batch("VACUUM")?;
+    conn.execute_batch("VACUUM").map_err(|error| match error {
+        // This form would repeat the table's whole definition.
+        rusqlite::Error::SqlInputError { msg, .. } => Error::NeedsApplication(msg),
+        error if integrity::needs_application(&error) => Error::NeedsApplication(error.to_string()),
+        error => error.into(),
+    })?;
     // The log has become as large as the database.
     conn.wal_checkpoint_v2(Some(MAIN_DB), CheckpointMode::TRUNCATE)?;
     Ok(())

@@ -130,9 +130,17 @@ pub enum Error {
     /// The file must be written anew to become smaller, but other processes have it open.
     #[error(
         "{0} has the store open: stop that process and try again; this is only needed once, because an \
-         older version created the store"
+         older version or another program created the file"
     )]
     OthersUse(String),
+    /// The file must be written anew to become smaller, but that needs a collation or function of the
+    /// application that shares it (DB-19). Nothing was changed.
+    #[error(
+        "the file must be rewritten once, which needs your application's own code ({0}); nothing was \
+         changed. Run `PRAGMA auto_vacuum = INCREMENTAL; VACUUM;` in the application. After that, \
+         compacting works without it"
+    )]
+    NeedsApplication(String),
     /// A backup does not replace a file.
     #[error("{0} already exists; choose another file, or remove it first")]
     Exists(PathBuf),

@@ -83,6 +83,7 @@ pub mod epoch;
 mod files;
 mod filesystem;
 mod flusher;
+mod integrity;
 mod library;
 mod log_mark;
 mod open;

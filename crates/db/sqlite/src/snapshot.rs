@@ -10,7 +10,7 @@ use std::{
 
 use rusqlite::Connection;
 
-use crate::{Error, savepoint::execute};
+use crate::{Error, integrity, savepoint::execute};
 
 /// The read transaction of one read. All its statements see the same commits: those made before its first statement. It
 /// cannot write.
@@ -42,6 +42,12 @@ impl<'c> Snapshot<'c> {
         execute(self.conn, "COMMIT")?;
         execute(self.conn, "BEGIN")?;
         Ok(())
+    }
+
+    /// Checks the structure of a table and its indexes, and returns the problems. If the table needs an
+    /// application's own collation or function, this skips it with a warning in the log (DB-19).
+    pub fn check_table(&self, table: &str) -> Result<Vec<String>, Error> {
+        Ok(integrity::check_table(self.conn, table)?)
     }
 
     /// Fails when the deadline has passed. Call it in loops that run long outside of SQL.

@@ -6,6 +6,7 @@
 )]
 
 mod adopting;
+mod application;
 mod compacting;
 mod files;
 mod held;

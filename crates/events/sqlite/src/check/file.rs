@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use esker_db_sqlite::{Database, Error, Snapshot, rusqlite};
+use esker_db_sqlite::{Database, Error, Snapshot};
 use esker_events_api::{CheckReport, Part, Reporter, check::found};
 
 /// Checks every table of the file, also those of queues and of an app. Returns `false` if one is damaged.
@@ -17,16 +17,11 @@ pub(super) async fn is_intact(database: &Database, report: Reporter<'_>) -> Resu
     let (total, mut is_intact) = (tables.len() as u64, true);
     for (done, table) in (1..).zip(tables) {
         let problems = database.read(Duration::MAX, move |snapshot: &mut Snapshot<'_>| {
-            let mut problems = Vec::new();
-            let each = |row: &rusqlite::Row<'_>| row.get(0).map(|problem| problems.push(problem));
-            let sql = snapshot.connection();
-            match sql.pragma(None, "quick_check", &table, each) {
-                Ok(()) => Ok::<Vec<String>, Error>(problems),
-                // Some damage prevents the check itself.
-                Err(error) => Ok(vec![format!("{table}: {error}")]),
-            }
+            // Some damage prevents the check itself.
+            let problems = snapshot.check_table(&table);
+            Ok::<_, Error>(problems.unwrap_or_else(|error| vec![format!("{table}: {error}")]))
         });
-        for problem in problems.await?.into_iter().filter(|problem| problem != "ok") {
+        for problem in problems.await? {
             is_intact = false;
             let text = format!("{problem}; restore a backup, or save the events with `esker export`");
             found(report, Part::File, text, false);

@@ -1,0 +1,60 @@
+//! Checks the structure of a file whose tables may need an application's own code (DB-19).
+//!
+//! SQLite refuses to check a table whose collation, function or tokenizer the connection lacks. A stand-in
+//! would give other results, so such a table is skipped, with a warning.
+
+use rusqlite::{Connection, ErrorCode};
+
+/// `sqlite_schema` stands for the free pages too. A virtual table keeps its data in ordinary ones.
+const TABLES: &str = "SELECT 'sqlite_schema' \
+    UNION ALL SELECT name FROM sqlite_schema WHERE type = 'table' AND rootpage > 0";
+
+const QUICK_CHECK: &str = "SELECT quick_check FROM pragma_quick_check(?1) WHERE quick_check <> 'ok'";
+
+/// Returns `true` if a check or a rewrite failed for want of an application's code. SQLite has no
+/// code for that, but has one for damage, locks and each fault of the system.
+pub(crate) fn needs_application(error: &rusqlite::Error) -> bool {
+    matches!(error, rusqlite::Error::SqlInputError { .. })
+        || error.sqlite_error_code() == Some(ErrorCode::Unknown)
+}
+
+/// The first problem of the file, if it has one.
+pub(crate) fn check_file(conn: &Connection) -> rusqlite::Result<Option<String>> {
+    match conn.query_row("PRAGMA quick_check(1)", [], |row| row.get::<_, String>(0)) {
+        Ok(problem) => return Ok((problem != "ok").then_some(problem)),
+        Err(error) if needs_application(&error) => {}
+        Err(error) => return Err(error),
+    }
+    for table in texts(conn, TABLES, [])? {
+        if let Some(problem) = check_table(conn, &table)?.into_iter().next() {
+            return Ok(Some(problem));
+        }
+    }
+    Ok(None)
+}
+
+/// The problems of a table and its indexes.
+pub(crate) fn check_table(conn: &Connection, table: &str) -> rusqlite::Result<Vec<String>> {
+    match texts(conn, QUICK_CHECK, [table]) {
+        Err(cause) if needs_application(&cause) => {
+            tracing::warn!(
+                table,
+                %cause,
+                "this table was not checked for damage, because that needs your application's own code; \
+                 run `PRAGMA quick_check` there"
+            );
+            Ok(Vec::new())
+        }
+        // Some damage ends the check itself.
+        Err(error) if error.sqlite_error_code() == Some(ErrorCode::DatabaseCorrupt) => {
+            Ok(vec![format!("{table}: {error}")])
+        }
+        checked => checked,
+    }
+}
+
+fn texts(conn: &Connection, sql: &str, parameters: impl rusqlite::Params) -> rusqlite::Result<Vec<String>> {
+    conn.prepare(sql)?
+        .query_map(parameters, |row| row.get(0))?
+        .collect()
+}
