@@ -3,6 +3,7 @@
 mod check;
 mod database;
 mod pace;
+mod privacy;
 mod read;
 mod report;
 mod source;
@@ -24,6 +25,7 @@ use crate::{
 };
 use check::Verdict;
 use pace::Pace;
+use privacy::Privacy;
 use read::{Item, Reading};
 use report::Report;
 use source::Source;
@@ -36,6 +38,9 @@ web apps, or the SQLite file of nostr-rs-relay. It may be UTF-16, compressed (gz
 tar archive. Invalid events are reported and skipped, and the exit code is then 3. Replaced, deleted and expired events are not stored. `removed` counts the events that \
 left the store because a newer version or a deletion was stored after them, also within this import. Ctrl-C stops the import \
 after it has stored what it has read. To continue, run it again: events that are stored already are skipped.
+
+An import does not carry over who may read the events. It warns of haven's private.jsonl and chat.jsonl, \
+of private groups, and of messages that are not in events.private_kinds.
 
 Examples:
   esker import backup.jsonl.zst
@@ -104,6 +109,7 @@ async fn commit(
 ) -> anyhow::Result<()> {
     let store = open.events().as_ref();
     let (mut batch, mut pace) = (Batch::default(), Pace::new());
+    let mut privacy = Privacy::new(&context.config);
     let read = loop {
         let interrupted = context.interrupt.is_set();
         if interrupted {
@@ -128,10 +134,16 @@ async fn commit(
             Some(Item::Failed(failure)) => break Err(failure),
             Some(Item::Block(block)) => {
                 let checked = block.await.context("an event verification thread exited early")?;
+                if let Some(warning) = privacy.of_source(&checked.source) {
+                    report.warn(&checked.source, &warning);
+                }
                 for (line, verdict) in checked.verdicts {
                     report.read += 1;
                     match verdict {
                         Verdict::Valid(event) => {
+                            if let Some(warning) = privacy.of_event(&event) {
+                                report.warn(&checked.source, &warning);
+                            }
                             batch.events.push(event);
                             batch.origins.push((Arc::clone(&checked.source), line));
                         }

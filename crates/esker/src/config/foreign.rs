@@ -9,6 +9,7 @@ mod uses;
 
 use std::path::Path;
 
+use esker_nostr::kind;
 use serde_json::Value as Json;
 use toml::de::{DeTable, DeValue};
 
@@ -17,6 +18,8 @@ use super::{Config, Origin, Problems, checks, keys::Kind, spelling::to_json};
 
 /// The time that a client has to answer a ping, as between Esker's own defaults, in milliseconds.
 const PONG_MS: u64 = 70_000;
+
+const PRIVATE: &str = "events.private_kinds";
 
 /// One value of a foreign configuration.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -36,6 +39,25 @@ impl Entry {
             Json::Array(values) => values.iter().map(plain).collect::<Vec<_>>().join(","),
             other => plain(other),
         }
+    }
+
+    /// Returns `true` if its name suggests access control, as a fork or a similar relay may have it. An empty
+    /// list of who is allowed restricts too.
+    fn may_restrict(&self) -> bool {
+        let name = self.name.to_lowercase().replace(['_', '-'], "");
+        let has = |words: &[&str]| words.iter().any(|word| name.contains(word));
+        let is_on = !self.is_off();
+        // These sections of nostr-rs-relay have their own switch, or are not about access.
+        !has(&["verifiedusers.", "grpc.", "paytorelay.", "retention."])
+            && (has(&["whitelist", "allowlist", "allowed"]) && (is_on || self.value.is_array())
+                || has(&[
+                    "auth.",
+                    "authorization.",
+                    "blacklist",
+                    "denylist",
+                    "plugin",
+                    "restrict",
+                ]) && is_on)
     }
 
     /// Returns `true` if it turns nothing on.
@@ -158,6 +180,12 @@ impl Translator<'_> {
             } else {
                 name
             };
+            if host.line == 0 && name == "0.0.0.0" {
+                self.differ(
+                    host,
+                    "lets other machines connect; behind a proxy, use 127.0.0.1 in `listen`",
+                );
+            }
             self.set(
                 if host.line > 0 { host } else { port },
                 "listen",
@@ -177,6 +205,13 @@ impl Translator<'_> {
                 self.config
                     .set_text(key, value, origin.clone(), &mut self.differences);
             }
+        }
+        if self.config.is_chosen("policy.allowed_authors") || self.config.is_chosen("policy.writers") {
+            self.differences.0.push(format!(
+                "{}: strangers may send gift wraps to allowed authors; to refuse them, add 1059 and 21059 \
+                 to `policy.denied_kinds`",
+                self.path.display()
+            ));
         }
         let (event, message) = ("limits.event_bytes", "limits.message_bytes");
         if self.config.is_chosen(message) && self.config.integer(event) > self.config.integer(message) {
@@ -204,6 +239,15 @@ impl Translator<'_> {
             }
             // An empty list of allowed kinds has denied them all.
             Some(Use::List(key)) if self.config.text(key) != "0-65535" => drop(self.set_list(entry, key)),
+            None if entry.may_restrict() => {
+                self.set(entry, "policy.writers", "allowed");
+                self.set(entry, "policy.readers", "allowed");
+                self.differ(
+                    entry,
+                    "is unknown and may restrict access, so only allowed authors may write and read; see \
+                     `policy.writers` and `policy.readers`",
+                );
+            }
             _ if matches!(&*text, "" | "unset") => {}
             Some(Use::Key(key)) => self.set(entry, key, &text),
             Some(Use::Limit(key, factor)) => self.set_limit(entry, key, factor),
@@ -233,12 +277,29 @@ impl Translator<'_> {
             Some(Use::Remark | Use::Allowed(..) | Use::List(_) | Use::Apart) => {}
             None => self.differ(entry, "has no equivalent"),
         }
+        if matches!(
+            self.relay.use_of(&entry.name),
+            Some(Use::List(PRIVATE) | Use::Switch(PRIVATE, ..))
+        ) {
+            self.list_public_messages(entry);
+        }
         let remarks = self
             .relay
             .remarks
             .iter()
             .filter(|(name, when, _)| *name == entry.name && when.is_none_or(|on| on != entry.is_off()));
         remarks.for_each(|(.., remark)| self.differ(entry, remark));
+    }
+
+    /// The other relay may guard fewer private messages than Esker does by default.
+    fn list_public_messages(&mut self, entry: &Entry) {
+        let guarded = self.config.kinds(PRIVATE);
+        for kind in [kind::DIRECT_MESSAGE, kind::GIFT_WRAP] {
+            if !guarded.contains(&kind) {
+                let how = format!("lets any reader fetch messages of kind {kind}; add it to `{PRIVATE}`");
+                self.differ(entry, &how);
+            }
+        }
     }
 
     /// The other relays only publish this key. In Esker it is an operator, and may write.

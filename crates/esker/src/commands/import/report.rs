@@ -95,6 +95,11 @@ impl Report {
         })
     }
 
+    /// Shows a warning about a source, whatever the level of the log.
+    pub(super) fn warn(&self, source: &str, warning: &str) {
+        self.bar.suspend(|| eprintln!("warning: {source}: {warning}"));
+    }
+
     /// Reports a line without a valid event.
     pub(super) fn invalid(&mut self, source: &str, line: u64, reason: &str) -> io::Result<()> {
         self.invalid += 1;

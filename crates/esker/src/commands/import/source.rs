@@ -69,6 +69,7 @@ impl Source {
         let (format, _) = content::recognise(File::open(path)?)?;
         match format {
             Format::Sqlite => drop(database::open(path)?),
+            Format::Zip => drop(open_zip(File::open(path)?)?),
             Format::Unsupported(what) => bail!("it is {what}"),
             _ => {}
         }
@@ -162,7 +163,7 @@ impl Unpacking<'_> {
         layers: u32,
         sink: &mut impl Sink,
     ) -> anyhow::Result<()> {
-        let mut archive = zip::ZipArchive::new(file).context("the zip archive is incomplete or damaged")?;
+        let mut archive = open_zip(file)?;
         for number in 0..archive.len() {
             let mut member = archive
                 .by_index(number)
@@ -208,6 +209,10 @@ impl Unpacking<'_> {
         self.any(&name, input, layers + 1, sink)
             .with_context(|| printable(path))
     }
+}
+
+fn open_zip<R: Read + Seek>(file: R) -> anyhow::Result<zip::ZipArchive<R>> {
+    zip::ZipArchive::new(file).context("the zip archive is incomplete or damaged")
 }
 
 /// Returns `true` for the notes and the media that backups have beside their events.

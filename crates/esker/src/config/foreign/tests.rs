@@ -86,6 +86,25 @@ fn relay_49_the_settings_of_nostr_rs_relay_are_kept_or_listed_and_open_nothing()
 }
 
 #[test]
+fn relay_83_a_configuration_opens_nothing_silently() {
+    check(
+        r#"
+        authorization.nip42_dms = false | events.private_kinds = "" | fetch messages of kind 4;
+        relay { auth { restrictedReadKinds = "4" } } | events.private_kinds = "4" | messages of kind 1059;
+        authorization.pubkey_whitelist = ["KEY"] | policy.readers = "all" | strangers may send gift wraps
+        network.port = 1 & network.host = "127.0.0.1" | listen = "0.0.0.0:1" | lets other machines connect
+        network.port = 1 & auth.req.pubkey_whitelist = ["KEY"] | policy.readers = "allowed" | may restrict
+        network.port = 1 & auth.event.pubkey_whitelist = [] | policy.writers = "allowed" | may restrict
+        relay { port = 1, readPolicy { plugin = "/a" } } | policy.readers = "allowed" | may restrict
+        relay { port = 1, readPolicy { plugin = "" } } | policy.readers = "all" |
+        network.port = 1 & verified_users.domain_whitelist = ["a"] | policy.writers = "all" | no equivalent
+    "#,
+    );
+    let (_, differences) = translated("authorization.nip42_dms = true\nnetwork.address = '0.0.0.0'");
+    assert_eq!(differences, "");
+}
+
+#[test]
 fn relay_49_each_url_of_the_router_becomes_a_mirror() {
     let (config, differences) = translated(
         r#"verbose = false

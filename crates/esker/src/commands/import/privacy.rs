@@ -1,0 +1,78 @@
+//! Warns of events that their old relay kept from strangers, and that this one may serve to them (RELAY-83).
+
+use std::{collections::BTreeSet, sync::Arc};
+
+use esker_nostr::{Event, EventFields as _, kind};
+
+use crate::config::Config;
+
+/// The files in a backup of haven whose events were not public, each with its readers.
+const HAVEN: [(&str, &str); 2] = [
+    ("private.jsonl", "its owner and whitelist"),
+    ("chat.jsonl", "its owner's web of trust"),
+];
+
+/// Private messages. nostr-rs-relay counts kind 44 among them.
+const MESSAGES: [u16; 3] = [kind::DIRECT_MESSAGE, 44, kind::GIFT_WRAP];
+
+/// The kinds that edit and publish the metadata of a group (NIP-29).
+const GROUP_METADATA: [u16; 2] = [9002, 39_000];
+
+const REMEDY: &str = "any reader of this relay can fetch them. To prevent that, set `policy.readers = \
+                      \"allowed\"`, or remove them with `esker delete`";
+
+/// Finds the warnings of one import. Each is given once.
+pub(super) struct Privacy {
+    /// The kinds of messages that this relay does not guard.
+    open_kinds: BTreeSet<u16>,
+    source: Arc<str>,
+    has_group: bool,
+}
+
+impl Privacy {
+    pub(super) fn new(config: &Config) -> Self {
+        let guarded = config.kinds("events.private_kinds");
+        Self {
+            open_kinds: MESSAGES
+                .into_iter()
+                .filter(|kind| !guarded.contains(kind))
+                .collect(),
+            source: "".into(),
+            has_group: false,
+        }
+    }
+
+    /// The warning for a file that has entries.
+    pub(super) fn of_source(&mut self, source: &Arc<str>) -> Option<String> {
+        if self.source == *source {
+            return None;
+        }
+        self.source = Arc::clone(source);
+        let name = source.rsplit(['/', '\\']).next()?;
+        let (_, readers) = HAVEN.iter().find(|(known, _)| name.starts_with(known))?;
+        Some(format!(
+            "haven serves the events of such a file only to {readers}. Apart from \
+             `events.private_kinds`, {REMEDY}"
+        ))
+    }
+
+    /// The warning for a new event.
+    pub(super) fn of_event(&mut self, event: &Event) -> Option<String> {
+        let kind = event.kind();
+        if self.open_kinds.remove(&kind) {
+            return Some(format!(
+                "other relays keep events of kind {kind} private, but any reader of this one can fetch \
+                 them. To prevent that, add {kind} to `events.private_kinds`"
+            ));
+        }
+        let is_private = || event.tags().any(|tag| matches!(tag.name(), "private" | "hidden"));
+        if self.has_group || !GROUP_METADATA.contains(&kind) || !is_private() {
+            return None;
+        }
+        self.has_group = true;
+        Some(format!(
+            "it has events of a private group, whose access rules only `esker room move-in` carries over. \
+             Without that room, {REMEDY}"
+        ))
+    }
+}
