@@ -3,7 +3,8 @@
 use std::{fmt::Write as _, sync::Arc};
 
 use anyhow::{Context as _, anyhow};
-use esker_events_api::EventStore;
+use esker_events_api::{EventStore, Options};
+use esker_events_memory::MemoryStore;
 use esker_nostr::{Filter, nip19};
 use esker_relay::internal::{Administration, Effect, Listed, Operator, ROOM_RECORD, Subject, author, event};
 use serde_json::json;
@@ -47,7 +48,33 @@ pub(crate) async fn open(config: &Config) -> anyhow::Result<(OpenStore, Administ
     Ok((store, relay))
 }
 
-/// Runs `work` on them, and closes the store afterwards.
+/// The access for a change that may be a relay's first. It creates the store only if `trial` succeeds on an
+/// empty one in memory, and the relay has none in another folder (RELAY-80).
+pub(crate) async fn access_after(
+    config: &Config,
+    trial: impl AsyncFnOnce(&Administration) -> anyhow::Result<()>,
+) -> anyhow::Result<Access> {
+    let file = store::file(config);
+    if file.as_ref().is_some_and(|file| file.exists()) {
+        return Ok(Access::Announce);
+    }
+    if store::another(config).is_some() {
+        return Ok(Access::Change);
+    }
+    let events = Arc::new(MemoryStore::open(Options::default()));
+    let coordination = esker_coord::open("memory:").await?;
+    let empty = Administration::open(events, coordination, policies::rules(config)).await?;
+    match (trial(&empty).await, file) {
+        (Ok(()), _) => Ok(Access::Announce),
+        (Err(_), None) => Ok(Access::Change),
+        (Err(error), Some(file)) => Err(error.context(format!(
+            "there is no store at {}, and none was created",
+            file.display()
+        ))),
+    }
+}
+
+/// Runs `work` on the settings, and closes the store afterwards.
 pub(crate) async fn run(
     context: &Context,
     access: Access,

@@ -1,28 +1,31 @@
 //! The command line: global options, the commands, and the start of the chosen one.
 
+mod groups;
+mod trial;
+
 use std::{path::PathBuf, pin::Pin};
 
 use anyhow::Context as _;
-use clap::{Args, Parser, Subcommand};
+use clap::{ArgMatches, Args, CommandFactory as _, FromArgMatches as _, Parser, Subcommand};
 
 use crate::{
     commands::{
-        admin, backup, bench, changes, check, compact, config, copy, count, dashboard, decide, delete,
-        doctor, export, follow, import, import_config, init, invite, lock, prune, query, queue, reindex,
-        role, room, schedule, serve, stats, stream, sync,
+        admin, backup, bench, changes, check, compact, completions, config, copy, count, dashboard, decide,
+        delete, doctor, export, follow, import, import_config, init, invite, lock, prune, query, queue,
+        reindex, role, room, schedule, serve, stats, stream, sync,
     },
     config::{Config, Sources},
     context::Context,
     exit::{self, Exit},
     interrupt::Interrupt,
-    logging, package,
+    logging, package, store,
 };
 
 /// A Nostr relay on SQLite or PostgreSQL, with tools to manage it.
 ///
 /// `esker serve` needs no configuration: it stores events in ./esker.db and listens on 127.0.0.1:7447.
 #[derive(Debug, Parser)]
-#[command(version, after_help = exit::HELP, after_long_help = exit::HELP, max_term_width = 100)]
+#[command(version, after_help = exit::HELP, after_long_help = exit::HELP)]
 pub(crate) struct Cli {
     /// The options of every command.
     #[command(flatten)]
@@ -35,7 +38,7 @@ pub(crate) struct Cli {
 /// The options of every command.
 #[derive(Debug, Args)]
 struct Global {
-    /// Configuration file [default: ./esker.toml if it exists]
+    /// Configuration file [default: ./esker.toml if it exists; for root, the package's]
     #[arg(long, global = true, help_heading = "Global options", value_name = "FILE")]
     config: Option<PathBuf>,
     /// The store: sqlite:PATH, a path, or postgres://…
@@ -130,12 +133,22 @@ enum Command {
     ImportConfig(import_config::ImportConfig),
     /// Benchmark a relay or a coordination store
     Bench(bench::Bench),
+    /// Print a completion script for a shell
+    Completions(completions::Completions),
+}
+
+/// The definition of the command line.
+pub(crate) fn definition() -> clap::Command {
+    groups::apply(Cli::command(), 100)
 }
 
 impl Cli {
     /// Runs the chosen command to its end.
-    pub(crate) fn run(self) -> anyhow::Result<Exit> {
-        let Self { global, command } = self;
+    pub(crate) fn run(matches: &ArgMatches) -> anyhow::Result<Exit> {
+        let Self { global, command } = Self::from_arg_matches(matches)?;
+        if let Command::Completions(args) = &command {
+            return completions::run(args, definition());
+        }
         let mut flags = Vec::new();
         flags.extend(global.store.map(|value| ("--store".to_owned(), "store", value)));
         if let Command::Serve(args) = &command {
@@ -145,7 +158,7 @@ impl Cli {
             file: global.config,
             flags,
             sets: global.set,
-            without_variables: false,
+            ..Sources::default()
         };
         if matches!(command, Command::Init(_) | Command::Doctor(_)) {
             sources.file = sources.file.or_else(package::configuration);
@@ -154,10 +167,18 @@ impl Cli {
         if let Command::Init(args) = &command {
             return init::run(args, sources, global.json);
         }
+        // The service names its file itself, and the other two have no use for its store.
+        if !matches!(
+            command,
+            Command::Serve(_) | Command::Bench(_) | Command::ImportConfig(_)
+        ) {
+            package::join_service(&mut sources)?;
+        }
         let config = Config::load(&sources)?;
         let serving = matches!(command, Command::Serve(_));
         logging::start(&config, serving);
         config.warn_of_deprecated_keys();
+        store::warn_of_another(&config);
         let runtime = tokio::runtime::Builder::new_multi_thread()
             .enable_all()
             .build()
@@ -169,6 +190,7 @@ impl Cli {
                 json: global.json,
                 interrupt: Interrupt::listen(serving)?,
             };
+            trial::run(matches).await?;
             command.run(context).await
         })
     }
@@ -181,7 +203,7 @@ impl Command {
     fn run(self, context: Context) -> Running {
         match self {
             Self::Serve(_) => Box::pin(serve::run(context)),
-            Self::Init(_) => unreachable!("it runs before a configuration is loaded"),
+            Self::Init(_) | Self::Completions(_) => unreachable!("it runs before a configuration is loaded"),
             Self::Doctor(_) => Box::pin(doctor::run(context)),
             Self::Admin(args) => Box::pin(admin::run(context, args)),
             Self::Ban(args) => Box::pin(decide::ban(context, args)),
@@ -258,7 +280,7 @@ mod tests {
 
     #[test]
     fn help_reads_well_on_a_narrow_terminal() {
-        let mut command = Cli::command();
+        let mut command = super::groups::apply(Cli::command(), WIDTH);
         command.build();
         check(&command);
     }

@@ -7,6 +7,7 @@ pub(crate) mod bench;
 pub(crate) mod changes;
 pub(crate) mod check;
 pub(crate) mod compact;
+pub(crate) mod completions;
 pub(crate) mod config;
 pub(crate) mod copy;
 pub(crate) mod count;

@@ -74,6 +74,17 @@ pub(crate) struct Sources {
     pub(crate) sets: Vec<String>,
     /// True if the variables mean another relay of this process.
     pub(crate) without_variables: bool,
+    /// The working folder of the service that runs with this configuration.
+    pub(crate) service_folder: Option<PathBuf>,
+}
+
+impl Sources {
+    /// True if the command line names a store.
+    pub(crate) fn sets_store(&self) -> bool {
+        let flags = self.flags.iter().map(|(_, key, _)| *key);
+        let sets = self.sets.iter().filter_map(|set| set.split('=').next());
+        flags.chain(sets).any(|key| key.trim() == "store")
+    }
 }
 
 /// The value of one key, with its origin.
@@ -87,6 +98,7 @@ struct Setting {
 #[derive(Debug, Clone)]
 pub(crate) struct Config {
     file: Option<PathBuf>,
+    service_folder: Option<PathBuf>,
     keys: &'static [Key],
     // In the order of the keys.
     settings: Vec<Setting>,
@@ -108,6 +120,7 @@ impl Config {
         let settings = keys.iter().map(|key| Setting::from_default(key.default));
         Self {
             file: None,
+            service_folder: None,
             keys,
             settings: settings.collect(),
             tables: Vec::new(),
@@ -128,6 +141,7 @@ impl Config {
     pub(crate) fn load(sources: &Sources) -> Result<Self, Usage> {
         let mut config = Self::defaults();
         let mut problems = Problems::default();
+        config.service_folder.clone_from(&sources.service_folder);
         let default_file = Path::new("esker.toml");
         if let Some(path) = sources
             .file
@@ -287,6 +301,22 @@ impl Config {
     /// The configuration file that was read.
     pub(crate) fn file(&self) -> Option<&Path> {
         self.file.as_deref()
+    }
+
+    /// The place of the path in a key. A relative one that leads to nothing here means what it does to the
+    /// service, if this is the service's configuration.
+    pub(crate) fn locate(&self, name: &str, path: PathBuf) -> PathBuf {
+        let is_flag = matches!(self.setting(name).origin, Origin::Flag(_));
+        match &self.service_folder {
+            Some(folder) if !is_flag && !path.exists() => folder.join(path),
+            _ => path,
+        }
+    }
+
+    /// The folder in which a relay with this key's value probably runs: the service's, or that of the file.
+    pub(crate) fn home_of(&self, name: &str) -> Option<&Path> {
+        let home = self.service_folder.as_deref().or_else(|| self.file()?.parent());
+        home.filter(|_| matches!(self.setting(name).origin, Origin::Default | Origin::File(..)))
     }
 
     /// The keys that flags set, as `key=value`.

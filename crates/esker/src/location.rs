@@ -1,5 +1,7 @@
 //! The `store` setting: a URL or a path.
 
+use std::path::Path;
+
 use esker_coord::{Error, Location};
 
 /// Parses a URL or a path. The error says what is wrong with the text.
@@ -14,6 +16,17 @@ pub(crate) fn parse(text: &str) -> Result<Location, String> {
         Err(Error::InvalidOption { reason, .. }) => Err(reason),
         Err(error) => Err(error.report()),
     }
+}
+
+/// The URL of the same store for any working folder, if the text has a path that is relative to `folder`.
+pub(crate) fn anchored(text: &str, folder: &Path) -> Option<String> {
+    let Ok(Location::Sqlite { path, options }) = parse(text) else {
+        return None;
+    };
+    let path = path.is_relative().then(|| folder.join(&path))?;
+    let path = path.to_str()?.replace('%', "%25").replace('?', "%3F");
+    let mark = if options.is_empty() { "" } else { "?" };
+    Some(format!("sqlite:{path}{mark}{options}"))
 }
 
 #[cfg(test)]

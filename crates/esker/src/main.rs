@@ -30,20 +30,20 @@ mod payloads;
 mod public_url;
 mod quarantine;
 mod secrets;
+mod service;
 mod store;
 mod suggestion;
 mod unknown_name;
 
 use std::process::ExitCode;
 
-use clap::Parser;
 use esker_terminal::{lines, output, progress, table};
 
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 fn main() -> ExitCode {
-    let cli = cli::Cli::try_parse().unwrap_or_else(|error| {
+    let matches = cli::definition().try_get_matches().unwrap_or_else(|error| {
         // The plain form has no colours, so it is used only if there is something to hide.
         let message = error.render().to_string();
         if error.use_stderr() && secrets::hide(&message) != message {
@@ -52,7 +52,9 @@ fn main() -> ExitCode {
         }
         error.exit()
     });
-    match cli.run() {
+    let ended = cli::Cli::run(&matches);
+    store::restore_owners();
+    match ended {
         Ok(exit) => exit.into(),
         Err(error) => {
             eprintln!("error: {}", esker_coord::engine::with_sources(error.as_ref()));

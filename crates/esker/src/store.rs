@@ -2,6 +2,7 @@
 
 mod memory;
 mod options;
+mod owner;
 mod preload;
 mod waiting;
 
@@ -22,8 +23,11 @@ use esker_events_api::EventStore;
 use esker_events_memory::MemoryStore;
 use esker_events_sqlite::{SCHEMA as EVENTS, SqliteStore};
 
-pub(crate) use self::waiting::{is_unavailable, when_available};
-use crate::{config::Config, exit::Usage, location};
+pub(crate) use self::{
+    owner::restore_owners,
+    waiting::{is_unavailable, when_available},
+};
+use crate::{config::Config, exit::Usage, location, package, service};
 
 /// The purpose for which a command opens the store.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -76,7 +80,42 @@ pub(crate) async fn open(config: &Config, purpose: Purpose, access: Access) -> a
 
 /// The location of the configured store.
 pub(crate) fn configured(config: &Config) -> Result<Location, Usage> {
-    location::parse(config.text("store")).map_err(Usage)
+    let mut location = location::parse(config.text("store")).map_err(Usage)?;
+    if let Location::Sqlite { path, .. } = &mut location {
+        *path = config.locate("store", path.clone());
+    }
+    Ok(location)
+}
+
+/// The file of the configured store, if it is on SQLite.
+pub(crate) fn file(config: &Config) -> Option<PathBuf> {
+    match configured(config) {
+        Ok(Location::Sqlite { path, .. }) => Some(path),
+        _ => None,
+    }
+}
+
+/// Another store, to which a relative `store` leads from the configuration's own folder (RELAY-81).
+pub(crate) fn another(config: &Config) -> Option<PathBuf> {
+    let file = file(config)?;
+    let other = config.home_of("store")?.join(&file);
+    (other.exists() && !is_same(&file, &other)).then_some(other)
+}
+
+/// Warns that the command probably runs in the wrong folder.
+pub(crate) fn warn_of_another(config: &Config) {
+    if let Some(other) = another(config) {
+        tracing::warn!(
+            "`store` is relative to the working folder, so {} is not used; to use it from any folder, set \
+             `store` to its absolute path",
+            other.display()
+        );
+    }
+}
+
+/// True if both paths lead to one existing file or folder.
+pub(crate) fn is_same(one: &Path, other: &Path) -> bool {
+    matches!((one.canonicalize(), other.canonicalize()), (Ok(one), Ok(other)) if one == other)
 }
 
 /// The folder of the search index, if search is on. A store in memory has none, and keeps the index in memory too.
@@ -87,7 +126,10 @@ pub(crate) fn search_folder(config: &Config, location: &Location) -> Option<Path
         Location::Sqlite { path, .. } => esker_events::search_folder(path),
     };
     let chosen = config.some_text("search.folder").map(PathBuf::from);
-    Some(chosen.unwrap_or(usual))
+    Some(match (chosen, location) {
+        (None, Location::Sqlite { .. }) => usual,
+        (chosen, _) => config.locate("search.folder", chosen.unwrap_or(usual)),
+    })
 }
 
 /// Opens the store at another location, with the configured options.
@@ -100,12 +142,20 @@ pub(crate) async fn open_at(
     if purpose != Purpose::Coordination {
         memory::avoid_huge_pages();
     }
+    match location {
+        Location::Sqlite { path, .. } => service::opening(path),
+        _ => service::step("connecting to the database, or migrating it"),
+    }
+    owner::note(location, search_folder(config, location));
     let mut store = open_engine(config, location, purpose, access).await?;
+    // The service may start while this command fills a new store.
+    restore_owners();
     if let Some(events) = store
         .events
         .as_ref()
         .filter(|_| matches!(access, Access::Create | Access::Announce))
     {
+        service::step("preparing the indexes");
         events.set_indexes(config.indexes()).await?;
         if purpose == Purpose::Serving {
             internal::build_indexes(Arc::clone(events));
@@ -114,6 +164,7 @@ pub(crate) async fn open_at(
     if let Some(events) = store.events.take_if(|_| config.bool("search.enabled")) {
         let budget = options::events(config, purpose).query_budget;
         let folder = search_folder(config, location);
+        service::step("verifying the search index");
         let serves = purpose == Purpose::Serving;
         store.events = Some(internal::with_search(events, folder, budget, serves).await?);
     }
@@ -216,6 +267,8 @@ fn ensure_exists(config: &Config, path: &Path) -> anyhow::Result<()> {
     }
     let remedy = if config.is_chosen("store") {
         ""
+    } else if config.file().is_none() && package::is_installed() {
+        "; specify one with --store, or use sudo for the service's store"
     } else {
         "; specify one with --store, or change to the relay's folder"
     };

@@ -20,8 +20,9 @@ use self::{
 use crate::{
     config::{Config, Sources},
     exit::{Exit, Usage},
-    filters,
+    filters, location,
     output::{self, printable},
+    package,
     public_url::PublicUrl,
     secrets::without_password,
 };
@@ -30,7 +31,8 @@ use crate::{
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 On a terminal, it asks for what the arguments leave out. It writes the file given with --config, or ./esker.toml. Run by \
-root, it writes the package's /etc/esker.toml if that exists and ./esker.toml does not.
+root, it writes the package's /etc/esker.toml if that exists and ./esker.toml does not. A new file has the \
+absolute path of the store, so it works from any folder.
 
 An existing file is replaced only with your consent, and a copy stays beside it. The new file keeps its store, listen, \
 [proxy], and the relay's name and description.
@@ -73,11 +75,18 @@ pub(crate) struct Init {
 pub(crate) fn run(args: &Init, mut sources: Sources, in_json: bool) -> anyhow::Result<Exit> {
     let path = sources.file.take().unwrap_or_else(|| "esker.toml".into());
     let exists = file::exists(&path)?;
+    // The path in an existing file keeps its meaning (RELAY-81).
+    let folder = match sources.sets_store() {
+        false if exists => None,
+        _ if package::is_configuration(&path) => Some(package::FOLDER.into()),
+        _ => Some(std::env::current_dir()?),
+    };
     let before = load(args, exists.then_some(&*path), sources)?;
     let recipe = recipe(args, &before)?;
     let local = recipe.url.local_address().filter(|_| !before.is_chosen("listen"));
     let listen = local.map_or_else(|| before.listen(), Ok)?;
-    let text = recipe.to_toml(&before, listen);
+    let store = folder.and_then(|folder| location::anchored(before.text("store"), &folder));
+    let text = recipe.to_toml(&before, store.as_deref().unwrap_or(before.text("store")), listen);
     if has_secret_key(&text) {
         return Err(Usage("an argument contains a secret key, which you should never share".into()).into());
     }
@@ -114,6 +123,9 @@ pub(crate) fn run(args: &Init, mut sources: Sources, in_json: bool) -> anyhow::R
         shown(&path),
         recipe.purpose.summary()
     ))?;
+    if let Some(store) = store {
+        output::line(format_args!("The store is {}.", printable(&store)))?;
+    }
     if let Some(backup) = backup {
         output::line(format_args!("The previous file is now {}.", shown(&backup)))?;
     }

@@ -1,7 +1,7 @@
 //! `esker invite`: the codes with which people become members (NIP-43).
 
 use esker_events_api::Clock;
-use esker_relay::internal::{Invite, Operator, Url, duration};
+use esker_relay::internal::{Administration, Invite, Operator, Url, duration};
 use serde_json::json;
 
 use crate::{
@@ -76,12 +76,7 @@ pub(super) fn seconds(text: &str) -> Result<i64, String> {
 pub(crate) async fn run(context: Context, args: InviteArgs) -> anyhow::Result<Exit> {
     let now = Clock::system().now();
     let url = Url::parse(context.config.text("relay.url"));
-    let access = match args.command {
-        Command::Create { .. } => Access::Announce,
-        Command::List => Access::Read,
-        Command::Delete { .. } => Access::Change,
-    };
-    let work = async |settings: &Settings| match args.command {
+    match args.command {
         Command::Create {
             uses,
             expires,
@@ -93,25 +88,37 @@ pub(crate) async fn run(context: Context, args: InviteArgs) -> anyhow::Result<Ex
             invite.uses = Some(uses).filter(|uses| *uses > 0);
             invite.expires = (expires > 0).then_some(now + expires);
             (invite.role, invite.member_secs) = (role, membership.filter(|seconds| *seconds > 0));
-            settings.relay.invite(invite.clone()).await?;
-            if settings.json {
-                return Ok(output::line(to_json(settings, &invite, url.as_ref(), now))?);
-            }
-            eprintln!("{}", describe(settings, &invite, now));
-            match &url {
-                Some(url) => eprintln!("send this link, or the code below: {}", invite.link(url)),
-                None => eprintln!("set `relay.url` to get a link as well as the code"),
-            }
-            Ok(output::line(printable(&invite.code))?)
+            let trial = async |empty: &Administration| Ok(empty.invite(invite.clone()).await?);
+            let access = administration::access_after(&context.config, trial).await?;
+            let work = async |settings: &Settings| create(settings, &invite, url.as_ref(), now).await;
+            administration::run(&context, access, work).await
         }
-        Command::List => list(settings, url.as_ref(), now),
+        Command::List => {
+            let work = async |settings: &Settings| list(settings, url.as_ref(), now);
+            administration::run(&context, Access::Read, work).await
+        }
         Command::Delete { code } => {
-            settings.relay.uninvite(&code).await?;
-            eprintln!("deleted the invite");
-            Ok(())
+            let work = async |settings: &Settings| {
+                settings.relay.uninvite(&code).await?;
+                eprintln!("deleted the invite");
+                Ok(())
+            };
+            administration::run(&context, Access::Change, work).await
         }
-    };
-    administration::run(&context, access, work).await
+    }
+}
+
+async fn create(settings: &Settings, invite: &Invite, url: Option<&Url>, now: i64) -> anyhow::Result<()> {
+    settings.relay.invite(invite.clone()).await?;
+    if settings.json {
+        return Ok(output::line(to_json(settings, invite, url, now))?);
+    }
+    eprintln!("{}", describe(settings, invite, now));
+    match url {
+        Some(url) => eprintln!("send this link, or the code below: {}", invite.link(url)),
+        None => eprintln!("set `relay.url` to get a link as well as the code"),
+    }
+    Ok(output::line(printable(&invite.code))?)
 }
 
 fn list(settings: &Settings, url: Option<&Url>, now: i64) -> anyhow::Result<()> {

@@ -4,9 +4,10 @@ use std::sync::Arc;
 
 use anyhow::{anyhow, bail};
 use esker_events_api::EventStore;
+use esker_events_memory::MemoryStore;
 use esker_events_sqlite::{Settings as Usual, SqliteStore};
 use esker_events_sync::{Connection, Direction, Synchronisation};
-use esker_nostr::{PublicKey, nip19};
+use esker_nostr::{Event, PublicKey, nip19};
 use esker_relay::internal::{Administration, ListedRoom};
 use serde_json::json;
 
@@ -63,10 +64,7 @@ pub(crate) async fn run(context: Context, args: RoomArgs) -> anyhow::Result<Exit
             if !context.config.bool("rooms.enabled") {
                 return Err(Usage("this relay hosts no rooms; set `rooms.enabled = true`".into()).into());
             }
-            administration::run(&context, Access::Announce, async |settings| {
-                move_in(settings, &args).await
-            })
-            .await
+            move_in(&context, &args).await
         }
     }
 }
@@ -85,7 +83,7 @@ async fn list(settings: &Settings) -> anyhow::Result<()> {
     Ok(rooms.iter().try_for_each(|room| output::line(describe(room)))?)
 }
 
-async fn move_in(settings: &Settings, args: &MoveIn) -> anyhow::Result<()> {
+async fn move_in(context: &Context, args: &MoveIn) -> anyhow::Result<Exit> {
     let keys = args
         .key_file
         .as_deref()
@@ -104,14 +102,35 @@ async fn move_in(settings: &Settings, args: &MoveIn) -> anyhow::Result<()> {
         Usual::small(),
     )?);
     let moved = async {
-        download(&source, args, keys).await?;
-        let moved = settings.relay.move_in(&*source, &args.id, args.relay_key).await;
-        moved.map_err(|error| anyhow!(error))
+        let Some(()) = context.unless_interrupted(download(&source, args, keys)).await? else {
+            return Ok(Exit::Interrupted);
+        };
+        let trial = async |empty: &Administration| try_state(empty, &*source, args).await;
+        let access = administration::access_after(&context.config, trial).await?;
+        administration::run(context, access, async |settings| {
+            copy(settings, &*source, args).await
+        })
+        .await
     };
     let moved = Box::pin(moved).await;
     source.close().await;
-    let moved = moved?;
+    moved
+}
 
+/// Moves in the group's state without its messages, which may not fit into memory.
+async fn try_state(relay: &Administration, source: &dyn EventStore, args: &MoveIn) -> anyhow::Result<()> {
+    let filters = Administration::filters_of_room(&args.id);
+    let found = source.query(filters[..1].into()).await?;
+    let events = found.into_iter().flat_map(Event::from_canonical);
+    let state = MemoryStore::open(esker_events_api::Options::default());
+    state.insert_batch(events.map(Arc::new).collect()).await;
+    let moved = relay.move_in(&state, &args.id, args.relay_key).await;
+    moved.map(drop).map_err(|error| anyhow!(error))
+}
+
+async fn copy(settings: &Settings, source: &dyn EventStore, args: &MoveIn) -> anyhow::Result<()> {
+    let moved = settings.relay.move_in(source, &args.id, args.relay_key).await;
+    let moved = moved.map_err(|error| anyhow!(error))?;
     if settings.json {
         return Ok(output::line(
             json!({ "room": to_json(&moved.room), "copied": moved.copied }),

@@ -10,7 +10,6 @@ use std::{hint::black_box, io, sync::Arc, thread, time::Duration};
 
 use esker_relay::{Builder, Limits, Proxies, Server};
 use futures_util::future::select_all;
-use sd_notify::NotifyState;
 use serde_json::json;
 
 use crate::{
@@ -19,6 +18,7 @@ use crate::{
     exit::{Exit, Usage},
     hosts, open_files, output,
     secrets::without_password,
+    service::{self, Start, State},
     store::{self, Access, OpenStore, Purpose},
 };
 
@@ -70,9 +70,14 @@ const LARGE_BLOCK: usize = 600 << 10;
 /// Runs the command.
 pub(crate) async fn run(context: Context) -> anyhow::Result<Exit> {
     let (config, mut interrupt) = (&context.config, context.interrupt.clone());
+    let start = Start::begin(interrupt.clone())?;
     open_files::raise();
     let listen = config.listen()?;
     let others = hosts::load(config)?;
+    // A key file that cannot be read must leave no store behind.
+    let first = workers(config)?;
+    let builders = others.iter().map(|(other, _)| workers(other));
+    let builders = builders.collect::<Result<Vec<_>, _>>()?;
     // The port comes first, so that a failed start creates no store. It is closed again while the database is waited for, so
     // that clients go elsewhere.
     let open = async || {
@@ -82,17 +87,17 @@ pub(crate) async fn run(context: Context) -> anyhow::Result<Exit> {
     let Some((port, store)) = context.unless_interrupted(store::when_available(open)).await? else {
         return Ok(Exit::Done);
     };
-    let first = relay(config, limits(config), config, &store)?.listener(port.listener);
+    let first = relay(first, config, limits(config), config, &store).listener(port.listener);
     let mut server = first.build(Arc::clone(store.events()))?;
     tracing::info!(store = without_password(config.text("store")), listen = %server.local_addr(), "serving");
     reload::on_hangup(config.clone(), context.sources.clone(), server.reloader())?;
     let mut stores = vec![store];
-    for (other, sources) in others {
+    for ((other, sources), builder) in others.into_iter().zip(builders) {
         let open = async || store::open(&other, Purpose::Serving, Access::Create).await;
         let Some(store) = context.unless_interrupted(store::when_available(open)).await? else {
             return Ok(Exit::Done);
         };
-        let relay = relay(&other, other.section("limits"), config, &store)?;
+        let relay = relay(builder, &other, other.section("limits"), config, &store);
         let reloader = relay.add_to(&mut server, Arc::clone(store.events()))?;
         tracing::info!(
             store = without_password(other.text("store")),
@@ -109,7 +114,7 @@ pub(crate) async fn run(context: Context) -> anyhow::Result<Exit> {
         output::line(format_args!("listening on {url}"))?;
     }
     return_memory()?;
-    tell_systemd(NotifyState::Ready);
+    start.finish();
     let mut lost = None;
     server
         .run(async {
@@ -118,7 +123,7 @@ pub(crate) async fn run(context: Context) -> anyhow::Result<Exit> {
                 (error, ..) = select_all(stores.iter().map(|store| Box::pin(store.lost()))) => lost = Some(error),
             }
             tracing::info!("draining");
-            tell_systemd(NotifyState::Stopping);
+            service::notify(State::Stopping);
         })
         .await;
     for store in &stores {
@@ -132,7 +137,8 @@ pub(crate) async fn run(context: Context) -> anyhow::Result<Exit> {
 }
 
 /// The relay that a configuration describes. The first one of the process knows the proxies.
-fn relay(config: &Config, limits: Limits, first: &Config, store: &OpenStore) -> Result<Builder, Usage> {
+fn relay(builder: Builder, config: &Config, limits: Limits, first: &Config, store: &OpenStore) -> Builder {
+    service::step("starting the relay");
     let fixed = esker_relay::Config {
         limits,
         private_kinds: config.kinds("events.private_kinds"),
@@ -144,14 +150,18 @@ fn relay(config: &Config, limits: Limits, first: &Config, store: &OpenStore) -> 
     };
     let mut configured = policies::rules(config);
     configured.configured = effective::values(config, config);
-    let builder = Server::builder()
+    builder
         .config(fixed)
         .rules(|rules| *rules = configured)
         .indexes(config.indexes())
-        .private_app_data(config.bool("events.private_app_data"));
+        .private_app_data(config.bool("events.private_app_data"))
+}
+
+/// A builder with the configured hooks and mirrors.
+fn workers(config: &Config) -> Result<Builder, Usage> {
     let builder = hooks::configured(config)?
         .into_iter()
-        .fold(builder, Builder::hook);
+        .fold(Server::builder(), Builder::hook);
     Ok(policies::mirrors(config)?
         .into_iter()
         .fold(builder, Builder::mirror))
@@ -160,13 +170,6 @@ fn relay(config: &Config, limits: Limits, first: &Config, store: &OpenStore) -> 
 fn proxies(config: &Config) -> Proxies {
     Proxies::new(config.entries("proxy.trusted"), config.text("proxy.header"))
         .expect("the checks of the keys have accepted them")
-}
-
-/// Tells the service manager the state of the relay, if there is one.
-fn tell_systemd(state: NotifyState<'_>) {
-    if let Err(error) = sd_notify::notify(&[state]) {
-        tracing::warn!(%error, "cannot notify systemd of the relay's state");
-    }
 }
 
 /// The configured limits, but no more connections than the system has files for.

@@ -3,24 +3,30 @@
 use std::time::Duration;
 
 use esker_events_api::Backoff;
-use sd_notify::NotifyState;
 
-/// The time that systemd is asked to allow for the next attempt, in microseconds.
-const ATTEMPT_MICROS: u32 = 120_000_000;
+use crate::service::{self, State};
 
 /// Repeats the opening of a store for as long as its database is unavailable.
 pub(crate) async fn when_available<T>(mut open: impl AsyncFnMut() -> anyhow::Result<T>) -> anyhow::Result<T> {
     let mut backoff = Backoff::new(Duration::from_millis(250), Duration::from_secs(5));
+    let mut has_waited = false;
     loop {
         match open().await {
             Err(error) if is_unavailable(&error) => {
                 let reason = error.root_cause().to_string();
                 tracing::warn!(reason, "waiting for the database");
-                // Without a service manager, nobody needs to know.
-                let _ = sd_notify::notify(&[NotifyState::ExtendTimeoutUsec(ATTEMPT_MICROS)]);
+                let status = format!("waiting for the database: {reason}");
+                service::step(&status);
+                service::notify(State::Starting(&status));
+                has_waited = true;
                 tokio::time::sleep(backoff.pause()).await;
             }
-            opened => return opened,
+            opened => {
+                if has_waited {
+                    service::notify(State::Started);
+                }
+                return opened;
+            }
         }
     }
 }

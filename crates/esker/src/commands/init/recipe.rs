@@ -108,7 +108,7 @@ creators = "allowed"
 
 impl Recipe {
     /// The configuration file. `before` has the values that are kept.
-    pub(super) fn to_toml(&self, before: &Config, listen: SocketAddr) -> String {
+    pub(super) fn to_toml(&self, before: &Config, store: &str, listen: SocketAddr) -> String {
         let kept = |name: &str| assignment(name, before.text(name));
         let if_chosen = |name| {
             if before.is_chosen(name) {
@@ -121,7 +121,7 @@ impl Recipe {
             "# The configuration of this relay: {}.\n# `esker config --reference` describes every key.\n\n",
             self.purpose.summary()
         );
-        text += &kept("store");
+        text += &assignment("store", store);
         text += &if before.is_chosen("listen") {
             kept("listen")
         } else {

@@ -17,7 +17,7 @@ fn add(lines: &mut Lines, folder: &Folder, command: &[&str]) {
         for (place, (term, text)) in (1..).zip(terms(entries)) {
             let mut words = term.split([' ', ',']).filter(|word| !word.is_empty());
             let things = match heading {
-                "Commands" if term != "help" => {
+                _ if heading.to_lowercase().ends_with("commands") && term != "help" => {
                     add(lines, folder, &[command, &[term]].concat());
                     continue;
                 }

@@ -1,0 +1,107 @@
+//! Reports the state of the process to systemd, and a slow start to the log too (RELAY-79).
+
+use std::{
+    io,
+    path::{Path, PathBuf},
+    sync::mpsc::{self, RecvTimeoutError},
+    thread::{self, JoinHandle},
+    time::{Duration, Instant},
+};
+
+use parking_lot::Mutex;
+
+use crate::{interrupt::Interrupt, output::printable, table};
+
+/// The time between two reports of a slow start.
+const INTERVAL: Duration = Duration::from_secs(5);
+
+/// The current step of the start, and the file whose growth shows its progress.
+static STEP: Mutex<(String, Option<PathBuf>)> = Mutex::new((String::new(), None));
+
+/// A state of the process.
+#[derive(Clone, Copy)]
+pub(crate) enum State<'a> {
+    /// It needs more time to start, for this reason.
+    Starting(&'a str),
+    /// The reason has passed.
+    Started,
+    Ready,
+    Stopping,
+}
+
+/// Tells the service manager, if there is one.
+pub(crate) fn notify(state: State<'_>) {
+    use sd_notify::NotifyState::{ExtendTimeoutUsec, Ready, Status, Stopping};
+
+    const TWO_MINUTES: u32 = 120_000_000;
+    let sent = match state {
+        State::Starting(why) => sd_notify::notify(&[ExtendTimeoutUsec(TWO_MINUTES), Status(&printable(why))]),
+        State::Started => sd_notify::notify(&[Status("")]),
+        State::Ready => sd_notify::notify(&[Ready]),
+        State::Stopping => sd_notify::notify(&[Stopping]),
+    };
+    if let Err(error) = sent {
+        tracing::warn!(%error, "cannot notify systemd");
+    }
+}
+
+/// Names the step that a start has reached.
+pub(crate) fn step(text: &str) {
+    *STEP.lock() = (text.to_owned(), None);
+}
+
+/// The step of opening a SQLite file. A migration is one transaction, so the write-ahead log grows with it.
+pub(crate) fn opening(file: &Path) {
+    let mut log = file.as_os_str().to_owned();
+    log.push("-wal");
+    *STEP.lock() = (
+        format!("opening or migrating {}", file.display()),
+        Some(log.into()),
+    );
+}
+
+/// Reports the steps of a start until it is finished or dropped. It has its own thread, as steps may block.
+pub(crate) struct Start {
+    alive: mpsc::Sender<()>,
+    thread: JoinHandle<()>,
+}
+
+impl Start {
+    /// Begins to report. After an interrupt it asks for no more time, which would delay the stop.
+    pub(crate) fn begin(interrupt: Interrupt) -> io::Result<Self> {
+        step("reading the configuration");
+        let (alive, ended) = mpsc::channel();
+        let began = Instant::now();
+        let thread = thread::Builder::new().name("esker-start".into()).spawn(move || {
+            let mut was_slow = false;
+            while ended.recv_timeout(INTERVAL) == Err(RecvTimeoutError::Timeout) && !interrupt.is_set() {
+                report(began.elapsed());
+                was_slow = true;
+            }
+            if was_slow {
+                notify(State::Started);
+            }
+        })?;
+        Ok(Self { alive, thread })
+    }
+
+    /// Ends the reports, and says that the relay is ready.
+    pub(crate) fn finish(self) {
+        drop(self.alive);
+        let _ = self.thread.join();
+        notify(State::Ready);
+    }
+}
+
+fn report(elapsed: Duration) {
+    let (step, log) = STEP.lock().clone();
+    let bytes = log.and_then(|log| log.metadata().ok()).map_or(0, |log| log.len());
+    let written = (bytes > 0).then(|| format!(", with {} in its write-ahead log", table::bytes(bytes)));
+    let status = format!(
+        "still starting after {} s: {step}{}",
+        elapsed.as_secs(),
+        written.unwrap_or_default()
+    );
+    tracing::info!("{status}");
+    notify(State::Starting(&status));
+}

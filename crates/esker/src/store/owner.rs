@@ -1,0 +1,135 @@
+//! Files that root creates for another user's store go to that user, whose relay needs them (RELAY-82).
+//!
+//! The command cannot become that user instead: systemd keeps the service's folder inside one that only root
+//! may enter.
+
+use std::{
+    fs, io,
+    path::{Path, PathBuf},
+};
+
+use esker_coord::Location;
+use parking_lot::Mutex;
+
+use crate::package;
+
+/// The files of the stores that this process has opened as root.
+static OPENED: Mutex<Vec<Files>> = Mutex::new(Vec::new());
+
+#[derive(PartialEq)]
+struct Files {
+    database: Option<PathBuf>,
+    index: Option<PathBuf>,
+    is_index_new: bool,
+}
+
+/// A user other than root, and a group.
+type Owner = (u32, u32);
+
+/// Notes a store and the folder of its search index, before they are opened.
+pub(super) fn note(location: &Location, index: Option<PathBuf>) {
+    let files = Files {
+        database: match location {
+            Location::Sqlite { path, .. } => Some(path.clone()),
+            _ => None,
+        },
+        is_index_new: index.as_ref().is_some_and(|index| !index.exists()),
+        index,
+    };
+    let mut opened = OPENED.lock();
+    if package::is_root() && !opened.contains(&files) {
+        opened.push(files);
+    }
+}
+
+/// Gives root's files in the noted stores to their owners.
+pub(crate) fn restore_owners() {
+    OPENED.lock().iter().for_each(Files::restore);
+}
+
+impl Files {
+    fn restore(&self) {
+        // Elsewhere, SQLite itself gives its two side files to the owner of the database.
+        if let Some(database) = &self.database
+            && let Some(service) = service_owner(database)
+        {
+            for suffix in ["", "-wal", "-shm"] {
+                let mut file = database.clone().into_os_string();
+                file.push(suffix);
+                give(Path::new(&file), service);
+            }
+        }
+        let Some(index) = &self.index else { return };
+        let database = self.database.as_deref().filter(|_| self.is_index_new);
+        if let Some(owner) = service_owner(index).or_else(|| owner_of(database?)) {
+            give(index, owner);
+        }
+        if let Some(owner) = owner_of(index) {
+            let files = fs::read_dir(index).into_iter().flatten().flatten();
+            files
+                .filter(|file| is_of_index(&file.file_name().to_string_lossy()))
+                .for_each(|file| give(&file.path(), owner));
+        }
+    }
+}
+
+/// The service's user, if the path is in the service's folder.
+fn service_owner(path: &Path) -> Option<Owner> {
+    let folder = Path::new(package::FOLDER);
+    owner_of(folder).filter(|_| super::is_same(folder_of(path), folder))
+}
+
+fn folder_of(path: &Path) -> &Path {
+    let parent = path.parent().filter(|parent| !parent.as_os_str().is_empty());
+    parent.unwrap_or(Path::new("."))
+}
+
+/// `search.folder` may name a folder that has other files too.
+fn is_of_index(name: &str) -> bool {
+    let is_segment = name.split_once('.').is_some_and(|(id, _)| id.len() == 32);
+    is_segment || name.starts_with(".tantivy-") || matches!(name, "meta.json" | ".managed.json")
+}
+
+fn give(path: &Path, owner: Owner) {
+    match chown(path, owner) {
+        Err(error) if error.kind() != io::ErrorKind::NotFound => eprintln!(
+            "warning: the relay may be unable to use {} ({error}); give it to user {} with `chown`",
+            path.display(),
+            owner.0
+        ),
+        _ => {}
+    }
+}
+
+fn owner_of(path: &Path) -> Option<Owner> {
+    use std::os::unix::fs::MetadataExt as _;
+
+    let found = path.metadata().ok()?;
+    (found.uid() != 0).then(|| (found.uid(), found.gid()))
+}
+
+/// Changes the owner of one of root's files. The user can plant links, so it follows none, and acts only in
+/// the user's own folders. It does not open the file, as closing it would drop SQLite's locks.
+fn chown(path: &Path, (user, group): Owner) -> io::Result<()> {
+    use rustix::fs::{AtFlags, FileType, Gid, Mode, OFlags, Uid, chownat, fstat, open, statat};
+
+    let folder = open(
+        folder_of(path),
+        OFlags::DIRECTORY | OFlags::CLOEXEC,
+        Mode::empty(),
+    )?;
+    let name = path.file_name().unwrap_or_default();
+    let found = statat(&folder, name, AtFlags::SYMLINK_NOFOLLOW)?;
+    let kind = FileType::from_raw_mode(found.st_mode);
+    if found.st_uid != 0 || !(kind.is_dir() || kind.is_file() && found.st_nlink == 1) {
+        return Ok(());
+    }
+    if fstat(&folder)?.st_uid != user {
+        return Err(io::Error::other(
+            "it belongs to root, and is not in that user's folder",
+        ));
+    }
+    let user = Some(Uid::from_raw(user));
+    let group = Some(Gid::from_raw(group));
+    Ok(chownat(&folder, name, user, group, AtFlags::SYMLINK_NOFOLLOW)?)
+}

@@ -1,0 +1,143 @@
+//! Root's commands on a machine with the package (RELAY-82). Each runs in a mount namespace, with temporary
+//! folders for /etc and /var/lib.
+
+use std::{
+    fs,
+    os::unix::fs::{MetadataExt as _, chown, symlink},
+    process::Command,
+};
+
+use crate::support::{Done, Folder, lines, note};
+
+const SERVICE: u32 = 61_234;
+
+struct Machine(Folder);
+
+impl Machine {
+    /// The folders as systemd leaves them, if this user may mount them.
+    fn new() -> Option<Self> {
+        let allowed = Command::new("unshare").args(["--mount", "true"]).output();
+        if !allowed.is_ok_and(|done| done.status.success()) {
+            eprintln!("skipped: this test needs root and `unshare --mount`");
+            return None;
+        }
+        let folder = Folder::new();
+        for name in ["etc", "home", "lib/private/esker"] {
+            fs::create_dir_all(folder.path(name)).unwrap();
+        }
+        symlink("private/esker", folder.path("lib/esker")).unwrap();
+        chown(folder.path("lib/esker"), Some(SERVICE), Some(SERVICE)).unwrap();
+        folder.write("etc/esker.toml", include_str!("../../../../packaging/esker.toml"));
+        folder.write("home/in.jsonl", lines([&note(1, 1, "hello")]));
+        Some(Self(folder))
+    }
+
+    /// Runs a script, which must succeed.
+    fn sh(&self, script: &str) -> Done {
+        let start = "mount --bind lib /var/lib; mount --bind etc /etc; cd home; esker() { \"$0\" \"$@\"; }";
+        let mut command = Command::new("unshare");
+        command.args([
+            "--mount",
+            "bash",
+            "-ec",
+            &format!("{start}; {script}"),
+            env!("CARGO_BIN_EXE_esker"),
+        ]);
+        command
+            .env_clear()
+            .env("PATH", "/usr/bin:/bin")
+            .current_dir(self.0.path(""));
+        let done = Done::from(command.output().unwrap());
+        assert_eq!(done.code, Some(0), "{script}: {done:?}");
+        done
+    }
+
+    fn owner(&self, name: &str) -> u32 {
+        self.0.path(name).metadata().unwrap().uid()
+    }
+}
+
+#[test]
+fn relay_82_root_reaches_the_store_of_the_service_and_leaves_it_no_file_of_its_own() {
+    let Some(machine) = Machine::new() else { return };
+    for script in [
+        "esker import in.jsonl",
+        "esker ban --kind 4",
+        "esker query '{\"search\":\"hello\"}' | grep hello",
+        "esker reindex",
+        "esker check --repair",
+        "esker compact",
+        "esker copy /var/lib/esker/copy.db",
+        "cd /var/lib/esker; esker ban | grep 'kind 4'",
+        "esker backup backup.db",
+    ] {
+        let done = machine.sh(script);
+        assert_eq!(
+            done.stderr.matches("using /etc/esker.toml").count(),
+            1,
+            "{done:?}"
+        );
+        assert_eq!(machine.sh("find /var/lib/esker/ -uid 0").stdout, "", "{script}");
+    }
+    assert_eq!(machine.owner("lib/esker/esker.db-search/meta.json"), SERVICE);
+    assert_eq!(machine.owner("home/backup.db"), 0);
+    assert_eq!(machine.sh("ls").stdout, "backup.db\nin.jsonl\n");
+}
+
+#[test]
+fn relay_82_a_store_or_a_configuration_of_the_user_comes_first() {
+    let Some(machine) = Machine::new() else { return };
+    machine
+        .0
+        .write("etc/esker.env", "ESKER_STORE=/var/lib/esker/other.db");
+    for script in [
+        "esker import in.jsonl --store esker.db",
+        "esker import in.jsonl --set store=esker.db --config /etc/esker.toml",
+        "ESKER_STORE=esker.db esker import in.jsonl",
+        "CARGO_MANIFEST_DIR=. esker import in.jsonl",
+        "touch esker.db; esker import in.jsonl",
+        "touch esker.toml; esker import in.jsonl",
+    ] {
+        machine.sh(script);
+        assert_eq!(
+            machine
+                .sh("test -s esker.db; rm esker.*; ls /var/lib/esker/")
+                .stdout,
+            ""
+        );
+    }
+}
+
+#[test]
+fn relay_82_commands_get_the_variables_and_the_folder_of_the_service() {
+    let Some(machine) = Machine::new() else { return };
+    machine.0.write(
+        "etc/esker.env",
+        "ESKER_STORE='other.db'\nPGUSER=a$b\nPGPORT=1\nTOKEN=x",
+    );
+    machine.sh("esker import - <in.jsonl");
+    assert_eq!(machine.owner("lib/esker/other.db"), SERVICE);
+    assert_eq!(machine.sh("esker count --config /etc/esker.toml").stdout, "1\n");
+    let seen = machine.sh("PGPORT=2 esker lock run l sh -c 'echo $PGUSER $PGPORT $TOKEN'");
+    assert_eq!(seen.stdout, "a$b 2\n");
+    // A relative path that leads to a store here keeps its meaning.
+    assert_eq!(
+        machine
+            .sh("esker import - --store other.db >&2; esker count")
+            .stdout,
+        "0\n"
+    );
+}
+
+#[test]
+fn relay_82_only_the_files_of_an_index_change_their_owner() {
+    let Some(machine) = Machine::new() else { return };
+    machine.sh("esker import in.jsonl --store a.db; chown 7 . a.db*; esker reindex --store a.db");
+    assert_eq!(machine.owner("home/a.db-search/meta.json"), 7);
+    machine
+        .sh("touch soft hard; cd a.db-search; touch notes; ln -s ../soft .tantivy-a; ln ../hard .tantivy-b");
+    machine.sh("esker count --store a.db");
+    for name in ["home/soft", "home/hard", "home/a.db-search/notes"] {
+        assert_eq!(machine.owner(name), 0, "{name}");
+    }
+}
