@@ -47,7 +47,7 @@ pub(crate) struct AppArgs {
     #[arg(long, value_name = "N", default_value_t = 16, value_parser = clap::value_parser!(u16).range(1..))]
     users: u16,
     /// Seconds to measure, once with one user and once with all
-    #[arg(long, value_name = "SECONDS", default_value_t = 10.0)]
+    #[arg(long, value_name = "SECONDS", value_parser = crate::duration::seconds, default_value_t = 10.0)]
     seconds: f64,
     /// Notes that are written each second meanwhile
     #[arg(long, value_name = "N", default_value_t = 100)]

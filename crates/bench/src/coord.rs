@@ -22,7 +22,7 @@ use crate::{
 #[derive(Debug, clap::Args)]
 pub(crate) struct Effort {
     /// Seconds for each rate
-    #[arg(long, value_name = "SECONDS", default_value_t = 2.0)]
+    #[arg(long, value_name = "SECONDS", value_parser = crate::duration::seconds, default_value_t = 2.0)]
     seconds: f64,
     /// Concurrent callers
     #[arg(long, value_name = "N", default_value_t = 64)]

@@ -54,7 +54,7 @@ pub(crate) struct HostileArgs {
     #[arg(long, value_name = "N", default_value_t = 8)]
     connections: usize,
     /// Seconds for each attack. The relay has a quarter of this time to recover
-    #[arg(long, value_name = "SECONDS", default_value_t = 4.0)]
+    #[arg(long, value_name = "SECONDS", value_parser = crate::duration::seconds, default_value_t = 4.0)]
     seconds: f64,
     /// Number of events that the relay has before the attacks
     #[arg(long, value_name = "N", default_value_t = 30_000)]

@@ -7,6 +7,7 @@ mod broadcast;
 mod client;
 mod coord;
 mod corpus;
+mod duration;
 mod fanout;
 mod holdings;
 mod hostile;
@@ -21,6 +22,7 @@ mod rooms;
 mod shapes;
 mod soak;
 mod stream;
+mod system;
 mod wake;
 
 use clap::{Args, Subcommand};
@@ -89,6 +91,9 @@ enum Command {
 impl Bench {
     /// Runs the chosen benchmark and prints its figures.
     pub async fn run(self, program: &dyn Program) -> anyhow::Result<()> {
+        if matches!(self.command, Command::Hostile(_) | Command::Soak(_)) {
+            system::require_usage()?;
+        }
         match self.command {
             Command::Corpus(args) => corpus::run(program, &args),
             Command::Ingest(args) => ingest::run(program, args).await,

@@ -31,7 +31,7 @@ pub(crate) struct QueryArgs {
     #[arg(long, value_name = "N", default_value_t = 16)]
     connections: usize,
     /// Seconds for each kind of query, once alone and once concurrently
-    #[arg(long, value_name = "SECONDS", default_value_t = 3.0)]
+    #[arg(long, value_name = "SECONDS", value_parser = crate::duration::seconds, default_value_t = 3.0)]
     seconds: f64,
     /// Measure searches too (NIP-50). The relay must have built its search index
     #[arg(long)]

@@ -1,6 +1,6 @@
 //! The measured relay: any URL, or this program on a new store, whose processor time and memory are known.
 
-use std::{env, fs, path::PathBuf, process::Stdio, time::Duration};
+use std::{env, path::PathBuf, process::Stdio, time::Duration};
 
 use anyhow::{Context as _, bail};
 use esker_terminal::progress;
@@ -9,7 +9,8 @@ use tokio::{
     process::{Child, Command},
 };
 
-use crate::Program;
+pub(crate) use crate::system::Usage;
+use crate::{Program, system};
 
 /// The options of every measurement of a relay.
 #[derive(Debug, clap::Args)]
@@ -35,42 +36,6 @@ struct Started {
     settings: Vec<String>,
     // Deleted with this value.
     _folder: Option<tempfile::TempDir>,
-}
-
-/// The resources that the process of a relay has used so far.
-#[derive(Debug, Clone, Copy, serde::Serialize)]
-pub(crate) struct Usage {
-    /// Processor time, in microseconds.
-    pub(crate) cpu_us: u64,
-    /// Resident memory, in bytes.
-    pub(crate) resident: u64,
-    /// The part of the resident memory that is no mapped file, in bytes.
-    pub(crate) anonymous: u64,
-}
-
-impl Usage {
-    /// The resources of a process. `None` if there is no such process in `/proc`.
-    pub(crate) fn of(id: u32) -> Option<Self> {
-        let stat = fs::read_to_string(format!("/proc/{id}/stat")).ok()?;
-        let status = fs::read_to_string(format!("/proc/{id}/status")).ok()?;
-        // Fields 14 and 15 are the processor time, in hundredths of a second. The name in parentheses may have spaces.
-        let fields: Vec<&str> = stat.rsplit_once(')')?.1.split_whitespace().collect();
-        let ticks = fields.get(11)?.parse::<u64>().ok()? + fields.get(12)?.parse::<u64>().ok()?;
-        let kib = |name: &str| -> Option<u64> {
-            status
-                .lines()
-                .find_map(|line| line.strip_prefix(name))?
-                .split_whitespace()
-                .next()?
-                .parse()
-                .ok()
-        };
-        Some(Self {
-            cpu_us: ticks * 10_000,
-            resident: kib("VmRSS:")? << 10,
-            anonymous: kib("RssAnon:")? << 10,
-        })
-    }
 }
 
 impl Relay {
@@ -181,9 +146,7 @@ impl Relay {
 
     /// The number of files that the relay has open, sockets included.
     pub(crate) fn files(&self) -> usize {
-        let id = self.process();
-        let files = id.and_then(|id| fs::read_dir(format!("/proc/{id}/fd")).ok());
-        files.map_or(0, Iterator::count)
+        self.process().map_or(0, system::open_files)
     }
 
     /// Ends a relay that this program started, without a warning.
@@ -201,11 +164,7 @@ impl Relay {
 
     /// Asks a relay that this program started to end.
     pub(crate) fn terminate(&self) -> anyhow::Result<()> {
-        let id = self.process();
-        if let Some(id) = id.and_then(|id| rustix::process::Pid::from_raw(id.cast_signed())) {
-            rustix::process::kill_process(id, rustix::process::Signal::TERM)?;
-        }
-        Ok(())
+        Ok(self.process().map_or(Ok(()), system::terminate)?)
     }
 
     /// Stops a relay that this program started.

@@ -10,6 +10,7 @@ use std::{
 };
 
 use anyhow::{Context as _, bail};
+use esker_db_api::internal::parse_seconds;
 use esker_events_api::Clock;
 use esker_nostr::Keys;
 use esker_terminal::{progress, table};
@@ -40,13 +41,13 @@ pub(crate) struct SoakArgs {
     #[command(flatten)]
     target: Target,
     /// Duration of the load
-    #[arg(long, value_name = "MINUTES", default_value_t = 2.0)]
+    #[arg(long, value_name = "MINUTES", value_parser = crate::duration::minutes, default_value_t = 2.0)]
     minutes: f64,
     /// Number of events that are published per second, in all
     #[arg(long, value_name = "N", default_value_t = 200)]
     rate: u32,
     /// Seconds between two deaths of a relay
-    #[arg(long, value_name = "SECONDS", default_value_t = 15)]
+    #[arg(long, value_name = "SECONDS", value_parser = parse_seconds::<u64>, default_value_t = 15)]
     deaths: u64,
 }
 

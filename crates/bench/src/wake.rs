@@ -5,7 +5,6 @@ use std::{io::Write as _, path::PathBuf, process::Stdio, time::Duration};
 use anyhow::{Context as _, ensure};
 use esker_coord_api::{Payload, Store};
 use esker_terminal::{progress, table};
-use rustix::time::{ClockId, clock_gettime};
 use serde_json::{Map, Value, json};
 use tokio::{
     io::{AsyncBufReadExt as _, BufReader, Lines},
@@ -17,6 +16,7 @@ use crate::{
     coord::{self, Measured},
     measure::{self, Latencies},
     relay,
+    system::{now, processor_time},
 };
 
 /// Arguments of `bench wake`.
@@ -32,7 +32,7 @@ pub(crate) struct WakeArgs {
     #[arg(long, value_name = "N", default_value_t = 100)]
     listeners: usize,
     /// Seconds for which it is idle
-    #[arg(long, value_name = "SECONDS", default_value_t = 5.0)]
+    #[arg(long, value_name = "SECONDS", value_parser = crate::duration::seconds, default_value_t = 5.0)]
     seconds: f64,
     /// Write the figures to this file, as JSON
     #[arg(long, value_name = "FILE")]
@@ -160,26 +160,14 @@ async fn idle(store: &Store, listeners: usize, time: Duration) -> anyhow::Result
     }
     // Work left over from opening the store does not count.
     tokio::time::sleep(Duration::from_secs(1)).await;
-    let (began, used) = (now(), processor());
+    let (began, used) = (now(), processor_time()?);
     let before = store.counters();
     tokio::time::sleep(time).await;
     let (idled, after) = (now().saturating_sub(began), store.counters());
-    let share = processor().saturating_sub(used).as_secs_f64() / idled.as_secs_f64();
+    let share = processor_time()?.saturating_sub(used).as_secs_f64() / idled.as_secs_f64();
     let counted = before.iter().zip(after).map(|((name, before), (_, after))| {
         let rate = measure::rate(after - before, idled);
         ((*name).to_owned(), json!(rate))
     });
     Ok((measure::round(share * 100.0), counted.collect()))
-}
-
-/// Now, on a clock that all processes share.
-fn now() -> Duration {
-    let now = clock_gettime(ClockId::Monotonic);
-    now.try_into().expect("this clock is not negative")
-}
-
-/// The processor time that this process has used so far.
-fn processor() -> Duration {
-    let used = clock_gettime(ClockId::ProcessCPUTime);
-    used.try_into().expect("this clock is not negative")
 }

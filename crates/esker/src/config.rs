@@ -407,7 +407,7 @@ impl Config {
         let refusal = match (key.kind, &value) {
             (Kind::Text(_, check), Value::Text(text)) => check(text).err().map(|why| match name {
                 // Nobody can tell where the password is in a mistyped list of URLs.
-                "postgres.read_urls" => format!("`{name}` is not valid: {why}"),
+                "postgres.read_urls" | "outbound.proxy" => format!("`{name}` is not valid: {why}"),
                 "url" => format!("`{name}` cannot be `{}`: {why}", redact_url(text)),
                 _ => format!("`{name}` cannot be `{}`: {why}", without_password(text)),
             }),

@@ -1,6 +1,7 @@
 //! The options of a job, for each command that enqueues one.
 
 use esker_coord::{NewJob, Payload};
+use esker_db_api::internal::parse_seconds;
 
 /// The options of a job, however it is enqueued.
 #[derive(Debug, clap::Args)]
@@ -11,8 +12,8 @@ pub(crate) struct JobOptions {
     /// Maximum attempts before the job is dead [default: 3; queue options set in your programs do not apply]
     #[arg(long, value_name = "N")]
     attempts: Option<i64>,
-    /// Seconds until a ready job expires if no worker claims it
-    #[arg(long, value_name = "SECONDS")]
+    /// The time until a ready job expires if no worker claims it
+    #[arg(long, value_name = "DURATION", value_parser = parse_seconds::<i64>)]
     expires: Option<i64>,
 }
 

@@ -1,4 +1,13 @@
 //! The program `esker`: a Nostr relay on SQLite or PostgreSQL, with tools to manage it.
+//!
+//! # Code map
+//!
+//! - `commands/`: a file per command. `import/source.rs` unpacks a file, and `import/splitter.rs` finds its
+//!   events. `doctor/public.rs` goes through the proxy.
+//! - `config/`: keys, files, and the origin of each value.
+//! - `store.rs`: the one function that opens a store.
+//! - `secrets.rs` keeps secrets out of standard error.
+//! - `system/`: everything that depends on the operating system.
 
 /// Prints a line to standard error, as the macro of the standard library does, but without a panic if nobody reads it: work goes
 /// on when the terminal or the pipe is gone. Secrets are left out.
@@ -24,7 +33,7 @@ mod job_options;
 mod key_file;
 mod location;
 mod logging;
-mod open_files;
+mod outbound;
 mod package;
 mod payloads;
 mod public_url;
@@ -33,6 +42,7 @@ mod secrets;
 mod service;
 mod store;
 mod suggestion;
+mod system;
 mod unknown_name;
 
 use std::process::ExitCode;
@@ -43,6 +53,10 @@ use esker_terminal::{lines, output, progress, table};
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 fn main() -> ExitCode {
+    system::run_main(run)
+}
+
+fn run() -> ExitCode {
     let matches = cli::definition().try_get_matches().unwrap_or_else(|error| {
         // The plain form has no colours, so it is used only if there is something to hide.
         let message = error.render().to_string();

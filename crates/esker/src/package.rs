@@ -12,7 +12,11 @@ use std::{
 
 use anyhow::Context as _;
 
-use crate::{config::Sources, store::is_same};
+use crate::{
+    config::Sources,
+    store::is_same,
+    system::{exec, is_root},
+};
 
 /// The configuration file of the service.
 const CONFIGURATION: &str = "/etc/esker.toml";
@@ -85,15 +89,6 @@ fn variables() -> BTreeMap<String, String> {
     let mut variables = environment::parse(&text);
     variables.retain(|name, _| PREFIXES.iter().any(|prefix| name.starts_with(prefix)));
     variables
-}
-
-pub(crate) fn is_root() -> bool {
-    rustix::process::geteuid().is_root()
-}
-
-/// Replaces this process.
-fn exec(command: &mut Command) -> io::Error {
-    std::os::unix::process::CommandExt::exec(command)
 }
 
 /// The command line that runs `command` with a configuration file.

@@ -10,40 +10,17 @@ use std::{
 
 use parking_lot::Mutex;
 
-use crate::{interrupt::Interrupt, output::printable, table};
+use crate::{
+    interrupt::Interrupt,
+    system::{ServiceState, notify_systemd},
+    table,
+};
 
 /// The time between two reports of a slow start.
 const INTERVAL: Duration = Duration::from_secs(5);
 
 /// The current step of the start, and the file whose growth shows its progress.
 static STEP: Mutex<(String, Option<PathBuf>)> = Mutex::new((String::new(), None));
-
-/// A state of the process.
-#[derive(Clone, Copy)]
-pub(crate) enum State<'a> {
-    /// It needs more time to start, for this reason.
-    Starting(&'a str),
-    /// The reason has passed.
-    Started,
-    Ready,
-    Stopping,
-}
-
-/// Tells the service manager, if there is one.
-pub(crate) fn notify(state: State<'_>) {
-    use sd_notify::NotifyState::{ExtendTimeoutUsec, Ready, Status, Stopping};
-
-    const TWO_MINUTES: u32 = 120_000_000;
-    let sent = match state {
-        State::Starting(why) => sd_notify::notify(&[ExtendTimeoutUsec(TWO_MINUTES), Status(&printable(why))]),
-        State::Started => sd_notify::notify(&[Status("")]),
-        State::Ready => sd_notify::notify(&[Ready]),
-        State::Stopping => sd_notify::notify(&[Stopping]),
-    };
-    if let Err(error) = sent {
-        tracing::warn!(%error, "cannot notify systemd");
-    }
-}
 
 /// Names the step that a start has reached.
 pub(crate) fn step(text: &str) {
@@ -79,7 +56,7 @@ impl Start {
                 was_slow = true;
             }
             if was_slow {
-                notify(State::Started);
+                notify_systemd(ServiceState::Started);
             }
         })?;
         Ok(Self { alive, thread })
@@ -89,7 +66,7 @@ impl Start {
     pub(crate) fn finish(self) {
         drop(self.alive);
         let _ = self.thread.join();
-        notify(State::Ready);
+        notify_systemd(ServiceState::Ready);
     }
 }
 
@@ -103,5 +80,5 @@ fn report(elapsed: Duration) {
         written.unwrap_or_default()
     );
     tracing::info!("{status}");
-    notify(State::Starting(&status));
+    notify_systemd(ServiceState::Starting(&status));
 }

@@ -3,7 +3,6 @@
 mod memory;
 mod options;
 mod owner;
-mod preload;
 mod waiting;
 
 use std::{
@@ -27,7 +26,7 @@ pub(crate) use self::{
     owner::restore_owners,
     waiting::{is_unavailable, when_available},
 };
-use crate::{config::Config, exit::Usage, location, package, service};
+use crate::{config::Config, exit::Usage, location, package, service, system};
 
 /// The purpose for which a command opens the store.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -140,7 +139,7 @@ pub(crate) async fn open_at(
     access: Access,
 ) -> anyhow::Result<OpenStore> {
     if purpose != Purpose::Coordination {
-        memory::avoid_huge_pages();
+        system::avoid_huge_pages();
     }
     match location {
         Location::Sqlite { path, .. } => service::opening(path),
@@ -205,7 +204,7 @@ async fn open_engine(
             let store = opened.with_context(|| format!("cannot open the store at {}", path.display()))?;
             let preloaded = config.integer("sqlite.preload_mib") << 20;
             if exists && purpose == Purpose::Serving && preloaded > 0 {
-                preload::start(path, preloaded)?;
+                system::preload(path, preloaded)?;
             }
             if !exists && access == Access::Announce {
                 eprintln!("created a new store at {}", path.display());

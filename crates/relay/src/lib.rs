@@ -38,6 +38,7 @@ mod rooms;
 mod server;
 mod services;
 mod settings;
+mod system;
 mod text;
 mod url;
 mod warning;
@@ -79,6 +80,7 @@ pub mod internal {
         identity::{RELAY_KEY, new_secret},
         kinds::{ROOM_RECORD, without_records},
         node::{ChangeError, SETTINGS_STREAM},
+        server::with_connector,
         services::{leader::leader_address, pruning::Pruning},
         settings::{Change, Effect, Invite, Operator, Subject, Value, author, event},
         text::duration,

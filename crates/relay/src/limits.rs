@@ -1,10 +1,10 @@
 //! The limits of a relay, each with its unit and default.
 
-mod machine;
-
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
+
+use crate::system::machine;
 
 /// The smallest buffer that hyper accepts.
 const REQUEST_HEAD_MIN: u64 = 8 << 10;

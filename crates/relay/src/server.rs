@@ -14,7 +14,7 @@ use tokio::{
 };
 use tracing::{Instrument as _, Span};
 
-pub use self::builder::Builder;
+pub use self::builder::{Builder, with_connector};
 use crate::{
     config::{Config, Reloaded},
     counters::Counters,

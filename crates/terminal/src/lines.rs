@@ -3,7 +3,6 @@
 use std::{
     fs::{self, File, OpenOptions},
     io::{self, BufWriter, IsTerminal as _, Read, Write},
-    os::unix::fs::OpenOptionsExt as _,
     path::Path,
 };
 
@@ -126,7 +125,10 @@ impl Output {
         }
         let (compression, _) = format_of_name(path)?;
         let mut options = OpenOptions::new();
-        options.write(true).create(true).truncate(true).mode(0o600);
+        crate::system::private(&mut options)
+            .write(true)
+            .create(true)
+            .truncate(true);
         let file: Box<dyn Write + Send> = Box::new(options.open(path)?);
         Ok(match compression {
             None => Self::Plain(BufWriter::with_capacity(BUFFER, file)),

@@ -9,10 +9,6 @@ use std::{
 
 pub use esker_nostr::text::printable;
 use esker_nostr::text::printable_json;
-use rustix::{
-    event::{PollFd, PollFlags, poll},
-    io::Errno,
-};
 use tokio::sync::oneshot;
 
 /// Prints a line to standard output. Characters that would control a terminal are escaped as JSON escapes them.
@@ -42,11 +38,7 @@ pub async fn closed() {
     let (sender, closed) = oneshot::channel();
     // The runtime cannot poll every kind of standard output, so a thread does. The thread ends with the process.
     thread::spawn(move || {
-        let stdout = io::stdout();
-        // Errors and hangups are always reported. Asking for writability, too, would return at once.
-        let mut fds = [PollFd::new(&stdout, PollFlags::empty())];
-        while poll(&mut fds, None) == Err(Errno::INTR) {}
-        if fds[0].revents().intersects(PollFlags::ERR | PollFlags::HUP) {
+        if crate::system::wait_until_output_closes() {
             let _ = sender.send(());
         }
     });

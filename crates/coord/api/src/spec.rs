@@ -2,6 +2,8 @@
 
 use std::{fmt, str::FromStr};
 
+use esker_db_api::internal::parse_duration;
+
 use crate::{Error, Result, cron::Cron, options::clamp_limit};
 
 /// The maximum number of missed boundaries that a schedule fires after downtime.
@@ -102,7 +104,7 @@ fn invalid(spec: &str, reason: &'static str) -> Error {
     }
 }
 
-/// Parses `@every <n><unit>`, in which `n` is positive and the unit is s, m, h or d, or a cron expression.
+/// Parses `@every` with a positive duration of whole seconds, such as `@every 5m` or `@every 1h30m`, or a cron expression.
 impl FromStr for Spec {
     type Err = Error;
 
@@ -115,26 +117,13 @@ impl FromStr for Spec {
     }
 }
 
-/// The seconds of `<n><unit>`, or the rule that it breaks.
+/// The seconds of an interval, or the rule that it breaks.
 fn seconds(interval: &str) -> Result<i64, &'static str> {
-    const GRAMMAR: &str =
-        "it must be \"@every <n><unit>\", where n is a positive number and the unit is s, m, h or d";
-    let unit = match interval.as_bytes().last() {
-        Some(b's') => 1,
-        Some(b'm') => 60,
-        Some(b'h') => 3600,
-        Some(b'd') => 86_400,
-        _ => return Err(GRAMMAR),
-    };
-    let number = &interval[..interval.len() - 1];
-    if number.is_empty() || !number.bytes().all(|digit| digit.is_ascii_digit()) {
-        return Err(GRAMMAR);
+    let interval = parse_duration(interval, "s")?;
+    if interval.subsec_nanos() > 0 {
+        return Err("the interval must be a whole number of seconds");
     }
-    let seconds = number
-        .parse::<i64>()
-        .ok()
-        .and_then(|number| number.checked_mul(unit))
-        .ok_or("the interval is too long")?;
+    let seconds = i64::try_from(interval.as_secs()).map_err(|_| "the interval is too long")?;
     if seconds == 0 {
         return Err(NOT_POSITIVE);
     }
@@ -163,13 +152,18 @@ mod tests {
     use super::*;
 
     #[test]
-    fn cd_01_an_interval_is_every_n_unit_and_nothing_else() {
+    fn cd_01_an_interval_is_a_positive_duration_of_whole_seconds() {
         for (spec, seconds) in [
             ("@every 1s", 1),
             ("@every 90s", 90),
             ("@every 5m", 300),
             ("@every 36h", 129_600),
             ("@every 007d", 604_800),
+            ("@every 5min", 300),
+            ("@every 1h30m", 5400),
+            ("@every 1w", 604_800),
+            ("@every 1", 1),
+            ("@every 2000ms", 2),
         ] {
             assert_eq!(
                 spec.parse::<Spec>().unwrap(),
@@ -186,18 +180,12 @@ mod tests {
             "@every 00h",
             "@every -1s",
             "@every +1s",
-            "@every 1",
-            "@every 1w",
             "@every 1S",
-            "@every  1s",
-            "@every 1 s",
             " @every 1s",
-            "@every 1s ",
             "@every5s",
             "every 1s",
-            "@every 1.5h",
-            "@every 1s 2s",
             "@every 1ms",
+            "@every 1.5s",
             "@every ١s",
             "@every 9223372036854775807d",
             "@every 99999999999999999999s",

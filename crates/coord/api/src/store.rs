@@ -172,7 +172,7 @@ impl Store {
     /// Creates or updates the named schedule (CD-01, CD-03). At each boundary (due time), it enqueues `job` with
     /// the default queue options. To use a queue's own options, call [`Queue::schedule`].
     ///
-    /// The specification is an interval such as `@every 5m`, with the unit s, m, h or d, or a cron expression with
+    /// The specification is an interval such as `@every 5m` or `@every 1h30m`, or a cron expression with
     /// a time zone, such as `0 3 * * * Europe/Berlin` (CJ-13). The default time zone is UTC.
     ///
     /// The job starts at its boundary, regardless of [`start`](NewJob::start). Schedules fire only while a runner

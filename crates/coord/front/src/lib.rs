@@ -217,7 +217,7 @@
 //! features. The crate then does not link SQLite, and is compatible with any version of these libraries:
 //!
 //! ```toml
-//! esker-coord = { version = "0.1", default-features = false, features = ["postgres"] }
+//! esker-coord = { path = "../esker/crates/coord/front", default-features = false, features = ["postgres"] }
 //! ```
 //!
 //! # Workers

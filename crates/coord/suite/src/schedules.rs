@@ -61,12 +61,12 @@ pub async fn cd_01_a_malformed_specification_is_refused_before_storage(world: Wo
         "",
         "@every 0s",
         "@every -1s",
-        "@every 1w",
+        "@every 1x",
         "@every5s",
         "* * * *",
         "0 3 * * * Europe/Atlantis",
         "@reboot",
-        "@every 1s 2s",
+        "@every 1500ms",
     ] {
         let refused = world.store().schedule("s", spec, "q", "x").await;
         assert!(matches!(refused, Err(Error::InvalidSpec { .. })), "{spec:?}");

@@ -11,6 +11,7 @@ mod blocking;
 mod clock;
 mod counter;
 mod deprecated;
+mod duration;
 pub mod location;
 mod outcome;
 mod panic;
@@ -23,6 +24,12 @@ pub use counter::Counter;
 pub use outcome::Outcome;
 pub use panic::panic_message;
 pub use wake::{Channel, Closed, RECONNECTED, RESERVED, Wake, WakeHub, WakeReceiver};
+
+/// Parts that Esker's other crates share with this one. They may change in any release.
+#[doc(hidden)]
+pub mod internal {
+    pub use crate::duration::{parse_duration, parse_seconds};
+}
 
 /// A boxed future, so that traits are object safe and need no runtime (CX-01).
 pub type BoxFuture<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;

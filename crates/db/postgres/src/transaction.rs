@@ -54,8 +54,8 @@ impl HeldTransaction {
             .as_millis()
             .clamp(1, i32::MAX as u128);
         let sql = format!("{begin}; SET LOCAL idle_in_transaction_session_timeout = {idle}");
-        let begun = timeout_at(deadline, transaction.client()?.batch_execute(&sql)).await;
-        match begun {
+        let answer = timeout_at(deadline, transaction.client()?.batch_execute(&sql)).await;
+        match answer {
             Ok(Ok(())) => Ok(transaction),
             Ok(Err(error)) => Err(Error::statement(error, Phase::BeforeCommit)),
             Err(_) => Err(transaction.give_up(Phase::BeforeCommit)),

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use esker_db_api::location::decode;
+use esker_db_api::{internal::parse_duration, location::decode};
 
 use crate::{Options, Synchronous};
 
@@ -20,7 +20,7 @@ impl Options {
             let wrong = |takes| format!("the option `{name}` takes {takes}, not `{raw}`");
             let flag = || value.parse::<bool>().map_err(|_| wrong("`true` or `false`"));
             let not_whole = |_| wrong("a whole number");
-            let millis = || value.parse().map(Duration::from_millis).map_err(not_whole);
+            let millis = || parse_duration(&value, "ms").map_err(|_| wrong("a whole number"));
             match name {
                 "adopt" => self.adopt = flag()?,
                 "synchronous" if value == "full" => self.synchronous = Synchronous::Full,

@@ -50,7 +50,7 @@ pub(super) async fn run(matches: &ArgMatches) -> Result<(), Error> {
 
 /// A job with those options of the command that a store can refuse.
 fn job(args: &ArgMatches) -> NewJob {
-    let number = |name| text(args, name)?.parse::<i64>().ok();
+    let number = |name| args.try_get_one::<i64>(name).ok()?.copied();
     let mut job = NewJob::new(Payload::new(""));
     if let Some(attempts) = number("attempts") {
         job = job.max_attempts(attempts);

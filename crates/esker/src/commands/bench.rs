@@ -11,13 +11,14 @@ use futures_util::future::LocalBoxFuture;
 use crate::{
     context::Context,
     exit::{Exit, Usage},
-    location, open_files,
+    location,
     store::{self, Access, Purpose},
+    system,
 };
 
 /// Runs the command.
 pub(crate) async fn run(context: Context, args: Bench) -> anyhow::Result<Exit> {
-    open_files::raise();
+    system::raise_file_limit();
     context.unless_interrupted(args.run(&context)).await?;
     Ok(if context.is_interrupted() {
         Exit::Interrupted

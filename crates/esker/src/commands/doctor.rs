@@ -7,7 +7,6 @@ mod local;
 mod machine;
 #[cfg(feature = "postgres")]
 mod postgres;
-mod process;
 mod programs;
 mod public;
 
@@ -16,12 +15,15 @@ use std::path::Path;
 use esker_coord::Location;
 use serde_json::json;
 
-use self::{
-    finding::{Check, Finding, Status},
-    process::{Process, READ},
-};
+use self::finding::{Check, Finding, Status};
 use crate::{
-    config::Config, context::Context, exit::Exit, hosts, output, package, public_url::PublicUrl, store,
+    config::Config,
+    context::Context,
+    exit::Exit,
+    hosts, output, package,
+    public_url::PublicUrl,
+    store,
+    system::process::{Process, READ},
 };
 
 /// Arguments of `doctor`.

@@ -1,6 +1,6 @@
 //! `esker follow`: each accepted event, in the order of arrival, from where the reader was.
 
-use std::{io::ErrorKind, pin::pin, process::Stdio, sync::Arc, time::Duration};
+use std::{future::pending, io::ErrorKind, pin::pin, process::Stdio, sync::Arc, time::Duration};
 
 use anyhow::{Context as _, bail};
 use esker_coord::Name;
@@ -8,8 +8,9 @@ use esker_events_api::{
     Backoff, Change, ChangeLog, Error as StoreError, EventStore, LogPosition, LogTail, Tailed,
     search::{Candidate, Matcher},
 };
+use esker_external::internal::{Exchange, Program, Scope, shell};
 use esker_nostr::{Event, EventFields, Filter};
-use tokio::{io::AsyncWriteExt as _, process::Command, time::timeout};
+use tokio::time::timeout;
 
 use crate::{
     context::Context,
@@ -263,18 +264,11 @@ impl Follower<'_> {
 
 /// Runs a command for an event. Gives the problem if it did not succeed.
 async fn execute(command: &str, event: &Event) -> std::io::Result<Option<String>> {
-    let mut child = Command::new("sh")
-        .args(["-c", command])
-        .stdin(Stdio::piped())
-        .spawn()?;
-    if let Some(mut input) = child.stdin.take() {
-        let line = [event.json(), &b"\n"[..]].concat();
-        // A command need not read the event.
-        match input.write_all(&line).await {
-            Err(error) if error.kind() != ErrorKind::BrokenPipe => return Err(error),
-            _ => {}
-        }
-    }
-    let ended = child.wait().await?;
+    let program = Program::start(shell(command).stdin(Stdio::piped()), Scope::Foreground)?;
+    let exchange = Exchange {
+        input: &[event.json(), &b"\n"[..]].concat(),
+        ..Exchange::default()
+    };
+    let ended = program.finish(exchange, pending::<()>()).await?.status;
     Ok((!ended.success()).then(|| format!("failed with {ended}")))
 }

@@ -151,7 +151,7 @@ fn load(args: &Init, existing: Option<&Path>, mut sources: Sources) -> Result<Co
     sources.flags.extend(flags.into_iter().filter_map(given));
     sources.without_variables = true;
     // Without a file, ./esker.toml would be read.
-    sources.file = Some(existing.map_or_else(|| PathBuf::from("/dev/null"), Path::to_owned));
+    sources.file = Some(existing.map_or_else(|| PathBuf::from(crate::system::NULL_DEVICE), Path::to_owned));
     Config::load(&sources).map_err(|Usage(problems)| {
         let lines: Vec<_> = problems.lines().map(printable).collect();
         Usage(lines.join("\n"))

@@ -1,5 +1,6 @@
 //! `esker invite`: the codes with which people become members (NIP-43).
 
+use esker_db_api::internal::parse_seconds;
 use esker_events_api::Clock;
 use esker_relay::internal::{Administration, Invite, Operator, Url, duration};
 use serde_json::json;
@@ -61,15 +62,8 @@ enum Command {
 }
 
 /// Reads a duration such as `30d` as whole seconds.
-pub(super) fn seconds(text: &str) -> Result<i64, String> {
-    let parsed =
-        humantime::parse_duration(text).map_err(|_| "expected a duration with a unit, such as 12h or 30d")?;
-    let seconds = parsed
-        .as_secs()
-        .saturating_add(u64::from(parsed.subsec_nanos() > 0));
-    u32::try_from(seconds)
-        .map(i64::from)
-        .map_err(|_| "the limit is 136 years".to_owned())
+pub(super) fn seconds(text: &str) -> Result<i64, &'static str> {
+    parse_seconds::<u32>(text).map(i64::from)
 }
 
 /// Runs the command.

@@ -6,6 +6,7 @@ mod work;
 
 use anyhow::Context as _;
 use esker_coord::{NewJob, Payload, Phase, Queue, Repeat, SettingsChange, Start, Store};
+use esker_db_api::internal::parse_seconds;
 use serde_json::{Value, json};
 
 use crate::{
@@ -119,8 +120,8 @@ struct Enqueue {
     queue: String,
     #[command(flatten)]
     payloads: Payloads,
-    /// Seconds until the job is ready
-    #[arg(long, value_name = "SECONDS")]
+    /// The time until the job is ready, such as 90 (seconds) or 5m
+    #[arg(long, value_name = "DURATION", value_parser = parse_seconds::<i64>)]
     delay: Option<i64>,
     /// Time at which the job is ready, in Unix seconds
     #[arg(long, value_name = "TIME", conflicts_with = "delay")]

@@ -1,6 +1,7 @@
 //! `esker schedule`: adds and removes schedules, and runs them.
 
 use esker_coord::{SchedulerOptions, Store};
+use esker_db_api::internal::parse_seconds;
 use serde_json::json;
 
 use crate::{
@@ -56,8 +57,8 @@ enum Command {
     },
     /// Enqueue jobs when they are due, until Ctrl-C or SIGTERM
     Run {
-        /// Seconds until another process takes over if the leader dies
-        #[arg(long, value_name = "SECONDS", default_value_t = SchedulerOptions::default().ttl_s)]
+        /// The time until another process takes over if the leader dies
+        #[arg(long, value_name = "DURATION", value_parser = parse_seconds::<i64>, default_value_t = SchedulerOptions::default().ttl_s)]
         ttl: i64,
     },
 }
@@ -66,7 +67,7 @@ enum Command {
 struct Add {
     /// The schedule
     name: String,
-    /// An interval such as `@every 5m`, with unit s, m, h or d, or a cron expression with a time zone, such
+    /// An interval such as `@every 5m` or `@every 1h30m`, or a cron expression with a time zone, such
     /// as `0 3 * * * Europe/Berlin`. The default time zone is UTC
     spec: String,
     /// The queue for its jobs

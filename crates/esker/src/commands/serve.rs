@@ -8,7 +8,7 @@ mod reload;
 
 use std::{hint::black_box, io, sync::Arc, thread, time::Duration};
 
-use esker_relay::{Builder, Limits, Proxies, Server};
+use esker_relay::{Builder, Limits, Proxies, Server, internal::with_connector};
 use futures_util::future::select_all;
 use serde_json::json;
 
@@ -16,10 +16,11 @@ use crate::{
     config::Config,
     context::Context,
     exit::{Exit, Usage},
-    hosts, open_files, output,
+    hosts, outbound, output,
     secrets::without_password,
-    service::{self, Start, State},
+    service::{self, Start},
     store::{self, Access, OpenStore, Purpose},
+    system::{self, ServiceState},
 };
 
 /// Arguments of `serve`.
@@ -27,7 +28,7 @@ use crate::{
 #[command(after_help = "\
 Prints the relay's URL when it is ready; logs go to standard error. On SIGTERM or Ctrl-C, the relay stops \
 accepting connections, answers what it has received, and exits within ten seconds; a second signal stops it \
-immediately. On SIGHUP, it reloads its configuration and logs any changes that need a restart. Several \
+immediately. On SIGHUP (not on Windows), it reloads its configuration and logs any changes that need a restart. On Linux, several \
 processes with the same store can listen on one address and share its connections.
 
 Examples:
@@ -71,7 +72,7 @@ const LARGE_BLOCK: usize = 600 << 10;
 pub(crate) async fn run(context: Context) -> anyhow::Result<Exit> {
     let (config, mut interrupt) = (&context.config, context.interrupt.clone());
     let start = Start::begin(interrupt.clone())?;
-    open_files::raise();
+    system::raise_file_limit();
     let listen = config.listen()?;
     let others = hosts::load(config)?;
     // A key file that cannot be read must leave no store behind.
@@ -123,7 +124,7 @@ pub(crate) async fn run(context: Context) -> anyhow::Result<Exit> {
                 (error, ..) = select_all(stores.iter().map(|store| Box::pin(store.lost()))) => lost = Some(error),
             }
             tracing::info!("draining");
-            service::notify(State::Stopping);
+            system::notify_systemd(ServiceState::Stopping);
         })
         .await;
     for store in &stores {
@@ -150,7 +151,7 @@ fn relay(builder: Builder, config: &Config, limits: Limits, first: &Config, stor
     };
     let mut configured = policies::rules(config);
     configured.configured = effective::values(config, config);
-    builder
+    with_connector(builder, outbound::of_relay(config, first))
         .config(fixed)
         .rules(|rules| *rules = configured)
         .indexes(config.indexes())
@@ -175,7 +176,9 @@ fn proxies(config: &Config) -> Proxies {
 /// The configured limits, but no more connections than the system has files for.
 fn limits(config: &Config) -> Limits {
     let mut limits: Limits = config.section("limits");
-    let room = u32::try_from(open_files::room()).unwrap_or(u32::MAX).max(1);
+    let room = u32::try_from(system::room_for_connections())
+        .unwrap_or(u32::MAX)
+        .max(1);
     if room < limits.connections {
         tracing::warn!(
             "the open file limit allows only {room} connections, not {} (limits.connections); raise it with \

@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use anyhow::Context as _;
 use clap::ValueEnum;
-use esker_events_sync::{Connection, Synchronisation};
+use esker_events_sync::{Synchronisation, internal::dialer};
 use esker_nostr::Keys;
 use esker_relay::internal::{RELAY_KEY, new_secret};
 
@@ -14,7 +14,7 @@ use crate::{
     administration,
     context::Context,
     exit::{Exit, Usage},
-    key_file,
+    key_file, outbound,
     store::{self, Access, Purpose},
 };
 use report::Report;
@@ -101,8 +101,10 @@ pub(crate) async fn run(context: Context, args: Sync) -> anyhow::Result<Exit> {
         .transpose()
         .map_err(Usage)?;
     let only_reads = args.dry_run || args.direction == Direction::Up;
+    outbound::warn_of_unused_variable(&context.config);
+    let connect = dialer(outbound::connector(&context.config), args.url.clone());
     // The first connection tells whether the URL is right, before a store is created.
-    let Some(connection) = context.unless_interrupted(Connection::open(&args.url)).await? else {
+    let Some(connection) = context.unless_interrupted(connect()).await? else {
         return Ok(Exit::Interrupted);
     };
     let access = if only_reads {
@@ -131,6 +133,7 @@ pub(crate) async fn run(context: Context, args: Sync) -> anyhow::Result<Exit> {
         };
     let report = Report::new(context.json);
     let mut sync = Synchronisation::new(connection, events, args.direction.into())
+        .connecting_with(connect)
         .without(context.config.kinds("events.private_kinds").into_iter().collect())
         .telling(|progress| report.show(&progress));
     if args.dry_run {

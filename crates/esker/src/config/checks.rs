@@ -2,6 +2,7 @@
 
 use std::net::ToSocketAddrs as _;
 
+use esker_external::internal::Connector;
 use esker_nostr::{PublicKey, text::has_secret_key};
 use esker_relay::{Proxies, internal::Url};
 use tracing_subscriber::filter::{LevelFilter, Targets};
@@ -34,6 +35,27 @@ pub(super) fn postgres_urls(value: &str) -> Result<(), String> {
              URL one host, and write a comma in a password as %2C",
             index + 1
         )),
+    }
+}
+
+pub(super) fn outbound_proxy(value: &str) -> Result<(), String> {
+    if !matches!(value, "" | "none") {
+        Connector::with_proxy(value, "")?;
+    }
+    Ok(())
+}
+
+pub(super) fn hosts(value: &str) -> Result<(), String> {
+    let is_domain = |entry: &str| {
+        entry
+            .bytes()
+            .all(|byte| byte.is_ascii_alphanumeric() || b".-_".contains(&byte))
+    };
+    match entries(value).find(|entry| !is_domain(entry) && proxies(entry).is_err()) {
+        Some(entry) => Err(format!(
+            "`{entry}` is not a domain, an IP address or a network; leave out any scheme, port or `*`"
+        )),
+        None => Ok(()),
     }
 }
 

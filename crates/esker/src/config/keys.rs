@@ -193,6 +193,20 @@ const STORE: &[Key] = &[
         "The header in which proxies pass the client's IP address, such as `x-real-ip` or `forwarded`. Proxies must set or append to it, so \
          that clients cannot spoof their address.",
     ),
+    text(
+        "outbound.proxy",
+        "",
+        checks::outbound_proxy,
+        "The proxy for `sync`, mirrors, web hooks and `doctor`: `socks5://HOST:PORT`, such as Tor's \
+         `socks5://127.0.0.1:9050`, or `http://HOST:PORT`. It may have a login. Variables such as `HTTPS_PROXY` \
+         are not used; `none` silences the warning about them.",
+    ),
+    list(
+        "outbound.no_proxy",
+        "localhost, 127.0.0.0/8, ::1",
+        checks::hosts,
+        "Domains with their subdomains, IP addresses and networks that are reached without the proxy.",
+    ),
     list(
         "postgres.read_urls",
         "",

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use esker_db_api::internal::parse_duration;
 use serde_json::Value as Json;
 use toml::de::DeValue;
 
@@ -86,7 +87,7 @@ impl Key {
                 false,
             ),
             Unit::Time(unit) => {
-                let time = humantime::parse_duration(text).ok()?;
+                let time = parse_duration(text, "s").ok()?;
                 // Months and years are no whole numbers of days. Keeping events a little longer does no harm.
                 (time.as_nanos(), unit.as_nanos(), time >= 28 * DAY)
             }

@@ -23,14 +23,6 @@ const READER_CACHE: u64 = MIB / 2;
 /// A cache that holds all pages that the batch of an import changes.
 const BATCH_CACHE: u64 = 32 * MIB;
 
-/// Turns off transparent huge pages for this process and its children. Partly used ones would add a quarter to its memory.
-pub(super) fn avoid_huge_pages() {
-    #[cfg(target_os = "linux")]
-    if let Err(error) = rustix::thread::disable_transparent_huge_pages(true) {
-        tracing::warn!(%error, "cannot turn off huge pages, so the process may exceed memory_mib");
-    }
-}
-
 /// The bytes of `memory_mib` that are left for caches.
 pub(super) fn caches(config: &Config) -> u64 {
     let search = if config.bool("search.enabled") { SEARCH } else { 0 };

@@ -11,7 +11,7 @@ use std::{
 use esker_coord::Location;
 use parking_lot::Mutex;
 
-use crate::package;
+use crate::{package, system};
 
 /// The files of the stores that this process has opened as root.
 static OPENED: Mutex<Vec<Files>> = Mutex::new(Vec::new());
@@ -37,7 +37,7 @@ pub(super) fn note(location: &Location, index: Option<PathBuf>) {
         index,
     };
     let mut opened = OPENED.lock();
-    if package::is_root() && !opened.contains(&files) {
+    if system::is_root() && !opened.contains(&files) {
         opened.push(files);
     }
 }
@@ -91,7 +91,7 @@ fn is_of_index(name: &str) -> bool {
 }
 
 fn give(path: &Path, owner: Owner) {
-    match chown(path, owner) {
+    match system::chown(folder_of(path), path.file_name().unwrap_or_default(), owner) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => eprintln!(
             "warning: the relay may be unable to use {} ({error}); give it to user {} with `chown`",
             path.display(),
@@ -102,34 +102,6 @@ fn give(path: &Path, owner: Owner) {
 }
 
 fn owner_of(path: &Path) -> Option<Owner> {
-    use std::os::unix::fs::MetadataExt as _;
-
-    let found = path.metadata().ok()?;
-    (found.uid() != 0).then(|| (found.uid(), found.gid()))
-}
-
-/// Changes the owner of one of root's files. The user can plant links, so it follows none, and acts only in
-/// the user's own folders. It does not open the file, as closing it would drop SQLite's locks.
-fn chown(path: &Path, (user, group): Owner) -> io::Result<()> {
-    use rustix::fs::{AtFlags, FileType, Gid, Mode, OFlags, Uid, chownat, fstat, open, statat};
-
-    let folder = open(
-        folder_of(path),
-        OFlags::DIRECTORY | OFlags::CLOEXEC,
-        Mode::empty(),
-    )?;
-    let name = path.file_name().unwrap_or_default();
-    let found = statat(&folder, name, AtFlags::SYMLINK_NOFOLLOW)?;
-    let kind = FileType::from_raw_mode(found.st_mode);
-    if found.st_uid != 0 || !(kind.is_dir() || kind.is_file() && found.st_nlink == 1) {
-        return Ok(());
-    }
-    if fstat(&folder)?.st_uid != user {
-        return Err(io::Error::other(
-            "it belongs to root, and is not in that user's folder",
-        ));
-    }
-    let user = Some(Uid::from_raw(user));
-    let group = Some(Gid::from_raw(group));
-    Ok(chownat(&folder, name, user, group, AtFlags::SYMLINK_NOFOLLOW)?)
+    let found = system::file_status(&path.metadata().ok()?);
+    (found.user != 0).then_some((found.user, found.group))
 }

@@ -4,7 +4,10 @@ use std::time::Duration;
 
 use esker_events_api::Backoff;
 
-use crate::service::{self, State};
+use crate::{
+    service,
+    system::{self, ServiceState},
+};
 
 /// Repeats the opening of a store for as long as its database is unavailable.
 pub(crate) async fn when_available<T>(mut open: impl AsyncFnMut() -> anyhow::Result<T>) -> anyhow::Result<T> {
@@ -17,13 +20,13 @@ pub(crate) async fn when_available<T>(mut open: impl AsyncFnMut() -> anyhow::Res
                 tracing::warn!(reason, "waiting for the database");
                 let status = format!("waiting for the database: {reason}");
                 service::step(&status);
-                service::notify(State::Starting(&status));
+                system::notify_systemd(ServiceState::Starting(&status));
                 has_waited = true;
                 tokio::time::sleep(backoff.pause()).await;
             }
             opened => {
                 if has_waited {
-                    service::notify(State::Started);
+                    system::notify_systemd(ServiceState::Started);
                 }
                 return opened;
             }

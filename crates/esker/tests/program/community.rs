@@ -97,7 +97,7 @@ async fn relay_60_a_room_moves_in_with_its_members_roles_and_deletions() {
         refused.code == Some(1) && refused.stderr.contains("--key-file") && !refused.stderr.contains("ERROR"),
         "{refused:?}"
     );
-    assert_eq!(new.json(&["room", "list"]), json!([]));
+    assert!(!new.path("esker.db").exists());
 
     new.write("member.key", "02".repeat(32));
     let arguments = ["room", "move-in", &relay.url, "pond", "--key-file", "member.key"];

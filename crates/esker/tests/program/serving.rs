@@ -98,10 +98,14 @@ fn systemd_learns_when_the_relay_is_ready_and_when_it_stops() {
     let folder = Folder::new();
     let path = folder.path("notify");
     let manager = UnixDatagram::bind(&path).unwrap();
-    let hear = || {
-        let mut message = [0; 100];
+    let hear = || loop {
+        let mut message = [0; 1000];
         let length = manager.recv(&mut message).unwrap();
-        String::from_utf8(message[..length].to_vec()).unwrap()
+        let message = String::from_utf8(message[..length].to_vec()).unwrap();
+        // A slow start also reports its progress.
+        if !message.contains("STATUS=") {
+            break message;
+        }
     };
     let mut relay = folder
         .esker(["serve", "--listen", "127.0.0.1:0"])

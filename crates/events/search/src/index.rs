@@ -1,12 +1,6 @@
 //! The index in its folder: opening it, reading its newest state, and the right to write it.
 
-use std::{
-    fs::{self, DirBuilder},
-    io,
-    os::unix::fs::DirBuilderExt as _,
-    path::Path,
-    str::FromStr,
-};
+use std::{fs, io, path::Path, str::FromStr};
 
 use esker_events_api::{Error, LogPosition};
 use tantivy::{
@@ -75,7 +69,7 @@ pub(crate) struct EventIndex {
 impl EventIndex {
     /// Opens the index in a folder, which is created if it is missing. One that cannot be read is removed.
     pub(crate) fn open(folder: &Path) -> Result<Self, Error> {
-        if let Err(error) = DirBuilder::new().recursive(true).mode(0o700).create(folder) {
+        if let Err(error) = crate::system::create_private_folder(folder) {
             return Err(failed(error));
         }
         Self::open_files(folder).or_else(|error| match error {

@@ -27,6 +27,7 @@ mod reading;
 mod removal;
 mod schema;
 mod store;
+mod system;
 mod upkeep;
 mod writer;
 

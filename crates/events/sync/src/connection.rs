@@ -3,6 +3,8 @@
 use std::time::Duration;
 
 use bytes::Bytes;
+use esker_events_api::BoxFuture;
+use esker_external::internal::Connector;
 use esker_nostr::text::printable;
 use futures_util::{Sink, SinkExt as _, Stream, StreamExt as _};
 use tokio::{
@@ -10,12 +12,8 @@ use tokio::{
     time::{Instant, timeout, timeout_at},
 };
 use tokio_tungstenite::{
-    client_async_with_config, connect_async_with_config,
-    tungstenite::{
-        self, Message,
-        error::{ProtocolError, UrlError},
-        protocol::WebSocketConfig,
-    },
+    client_async_with_config,
+    tungstenite::{self, Message, error::ProtocolError, protocol::WebSocketConfig},
 };
 
 use crate::{Error, Failure, answer::Answer};
@@ -57,11 +55,7 @@ pub struct Connection {
 impl Connection {
     /// Connects to the relay at this URL.
     pub async fn open(url: &str) -> Result<Self, Error> {
-        Self::begin(
-            url,
-            Box::pin(connect_async_with_config(url, Some(config()), true)),
-        )
-        .await
+        open_with(&Connector::default(), url).await
     }
 
     /// Speaks to the relay at this URL over a stream that already leads there, for example through a proxy.
@@ -69,17 +63,17 @@ impl Connection {
         url: &str,
         stream: impl AsyncRead + AsyncWrite + Send + Sync + Unpin + 'static,
     ) -> Result<Self, Error> {
-        Self::begin(
-            url,
-            Box::pin(client_async_with_config(url, stream, Some(config()))),
-        )
-        .await
+        Self::begin(url, async { Ok(stream) }).await
     }
 
-    async fn begin<S: Socket + 'static, R>(
+    async fn begin<S: AsyncRead + AsyncWrite + Send + Sync + Unpin + 'static>(
         url: &str,
-        handshake: impl Future<Output = tungstenite::Result<(S, R)>>,
+        stream: impl Future<Output = Result<S, String>>,
     ) -> Result<Self, Error> {
+        let handshake = Box::pin(async {
+            let upgraded = client_async_with_config(url, stream.await?, Some(config())).await;
+            upgraded.map_err(|error| explain(&error))
+        });
         let reason = match timeout(NETWORK, handshake).await {
             Ok(Ok((socket, _))) => {
                 return Ok(Self {
@@ -89,10 +83,7 @@ impl Connection {
                     has_pinged: false,
                 });
             }
-            Ok(Err(tungstenite::Error::Url(UrlError::TlsFeatureNotEnabled))) => {
-                "this build has no TLS support; enable the feature `tls`".to_owned()
-            }
-            Ok(Err(error)) => explain(&error),
+            Ok(Err(reason)) => reason,
             Err(_) => "it did not answer in time".to_owned(),
         };
         Err(Error::Unreachable {
@@ -157,25 +148,36 @@ impl Connection {
     }
 }
 
+/// Connects to the relay at this URL with a connector, which may have a proxy.
+async fn open_with(connector: &Connector, url: &str) -> Result<Connection, Error> {
+    let stream = async {
+        Ok(connector
+            .connect(url)
+            .await
+            .map_err(|error| error.to_string())?
+            .stream)
+    };
+    Connection::begin(url, stream).await
+}
+
+/// A function for [`connecting_with`](crate::Synchronisation::connecting_with) that uses a connector.
+pub fn dialer(
+    connector: Connector,
+    url: String,
+) -> impl Fn() -> BoxFuture<'static, Result<Connection, Error>> {
+    move || {
+        let connector = connector.clone();
+        let url = url.clone();
+        Box::pin(async move { open_with(&connector, &url).await })
+    }
+}
+
 fn config() -> WebSocketConfig {
     WebSocketConfig::default().max_message_size(Some(MESSAGE_MAX))
 }
 
 /// Says why a connection failed, in the user's terms where the cause is a common one.
 fn explain(error: &tungstenite::Error) -> String {
-    #[cfg(feature = "tls")]
-    if let tungstenite::Error::Io(error) = error {
-        match error.get_ref().and_then(|cause| cause.downcast_ref()) {
-            Some(rustls::Error::InvalidCertificate(why)) => {
-                return format!(
-                    "its TLS certificate is not accepted ({why}); it must be valid for this host and come from a public \
-                     certificate authority"
-                );
-            }
-            Some(rustls::Error::InvalidMessage(_)) => return "it does not speak TLS; try ws://".to_owned(),
-            _ => {}
-        }
-    }
     match error {
         tungstenite::Error::Protocol(ProtocolError::HandshakeIncomplete) => {
             "it closed the connection during the handshake; if it expects TLS, use wss://".to_owned()
@@ -186,19 +188,4 @@ fn explain(error: &tungstenite::Error) -> String {
 
 fn lost(error: &tungstenite::Error) -> Failure {
     Failure::Lost(format!("the connection was lost: {error}"))
-}
-
-#[cfg(all(test, feature = "tls"))]
-mod tests {
-    use super::{explain, tungstenite};
-
-    #[test]
-    fn a_tls_error_names_its_remedy() {
-        let explained = |error: rustls::Error| explain(&tungstenite::Error::Io(std::io::Error::other(error)));
-        assert!(
-            explained(rustls::CertificateError::UnknownIssuer.into())
-                .contains("public certificate authority")
-        );
-        assert!(explained(rustls::InvalidMessage::InvalidContentType.into()).ends_with("try ws://"));
-    }
 }

@@ -56,7 +56,10 @@ pub use self::{
 /// Parts that the relay and the program `esker` share with this crate. They may change in any release.
 #[doc(hidden)]
 pub mod internal {
-    pub use crate::redact::{text as redact_urls, url as redact_url};
+    pub use crate::{
+        connection::dialer,
+        redact::{text as redact_urls, url as redact_url},
+    };
 }
 
 /// The ways that events take.

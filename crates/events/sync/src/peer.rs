@@ -3,12 +3,14 @@
 use std::{mem, sync::Arc, time::Duration};
 
 use esker_events_api::{BoxFuture, Clock};
+use esker_external::internal::Connector;
 use esker_nostr::{EventFields as _, Filter, Keys, kind};
 use tokio::time::{Instant, timeout_at};
 
 use crate::{
     Connection, Error, Failure,
     answer::{Answer, Hints},
+    connection::dialer,
     refusal::{Cause, Refusal},
 };
 
@@ -89,14 +91,9 @@ impl Session {
 
 impl Peer {
     pub(crate) fn new(url: &str) -> Self {
-        let own = url.to_owned();
-        let connect: Connect = Arc::new(move || {
-            let url = own.clone();
-            Box::pin(async move { Connection::open(&url).await })
-        });
         Self {
             url: url.to_owned(),
-            connect,
+            connect: Arc::new(dialer(Connector::default(), url.to_owned())),
             keys: None,
             session: None,
             requests: 0,

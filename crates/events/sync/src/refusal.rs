@@ -47,7 +47,8 @@ const RATE: &[&str] = &[
     "too frequent",
     "too many requests",
 ];
-const SUBSCRIPTIONS: &[&str] = &["concurrent", "subscriptions"];
+/// Beside these words, a subscription is something that people buy.
+const PAYMENT: &[&str] = &["paid", "pay", "premium", "buy", "sats", "quota"];
 const SIZE: &[&str] = &[
     "too many",
     "too large",
@@ -118,20 +119,37 @@ impl Refusal {
             is_notice,
             words,
         };
-        refusal.cause = if refusal.mentions(&["auth-required"]) {
-            Cause::Auth
-        } else if refusal.mentions(RATE) || refusal.is_about_subscriptions() {
-            Cause::Rate
-        } else if refusal.mentions(SIZE) {
-            Cause::Size
-        } else if refusal.is_error() && !refusal.mentions(NOT_UNDERSTOOD)
-            || is_notice && !refusal.mentions(NOT_UNDERSTOOD)
-        {
-            Cause::Passing
-        } else {
-            Cause::Lasting
-        };
+        refusal.cause = refusal.classify();
         refusal
+    }
+
+    fn classify(&self) -> Cause {
+        // strfry puts `ERROR:` before the prefix.
+        let prefix = self.words.trim_start_matches("error: ").split(':').next();
+        match prefix.unwrap_or_default() {
+            "rate-limited" => Cause::Rate,
+            _ if self.mentions(&["auth-required"]) => Cause::Auth,
+            _ if self.is_about_subscriptions() => Cause::Rate,
+            // No wait helps against these, whatever follows. A smaller request may.
+            "restricted" | "invalid" | "pow" | "payment-required" if self.is_about_size() => Cause::Size,
+            "restricted" | "invalid" | "pow" | "payment-required" => Cause::Lasting,
+            _ if self.has_phrase(RATE) => Cause::Rate,
+            _ if self.is_about_size() => Cause::Size,
+            _ if (self.is_error() || self.is_notice) && !self.mentions(NOT_UNDERSTOOD) => Cause::Passing,
+            _ => Cause::Lasting,
+        }
+    }
+
+    /// Like `mentions`, but only at the start of a word: `unlimited` is not about a limit.
+    fn has_phrase(&self, phrases: &[&str]) -> bool {
+        let mut found = phrases.iter().flat_map(|phrase| self.words.match_indices(phrase));
+        found.any(|(start, _)| !self.words[..start].ends_with(char::is_alphabetic))
+    }
+
+    fn is_about_size(&self) -> bool {
+        // `limited to 20 filters` names a size, and `limited to members` a right.
+        let limited_to = self.words.split_once("limited to ");
+        self.has_phrase(SIZE) && limited_to.is_none_or(|(_, rest)| rest.starts_with(char::is_numeric))
     }
 
     pub(crate) fn mentions(&self, words: &[&str]) -> bool {
@@ -145,7 +163,9 @@ impl Refusal {
 
     /// Returns `true` if this connection has too many subscriptions.
     pub(crate) fn is_about_subscriptions(&self) -> bool {
-        self.mentions(SUBSCRIPTIONS) && self.mentions(SIZE)
+        let is_counted = self.mentions(&["concurrent", "too many subscriptions"])
+            || self.mentions(&["subscriptions"]) && !self.has_phrase(PAYMENT);
+        is_counted && self.is_about_size()
     }
 
     /// Returns `true` if the relay has the event after all, or had nobody to pass an ephemeral one on to.
@@ -177,6 +197,41 @@ mod tests {
                 Cause::Rate,
             ),
             ("blocked: slow down, please", false, Cause::Rate),
+            (
+                "restricted: writing is limited to paid subscriptions",
+                false,
+                Cause::Lasting,
+            ),
+            ("blocked: limited to active subscriptions", false, Cause::Lasting),
+            (
+                "blocked: subscriptions give unlimited access",
+                false,
+                Cause::Lasting,
+            ),
+            (
+                "blocked: quota exceeded, see our subscriptions",
+                false,
+                Cause::Size,
+            ),
+            (
+                "restricted: only members may post too frequently",
+                false,
+                Cause::Lasting,
+            ),
+            ("invalid: your clock runs too fast", false, Cause::Lasting),
+            (
+                "pow: 28 bits are needed, to slow down spam",
+                false,
+                Cause::Lasting,
+            ),
+            ("blocked: limited to 20 subscriptions", false, Cause::Rate),
+            (
+                "restricted: too many subscriptions, pay for more",
+                false,
+                Cause::Rate,
+            ),
+            ("restricted: too many authors", false, Cause::Size),
+            ("rate-limited: limited to paid subscriptions", false, Cause::Rate),
             ("ERROR: too many concurrent REQs", true, Cause::Rate),
             ("blocked: too many query results", false, Cause::Size),
             (

@@ -17,7 +17,7 @@ use super::{
     proxies::Proxies,
     transport::websocket::UNSENT_MAX,
 };
-use crate::{client::Client, counters::Counters, warning::Warning};
+use crate::{client::Client, counters::Counters, system, warning::Warning};
 
 /// The pause after a failed accept: without free descriptors it would fail again at once.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
@@ -67,8 +67,7 @@ fn prepare(stream: &TcpStream) {
     // By default the system buffers megabytes in both directions: for a client that does not read, and of one that sends
     // more than the relay takes. The relay would go on with these long after the client has left.
     let _ = socket.set_recv_buffer_size(UNREAD_MAX);
-    #[cfg(any(target_os = "linux", target_os = "android"))]
-    let _ = socket.set_tcp_notsent_lowat(UNSENT_MAX);
+    system::limit_unsent(&socket, UNSENT_MAX);
 }
 
 /// A file descriptor in reserve. When all others are in use, the relay gives it up for a moment to accept a connection

@@ -7,7 +7,7 @@ use std::{
 
 use socket2::{Domain, Protocol, Socket, Type};
 
-use crate::error::Error;
+use crate::{error::Error, system};
 
 /// Connections that the kernel may hold until they are accepted.
 const BACKLOG: i32 = 1024;
@@ -19,19 +19,23 @@ pub fn listen(address: SocketAddr) -> Result<TcpListener, Error> {
 }
 
 /// Listens on an address that a relay has already opened with [`listen`]. The operating system distributes
-/// connections among the listeners, so they must all serve the same store.
+/// connections among the listeners, so they must all serve the same store. It fails on systems other than Linux.
 pub fn listen_beside(address: SocketAddr) -> Result<TcpListener, Error> {
     open(address, true).map_err(|source| Error::Listen { address, source })
 }
 
 fn open(address: SocketAddr, beside: bool) -> io::Result<TcpListener> {
     let socket = Socket::new(Domain::for_address(address), Type::STREAM, Some(Protocol::TCP))?;
-    socket.set_reuse_address(true)?;
-    socket.set_reuse_port(beside)?;
+    system::allow_restart(&socket)?;
+    if beside {
+        system::share_port(&socket)?;
+    }
     socket.set_nonblocking(true)?;
     socket.bind(&address.into())?;
     socket.listen(BACKLOG)?;
     // Set after `listen`, which has failed if there is another listener.
-    socket.set_reuse_port(true)?;
-    Ok(socket.into())
+    match system::share_port(&socket) {
+        Err(error) if error.kind() != io::ErrorKind::Unsupported => Err(error),
+        _ => Ok(socket.into()),
+    }
 }

@@ -16,12 +16,13 @@ use std::{
 use bytes::{Buf, BytesMut};
 use esker_db_api::BoxFuture;
 use esker_events_api::Clock;
+use esker_external::internal::{Program, Scope, script, shell};
 use esker_nostr::{Event, EventFields, Filter, PublicKey};
 use serde::Deserialize;
 use serde_json::Value;
 use tokio::{
     io::{AsyncBufReadExt, AsyncWriteExt, BufReader, Lines},
-    process::{Child, ChildStdin, ChildStdout, Command},
+    process::{ChildStdin, ChildStdout},
     sync::{mpsc, oneshot},
     time::{Instant, sleep_until},
 };
@@ -56,7 +57,7 @@ impl Plugin {
     /// program does not answer within `timeout`.
     pub fn start(command: &str, timeout: Duration) -> Arc<Self> {
         let (questions, asked) = mpsc::unbounded_channel();
-        let program = Program {
+        let program = Supervisor {
             command: command.to_owned(),
             timeout,
             running: None,
@@ -269,7 +270,7 @@ impl Reply {
 }
 
 /// The program, and the questions that it has not answered.
-struct Program {
+struct Supervisor {
     command: String,
     timeout: Duration,
     running: Option<Running>,
@@ -287,10 +288,10 @@ struct Running {
     answers: Lines<BufReader<ChildStdout>>,
     changed: Option<SystemTime>,
     /// Killed when this is dropped.
-    _process: Child,
+    _process: Program,
 }
 
-impl Program {
+impl Supervisor {
     async fn answer(mut self, mut questions: mpsc::UnboundedReceiver<Question>) {
         loop {
             let overdue = sleep_until(self.works_since + self.timeout);
@@ -351,22 +352,11 @@ impl Program {
     }
 
     fn start(&self) -> io::Result<Running> {
-        let (file, mut command) = (self.file(), Command::new("sh"));
-        match &file {
-            // The shell also runs a script without a `#!` line.
-            Some(file) => command.args(["-c", "exec \"$0\""]).arg(file),
-            None => command.args(["-c", &self.command]),
-        };
-        let mut process = command
-            .stdin(Stdio::piped())
-            .stdout(Stdio::piped())
-            .kill_on_drop(true)
-            .spawn()?;
-        let (input, output) = process
-            .stdin
-            .take()
-            .zip(process.stdout.take())
-            .ok_or(io::ErrorKind::BrokenPipe)?;
+        let file = self.file();
+        let mut command = file.as_deref().map_or_else(|| shell(&self.command), script);
+        command.stdin(Stdio::piped()).stdout(Stdio::piped());
+        let mut process = Program::start(&mut command, Scope::Contained)?;
+        let (input, output) = process.take_pipes().ok_or(io::ErrorKind::BrokenPipe)?;
         Ok(Running {
             input,
             answers: BufReader::new(output).lines(),

@@ -9,6 +9,7 @@ use axum::Router;
 use esker_coord_api::Store;
 use esker_coord_memory::{MemoryEngine, Options};
 use esker_events_api::{EventStore, Indexes};
+use esker_external::internal::Connector;
 use esker_live::Budget;
 use esker_nostr::kind;
 use tokio::net::TcpListener;
@@ -47,7 +48,13 @@ pub struct Builder {
     mirrors: Vec<Mirror>,
     handlers: Vec<Arc<dyn Handler>>,
     hooks: Vec<Hook>,
+    connector: Connector,
     routes: Router<Arc<Node>>,
+}
+
+/// Sets the connector of a relay's mirrors and web hooks.
+pub fn with_connector(builder: Builder, connector: Connector) -> Builder {
+    Builder { connector, ..builder }
 }
 
 impl Builder {
@@ -219,7 +226,7 @@ impl Builder {
         let room_services = services::rooms::services(&node);
         let handlers = Handlers::new(&node, self.handlers);
         let hooks = self.hooks.iter().map(Hook::listed).collect();
-        let hook_services = services::hooks::services(&handlers, self.hooks)?;
+        let hook_services = services::hooks::services(&handlers, self.hooks, &self.connector)?;
         let policies = Arc::new(Policies::new(
             &node,
             [write_policies, handlers.policies()].concat(),
@@ -230,7 +237,8 @@ impl Builder {
             .map(Mirror::new)
             .chain(self.mirrors)
             .collect();
-        let (mirror_services, mirrors) = services::mirrors::services(&node, &policies, mirrors);
+        let (mirror_services, mirrors) =
+            services::mirrors::services(&node, &policies, mirrors, &self.connector);
         let relay = Relay::start(&handlers, policies, read_policies, Arc::clone(memory))?;
         let activity = Arc::new(Activity::default());
         let own = [

@@ -9,6 +9,7 @@ mod web;
 use std::{collections::HashSet, sync::Arc, time::Duration};
 
 use esker_coord_api::{Attempt, CancellationToken, JobError, Name, Queue, QueueOptions, WorkOptions};
+use esker_external::internal::Connector;
 use esker_nostr::{Event, Filter, Keys, nip19};
 use tokio::sync::OnceCell;
 
@@ -36,6 +37,7 @@ pub struct Hook {
     concurrency: usize,
     timeout: Duration,
     attempts: u32,
+    connector: Connector,
 }
 
 #[derive(Clone)]
@@ -64,6 +66,7 @@ impl Hook {
             concurrency: 1,
             timeout,
             attempts: 10,
+            connector: Connector::default(),
         }
     }
 
@@ -204,7 +207,11 @@ impl std::fmt::Debug for Hook {
 }
 
 /// One service that makes the jobs of all hooks, and one for each that delivers them.
-pub(crate) fn services(handlers: &Arc<Handlers>, hooks: Vec<Hook>) -> Result<Vec<Service>, Error> {
+pub(crate) fn services(
+    handlers: &Arc<Handlers>,
+    hooks: Vec<Hook>,
+    connector: &Connector,
+) -> Result<Vec<Service>, Error> {
     let mut names = HashSet::new();
     for hook in &hooks {
         hook.check()?;
@@ -215,7 +222,11 @@ pub(crate) fn services(handlers: &Arc<Handlers>, hooks: Vec<Hook>) -> Result<Vec
             });
         }
     }
-    let hooks: Vec<_> = hooks.into_iter().map(Arc::new).collect();
+    let connected = |hook| Hook {
+        connector: connector.clone(),
+        ..hook
+    };
+    let hooks: Vec<_> = hooks.into_iter().map(connected).map(Arc::new).collect();
     let worker = |hook: &Arc<Hook>| {
         let (own, described, handlers) = (Arc::clone(hook), Arc::clone(hook), Arc::clone(handlers));
         let service = Service::on_every_node(hook.service_name(), move |_| {

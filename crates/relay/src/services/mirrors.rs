@@ -3,7 +3,11 @@
 use std::sync::{Arc, Weak};
 
 use esker_events_api::Observing;
-use esker_events_sync::{Direction, Phase, Screen, Seen, Status, Synchronisation, internal::redact_url};
+use esker_events_sync::{
+    Direction, Phase, Screen, Seen, Status, Synchronisation,
+    internal::{dialer, redact_url},
+};
+use esker_external::internal::Connector;
 use esker_nostr::{Event, Filter, Keys};
 use tokio::sync::watch;
 
@@ -91,6 +95,7 @@ pub(crate) fn services(
     node: &Arc<Node>,
     policies: &Arc<Policies>,
     mirrors: Vec<Mirror>,
+    connector: &Connector,
 ) -> (Vec<Service>, Vec<Watched>) {
     if mirrors.is_empty() {
         return (Vec::new(), Vec::new());
@@ -107,6 +112,7 @@ pub(crate) fn services(
                 up(mirror.mirrored.plugin_up.clone()),
             ),
             mirror,
+            connector: connector.clone(),
             ephemeral: Arc::clone(&ephemeral),
             status: watch::Sender::default(),
             _observing: Arc::clone(&observing),
@@ -120,6 +126,7 @@ pub(crate) fn services(
 #[derive(Clone)]
 struct Task {
     mirror: Mirror,
+    connector: Connector,
     screens: (Screen, Screen),
     ephemeral: Arc<Seen>,
     status: watch::Sender<Status>,
@@ -180,6 +187,7 @@ impl Task {
             let (guards, mut rooms) = (node.guards_rooms(), node.rooms.news.subscribe());
             let (store, filter) = node.public_view(filter.clone());
             let mut mirror = Synchronisation::with(url, store, *direction)
+                .connecting_with(dialer(self.connector.clone(), url.clone()))
                 .without(node.settings().fixed.private_kinds.clone())
                 .screening(Arc::clone(&self.screens.0), Arc::clone(&self.screens.1))
                 .not_before(move || longest.map(|seconds| clock.now().saturating_sub(seconds)))

@@ -3,7 +3,8 @@
 use std::{fs, path::Path};
 
 /// Each module may use only those before it.
-const LAYERS: [&str; 23] = [
+const LAYERS: [&str; 24] = [
+    "system",
     "identity",
     "client",
     "warning",

@@ -28,6 +28,7 @@ pub(crate) enum FileChanges {
     Timer(Timer),
 }
 
+#[allow(clippy::unnecessary_wraps, reason = "only inotify can fail")]
 impl FileChanges {
     /// Notifies of all changes from now on.
     pub(crate) fn new(database: &Path, inotify: bool) -> io::Result<Self> {

@@ -35,6 +35,7 @@ pub(super) fn compare(check: Check, skew: Duration, other: &str) -> Option<Findi
 pub(super) fn check(skew: Option<Duration>) -> Finding {
     match skew.and_then(|skew| compare(CLOCK, skew, "the server at the public URL")) {
         Some(finding) => finding,
+        None if !crate::system::IS_LINUX => CLOCK.needs_linux(),
         None if Path::new(SYNCHRONISED).exists() => CLOCK.ok("systemd-timesyncd has synchronised it"),
         None => CLOCK
             .skipped("cannot tell whether it is synchronised, as systemd-timesyncd has not set it")

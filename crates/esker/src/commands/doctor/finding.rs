@@ -32,6 +32,10 @@ pub(super) struct Finding {
 }
 
 impl Check {
+    pub(super) fn needs_linux(self) -> Finding {
+        self.skipped("this check needs Linux")
+    }
+
     pub(super) fn ok(self, found: impl AsRef<str>) -> Finding {
         self.ends(Status::Ok, found)
     }

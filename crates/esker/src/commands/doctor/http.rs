@@ -1,23 +1,15 @@
-//! A small HTTP and WebSocket client. It follows no redirect and uses no proxy, so it contacts only the server that it is given.
+//! The requests of `doctor`. They follow no redirect, so they reach only the server that they are for.
 
 use std::{
-    io,
     net::{IpAddr, SocketAddr},
-    pin::pin,
     time::{Duration, SystemTime},
 };
 
 use anyhow::{Context as _, anyhow, bail};
-use axum::body::Body;
+use esker_external::internal::{ConnectError, Connection, Connector, send};
 use futures_util::StreamExt as _;
-use http_body_util::{BodyExt as _, Limited};
-use hyper::{Request, StatusCode, client::conn::http1::handshake};
-use hyper_util::rt::TokioIo;
+use hyper::{Request, StatusCode};
 use serde_json::Value;
-use tokio::{
-    io::{AsyncRead, AsyncWrite},
-    net::TcpStream,
-};
 
 use crate::public_url::PublicUrl;
 
@@ -29,6 +21,7 @@ pub(super) struct Server {
     pub(super) url: PublicUrl,
     /// The address to connect to without TLS, instead of the URL's.
     pub(super) address: Option<SocketAddr>,
+    pub(super) connector: Connector,
 }
 
 pub(super) struct Answer {
@@ -39,10 +32,6 @@ pub(super) struct Answer {
     /// The address of this end of the connection.
     pub(super) from: IpAddr,
 }
-
-trait Stream: AsyncRead + AsyncWrite + Unpin + Send {}
-
-impl<S: AsyncRead + AsyncWrite + Unpin + Send> Stream for S {}
 
 impl Answer {
     /// The body of a successful answer as JSON, or else null.
@@ -77,7 +66,7 @@ impl Server {
     /// Opens a WebSocket, and waits for the relay's first message.
     pub(super) async fn websocket(&self) -> anyhow::Result<()> {
         in_time(async {
-            let (stream, _) = self.connect().await?;
+            let stream = self.connect().await?.stream;
             let opening = Box::pin(tokio_tungstenite::client_async(self.url.to_string(), stream));
             let (mut socket, _) = opening.await.map_err(|error| anyhow!("{error}"))?;
             let first = socket.next().await.context("the connection was closed")??;
@@ -91,77 +80,37 @@ impl Server {
 
     async fn request(&self, path: impl FnOnce(IpAddr) -> String, accept: &str) -> anyhow::Result<Answer> {
         in_time(async {
-            let (stream, from) = self.connect().await?;
-            let request = Request::get(path(from))
-                .header("host", self.url.authority())
-                .header("accept", accept)
-                .header("user-agent", concat!("esker/", env!("CARGO_PKG_VERSION")))
-                .body(Body::empty())?;
-            let (mut sender, connection) = handshake(TokioIo::new(stream)).await?;
-            let mut answer = pin!(async {
-                let (head, body) = sender.send_request(request).await?.into_parts();
-                let body = Limited::new(body, BODY_BYTES).collect().await;
-                let body = body.map_err(|error| anyhow!(error))?.to_bytes();
-                let date = head.headers.get("date").and_then(|date| date.to_str().ok());
-                Ok(Answer {
-                    status: head.status,
-                    date: date.and_then(|date| httpdate::parse_http_date(date).ok()),
-                    body: String::from_utf8_lossy(&body).into_owned(),
-                    from,
-                })
-            });
-            tokio::select! {
-                answer = &mut answer => answer,
-                _ = connection => answer.await,
-            }
+            let connection = self.connect().await?;
+            let from = connection.local_address;
+            let url = format!("http://{}{}", self.url.authority(), path(from));
+            let request = Request::get(url).header("accept", accept).body(Vec::new())?;
+            let response = send(connection, request, Some(BODY_BYTES)).await;
+            let (head, body) = response.map_err(|error| anyhow!(error))?.into_parts();
+            let date = head.headers.get("date").and_then(|date| date.to_str().ok());
+            Ok(Answer {
+                status: head.status,
+                date: date.and_then(|date| httpdate::parse_http_date(date).ok()),
+                body: String::from_utf8_lossy(&body).into_owned(),
+                from,
+            })
         })
         .await
     }
 
-    async fn connect(&self) -> anyhow::Result<(Box<dyn Stream>, IpAddr)> {
-        let stream = match self.address {
-            Some(address) => TcpStream::connect(address).await?,
-            None => TcpStream::connect((self.url.name(), self.url.port)).await?,
+    pub(super) fn is_proxied(&self) -> bool {
+        self.connector.is_proxied(&self.url.to_string())
+    }
+
+    async fn connect(&self) -> Result<Connection, ConnectError> {
+        let url = match self.address {
+            Some(address) => format!("http://{address}"),
+            None => self.url.to_string(),
         };
-        let from = stream.local_addr()?.ip().to_canonical();
-        if self.url.is_encrypted && self.address.is_none() {
-            let stream = encrypt(self.url.name(), stream).await.context(TlsFailed)?;
-            return Ok((stream, from));
-        }
-        Ok((Box::new(stream), from))
+        self.connector.connect(&url).await
     }
 }
-
-/// The context of an error in the TLS handshake.
-#[derive(Debug, thiserror::Error)]
-#[error("TLS failed")]
-pub(super) struct TlsFailed;
 
 async fn in_time<T>(work: impl Future<Output = anyhow::Result<T>>) -> anyhow::Result<T> {
     let ended = tokio::time::timeout(TIME_LIMIT, work).await;
     ended.map_err(|_| anyhow!("no answer within {} s", TIME_LIMIT.as_secs()))?
-}
-
-/// Trusts Mozilla's roots, and those of the system, where a private authority may be installed.
-#[cfg(feature = "tls")]
-async fn encrypt(host: &str, stream: TcpStream) -> io::Result<Box<dyn Stream>> {
-    use std::sync::{Arc, LazyLock};
-
-    use rustls::{ClientConfig, RootCertStore};
-
-    static CONNECTOR: LazyLock<tokio_rustls::TlsConnector> = LazyLock::new(|| {
-        let mut roots: RootCertStore = webpki_roots::TLS_SERVER_ROOTS.iter().cloned().collect();
-        roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
-        let config = ClientConfig::builder_with_provider(Arc::new(rustls::crypto::ring::default_provider()))
-            .with_safe_default_protocol_versions()
-            .expect("ring has them");
-        Arc::new(config.with_root_certificates(roots).with_no_client_auth()).into()
-    });
-    let name = host.to_owned().try_into().map_err(io::Error::other)?;
-    Ok(Box::new(CONNECTOR.connect(name, stream).await?))
-}
-
-#[cfg(not(feature = "tls"))]
-fn encrypt(_host: &str, _stream: TcpStream) -> impl Future<Output = io::Result<Box<dyn Stream>>> {
-    std::future::ready(Err(io::ErrorKind::Unsupported.into()))
 }

@@ -2,6 +2,7 @@
 
 use std::net::SocketAddr;
 
+use esker_external::internal::Connector;
 use serde_json::Value;
 
 use super::{Check, Finding, http::Server};
@@ -28,6 +29,7 @@ pub(super) async fn check(
             path: String::new(),
         }),
         address: Some(address),
+        connector: Connector::default(),
     };
     let start = package::start(config.file());
     let answer = match server.document().await {

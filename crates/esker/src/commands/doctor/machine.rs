@@ -7,8 +7,8 @@ use esker_coord::Location;
 use super::{Check, Finding, Process, Status};
 use crate::{
     config::Config,
-    open_files::RESERVED,
     package, store,
+    system::{IS_LINUX, RESERVED_FILES},
     table::{bytes, number},
 };
 
@@ -19,12 +19,18 @@ const STORE: Check = Check("store");
 const AS_ROOT: &str = "run `esker doctor` while the relay runs, with sudo or as the relay's user";
 
 pub(super) fn open_files(config: &Config, relay: Option<&Process>) -> Finding {
+    if !IS_LINUX {
+        return FILES.needs_linux();
+    }
     let Some((relay, limit)) = relay.zip(relay.and_then(Process::file_limit)) else {
         return FILES
             .skipped("the relay's process is not visible")
             .remedy(AS_ROOT);
     };
-    let (wanted, own) = (config.integer("limits.connections"), relay.files() + RESERVED);
+    let (wanted, own) = (
+        config.integer("limits.connections"),
+        relay.files() + RESERVED_FILES,
+    );
     let room = limit.saturating_sub(own);
     let found = format!("the relay's limit of {} allows", number(limit));
     if room >= wanted {
@@ -52,10 +58,10 @@ pub(super) fn free_space(config: &Config, location: &Location) -> Finding {
     // The nearest folder that exists is on the disk where the rest will be.
     let disk = path
         .ancestors()
-        .map(rustix::fs::statvfs)
-        .find(|disk| !matches!(disk, Err(rustix::io::Errno::NOENT)));
+        .map(esker_db_sqlite::internal::disk)
+        .find(|disk| !matches!(disk, Err(error) if error.kind() == io::ErrorKind::NotFound));
     match disk {
-        Some(Ok(disk)) => space(what, disk.f_bavail.saturating_mul(disk.f_frsize)),
+        Some(Ok(disk)) => space(what, disk.free),
         _ => SPACE
             .skipped(format!("cannot access {}", path.display()))
             .remedy(AS_ROOT),
@@ -105,6 +111,7 @@ pub(super) fn store_file(config: &Config, path: &Path, relay: Option<&Process>) 
             .warning(format!("{name} has {} of at most {}", bytes(size), bytes(most)))
             .remedy("raise `sqlite.max_bytes`, or set `events.kept_bytes` well below it"),
         Some(_) => STORE.ok(format!("the relay uses {name}, which has {}", bytes(size))),
+        None if !IS_LINUX => STORE.skipped(format!("{name} exists, but only Linux shows who uses it")),
         None => STORE
             .skipped(format!("{name} exists, but the relay's process is not visible"))
             .remedy(AS_ROOT),

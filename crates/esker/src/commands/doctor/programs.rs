@@ -6,11 +6,15 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use super::{
-    Check, Finding,
-    process::{EXECUTE, Process, READ},
+use super::{Check, Finding};
+use crate::{
+    config::Config,
+    package::quoted,
+    system::{
+        IS_LINUX,
+        process::{EXECUTE, Process, READ},
+    },
 };
-use crate::{config::Config, package::quoted};
 
 const PROGRAM: Check = Check("program");
 
@@ -50,6 +54,9 @@ pub(super) fn check(config: &Config, relay: Option<&Process>) -> Vec<Finding> {
     commands.retain(|(_, command)| !command.is_empty());
     if commands.is_empty() {
         return vec![PROGRAM.skipped("no plugin or hook runs a program")];
+    }
+    if !IS_LINUX {
+        return vec![PROGRAM.needs_linux().remedy("try each command by hand")];
     }
     commands
         .iter()

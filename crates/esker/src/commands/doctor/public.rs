@@ -5,13 +5,14 @@ use std::{
     time::Duration,
 };
 
+use esker_external::internal::ConnectError;
 use serde_json::Value;
 
 use super::{
     Check, Finding, clock,
-    http::{Answer, Server, TlsFailed},
+    http::{Answer, Server},
 };
-use crate::{commands::admin::reachable, config::Config, package, public_url::PublicUrl};
+use crate::{commands::admin::reachable, config::Config, outbound, package, public_url::PublicUrl};
 
 const URL: Check = Check("public URL");
 const WEBSOCKET: Check = Check("WebSocket");
@@ -64,6 +65,7 @@ pub(super) async fn check(
 
 /// The server of the configured URL, or the reason why it is not asked.
 fn usable(config: &Config, url: Option<Result<PublicUrl, &str>>) -> Result<Server, Finding> {
+    let connector = outbound::connector(config);
     match url {
         None => Err(URL
             .warning("`relay.url` is not set, so clients on other machines cannot authenticate")
@@ -72,13 +74,24 @@ fn usable(config: &Config, url: Option<Result<PublicUrl, &str>>) -> Result<Serve
                 package::command(config.file(), "init")
             ))),
         Some(Err(why)) => Err(URL.skipped(format!("cannot connect to `relay.url`: {why}"))),
-        Some(Ok(url)) if url.host.rsplit('.').next() == Some("onion") => {
-            Err(URL.skipped("an onion address can be reached only through Tor"))
+        Some(Ok(url))
+            if url.host.rsplit('.').next() == Some("onion") && !connector.is_proxied(&url.to_string()) =>
+        {
+            Err(URL
+                .skipped("an onion address can be reached only through Tor")
+                .remedy("set `outbound.proxy` to Tor's SOCKS port, such as socks5://127.0.0.1:9050"))
         }
         Some(Ok(url)) if url.is_encrypted && !cfg!(feature = "tls") => Err(URL
             .skipped("this build has no TLS support")
             .remedy("rebuild with `--features tls`")),
-        Some(Ok(url)) => Ok(Server { url, address: None }),
+        Some(Ok(url)) => {
+            outbound::warn_of_unused_variable(config);
+            Ok(Server {
+                url,
+                address: None,
+                connector,
+            })
+        }
     }
 }
 
@@ -91,7 +104,7 @@ fn identify(
 ) -> Result<Finding, Finding> {
     let host = &url.host;
     let answer = answer.map_err(|error| {
-        let remedy = if error.is::<TlsFailed>() {
+        let remedy = if matches!(error.downcast_ref(), Some(ConnectError::Tls(_))) {
             format!("give the proxy a valid certificate for {host}; its log says why it has none")
         } else {
             format!(
@@ -161,11 +174,16 @@ async fn headers(config: &Config, server: &Server) -> [Finding; 2] {
     };
     [
         host,
-        address(config, seen["address"].as_str().unwrap_or_default(), from),
+        address(
+            config,
+            seen["address"].as_str().unwrap_or_default(),
+            from,
+            server.is_proxied(),
+        ),
     ]
 }
 
-fn address(config: &Config, verdict: &str, from: IpAddr) -> Finding {
+fn address(config: &Config, verdict: &str, from: IpAddr, is_proxied: bool) -> Finding {
     let (header, start) = (config.text("proxy.header"), package::start(config.file()));
     let shared = "so all clients share one address for limits and bans";
     let chain = "if a CDN or another proxy is in front, add its addresses to `proxy.trusted`";
@@ -183,6 +201,7 @@ fn address(config: &Config, verdict: &str, from: IpAddr) -> Finding {
         _ if config.entries("proxy.trusted").any(|network| network.ends_with("/0")) => ADDRESS
             .problem(format!("every client counts as a proxy, {shared}"))
             .remedy("list only the proxy's address in `proxy.trusted`"),
+        _ if is_proxied => ADDRESS.skipped("`outbound.proxy` hides this client's own address"),
         "same" => ADDRESS.ok(format!("the relay sees this client's address, {from}")),
         _ if matches!(from, IpAddr::V4(from) if from.is_private()) => ADDRESS
             .skipped(format!("the proxy reports an address, but NAT may hide this client's own, {from}"))

@@ -1,16 +1,15 @@
 //! Writes the configuration file, and never loses an existing one (RELAY-71).
 
 use std::{
-    fs::{self, File, OpenOptions, Permissions},
+    fs::{self, File, OpenOptions},
     io::{self, Write as _},
-    os::unix::fs::{OpenOptionsExt as _, PermissionsExt as _},
     path::{Path, PathBuf},
 };
 
 use anyhow::{Context as _, anyhow};
 
 use super::shown;
-use crate::exit::Usage;
+use crate::{exit::Usage, system};
 
 /// The service runs as a user that systemd makes up, so the file must be readable by all, whatever the umask.
 const MODE: u32 = 0o644;
@@ -34,7 +33,7 @@ pub(super) fn create(path: &Path, text: &str) -> anyhow::Result<()> {
 /// Copies a file, overwrites it, and returns the path of the copy. Writing in place keeps its owner, permissions and links.
 pub(super) fn replace(path: &Path, text: &str) -> anyhow::Result<PathBuf> {
     let mut file = open(path)?;
-    let backup = back_up(path, file.metadata()?.permissions().mode())?;
+    let backup = back_up(path, system::file_status(&file.metadata()?).mode)?;
     let written = file.set_len(0).and_then(|()| file.write_all(text.as_bytes()));
     written
         .and_then(|()| file.sync_all())
@@ -62,13 +61,8 @@ fn back_up(path: &Path, mode: u32) -> anyhow::Result<PathBuf> {
 }
 
 fn write_new(path: &Path, content: &[u8], mode: u32) -> io::Result<()> {
-    let mut file = OpenOptions::new()
-        .write(true)
-        .create_new(true)
-        .mode(mode)
-        .open(path)?;
-    file.set_permissions(Permissions::from_mode(mode))
-        .and_then(|()| file.write_all(content))
+    let mut file = system::create_with_mode(path, mode)?;
+    file.write_all(content)
         .and_then(|()| file.sync_all())
         .inspect_err(|_| drop(fs::remove_file(path)))
 }

@@ -3,28 +3,23 @@
 use std::{
     ffi::OsString,
     io::{self, IsTerminal as _},
-    os::unix::process::ExitStatusExt as _,
     pin::pin,
-    process::{self, ExitStatus},
+    process,
     time::Duration,
 };
 
 use anyhow::Context as _;
 use esker_coord::{Lock, Store};
-use rustix::process::{Pid, Signal, kill_process, kill_process_group};
+use esker_db_api::internal::parse_seconds;
+use esker_external::internal::{Program, Scope, Signal, exit_code};
 use tokio::{
-    process::{Child, Command},
-    signal::unix::{Signal as Signals, SignalKind, signal},
-    time::{Instant, sleep, timeout},
+    process::Command,
+    time::{Instant, sleep},
 };
 
 use crate::{
-    config::FENCE,
-    context::Context,
-    coordination::pause_before_retry,
-    exit::Exit,
-    interrupt::{Interrupt, delay_exit},
-    output::printable,
+    config::FENCE, context::Context, coordination::pause_before_retry, exit::Exit, output::printable,
+    system::Hangups,
 };
 
 /// Arguments of `lock run`.
@@ -47,16 +42,16 @@ Exit codes:
 
 Examples:
   esker lock run nightly-report -- ./report.sh       fails if the lock is held
-  esker lock run deploy --wait 600 -- make deploy
+  esker lock run deploy --wait 10m -- make deploy
   esker lock run s --wait -- sh -c 'echo fence $ESKER_FENCE'")]
 pub(super) struct Run {
     /// The lock
     name: String,
-    /// Wait for the lock, optionally for at most this many seconds
-    #[arg(long, value_name = "SECONDS", num_args = 0..=1, default_missing_value = FOREVER, value_parser = seconds)]
+    /// Wait for the lock, optionally for at most this long
+    #[arg(long, value_name = "DURATION", num_args = 0..=1, default_missing_value = FOREVER, value_parser = seconds)]
     wait: Option<u32>,
-    /// Seconds until the lock expires if its holder dies
-    #[arg(long, value_name = "SECONDS", default_value_t = 30, value_parser = clap::value_parser!(u32).range(2..=86_400))]
+    /// The time until the lock expires if its holder dies
+    #[arg(long, value_name = "DURATION", default_value_t = 30, value_parser = ttl)]
     ttl: u32,
     /// The holder's name; the process id is appended [default: the hostname]
     #[arg(long, value_name = "NAME")]
@@ -70,8 +65,14 @@ pub(super) struct Run {
 const FOREVER: &str = "4294967295";
 
 fn seconds(text: &str) -> Result<u32, String> {
-    text.parse()
-        .map_err(|_| "expected a number of seconds; put `--` before the command".to_owned())
+    parse_seconds(text).map_err(|why| format!("{why}; put `--` before the command"))
+}
+
+fn ttl(text: &str) -> Result<u32, &'static str> {
+    match parse_seconds(text)? {
+        seconds @ 2..=86_400 => Ok(seconds),
+        _ => Err("it must be between 2s and 1d"),
+    }
 }
 
 /// The pause between attempts to acquire a held lock, as no wake announces its release.
@@ -94,9 +95,8 @@ pub(super) async fn run(context: &Context, store: &Store, args: Run) -> anyhow::
         release(&lock, args.ttl).await;
         return Ok(Exit::Interrupted);
     }
-    let start = || Running::start(&args.command, lock.fence(), on_terminal, &context.interrupt);
-    let mut running = match delay_exit(start) {
-        Ok(running) => running,
+    let (mut hangups, mut running) = match start(&args.command, lock.fence(), on_terminal) {
+        Ok(started) => started,
         Err(error) => {
             release(&lock, args.ttl).await;
             eprintln!(
@@ -112,9 +112,9 @@ pub(super) async fn run(context: &Context, store: &Store, args: Run) -> anyhow::
     let mut interrupted = false;
     let ended = loop {
         tokio::select! {
-            ended = running.child.wait() => break ended?,
+            ended = running.wait() => break ended?,
             lost = &mut kept => {
-                running.stop(Lock::margin(args.ttl.into()).min(GRACE)).await?;
+                running.stop(Lock::margin(args.ttl.into()).min(GRACE)).await.context("cannot wait for the command")?;
                 let message = format!("the lock `{}` was lost, and the command was stopped", printable(&args.name));
                 return Err(match lost {
                     Ok(()) => anyhow::anyhow!("{message}: it expired or was released by another process"),
@@ -123,24 +123,23 @@ pub(super) async fn run(context: &Context, store: &Store, args: Run) -> anyhow::
             }
             signal = interrupt.wait(), if !interrupted => {
                 interrupted = true;
-                running.target.send(signal);
+                running.signal(signal);
             }
-            Some(()) = running.hangups.recv() => running.target.send(Signal::HUP),
+            Some(()) = hangups.recv() => running.signal(Signal::Hangup),
         }
     };
-    // Another process may get the same id from now on.
-    context.interrupt.before_exit(|| {});
     anyhow::ensure!(
         release(&lock, args.ttl).await,
         "the lock `{}` was lost before the command exited",
         printable(&args.name)
     );
-    Ok(Exit::Command(code(ended)))
+    let code = exit_code(ended).and_then(|code| code.try_into().ok());
+    Ok(Exit::Command(code.unwrap_or(1)))
 }
 
 /// Acquires the lock. Returns `None` if the user stops the wait.
 async fn acquire(context: &Context, store: &Store, args: &Run) -> anyhow::Result<Option<Lock>> {
-    let host = || rustix::system::uname().nodename().to_string_lossy().into_owned();
+    let host = || whoami::hostname().unwrap_or_else(|_| "localhost".to_owned());
     let owner = args.owner.clone().unwrap_or_else(host);
     // Two processes with one owner name would both hold the lock.
     let owner = format!("{owner}:{}-{:08x}", process::id(), fastrand::u32(..));
@@ -216,71 +215,13 @@ async fn release(lock: &Lock, ttl: u32) -> bool {
     })
 }
 
-/// The running command.
-struct Running {
-    child: Child,
-    target: Target,
-    hangups: Signals,
-}
-
-impl Running {
-    fn start(command: &[OsString], fence: i64, on_terminal: bool, interrupt: &Interrupt) -> io::Result<Self> {
-        let hangups = signal(SignalKind::hangup())?;
-        // On a terminal the command must stay in this process's group, the one in the foreground, to read input. Elsewhere it
-        // gets a group of its own, so that the processes it starts can be stopped with it.
-        let is_group = !on_terminal;
-        let mut starting = Command::new(&command[0]);
-        starting.args(&command[1..]).env(FENCE, fence.to_string());
-        if is_group {
-            starting.process_group(0);
-        }
-        let child = starting.spawn()?;
-        let pid = child.id().and_then(|id| Pid::from_raw(id.cast_signed()));
-        let target = Target {
-            pid: pid.expect("a child that was not waited for has an id"),
-            is_group,
-        };
-        interrupt.before_exit(move || target.send(Signal::KILL));
-        Ok(Self {
-            child,
-            target,
-            hangups,
-        })
-    }
-
-    /// Stops the command, by force after `grace`.
-    async fn stop(&mut self, grace: Duration) -> anyhow::Result<()> {
-        self.target.send(Signal::TERM);
-        let ended = timeout(grace, self.child.wait()).await;
-        // Processes that it started may still run.
-        if ended.is_err() || self.target.is_group {
-            self.target.send(Signal::KILL);
-        }
-        self.child.wait().await.context("cannot wait for the command")?;
-        Ok(())
-    }
-}
-
-/// The process or group that receives signals.
-#[derive(Clone, Copy)]
-struct Target {
-    pid: Pid,
-    is_group: bool,
-}
-
-impl Target {
-    /// Sends a signal. The process may have ended already.
-    fn send(self, signal: Signal) {
-        let _ = if self.is_group {
-            kill_process_group(self.pid, signal)
-        } else {
-            kill_process(self.pid, signal)
-        };
-    }
-}
-
-/// The exit code of an ended command, as shells report it.
-fn code(ended: ExitStatus) -> u8 {
-    let code = ended.code().or_else(|| Some(128 + ended.signal()?)).unwrap_or(1);
-    u8::try_from(code).unwrap_or(1)
+fn start(words: &[OsString], fence: i64, on_terminal: bool) -> io::Result<(Hangups, Program)> {
+    let scope = if on_terminal {
+        Scope::Foreground
+    } else {
+        Scope::Background
+    };
+    let mut command = Command::new(&words[0]);
+    command.args(&words[1..]).env(FENCE, fence.to_string());
+    Ok((Hangups::listen()?, Program::start(&mut command, scope)?))
 }

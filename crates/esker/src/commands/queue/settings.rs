@@ -1,6 +1,7 @@
 //! `esker queue configure`, `pause` and `resume`.
 
 use esker_coord::{QueueSettings, Rate, SettingsChange, Store};
+use esker_db_api::internal::parse_duration;
 use serde_json::json;
 
 use super::ensure_queue_exists;
@@ -54,7 +55,7 @@ fn rate(text: &str) -> Result<Limit<Rate>, &'static str> {
         let forms = [period.to_owned(), format!("{period}s"), format!("1{period}")];
         let period = forms
             .iter()
-            .find_map(|form| humantime::parse_duration(form).ok())
+            .find_map(|form| parse_duration(form, "s").ok())
             .filter(|period| period.subsec_nanos() == 0)?;
         Some(Rate::new(jobs.parse().ok()?, period.as_secs().try_into().ok()?))
     };

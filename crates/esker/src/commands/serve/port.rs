@@ -1,16 +1,11 @@
 //! The port of `serve`. Several processes may listen on one address and share its connections, but only with the same store:
 //! otherwise half of the clients would see another relay.
 //!
-//! A process that listens also holds a socket in Linux's abstract namespace, whose name has the address and the store. It
-//! vanishes with the process, and it is visible exactly where the port is taken.
+//! A process that listens also holds a mark, whose name has the address and the store. Only Linux shares ports.
 
 use std::{
     fs, io,
     net::{SocketAddr, TcpListener},
-    os::{
-        linux::net::SocketAddrExt as _,
-        unix::{fs::MetadataExt as _, net},
-    },
     path::Path,
     time::Duration,
 };
@@ -20,10 +15,12 @@ use esker_coord::Location;
 use esker_relay::Error;
 use tokio::time::sleep;
 
+use crate::system::{IS_LINUX, PortMark, file_status};
+
 /// A listening socket, and the mark that lets other processes with the same store join.
 pub(super) struct Port {
     pub(super) listener: TcpListener,
-    _mark: Option<net::UnixDatagram>,
+    _mark: Option<PortMark>,
 }
 
 /// The number of times that another process on the port is asked for, as it may have just begun to listen.
@@ -38,11 +35,7 @@ pub(super) async fn listen(address: SocketAddr, store: &Location) -> anyhow::Res
         }
         listener => listener?,
     };
-    let mark = prefix(listener.local_addr()?, store).and_then(|prefix| {
-        let name = format!("{prefix}{:08x}", fastrand::u32(..));
-        let name = net::SocketAddr::from_abstract_name(name).ok()?;
-        net::UnixDatagram::bind_addr(&name).ok()
-    });
+    let mark = prefix(listener.local_addr()?, store).and_then(|prefix| PortMark::new(&prefix));
     Ok(Port {
         listener,
         _mark: mark,
@@ -50,9 +43,14 @@ pub(super) async fn listen(address: SocketAddr, store: &Location) -> anyhow::Res
 }
 
 async fn join(address: SocketAddr, store: &Location) -> anyhow::Result<TcpListener> {
+    anyhow::ensure!(
+        IS_LINUX,
+        "port {} is in use by another process, and only Linux lets relays share one; choose another port with --listen",
+        address.port()
+    );
     let prefix = prefix(address, store);
     for _ in 0..ATTEMPTS {
-        if prefix.as_ref().is_some_and(|prefix| is_marked(prefix)) {
+        if prefix.as_ref().is_some_and(|prefix| PortMark::exists(prefix)) {
             return Ok(esker_relay::listen_beside(address)?);
         }
         sleep(PAUSE).await;
@@ -77,15 +75,7 @@ fn prefix(address: SocketAddr, store: &Location) -> Option<String> {
 fn file_name(path: &Path) -> Option<String> {
     let path = fs::canonicalize(path).unwrap_or_else(|_| path.to_owned());
     let folder = path.parent().filter(|folder| !folder.as_os_str().is_empty());
-    let folder = fs::metadata(folder.unwrap_or(Path::new("."))).ok()?;
+    let folder = file_status(&fs::metadata(folder.unwrap_or(Path::new("."))).ok()?);
     let name = path.file_name()?.to_string_lossy();
-    Some(format!("{}:{} {name}", folder.dev(), folder.ino()))
-}
-
-fn is_marked(prefix: &str) -> bool {
-    let sockets = fs::read_to_string("/proc/net/unix").unwrap_or_default();
-    // The path is the last column, and `@` stands for the begin of the abstract namespace.
-    sockets
-        .lines()
-        .any(|socket| socket.contains(&format!(" @{prefix}")))
+    Some(format!("{}:{} {name}", folder.device, folder.inode))
 }

@@ -1,10 +1,12 @@
 //! SIGHUP: the relay loads its configuration again, as far as it can while it runs.
 
 use esker_relay::Reloader;
-use tokio::signal::unix::{SignalKind, signal};
 
 use super::{effective, policies};
-use crate::config::{Config, Sources};
+use crate::{
+    config::{Config, Sources},
+    system::Hangups,
+};
 
 /// The keys and tables that a running relay takes over. A name that ends with a dot stands for its whole section.
 const RELOADED: [&str; 8] = [
@@ -36,7 +38,7 @@ pub(super) fn is_reloaded(name: &str) -> bool {
 
 /// Begins to listen for the signal.
 pub(super) fn on_hangup(started: Config, sources: Sources, relay: Reloader) -> anyhow::Result<()> {
-    let mut hangups = signal(SignalKind::hangup())?;
+    let mut hangups = Hangups::listen()?;
     tokio::spawn(async move {
         let mut current = started.clone();
         while hangups.recv().await.is_some() {

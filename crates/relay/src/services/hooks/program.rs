@@ -1,21 +1,13 @@
 //! Runs the program of a hook, and commits the events that it prints together with the end of its job.
 
-use std::{
-    io,
-    process::{ExitStatus, Stdio},
-    sync::Arc,
-};
+use std::{io, process::Stdio, sync::Arc, time::Duration};
 
 use esker_coord_api::{Attempt, JobError};
 use esker_events_api::Outcome;
+use esker_external::internal::{EXIT_FAIL, Exchange, Finished, Program, Scope, shell};
 use esker_nostr::{Event, EventFields, Keys};
-use rustix::process::{Pid, Signal, kill_process_group};
 use serde::Deserialize;
-use tokio::{
-    io::{AsyncRead, AsyncReadExt as _, AsyncWriteExt as _},
-    process::Command,
-    time::timeout,
-};
+use tokio::time::sleep;
 
 use super::{Hook, follower::OwnAnswers};
 use crate::{
@@ -24,12 +16,8 @@ use crate::{
     text::{duration, excerpt},
 };
 
-/// The exit code of `sysexits.h` for bad data, after which a job is not retried.
-const FAIL: i32 = 65;
 /// The most bytes that a program may print.
 const OUTPUT_BYTES: usize = 4 << 20;
-/// The bytes at the end of standard error that become the job's error.
-const ERROR_BYTES: usize = 2000;
 
 /// An event for the hook's own key.
 #[derive(Deserialize)]
@@ -49,16 +37,18 @@ pub(super) async fn deliver(
     handlers: &Handlers,
     job: &Attempt,
 ) -> Result<(), JobError> {
-    let ended = timeout(hook.timeout, run(command, job)).await;
-    let seconds = hook.timeout.as_secs().cast_signed();
-    let (status, output, errors) = ended
-        .map_err(|_| JobError::retry(format!("the program took longer than {}", duration(seconds))))??;
-    let error = || {
-        format!(
-            "the program ended with {status}: {}",
-            String::from_utf8_lossy(&errors).trim()
-        )
-    };
+    let Finished {
+        status,
+        stopped,
+        output,
+        errors,
+        ..
+    } = run(command, job, hook.timeout).await?;
+    if stopped.is_some() {
+        let limit = duration(hook.timeout.as_secs().cast_signed());
+        return Err(JobError::retry(format!("the program took longer than {limit}")));
+    }
+    let error = || format!("the program ended with {status}: {errors}");
     match status.code() {
         _ if output.len() > OUTPUT_BYTES => {
             return Err(JobError::fail(format!(
@@ -66,7 +56,7 @@ pub(super) async fn deliver(
             )));
         }
         Some(0) => {}
-        Some(FAIL) => return Err(JobError::fail(error())),
+        Some(EXIT_FAIL) => return Err(JobError::fail(error())),
         _ => return Err(JobError::retry(error())),
     }
     let (node, keys) = (&handlers.node, hook.keys.get().ok_or("the hook has no key")?);
@@ -149,61 +139,20 @@ fn parse(line: &[u8], keys: &Keys, limits: &Limits, now: i64) -> Result<Event, S
     Ok(event)
 }
 
-/// A program with the processes that it starts. Dropping this kills them.
-struct Group(Option<Pid>);
-
-impl Drop for Group {
-    fn drop(&mut self) {
-        let _ended = self.0.map(|group| kill_process_group(group, Signal::KILL));
-    }
-}
-
-/// Returns the program's exit status, its output, and the end of its errors.
-async fn run(command: &str, job: &Attempt) -> io::Result<(ExitStatus, Vec<u8>, Vec<u8>)> {
-    let mut child = Command::new("sh")
-        .args(["-c", command])
-        .envs([
-            ("ESKER_JOB_ID", job.id.to_string()),
-            ("ESKER_ATTEMPT", job.attempts.to_string()),
-        ])
+async fn run(command: &str, job: &Attempt, timeout: Duration) -> io::Result<Finished<()>> {
+    let mut command = shell(command);
+    command
+        .env("ESKER_JOB_ID", job.id.to_string())
+        .env("ESKER_ATTEMPT", job.attempts.to_string())
         .stdin(Stdio::piped())
         .stdout(Stdio::piped())
-        .stderr(Stdio::piped())
-        .process_group(0)
-        .spawn()?;
-    let group = Group(child.id().and_then(|id| Pid::from_raw(id.cast_signed())));
-    let pipes = child
-        .stdin
-        .take()
-        .zip(child.stdout.take())
-        .zip(child.stderr.take());
-    let ((mut input, output), errors) = pipes.expect("all three are piped");
-    let feed = async move {
-        // The program need not read its input.
-        let _unread = input.write_all(&[job.payload.as_bytes(), b"\n"].concat()).await;
+        .stderr(Stdio::piped());
+    let exchange = Exchange {
+        input: &[job.payload.as_bytes(), b"\n"].concat(),
+        output_limit: OUTPUT_BYTES as u64 + 1,
+        ..Exchange::default()
     };
-    let read = async move {
-        let mut printed = Vec::new();
-        output
-            .take(OUTPUT_BYTES as u64 + 1)
-            .read_to_end(&mut printed)
-            .await
-            .map(|_| printed)
-    };
-    let wait = async move {
-        let status = child.wait().await;
-        // Children that it leaves behind would keep the pipes open.
-        drop(group);
-        status
-    };
-    let ((), printed, errors, status) = tokio::join!(feed, read, end_of(errors), wait);
-    Ok((status?, printed?, errors))
-}
-
-async fn end_of(mut errors: impl AsyncRead + Unpin) -> Vec<u8> {
-    let mut end = Vec::with_capacity(2 * ERROR_BYTES);
-    while errors.read_buf(&mut end).await.is_ok_and(|read| read > 0) {
-        end.drain(..end.len().saturating_sub(ERROR_BYTES));
-    }
-    end
+    Program::start(&mut command, Scope::Contained)?
+        .finish(exchange, sleep(timeout))
+        .await
 }

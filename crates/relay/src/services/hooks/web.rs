@@ -1,20 +1,13 @@
 //! Posts events to a web hook, signed as the Standard Webhooks specification describes.
 
-use std::pin::pin;
-
-use axum::body::Body;
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use esker_coord_api::{Attempt, JobError};
+use esker_external::internal::{Connector, send};
 use esker_nostr::{Canonical, EventFields};
 use hmac::{Hmac, KeyInit as _, Mac as _};
-use hyper::{Request, StatusCode, Uri, client::conn::http1::handshake};
-use hyper_util::rt::TokioIo;
+use hyper::{Request, StatusCode, Uri};
 use sha2::Sha256;
-use tokio::{
-    io::{AsyncRead, AsyncWrite},
-    net::TcpStream,
-    time::timeout,
-};
+use tokio::time::timeout;
 
 use super::Hook;
 use crate::{services::ServiceError, text::duration};
@@ -59,7 +52,11 @@ impl Endpoint {
 
     /// Succeeds on a status of 2xx. After 410 the job is dead at once. Redirects are not followed.
     pub(super) async fn deliver(&self, hook: &Hook, job: &Attempt, now: i64) -> Result<(), JobError> {
-        let answered = timeout(hook.timeout, self.post(job.payload.as_bytes(), now)).await;
+        let answered = timeout(
+            hook.timeout,
+            self.post(&hook.connector, job.payload.as_bytes(), now),
+        )
+        .await;
         let seconds = hook.timeout.as_secs().cast_signed();
         let status = answered.map_err(|_| {
             JobError::retry(format!("the server did not answer within {}", duration(seconds)))
@@ -72,71 +69,19 @@ impl Endpoint {
         }
     }
 
-    async fn post(&self, event: &[u8], now: i64) -> Result<StatusCode, ServiceError> {
+    async fn post(&self, connector: &Connector, event: &[u8], now: i64) -> Result<StatusCode, ServiceError> {
         // Every attempt has the same id, so that the receiver can tell a repetition.
-        let (url, id) = (&self.url, Canonical::new(event).id().to_string());
-        let request = Request::post(url.path_and_query().map_or("/", |path| path.as_str()))
-            .header("host", url.authority().map_or("", |authority| authority.as_str()))
-            .header("user-agent", concat!("esker/", env!("CARGO_PKG_VERSION")))
+        let id = Canonical::new(event).id().to_string();
+        let request = Request::post(&self.url)
             .header("content-type", "application/json")
             .header("webhook-id", &id)
             .header("webhook-timestamp", now)
             .header("webhook-signature", self.signature(&id, now, event))
-            .body(Body::from(event.to_vec()))?;
-        let (host, is_secure) = (
-            url.host().unwrap_or_default().trim_matches(['[', ']']),
-            url.scheme_str() == Some("https"),
-        );
-        let stream =
-            TcpStream::connect((host, url.port_u16().unwrap_or(if is_secure { 443 } else { 80 }))).await;
-        let stream = stream.map_err(|error| format!("cannot connect to {host}: {error}"))?;
-        #[cfg(feature = "tls")]
-        if is_secure {
-            return send(tls::connect(host, stream).await?, request).await;
-        }
-        send(stream, request).await
-    }
-}
-
-async fn send(
-    stream: impl AsyncRead + AsyncWrite + Unpin + Send,
-    request: Request<Body>,
-) -> Result<StatusCode, ServiceError> {
-    let (mut sender, connection) = handshake(TokioIo::new(stream)).await?;
-    let mut response = pin!(sender.send_request(request));
-    let response = tokio::select! {
-        response = &mut response => response,
-        _ = connection => response.await,
-    };
-    Ok(response?.status())
-}
-
-#[cfg(feature = "tls")]
-mod tls {
-    use std::{
-        io,
-        sync::{Arc, LazyLock},
-    };
-
-    use rustls::{ClientConfig, RootCertStore};
-    use tokio::net::TcpStream;
-    use tokio_rustls::{TlsConnector, client::TlsStream};
-
-    /// Trusts Mozilla's roots, as mirrors do.
-    static CONNECTOR: LazyLock<TlsConnector> = LazyLock::new(|| {
-        let roots: RootCertStore = webpki_roots::TLS_SERVER_ROOTS.iter().cloned().collect();
-        let versions =
-            ClientConfig::builder_with_provider(Arc::new(rustls::crypto::ring::default_provider()));
-        let config = versions
-            .with_safe_default_protocol_versions()
-            .expect("ring has them");
-        Arc::new(config.with_root_certificates(roots).with_no_client_auth()).into()
-    });
-
-    pub(super) async fn connect(host: &str, stream: TcpStream) -> io::Result<TlsStream<TcpStream>> {
-        CONNECTOR
-            .connect(host.to_owned().try_into().map_err(io::Error::other)?, stream)
-            .await
+            .body(event.to_vec())?;
+        let host = self.url.host().unwrap_or_default();
+        let connection = connector.connect(&self.url.to_string()).await;
+        let connection = connection.map_err(|error| format!("cannot connect to {host}: {error}"))?;
+        Ok(send(connection, request, None).await?.status())
     }
 }
 

@@ -5,7 +5,7 @@ use std::fs;
 /// The memory that this process may use, in bytes: that of the machine, or of its control group if that is less. `None`
 /// on systems that do not tell.
 pub(crate) fn memory() -> Option<u64> {
-    memory_by(|path| fs::read_to_string(path).ok())
+    memory_by(|path| fs::read_to_string(path).ok()).filter(|_| super::IS_LINUX)
 }
 
 /// The same, with a function that reads the system's files.

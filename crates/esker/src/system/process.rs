@@ -3,25 +3,29 @@
 use std::{
     fs,
     net::{IpAddr, SocketAddr},
-    os::unix::fs::MetadataExt as _,
     path::{Path, PathBuf},
 };
 
+use super::{FileStatus, IS_LINUX, file_status};
+
 /// The permissions in a file's mode.
-pub(super) const READ: u32 = 4;
-pub(super) const EXECUTE: u32 = 1;
+pub(crate) const READ: u32 = 4;
+pub(crate) const EXECUTE: u32 = 1;
 
 /// A process, by its folder in `/proc`.
-pub(super) struct Process(PathBuf);
+pub(crate) struct Process(PathBuf);
 
 impl Process {
     /// The process of this command.
-    pub(super) fn own() -> Self {
+    pub(crate) fn own() -> Self {
         Self("/proc/self".into())
     }
 
     /// A process of Esker that listens on this address.
-    pub(super) fn listening_on(address: SocketAddr) -> Option<Self> {
+    pub(crate) fn listening_on(address: SocketAddr) -> Option<Self> {
+        if !IS_LINUX {
+            return None;
+        }
         let table = if address.is_ipv4() {
             "/proc/net/tcp"
         } else {
@@ -46,35 +50,36 @@ impl Process {
     }
 
     /// Its limit of open files.
-    pub(super) fn file_limit(&self) -> Option<u64> {
+    pub(crate) fn file_limit(&self) -> Option<u64> {
         self.numbers("limits", "Max open files").first().copied()
     }
 
     /// The number of its open files that are not sockets.
-    pub(super) fn files(&self) -> u64 {
+    pub(crate) fn files(&self) -> u64 {
         self.targets()
             .filter(|target| !target.to_string_lossy().starts_with("socket:"))
             .count() as u64
     }
 
-    pub(super) fn has_open(&self, file: &fs::Metadata) -> bool {
+    pub(crate) fn has_open(&self, file: &fs::Metadata) -> bool {
         let mut open = self.descriptors().filter_map(|path| fs::metadata(path).ok());
-        open.any(|open| (open.dev(), open.ino()) == (file.dev(), file.ino()))
+        let id = |file: FileStatus| (file.device, file.inode);
+        open.any(|open| id(file_status(&open)) == id(file_status(file)))
     }
 
     /// The absolute form of a path that the process uses.
-    pub(super) fn absolute(&self, path: &Path) -> PathBuf {
+    pub(crate) fn absolute(&self, path: &Path) -> PathBuf {
         fs::read_link(self.0.join("cwd")).unwrap_or_default().join(path)
     }
 
     /// The path at which others find one of the process's paths. systemd hides some folders from a service.
-    pub(super) fn view(&self, path: &Path) -> PathBuf {
+    pub(crate) fn view(&self, path: &Path) -> PathBuf {
         let path = self.absolute(path);
         self.0.join("root").join(path.strip_prefix("/").unwrap_or(&path))
     }
 
     /// The folders in which its shell looks for programs.
-    pub(super) fn search_path(&self) -> Vec<PathBuf> {
+    pub(crate) fn search_path(&self) -> Vec<PathBuf> {
         let variables = self.read("environ");
         let path = variables
             .split('\0')
@@ -83,18 +88,20 @@ impl Process {
     }
 
     /// True if a file's mode gives the process a permission.
-    pub(super) fn may(&self, permission: u32, file: &fs::Metadata) -> bool {
+    pub(crate) fn may(&self, permission: u32, file: &fs::Metadata) -> bool {
         let is_among = |name, id: u32| self.numbers("status", name).contains(&id.into());
-        let mode = file.mode();
+        let FileStatus {
+            user, group, mode, ..
+        } = file_status(file);
         let own = if is_among("Uid:", 0) {
             if file.is_dir() || mode & 0o111 != 0 {
                 READ | EXECUTE
             } else {
                 READ
             }
-        } else if is_among("Uid:", file.uid()) {
+        } else if is_among("Uid:", user) {
             mode >> 6
-        } else if is_among("Gid:", file.gid()) || is_among("Groups:", file.gid()) {
+        } else if is_among("Gid:", group) || is_among("Groups:", group) {
             mode >> 3
         } else {
             mode

@@ -14,7 +14,7 @@ const REQUEST: u64 = 128 << 10;
 const STEP: u64 = 16 * REQUEST;
 
 /// Loads up to `most` bytes in the background, and no more than half of the free memory.
-pub(super) fn start(path: &Path, most: u64) -> io::Result<()> {
+pub(crate) fn preload(path: &Path, most: u64) -> io::Result<()> {
     let (path, system) = (path.to_owned(), sysinfo());
     let free = u128::from(system.freeram) * u128::from(system.mem_unit);
     let most = u64::try_from(free / 2).map_or(most, |half| half.min(most));

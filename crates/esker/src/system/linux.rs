@@ -1,0 +1,58 @@
+//! The calls that only Linux has.
+
+use std::{
+    fs,
+    os::{
+        linux::net::SocketAddrExt as _,
+        unix::net::{SocketAddr, UnixDatagram},
+    },
+};
+
+use sd_notify::NotifyState::{ExtendTimeoutUsec, Ready, Status, Stopping};
+
+use super::ServiceState;
+use crate::output::printable;
+
+/// Tells the service manager, if there is one.
+pub(crate) fn notify_systemd(state: ServiceState<'_>) {
+    const TWO_MINUTES: u32 = 120_000_000;
+    let sent = match state {
+        ServiceState::Starting(why) => {
+            sd_notify::notify(&[ExtendTimeoutUsec(TWO_MINUTES), Status(&printable(why))])
+        }
+        ServiceState::Started => sd_notify::notify(&[Status("")]),
+        ServiceState::Ready => sd_notify::notify(&[Ready]),
+        ServiceState::Stopping => sd_notify::notify(&[Stopping]),
+    };
+    if let Err(error) = sent {
+        tracing::warn!(%error, "cannot notify systemd");
+    }
+}
+
+/// Turns off transparent huge pages for this process and its children. Partly used ones would add a quarter to
+/// its memory.
+pub(crate) fn avoid_huge_pages() {
+    if let Err(error) = rustix::thread::disable_transparent_huge_pages(true) {
+        tracing::warn!(%error, "cannot turn off huge pages, so the process may exceed memory_mib");
+    }
+}
+
+/// A name in the abstract socket namespace. It vanishes with its process, and is visible wherever that
+/// process's ports are.
+pub(crate) struct PortMark {
+    _socket: UnixDatagram,
+}
+
+impl PortMark {
+    pub(crate) fn new(prefix: &str) -> Option<Self> {
+        let name = SocketAddr::from_abstract_name(format!("{prefix}{:08x}", fastrand::u32(..))).ok()?;
+        Some(Self {
+            _socket: UnixDatagram::bind_addr(&name).ok()?,
+        })
+    }
+
+    pub(crate) fn exists(prefix: &str) -> bool {
+        // The path is the last column, and `@` stands for the abstract namespace.
+        fs::read_to_string("/proc/net/unix").is_ok_and(|sockets| sockets.contains(&format!(" @{prefix}")))
+    }
+}

@@ -1,0 +1,29 @@
+//! What macOS and Windows do in place of the calls that only Linux has.
+
+use std::{io, path::Path};
+
+use super::ServiceState;
+
+pub(crate) fn notify_systemd(_state: ServiceState<'_>) {}
+
+/// Only Linux uses huge pages without being asked.
+pub(crate) fn avoid_huge_pages() {}
+
+#[expect(clippy::unnecessary_wraps, reason = "it can fail on Linux")]
+pub(crate) fn preload(_path: &Path, _most: u64) -> io::Result<()> {
+    tracing::info!("`sqlite.preload_mib` has no effect, because preloading needs Linux");
+    Ok(())
+}
+
+/// No port is shared, so none is marked.
+pub(crate) enum PortMark {}
+
+impl PortMark {
+    pub(crate) fn new(_prefix: &str) -> Option<Self> {
+        None
+    }
+
+    pub(crate) fn exists(_prefix: &str) -> bool {
+        false
+    }
+}

@@ -1,0 +1,197 @@
+//! Sync, mirrors, web hooks and `doctor` over TLS and through proxies (RELAY-91).
+
+mod servers;
+
+use std::process::{Command, Stdio};
+
+use self::servers::{Authority, HIDDEN};
+use crate::support::{Client, Done, Folder, Relay, Running, note, patiently};
+
+/// A relay with one note, behind TLS from a private authority.
+struct Remote {
+    authority: Authority,
+    plain_port: u16,
+    tls_port: u16,
+    _relay: Relay,
+    folder: Folder,
+}
+
+impl Remote {
+    async fn start() -> Self {
+        let folder = Folder::new();
+        let authority = Authority::new();
+        folder.write("ca.pem", &authority.pem);
+        let relay = Relay::start(&folder, &[]);
+        let mut client = Client::connect(&relay).await;
+        client.offer(&note(1, 1_700_000_000, "from afar")).await.unwrap();
+        let plain_port = relay.address().rsplit(':').next().unwrap().parse().unwrap();
+        Self {
+            tls_port: authority.terminate(plain_port).await,
+            authority,
+            plain_port,
+            _relay: relay,
+            folder,
+        }
+    }
+
+    /// A command on a machine that trusts the authority.
+    fn trusting(&self, folder: &Folder, args: &[&str]) -> Command {
+        let mut command = folder.esker(args);
+        command.env("SSL_CERT_FILE", self.folder.path("ca.pem"));
+        command
+    }
+
+    fn serve(&self, folder: &Folder) -> Running {
+        let mut command = self.trusting(folder, &["serve", "--listen", "127.0.0.1:0"]);
+        Running(command.stdout(Stdio::null()).spawn().unwrap())
+    }
+}
+
+fn run(command: &mut Command) -> Done {
+    command.output().unwrap().into()
+}
+
+fn mirror_and_hook(mirror: &str, hook: &str) -> String {
+    let secret = "A".repeat(32);
+    format!("[[mirror]]\nurl = '{mirror}'\n[[hook]]\nname = 'h'\nurl = '{hook}'\nsecret = 'whsec_{secret}'\n")
+}
+
+fn through(scheme: &str, port: u16) -> String {
+    format!("[outbound]\nproxy = '{scheme}://me:p%40ss@127.0.0.1:{port}'\nno_proxy = []\n")
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn relay_91_sync_completes_over_tls_only_with_a_trusted_certificate() {
+    let remote = Remote::start().await;
+    let folder = Folder::new();
+    let url = format!("wss://localhost:{}", remote.tls_port);
+    let sync = |url: &str| run(&mut remote.trusting(&folder, &["sync", url]));
+    for (refused, reason) in [
+        (folder.run(&["sync", &url]), "SSL_CERT_FILE"),
+        (
+            sync(&url.replace("localhost", "127.0.0.1")),
+            "valid for this host",
+        ),
+        (
+            sync(&format!("wss://localhost:{}", remote.plain_port)),
+            "try ws://",
+        ),
+    ] {
+        assert!(
+            refused.code == Some(1) && refused.stderr.contains(reason),
+            "{refused:?}"
+        );
+    }
+    assert_eq!(sync(&url).code, Some(0));
+    assert!(folder.ok(&["export"]).contains("from afar"));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn relay_91_a_mirror_and_a_web_hook_complete_over_tls() {
+    let remote = Remote::start().await;
+    let mut receiver = servers::receiver().await;
+    let tls_port = remote.authority.terminate(receiver.port).await;
+    for (scheme, port) in [("https", tls_port), ("http", receiver.port)] {
+        let folder = Folder::new();
+        let mirror = format!("wss://localhost:{}", remote.tls_port);
+        folder.write(
+            "esker.toml",
+            mirror_and_hook(&mirror, &format!("{scheme}://localhost:{port}?token=x")),
+        );
+        let _relay = remote.serve(&folder);
+        let request = patiently(receiver.requests.recv()).await.unwrap();
+        for part in [
+            "POST /?token=x HTTP/1.1",
+            &format!("host: localhost:{port}"),
+            "from afar",
+        ] {
+            assert!(request.contains(part), "{request}");
+        }
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn relay_91_mirrors_and_web_hooks_of_every_host_use_the_proxy() {
+    let remote = Remote::start().await;
+    for (scheme, is_other_host) in [("socks5", false), ("http", true)] {
+        let mut proxy = servers::proxy().await;
+        let mut receiver = servers::receiver().await;
+        let [mirror, hook] = [remote.tls_port, receiver.port].map(|port| format!("{HIDDEN}:{port}"));
+        let tables = mirror_and_hook(&format!("wss://{mirror}"), &format!("http://{hook}"));
+        let folder = Folder::new();
+        folder.write(
+            "b.toml",
+            format!("store = 'b.db'\nrelay.url = 'ws://b.localhost'\n{tables}"),
+        );
+        let tables = if is_other_host {
+            "[[host]]\nconfig = 'b.toml'"
+        } else {
+            &tables
+        };
+        folder.write("esker.toml", through(scheme, proxy.port) + tables);
+        let _relay = remote.serve(&folder);
+        assert!(
+            patiently(receiver.requests.recv())
+                .await
+                .unwrap()
+                .contains("from afar")
+        );
+        assert_eq!(proxy.requests.try_recv(), Ok(mirror));
+        assert_eq!(proxy.requests.try_recv(), Ok(hook));
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn relay_91_sync_and_doctor_use_the_proxy_and_never_go_around_it() {
+    let remote = Remote::start().await;
+    let destination = format!("localhost:{}", remote.tls_port);
+    let url = format!("wss://{destination}");
+    for scheme in ["socks5", "http"] {
+        let mut proxy = servers::proxy().await;
+        let folder = Folder::new();
+        let sync = |configuration: &str| {
+            folder.write("esker.toml", configuration);
+            run(&mut remote.trusting(&folder, &["sync", &url]))
+        };
+        let right = through(scheme, proxy.port);
+        let refused = sync(&right.replace("p%40ss", "s3cret"));
+        assert!(
+            refused.code == Some(1) && refused.stderr.contains("the proxy"),
+            "{refused:?}"
+        );
+        let mistyped = sync(&right.replace("p%40ss", "s3cret").replace("://", ":"));
+        assert_eq!(mistyped.code, Some(2));
+        assert!(!(refused.stderr + &mistyped.stderr).contains("s3cret"));
+
+        // Loopback is an exception by default.
+        assert_eq!(sync(&right.replace("no_proxy = []", "")).code, Some(0));
+        assert!(proxy.requests.is_empty());
+        assert_eq!(sync(&right).code, Some(0));
+        assert_eq!(proxy.requests.try_recv().unwrap(), destination);
+
+        let listen = format!("listen=127.0.0.1:{}", remote.plain_port);
+        let doctor = run(&mut remote.trusting(
+            &folder,
+            &["doctor", "--set", &listen, "--set", &format!("relay.url={url}")],
+        ));
+        assert!(doctor.stdout.contains("clients can connect"), "{doctor:?}");
+        assert_eq!(proxy.requests.try_recv().unwrap(), destination);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn relay_91_an_unused_proxy_variable_causes_a_warning() {
+    let remote = Remote::start().await;
+    let folder = Folder::new();
+    for (variable, setting, warns) in [
+        ("socks5://127.0.0.1:1", "", true),
+        ("socks5://127.0.0.1:1", "none", false),
+        ("", "", false),
+    ] {
+        folder.write("esker.toml", format!("outbound.proxy = '{setting}'"));
+        let mut sync = folder.esker(["sync", &format!("ws://127.0.0.1:{}", remote.plain_port)]);
+        let done = run(sync.env("ALL_PROXY", variable));
+        assert_eq!(done.code, Some(0));
+        assert_eq!(done.stderr.contains("ALL_PROXY is set"), warns, "{done:?}");
+    }
+}
