@@ -104,7 +104,7 @@ def try_relay(esker: Esker, events: Path) -> None:
         if event["kind"] == 1
     )
     # The note is published again below, so that the relay writes, flushes and runs its hook.
-    esker.run("delete", "--yes", json.dumps({"ids": [note["id"]]}))
+    esker.run("delete", json.dumps({"ids": [note["id"]]}))
     with esker.start("serve") as relay:
         assert relay.stdout
         port = int(relay.stdout.readline().rsplit(":", 1)[1])
