@@ -21,7 +21,7 @@ pub(crate) use self::windows::*;
 #[cfg(all(target_os = "linux", not(esker_portable)))]
 pub(crate) use self::{linux::*, preload::preload};
 
-/// Whether the features that only Linux has are available.
+/// Whether Linux-only features are available.
 pub(crate) const IS_LINUX: bool = cfg!(all(target_os = "linux", not(esker_portable)));
 
 /// The files that a relay may open beside its connections: readers of the store, and temporary files.

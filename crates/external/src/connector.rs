@@ -39,7 +39,7 @@ pub struct Connection {
     pub local_address: IpAddr,
 }
 
-/// The reason why there is no connection. It never quotes a login, a path or a query.
+/// A connection error. Its message never includes a login, a path or a query.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum ConnectError {

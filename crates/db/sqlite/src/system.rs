@@ -32,7 +32,7 @@ pub struct Disk {
     pub(crate) is_read_only: bool,
 }
 
-/// What a user wants to do with a file or folder.
+/// The requested access to a file or folder.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Access {
     Read,

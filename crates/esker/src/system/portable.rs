@@ -1,4 +1,4 @@
-//! What macOS and Windows do in place of the calls that only Linux has.
+//! Fallbacks for Linux-only calls on macOS and Windows.
 
 use std::{io, path::Path};
 

@@ -17,7 +17,7 @@ use crate::{
 const SHORTEST: Duration = Duration::from_millis(20);
 const LONGEST: Duration = Duration::from_millis(250);
 
-/// What the writer knows about the commits of other connections.
+/// Tracks commits made by other connections.
 pub(super) struct OtherWriters {
     poll_at: Instant,
     interval: Duration,

@@ -16,7 +16,7 @@ pub(super) const HIDDEN: &str = "hidden.localhost";
 
 pub(super) struct Server {
     pub(super) port: u16,
-    /// What each client has asked for.
+    /// The requests received so far.
     pub(super) requests: UnboundedReceiver<String>,
 }
 
