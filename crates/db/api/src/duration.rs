@@ -8,11 +8,13 @@ const TOO_LONG: &str = "the duration is too long";
 /// Parses a duration such as `5m`, `1.5h` or `1h 30min`. A whole number without a unit gets `default_unit`.
 pub fn parse_duration(text: &str, default_unit: &str) -> Result<Duration, &'static str> {
     let text = text.trim();
-    let parsed = match text.parse::<u64>() {
-        Ok(number) => humantime::parse_duration(&format!("{number}{default_unit}")),
-        Err(_) => humantime::parse_duration(text),
+    let Ok(number) = text.parse::<u64>() else {
+        return humantime::parse_duration(text).map_err(|_| GRAMMAR);
     };
-    parsed.map_err(|_| GRAMMAR)
+    // Each option has its own range, so a huge number is left to that check.
+    let unit = humantime::parse_duration(&format!("1{default_unit}")).map_err(|_| GRAMMAR)?;
+    let nanos = unit.as_nanos().saturating_mul(number.into());
+    Ok(Duration::from_nanos_u128(nanos.min(Duration::MAX.as_nanos())))
 }
 
 /// Parses a duration as seconds, rounded up. A plain number may be any value of `T`, such as a negative one.
@@ -58,5 +60,11 @@ mod tests {
         assert_eq!(parse_seconds::<u8>("255s"), Ok(255));
         assert_eq!(parse_seconds::<u8>("256"), Err(TOO_LONG));
         assert_eq!(parse_duration("250", "ms"), Ok(Duration::from_millis(250)));
+        let largest = u64::MAX.to_string();
+        assert_eq!(
+            parse_duration(&largest, "ms"),
+            Ok(Duration::from_millis(u64::MAX))
+        );
+        assert_eq!(parse_duration(&largest, "d"), Ok(Duration::MAX));
     }
 }

@@ -3,9 +3,16 @@
 mod files;
 mod url;
 
-use std::{collections::BTreeMap, env, path::PathBuf};
+use std::{
+    collections::BTreeMap,
+    env,
+    path::{Path, PathBuf},
+    time::Duration,
+};
 
-use crate::{Error, Options};
+use esker_db_api::internal::parse_duration;
+
+use crate::{Error, Options, system::USER_FILES};
 
 /// libpq's parameters, each with its environment variable.
 const PARAMETERS: &[(&str, &str)] = &[
@@ -78,6 +85,9 @@ const UNSUPPORTED: &[(&str, &str, &str)] = &[
 /// The parameters of the handle itself.
 const OWN: &[&str] = &["listener", "pool_size", "schema"];
 
+/// The longest duration with a unit. The system counts some of them in milliseconds, in 31 bits.
+const LONGEST: Duration = Duration::from_hours(24 * 24);
+
 /// Looks up an environment variable.
 pub(crate) type Environment<'e> = &'e dyn Fn(&str) -> Option<String>;
 
@@ -102,7 +112,7 @@ impl Conninfo {
         let variable = |name: &str| environment(name).filter(|value| !value.is_empty());
         let mut info = Self {
             values: BTreeMap::new(),
-            home: variable("HOME").map(PathBuf::from),
+            home: variable(USER_FILES.variable).map(PathBuf::from),
         };
         for (name, value) in url::parameters(url)? {
             match name.as_str() {
@@ -200,15 +210,34 @@ impl Conninfo {
         Ok(number.filter(|number| *number > 0).map(i32::unsigned_abs))
     }
 
+    /// The value of a parameter that is a duration (RELAY-92). `plain` gives a number its unit. Zero and less
+    /// select the default.
+    pub(crate) fn duration(&self, name: &str, plain: fn(u32) -> Duration) -> Result<Option<Duration>, Error> {
+        if let Ok(number) = self.number(name) {
+            return Ok(number.map(plain));
+        }
+        let invalid = |why| Error::Url(format!("has an invalid {}: {why}", named(name)));
+        let duration = parse_duration(self.get(name).unwrap_or_default(), "s").map_err(invalid)?;
+        if duration > LONGEST {
+            return Err(invalid("it must be at most 24 days"));
+        }
+        Ok(Some(duration).filter(|duration| !duration.is_zero()))
+    }
+
+    /// The file that a TLS parameter names, or else the user's file of this name, if that exists.
+    pub(crate) fn tls_file(&self, name: &str, default: &str) -> Option<PathBuf> {
+        self.file(name, &Path::new(USER_FILES.certificates).join(default))
+    }
+
     /// The file that a parameter names, or else the one at this place in the home folder, if that exists.
-    pub(crate) fn file(&self, name: &str, in_home: &str) -> Option<PathBuf> {
+    fn file(&self, name: &str, in_home: &Path) -> Option<PathBuf> {
         let usual = || Some(self.home.as_ref()?.join(in_home)).filter(|path| path.exists());
         self.get(name).map(PathBuf::from).or_else(usual)
     }
 
     /// The password for a server: the given one, or that of the password file.
     pub(crate) fn password(&self, server: [&str; 4]) -> Option<String> {
-        let from_file = || files::password(&self.file("passfile", ".pgpass")?, server);
+        let from_file = || files::password(&self.file("passfile", Path::new(USER_FILES.passwords))?, server);
         self.get("password").map(str::to_owned).or_else(from_file)
     }
 }

@@ -63,6 +63,7 @@ mod sessions;
 mod shared;
 mod stats;
 mod switch_over;
+mod system;
 mod target;
 mod timeouts;
 mod tls;

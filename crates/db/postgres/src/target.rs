@@ -1,6 +1,6 @@
 //! The servers that a URL names, and a connection to the first one that suits (DB-11).
 
-use std::{future::poll_fn, net::IpAddr, path::Path, sync::Arc, time::Duration};
+use std::{future::poll_fn, net::IpAddr, sync::Arc, time::Duration};
 
 use tokio::time::timeout;
 use tokio_postgres::{
@@ -13,6 +13,7 @@ use tokio_postgres::{
 use crate::{
     Error, Options,
     conninfo::{Conninfo, Environment},
+    system,
     tls::{Connector, Maker, Verify},
 };
 
@@ -21,9 +22,6 @@ pub(crate) type Connected = (
     Client,
     Connection<Socket, <Maker as MakeTlsConnect<Socket>>::Stream>,
 );
-
-/// The folders in which builds of libpq look for the server's socket.
-const SOCKET_FOLDERS: [&str; 2] = ["/var/run/postgresql", "/tmp"];
 
 const ROLE: &str = "SELECT pg_is_in_recovery(), current_setting('transaction_read_only')::boolean";
 
@@ -183,21 +181,21 @@ fn common(info: &Conninfo, options: &Options) -> Result<Config, Error> {
         .or(info.get("fallback_application_name"));
     config.application_name(application.unwrap_or("esker"));
     let seconds = |name, default| {
-        Ok::<_, Error>(
-            info.number(name)?
-                .map_or(default, |n| Duration::from_secs(n.into())),
-        )
+        let given = info.duration(name, |seconds| Duration::from_secs(seconds.into()))?;
+        Ok::<_, Error>(given.unwrap_or(default))
     };
     config.connect_timeout(seconds("connect_timeout", options.connect_timeout)?);
     // By default the system notices a vanished peer after two hours. These settings make it half a minute, with and without
     // data under way.
     config.tcp_user_timeout(
-        info.number("tcp_user_timeout")?
-            .map_or(Duration::from_secs(30), user_timeout),
+        info.duration("tcp_user_timeout", user_timeout)?
+            .unwrap_or(Duration::from_secs(30)),
     );
     config.keepalives(info.get("keepalives") != Some("0"));
-    config.keepalives_idle(seconds("keepalives_idle", Duration::from_secs(15))?);
-    config.keepalives_interval(seconds("keepalives_interval", Duration::from_secs(5))?);
+    // The system counts these in whole seconds, and refuses 0.
+    let second = Duration::from_secs(1);
+    config.keepalives_idle(seconds("keepalives_idle", 15 * second)?.max(second));
+    config.keepalives_interval(seconds("keepalives_interval", 5 * second)?.max(second));
     config.keepalives_retries(info.number("keepalives_count")?.unwrap_or(3));
     let bindings = [
         ("disable", ChannelBinding::Disable),
@@ -246,18 +244,19 @@ impl Server {
                 .map_err(|_| Error::Url("has a hostaddr (or PGHOSTADDR) that is not an IP address".into()))?;
             config.hostaddr(address);
         }
-        let has_socket = |folder: &&str| Path::new(folder).join(format!(".s.PGSQL.{port}")).exists();
         let host = match (host, address) {
-            ("", "") => SOCKET_FOLDERS
-                .into_iter()
-                .find(has_socket)
-                .unwrap_or(SOCKET_FOLDERS[0]),
+            ("", "") => system::default_host(port),
             ("", _) => address,
             _ if host.starts_with('/') && !address.is_empty() => address,
+            _ if host.starts_with('/') && !system::HAS_SOCKET_FILES => {
+                return Err(Error::Url(
+                    "names the folder of a socket file, which needs Linux or macOS; use localhost".into(),
+                ));
+            }
             _ => host,
         };
         config.host(host);
-        let in_file = if SOCKET_FOLDERS.contains(&host) {
+        let in_file = if system::SOCKET_FOLDERS.contains(&host) {
             "localhost"
         } else {
             host
@@ -410,6 +409,57 @@ mod tests {
     }
 
     #[test]
+    fn relay_92_the_durations_of_a_url_take_units() {
+        let url = "postgres://db/app?connect_timeout=1m30s&tcp_user_timeout=500ms&keepalives_idle=2m\
+            &keepalives_interval=10ms";
+        let config = parse(url, &mut Options::default()).unwrap().config;
+        assert_eq!(config.get_connect_timeout(), Some(&Duration::from_secs(90)));
+        assert_eq!(config.get_tcp_user_timeout(), Some(&Duration::from_millis(500)));
+        assert_eq!(config.get_keepalives_idle(), Duration::from_mins(2));
+        assert_eq!(config.get_keepalives_interval(), Some(Duration::from_secs(1)));
+
+        let default = Options::default().connect_timeout;
+        for (value, expected) in [
+            ("0s", default),
+            ("-1", default),
+            ("24d", Duration::from_hours(576)),
+        ] {
+            let url = format!("postgres://db/app?connect_timeout={value}");
+            let config = parse(&url, &mut Options::default()).unwrap().config;
+            assert_eq!(config.get_connect_timeout(), Some(&expected), "{value}");
+        }
+        assert!(reason("postgres://db/app?connect_timeout=24d1s").contains("at most 24 days"));
+        assert!(reason("postgres://db/app?connect_timeout=soon").contains("such as 90s"));
+    }
+
+    #[test]
+    fn db_11_a_url_without_a_host_finds_libpqs_server_and_files() {
+        let (variable, file, host) = if cfg!(windows) {
+            ("APPDATA", "postgresql/pgpass.conf", "localhost")
+        } else {
+            ("HOME", ".pgpass", system::SOCKET_FOLDERS[0])
+        };
+        let home = tempfile::tempdir().unwrap();
+        std::fs::create_dir(home.path().join("postgresql")).unwrap();
+        // A temporary file is private, as a password file must be.
+        let passwords = tempfile::NamedTempFile::new_in(&home).unwrap();
+        std::fs::write(&passwords, "localhost:1:app:me:secret").unwrap();
+        passwords.persist(home.path().join(file)).unwrap();
+
+        let environment = |name: &str| (name == variable).then(|| home.path().display().to_string());
+        let target = Target::parse("postgres://me@/app?port=1", &mut Options::default(), &environment);
+        let server = target.unwrap().servers.remove(0);
+        assert_eq!(server.name, format!("{host}:1"));
+        assert_eq!(server.config.get_password(), Some(&b"secret"[..]));
+    }
+
+    #[test]
+    #[cfg(windows)]
+    fn relay_93_a_socket_file_is_refused_on_windows() {
+        assert!(reason("postgres://%2Frun/app").contains("needs Linux or macOS"));
+    }
+
+    #[test]
     fn cx_02_the_error_of_a_bad_url_gives_the_reason_and_no_password() {
         assert!(reason("mysql://db/app").contains("postgres://"));
         assert!(reason("db/app").contains("postgres://"));
@@ -427,6 +477,7 @@ mod tests {
     }
 
     #[test]
+    #[cfg(unix)]
     fn db_11_each_host_has_its_port_and_a_socket_has_no_tls() {
         let url = "postgres://one:1,[::1]:2,%2Frun/app?sslmode=require";
         let servers = Target::parse(url, &mut Options::default(), &|_| None)

@@ -20,11 +20,7 @@ impl Options {
             let wrong = |takes| format!("the option `{name}` takes {takes}, not `{raw}`");
             let flag = || value.parse::<bool>().map_err(|_| wrong("`true` or `false`"));
             let not_whole = |_| wrong("a whole number");
-            let millis = || match value.parse() {
-                // A number that is too large is left to the check that knows the option's range.
-                Ok(number) => Ok(Duration::from_millis(number)),
-                Err(_) => parse_duration(&value, "ms").map_err(|_| wrong("a whole number")),
-            };
+            let millis = || parse_duration(&value, "ms").map_err(|_| wrong("a whole number"));
             match name {
                 "adopt" => self.adopt = flag()?,
                 "synchronous" if value == "full" => self.synchronous = Synchronous::Full,

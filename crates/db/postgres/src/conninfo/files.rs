@@ -6,12 +6,11 @@ use std::{
 };
 
 use super::Environment;
-use crate::Error;
+use crate::{Error, system};
 
 /// The password of the first line that matches the host, the port, the database and the user.
 pub(super) fn password(file: &Path, server: [&str; 4]) -> Option<String> {
-    #[cfg(unix)]
-    if std::os::unix::fs::MetadataExt::mode(&fs::metadata(file).ok()?) & 0o077 != 0 {
+    if system::is_shared(file) {
         let file = file.display();
         tracing::warn!("ignoring the password file because others can read it; run `chmod 600 {file}`");
         return None;
@@ -62,7 +61,7 @@ pub(super) fn service(
 ) -> Result<Vec<(String, String)>, Error> {
     let own = variable("PGSERVICEFILE")
         .map(PathBuf::from)
-        .or_else(|| Some(home?.join(".pg_service.conf")));
+        .or_else(|| Some(home?.join(system::USER_FILES.services)));
     let system = variable("PGSYSCONFDIR").unwrap_or_else(|| "/etc/postgresql-common".into());
     let files: Vec<_> = own
         .into_iter()

@@ -66,11 +66,11 @@ impl Connector {
 
 /// The authorities that the server's certificate must come from, if it is checked.
 fn roots(mode: Verify, info: &Conninfo, provider: &Arc<CryptoProvider>) -> Result<Option<Roots>, Error> {
-    let file = info.file("sslrootcert", ".postgresql/root.crt");
+    let file = info.tls_file("sslrootcert", "root.crt");
     if mode == Verify::Disable || file.is_none() && mode < Verify::Chain {
         return Ok(None);
     }
-    let revoked = match info.file("sslcrl", ".postgresql/root.crl") {
+    let revoked = match info.tls_file("sslcrl", "root.crl") {
         Some(file) => read_all(&file, "revocation list")?,
         None => Vec::new(),
     };
@@ -93,13 +93,13 @@ fn identity(mode: Verify, info: &Conninfo, provider: &CryptoProvider) -> Result<
         .choice("sslcertmode", &[("disable", false), ("allow", true)])?
         .unwrap_or(true);
     let Some(file) = info
-        .file("sslcert", ".postgresql/postgresql.crt")
+        .tls_file("sslcert", "postgresql.crt")
         .filter(|_| sends && mode != Verify::Disable)
     else {
         return Ok(None);
     };
     let chain: Vec<CertificateDer<'_>> = read_all(&file, "certificate")?;
-    let key_file = info.file("sslkey", ".postgresql/postgresql.key");
+    let key_file = info.tls_file("sslkey", "postgresql.key");
     let key_file = key_file.ok_or_else(|| {
         unusable(
             &file,
