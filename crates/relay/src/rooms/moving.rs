@@ -57,7 +57,10 @@ impl Moving<'_> {
         };
         // A relay signs a 9001 when somebody leaves, but may also repeat a moderator's.
         let mut removals = BTreeMap::new();
-        for event in self.events {
+        // The order within a second is unknown, so a removal counts as the later event.
+        let mut events: Vec<&Event> = self.events.iter().collect();
+        events.sort_by_key(|event| (event.created_at(), event.kind() == REMOVE_USER));
+        for event in events {
             let (kind, time) = (event.kind(), event.created_at());
             if kind == DELETE_EVENT {
                 edits.extend(values(event, "e").map(|id| Edit::Erase(id.to_owned())));
@@ -180,6 +183,17 @@ mod tests {
                 (RELAY, REMOVE_USER, 12),
             ];
             assert_eq!(standing(&history), expected, "{history:?}");
+        }
+    }
+
+    #[test]
+    fn relay_60_a_removal_beats_an_addition_of_the_same_second() {
+        for (remover, gone) in [(OWNER, Standing::Removed), (RELAY, Standing::Left)] {
+            let removal = (remover, REMOVE_USER, 10);
+            let addition = (OWNER, PUT_USER, 10);
+            assert_eq!(standing(&[removal, addition]), gone);
+            assert_eq!(standing(&[addition, removal]), gone);
+            assert_eq!(standing(&[removal, (OWNER, PUT_USER, 11)]), Standing::Member);
         }
     }
 
