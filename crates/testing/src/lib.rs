@@ -4,6 +4,8 @@
 // An unexpected error fails the test.
 #![allow(clippy::unwrap_used)]
 
+#[cfg(feature = "authority")]
+pub mod authority;
 pub mod histories;
 pub mod log;
 pub mod page;

@@ -4,7 +4,9 @@ mod servers;
 
 use std::process::{Command, Stdio};
 
-use self::servers::{Authority, HIDDEN};
+use esker_testing::authority::Authority;
+
+use self::servers::{HIDDEN, terminate_tls};
 use crate::support::{Client, Done, Folder, Relay, Running, note, patiently};
 
 /// A relay with one note, behind TLS from a private authority.
@@ -19,14 +21,14 @@ struct Remote {
 impl Remote {
     async fn start() -> Self {
         let folder = Folder::new();
-        let authority = Authority::new();
-        folder.write("ca.pem", &authority.pem);
+        let authority = Authority::generate();
+        folder.write("ca.pem", authority.pem());
         let relay = Relay::start(&folder, &[]);
         let mut client = Client::connect(&relay).await;
         client.offer(&note(1, 1_700_000_000, "from afar")).await.unwrap();
         let plain_port = relay.address().rsplit(':').next().unwrap().parse().unwrap();
         Self {
-            tls_port: authority.terminate(plain_port).await,
+            tls_port: terminate_tls(&authority, plain_port).await,
             authority,
             plain_port,
             _relay: relay,
@@ -90,7 +92,7 @@ async fn relay_91_sync_completes_over_tls_only_with_a_trusted_certificate() {
 async fn relay_91_a_mirror_and_a_web_hook_complete_over_tls() {
     let remote = Remote::start().await;
     let mut receiver = servers::receiver().await;
-    let tls_port = remote.authority.terminate(receiver.port).await;
+    let tls_port = terminate_tls(&remote.authority, receiver.port).await;
     for (scheme, port) in [("https", tls_port), ("http", receiver.port)] {
         let folder = Folder::new();
         let mirror = format!("wss://localhost:{}", remote.tls_port);

@@ -3,21 +3,10 @@
 use std::fs;
 
 use esker_db_postgres::{Database, Error, Options};
-use esker_testing::postgres::{self, Server};
-use rcgen::{BasicConstraints, CertificateParams, IsCa, Issuer, KeyPair};
-
-/// An authority's certificate, and one for `localhost` that it signed, with its key.
-fn certificates() -> (String, String, String) {
-    let mut authority = CertificateParams::new(Vec::new()).unwrap();
-    authority.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
-    let key = KeyPair::generate().unwrap();
-    let root = authority.self_signed(&key).unwrap().pem();
-    let issuer = Issuer::new(authority, key);
-    let key = KeyPair::generate().unwrap();
-    let server = CertificateParams::new(vec!["localhost".to_owned()]).unwrap();
-    let server = server.signed_by(&key, &issuer).unwrap().pem();
-    (root, server, key.serialize_pem())
-}
+use esker_testing::{
+    authority::Authority,
+    postgres::{self, Server},
+};
 
 async fn open(url: &str, parameters: &str) -> Result<(), Error> {
     let opened = Database::open(&format!("{url}?{parameters}"), Options::default(), &[]).await;
@@ -26,14 +15,14 @@ async fn open(url: &str, parameters: &str) -> Result<(), Error> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn cx_02_sslmode_checks_the_server_as_libpq_does() {
-    let (root, certificate, key) = certificates();
-    let (stranger, _, _) = certificates();
-    let server = Server::start_with_tls(&certificate, &key);
+    let authority = Authority::generate();
+    let (certificate, key) = authority.issue(&["localhost"]);
+    let server = Server::start_with_tls(&certificate.pem(), &key.serialize_pem());
     let database = postgres::Database::on(&server.admin());
     let folder = tempfile::tempdir().unwrap();
     let (known, unknown) = (folder.path().join("known.pem"), folder.path().join("unknown.pem"));
-    fs::write(&known, root).unwrap();
-    fs::write(&unknown, stranger).unwrap();
+    fs::write(&known, authority.pem()).unwrap();
+    fs::write(&unknown, Authority::generate().pem()).unwrap();
     let (known, unknown) = (known.display(), unknown.display());
     let (by_number, by_name) = (database.url(), database.url().replace("127.0.0.1", "localhost"));
 

@@ -2,7 +2,7 @@
 
 use std::{io, sync::Arc};
 
-use rcgen::{BasicConstraints, CertificateParams, DnType, IsCa, Issuer, KeyPair};
+use esker_testing::authority::Authority;
 use rustls::{ServerConfig, crypto::ring, pki_types::PrivateKeyDer};
 use tokio::{
     io::{AsyncReadExt as _, AsyncWriteExt as _, copy_bidirectional},
@@ -35,45 +35,25 @@ where
     Server { port, requests }
 }
 
-/// A private certificate authority.
-pub(super) struct Authority {
-    pub(super) pem: String,
-    issuer: Issuer<'static, KeyPair>,
-}
-
-impl Authority {
-    pub(super) fn new() -> Self {
-        let mut params = CertificateParams::default();
-        params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
-        params.distinguished_name.push(DnType::CommonName, "authority");
-        let key = KeyPair::generate().unwrap();
-        Self {
-            pem: params.self_signed(&key).unwrap().pem(),
-            issuer: Issuer::new(params, key),
+/// Terminates TLS for `localhost` and the hidden name in front of a port, and returns its own.
+pub(super) async fn terminate_tls(authority: &Authority, backend: u16) -> u16 {
+    let (certificate, key) = authority.issue(&["localhost", HIDDEN]);
+    let chain = vec![certificate.into()];
+    let config = ServerConfig::builder_with_provider(Arc::new(ring::default_provider()))
+        .with_safe_default_protocol_versions()
+        .unwrap()
+        .with_no_client_auth()
+        .with_single_cert(chain, PrivateKeyDer::Pkcs8(key.serialize_der().into()));
+    let acceptor = TlsAcceptor::from(Arc::new(config.unwrap()));
+    let server = serve(move |client, _| {
+        let accepting = acceptor.accept(client);
+        async move {
+            let mut client = accepting.await?;
+            let mut backend = TcpStream::connect(("127.0.0.1", backend)).await?;
+            copy_bidirectional(&mut client, &mut backend).await.map(drop)
         }
-    }
-
-    /// Terminates TLS for `localhost` and the hidden name in front of a port, and returns its own.
-    pub(super) async fn terminate(&self, backend: u16) -> u16 {
-        let key = KeyPair::generate().unwrap();
-        let params = CertificateParams::new(["localhost".to_owned(), HIDDEN.to_owned()]).unwrap();
-        let chain = vec![params.signed_by(&key, &self.issuer).unwrap().into()];
-        let config = ServerConfig::builder_with_provider(Arc::new(ring::default_provider()))
-            .with_safe_default_protocol_versions()
-            .unwrap()
-            .with_no_client_auth()
-            .with_single_cert(chain, PrivateKeyDer::Pkcs8(key.serialize_der().into()));
-        let acceptor = TlsAcceptor::from(Arc::new(config.unwrap()));
-        let server = serve(move |client, _| {
-            let accepting = acceptor.accept(client);
-            async move {
-                let mut client = accepting.await?;
-                let mut backend = TcpStream::connect(("127.0.0.1", backend)).await?;
-                copy_bidirectional(&mut client, &mut backend).await.map(drop)
-            }
-        });
-        server.await.port
-    }
+    });
+    server.await.port
 }
 
 /// Logs each request with its event, and answers 204.
