@@ -6,7 +6,7 @@ use rusqlite::{
     Connection, MAIN_DB, OptionalExtension, Transaction, TransactionBehavior, wal::CheckpointMode,
 };
 
-use crate::{Error, epoch, system::lock_holders};
+use crate::{Error, epoch, integrity, system::lock_holders};
 
 /// `ESKR` in ASCII, the file's `application_id`.
 const APPLICATION_ID: i32 = 0x4553_4B52;
@@ -106,9 +106,20 @@ pub(crate) fn migrate(
              that uses it"
         );
     }
+    if let Some(cause) = unresolvable(&tx)? {
+        if is_upgrade {
+            tracing::warn!(
+                %cause,
+                "the upgrade cannot check all of your own views and triggers; test those that use Esker's tables"
+            );
+        }
+        // With this, `ALTER TABLE` leaves alone what it cannot resolve.
+        tx.pragma_update(None, "writable_schema", true)?;
+    }
     for (schema, version) in outdated {
         upgrade(&tx, schema, version)?;
     }
+    tx.pragma_update(None, "writable_schema", false)?;
     if epoch::read(&tx)?.is_none() {
         epoch::choose(&tx)?;
     }
@@ -122,6 +133,18 @@ pub(crate) fn migrate(
         tracing::warn!(%path, "the store was upgraded; older versions of Esker can no longer use it");
     }
     Ok(())
+}
+
+/// The reason why SQLite cannot resolve one of the file's indexes, views or triggers, such as an application's own
+/// collation or virtual table. Renaming any table would fail for it (DB-19).
+fn unresolvable(tx: &Transaction<'_>) -> rusqlite::Result<Option<rusqlite::Error>> {
+    tx.execute_batch("SAVEPOINT probe; CREATE TABLE esker_probe (a)")?;
+    let cause = match tx.execute_batch("ALTER TABLE esker_probe RENAME TO esker_renamed_probe") {
+        Err(error) if !integrity::needs_application(&error) => return Err(error),
+        renamed => renamed.err(),
+    };
+    tx.execute_batch("ROLLBACK TO probe; RELEASE probe")?;
+    Ok(cause)
 }
 
 /// The components whose tables are missing or old, each with its version in the file, which is 0 for missing tables.

@@ -2,7 +2,7 @@
 
 use std::{fs, thread::sleep, time::Duration};
 
-use esker_db_sqlite::{Database, Error, Options, rusqlite::Connection};
+use esker_db_sqlite::{Database, Error, Options, Schema, rusqlite::Connection};
 use esker_testing::poll_while;
 
 use crate::support::{Fixture, MINUTE, NOTES, notes, write_note};
@@ -73,9 +73,10 @@ fn db_18_a_long_read_blocks_no_write_and_the_log_shrinks_after_it() {
 }
 
 /// Tables with code that SQLite has, which [`adopted`] renames. The flag says whether a rewrite needs it.
-const TABLES: [(&str, bool); 8] = [
+const TABLES: [(&str, bool); 9] = [
     ("TABLE own (a UNIQUE COLLATE rtrim)", true),
     ("TABLE own (a PRIMARY KEY COLLATE rtrim) WITHOUT ROWID", true),
+    ("TABLE own (a); CREATE INDEX by_a ON own (a COLLATE rtrim)", true),
     ("TABLE own (a CHECK (upper(a) <> ''))", true),
     ("TABLE own (a, b TEXT AS (upper(a)) NOT NULL)", true),
     ("TABLE own (a); CREATE INDEX by_a ON own (upper(a))", true),
@@ -140,6 +141,59 @@ async fn db_19_backups_and_checks_do_without_the_code_of_the_application() {
         assert_eq!(notes(&copy), [1]);
         assert!(problems(&fx.db).await.is_empty(), "{table}");
     }
+}
+
+/// The next version of the notes' tables, which renames a table and drops a column.
+const ALTERED: Schema = Schema {
+    upgrades: &["CREATE TABLE draft (a, b); CREATE INDEX by_draft ON draft (a);
+        ALTER TABLE draft RENAME TO final; ALTER TABLE final DROP COLUMN b"],
+    ..NOTES
+};
+
+#[tokio::test]
+async fn db_19_upgrades_do_without_the_code_of_the_application() {
+    let own = "SELECT group_concat(sql) FROM sqlite_schema WHERE tbl_name IN ('own', 'loud', 'v', 'found')";
+    let own_schema = |fx: &Fixture| -> String {
+        let app = Connection::open(fx.path()).unwrap();
+        app.query_one(own, [], |row| row.get(0)).unwrap()
+    };
+    let users = "CREATE VIEW found AS SELECT a FROM v;
+        CREATE TRIGGER index_it AFTER INSERT ON own BEGIN INSERT INTO v VALUES (new.a); END";
+    let plain = TABLES.map(|(table, _)| (table, ""));
+    for (table, then) in plain.into_iter().chain([(TABLES[8].0, users)]) {
+        let fx = adopted(table, then);
+        fx.db.close().await;
+        let before = own_schema(&fx);
+        let db = Database::open(&fx.path(), Options::default(), &[ALTERED]).expect(table);
+        assert_eq!(own_schema(&fx), before);
+        let state = "SELECT sql, (SELECT * FROM pragma_writable_schema) FROM sqlite_schema \
+            WHERE name = 'by_draft' OR name LIKE '%probe'";
+        let found = db.write(move |savepoint| {
+            Ok::<(String, bool), Error>(
+                savepoint
+                    .connection()
+                    .query_one(state, [], |row| row.try_into())?,
+            )
+        });
+        let expected = (r#"CREATE INDEX by_draft ON "final" (a)"#.to_owned(), false);
+        assert_eq!(found.await.unwrap(), expected);
+    }
+}
+
+#[tokio::test]
+async fn db_19_an_upgrade_that_would_break_a_view_of_the_application_is_refused() {
+    let fx = adopted("TABLE own (a)", "");
+    fx.db.close().await;
+    let app = Connection::open(fx.path()).unwrap();
+    app.execute_batch("CREATE TABLE old (a, b); CREATE VIEW mine AS SELECT b FROM old")
+        .unwrap();
+    drop(app);
+    let schema = Schema {
+        upgrades: &["ALTER TABLE old DROP COLUMN b"],
+        ..NOTES
+    };
+    let refused = Database::open(&fx.path(), Options::default(), &[schema]);
+    assert!(matches!(refused, Err(Error::Migration { .. })), "{refused:?}");
 }
 
 #[tokio::test]
