@@ -5,6 +5,7 @@ mod finding;
 mod http;
 mod local;
 mod machine;
+mod outbound_proxy;
 #[cfg(feature = "postgres")]
 mod postgres;
 mod programs;
@@ -30,7 +31,7 @@ use crate::{
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Run it on the relay's machine while the relay runs, as root or as the relay's user. It connects to relay.url as a client \
-does, to the address in listen, and to PostgreSQL. It changes nothing, and runs no plugin or hook. Run by root without a \
+does, to the address in listen, to outbound.proxy, and to PostgreSQL. It changes nothing, and runs no plugin or hook. Run by root without a \
 configuration, it reads the package's /etc/esker.toml.
 
 Each check ends as ok, warning, problem or skipped. The exit code is 1 if there is a problem.
@@ -73,6 +74,7 @@ async fn examine(config: &Config) -> anyhow::Result<Vec<Finding>> {
     let mut findings = vec![configuration(config, process.as_ref()), relay];
     let (public, skew) = public::check(config, listen, url, document.as_ref()).await;
     findings.extend(public);
+    findings.extend(outbound_proxy::check(config).await);
 
     findings.push(machine::open_files(config, process.as_ref()));
     findings.push(machine::free_space(config, &store));

@@ -177,8 +177,35 @@ async fn relay_91_sync_and_doctor_use_the_proxy_and_never_go_around_it() {
             &["doctor", "--set", &listen, "--set", &format!("relay.url={url}")],
         ));
         assert!(doctor.stdout.contains("clients can connect"), "{doctor:?}");
+        assert!(doctor.stdout.contains("ok       outbound proxy"), "{doctor:?}");
         assert_eq!(proxy.requests.try_recv().unwrap(), destination);
     }
+}
+
+#[test]
+fn relay_91_doctor_reports_a_proxy_that_is_down_or_unused() {
+    let folder = Folder::new();
+    let relay = Relay::start(&folder, &[]);
+    let listen = format!("listen={}", relay.address());
+    let doctor = || folder.esker(["doctor", "--set", &listen]);
+
+    let unused = run(doctor().env("ALL_PROXY", "socks5://127.0.0.1:1"));
+    assert!(unused.stderr.contains("ALL_PROXY is set"), "{unused:?}");
+    assert!(!unused.stdout.contains("outbound proxy"), "{unused:?}");
+
+    // Bound, but not listening.
+    let closed = tokio::net::TcpSocket::new_v4().unwrap();
+    closed.bind(([127, 0, 0, 1], 0).into()).unwrap();
+    folder.write(
+        "esker.toml",
+        through("socks5", closed.local_addr().unwrap().port()),
+    );
+    let down = run(doctor().args(["--set", &format!("relay.url=ws://{HIDDEN}")]));
+    assert_eq!(down.code, Some(1));
+    for text in ["problem  outbound proxy", "to `outbound.no_proxy`"] {
+        assert!(down.stdout.contains(text), "{down:?}");
+    }
+    assert!(!down.stdout.contains("p%40ss"), "{down:?}");
 }
 
 #[tokio::test(flavor = "multi_thread")]

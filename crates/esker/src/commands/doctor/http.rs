@@ -110,7 +110,7 @@ impl Server {
     }
 }
 
-async fn in_time<T>(work: impl Future<Output = anyhow::Result<T>>) -> anyhow::Result<T> {
+pub(super) async fn in_time<T>(work: impl Future<Output = anyhow::Result<T>>) -> anyhow::Result<T> {
     let ended = tokio::time::timeout(TIME_LIMIT, work).await;
     ended.map_err(|_| anyhow!("no answer within {} s", TIME_LIMIT.as_secs()))?
 }

@@ -37,7 +37,7 @@ pub(super) async fn check(
                 .ok()
                 .and_then(|answer| answer.date)
                 .map(clock::skew);
-            identify(&server.url, reachable(listen), answer, own).map(|finding| (server, finding))
+            identify(&server, reachable(listen), answer, own).map(|finding| (server, finding))
         }
         Err(finding) => Err(finding),
     };
@@ -84,28 +84,31 @@ fn usable(config: &Config, url: Option<Result<PublicUrl, &str>>) -> Result<Serve
         Some(Ok(url)) if url.is_encrypted && !cfg!(feature = "tls") => Err(URL
             .skipped("this build has no TLS support")
             .remedy("rebuild with `--features tls`")),
-        Some(Ok(url)) => {
-            outbound::warn_of_unused_variable(config);
-            Ok(Server {
-                url,
-                address: None,
-                connector,
-            })
-        }
+        Some(Ok(url)) => Ok(Server {
+            url,
+            address: None,
+            connector,
+        }),
     }
 }
 
 /// Decides whether the answer comes from this relay. After an error, further checks would describe something else.
 fn identify(
-    url: &PublicUrl,
+    server: &Server,
     relay: SocketAddr,
     answer: anyhow::Result<Answer>,
     own: Option<&Value>,
 ) -> Result<Finding, Finding> {
+    let url = &server.url;
     let host = &url.host;
     let answer = answer.map_err(|error| {
         let remedy = if matches!(error.downcast_ref(), Some(ConnectError::Tls(_))) {
-            format!("give the proxy a valid certificate for {host}; its log says why it has none")
+            format!(
+                "give the proxy a valid certificate for {host}; its log says why it has none. Name a private \
+                 authority's file in SSL_CERT_FILE"
+            )
+        } else if server.is_proxied() {
+            format!("check `outbound.proxy`, or add {host} to `outbound.no_proxy` to connect directly")
         } else {
             format!(
                 "point {host} at this machine, start the proxy, and open port {} in the firewall",
