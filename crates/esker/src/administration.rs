@@ -68,8 +68,8 @@ pub(crate) async fn access_after(
         (Ok(()), _) => Ok(Access::Announce),
         (Err(_), None) => Ok(Access::Change),
         (Err(error), Some(file)) => Err(error.context(format!(
-            "there is no store at {}, and none was created",
-            file.display()
+            "{}. A new store would refuse the command, so none was created",
+            store::missing(config, &file)
         ))),
     }
 }

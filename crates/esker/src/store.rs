@@ -264,6 +264,11 @@ fn ensure_exists(config: &Config, path: &Path) -> anyhow::Result<()> {
     if exists.with_context(|| format!("cannot access the store at {}", path.display()))? {
         return Ok(());
     }
+    bail!("{}", missing(config, path))
+}
+
+/// Says that a SQLite file does not exist, and where the store may be instead.
+pub(crate) fn missing(config: &Config, path: &Path) -> String {
     let remedy = if config.is_chosen("store") {
         ""
     } else if config.file().is_none() && package::is_installed() {
@@ -271,7 +276,7 @@ fn ensure_exists(config: &Config, path: &Path) -> anyhow::Result<()> {
     } else {
         "; specify one with --store, or change to the relay's folder"
     };
-    bail!("there is no store at {}{remedy}", path.display())
+    format!("there is no store at {}{remedy}", path.display())
 }
 
 /// Opens a file for reading only. That neither creates nor upgrades tables, so it is repeated for writing if they are missing

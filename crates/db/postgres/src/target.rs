@@ -192,11 +192,12 @@ fn common(info: &Conninfo, options: &Options) -> Result<Config, Error> {
             .unwrap_or(Duration::from_secs(30)),
     );
     config.keepalives(info.get("keepalives") != Some("0"));
-    // The system counts these in whole seconds, and refuses 0.
+    // Linux refuses values outside of these ranges, which would look like a server that is down.
     let second = Duration::from_secs(1);
-    config.keepalives_idle(seconds("keepalives_idle", 15 * second)?.max(second));
-    config.keepalives_interval(seconds("keepalives_interval", 5 * second)?.max(second));
-    config.keepalives_retries(info.number("keepalives_count")?.unwrap_or(3));
+    let longest = 32_767 * second;
+    config.keepalives_idle(seconds("keepalives_idle", 15 * second)?.clamp(second, longest));
+    config.keepalives_interval(seconds("keepalives_interval", 5 * second)?.clamp(second, longest));
+    config.keepalives_retries(info.number("keepalives_count")?.unwrap_or(3).min(127));
     let bindings = [
         ("disable", ChannelBinding::Disable),
         ("prefer", ChannelBinding::Prefer),
@@ -430,6 +431,18 @@ mod tests {
         }
         assert!(reason("postgres://db/app?connect_timeout=24d1s").contains("at most 24 days"));
         assert!(reason("postgres://db/app?connect_timeout=soon").contains("such as 90s"));
+    }
+
+    #[test]
+    fn db_11_keepalives_stay_within_the_systems_range() {
+        let url = "postgres://db/app?keepalives_idle=1d&keepalives_interval=32768&keepalives_count=128";
+        let config = parse(url, &mut Options::default()).unwrap().config;
+        assert_eq!(config.get_keepalives_idle(), Duration::from_secs(32_767));
+        assert_eq!(
+            config.get_keepalives_interval(),
+            Some(Duration::from_secs(32_767))
+        );
+        assert_eq!(config.get_keepalives_retries(), Some(127));
     }
 
     #[test]

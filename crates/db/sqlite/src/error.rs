@@ -227,7 +227,7 @@ pub enum Error {
     /// The file is another program's SQLite database.
     #[error(
         "{path} is another program's database (application id {application_id:#010x}) and was not changed. \
-         To add Esker's tables to it, open it once with `adopt`"
+         To add Esker's tables to it, open it once with `adopt`, for example as `sqlite:PATH?adopt=true`"
     )]
     ForeignFile {
         /// The file.

@@ -20,7 +20,8 @@ impl Options {
             let wrong = |takes| format!("the option `{name}` takes {takes}, not `{raw}`");
             let flag = || value.parse::<bool>().map_err(|_| wrong("`true` or `false`"));
             let not_whole = |_| wrong("a whole number");
-            let millis = || parse_duration(&value, "ms").map_err(|_| wrong("a whole number"));
+            let millis =
+                || parse_duration(&value, "ms").map_err(|_| wrong("milliseconds, or a duration such as 5s"));
             match name {
                 "adopt" => self.adopt = flag()?,
                 "synchronous" if value == "full" => self.synchronous = Synchronous::Full,

@@ -184,8 +184,8 @@ filter = { kinds = [1], \"#t\" = [\"esker\"] }
 ```
 
 A list can also be one text with commas between its entries, as in `--set policy.allowed_kinds=0,1`. A plain number has the unit in
-its key's name. `KB`, `MB` and `GB` are powers of 1,024, like `KiB`, `MiB` and `GiB`. Durations take `ms`, `s`, `min`, `h`, `d`, `w`,
-`months` and `y`; months and years are rounded up to whole days.
+its key's name. `KB`, `MB` and `GB` are powers of 1,024, like `KiB`, `MiB` and `GiB`. Durations take `ms`, `s`, `m` or `min`, `h`, `d`, `w`,
+`M` or `months`, and `y`, also as in `1h30m` or `1.5h`. A month has 30.44 days; from 28 days on, a duration is rounded up to the key's unit.
 
 `esker config --reference` prints this page. It lists each key with its default.
 

@@ -63,9 +63,12 @@ impl Key {
                 "false" | "no" | "off" | "0" => Ok(Value::Bool(false)),
                 _ => Err(wrong()),
             },
-            Kind::Integer(..) => match trimmed.replace('_', "").parse() {
+            Kind::Integer(min, max) => match trimmed.replace('_', "").parse() {
                 Ok(number) => Ok(Value::Integer(number)),
-                Err(_) => self.read_quantity(trimmed).ok_or_else(wrong)?.map(Value::Integer),
+                Err(_) => match self.read_quantity(trimmed).transpose()? {
+                    Some(number) if (min..=max).contains(&number) => Ok(Value::Integer(number)),
+                    _ => Err(wrong()),
+                },
             },
         }
     }

@@ -128,6 +128,8 @@ fn the_error_for_an_invalid_value_names_its_line_and_the_accepted_values() {
         problem("[events]\nquery_secs = '5KB'"),
         "esker.toml:2: `events.query_secs` takes a whole number from 1 to 3600, or a duration such as \"5s\", not `5KB`"
     );
+    assert_eq!(read("[events]\nquery_secs = '1h'").1, [""; 0]);
+    assert!(problem("[events]\nquery_secs = '1h1s'").ends_with("not `1h1s`"));
     assert_eq!(
         problem("[log]\nformat = 'jsn'"),
         "esker.toml:2: `log.format` takes `text` or `json`, not `jsn`; did you mean `json`?"

@@ -233,6 +233,9 @@ fn relay_83_the_private_files_of_haven_cause_a_warning() {
         .map(|text| text.split_once(": haven").unwrap().0)
         .collect();
     assert_eq!(sources, ["a.zip/chat.jsonl", "a.zip/private.jsonl"]);
+    assert!(found[0].contains("set `policy.readers"), "{found:?}");
+    let closed = warnings("private.jsonl", &many, &["-s", "policy.readers=allowed"]);
+    assert!(closed[0].contains("keeps them from strangers"), "{closed:?}");
     assert_eq!(
         warnings("private.jsonl.gz", &exported("a.jsonl.gz"), &[]).len(),
         1

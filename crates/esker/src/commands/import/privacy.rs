@@ -18,13 +18,16 @@ const MESSAGES: [u16; 3] = [kind::DIRECT_MESSAGE, 44, kind::GIFT_WRAP];
 /// The kinds that edit and publish the metadata of a group (NIP-29).
 const GROUP_METADATA: [u16; 2] = [9002, 39_000];
 
-const REMEDY: &str = "any reader of this relay can fetch them. To prevent that, set `policy.readers = \
-                      \"allowed\"`, or remove them with `esker delete`";
+const IF_OPEN: &str = "any reader of this relay can fetch them. To prevent that, set `policy.readers = \
+                       \"allowed\"`, or remove them with `esker delete`";
+const IF_CLOSED: &str = "this relay keeps them from strangers, but all of its allowed authors can fetch them";
 
 /// Finds the warnings of one import. Each is given once.
 pub(super) struct Privacy {
     /// The kinds of messages that this relay does not guard.
     open_kinds: BTreeSet<u16>,
+    /// Who can read the events here.
+    exposure: &'static str,
     source: Arc<str>,
     has_group: bool,
 }
@@ -37,6 +40,10 @@ impl Privacy {
                 .into_iter()
                 .filter(|kind| !guarded.contains(kind))
                 .collect(),
+            exposure: match config.text("policy.readers") {
+                "allowed" => IF_CLOSED,
+                _ => IF_OPEN,
+            },
             source: "".into(),
             has_group: false,
         }
@@ -52,7 +59,8 @@ impl Privacy {
         let (_, readers) = HAVEN.iter().find(|(known, _)| name.starts_with(known))?;
         Some(format!(
             "haven serves the events of such a file only to {readers}. Apart from \
-             `events.private_kinds`, {REMEDY}"
+             `events.private_kinds`, {}",
+            self.exposure
         ))
     }
 
@@ -72,7 +80,8 @@ impl Privacy {
         self.has_group = true;
         Some(format!(
             "it has events of a private group, whose access rules only `esker room move-in` carries over. \
-             Without that room, {REMEDY}"
+             Without that room, {}",
+            self.exposure
         ))
     }
 }
