@@ -84,6 +84,10 @@ pub(crate) fn create_with_mode(path: &Path, _mode: u32) -> io::Result<File> {
     File::create_new(path)
 }
 
+pub(crate) fn host_name() -> String {
+    std::env::var("COMPUTERNAME").unwrap_or_else(|_| "localhost".to_owned())
+}
+
 /// The package and its service do not exist here, and so neither do the two calls below.
 pub(crate) fn is_root() -> bool {
     false

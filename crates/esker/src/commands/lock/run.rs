@@ -139,8 +139,7 @@ pub(super) async fn run(context: &Context, store: &Store, args: Run) -> anyhow::
 
 /// Acquires the lock. Returns `None` if the user stops the wait.
 async fn acquire(context: &Context, store: &Store, args: &Run) -> anyhow::Result<Option<Lock>> {
-    let host = || whoami::hostname().unwrap_or_else(|_| "localhost".to_owned());
-    let owner = args.owner.clone().unwrap_or_else(host);
+    let owner = args.owner.clone().unwrap_or_else(crate::system::host_name);
     // Two processes with one owner name would both hold the lock.
     let owner = format!("{owner}:{}-{:08x}", process::id(), fastrand::u32(..));
     let mut interrupt = context.interrupt.clone();
