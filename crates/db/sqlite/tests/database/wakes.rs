@@ -111,6 +111,10 @@ async fn cw_07_the_rows_of_wakes_stay_bounded() {
 }
 
 #[tokio::test]
+#[cfg_attr(
+    any(not(target_os = "linux"), esker_portable),
+    ignore = "without inotify, the watcher polls"
+)]
 async fn cw_06_an_idle_watcher_reads_nothing() {
     let fx = Fixture::with(no_poll());
     let mut listeners = Vec::new();
