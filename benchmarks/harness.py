@@ -1,0 +1,180 @@
+"""Runs the measured programs: Esker, a temporary PostgreSQL server, and another relay."""
+
+import argparse
+import json
+import os
+import platform
+import re
+import shlex
+import shutil
+import signal
+import socket
+import subprocess
+import sys
+import tempfile
+import time
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Any
+from urllib.parse import urlsplit
+
+ROOT = Path(__file__).resolve().parent.parent
+SQLITE = "SQLite"
+POSTGRES = "PostgreSQL"
+# The user's own settings would change the figures, or point a benchmark at a real store.
+ENVIRONMENT = {name: value for name, value in os.environ.items() if not name.startswith(("ESKER_", "PG"))}
+
+
+def options(description: str | None) -> argparse.ArgumentParser:
+    """The options that both commands have."""
+    parser = argparse.ArgumentParser(description=description)
+    parser.add_argument("--program", type=Path, help="the program to measure [default: a new release build]")
+    parser.add_argument("--folder", type=Path, default=Path("/var/tmp"), help="a folder on the disk to measure")
+    parser.add_argument("--root", type=Path, default=ROOT, help="the checkout whose pages are rewritten")
+    return parser
+
+
+def run(*command: object, cwd: Path = ROOT) -> str:
+    """Runs a command and returns its output. A failure ends this program."""
+    words = [str(word) for word in command]
+    print(f"{time.strftime('%T')} {shlex.join(words)}", file=sys.stderr)
+    try:
+        done = subprocess.run(words, cwd=cwd, env=ENVIRONMENT, capture_output=True, text=True, check=False)
+    except OSError as error:
+        sys.exit(f"cannot run {words[0]}: {error.strerror}")
+    if done.returncode != 0:
+        sys.exit(f"{done.stdout}{done.stderr}that command failed; no page was changed")
+    return done.stdout
+
+
+def build(program: Path | None) -> Path:
+    if program:
+        return program.resolve()
+    messages = run("cargo", "build", "--release", "--locked", "--message-format=json-render-diagnostics")
+    paths = [json.loads(line).get("executable") for line in messages.splitlines()]
+    return Path(next(path for path in paths if path))
+
+
+@contextmanager
+def scratch(parent: Path) -> Iterator[Path]:
+    """A temporary folder, which is removed even after SIGTERM."""
+    signal.signal(signal.SIGTERM, lambda *_: sys.exit(143))
+    if not parent.is_dir():
+        sys.exit(f"{parent} is not a folder; name another with --folder")
+    with tempfile.TemporaryDirectory(prefix="esker-benchmarks.", dir=parent.resolve()) as folder:
+        # The PostgreSQL server may run as another user.
+        os.chmod(folder, 0o711)
+        yield Path(folder)
+
+
+def describe_machine(folder: Path) -> str:
+    processor = re.search(r"^model name\s*: (.*)", Path("/proc/cpuinfo").read_text(), re.MULTILINE)
+    memory = os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGE_SIZE") / 2**30
+    file_system = run("df", "--output=fstype", folder).split()[-1]
+    cores = len(os.sched_getaffinity(0))
+    name = processor[1] if processor else platform.machine()
+    return f"{cores} cores ({name}), {memory:.0f} GiB of memory and {file_system}"
+
+
+@dataclass(frozen=True)
+class Store:
+    """A store of Esker's. Its search index is in the folder."""
+
+    program: Path
+    folder: Path
+    url: str
+
+    def run(self, *arguments: object) -> Any:
+        return json.loads(run(self.program, *arguments, "--store", self.url, "--json", cwd=self.folder))
+
+    def seconds(self, *arguments: object) -> float:
+        """Runs a command, and returns its duration."""
+        start = time.monotonic()
+        self.run(*arguments)
+        return time.monotonic() - start
+
+    def vacuum(self) -> None:
+        """Does what autovacuum would do soon after an import."""
+        if self.url.startswith("postgres://"):
+            run(postgres_program("psql"), "-Xqc", "VACUUM ANALYZE", self.url)
+
+
+@contextmanager
+def new_store(program: Path, parent: Path, server: str | None) -> Iterator[Store]:
+    """An empty store: a database on the server, or else a SQLite file."""
+    with scratch(parent) as folder:
+        if not server:
+            yield Store(program, folder, "esker.db")
+            return
+        name = f"bench_{time.time_ns()}"
+        run(postgres_program("psql"), "-Xqc", f"CREATE DATABASE {name}", f"{server}/postgres")
+        yield Store(program, folder, f"{server}/{name}")
+        run(postgres_program("psql"), "-Xqc", f"DROP DATABASE {name} (FORCE)", f"{server}/postgres")
+
+
+def postgres_program(name: str) -> Path:
+    """Finds one of PostgreSQL's programs. Debian keeps most of them out of the PATH."""
+    installed = sorted(Path("/usr/lib/postgresql").glob("*/bin/initdb"))
+    initdb = shutil.which("initdb") or (installed[-1] if installed else None)
+    if not initdb:
+        sys.exit("initdb was not found: install PostgreSQL")
+    return Path(initdb).resolve().with_name(name)
+
+
+def postgres_version() -> str:
+    return run(postgres_program("postgres"), "--version").split()[2]
+
+
+@contextmanager
+def postgres(parent: Path, *settings: str) -> Iterator[str]:
+    """Starts a server with these settings, and yields its URL without a database."""
+    with scratch(parent) as folder, socket.socket() as probe:
+        # PostgreSQL refuses to run as root.
+        as_user = []
+        if os.geteuid() == 0:
+            as_user = ["setpriv", "--reuid=postgres", "--regid=postgres", "--clear-groups"]
+            shutil.chown(folder, "postgres")
+        probe.bind(("127.0.0.1", 0))
+        port = probe.getsockname()[1]
+        probe.close()
+        initdb = [*as_user, postgres_program("initdb"), "-D", "data"]
+        run(*initdb, "-U", "postgres", "-A", "trust", "-E", "UTF8", "--locale=C", cwd=folder)
+        control = [*as_user, postgres_program("pg_ctl"), "-D", "data"]
+        own = (f"port={port}", "listen_addresses=127.0.0.1", "unix_socket_directories=")
+        flags = " ".join(f"-c {setting}" for setting in (*own, *settings))
+        run(*control, "start", "-l", "log", "-o", flags, cwd=folder)
+        try:
+            yield f"postgres://postgres@127.0.0.1:{port}"
+        finally:
+            run(*control, "stop", "-m", "immediate", cwd=folder)
+
+
+def is_listening(url: str) -> bool:
+    address = urlsplit(url)
+    try:
+        socket.create_connection((address.hostname, address.port or 80), timeout=1).close()
+    except OSError:
+        return False
+    return True
+
+
+@contextmanager
+def peer(parent: Path, url: str, command: str) -> Iterator[int]:
+    """Starts another relay in an empty folder, and yields its process id."""
+    if is_listening(url):
+        sys.exit(f"{url} is in use already, and would be filled with generated events; choose another port")
+    with scratch(parent) as folder, (folder / "log").open("w") as log:
+        process = subprocess.Popen(command, shell=True, cwd=folder, stdout=log, stderr=log, start_new_session=True)
+        try:
+            deadline = time.monotonic() + 60
+            while not is_listening(url):
+                if process.poll() is not None or time.monotonic() > deadline:
+                    sys.exit(f"{(folder / 'log').read_text()}the peer does not listen on {url}")
+                time.sleep(0.1)
+            yield process.pid
+        finally:
+            with suppress(ProcessLookupError):
+                os.killpg(process.pid, signal.SIGKILL)
+            process.wait()
