@@ -18,8 +18,8 @@ deletion. The relay can keep running, and other programs can keep writing.
 
 On SQLite, this moves the last pages of the file into free space and truncates the file. A file created by \
 an older version or by your application is rewritten in full the first time, so stop the relay, workers and \
-your application for that run. The rewrite needs up to twice the size of the events on disk and blocks other writers. If it needs \
-your application's own collations or functions, the error names the statement to run there.
+your application for that run. The rewrite needs up to twice the size of the events on disk and blocks other \
+writers. If it needs your application's own collations or functions, the error names the statement to run there.
 
 On PostgreSQL, this vacuums the tables and rebuilds their indexes. Free space in the middle of a table is \
 kept for new events; VACUUM FULL reclaims it, but locks the table.
