@@ -225,6 +225,7 @@ impl Conninfo {
     }
 
     /// The file that a TLS parameter names, or else the user's file of this name, if that exists.
+    #[cfg(feature = "tls")]
     pub(crate) fn tls_file(&self, name: &str, default: &str) -> Option<PathBuf> {
         self.file(name, &Path::new(USER_FILES.certificates).join(default))
     }

@@ -9,6 +9,7 @@ pub(crate) struct UserFiles {
     pub(crate) passwords: &'static str,
     pub(crate) services: &'static str,
     /// The folder of certificates, keys and revocation lists.
+    #[cfg_attr(not(feature = "tls"), expect(dead_code))]
     pub(crate) certificates: &'static str,
 }
 
