@@ -185,6 +185,9 @@ async fn db_16_every_kind_of_caller_leaves_a_primary_that_became_read_only() {
     assert!(stores_note(&writer, 1).await);
     let new = old.standby();
     let held = holder.database().begin().await.unwrap();
+    // Without an idle connection to the old server, the holder would never meet a refusal.
+    let idle = holder.database().begin().await.unwrap();
+    idle.rollback().await.unwrap();
     old.ask("ALTER SYSTEM SET default_transaction_read_only = on");
     old.ask("SELECT pg_reload_conf()");
     poll_while!(checked.check_writable().await.is_ok(), sleep(MOMENT).await);
@@ -202,6 +205,8 @@ async fn db_16_every_kind_of_caller_leaves_a_primary_that_became_read_only() {
             .await
     };
     poll_while!(own_sql().await.is_err(), sleep(MOMENT).await);
+    // A new connection can write before the old ones are replaced.
+    wait_until_on(&new, holder.database()).await;
     // A connection that was in use all the time is not used again either.
     held.rollback().await.unwrap();
     own_sql().await.unwrap();
