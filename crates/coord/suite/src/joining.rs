@@ -10,7 +10,7 @@ use esker_coord_api::{
     QueueSettings, ReadFrom, Result, SavedOffset, SettingsChange, Step, StepCall, StepReply, Store,
     StreamEvent, WakeReceiver,
 };
-use tokio::sync::{Mutex, RwLock};
+use tokio::sync::{Mutex, RwLock, Semaphore};
 
 /// A transaction that a test has opened with a driver of its own.
 pub trait AppTransaction: ForeignTransaction + 'static {
@@ -29,6 +29,8 @@ pub struct Joining<E> {
     join: Join<E>,
     /// Each transaction that the engine itself has opened reads it until its end.
     running: Arc<RwLock<()>>,
+    /// Limits the calls' transactions, as an application's pool would. Hundreds would use up the server's connections.
+    connections: Arc<Semaphore>,
 }
 
 impl<E: Engine> Joining<E> {
@@ -45,6 +47,7 @@ impl<E: Engine> Joining<E> {
             open: Arc::new(open),
             join: |engine, transaction| engine.join(transaction),
             running: Arc::default(),
+            connections: Arc::new(Semaphore::new(64)),
         }
     }
 
@@ -61,8 +64,10 @@ impl<E: Engine> Joining<E> {
     ) -> BoxFuture<'_, Result<T>> {
         let begun = begin(self.engine.clone(), self.open.clone(), self.join);
         let running = self.running.clone().try_read_owned();
+        let connections = self.connections.clone();
         let done = tokio::spawn(async move {
             let _running = running.map_err(|_| Error::Closed)?;
+            let _connection = connections.acquire().await.expect("it is never closed");
             let mut transaction = begun.await?;
             let value = work(&mut transaction).await?;
             Box::new(transaction).commit().await?;

@@ -77,10 +77,6 @@ async fn cj_12_batches_with_the_same_keys_in_another_order_do_not_deadlock() {
         }
     });
     join_all(batches).await;
-    client
-        .batch_execute("SELECT pg_stat_force_next_flush()")
-        .await
-        .unwrap();
     let deadlocks = "SELECT deadlocks FROM pg_stat_database WHERE datname = current_database()";
     assert_eq!(
         client.query_one(deadlocks, &[]).await.unwrap().get::<_, i64>(0),
