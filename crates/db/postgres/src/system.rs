@@ -29,7 +29,7 @@ pub(crate) const USER_FILES: UserFiles = if cfg!(windows) {
     }
 };
 
-/// Whether the driver can connect through a socket file.
+/// True if the driver can connect through a socket file.
 pub(crate) const HAS_SOCKET_FILES: bool = cfg!(unix);
 
 /// The folders in which builds of libpq look for the server's socket, with this system's usual one first.

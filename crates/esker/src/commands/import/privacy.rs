@@ -26,7 +26,7 @@ const IF_CLOSED: &str = "this relay keeps them from strangers, but all of its al
 pub(super) struct Privacy {
     /// The kinds of messages that this relay does not guard.
     open_kinds: BTreeSet<u16>,
-    /// Who can read the events here.
+    /// The end of each warning, which names the readers of the events on this relay.
     exposure: &'static str,
     source: Arc<str>,
     has_group: bool,
