@@ -11,6 +11,7 @@ mod render;
 mod spelling;
 
 pub(crate) use foreign::translate;
+pub(crate) use keys::is_reloaded;
 pub(crate) use render::reference;
 
 use std::{
@@ -206,7 +207,7 @@ impl Config {
             .filter(|(_, (own, other))| own != other)
             .map(|(key, _)| key.name);
         let tables = |config: &Self, name: &str| config.tables(name).map(values).collect::<Vec<_>>();
-        let names = keys::TABLES.iter().map(|(name, ..)| *name);
+        let names = keys::TABLES.iter().map(|table| table.name);
         keys.chain(names.filter(|name| tables(self, name) != tables(other, name)))
             .collect()
     }
@@ -341,7 +342,7 @@ impl Config {
     /// The names of the keys and tables that the user sets.
     pub(crate) fn chosen(&self) -> impl Iterator<Item = &'static str> {
         let keys = self.keys.iter().map(|key| key.name);
-        let tables = keys::TABLES.iter().map(|(name, ..)| *name);
+        let tables = keys::TABLES.iter().map(|table| table.name);
         keys.filter(|name| self.is_chosen(name))
             .chain(tables.filter(|name| self.tables(name).next().is_some()))
     }

@@ -9,7 +9,7 @@ use toml::{
 
 use super::{
     Config, Origin, Problems, Value,
-    keys::{Key, Kind, TABLES},
+    keys::{Key, Kind, TABLES, Table},
 };
 
 /// Reads the text of a file into the configuration.
@@ -47,7 +47,7 @@ struct Reader<'a> {
     config: &'a mut Config,
     problems: &'a mut Problems,
     /// The tables that may occur several times.
-    tables: &'static [(&'static str, &'static str, &'static [Key])],
+    tables: &'static [Table],
 }
 
 impl Reader<'_> {
@@ -72,8 +72,8 @@ impl Reader<'_> {
             .keys
             .iter()
             .any(|key| key.section_and_name().0 == name);
-        if let Some((name, _, keys)) = self.tables.iter().find(|(known, ..)| *known == name) {
-            return self.read_tables(name, keys, value.get_ref(), &origin);
+        if let Some(table) = self.tables.iter().find(|table| table.name == name) {
+            return self.read_tables(table.name, table.keys, value.get_ref(), &origin);
         }
         match value.get_ref() {
             DeValue::Table(table) if is_section => self.table(name, table),

@@ -11,7 +11,7 @@ use std::sync::LazyLock;
 use self::key::{bool, choice, integer, list, table, text};
 pub(crate) use self::{
     key::{Default, Form, Key, Kind},
-    tables::TABLES,
+    tables::{TABLES, Table},
 };
 use super::checks;
 
@@ -63,68 +63,79 @@ const RELAY: &[Key] = &[
         "Esker",
         checks::public,
         "The relay's name in its information document (NIP-11).",
-    ),
+    )
+    .reloaded(),
     text(
         "relay.description",
         "A Nostr relay.",
         checks::public,
         "The purpose of the relay, in a sentence or two.",
-    ),
+    )
+    .reloaded(),
     text(
         "relay.pubkey",
         "",
         checks::public_key,
         "The operator's public key (`npub1…` or hexadecimal).",
-    ),
+    )
+    .reloaded(),
     list(
         "relay.operators",
         "",
         checks::authors,
         "Public keys of additional operators, who can change the relay's settings at runtime through \
          `/admin` and NIP-86. The key in `relay.pubkey` is always an operator.",
-    ),
+    )
+    .reloaded(),
     text(
         "relay.contact",
         "",
         checks::public,
         "A URL to contact the operator, such as `mailto:admin@example.com`.",
-    ),
+    )
+    .reloaded(),
     text(
         "relay.icon",
         "",
         checks::public,
         "The URL of the relay's icon, a square image.",
-    ),
+    )
+    .reloaded(),
     text(
         "relay.banner",
         "",
         checks::public,
         "The URL of the relay's banner, a wide image.",
-    ),
+    )
+    .reloaded(),
     text(
         "relay.color",
         "",
         checks::color,
         "The colour of links and buttons on the relay's pages, such as `#0b6e5f`.",
-    ),
+    )
+    .reloaded(),
     text(
         "relay.posting_policy",
         "",
         checks::public,
         "The URL of the posting rules.",
-    ),
+    )
+    .reloaded(),
     text(
         "relay.terms_of_service",
         "",
         checks::public,
         "The URL of the terms of service.",
-    ),
+    )
+    .reloaded(),
     text(
         "relay.privacy_policy",
         "",
         checks::public,
         "The URL of the privacy policy.",
-    ),
+    )
+    .reloaded(),
     bool(
         "events.hide_expired",
         true,
@@ -157,7 +168,8 @@ const RELAY: &[Key] = &[
         "Maximum total size of stored events, in bytes. Above it, the oldest events are removed. \
          Replaceable and addressable events, such as profiles, are kept, and so are deletion requests and \
          requests to vanish. 0 means no limit.",
-    ),
+    )
+    .reloaded(),
     bool(
         "events.revocable_deletions",
         false,
@@ -320,6 +332,12 @@ const LOG: &[Key] = &[
          `warn,esker_relay=debug`. Commands other than `serve` default to `warn`.",
     ),
 ];
+
+/// Returns `true` if a running relay takes over the key or table with this name on SIGHUP.
+pub(crate) fn is_reloaded(name: &str) -> bool {
+    KEYS.iter().any(|key| key.name == name && key.is_reloaded)
+        || TABLES.iter().any(|table| table.name == name && table.is_reloaded)
+}
 
 impl Key {
     /// The section, which may be empty, and the name in it.

@@ -6,7 +6,7 @@ use serde_json::json;
 
 use super::{
     Config, Origin, Setting,
-    keys::{KEYS, Key, TABLES},
+    keys::{KEYS, Key, TABLES, Table},
 };
 
 impl Config {
@@ -44,7 +44,7 @@ impl Config {
             .by_key(|_| true)
             .map(|(key, setting)| row(key.name.to_owned(), setting))
             .collect();
-        for (name, _, _) in TABLES {
+        for Table { name, .. } in TABLES {
             for (table, number) in self.tables(name).zip(1..) {
                 rows.extend(
                     table
@@ -66,7 +66,7 @@ impl Config {
 
     fn json_of(&self, shows: fn(&Setting) -> bool) -> serde_json::Value {
         let mut values = json(self.by_key(shows));
-        for (name, _, _) in TABLES {
+        for Table { name, .. } in TABLES {
             let tables: Vec<_> = self.tables(name).map(|table| json(table.by_key(shows))).collect();
             if !tables.is_empty() {
                 values[name] = tables.into();
@@ -137,7 +137,7 @@ pub(crate) fn reference() -> String {
             key.variable()
         );
     }
-    for (name, doc, keys) in TABLES {
+    for Table { name, doc, keys, .. } in TABLES {
         let _ = writeln!(text, "\n## `[[{name}]]`\n\n{doc} This table can be repeated.");
         for key in *keys {
             let default = Setting::from_default(key.default).value;

@@ -2,8 +2,10 @@
 
 use esker_relay::Configured;
 
-use super::reload::is_reloaded;
-use crate::{config::Config, secrets};
+use crate::{
+    config::{Config, is_reloaded},
+    secrets,
+};
 
 /// The values of the latest configuration, except for those that only a restart changes.
 pub(super) fn values(started: &Config, latest: &Config) -> Vec<Configured> {

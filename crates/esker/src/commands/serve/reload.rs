@@ -4,37 +4,9 @@ use esker_relay::Reloader;
 
 use super::{effective, policies};
 use crate::{
-    config::{Config, Sources},
+    config::{Config, Sources, is_reloaded},
     system::Hangups,
 };
-
-/// The keys and tables that a running relay takes over. A name that ends with a dot stands for its whole section.
-const RELOADED: [&str; 8] = [
-    "relay.",
-    "policy.",
-    "moderation.",
-    "members.",
-    "rooms.",
-    "group",
-    "retention",
-    "events.kept_bytes",
-];
-
-/// The exceptions, which the store, open connections or the list of policies depend on.
-const FIXED: [&str; 7] = [
-    "relay.url",
-    "relay.other_urls",
-    "policy.created_at_behind_secs",
-    "policy.events_per_minute_per_ip",
-    "policy.plugin",
-    "policy.read_plugin",
-    "policy.plugin_secs",
-];
-
-pub(super) fn is_reloaded(name: &str) -> bool {
-    let is_meant = |known: &&str| *known == name || known.ends_with('.') && name.starts_with(*known);
-    RELOADED.iter().any(is_meant) && !FIXED.contains(&name)
-}
 
 /// Begins to listen for the signal.
 pub(super) fn on_hangup(started: Config, sources: Sources, relay: Reloader) -> anyhow::Result<()> {

@@ -32,10 +32,10 @@ impl Translator<'_> {
     }
 
     fn translate_stream(&mut self, entries: &[Entry], stream: &str, urls: &Entry) {
-        let Some((table, _, keys)) = TABLES.iter().find(|(name, ..)| *name == "mirror") else {
+        let Some(table) = TABLES.iter().find(|table| table.name == "mirror") else {
             return;
         };
-        let (mut mirror, problems) = (Config::of(keys), self.differences.0.len());
+        let (mut mirror, problems) = (Config::of(table.keys), self.differences.0.len());
         // The router never authenticates.
         mirror.set_text("auth", "false", self.origin(urls), &mut self.differences);
         for (field, key) in FIELDS {
@@ -66,7 +66,7 @@ impl Translator<'_> {
                 &mut self.differences,
             );
             if mirror.is_chosen("url") {
-                self.config.tables.push((table, mirror));
+                self.config.tables.push((table.name, mirror));
             }
         }
         self.differ(

@@ -8,41 +8,48 @@ pub(super) const KEYS: &[Key] = &[
         false,
         "Let people join with an invite and leave (NIP-43), and publish the list of members to everybody who may read. Members \
          are the allowed authors; set `policy.writers` and `policy.readers` to keep others out.",
-    ),
+    )
+    .reloaded(),
     text(
         "members.payments_url",
         "",
         checks::public,
         "The URL of the page where people pay for an invite.",
-    ),
+    )
+    .reloaded(),
     table(
         "members.fees",
         "",
         checks::fees,
         "The fees in the information document (NIP-11), such as `{ admission = [{ amount = 21000, unit = \"msats\" }] }`. The \
          relay only announces them.",
-    ),
+    )
+    .reloaded(),
     bool(
         "rooms.enabled",
         false,
         "Host rooms, which NIP-29 calls groups. Events with an `h` tag are then accepted and served only for the relay's own rooms.",
-    ),
+    )
+    .reloaded(),
     choice(
         "rooms.creators",
         "all",
         &["all", "allowed", "operators"],
         "Who may create a room: everybody who may write, the allowed authors, or the operators.",
-    ),
+    )
+    .reloaded(),
     integer(
         "rooms.max",
         10_000,
         (0, 10_000_000),
         "Maximum number of rooms, including deleted ones.",
-    ),
+    )
+    .reloaded(),
     bool(
         "rooms.keep_private",
         true,
         "Refuse an edit that makes a private room public, unless it has the tag `public`. Some clients drop `private` by \
          accident, and others cannot send `public`.",
-    ),
+    )
+    .reloaded(),
 ];

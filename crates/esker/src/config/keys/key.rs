@@ -11,6 +11,16 @@ pub(crate) struct Key {
     pub(crate) default: Default,
     /// The meaning of the value, with its unit.
     pub(crate) doc: &'static str,
+    /// True if a running relay takes over a new value on SIGHUP. In a repeated table, the table decides.
+    pub(crate) is_reloaded: bool,
+}
+
+impl Key {
+    /// Marks a key that needs no restart: neither the store, nor open connections, nor the list of policies depend on it.
+    pub(super) const fn reloaded(mut self) -> Self {
+        self.is_reloaded = true;
+        self
+    }
 }
 
 /// The values that a key accepts.
@@ -59,6 +69,7 @@ pub(super) const fn text(
         kind: Kind::Text(Form::Plain, check),
         default: Default::Text(default),
         doc,
+        is_reloaded: false,
     }
 }
 
@@ -97,6 +108,7 @@ pub(super) const fn choice(
         kind: Kind::Choice(choices),
         default: Default::Text(default),
         doc,
+        is_reloaded: false,
     }
 }
 
@@ -106,6 +118,7 @@ pub(super) const fn integer(name: &'static str, default: i64, range: (i64, i64),
         kind: Kind::Integer(range.0, range.1),
         default: Default::Integer(default),
         doc,
+        is_reloaded: false,
     }
 }
 
@@ -115,5 +128,6 @@ pub(super) const fn bool(name: &'static str, default: bool, doc: &'static str) -
         kind: Kind::Bool,
         default: Default::Bool(default),
         doc,
+        is_reloaded: false,
     }
 }

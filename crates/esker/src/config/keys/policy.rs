@@ -10,82 +10,95 @@ pub(super) const KEYS: &[Key] = &[
         "Authors whose events the relay accepts, as public keys (`npub1…` or hexadecimal). \
          If empty, all authors are accepted. A gift wrap is checked against its \
          recipient.",
-    ),
+    )
+    .reloaded(),
     list(
         "policy.denied_authors",
         "",
         checks::authors,
         "Authors whose events the relay refuses, and who read no more than an anonymous client. Their stored \
          events stay; `esker ban` hides those too.",
-    ),
+    )
+    .reloaded(),
     choice(
         "policy.writers",
         "all",
         &["all", "allowed"],
         "`allowed` accepts events only from authors allowed by a list, a group or an operator.",
-    ),
+    )
+    .reloaded(),
     choice(
         "policy.readers",
         "all",
         &["all", "allowed"],
         "`allowed` serves events only to clients that have authenticated (NIP-42) as an author allowed by a \
          list, a group or an operator.",
-    ),
+    )
+    .reloaded(),
     bool(
         "policy.accept_replies",
         false,
         "Where only allowed authors may write, also accept events that tag one of them, such as replies, \
          reactions and zap receipts, and the gift wraps and group messages (kind 445) that an authenticated \
          allowed author sends under one-time keys.",
-    ),
+    )
+    .reloaded(),
     list(
         "policy.allowed_kinds",
         "",
         checks::kinds,
         "Event kinds that the relay accepts. If empty, all kinds are accepted.",
-    ),
+    )
+    .reloaded(),
     list(
         "policy.denied_kinds",
         "",
         checks::kinds,
         "Event kinds that the relay refuses.",
-    ),
+    )
+    .reloaded(),
     list(
         "policy.denied_words",
         "",
         checks::any,
         "Words and phrases, none with a comma. An event is refused if its content contains \
          any of them.",
-    ),
+    )
+    .reloaded(),
     list(
         "policy.read_kinds",
         "",
         checks::kinds,
         "Kinds that clients may query. If set, every filter must list its kinds. If empty, clients may \
          query all kinds.",
-    ),
+    )
+    .reloaded(),
     bool(
         "policy.read_by_address",
         false,
         "Refuse filters without ids, authors or tags, so that no client can read everything. This is useful \
          for wallet relays.",
-    ),
+    )
+    .reloaded(),
     bool(
         "policy.auth_to_read",
         false,
         "Serve events only to authenticated clients (NIP-42). Any new key will do; see `policy.readers`.",
-    ),
+    )
+    .reloaded(),
     bool(
         "policy.auth_to_write",
         false,
         "Accept events only from authenticated clients (NIP-42).",
-    ),
+    )
+    .reloaded(),
     integer(
         "policy.pow_bits",
         0,
         (0, 256),
         "Minimum proof of work for an event, in bits (NIP-13).",
-    ),
+    )
+    .reloaded(),
     integer(
         "policy.created_at_behind_secs",
         0,
@@ -104,7 +117,8 @@ pub(super) const KEYS: &[Key] = &[
         0,
         (0, 1_000_000),
         "Maximum number of events per minute from one author. 0 means no limit.",
-    ),
+    )
+    .reloaded(),
     text(
         "policy.plugin",
         "",
@@ -131,5 +145,6 @@ pub(super) const KEYS: &[Key] = &[
         (0, 36_500),
         "Number of days for which a ban keeps the events that it hides, so that undoing it brings them back. \
          After that, they are deleted.",
-    ),
+    )
+    .reloaded(),
 ];

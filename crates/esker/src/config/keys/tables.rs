@@ -2,37 +2,55 @@
 
 use super::{Key, bool, checks, choice, integer, list, table, text};
 
-/// The tables that a file may have several times, each with its meaning and its keys.
-pub(crate) const TABLES: &[(&str, &str, &[Key])] = &[
-    (
-        "group",
-        "A group of authors with its own permissions and limits. The first matching group applies.",
-        GROUP,
-    ),
-    (
-        "retention",
-        "A rule for how long events are kept. The first matching rule applies, and events that match no \
+/// A table that a file may have several times.
+#[derive(Debug)]
+pub(crate) struct Table {
+    /// The name between the brackets.
+    pub(crate) name: &'static str,
+    /// The meaning of one such table.
+    pub(crate) doc: &'static str,
+    /// Its keys, whose names have no section.
+    pub(crate) keys: &'static [Key],
+    /// True if a running relay takes over new tables of this name on SIGHUP.
+    pub(crate) is_reloaded: bool,
+}
+
+/// Every such table, in the order of the reference.
+pub(crate) const TABLES: &[Table] = &[
+    Table {
+        name: "group",
+        doc: "A group of authors with its own permissions and limits. The first matching group applies.",
+        keys: GROUP,
+        is_reloaded: true,
+    },
+    Table {
+        name: "retention",
+        doc: "A rule for how long events are kept. The first matching rule applies, and events that match no \
          rule are kept forever, as are deletion requests and requests to vanish. `esker prune --dry-run` shows what would be removed.",
-        RETENTION,
-    ),
-    (
-        "mirror",
-        "Another relay to copy events to or from. If several relays share a store, only the leader runs the \
+        keys: RETENTION,
+        is_reloaded: true,
+    },
+    Table {
+        name: "mirror",
+        doc: "Another relay to copy events to or from. If several relays share a store, only the leader runs the \
          mirror.",
-        MIRROR,
-    ),
-    (
-        "hook",
-        "Turns each stored event that matches a filter into a job, for one of `exec`, `url` and `queue`. Failed deliveries are \
+        keys: MIRROR,
+        is_reloaded: false,
+    },
+    Table {
+        name: "hook",
+        doc: "Turns each stored event that matches a filter into a job, for one of `exec`, `url` and `queue`. Failed deliveries are \
          retried, and end as dead jobs.",
-        HOOK,
-    ),
-    (
-        "host",
-        "An additional relay in the same process (a virtual host), for clients that connect to the hostname \
+        keys: HOOK,
+        is_reloaded: false,
+    },
+    Table {
+        name: "host",
+        doc: "An additional relay in the same process (a virtual host), for clients that connect to the hostname \
          in its `relay.url`. It has its own configuration file and store.",
-        HOST,
-    ),
+        keys: HOST,
+        is_reloaded: false,
+    },
 ];
 
 const HOOK: &[Key] = &[
