@@ -27,7 +27,7 @@ pub(crate) struct Settings {
 
 /// True if the configuration or the store has rooms.
 pub(crate) async fn has_rooms(config: &Config, events: &dyn EventStore) -> anyhow::Result<bool> {
-    Ok(config.bool("rooms.enabled") || has_records(events).await?)
+    Ok(config.rooms.enabled || has_records(events).await?)
 }
 
 /// True if the store has the state of rooms.

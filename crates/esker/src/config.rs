@@ -4,11 +4,14 @@
 mod checks;
 mod conflicts;
 mod deprecated;
+mod fields;
 mod file;
 mod foreign;
 mod keys;
 mod render;
+pub(crate) mod sections;
 mod spelling;
+mod values;
 
 pub(crate) use foreign::translate;
 pub(crate) use keys::is_reloaded;
@@ -22,12 +25,11 @@ use std::{
 
 use anyhow::Context as _;
 use esker_events_api::Indexes;
-use esker_nostr::PublicKey;
-use keys::{Default, KEYS, Key, Kind};
+use keys::Key;
+use values::Values;
 
 use crate::{
     exit::Usage,
-    secrets::{redact_url, without_password},
     suggestion::{did_you_mean, nearest},
 };
 
@@ -50,9 +52,10 @@ pub(crate) enum Value {
 }
 
 /// The origin of a value.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Default, Clone, PartialEq, Eq)]
 pub(crate) enum Origin {
     /// The default, as nothing sets the key.
+    #[default]
     Default,
     /// A file and a line number.
     File(PathBuf, usize),
@@ -88,23 +91,57 @@ impl Sources {
     }
 }
 
-/// The value of one key, with its origin.
-#[derive(Debug, Clone)]
-struct Setting {
-    value: Value,
-    origin: Origin,
+/// The origins that commands ask for. Every load looks all of them up, so a mistyped name cannot go unnoticed.
+#[derive(Debug, Default, Clone)]
+pub(crate) struct Origins {
+    pub(crate) store: Origin,
+    pub(crate) listen: Origin,
+    pub(crate) relay_url: Origin,
+    pub(crate) proxy_trusted: Origin,
+    pub(crate) proxy_header: Origin,
+    pub(crate) search_folder: Origin,
+    pub(crate) sqlite_wal_bytes: Origin,
+    pub(crate) log_level: Origin,
 }
 
-/// The effective configuration.
-#[derive(Debug, Clone)]
+/// The effective configuration, with a field for each section, each repeated table and each key without a section.
+#[derive(Debug, Clone, serde::Deserialize)]
+#[serde(deny_unknown_fields)]
 pub(crate) struct Config {
+    pub(crate) store: String,
+    pub(crate) listen: String,
+    pub(crate) memory_mib: u64,
+    pub(crate) relay: sections::Relay,
+    pub(crate) events: sections::Events,
+    pub(crate) policy: sections::Policy,
+    pub(crate) moderation: sections::Moderation,
+    pub(crate) members: sections::Members,
+    pub(crate) rooms: sections::Rooms,
+    pub(crate) proxy: sections::Proxy,
+    pub(crate) outbound: sections::Outbound,
+    pub(crate) postgres: sections::Postgres,
+    pub(crate) search: sections::Search,
+    pub(crate) sqlite: sections::Sqlite,
+    pub(crate) limits: esker_relay::Limits,
+    pub(crate) log: sections::Log,
+    #[serde(rename = "group")]
+    pub(crate) groups: Vec<sections::Group>,
+    pub(crate) retention: Vec<sections::Retention>,
+    #[serde(rename = "mirror")]
+    pub(crate) mirrors: Vec<sections::Mirror>,
+    #[serde(rename = "hook")]
+    pub(crate) hooks: Vec<sections::Hook>,
+    #[serde(rename = "host")]
+    pub(crate) hosts: Vec<sections::Host>,
+    #[serde(skip)]
+    pub(crate) origins: Origins,
+    #[serde(skip)]
     file: Option<PathBuf>,
+    #[serde(skip)]
     service_folder: Option<PathBuf>,
-    keys: &'static [Key],
-    // In the order of the keys.
-    settings: Vec<Setting>,
-    /// The tables that a file may have several times, such as `[[mirror]]`. Each has keys of its own.
-    tables: Vec<(&'static str, Self)>,
+    /// The same values by name.
+    #[serde(skip, default = "Values::defaults")]
+    values: Values,
 }
 
 /// All errors of a configuration, so that the user can correct them at once.
@@ -112,60 +149,42 @@ pub(crate) struct Config {
 struct Problems(Vec<String>);
 
 impl Config {
-    fn defaults() -> Self {
-        Self::of(&KEYS)
-    }
-
-    /// The default values of these keys.
-    fn of(keys: &'static [Key]) -> Self {
-        let settings = keys.iter().map(|key| Setting::from_default(key.default));
+    /// Fills the fields from values that their keys have accepted.
+    fn new(values: Values) -> Self {
+        let fields = serde_json::from_value(values.to_fields());
         Self {
-            file: None,
-            service_folder: None,
-            keys,
-            settings: settings.collect(),
-            tables: Vec::new(),
+            origins: Origins::of(&values),
+            values,
+            ..fields.expect("each key has a field that takes all its values")
         }
-    }
-
-    /// The tables with this name, in the order of the file.
-    pub(crate) fn tables(&self, name: &str) -> impl Iterator<Item = &Self> {
-        let tables = self.tables.iter().filter(move |(of, _)| *of == name);
-        tables.map(|(_, table)| table)
-    }
-
-    fn find(&self, name: &str) -> Option<(usize, &'static Key)> {
-        self.keys.iter().enumerate().find(|(_, key)| key.name == name)
     }
 
     /// Loads the configuration as it is now. Without a file, it reads ./esker.toml if that exists.
     pub(crate) fn load(sources: &Sources) -> Result<Self, Usage> {
-        let mut config = Self::defaults();
+        let mut values = Values::defaults();
         let mut problems = Problems::default();
-        config.service_folder.clone_from(&sources.service_folder);
         let default_file = Path::new("esker.toml");
-        if let Some(path) = sources
+        let file = sources
             .file
             .as_deref()
-            .or_else(|| default_file.exists().then_some(default_file))
-        {
+            .or_else(|| default_file.exists().then_some(default_file));
+        if let Some(path) = file {
             let text = esker_terminal::text::read_file(path)
                 .map_err(|error| Usage(format!("cannot read {}: {error}", path.display())))?;
-            file::read(&text, path, &mut config, &mut problems);
-            config.file = Some(path.to_owned());
+            file::read(&text, path, &mut values, &mut problems);
         }
         let variables = env::vars_os().filter(|_| !sources.without_variables);
-        config.read_variables(
+        values.read_variables(
             variables.filter_map(|(name, value)| Some((name.into_string().ok()?, value))),
             &mut problems,
         );
         for (flag, key, value) in &sources.flags {
-            config.set_text(key, value, Origin::Flag(flag.clone()), &mut problems);
+            values.set_text(key, value, Origin::Flag(flag.clone()), &mut problems);
         }
         for set in &sources.sets {
             match set.split_once('=') {
                 Some((key, value)) => {
-                    config.set_text(
+                    values.set_text(
                         key.trim(),
                         value.trim(),
                         Origin::Flag(format!("--set {}", key.trim())),
@@ -175,6 +194,11 @@ impl Config {
                 None => problems.0.push(format!("--set {set}: expected KEY=VALUE")),
             }
         }
+        let config = Self {
+            file: file.map(Path::to_owned),
+            service_folder: sources.service_folder.clone(),
+            ..Self::new(values)
+        };
         // A refused value has left its default in place, which nobody chose.
         if problems.0.is_empty() {
             config.check_conflicts(&mut problems);
@@ -188,115 +212,40 @@ impl Config {
 
     /// The valid values in the text of a file.
     pub(crate) fn of_text(text: &str, path: &Path) -> Self {
-        let mut config = Self::defaults();
-        file::read(text, path, &mut config, &mut Problems::default());
-        config
+        let mut values = Values::defaults();
+        file::read(text, path, &mut values, &mut Problems::default());
+        Self::new(values)
     }
 
     /// The names of the keys and tables whose values differ from those of another configuration.
     pub(crate) fn differences(&self, other: &Self) -> Vec<&'static str> {
-        let values = |config: &Self| -> Vec<Value> {
-            config
-                .settings
-                .iter()
-                .map(|setting| setting.value.clone())
-                .collect()
-        };
-        let keys = self.keys.iter().zip(values(self).into_iter().zip(values(other)));
-        let keys = keys
-            .filter(|(_, (own, other))| own != other)
-            .map(|(key, _)| key.name);
-        let tables = |config: &Self, name: &str| config.tables(name).map(values).collect::<Vec<_>>();
-        let names = keys::TABLES.iter().map(|table| table.name);
-        keys.chain(names.filter(|name| tables(self, name) != tables(other, name)))
-            .collect()
-    }
-
-    /// The value of a text key.
-    pub(crate) fn text(&self, name: &str) -> &str {
-        match &self.setting(name).value {
-            Value::Text(text) => text,
-            _ => unreachable!("`{name}` is text in the table of keys"),
-        }
-    }
-
-    /// The value of a text key, or `None` if it is empty.
-    pub(crate) fn some_text(&self, name: &str) -> Option<String> {
-        Some(self.text(name))
-            .filter(|text| !text.is_empty())
-            .map(str::to_owned)
-    }
-
-    /// The value of a number key.
-    pub(crate) fn integer(&self, name: &str) -> u64 {
-        match self.setting(name).value {
-            Value::Integer(number) => {
-                u64::try_from(number).expect("the table of keys allows no negative numbers")
-            }
-            _ => unreachable!("`{name}` is a whole number in the table of keys"),
-        }
-    }
-
-    /// The value of a `true` or `false` key.
-    pub(crate) fn bool(&self, name: &str) -> bool {
-        match self.setting(name).value {
-            Value::Bool(value) => value,
-            _ => unreachable!("`{name}` is `true` or `false` in the table of keys"),
-        }
-    }
-
-    /// The values of a section as a struct whose fields have the names of its keys.
-    pub(crate) fn section<T: serde::de::DeserializeOwned>(&self, section: &str) -> T {
-        let values = self.keys.iter().zip(&self.settings).filter_map(|(key, setting)| {
-            let (of, name) = key.section_and_name();
-            Some((name.to_owned(), serde_json::to_value(&setting.value).ok()?)).filter(|_| of == section)
-        });
-        serde_json::from_value(values.collect::<serde_json::Map<_, _>>().into())
-            .expect("the table of keys has all fields of the section, with fitting ranges")
+        self.values.differences(&other.values)
     }
 
     /// The content of the relay's information document.
     pub(crate) fn info(&self) -> esker_relay::Info {
-        let text = |name: &str| self.text(&format!("relay.{name}")).to_owned();
+        let relay = self.relay.clone();
         esker_relay::Info {
-            name: text("name"),
-            description: text("description"),
-            url: text("url"),
-            other_urls: self.entries("relay.other_urls").map(str::to_owned).collect(),
-            icon: text("icon"),
-            banner: text("banner"),
-            color: text("color"),
-            pubkey: self
-                .authors("relay.pubkey")
-                .first()
-                .map(ToString::to_string)
-                .unwrap_or_default(),
-            contact: text("contact"),
-            posting_policy: text("posting_policy"),
-            terms_of_service: text("terms_of_service"),
-            privacy_policy: text("privacy_policy"),
+            name: relay.name,
+            description: relay.description,
+            url: relay.url.unwrap_or_default(),
+            other_urls: relay.other_urls,
+            icon: relay.icon.unwrap_or_default(),
+            banner: relay.banner.unwrap_or_default(),
+            color: relay.color.unwrap_or_default(),
+            pubkey: relay.pubkey.value.map(|key| key.to_string()).unwrap_or_default(),
+            contact: relay.contact.unwrap_or_default(),
+            posting_policy: relay.posting_policy.unwrap_or_default(),
+            terms_of_service: relay.terms_of_service.unwrap_or_default(),
+            privacy_policy: relay.privacy_policy.unwrap_or_default(),
         }
     }
 
     /// The optional indexes.
     pub(crate) fn indexes(&self) -> Indexes {
-        let indexes = Indexes::default().author_tags(self.bool("sqlite.index_author_tags"));
-        self.entries("events.indexed_tags").fold(indexes, Indexes::tag)
-    }
-
-    /// The entries of a list.
-    pub(crate) fn entries(&self, name: &str) -> impl Iterator<Item = &str> {
-        checks::entries(self.text(name))
-    }
-
-    /// The public keys of a list.
-    pub(crate) fn authors(&self, name: &str) -> Vec<PublicKey> {
-        checks::parse_authors(self.text(name)).expect("the check of the key has accepted them")
-    }
-
-    /// The kinds of a list.
-    pub(crate) fn kinds(&self, name: &str) -> Vec<u16> {
-        checks::parse_kinds(self.text(name)).expect("the check of the key has accepted them")
+        let indexes = Indexes::default().author_tags(self.sqlite.index_author_tags);
+        let tags = self.events.indexed_tags.iter().map(String::as_str);
+        tags.fold(indexes, Indexes::tag)
     }
 
     /// The configuration file that was read.
@@ -304,29 +253,30 @@ impl Config {
         self.file.as_deref()
     }
 
-    /// The place of the path in a key. A relative one that leads to nothing here means what it does to the
+    /// The place of a path with this origin. A relative one that leads to nothing here means what it does to the
     /// service, if this is the service's configuration.
-    pub(crate) fn locate(&self, name: &str, path: PathBuf) -> PathBuf {
-        let is_flag = matches!(self.setting(name).origin, Origin::Flag(_));
+    pub(crate) fn locate(&self, origin: &Origin, path: PathBuf) -> PathBuf {
+        let is_flag = matches!(origin, Origin::Flag(_));
         match &self.service_folder {
             Some(folder) if !is_flag && !path.exists() => folder.join(path),
             _ => path,
         }
     }
 
-    /// The folder in which a relay with this key's value probably runs: the service's, or that of the file.
-    pub(crate) fn home_of(&self, name: &str) -> Option<&Path> {
+    /// The folder in which a relay with a value of this origin probably runs: the service's, or that of the file.
+    pub(crate) fn home_of(&self, origin: &Origin) -> Option<&Path> {
         let home = self.service_folder.as_deref().or_else(|| self.file()?.parent());
-        home.filter(|_| matches!(self.setting(name).origin, Origin::Default | Origin::File(..)))
+        home.filter(|_| matches!(origin, Origin::Default | Origin::File(..)))
     }
 
     /// The keys that flags set, as `key=value`.
     #[cfg(feature = "bench")]
     pub(crate) fn set_by_flags(&self) -> impl Iterator<Item = String> {
         let flags = self
+            .values
             .keys
             .iter()
-            .zip(&self.settings)
+            .zip(&self.values.settings)
             .filter(|(_, setting)| matches!(setting.origin, Origin::Flag(_)));
         flags.map(|(key, setting)| match &setting.value {
             Value::Text(text) => format!("{}={text}", key.name),
@@ -334,101 +284,15 @@ impl Config {
         })
     }
 
-    /// Returns `true` if the user sets the key.
-    pub(crate) fn is_chosen(&self, name: &str) -> bool {
-        self.setting(name).origin != Origin::Default
-    }
-
     /// The names of the keys and tables that the user sets.
     pub(crate) fn chosen(&self) -> impl Iterator<Item = &'static str> {
-        let keys = self.keys.iter().map(|key| key.name);
-        let tables = keys::TABLES.iter().map(|table| table.name);
-        keys.filter(|name| self.is_chosen(name))
-            .chain(tables.filter(|name| self.tables(name).next().is_some()))
+        self.values.chosen()
     }
 
     /// The address on which the relay listens.
-    pub(crate) fn listen(&self) -> anyhow::Result<SocketAddr> {
-        let address = self.text("listen").to_socket_addrs()?.next();
+    pub(crate) fn listen_address(&self) -> anyhow::Result<SocketAddr> {
+        let address = self.listen.to_socket_addrs()?.next();
         address.context("`listen` does not resolve to an address")
-    }
-
-    fn setting(&self, name: &str) -> &Setting {
-        let (index, _) = self.find(name).expect("a name in the table of keys");
-        &self.settings[index]
-    }
-
-    fn read_variables(
-        &mut self,
-        variables: impl Iterator<Item = (String, std::ffi::OsString)>,
-        problems: &mut Problems,
-    ) {
-        let set = variables.filter(|(name, _)| {
-            name.starts_with("ESKER_") && name != FENCE && !OF_JOB.contains(&name.as_str())
-        });
-        for (name, value) in set {
-            let Some(key) = KEYS.iter().find(|key| key.variable() == name) else {
-                // Unknown variables are no errors: container platforms set some for a service named `esker`, such as
-                // `ESKER_SERVICE_HOST`.
-                if let Some(near) = nearest(&name, KEYS.iter().map(keys::Key::variable)) {
-                    eprintln!("warning: {name} does not match any configuration key; did you mean {near}?");
-                }
-                continue;
-            };
-            match value.to_str() {
-                Some(value) => self.set_text(key.name, value, Origin::Variable(name), problems),
-                None => problems.0.push(format!("{name}: the value is not UTF-8")),
-            }
-        }
-    }
-
-    /// Sets a key from the text of a flag or a variable.
-    fn set_text(&mut self, name: &str, text: &str, origin: Origin, problems: &mut Problems) {
-        let Some((_, key)) = self.find(name) else {
-            problems.unknown(self.keys, &origin, name);
-            return;
-        };
-        self.set_read(name, key.read_text(text), origin, problems);
-    }
-
-    /// Sets a key to the result of reading a value for it.
-    fn set_read(&mut self, name: &str, read: Result<Value, String>, origin: Origin, problems: &mut Problems) {
-        match read {
-            Ok(value) => self.set(name, value, origin, problems),
-            Err(why) => problems.0.push(format!("{origin}: `{name}` {why}")),
-        }
-    }
-
-    /// Sets a key if it accepts the value.
-    fn set(&mut self, name: &str, value: Value, origin: Origin, problems: &mut Problems) {
-        let Some((index, key)) = self.find(name) else {
-            problems.unknown(self.keys, &origin, name);
-            return;
-        };
-        let refusal = match (key.kind, &value) {
-            (Kind::Text(_, check), Value::Text(text)) => check(text).err().map(|why| match name {
-                // Nobody can tell where the password is in a mistyped list of URLs.
-                "postgres.read_urls" | "outbound.proxy" => format!("`{name}` is not valid: {why}"),
-                "url" => format!("`{name}` cannot be `{}`: {why}", redact_url(text)),
-                _ => format!("`{name}` cannot be `{}`: {why}", without_password(text)),
-            }),
-            (Kind::Choice(choices), Value::Text(text)) if choices.contains(&text.as_str()) => None,
-            (Kind::Choice(choices), Value::Text(text)) => {
-                let near = nearest(text, choices.iter().map(|&choice| choice.to_owned()));
-                Some(format!(
-                    "`{name}` takes {}, not `{text}`{}",
-                    key.kind.describe(),
-                    did_you_mean(near)
-                ))
-            }
-            (Kind::Integer(min, max), Value::Integer(number)) if (min..=max).contains(number) => None,
-            (Kind::Bool, Value::Bool(_)) => None,
-            (_, value) => Some(format!("`{name}` takes {}, not {value}", key.describe())),
-        };
-        match refusal {
-            Some(refusal) => problems.0.push(format!("{origin}: {refusal}")),
-            None => self.settings[index] = Setting { value, origin },
-        }
     }
 }
 
@@ -447,16 +311,25 @@ impl Problems {
     }
 }
 
-impl Setting {
-    fn from_default(default: Default) -> Self {
-        let value = match default {
-            Default::Text(text) => Value::Text(text.to_owned()),
-            Default::Integer(number) => Value::Integer(number),
-            Default::Bool(value) => Value::Bool(value),
-        };
+impl Origin {
+    /// Returns `true` if the user sets the value.
+    pub(crate) fn is_chosen(&self) -> bool {
+        *self != Self::Default
+    }
+}
+
+impl Origins {
+    fn of(values: &Values) -> Self {
+        let of = |name| values.setting(name).origin.clone();
         Self {
-            value,
-            origin: Origin::Default,
+            store: of("store"),
+            listen: of("listen"),
+            relay_url: of("relay.url"),
+            proxy_trusted: of("proxy.trusted"),
+            proxy_header: of("proxy.header"),
+            search_folder: of("search.folder"),
+            sqlite_wal_bytes: of("sqlite.wal_bytes"),
+            log_level: of("log.level"),
         }
     }
 }

@@ -35,7 +35,7 @@ impl Context {
                 "warning: a filter matches nothing if it names a tag that is neither one letter nor in `events.indexed_tags`"
             );
         }
-        if !self.config.bool("search.enabled") && filters.iter().any(searches) {
+        if !self.config.search.enabled && filters.iter().any(searches) {
             eprintln!("warning: a filter with `search` matches nothing because `search.enabled` is false");
         }
         Ok(filters)

@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use esker_coord::Location;
 
 use crate::{
-    config::{Config, Sources},
+    config::{Config, Sources, sections::Host},
     exit::Usage,
     store,
 };
@@ -13,20 +13,24 @@ use crate::{
 /// Loads their configurations.
 pub(crate) fn load(first: &Config) -> Result<Vec<(Config, Sources)>, Usage> {
     let mut stores = vec![store::configured(first)?];
-    let mut load = |table: &Config| {
-        let path = table.text("config");
+    let mut load = |host: &Host| {
+        let path = &host.config;
         let sources = Sources {
             file: Some(PathBuf::from(path)),
             without_variables: true,
             ..Sources::default()
         };
         let config = Config::load(&sources)?;
-        if let Some(name) = ["store", "relay.url"].iter().find(|name| !config.is_chosen(name)) {
+        let required = [
+            ("store", &config.origins.store),
+            ("relay.url", &config.origins.relay_url),
+        ];
+        if let Some((name, _)) = required.iter().find(|(_, origin)| !origin.is_chosen()) {
             return Err(Usage(format!(
                 "{path}: `{name}` must be set when a process serves several relays"
             )));
         }
-        if config.tables("host").next().is_some() {
+        if !config.hosts.is_empty() {
             return Err(Usage(format!(
                 "{path}: `[[host]]` is only allowed in the main configuration file"
             )));
@@ -40,5 +44,5 @@ pub(crate) fn load(first: &Config) -> Result<Vec<(Config, Sources)>, Usage> {
         stores.push(store);
         Ok((config, sources))
     };
-    first.tables("host").map(&mut load).collect()
+    first.hosts.iter().map(&mut load).collect()
 }

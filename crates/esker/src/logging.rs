@@ -4,12 +4,15 @@ use std::io::{self, IsTerminal as _};
 
 use tracing_subscriber::{filter::Targets, fmt, layer::SubscriberExt as _, util::SubscriberInitExt as _};
 
-use crate::{config::Config, secrets::Stderr};
+use crate::{
+    config::{Config, sections::LogFormat},
+    secrets::Stderr,
+};
 
 /// Starts logging. Commands other than `serve` log warnings only, unless the user sets a level.
 pub(crate) fn start(config: &Config, serving: bool) {
-    let level = if serving || config.is_chosen("log.level") {
-        config.text("log.level")
+    let level = if serving || config.origins.log_level.is_chosen() {
+        &config.log.level
     } else {
         "warn"
     };
@@ -18,8 +21,8 @@ pub(crate) fn start(config: &Config, serving: bool) {
         .with_writer(|| Stderr)
         .with_ansi(io::stderr().is_terminal());
     let logs = tracing_subscriber::registry().with(levels);
-    match config.text("log.format") {
-        "json" => logs.with(lines.json()).init(),
-        _ => logs.with(lines).init(),
+    match config.log.format {
+        LogFormat::Json => logs.with(lines.json()).init(),
+        LogFormat::Text => logs.with(lines).init(),
     }
 }

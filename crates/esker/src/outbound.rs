@@ -18,25 +18,22 @@ const VARIABLES: [&str; 6] = [
 
 /// The connector for connections to other servers.
 pub(crate) fn connector(config: &Config) -> Connector {
-    let exceptions: Vec<_> = config.entries("outbound.no_proxy").collect();
-    match config.text("outbound.proxy") {
-        "" | "none" => Connector::default(),
-        url => {
-            Connector::with_proxy(url, &exceptions.join(",")).expect("the check of the key has accepted it")
-        }
+    let exceptions = config.outbound.no_proxy.join(",");
+    match config.outbound.proxy.as_deref() {
+        None | Some("none") => Connector::default(),
+        Some(url) => Connector::with_proxy(url, &exceptions).expect("the check of the key has accepted it"),
     }
 }
 
 /// The connector for a relay's mirrors and web hooks. A `[[host]]` without a proxy of its own takes that of
 /// the process's first relay, so that it does not reveal the machine's address.
 pub(crate) fn of_relay(config: &Config, first: &Config) -> Connector {
-    let chosen = if config.text("outbound.proxy").is_empty() {
+    let chosen = if config.outbound.proxy.is_none() {
         first
     } else {
         config
     };
-    let mut tables = config.tables("mirror").chain(config.tables("hook"));
-    if tables.any(|table| !table.text("url").is_empty()) {
+    if !config.mirrors.is_empty() || config.hooks.iter().any(|hook| hook.url.is_some()) {
         warn_of_unused_variable(chosen);
     }
     connector(chosen)
@@ -45,7 +42,7 @@ pub(crate) fn of_relay(config: &Config, first: &Config) -> Connector {
 /// Warns a user who may believe that connections go through a proxy.
 pub(crate) fn warn_of_unused_variable(config: &Config) {
     let is_set = |name: &&str| env::var_os(name).is_some_and(|value| !value.is_empty());
-    if config.text("outbound.proxy").is_empty()
+    if config.outbound.proxy.is_none()
         && let Some(name) = VARIABLES.into_iter().find(is_set)
     {
         tracing::warn!(

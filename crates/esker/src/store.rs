@@ -79,9 +79,9 @@ pub(crate) async fn open(config: &Config, purpose: Purpose, access: Access) -> a
 
 /// The location of the configured store.
 pub(crate) fn configured(config: &Config) -> Result<Location, Usage> {
-    let mut location = location::parse(config.text("store")).map_err(Usage)?;
+    let mut location = location::parse(&config.store).map_err(Usage)?;
     if let Location::Sqlite { path, .. } = &mut location {
-        *path = config.locate("store", path.clone());
+        *path = config.locate(&config.origins.store, path.clone());
     }
     Ok(location)
 }
@@ -97,7 +97,7 @@ pub(crate) fn file(config: &Config) -> Option<PathBuf> {
 /// Another store, to which a relative `store` leads from the configuration's own folder (RELAY-81).
 pub(crate) fn another(config: &Config) -> Option<PathBuf> {
     let file = file(config)?;
-    let other = config.home_of("store")?.join(&file);
+    let other = config.home_of(&config.origins.store)?.join(&file);
     (other.exists() && !is_same(&file, &other)).then_some(other)
 }
 
@@ -124,10 +124,10 @@ pub(crate) fn search_folder(config: &Config, location: &Location) -> Option<Path
         Location::Postgres(url) => esker_events::search_folder(internal::postgres_name(url)),
         Location::Sqlite { path, .. } => esker_events::search_folder(path),
     };
-    let chosen = config.some_text("search.folder").map(PathBuf::from);
+    let chosen = config.search.folder.as_ref().map(PathBuf::from);
     Some(match (chosen, location) {
         (None, Location::Sqlite { .. }) => usual,
-        (chosen, _) => config.locate("search.folder", chosen.unwrap_or(usual)),
+        (chosen, _) => config.locate(&config.origins.search_folder, chosen.unwrap_or(usual)),
     })
 }
 
@@ -160,7 +160,7 @@ pub(crate) async fn open_at(
             internal::build_indexes(Arc::clone(events));
         }
     }
-    if let Some(events) = store.events.take_if(|_| config.bool("search.enabled")) {
+    if let Some(events) = store.events.take_if(|_| config.search.enabled) {
         let budget = options::events(config, purpose).query_budget;
         let folder = search_folder(config, location);
         service::step("verifying the search index");
@@ -202,7 +202,7 @@ async fn open_engine(
                 open_file(config, (path, options), purpose, false)
             };
             let store = opened.with_context(|| format!("cannot open the store at {}", path.display()))?;
-            let preloaded = config.integer("sqlite.preload_mib") << 20;
+            let preloaded = config.sqlite.preload_mib << 20;
             if exists && purpose == Purpose::Serving && preloaded > 0 {
                 system::preload(path, preloaded)?;
             }
@@ -227,7 +227,7 @@ async fn open_postgres(
         Purpose::Coordination => (None, Some(esker_coord::open_existing(url).await?)),
         Purpose::Events => (Some(internal::open_postgres(url, options, creates).await?), None),
         Purpose::Serving | Purpose::Administration => {
-            let replicas = config.entries("postgres.read_urls");
+            let replicas = config.postgres.read_urls.iter().map(String::as_str);
             let replicas: Vec<_> = replicas.filter(|_| purpose == Purpose::Serving).collect();
             let (events, coordination) =
                 internal::open_postgres_with_coordination(url, &replicas, options, creates).await?;
@@ -269,7 +269,7 @@ fn ensure_exists(config: &Config, path: &Path) -> anyhow::Result<()> {
 
 /// Says that a SQLite file does not exist, and where the store may be instead.
 pub(crate) fn missing(config: &Config, path: &Path) -> String {
-    let remedy = if config.is_chosen("store") {
+    let remedy = if config.origins.store.is_chosen() {
         ""
     } else if config.file().is_none() && package::is_installed() {
         "; specify one with --store, or use sudo for the service's store"
@@ -313,7 +313,7 @@ fn open_file(
         coordination: None,
         database: Some(database.clone()),
         sqlite: None,
-        may_lengthen_log: !config.is_chosen("sqlite.wal_bytes")
+        may_lengthen_log: !config.origins.sqlite_wal_bytes.is_chosen()
             && !of_url
                 .split('&')
                 .any(|option| option.starts_with("wal_limit_bytes=")),

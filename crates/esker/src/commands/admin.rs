@@ -33,7 +33,7 @@ pub(crate) struct Admin {
 /// Runs the command.
 pub(crate) async fn run(context: Context, Admin { url }: Admin) -> anyhow::Result<Exit> {
     let config = &context.config;
-    let chosen = url.or_else(|| config.some_text("relay.url")).map(|url| {
+    let chosen = url.or_else(|| config.relay.url.clone()).map(|url| {
         let invalid =
             format!("`{url}` is not a valid URL; pass one such as `https://relay.example.com` with --url");
         Url::parse(&url).context(invalid)
@@ -50,10 +50,10 @@ pub(crate) async fn run(context: Context, Admin { url }: Admin) -> anyhow::Resul
     };
     store.close().await;
     // The pages are at the root, also if clients connect at another path.
-    let pages = match (chosen, running.or_else(|| config.text("listen").parse().ok())) {
+    let pages = match (chosen, running.or_else(|| config.listen.parse().ok())) {
         (Some(url), _) => url.pages().to_string(),
         (None, Some(listen)) => format!("http://{}", reachable(listen)),
-        (None, None) => format!("http://{}", config.text("listen")),
+        (None, None) => format!("http://{}", config.listen),
     };
     if running.is_none() {
         eprintln!("warning: no relay is running on this store; the link works for ten minutes, once one is");

@@ -37,7 +37,8 @@ impl Program for Context {
     }
 
     fn chosen_store(&self) -> Option<&str> {
-        self.config.is_chosen("store").then(|| self.config.text("store"))
+        let config = &self.config;
+        config.origins.store.is_chosen().then_some(&config.store)
     }
 
     fn config_file(&self) -> Option<&Path> {

@@ -97,12 +97,12 @@ async fn work(
     let mut report = |report| findings.note(report);
     store.check(check, &mut report).await?;
     let folder = store::search_folder(&context.config, &store::configured(&context.config)?);
-    if context.config.bool("search.enabled")
+    if context.config.search.enabled
         && let Some(folder) = folder
     {
         esker_events::internal::check_search(store, &folder, check.repair, &mut report).await?;
     }
-    if context.config.bool("members.enabled") || administration::has_rooms(&context.config, store).await? {
+    if context.config.members.enabled || administration::has_rooms(&context.config, store).await? {
         let (store, relay) = administration::open(&context.config).await?;
         let problems = relay.check_lists(check.repair).await;
         store.close().await;

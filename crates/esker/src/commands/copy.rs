@@ -100,7 +100,7 @@ async fn copy(
     if !args.follow {
         open.begin_bulk_load();
     }
-    let sweep_period = Duration::from_secs(context.config.integer("limits.expiry_sweep_secs"));
+    let sweep_period = Duration::from_secs(context.config.limits.expiry_sweep_secs);
     let mut sweep_at = Instant::now() + sweep_period;
     loop {
         // No relay serves the destination yet, so nothing else erases what has vanished or expired.

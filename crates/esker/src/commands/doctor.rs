@@ -63,9 +63,9 @@ pub(crate) async fn run(context: Context) -> anyhow::Result<Exit> {
 }
 
 async fn examine(config: &Config) -> anyhow::Result<Vec<Finding>> {
-    let (listen, store) = (config.listen()?, store::configured(config)?);
+    let (listen, store) = (config.listen_address()?, store::configured(config)?);
 
-    let url = config.some_text("relay.url");
+    let url = config.relay.url.as_ref();
     // The relay ignores a query and a fragment.
     let url = url.map(|url| PublicUrl::parse(url.split(['?', '#']).next().unwrap_or_default()));
 
@@ -99,12 +99,15 @@ async fn examine(config: &Config) -> anyhow::Result<Vec<Finding>> {
     for (other, _) in hosts::load(config)? {
         let shared = format!(
             "doctor --set listen={} --set proxy.header={}",
-            package::quoted(config.text("listen")),
-            package::quoted(config.text("proxy.header"))
+            package::quoted(&config.listen),
+            package::quoted(&config.proxy.header)
         );
         findings.push(
             Check("other relay")
-                .skipped(format!("{} has its own configuration", other.text("relay.url")))
+                .skipped(format!(
+                    "{} has its own configuration",
+                    other.relay.url.as_deref().unwrap_or_default()
+                ))
                 .remedy(format!("run `{}`", package::command(other.file(), &shared))),
         );
     }

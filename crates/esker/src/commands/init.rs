@@ -83,10 +83,13 @@ pub(crate) fn run(args: &Init, mut sources: Sources, in_json: bool) -> anyhow::R
     };
     let before = load(args, exists.then_some(&*path), sources)?;
     let recipe = recipe(args, &before)?;
-    let local = recipe.url.local_address().filter(|_| !before.is_chosen("listen"));
-    let listen = local.map_or_else(|| before.listen(), Ok)?;
-    let store = folder.and_then(|folder| location::anchored(before.text("store"), &folder));
-    let text = recipe.to_toml(&before, store.as_deref().unwrap_or(before.text("store")), listen);
+    let local = recipe
+        .url
+        .local_address()
+        .filter(|_| !before.origins.listen.is_chosen());
+    let listen = local.map_or_else(|| before.listen_address(), Ok)?;
+    let store = folder.and_then(|folder| location::anchored(&before.store, &folder));
+    let text = recipe.to_toml(&before, store.as_deref().unwrap_or(&before.store), listen);
     if has_secret_key(&text) {
         return Err(Usage("an argument contains a secret key, which you should never share".into()).into());
     }
@@ -100,12 +103,12 @@ pub(crate) fn run(args: &Init, mut sources: Sources, in_json: bool) -> anyhow::R
         file::create(&path, &text)?;
         None
     };
-    if !exists && without_password(before.text("store")) != before.text("store") {
+    if !exists && without_password(&before.store) != before.store {
         eprintln!(
             "warning: all users can read the file, and `store` has a password; pass it in PGPASSWORD instead"
         );
     }
-    let proxy = Proxy::new(&recipe.url, listen, before.text("proxy.header"));
+    let proxy = Proxy::new(&recipe.url, listen, &before.proxy.header);
     if in_json {
         output::line(json!({
             "file": path.to_string_lossy(),
@@ -175,8 +178,11 @@ fn recipe(args: &Init, before: &Config) -> anyhow::Result<Recipe> {
     let is_asked = url.is_none() || operator.is_none();
     Ok(Recipe {
         purpose,
-        url: url.map_or_else(|| questions::url(before.text("relay.url")), Ok)?,
-        operator: operator.map_or_else(|| questions::operator(before.text("relay.pubkey")), Ok)?,
+        url: url.map_or_else(
+            || questions::url(before.relay.url.as_deref().unwrap_or_default()),
+            Ok,
+        )?,
+        operator: operator.map_or_else(|| questions::operator(&before.relay.pubkey.text), Ok)?,
         members: match purpose {
             Purpose::Family if is_asked && members.is_empty() => questions::members()?,
             _ => members,

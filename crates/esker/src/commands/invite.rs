@@ -69,7 +69,7 @@ pub(super) fn seconds(text: &str) -> Result<i64, &'static str> {
 /// Runs the command.
 pub(crate) async fn run(context: Context, args: InviteArgs) -> anyhow::Result<Exit> {
     let now = Clock::system().now();
-    let url = Url::parse(context.config.text("relay.url"));
+    let url = Url::parse(context.config.relay.url.as_deref().unwrap_or_default());
     match args.command {
         Command::Create {
             uses,

@@ -45,25 +45,26 @@ pub(crate) async fn run(context: Context, Prune { dry_run }: Prune) -> anyhow::R
         return Ok(Exit::Done);
     }
     let verb = if dry_run { "would be removed" } else { "removed" };
-    let rules = config.tables("retention");
+    let rules = config.retention.iter();
     for (rule, events) in rules.zip(&removed) {
-        let days = match rule.integer("days") {
-            0 => "kept forever".to_owned(),
-            days => format!("older than {days} days"),
+        let days = match rule.days {
+            None => "kept forever".to_owned(),
+            Some(days) => format!("older than {days} days"),
         };
-        let kinds = rule
-            .some_text("kinds")
+        let kinds = Some(&rule.kinds.text)
+            .filter(|kinds| !kinds.is_empty())
             .map_or("all kinds".to_owned(), |kinds| format!("kinds {kinds}"));
         let group = rule
-            .some_text("group")
+            .group
+            .as_ref()
             .map(|group| format!(" from group {group}"))
             .unwrap_or_default();
         output::line(format_args!("{events} events {verb}: {kinds}{group}, {days}"))?;
     }
-    if removed.is_empty() && config.integer("events.kept_bytes") == 0 {
+    if removed.is_empty() && config.events.kept_bytes.is_none() {
         output::line("the configuration keeps everything: it has no [[retention]] and no events.kept_bytes")?;
     }
-    if config.integer("events.kept_bytes") > 0 {
+    if config.events.kept_bytes.is_some() {
         output::line(format_args!(
             "{by_size} events {verb} because of events.kept_bytes"
         ))?;

@@ -61,7 +61,7 @@ pub(crate) async fn run(context: Context, args: RoomArgs) -> anyhow::Result<Exit
         Command::List => administration::run(&context, Access::Change, list).await,
         Command::MoveIn(args) => {
             super::sync::check_url(&args.url)?;
-            if !context.config.bool("rooms.enabled") {
+            if !context.config.rooms.enabled {
                 return Err(Usage("this relay hosts no rooms; set `rooms.enabled = true`".into()).into());
             }
             move_in(&context, &args).await

@@ -73,7 +73,7 @@ pub(crate) async fn run(context: Context) -> anyhow::Result<Exit> {
     let (config, mut interrupt) = (&context.config, context.interrupt.clone());
     let start = Start::begin(interrupt.clone())?;
     system::raise_file_limit();
-    let listen = config.listen()?;
+    let listen = config.listen_address()?;
     let others = hosts::load(config)?;
     // A key file that cannot be read must leave no store behind.
     let first = workers(config)?;
@@ -90,7 +90,7 @@ pub(crate) async fn run(context: Context) -> anyhow::Result<Exit> {
     };
     let first = relay(first, config, limits(config), config, &store).listener(port.listener);
     let mut server = first.build(Arc::clone(store.events()))?;
-    tracing::info!(store = without_password(config.text("store")), listen = %server.local_addr(), "serving");
+    tracing::info!(store = without_password(&config.store), listen = %server.local_addr(), "serving");
     reload::on_hangup(config.clone(), context.sources.clone(), server.reloader())?;
     let mut stores = vec![store];
     for ((other, sources), builder) in others.into_iter().zip(builders) {
@@ -98,11 +98,11 @@ pub(crate) async fn run(context: Context) -> anyhow::Result<Exit> {
         let Some(store) = context.unless_interrupted(store::when_available(open)).await? else {
             return Ok(Exit::Done);
         };
-        let relay = relay(builder, &other, other.section("limits"), config, &store);
+        let relay = relay(builder, &other, other.limits.clone(), config, &store);
         let reloader = relay.add_to(&mut server, Arc::clone(store.events()))?;
         tracing::info!(
-            store = without_password(other.text("store")),
-            url = other.text("relay.url"),
+            store = without_password(&other.store),
+            url = other.relay.url.as_deref().unwrap_or_default(),
             "serving"
         );
         reload::on_hangup(other, sources, reloader)?;
@@ -142,9 +142,9 @@ fn relay(builder: Builder, config: &Config, limits: Limits, first: &Config, stor
     service::step("starting the relay");
     let fixed = esker_relay::Config {
         limits,
-        private_kinds: config.kinds("events.private_kinds"),
+        private_kinds: config.events.private_kinds.clone(),
         policies: policies::configured(config),
-        read_plugin: policies::plugin(config, config.some_text("policy.read_plugin")),
+        read_plugin: policies::plugin(config, config.policy.read_plugin.as_deref()),
         coordination: store.coordination().ok().cloned(),
         proxies: proxies(first),
         ..esker_relay::Config::default()
@@ -155,7 +155,7 @@ fn relay(builder: Builder, config: &Config, limits: Limits, first: &Config, stor
         .config(fixed)
         .rules(|rules| *rules = configured)
         .indexes(config.indexes())
-        .private_app_data(config.bool("events.private_app_data"))
+        .private_app_data(config.events.private_app_data)
 }
 
 /// A builder with the configured hooks and mirrors.
@@ -169,13 +169,13 @@ fn workers(config: &Config) -> Result<Builder, Usage> {
 }
 
 fn proxies(config: &Config) -> Proxies {
-    Proxies::new(config.entries("proxy.trusted"), config.text("proxy.header"))
-        .expect("the checks of the keys have accepted them")
+    let trusted = config.proxy.trusted.value.iter().map(String::as_str);
+    Proxies::new(trusted, &config.proxy.header).expect("the checks of the keys have accepted them")
 }
 
 /// The configured limits, but no more connections than the system has files for.
 fn limits(config: &Config) -> Limits {
-    let mut limits: Limits = config.section("limits");
+    let mut limits = config.limits.clone();
     let room = u32::try_from(system::room_for_connections())
         .unwrap_or(u32::MAX)
         .max(1);

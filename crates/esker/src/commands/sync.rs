@@ -134,7 +134,7 @@ pub(crate) async fn run(context: Context, args: Sync) -> anyhow::Result<Exit> {
     let report = Report::new(context.json);
     let mut sync = Synchronisation::new(connection, events, args.direction.into())
         .connecting_with(connect)
-        .without(context.config.kinds("events.private_kinds").into_iter().collect())
+        .without(context.config.events.private_kinds.iter().copied().collect())
         .telling(|progress| report.show(&progress));
     if args.dry_run {
         sync = sync.only_compare();

@@ -1,6 +1,9 @@
 //! Values that are valid alone, but contradict each other.
 
-use super::{Config, Problems, Setting};
+use super::{
+    Config, Problems,
+    values::{Setting, Values},
+};
 use crate::{
     commands::serve::hooks,
     suggestion::{did_you_mean, nearest},
@@ -15,46 +18,45 @@ const ORDERED: [(&str, &str); 3] = [
 
 impl Config {
     pub(super) fn check_conflicts(&self, problems: &mut Problems) {
-        let mut refuse = |config: &Self, [one, other]: [&str; 2], why: &str| {
+        let mut refuse = |values: &Values, [one, other]: [&str; 2], why: &str| {
             let [one, other] = [one, other].map(|name| {
-                let Setting { value, origin } = config.setting(name);
+                let Setting { value, origin } = values.setting(name);
                 format!("`{name} = {value}` ({origin})")
             });
             problems.0.push(format!("{one} contradicts {other}: {why}"));
         };
-        let pings @ [ping, idle] = ["limits.ping_interval_ms", "limits.idle_timeout_ms"];
-        if self.integer(ping) >= self.integer(idle) {
+        let values = &self.values;
+        if self.limits.ping_interval_ms >= self.limits.idle_timeout_ms {
             refuse(
-                self,
-                pings,
+                values,
+                ["limits.ping_interval_ms", "limits.idle_timeout_ms"],
                 "quiet clients would be disconnected before they are pinged; make the timeout longer than the interval",
             );
         }
         for (lower, upper) in ORDERED {
-            if self.is_chosen(lower)
-                && self.is_chosen(upper)
-                && (1..self.integer(lower)).contains(&self.integer(upper))
+            if values.is_chosen(lower)
+                && values.is_chosen(upper)
+                && (1..values.integer(lower)).contains(&values.integer(upper))
             {
                 refuse(
-                    self,
+                    values,
                     [lower, upper],
                     "the first must not be greater than the second",
                 );
             }
         }
-        let lists @ [allowed, denied] = ["policy.allowed_kinds", "policy.denied_kinds"];
-        if is_covered(&self.kinds(allowed), self.kinds(denied)) {
-            refuse(self, lists, "every allowed kind is denied");
+        if is_covered(&self.policy.allowed_kinds, self.policy.denied_kinds.clone()) {
+            let lists = ["policy.allowed_kinds", "policy.denied_kinds"];
+            refuse(values, lists, "every allowed kind is denied");
         }
-        let lists @ [allowed, denied] = ["policy.allowed_authors", "policy.denied_authors"];
-        if is_covered(&self.authors(allowed), self.authors(denied)) {
-            refuse(self, lists, "every allowed author is denied");
+        if is_covered(&self.policy.allowed_authors, self.policy.denied_authors.clone()) {
+            let lists = ["policy.allowed_authors", "policy.denied_authors"];
+            refuse(values, lists, "every allowed author is denied");
         }
-        for mirror in self
-            .tables("mirror")
-            .filter(|mirror| !mirror.bool("auth") && mirror.some_text("key_file").is_some())
-        {
-            refuse(mirror, ["auth", "key_file"], "the key would never be used");
+        for (mirror, table) in self.mirrors.iter().zip(values.tables("mirror")) {
+            if !mirror.auth && mirror.key_file.is_some() {
+                refuse(table, ["auth", "key_file"], "the key would never be used");
+            }
         }
         self.check_groups(problems);
         self.check_hooks(problems);
@@ -63,25 +65,25 @@ impl Config {
     /// Checks that each hook has one target, and only the keys that go with it.
     fn check_hooks(&self, problems: &mut Problems) {
         let mut names = std::collections::HashSet::new();
-        for hook in self.tables("hook") {
-            let has = |name: &str| !hook.text(name).trim().is_empty();
-            let reason = if ["exec", "url", "queue"]
+        let has = |text: &Option<String>| text.as_ref().is_some_and(|text| !text.trim().is_empty());
+        for (hook, table) in self.hooks.iter().zip(self.values.tables("hook")) {
+            let reason = if [&hook.exec, &hook.url, &hook.queue]
                 .into_iter()
-                .filter(|name| has(name))
+                .filter(|target| has(target))
                 .count()
                 != 1
             {
                 "it needs exactly one of `exec`, `url` and `queue`".to_owned()
-            } else if has("key_file") && !has("exec") || has("secret") && !has("url") {
+            } else if has(&hook.key_file) && !has(&hook.exec) || has(&hook.secret) && !has(&hook.url) {
                 "`key_file` goes only with `exec`, and `secret` only with `url`".to_owned()
-            } else if !names.insert(hook.text("name")) {
+            } else if !names.insert(&hook.name) {
                 "another hook has the same name".to_owned()
             } else if let Err(esker_relay::Error::Hook { reason, .. }) = hooks::of(self, hook).check() {
                 reason
             } else {
                 continue;
             };
-            let Setting { value, origin } = hook.setting("name");
+            let Setting { value, origin } = table.setting("name");
             problems
                 .0
                 .push(format!("{origin}: the hook {value} is invalid: {reason}"));
@@ -90,11 +92,12 @@ impl Config {
 
     /// Checks that each rule for old events names a group that exists.
     fn check_groups(&self, problems: &mut Problems) {
-        let names: Vec<&str> = self.tables("group").map(|group| group.text("name")).collect();
-        for rule in self.tables("retention") {
-            let Setting { value, origin } = rule.setting("group");
-            let name = rule.text("group");
-            if !name.is_empty() && !names.contains(&name) {
+        let names: Vec<&str> = self.groups.iter().map(|group| group.name.as_str()).collect();
+        for (rule, table) in self.retention.iter().zip(self.values.tables("retention")) {
+            let Setting { value, origin } = table.setting("group");
+            if let Some(name) = rule.group.as_deref()
+                && !names.contains(&name)
+            {
                 let near = nearest(name, names.iter().map(|&name| name.to_owned()));
                 problems.0.push(format!(
                     "{origin}: there is no `[[group]]` named {value}{}",

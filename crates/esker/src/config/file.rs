@@ -8,12 +8,12 @@ use toml::{
 };
 
 use super::{
-    Config, Origin, Problems, Value,
+    Origin, Problems, Value, Values,
     keys::{Key, Kind, TABLES, Table},
 };
 
-/// Reads the text of a file into the configuration.
-pub(super) fn read(text: &str, path: &Path, config: &mut Config, problems: &mut Problems) {
+/// Reads the text of a file into the values.
+pub(super) fn read(text: &str, path: &Path, values: &mut Values, problems: &mut Problems) {
     let line_of = |offset: usize| {
         text[..offset.min(text.len())]
             .bytes()
@@ -26,7 +26,7 @@ pub(super) fn read(text: &str, path: &Path, config: &mut Config, problems: &mut 
             let mut reader = Reader {
                 path,
                 line_of: &line_of,
-                config,
+                values,
                 problems,
                 tables: TABLES,
             };
@@ -44,7 +44,7 @@ pub(super) fn read(text: &str, path: &Path, config: &mut Config, problems: &mut 
 struct Reader<'a> {
     path: &'a Path,
     line_of: &'a dyn Fn(usize) -> usize,
-    config: &'a mut Config,
+    values: &'a mut Values,
     problems: &'a mut Problems,
     /// The tables that may occur several times.
     tables: &'static [Table],
@@ -68,7 +68,7 @@ impl Reader<'_> {
 
     fn entry(&mut self, name: &str, value: &Spanned<DeValue<'_>>, origin: Origin) {
         let is_section = self
-            .config
+            .values
             .keys
             .iter()
             .any(|key| key.section_and_name().0 == name);
@@ -77,7 +77,7 @@ impl Reader<'_> {
         }
         match value.get_ref() {
             DeValue::Table(table) if is_section => self.table(name, table),
-            DeValue::Table(table) if self.config.find(name).is_none() && !table.is_empty() => {
+            DeValue::Table(table) if self.values.find(name).is_none() && !table.is_empty() => {
                 // The section is mistyped. Its keys suggest the right one.
                 self.table(name, table);
             }
@@ -86,7 +86,7 @@ impl Reader<'_> {
                     "{origin}: `{name}` is a section, not a key; write `[{name}]`"
                 ));
             }
-            other => match self.config.find(name) {
+            other => match self.values.find(name) {
                 Some((_, key)) => {
                     if name.starts_with("policy.allowed_")
                         && other.as_array().is_some_and(|list| list.is_empty())
@@ -95,10 +95,10 @@ impl Reader<'_> {
                             "warning: {origin}: an empty `{name}` restricts nothing; `policy.writers = \"allowed\"` closes the relay"
                         );
                     }
-                    self.config
+                    self.values
                         .set_read(name, key.read_toml(other), origin, self.problems);
                 }
-                None => self.problems.unknown(self.config.keys, &origin, name),
+                None => self.problems.unknown(self.values.keys, &origin, name),
             },
         }
     }
@@ -120,11 +120,11 @@ impl Reader<'_> {
                 let problem = format!("{origin}: `{name}` is a repeatable table; write `[[{name}]]`");
                 return self.problems.0.push(problem);
             };
-            let mut read = Config::of(keys);
+            let mut read = Values::of(keys);
             let mut reader = Reader {
                 path: self.path,
                 line_of: self.line_of,
-                config: &mut read,
+                values: &mut read,
                 problems: self.problems,
                 tables: &[],
             };
@@ -139,7 +139,7 @@ impl Reader<'_> {
                     self.problems.0.push(problem);
                 }
             }
-            self.config.tables.push((name, read));
+            self.values.tables.push((name, read));
         }
     }
 }

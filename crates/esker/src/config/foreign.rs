@@ -14,7 +14,7 @@ use serde_json::Value as Json;
 use toml::de::{DeTable, DeValue};
 
 use self::uses::{NOSTR_RS_RELAY, Relay, STRFRY, Use};
-use super::{Config, Origin, Problems, checks, keys::Kind, spelling::to_json};
+use super::{Config, Origin, Problems, Values, checks, keys::Kind, spelling::to_json};
 
 /// The time that a client has to answer a ping, as between Esker's own defaults, in milliseconds.
 const PONG_MS: u64 = 70_000;
@@ -81,7 +81,7 @@ pub(crate) struct Translation {
 struct Translator<'p> {
     path: &'p Path,
     relay: &'static Relay,
-    config: Config,
+    values: Values,
     differences: Problems,
     /// The names of the values that mean nothing to Esker.
     unneeded: Vec<String>,
@@ -120,7 +120,7 @@ pub(crate) fn translate(text: &str, path: &Path) -> Result<Translation, String> 
     let mut translator = Translator {
         path,
         relay,
-        config: Config::defaults(),
+        values: Values::defaults(),
         differences: Problems::default(),
         unneeded: Vec::new(),
     };
@@ -142,7 +142,7 @@ pub(crate) fn translate(text: &str, path: &Path) -> Result<Translation, String> 
         translator.translate_relay(&entries);
     }
     let Translator {
-        config,
+        values,
         differences: Problems(mut differences),
         unneeded,
         ..
@@ -154,7 +154,10 @@ pub(crate) fn translate(text: &str, path: &Path) -> Result<Translation, String> 
             unneeded.join(", ")
         ));
     }
-    Ok(Translation { config, differences })
+    Ok(Translation {
+        config: Config::new(values),
+        differences,
+    })
 }
 
 impl Translator<'_> {
@@ -196,17 +199,17 @@ impl Translator<'_> {
             self.translate_contact(contact);
         }
         let (allowed, denied) = (
-            self.config.kinds("policy.allowed_kinds"),
-            self.config.kinds("policy.denied_kinds"),
+            self.values.kinds("policy.allowed_kinds"),
+            self.values.kinds("policy.denied_kinds"),
         );
         if super::conflicts::is_covered(&allowed, denied) {
-            let origin = self.config.setting("policy.denied_kinds").origin.clone();
+            let origin = self.values.setting("policy.denied_kinds").origin.clone();
             for (key, value) in [("policy.allowed_kinds", ""), ("policy.denied_kinds", "0-65535")] {
-                self.config
+                self.values
                     .set_text(key, value, origin.clone(), &mut self.differences);
             }
         }
-        if self.config.is_chosen("policy.allowed_authors") || self.config.is_chosen("policy.writers") {
+        if self.values.is_chosen("policy.allowed_authors") || self.values.is_chosen("policy.writers") {
             self.differences.0.push(format!(
                 "{}: strangers may send gift wraps to allowed authors; to refuse them, add 1059 and 21059 \
                  to `policy.denied_kinds`",
@@ -214,11 +217,11 @@ impl Translator<'_> {
             ));
         }
         let (event, message) = ("limits.event_bytes", "limits.message_bytes");
-        if self.config.is_chosen(message) && self.config.integer(event) > self.config.integer(message) {
-            let origin = self.config.setting(message).origin.clone();
-            self.config.set_text(
+        if self.values.is_chosen(message) && self.values.integer(event) > self.values.integer(message) {
+            let origin = self.values.setting(message).origin.clone();
+            self.values.set_text(
                 event,
-                &self.config.integer(message).to_string(),
+                &self.values.integer(message).to_string(),
                 origin,
                 &mut self.differences,
             );
@@ -238,7 +241,7 @@ impl Translator<'_> {
                 }
             }
             // An empty list of allowed kinds has denied them all.
-            Some(Use::List(key)) if self.config.text(key) != "0-65535" => drop(self.set_list(entry, key)),
+            Some(Use::List(key)) if self.values.text(key) != "0-65535" => drop(self.set_list(entry, key)),
             None if entry.may_restrict() => {
                 self.set(entry, "policy.writers", "allowed");
                 self.set(entry, "policy.readers", "allowed");
@@ -293,7 +296,7 @@ impl Translator<'_> {
 
     /// The other relay may guard fewer private messages than Esker does by default.
     fn list_public_messages(&mut self, entry: &Entry) {
-        let guarded = self.config.kinds(PRIVATE);
+        let guarded = self.values.kinds(PRIVATE);
         for kind in [kind::DIRECT_MESSAGE, kind::GIFT_WRAP] {
             if !guarded.contains(&kind) {
                 let how = format!("lets any reader fetch messages of kind {kind}; add it to `{PRIVATE}`");
@@ -304,8 +307,8 @@ impl Translator<'_> {
 
     /// The other relays only publish this key. In Esker it is an operator, and may write.
     fn translate_contact(&mut self, entry: &Entry) {
-        let allowed = self.config.authors("policy.allowed_authors");
-        let is_closed = !allowed.is_empty() || self.config.is_chosen("policy.writers");
+        let allowed = self.values.authors("policy.allowed_authors");
+        let is_closed = !allowed.is_empty() || self.values.is_chosen("policy.writers");
         if is_closed
             && checks::parse_authors(&entry.text())
                 .is_ok_and(|keys| !keys.iter().all(|key| allowed.contains(key)))
@@ -355,7 +358,7 @@ impl Translator<'_> {
                     ..
                 },
             )),
-        ) = (entry.text().parse::<i64>(), self.config.find(key))
+        ) = (entry.text().parse::<i64>(), self.values.find(key))
         else {
             return self.differ(entry, "is not a whole number, and is left out");
         };
@@ -368,10 +371,10 @@ impl Translator<'_> {
         if key == "limits.ping_interval_ms" {
             limit = limit.min(most - PONG_MS.cast_signed());
             let idle = limit.cast_unsigned() + PONG_MS;
-            if idle > self.config.integer("limits.idle_timeout_ms") {
+            if idle > self.values.integer("limits.idle_timeout_ms") {
                 self.set(entry, "limits.idle_timeout_ms", &idle.to_string());
             }
-        } else if self.config.is_chosen(key) && self.config.integer(key) <= limit.cast_unsigned() {
+        } else if self.values.is_chosen(key) && self.values.integer(key) <= limit.cast_unsigned() {
             // Two values lead to this key, and the stricter one counts.
             return;
         }
@@ -380,7 +383,7 @@ impl Translator<'_> {
 
     fn set(&mut self, entry: &Entry, key: &str, value: &str) {
         let origin = self.origin(entry);
-        self.config.set_text(key, value, origin, &mut self.differences);
+        self.values.set_text(key, value, origin, &mut self.differences);
     }
 
     fn differ(&mut self, entry: &Entry, how: &str) {

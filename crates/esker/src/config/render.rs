@@ -5,29 +5,30 @@ use std::fmt::Write as _;
 use serde_json::json;
 
 use super::{
-    Config, Origin, Setting,
+    Config,
     keys::{KEYS, Key, TABLES, Table},
+    values::{Setting, Values},
 };
 
 impl Config {
     /// The configuration as TOML, with the origin of each value in a comment. It is a valid configuration file.
     pub(crate) fn to_toml(&self) -> String {
-        self.toml_of(|_| true)
+        self.values.toml_of(|_| true)
     }
 
     /// The same for the values that are no defaults.
     pub(crate) fn chosen_to_toml(&self) -> String {
-        self.toml_of(is_chosen)
+        self.values.toml_of(is_chosen)
     }
 
     /// The configuration as a JSON object, with the value and origin of each key.
     pub(crate) fn to_json(&self) -> serde_json::Value {
-        self.json_of(|_| true)
+        self.values.json_of(|_| true)
     }
 
     /// The same for the values that are no defaults.
     pub(crate) fn chosen_to_json(&self) -> serde_json::Value {
-        self.json_of(is_chosen)
+        self.values.json_of(is_chosen)
     }
 
     /// Each key with its value in TOML, and its origin unless it has its default. A table has only the keys that are set, with
@@ -41,11 +42,12 @@ impl Config {
             )
         };
         let mut rows: Vec<_> = self
+            .values
             .by_key(|_| true)
             .map(|(key, setting)| row(key.name.to_owned(), setting))
             .collect();
         for Table { name, .. } in TABLES {
-            for (table, number) in self.tables(name).zip(1..) {
+            for (table, number) in self.values.tables(name).zip(1..) {
                 rows.extend(
                     table
                         .by_key(is_chosen)
@@ -55,7 +57,9 @@ impl Config {
         }
         rows
     }
+}
 
+impl Values {
     fn toml_of(&self, shows: fn(&Setting) -> bool) -> String {
         let mut text = toml(self.by_key(shows));
         for (name, table) in &self.tables {
@@ -84,7 +88,7 @@ impl Config {
 }
 
 fn is_chosen(setting: &Setting) -> bool {
-    setting.origin != Origin::Default
+    setting.origin.is_chosen()
 }
 
 fn toml<'c>(settings: impl Iterator<Item = (&'static Key, &'c Setting)>) -> String {

@@ -1,17 +1,32 @@
 //! Tests of the errors, and of the order of precedence.
 
-use std::{ffi::OsString, path::Path};
+use std::{collections::BTreeSet, ffi::OsString, path::Path};
 
-use super::{Config, Origin, Problems, Value, file, keys};
+use super::{Config, Origin, Problems, Value, Values, file, keys, sections::Audience};
 
-fn defaults() -> Config {
-    Config::defaults()
+fn defaults() -> Values {
+    Values::defaults()
+}
+
+/// The defaults, with one of each repeated table.
+fn defaults_with_tables() -> Values {
+    let mut values = defaults();
+    for table in keys::TABLES {
+        values.tables.push((table.name, Values::of(table.keys)));
+    }
+    values
+}
+
+fn read_values(text: &str) -> (Values, Vec<String>) {
+    let mut values = defaults();
+    let mut problems = Problems::default();
+    file::read(text, Path::new("esker.toml"), &mut values, &mut problems);
+    (values, problems.0)
 }
 
 fn read(text: &str) -> (Config, Vec<String>) {
-    let (mut config, mut problems) = (defaults(), Problems::default());
-    file::read(text, Path::new("esker.toml"), &mut config, &mut problems);
-    (config, problems.0)
+    let (values, problems) = read_values(text);
+    (Config::new(values), problems)
 }
 
 fn problem(text: &str) -> String {
@@ -22,11 +37,8 @@ fn problem(text: &str) -> String {
 
 #[test]
 fn the_table_has_all_limits_and_information_of_the_relay() {
-    let config = defaults();
-    assert_eq!(
-        config.section::<esker_relay::Limits>("limits"),
-        esker_relay::Limits::default()
-    );
+    let config = Config::new(defaults());
+    assert_eq!(config.limits, esker_relay::Limits::default());
     let info = config.info();
     assert_eq!(info, esker_relay::Info::default());
     let names = |value: serde_json::Value, section: &str| -> Vec<String> {
@@ -51,22 +63,59 @@ fn the_table_has_all_limits_and_information_of_the_relay() {
 }
 
 #[test]
-fn every_limit_accepts_the_ends_of_its_range() {
-    for (key, bounds) in keys::KEYS.iter().filter_map(|key| match key.kind {
-        keys::Kind::Integer(min, max) => Some((key, [min, max])),
-        _ => None,
-    }) {
-        for bound in bounds {
-            let mut config = defaults();
-            config.set(
-                key.name,
-                Value::Integer(bound),
-                Origin::Default,
-                &mut Problems::default(),
-            );
-            let _: esker_relay::Limits = config.section("limits");
+fn every_key_has_a_field_and_every_field_a_key() {
+    let fields = defaults_with_tables().to_fields();
+    let sections = keys::KEYS.iter().filter_map(|key| key.name.split_once('.'));
+    let mut places = BTreeSet::from([String::new()]);
+    places.extend(sections.map(|(section, _)| format!("/{section}")));
+    places.extend(keys::TABLES.iter().map(|table| format!("/{}/0", table.name)));
+    for place in places {
+        // Serde fills in a missing `Option`, but its error for an unknown field lists all that the struct has.
+        let mut with_unknown = fields.clone();
+        with_unknown.pointer_mut(&place).unwrap()["unknown"] = true.into();
+        let error = serde_json::from_value::<Config>(with_unknown)
+            .unwrap_err()
+            .to_string();
+        let (_, expected) = error.split_once("unknown field `unknown`").expect(&error);
+        let of_struct: BTreeSet<_> = expected.split('`').skip(1).step_by(2).collect();
+        let object = fields.pointer(&place).unwrap().as_object().unwrap();
+        let of_keys: BTreeSet<_> = object.keys().map(String::as_str).collect();
+        assert_eq!(of_struct, of_keys, "{place}");
+    }
+}
+
+#[test]
+fn every_field_takes_all_choices_and_the_ends_of_its_range() {
+    let samples = |key: &keys::Key| match key.kind {
+        keys::Kind::Integer(min, max) => vec![Value::Integer(min), Value::Integer(max)],
+        keys::Kind::Choice(words) => words.iter().map(|&word| Value::Text(word.into())).collect(),
+        keys::Kind::Text(..) | keys::Kind::Bool => Vec::new(),
+    };
+    for (index, key) in keys::KEYS.iter().enumerate() {
+        for value in samples(key) {
+            let mut values = defaults();
+            values.settings[index].value = value;
+            Config::new(values);
         }
     }
+    for (number, table) in keys::TABLES.iter().enumerate() {
+        for (index, key) in table.keys.iter().enumerate() {
+            for value in samples(key) {
+                let mut values = defaults_with_tables();
+                values.tables[number].1.settings[index].value = value;
+                Config::new(values);
+            }
+        }
+    }
+}
+
+#[test]
+fn a_value_that_commands_repeat_keeps_its_spelling() {
+    let (config, _) = read("proxy.trusted = '::1  10.0.0.0/8'\n[[retention]]\nkinds = '5-7'");
+    assert_eq!(config.proxy.trusted.value, ["::1", "10.0.0.0/8"]);
+    assert_eq!(config.proxy.trusted.text, "::1  10.0.0.0/8");
+    assert_eq!(config.retention[0].kinds.value, [5, 6, 7]);
+    assert_eq!(config.retention[0].kinds.text, "5-7");
 }
 
 #[test]
@@ -171,37 +220,38 @@ fn all_errors_are_reported_together_in_the_order_of_the_file() {
 fn dotted_keys_and_number_formats_are_accepted() {
     let (config, problems) = read("relay.name = 'Home'\nevents = { query_secs = 0x1_0 }\n");
     assert_eq!(problems, Vec::<String>::new());
-    assert_eq!(config.text("relay.name"), "Home");
-    assert_eq!(config.integer("events.query_secs"), 16);
+    assert_eq!(config.relay.name, "Home");
+    assert_eq!(config.events.query_secs, 16);
 }
 
 #[test]
 fn variables_override_the_file_and_flags_override_both() {
-    let (mut config, mut problems) =
-        read("listen = '127.0.0.1:1'\nstore = 'file.db'\n[relay]\nname = 'File'");
+    let (mut values, mut problems) =
+        read_values("listen = '127.0.0.1:1'\nstore = 'file.db'\n[relay]\nname = 'File'");
     let variables = [
         ("ESKER_LISTEN", "127.0.0.1:2"),
         ("ESKER_RELAY_NAME", "Variable"),
         ("HOME", "/"),
     ];
     let mut all = Problems::default();
-    config.read_variables(
+    values.read_variables(
         variables
             .map(|(name, value)| (name.to_owned(), OsString::from(value)))
             .into_iter(),
         &mut all,
     );
-    config.set_text(
+    values.set_text(
         "relay.name",
         "Flag",
         Origin::Flag("--set relay.name".into()),
         &mut all,
     );
     problems.append(&mut all.0);
+    let config = Config::new(values);
     assert_eq!(problems, Vec::<String>::new());
-    assert_eq!(config.text("store"), "file.db");
-    assert_eq!(config.text("listen"), "127.0.0.1:2");
-    assert_eq!(config.text("relay.name"), "Flag");
+    assert_eq!(config.store, "file.db");
+    assert_eq!(config.listen, "127.0.0.1:2");
+    assert_eq!(config.relay.name, "Flag");
     let toml = config.to_toml();
     for origin in [
         "# esker.toml:2",
@@ -220,10 +270,10 @@ fn variables_override_the_file_and_flags_override_both() {
 #[test]
 fn the_error_for_a_variable_or_flag_names_it() {
     let mut problems = Problems::default();
-    let mut config = defaults();
+    let mut values = defaults();
     let variables = [("ESKER_EVENTS_QUERY_SECS".to_owned(), OsString::from("soon"))];
-    config.read_variables(variables.into_iter(), &mut problems);
-    config.set_text(
+    values.read_variables(variables.into_iter(), &mut problems);
+    values.set_text(
         "log.levle",
         "warn",
         Origin::Flag("--set log.levle".into()),
@@ -240,22 +290,25 @@ fn the_error_for_a_variable_or_flag_names_it() {
 
 #[test]
 fn the_printed_configuration_is_a_valid_file() {
-    let (mut config, _) = read("[relay]\nname = 'A \"quoted\" # name'\ndescription = 'two\\nlines'\n");
-    config.set(
+    let (mut values, _) = read_values("[relay]\nname = 'A \"quoted\" # name'\ndescription = 'two\\nlines'\n");
+    values.set(
         "events.query_secs",
         Value::Integer(9),
         Origin::Default,
         &mut Problems::default(),
     );
+    let config = Config::new(values);
     let (again, problems) = read(&config.to_toml());
     assert_eq!(problems, Vec::<String>::new());
     assert_eq!(
         again
+            .values
             .settings
             .iter()
             .map(|setting| &setting.value)
             .collect::<Vec<_>>(),
         config
+            .values
             .settings
             .iter()
             .map(|setting| &setting.value)
@@ -280,19 +333,17 @@ fn a_table_may_occur_several_times_with_keys_of_its_own() {
     let (config, problems) = read(text);
     assert_eq!(problems, Vec::<String>::new());
     let tables = |config: &Config| -> Vec<_> {
-        let tables = config.tables("retention");
-        let values = tables.map(|table| {
-            (
-                table.integer("days"),
-                table.kinds("kinds"),
-                table.some_text("group"),
-            )
-        });
-        values.collect()
+        let rules = config.retention.iter().cloned();
+        rules
+            .map(|rule| (rule.days, rule.kinds.value, rule.group))
+            .collect()
     };
     assert_eq!(
         tables(&config),
-        [(0, vec![0, 3], None), (30, vec![], Some("friends".to_owned()))]
+        [
+            (None, vec![0, 3], None),
+            (Some(30), vec![], Some("friends".to_owned()))
+        ]
     );
     let (again, problems) = read(&config.to_toml());
     assert_eq!(problems, Vec::<String>::new());
@@ -335,15 +386,13 @@ fn relay_50_values_may_be_written_as_toml_has_them() {
          [[mirror]]\nurl = 'ws://a'\n[mirror.filter]\nkinds = [1]\n'#t' = ['a\"b']\n"
     ));
     assert_eq!(problems, [""; 0]);
-    assert_eq!(config.kinds("policy.allowed_kinds"), [0, 1, 5, 6, 8, 9]);
-    assert_eq!(config.kinds("policy.denied_kinds"), [4]);
-    let authors = config.authors("policy.allowed_authors");
+    assert_eq!(config.policy.allowed_kinds, [0, 1, 5, 6, 8, 9]);
+    assert_eq!(config.policy.denied_kinds, [4]);
+    let authors = &config.policy.allowed_authors;
     assert!(authors.len() == 2 && authors[0] == authors[1]);
-    assert_eq!(
-        (config.text("policy.denied_words"), config.text("policy.writers")),
-        ("free money, x", "allowed")
-    );
-    assert!(config.bool("policy.auth_to_read"));
+    assert_eq!(config.policy.denied_words, ["free money", "x"]);
+    assert_eq!(config.policy.writers, Audience::Allowed);
+    assert!(config.policy.auth_to_read);
     let numbers = [
         "memory_mib",
         "policy.created_at_behind_secs",
@@ -354,24 +403,19 @@ fn relay_50_values_may_be_written_as_toml_has_them() {
         "limits.filter_values",
     ];
     assert_eq!(
-        numbers.map(|key| config.integer(key)),
+        numbers.map(|key| config.values.integer(key)),
         [1_024, 5_400, 65_536, 3 << 19, 300_000, 5_000, 1_000_000]
     );
     assert_eq!(
-        config
-            .tables("retention")
-            .map(|rule| rule.integer("days"))
-            .collect::<Vec<_>>(),
-        [30, 366]
+        config.retention.iter().map(|rule| rule.days).collect::<Vec<_>>(),
+        [Some(30), Some(366)]
     );
-    assert_eq!(
-        config.tables("mirror").next().unwrap().text("filter"),
-        r##"{"#t":["a\"b"],"kinds":[1]}"##
-    );
+    assert_eq!(config.mirrors[0].filter, r##"{"#t":["a\"b"],"kinds":[1]}"##);
 
-    let (mut config, mut problems) = (defaults(), Problems::default());
-    config.set_text("policy.allowed_kinds", "[0, 1]", Origin::Default, &mut problems);
-    assert_eq!(config.kinds("policy.allowed_kinds"), [0, 1]);
+    let mut values = defaults();
+    let mut problems = Problems::default();
+    values.set_text("policy.allowed_kinds", "[0, 1]", Origin::Default, &mut problems);
+    assert_eq!(Config::new(values).policy.allowed_kinds, [0, 1]);
 }
 
 #[test]

@@ -25,8 +25,8 @@ const BATCH_CACHE: u64 = 32 * MIB;
 
 /// The bytes of `memory_mib` that are left for caches.
 pub(super) fn caches(config: &Config) -> u64 {
-    let search = if config.bool("search.enabled") { SEARCH } else { 0 };
-    config.integer("memory_mib") * MIB - PROGRAM - search
+    let search = if config.search.enabled { SEARCH } else { 0 };
+    config.memory_mib * MIB - PROGRAM - search
 }
 
 /// The shares of `memory_mib` on SQLite. Sizes are in bytes.
@@ -44,11 +44,7 @@ pub(super) struct Shares {
 
 impl Shares {
     pub(super) fn of(config: &Config, readers: usize, purpose: Purpose) -> Self {
-        let mut shares = Self::divide(
-            caches(config),
-            readers as u64,
-            config.integer("sqlite.waiting_tag_rows"),
-        );
+        let mut shares = Self::divide(caches(config), readers as u64, config.sqlite.waiting_tag_rows);
         if purpose == Purpose::Events {
             // Commands read each event once, and write large batches.
             shares.writer_cache = BATCH_CACHE.min(shares.writer_cache + shares.events);
@@ -59,12 +55,9 @@ impl Shares {
 
     /// Applies the deprecated keys for the page caches. The cache of events makes up the difference as far as it can.
     fn with_chosen_page_caches(self, config: &Config, readers: u64) -> Self {
-        let chosen = |key, share| match config.integer(key) {
-            0 => share,
-            kib => kib << 10,
-        };
-        let writer_cache = chosen("sqlite.writer_cache_kib", self.writer_cache);
-        let reader_cache = chosen("sqlite.reader_cache_kib", self.reader_cache);
+        let chosen = |kib: Option<u64>, share| kib.map_or(share, |kib| kib << 10);
+        let writer_cache = chosen(config.sqlite.writer_cache_kib, self.writer_cache);
+        let reader_cache = chosen(config.sqlite.reader_cache_kib, self.reader_cache);
         let more = (writer_cache + readers * reader_cache)
             .saturating_sub(self.writer_cache + readers * self.reader_cache);
         Self {

@@ -10,7 +10,7 @@ use super::{
     Purpose,
     memory::{Shares, caches},
 };
-use crate::config::Config;
+use crate::config::{Config, sections::Durability};
 
 const A_YEAR: Duration = Duration::from_hours(365 * 24);
 const PAGE_BYTES: u64 = 4096;
@@ -18,15 +18,15 @@ const PAGE_BYTES: u64 = 4096;
 /// The rules of every event store.
 pub(super) fn events(config: &Config, purpose: Purpose) -> Options {
     Options {
-        relay_url: config.some_text("relay.url"),
-        hide_expired: config.bool("events.hide_expired"),
-        revocable_deletions: config.bool("events.revocable_deletions"),
+        relay_url: config.relay.url.clone(),
+        hide_expired: config.events.hide_expired,
+        revocable_deletions: config.events.revocable_deletions,
         query_budget: if purpose == Purpose::Serving {
-            Duration::from_secs(config.integer("events.query_secs"))
+            Duration::from_secs(config.events.query_secs)
         } else {
             A_YEAR
         },
-        removals_kept: Duration::from_hours(24 * config.integer("events.removals_days")),
+        removals_kept: Duration::from_hours(24 * config.events.removals_days),
         cached_bytes: shares(config, purpose).events,
         ..Options::default()
     }
@@ -57,33 +57,34 @@ pub(super) fn rows(config: &Config, purpose: Purpose) -> Settings {
 
 /// The database handle on SQLite: the section `[sqlite]`.
 pub(super) fn database(config: &Config, purpose: Purpose, read_only: bool) -> sqlite::Options {
-    let max_bytes = config.integer("sqlite.max_bytes");
     let shares = shares(config, purpose);
     let kib = |bytes| u32::try_from(bytes >> 10).expect("the table of keys bounds it");
     sqlite::Options {
-        synchronous: match config.text("sqlite.durability") {
-            "normal" => sqlite::Synchronous::Normal,
-            _ => sqlite::Synchronous::Full,
+        synchronous: match config.sqlite.durability {
+            Durability::Normal => sqlite::Synchronous::Normal,
+            Durability::Full => sqlite::Synchronous::Full,
         },
         readers: readers(config),
         reader_cache: kib(shares.reader_cache),
         writer_cache: kib(shares.writer_cache),
-        wal_limit: config.integer("sqlite.wal_bytes"),
-        inotify: config.bool("sqlite.inotify"),
-        accept_missing_log: config.bool("sqlite.accept_missing_log"),
-        adopt: config.bool("sqlite.adopt"),
+        wal_limit: config.sqlite.wal_bytes,
+        inotify: config.sqlite.inotify,
+        accept_missing_log: config.sqlite.accept_missing_log,
+        adopt: config.sqlite.adopt,
         read_only,
-        max_pages: (max_bytes > 0)
-            .then(|| u32::try_from((max_bytes / PAGE_BYTES).max(1)).unwrap_or(u32::MAX)),
+        max_pages: config
+            .sqlite
+            .max_bytes
+            .map(|bytes| u32::try_from((bytes / PAGE_BYTES).max(1)).unwrap_or(u32::MAX)),
         ..sqlite::Options::default()
     }
 }
 
 fn readers(config: &Config) -> usize {
-    match config.integer("sqlite.readers") {
-        0 => sqlite::Options::default().readers,
-        readers => size(readers),
-    }
+    config
+        .sqlite
+        .readers
+        .unwrap_or_else(|| sqlite::Options::default().readers)
 }
 
 fn shares(config: &Config, purpose: Purpose) -> Shares {

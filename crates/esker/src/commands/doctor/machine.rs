@@ -27,10 +27,8 @@ pub(super) fn open_files(config: &Config, relay: Option<&Process>) -> Finding {
             .skipped("the relay's process is not visible")
             .remedy(AS_ROOT);
     };
-    let (wanted, own) = (
-        config.integer("limits.connections"),
-        relay.files() + RESERVED_FILES,
-    );
+    let wanted = u64::from(config.limits.connections);
+    let own = relay.files() + RESERVED_FILES;
     let room = limit.saturating_sub(own);
     let found = format!("the relay's limit of {} allows", number(limit));
     if room >= wanted {
@@ -49,7 +47,7 @@ pub(super) fn free_space(config: &Config, location: &Location) -> Finding {
         Location::Sqlite { path, .. } => ("the store", Some(path.clone())),
         _ => (
             "the search index",
-            store::search_folder(config, location).filter(|_| config.bool("search.enabled")),
+            store::search_folder(config, location).filter(|_| config.search.enabled),
         ),
     };
     let Some(path) = path.and_then(|path| std::path::absolute(path).ok()) else {
@@ -104,7 +102,8 @@ pub(super) fn store_file(config: &Config, path: &Path, relay: Option<&Process>) 
                 .remedy(format!("`{start}` creates it"));
         }
     };
-    let (size, most) = (file.len(), config.integer("sqlite.max_bytes"));
+    let size = file.len();
+    let most = config.sqlite.max_bytes.unwrap_or(0);
     match relay {
         Some(relay) if !relay.has_open(&file) => elsewhere(),
         _ if most > 0 && size >= most / 10 * 9 => STORE

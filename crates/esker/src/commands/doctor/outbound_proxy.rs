@@ -10,7 +10,7 @@ const PROXY: Check = Check("outbound proxy");
 /// Connects to the proxy, if there is one, and asks it for nothing.
 pub(super) async fn check(config: &Config) -> Option<Finding> {
     outbound::warn_of_unused_variable(config);
-    let (_scheme, server) = config.text("outbound.proxy").split_once("://")?;
+    let (_scheme, server) = config.outbound.proxy.as_ref()?.split_once("://")?;
     let url = format!("http://{server}");
     let connected = in_time(async { Ok(Connector::default().connect(&url).await?) }).await;
     Some(match connected {

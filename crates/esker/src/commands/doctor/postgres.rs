@@ -68,7 +68,7 @@ pub(super) async fn check(config: &Config, url: &str) -> Vec<Finding> {
             std::iter::once(store).chain(rest).collect()
         }
     };
-    for (number, url) in (1..).zip(config.entries("postgres.read_urls")) {
+    for (number, url) in (1..).zip(&config.postgres.read_urls) {
         findings.push(replica(number, Server::ask(url).await));
     }
     findings

@@ -30,28 +30,7 @@ const SHELL_WORDS: [&str; 13] = [
 type Fault = (String, String);
 
 pub(super) fn check(config: &Config, relay: Option<&Process>) -> Vec<Finding> {
-    let mut commands = Vec::new();
-    for key in ["policy.plugin", "policy.read_plugin"] {
-        commands.push((format!("`{key}`"), config.text(key)));
-    }
-    for mirror in config.tables("mirror") {
-        for key in ["plugin_down", "plugin_up"] {
-            commands.push((
-                format!(
-                    "`{key}` of the mirror {}",
-                    crate::secrets::redact_url(mirror.text("url"))
-                ),
-                mirror.text(key),
-            ));
-        }
-    }
-    for hook in config.tables("hook") {
-        commands.push((
-            format!("`exec` of the hook {}", hook.text("name")),
-            hook.text("exec"),
-        ));
-    }
-    commands.retain(|(_, command)| !command.is_empty());
+    let commands = commands(config);
     if commands.is_empty() {
         return vec![PROGRAM.skipped("no plugin or hook runs a program")];
     }
@@ -61,6 +40,25 @@ pub(super) fn check(config: &Config, relay: Option<&Process>) -> Vec<Finding> {
     commands
         .iter()
         .map(|(key, command)| examine(key, command, relay))
+        .collect()
+}
+
+/// The configured commands, each after the words that name it in a finding.
+fn commands(config: &Config) -> Vec<(String, &str)> {
+    let mut keys = vec![
+        ("`policy.plugin`".to_owned(), &config.policy.plugin),
+        ("`policy.read_plugin`".to_owned(), &config.policy.read_plugin),
+    ];
+    for mirror in &config.mirrors {
+        let url = crate::secrets::redact_url(&mirror.url);
+        keys.push((format!("`plugin_down` of the mirror {url}"), &mirror.plugin_down));
+        keys.push((format!("`plugin_up` of the mirror {url}"), &mirror.plugin_up));
+    }
+    for hook in &config.hooks {
+        keys.push((format!("`exec` of the hook {}", hook.name), &hook.exec));
+    }
+    keys.into_iter()
+        .filter_map(|(key, command)| Some((key, command.as_deref()?)))
         .collect()
 }
 

@@ -187,7 +187,8 @@ async fn headers(config: &Config, server: &Server) -> [Finding; 2] {
 }
 
 fn address(config: &Config, verdict: &str, from: IpAddr, is_proxied: bool) -> Finding {
-    let (header, start) = (config.text("proxy.header"), package::start(config.file()));
+    let header = &config.proxy.header;
+    let start = package::start(config.file());
     let shared = "so all clients share one address for limits and bans";
     let chain = "if a CDN or another proxy is in front, add its addresses to `proxy.trusted`";
     match verdict {
@@ -201,7 +202,7 @@ fn address(config: &Config, verdict: &str, from: IpAddr, is_proxied: bool) -> Fi
             .remedy(format!(
                 "add the proxy's address to `proxy.trusted` (127.0.0.1 on this machine), and restart with `{start}`"
             )),
-        _ if config.entries("proxy.trusted").any(|network| network.ends_with("/0")) => ADDRESS
+        _ if config.proxy.trusted.value.iter().any(|network| network.ends_with("/0")) => ADDRESS
             .problem(format!("every client counts as a proxy, {shared}"))
             .remedy("list only the proxy's address in `proxy.trusted`"),
         _ if is_proxied => ADDRESS.skipped("`outbound.proxy` hides this client's own address"),

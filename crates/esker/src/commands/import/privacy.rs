@@ -4,7 +4,7 @@ use std::{collections::BTreeSet, sync::Arc};
 
 use esker_nostr::{Event, EventFields as _, kind};
 
-use crate::config::Config;
+use crate::config::{Config, sections::Audience};
 
 /// The files in a backup of haven whose events were not public, each with its readers.
 const HAVEN: [(&str, &str); 2] = [
@@ -34,15 +34,15 @@ pub(super) struct Privacy {
 
 impl Privacy {
     pub(super) fn new(config: &Config) -> Self {
-        let guarded = config.kinds("events.private_kinds");
+        let guarded = &config.events.private_kinds;
         Self {
             open_kinds: MESSAGES
                 .into_iter()
                 .filter(|kind| !guarded.contains(kind))
                 .collect(),
-            exposure: match config.text("policy.readers") {
-                "allowed" => IF_CLOSED,
-                _ => IF_OPEN,
+            exposure: match config.policy.readers {
+                Audience::Allowed => IF_CLOSED,
+                Audience::All => IF_OPEN,
             },
             source: "".into(),
             has_group: false,

@@ -109,39 +109,34 @@ creators = "allowed"
 impl Recipe {
     /// The configuration file. `before` has the values that are kept.
     pub(super) fn to_toml(&self, before: &Config, store: &str, listen: SocketAddr) -> String {
-        let kept = |name: &str| assignment(name, before.text(name));
-        let if_chosen = |name| {
-            if before.is_chosen(name) {
-                kept(name)
-            } else {
-                String::new()
-            }
-        };
         let mut text = format!(
             "# The configuration of this relay: {}.\n# `esker config --reference` describes every key.\n\n",
             self.purpose.summary()
         );
         text += &assignment("store", store);
-        text += &if before.is_chosen("listen") {
-            kept("listen")
+        text += &if before.origins.listen.is_chosen() {
+            assignment("listen", &before.listen)
         } else {
             assignment("listen", &listen.to_string())
         };
 
         text += "\n[relay]\n";
-        text += &(kept("relay.name") + &kept("relay.description"));
+        text += &assignment("name", &before.relay.name);
+        text += &assignment("description", &before.relay.description);
         text += "# The public URL. Clients name it when they authenticate.\n";
         text += &assignment("url", &self.url.to_string());
         text += "# Your public key, which may always write, read and sign in at /admin.\n";
         text += &assignment("pubkey", &npub(self.operator));
 
         text += "\n[proxy]\n# Trust the reverse proxy at this address to report each client's IP address.\n";
-        text += &if before.is_chosen("proxy.trusted") {
-            kept("proxy.trusted")
+        text += &if before.origins.proxy_trusted.is_chosen() {
+            assignment("trusted", &before.proxy.trusted.text)
         } else {
             assignment("trusted", &reachable(listen).ip().to_string())
         };
-        text += &if_chosen("proxy.header");
+        if before.origins.proxy_header.is_chosen() {
+            text += &assignment("header", &before.proxy.header);
+        }
 
         text += "\n[policy]\n";
         if !self.members.is_empty() {
@@ -159,7 +154,6 @@ impl Recipe {
 
 /// One line that sets a key within its section. The escapes of JSON are also those of TOML.
 fn assignment(name: &str, value: &str) -> String {
-    let name = name.rsplit('.').next().unwrap_or(name);
     let value = serde_json::Value::from(value).to_string();
     format!("{name} = {}\n", printable_json(&value))
 }

@@ -2,7 +2,7 @@
 
 use serde_json::Value as Json;
 
-use super::{Config, Entry, Translator};
+use super::{Entry, Translator, Values};
 use crate::config::keys::TABLES;
 
 /// The fields of a stream, each with its key in `[[mirror]]`.
@@ -35,7 +35,7 @@ impl Translator<'_> {
         let Some(table) = TABLES.iter().find(|table| table.name == "mirror") else {
             return;
         };
-        let (mut mirror, problems) = (Config::of(table.keys), self.differences.0.len());
+        let (mut mirror, problems) = (Values::of(table.keys), self.differences.0.len());
         // The router never authenticates.
         mirror.set_text("auth", "false", self.origin(urls), &mut self.differences);
         for (field, key) in FIELDS {
@@ -66,7 +66,7 @@ impl Translator<'_> {
                 &mut self.differences,
             );
             if mirror.is_chosen("url") {
-                self.config.tables.push((table.name, mirror));
+                self.values.tables.push((table.name, mirror));
             }
         }
         self.differ(

@@ -1,18 +1,20 @@
 use std::path::Path;
 
-use super::{Config, Problems, translate};
-use crate::config::file;
+use super::{Config, Problems, Values, translate};
+use crate::config::{file, sections::Direction};
 
 /// The result as Esker reads it back, which must succeed, and the differences.
 fn translated(text: &str) -> (Config, String) {
     let translation = translate(text, Path::new("old.conf")).unwrap();
-    let (mut config, mut problems) = (Config::defaults(), Problems::default());
+    let mut values = Values::defaults();
+    let mut problems = Problems::default();
     file::read(
         &translation.config.chosen_to_toml(),
         Path::new("new.toml"),
-        &mut config,
+        &mut values,
         &mut problems,
     );
+    let config = Config::new(values);
     config.check_conflicts(&mut problems);
     assert_eq!(problems.0, [""; 0], "{text}");
     (config, translation.differences.join("\n"))
@@ -32,7 +34,7 @@ fn check(cases: &str) {
             translated(&text.replace(" & ", "\n")),
             setting.split_once(" = ").unwrap(),
         );
-        assert_eq!(config.setting(key).value.to_string(), value, "{case}");
+        assert_eq!(config.values.setting(key).value.to_string(), value, "{case}");
         assert!(differences.contains(difference), "{case}: {differences}");
     }
 }
@@ -115,22 +117,26 @@ fn relay_49_each_url_of_the_router_becomes_a_mirror() {
         }"#,
     );
     let mirrors: Vec<_> = config
-        .tables("mirror")
+        .mirrors
+        .iter()
         .map(|mirror| {
-            ["url", "direction", "filter", "plugin_down"]
-                .map(|key| mirror.text(key))
-                .join(" ")
+            (
+                &*mirror.url,
+                mirror.direction,
+                &*mirror.filter,
+                mirror.plugin_down.as_deref(),
+            )
         })
         .collect();
     assert_eq!(
         mirrors,
         [
-            "wss://a.example both {} /spam.js",
-            "wss://b.example both {} /spam.js",
-            r#"ws://c.example up {"kinds":[0,3]} "#
+            ("wss://a.example", Direction::Both, "{}", Some("/spam.js")),
+            ("wss://b.example", Direction::Both, "{}", Some("/spam.js")),
+            ("ws://c.example", Direction::Up, r#"{"kinds":[0,3]}"#, None)
         ]
     );
-    assert!(!config.is_chosen("listen"));
+    assert!(!config.origins.listen.is_chosen());
     for part in [
         "also transfers older events",
         r#"["ws://d.example"]` is left out"#,
