@@ -243,6 +243,32 @@ pub trait Engine: Any + Send + Sync {
         Box::pin(async { Ok(Vec::new()) })
     }
 
+    /// Deletes one dead job, and returns whether the queue had it.
+    #[doc(hidden)]
+    fn delete_dead(&self, queue: Name, id: i64) -> BoxFuture<'_, Result<bool>> {
+        let _ = (queue, id);
+        lacking("delete single dead jobs")
+    }
+
+    /// Cuts a queue's claims and its rate to their own lengths, if they began in the future (CX-14).
+    #[doc(hidden)]
+    fn cut_leases(&self, queue: Name) -> BoxFuture<'_, Result<()>> {
+        let _ = queue;
+        Box::pin(async { Ok(()) })
+    }
+
+    /// Gives the schedules that have fired in the future their next boundary from now (CX-14).
+    #[doc(hidden)]
+    fn rewind_schedules(&self) -> BoxFuture<'_, Result<()>> {
+        Box::pin(async { Ok(()) })
+    }
+
+    /// Returns the rows of the store, if it has any that can be copied (CX-15).
+    #[doc(hidden)]
+    fn tables(&self) -> Option<&dyn crate::internal::Tables> {
+        None
+    }
+
     /// Resolves when the store's clock reaches this time.
     fn sleep_until(&self, time: NextTime) -> BoxFuture<'static, ()>;
 

@@ -18,6 +18,7 @@
 //! - `settings.rs`: queue settings, and the limiter (`Gate`) that decides how many jobs a claim gets.
 //! - `steps.rs`: the engines' side of steps. `work/steps.rs`: the handlers' side.
 //! - `scheduler.rs` runs schedules. `spec.rs` and `cron.rs` compute their due times.
+//! - `rewind.rs`: what a clock that is set back leaves behind. `tables.rs`: the rows that a copy moves between engines.
 
 mod backoff;
 mod budget;
@@ -43,6 +44,7 @@ mod options;
 mod outbox;
 mod payload;
 mod queue;
+mod rewind;
 mod schedule;
 mod scheduler;
 mod settings;
@@ -50,6 +52,7 @@ mod spec;
 mod steps;
 mod store;
 mod stream;
+mod tables;
 mod task;
 #[cfg(feature = "opentelemetry")]
 mod telemetry;
@@ -105,3 +108,17 @@ pub use tokio_util::sync::CancellationToken;
 pub use tower::serve;
 pub use transaction::Transaction;
 pub use work::{Attempt, JobError, WorkOptions, WorkReport};
+
+/// Parts that the engines and the relay share with this crate. They may change in any release.
+#[doc(hidden)]
+pub mod internal {
+    pub use crate::{
+        rewind::{CLOCK_TOLERANCE, cut_lease, cut_rate, rewind_schedule},
+        tables::{Cell, ColumnType, ObjectKind, PAGE_BYTES, PAGE_ROWS, Row, Table, Tables},
+    };
+
+    /// Returns the engine behind a store.
+    pub fn engine(store: &crate::Store) -> &dyn crate::Engine {
+        &*store.0
+    }
+}

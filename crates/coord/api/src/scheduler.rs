@@ -139,6 +139,7 @@ impl Store {
     /// Fires the schedules at each boundary while the lock is held.
     async fn fire(&self, lock: &Lock, waiting: &mut Waiting) -> Result<Infallible> {
         let mut reported = Vec::new();
+        self.0.rewind_schedules().await?;
         loop {
             let fired = self.0.fire_schedules(lock.name.clone(), lock.fence()).await?;
             let Firing::Fired { jobs, next, unknown } = fired else {

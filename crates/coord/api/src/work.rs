@@ -243,6 +243,9 @@ impl Queue {
     }
 }
 
+/// The wait for a job from which a worker suspects the clock.
+const LONG_WAIT: Duration = Duration::from_mins(1);
+
 /// A claimed job, its permit, a receiver that is older than the claim, and its [`Pace::alone`].
 type Held = (
     JobHandle,
@@ -316,6 +319,7 @@ impl Worker<'_> {
     async fn claim(&self, running: mpsc::Sender<Held>) -> Result<()> {
         let mut backoff = Backoff::default();
         let mut waiting: Option<Waiting> = None;
+        let mut believed = None;
         loop {
             let slots = self.stopping.run_until_cancelled(self.free_slots()).await;
             // The stop itself may have freed them.
@@ -342,12 +346,26 @@ impl Worker<'_> {
                 }
                 (Next::Nothing(time), Some(waiting)) => {
                     backoff.reset();
+                    let far = time.filter(|time| time.wait > LONG_WAIT).map(|time| time.at);
+                    if far.is_some() && std::mem::replace(&mut believed, far) != far {
+                        self.stopping.run_until_cancelled(self.cut_leases()).await;
+                    }
                     if self.stopping.run_until_cancelled(waiting.wait(time)).await == Some(Woken::Closed) {
                         return Err(Error::Closed);
                     }
                 }
                 _ => backoff.reset(),
             }
+        }
+    }
+
+    /// Wakes the queue if a long wait was only due to a clock that has been set back (CX-14).
+    async fn cut_leases(&self) {
+        if let Err(error) = self.queue.engine.cut_leases(self.queue.name.clone()).await {
+            tracing::debug!(
+                error = error.report(),
+                "could not look for claims from the future"
+            );
         }
     }
 

@@ -268,7 +268,7 @@ fn every_name_of_the_api_is_in_this_crate() {
     // A hidden name repeats one that has a place of its own.
     let api = include_str!("../../api/src/lib.rs").replace("#[doc(hidden)]\npub use ", "");
     for exported in api
-        .split("pub use ")
+        .split("\npub use ")
         .skip(1)
         .filter_map(|rest| rest.split(';').next())
     {

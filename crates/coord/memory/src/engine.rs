@@ -418,6 +418,18 @@ impl Engine for MemoryEngine {
         self.write(|state, _, _| state.jobs.purge(&queue))
     }
 
+    fn delete_dead(&self, queue: Name, id: i64) -> BoxFuture<'_, Result<bool>> {
+        self.write(|state, _, _| state.jobs.delete_dead(&queue, id))
+    }
+
+    fn cut_leases(&self, queue: Name) -> BoxFuture<'_, Result<()>> {
+        self.write(|state, now, _| state.jobs.cut_leases(&queue, now))
+    }
+
+    fn rewind_schedules(&self) -> BoxFuture<'_, Result<()>> {
+        self.write(|state, now, _| state.schedules.rewind(now))
+    }
+
     fn try_lock(&self, name: Name, owner: LocalName, ttl: i64) -> BoxFuture<'_, Result<LockAttempt>> {
         self.write(|state, now, _| state.locks.take(&name, owner, ttl, now))
     }

@@ -414,6 +414,25 @@ impl Jobs {
         (before - self.rows.len()) as u64
     }
 
+    pub(crate) fn delete_dead(&mut self, queue: &Name, id: i64) -> bool {
+        let is_dead = |row: &Row| row.job.queue == *queue && row.job.state == JobState::Dead;
+        self.rows.get(&id).is_some_and(is_dead) && self.rows.remove(&id).is_some()
+    }
+
+    pub(crate) fn cut_leases(&mut self, queue: &Name, now: i64) {
+        use esker_coord_api::internal::{CLOCK_TOLERANCE, cut_rate};
+        for Row { job, .. } in self.of(queue) {
+            if job.claimed_at > Some(now.saturating_add(CLOCK_TOLERANCE)) {
+                let end = now.saturating_add(job.options.visibility_timeout_s);
+                job.claimed_at = Some(now);
+                job.claim_expires_at = job.claim_expires_at.min(Some(end));
+            }
+        }
+        if let Some(gate) = self.gates.get_mut(queue) {
+            *gate = cut_rate(*gate, now).unwrap_or(*gate);
+        }
+    }
+
     pub(crate) fn queues(&self) -> impl Iterator<Item = &Name> {
         self.queues.iter()
     }

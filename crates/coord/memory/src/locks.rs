@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use esker_coord_api::{LocalName, LockAttempt, Name, NextTime};
+use esker_coord_api::{LocalName, LockAttempt, Name, NextTime, internal::cut_lease};
 
 /// The locks by name.
 #[derive(Clone, Default)]
@@ -22,13 +22,16 @@ pub(crate) struct Holder {
     pub(crate) fence: i64,
     /// The first second in which another owner can take the lock.
     pub(crate) expires_at: i64,
+    ttl: i64,
 }
 
 impl Locks {
     pub(crate) fn take(&mut self, name: &Name, owner: LocalName, ttl: i64, now: i64) -> LockAttempt {
         let row = self.0.entry(name.clone()).or_default();
-        match &row.holder {
+        match &mut row.holder {
             Some(holder) if holder.expires_at > now => {
+                holder.expires_at =
+                    cut_lease(holder.expires_at, holder.ttl, now).unwrap_or(holder.expires_at);
                 if holder.owner == owner {
                     LockAttempt::Held {
                         fence: holder.fence,
@@ -45,6 +48,7 @@ impl Locks {
                     owner,
                     fence,
                     expires_at,
+                    ttl,
                 });
                 LockAttempt::Held {
                     fence,
@@ -61,6 +65,7 @@ impl Locks {
         match &mut row.holder {
             Some(holder) if holder.fence == fence && holder.expires_at > now => {
                 holder.expires_at = now.saturating_add(ttl);
+                holder.ttl = ttl;
                 true
             }
             _ => false,

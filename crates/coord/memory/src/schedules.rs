@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use esker_coord_api::{Budget, CheckedSchedule, MAX_FIRED, Name};
+use esker_coord_api::{Budget, CheckedSchedule, MAX_FIRED, Name, internal::rewind_schedule};
 
 use crate::jobs::Jobs;
 
@@ -47,6 +47,12 @@ impl Schedules {
         }
         known.is_paused = paused;
         true
+    }
+
+    pub(crate) fn rewind(&mut self, now: i64) {
+        for Scheduled { schedule, next, .. } in self.0.values_mut() {
+            *next = rewind_schedule(&schedule.spec, *next, now).unwrap_or(*next);
+        }
     }
 
     pub(crate) fn remove(&mut self, name: &Name) -> bool {

@@ -16,7 +16,7 @@ use crate::{
     joined::Joined,
     locks,
     queues::{self, Ack, ClaimRequest, Ending, Enqueue},
-    schedules, secrets, settings,
+    rewind, schedules, secrets, settings,
     steps::{self, Act},
     streams::{self, Consumer, GET_OFFSET, Publish, Reading, SAVE_OFFSET, save_answer, saved},
     transaction::PostgresTransaction,
@@ -55,7 +55,10 @@ impl PostgresEngine {
     }
 
     /// Runs an operation that continues when its future is dropped (CX-10).
-    fn run<T, F>(&self, work: impl FnOnce(Database) -> F + Send + 'static) -> BoxFuture<'_, Result<T>>
+    pub(crate) fn run<T, F>(
+        &self,
+        work: impl FnOnce(Database) -> F + Send + 'static,
+    ) -> BoxFuture<'_, Result<T>>
     where
         F: Future<Output = Result<T, Error>> + Send + 'static,
         T: Send + 'static,
@@ -297,6 +300,22 @@ impl Engine for PostgresEngine {
 
     fn purge_dead(&self, queue: Name) -> BoxFuture<'_, Result<u64>> {
         self.run(move |database| async move { queues::purge(&database, &queue).await })
+    }
+
+    fn delete_dead(&self, queue: Name, id: i64) -> BoxFuture<'_, Result<bool>> {
+        self.run(move |database| async move { queues::delete_dead(&database, &queue, id).await })
+    }
+
+    fn cut_leases(&self, queue: Name) -> BoxFuture<'_, Result<()>> {
+        self.run(move |database| async move { rewind::cut_leases(&database, &queue).await })
+    }
+
+    fn rewind_schedules(&self) -> BoxFuture<'_, Result<()>> {
+        self.run(move |database| async move { rewind::rewind_schedules(&database).await })
+    }
+
+    fn tables(&self) -> Option<&dyn esker_coord_api::internal::Tables> {
+        Some(self)
     }
 
     fn try_lock(&self, name: Name, owner: LocalName, ttl: i64) -> BoxFuture<'_, Result<LockAttempt>> {

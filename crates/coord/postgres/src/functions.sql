@@ -171,10 +171,10 @@ BEGIN
     -- An attempt on a held lock only reads.
     SELECT * INTO found_lock FROM {schema}.locks l WHERE l.name = lock_name;
     IF NOT FOUND OR found_lock.owner IS NULL OR found_lock.expires_at <= now_s THEN
-        INSERT INTO {schema}.locks AS l (name, fence, owner, expires_at)
-            VALUES (lock_name, 1, new_owner, {schema}.after(now_s, ttl))
+        INSERT INTO {schema}.locks AS l (name, fence, owner, expires_at, ttl)
+            VALUES (lock_name, 1, new_owner, {schema}.after(now_s, try_lock.ttl), try_lock.ttl)
             ON CONFLICT (name) DO UPDATE
-                SET fence = l.fence + 1, owner = excluded.owner, expires_at = excluded.expires_at
+                SET fence = l.fence + 1, owner = excluded.owner, expires_at = excluded.expires_at, ttl = excluded.ttl
                 WHERE l.owner IS NULL OR l.expires_at <= now_s
             RETURNING l.* INTO found_lock;
         IF NOT FOUND THEN
@@ -183,6 +183,12 @@ BEGIN
             UPDATE {schema}.locks l SET fence = {schema}.resumed(l.fence), timeline = {schema}.timeline() WHERE l.name = lock_name
                 RETURNING l.* INTO found_lock;
         END IF;
+    ELSIF found_lock.ttl IS NOT NULL
+        AND found_lock.expires_at > {schema}.after({schema}.after({schema}.clock(given_now), found_lock.ttl), 2) THEN
+        -- The clock was set back (CX-14). It is read after the row, so a renewal in between does not look like that.
+        UPDATE {schema}.locks l SET expires_at = {schema}.after({schema}.clock(given_now), l.ttl)
+            WHERE l.name = lock_name AND l.expires_at = found_lock.expires_at;
+        SELECT * INTO found_lock FROM {schema}.locks l WHERE l.name = lock_name;
     END IF;
     IF found_lock.owner = new_owner THEN
         held_fence := found_lock.fence;

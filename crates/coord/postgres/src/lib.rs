@@ -43,12 +43,14 @@ mod joined;
 mod locks;
 mod queues;
 mod record;
+mod rewind;
 mod schedules;
 mod schema;
 mod secrets;
 mod settings;
 mod steps;
 mod streams;
+mod tables;
 mod text;
 mod transaction;
 

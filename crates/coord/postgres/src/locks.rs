@@ -34,7 +34,7 @@ pub(crate) async fn take(
     })
 }
 
-const RENEW: &str = "UPDATE {schema}.locks l SET expires_at = {schema}.after(c.now_s, $4) \
+const RENEW: &str = "UPDATE {schema}.locks l SET expires_at = {schema}.after(c.now_s, $4), ttl = $4 \
     FROM (SELECT {schema}.clock($1) AS now_s OFFSET 0) c \
     WHERE l.name = $2 AND l.fence = $3 AND l.owner IS NOT NULL AND l.expires_at > c.now_s RETURNING 1";
 

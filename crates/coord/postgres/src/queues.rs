@@ -485,6 +485,20 @@ pub(crate) async fn purge(database: &Database, queue: &Name) -> Result<u64, Erro
     count(database, PURGE, &[(&queue.as_str(), Type::TEXT)]).await
 }
 
+const DELETE_DEAD: &str = "WITH deleted AS (DELETE FROM {schema}.dead_jobs WHERE queue = $1 AND id = $2 RETURNING id) \
+    SELECT count(*), {schema}.forget_steps(array_agg(id)) FROM deleted";
+
+/// Deletes one dead job, and returns whether the queue had it.
+pub(crate) async fn delete_dead(database: &Database, queue: &Name, id: i64) -> Result<bool, Error> {
+    Ok(count(
+        database,
+        DELETE_DEAD,
+        &[(&queue.as_str(), Type::TEXT), (&id, Type::INT8)],
+    )
+    .await?
+        > 0)
+}
+
 /// Runs a statement that gives the number of rows that it changed.
 async fn count(database: &Database, template: &str, parameters: &[Parameter<'_>]) -> Result<u64, Error> {
     let rows = database.write(template, parameters).await?;

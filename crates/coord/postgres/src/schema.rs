@@ -9,7 +9,8 @@ pub const SCHEMA: Schema = Schema {
         include_str!("tables.sql"),
         include_str!("upgrades/9_to_10.sql"),
         include_str!("upgrades/10_to_11.sql"),
-        include_str!("upgrades/11_to_12.sql")
+        include_str!("upgrades/11_to_12.sql"),
+        include_str!("upgrades/12_to_13.sql")
     ),
     upgrades: &[
         include_str!("upgrades/1_to_2.sql"),
@@ -23,6 +24,7 @@ pub const SCHEMA: Schema = Schema {
         include_str!("upgrades/9_to_10.sql"),
         include_str!("upgrades/10_to_11.sql"),
         include_str!("upgrades/11_to_12.sql"),
+        include_str!("upgrades/12_to_13.sql"),
     ],
     functions: concat!(
         include_str!("functions.sql"),
@@ -81,7 +83,7 @@ mod tests {
             });
         assert_eq!(
             (SCHEMA.upgrades.len(), sum),
-            (11, 7_618_785_636_420_375_569),
+            (12, 15_342_331_779_210_675_919),
             "functions.sql has changed: add an upgrade, which drops the functions whose arguments or results changed"
         );
     }

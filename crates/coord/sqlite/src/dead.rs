@@ -145,6 +145,14 @@ pub(crate) fn purge(conn: &Connection, queue: &Name) -> Result<u64, Error> {
     }
 }
 
+/// Deletes one dead job, and returns whether the queue had it.
+pub(crate) fn delete_one(conn: &Connection, queue: &Name, id: i64) -> Result<bool, Error> {
+    match find_queue(conn, queue)? {
+        Some(queue) => Ok(delete(conn, queue, &(id..=id))? > 0),
+        None => Ok(false),
+    }
+}
+
 fn delete(conn: &Connection, queue: i64, ids: &RangeInclusive<i64>) -> rusqlite::Result<u64> {
     let deleted = conn
         .prepare_cached(DELETE)?

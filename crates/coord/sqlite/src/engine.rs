@@ -22,7 +22,7 @@ use crate::{
     effects::{CallerError, with_caller_error},
     inspect,
     joined::Joined,
-    journal, locks, queues, schedules, secrets, settings, steps, streams,
+    journal, locks, queues, rewind, schedules, secrets, settings, steps, streams,
 };
 
 /// The settings of a store that has a file of its own.
@@ -142,7 +142,7 @@ impl SqliteEngine {
         Ok(claimed)
     }
 
-    fn write_at<T, F>(&self, work: F) -> BoxFuture<'_, Result<T>>
+    pub(crate) fn write_at<T, F>(&self, work: F) -> BoxFuture<'_, Result<T>>
     where
         F: FnOnce(&mut Savepoint<'_>, i64) -> Result<T, Error> + Send + 'static,
         T: Send + 'static,
@@ -151,7 +151,7 @@ impl SqliteEngine {
         Box::pin(async move { Ok(self.database.write(move |tx| work(tx, clock.now())).await?) })
     }
 
-    fn read_at<T, F>(&self, work: F) -> BoxFuture<'_, Result<T>>
+    pub(crate) fn read_at<T, F>(&self, work: F) -> BoxFuture<'_, Result<T>>
     where
         F: FnOnce(&mut Snapshot<'_>, i64) -> Result<T, Error> + Send + 'static,
         T: Send + 'static,
@@ -392,6 +392,31 @@ impl Engine for SqliteEngine {
 
     fn purge_dead(&self, queue: Name) -> BoxFuture<'_, Result<u64>> {
         self.write_at(move |tx, _| dead::purge(tx.connection(), &queue))
+    }
+
+    fn delete_dead(&self, queue: Name, id: i64) -> BoxFuture<'_, Result<bool>> {
+        self.write_at(move |tx, _| dead::delete_one(tx.connection(), &queue, id))
+    }
+
+    fn cut_leases(&self, queue: Name) -> BoxFuture<'_, Result<()>> {
+        Box::pin(async move {
+            let of = queue.clone();
+            let has_work =
+                self.read_at(move |snapshot, now| rewind::has_future_leases(snapshot.connection(), &of, now));
+            if has_work.await? {
+                self.write_at(move |tx, now| rewind::cut_leases(tx, &queue, now))
+                    .await?;
+            }
+            Ok(())
+        })
+    }
+
+    fn rewind_schedules(&self) -> BoxFuture<'_, Result<()>> {
+        self.write_at(|tx, now| rewind::rewind_schedules(tx.connection(), now))
+    }
+
+    fn tables(&self) -> Option<&dyn esker_coord_api::internal::Tables> {
+        Some(self)
     }
 
     fn try_lock(&self, name: Name, owner: LocalName, ttl: i64) -> BoxFuture<'_, Result<LockAttempt>> {

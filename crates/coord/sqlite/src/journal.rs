@@ -18,11 +18,19 @@ const REPORT: &str = "INSERT INTO esker_add_change (queue_id, job_id, change) SE
 
 /// Lets new jobs be in the queue's journal, or not.
 pub(crate) fn keep(conn: &Connection, queue: &Name, keep: bool) -> Result<(), Error> {
-    if keep && !has_triggers(conn)? {
-        conn.execute_batch(TRIGGERS)?;
+    if keep {
+        add_triggers(conn)?;
     }
     let queue = find_or_add_queue(conn, queue)?;
     conn.prepare_cached(KEEP)?.execute(params![queue, keep])?;
+    Ok(())
+}
+
+/// Adds the triggers of journals, unless the file has them.
+pub(crate) fn add_triggers(conn: &Connection) -> Result<(), Error> {
+    if !has_triggers(conn)? {
+        conn.execute_batch(TRIGGERS)?;
+    }
     Ok(())
 }
 

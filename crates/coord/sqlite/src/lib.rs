@@ -57,6 +57,7 @@ mod locks;
 #[cfg(test)]
 mod query_plans;
 mod queues;
+mod rewind;
 mod schedules;
 mod schema;
 mod secrets;
@@ -64,6 +65,7 @@ mod settings;
 mod state;
 mod steps;
 mod streams;
+mod tables;
 mod transaction;
 
 #[expect(deprecated, reason = "older programs import it")]

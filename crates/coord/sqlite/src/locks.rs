@@ -1,41 +1,53 @@
 //! Locks, which expire and have fences (CL-*).
 
-use esker_coord_api::{LocalName, LockAttempt, Name, NextTime, channels};
+use esker_coord_api::{LocalName, LockAttempt, Name, NextTime, channels, internal::cut_lease};
 use rusqlite::{Connection, OptionalExtension, params};
 
 use crate::{Error, Savepoint};
 
-pub(crate) const FIND: &str = "SELECT fence, owner, expires_at FROM esker_locks \
+pub(crate) const FIND: &str = "SELECT fence, owner, expires_at, ttl FROM esker_locks \
      WHERE name = ?1 AND owner IS NOT NULL AND expires_at > ?2";
-pub(crate) const TAKE: &str = "INSERT INTO esker_locks (name, fence, owner, expires_at) VALUES (?1, 1, ?2, ?3) \
-     ON CONFLICT DO UPDATE SET fence = fence + 1, owner = excluded.owner, expires_at = excluded.expires_at \
-     RETURNING fence";
-pub(crate) const RENEW: &str = "UPDATE esker_locks SET expires_at = ?4 \
+pub(crate) const TAKE: &str = "INSERT INTO esker_locks (name, fence, owner, expires_at, ttl) VALUES (?1, 1, ?2, ?3, ?4) \
+     ON CONFLICT DO UPDATE SET fence = fence + 1, owner = excluded.owner, expires_at = excluded.expires_at, \
+     ttl = excluded.ttl RETURNING fence";
+pub(crate) const RENEW: &str = "UPDATE esker_locks SET expires_at = ?4, ttl = ?5 \
      WHERE name = ?1 AND fence = ?2 AND owner IS NOT NULL AND expires_at > ?3";
 pub(crate) const RELEASE: &str = "UPDATE esker_locks SET owner = NULL \
      WHERE name = ?1 AND fence = ?2 AND owner IS NOT NULL AND expires_at > ?3";
 
-/// The current holder of the lock, or `None` if it can be taken. This needs no write lock.
+const CUT: &str = "UPDATE esker_locks SET expires_at = ?2 WHERE name = ?1";
+
+/// The answer to an attempt on a held lock, and the end to which that must be cut first (CX-14).
+fn find(
+    conn: &Connection,
+    name: &Name,
+    owner: &LocalName,
+    now: i64,
+) -> Result<Option<(LockAttempt, Option<i64>)>, Error> {
+    let held: Option<(i64, String, i64, Option<i64>)> = conn
+        .prepare_cached(FIND)?
+        .query_one(params![name.as_str(), now], |row| row.try_into())
+        .optional()?;
+    Ok(held.map(|(fence, by, end, ttl)| {
+        let cut = ttl.and_then(|ttl| cut_lease(end, ttl, now));
+        let until = NextTime::new(cut.unwrap_or(end), now);
+        if by == owner.as_str() {
+            (LockAttempt::Held { fence, until }, cut)
+        } else {
+            (LockAttempt::HeldByOther(until), cut)
+        }
+    }))
+}
+
+/// The current holder of the lock, or `None` if an attempt has to write. This needs no write lock.
 pub(crate) fn holder(
     conn: &Connection,
     name: &Name,
     owner: &LocalName,
     now: i64,
 ) -> Result<Option<LockAttempt>, Error> {
-    let held = conn
-        .prepare_cached(FIND)?
-        .query_one(params![name.as_str(), now], |row| {
-            Ok((row.get(0)?, row.get::<_, String>(1)?, row.get(2)?))
-        })
-        .optional()?;
-    Ok(held.map(|(fence, by, until)| {
-        let until = NextTime::new(until, now);
-        if by == owner.as_str() {
-            LockAttempt::Held { fence, until }
-        } else {
-            LockAttempt::HeldByOther(until)
-        }
-    }))
+    let found = find(conn, name, owner, now)?;
+    Ok(found.filter(|(_, cut)| cut.is_none()).map(|(held, _)| held))
 }
 
 /// Takes the lock if it is free or has expired. The new fence is greater than every earlier one (CL-03).
@@ -46,11 +58,14 @@ pub(crate) fn try_lock(
     ttl: i64,
     now: i64,
 ) -> Result<LockAttempt, Error> {
-    if let Some(held) = holder(conn, name, owner, now)? {
+    if let Some((held, cut)) = find(conn, name, owner, now)? {
+        if let Some(end) = cut {
+            conn.execute(CUT, params![name.as_str(), end])?;
+        }
         return Ok(held);
     }
     let until = now.saturating_add(ttl);
-    let taken = params![name.as_str(), owner.as_str(), until];
+    let taken = params![name.as_str(), owner.as_str(), until, ttl];
     let fence = conn.prepare_cached(TAKE)?.query_one(taken, |row| row.get(0))?;
     let until = NextTime::new(until, now);
     Ok(LockAttempt::Held { fence, until })
@@ -61,7 +76,7 @@ pub(crate) fn renew(conn: &Connection, name: &Name, fence: i64, ttl: i64, now: i
     let until = now.saturating_add(ttl);
     let renewed = conn
         .prepare_cached(RENEW)?
-        .execute(params![name.as_str(), fence, now, until])?;
+        .execute(params![name.as_str(), fence, now, until, ttl])?;
     Ok(renewed > 0)
 }
 

@@ -2,7 +2,7 @@
 
 use esker_db_sqlite::Schema;
 
-/// The last upgrade with the views. Those of earlier versions are not kept, so the next upgrade takes the views over.
+/// The last upgrade with the views. Those of earlier versions are not kept, so the next upgrade that changes a view takes them over.
 macro_rules! to_version_9 {
     () => {
         concat!(
@@ -30,6 +30,7 @@ pub const SCHEMA: Schema = Schema {
         concat!(include_str!("secrets.sql"), include_str!("upgrades/6_to_7.sql")),
         include_str!("upgrades/7_to_8.sql"),
         to_version_9!(),
+        include_str!("upgrades/9_to_10.sql"),
     ],
 };
 
@@ -169,7 +170,8 @@ const TABLES: &str = concat!(
     include_str!("key_table.sql"),
     include_str!("secrets.sql"),
     include_str!("upgrades/7_to_8.sql"),
-    to_version_9!()
+    to_version_9!(),
+    include_str!("upgrades/9_to_10.sql")
 );
 
 /// The tables in memory, with the one for wakes that the database handle has.

@@ -95,7 +95,11 @@ pub(crate) fn read(
             offset: row.get::<_, i64>(0)? & MOST_OFFSET,
             stream: stream.clone(),
             created_at: row.get(1)?,
-            key: row.get(2)?,
+            // One damaged key must not make the whole stream unreadable.
+            key: row
+                .get_ref(2)?
+                .as_bytes_or_null()?
+                .map(|key| String::from_utf8_lossy(key).into_owned()),
             payload: Payload::new(row.get::<_, Vec<u8>>(3)?),
         })
     };

@@ -1,10 +1,14 @@
-//! CX-04: one clock for everything.
+//! CX-04 and CX-14: one clock for everything.
 
-use esker_coord_api::{Clock, Firing, LockAttempt, last_error};
+use std::time::Duration;
+
+use esker_coord_api::{
+    Attempt, CancellationToken, Clock, Firing, LockAttempt, SettingsChange, WorkOptions, last_error,
+};
 
 use crate::{
     World,
-    world::{NOW, batch, claim, delayed, events, expiring, job, local, name},
+    world::{NOW, batch, claim, delayed, events, expiring, job, local, name, options},
 };
 
 pub async fn cx_04_all_operations_use_one_clock(world: World) {
@@ -224,4 +228,87 @@ pub async fn cq_02_a_job_with_an_expired_claim_stays_claimable_when_the_clock_is
     // A job that has been ready once stays ready.
     assert!(again.release().await.unwrap());
     assert_eq!(claim(&queue, "y").await.job().id, id);
+}
+
+pub async fn cx_14_a_lock_from_the_future_is_cut_to_its_ttl(world: World) {
+    let store = world.store();
+    for (name, ahead, left) in [("near", 2, 62), ("far", 3, 60), ("renewed", 3600, 90)] {
+        world.set(NOW + ahead).await;
+        let lock = store.try_lock(name, "a", 60).await.unwrap().unwrap();
+        if name == "renewed" {
+            assert!(lock.renew(90).await.unwrap());
+        }
+        for (passed, is_free) in [(0, false), (left - 1, false), (left, true)] {
+            world.set(NOW + passed).await;
+            let taken = store.try_lock(name, "b", 5).await.unwrap();
+            assert_eq!(taken.is_some(), is_free, "{name} after {passed} s");
+        }
+    }
+}
+
+pub async fn cx_14_claims_and_rates_from_the_future_are_cut_to_their_lengths(world: World) {
+    let claimed = world.queue_with("claimed", options(30, 3));
+    let limited = world.queue("limited");
+    limited
+        .configure(SettingsChange::new().rate(1, 10))
+        .await
+        .unwrap();
+    let (near, far) = (
+        claimed.enqueue("near").await.unwrap(),
+        claimed.enqueue("far").await.unwrap(),
+    );
+    limited.enqueue_batch(batch(2)).await.unwrap();
+    world.set(NOW + 2).await;
+    claim(&claimed, "w").await.heartbeat(9000).await.unwrap();
+    world.set(NOW + 3600).await;
+    claim(&claimed, "w").await;
+    claim(&limited, "w").await.ack().await.unwrap();
+    world.set(NOW).await;
+    for queue in ["claimed", "limited", "unknown"] {
+        world.inner().cut_leases(name(queue)).await.unwrap();
+    }
+    assert_eq!(job(&claimed, near).await.claim_expires_at, Some(NOW + 9002));
+    assert_eq!(job(&claimed, far).await.claim_expires_at, Some(NOW + 30));
+    assert_eq!(limited.next_ready_at().await.unwrap(), Some(NOW + 10));
+}
+
+pub async fn cx_14_a_schedule_that_has_fired_in_the_future_is_due_again(world: World) {
+    let store = world.store();
+    for (name, ahead) in [("far", 86_401), ("near", 86_400)] {
+        world.set(NOW + ahead).await;
+        store.schedule(name, "@every 1m", "q", "x").await.unwrap();
+    }
+    world.set(NOW).await;
+    world.inner().rewind_schedules().await.unwrap();
+    let schedules = store.inspect().await.unwrap().schedules;
+    let next: Vec<_> = schedules.iter().map(|schedule| schedule.next - NOW).collect();
+    assert_eq!(next, [60, 86_460]);
+}
+
+pub async fn cx_14_a_worker_and_a_runner_notice_a_clock_that_was_set_back(world: World) {
+    let store = world.store();
+    let queue = world.queue_with("q", options(30, 3));
+    let id = queue.enqueue("x").await.unwrap();
+    world.set(NOW + 1_000_000).await;
+    claim(&queue, "crashed").await;
+    store.schedule("s", "@every 1m", "other", "x").await.unwrap();
+    world.set(NOW).await;
+    let stop = CancellationToken::new();
+    let watch = async {
+        while job(&queue, id).await.claim_expires_at != Some(NOW + 30)
+            || store.inspect().await.unwrap().schedules[0].next != NOW + 60
+        {
+            tokio::time::sleep(Duration::from_millis(2)).await;
+        }
+    };
+    let (worked, ran, watched) = tokio::join!(
+        queue.work(WorkOptions::default(), async |_: &Attempt| Ok(()), stop.clone()),
+        store.run_schedules(stop.clone()),
+        async {
+            let watched = tokio::time::timeout(Duration::from_secs(30), watch).await;
+            stop.cancel();
+            watched
+        }
+    );
+    assert!(worked.is_ok() && ran.is_ok() && watched.is_ok());
 }

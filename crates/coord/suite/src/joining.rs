@@ -272,6 +272,9 @@ impl<E: Engine> Engine for Joining<E> {
         controls() -> Controls;
         live_jobs(queue: Name, page: JobPage) -> Vec<Job>;
         steps(queue: Name, job: i64, after: String) -> Vec<Step>;
+        delete_dead(queue: Name, id: i64) -> bool;
+        cut_leases(queue: Name) -> ();
+        rewind_schedules() -> ();
     }
 
     fn wake_here(&self, channel: &Channel) {

@@ -1,0 +1,57 @@
+//! Cuts the claims, rates and schedules that lie in the future because the clock was set back (CX-14).
+
+use esker_coord_api::{
+    Name, channels,
+    internal::{CLOCK_TOLERANCE, rewind_schedule},
+};
+use esker_db_postgres::Database;
+use tokio_postgres::types::Type;
+
+use crate::Error;
+
+/// The clock is read after the snapshot is taken, so no claim that the statement sees is younger.
+const CUT_LEASES: &str = "WITH c AS MATERIALIZED (SELECT {schema}.clock($1) AS now_s), \
+    claims AS (UPDATE {schema}.jobs j \
+        SET claimed_at = now_s, claim_expires_at = least(j.claim_expires_at, {schema}.after(now_s, j.visibility_timeout_s)) \
+        FROM c WHERE j.id IN (SELECT id FROM {schema}.jobs WHERE queue = $2 AND state = 'processing' \
+                AND claimed_at - $3 > now_s \
+            UNION ALL SELECT id FROM {schema}.jobs WHERE queue = $2 AND state = 'final_attempt' \
+                AND claimed_at - $3 > now_s) AND j.claimed_at - $3 > now_s RETURNING 1), \
+    rates AS (UPDATE {schema}.queue_settings s SET slot_second = now_s + s.rate_seconds \
+        FROM c WHERE s.queue = $2 AND s.slot_second - s.rate_seconds - $3 > now_s RETURNING 1) \
+    SELECT FROM claims UNION ALL SELECT FROM rates";
+
+const SCHEDULES: &str = "SELECT name, spec, next_at, {schema}.clock($1) FROM {schema}.schedules";
+const MOVE_SCHEDULE: &str = "UPDATE {schema}.schedules SET next_at = $3 WHERE name = $1 AND next_at = $2";
+
+pub(crate) async fn cut_leases(database: &Database, queue: &Name) -> Result<(), Error> {
+    let cut = database
+        .write(
+            CUT_LEASES,
+            &[
+                (&database.now(), Type::INT8),
+                (&queue.as_str(), Type::TEXT),
+                (&CLOCK_TOLERANCE, Type::INT8),
+            ],
+        )
+        .await?;
+    database.wake((!cut.is_empty()).then(|| channels::queue(queue)));
+    Ok(())
+}
+
+pub(crate) async fn rewind_schedules(database: &Database) -> Result<(), Error> {
+    for row in database.read(SCHEDULES, &[(&database.now(), Type::INT8)]).await? {
+        let name: &str = row.get(0);
+        let spec = row.get::<_, &str>(1).parse().ok();
+        let stored: i64 = row.get(2);
+        if let Some(next) = spec.and_then(|spec| rewind_schedule(&spec, stored, row.get(3))) {
+            let parameters = [
+                (&name as _, Type::TEXT),
+                (&stored as _, Type::INT8),
+                (&next as _, Type::INT8),
+            ];
+            database.write(MOVE_SCHEDULE, &parameters).await?;
+        }
+    }
+    Ok(())
+}

@@ -1,0 +1,289 @@
+//! The rows of the store in the form that all engines share (CX-15).
+//!
+//! In every statement, `$1` is the queue, stream or schedule. Reads have their cursor in `$2` and `$3`, and writes their rows in `r`.
+
+use std::time::Duration;
+
+use esker_coord_api::{
+    BoxFuture, Name, Result, channels,
+    internal::{Cell, ColumnType, ObjectKind, PAGE_BYTES, PAGE_ROWS, Row, Table, Tables},
+};
+use esker_db_postgres::{Database, Parameter, Planner};
+use tokio_postgres::types::{ToSql, Type};
+
+use crate::{
+    Error, PostgresEngine,
+    text::{escape, key, unescape},
+};
+
+const IN_QUEUE: &str = "(EXISTS (SELECT FROM {schema}.jobs j WHERE j.id = job_id AND j.queue = $1) \
+    OR EXISTS (SELECT FROM {schema}.dead_jobs d WHERE d.id = job_id AND d.queue = $1))";
+
+/// The columns of type `boolean`.
+const FLAGS: [&str; 7] = [
+    "keeps_journal",
+    "paused",
+    "fair",
+    "isolate",
+    "key_until_done",
+    "in_journal",
+    "has_children",
+];
+
+/// The rows after the cursor, in order.
+fn source(table: Table) -> &'static str {
+    match table {
+        Table::Queue => {
+            "(SELECT coalesce(bool_or(keeps_journal), false) AS keeps_journal, count(*) FROM {schema}.queues WHERE name = $1) q \
+             LEFT JOIN {schema}.queue_settings s ON queue = $1 WHERE count > 0 OR queue IS NOT NULL"
+        }
+        Table::Jobs => "{schema}.jobs WHERE queue = $1 AND id > $2 ORDER BY id",
+        Table::DeadJobs => "{schema}.dead_jobs WHERE queue = $1 AND id > $2 ORDER BY id",
+        Table::Steps => {
+            "{schema}.job_steps WHERE (job_id, name) > ($2, $3) AND {in_queue} ORDER BY job_id, name"
+        }
+        Table::Children => "{schema}.job_children WHERE child_id > $2 AND {in_queue} ORDER BY child_id",
+        Table::Stream => "{schema}.streams WHERE name = $1",
+        Table::Events => {
+            "{schema}.stream_events WHERE stream = $1 AND event_offset > $2 ORDER BY event_offset"
+        }
+        Table::Consumers => {
+            "(SELECT coalesce(long_name, consumer) COLLATE \"C\" AS consumer, saved_offset FROM {schema}.consumers \
+             WHERE stream = $1) c WHERE consumer > $2 ORDER BY consumer"
+        }
+        Table::Schedule => "{schema}.schedules WHERE name = $1",
+        Table::JobIds => "(SELECT last_value - (NOT is_called)::int AS last_id FROM {schema}.job_id) s",
+        Table::Fences => "{schema}.locks WHERE name > $2 ORDER BY name",
+        Table::Secrets => "{schema}.secrets WHERE name > $2 ORDER BY name",
+    }
+}
+
+fn insert(table: Table) -> &'static str {
+    match table {
+        Table::Queue => {
+            ", old AS (DELETE FROM {schema}.queues WHERE name = $1), \
+             new AS (INSERT INTO {schema}.queues SELECT $1, nullif(keeps_journal, false) FROM r) \
+             INSERT INTO {schema}.queue_settings SELECT $1, paused, concurrency, rate_jobs, rate_seconds, fair, isolate, \
+                slot_second, slot_part, round FROM r WHERE isolate IS NOT NULL"
+        }
+        // Whether the end of a job matters to others depends on rows that come later.
+        Table::Jobs => "INSERT INTO {schema}.jobs (queue, notes_end, {columns}) SELECT $1, true, * FROM r",
+        Table::DeadJobs => "INSERT INTO {schema}.dead_jobs (queue, {columns}) SELECT $1, * FROM r",
+        Table::Steps => "INSERT INTO {schema}.job_steps ({columns}) SELECT * FROM r",
+        Table::Children => "INSERT INTO {schema}.job_children ({columns}) SELECT * FROM r",
+        Table::Stream => {
+            "INSERT INTO {schema}.streams (name, last_offset) SELECT $1, * FROM r \
+             ON CONFLICT (name) DO UPDATE SET last_offset = excluded.last_offset"
+        }
+        Table::Events => {
+            "INSERT INTO {schema}.stream_events (stream, {columns}) SELECT $1, * FROM r \
+             ON CONFLICT (stream, event_offset) DO UPDATE SET key = excluded.key, payload = excluded.payload"
+        }
+        Table::Consumers => {
+            "INSERT INTO {schema}.consumers (stream, consumer, long_name, saved_offset) \
+             SELECT $1, key, nullif(consumer, key), saved_offset \
+             FROM unnest($2, $3, $4) AS c(consumer, saved_offset, key)"
+        }
+        Table::Schedule => "INSERT INTO {schema}.schedules (name, {columns}) SELECT $1, * FROM r",
+        Table::JobIds => {
+            "SELECT setval('{schema}.job_id', last_id) FROM r, {schema}.job_id WHERE last_id > last_value - (NOT is_called)::int"
+        }
+        Table::Fences => {
+            "INSERT INTO {schema}.locks AS l (name, fence, expires_at) SELECT *, 0 FROM r \
+             ON CONFLICT (name) DO UPDATE SET fence = excluded.fence, owner = NULL WHERE l.fence < excluded.fence"
+        }
+        Table::Secrets => "INSERT INTO {schema}.secrets SELECT * FROM r ON CONFLICT DO NOTHING",
+    }
+}
+
+fn delete(kind: ObjectKind) -> &'static str {
+    match kind {
+        ObjectKind::Queue => {
+            "WITH steps AS (DELETE FROM {schema}.job_steps WHERE {in_queue}), \
+             children AS (DELETE FROM {schema}.job_children WHERE {in_queue}), \
+             live AS (DELETE FROM {schema}.jobs WHERE queue = $1), dead AS (DELETE FROM {schema}.dead_jobs WHERE queue = $1) \
+             DELETE FROM {schema}.queue_settings WHERE queue = $1"
+        }
+        ObjectKind::Stream => {
+            "WITH events AS (DELETE FROM {schema}.stream_events WHERE stream = $1) \
+             DELETE FROM {schema}.consumers WHERE stream = $1"
+        }
+        ObjectKind::Schedule => "DELETE FROM {schema}.schedules WHERE name = $1",
+    }
+}
+
+const SETTLE: &str = "INSERT INTO {schema}.unsettled_keys (queue, serial_key, serial_limit, job_id) \
+    SELECT DISTINCT queue, serial_key, serial_limit, NULL::bigint FROM {schema}.jobs WHERE queue = $1 AND serial_key IS NOT NULL \
+    UNION ALL SELECT queue, '', 0, id FROM {schema}.jobs WHERE queue = $1 AND sleeps_on <> ''";
+
+const TAKEN_ID: &str = "SELECT id FROM {schema}.jobs WHERE id = ANY ($2) AND queue <> $1 \
+    UNION ALL SELECT id FROM {schema}.dead_jobs WHERE id = ANY ($2) AND queue <> $1 LIMIT 1";
+
+/// Joins a text for each column.
+fn each_column(table: Table, text: impl Fn(usize, &str) -> String) -> String {
+    let texts = table
+        .columns()
+        .enumerate()
+        .map(|(index, column)| text(index, column));
+    texts.collect::<Vec<_>>().join(", ")
+}
+
+fn select_sql(table: Table) -> String {
+    let values = each_column(table, |_, column| {
+        let cast = if FLAGS.contains(&column) {
+            "::int::bigint"
+        } else {
+            ""
+        };
+        let is_optional = ["concurrency", "rate_jobs", "rate_seconds", "isolate"].contains(&column);
+        if table == Table::Queue && !is_optional {
+            format!("coalesce({column}{cast}, 0) AS {column}")
+        } else {
+            format!("{column}{cast} AS {column}")
+        }
+    });
+    let rows = source(table).replace("{in_queue}", IN_QUEUE);
+    let page = format!("SELECT {values} FROM {rows} LIMIT {PAGE_ROWS}");
+    let mut columns = table.columns().zip(table.types());
+    match columns.find(|(_, of)| *of == ColumnType::Bytes) {
+        None => page,
+        Some((bytes, _)) => format!(
+            "SELECT * FROM (SELECT *, sum(octet_length({bytes})) OVER (ROWS BETWEEN UNBOUNDED PRECEDING AND 1 PRECEDING) \
+             AS bytes_before FROM ({page}) page) summed WHERE coalesce(bytes_before, 0) < {PAGE_BYTES}"
+        ),
+    }
+}
+
+fn insert_sql(table: Table) -> String {
+    let columns = each_column(table, |_, column| column.to_owned());
+    let arrays = each_column(table, |index, _| format!("${}", index + 2));
+    let values = each_column(table, |_, column| {
+        if FLAGS.contains(&column) {
+            format!("{column} <> 0 AS {column}")
+        } else {
+            column.to_owned()
+        }
+    });
+    let insert = insert(table).replace("{columns}", &columns);
+    format!("WITH r AS (SELECT {values} FROM unnest({arrays}) AS u({columns})) {insert}")
+}
+
+type Value = (Box<dyn ToSql + Send + Sync>, Type);
+
+fn parameters<'p>(name: &'p String, values: &'p [Value]) -> Vec<Parameter<'p>> {
+    let values = values.iter().map(|(value, of)| (&**value as _, of.clone()));
+    [(name as _, Type::TEXT)].into_iter().chain(values).collect()
+}
+
+fn text(cell: &Cell, of: ColumnType) -> Option<String> {
+    match cell {
+        Cell::Text(text) if of == ColumnType::Text => Some(escape(text).into_owned()),
+        Cell::Text(text) => Some(text.clone()),
+        _ => None,
+    }
+}
+
+async fn read(database: &Database, table: Table, name: String, after: [Cell; 2]) -> Result<Vec<Row>, Error> {
+    let cursor = after.map(|cell| -> Value {
+        match cell.integer() {
+            Some(number) => (Box::new(number), Type::INT8),
+            None => (Box::new(text(&cell, ColumnType::Text)), Type::TEXT),
+        }
+    });
+    let sql = select_sql(table);
+    let parameters = parameters(&name, &cursor);
+    let rows = database.read_planned(Planner::ByIndex, Duration::MAX, &sql, &parameters);
+    let cells = |row: &tokio_postgres::Row| {
+        let cell = |(index, of)| match of {
+            ColumnType::Integer => row.get::<_, Option<_>>(index).map(Cell::Integer),
+            ColumnType::Name => row.get::<_, Option<_>>(index).map(Cell::Text),
+            ColumnType::Text => row.get::<_, Option<_>>(index).map(unescape).map(Cell::Text),
+            ColumnType::Bytes => row.get::<_, Option<_>>(index).map(Cell::Bytes),
+        };
+        let cells = table.types().enumerate().map(cell);
+        cells.map(|cell| cell.unwrap_or(Cell::Null)).collect()
+    };
+    Ok(rows.await?.iter().map(cells).collect())
+}
+
+async fn write(database: &Database, table: Table, name: String, rows: Vec<Row>) -> Result<(), Error> {
+    let array = |(index, of): (usize, ColumnType)| -> Value {
+        let cells = rows.iter().map(|row| &row[index]);
+        match of {
+            ColumnType::Integer => (
+                Box::new(cells.map(Cell::integer).collect::<Vec<_>>()),
+                Type::INT8_ARRAY,
+            ),
+            ColumnType::Name | ColumnType::Text => (
+                Box::new(cells.map(|cell| text(cell, of)).collect::<Vec<_>>()),
+                Type::TEXT_ARRAY,
+            ),
+            ColumnType::Bytes => {
+                let bytes = cells.map(|cell| (*cell != Cell::Null).then(|| cell.bytes().to_vec()));
+                (Box::new(bytes.collect::<Vec<_>>()), Type::BYTEA_ARRAY)
+            }
+        }
+    };
+    let mut arrays: Vec<_> = table.types().enumerate().map(array).collect();
+    if table == Table::Consumers {
+        let names = rows.iter().map(|row| String::from_utf8_lossy(row[0].bytes()));
+        let keys: Vec<_> = names.map(|name| key(&name).0.into_owned()).collect();
+        arrays.push((Box::new(keys), Type::TEXT_ARRAY));
+    }
+    database
+        .write_waiting(&insert_sql(table), &parameters(&name, &arrays))
+        .await?;
+    Ok(())
+}
+
+impl Tables for PostgresEngine {
+    fn names(&self, kind: ObjectKind) -> BoxFuture<'_, Result<Vec<String>>> {
+        let sql = match kind {
+            ObjectKind::Queue => {
+                "SELECT name FROM {schema}.queues UNION SELECT queue FROM {schema}.queue_settings ORDER BY 1"
+            }
+            ObjectKind::Stream => "SELECT name FROM {schema}.streams ORDER BY 1",
+            ObjectKind::Schedule => "SELECT name FROM {schema}.schedules ORDER BY 1",
+        };
+        self.run(move |database| async move {
+            Ok(database
+                .read(sql, &[])
+                .await?
+                .iter()
+                .map(|row| row.get(0))
+                .collect())
+        })
+    }
+
+    fn read(&self, table: Table, name: String, after: [Cell; 2]) -> BoxFuture<'_, Result<Vec<Row>>> {
+        self.run(move |database| async move { read(&database, table, name, after).await })
+    }
+
+    fn write(&self, table: Table, name: String, rows: Vec<Row>) -> BoxFuture<'_, Result<()>> {
+        self.run(move |database| async move { write(&database, table, name, rows).await })
+    }
+
+    fn taken_id(&self, queue: String, ids: Vec<i64>) -> BoxFuture<'_, Result<Option<i64>>> {
+        self.run(move |database| async move {
+            let parameters = [(&queue as _, Type::TEXT), (&ids as _, Type::INT8_ARRAY)];
+            let rows = database.read(TAKEN_ID, &parameters).await?;
+            Ok(rows.first().map(|row| row.get(0)))
+        })
+    }
+
+    fn clear(&self, kind: ObjectKind, name: String) -> BoxFuture<'_, Result<()>> {
+        let sql = delete(kind).replace("{in_queue}", IN_QUEUE);
+        self.run(move |database| async move {
+            database.write_waiting(&sql, &[(&name, Type::TEXT)]).await?;
+            Ok(())
+        })
+    }
+
+    fn settle(&self, queue: String) -> BoxFuture<'_, Result<()>> {
+        self.run(move |database| async move {
+            database.write_waiting(SETTLE, &[(&queue, Type::TEXT)]).await?;
+            database.wake([channels::queue(&Name::trusted(queue))]);
+            Ok(())
+        })
+    }
+}
