@@ -114,5 +114,8 @@ pub use stats::Stats;
 /// Parts that the program `esker` shares with this crate. They may change in any release.
 #[doc(hidden)]
 pub mod internal {
-    pub use crate::system::{Disk, disk};
+    pub use crate::{
+        space::{Headroom, Priority, check_room},
+        system::{Disk, disk},
+    };
 }

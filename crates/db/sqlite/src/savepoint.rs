@@ -30,6 +30,10 @@ impl<'c> Savepoint<'c> {
         self.conn
     }
 
+    pub(crate) fn page_limit(&self) -> Option<u32> {
+        self.after.page_limit
+    }
+
     /// Runs `work` in a nested savepoint. An error or a panic undoes the work of this savepoint only; the panic then
     /// continues.
     ///

@@ -2,10 +2,16 @@
 //!
 //! Deleting needs room too, because the log grows with every commit. So the database file stops growing before the disk is
 //! full: SQLite then refuses statements that need new pages, and accepts those that reuse free ones.
+//!
+//! Bulk data stops a little earlier still, so that the writes which free space, or which record a decision, always fit (DB-20).
+
+use std::time::Duration;
 
 use rusqlite::Connection;
 
-use crate::{Error, Options, filesystem, options::PAGE_SIZE, shared::Shared, system};
+use crate::{
+    Database, Error, Options, Savepoint, Snapshot, filesystem, options::PAGE_SIZE, shared::Shared, system,
+};
 
 /// The largest default reserve.
 const RESERVE: u64 = 64 << 20;
@@ -21,6 +27,8 @@ pub(crate) struct Growth {
     max_pages: u32,
     /// The file does not grow now.
     pub(crate) is_stopped: bool,
+    /// The pages that it may have now, unless only SQLite limits them.
+    pub(crate) limit: Option<u32>,
 }
 
 impl Growth {
@@ -28,6 +36,7 @@ impl Growth {
         Self {
             max_pages: options.max_pages.unwrap_or(MOST_PAGES),
             is_stopped: false,
+            limit: options.max_pages,
         }
     }
 
@@ -45,6 +54,7 @@ impl Growth {
         };
         conn.query_row(&format!("PRAGMA max_page_count = {max_pages}"), [], |_| Ok(()))?;
         self.is_stopped = stop;
+        self.limit = (max_pages < MOST_PAGES).then_some(max_pages);
         Ok(())
     }
 }
@@ -67,6 +77,77 @@ pub(crate) fn check_writable(shared: &Shared) -> Result<(), Error> {
         return Err(Error::ReadOnlyFileSystem(file.clone()));
     }
     if is_low(shared) {
+        return Err(Error::DiskFull);
+    }
+    Ok(())
+}
+
+/// How close to the limit a write may fill the file. Writes without a [`Headroom`] may fill all of it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Priority {
+    /// New data. It leaves two shares free.
+    Bulk,
+    /// Moderation and withdrawals. They leave one.
+    Urgent,
+}
+
+impl Priority {
+    /// The pages that must stay free.
+    fn reserved(self, limit: u32) -> u32 {
+        let share = (limit / 32).clamp(8, SLACK / 2);
+        match self {
+            Self::Bulk => 2 * share,
+            Self::Urgent => share,
+        }
+    }
+}
+
+/// The pages in use, and the pages of the file.
+fn pages(conn: &Connection) -> rusqlite::Result<(u32, u32)> {
+    let all: u32 = conn.query_row("PRAGMA page_count", [], |row| row.get(0))?;
+    let free: u32 = conn.query_row("PRAGMA freelist_count", [], |row| row.get(0))?;
+    Ok((all.saturating_sub(free), all))
+}
+
+/// The limit of the file, and the pages that were in use when a write began.
+#[derive(Debug)]
+pub struct Headroom(Option<(u32, u32)>);
+
+impl Headroom {
+    /// Call this before the write. It costs nothing while the file has no limit.
+    pub fn measure(savepoint: &Savepoint<'_>) -> Result<Self, Error> {
+        let Some(limit) = savepoint.page_limit() else {
+            return Ok(Self(None));
+        };
+        let (used, all) = pages(savepoint.connection())?;
+        // Another process may have had a higher limit.
+        Ok(Self(Some((limit.max(all), used))))
+    }
+
+    /// Fails with [`Error::DiskFull`] if the write has taken reserved pages. The caller rolls it back.
+    pub fn check(self, savepoint: &Savepoint<'_>, priority: Priority) -> Result<(), Error> {
+        let Some((limit, before)) = self.0 else {
+            return Ok(());
+        };
+        let (used, _) = pages(savepoint.connection())?;
+        if used > before && limit.saturating_sub(used) < priority.reserved(limit) {
+            return Err(Error::DiskFull);
+        }
+        Ok(())
+    }
+}
+
+/// Fails with [`Error::DiskFull`] if the file has reached [`Options::max_pages`] as far as bulk data is concerned.
+pub async fn check_room(database: &Database) -> Result<(), Error> {
+    let Some(limit) = database.shared().options.max_pages else {
+        return Ok(());
+    };
+    let read = |snapshot: &mut Snapshot<'_>| Ok::<_, Error>(pages(snapshot.connection())?);
+    let (used, all) = database.read(Duration::MAX, read).await?;
+    let limit = limit.max(all);
+    // Refused writes leave some room, since each needs several pages.
+    let needed = Priority::Bulk.reserved(limit) + Priority::Urgent.reserved(limit).min(32);
+    if limit - used < needed {
         return Err(Error::DiskFull);
     }
     Ok(())

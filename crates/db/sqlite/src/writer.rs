@@ -165,6 +165,7 @@ impl Writer {
         let mut next = Some(first);
         let full_at = self.db.conn.total_changes() + MANY_ROWS;
         let result = self.begin().and_then(|()| {
+            after.page_limit = self.growth.limit;
             while let Some(mut write) = next.take() {
                 let result = self.run_write(&mut *write, &mut after);
                 done.push(write);
@@ -368,7 +369,10 @@ impl Writer {
     /// Runs the calls of a held transaction until it ends. Returns the reason for the end.
     fn serve_held(&mut self, calls: &HeldCalls) -> Error {
         let idle = self.shared.options.idle_transaction;
-        let mut after = AfterCommit::default();
+        let mut after = AfterCommit {
+            page_limit: self.growth.limit,
+            ..AfterCommit::default()
+        };
         let reason = loop {
             match calls.queue.pop_within(idle) {
                 Popped::Item(HeldCall::Run(mut write)) => {

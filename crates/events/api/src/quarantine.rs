@@ -26,6 +26,20 @@ pub trait Quarantine: Send + Sync {
     /// Returns the cases that have events, in order.
     fn cases(&self) -> BoxFuture<'_, Result<Vec<Case>, Error>>;
 
+    /// Returns the number of events in one case.
+    fn size(&self, case: i64) -> BoxFuture<'_, Result<u64, Error>> {
+        Box::pin(async move {
+            let found = self.cases().await?.into_iter().find(|held| held.number == case);
+            Ok(found.map_or(0, |held| held.events))
+        })
+    }
+
+    /// Returns the stored events that [`hold`](Self::hold) would take and that expire by this time, the earliest first (STORE-Q05).
+    fn expired(&self, until: i64, limit: u16) -> BoxFuture<'_, Result<Vec<EventId>, Error>> {
+        let _ = (until, limit);
+        Box::pin(async { Ok(Vec::new()) })
+    }
+
     /// Reads the events of a case after a [cursor](Held::cursor), or from the start with 0. The result is empty at
     /// the end. Only the event and byte limits apply.
     fn read(&self, case: i64, after: i64, limits: PageLimits) -> BoxFuture<'_, Result<Vec<Held>, Error>>;

@@ -104,6 +104,16 @@ impl Quarantine for MemoryStore {
         }))
     }
 
+    fn expired(&self, until: i64, limit: u16) -> BoxFuture<'_, Result<Vec<EventId>, Error>> {
+        let is_expired =
+            |event: &&Event| event.expiration().is_some_and(|at| at <= until) && quarantine::takes(*event);
+        done(self.read(|rows| {
+            let mut expired: Vec<_> = rows.events().filter(is_expired).collect();
+            expired.sort_by_key(|event| event.expiration());
+            expired.into_iter().take(limit.into()).map(Event::id).collect()
+        }))
+    }
+
     fn read(&self, case: i64, after: i64, limits: PageLimits) -> BoxFuture<'_, Result<Vec<Held>, Error>> {
         done(self.read(|rows| {
             let mut bytes = 0;

@@ -7,12 +7,16 @@ use esker_events_api::{
     BoxFuture, Error, PageLimits, Targets,
     quarantine::{Case, Destination, Held, Quarantine, address_key},
 };
-use esker_nostr::{Event, EventId, PublicKey};
+use esker_nostr::{Canonical, Event, EventFields as _, EventId, PublicKey};
 use tokio_postgres::{Row, types::Type};
 
 use crate::{PostgresStore, store::error, writing::held::of_row};
 
 const CASES: &str = "SELECT case_number, count(*) FROM {schema}.event_quarantine GROUP BY 1 ORDER BY 1";
+
+const SIZE: &str = "SELECT count(*) FROM {schema}.event_quarantine WHERE case_number = $1";
+
+const EXPIRED: &str = "SELECT json FROM {schema}.events WHERE expires <= $1 AND kind NOT IN (5, 62) ORDER BY expires, seq LIMIT $2";
 
 const READ: &str = "SELECT cursor, id, json FROM (\
     SELECT *, sum(octet_length(json)) OVER (ORDER BY cursor) - octet_length(json) AS bytes_before FROM (\
@@ -51,6 +55,23 @@ impl Quarantine for PostgresStore {
     fn cases(&self) -> BoxFuture<'_, Result<Vec<Case>, Error>> {
         let case = |row: &Row| Case::new(row.get(0), row.get::<_, i64>(1).unsigned_abs());
         Box::pin(async move { Ok(self.look(CASES, &[]).await?.iter().map(case).collect()) })
+    }
+
+    fn size(&self, case: i64) -> BoxFuture<'_, Result<u64, Error>> {
+        Box::pin(async move {
+            let rows = self.look(SIZE, &[(&case, Type::INT8)]).await?;
+            Ok(rows.first().map_or(0, |row| row.get::<_, i64>(0).unsigned_abs()))
+        })
+    }
+
+    fn expired(&self, until: i64, limit: u16) -> BoxFuture<'_, Result<Vec<EventId>, Error>> {
+        Box::pin(async move {
+            let limit = i64::from(limit);
+            let rows = self
+                .look(EXPIRED, &[(&until, Type::INT8), (&limit, Type::INT8)])
+                .await?;
+            Ok(rows.iter().map(|row| Canonical::new(row.get(0)).id()).collect())
+        })
     }
 
     fn read(&self, case: i64, after: i64, limits: PageLimits) -> BoxFuture<'_, Result<Vec<Held>, Error>> {

@@ -5,13 +5,14 @@ use std::{collections::BTreeMap, sync::Arc, time::Duration};
 use bytes::Bytes;
 use esker_db_sqlite::{
     Error as DatabaseError, Savepoint, Snapshot,
+    internal::{Headroom, Priority},
     rusqlite::{Connection, Row, params},
 };
 use esker_events_api::{
     BoxFuture, Error, Outcome, PageLimits, Reason, Targets,
     quarantine::{self, Case, Destination, Held, Quarantine, address_key},
 };
-use esker_nostr::{Event, EventId, PublicKey};
+use esker_nostr::{Canonical, Event, EventFields as _, EventId, PublicKey};
 
 use crate::{
     SqliteStore,
@@ -24,6 +25,9 @@ use crate::{
 
 const CASES: &str =
     "SELECT case_number, count(*) FROM esker_quarantine GROUP BY case_number ORDER BY case_number";
+const SIZE: &str = "SELECT count(*) FROM esker_quarantine WHERE case_number = ?1";
+const EXPIRED: &str = "SELECT json FROM esker_events_by_expiry x CROSS JOIN esker_events USING (seq) \
+    WHERE x.expires <= ?1 AND kind NOT IN (5, 62) ORDER BY x.expires, seq LIMIT ?2";
 const READ: &str =
     "SELECT cursor, id, json FROM esker_quarantine WHERE case_number = ?1 AND cursor > ?2 ORDER BY cursor";
 const FIND: &str = "SELECT cursor, id, json FROM esker_quarantine WHERE id = ?1 OR address = ?1";
@@ -80,7 +84,8 @@ impl SqliteStore {
         match to {
             Destination::Store => {
                 let mut stored = 0;
-                for outcome in self.insert_in(savepoint, &events().map(Arc::new).collect::<Vec<_>>())? {
+                let events: Vec<_> = events().map(Arc::new).collect();
+                for outcome in self.insert_with(savepoint, &events, Priority::Urgent)? {
                     match outcome {
                         Outcome::Failed(reason) => return Err(Undone::Insert(reason)),
                         outcome => stored += u64::from(outcome == Outcome::Stored),
@@ -110,6 +115,7 @@ impl Quarantine for SqliteStore {
             self.catch_up().await.map_err(error)?;
             self.database.checkpoint_early();
             let moved = self.write(move |writer, savepoint| {
+                let headroom = Headroom::measure(savepoint)?;
                 let (sql, mut moved) = (savepoint.connection(), Vec::new());
                 let vanishing = Vanishing::read(sql)?;
                 for seq in seqs {
@@ -119,7 +125,9 @@ impl Quarantine for SqliteStore {
                         moved.push(seq);
                     }
                 }
-                writer.remove_slice(savepoint, &moved, Reason::Erased)
+                let removed = writer.remove_slice(savepoint, &moved, Reason::Erased)?;
+                headroom.check(savepoint, Priority::Urgent)?;
+                Ok(removed)
             });
             moved.await.map_err(error)
         })
@@ -150,6 +158,22 @@ impl Quarantine for SqliteStore {
             let mut statement = sql.prepare_cached(CASES)?;
             let cases = statement.query_map([], |row| Ok(Case::new(row.get(0)?, row.get(1)?)))?;
             Ok(cases.collect::<Result<_, _>>()?)
+        })
+    }
+
+    fn size(&self, case: i64) -> BoxFuture<'_, Result<u64, Error>> {
+        self.look(move |sql| Ok(sql.prepare_cached(SIZE)?.query_one([case], |row| row.get(0))?))
+    }
+
+    fn expired(&self, until: i64, limit: u16) -> BoxFuture<'_, Result<Vec<EventId>, Error>> {
+        self.look(move |sql| {
+            let mut statement = sql.prepare_cached(EXPIRED)?;
+            let mut rows = statement.query(params![until, limit])?;
+            let mut ids = Vec::new();
+            while let Some(row) = rows.next()? {
+                ids.push(Canonical::new(blob(row, 0)?).id());
+            }
+            Ok(ids)
         })
     }
 

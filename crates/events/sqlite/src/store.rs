@@ -9,7 +9,10 @@ use std::{
 };
 
 use bytes::Bytes;
-use esker_db_sqlite::{Database, Error as DatabaseError, Savepoint, Snapshot, block_on};
+use esker_db_sqlite::{
+    Database, Error as DatabaseError, Savepoint, Snapshot, block_on,
+    internal::{Priority, check_room},
+};
 use esker_events_api::{
     BoxFuture, Change, ChangeLog, Check, Detail, Error, EventStore, Filters, Indexes, Observer, Options,
     Outcome, Outline, Page, Position, Progress, Quarantine, Query, Reason, Reconcile, Refused, Reporter,
@@ -164,12 +167,22 @@ impl SqliteStore {
         savepoint: &mut Savepoint<'_>,
         events: &[Arc<Event>],
     ) -> Result<Vec<Outcome>, DatabaseError> {
+        self.insert_with(savepoint, events, Priority::Bulk)
+    }
+
+    /// The same, with a priority in a file that is nearly full (DB-20).
+    pub(crate) fn insert_with(
+        &self,
+        savepoint: &mut Savepoint<'_>,
+        events: &[Arc<Event>],
+        priority: Priority,
+    ) -> Result<Vec<Outcome>, DatabaseError> {
         let BatchResult {
             outcomes,
             changes,
             newest,
             is_vanishing,
-        } = self.writer.insert_batch(savepoint, events)?;
+        } = self.writer.insert_batch(savepoint, events, priority)?;
         self.observers.tell_after_commit(savepoint, changes)?;
         let store = self.clone();
         savepoint.after_commit(move || {
@@ -456,7 +469,10 @@ impl EventStore for SqliteStore {
     }
 
     fn check_writable(&self) -> BoxFuture<'_, Result<(), Error>> {
-        Box::pin(async move { self.database.check_writable().await.map_err(error) })
+        Box::pin(async move {
+            self.database.check_writable().await.map_err(error)?;
+            check_room(&self.database).await.map_err(error)
+        })
     }
 
     fn check<'c>(&'c self, check: Check, report: Reporter<'c>) -> BoxFuture<'c, Result<(), Error>> {

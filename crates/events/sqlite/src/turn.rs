@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use esker_db_sqlite::internal::Priority;
 use esker_db_sqlite::{Error as DatabaseError, HeldTransaction, Savepoint};
 use esker_events_api::{
     BoxFuture, Error, Outcome, Reason,
@@ -44,7 +45,9 @@ impl EngineTurn for Turn<'_> {
         held: Lent<'t>,
         events: Vec<Arc<Event>>,
     ) -> BoxFuture<'t, Result<Vec<Outcome>, Error>> {
-        self.run(held, move |store, savepoint| store.insert_in(savepoint, &events))
+        self.run(held, move |store, savepoint| {
+            store.insert_with(savepoint, &events, Priority::Urgent)
+        })
     }
 
     fn delete<'t>(&'t mut self, held: Lent<'t>, ids: Vec<EventId>) -> BoxFuture<'t, Result<u64, Error>> {

@@ -10,13 +10,14 @@ use std::sync::Arc;
 
 use esker_db_sqlite::{
     Error, Savepoint,
+    internal::{Headroom, Priority},
     rusqlite::{Connection, params},
 };
 use esker_events_api::{
     Accepted, Change, Options, Outcome, Reason,
     admission::{self, Decision},
 };
-use esker_nostr::{Canonical, Event, EventFields, PublicKey};
+use esker_nostr::{Canonical, Event, EventFields, PublicKey, kind};
 
 use crate::{
     event_cache::EventCache,
@@ -92,12 +93,14 @@ impl EventWriter {
         &self,
         savepoint: &mut Savepoint<'_>,
         events: &[Arc<Event>],
+        priority: Priority,
     ) -> Result<BatchResult, Error> {
         let now = self.options.clock.now();
         let added = Added::of(savepoint, &self.tag_cache)?;
         let before = newest_offset(savepoint.connection())?;
         let mut vanishing = Vanishing::read(savepoint.connection())?;
         let together = savepoint.savepoint(|savepoint| {
+            let headroom = Headroom::measure(savepoint)?;
             let (mut batch, runs) = (
                 Batch::default(),
                 Runs::read(savepoint.connection(), &self.tag_cache.runs)?,
@@ -107,13 +110,14 @@ impl EventWriter {
                 let outcome = self.insert(&runs, &added, event, now, &mut vanishing, &mut done)?;
                 batch.absorb(outcome, done);
             }
+            headroom.check(savepoint, priority)?;
             Ok::<_, Error>(batch)
         });
         let batch = match together {
             Ok(batch) => batch,
             // SQLite rolled back the whole transaction.
             Err(error) if savepoint.connection().is_autocommit() => return Err(error),
-            Err(_) => self.insert_one_by_one(savepoint, &added, events, now, &mut vanishing)?,
+            Err(_) => self.insert_one_by_one(savepoint, &added, events, priority, now, &mut vanishing)?,
         };
         let Batch {
             outcomes,
@@ -141,15 +145,19 @@ impl EventWriter {
         savepoint: &mut Savepoint<'_>,
         added: &Added,
         events: &[Arc<Event>],
+        priority: Priority,
         now: i64,
         vanishing: &mut Vanishing,
     ) -> Result<Batch, Error> {
         let mut batch = Batch::default();
         for event in events {
             let inserted = savepoint.savepoint(|savepoint| {
+                let headroom = Headroom::measure(savepoint)?;
                 let mut done = EventResult::default();
                 let runs = Runs::read(savepoint.connection(), &self.tag_cache.runs)?;
                 let outcome = self.insert(&runs, added, event, now, vanishing, &mut done)?;
+                let withdraws = matches!(event.kind(), kind::DELETION | kind::VANISH);
+                headroom.check(savepoint, if withdraws { Priority::Urgent } else { priority })?;
                 Ok::<_, Error>((outcome, done))
             });
             match inserted {

@@ -1,4 +1,4 @@
-//! Rules for the quarantine: STORE-Q01 to Q04.
+//! Rules for the quarantine: STORE-Q01 to Q05.
 
 use std::sync::Arc;
 
@@ -10,7 +10,8 @@ use esker_nostr::{Event, EventFields, EventId};
 
 use crate::{
     events::{
-        ALICE, BOB, address_deletion, deletion, forged, key, note, pubkey, tagged, vanish, version, wrap,
+        ALICE, BOB, address_deletion, deletion, event, expiring, forged, key, note, pubkey, tagged, vanish,
+        version, wrap,
     },
     world::World,
 };
@@ -212,4 +213,27 @@ pub async fn store_q04_a_check_names_a_damaged_event_in_the_quarantine(world: Wo
     assert_eq!(findings.len(), 1, "{findings:?}");
     assert!(findings[0].part == Part::Events && findings[0].text.contains(&"07".repeat(32)));
     assert_eq!(cases(&world).await, [(3, 2)]);
+}
+
+pub async fn store_q05_expired_events_are_listed_and_can_be_held(world: World) {
+    const FAR: i64 = 4_000_000_000;
+    let [late, early, later] = [FAR + 1, FAR, FAR + 2].map(|at| expiring(ALICE, 1, &at.to_string()));
+    let request = event(BOB, 5, 1, &[["expiration", &FAR.to_string()]], "");
+    world
+        .put([&late, &early, &later, &request, &note(BOB, 1, "")])
+        .await;
+    for (until, limit, expected) in [
+        (FAR - 1, 9, vec![]),
+        (FAR + 1, 9, ids([&early, &late])),
+        (FAR + 2, 1, ids([&early])),
+    ] {
+        assert_eq!(
+            quarantine(&world).expired(until, limit).await.expect("an answer"),
+            expected
+        );
+    }
+    assert_eq!(hold(&world, 7, [&early, &late]).await, 2);
+    for (case, size) in [(7, 2), (8, 0)] {
+        assert_eq!(quarantine(&world).size(case).await.expect("an answer"), size);
+    }
 }
