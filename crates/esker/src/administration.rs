@@ -1,6 +1,6 @@
 //! Commands on the settings that operators change: opening them, and reporting a change (RELAY-44).
 
-use std::{fmt::Write as _, sync::Arc};
+use std::{fmt::Write as _, sync::Arc, time::Duration};
 
 use anyhow::{Context as _, anyhow};
 use esker_events_api::{EventStore, Options};
@@ -18,6 +18,9 @@ use crate::{
     store::{self, Access, OpenStore, Purpose},
     table,
 };
+
+/// The time after which a command says what it waits for.
+const PATIENCE: Duration = Duration::from_secs(10);
 
 /// The settings of the configured store.
 pub(crate) struct Settings {
@@ -38,13 +41,24 @@ pub(crate) async fn has_records(events: &dyn EventStore) -> anyhow::Result<bool>
 
 /// Opens the store for changes, and reads its settings. The caller closes the store.
 pub(crate) async fn open(config: &Config) -> anyhow::Result<(OpenStore, Administration)> {
-    let store = store::open(config, Purpose::Administration, Access::Change).await?;
-    let relay = Administration::open(
-        Arc::clone(store.events()),
-        store.coordination()?.clone(),
-        policies::rules(config),
-    )
-    .await?;
+    open_for(config, Access::Change).await
+}
+
+/// The same with any access. Reading adds no tables to a file that has only events.
+pub(crate) async fn open_for(config: &Config, access: Access) -> anyhow::Result<(OpenStore, Administration)> {
+    let has_settings = access != Access::Read || store::has_coordination(config);
+    let purpose = if has_settings {
+        Purpose::Administration
+    } else {
+        Purpose::Events
+    };
+    let store = store::open(config, purpose, access).await?;
+    let coordination = match store.coordination() {
+        Ok(coordination) => coordination.clone(),
+        Err(_) => esker_coord::open("memory:").await?,
+    };
+    let relay =
+        Administration::open(Arc::clone(store.events()), coordination, policies::rules(config)).await?;
     Ok((store, relay))
 }
 
@@ -92,15 +106,9 @@ pub(crate) async fn run(
             return Ok(Exit::Done);
         }
         settings.relay.resign().await;
-        for made in settings
-            .relay
-            .changes()
-            .iter()
-            .filter(|made| made.effect.is_some() && made.events.is_none())
-        {
+        for number in settings.relay.pending() {
             eprintln!(
-                "change {} is in force; the relay, or the next command that changes something, moves the rest of its events",
-                made.number
+                "change {number} is in force; the relay, or the next command that changes something, moves the rest of its events"
             );
         }
         Ok(Exit::Interrupted)
@@ -120,15 +128,22 @@ impl Settings {
     pub(crate) async fn report_all(&self, numbers: &[i64]) -> anyhow::Result<()> {
         const UNLISTED: &str = "the change is no longer listed";
         let last = *numbers.last().context(UNLISTED)?;
-        let carried_out = self.relay.carry_out(last).await.map_err(|error| anyhow!(error));
+        let remark = async {
+            tokio::time::sleep(PATIENCE).await;
+            eprintln!(
+                "change {last} is in force; waiting until its events are moved, which Ctrl-C leaves to the relay"
+            );
+            std::future::pending().await
+        };
+        let carried_out = tokio::select! {
+            done = Box::pin(self.relay.carry_out(last)) => done,
+            never = remark => never,
+        };
         carried_out
+            .map_err(|error| anyhow!(error))
             .with_context(|| format!("change {last} is in force, but not all of its events are moved yet"))?;
-        let changes = self.relay.changes();
         for number in numbers {
-            let made = changes
-                .iter()
-                .find(|made| made.number == *number)
-                .context(UNLISTED)?;
+            let made = &self.relay.change_at(*number).context(UNLISTED)?;
             if self.json {
                 output::line(to_json(made))?;
             } else {
@@ -192,6 +207,15 @@ pub(crate) fn sentence(made: &Listed) -> String {
         let _ = write!(sentence, " ({})", printable(value.text()));
     }
     let _ = match (effect(made), made.events) {
+        (Some("restored"), _) if made.is_deferred => {
+            write!(sentence, "; the store is full, so its events come back later")
+        }
+        (Some(effect), Some(count)) if made.is_deferred => write!(
+            sentence,
+            "; {} {effect}; the store is full, and `esker purge {}` frees their space",
+            events(count),
+            made.number
+        ),
         (Some(effect), Some(count)) => write!(sentence, "; {} {effect}", events(count)),
         (Some(effect), None) => write!(sentence, "; events are still being {effect}"),
         (None, _) => Ok(()),
@@ -216,5 +240,6 @@ pub(crate) fn to_json(made: &Listed) -> serde_json::Value {
         "effect": effect(made),
         "events": made.events,
         "undoable": made.is_undoable,
+        "deferred": made.is_deferred,
     })
 }

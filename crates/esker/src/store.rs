@@ -94,6 +94,15 @@ pub(crate) fn file(config: &Config) -> Option<PathBuf> {
     }
 }
 
+/// False if the configured store is a SQLite file that has only ever had events.
+pub(crate) fn has_coordination(config: &Config) -> bool {
+    let Ok(Location::Sqlite { path, options }) = configured(config) else {
+        return true;
+    };
+    let opened = open_file(config, (&path, &options), Purpose::Coordination, true);
+    !opened.is_err_and(|error| matches!(error.downcast_ref(), Some(Error::NoTables(_))))
+}
+
 /// Another store, to which a relative `store` leads from the configuration's own folder (RELAY-81).
 pub(crate) fn another(config: &Config) -> Option<PathBuf> {
     let file = file(config)?;

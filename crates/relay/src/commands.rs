@@ -10,13 +10,16 @@ use esker_nostr::EventId;
 
 pub use self::community::{ListedRoom, Moved};
 use crate::{
-    node::{ChangeError, Node},
+    features,
+    node::{ChangeError, Item, Node, Problem},
     services::{
         ServiceError,
         leader::Leadership,
         moderation::{self, Moderation},
+        retention::Pruned,
     },
-    settings::{Change, Effect, Fixed, Made, Operator, Rules, Settings, Subject, Target, Value},
+    settings::{Change, Effect, Fixed, HistoryEntry, Operator, Rules, Settings, Subject, Target, Value},
+    state::StoreCopy,
 };
 
 /// The settings in a store, for somebody who can open it and therefore has every permission.
@@ -26,7 +29,7 @@ pub struct Administration(Arc<Node>, Leadership);
 #[derive(Debug, Clone)]
 #[non_exhaustive]
 pub struct Listed {
-    /// Its number, which is its offset in the stream.
+    /// Its number, which is the same in every copy of the store.
     pub number: i64,
     /// The number of the first change of its action.
     pub action: i64,
@@ -44,8 +47,32 @@ pub struct Listed {
     pub effect: Option<Effect>,
     /// The number of events that it has reached, once that is done.
     pub events: Option<u64>,
+    /// True while its events wait for room in the store.
+    pub is_deferred: bool,
     /// True if it can be undone.
     pub is_undoable: bool,
+}
+
+fn node(events: Arc<dyn EventStore>, coordination: Store, rules: Rules) -> Arc<Node> {
+    let settings = Settings::new(Fixed::default(), rules);
+    Node::new(
+        events,
+        coordination,
+        Clock::system(),
+        settings,
+        features::extensions(&[]),
+    )
+}
+
+/// Begins to copy a relay into another store. With `takes_apps`, the queues, streams and schedules of apps move too.
+pub async fn copy_store(
+    source: (Arc<dyn EventStore>, Store),
+    target: (Arc<dyn EventStore>, Store),
+    takes_apps: bool,
+) -> Result<StoreCopy, ServiceError> {
+    let [source, target] =
+        [source, target].map(|(events, coordination)| node(events, coordination, Rules::default()));
+    StoreCopy::begin(source, target, takes_apps).await
 }
 
 impl Administration {
@@ -55,12 +82,7 @@ impl Administration {
         coordination: Store,
         rules: Rules,
     ) -> Result<Self, ChangeError> {
-        let node = Node::new(
-            events,
-            coordination,
-            Clock::system(),
-            Settings::new(Fixed::default(), rules),
-        );
+        let node = node(events, coordination, rules);
         node.read_changes().await?;
         let leadership = Leadership::new(node.coordination.clone(), None);
         Ok(Self(node, leadership))
@@ -107,7 +129,7 @@ impl Administration {
             .stored
             .not_undone(action)
             .iter()
-            .map(|made| made.offset)
+            .map(|made| made.number)
             .collect()
     }
 
@@ -131,11 +153,10 @@ impl Administration {
         self.1.resign().await;
     }
 
-    /// The latest changes, the newest first.
-    pub fn changes(&self) -> Vec<Listed> {
-        let settings = self.0.snapshot();
-        let listed = |made: &Arc<Made>| Listed {
-            number: made.offset,
+    fn listed(&self, made: &HistoryEntry) -> Listed {
+        let stored = &self.0.settings().stored;
+        Listed {
+            number: made.number,
             action: made.action,
             until: made.ends,
             change: made.change.clone(),
@@ -144,9 +165,65 @@ impl Administration {
             at: made.at,
             effect: made.effect,
             events: made.events,
-            is_undoable: settings.stored.undoable(made.offset).is_ok(),
-        };
-        settings.stored.made.iter().rev().map(listed).collect()
+            is_deferred: stored.deferred.contains_key(&made.number),
+            is_undoable: stored.history.undoable(made.number).is_ok(),
+        }
+    }
+
+    /// So many of the latest changes, the newest first.
+    pub fn changes(&self, limit: usize) -> Vec<Listed> {
+        let settings = self.0.snapshot();
+        let latest = settings.stored.history.iter().rev().take(limit);
+        latest.map(|made| self.listed(made)).collect()
+    }
+
+    /// The change with a number, if it is still listed.
+    pub fn change_at(&self, number: i64) -> Option<Listed> {
+        Some(self.listed(self.0.snapshot().stored.history.get(number)?))
+    }
+
+    /// The changes of the action that a change belongs to, the oldest first.
+    pub fn action_of(&self, number: i64) -> Vec<Listed> {
+        let history = &self.0.snapshot().stored.history;
+        let action = history.get(number).map(|made| history.action(made.action));
+        action
+            .into_iter()
+            .flatten()
+            .map(|made| self.listed(made))
+            .collect()
+    }
+
+    /// The listed changes of an entry, the newest first.
+    pub fn changes_of(&self, subject: Subject, entry: &str) -> Vec<Listed> {
+        let history = &self.0.snapshot().stored.history;
+        let changes =
+            std::iter::successors(history.latest(subject, entry), |made| history.get(made.previous?));
+        changes.map(|made| self.listed(made)).collect()
+    }
+
+    /// The numbers of the changes whose events are not moved yet.
+    pub fn pending(&self) -> Vec<i64> {
+        self.0.settings().stored.pending.keys().copied().collect()
+    }
+
+    /// Brings back the events that the settings keep again, and removes those that they do not. A dry run only counts the latter.
+    pub async fn prune(&self, only_count: bool) -> Result<Pruned, ServiceError> {
+        Ok(self.0.prune_once(only_count).await?)
+    }
+
+    /// Checks every part of the relay's state.
+    pub async fn check(&self, repair: bool) -> Result<Vec<Problem>, ServiceError> {
+        self.0.refresh().await?;
+        let mut problems = Vec::new();
+        for part in &self.0.extensions.parts {
+            problems.extend(part.check(&self.0, repair).await?);
+        }
+        Ok(problems)
+    }
+
+    /// True if an item belongs to a part of the relay's state.
+    pub fn owns(&self, item: Item<'_>) -> bool {
+        self.0.owns(item)
     }
 
     /// The operators' decisions about a subject, in order.

@@ -8,9 +8,9 @@ use esker_nostr::{PublicKey, kind};
 
 use crate::{
     limits::Limits,
+    mirrors::Mirrored,
     net::proxies::Proxies,
     policy::{Plugin, Policy},
-    services::mirrors::Mirrored,
     settings::{Demands, Group, Info, Lists, Retention},
 };
 

@@ -9,7 +9,7 @@ pub const SETTINGS_STREAM: &str = crate::node::SETTINGS_STREAM;
 
 #[doc(hidden)]
 #[deprecated(note = "set `Config::retention`, or run `esker prune`")]
-pub type Pruning = crate::services::pruning::Pruning;
+pub type Pruning = crate::services::retention::Pruning;
 
 #[doc(hidden)]
 #[deprecated(note = "run `esker admin`")]

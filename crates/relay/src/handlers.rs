@@ -1,9 +1,5 @@
 //! Handlers: code that decides about events inside a write turn (RELAY-51).
 
-mod members;
-mod previous;
-mod rooms;
-
 use std::{borrow::Cow, panic::AssertUnwindSafe, sync::Arc, time::Duration};
 
 use esker_db_api::BoxFuture;
@@ -87,16 +83,15 @@ pub(crate) struct Handlers {
 }
 
 impl Handlers {
-    pub(crate) fn new(node: &Arc<Node>, added: Vec<Arc<dyn Handler>>) -> Arc<Self> {
-        let own: [Arc<dyn Handler>; 2] = [Arc::new(members::Members::new()), Arc::new(rooms::Rooms)];
+    pub(crate) fn new(node: &Arc<Node>, list: Vec<Arc<dyn Handler>>) -> Arc<Self> {
         Arc::new(Self {
             node: Arc::clone(node),
-            list: own.into_iter().chain(added).collect(),
+            list,
         })
     }
 
-    /// The write policies that belong to the handlers.
-    pub(crate) fn policies(self: &Arc<Self>) -> Vec<Arc<dyn Policy>> {
+    /// The write policy that keeps mirrors from bypassing the handlers.
+    pub(crate) fn policy(self: &Arc<Self>) -> Arc<dyn Policy> {
         let handlers = Arc::clone(self);
         let from_clients = policy::from_fn(Stage::BeforeSignature, move |offered| {
             let is_mirrored = offered.client.is_none() && !is_withdrawal(offered.event.kind());
@@ -108,10 +103,7 @@ impl Handlers {
             }
             Answer::ACCEPT
         });
-        vec![
-            Arc::new(from_clients),
-            Arc::new(previous::Previous::new(&self.node)),
-        ]
+        Arc::new(from_clients)
     }
 
     /// The index of the handler that wants an event.
@@ -131,6 +123,7 @@ impl Handlers {
         handler: usize,
         events: &[Incoming],
     ) -> Result<Vec<Handled>, HandlerError> {
+        self.node.is_full().await;
         let mut turn = self.node.begin().await?;
         let answers = self.handle(handler, &mut turn, events).await?;
         turn.commit().await?;

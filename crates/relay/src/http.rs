@@ -3,18 +3,17 @@
 mod authorization;
 mod changes;
 mod chart;
-mod console;
+pub(crate) mod console;
 mod health;
-mod html;
-mod join;
-mod landing;
-mod look;
+pub(crate) mod html;
+pub(crate) mod landing;
 mod management;
 mod metrics;
-mod pages;
-mod people;
+pub(crate) mod pages;
+pub(crate) mod people;
 mod proxy_check;
-mod response;
+pub(crate) mod queries;
+pub(crate) mod response;
 mod routes;
 mod site;
 mod upgrade;
@@ -41,7 +40,10 @@ use tokio::{net::TcpStream, sync::watch, time::timeout};
 
 pub use self::console::sign_in_path;
 use self::site::Peer;
-pub(crate) use self::{routes::Hosts, site::Site};
+pub(crate) use self::{
+    routes::Hosts,
+    site::{Panel, Site, Surface},
+};
 use crate::{
     client::Client,
     net::connection_limit::ConnectionPermit,

@@ -4,41 +4,48 @@
 //!
 //! Each module uses only those above it in this list. Rule ids (`RELAY-…`) name the contract in `docs/contracts/relay.md`.
 //!
-//! - `rooms` has the state of a NIP-29 group, and the decisions about it.
 //! - `settings` is one snapshot of the configuration and the operators' changes, with the four decisions made from it.
 //!   They are in `writing.rs`, `reading.rs`, `keeping.rs` and `rights.rs`.
-//! - `node` follows the store, swaps in each next snapshot, and remembers the latest arrivals.
+//! - `node` follows the store, swaps in each next snapshot, and remembers the latest arrivals. `extensions.rs` has the traits
+//!   through which all of the above know the features.
 //! - [`policy`] has the rules for writing and reading, which ask the settings.
-//! - `handlers` decide about events inside a write turn: those of members and rooms, and your own.
+//! - `handlers` decide about events inside a write turn.
 //! - `net` accepts and limits connections. It has the WebSocket codec and server-sent events.
 //! - `protocol` answers the messages of each connection. Committed events reach subscribers through [`esker_live`].
 //!   `session/` has the messages of one client, and `ingest/` leads from an offer to its `OK`.
 //!   `fair_queue.rs` and `query_turns.rs` share the relay among busy clients.
-//! - `services` run in the background: moderation, retention, mirrors, hooks and others.
+//! - `services` run in the background: moderation, retention and others.
+//! - `state` has the core's parts of the relay's state, and copies all parts.
 //! - `http` has the routes, the information document and the console.
+//! - `community`, `hooks` and `mirrors` are the optional features, each with its state, decisions, services and pages.
+//! - `features` lists them and all parts of the state.
 //! - `server` puts them together.
 
 mod client;
 mod commands;
+mod community;
 mod config;
 mod counters;
 mod deprecated;
 mod error;
+mod features;
 mod handlers;
+mod hooks;
 mod http;
 mod identity;
 mod kinds;
 mod limits;
-mod lists;
+mod mirrors;
 mod net;
 mod node;
 pub mod policy;
 mod protocol;
-mod rooms;
 mod server;
 mod services;
 mod settings;
+mod state;
 mod system;
+mod tags;
 mod text;
 mod url;
 mod warning;
@@ -55,8 +62,10 @@ pub use esker_db_api::{BoxFuture, Counter};
 pub use esker_events_sync::Direction;
 pub use esker_events_turn::{Turn, TurnError};
 pub use handlers::{Handled, Handler, HandlerError, Incoming};
+pub use hooks::Hook;
 pub use identity::Signer;
 pub use limits::Limits;
+pub use mirrors::{Mirror, Mirrored};
 pub use net::{
     listen::{listen, listen_beside},
     proxies::Proxies,
@@ -64,25 +73,26 @@ pub use net::{
 pub use node::Node;
 pub use policy::Policy;
 pub use server::{Builder, Reloader, Server, serve};
-pub use services::{
-    Service, ServiceError,
-    hooks::Hook,
-    mirrors::{Mirror, Mirrored},
-};
+pub use services::{Service, ServiceError};
 pub use settings::{Configured, Creators, Demands, Group, Info, Keep, Retention, Rules};
 
 /// Parts that the program `esker` shares with this crate. They may change in any release.
 #[doc(hidden)]
 pub mod internal {
     pub use crate::{
-        commands::{Administration, Listed, ListedRoom, Moved},
+        commands::{Administration, Listed, ListedRoom, Moved, copy_store},
+        community::Invite,
         http::sign_in_path,
         identity::{RELAY_KEY, new_secret},
         kinds::{ROOM_RECORD, without_records},
-        node::{ChangeError, SETTINGS_STREAM},
+        node::{ChangeError, Item, Problem, SETTINGS_STREAM},
         server::with_connector,
-        services::{leader::leader_address, pruning::Pruning},
-        settings::{Change, Effect, Invite, Operator, Subject, Value, author, event},
+        services::{
+            leader::leader_address,
+            retention::{Pruned, Pruning},
+        },
+        settings::{Change, Effect, Operator, Subject, Value, author, event, retention_warnings},
+        state::{LeftBehind, StoreCopy},
         text::duration,
         url::Url,
     };

@@ -2,38 +2,47 @@
 
 mod arrivals;
 mod changes;
-mod members;
-mod membership;
-mod room_draft;
-mod rooms;
-mod sight;
+mod draft;
+mod extensions;
+mod groups;
+pub(crate) mod journal;
 mod tokens;
+mod transfer;
+mod visibility;
 
-use std::sync::Arc;
+use std::sync::{
+    Arc,
+    atomic::{AtomicBool, Ordering::Relaxed},
+};
 
 use arc_swap::{ArcSwap, Guard};
 use esker_coord_api::{Store, Stream};
-use esker_events_api::{Clock, EventStore, Refused};
+use esker_events_api::{Clock, EventStore, Refused, quarantine::Destination};
 use esker_events_turn::{Turn, TurnError};
-use esker_nostr::Event;
+use esker_nostr::{Event, EventId};
 use parking_lot::Mutex;
+use serde::{Serialize, de::DeserializeOwned};
 use tokio::sync::{OnceCell, watch};
 
-pub use self::changes::ChangeError;
 pub(crate) use self::{
     arrivals::{Arrival, Arrivals, REMEMBERED},
     changes::TOGETHER,
-    members::Lists,
-    membership::SettingsDraft,
-    room_draft::RoomDraft,
-    sight::Sight,
+    draft::SettingsDraft,
+    extensions::{Copier, Extensions, Membership, Part, SettingsDiff, Vanished, Work, ends_membership},
+    groups::Lists,
+    transfer::Transfer,
+    visibility::{Viewer, Visibility, VisibilityRule},
 };
-use self::{rooms::Rooms, tokens::Tokens};
+pub use self::{
+    changes::ChangeError,
+    extensions::{Item, Problem},
+};
+use self::{changes::Reading, tokens::Tokens};
 use crate::{
     counters::Counters,
     error::Error,
     identity::{RELAY_KEY, Signer},
-    settings::{Rules, Settings},
+    settings::{Rules, Settings, Stored},
 };
 
 /// The name of the stream that records all changes to the relay's settings.
@@ -45,19 +54,22 @@ pub struct Node {
     pub(crate) coordination: Store,
     pub(crate) clock: Clock,
     pub(crate) counters: Arc<Counters>,
-    pub(crate) rooms: Arc<Rooms>,
+    pub(crate) extensions: Extensions,
     pub(crate) arrivals: Arc<Arrivals>,
     settings: ArcSwap<Settings>,
     /// Locked while the next snapshot is built. Tells that it is there.
     swapped: Mutex<watch::Sender<()>>,
     /// Each change that an operator makes is an event of this stream, which every node reads from its beginning.
-    stream: Stream,
-    /// The offset up to which the stream is read. Locked while it is read.
-    read_to: tokio::sync::Mutex<i64>,
+    pub(crate) stream: Stream,
+    /// Locked while the stream is read.
+    reading: tokio::sync::Mutex<Reading>,
+    /// Locked while events come back from the quarantine.
+    restoring: tokio::sync::Mutex<()>,
     /// Locked while contact lists are read, so that an older result cannot replace a newer one.
     resolving: tokio::sync::Mutex<()>,
     tokens: Mutex<Tokens>,
     signer: OnceCell<Signer>,
+    was_full: AtomicBool,
 }
 
 impl Node {
@@ -65,22 +77,26 @@ impl Node {
         store: Arc<dyn EventStore>,
         coordination: Store,
         clock: Clock,
-        settings: Settings,
+        mut settings: Settings,
+        extensions: Extensions,
     ) -> Arc<Self> {
+        settings.stored = Arc::new(Stored::new(extensions.membership.annex()));
         Arc::new(Self {
             store,
             stream: coordination.stream(SETTINGS_STREAM).expect("the name is valid"),
             coordination,
             clock,
             counters: Arc::default(),
-            rooms: Arc::default(),
+            extensions,
             arrivals: Arc::default(),
             settings: ArcSwap::from_pointee(settings),
             swapped: Mutex::default(),
-            read_to: tokio::sync::Mutex::default(),
+            reading: tokio::sync::Mutex::default(),
+            restoring: tokio::sync::Mutex::default(),
             resolving: tokio::sync::Mutex::default(),
             tokens: Mutex::default(),
             signer: OnceCell::new(),
+            was_full: AtomicBool::new(false),
         })
     }
 
@@ -107,10 +123,9 @@ impl Node {
         Turn::begin(&*self.store, &self.coordination).await
     }
 
-    async fn own_signer(&self) -> Result<&Signer, esker_coord_api::Error> {
+    pub(crate) async fn own_signer(&self) -> Result<&Signer, esker_coord_api::Error> {
         let load = async || {
             let signer = Signer::load(&self.coordination, RELAY_KEY, self.clock.clone()).await?;
-            self.rooms.own_key.get_or_init(|| signer.public_key());
             self.swap(|settings| settings.own_key.replace(signer.public_key()).is_none());
             Ok(signer)
         };
@@ -120,10 +135,57 @@ impl Node {
     /// Returns when this node applies every change of the settings and the rooms, and every contact list, that any node has stored so
     /// far. A running node does this by itself within moments.
     pub async fn refresh(&self) -> Result<(), Error> {
-        self.read_changes().await?;
-        self.resolve_members().await?;
-        self.rooms.read(&*self.store).await?;
+        for part in &self.extensions.parts {
+            part.load(self).await?;
+        }
         Ok(())
+    }
+
+    /// Reads a state of the event store that is JSON. One that cannot be parsed counts as missing.
+    pub(crate) async fn blob<T: DeserializeOwned>(
+        &self,
+        name: &str,
+    ) -> Result<Option<T>, esker_events_api::Error> {
+        let blob = self.store.log().state_of(name.to_owned()).await?;
+        Ok(blob.and_then(|blob| serde_json::from_slice(&blob).ok()))
+    }
+
+    pub(crate) async fn save_blob(
+        &self,
+        name: &str,
+        value: &impl Serialize,
+    ) -> Result<(), esker_events_api::Error> {
+        let blob = serde_json::to_vec(value).expect("the relay's state is JSON");
+        self.store.log().save_state(name.to_owned(), Some(blob)).await
+    }
+
+    /// True if the store has no room for new events.
+    pub(crate) async fn is_full(&self) -> bool {
+        let is_full = matches!(
+            self.store.check_writable().await,
+            Err(esker_events_api::Error::DiskFull)
+        );
+        self.was_full.store(is_full, Relaxed);
+        is_full
+    }
+
+    /// The last answer of [`is_full`](Self::is_full). Within a turn, asking again could wait for that turn.
+    pub(crate) fn was_full(&self) -> bool {
+        self.was_full.load(Relaxed)
+    }
+
+    /// Puts events of the quarantine back into the store, and returns how many it took. Call it with none after the last.
+    pub(crate) async fn restore(&self, ids: Vec<EventId>) -> Result<u64, Error> {
+        let _restoring = self.restoring.lock().await;
+        for part in &self.extensions.parts {
+            part.restoring(self, &ids)
+                .await
+                .map_err(esker_events_api::Error::Engine)?;
+        }
+        match self.store.quarantine().filter(|_| !ids.is_empty()) {
+            Some(quarantine) => Ok(quarantine.release(ids, Destination::Store).await?),
+            None => Ok(0),
+        }
     }
 
     /// The settings now, for one quick decision.
@@ -189,18 +251,4 @@ impl Node {
 pub(crate) async fn insert_own(turn: &mut Turn<'_>, events: Vec<Arc<Event>>) -> Result<(), TurnError> {
     let refused = Refused::check(&turn.insert_verified(events).await?);
     refused.map_err(|refused| esker_events_api::Error::Engine(Box::new(refused)).into())
-}
-
-#[cfg(test)]
-impl Node {
-    /// A node whose settings are kept in memory.
-    pub(crate) fn in_memory(store: Arc<dyn EventStore>, settings: Settings) -> Arc<Self> {
-        let engine = esker_coord_memory::MemoryEngine::open(esker_coord_memory::Options::default());
-        Self::new(
-            store,
-            Store::new(engine),
-            Clock::manual(crate::settings::tests::NOW),
-            settings,
-        )
-    }
 }

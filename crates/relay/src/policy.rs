@@ -7,6 +7,7 @@ mod plugin;
 mod protected;
 mod rate;
 mod reading;
+mod strangers;
 mod vanishing;
 
 use std::{
@@ -24,6 +25,7 @@ use self::{
     admission::{Admission, waiver},
     protected::ProtectedEvents,
     rate::AuthorRate,
+    strangers::StrangerLimits,
     vanishing::HonourableVanishRequests,
 };
 pub use self::{
@@ -172,12 +174,13 @@ impl Policies {
     /// The relay's own policies, then the added ones.
     pub(crate) fn new(node: &Arc<Node>, added: Vec<Arc<dyn Policy>>) -> Self {
         let url_is_known = node.settings().rules.info.has_url();
-        let own: [Arc<dyn Policy>; 5] = [
+        let own: [Arc<dyn Policy>; 6] = [
             Arc::new(ProtectedEvents),
             Arc::new(HonourableVanishRequests { url_is_known }),
             Arc::new(Admission(Stage::BeforeSignature, Arc::clone(node))),
             Arc::new(Admission(Stage::AfterSignature, Arc::clone(node))),
             Arc::new(AuthorRate::new(Arc::clone(node))),
+            Arc::new(StrangerLimits::new(Arc::clone(node))),
         ];
         let (before_signature, after_signature) = event_limits::policies(node)
             .into_iter()

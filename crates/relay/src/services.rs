@@ -2,17 +2,13 @@
 
 pub(crate) mod activity;
 pub(crate) mod arrivals;
-pub(crate) mod hooks;
+pub(crate) mod groups;
+pub(crate) mod lapses;
 pub(crate) mod leader;
-pub(crate) mod members;
-pub(crate) mod membership;
-pub(crate) mod mirrors;
 pub(crate) mod moderation;
-pub(crate) mod pruning;
-pub(crate) mod rooms;
+pub(crate) mod retention;
 pub(crate) mod status;
 pub(crate) mod summary;
-pub(crate) mod sweep;
 
 use std::{fmt, future::pending, panic::AssertUnwindSafe, sync::Arc, time::Duration};
 
@@ -197,8 +193,6 @@ impl Drop for Stopped<'_> {
 /// The services of one node.
 pub(crate) struct Services {
     pub(crate) list: Vec<Arc<Service>>,
-    pub(crate) mirrors: Vec<mirrors::Watched>,
-    pub(crate) hooks: Vec<hooks::Listed>,
     pub(crate) leadership: Leadership,
 }
 

@@ -4,19 +4,22 @@
 //! |---|---|
 //! | may this client write this event? | [`Settings::may_write`] |
 //! | what may this client read? | [`Settings::may_read`] |
-//! | is this event kept? | [`Settings::fate`] |
+//! | is this event kept? | [`Settings::retention`] |
 //! | may this operator do this? | [`Settings::may`] |
 //!
 //! Nothing here does I/O or reads a clock. `node` builds each next snapshot and swaps it in.
 
 mod change;
 mod document;
+mod grants;
+mod groups;
+mod history;
 mod info;
 mod keeping;
-mod members;
 mod membership;
 mod methods;
 mod reading;
+mod record;
 mod rights;
 mod rules;
 mod standing;
@@ -28,21 +31,22 @@ use std::sync::Arc;
 use esker_nostr::{PublicKey, SortedList};
 
 pub(crate) use self::{
-    change::{ALL, ALLOWED, READERS, Record, WRITERS},
+    change::{ALL, ALLOWED, READERS, WRITERS, key_of},
     document::Kinds,
-    keeping::{Fate, Hold, is_permanent, is_withdrawal},
-    members::{Circle, Followed},
-    membership::{Claim, Entry},
+    groups::{Circle, Followed},
+    history::HistoryEntry,
+    keeping::{DAY, Hold, RetentionDecision, is_permanent, is_withdrawal},
     methods::{Call, METHODS},
     reading::{Access, may_gain_by_auth},
+    record::{Cause, MemberRecord, Record},
     rights::Action,
-    stored::{Made, Stored, Target},
+    stored::{Annex, Stored, Target},
     writing::Write,
 };
 pub use self::{
     change::{Change, Operator, Subject, Value, author, event},
     info::Info,
-    membership::Invite,
+    keeping::retention_warnings,
     rules::{Configured, Creators, Demands, Group, Keep, List, Lists, Retention, Rules},
     stored::Effect,
 };
@@ -50,7 +54,10 @@ use crate::{limits::Limits, url::OwnUrls};
 
 /// The settings that hold until the relay stops.
 #[derive(Debug, Default)]
+#[expect(clippy::struct_excessive_bools, reason = "each is a fact of its own")]
 pub(crate) struct Fixed {
+    /// False in a command, whose configuration may not be the relay's.
+    pub(crate) is_serving: bool,
     pub(crate) limits: Limits,
     pub(crate) urls: OwnUrls,
     /// The kinds whose events only their author and recipients get.
@@ -73,6 +80,8 @@ pub(crate) struct Settings {
     pub(crate) stored: Arc<Stored>,
     /// The members that groups have through contact lists, in the order of the groups. `None` until they are known.
     followed: Vec<Option<Arc<Followed>>>,
+    /// For each retention rule, whether earlier rules cover all of its events.
+    shadowed: Arc<[bool]>,
     /// The relay's own key, once it is loaded.
     pub(crate) own_key: Option<PublicKey>,
 }
@@ -85,6 +94,7 @@ impl Settings {
             rules: Arc::default(),
             stored: Arc::default(),
             followed: Vec::new(),
+            shadowed: Arc::default(),
             own_key: None,
         };
         settings.configure(rules);

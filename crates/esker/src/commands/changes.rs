@@ -1,10 +1,10 @@
-//! `esker changes`, `undo` and `purge`: what operators have changed, and what becomes of the events that a ban hides.
+//! `esker changes`, `undo` and `purge`: what operators have changed, and what becomes of the events in the quarantine.
 
 use std::io::{self, IsTerminal as _};
 
 use anyhow::bail;
 use esker_nostr::nip19;
-use esker_relay::internal::{Change, Listed, Operator, Subject, Value};
+use esker_relay::internal::{Change, Operator, Subject, Value};
 
 use crate::{
     administration::{self, Settings, events, sentence, to_json},
@@ -19,7 +19,7 @@ use crate::{
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Prints one change per line, newest first: its number, time, operator and effect, separated by tabs. The operator \
-`local` is a command, or a link from `esker admin`.
+`local` is a command, a link from `esker admin`, or the relay itself.
 
 Examples:
   esker changes
@@ -54,13 +54,13 @@ pub(crate) struct Undo {
 /// Arguments of `purge`.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
-Without this command, hidden events are deleted after moderation.undo_days. The ban stays in force.
+Without this command, hidden events are deleted after moderation.undo_days. A ban stays in force.
 
 Examples:
   esker purge 12
   esker purge 12 --yes")]
 pub(crate) struct Purge {
-    /// The number of the ban, from `esker changes`
+    /// The number of the ban or the removal, from `esker changes`
     change: i64,
     /// Do not ask for confirmation
     #[arg(long)]
@@ -70,8 +70,7 @@ pub(crate) struct Purge {
 /// Runs `changes`.
 pub(crate) async fn list(context: Context, Changes { limit }: Changes) -> anyhow::Result<Exit> {
     let work = async |settings: &Settings| {
-        let mut changes = settings.relay.changes();
-        changes.truncate(limit.into());
+        let changes = settings.relay.changes(limit.into());
         if settings.json {
             let objects: serde_json::Value = changes.iter().map(to_json).collect();
             return Ok(output::line(format_args!("{objects:#}"))?);
@@ -101,7 +100,7 @@ pub(crate) async fn undo(context: Context, args: Undo) -> anyhow::Result<Exit> {
     let mut is_partial = false;
     let work = async |settings: &Settings| {
         let (relay, number) = (&settings.relay, args.change);
-        let action = action_of(settings, number);
+        let action = relay.action_of(number);
         let open = action.iter().filter(|made| args.action && made.is_undoable);
         let mut numbers: Vec<_> = open.map(|made| made.number).collect();
         if numbers.is_empty() {
@@ -122,10 +121,7 @@ pub(crate) async fn undo(context: Context, args: Undo) -> anyhow::Result<Exit> {
             }
             return settings.report(undone).await;
         }
-        let undoing: Vec<_> = action_of(settings, undone)
-            .iter()
-            .map(|made| made.number)
-            .collect();
+        let undoing: Vec<_> = relay.action_of(undone).iter().map(|made| made.number).collect();
         settings.report_all(&undoing).await?;
         for made in action.iter().filter(|made| left.contains(&made.number)) {
             eprintln!(
@@ -141,19 +137,6 @@ pub(crate) async fn undo(context: Context, args: Undo) -> anyhow::Result<Exit> {
         Exit::Done if is_partial => Exit::Partly,
         exit => exit,
     })
-}
-
-/// The changes of the action that a change belongs to, the oldest first.
-fn action_of(settings: &Settings, number: i64) -> Vec<Listed> {
-    let all = settings.relay.changes();
-    let action = all
-        .iter()
-        .find(|made| made.number == number)
-        .map(|made| made.action);
-    all.into_iter()
-        .rev()
-        .filter(|made| Some(made.action) == action)
-        .collect()
 }
 
 /// Runs `purge`.

@@ -19,11 +19,11 @@ use crate::{
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Checks all derived data against the stored events: index tables, reconciliation sums, statistics, the \
-change log, the search index, and the signed lists of members and rooms. It also validates each event and the structure of a SQLite file. The relay \
+change log, the search index, and the signed lists of members and rooms. It also validates each event, each record of the settings and the rooms, and the structure of a SQLite file. The relay \
 can keep running.
 
---repair fixes everything that can be rebuilt from the events. It never removes an event; the output shows \
-the command that does. The exit code is 1 if any problem remains.
+--repair fixes everything that can be rebuilt from the events. It never removes a user's event; the output shows \
+the command that does. It gives up a record that cannot be read, so run the check without it first. The exit code is 1 if any problem remains.
 
 Examples:
   esker check
@@ -102,15 +102,27 @@ async fn work(
     {
         esker_events::internal::check_search(store, &folder, check.repair, &mut report).await?;
     }
-    if context.config.members.enabled || administration::has_rooms(&context.config, store).await? {
-        let (store, relay) = administration::open(&context.config).await?;
-        let problems = relay.check_lists(check.repair).await;
+    // Lists are compared in a write turn.
+    let has_lists =
+        context.config.members.enabled || administration::has_rooms(&context.config, store).await?;
+    if has_lists || store::has_coordination(&context.config) {
+        let access = if has_lists || check.repair {
+            Access::Change
+        } else {
+            Access::Read
+        };
+        let (store, relay) = administration::open_for(&context.config, access).await?;
+        let problems = relay.check(check.repair).await;
         store.close().await;
-        for (text, is_mended) in problems.map_err(|error| anyhow::anyhow!(error))? {
+        for problem in problems.map_err(|error| anyhow::anyhow!(error))? {
             report(CheckReport::Found(Finding {
-                part: Part::Index,
-                text,
-                is_mended,
+                part: if problem.is_derived {
+                    Part::Index
+                } else {
+                    Part::Rules
+                },
+                text: problem.text,
+                is_mended: problem.is_repaired,
             }));
         }
     }

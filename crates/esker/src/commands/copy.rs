@@ -1,25 +1,19 @@
-//! `esker copy`: the events of the store in another one, while a relay serves the first.
+//! `esker copy`: a relay's events and state in another store, while the relay runs.
 
-mod quarantine;
-mod settings;
+use std::{sync::Arc, time::Duration};
 
-use std::{mem, sync::Arc, time::Duration};
-
-use anyhow::{Context as _, bail};
-use esker_events_api::{
-    Change, EventStore, Gap, LogPosition, LogTail, Outcome, PageLimits, Rejection, Tailed,
-};
-use esker_nostr::{Event, EventId, Filter};
-use indicatif::ProgressBar;
+use anyhow::{Context as _, anyhow};
+use esker_relay::internal::{StoreCopy, copy_store};
 use serde_json::json;
 use tokio::time::{Instant, sleep_until};
 
-use self::settings::Settings;
 use crate::{
     administration::events,
     context::Context,
     exit::{Exit, Usage},
-    location, output, progress,
+    location,
+    output::{self, printable},
+    progress,
     store::{self, Access, OpenStore, Purpose},
 };
 
@@ -27,15 +21,18 @@ use crate::{
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Copies all events from the configured store (or --store) to a destination store, which is created if it \
-does not exist. It also copies the relay's own key, the operators' settings and the events that bans hide, as long as \
-no relay has changed the settings in the destination. Later runs copy only what has changed, including \
-removals, and an interrupted run is resumed.
+does not exist. It also copies the relay's state: its key, the operators' settings, the rooms, the quarantine, and the keys, \
+positions and jobs of hooks. Later runs copy only what has changed, including removals, and an interrupted run is resumed.
+
+The destination keeps any state that it has changed itself, and the command then exits with 3. It is refused if its rooms \
+have changed, or if it holds an earlier state of the same relay.
 
 To move a relay to another store without losing events: copy, stop the relay, copy again, and start the \
-relay on the new store.
+relay on the new store. With --all, stop the apps too before the last run.
 
 Examples:
   esker copy postgres://app@db/app
+  esker copy --all postgres://app@db/app
   esker copy --follow --store postgres://app@db/app esker.db")]
 pub(crate) struct Copy {
     /// The store to copy to: sqlite:PATH, a path, or postgres://…
@@ -44,16 +41,26 @@ pub(crate) struct Copy {
     /// Keep copying changes from the source store until Ctrl-C
     #[arg(long)]
     follow: bool,
+    /// Also copy the queues, streams, schedules, secrets and fences of apps
+    #[arg(long = "all")]
+    with_apps: bool,
 }
+
+/// The pause after copying the state is this many times as long as that took, since it is compared as a whole.
+const REST: u32 = 10;
+
+/// The longest time between two copies of the state. Jobs change without a word to the copy.
+const STATE_PAUSE: Duration = Duration::from_secs(5);
+
+/// The names that are shown of the things that stay behind.
+const NAMED: usize = 3;
 
 /// Runs the command.
 pub(crate) async fn run(context: Context, args: Copy) -> anyhow::Result<Exit> {
     let to = location::parse(&args.to).map_err(Usage)?;
-    let source = store::open(&context.config, Purpose::Events, Access::Change).await?;
-    let target = store::open_at(&context.config, &to, Purpose::Events, Access::Announce).await?;
-    let mut settings = Settings::open(&context.config, &to).await?;
-    let exit = copy(&context, &args, &source, &target, &mut settings).await;
-    settings.close().await;
+    let source = store::open(&context.config, Purpose::Administration, Access::Change).await?;
+    let target = store::open_at(&context.config, &to, Purpose::Administration, Access::Announce).await?;
+    let exit = copy(&context, &args, &source, &target).await;
     source.close().await;
     target.close().await;
     exit
@@ -63,14 +70,10 @@ async fn copy(
     context: &Context,
     args: &Copy,
     source: &OpenStore,
-    open: &OpenStore,
-    settings: &mut Settings,
+    target: &OpenStore,
 ) -> anyhow::Result<Exit> {
-    let (source, target) = (source.events(), open.events());
-    let log = source.log();
-    let to = target.log().end().await?.epoch();
-    let end = log.end().await?;
-    if to == end.epoch() {
+    let end = source.events().log().end().await?;
+    if target.events().log().end().await?.epoch() == end.epoch() {
         return Err(Usage(
             "the source and destination are the same store, or one is a file copy of the other; choose a \
              different destination"
@@ -78,175 +81,108 @@ async fn copy(
         )
         .into());
     }
-    // The place is kept under the name of the target, so that another run continues there.
-    let consumer = format!("copy to {to:016x}");
-    let limits = PageLimits {
-        events: 2_000,
-        bytes: 4 << 20,
-        ..PageLimits::default()
-    };
-    let mut tail =
-        LogTail::new(Arc::clone(source), log.position_of(consumer.clone()).await?).with_limits(limits);
-    let mut work = Work {
-        target: target.as_ref(),
-        events: Vec::new(),
-        removed: Vec::new(),
-        copied: 0,
-        deleted: 0,
-        refused: 0,
-        bar: progress::count(Some(end.offset().unsigned_abs()), context.json),
-    };
+    let both =
+        |store: &OpenStore| Ok::<_, Usage>((Arc::clone(store.events()), store.coordination()?.clone()));
+    let begun = copy_store(both(source)?, both(target)?, args.with_apps).await;
+    let mut copy = begun.map_err(|error| anyhow!(error))?;
+    let bar = progress::count(Some(end.offset().unsigned_abs()), context.json);
     let mut interrupt = context.interrupt.clone();
     if !args.follow {
-        open.begin_bulk_load();
+        target.begin_bulk_load();
     }
     let sweep_period = Duration::from_secs(context.config.limits.expiry_sweep_secs);
     let mut sweep_at = Instant::now() + sweep_period;
+    let mut state_at = Instant::now();
     loop {
         // No relay serves the destination yet, so nothing else erases what has vanished or expired.
         if args.follow && sweep_at <= Instant::now() {
-            work.deleted += target
-                .delete_expired()
-                .await
-                .context("cannot sweep the destination store")?;
+            let expired = target.events().delete_expired().await;
+            copy.deleted += expired.context("cannot sweep the destination store")?;
             sweep_at = Instant::now() + sweep_period;
         }
-        // They come first: a relay that finds no key in its store makes a new one.
-        settings.copy().await?;
-        let before = tail.position();
-        match tail.read().await? {
-            Tailed::Changes(changes) => work.apply(changes).await?,
-            Tailed::Broken(gap) => return refuse(gap),
-            _ => return refuse(Gap::OtherLog),
-        }
-        if let Some(next) = tail.position().filter(|next| before != Some(*next)) {
-            work.advance(next);
-            log.save(consumer.clone(), next).await?;
-        }
-        let is_end = tail.is_at_end();
-        if is_end && !args.follow {
+        let is_end = copy.copy_events().await.map_err(|error| anyhow!(error))?;
+        let offset = copy.offset().unsigned_abs();
+        bar.set_length(bar.length().unwrap_or(0).max(offset));
+        bar.set_position(offset);
+        if is_end && (!args.follow || interrupt.is_set()) {
             break;
         }
-        if is_end {
-            quarantine::copy(&**source, &**target, settings.equal_to()).await?;
-            tokio::select! {
-                () = tail.wait() => {}
-                () = settings.changed() => {}
-                () = sleep_until(sweep_at) => {}
-                _ = interrupt.wait() => break,
-            }
-        } else if interrupt.is_set() {
-            work.report(context)?;
+        if interrupt.is_set() {
+            bar.finish_and_clear();
+            print_counts(context, &copy)?;
             return Ok(Exit::Interrupted);
         }
+        if is_end {
+            let now = Instant::now();
+            let is_due = state_at <= now;
+            if is_due {
+                copy.copy_state().await.map_err(|error| anyhow!(error))?;
+                state_at = Instant::now() + REST * now.elapsed();
+            }
+            let next = if is_due {
+                state_at.max(now + STATE_PAUSE)
+            } else {
+                state_at
+            };
+            tokio::select! {
+                () = copy.changed() => {}
+                () = sleep_until(sweep_at.min(next)) => {}
+                _ = interrupt.wait() => {}
+            }
+        }
     }
-    settings.copy().await?;
-    quarantine::copy(&**source, &**target, settings.equal_to()).await?;
-    open.end_bulk_load().await?;
-    work.report(context)?;
-    let hidden = crate::quarantine::count(&**target).await?;
+    copy.copy_state().await.map_err(|error| anyhow!(error))?;
+    target.end_bulk_load().await?;
+    bar.finish_and_clear();
+    print_counts(context, &copy)?;
+    let hidden = crate::quarantine::count(&**target.events()).await?;
     if hidden > 0 {
         eprintln!("the destination's quarantine has {}", events(hidden));
     }
-    Ok(if settings.are_copied() {
+    for (kind, names) in copy.left_behind().await.map_err(|error| anyhow!(error))? {
+        eprintln!("{}; --all copies them too", left_behind(kind, &names));
+    }
+    let omissions = copy.omissions();
+    for omission in &omissions {
+        eprintln!("{}", printable(omission));
+    }
+    Ok(if omissions.is_empty() {
         Exit::Done
     } else {
         Exit::Partly
     })
 }
 
-/// A copy without the removals in between would keep events that are gone.
-fn refuse(gap: Gap) -> anyhow::Result<Exit> {
-    bail!("cannot resume the copy: {gap}; copy to a new store")
+fn left_behind(kind: &str, names: &[String]) -> String {
+    let shown: Vec<_> = names
+        .iter()
+        .take(NAMED)
+        .map(|name| format!("`{}`", printable(name)))
+        .collect();
+    let more = match names.len() - shown.len() {
+        0 => String::new(),
+        more => format!(" and {more} more"),
+    };
+    format!("the {kind}s of apps stay behind: {}{more}", shown.join(", "))
 }
 
-/// The copying, with its figures.
-struct Work<'t> {
-    target: &'t dyn EventStore,
-    /// Events that are to be stored next.
-    events: Vec<Arc<Event>>,
-    /// Events that are to be removed next.
-    removed: Vec<EventId>,
-    copied: u64,
-    deleted: u64,
-    refused: u64,
-    bar: ProgressBar,
-}
-
-impl Work<'_> {
-    /// Makes the changes in their order. Those of one kind that follow each other are made together.
-    async fn apply(&mut self, changes: Vec<Change>) -> anyhow::Result<()> {
-        for change in changes {
-            match change {
-                Change::Accepted(accepted) => {
-                    self.remove().await?;
-                    self.events.push(accepted.event);
-                }
-                Change::Removed(removal) => {
-                    self.store().await?;
-                    self.removed.push(removal.id);
-                }
-            }
-        }
-        self.remove().await?;
-        self.store().await
+fn print_counts(context: &Context, copy: &StoreCopy) -> anyhow::Result<()> {
+    let StoreCopy {
+        copied,
+        deleted,
+        refused,
+        ..
+    } = copy;
+    if context.json {
+        output::line(json!({ "copied": copied, "deleted": deleted, "refused": refused }))?;
+    } else {
+        output::line(format_args!("copied {copied} events, deleted {deleted}"))?;
     }
-
-    async fn store(&mut self) -> anyhow::Result<()> {
-        if self.events.is_empty() {
-            return Ok(());
-        }
-        let events = mem::take(&mut self.events);
-        for outcome in self.target.insert_batch(events).await {
-            match outcome {
-                Outcome::Stored => self.copied += 1,
-                // An earlier run has copied it, or it has just expired.
-                Outcome::Duplicate | Outcome::Ephemeral | Outcome::Rejected(Rejection::Expired) => {}
-                Outcome::Replaced | Outcome::Rejected(_) => self.refused += 1,
-                Outcome::Failed(reason) => bail!("cannot store an event in the destination store: {reason}"),
-            }
-        }
-        Ok(())
+    if *refused > 0 {
+        eprintln!(
+            "the destination store refused {refused} events because it has newer versions, deletion \
+             requests or requests to vanish for them"
+        );
     }
-
-    async fn remove(&mut self) -> anyhow::Result<()> {
-        if self.removed.is_empty() {
-            return Ok(());
-        }
-        let removed = Filter {
-            ids: Some(mem::take(&mut self.removed).into_iter().collect()),
-            ..Filter::default()
-        };
-        let deleted = self.target.delete([removed].into()).await;
-        self.deleted += deleted.context("cannot remove events from the destination store")?;
-        Ok(())
-    }
-
-    fn advance(&self, next: LogPosition) {
-        let offset = next.offset().unsigned_abs();
-        self.bar.set_length(self.bar.length().unwrap_or(0).max(offset));
-        self.bar.set_position(offset);
-    }
-
-    fn report(&self, context: &Context) -> anyhow::Result<()> {
-        self.bar.finish_and_clear();
-        let Self {
-            copied,
-            deleted,
-            refused,
-            ..
-        } = self;
-        if context.json {
-            output::line(json!({ "copied": copied, "deleted": deleted, "refused": refused }))?;
-        } else {
-            output::line(format_args!("copied {copied} events, deleted {deleted}"))?;
-        }
-        if *refused > 0 {
-            eprintln!(
-                "the destination store refused {refused} events because it has newer versions, deletion \
-                 requests or requests to vanish for them"
-            );
-        }
-        Ok(())
-    }
+    Ok(())
 }

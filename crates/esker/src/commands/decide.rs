@@ -244,8 +244,7 @@ fn print_preview(change: &Change, hidden: u64, json: bool) -> std::io::Result<()
 async fn lift(settings: &Settings, changes: Vec<Change>, allowed: bool) -> anyhow::Result<()> {
     for change in changes {
         let entry = shown(change.subject, &change.entry);
-        let mut earlier = settings.relay.changes();
-        earlier.retain(|made| (made.change.subject, &made.change.entry) == (change.subject, &change.entry));
+        let earlier = settings.relay.changes_of(change.subject, &change.entry);
         let number = match (settings.relay.lift(change, allowed).await?, earlier.first()) {
             (Some(number), _) => number,
             // The command was interrupted before.

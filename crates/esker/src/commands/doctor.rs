@@ -14,6 +14,7 @@ mod public;
 use std::path::Path;
 
 use esker_coord::Location;
+use esker_relay::internal::retention_warnings;
 use serde_json::json;
 
 use self::finding::{Check, Finding, Status};
@@ -76,6 +77,7 @@ async fn examine(config: &Config) -> anyhow::Result<Vec<Finding>> {
     findings.extend(public);
     findings.extend(outbound_proxy::check(config).await);
 
+    findings.extend(retention(config));
     findings.push(machine::open_files(config, process.as_ref()));
     findings.push(machine::free_space(config, &store));
     findings.push(clock::check(skew));
@@ -112,6 +114,13 @@ async fn examine(config: &Config) -> anyhow::Result<Vec<Finding>> {
         );
     }
     Ok(findings)
+}
+
+/// The rules that are almost certainly mistakes.
+fn retention(config: &Config) -> impl Iterator<Item = Finding> {
+    let warnings = retention_warnings(&super::serve::policies::retention(config));
+    let finding = |(found, remedy): (String, String)| Check("retention").warning(found).remedy(remedy);
+    warnings.into_iter().map(finding)
 }
 
 /// An invalid configuration does not get this far.

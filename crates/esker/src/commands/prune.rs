@@ -1,22 +1,24 @@
 //! `esker prune`: removes the events that are too old, as a relay does by itself.
 
-use esker_events_api::Clock;
-use esker_relay::internal::Pruning;
+use anyhow::anyhow;
+use esker_relay::internal::{Pruned, retention_warnings};
 use serde_json::json;
 
 use super::serve::policies;
 use crate::{
+    administration::{self, events},
     context::Context,
     exit::Exit,
     output,
-    store::{self, Access, Purpose},
+    store::Access,
 };
 
 /// Arguments of `prune`.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Applies the [[retention]] rules and events.kept_bytes from the configuration. A running relay does this \
-every hour.
+every hour. Events that have just become too old are deleted. Others go into the quarantine, and come back if the \
+relay's configuration keeps them again within moderation.undo_days; `esker purge` frees their space earlier.
 
 Examples:
   esker prune --dry-run
@@ -30,19 +32,34 @@ pub(crate) struct Prune {
 /// Runs the command.
 pub(crate) async fn run(context: Context, Prune { dry_run }: Prune) -> anyhow::Result<Exit> {
     let config = &context.config;
+    for (found, remedy) in retention_warnings(&policies::retention(config)) {
+        tracing::warn!("{found}; {remedy}");
+    }
     let access = if dry_run { Access::Read } else { Access::Change };
-    let store = store::open(config, Purpose::Events, access).await?;
-    let pruning = Pruning::new(policies::retention(config), policies::groups(config));
-    let events = store.events();
-    let removing = pruning.prune(&**events, Clock::system().now(), dry_run);
-    let Some(mut removed) = context.unless_interrupted(removing).await? else {
+    let (store, relay) = administration::open_for(config, access).await?;
+    let pruning = async { relay.prune(dry_run).await.map_err(|error| anyhow!(error)) };
+    let Some(pruned) = context.unless_interrupted(pruning).await? else {
         return Ok(Exit::Interrupted);
     };
     store.close().await;
-    let by_size = removed.pop().unwrap_or_default();
+    let Pruned {
+        by_rule: removed,
+        by_size,
+        restored,
+        changes,
+        ..
+    } = pruned;
     if context.json {
-        output::line(json!({ "by_rule": removed, "by_size": by_size }))?;
+        output::line(
+            json!({ "by_rule": removed, "by_size": by_size, "restored": restored, "changes": changes }),
+        )?;
         return Ok(Exit::Done);
+    }
+    if restored > 0 {
+        output::line(format_args!(
+            "{} restored, which the configuration keeps again",
+            events(restored)
+        ))?;
     }
     let verb = if dry_run { "would be removed" } else { "removed" };
     let rules = config.retention.iter();

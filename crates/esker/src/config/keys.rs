@@ -167,7 +167,7 @@ const RELAY: &[Key] = &[
         (0, i64::MAX),
         "Maximum total size of stored events, in bytes. Above it, the oldest events are removed. \
          Replaceable and addressable events, such as profiles, are kept, and so are deletion requests and \
-         requests to vanish. 0 means no limit.",
+         requests to vanish, and events that a rule keeps forever. 0 means no limit.",
     )
     .reloaded(),
     bool(

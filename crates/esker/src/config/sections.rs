@@ -81,6 +81,8 @@ pub(crate) struct Policy {
     #[serde(deserialize_with = "fields::optional")]
     pub(crate) events_per_minute_per_ip: Option<u32>,
     pub(crate) events_per_minute_per_author: u32,
+    pub(crate) stranger_events_per_minute: u32,
+    pub(crate) stranger_daily_bytes: u64,
     #[serde(deserialize_with = "fields::optional")]
     pub(crate) plugin: Option<String>,
     #[serde(deserialize_with = "fields::optional")]

@@ -2,6 +2,7 @@
 
 #![allow(clippy::unwrap_used)]
 
+mod bad_days;
 mod bench;
 mod bots;
 mod checking;
@@ -28,6 +29,7 @@ mod init;
 mod jobs;
 mod locking;
 mod moderating;
+mod moving;
 mod nodes;
 mod nostr_tools;
 mod operating;

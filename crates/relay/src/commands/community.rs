@@ -7,16 +7,17 @@ use esker_nostr::{Event, EventFields, EventId, Filter, PublicKey, kind, nip19};
 
 use super::Administration;
 use crate::{
+    community::{
+        Invite,
+        members::{self, invites::Invites},
+        rooms::{Edit, Room, RoomDraft, RoomImport, Rooms, room_of},
+    },
     kinds::{CREATE_INVITE, DELETE_EVENT, PUT_USER, REMOVE_USER, ROOM_LISTS, ROOM_METADATA, ROOM_RECORD},
-    lists::values,
-    node::{ChangeError, RoomDraft, SettingsDraft, insert_own},
-    rooms::{Edit, Moving, Rank, Room, room_of},
+    node::{ChangeError, insert_own},
     services::ServiceError,
-    settings::{Change, Entry, Invite, Operator, Record},
+    settings::{Change, Operator, Record},
+    tags::values,
 };
-
-/// The rooms whose lists are compared in one turn.
-const AT_ONCE: usize = 100;
 
 /// A room, for a list.
 #[derive(Debug)]
@@ -38,14 +39,13 @@ pub struct ListedRoom {
 
 impl ListedRoom {
     fn new(id: &str, room: &Room) -> Self {
-        let keys = room.members().map(|(key, _)| *key);
         Self {
             id: id.to_owned(),
             name: room.text("name").unwrap_or_default().to_owned(),
             flags: room.flags().collect(),
             parent: room.about.parent.clone(),
             members: room.members().count(),
-            admins: keys.filter(|key| room.rank(key) == Rank::Admin).collect(),
+            admins: room.admins().copied().collect(),
         }
     }
 }
@@ -63,32 +63,28 @@ pub struct Moved {
 impl Administration {
     /// Makes an invite.
     pub async fn invite(&self, invite: Invite) -> Result<(), ChangeError> {
-        self.0.invite(invite).await
+        members::invite(&self.0, invite).await
     }
 
     /// Deletes an invite. Those who have used it stay members.
     pub async fn uninvite(&self, code: &str) -> Result<(), ChangeError> {
-        self.0.uninvite(Operator::Local, code).await
+        members::uninvite(&self.0, Operator::Local, code).await
     }
 
     /// All invites.
     pub fn invites(&self) -> Vec<Invite> {
-        self.0.settings().invites_of(Operator::Local).cloned().collect()
+        Invites(&self.0.settings()).of(Operator::Local).cloned().collect()
     }
 
     /// Says why nobody can use an invite now.
     pub fn lapse_of(&self, invite: &Invite, now: i64) -> Option<&'static str> {
-        self.0.settings().lapse_of(invite, now)
+        Invites(&self.0.settings()).lapse_of(invite, now)
     }
 
     /// Allows an author for some seconds, and returns the number of the change.
     pub async fn allow_for(&self, change: Change, seconds: i64) -> Result<i64, ChangeError> {
-        let until = |change: &Change, now: i64| {
-            vec![Record::Members(Entry::Until {
-                key: change.entry.clone(),
-                at: now.saturating_add(seconds),
-            })]
-        };
+        let until =
+            |change: &Change, now: i64| vec![Record::until(&change.entry, now.saturating_add(seconds))];
         self.0.change_with(Operator::Local, change, until).await
     }
 
@@ -107,7 +103,7 @@ impl Administration {
         self.read_rooms().await?;
         let rooms = self
             .0
-            .rooms
+            .part::<Rooms>()
             .all()
             .into_iter()
             .filter(|(_, room)| !room.about.is_deleted);
@@ -122,48 +118,6 @@ impl Administration {
         self.read_rooms().await?;
         let filters = filters.into_iter().map(|filter| self.0.public_view(filter).1);
         Ok((self.0.public_view(Filter::default()).0, filters.collect()))
-    }
-
-    /// Compares the relay's signed lists with its members and rooms. Returns each problem, and whether it was repaired.
-    pub async fn check_lists(&self, repair: bool) -> Result<Vec<(String, bool)>, ServiceError> {
-        let node = &*self.0;
-        self.read_rooms().await?;
-        let (mut problems, rooms) = (Vec::new(), node.rooms.all());
-        // The first turn is for the lists about the relay itself.
-        for part in [&[][..]].into_iter().chain(rooms.chunks(AT_ONCE)) {
-            let mut turn = node.begin().await?;
-            let wrong = if part.is_empty() {
-                SettingsDraft::begin(node, &mut turn)
-                    .await?
-                    .finish(&mut turn)
-                    .await?
-                    .lists
-            } else {
-                let mut draft = RoomDraft::begin(node, &mut turn).await?;
-                for (id, _) in part {
-                    draft.touch(id);
-                }
-                draft.finish(&mut turn).await?
-            };
-            if repair {
-                turn.commit().await?;
-            }
-            let problem = |(kind, name): (u16, String)| match &*name {
-                "" => format!("the relay's list of kind {kind} is missing or out of date"),
-                _ => format!("the relay's list of kind {kind} for `{name}` is missing or out of date"),
-            };
-            problems.extend(wrong.into_iter().map(|list| (problem(list), repair)));
-        }
-        let (own, expected) = (node.signer().await?.public_key(), node.rooms.sizes().1);
-        let records = Filter::default().kinds([ROOM_RECORD]);
-        let all = node.store.count([records.clone()].into()).await?;
-        let found = node.store.count([records.authors([own])].into()).await?;
-        if found < expected {
-            problems.push((format!("{} of the records of rooms (kind {ROOM_RECORD}) were deleted; restore them from a backup", expected - found), false));
-        } else if found == 0 && all > 0 {
-            problems.push(("the store's rooms belong to another relay key; move a relay with `esker copy` or `esker backup`, which keep its key".into(), false));
-        }
-        Ok(problems)
     }
 
     /// The filters that find a room's lists and events on another relay.
@@ -198,7 +152,7 @@ impl Administration {
         let mut draft = RoomDraft::begin(node, &mut turn).await?;
         let (known, mut edits) = (
             draft.get(id),
-            Moving {
+            RoomImport {
                 origin,
                 events: &events,
             }

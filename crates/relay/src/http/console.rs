@@ -1,22 +1,20 @@
 //! `/admin`: the console, where operators see what happens and change the relay's settings (RELAY-10).
 
-mod actions;
+pub(crate) mod actions;
 mod arrivals;
+mod audit_text;
 mod browse;
 mod confirm;
-mod deeds;
-mod events;
-mod forms;
-mod frame;
+pub(crate) mod events;
+pub(crate) mod forms;
+pub(crate) mod frame;
 mod history;
-mod invites;
-mod members;
+pub(crate) mod members;
 mod overview;
 mod reports;
-mod rooms;
 mod session;
 mod settings;
-mod work;
+pub(crate) mod work;
 
 use std::sync::Arc;
 
@@ -39,8 +37,6 @@ pub(super) fn routes() -> Router<Arc<Site>> {
         .route("/admin/author/{key}", get(browse::of_author))
         .route("/admin/event/{id}", get(browse::of_event))
         .route("/admin/members", get(members::page))
-        .route("/admin/invites", get(invites::page).post(invites::change))
-        .route("/admin/rooms", get(rooms::page))
         .route("/admin/settings", get(settings::page))
         .route("/admin/changes", get(history::page))
         .route("/admin/work", get(work::page).post(work::change))

@@ -21,12 +21,12 @@ const STYLE: &str = include_str!("page.css");
 const SCRIPT: &str = include_str!("page.js");
 
 /// Somebody else's text, isolated so that its direction cannot reorder the text around it (RELAY-42).
-pub(super) fn foreign(text: &str) -> Markup {
+pub(crate) fn foreign(text: &str) -> Markup {
     html! { bdi { (text.replace(is_direction_mark, "")) } }
 }
 
 /// A page with this title and body, in the colour of the relay.
-pub(super) fn page(title: &str, color: &str, body: &Markup) -> Response {
+pub(crate) fn page(title: &str, color: &str, body: &Markup) -> Response {
     let page = html! {
         (DOCTYPE)
         html lang="en" {
@@ -49,17 +49,17 @@ pub(super) fn page(title: &str, color: &str, body: &Markup) -> Response {
 }
 
 /// A part of a page, which the script puts in the place of the old one.
-pub(super) fn part(body: Markup) -> Response {
+pub(crate) fn part(body: Markup) -> Response {
     with_type(body.into_string().into(), "text/html; charset=utf-8")
 }
 
 /// The script of the pages.
-pub(super) async fn script() -> Response {
+pub(crate) async fn script() -> Response {
     with_type(SCRIPT.into(), "text/javascript; charset=utf-8")
 }
 
 /// A page for everybody, below the relay's name and description.
-pub(super) fn public(title: &str, info: &Info, body: &Markup) -> Response {
+pub(crate) fn public(title: &str, info: &Info, body: &Markup) -> Response {
     let body = html! { div.public { (hero(info)) main { (body) } } };
     page(title, &info.color, &body)
 }
@@ -74,7 +74,7 @@ fn hero(info: &Info) -> Markup {
 }
 
 /// The relay's icon, or the first letter of its name.
-pub(super) fn mark(info: &Info) -> Markup {
+pub(crate) fn mark(info: &Info) -> Markup {
     html! {
         @if info.icon.is_empty() {
             span.mark aria-hidden="true" { @for letter in info.name.chars().filter(|letter| letter.is_alphanumeric()).take(1) { (letter.to_uppercase()) } }
@@ -85,7 +85,7 @@ pub(super) fn mark(info: &Info) -> Markup {
 }
 
 /// An error page.
-pub(super) fn problem(status: StatusCode, text: &str) -> Response {
+pub(crate) fn problem(status: StatusCode, text: &str) -> Response {
     let body = html! { main.public { h1 { "That did not work" } p.notice.problem { (foreign(text)) } p { a href="/admin" { "Back" } } } };
     let mut response = page("Esker", "", &body);
     *response.status_mut() = status;
@@ -93,24 +93,24 @@ pub(super) fn problem(status: StatusCode, text: &str) -> Response {
 }
 
 /// A text with a button that copies it.
-pub(super) fn copyable(text: &str, what: &str) -> Markup {
+pub(crate) fn copyable(text: &str, what: &str) -> Markup {
     let text = text.replace(is_direction_mark, "");
     html! { div.copy { code { (text) } button type="button" data-copy=(text) title={ "Copy " (what) } hidden { "Copy" } } }
 }
 
 /// The values of the fields with a name, in a form or a query string.
-pub(super) fn fields<'f>(fields: &'f [u8], name: &'f str) -> impl Iterator<Item = String> + 'f {
+pub(crate) fn fields<'f>(fields: &'f [u8], name: &'f str) -> impl Iterator<Item = String> + 'f {
     let found = form_urlencoded::parse(fields).filter(move |(own, _)| own == name);
     found.map(|(_, value)| value.into_owned())
 }
 
 /// The first of them. It is empty if there is none.
-pub(super) fn field(form: &[u8], name: &str) -> String {
+pub(crate) fn field(form: &[u8], name: &str) -> String {
     fields(form, name).next().unwrap_or_default()
 }
 
 /// A size, such as `1.2 GB`.
-pub(super) fn bytes(bytes: u64) -> String {
+pub(crate) fn bytes(bytes: u64) -> String {
     let (unit, name) = if bytes < 1_000_000_000 {
         (100_000, "MB")
     } else {
@@ -120,7 +120,7 @@ pub(super) fn bytes(bytes: u64) -> String {
 }
 
 /// A time in the past, as people say it.
-pub(super) fn ago(seconds: i64) -> String {
+pub(crate) fn ago(seconds: i64) -> String {
     let (number, unit) = match seconds {
         ..-60 => {
             return format!(
@@ -138,7 +138,7 @@ pub(super) fn ago(seconds: i64) -> String {
 }
 
 /// A number with its noun, such as `1 event` or `1,200 events`.
-pub(super) fn counted(count: u64, noun: &str) -> String {
+pub(crate) fn counted(count: u64, noun: &str) -> String {
     let ending = match count {
         1 => "",
         _ if noun.ends_with('s') => "es",
@@ -148,7 +148,7 @@ pub(super) fn counted(count: u64, noun: &str) -> String {
 }
 
 /// A number with its thousands apart.
-pub(super) fn number(number: u64) -> String {
+pub(crate) fn number(number: u64) -> String {
     let digits = number.to_string();
     let mut text = String::new();
     for (index, digit) in digits.chars().enumerate() {

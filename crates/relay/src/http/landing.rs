@@ -9,8 +9,8 @@ use tokio::time::timeout;
 use super::{
     chart::{self, chart},
     html::{copyable, number},
-    look::Look,
     people::People,
+    queries::ConsoleQueries,
     site::Site,
 };
 use crate::{
@@ -25,7 +25,7 @@ const PATIENCE: Duration = Duration::from_millis(500);
 pub(super) async fn body(site: &Site, settings: &Settings, info: &Info) -> Markup {
     // The operator's profile is an event like any other, so a closed relay keeps it to itself.
     let operator = PublicKey::from_hex(&info.pubkey).filter(|_| settings.is_public());
-    let look = Look::new(&site.relay, Operator::Local);
+    let look = ConsoleQueries::new(&site.relay, Operator::Local);
     let people = timeout(PATIENCE, look.people(operator.into_iter().collect())).await;
     let people = people.ok().and_then(Result::ok).unwrap_or_default();
     html! {
@@ -136,7 +136,7 @@ fn links(info: &Info) -> Markup {
 }
 
 /// The same as a card, if there are any.
-pub(super) fn policies(info: &Info) -> Markup {
+pub(crate) fn policies(info: &Info) -> Markup {
     let links = links(info);
     html! { @if !links.0.is_empty() { section.card { h2 { "About" } dl { (links) } } } }
 }

@@ -17,13 +17,13 @@ use serde_json::{Value as Json, json};
 
 use super::{
     authorization::{REPLAYED, Signed},
-    look::{Look, Reported},
+    queries::{ConsoleQueries, Reported},
     response,
     site::Site,
 };
 use crate::{
     node::ChangeError,
-    settings::{Action, Call, Change, Entry, Invite, METHODS, Operator, Record, Settings, Subject, Value},
+    settings::{Action, Call, Change, METHODS, Operator, Settings, Subject, Value},
 };
 
 const RPC: &str = "application/nostr+json+rpc";
@@ -138,16 +138,17 @@ async fn make(
         Call::AllowedKinds => return Ok(settings.decided_kinds(true).into()),
         Call::DeniedKinds => return Ok(settings.decided_kinds(false).into()),
         Call::Given => return Ok(given(&settings)),
-        Call::Invites => {
-            let open = settings
-                .invites_of(by)
-                .filter(|invite| invite.lapse(node.clock.now()).is_none());
-            return Ok(open.map(|invite| invite.code.clone()).collect());
+        Call::Invites | Call::Invite | Call::Uninvite => {
+            let code = if matches!(call, Call::Invites) {
+                String::new()
+            } else {
+                needed(0)?
+            };
+            let answer = node.extensions.membership.call(node, by, call, code).await;
+            return answer.or_else(|error| done(Err::<(), _>(error)));
         }
-        Call::Invite => return done(node.invite(Invite::new(Some(needed(0)?), by)).await),
-        Call::Uninvite => return done(node.uninvite(by, &needed(0)?).await),
         Call::Reported => {
-            let reports = Look::new(&site.relay, by)
+            let reports = ConsoleQueries::new(&site.relay, by)
                 .reports()
                 .await
                 .map_err(|error| error.to_string())?;
@@ -170,16 +171,8 @@ async fn make(
                 .join(": ");
             let text = text.trim_matches([':', ' ']).to_owned();
             let change = Change::new(Subject::Role, needed(0)?, Some(Value::Text(text)));
-            let [color, order] =
-                [3, 4].map(|index| parameter(index).filter(|text| text.parse::<i32>().is_ok()));
-            let looks = |change: &Change, _| {
-                let role = change.entry.clone();
-                let looks = settings
-                    .rules
-                    .has_members
-                    .then_some(Entry::Looks { role, color, order });
-                looks.map(Record::Members).into_iter().collect()
-            };
+            let style = [3, 4].map(|index| parameter(index).filter(|text| text.parse::<i32>().is_ok()));
+            let looks = |change: &Change, _| node.extensions.membership.style_role(&settings, change, style);
             return done(node.change_with(by, change, looks).await);
         }
         Call::DeleteRole => Change::new(Subject::Role, needed(0)?, None),

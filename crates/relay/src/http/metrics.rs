@@ -1,7 +1,6 @@
 //! `/metrics`: the counters in the text format of Prometheus (RELAY-24).
 
 use std::{
-    collections::BTreeMap,
     fmt::{self, Display, Write},
     sync::Arc,
 };
@@ -11,17 +10,13 @@ use axum::{
     response::Response,
 };
 use esker_db_api::Counter;
-use esker_events_sync::{Status, Tally};
 use hyper::StatusCode;
 
 use super::{
     response::plain,
     site::{Peer, Site},
 };
-use crate::{
-    counters::{Counters, Refusal},
-    services::mirrors::Watched,
-};
+use crate::counters::{Counters, Refusal};
 
 pub(super) async fn page(State(site): State<Arc<Site>>, Extension(peer): Extension<Peer>) -> Response {
     if site.node.settings().limits_readers() && !peer.is_inside {
@@ -39,7 +34,12 @@ pub(super) async fn page(State(site): State<Arc<Site>>, Extension(peer): Extensi
         &relay.slow_queries.count,
         overflows,
     )
-    .and_then(|()| mirrors(&mut text, &site.services.mirrors, peer.is_inside))
+    .and_then(|()| {
+        site.surface
+            .panels
+            .iter()
+            .try_for_each(|panel| panel.metrics(&mut text, peer.is_inside))
+    })
     .expect("a string takes any text");
     plain(StatusCode::OK, text)
 }
@@ -103,96 +103,6 @@ fn write(text: &mut String, counters: &Counters, slow_queries: &Counter, overflo
         ("clients_disconnected_memory_total", &counters.over_memory),
     ] {
         single(text, name, "counter", counter)?;
-    }
-    Ok(())
-}
-
-/// The metrics of the mirrors that this node runs, numbered as in the configuration. Strangers do not learn their URLs.
-fn mirrors(text: &mut String, mirrors: &[Watched], shows_urls: bool) -> fmt::Result {
-    type Values = fn(&Status) -> Vec<(Option<&str>, u64)>;
-    fn by_reason(tallies: &BTreeMap<String, Tally>) -> Vec<(Option<&str>, u64)> {
-        tallies
-            .iter()
-            .map(|(reason, tally)| (Some(reason.as_str()), tally.events))
-            .collect()
-    }
-    let families: [(&str, &str, &str, Values); 8] = [
-        (
-            "up_to_date",
-            "gauge",
-            "1 if no event waits and none was left out.",
-            |status| vec![(None, status.is_up_to_date().into())],
-        ),
-        (
-            "received_total",
-            "counter",
-            "New events from the other relay.",
-            |status| vec![(None, status.figures.received)],
-        ),
-        (
-            "delivered_total",
-            "counter",
-            "Events that the other relay accepted.",
-            |status| vec![(None, status.figures.sent)],
-        ),
-        (
-            "waiting",
-            "gauge",
-            "Events that are yet to be delivered.",
-            |status| vec![(None, status.waiting)],
-        ),
-        (
-            "refused",
-            "gauge",
-            "Events that the other relay refused and lacks.",
-            |status| by_reason(&status.refused),
-        ),
-        (
-            "declined_total",
-            "counter",
-            "Events that this relay's own rules kept in or out.",
-            |status| by_reason(&status.declined),
-        ),
-        (
-            "unavailable",
-            "gauge",
-            "Events that the other relay has, but did not send intact.",
-            |status| vec![(None, status.figures.unavailable + status.figures.invalid)],
-        ),
-        (
-            "doubts",
-            "gauge",
-            "Reasons why further events may be missing.",
-            |status| vec![(None, status.doubts.len() as u64)],
-        ),
-    ];
-    let quoted = |value: &str| {
-        value
-            .replace('\\', r"\\")
-            .replace('"', "\\\"")
-            .replace('\n', r"\n")
-    };
-    let running: Vec<_> = mirrors
-        .iter()
-        .zip(1..)
-        .filter_map(|(mirror, number)| Some((number, &mirror.url, mirror.status()?)))
-        .collect();
-    for (name, kind, help, values) in families.into_iter().filter(|_| !running.is_empty()) {
-        writeln!(
-            text,
-            "# HELP esker_mirror_{name} {help}\n# TYPE esker_mirror_{name} {kind}"
-        )?;
-        for (number, url, status) in &running {
-            for (reason, value) in values(status) {
-                write!(text, "esker_mirror_{name}{{mirror=\"{number}\"")?;
-                for (label, value) in [("url", shows_urls.then_some(url.as_str())), ("reason", reason)] {
-                    value
-                        .iter()
-                        .try_for_each(|value| write!(text, ",{label}=\"{}\"", quoted(value)))?;
-                }
-                writeln!(text, "}} {value}")?;
-            }
-        }
     }
     Ok(())
 }

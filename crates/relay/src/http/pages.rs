@@ -42,7 +42,7 @@ pub(super) async fn document(State(site): State<Arc<Site>>, request: Request, ne
 }
 
 /// `/`: the page for people.
-pub(super) async fn landing(State(site): State<Arc<Site>>) -> Response {
+pub(crate) async fn landing(State(site): State<Arc<Site>>) -> Response {
     let settings = site.node.snapshot();
     let info = settings.info();
     html::public(&info.name, &info, &landing::body(&site, &settings, &info).await)

@@ -9,22 +9,22 @@ use super::html::foreign;
 use crate::{settings::Operator, text::excerpt};
 
 /// The content of a profile.
-pub(super) struct Profile(serde_json::Value);
+pub(crate) struct Profile(serde_json::Value);
 
 impl Profile {
-    pub(super) fn of(event: &Event) -> Self {
+    pub(crate) fn of(event: &Event) -> Self {
         Self(serde_json::from_str(&event.content()).unwrap_or_default())
     }
 
     /// A text that is not empty.
-    pub(super) fn field(&self, name: &str) -> Option<&str> {
+    pub(crate) fn field(&self, name: &str) -> Option<&str> {
         self.0[name]
             .as_str()
             .map(str::trim)
             .filter(|text| !text.is_empty())
     }
 
-    pub(super) fn name(&self) -> Option<String> {
+    pub(crate) fn name(&self) -> Option<String> {
         let name = self.field("display_name").or_else(|| self.field("name"));
         name.map(|name| excerpt(name, 40))
     }
@@ -32,21 +32,21 @@ impl Profile {
 
 /// The names of those who appear on a page.
 #[derive(Default)]
-pub(super) struct People(HashMap<PublicKey, String>);
+pub(crate) struct People(HashMap<PublicKey, String>);
 
 impl People {
-    pub(super) fn add(&mut self, profile: &Event) {
+    pub(crate) fn add(&mut self, profile: &Event) {
         self.0
             .extend(Profile::of(profile).name().map(|name| (profile.pubkey(), name)));
     }
 
     /// The name, or the beginning of the key.
-    pub(super) fn name(&self, key: PublicKey) -> String {
+    pub(crate) fn name(&self, key: PublicKey) -> String {
         self.0.get(&key).cloned().unwrap_or_else(|| short(key))
     }
 
     /// Anybody can take any name, so the key stands beside it.
-    pub(super) fn label(&self, key: PublicKey) -> Markup {
+    pub(crate) fn label(&self, key: PublicKey) -> Markup {
         html! {
             (avatar(key)) b { (foreign(&self.name(key))) }
             @if self.0.contains_key(&key) { " " span.key { (short(key)) } }
@@ -54,11 +54,11 @@ impl People {
     }
 
     /// The same, as a link to the author's page in the console.
-    pub(super) fn link(&self, key: PublicKey) -> Markup {
+    pub(crate) fn link(&self, key: PublicKey) -> Markup {
         html! { a.person href={ "/admin/author/" (key) } { (self.label(key)) } }
     }
 
-    pub(super) fn operator(&self, operator: Operator) -> Markup {
+    pub(crate) fn operator(&self, operator: Operator) -> Markup {
         match operator {
             Operator::Key(key) => self.link(key),
             Operator::Local => html! { span.person { b { "Server admin" } } },
@@ -67,7 +67,7 @@ impl People {
 }
 
 /// A symmetric pattern of five by five squares.
-pub(super) fn avatar(key: PublicKey) -> Markup {
+pub(crate) fn avatar(key: PublicKey) -> Markup {
     // Mined keys have a chosen beginning.
     let [.., hue, first, second] = key.0;
     let (hue, bits) = (u32::from(hue) * 360 / 256, u16::from_le_bytes([first, second]));

@@ -12,7 +12,7 @@ use axum::{
 use hyper::{HeaderMap, Method, StatusCode};
 
 use super::{
-    changes, console, html, join, management, metrics, pages,
+    changes, console, html, management, metrics, pages,
     response::{self, plain},
     site::{Peer, Site},
     upgrade,
@@ -57,16 +57,16 @@ impl Hosts {
 /// The routes of a relay. Whatever depends on the path of its URL is recognised before the routes, since that path may
 /// contain anything.
 fn routes(site: &Arc<Site>) -> Router {
-    let mounted = site.mounted.clone().fallback(response::not_served);
+    let mounted = site.surface.mounted.clone().fallback(response::not_served);
     Router::new()
         .route("/", get(pages::landing))
         .route("/healthz", get(pages::health))
         .route("/readyz", get(pages::ready))
         .route("/metrics", get(metrics::page))
-        .route("/join", get(join::page))
         .route("/page.js", get(html::script))
         .route("/figures", get(pages::figures))
         .merge(console::routes())
+        .merge(site.surface.routes.clone())
         .method_not_allowed_fallback(response::not_served)
         .fallback_service(
             mounted

@@ -1,9 +1,11 @@
 //! What the routes of a relay share, and what they know of a connection.
 
-use std::sync::Arc;
+use std::{fmt, sync::Arc};
 
 use axum::Router;
+use esker_coord_api::{Controls, Inspection};
 use hyper::HeaderMap;
+use maud::Markup;
 use tokio::sync::{OnceCell, watch};
 
 use super::health::Health;
@@ -13,9 +15,28 @@ use crate::{
     net::{connection_limit::ConnectionPermit, proxies::Proxies, transport::websocket::DeflatePool},
     node::Node,
     protocol::Relay,
-    services::{Services, activity::Activity},
+    services::{Services, activity::Activity, status::Status},
     url::Url,
 };
+
+/// A feature's share of the console's page about work, and of the metrics.
+pub(crate) trait Panel: Send + Sync {
+    /// Returns its card, and takes the statuses that it shows there out of the list.
+    fn card(&self, statuses: &mut Vec<Status>, inspection: &Inspection, controls: &Controls) -> Markup;
+
+    /// Appends its metrics. `is_inside` is false for a stranger.
+    fn metrics(&self, _text: &mut String, _is_inside: bool) -> fmt::Result {
+        Ok(())
+    }
+}
+
+/// What the features add to the pages.
+pub(crate) struct Surface {
+    pub(crate) routes: Router<Arc<Site>>,
+    pub(crate) panels: Vec<Box<dyn Panel>>,
+    /// The routes of the embedding program.
+    pub(crate) mounted: Router<Arc<Node>>,
+}
 
 /// One relay, as HTTP sees it.
 pub(crate) struct Site {
@@ -24,8 +45,7 @@ pub(crate) struct Site {
     pub(crate) services: Services,
     pub(crate) proxies: Proxies,
     pub(super) activity: Arc<Activity>,
-    /// The routes of the embedding program.
-    pub(super) mounted: Router<Arc<Node>>,
+    pub(super) surface: Surface,
     pub(super) deflate: Arc<DeflatePool>,
     pub(super) health: Health,
     /// The epoch of the store's change log, and the key of the console's sessions, once they are known.
@@ -39,7 +59,7 @@ impl Site {
         services: Services,
         activity: Arc<Activity>,
         proxies: Proxies,
-        mounted: Router<Arc<Node>>,
+        surface: Surface,
     ) -> Arc<Self> {
         Arc::new(Self {
             node: Arc::clone(&relay.node),
@@ -47,7 +67,7 @@ impl Site {
             services,
             proxies,
             activity,
-            mounted,
+            surface,
             deflate: Arc::default(),
             health: Health::default(),
             epoch: OnceCell::new(),
@@ -56,7 +76,7 @@ impl Site {
     }
 
     /// The relay's URL. If none is configured, it is taken from a request.
-    pub(super) fn url(&self, headers: &HeaderMap) -> Option<Url> {
+    pub(crate) fn url(&self, headers: &HeaderMap) -> Option<Url> {
         let text = |name| headers.get(name).and_then(|value| value.to_str().ok());
         let scheme = text("x-forwarded-proto")
             .filter(|scheme| *scheme == "https")

@@ -2,15 +2,15 @@
 
 use std::{collections::HashMap, convert::Infallible, sync::Arc, time::Duration};
 
-use esker_coord_api::{Error, Payload};
+use esker_coord_api::Error;
 use esker_events_api::{Filters, Targets};
 use esker_nostr::{Event, EventFields as _, EventId, Filter, text::without_secret_keys};
 
-use super::Node;
+use super::{
+    Node,
+    journal::{self, Condition, JournalCursor, JournalEntry},
+};
 use crate::settings::{Action, Change, Operator, Record, Stored, Subject, Target, Value};
-
-/// The records that are read at once.
-const PAGE: i64 = 1000;
 
 /// The most changes of one action.
 pub(crate) const TOGETHER: usize = 500;
@@ -36,46 +36,101 @@ pub enum ChangeError {
     Turn(#[from] esker_events_turn::TurnError),
 }
 
+/// How far a node has read the stream.
+#[derive(Default)]
+pub(super) struct Reading {
+    cursor: JournalCursor,
+    /// The difference between numbers and offsets, from each offset on at which it changes.
+    shifts: Vec<(i64, i64)>,
+    has_unsealed: bool,
+}
+
+impl Reading {
+    fn note(&mut self, entry: &JournalEntry) {
+        self.has_unsealed |= entry.condition == Condition::Unsealed;
+        // The stream may be read again.
+        while self.shifts.pop_if(|(from, _)| *from >= entry.offset).is_some() {}
+        let shift = entry.number - entry.offset;
+        if self.shifts.last().map_or(0, |(_, shift)| *shift) != shift {
+            self.shifts.push((entry.offset, shift));
+        }
+    }
+}
+
 impl Node {
     /// Applies the records that any node has stored so far.
     pub(crate) async fn read_changes(&self) -> Result<(), Error> {
-        let mut read_to = self.read_to.lock().await;
-        let (mut offset, mut next) = (*read_to, None::<Stored>);
+        let mut reading = self.reading.lock().await;
+        let mut cursor = reading.cursor.clone();
+        let mut next = None::<Stored>;
         loop {
-            // Each page begins with the last record that was applied, which shows that the stream still has it.
-            let page = self.stream.read_since((offset - 1).max(0), PAGE).await?;
-            if offset > 0 && page.first().is_none_or(|known| known.offset != offset) {
+            let Some(page) = cursor.next_page(&self.stream).await? else {
                 tracing::warn!(
-                    offset,
+                    offset = cursor.offset,
                     "changes to the settings were lost, as happens in a fail-over; check `esker changes`, and repeat the missing ones"
                 );
-                (offset, next) = (0, Some(Stored::default()));
+                cursor = JournalCursor::default();
+                next = Some(Stored::new(self.extensions.membership.annex()));
                 continue;
+            };
+            if page.is_empty() {
+                break;
             }
-            let page = &page[usize::from(offset > 0)..];
-            let Some(last) = page.last() else { break };
-            offset = last.offset;
-            for event in page {
-                match event.payload_as() {
-                    Ok(Record::Used { token }) => {
-                        self.tokens.lock().add(token, event.offset, event.created_at);
-                    }
-                    Ok(record) => {
-                        let next = next.get_or_insert_with(|| Stored::clone(&self.settings().stored));
-                        next.apply(event.offset, record);
-                    }
-                    Err(error) => {
-                        tracing::warn!(offset = event.offset, %error, "ignoring a settings change that cannot be parsed");
-                    }
-                }
+            for entry in page {
+                reading.note(&entry);
+                self.apply(&entry, &mut next);
             }
         }
-        if let Some(next) = &mut next {
-            next.forget_old_actions();
+        if let Some(mut next) = next {
+            next.forget_old_actions(self.clock.now(), self.settings().undo_seconds());
+            if let Some(number) = next.unreadable.first() {
+                tracing::error!(
+                    "record {number} of the settings cannot be read, so the relay is closed to all but the operators of its \
+                     configuration; run `esker check`"
+                );
+            }
+            self.swap(|settings| {
+                settings.stored = Arc::new(next);
+                true
+            });
         }
-        self.swap(|settings| next.map(|next| settings.stored = Arc::new(next)).is_some());
-        *read_to = offset;
+        reading.cursor = cursor;
         Ok(())
+    }
+
+    /// Applies a record to the next settings, which begin as the present ones.
+    fn apply(&self, entry: &JournalEntry, next: &mut Option<Stored>) {
+        let number = entry.number;
+        if entry.condition == Condition::Damaged {
+            tracing::error!(
+                "record {number} of the settings is damaged, but its second copy applies; run `esker check --repair`"
+            );
+        }
+        let present = || Stored::clone(&self.settings().stored);
+        match serde_json::from_str(&entry.json) {
+            Ok(Record::Used { token }) => self.tokens.lock().add(token, number, entry.created_at),
+            Ok(record) => next.get_or_insert_with(present).apply(number, record),
+            Err(_) if entry.condition == Condition::Unreadable => {
+                next.get_or_insert_with(present).unreadable.insert_mut(number);
+            }
+            Err(_) => tracing::warn!(number, "ignoring a settings change that cannot be parsed"),
+        }
+    }
+
+    /// True if this node has read a record without a checksum.
+    pub(crate) async fn has_unsealed_records(&self) -> bool {
+        self.reading.lock().await.has_unsealed
+    }
+
+    /// Returns the number of the record at an offset, or 0 for none, when that is in force on this node.
+    pub(super) async fn number_of(&self, offset: Option<i64>) -> Result<i64, Error> {
+        self.read_changes().await?;
+        let reading = self.reading.lock().await;
+        let number = |offset: i64| {
+            let shift = reading.shifts.iter().rfind(|(from, _)| *from <= offset);
+            offset + shift.map_or(0, |(_, shift)| *shift)
+        };
+        Ok(offset.map_or(0, number))
     }
 
     /// Applies each new record, until the store fails.
@@ -87,12 +142,11 @@ impl Node {
         }
     }
 
-    /// Stores records together, and returns the offset of the first when they are in force on this node.
-    pub(crate) async fn publish(&self, records: impl IntoIterator<Item = Record>) -> Result<i64, Error> {
-        let payloads: Result<Vec<_>, _> = records.into_iter().map(|record| Payload::json(&record)).collect();
-        let offsets = self.stream.publish_batch(payloads?).await?;
-        self.read_changes().await?;
-        Ok(offsets[0])
+    /// Stores records together, and returns the number of the first when they are in force on this node.
+    pub(crate) async fn publish(&self, records: impl Into<Vec<Record>>) -> Result<i64, Error> {
+        let events = journal::new_events(&records.into())?;
+        let offsets = self.stream.publish_batch(events).await?;
+        self.number_of(offsets.first().copied()).await
     }
 
     /// Checks a change against the newest settings, and returns it in the form in which it would be stored.
@@ -127,8 +181,8 @@ impl Node {
             }
             if let Some(Target::Author(key)) = Target::of(&change)
                 && change.denies()
-                && settings.signs_lists()
-                && self.rooms.own_key.get() == Some(&key)
+                && self.signs_lists()
+                && settings.own_key == Some(key)
             {
                 return Err("this is the relay's own key, which signs the lists of members and rooms".into());
             }
@@ -171,7 +225,7 @@ impl Node {
         Ok(found)
     }
 
-    /// Stores a change, and returns its offset when it is in force on this node.
+    /// Stores a change, and returns its number when it is in force on this node.
     pub(crate) async fn change(&self, by: Operator, change: Change) -> Result<i64, ChangeError> {
         self.change_with(by, change, |_, _| Vec::new()).await
     }
@@ -189,7 +243,7 @@ impl Node {
         self.store_action(records).await
     }
 
-    /// Makes all of these changes as one action, or none. Further records commit with them. Returns the offset of the first.
+    /// Makes all of these changes as one action, or none. Further records commit with them. Returns the number of the first.
     pub(crate) async fn change_all(
         &self,
         by: Operator,
@@ -209,10 +263,16 @@ impl Node {
         }
     }
 
-    async fn store_action(&self, records: Vec<Record>) -> Result<i64, ChangeError> {
+    /// True if a change of the settings may change a list that the relay signs.
+    pub(crate) fn signs_lists(&self) -> bool {
+        self.extensions.membership.signs_lists(&self.settings())
+    }
+
+    /// Stores records as one action, together with the lists that they change.
+    pub(crate) async fn store_action(&self, records: Vec<Record>) -> Result<i64, ChangeError> {
         let records = Record::together(records);
-        if self.settings().signs_lists() {
-            return self.change_members(|_| Ok(records)).await;
+        if self.signs_lists() {
+            return self.change_in_turn(|_| Ok(records)).await;
         }
         Ok(self.publish(records).await?)
     }
@@ -238,16 +298,20 @@ impl Node {
         }
     }
 
-    /// Brings back what was there before the changes at these offsets, by new ones.
-    pub(crate) async fn undo(&self, by: Operator, offsets: &[i64]) -> Result<i64, ChangeError> {
+    /// Brings back what was there before the changes at these numbers, by new ones.
+    pub(crate) async fn undo(&self, by: Operator, numbers: &[i64]) -> Result<i64, ChangeError> {
         self.read_changes().await?;
         let (settings, at) = (self.snapshot(), self.clock.now());
         let (mut changes, mut others) = (Vec::new(), Vec::new());
-        for offset in offsets {
-            let made = settings.stored.undoable(*offset).map_err(ChangeError::Invalid)?;
+        for number in numbers {
+            let made = settings
+                .stored
+                .history
+                .undoable(*number)
+                .map_err(ChangeError::Invalid)?;
             if made.has_lapsed(at) {
                 return Err(ChangeError::Invalid(format!(
-                    "change {offset} removed a membership whose time is over; add the member again instead"
+                    "change {number} removed a membership whose time is over; add the member again instead"
                 )));
             }
             let mut undoing = made.undoing().into_iter();
@@ -259,8 +323,14 @@ impl Node {
     }
 
     /// Returns when the leader has hidden, restored or deleted the events of a change, and of all before it.
-    pub(crate) async fn carried_out(&self, offset: i64) {
-        self.wait_for(|settings| settings.stored.pending.range(..=offset).next().is_none())
-            .await;
+    pub(crate) async fn carried_out(&self, number: i64) {
+        self.wait_for(|settings| {
+            settings
+                .stored
+                .pending
+                .first()
+                .is_none_or(|(first, _)| *first > number)
+        })
+        .await;
     }
 }

@@ -12,21 +12,21 @@ const REMEMBERED: i64 = 24 * 3600;
 
 #[derive(Default)]
 pub(super) struct Tokens {
-    /// The offset of the first use of each.
+    /// The number of the first use of each.
     first_use: HashMap<String, i64>,
     /// The tokens with the times of their use, in order.
     by_time: VecDeque<(i64, String)>,
 }
 
 impl Tokens {
-    pub(super) fn add(&mut self, token: String, offset: i64, at: i64) {
+    pub(super) fn add(&mut self, token: String, number: i64, at: i64) {
         while let Some((_, old)) = self
             .by_time
             .pop_front_if(|(used_at, _)| *used_at < at - REMEMBERED)
         {
             self.first_use.remove(&old);
         }
-        if *self.first_use.entry(token.clone()).or_insert(offset) == offset {
+        if *self.first_use.entry(token.clone()).or_insert(number) == number {
             self.by_time.push_back((at, token));
         }
     }
@@ -43,8 +43,8 @@ impl Node {
         if self.has_used(&token) {
             return Ok(false);
         }
-        let offset = self.publish([Record::Used { token: token.clone() }]).await?;
-        Ok(self.tokens.lock().first_use.get(&token) == Some(&offset))
+        let number = self.publish([Record::Used { token: token.clone() }]).await?;
+        Ok(self.tokens.lock().first_use.get(&token) == Some(&number))
     }
 }
 
@@ -55,13 +55,13 @@ mod tests {
     #[test]
     fn relay_40_a_token_is_remembered_with_its_first_use_for_a_day() {
         let mut tokens = Tokens::default();
-        for (offset, token, at) in [
+        for (number, token, at) in [
             (1, "a", 100),
             (2, "b", 101),
             (3, "b", 102),
             (4, "c", 101 + 86_400),
         ] {
-            tokens.add(token.into(), offset, at);
+            tokens.add(token.into(), number, at);
         }
         let first = ["a", "b", "c"].map(|token| tokens.first_use.get(token).copied());
         assert_eq!((first, tokens.by_time.len()), ([None, Some(2), Some(4)], 2));

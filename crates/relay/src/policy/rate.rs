@@ -11,15 +11,16 @@ use crate::{client::subscriber_network, counters::Refusal, node::Node};
 /// The number of senders from which those with nothing to forgive are forgotten.
 const SENDERS: usize = 10_000;
 
-/// The events of each sender that are not forgiven yet, in sixtieths of an event, and the time at which they were counted.
+/// What each sender has used and not been forgiven yet, as a leaky bucket.
 #[derive(Debug)]
 pub(crate) struct Senders<S> {
-    used: HashMap<S, (i64, i64)>,
+    /// The amount, times the seconds of the period, and the time at which it was counted.
+    used: HashMap<S, (u64, i64)>,
     /// The number at which some are forgotten, if it is more than [`SENDERS`].
     full_at: usize,
 }
 
-impl<S: Eq + Hash> Senders<S> {
+impl<S: Eq + Hash + Copy> Senders<S> {
     pub(crate) fn new() -> Mutex<Self> {
         Mutex::new(Self {
             used: HashMap::new(),
@@ -30,30 +31,52 @@ impl<S: Eq + Hash> Senders<S> {
     /// Takes back the last count of a sender.
     pub(crate) fn forgive(&mut self, sender: &S) {
         if let Some((used, _)) = self.used.get_mut(sender) {
-            *used -= 60;
+            *used = used.saturating_sub(60);
         }
     }
 
-    /// Counts an event, unless the sender has exceeded its limit.
-    pub(crate) fn count(&mut self, sender: S, max: u32, now: i64, (reason, name): (Refusal, &str)) -> Answer {
-        let max = i64::from(max);
-        // Each second forgives a sixtieth of what a minute allows.
-        let left = |(used, at): (i64, i64)| used.saturating_sub((now - at).max(0).saturating_mul(max)).max(0);
+    /// The milliseconds until a sender may use an amount, if `max` is allowed in each period.
+    pub(super) fn wait(
+        &mut self,
+        sender: S,
+        amount: u64,
+        (max, period): (u64, i64),
+        now: i64,
+    ) -> Option<u64> {
+        let left = |(used, at): (u64, i64)| {
+            used.saturating_sub((now - at).max(0).unsigned_abs().saturating_mul(max))
+        };
         if self.used.len() >= SENDERS.max(self.full_at) {
             self.used.retain(|_, used| left(*used) > 0);
             // So the time for this does not grow with the number of new senders.
             self.full_at = 2 * self.used.len();
         }
-        let used = self.used.get(&sender).copied().map_or(0, left) + 60;
-        if used > 60 * max {
-            let wait = 1000 * (used - 60 * max).unsigned_abs().div_ceil(max.unsigned_abs());
+        // A count from the future starts to leak now, since the clock was set back. Threads may be a second apart.
+        let used = self.used.get_mut(&sender).map_or(0, |used| {
+            *used = (left(*used), if used.1 - now > 1 { now } else { now.max(used.1) });
+            used.0
+        });
+        let [amount, most] = [amount, max].map(|number| number.saturating_mul(period.unsigned_abs()));
+        let excess = used.saturating_add(amount).saturating_sub(most);
+        (excess > 0).then(|| 1000 * excess.div_ceil(max))
+    }
+
+    /// Counts an amount for which there is no [`wait`](Self::wait).
+    pub(super) fn spend(&mut self, sender: S, amount: u64, period: i64, now: i64) {
+        let (used, _) = self.used.entry(sender).or_insert((0, now));
+        *used = used.saturating_add(amount.saturating_mul(period.unsigned_abs()));
+    }
+
+    /// Counts an event, unless the sender has exceeded its limit per minute.
+    pub(crate) fn count(&mut self, sender: S, max: u32, now: i64, (reason, name): (Refusal, &str)) -> Answer {
+        if let Some(wait) = self.wait(sender, 1, (max.into(), 60), now) {
             let limit = format!("{name} may send {max} events per minute");
             return Answer::refuse(
                 reason,
                 format!("rate-limited: limit exceeded: {limit}; retry in {wait} ms"),
             );
         }
-        self.used.insert(sender, (used, now));
+        self.spend(sender, 1, 60, now);
         Answer::ACCEPT
     }
 }

@@ -3,7 +3,6 @@
 mod admission;
 mod changes;
 mod filters;
-mod invites;
 mod queries;
 mod reconciliation;
 
@@ -29,7 +28,7 @@ use self::{
 use super::{Relay, authentication::authenticate, fair_queue::Share, ingest::Publisher, reply};
 use crate::{
     client::{Client, KEYS_MAX},
-    node::Sight,
+    node::Visibility,
     settings::Group,
     text::shorten,
 };
@@ -185,9 +184,15 @@ impl Session {
             Ok(admitted) => admitted,
             Err(reason) => return self.refuse(id, &reason),
         };
-        let invite = match self.invite_for(&filters).await {
-            Ok(invite) => invite,
-            Err(reason) => return self.refuse(id, &reason),
+        let node = &self.relay.node;
+        let membership = &node.extensions.membership;
+        let invite = if membership.is_asked(&node.settings(), &filters) {
+            match membership.answer(node, &self.keys(), &filters).await {
+                Ok(invite) => invite,
+                Err(reason) => return self.refuse(id, &reason),
+            }
+        } else {
+            None
         };
         if let Some(invite) = invite {
             let (head, body) = (Frame::head(id), invite.json().clone());
@@ -283,8 +288,8 @@ impl Session {
         self.relay.node.view(|| self.keys())
     }
 
-    fn sight(&self) -> Sight {
-        self.relay.node.sight(self.keys())
+    fn visibility(&self) -> Visibility {
+        self.relay.node.visibility(self.keys())
     }
 
     /// A limit of this client: that of the group of its keys, or the usual one (RELAY-27).
@@ -334,13 +339,13 @@ impl Session {
             None => {
                 let subscription = Arc::new(subscription);
                 let registration =
-                    dispatcher.register(filters, self.sight().before(Arc::clone(&subscription) as _));
+                    dispatcher.register(filters, self.visibility().before(Arc::clone(&subscription) as _));
                 (subscription, registration, None)
             }
             Some(replaced) => {
                 let subscription = Arc::new(subscription.replacing(replaced.subscription));
                 self.subscription_ended.notify_one();
-                let sink = self.sight().before(Arc::clone(&subscription) as _);
+                let sink = self.visibility().before(Arc::clone(&subscription) as _);
                 let registration = dispatcher.replace(replaced.registration, filters, sink);
                 (subscription, registration, Some(ready))
             }
@@ -380,7 +385,7 @@ impl Session {
                     [filter] => DistinctAuthors::of(filter),
                     _ => None,
                 },
-                parts: Part::of(filters, self.page_limits(), !self.relay.node.guards_rooms()),
+                parts: Part::of(filters, self.page_limits(), !self.relay.node.guards_events()),
                 counted: 0,
                 admitted,
             }));

@@ -16,18 +16,21 @@ use tokio::net::TcpListener;
 
 use super::{Reloader, Server};
 use crate::{
+    community,
     config::Config,
     error::Error,
+    features,
     handlers::{Handler, Handlers},
-    http::Site,
+    hooks::{self, Hook, HookPanel},
+    http::{Site, Surface},
+    mirrors::{self, Mirror},
     net::listen::listen,
     node::Node,
     policy::{Policies, Policy, ReadPolicy},
     protocol::Relay,
-    services::{
-        self, Service, Services, activity::Activity, hooks::Hook, leader::Leadership, mirrors::Mirror,
-    },
+    services::{self, Service, Services, activity::Activity, leader::Leadership},
     settings::{Fixed, Rules, Settings},
+    state,
     url::{OwnUrls, Url},
 };
 
@@ -207,6 +210,7 @@ impl Builder {
         let read_policies: Vec<_> = plugin.into_iter().chain(self.read_policies).collect();
         let app_data = kind::APP_DATA.into_iter().filter(|_| self.has_private_app_data);
         let fixed = Fixed {
+            is_serving: true,
             limits: config.limits,
             urls,
             private_kinds: config.private_kinds.into_iter().chain(app_data).collect(),
@@ -222,32 +226,36 @@ impl Builder {
         };
         let coordination = config.coordination.unwrap_or_else(in_memory);
         let leadership = Leadership::new(coordination.clone(), Some(address));
-        let node = Node::new(store, coordination, config.clock, Settings::new(fixed, rules));
-        let room_services = services::rooms::services(&node);
-        let handlers = Handlers::new(&node, self.handlers);
-        let hooks = self.hooks.iter().map(Hook::listed).collect();
-        let hook_services = services::hooks::services(&handlers, self.hooks, &self.connector)?;
-        let policies = Arc::new(Policies::new(
-            &node,
-            [write_policies, handlers.policies()].concat(),
-        ));
+        let settings = Settings::new(fixed, rules);
+        let node = Node::new(
+            store,
+            coordination,
+            config.clock,
+            settings,
+            features::extensions(&self.hooks),
+        );
+        let room_services = community::services(&node);
+        let handlers = Handlers::new(&node, [community::handlers(), self.handlers].concat());
+        let hook_panel = HookPanel::new(&self.hooks);
+        let hook_services = hooks::services(&handlers, self.hooks, &self.connector)?;
+        let own_policies = vec![handlers.policy(), community::policy(&node)];
+        let policies = Arc::new(Policies::new(&node, [write_policies, own_policies].concat()));
         let mirrors = config
             .mirrors
             .into_iter()
             .map(Mirror::new)
             .chain(self.mirrors)
             .collect();
-        let (mirror_services, mirrors) =
-            services::mirrors::services(&node, &policies, mirrors, &self.connector);
+        let (mirror_services, mirror_panel) = mirrors::services(&node, &policies, mirrors, &self.connector);
         let relay = Relay::start(&handlers, policies, read_policies, Arc::clone(memory))?;
         let activity = Arc::new(Activity::default());
         let own = [
             services::settings(),
-            services::members::service(),
-            services::membership::service(),
+            services::groups::service(),
+            services::lapses::service(),
             services::moderation::service(),
-            services::pruning::service(),
-            services::sweep::service(),
+            services::retention::service(),
+            services::retention::expiry_service(),
             services::activity::service(&node, &activity),
             services::arrivals::service(&node),
             services::summary::service(&relay),
@@ -258,14 +266,15 @@ impl Builder {
             .chain(self.services)
             .chain(own)
             .chain(room_services)
+            .chain(state::services())
             .map(Arc::new)
             .collect();
-        let services = Services {
-            list,
-            mirrors,
-            hooks,
-            leadership,
+        let services = Services { list, leadership };
+        let surface = Surface {
+            routes: community::routes(),
+            panels: vec![Box::new(mirror_panel), Box::new(hook_panel)],
+            mounted: self.routes,
         };
-        Ok(Site::new(relay, services, activity, config.proxies, self.routes))
+        Ok(Site::new(relay, services, activity, config.proxies, surface))
     }
 }

@@ -34,7 +34,10 @@ pub(crate) fn service(node: &Arc<Node>) -> Service {
 }
 
 fn note(node: &Arc<Node>, changes: &[Change], mut time_of: impl FnMut(i64) -> i64) {
-    let (settings, stranger) = (node.settings(), node.sight(SortedList::default()));
+    let (settings, stranger) = (
+        node.settings(),
+        node.visibility(SortedList::default()).for_new_events(),
+    );
     for change in changes {
         match change {
             Change::Accepted(Accepted {

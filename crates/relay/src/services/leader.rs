@@ -9,7 +9,7 @@ use tokio::time::sleep;
 use crate::identity::random;
 
 /// The lock that the leader holds.
-const LOCK: &str = "relay.leader";
+pub(crate) const LOCK: &str = "relay.leader";
 
 /// The seconds after which another node takes over from one that has stopped without a word.
 const TTL: i64 = 15;

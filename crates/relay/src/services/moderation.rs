@@ -12,10 +12,12 @@ use esker_nostr::{Canonical, EventFields, EventId, Filter};
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
-use super::{Service, ServiceError};
+use super::{
+    Service, ServiceError,
+    retention::{Timeline, set_back},
+};
 use crate::{
     node::Node,
-    services::hooks::restored,
     settings::{Effect, Hold, Record, Settings, Target},
 };
 
@@ -39,26 +41,18 @@ pub(crate) fn service() -> Service {
 }
 
 async fn run(node: Arc<Node>) -> Result<()> {
-    let late = Arc::new(Late::default());
+    let late = Arc::new(LateArrivals::default());
     let _observing = late.watch(&node);
     let moderation = Moderation(&node);
     loop {
         let looked_with = node.snapshot();
         moderation.carry_out_pending().await?;
-        let targets: Vec<_> = node
-            .settings()
-            .stored
-            .bans
-            .values()
-            .map(|ban| ban.target)
-            .collect();
-        for targets in targets.chunks(AT_ONCE) {
-            moderation.hide(targets).await?;
-        }
-        let mut next_look = i64::MIN;
+        moderation.hide_all().await?;
+        let mut looked_at = None;
         loop {
-            if node.clock.now() >= next_look {
-                next_look = node.clock.now().saturating_add(PAUSE);
+            let now = node.clock.now();
+            if looked_at.is_none_or(|at| !(at..at + PAUSE).contains(&now)) {
+                looked_at = Some(now);
                 moderation.look_at_cases().await?;
             }
             let has_news = |settings: &Settings| {
@@ -73,11 +67,10 @@ async fn run(node: Arc<Node>) -> Result<()> {
                 }
                 () = late.news.notified() => {
                     let targets = take(&mut *late.targets.lock());
-                    for targets in targets.chunks(AT_ONCE) {
-                        moderation.hide(targets).await?;
-                    }
+                    moderation.hide_or_defer(&targets).await?;
                 }
-                () = node.clock.sleep_until(next_look) => {}
+                () = node.clock.sleep_until(looked_at.unwrap_or(now).saturating_add(PAUSE)) => {}
+                () = set_back(&node.clock, now) => {}
             }
         }
     }
@@ -85,12 +78,12 @@ async fn run(node: Arc<Node>) -> Result<()> {
 
 /// Banned events that were stored anyway: by a node that did not know of the ban yet, or by an import.
 #[derive(Default)]
-struct Late {
+struct LateArrivals {
     targets: Mutex<Vec<Target>>,
     news: Notify,
 }
 
-impl Late {
+impl LateArrivals {
     fn watch(self: &Arc<Self>, node: &Arc<Node>) -> Observing {
         let (late, observer) = (Arc::clone(self), Arc::clone(node));
         Observing::new(&node.store, move |changes| {
@@ -110,6 +103,14 @@ impl Late {
 /// The work of the node or command that holds the leader lock.
 pub(crate) struct Moderation<'n>(pub(crate) &'n Node);
 
+/// The result of moving events.
+#[derive(Default)]
+struct Moved {
+    events: u64,
+    /// The case for which the store had no room.
+    stuck: Option<i64>,
+}
+
 impl Moderation<'_> {
     /// Carries out the changes that nobody has carried out yet, in order, and records how many events each has reached.
     pub(crate) async fn carry_out_pending(&self) -> Result<()> {
@@ -117,116 +118,218 @@ impl Moderation<'_> {
         // The leader before this one may have finished some.
         node.read_changes().await?;
         while let Some((change, effect)) = first_pending(&node.settings()) {
-            let events = match effect {
-                Effect::Hide(case) => {
-                    let target = node.settings().stored.bans.get(&case).map(|ban| ban.target);
-                    let removed = self.hide(target.as_slice()).await?;
-                    // Another leader may have begun the work.
-                    let held = cases(self.0).await?.into_iter().find(|held| held.number == case);
-                    held.map_or(removed, |held| held.events)
-                }
-                Effect::Restore(case) => self.empty(case, false).await?.restored,
-                Effect::Purge(case) => self.purge(case).await?,
+            let record = match self.carry_out(effect).await? {
+                Some(events) => done(node, change, events),
+                None => self.deferral(change, effect).await?,
             };
-            let at = node.clock.now();
-            node.publish([Record::Done { change, events, at }]).await?;
+            if !matches!(effect, Effect::Hide(_)) {
+                self.resume().await?;
+            }
+            node.publish([record]).await?;
         }
         Ok(())
     }
 
-    /// Deletes the events of a ban forever, and returns their number.
+    /// Returns the number of events that an effect has reached, or `None` if the store has no room for them.
+    async fn carry_out(&self, effect: Effect) -> Result<Option<u64>> {
+        let node = self.0;
+        Ok(match effect {
+            Effect::Hide(case) => {
+                let moved = self.hide(target_of(node, case).as_slice()).await?;
+                // Another leader may have begun the work.
+                let events = held(node, case).await?.max(moved.events);
+                moved.stuck.is_none().then_some(events)
+            }
+            Effect::Restore(case) => match self.empty(case, None).await {
+                Err(_) if node.is_full().await => None,
+                released => Some(released?.restored),
+            },
+            Effect::Purge(case) => Some(self.purge(case).await?),
+        })
+    }
+
+    async fn deferral(&self, change: i64, effect: Effect) -> Result<Record> {
+        let events = match effect {
+            Effect::Hide(case) => {
+                tracing::warn!(
+                    "the store is full, so the events of change {case} are hidden where they are; `esker purge {case}` frees their space"
+                );
+                count_held(self.0, &[case]).await?
+            }
+            Effect::Restore(_) | Effect::Purge(_) => {
+                tracing::warn!(
+                    "the store is full, so the events of change {change} come back when it has room"
+                );
+                0
+            }
+        };
+        Ok(Record::Deferred { change, events })
+    }
+
+    /// Tries the effects again for which the store had no room.
+    async fn resume(&self) -> Result<()> {
+        let node = self.0;
+        let settings = node.snapshot();
+        let mut records = Vec::new();
+        for (&change, &effect) in &settings.stored.deferred {
+            records.extend(
+                self.carry_out(effect)
+                    .await?
+                    .map(|events| done(node, change, events)),
+            );
+        }
+        if !records.is_empty() {
+            // Readers stop hiding events with the last of them, and a search for several bans ends at the first that is stuck.
+            self.hide_all().await?;
+            node.publish(records).await?;
+        }
+        Ok(())
+    }
+
+    /// Deletes the events of a ban or a removal forever, and returns their number.
     async fn purge(&self, case: i64) -> Result<u64> {
-        let target = self.0.settings().stored.bans.get(&case).map(|ban| ban.target);
-        // An import may have added some, and the ban of its author may hold a banned event.
-        self.hide(target.as_slice()).await?;
+        let target = target_of(self.0, case);
+        let emptied = self.empty(case, None).await?.deleted;
+        // The store may have had no room to move them, or an import may have added some.
+        let unmoved = self.hide(target.as_slice()).await?.events;
+        // The ban of its author may hold a banned event.
         let elsewhere = match (target, self.0.store.quarantine()) {
             (Some(Target::Event(id)), Some(quarantine)) => {
                 quarantine.release(vec![id], Destination::Nowhere).await?
             }
             _ => 0,
         };
-        Ok(elsewhere + self.empty(case, false).await?.deleted)
+        Ok(emptied
+            + if matches!(target, Some(Target::Event(_))) {
+                elsewhere.max(unmoved)
+            } else {
+                unmoved
+            })
     }
 
     /// Deletes the cases whose time is over, and restores those whose ban has lapsed without a change.
-    async fn look_at_cases(&self) -> Result<()> {
-        let cases = cases(self.0).await?;
+    pub(super) async fn look_at_cases(&self) -> Result<()> {
+        let node = self.0;
+        let timeline = Timeline::advance(node).await?;
+        let cases = cases(node).await?;
         // A case must not be newer than the settings that decide about it.
-        self.0.read_changes().await?;
+        node.read_changes().await?;
         for case in cases {
-            let is_pending = |effect: &Effect| matches!(effect, Effect::Restore(of) | Effect::Purge(of) if *of == case.number);
-            if !self.0.settings().stored.pending.values().any(is_pending) {
-                self.empty(case.number, true).await?;
+            let stored = Arc::clone(&node.settings().stored);
+            let is_open = |effect: &Effect| matches!(effect, Effect::Restore(of) | Effect::Purge(of) if *of == case.number);
+            if matches!(node.settings().hold(case.number), Hold::Since(since) if timeline.is_future(since)) {
+                node.publish([done(node, case.number, case.events)]).await?;
+            } else if !stored
+                .pending
+                .values()
+                .chain(stored.deferred.values())
+                .any(is_open)
+            {
+                self.empty(case.number, Some(&timeline)).await?;
+            }
+        }
+        self.resume().await
+    }
+
+    async fn hide_all(&self) -> Result<()> {
+        let targets: Vec<_> = self
+            .0
+            .settings()
+            .stored
+            .bans
+            .values()
+            .map(|ban| ban.target)
+            .collect();
+        self.hide_or_defer(&targets).await
+    }
+
+    async fn hide_or_defer(&self, targets: &[Target]) -> Result<()> {
+        for targets in targets.chunks(AT_ONCE) {
+            let stuck = self.hide(targets).await?.stuck;
+            if let Some(case) = stuck.filter(|case| !self.0.settings().stored.deferred.contains_key(case)) {
+                self.0
+                    .publish([self.deferral(case, Effect::Hide(case)).await?])
+                    .await?;
             }
         }
         Ok(())
     }
 
-    /// Takes the events of these targets out of the store, as far as the settings hide them. Returns their number.
-    async fn hide(&self, targets: &[Target]) -> Result<u64> {
-        let (node, mut hidden) = (self.0, 0);
+    /// Takes the events of these targets out of the store, as far as the settings hide them.
+    async fn hide(&self, targets: &[Target]) -> Result<Moved> {
+        let node = self.0;
+        let mut moved = Moved::default();
         let mut next = Some(Query::new(filters(targets)).with_limits(SLICE));
         while let Some(query) = next {
             // The time budget is for the queries of clients.
             let spent = Duration::ZERO;
             let page = node.store.page(Query { spent, ..query }).await?;
-            let (settings, mut by_case) = (node.snapshot(), BTreeMap::<i64, Vec<EventId>>::new());
+            let settings = node.snapshot();
+            let mut by_case = BTreeMap::<i64, Vec<EventId>>::new();
             for event in page.events.iter().map(|json| Canonical::new(json)) {
                 if let Some(case) = settings.hides(&event) {
                     by_case.entry(case).or_default().push(event.id());
                 }
             }
             for (case, ids) in by_case {
-                hidden += match node.store.quarantine() {
-                    Some(quarantine) => {
-                        self.renew(case).await?;
-                        quarantine.hold(case, ids).await?
-                    }
-                    None => {
-                        node.store
-                            .delete(Filters::from([Filter::default().ids(ids)]))
-                            .await?
-                    }
+                let Some(events) = self.take_out(case, ids).await? else {
+                    moved.stuck = Some(case);
+                    return Ok(moved);
                 };
+                moved.events += events;
             }
             next = page.next;
         }
-        Ok(hidden)
+        Ok(moved)
     }
 
-    /// Starts the time for undoing a ban again, if an older ban has found more events.
-    async fn renew(&self, case: i64) -> Result<()> {
-        let (settings, at) = (self.0.snapshot(), self.0.clock.now());
-        let is_old = settings
-            .stored
-            .bans
-            .get(&case)
-            .is_some_and(|ban| ban.held_at < at - PAUSE);
-        if is_old && !settings.stored.pending.contains_key(&case) {
-            self.0
-                .publish([Record::Done {
-                    change: case,
-                    events: 0,
-                    at,
-                }])
-                .await?;
+    /// Moves events into a case, or deletes them if nobody can undo that. `None` if the store has no room.
+    async fn take_out(&self, case: i64, ids: Vec<EventId>) -> Result<Option<u64>> {
+        let node = self.0;
+        let settings = node.snapshot();
+        let is_deferred = settings.stored.deferred.contains_key(&case);
+        let is_final = match settings.hold(case) {
+            Hold::Since(since) if is_deferred && settings.fixed.is_serving => {
+                Timeline::read(node).await?.elapsed(since) >= settings.undo_seconds()
+            }
+            hold => hold == Hold::Purged,
+        };
+        let Some(quarantine) = node.store.quarantine().filter(|_| !is_final) else {
+            return Ok(Some(
+                node.store
+                    .delete(Filters::from([Filter::default().ids(ids)]))
+                    .await?,
+            ));
+        };
+        if !is_deferred {
+            renew(node, case).await?;
         }
-        Ok(())
+        match quarantine.hold(case, ids).await {
+            Err(esker_events_api::Error::DiskFull) => Ok(None),
+            held => Ok(Some(held?)),
+        }
     }
 
     /// Releases the events of a case, as long as the settings want that. Only the relay's own configuration says when a
-    /// case expires, so a command does not decide that.
-    async fn empty(&self, case: i64, may_expire: bool) -> Result<Released> {
-        let (node, mut released) = (self.0, Released::default());
+    /// case expires, so a command passes no timeline.
+    async fn empty(&self, case: i64, timeline: Option<&Timeline>) -> Result<Released> {
+        let node = self.0;
+        let mut released = Released::default();
         let Some(quarantine) = node.store.quarantine() else {
             return Ok(released);
         };
         loop {
-            let is_lifted = match node.settings().hold(case) {
+            let settings = node.snapshot();
+            let is_lifted = match settings.hold(case) {
                 Hold::Lifted => true,
                 Hold::Purged => false,
-                Hold::Until(end) if may_expire && end <= node.clock.now() => false,
-                Hold::Until(_) => return Ok(released),
+                Hold::Since(since)
+                    if timeline
+                        .is_some_and(|timeline| timeline.elapsed(since) >= settings.undo_seconds()) =>
+                {
+                    false
+                }
+                Hold::Since(_) | Hold::Unknown => return Ok(released),
             };
             if !self
                 .release_slice(quarantine, case, is_lifted, &mut released)
@@ -258,18 +361,15 @@ impl Moderation<'_> {
         for (other, ids) in by_ban {
             match other {
                 Some(other) => {
-                    self.renew(other).await?;
+                    renew(self.0, other).await?;
                     quarantine.release(ids, Destination::Case(other)).await?;
                 }
-                None if is_lifted => {
-                    restored::announce(self.0, &ids).await?;
-                    released.restored += quarantine.release(ids, Destination::Store).await?;
-                }
+                None if is_lifted => released.restored += self.0.restore(ids).await?,
                 None => released.deleted += quarantine.release(ids, Destination::Nowhere).await?,
             }
         }
         if is_lifted && slice.is_empty() {
-            restored::announce(self.0, &[]).await?;
+            self.0.restore(Vec::new()).await?;
         }
         Ok(!slice.is_empty())
     }
@@ -281,8 +381,30 @@ struct Released {
     deleted: u64,
 }
 
+fn done(node: &Node, change: i64, events: u64) -> Record {
+    let at = node.clock.now();
+    Record::Done { change, events, at }
+}
+
+fn target_of(node: &Node, case: i64) -> Option<Target> {
+    node.settings().stored.bans.get(&case).map(|ban| ban.target)
+}
+
+/// Starts the time for undoing a ban again, if an older ban has found more events.
+pub(super) async fn renew(node: &Node, case: i64) -> std::result::Result<(), esker_coord_api::Error> {
+    let stored = Arc::clone(&node.settings().stored);
+    let is_old = stored
+        .bans
+        .get(&case)
+        .is_some_and(|ban| ban.held_at < node.clock.now() - PAUSE);
+    if is_old && !stored.pending.contains_key(&case) && !stored.deferred.contains_key(&case) {
+        node.publish([done(node, case, 0)]).await?;
+    }
+    Ok(())
+}
+
 fn first_pending(settings: &Settings) -> Option<(i64, Effect)> {
-    let first = settings.stored.pending.first_key_value();
+    let first = settings.stored.pending.first();
     first.map(|(change, effect)| (*change, *effect))
 }
 
@@ -321,18 +443,28 @@ pub(crate) async fn count_held(
     node: &Node,
     numbers: &[i64],
 ) -> std::result::Result<u64, esker_events_api::Error> {
-    let (all, mut events) = (cases(node).await?, 0);
-    for case in numbers {
-        let target = node.settings().stored.bans.get(case).map(|ban| ban.target);
-        events += match target.and_then(Target::event) {
-            Some(id) => node.find(id).await?.map_or(0, |_| 1),
-            None => all
-                .iter()
-                .find(|held| held.number == *case)
-                .map_or(0, |held| held.events),
+    let mut events = 0;
+    for &case in numbers {
+        let is_unmoved = {
+            let stored = &node.settings().stored;
+            stored.pending.contains_key(&case) || stored.deferred.contains_key(&case)
+        };
+        events += match target_of(node, case) {
+            Some(Target::Event(id)) => node.find(id).await?.map_or(0, |_| 1),
+            Some(author) if is_unmoved => {
+                held(node, case).await? + count(node, &[author], None).await?.unwrap_or_default()
+            }
+            _ => held(node, case).await?,
         };
     }
     Ok(events)
+}
+
+async fn held(node: &Node, case: i64) -> std::result::Result<u64, esker_events_api::Error> {
+    match node.store.quarantine() {
+        Some(quarantine) => quarantine.size(case).await,
+        None => Ok(0),
+    }
 }
 
 /// The cases that have events. A store without a quarantine has none.

@@ -9,7 +9,7 @@ use super::{Service, Services};
 use crate::node::Node;
 
 /// The name of the leader's statuses among the states of the event store.
-const STATE: &str = "relay.services";
+pub(crate) const STATE: &str = "relay.services";
 
 /// The pause between two looks for a changed status.
 const PAUSE: Duration = Duration::from_secs(3);

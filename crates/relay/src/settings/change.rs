@@ -1,6 +1,10 @@
 //! Changes of the settings that operators make while the relay runs, as they stand in the stream.
 
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
+use std::{
+    net::{IpAddr, Ipv4Addr, Ipv6Addr},
+    ops::Bound,
+    sync::Arc,
+};
 
 use esker_nostr::{
     EventId, PublicKey, hex,
@@ -8,6 +12,7 @@ use esker_nostr::{
     text::has_secret_key,
 };
 use ipnet::IpNet;
+use rpds::RedBlackTreeMapSync;
 use serde::{Deserialize, Serialize};
 
 /// The most characters of a reason or a description.
@@ -46,14 +51,16 @@ pub enum Subject {
     Role,
     /// A right: the operator's key or a role, a space, and the role or the method of NIP-86 that is given to it.
     Right,
-    /// The quarantined events of a ban, by the number of that change. Denying them deletes them forever.
+    /// The quarantined events of a ban or a removal, by the number of that change. Denying them deletes them forever.
     Quarantine,
     /// A word or a phrase in the content of events, in lower case.
     Word,
+    /// Events that the relay has removed suddenly, or brought back. Operators cannot change this.
+    Removal,
 }
 
 impl Subject {
-    const NAMES: [(&str, Self); 9] = [
+    const NAMES: [(&str, Self); 10] = [
         ("author", Self::Author),
         ("event", Self::Event),
         ("kind", Self::Kind),
@@ -63,6 +70,7 @@ impl Subject {
         ("right", Self::Right),
         ("quarantine", Self::Quarantine),
         ("word", Self::Word),
+        ("removal", Self::Removal),
     ];
 
     /// The subject that a form names.
@@ -132,6 +140,7 @@ impl Change {
     fn has_fitting_value(&self) -> bool {
         match (self.subject, &self.value) {
             (Subject::Quarantine, _) => self.denies(),
+            (Subject::Removal, _) => false,
             (_, None) => true,
             (Subject::Right, Some(value)) => matches!(value, Value::Allowed(_)),
             (subject, Some(value)) => {
@@ -188,7 +197,7 @@ impl Change {
                 }
                 entry.to_owned()
             }
-            Subject::Quarantine => {
+            Subject::Quarantine | Subject::Removal => {
                 let number = entry.parse::<i64>();
                 number
                     .map_err(|_| format!("`{entry}` is not the number of a change"))?
@@ -312,43 +321,20 @@ impl From<Operator> for String {
     }
 }
 
-/// An event of the stream. Times are in unix seconds.
-#[derive(Debug, Clone, Serialize, Deserialize)]
-#[serde(rename_all = "snake_case")]
-pub(crate) enum Record {
-    /// An operator has changed a setting.
-    Change {
-        #[serde(flatten)]
-        change: Change,
-        by: Operator,
-        at: i64,
-    },
-    /// So many changes before this record were one action.
-    Together { changes: usize },
-    /// Something that works once was used: a link, a signed request, or a session by signing out.
-    Used { token: String },
-    /// The relay has hidden, restored or deleted the events of the change at this offset.
-    #[serde(alias = "removed")]
-    Done {
-        change: i64,
-        events: u64,
-        #[serde(default)]
-        at: i64,
-    },
-    /// An invite was made, used or deleted, or a membership was limited.
-    Members(super::Entry),
-    /// Stands where a store had the relay's key before its migration.
-    KeyCreated,
+/// A value for each entry of each [`Subject`].
+pub(super) type BySubject<V> = [RedBlackTreeMapSync<Arc<str>, V>; Subject::NAMES.len()];
+
+/// The entries that begin with a text.
+pub(super) fn with_prefix<'m, V>(
+    entries: &'m RedBlackTreeMapSync<Arc<str>, V>,
+    prefix: &'m str,
+) -> impl Iterator<Item = (&'m Arc<str>, &'m V)> {
+    let later = entries.range::<str, _>((Bound::Included(prefix), Bound::Unbounded));
+    later.take_while(move |(entry, _)| entry.starts_with(prefix))
 }
 
-impl Record {
-    /// Marks the changes among these records as one action.
-    pub(crate) fn together(mut records: Vec<Self>) -> Vec<Self> {
-        let changes = records
-            .iter()
-            .filter(|record| matches!(record, Self::Change { .. }))
-            .count();
-        records.extend((changes > 1).then_some(Self::Together { changes }));
-        records
-    }
+/// The key that an entry allows, bans or grants something.
+pub(crate) fn key_of(subject: Subject, entry: &str) -> Option<PublicKey> {
+    let holder = entry.split(' ').next()?;
+    matches!(subject, Subject::Author | Subject::Right).then(|| PublicKey::from_hex(holder))?
 }

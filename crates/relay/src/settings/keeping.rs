@@ -4,14 +4,17 @@ use std::sync::Arc;
 
 use esker_nostr::{EventFields, PublicKey, kind};
 
-use super::{Keep, Operator, Settings, Subject, Target, has};
+use super::{Keep, Operator, Retention, Settings, Subject, Target, has};
 use crate::kinds;
 
-pub(super) const DAY: i64 = 86_400;
+pub(crate) const DAY: i64 = 86_400;
+
+/// The smallest size limit that counts. A few events fill a smaller one, so its unit is missing.
+const SMALLEST_LIMIT: u64 = 1024;
 
 /// What becomes of an event.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Fate {
+pub(crate) enum RetentionDecision {
     Kept,
     /// A ban moves it into this case of the quarantine.
     Hidden {
@@ -27,8 +30,10 @@ pub(crate) enum Fate {
 /// What becomes of a case of the quarantine.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Hold {
-    /// Its ban can be undone until this time. After that, its events are deleted.
-    Until(i64),
+    /// Its events have been held since this time. They are deleted once the relay has run for `undo_days` more.
+    Since(i64),
+    /// Nobody knows, because a record of the settings cannot be read.
+    Unknown,
     /// An operator has asked to delete its events forever.
     Purged,
     /// Its ban is lifted, so its events come back.
@@ -55,14 +60,84 @@ impl Keep {
     pub(crate) fn has_kind(&self, kind: u16) -> bool {
         self.kinds.is_empty() || has(&self.kinds, &kind)
     }
+
+    fn keeps_longer_than(&self, other: &Self) -> bool {
+        other
+            .days
+            .is_some_and(|other| self.days.is_none_or(|own| own > other))
+    }
+
+    /// True if it matches every author that another rule does.
+    fn has_authors_of(&self, other: &Self) -> bool {
+        self.group.is_none() || self.group == other.group
+    }
+}
+
+/// For each rule, whether the rules before it match every event that it does.
+pub(super) fn shadowed(rules: &[Keep]) -> Vec<bool> {
+    let is_shadowed = |(index, rule): (usize, &Keep)| {
+        let earlier = || {
+            rules[..index]
+                .iter()
+                .filter(|earlier| earlier.has_authors_of(rule))
+        };
+        let mut kinds = rule.kinds.iter();
+        earlier().any(|earlier| earlier.kinds.is_empty())
+            || !rule.kinds.is_empty() && kinds.all(|kind| earlier().any(|earlier| earlier.has_kind(*kind)))
+    };
+    rules.iter().enumerate().map(is_shadowed).collect()
+}
+
+/// Describes the settings that are almost certainly mistakes, each with its remedy. They remove nothing (RELAY-96).
+pub fn retention_warnings(Retention { rules, max_bytes }: &Retention) -> Vec<(String, String)> {
+    let tiny = max_bytes.filter(|bytes| *bytes < SMALLEST_LIMIT).map(|bytes| {
+        (
+            format!("`events.kept_bytes` is only {bytes} bytes, so it is ignored"),
+            format!("add the unit, as in `kept_bytes = \"{bytes}GB\"`"),
+        )
+    });
+    let late = shadowed(rules)
+        .into_iter()
+        .enumerate()
+        .filter(|(index, is_shadowed)| {
+            *is_shadowed
+                && rules[..*index]
+                    .iter()
+                    .any(|earlier| rules[*index].keeps_longer_than(earlier))
+        });
+    let late = late.map(|(index, _)| {
+        (
+            format!(
+                "earlier rules match every event of `[[retention]]` number {}; its events are kept as long as it says anyway",
+                index + 1
+            ),
+            "move it above them, since the first matching rule applies".to_owned(),
+        )
+    });
+    tiny.into_iter().chain(late).collect()
 }
 
 impl Settings {
     /// Decides whether an event with this owner belongs in the store.
-    pub(crate) fn fate(&self, event: &impl EventFields, owner: PublicKey, now: i64) -> Fate {
+    pub(crate) fn retention(
+        &self,
+        event: &impl EventFields,
+        owner: PublicKey,
+        now: i64,
+    ) -> RetentionDecision {
         if let Some(case) = self.hides(event) {
-            return Fate::Hidden { case };
+            return RetentionDecision::Hidden { case };
         }
+        self.retention_by_rules(event, owner, now)
+    }
+
+    /// The same without regard to bans.
+    pub(crate) fn retention_by_rules(
+        &self,
+        event: &impl EventFields,
+        owner: PublicKey,
+        now: i64,
+    ) -> RetentionDecision {
         // Without the contact lists that it reads, a group would lose its members.
         let is_needed = event.kind() == kind::CONTACTS && self.reads_list_of(&owner);
         // A command does not know the relay's key, and spares the lists of all.
@@ -75,9 +150,9 @@ impl Settings {
             let days = keep
                 .days
                 .filter(|_| Some(event.created_at()) <= keep.removes_until(now))?;
-            Some(Fate::Outdated { rule, days })
+            Some(RetentionDecision::Outdated { rule, days })
         });
-        outdated.unwrap_or(Fate::Kept)
+        outdated.unwrap_or(RetentionDecision::Kept)
     }
 
     /// The case of the ban that hides an event. Only an admin's ban reaches an event of an operator.
@@ -94,7 +169,8 @@ impl Settings {
 
     /// True if the same bans may hide other events than they did, because the operators are not the same.
     pub(crate) fn may_hide_more_than(&self, earlier: &Self) -> bool {
-        !Arc::ptr_eq(&self.rules, &earlier.rules) || !Arc::ptr_eq(&self.stored.rights, &earlier.stored.rights)
+        !Arc::ptr_eq(&self.rules, &earlier.rules)
+            || self.stored.grants.version != earlier.stored.grants.version
     }
 
     /// Decides about the events in a case of the quarantine.
@@ -106,12 +182,63 @@ impl Settings {
             Target::Author(key) => self.ban_of(&key).is_some(),
             Target::Event(_) => true,
         });
-        let kept = i64::from(self.rules.undo_days) * DAY;
-        ban.map_or(Hold::Lifted, |ban| Hold::Until(ban.held_at.saturating_add(kept)))
+        let removal = self.stored.removals.get(&case).map(|removal| removal.held_at);
+        match ban.map(|ban| ban.held_at).or(removal) {
+            _ if !self.stored.unreadable.is_empty() => Hold::Unknown,
+            Some(since) => Hold::Since(since),
+            None => Hold::Lifted,
+        }
+    }
+
+    /// The seconds for which the quarantine keeps events.
+    pub(crate) fn undo_seconds(&self) -> i64 {
+        i64::from(self.rules.undo_days) * DAY
+    }
+
+    /// The size limit, unless it is a mistake.
+    pub(crate) fn size_limit(&self) -> Option<u64> {
+        self.rules
+            .retention
+            .max_bytes
+            .filter(|bytes| *bytes >= SMALLEST_LIMIT)
+    }
+
+    /// True if a rule says that an event is kept forever.
+    pub(crate) fn keeps_forever(&self, kind: u16, owner: PublicKey) -> bool {
+        let rule = self.rule_of(kind, owner);
+        rule.is_some_and(|rule| self.rules.retention.rules[rule].days.is_none())
+    }
+
+    /// True if the rule with this index can apply to some events of a kind.
+    pub(crate) fn may_apply(&self, index: usize, kind: u16) -> bool {
+        let rules = &self.rules.retention.rules;
+        let mut earlier = rules[..index]
+            .iter()
+            .filter(|earlier| earlier.has_authors_of(&rules[index]));
+        rules[index].has_kind(kind)
+            && (self.shadowed[index] || !earlier.any(|earlier| earlier.has_kind(kind)))
+    }
+
+    /// The rule that applies: the first that matches, unless one keeps the event longer that names another of the owner's groups, or
+    /// that could never be the first.
+    fn rule_of(&self, kind: u16, owner: PublicKey) -> Option<usize> {
+        let rules = &self.rules.retention.rules;
+        let mut best = self.first_rule(kind, owner)?;
+        for (index, rule) in rules.iter().enumerate() {
+            if rule.keeps_longer_than(&rules[best]) && self.may_apply(index, kind) {
+                let applies = match &rule.group {
+                    Some(_) if !self.knows_members() => return None,
+                    Some(name) => self.groups_of(&[owner]).any(|group| group.name == *name),
+                    None => self.shadowed[index],
+                };
+                best = if applies { index } else { best };
+            }
+        }
+        Some(best)
     }
 
     /// The first retention rule that matches. If that depends on a group whose members are unknown, none does.
-    fn rule_of(&self, kind: u16, owner: PublicKey) -> Option<usize> {
+    fn first_rule(&self, kind: u16, owner: PublicKey) -> Option<usize> {
         for (index, rule) in self.rules.retention.rules.iter().enumerate() {
             if !rule.has_kind(kind) {
                 continue;

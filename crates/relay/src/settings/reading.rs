@@ -12,6 +12,7 @@ pub(crate) struct Access(Reader);
 impl Settings {
     /// Decides whether a client with these keys may ask for these filters. The error is the reason for a refusal.
     pub(crate) fn may_read(&self, keys: &[PublicKey], filters: &[Filter]) -> Result<Access, String> {
+        self.check_readable(keys)?;
         let access = self.access(keys);
         let is_member = |key| matches!(self.standing(key), Standing::Member | Standing::Reader);
         let demand = if self.limits_readers() {

@@ -1,12 +1,15 @@
 //! May this operator make this change, or see this page? (RELAY-32)
 
+use std::collections::BTreeSet;
+
 use esker_nostr::{Event, EventFields, PublicKey};
 
 use super::{
-    Change, Hold, Operator, Settings, Subject, Target, author, has,
+    Change, Hold, Operator, Settings, Subject, Target, author,
+    grants::Rights,
+    has,
     keeping::is_withdrawal,
     methods::{ADMIN, CREATE_CLAIM, Call, METHODS, MODERATOR, Method},
-    stored::Rights,
 };
 
 /// Something that an operator wants to do.
@@ -31,6 +34,9 @@ impl Settings {
         if !self.is_operator(by) {
             return Err("this key is not an operator of this relay; ask an admin to give it a role".into());
         }
+        if let Operator::Key(key) = by {
+            self.check_readable(&[key])?;
+        }
         match action {
             Action::Look => Ok(()),
             Action::Inspect => self.is_admin(by).then_some(()).ok_or_else(|| FOR_ADMINS.into()),
@@ -42,9 +48,23 @@ impl Settings {
         }
     }
 
+    /// Fails while a record of the settings cannot be read, unless one of these keys is an operator by the configuration. The record
+    /// may have taken any right away (RELAY-101).
+    pub(super) fn check_readable(&self, keys: &[PublicKey]) -> Result<(), &'static str> {
+        if self.stored.unreadable.is_empty() || keys.iter().any(|key| self.is_configured_operator(key)) {
+            return Ok(());
+        }
+        Err(
+            "error: this relay is closed because its settings are damaged; its operator must run `esker check`",
+        )
+    }
+
     /// The permissions that were given to a key. A banned key has none.
-    fn rights(&self, key: &PublicKey) -> Option<&Rights> {
-        self.stored.rights.get(key).filter(|_| self.ban_of(key).is_none())
+    fn rights(&self, key: &PublicKey) -> Option<Rights> {
+        self.stored
+            .grants
+            .rights(key)
+            .filter(|_| self.ban_of(key).is_none())
     }
 
     pub(crate) fn is_admin(&self, operator: Operator) -> bool {
@@ -54,7 +74,14 @@ impl Settings {
 
     pub(crate) fn is_operator(&self, operator: Operator) -> bool {
         self.is_admin(operator)
-            || matches!(operator, Operator::Key(key) if self.rights(&key).is_some_and(|rights| rights.operates))
+            || matches!(operator, Operator::Key(key) if self.rights(&key).is_some_and(Rights::operates))
+    }
+
+    /// The keys of all operators.
+    pub(crate) fn operators(&self) -> BTreeSet<PublicKey> {
+        let granted = self.stored.grants.candidates().into_iter();
+        let keys = granted.chain(self.configured_operators().map(|(key, _)| key));
+        keys.filter(|key| self.is_operator(Operator::Key(*key))).collect()
     }
 
     pub(crate) fn may_invite(&self, operator: Operator) -> bool {
@@ -63,11 +90,14 @@ impl Settings {
 
     /// Decides whether a key may call a method at all. Whoever may invite may also list and delete their own invites.
     pub(crate) fn may_call(&self, operator: Operator, (name, call): &Method) -> bool {
-        let is_given = |name| matches!(operator, Operator::Key(key) if self.rights(&key).is_some_and(|rights| rights.methods.contains(name)));
+        let is_given = |name| matches!(operator, Operator::Key(key) if self.rights(&key).is_some_and(|rights| rights.has(name)));
         match call {
+            _ if self.check_readable(operator.key().as_slice()).is_err() && operator != Operator::Local => {
+                false
+            }
             _ if call.is_for_invites() => {
                 self.rules.has_members
-                    && (self.is_admin(operator) || is_given(name) || is_given(&CREATE_CLAIM))
+                    && (self.is_admin(operator) || is_given(name) || is_given(CREATE_CLAIM))
             }
             Call::Methods => true,
             _ => self.is_admin(operator) || call.reads() && self.is_operator(operator) || is_given(name),
@@ -133,7 +163,7 @@ impl Settings {
                     None => format!("there is no role `{entry}`"),
                 })
             }
-            (Subject::Word, _) if change.denies() && self.stored.words.len() >= WORDS_MAX => Err(format!(
+            (Subject::Word, _) if change.denies() && self.stored.words.size() >= WORDS_MAX => Err(format!(
                 "{WORDS_MAX} words are banned already, which is the limit"
             )),
             (Subject::Right, _) => {
@@ -141,10 +171,10 @@ impl Settings {
                 self.check_grant(holder, right)
             }
             (Subject::Quarantine, _) => match entry.parse().map(|case| self.hold(case)) {
-                Ok(Hold::Until(_)) => Ok(()),
+                Ok(Hold::Since(_)) => Ok(()),
                 Ok(Hold::Purged) => Err(format!("the events of change {entry} are already deleted")),
                 _ => Err(format!(
-                    "change {entry} is not a ban of an author or an event that is still in force"
+                    "change {entry} is not a ban of an author or an event that is still in force, nor a removal by the relay"
                 )),
             },
             _ => Ok(()),
@@ -152,7 +182,7 @@ impl Settings {
     }
 
     fn check_grant(&self, holder: &str, right: &str) -> Result<(), String> {
-        let is_role = self.stored.roles().any(|(id, _)| id == right);
+        let is_role = self.stored.is_role(right);
         let is_grantable = match author(holder) {
             Ok(key) if self.ban_of(&key).is_some() => {
                 return Err("this key is banned; lift the ban first".into());
@@ -199,7 +229,7 @@ impl Settings {
     }
 }
 
-fn is_method(name: &str) -> bool {
+pub(super) fn is_method(name: &str) -> bool {
     METHODS
         .iter()
         .any(|(known, call)| *known == name && call.can_be_given())

@@ -27,7 +27,14 @@ pub struct Rules {
     /// Where only allowed authors may write, also accepts events that tag one of them, and what they send under
     /// one-time keys (RELAY-38).
     pub accept_replies: bool,
-    /// The days for which a ban keeps events in the quarantine, so that it can be undone (RELAY-35). Default 7.
+    /// The events per minute that strangers may send from one IP address, or 0 for no limit. A stranger is a client that neither
+    /// sends an allowed author's event nor has authenticated as one (RELAY-99).
+    pub stranger_events_per_minute: u32,
+    /// The bytes per day that all strangers together may store through each node, or 0 for no limit. With a limit,
+    /// [`Retention::max_bytes`] covers only the events that allowed authors have signed.
+    pub stranger_daily_bytes: u64,
+    /// The days for which the quarantine keeps the events of a ban or a sudden removal, so that they can come back (RELAY-35, 95).
+    /// Default 7.
     pub undo_days: u32,
     /// Lets keys join with invites and leave, and publishes the list of members (NIP-43, RELAY-53). This and
     /// [`has_rooms`](Self::has_rooms) need both stores on one database handle.
@@ -93,6 +100,8 @@ impl Default for Rules {
             retention: Retention::default(),
             only_allowed_read: false,
             accept_replies: false,
+            stranger_events_per_minute: 0,
+            stranger_daily_bytes: 0,
             undo_days: 7,
             has_members: false,
             payments_url: String::new(),
@@ -196,6 +205,6 @@ pub struct Retention {
     /// The rules, in order. Events that match no rule are kept forever.
     pub rules: Vec<Keep>,
     /// The total size of events, in bytes, above which the oldest are removed. Profiles and other events that keep
-    /// only their newest version are exempt, and do not count towards the total.
+    /// only their newest version are exempt, and do not count towards the total. Events that a rule keeps forever count, but stay.
     pub max_bytes: Option<u64>,
 }

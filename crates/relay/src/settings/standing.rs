@@ -75,11 +75,7 @@ impl Settings {
     }
 
     fn is_limited(&self, entry: &str) -> Option<bool> {
-        // Walking the few entries of this subject needs no allocation.
-        let found = self
-            .stored
-            .entries(Subject::Relay)
-            .find(|(name, _)| *name == entry);
-        found.map(|(_, value)| value.text() == ALLOWED)
+        let value = self.stored.get(Subject::Relay, entry);
+        value.map(|value| value.text() == ALLOWED)
     }
 }

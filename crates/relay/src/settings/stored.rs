@@ -1,26 +1,23 @@
 //! The operators' changes so far, and the work that they leave for the quarantine.
+//!
+//! All collections are persistent: a clone shares them, and a change copies only the path to its own entry.
 
-use std::{
-    collections::{BTreeMap, HashMap, VecDeque},
-    hash::Hash,
-    mem::replace,
-    net::IpAddr,
-    sync::Arc,
-};
+use std::{any::Any, fmt::Debug, hash::Hash, net::IpAddr, sync::Arc};
 
 use esker_nostr::{EventId, PublicKey};
 use ipnet::IpNet;
+use rpds::{HashTrieMapSync as HashMap, RedBlackTreeMapSync as Map, RedBlackTreeSetSync as Set};
 
 use super::{
-    change::{self, Change, Operator, Record, Subject, Value},
-    membership::{Entry, Membership},
-    methods::{ADMIN, METHODS, MODERATOR},
+    change::{self, BySubject, Change, Operator, Subject, Value},
+    grants::Grants,
+    history::{History, HistoryEntry},
+    membership::Terms,
+    methods::{ADMIN, MODERATOR},
+    record::{Cause, MemberRecord, Record},
 };
 
-/// The number of latest changes whose actions are listed, and can be undone. The stream has all.
-const LISTED: usize = 1000;
-
-/// What a change does to stored events. Each names a case of the quarantine, which is the offset of a ban.
+/// What a change does to stored events. Each names a case of the quarantine, which is the number of a ban or a removal.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Effect {
     /// It moves them into the quarantine.
@@ -31,64 +28,13 @@ pub enum Effect {
     Purge(i64),
 }
 
-/// A change that was made.
-#[derive(Debug, Clone)]
-pub(crate) struct Made {
-    pub(crate) offset: i64,
-    /// The offset of the first change that the same action has made.
-    pub(crate) action: i64,
-    pub(crate) change: Change,
-    /// The setting before it.
-    before: Option<Value>,
-    /// The rights that went with a deleted role.
-    dropped: Vec<String>,
-    /// The end of the author's membership before it.
-    pub(super) until: Option<i64>,
-    /// The end of the membership that it has given.
-    pub(crate) ends: Option<i64>,
-    pub(crate) by: Operator,
-    pub(crate) at: i64,
-    pub(crate) effect: Option<Effect>,
-    /// The number of events that the effect has reached, once it is carried out.
-    pub(crate) events: Option<u64>,
-}
+/// A feature's share of the settings, which changes in the same step as the rest.
+pub(crate) trait Annex: Any + Debug + Send + Sync {
+    /// Returns the state after a record, or `None` if the record is not its own.
+    fn with(&self, record: serde_json::Value) -> Option<Arc<dyn Annex>>;
 
-impl Made {
-    /// The changes that bring back what was there before.
-    pub(crate) fn undoing(&self) -> Vec<Change> {
-        let Change { subject, entry, .. } = &self.change;
-        let given = Value::Allowed(String::new());
-        let rights = self
-            .dropped
-            .iter()
-            .map(|right| Change::new(Subject::Right, right, Some(given.clone())));
-        [Change::new(*subject, entry, self.before.clone())]
-            .into_iter()
-            .chain(rights)
-            .collect()
-    }
-
-    /// True if it has removed a member whose time is over, so that an undo would not last.
-    pub(crate) fn has_lapsed(&self, now: i64) -> bool {
-        self.change.value.is_none()
-            && matches!(self.before, Some(Value::Allowed(_)))
-            && self.until.is_some_and(|end| end <= now)
-    }
-
-    /// The words for what it did, to be followed by the entry.
-    pub(crate) fn verb(&self) -> &'static str {
-        match (self.change.subject, &self.change.value, &self.before) {
-            (Subject::Quarantine, ..) => "purged",
-            (Subject::Right, Some(_), _) => "granted",
-            (Subject::Right, None, _) => "revoked",
-            (Subject::Role, None, _) => "deleted",
-            (_, Some(Value::Allowed(_)), _) => "allowed",
-            (_, Some(Value::Denied(_)), _) => "banned",
-            (_, Some(Value::Text(_)), _) => "set",
-            (_, None, Some(Value::Denied(_))) => "lifted the ban on",
-            (_, None, _) => "cleared the decision on",
-        }
-    }
+    /// Returns the state without a key that has vanished, or `None` if it has nothing about the key.
+    fn without(&self, key: PublicKey) -> Option<Arc<dyn Annex>>;
 }
 
 /// A ban of an author or an event that no operator has lifted.
@@ -100,193 +46,279 @@ pub(crate) struct Ban {
     pub(crate) held_at: i64,
 }
 
+/// A case with events that the relay has removed suddenly.
+#[derive(Debug, Clone)]
+pub(crate) struct Removal {
+    pub(crate) cause: Cause,
+    /// The time at which it began, unless events have come back since.
+    pub(crate) open_since: Option<i64>,
+    pub(crate) held_at: i64,
+}
+
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(crate) enum Target {
     Author(PublicKey),
     Event(EventId),
 }
 
-/// The permissions that a key has through its roles and methods.
-#[derive(Debug, Clone, Default)]
-pub(super) struct Rights {
-    pub(super) is_admin: bool,
-    pub(super) methods: Vec<&'static str>,
-    /// True unless its only methods are those for invites, which a mere member may have.
-    pub(super) operates: bool,
-}
-
-/// The settings after all changes up to an offset.
+/// The settings after all records up to a number.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Stored {
-    pub(crate) offset: i64,
-    entries: BTreeMap<(Subject, String), Value>,
+    pub(crate) number: i64,
+    /// The settings, each with the time of its change.
+    entries: BySubject<(Value, i64)>,
     // The same entries, parsed. True for allowed ones, false for denied ones.
     targets: HashMap<Target, bool>,
     kinds: HashMap<u16, bool>,
     addresses: HashMap<IpNet, bool>,
     /// The denied words.
-    pub(super) words: Arc<[String]>,
-    pub(super) rights: Arc<HashMap<PublicKey, Rights>>,
+    pub(super) words: Set<String>,
+    pub(crate) grants: Grants,
+    /// The keys that are allowed, or hold a grant.
+    pub(super) named: Set<PublicKey>,
+    pub(crate) terms: Terms,
     /// The bans by their cases, and the case of each target. A case lasts from a ban until it is lifted.
-    pub(crate) bans: BTreeMap<i64, Ban>,
+    pub(crate) bans: Map<i64, Ban>,
     cases: HashMap<Target, i64>,
-    /// The effects that are not carried out yet, by the offsets of their changes.
-    pub(crate) pending: BTreeMap<i64, Effect>,
-    /// The latest changes, from the oldest to the newest.
-    pub(crate) made: VecDeque<Arc<Made>>,
-    pub(crate) membership: Membership,
+    pub(crate) removals: Map<i64, Removal>,
+    /// The effects that are not carried out yet, and those that wait for room, by the numbers of their changes.
+    pub(crate) pending: Map<i64, Effect>,
+    pub(crate) deferred: Map<i64, Effect>,
+    /// The numbers of the records that cannot be read. They close the relay (RELAY-101).
+    pub(crate) unreadable: Set<i64>,
+    pub(crate) history: History,
+    pub(crate) annex: Option<Arc<dyn Annex>>,
 }
 
 impl Stored {
-    pub(crate) fn apply(&mut self, offset: i64, record: Record) {
-        self.offset = offset;
+    pub(crate) fn new(annex: Arc<dyn Annex>) -> Self {
+        Self {
+            annex: Some(annex),
+            ..Self::default()
+        }
+    }
+
+    pub(crate) fn apply(&mut self, number: i64, record: Record) {
+        self.number = number;
         match record {
-            Record::Change { change, by, at } => self.change(offset, change, by, at),
-            Record::Done { change, events, at } => {
-                if let Some(ban) = self.bans.get_mut(&change) {
-                    ban.held_at = ban.held_at.max(at);
-                }
-                let made = self.made.iter_mut().rev().find(|made| made.offset == change);
-                if let (Some(_), Some(made)) = (self.pending.remove(&change), made) {
-                    Arc::make_mut(made).events = Some(events);
-                }
-            }
-            Record::Together { changes } => {
-                let mut first = None;
-                for made in self.made.range_mut(self.made.len().saturating_sub(changes)..) {
-                    Arc::make_mut(made).action = *first.get_or_insert(made.offset);
+            Record::Change { change, by, at } => self.change(HistoryEntry::new(number, change, by, at)),
+            Record::Together { changes } => self.history.join(changes),
+            Record::Done { change, events, at } => self.done(change, events, at),
+            Record::Deferred { change, events } => {
+                let effect = self.pending.get(&change).copied();
+                self.deferred
+                    .insert_mut(change, effect.unwrap_or(Effect::Hide(change)));
+                if self.pending.remove_mut(&change) {
+                    self.count(change, events);
                 }
             }
-            Record::Members(entry) => {
-                if let Entry::Until { key, at } = &entry
-                    && let Some(made) = self
-                        .made
-                        .iter_mut()
-                        .rfind(|made| made.change.subject == Subject::Author && made.change.entry == *key)
+            Record::Removal { cause, at } => {
+                let removal = Removal {
+                    cause,
+                    open_since: Some(at),
+                    held_at: at,
+                };
+                self.removals.insert_mut(number, removal);
+                self.list(cause.entry(), Effect::Hide(number), at);
+            }
+            Record::Returned { case, events, at } => {
+                if let Some(removal) = self.removals.get_mut(&case) {
+                    removal.open_since = None;
+                }
+                self.list(&format!("events of change {case}"), Effect::Restore(case), at);
+                self.count(number, events);
+            }
+            Record::Members(MemberRecord::Other(record)) => {
+                let next = self.annex.as_ref().and_then(|annex| annex.with(record));
+                self.annex = next.or(self.annex.take());
+            }
+            Record::Members(record) => {
+                if let MemberRecord::Until { key, at } = &record
+                    && let Some(number) = self.history.latest(Subject::Author, key).map(|made| made.number)
+                    && let Some(made) = self.history.get_mut(number)
                     && matches!(made.change.value, Some(Value::Allowed(_)))
                 {
-                    Arc::make_mut(made).ends = Some(*at);
+                    made.ends = Some(*at);
                 }
-                self.membership.apply(entry);
+                self.terms.apply(record);
             }
+            Record::Vanished { key } => self.forget(&key),
+            Record::Dropped { record } => drop(self.unreadable.remove_mut(&record)),
             Record::Used { .. } | Record::KeyCreated => {}
         }
     }
 
-    /// Drops old actions from the list, each as a whole. Call it between actions: only the last record of one tells where it began.
-    pub(crate) fn forget_old_actions(&mut self) {
-        if let Some(oldest) = self.made.iter().nth_back(LISTED - 1) {
-            let old = self.made.partition_point(|made| made.action < oldest.action);
-            self.made.drain(..old);
-            self.made.shrink_to_fit();
+    /// Drops old actions from the history. Those of the last `kept` seconds stay.
+    pub(crate) fn forget_old_actions(&mut self, now: i64, kept: i64) {
+        self.history.forget_old_actions(now, kept);
+    }
+
+    /// Adds something that the relay has done by itself to the history.
+    fn list(&mut self, entry: &str, effect: Effect, at: i64) {
+        let change = Change::new(Subject::Removal, entry, None);
+        let mut made = HistoryEntry::new(self.number, change, Operator::Local, at);
+        made.effect = Some(effect);
+        self.history.push(entry.into(), made);
+    }
+
+    fn count(&mut self, change: i64, events: u64) {
+        if let Some(made) = self.history.get_mut(change) {
+            made.events = Some(events);
         }
     }
 
-    fn change(&mut self, offset: i64, change: Change, by: Operator, at: i64) {
-        let key = (change.subject, change.entry.clone());
-        let before = match &change.value {
-            Some(value) => self.entries.insert(key, value.clone()),
-            None => self.entries.remove(&key),
+    fn done(&mut self, change: i64, events: u64, at: i64) {
+        // Old records have no time.
+        if let Some(ban) = self.bans.get_mut(&change).filter(|_| at != 0) {
+            ban.held_at = at;
+        }
+        let removal = self.removals.get_mut(&change).map(|removal| removal.held_at = at);
+        let was_open = self.pending.remove_mut(&change) || removal.is_some();
+        if self.deferred.remove_mut(&change) && events > 0 || was_open {
+            self.count(change, events);
+        }
+    }
+
+    fn change(&mut self, mut made: HistoryEntry) {
+        let change = &made.change;
+        let entry: Arc<str> = change.entry.as_str().into();
+        made.before = self.get(change.subject, &entry).cloned();
+        let target = Target::of(change);
+        if let Some(Target::Author(key)) = target {
+            made.until = self.terms.until(&key);
+            if matches!(change.value, Some(Value::Allowed(_))) {
+                self.terms.set_until(key, None);
+            }
+        }
+        self.set(
+            change.subject,
+            &entry,
+            change.value.clone().map(|value| (value, made.at)),
+        );
+        made.effect = match (target, change.subject) {
+            (Some(target), _) => self.ban_or_lift(target, &made),
+            (_, Subject::Quarantine) => entry.parse().ok().map(Effect::Purge),
+            _ => None,
         };
-        let is_allowed = change.value.as_ref().map(|_| !change.denies());
-        let (entry, mut effect, mut dropped, mut until) = (&*change.entry, None, Vec::new(), None);
-        // A later version may have entries that this one does not understand.
-        match change.subject {
+        if change.subject == Subject::Role && change.value.is_none() {
+            // Nobody gets them again when another role is made with this id.
+            let rights = self.entries(Subject::Right).map(|(right, _)| right);
+            let of_role = rights.filter(|right| right.split(' ').any(|part| *part == *entry));
+            made.dropped = of_role.map(str::to_owned).collect();
+            for right in &made.dropped {
+                self.set(Subject::Right, &right.as_str().into(), None);
+            }
+        }
+        if let Some(effect) = made.effect {
+            self.pending.insert_mut(made.number, effect);
+        }
+        self.history.push(entry, made);
+    }
+
+    /// Sets an entry, and its parsed forms. A later version may have entries that this one does not understand.
+    fn set(&mut self, subject: Subject, entry: &Arc<str>, setting: Option<(Value, i64)>) {
+        let is_allowed = setting
+            .as_ref()
+            .map(|(value, _)| !matches!(value, Value::Denied(_)));
+        match setting {
+            Some(setting) => self.entries[subject as usize].insert_mut(Arc::clone(entry), setting),
+            None => drop(self.entries[subject as usize].remove_mut(entry)),
+        }
+        match subject {
             Subject::Author | Subject::Event => {
-                if let Some(target) = Target::of(&change) {
-                    set(&mut self.targets, Some(target), is_allowed);
-                    if let Target::Author(key) = target {
-                        until = self.membership.until.get(&key).copied();
-                        if is_allowed == Some(true) {
-                            self.membership.until.remove(&key);
-                        }
-                    }
-                    effect = self.ban_or_lift(
-                        offset,
-                        change.denies(),
-                        Ban {
-                            target,
-                            by,
-                            held_at: at,
-                        },
-                    );
-                }
+                set(&mut self.targets, Target::named(subject, entry), is_allowed);
             }
             Subject::Kind => set(&mut self.kinds, change::kind(entry).ok(), is_allowed),
             Subject::Address => set(&mut self.addresses, change::network(entry).ok(), is_allowed),
-            Subject::Quarantine => effect = entry.parse().ok().map(Effect::Purge),
-            Subject::Role if change.value.is_none() => {
-                // Nobody gets them again when another role is made with this id.
-                let names_role = |(subject, right): &(Subject, String), _: &mut Value| {
-                    *subject == Subject::Right && right.split(' ').any(|part| part == entry)
-                };
-                dropped.extend(
-                    self.entries
-                        .extract_if(.., names_role)
-                        .map(|((_, right), _)| right),
-                );
-                self.collect_rights();
+            Subject::Right => {
+                let (holder, right) = entry.split_once(' ').unwrap_or_default();
+                self.grants.set(holder, right, is_allowed.is_some());
             }
-            Subject::Right => self.collect_rights(),
-            Subject::Word => {
-                self.words = self
-                    .entries(Subject::Word)
-                    .filter(|(_, value)| matches!(value, Value::Denied(_)))
-                    .map(|(word, _)| word.to_owned())
-                    .collect();
-            }
-            Subject::Relay | Subject::Role => {}
+            Subject::Word if is_allowed == Some(false) => self.words.insert_mut(entry.to_string()),
+            Subject::Word => drop(self.words.remove_mut(&**entry)),
+            Subject::Relay | Subject::Role | Subject::Quarantine | Subject::Removal => {}
         }
-        self.pending.extend(effect.map(|effect| (offset, effect)));
-        self.made.push_back(Arc::new(Made {
-            offset,
-            action: offset,
-            change,
-            before,
-            dropped,
-            until,
-            ends: None,
-            by,
-            at,
-            effect,
-            events: None,
-        }));
+        if let Some(key) = change::key_of(subject, entry) {
+            self.terms.forget_lapse(&key);
+            if self.allows(Target::Author(key)) == Some(true) || self.grants.of(&key).next().is_some() {
+                self.named.insert_mut(key);
+            } else {
+                self.named.remove_mut(&key);
+            }
+        }
     }
 
     /// Opens or closes the case of a target. A second ban continues the case, and may reach further if it is an admin's.
-    fn ban_or_lift(&mut self, offset: i64, denies: bool, ban: Ban) -> Option<Effect> {
-        if !denies {
-            let case = self.cases.remove(&ban.target)?;
-            self.bans.remove(&case);
-            return Some(Effect::Restore(case));
+    fn ban_or_lift(&mut self, target: Target, made: &HistoryEntry) -> Option<Effect> {
+        let known = self.case_of(target);
+        if !made.change.denies() {
+            self.cases.remove_mut(&target);
+            self.bans.remove_mut(&known?);
+            return known.map(Effect::Restore);
         }
-        let case = *self.cases.entry(ban.target).or_insert(offset);
-        let by = ban.by;
-        let earlier = replace(&mut self.bans.entry(case).or_insert(ban).by, by);
-        (case == offset || earlier != by).then_some(Effect::Hide(case))
+        if let Some(ban) = known.and_then(|case| self.bans.get_mut(&case)) {
+            let earlier = std::mem::replace(&mut ban.by, made.by);
+            return known.filter(|_| earlier != made.by).map(Effect::Hide);
+        }
+        let ban = Ban {
+            target,
+            by: made.by,
+            held_at: made.at,
+        };
+        self.cases.insert_mut(target, made.number);
+        self.bans.insert_mut(made.number, ban);
+        Some(Effect::Hide(made.number))
     }
 
-    fn collect_rights(&mut self) {
-        let mut rights: HashMap<PublicKey, Rights> = HashMap::new();
-        for (holder, right) in self.grants() {
-            let Some(key) = PublicKey::from_hex(holder) else {
-                continue;
-            };
-            let of_role = |name: &str| self.grants().any(|grant| grant == (right, name));
-            let methods = METHODS.iter().filter(|(name, call)| match right {
-                MODERATOR => call.is_of_moderators(),
-                _ => call.can_be_given() && (right == *name || of_role(name)),
-            });
-            let rights = rights.entry(key).or_default();
-            rights.is_admin |= right == ADMIN;
-            for (name, call) in methods {
-                rights.methods.push(name);
-                rights.operates |= !call.is_for_invites();
-            }
+    /// Forgets everything about a key except a ban (RELAY-102).
+    fn forget(&mut self, holder: &str) {
+        let Some(key) = PublicKey::from_hex(holder) else {
+            return;
+        };
+        for Change { subject, entry, .. } in self.privileges(&key) {
+            self.set(subject, &entry.into(), None);
         }
-        // A role without methods opens nothing.
-        rights.retain(|_, rights| rights.is_admin || !rights.methods.is_empty());
-        self.rights = Arc::new(rights);
+        self.terms.set_until(key, None);
+        self.terms.forget_lapse(&key);
+        self.history.forget(Subject::Right, holder);
+        if self.case_of(Target::Author(key)).is_none() {
+            self.history.forget(Subject::Author, holder);
+        }
+        let next = self.annex.as_ref().and_then(|annex| annex.without(key));
+        self.annex = next.or(self.annex.take());
+    }
+
+    /// True if a key that vanishes would leave anything behind.
+    pub(crate) fn mentions(&self, key: PublicKey) -> bool {
+        let holder = key.to_string();
+        self.named.contains(&key)
+            || self.terms.mentions(&key)
+            || self.history.mentions(Subject::Right, &holder)
+            || self.case_of(Target::Author(key)).is_none() && self.history.mentions(Subject::Author, &holder)
+            || self
+                .annex
+                .as_ref()
+                .is_some_and(|annex| annex.without(key).is_some())
+    }
+
+    /// The settings that grant a key something, and then the one that allows it.
+    pub(super) fn privileges(&self, key: &PublicKey) -> Vec<Change> {
+        let rights = self
+            .grants
+            .of(key)
+            .map(|right| (Subject::Right, format!("{key} {right}")));
+        let is_allowed = self.allows(Target::Author(*key)) == Some(true);
+        let entries = rights.chain(is_allowed.then(|| (Subject::Author, key.to_string())));
+        let change = |(subject, entry): (Subject, String)| {
+            Change::new(subject, &*entry, self.get(subject, &entry).cloned())
+        };
+        entries.map(change).collect()
+    }
+
+    /// The time at which a key was last allowed or granted something that it still has.
+    pub(crate) fn privileged_at(&self, key: &PublicKey) -> Option<i64> {
+        let at = |change: &Change| Some(self.entries[change.subject as usize].get(&*change.entry)?.1);
+        self.privileges(key).iter().filter_map(at).max()
     }
 
     /// Each key or role with a role or method that was given to it.
@@ -306,74 +338,36 @@ impl Stored {
         .chain(own)
     }
 
-    /// The change at an offset, if it is still listed.
-    pub(crate) fn made_at(&self, offset: i64) -> Option<&Made> {
-        let index = self.made.binary_search_by_key(&offset, |made| made.offset).ok()?;
-        Some(&self.made[index])
-    }
-
-    /// The listed changes of an action.
-    pub(crate) fn made_in(&self, action: i64) -> Vec<&Made> {
-        let made = self.made.iter().map(|made| &**made);
-        made.filter(|made| made.action == action).collect()
+    pub(crate) fn is_role(&self, id: &str) -> bool {
+        [MODERATOR, ADMIN].contains(&id) || self.get(Subject::Role, id).is_some()
     }
 
     /// The changes of an action whose entries do not have their earlier settings back.
-    pub(crate) fn not_undone(&self, action: i64) -> Vec<&Made> {
-        let mut made = self.made_in(action);
+    pub(crate) fn not_undone(&self, action: i64) -> Vec<&HistoryEntry> {
+        let mut made = self.history.action(action);
         made.retain(|made| self.get(made.change.subject, &made.change.entry) != made.before.as_ref());
         made
     }
 
-    /// The latest change of an entry.
-    pub(crate) fn latest(&self, subject: Subject, entry: &str) -> Option<&Made> {
-        let mut made = self.made.iter().rev().map(|made| &**made);
-        made.find(|made| made.change.subject == subject && made.change.entry == entry)
-    }
-
-    /// The change at an offset, if it can be undone. The error says why it cannot.
-    pub(crate) fn undoable(&self, offset: i64) -> Result<&Made, String> {
-        let unknown = || format!("there is no change {offset} among the latest {LISTED}");
-        let made = self.made_at(offset).ok_or_else(unknown)?;
-        if made.change.subject == Subject::Quarantine {
-            return Err(format!(
-                "change {offset} deleted events forever, which cannot be undone"
-            ));
-        }
-        match self.latest(made.change.subject, &made.change.entry) {
-            Some(latest) if latest.offset != offset => Err(format!(
-                "change {} has changed the same setting since; undo that one instead",
-                latest.offset
-            )),
-            _ => Ok(made),
-        }
-    }
-
     /// The setting of an entry.
     pub(crate) fn get(&self, subject: Subject, entry: &str) -> Option<&Value> {
-        self.entries.get(&(subject, entry.to_owned()))
+        self.entries[subject as usize].get(entry).map(|(value, _)| value)
     }
 
     /// The entries of a subject, in order.
     pub(crate) fn entries(&self, subject: Subject) -> impl Iterator<Item = (&str, &Value)> {
-        let from = self.entries.range((subject, String::new())..);
-        from.take_while(move |((of, _), _)| *of == subject)
-            .map(|((_, entry), value)| (&**entry, value))
+        let entries = self.entries[subject as usize].iter();
+        entries.map(|(entry, (value, _))| (&**entry, value))
     }
 
     /// True for an allowed author or event, false for a banned one. `None` if no operator has decided about it.
     pub(crate) fn allows(&self, target: Target) -> Option<bool> {
-        self.targets.get(&target).copied()
-    }
-
-    /// The authors whom operators have decided about.
-    pub(super) fn authors(&self) -> impl Iterator<Item = PublicKey> {
-        self.targets.keys().filter_map(|target| target.author())
+        get(&self.targets, &target)
     }
 
     /// As [`allows`](Self::allows), for a kind.
     pub(super) fn allows_kind(&self, kind: u16) -> Option<bool> {
-        self.kinds.get(&kind).copied()
+        get(&self.kinds, &kind)
     }
 
     /// The kinds that operators have decided about.
@@ -383,24 +377,28 @@ impl Stored {
 
     /// The case of a banned author or event.
     pub(crate) fn case_of(&self, target: Target) -> Option<i64> {
-        self.cases.get(&target).copied()
+        get(&self.cases, &target)
     }
 
     /// The case that a change means. A repeated ban means the one that it continues.
-    pub(crate) fn case_of_change(&self, offset: i64) -> i64 {
-        let ban = self.made_at(offset).filter(|made| made.change.denies());
+    pub(crate) fn case_of_change(&self, number: i64) -> i64 {
+        let ban = self.history.get(number).filter(|made| made.change.denies());
         let case = ban.and_then(|ban| self.case_of(Target::of(&ban.change)?));
-        case.map_or(offset, |case| case.min(offset))
+        case.map_or(number, |case| case.min(number))
+    }
+
+    /// True if the store may have events that a ban hides.
+    pub(crate) fn has_unmoved_events(&self) -> bool {
+        !self.bans.is_empty() && (!self.pending.is_empty() || !self.deferred.is_empty())
     }
 
     /// True if a client at this address may not connect. The smallest network with the address decides.
     pub(crate) fn blocks(&self, address: IpAddr) -> bool {
-        let networks = self
-            .addresses
-            .iter()
-            .filter(|(network, _)| network.contains(&address));
-        let smallest = networks.max_by_key(|(network, _)| network.prefix_len());
-        smallest.is_some_and(|(_, is_allowed)| !is_allowed)
+        let whole = IpNet::from(address);
+        !self.addresses.is_empty()
+            && std::iter::successors(Some(whole), IpNet::supernet)
+                .find_map(|network| get(&self.addresses, &network))
+                == Some(false)
     }
 }
 
@@ -421,18 +419,31 @@ impl Target {
 
     /// The author or event that a change is about.
     pub(crate) fn of(change: &Change) -> Option<Self> {
-        match change.subject {
-            Subject::Author => change::author(&change.entry).ok().map(Self::Author),
-            Subject::Event => change::event(&change.entry).ok().map(Self::Event),
+        Self::named(change.subject, &change.entry)
+    }
+
+    fn named(subject: Subject, entry: &str) -> Option<Self> {
+        match subject {
+            Subject::Author => change::author(entry).ok().map(Self::Author),
+            Subject::Event => change::event(entry).ok().map(Self::Event),
             _ => None,
         }
     }
 }
 
+/// Most maps are empty, and each event asks them, so this saves the hash.
+fn get<K: Eq + Hash, V: Copy>(map: &HashMap<K, V>, key: &K) -> Option<V> {
+    if map.is_empty() {
+        None
+    } else {
+        map.get(key).copied()
+    }
+}
+
 fn set<K: Eq + Hash>(decided: &mut HashMap<K, bool>, entry: Option<K>, is_allowed: Option<bool>) {
     match (entry, is_allowed) {
-        (Some(entry), Some(is_allowed)) => drop(decided.insert(entry, is_allowed)),
-        (Some(entry), None) => drop(decided.remove(&entry)),
+        (Some(entry), Some(is_allowed)) => decided.insert_mut(entry, is_allowed),
+        (Some(entry), None) => drop(decided.remove_mut(&entry)),
         (None, _) => {}
     }
 }

@@ -104,9 +104,9 @@ pub(crate) fn grant(person: u64, right: &str) -> Change {
 impl Settings {
     /// Applies a record at the next offset, and returns that.
     fn record(&mut self, record: Record) -> i64 {
-        let offset = self.stored.offset + 1;
+        let offset = self.stored.number + 1;
         Arc::make_mut(&mut self.stored).apply(offset, record);
-        Arc::make_mut(&mut self.stored).forget_old_actions();
+        Arc::make_mut(&mut self.stored).forget_old_actions(i64::MAX, 7 * DAY);
         offset
     }
 

@@ -4,7 +4,9 @@ use std::borrow::Cow;
 
 use esker_nostr::{Event, EventFields, PublicKey, kind};
 
-use super::{Fate, Settings, Subject, has, keeping::DAY, keeping::is_withdrawal, standing::Standing};
+use super::{
+    RetentionDecision, Settings, Subject, has, keeping::DAY, keeping::is_withdrawal, standing::Standing,
+};
 use crate::{counters::Refusal, kinds, text};
 
 /// An event on its way in.
@@ -39,6 +41,8 @@ impl Settings {
     /// Decides about an event. It is asked before the signature check and again after it.
     pub(crate) fn may_write(&self, write: &Write<'_>) -> Result<(), Refused> {
         let event = write.event;
+        self.check_readable(&[event.pubkey()])
+            .map_err(|reason| (Refusal::Other, reason.into()))?;
         if self.rules.has_members && matches!(event.kind(), kinds::JOIN | kinds::LEAVE) {
             // The lists of authors and kinds would keep out those who are invited.
             let is_banned = write.is_verified && self.standing(&event.pubkey()) == Standing::Banned;
@@ -50,7 +54,7 @@ impl Settings {
         }
         if write.is_verified {
             self.check_author(write)?;
-            return self.check_fate(event, write.now);
+            return self.check_retention(event, write.now);
         }
         if let Some(keys) = write.keys {
             self.check_sender(event, keys)?;
@@ -196,14 +200,14 @@ impl Settings {
     }
 
     /// Refuses an event that the relay would remove again.
-    fn check_fate(&self, event: &Event, now: i64) -> Result<(), Refused> {
-        match self.fate(event, event.owner(), now) {
-            Fate::Kept => Ok(()),
-            Fate::Hidden { .. } => Err((
+    fn check_retention(&self, event: &Event, now: i64) -> Result<(), Refused> {
+        match self.retention(event, event.owner(), now) {
+            RetentionDecision::Kept => Ok(()),
+            RetentionDecision::Hidden { .. } => Err((
                 Refusal::DeniedEvent,
                 "blocked: this relay does not accept this event".into(),
             )),
-            Fate::Outdated { days, .. } => {
+            RetentionDecision::Outdated { days, .. } => {
                 let age = now.saturating_sub(event.created_at()) / DAY;
                 let message = format!(
                     "invalid: this event is {age} days old, and this relay keeps such events for {days} days"

@@ -30,3 +30,4 @@ mod nodes;
 mod person;
 mod privacy;
 mod rooms;
+mod state;

@@ -29,8 +29,9 @@ async fn relay_45_histories_agree_with_the_model_in_memory() {
 
 #[tokio::test]
 async fn relay_45_histories_agree_with_the_model_on_sqlite() {
+    let database = Database::new();
     compare(seeds(sample(100..120)), STEPS, |history| {
-        run::run(Engine::Sqlite, history)
+        run::run(Engine::Sqlite(&database), history)
     })
     .await
     .unwrap();

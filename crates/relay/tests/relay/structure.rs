@@ -2,8 +2,8 @@
 
 use std::{fs, path::Path};
 
-/// Each module may use only those before it.
-const LAYERS: [&str; 24] = [
+/// Each module may use only those before it, so the core, which ends with `http`, uses no feature.
+const LAYERS: [&str; 28] = [
     "system",
     "identity",
     "client",
@@ -14,8 +14,7 @@ const LAYERS: [&str; 24] = [
     "text",
     "url",
     "kinds",
-    "lists",
-    "rooms",
+    "tags",
     "settings",
     "node",
     "policy",
@@ -23,7 +22,12 @@ const LAYERS: [&str; 24] = [
     "net",
     "protocol",
     "services",
+    "state",
     "http",
+    "community",
+    "hooks",
+    "mirrors",
+    "features",
     "config",
     "commands",
     "server",

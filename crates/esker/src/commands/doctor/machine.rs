@@ -75,7 +75,7 @@ fn space(what: &str, free: u64) -> Finding {
     };
     SPACE
         .ends(status, format!("only {found}"))
-        .remedy("enlarge the disk, or set `events.kept_bytes` and run `esker prune` and `esker compact`")
+        .remedy("enlarge the disk, or set `events.kept_bytes` and run `esker prune`, `esker purge` and `esker compact`")
 }
 
 /// Looks at the file without opening it.

@@ -65,6 +65,9 @@ events_per_minute_per_author = 120
             Self::Personal => {
                 r#"# Only you may write. Anyone may send you a private message (a gift wrap).
 writers = "allowed"
+# Limit what strangers may send: per IP address, and all together.
+stranger_events_per_minute = 30
+stranger_daily_bytes = "20MB"
 # Also accept replies, reactions and zaps that tag you.
 # accept_replies = true
 "#
@@ -74,6 +77,9 @@ writers = "allowed"
 # Anyone may send one of you a private message (a gift wrap).
 writers = "allowed"
 readers = "allowed"
+# Limit what strangers may send: per IP address, and all together.
+stranger_events_per_minute = 30
+stranger_daily_bytes = "20MB"
 # Also accept strangers' replies, and your group messages under one-time keys.
 # accept_replies = true
 "#
@@ -83,6 +89,9 @@ readers = "allowed"
 writers = "allowed"
 accept_replies = true
 events_per_minute_per_ip = 120
+# Limit what strangers may send: per IP address, and all together.
+stranger_events_per_minute = 60
+stranger_daily_bytes = "100MB"
 # Hide the replies and reactions too.
 # readers = "allowed"
 "#
@@ -91,6 +100,9 @@ events_per_minute_per_ip = 120
                 r#"# Only members may write and read. Remove `readers` to let anyone read.
 writers = "allowed"
 readers = "allowed"
+# Limit what strangers may send: per IP address, and all together.
+stranger_events_per_minute = 30
+stranger_daily_bytes = "100MB"
 
 [members]
 # People join with a link from `esker invite create` (NIP-43).

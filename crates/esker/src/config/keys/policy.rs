@@ -119,6 +119,22 @@ pub(super) const KEYS: &[Key] = &[
         "Maximum number of events per minute from one author. 0 means no limit.",
     )
     .reloaded(),
+    integer(
+        "policy.stranger_events_per_minute",
+        0,
+        (0, 1_000_000),
+        "Maximum number of events per minute that strangers may send from one IP address. A stranger is a client that neither \
+         sends an allowed author's event nor has authenticated as one. 0 means no limit.",
+    )
+    .reloaded(),
+    integer(
+        "policy.stranger_daily_bytes",
+        0,
+        (0, 1 << 43),
+        "Maximum size of the events that all strangers together may store per day, in bytes. One IP address may use a tenth. \
+         With a limit, `events.kept_bytes` covers only the events that allowed authors have signed. 0 means no limit.",
+    )
+    .reloaded(),
     text(
         "policy.plugin",
         "",
@@ -143,8 +159,8 @@ pub(super) const KEYS: &[Key] = &[
         "moderation.undo_days",
         7,
         (0, 36_500),
-        "Number of days for which a ban keeps the events that it hides, so that undoing it brings them back. \
-         After that, they are deleted.",
+        "Number of days for which the quarantine keeps the events of a ban or a sudden removal, so that they can come back. \
+         Only the time in which the relay runs counts.",
     )
     .reloaded(),
 ];

@@ -122,7 +122,7 @@ pub(super) async fn undo(console: Console, form: Bytes) -> Page {
     offsets.dedup();
     if let Some(reason) = offsets
         .iter()
-        .find_map(|offset| console.settings.stored.undoable(*offset).err())
+        .find_map(|offset| console.settings.stored.history.undoable(*offset).err())
     {
         return console
             .problem(StatusCode::NOT_FOUND, &format!("Nothing was changed: {reason}."))
@@ -143,9 +143,10 @@ async fn answer(console: &Console, changed: Result<i64, ChangeError>, form: &[u8
             let last = node
                 .settings()
                 .stored
-                .made_in(action)
+                .history
+                .action(action)
                 .last()
-                .map_or(action, |made| made.offset);
+                .map_or(action, |made| made.number);
             // Otherwise the page shows events that are about to go.
             let _ = tokio::time::timeout(PATIENCE, node.carried_out(last)).await;
             let page = with(&console.back(form), DONE, &action.to_string());
@@ -158,7 +159,7 @@ async fn answer(console: &Console, changed: Result<i64, ChangeError>, form: &[u8
     }
 }
 
-pub(super) async fn failure(console: &Console, error: &ChangeError) -> Page {
+pub(crate) async fn failure(console: &Console, error: &ChangeError) -> Page {
     match error {
         ChangeError::Invalid(_) => console.refuse(&error.to_string()).await,
         _ => {

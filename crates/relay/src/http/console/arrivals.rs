@@ -14,7 +14,7 @@ use super::{
 use crate::{
     http::{
         html::{ago, counted, number},
-        look::Recent,
+        queries::Recent,
     },
     node::{Arrival, TOGETHER},
     settings::{Subject, Value},
@@ -92,7 +92,7 @@ pub(super) async fn with_word(
         .collect();
     let (searched, word) = (offsets.len(), word.to_lowercase());
     let found = console
-        .look()
+        .queries()
         .at(offsets, |event| has_word(&event.content().to_lowercase(), &word))
         .await?;
     Ok((found, searched))
@@ -164,13 +164,13 @@ pub(super) async fn page(console: Console) -> Page {
         };
     let (shown, pages) = paged(&console, "page", &found, TOGETHER);
     let events = console
-        .look()
+        .queries()
         .at(shown.iter().map(|(arrival, _)| arrival.offset).collect(), |_| {
             true
         })
         .await?;
     let people = console
-        .look()
+        .queries()
         .people(events::people_in(events.iter().map(|(_, event)| event)))
         .await?;
     let row = |(arrival, count): &(Arrival, u64)| {

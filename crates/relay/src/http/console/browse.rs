@@ -18,8 +18,8 @@ use super::{
 use crate::{
     http::{
         html::{ago, copyable, counted},
-        look::EVENTS,
         people::avatar,
+        queries::EVENTS,
     },
     settings::{Action, Change, Subject, Target, Value, author, event, is_withdrawal},
     text::excerpt,
@@ -27,7 +27,10 @@ use crate::{
 
 /// Goes to the author or the event that a text names, and else shows the events that have these words.
 pub(super) async fn find(console: Console) -> Page {
-    let (text, look) = (without_secret_keys(console.parameter("q").trim()), console.look());
+    let (text, look) = (
+        without_secret_keys(console.parameter("q").trim()),
+        console.queries(),
+    );
     let path = match (author(&text), event(&text)) {
         // An id in hexadecimal looks like a key.
         (Ok(key), Ok(id)) if look.events(vec![id]).await?.is_empty() => format!("/admin/author/{key}"),
@@ -63,7 +66,7 @@ pub(super) async fn of_author(console: Console, Path(key): Path<String>) -> Page
         Ok(key) => key,
         Err(error) => return console.problem(StatusCode::NOT_FOUND, &error).await,
     };
-    let (look, entry, target) = (console.look(), key.to_string(), [Target::Author(key)]);
+    let (look, entry, target) = (console.queries(), key.to_string(), [Target::Author(key)]);
     let own = Filter::default().authors([key]);
     let (profile, latest) =
         tokio::try_join!(look.first(own.clone().kinds([kind::METADATA])), look.first(own))?;
@@ -114,8 +117,8 @@ pub(super) async fn of_event(console: Console, Path(id): Path<String>) -> Page {
         Ok(id) => id,
         Err(error) => return console.problem(StatusCode::NOT_FOUND, &error).await,
     };
-    let (found, entry) = (console.look().events(vec![id]).await?.pop(), id.to_string());
-    let people = console.look().people(events::people_in(&found)).await?;
+    let (found, entry) = (console.queries().events(vec![id]).await?.pop(), id.to_string());
+    let people = console.queries().people(events::people_in(&found)).await?;
     let is_open = console.settings.stored.allows(Target::Event(id)).is_none();
     let body = html! {
         section.card {

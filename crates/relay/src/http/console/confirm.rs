@@ -63,7 +63,7 @@ pub(super) async fn page(console: &Console, mut asked: Asked, back: &Uri) -> Pag
         .chain(skipped.iter().map(|(named, _)| named))
         .filter_map(key)
         .collect();
-    let people = console.look().people(keys).await?;
+    let people = console.queries().people(keys).await?;
     let fields = html! {
         @for change in &asked.changes { (hidden("entry", &change.entry)) }
         (hidden("confirmed", "yes")) (hidden("back", &back.to_string()))
@@ -187,7 +187,7 @@ async fn question(console: &Console, asked: &Asked) -> Result<Question, Failed> 
         (Subject::Event, "deny") => {
             let (_, events) = events::affected(console, &targets).await?;
             let examples = console
-                .look()
+                .queries()
                 .events(
                     targets
                         .iter()
@@ -249,7 +249,7 @@ fn of_settings(console: &Console, asked: &Asked, what: &str) -> Question {
         (Subject::Relay, "text") if [WRITERS, READERS].contains(&entry) => {
             let (verb, members) = (
                 if entry == WRITERS { "write" } else { "read" },
-                console.settings.members().len() as u64,
+                console.settings.members().count() as u64,
             );
             let (whom, text) = match (&*asked.reason, entry) {
                 (ALLOWED, _) => (
@@ -333,7 +333,7 @@ async fn refusal(console: &Console, subject: Subject, entry: &str) -> Result<Mar
 }
 
 async fn shown(console: &Console, examples: &[esker_nostr::Event]) -> Result<Markup, Failed> {
-    let people = console.look().people(events::people_in(examples)).await?;
+    let people = console.queries().people(events::people_in(examples)).await?;
     Ok(
         html! { @if !examples.is_empty() { (list(examples.iter().map(|event| events::item(console, &people, event, "")), "")) } },
     )

@@ -10,13 +10,13 @@ use super::{
 use crate::{
     http::{
         html::{ago, counted, foreign},
-        look::targets_of,
         people::{People, Profile},
+        queries::targets_of,
     },
     kinds::{REPORT, ROOM_CONTROL, ROOM_LISTS},
-    lists::values,
     services::moderation,
     settings::{Subject, Target, author},
+    tags::values,
     text::excerpt,
 };
 
@@ -74,7 +74,7 @@ fn words(text: &str) -> impl Iterator<Item = (&str, Option<(PublicKey, usize)>)>
 }
 
 /// The people whom these events show.
-pub(super) fn people_in<'e>(events: impl IntoIterator<Item = &'e Event>) -> Vec<PublicKey> {
+pub(crate) fn people_in<'e>(events: impl IntoIterator<Item = &'e Event>) -> Vec<PublicKey> {
     let mut keys = Vec::new();
     for event in events {
         keys.push(event.pubkey());
@@ -185,8 +185,8 @@ pub(super) fn choices(console: &Console) -> Markup {
 }
 
 /// Events that an operator can select, to remove them or to ban their authors.
-pub(super) async fn selectable(console: &Console, events: &[Event]) -> Result<Markup, Failed> {
-    let people = console.look().people(people_in(events)).await?;
+pub(crate) async fn selectable(console: &Console, events: &[Event]) -> Result<Markup, Failed> {
+    let people = console.queries().people(people_in(events)).await?;
     let rows = events
         .iter()
         .map(|event| row(console, &people, event, ""))

@@ -18,7 +18,7 @@ use crate::{
 };
 
 /// A list, or a sentence if it is empty.
-pub(super) fn list(items: impl IntoIterator<Item = Markup>, none: &str) -> Markup {
+pub(crate) fn list(items: impl IntoIterator<Item = Markup>, none: &str) -> Markup {
     let items: Vec<_> = items.into_iter().collect();
     html! {
         @if items.is_empty() { p.none { (none) } } @else { ul.list { @for item in items { li { (item) } } } }
@@ -26,7 +26,7 @@ pub(super) fn list(items: impl IntoIterator<Item = Markup>, none: &str) -> Marku
 }
 
 /// The part of a long list that the URL's parameter with this name asks for, and the links to the others.
-pub(super) fn paged<'i, T>(console: &Console, name: &str, items: &'i [T], size: usize) -> (&'i [T], Markup) {
+pub(crate) fn paged<'i, T>(console: &Console, name: &str, items: &'i [T], size: usize) -> (&'i [T], Markup) {
     let last = items.len().div_ceil(size).max(1);
     let page = console.parameter(name).parse().unwrap_or(1).clamp(1, last);
     let (start, end) = ((page - 1) * size, items.len().min(page * size));
@@ -44,14 +44,14 @@ pub(super) fn paged<'i, T>(console: &Console, name: &str, items: &'i [T], size: 
 }
 
 /// A row of a [`selection`]. Its entry is empty if it cannot be selected. That of an event is its author's key, a space and its id.
-pub(super) struct Row {
-    pub(super) entry: String,
-    pub(super) label: String,
-    pub(super) body: Markup,
+pub(crate) struct Row {
+    pub(crate) entry: String,
+    pub(crate) label: String,
+    pub(crate) body: Markup,
 }
 
 /// Rows with check boxes, below the [`choice`]s for those that are selected. Without a choice, it is a plain list.
-pub(super) fn selection(rows: Vec<Row>, choices: &Markup, none: &str) -> Markup {
+pub(crate) fn selection(rows: Vec<Row>, choices: &Markup, none: &str) -> Markup {
     let selectable = rows.iter().filter(|row| !row.entry.is_empty()).count();
     if selectable == 0 || choices.0.is_empty() {
         return list(rows.into_iter().map(|row| row.body), none);
@@ -79,17 +79,17 @@ pub(super) fn selection(rows: Vec<Row>, choices: &Markup, none: &str) -> Markup 
 }
 
 /// A button that decides about the selected rows.
-pub(super) fn choice(subject: Subject, decision: &str, label: &str) -> Markup {
+pub(crate) fn choice(subject: Subject, decision: &str, label: &str) -> Markup {
     html! { button.danger[decision != "clear"] name="choice" value={ (subject.name()) " " (decision) } { (label) } }
 }
 
 /// The same for a ban, if the operator may make it.
-pub(super) fn ban(console: &Console, subject: Subject, label: &str) -> Markup {
+pub(crate) fn ban(console: &Console, subject: Subject, label: &str) -> Markup {
     html! { @if console.may(subject, "", Value::Denied) { (choice(subject, "deny", label)) } }
 }
 
 /// The entry of a subject, with a link to its page if it has one.
-pub(super) fn link(people: &People, subject: Subject, entry: &str) -> Markup {
+pub(crate) fn link(people: &People, subject: Subject, entry: &str) -> Markup {
     html! {
         @match (subject, author(entry), entry.split_once(' ')) {
             (Subject::Author, Ok(key), _) => (people.link(key)),
@@ -102,16 +102,16 @@ pub(super) fn link(people: &People, subject: Subject, entry: &str) -> Markup {
     }
 }
 
-pub(super) fn hidden(name: &str, value: &str) -> Markup {
+pub(crate) fn hidden(name: &str, value: &str) -> Markup {
     html! { input type="hidden" name=(name) value=(value); }
 }
 
 /// A field of a form with its label.
-pub(super) fn labelled(label: &str, control: &Markup) -> Markup {
+pub(crate) fn labelled(label: &str, control: &Markup) -> Markup {
     html! { label { span { (label) } (control) } }
 }
 
-pub(super) fn reason(text: &str) -> Markup {
+pub(crate) fn reason(text: &str) -> Markup {
     labelled(
         "Reason",
         &html! { input name="reason" maxlength="200" placeholder="For your records" value=(text); },
@@ -119,14 +119,14 @@ pub(super) fn reason(text: &str) -> Markup {
 }
 
 /// A form that changes settings, with these further fields and buttons. The browser then comes back to the same page.
-pub(super) fn form(subject: Subject, decision: &str, fields: &Markup) -> Markup {
+pub(crate) fn form(subject: Subject, decision: &str, fields: &Markup) -> Markup {
     html! {
         form.line method="post" action="/admin/change" { (hidden("subject", subject.name())) (hidden("decision", decision)) (fields) }
     }
 }
 
 /// Such a form with one button. If its label ends with an ellipsis, a question follows, as it does before a ban is overridden.
-pub(super) fn decide(subject: Subject, entry: &str, decision: &str, label: &str) -> Markup {
+pub(crate) fn decide(subject: Subject, entry: &str, decision: &str, label: &str) -> Markup {
     let fields = html! {
         (hidden("entry", entry)) @if label.ends_with('…') || decision == "allow" { (hidden("ask", "yes")) }
         button.danger[decision == "deny"] { (label) }
@@ -135,7 +135,7 @@ pub(super) fn decide(subject: Subject, entry: &str, decision: &str, label: &str)
 }
 
 /// Sends the browser to another page after a change.
-pub(super) fn see(path: &str) -> Response {
+pub(crate) fn see(path: &str) -> Response {
     let location = HeaderValue::from_str(path).unwrap_or(HeaderValue::from_static("/admin"));
     (StatusCode::SEE_OTHER, [(LOCATION, location)]).into_response()
 }

@@ -13,17 +13,17 @@ use super::{history, session};
 use crate::{
     http::{
         html::{self, field, foreign, mark},
-        look::Look,
+        queries::ConsoleQueries,
         site::Site,
     },
     settings::{Action, Change, Operator, Settings, Subject, Value},
 };
 
 /// The parameter with the number of the action that has led to a page.
-pub(super) const DONE: &str = "done";
+pub(crate) const DONE: &str = "done";
 
 /// The field and the parameter with the number of changes that an undo leaves in place.
-pub(super) const SPARED: &str = "spared";
+pub(crate) const SPARED: &str = "spared";
 
 /// The names of the sections, with their paths.
 const TABS: [(&str, &str); 8] = [
@@ -38,10 +38,10 @@ const TABS: [(&str, &str); 8] = [
 ];
 
 /// The result of a page.
-pub(super) type Page = Result<Response, Failed>;
+pub(crate) type Page = Result<Response, Failed>;
 
 /// An error of a store.
-pub(super) struct Failed(String);
+pub(crate) struct Failed(String);
 
 impl<E: std::error::Error> From<E> for Failed {
     fn from(error: E) -> Self {
@@ -60,13 +60,13 @@ impl IntoResponse for Failed {
 }
 
 /// The request of an operator who is signed in.
-pub(super) struct Console {
-    pub(super) site: Arc<Site>,
-    pub(super) by: Operator,
+pub(crate) struct Console {
+    pub(crate) site: Arc<Site>,
+    pub(crate) by: Operator,
     /// The settings and the time at its beginning.
-    pub(super) settings: Arc<Settings>,
-    pub(super) now: i64,
-    pub(super) headers: HeaderMap,
+    pub(crate) settings: Arc<Settings>,
+    pub(crate) now: i64,
+    pub(crate) headers: HeaderMap,
     uri: Uri,
     method: Method,
 }
@@ -88,26 +88,26 @@ impl FromRequestParts<Arc<Site>> for Console {
 }
 
 impl Console {
-    pub(super) fn look(&self) -> Look<'_> {
-        Look::new(&self.site.relay, self.by)
+    pub(crate) fn queries(&self) -> ConsoleQueries<'_> {
+        ConsoleQueries::new(&self.site.relay, self.by)
     }
 
-    pub(super) fn query(&self) -> &str {
+    pub(crate) fn query(&self) -> &str {
         self.uri.query().unwrap_or_default()
     }
 
     /// A parameter of the URL. It is empty if there is none.
-    pub(super) fn parameter(&self, name: &str) -> String {
+    pub(crate) fn parameter(&self, name: &str) -> String {
         field(self.query().as_bytes(), name)
     }
 
     /// The link to this page with another value for a parameter.
-    pub(super) fn with(&self, name: &str, value: &str) -> String {
+    pub(crate) fn with(&self, name: &str, value: &str) -> String {
         with(&self.uri, name, value)
     }
 
     /// The page with the form that was sent. A question passes it on in the field `back`.
-    pub(super) fn back(&self, form: &[u8]) -> Uri {
+    pub(crate) fn back(&self, form: &[u8]) -> Uri {
         let referer = self.headers.get(REFERER).and_then(|value| value.to_str().ok());
         let named = field(form, "back")
             .parse::<Uri>()
@@ -121,21 +121,21 @@ impl Console {
             .map_or(Uri::from_static("/admin"), Uri::from)
     }
 
-    pub(super) fn is_admin(&self) -> bool {
+    pub(crate) fn is_admin(&self) -> bool {
         self.settings.may(self.by, Action::Inspect).is_ok()
     }
 
     /// True if the operator may give an entry of this subject such a value.
-    pub(super) fn may(&self, subject: Subject, entry: &str, value: fn(String) -> Value) -> bool {
+    pub(crate) fn may(&self, subject: Subject, entry: &str, value: fn(String) -> Value) -> bool {
         let change = Change::new(subject, entry, Some(value(String::new())));
         self.settings.check_permission(self.by, &change).is_ok()
     }
 
     /// A page of the section with this name, which may be empty.
-    pub(super) async fn page(&self, section: &str, title: &str, body: Markup) -> Page {
+    pub(crate) async fn page(&self, section: &str, title: &str, body: Markup) -> Page {
         let (info, people) = (
             self.settings.info(),
-            self.look().people(self.by.key().into_iter().collect()).await?,
+            self.queries().people(self.by.key().into_iter().collect()).await?,
         );
         let done = match self.parameter(DONE).parse() {
             Ok(action) => history::notice(self, action).await?,
@@ -170,7 +170,7 @@ impl Console {
     }
 
     /// An error page.
-    pub(super) async fn problem(&self, status: StatusCode, text: &str) -> Page {
+    pub(crate) async fn problem(&self, status: StatusCode, text: &str) -> Page {
         let body = html! { p.notice.problem role="alert" { (foreign(text)) } p { a href=(self.back(b"")) { "Back" } } };
         let title = match status {
             StatusCode::NOT_FOUND => "Not found",
@@ -181,7 +181,7 @@ impl Console {
     }
 
     /// The answer to a form that is wrong.
-    pub(super) async fn refuse(&self, reason: &str) -> Page {
+    pub(crate) async fn refuse(&self, reason: &str) -> Page {
         self.problem(
             StatusCode::BAD_REQUEST,
             &format!("Nothing was changed: {reason}."),
@@ -191,7 +191,7 @@ impl Console {
 }
 
 /// The link to a page with another value for a parameter, and without the notice of an earlier action.
-pub(super) fn with(page: &Uri, name: &str, value: &str) -> String {
+pub(crate) fn with(page: &Uri, name: &str, value: &str) -> String {
     let kept = form_urlencoded::parse(page.query().unwrap_or_default().as_bytes())
         .filter(|(own, _)| own != name && own != DONE && own != SPARED);
     let mut query = form_urlencoded::Serializer::new(String::new());

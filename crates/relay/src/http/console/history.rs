@@ -4,7 +4,7 @@ use esker_nostr::{Event, PublicKey};
 use maud::{Markup, html};
 
 use super::{
-    deeds::{deed, groups, sentence},
+    audit_text::{deed, groups, sentence},
     events,
     forms::{form, hidden, list, paged},
     frame::{Console, Failed, Page, SPARED},
@@ -12,7 +12,8 @@ use super::{
 use crate::{
     http::html::{ago, counted},
     services::moderation,
-    settings::{Effect, Hold, Made, Subject, author},
+    services::retention::Timeline,
+    settings::{Effect, HistoryEntry, Hold, Subject, author},
     text::duration,
 };
 
@@ -22,7 +23,7 @@ const LISTED: usize = 20;
 const EXAMPLES: usize = 3;
 
 pub(super) async fn page(console: Console) -> Page {
-    let made: Vec<&Made> = console.settings.stored.made.iter().map(|made| &**made).collect();
+    let made: Vec<&HistoryEntry> = console.settings.stored.history.iter().collect();
     let actions: Vec<_> = made
         .chunk_by(|one, next| one.action == next.action)
         .rev()
@@ -34,7 +35,7 @@ pub(super) async fn page(console: Console) -> Page {
 
 /// A summary of the action that redirected to this page.
 pub(super) async fn notice(console: &Console, action: i64) -> Result<Markup, Failed> {
-    let made = console.settings.stored.made_in(action);
+    let made = console.settings.stored.history.action(action);
     Ok(html! {
         @if !made.is_empty() { div.notice role="status" { @for item in describe(console, &[&made], false).await? { (item) } } }
         @if let Ok(spared) = console.parameter(SPARED).parse() {
@@ -48,8 +49,8 @@ pub(super) async fn notice(console: &Console, action: i64) -> Result<Markup, Fai
 
 /// The change that has given an entry its setting, if it has one and no notice tells of it.
 pub(super) async fn decision(console: &Console, subject: Subject, entry: &str) -> Result<Markup, Failed> {
-    let latest = console.settings.stored.latest(subject, entry);
-    let is_told = |made: &Made| console.parameter(super::frame::DONE) == made.action.to_string();
+    let latest = console.settings.stored.history.latest(subject, entry);
+    let is_told = |made: &HistoryEntry| console.parameter(super::frame::DONE) == made.action.to_string();
     Ok(
         match latest.filter(|made| made.change.value.is_some() && !is_told(made)) {
             Some(made) => list(describe(console, &[&[made]], true).await?, ""),
@@ -59,7 +60,7 @@ pub(super) async fn decision(console: &Console, subject: Subject, entry: &str) -
 }
 
 /// The people whom a change names.
-fn people_in(made: &Made) -> impl Iterator<Item = PublicKey> {
+fn people_in(made: &HistoryEntry) -> impl Iterator<Item = PublicKey> {
     let is_about_key = matches!(made.change.subject, Subject::Author | Subject::Right);
     let holder = made.change.entry.split(' ').next().filter(|_| is_about_key);
     holder
@@ -68,20 +69,25 @@ fn people_in(made: &Made) -> impl Iterator<Item = PublicKey> {
         .chain(made.by.key())
 }
 
-async fn describe(console: &Console, actions: &[&[&Made]], in_full: bool) -> Result<Vec<Markup>, Failed> {
-    let (look, settings) = (console.look(), &console.settings);
+async fn describe(
+    console: &Console,
+    actions: &[&[&HistoryEntry]],
+    in_full: bool,
+) -> Result<Vec<Markup>, Failed> {
+    let (look, settings) = (console.queries(), &console.settings);
     let cases = if in_full {
         moderation::cases(&console.site.node).await?
     } else {
         Vec::new()
     };
-    let end_of = |made: &Made| match settings.hold(made.offset) {
-        Hold::Until(end)
+    let timeline = Timeline::read(&console.site.node).await?;
+    let end_of = |made: &HistoryEntry| match settings.hold(made.number) {
+        Hold::Since(since)
             if cases
-                .binary_search_by_key(&made.offset, |case| case.number)
+                .binary_search_by_key(&made.number, |case| case.number)
                 .is_ok() =>
         {
-            Some(end)
+            Some(console.now + settings.undo_seconds() - timeline.elapsed(since))
         }
         _ => None,
     };
@@ -90,7 +96,7 @@ async fn describe(console: &Console, actions: &[&[&Made]], in_full: bool) -> Res
         let mut hidden: Vec<Event> = Vec::new();
         for made in action.iter().filter(|made| end_of(made).is_some()).take(EXAMPLES) {
             hidden.extend(
-                look.examples(made.offset, EXAMPLES.div_ceil(action.len()))
+                look.examples(made.number, EXAMPLES.div_ceil(action.len()))
                     .await?,
             );
         }
@@ -107,19 +113,20 @@ async fn describe(console: &Console, actions: &[&[&Made]], in_full: bool) -> Res
         examples.push(hidden);
     }
     let people = look.people(keys).await?;
-    let item = |(action, examples): (&&[&Made], Vec<Event>)| {
+    let item = |(action, examples): (&&[&HistoryEntry], Vec<Event>)| {
         let held: Vec<_> = action
             .iter()
-            .filter_map(|made| Some((made.offset, end_of(made)?)))
+            .filter_map(|made| Some((made.number, end_of(made)?)))
             .collect();
-        let is_lost = |made: &&Made| settings.stored.bans.contains_key(&made.offset) && made.events > Some(0);
+        let is_lost =
+            |made: &&HistoryEntry| settings.stored.bans.contains_key(&made.number) && made.events > Some(0);
         let purge = html! { @for (case, _) in &held { (hidden("entry", &case.to_string())) } button.danger { "Delete forever…" } };
         html! {
             div.row {
                 div.grow {
                     (sentence(&people, action))
                     div.small {
-                        @match action { [only] => { "Change " (only.offset) }, _ => { "Changes " (action[0].offset) " to " (action[action.len() - 1].offset) } }
+                        @match action { [only] => { "Change " (only.number) }, _ => { "Changes " (action[0].number) " to " (action[action.len() - 1].number) } }
                         ", " (ago(console.now - action[0].at)) (outcome(action))
                         @if let Some(end) = held.iter().map(|(_, end)| end).min() {
                             ". They can be restored for " (duration((end - console.now).max(0))) "."
@@ -147,22 +154,23 @@ async fn describe(console: &Console, actions: &[&[&Made]], in_full: bool) -> Res
 }
 
 /// The button for those changes of an action that the operator can undo.
-fn undo(console: &Console, action: &[&Made]) -> Markup {
+fn undo(console: &Console, action: &[&HistoryEntry]) -> Markup {
     let settings = &console.settings;
-    let may = |made: &Made| settings.check_permission(console.by, &made.undoing()[0]).is_ok();
+    let may = |made: &HistoryEntry| settings.check_permission(console.by, &made.undoing()[0]).is_ok();
     let open: Vec<_> = action
         .iter()
         .copied()
-        .filter(|made| settings.stored.undoable(made.offset).is_ok() && may(made))
+        .filter(|made| settings.stored.history.undoable(made.number).is_ok() && may(made))
         .collect();
-    let is_in =
-        |list: &[&Made], made: &Made| list.binary_search_by_key(&made.offset, |own| own.offset).is_ok();
+    let is_in = |list: &[&HistoryEntry], made: &HistoryEntry| {
+        list.binary_search_by_key(&made.number, |own| own.number).is_ok()
+    };
     let mut spared = settings.stored.not_undone(action[0].action);
     spared.retain(|made| is_in(action, made) && !is_in(&open, made));
     html! {
         @if !open.is_empty() {
             form method="post" action="/admin/undo" {
-                @for made in &open { (hidden("change", &made.offset.to_string())) }
+                @for made in &open { (hidden("change", &made.number.to_string())) }
                 @if !spared.is_empty() { (hidden(SPARED, &spared.len().to_string())) }
                 button { "Undo" @if open.len() < action.len() { " " (open.len()) " of " (action.len()) } }
             }
@@ -171,7 +179,7 @@ fn undo(console: &Console, action: &[&Made]) -> Markup {
 }
 
 /// The number of events that an action hid, restored or deleted.
-fn outcome(action: &[&Made]) -> String {
+fn outcome(action: &[&HistoryEntry]) -> String {
     let mut text = Vec::new();
     for (done, doing, is_such) in [
         (

@@ -20,13 +20,13 @@ const MEMBERS: usize = 100;
 
 pub(super) async fn page(console: Console) -> Page {
     let settings = &console.settings;
-    let mut all: Vec<_> = settings.members().into_iter().collect();
+    let mut all: Vec<_> = settings.members().collect();
     // Operators come first, then those who have joined last.
     let joined: std::collections::HashMap<_, _> = settings
         .stored
-        .made
+        .history
         .iter()
-        .filter_map(|made| Some((Target::of(&made.change)?, made.offset)))
+        .filter_map(|made| Some((Target::of(&made.change)?, made.number)))
         .collect();
     all.sort_by_cached_key(|key| {
         std::cmp::Reverse((
@@ -36,7 +36,7 @@ pub(super) async fn page(console: Console) -> Page {
     });
     let (shown, pages) = paged(&console, "page", &all, MEMBERS);
     let people = console
-        .look()
+        .queries()
         .people([shown, &origin::operators(&console)].concat())
         .await?;
     let row = |key: &PublicKey| {
@@ -109,7 +109,7 @@ pub(super) fn role_form(console: &Console, key: PublicKey) -> Markup {
     html! { @if !console.settings.is_configured_operator(&key) { (form(Subject::Right, "allow", &fields)) } }
 }
 
-pub(super) fn role_options(console: &Console) -> Markup {
+pub(crate) fn role_options(console: &Console) -> Markup {
     html! {
         @for (id, text) in console.settings.stored.roles() {
             option value=(id) { (format!("{id}: {text}").replace(esker_nostr::text::is_direction_mark, "").trim_end_matches([':', ' '])) }

@@ -14,8 +14,8 @@ use crate::{
     http::{
         chart::{self, chart},
         html::{self, bytes, counted, number},
-        look::Tally,
         people::People,
+        queries::Tally,
     },
     settings::{Subject, Value},
 };
@@ -51,7 +51,7 @@ fn figures_of(console: &Console, stats: &Stats) -> Markup {
 }
 
 pub(super) async fn page(console: Console) -> Page {
-    let (look, period) = (console.look(), Period::of(&console));
+    let (look, period) = (console.queries(), Period::of(&console));
     let (stats, reports) = tokio::try_join!(console.site.node.store.stats(), look.reports())?;
     let recent = period.recent(&console);
     let (new_keys, unknown) = recent.new_keys();

@@ -13,8 +13,8 @@ use super::{
 use crate::{
     http::{
         html::{counted, foreign, number},
-        look::{REPORTS, Reported},
         people::People,
+        queries::{REPORTS, Reported},
     },
     node::TOGETHER,
     settings::{Subject, Target, Value},
@@ -29,7 +29,7 @@ const OPEN: usize = 3;
 const LISTED: usize = 25;
 
 pub(super) async fn page(console: Console) -> Page {
-    let look = console.look();
+    let look = console.queries();
     let all = look.reports().await?;
     let (shown, pages) = paged(&console, "page", &all, TARGETS);
     let events = look

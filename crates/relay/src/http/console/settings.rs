@@ -29,7 +29,7 @@ pub(super) async fn page(console: Console) -> Page {
         .chain(settings.configured_operators().map(|(key, _)| key))
         .chain(origin::operators(&console));
     let people = console
-        .look()
+        .queries()
         .people(keys.chain(lists.iter().flat_map(lists::Listed::people)).collect())
         .await?;
     let (info, configured) = (settings.info(), &settings.rules.info);
@@ -99,7 +99,7 @@ fn text(
 fn who(console: &Console, people: &People, entry: &str, is_limited: bool) -> Markup {
     let (rules, members) = (
         &console.settings.rules,
-        counted(console.settings.members().len() as u64, "member"),
+        counted(console.settings.members().count() as u64, "member"),
     );
     let has_list = !rules.lists.only_allowed && !rules.lists.authors.allowed.is_empty();
     let (verb, key, is_configured) = match entry {

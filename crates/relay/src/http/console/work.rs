@@ -14,7 +14,6 @@ use super::{
 use crate::{
     http::html::{ago, field, foreign, number},
     services::{
-        hooks::Listed,
         leader::leader,
         status::{Health, Status},
     },
@@ -49,13 +48,13 @@ pub(super) async fn page(console: Console) -> Page {
     console.page("Work", "Work", body).await
 }
 
-fn counts(queue: &QueueInspection) -> String {
+pub(crate) fn counts(queue: &QueueInspection) -> String {
     let [ready, scheduled, running, dead] =
         [queue.ready, queue.scheduled, queue.running, queue.dead].map(number);
     format!("{ready} ready, {scheduled} scheduled, {running} running, {dead} dead")
 }
 
-fn badge(health: Health) -> Markup {
+pub(crate) fn badge(health: Health) -> Markup {
     html! {
         @match health {
             Health::Working => span.badge.good { "working" },
@@ -68,7 +67,7 @@ fn badge(health: Health) -> Markup {
     }
 }
 
-fn item(name: &str, badge: &Markup, text: &str) -> Markup {
+pub(crate) fn item(name: &str, badge: &Markup, text: &str) -> Markup {
     html! { div.row { b { (foreign(name)) } (badge) } div.small { (foreign(&excerpt(text, 600))) } }
 }
 
@@ -78,63 +77,15 @@ async fn services(console: &Console, inspection: &Inspection) -> Result<Markup, 
         services.statuses(node, leader(inspection)).await?,
         node.coordination.controls().await?,
     );
-    let mirrors: Vec<_> = statuses.drain(..services.mirrors.len()).collect();
-    let hook = |hook: &Listed| {
-        let worker = statuses
-            .iter()
-            .position(|status| Some(&status.name) == hook.service.as_ref());
-        let worker = worker.map(|index| statuses.remove(index));
-        let queue = inspection.queues.iter().find(|queue| queue.name == hook.queue);
-        hook_item(hook, worker, queue, controls.of_queue(&hook.queue).paused)
-    };
-    let hooks: Vec<_> = services.hooks.iter().map(hook).collect();
-    let status = |status: &Status| {
-        item(
-            status.name.trim_start_matches("mirror "),
-            &badge(status.health),
-            &status.text,
-        )
-    };
+    let panels = console.site.surface.panels.iter();
+    let cards: Vec<_> = panels
+        .map(|panel| panel.card(&mut statuses, inspection, &controls))
+        .collect();
+    let status = |status: &Status| item(&status.name, &badge(status.health), &status.text);
     Ok(html! {
-        div.pair {
-            section.card { h2 { "Mirrors" } (list(mirrors.iter().map(status), "The configuration has no [[mirror]].")) }
-            section.card { h2 { "Hooks" } (list(hooks, "The configuration has no [[hook]].")) }
-        }
+        div.pair { @for card in cards { (card) } }
         section.card { h2 { "Services" } div.states { @for service in &statuses { div { (status(service)) } } } }
     })
-}
-
-/// A hook whose worker runs is still in trouble if its deliveries fail.
-fn hook_item(
-    hook: &Listed,
-    worker: Option<Status>,
-    queue: Option<&QueueInspection>,
-    is_paused: bool,
-) -> Markup {
-    let (health, text) = worker.map_or_else(
-        || {
-            (
-                Health::Working,
-                format!("fills the queue {} for your own workers", hook.queue),
-            )
-        },
-        |status| (status.health, status.text),
-    );
-    let badge = match queue {
-        _ if is_paused => html! { span.badge.warn { "paused" } },
-        _ if health != Health::Working => badge(health),
-        Some(queue) if queue.dead > 0 => html! { span.badge.bad { "has dead jobs" } },
-        Some(queue) if queue.scheduled > 0 => html! { span.badge.warn { "retrying" } },
-        Some(queue) if queue.oldest_ready_s > Some(60) => badge(Health::Lagging),
-        _ => badge(health),
-    };
-    html! {
-        (item(&hook.name, &badge, &text))
-        @if let Some(queue) = queue {
-            @let name: String = form_urlencoded::byte_serialize(queue.name.as_bytes()).collect();
-            a.small href={ "?queue=" (name) @if queue.dead > 0 { "&state=dead" } } { (counts(queue)) }
-        }
-    }
 }
 
 fn slow_queries(console: &Console) -> Markup {

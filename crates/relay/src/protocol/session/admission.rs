@@ -82,20 +82,11 @@ impl Session {
     /// True if the filters ask for nothing but rooms that this client may not read (RELAY-58).
     async fn is_shut_out(&self, filters: &[Filter]) -> Result<bool, String> {
         let node = &self.relay.node;
-        if filters.is_empty() || !node.guards_rooms() {
+        if filters.is_empty() || !node.guards_events() {
             return Ok(false);
         }
-        let sight = self.sight();
-        let is_shut_out = || filters.iter().all(|filter| sight.is_shut_out(filter));
-        if !is_shut_out() {
-            return Ok(false);
-        }
-        // The client may just have joined on another node.
-        node.rooms
-            .read(&*node.store)
-            .await
-            .map_err(|error| format!("error: {error}"))?;
-        Ok(is_shut_out())
+        let is_shut_out = self.visibility().is_shut_out(filters).await;
+        is_shut_out.map_err(|error| format!("error: {error}"))
     }
 
     /// Checks that nothing was revoked while a request waited.

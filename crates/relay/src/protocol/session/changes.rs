@@ -13,7 +13,7 @@ use serde_json::{Map, Value};
 use tokio::sync::oneshot;
 
 use super::{Session, filters, queries::Job};
-use crate::{node::Sight, text::shorten};
+use crate::{node::Visibility, text::shorten};
 
 const OTHER_EPOCH: &str = "invalid: the offset is from another store, or from before this store was restored; start over with \
      since 0";
@@ -98,7 +98,9 @@ impl Session {
         let Some((_room, turn)) = self.begin_page(&subscription, reading.ready.take()).await else {
             return;
         };
-        let page = reading.next_page(&*self.relay.node.store, &self.sight()).await;
+        let page = reading
+            .next_page(&*self.relay.node.store, &self.visibility())
+            .await;
         turn.complete();
         match page {
             Ok(page) => {
@@ -147,7 +149,7 @@ impl Reading {
         &self.subscription
     }
 
-    async fn next_page(&mut self, store: &dyn EventStore, sight: &Sight) -> Result<Page, Refusal> {
+    async fn next_page(&mut self, store: &dyn EventStore, visibility: &Visibility) -> Result<Page, Refusal> {
         if self.tail.position().is_none() {
             let end = store.log().end().await?;
             let Start { since, epoch, .. } = self.start;
@@ -165,12 +167,12 @@ impl Reading {
         };
         self.memory.set(self.tail.memory());
         if let Some(offset) = changes.last().and_then(Change::offset) {
-            sight.catch_up(offset).await?;
+            visibility.catch_up(offset).await?;
         }
         let events = changes.into_iter().filter_map(|change| match change {
             Change::Accepted(accepted)
                 if self.matcher.matches(&Candidate::new(&accepted.event))
-                    && sight.sees(Canonical::new(accepted.event.json())) =>
+                    && visibility.sees(Canonical::new(accepted.event.json())) =>
             {
                 Some((accepted.offset?, accepted.event.json().clone()))
             }

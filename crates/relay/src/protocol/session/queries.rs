@@ -225,7 +225,7 @@ impl Session {
 
     /// Sends EOSE. If it hints at AUTH, the challenge comes first (RELAY-13).
     fn end_stored(&self, subscription: &Subscription, query: &Selection) {
-        let of_rooms = |filter| self.relay.node.guards_rooms() && self.sight().may_gain_by_auth(filter);
+        let of_rooms = |filter| self.relay.node.guards_events() && self.visibility().may_gain_by_auth(filter);
         if query
             .filters()
             .iter()

@@ -73,7 +73,7 @@ impl Session {
         }
         // The store leaves out private kinds by itself, but its sums include the events of rooms.
         let time_range = match &filters[..] {
-            [filter] if !self.relay.node.guards_rooms() => Reconcile::time_range(&Filter {
+            [filter] if !self.relay.node.guards_events() => Reconcile::time_range(&Filter {
                 reader: None,
                 ..filter.clone()
             }),

@@ -7,7 +7,7 @@ use esker_events_memory::MemoryStore;
 use esker_nostr::{Event, EventFields};
 use futures_util::FutureExt as _;
 
-use super::{Moderation, PAUSE, cases, count, count_held, run};
+use super::{Moderation, PAUSE, Timeline, cases, count, count_held, run};
 use crate::{
     node::Node,
     settings::{
@@ -36,6 +36,16 @@ pub(in crate::services) async fn until(condition: impl AsyncFn() -> bool) {
         .expect("this should have come long ago");
 }
 
+/// Lets time pass in which the relay runs.
+pub(in crate::services) async fn pass(node: &Node, seconds: i64) {
+    let end = node.clock.now() + seconds;
+    Timeline::advance(node).await.unwrap();
+    while node.clock.now() < end {
+        node.clock.advance(3600.min(end - node.clock.now()));
+        Timeline::advance(node).await.unwrap();
+    }
+}
+
 /// The number of stored events, and of those in each case.
 async fn counts(node: &Node) -> (u64, Vec<u64>) {
     let held = cases(node)
@@ -51,7 +61,7 @@ async fn counts(node: &Node) -> (u64, Vec<u64>) {
 async fn make(node: &Node, change: Change) -> (i64, Option<u64>) {
     let number = node.change(Operator::Local, change).await.unwrap();
     Moderation(node).carry_out_pending().await.unwrap();
-    (number, node.settings().stored.made_at(number).unwrap().events)
+    (number, node.settings().stored.history.get(number).unwrap().events)
 }
 
 fn notes(author: u64, number: i64) -> Vec<Event> {
@@ -78,7 +88,10 @@ async fn relay_35_an_undo_brings_back_every_event_that_no_other_ban_hides() {
     // The regular look leaves the work to the change, which counts the events.
     Moderation(&node).look_at_cases().await.unwrap();
     Moderation(&node).carry_out_pending().await.unwrap();
-    assert_eq!(node.settings().stored.made_at(undone).unwrap().events, Some(299));
+    assert_eq!(
+        node.settings().stored.history.get(undone).unwrap().events,
+        Some(299)
+    );
     assert_eq!(counts(&node).await, (301, vec![1]));
     assert_eq!(
         make(&node, allow(Subject::Event, &events[0].id())).await.1,
@@ -94,7 +107,7 @@ async fn relay_35_hidden_events_are_deleted_by_a_purge_or_when_their_time_is_ove
     make(&node, ban(Subject::Author, &key(2))).await;
     assert_eq!(make(&node, ban(Subject::Quarantine, &case)).await.1, Some(130));
     for (seconds, held) in [(7 * DAY - 1, vec![2]), (1, vec![])] {
-        node.clock.advance(seconds);
+        pass(&node, seconds).await;
         Moderation(&node).look_at_cases().await.unwrap();
         assert_eq!(counts(&node).await, (0, held));
     }
@@ -105,7 +118,7 @@ async fn relay_35_hidden_events_are_deleted_by_a_purge_or_when_their_time_is_ove
 async fn relay_35_a_command_deletes_no_case_because_of_its_own_configuration() {
     let node = node_with(settings(|rules| rules.undo_days = 0), &notes(1, 2)).await;
     let (case, _) = make(&node, ban(Subject::Author, &key(1))).await;
-    Moderation(&node).empty(case, false).await.unwrap();
+    Moderation(&node).empty(case, None).await.unwrap();
     assert_eq!(counts(&node).await, (0, vec![2]));
 }
 
@@ -124,7 +137,7 @@ async fn relay_35_the_leader_hides_late_events_and_gives_them_the_full_time() {
     node.store.insert(Arc::new(event(1, 7, 1, &[]))).await;
     until(async || counts(&node).await == (0, vec![3])).await;
     assert_eq!(held_at(), NOW + PAUSE + 1);
-    node.clock.advance(7 * DAY);
+    pass(&node, 7 * DAY).await;
     until(async || counts(&node).await == (0, vec![])).await;
     leader.abort();
 }
@@ -140,7 +153,16 @@ async fn relay_35_a_ban_reaches_an_event_once_its_author_is_no_operator() {
     let (role, _) = make(&node, grant(6, "moderator")).await;
     for change in [ban(Subject::Event, &own.id()), ban(Subject::Author, &key(2))] {
         let number = node.change(operator(5), change).await.unwrap();
-        until(async || node.settings().stored.made_at(number).unwrap().events.is_some()).await;
+        until(async || {
+            node.settings()
+                .stored
+                .history
+                .get(number)
+                .unwrap()
+                .events
+                .is_some()
+        })
+        .await;
     }
     node.store.insert(Arc::new(own.clone())).await;
     assert!(
@@ -220,6 +242,7 @@ async fn relay_40_a_token_works_for_the_first_who_uses_it() {
         node.coordination.clone(),
         node.clock.clone(),
         settings(|_| {}),
+        crate::features::extensions(&[]),
     );
     assert!(!node.has_used("a") && node.use_token("a".into()).await.unwrap() && node.has_used("a"));
     assert!(!other.has_used("a") && !other.use_token("a".into()).await.unwrap());

@@ -1,6 +1,6 @@
 use esker_nostr::{EventFields, nip19};
 
-use super::{allow, ban, clear, event, grant, key, operator, set, settings};
+use super::{DAY, NOW, allow, ban, clear, event, grant, key, operator, set, settings};
 use crate::settings::{Change, Operator, Subject, Value};
 
 #[test]
@@ -87,9 +87,9 @@ fn relay_10_the_latest_change_of_an_entry_can_be_undone_among_a_thousand() {
     ];
     for (change, verb) in changes {
         let offset = settings.make(change);
-        assert_eq!(settings.stored.made_at(offset).unwrap().verb(), verb);
+        assert_eq!(settings.stored.history.get(offset).unwrap().verb(), verb);
     }
-    let undoing = settings.stored.undoable(2).unwrap().undoing();
+    let undoing = settings.stored.history.undoable(2).unwrap().undoing();
     assert_eq!(
         undoing,
         [Change::new(
@@ -99,13 +99,32 @@ fn relay_10_the_latest_change_of_an_entry_can_be_undone_among_a_thousand() {
         )]
     );
     for (offset, reason) in [(1, "change 2 has changed"), (3, "forever"), (11, "no change 11")] {
-        assert!(settings.stored.undoable(offset).unwrap_err().contains(reason));
+        assert!(
+            settings
+                .stored
+                .history
+                .undoable(offset)
+                .unwrap_err()
+                .contains(reason)
+        );
     }
-    let settings = settings.with((10..1001).map(|kind| ban(Subject::Kind, &kind)));
-    assert_eq!(
-        [1, 2].map(|offset| settings.stored.made_at(offset).is_some()),
-        [false, true]
-    );
+    // An action leaves once 1,000 changes have followed that are younger by more than the undo days.
+    for (later, changes, is_listed) in [
+        (7 * DAY, 1000, true),
+        (7 * DAY + 1, 999, true),
+        (7 * DAY + 1, 1000, false),
+    ] {
+        let mut settings = settings.clone();
+        for kind in 0..changes {
+            let (change, by) = (ban(Subject::Kind, &kind), crate::settings::Operator::Local);
+            settings.record(crate::settings::Record::Change {
+                change,
+                by,
+                at: NOW + later,
+            });
+        }
+        assert_eq!(settings.stored.history.get(1).is_some(), is_listed);
+    }
 }
 
 #[test]

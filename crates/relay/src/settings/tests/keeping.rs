@@ -3,7 +3,9 @@ use esker_nostr::{Event, EventFields};
 use super::{
     DAY, NOW, OWNER, allow, ban, circle, clear, event, grant, group, key, kinds, operator, settings,
 };
-use crate::settings::{Effect, Fate, Hold, Keep, Record, Rules, Settings, Subject};
+use crate::settings::{Effect, Hold, Keep, Record, RetentionDecision, Rules, Settings, Subject};
+
+use crate::settings::retention_warnings;
 
 fn keep(days: Option<u32>, of: &[u16], group: Option<&str>) -> Keep {
     Keep {
@@ -13,8 +15,8 @@ fn keep(days: Option<u32>, of: &[u16], group: Option<&str>) -> Keep {
     }
 }
 
-fn fate(settings: &Settings, event: &Event) -> Fate {
-    settings.fate(event, event.owner(), NOW)
+fn retention(settings: &Settings, event: &Event) -> RetentionDecision {
+    settings.retention(event, event.owner(), NOW)
 }
 
 #[test]
@@ -33,25 +35,28 @@ fn relay_28_the_first_rule_decides_and_none_while_its_group_is_unknown() {
             keep(Some(30), &[], None),
         ];
     });
-    let outdated = |rule, days| Fate::Outdated { rule, days };
-    assert_eq!(fate(&settings, &event(3, 1, 99 * DAY, &[])), Fate::Kept);
+    let outdated = |rule, days| RetentionDecision::Outdated { rule, days };
+    assert_eq!(
+        retention(&settings, &event(3, 1, 99 * DAY, &[])),
+        RetentionDecision::Kept
+    );
     settings.follow(&[event(1, 3, 0, &[2])]);
     for (author, kind, age, expected) in [
-        (2, 7, DAY, Fate::Kept),
+        (2, 7, DAY, RetentionDecision::Kept),
         (2, 7, DAY + 1, outdated(0, 1)),
-        (2, 1, 31 * DAY, Fate::Kept),
+        (2, 1, 31 * DAY, RetentionDecision::Kept),
         (2, 1, 61 * DAY, outdated(1, 60)),
         (3, 1, 31 * DAY, outdated(2, 30)),
         (4, 1, 31 * DAY, outdated(2, 30)),
         // The group needs the first list only.
-        (1, 3, 99 * DAY, Fate::Kept),
+        (1, 3, 99 * DAY, RetentionDecision::Kept),
         (1, 1, 99 * DAY, outdated(1, 60)),
         (2, 3, 99 * DAY, outdated(1, 60)),
-        (3, 5, 99 * DAY, Fate::Kept),
-        (3, 62, 99 * DAY, Fate::Kept),
+        (3, 5, 99 * DAY, RetentionDecision::Kept),
+        (3, 62, 99 * DAY, RetentionDecision::Kept),
     ] {
         assert_eq!(
-            fate(&settings, &event(author, kind, age, &[])),
+            retention(&settings, &event(author, kind, age, &[])),
             expected,
             "{author} {kind} {age}"
         );
@@ -61,7 +66,10 @@ fn relay_28_the_first_rule_decides_and_none_while_its_group_is_unknown() {
         groups: Vec::new(),
         ..Rules::clone(&settings.rules)
     });
-    assert_eq!(fate(&settings, &event(3, 1, 99 * DAY, &[])), Fate::Kept);
+    assert_eq!(
+        retention(&settings, &event(3, 1, 99 * DAY, &[])),
+        RetentionDecision::Kept
+    );
 }
 
 #[test]
@@ -84,14 +92,19 @@ fn relay_35_a_case_lasts_from_a_ban_until_it_is_lifted() {
     let case = settings.make(ban(Subject::Author, &key(1)));
     settings.make(ban(Subject::Author, &key(1)));
     assert_eq!(
-        (fate(&settings, &note), settings.hold(case)),
-        (Fate::Hidden { case }, Hold::Until(NOW + 7 * DAY))
+        (retention(&settings, &note), settings.hold(case)),
+        (RetentionDecision::Hidden { case }, Hold::Since(NOW))
     );
     assert_eq!(
         [event(1, 5, 0, &[]), event(2, 1, 0, &[])].map(|event| settings.hides(&event)),
         [None, None]
     );
-    assert_eq!(settings.stored.pending, [(case, Effect::Hide(case))].into());
+    assert_eq!(
+        settings.stored.pending,
+        [(case, Effect::Hide(case))]
+            .into_iter()
+            .collect::<rpds::RedBlackTreeMapSync<_, _>>()
+    );
     // The time for an undo begins when the events are hidden.
     settings.record(Record::Done {
         change: case,
@@ -101,18 +114,18 @@ fn relay_35_a_case_lasts_from_a_ban_until_it_is_lifted() {
     settings.record(Record::Done {
         change: case,
         events: 0,
-        at: NOW,
+        at: 0,
     });
-    assert_eq!(settings.hold(case), Hold::Until(NOW + 5 + 7 * DAY));
-    assert_eq!(settings.stored.made_at(case).unwrap().events, Some(3));
+    assert_eq!(settings.hold(case), Hold::Since(NOW + 5));
+    assert_eq!(settings.stored.history.get(case).unwrap().events, Some(3));
 
     let lifted = settings.make(allow(Subject::Author, &key(1)));
     assert_eq!(
-        (fate(&settings, &note), settings.hold(case)),
-        (Fate::Kept, Hold::Lifted)
+        (retention(&settings, &note), settings.hold(case)),
+        (RetentionDecision::Kept, Hold::Lifted)
     );
     let again = settings.make(ban(Subject::Event, &note.id()));
-    assert_eq!(settings.hold(again), Hold::Until(NOW + 7 * DAY));
+    assert_eq!(settings.hold(again), Hold::Since(NOW));
     let purged = settings.make(ban(Subject::Quarantine, &again));
     let effects = [
         (lifted, Effect::Restore(case)),
@@ -121,7 +134,7 @@ fn relay_35_a_case_lasts_from_a_ban_until_it_is_lifted() {
     ];
     assert_eq!(
         (&settings.stored.pending, settings.hold(again)),
-        (&effects.into(), Hold::Purged)
+        (&effects.into_iter().collect(), Hold::Purged)
     );
 }
 
@@ -155,4 +168,63 @@ fn relay_32_only_an_admins_ban_hides_the_events_of_an_operator() {
         (None, Hold::Lifted)
     );
     assert!(settings.may_hide_more_than(&before));
+}
+
+#[test]
+fn relay_28_a_rule_that_keeps_applies_through_any_membership() {
+    let named = |name: &str, people: &[u64]| crate::settings::Group {
+        name: name.into(),
+        ..group(people, None)
+    };
+    let settings = settings(|rules| {
+        rules.groups = vec![
+            named("friends", &[1, 2, 3]),
+            named("me", &[1]),
+            named("noisy", &[2, 4]),
+        ];
+        rules.retention.rules = vec![
+            keep(Some(1), &[7], None),
+            keep(Some(10), &[], Some("noisy")),
+            keep(Some(60), &[], Some("friends")),
+            keep(None, &[], Some("me")),
+            keep(Some(30), &[], None),
+        ];
+    });
+    let days = |(author, kind)| match retention(&settings, &event(author, kind, 999 * DAY, &[])) {
+        RetentionDecision::Outdated { days, .. } => Some(days),
+        _ => None,
+    };
+    let asked = [(1, 1), (1, 7), (2, 1), (3, 1), (4, 1), (5, 1)];
+    assert_eq!(
+        asked.map(days),
+        [None, Some(1), Some(60), Some(60), Some(10), Some(30)]
+    );
+    assert_eq!(retention_warnings(&settings.rules.retention), []);
+}
+
+#[test]
+fn relay_96_a_setting_that_is_almost_certainly_a_mistake_warns_and_removes_nothing() {
+    for (bytes, limit) in [(20, None), (1023, None), (1024, Some(1024))] {
+        let settings = settings(|rules| rules.retention.max_bytes = Some(bytes));
+        let warnings = retention_warnings(&settings.rules.retention).len();
+        assert_eq!(
+            (settings.size_limit(), warnings),
+            (limit, usize::from(limit.is_none()))
+        );
+    }
+    for (first, second, is_mistake) in [
+        (keep(Some(30), &[], None), keep(None, &[], Some("friends")), true),
+        (keep(Some(30), &[1, 7], None), keep(Some(90), &[1], None), true),
+        (keep(Some(30), &[1], None), keep(Some(90), &[1, 7], None), false),
+        (keep(Some(30), &[], Some("friends")), keep(None, &[], None), false),
+        (keep(Some(30), &[], None), keep(Some(30), &[1], None), false),
+    ] {
+        let settings = settings(|rules| {
+            rules.groups = vec![group(&[1], None)];
+            rules.retention.rules = vec![first, second];
+        });
+        let is_kept = retention(&settings, &event(1, 1, 40 * DAY, &[])) == RetentionDecision::Kept;
+        let warnings = retention_warnings(&settings.rules.retention).len();
+        assert_eq!((is_kept, warnings), (is_mistake, usize::from(is_mistake)));
+    }
 }

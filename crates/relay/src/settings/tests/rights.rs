@@ -132,7 +132,7 @@ fn relay_32_undoing_the_deletion_of_a_role_gives_it_back_to_its_holders() {
         |settings: &Settings| [SCRIBE, MODERATOR].map(|person| settings.methods_of(operator(person)).len());
     let deleted = settings.make(clear(Subject::Role, &"scribe"));
     assert_eq!(methods(&settings), [12, 23]);
-    let undoing = settings.stored.undoable(deleted).unwrap().undoing();
+    let undoing = settings.stored.history.undoable(deleted).unwrap().undoing();
     assert_eq!(undoing.len(), 3);
     assert_eq!(
         methods(

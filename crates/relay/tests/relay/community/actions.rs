@@ -120,7 +120,7 @@ async fn relay_67_an_action_is_listed_and_undone_whole_or_not_at_all(engine: Eng
     assert_eq!(ask(relay, "listbannedpubkeys", json!([])).await, json!([]));
     let page = browser.read(relay, "/changes").await;
     assert!(
-        page.contains("banned 300 authors") && !page.contains("banned 500"),
+        page.contains("banned 300 authors") && page.contains("banned 500 authors"),
         "{page}"
     );
 }

@@ -138,11 +138,12 @@ impl Nodes {
 
     /// Asserts that the signed lists agree with the state.
     pub(super) async fn check(&self) {
-        assert_eq!(self.commands().await.check_lists(false).await.unwrap(), []);
+        let problems = self.commands().await.check(false).await.unwrap();
+        assert!(problems.is_empty(), "{problems:?}");
     }
 }
 
-async fn open(url: &str) -> (Arc<dyn EventStore>, Store) {
+pub(super) async fn open(url: &str) -> (Arc<dyn EventStore>, Store) {
     let preset = Preset::from(Settings {
         search: false,
         ..Settings::relay("wss://relay.example")

@@ -143,7 +143,7 @@ impl Person {
         self.client
             .say(json!(["COUNT", "closed", { "ids": [] }]).to_string())
             .await;
-        while self.answer().await[0] != "COUNT" {}
+        while self.answer().await[1] != "closed" {}
         found
     }
 

@@ -443,7 +443,6 @@ async fn relay_57_the_state_outlives_the_events_that_made_it(engine: Engine) {
     ada.does(9007, &["h a", "private", "restricted"]).await;
     let put = ada.does(9000, &["h a", &p(2)]).await;
     ada.does(5, &[&e(&put)]).await;
-    ada.does(62, &["relay ALL_RELAYS"]).await;
     let rules = vec![Keep {
         days: Some(1),
         ..Keep::default()
@@ -504,7 +503,13 @@ async fn relay_57_a_check_finds_and_repairs_a_wrong_list(engine: Engine) {
                 repair,
             )
         });
-        assert_eq!(commands.check_lists(repair).await.unwrap(), expected);
+        let found = commands.check(repair).await.unwrap().into_iter();
+        assert_eq!(
+            found
+                .map(|problem| (problem.text, problem.is_repaired))
+                .collect::<Vec<_>>(),
+            expected
+        );
     }
     nodes.check().await;
     assert_eq!(members(&mut ada, "a").await, [key(1)]);

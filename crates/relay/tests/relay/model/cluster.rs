@@ -12,7 +12,7 @@ use esker_coord_api::Store;
 use esker_coord_memory::{MemoryEngine, Options};
 use esker_events::{Settings, internal::with_search};
 use esker_events_api::{Clock, EventStore};
-use esker_relay::{Config, Group, Keep, Node, Reloader, Rules, Server};
+use esker_relay::{Config, Group, Keep, Node, Reloader, Rules, Server, internal::copy_store};
 use esker_testing::postgres::Database;
 use tempfile::TempDir;
 
@@ -22,10 +22,11 @@ use super::{
 };
 use crate::support::{NOW, TestRelay, config, memory};
 
+/// The first store. Copies alternate between the two engines, so both need a database.
 #[derive(Clone, Copy)]
 pub(super) enum Engine<'d> {
     Memory,
-    Sqlite,
+    Sqlite(&'d Database),
     Postgres(&'d Database),
 }
 
@@ -33,6 +34,32 @@ enum Place {
     Memory(Arc<dyn EventStore>, Store),
     File(TempDir),
     Url(String),
+}
+
+impl Place {
+    fn file() -> Self {
+        Self::File(tempfile::tempdir().unwrap())
+    }
+
+    fn schema(database: &str) -> Self {
+        static SCHEMAS: AtomicU32 = AtomicU32::new(0);
+        let schema = SCHEMAS.fetch_add(1, Ordering::Relaxed);
+        Self::Url(format!("{database}?schema=history_{schema}"))
+    }
+
+    async fn open(&self) -> (Arc<dyn EventStore>, Store) {
+        let url = match self {
+            Self::Memory(events, coordination) => return (Arc::clone(events), coordination.clone()),
+            Self::File(folder) => folder.path().join("esker.db").display().to_string(),
+            Self::Url(url) => url.clone(),
+        };
+        let settings = Settings {
+            search: false,
+            ..Settings::relay("wss://relay.example")
+        };
+        let events = esker_events::open_with(&url, settings).await.unwrap();
+        (Arc::clone(events.store()), esker_coord::open(&url).await.unwrap())
+    }
 }
 
 pub(super) struct Running {
@@ -46,6 +73,9 @@ pub(super) struct Cluster {
     /// The time of the relays. Locks keep the real one.
     pub(super) clock: Clock,
     place: Place,
+    /// The destination of the copies so far.
+    copy: Option<Place>,
+    database: Option<String>,
     searches: bool,
 }
 
@@ -74,9 +104,9 @@ fn rules(file: &File) -> Rules {
             ..Keep::default()
         });
     }
-    if file.prunes {
+    if file.days.is_some() {
         rules.retention.rules.push(Keep {
-            days: Some(30),
+            days: file.days,
             ..Keep::default()
         });
     }
@@ -85,23 +115,21 @@ fn rules(file: &File) -> Rules {
 
 impl Cluster {
     pub(super) async fn start(engine: Engine<'_>, searches: bool) -> Self {
-        static SCHEMAS: AtomicU32 = AtomicU32::new(0);
-        let place = match engine {
-            Engine::Memory => Place::Memory(
-                Arc::new(memory()),
-                Store::new(MemoryEngine::open(Options::default())),
-            ),
-            Engine::Sqlite => Place::File(tempfile::tempdir().unwrap()),
-            Engine::Postgres(database) => {
-                let schema = SCHEMAS.fetch_add(1, Ordering::Relaxed);
-                Place::Url(format!("{}?schema=history_{schema}", database.url()))
+        let (place, database) = match engine {
+            Engine::Memory => {
+                let coordination = Store::new(MemoryEngine::open(Options::default()));
+                (Place::Memory(Arc::new(memory()), coordination), None)
             }
+            Engine::Sqlite(database) => (Place::file(), Some(database.url())),
+            Engine::Postgres(database) => (Place::schema(&database.url()), Some(database.url())),
         };
         let searches = searches && !matches!(engine, Engine::Memory);
         let mut cluster = Self {
             nodes: Vec::new(),
             clock: Clock::manual(NOW),
             place,
+            copy: None,
+            database,
             searches,
         };
         for _ in 0..2 {
@@ -112,22 +140,54 @@ impl Cluster {
     }
 
     async fn open(&self) -> (Arc<dyn EventStore>, Store) {
-        let url = match &self.place {
-            Place::Memory(events, coordination) => return (Arc::clone(events), coordination.clone()),
-            Place::File(folder) => folder.path().join("esker.db").display().to_string(),
-            Place::Url(url) => url.clone(),
-        };
-        let settings = Settings {
-            search: false,
-            ..Settings::relay("wss://relay.example")
-        };
-        let mut events = Arc::clone(esker_events::open_with(&url, settings).await.unwrap().store());
+        let (mut events, coordination) = self.place.open().await;
         if self.searches {
             events = with_search(events, None, Duration::from_mins(1), true)
                 .await
                 .unwrap();
         }
-        (events, esker_coord::open(&url).await.unwrap())
+        (events, coordination)
+    }
+
+    /// Returns what the copy has left out.
+    pub(super) async fn copy(&mut self, moves: bool, file: &File) -> Vec<String> {
+        let Some(database) = self.database.clone() else {
+            return Vec::new();
+        };
+        if moves {
+            self.stop_node(0).await;
+            self.stop_node(1).await;
+        }
+        let target = self.copy.take().unwrap_or_else(|| match self.place {
+            Place::File(_) => Place::schema(&database),
+            _ => Place::file(),
+        });
+        let stores = [self.place.open().await, target.open().await];
+        let [from, to] = stores.clone();
+        let mut copy = copy_store(from, to, false).await.unwrap();
+        while !copy.copy_events().await.unwrap() {}
+        copy.copy_state().await.unwrap();
+        for (events, coordination) in stores {
+            events.close().await;
+            coordination.close().await;
+        }
+        if moves {
+            self.place = target;
+            self.nodes = vec![self.start_node(file).await, self.start_node(file).await];
+        } else {
+            self.copy = Some(target);
+        }
+        copy.omissions()
+    }
+
+    pub(super) async fn set_undo_days(&self, days: u32) {
+        for running in &self.nodes {
+            running
+                .reloader
+                .update(|rules| rules.undo_days = days)
+                .await
+                .unwrap();
+        }
     }
 
     async fn start_node(&self, file: &File) -> Running {

@@ -68,7 +68,7 @@ pub(super) struct Ban {
     held: Vec<Event>,
 }
 
-/// A change that was made. A purge has no entry.
+/// A change that was made. A purge has no entry, and neither has a change about somebody who has vanished.
 pub(super) struct Made {
     pub(super) number: i64,
     entry: Option<Entry>,
@@ -85,6 +85,10 @@ pub(super) struct Model {
     pub(super) entered: Vec<Event>,
     pub(super) bans: BTreeMap<Entry, Ban>,
     pub(super) made: Vec<Made>,
+    /// The events that the rules have removed. No history is long enough for one to simply age.
+    removed: Vec<Event>,
+    /// The times of the latest decisions.
+    decided_at: BTreeMap<Entry, i64>,
     decided: BTreeMap<Entry, bool>,
     store: MemoryStore,
 }
@@ -99,13 +103,15 @@ impl Model {
             entered: Vec::new(),
             bans: BTreeMap::new(),
             made: Vec::new(),
+            removed: Vec::new(),
+            decided_at: BTreeMap::new(),
             decided: BTreeMap::new(),
             store: MemoryStore::open(Options::default()),
         }
     }
 
     pub(super) fn held(&self) -> impl Iterator<Item = &Event> {
-        self.bans.values().flat_map(|ban| &ban.held)
+        self.bans.values().flat_map(|ban| &ban.held).chain(&self.removed)
     }
 
     fn decision(&self, entry: Entry) -> Option<bool> {
@@ -168,8 +174,9 @@ impl Model {
     }
 
     fn is_outdated<'e>(&self, event: &Event, lists: impl IntoIterator<Item = &'e Event>) -> bool {
-        self.file.prunes
-            && event.created_at() < self.now - 30 * DAY
+        self.file
+            .days
+            .is_some_and(|days| event.created_at() < self.now - i64::from(days) * DAY)
             && !is_withdrawal(event)
             && !self.is_in_group(person(event.owner()), lists)
     }
@@ -177,7 +184,7 @@ impl Model {
     pub(super) fn accepts(&self, keys: &[u64], event: &Event) -> bool {
         let owner = person(event.owner());
         let counts = |key: &u64| is_withdrawal(event) || self.standing(*key) != Some(false);
-        if self.file.auth_to_write && !keys.iter().any(counts) {
+        if event.created_at() > self.now + DAY || self.file.auth_to_write && !keys.iter().any(counts) {
             return false;
         }
         let has_effect = || {
@@ -213,8 +220,27 @@ impl Model {
         for ban in self.bans.values_mut().filter(|_| outcome == Outcome::Stored) {
             ban.held.retain(|held| !withdraws(&event, held));
         }
+        if outcome == Outcome::Stored {
+            self.removed.retain(|held| !withdraws(&event, held));
+            if event.kind() == 62 {
+                self.forget(person(event.pubkey()), event.created_at());
+            }
+        }
         self.remove(Vec::new()).await;
         outcome
+    }
+
+    /// Forgets all decisions about a person but a ban, unless the person was allowed later.
+    fn forget(&mut self, person: u64, until: i64) {
+        let entry = Entry::Author(person);
+        let decision = self.decision(entry);
+        if decision == Some(false) || decision.is_some() && self.decided_at[&entry] > until + 300 {
+            return;
+        }
+        self.decided.remove(&entry);
+        for made in self.made.iter_mut().filter(|made| made.entry == Some(entry)) {
+            made.entry = None;
+        }
     }
 
     async fn remove(&mut self, ids: Vec<EventId>) {
@@ -259,6 +285,7 @@ impl Model {
             Some(value) => self.decided.insert(entry, value),
             None => self.decided.remove(&entry),
         };
+        self.decided_at.insert(entry, self.now);
         self.made.push(Made {
             number,
             entry: Some(entry),
@@ -305,11 +332,12 @@ impl Model {
             self.bans
                 .values_mut()
                 .for_each(|ban| ban.held.retain(|held| held.id() != id));
+            self.removed.retain(|held| held.id() != id);
         }
     }
 
-    pub(super) fn wait(&mut self, days: i64) {
-        self.now += days * DAY;
+    pub(super) fn expire(&mut self) {
+        self.removed.clear();
         self.bans.values_mut().for_each(|ban| drop(take(&mut ban.held)));
     }
 
@@ -330,12 +358,20 @@ impl Model {
     /// Removes old events. A contact list that an undo would bring back still protects its authors.
     pub(super) async fn prune(&mut self) {
         let is_outdated = |event: &&Event| self.is_outdated(event, self.stored.iter().chain(self.held()));
-        let ids = self
-            .stored
-            .iter()
-            .filter(is_outdated)
-            .map(EventFields::id)
-            .collect();
-        self.remove(ids).await;
+        let outdated: Vec<_> = self.stored.iter().filter(is_outdated).cloned().collect();
+        self.remove(outdated.iter().map(EventFields::id).collect()).await;
+        self.removed.extend(outdated);
+    }
+
+    /// Brings back the removed events that the settings keep again. Contact lists come first, since they may keep others.
+    pub(super) async fn bring_back(&mut self) {
+        self.removed.sort_by_key(|event| event.kind() != 3);
+        for event in take(&mut self.removed) {
+            match self.hiding(&event) {
+                _ if self.is_outdated(&event, &self.stored) => self.removed.push(event),
+                Some(ban) => self.bans.get_mut(&ban).unwrap().held.push(event),
+                None => drop(self.insert(event).await),
+            }
+        }
     }
 }

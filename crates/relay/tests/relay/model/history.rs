@@ -26,8 +26,8 @@ pub(super) struct File {
     pub(super) accepts_replies: bool,
     /// The name of the group of allowed authors, whose events are kept forever.
     pub(super) group: Option<&'static str>,
-    /// Whether other events are kept for 30 days only.
-    pub(super) prunes: bool,
+    /// The days for which other events are kept: 30, or 5 by mistake.
+    pub(super) days: Option<u32>,
 }
 
 /// Something that operators decide about. An event is the n-th that was made.
@@ -46,7 +46,7 @@ pub(super) enum Action {
         author: u64,
         kind: u16,
         tags: Vec<u64>,
-        is_old: bool,
+        age_days: i64,
     },
     Resend(usize),
     Delete(usize),
@@ -59,8 +59,15 @@ pub(super) enum Action {
     Purge(usize),
     Reload(File),
     Restart,
-    /// Lets forty days pass.
-    Wait,
+    /// Ends the time of everything in the quarantine.
+    Expire,
+    /// Sets the clock forty days ahead, or takes the last such jump back.
+    Jump,
+    JumpBack,
+    /// Copies the store into one of the other engine. The nodes go on, or move there.
+    Copy {
+        moves: bool,
+    },
     Read,
 }
 
@@ -100,7 +107,7 @@ fn file(random: &mut Random) -> File {
         auth_to_write: random.once_in(8),
         accepts_replies: random.once_in(2),
         group: random.pick(&[None, Some("friends"), Some("family")]),
-        prunes: random.once_in(2),
+        days: random.pick(&[None, None, Some(30), Some(30), Some(5)]),
     }
 }
 
@@ -117,7 +124,7 @@ fn write(random: &mut Random) -> Action {
         author,
         kind,
         tags,
-        is_old: random.once_in(3),
+        age_days: random.pick(&[0, 0, 0, 10, 10, 60]),
     }
 }
 
@@ -136,7 +143,7 @@ fn decide(random: &mut Random) -> Action {
 }
 
 fn step(random: &mut Random) -> Step {
-    let action = match random.below(40) {
+    let action = match random.below(47) {
         0..13 => write(random),
         13..15 => Action::Resend(random.below(64)),
         15..17 => Action::Delete(random.below(64)),
@@ -144,9 +151,14 @@ fn step(random: &mut Random) -> Step {
         18..26 => decide(random),
         26..30 => Action::Undo(random.below(3)),
         30 => Action::Purge(random.below(8)),
-        31..34 => Action::Reload(file(random)),
+        31..34 | 42 => Action::Reload(file(random)),
         34 => Action::Restart,
-        35 => Action::Wait,
+        35 => Action::Expire,
+        36..38 => Action::Jump,
+        38 => Action::JumpBack,
+        39..42 => Action::Copy {
+            moves: random.once_in(2),
+        },
         _ => Action::Read,
     };
     let keys = match action {

@@ -6,7 +6,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use esker_events_api::{Filters, Outcome, PageLimits};
+use esker_events_api::{Filters, Outcome, PageLimits, Query};
 use esker_nostr::{Event, EventFields, Filter};
 use esker_relay::internal::SETTINGS_STREAM;
 use serde_json::Value;
@@ -42,6 +42,8 @@ pub(super) struct Run {
     pub(super) key: Option<String>,
     /// The offset up to which the settings are read.
     read_to: i64,
+    /// The jumps of the clock that were not taken back.
+    jumps: i64,
 }
 
 pub(super) async fn run(engine: Engine<'_>, history: History) -> Checked {
@@ -52,6 +54,7 @@ pub(super) async fn run(engine: Engine<'_>, history: History) -> Checked {
         watchers: Vec::new(),
         key: None,
         read_to: 0,
+        jumps: 0,
     };
     let mut result = Ok(());
     for (index, step) in history.steps.iter().enumerate() {
@@ -81,13 +84,13 @@ impl Run {
                 author,
                 kind,
                 tags,
-                is_old,
+                age_days,
             } => {
                 let tags: Vec<_> = tags
                     .iter()
                     .map(|tag| vec!["p".into(), keys(*tag).public().to_string()])
                     .collect();
-                let event = sign(author, kind, if is_old { now - 60 * DAY } else { now }, &tags);
+                let event = sign(author, kind, now - age_days * DAY, &tags);
                 self.write(node, people, event).await?;
             }
             Action::Resend(n) => {
@@ -121,15 +124,30 @@ impl Run {
                 self.watchers.retain(|watcher| watcher.node != node);
                 self.cluster.restart(node, &self.model.file).await;
             }
-            Action::Wait => {
-                self.model.wait(40);
-                self.cluster.clock.advance(40 * DAY);
+            Action::Expire => {
+                self.model.expire();
+                self.cluster.set_undo_days(0).await;
+                self.until_equal().await?;
+                self.cluster.set_undo_days(7).await;
+            }
+            Action::Jump => self.jump(1),
+            Action::JumpBack => self.jump(-self.jumps.min(1)),
+            Action::Copy { moves } => {
+                self.watchers.retain(|_| !moves);
+                let omissions = self.cluster.copy(moves, &self.model.file).await;
+                same("the omissions of a copy", &omissions, &Vec::new())?;
             }
             Action::Read => return Box::pin(self.read(node, people)).await,
         }
         self.settle().await?;
         self.check_watchers().await?;
         self.check_document(1 - node).await
+    }
+
+    fn jump(&mut self, jumps: i64) {
+        self.jumps += jumps;
+        self.model.now += jumps * 40 * DAY;
+        self.cluster.clock.set(self.model.now);
     }
 
     pub(super) async fn connect(&self, node: usize, people: &[u64]) -> Client {
@@ -278,14 +296,11 @@ impl Run {
     /// everything again, and may still do so during the next step.
     async fn settle(&mut self) -> Checked {
         self.model.moderate().await;
-        self.an_hour_later().await;
-        self.until_equal(true).await?;
-        let before = self.model.stored.len();
+        self.model.bring_back().await;
+        self.model.moderate().await;
         self.model.prune().await;
-        if self.model.stored.len() < before {
-            self.an_hour_later().await;
-        }
-        self.until_equal(false).await?;
+        self.an_hour_later().await;
+        self.until_equal().await?;
         self.refresh().await;
         Ok(())
     }
@@ -302,41 +317,54 @@ impl Run {
         self.cluster.clock.advance(3600);
     }
 
-    async fn until_equal(&self, in_quarantine: bool) -> Checked {
-        let (store, began) = (self.cluster.nodes[0].node.store(), Instant::now());
+    /// The contents of the events in the store and in the quarantine, and whether the leader has work left.
+    async fn contents(&self) -> ([BTreeSet<String>; 2], bool) {
+        let node = &self.cluster.nodes[0].node;
+        let (store, quarantine) = (node.store(), node.store().quarantine().unwrap());
+        let mut held = Vec::new();
+        for case in quarantine.cases().await.unwrap() {
+            let page = quarantine
+                .read(case.number, 0, PageLimits::default())
+                .await
+                .unwrap();
+            held.extend(page.into_iter().map(|held| held.json));
+        }
+        let stored = store.query(Filters::from([Filter::default()])).await.unwrap();
+        let content = |json| Event::from_canonical(json).unwrap().content().into_owned();
+        let requests = store
+            .page(Query::new([Filter::default().kinds([62])]))
+            .await
+            .unwrap()
+            .offsets;
+        let done = store.log().state_of("relay.vanished".into()).await.unwrap();
+        let done: Option<i64> = done.map(|done| serde_json::from_slice(&done).unwrap());
+        (
+            [stored, held].map(|events| events.into_iter().map(content).collect()),
+            requests.into_iter().max() > done,
+        )
+    }
+
+    /// Further hours pass at growing intervals, since the leader may have pruned before it had carried out a change.
+    async fn until_equal(&mut self) -> Checked {
+        let content = |event: &Event| event.content().into_owned();
+        let expected = [
+            self.model.stored.iter().map(content).collect(),
+            self.model.held().map(content).collect(),
+        ];
+        let (began, mut hours) = (Instant::now(), 0);
         loop {
-            let mut found = Vec::new();
-            let (place, expected): (_, BTreeSet<_>) = if in_quarantine {
-                let quarantine = store.quarantine().unwrap();
-                for case in quarantine.cases().await.unwrap() {
-                    let held = quarantine
-                        .read(case.number, 0, PageLimits::default())
-                        .await
-                        .unwrap();
-                    found.extend(held.into_iter().map(|held| held.json));
-                }
-                (
-                    "the quarantine",
-                    self.model
-                        .held()
-                        .map(|event| event.content().into_owned())
-                        .collect(),
-                )
-            } else {
-                found = store.query(Filters::from([Filter::default()])).await.unwrap();
-                (
-                    "the store",
-                    self.model
-                        .stored
-                        .iter()
-                        .map(|event| event.content().into_owned())
-                        .collect(),
-                )
-            };
-            let content = |json| Event::from_canonical(json).unwrap().content().into_owned();
-            let compared = same(place, &found.into_iter().map(content).collect(), &expected);
+            let (found, has_work) = self.contents().await;
+            let compared = same(
+                "the store and the quarantine",
+                &(&found, has_work),
+                &(&expected, false),
+            );
             if compared.is_ok() || began.elapsed() > PATIENCE {
                 return compared;
+            }
+            if began.elapsed() > Duration::from_millis(20 << (2 * hours)) {
+                hours += 1;
+                self.an_hour_later().await;
             }
             tokio::time::sleep(Duration::from_millis(1)).await;
         }

@@ -48,8 +48,11 @@ pub(super) struct Listed {
 pub(super) fn all(console: &Console) -> [Listed; 5] {
     LISTS.map(|about @ (subject, ..)| {
         let stored = &console.settings.stored;
-        let changes = stored.made.iter().filter(|made| made.change.subject == subject);
-        let offsets: HashMap<_, _> = changes.map(|made| (&*made.change.entry, made.offset)).collect();
+        let changes = stored
+            .history
+            .iter()
+            .filter(|made| made.change.subject == subject);
+        let offsets: HashMap<_, _> = changes.map(|made| (&*made.change.entry, made.number)).collect();
         let mut decided: Vec<_> = stored.entries(subject).collect();
         decided.sort_by_key(|(entry, _)| std::cmp::Reverse(offsets.get(entry)));
         let decided = decided.into_iter().map(|(entry, value)| Entry {

@@ -17,7 +17,7 @@ pub(in crate::http::console) fn operators(console: &Console) -> Vec<PublicKey> {
     let mut keys: Vec<_> = console
         .settings
         .stored
-        .made
+        .history
         .iter()
         .filter_map(|made| made.by.key())
         .collect();
@@ -29,7 +29,7 @@ pub(in crate::http::console) fn operators(console: &Console) -> Vec<PublicKey> {
 /// The operator who has set an entry.
 pub(super) fn stored(console: &Console, people: &People, subject: Subject, entry: &str) -> Markup {
     html! {
-        @match console.settings.stored.latest(subject, entry) {
+        @match console.settings.stored.history.latest(subject, entry) {
             Some(made) => { "By " (people.operator(made.by)) ", " (ago(console.now - made.at)) },
             None => "By an operator",
         }

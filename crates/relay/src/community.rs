@@ -1,0 +1,38 @@
+//! Communities: the relay's members with their invites (NIP-43), and its rooms (NIP-29).
+
+mod lists;
+pub(crate) mod members;
+pub(crate) mod rooms;
+
+use std::sync::Arc;
+
+use axum::{Router, routing::get};
+
+pub use self::members::invites::Invite;
+pub(crate) use self::{
+    members::Members,
+    rooms::{RoomVisibility, Rooms, service::services},
+};
+use crate::{handlers::Handler, http::Site, node::Node, policy::Policy};
+
+pub(crate) fn handlers() -> Vec<Arc<dyn Handler>> {
+    vec![
+        Arc::new(members::handler::MemberHandler::new()),
+        Arc::new(rooms::handler::RoomHandler),
+    ]
+}
+
+pub(crate) fn policy(node: &Arc<Node>) -> Arc<dyn Policy> {
+    Arc::new(rooms::references::TimelineReferences::new(node))
+}
+
+pub(crate) fn routes() -> Router<Arc<Site>> {
+    use members::{invites_page, join_page};
+    Router::new()
+        .route("/join", get(join_page::page))
+        .route(
+            "/admin/invites",
+            get(invites_page::page).post(invites_page::change),
+        )
+        .route("/admin/rooms", get(rooms::page::page))
+}

@@ -1,0 +1,133 @@
+//! The lists that the relay signs, and their comparison with the stored versions (RELAY-57).
+
+use std::{collections::HashMap, sync::Arc};
+
+use esker_events_api::{Error, EventStore};
+use esker_nostr::{Event, EventFields, Filter, Keys, PublicKey};
+
+use crate::{
+    node::{Node, Problem},
+    tags::owned,
+};
+
+/// The most tags of a list, and their most bytes. Both are within the default limits of an event.
+pub(super) const TAGS_MAX: usize = 5000;
+const BYTES_MAX: usize = 450_000;
+
+pub(crate) type Tags = Vec<Vec<String>>;
+
+/// A tag with these elements.
+pub(crate) fn tag<const N: usize>(elements: [&str; N]) -> Vec<String> {
+    elements.map(str::to_owned).into()
+}
+
+/// A replaceable or addressable event, as it should be.
+#[derive(Debug)]
+pub(crate) struct List {
+    pub(crate) kind: u16,
+    /// Its `d`, which is empty for a replaceable kind.
+    pub(crate) name: String,
+    tags: Tags,
+}
+
+impl List {
+    /// A list with as many of the tags as fit into an event.
+    pub(crate) fn new(kind: u16, name: &str, tags: impl IntoIterator<Item = Vec<String>>) -> Self {
+        let d = esker_nostr::kind::is_addressable(kind).then(|| tag(["d", name]));
+        let mut bytes = 0;
+        let tags = d.into_iter().chain(tags).take(TAGS_MAX).take_while(|tag| {
+            bytes += 2 + tag.iter().map(|element| element.len() + 3).sum::<usize>();
+            bytes <= BYTES_MAX
+        });
+        Self {
+            kind,
+            name: name.to_owned(),
+            tags: tags.collect(),
+        }
+    }
+
+    pub(crate) fn sign(&self, keys: &Keys, at: i64) -> Arc<Event> {
+        Arc::new(keys.sign(self.kind, at, &self.tags, ""))
+    }
+}
+
+/// The stored versions of lists, by kind and name.
+pub(crate) struct SignedLists(HashMap<(u16, String), Event>);
+
+impl SignedLists {
+    /// Reads the relay's events that match a filter.
+    pub(crate) async fn read(store: &dyn EventStore, own: PublicKey, filter: Filter) -> Result<Self, Error> {
+        let found = store.query([filter.authors([own])].into()).await?;
+        let events = found.iter().flat_map(|json| Event::parse(json));
+        let named = events.map(|event| ((event.kind(), event.identifier().to_owned()), event));
+        Ok(Self(named.collect()))
+    }
+
+    fn version(&self, list: &List) -> Option<&Event> {
+        self.get(list.kind, &list.name)
+    }
+
+    pub(super) fn get(&self, kind: u16, name: &str) -> Option<&Event> {
+        self.0.get(&(kind, name.to_owned()))
+    }
+
+    /// True if a room with this id has any list.
+    pub(super) fn has_name(&self, name: &str) -> bool {
+        crate::kinds::ROOM_LISTS
+            .into_iter()
+            .any(|kind| self.get(kind, name).is_some())
+    }
+
+    /// True if the stored version has exactly the list's tags.
+    pub(crate) fn has(&self, list: &List) -> bool {
+        let stored = self.version(list);
+        stored.is_some_and(|stored| stored.tags().map(owned).eq(list.tags.iter().cloned()))
+    }
+
+    /// The time at which a new version wins over the stored one.
+    pub(crate) fn next_time(&self, list: &List, now: i64) -> i64 {
+        let stored = self.version(list);
+        stored.map_or(now, |stored| now.max(stored.created_at().saturating_add(1)))
+    }
+
+    /// Takes out the lists that are dated after a time.
+    pub(super) fn take_after(&mut self, time: i64) -> Vec<Event> {
+        let later = self.0.extract_if(|_, list| list.created_at() > time);
+        later.map(|(_, list)| list).collect()
+    }
+
+    pub(crate) fn events(&self) -> impl Iterator<Item = &Event> {
+        self.0.values()
+    }
+}
+
+/// The findings of a check for lists that differ from the state, by their kinds and names.
+pub(super) fn problems(lists: Vec<(u16, String)>, is_repaired: bool) -> Vec<Problem> {
+    let problem = |(kind, name): (u16, String)| Problem {
+        text: match &*name {
+            "" => format!("the relay's list of kind {kind} is missing or out of date"),
+            _ => format!("the relay's list of kind {kind} for `{name}` is missing or out of date"),
+        },
+        is_repaired,
+        is_derived: true,
+    };
+    lists.into_iter().map(problem).collect()
+}
+
+/// Deletes the relay's own notices about some keys.
+pub(super) async fn delete_notices(
+    node: &Node,
+    kinds: [u16; 2],
+    keys: impl Iterator<Item = &PublicKey>,
+) -> Result<(), Error> {
+    let keys: Vec<_> = keys.map(ToString::to_string).collect();
+    let own = node.settings().own_key;
+    for keys in keys.chunks(300) {
+        let notices = Filter::default()
+            .authors(own)
+            .kinds(kinds)
+            .tag('p', keys.iter().map(String::as_str));
+        node.store.delete([notices].into()).await?;
+    }
+    Ok(())
+}

@@ -1,0 +1,156 @@
+//! The members of the relay: invites, requests to join and to leave, and the lists that name them (NIP-43, RELAY-53, 54).
+//!
+//! The settings decide who is a member, and store the invites as their annex.
+
+pub(super) mod handler;
+pub(crate) mod invites;
+pub(super) mod invites_page;
+pub(super) mod join_page;
+pub(crate) mod lists;
+mod requests;
+
+use std::sync::Arc;
+
+use esker_db_api::BoxFuture;
+use esker_events_turn::{Turn, TurnError};
+use esker_nostr::{Event, Filter, PublicKey};
+
+use self::invites::{Invite, InviteRecord, InviteState, Invites};
+use crate::{
+    kinds::{INVITE, MEMBER_ADDED, MEMBER_REMOVED},
+    node::{
+        ChangeError, Copier, Item, Membership, Node, Part, Problem, SettingsDiff, SettingsDraft, Vanished,
+        Work,
+    },
+    settings::{Annex, Call, Change, Operator, Record, Settings},
+};
+
+pub(crate) struct Members;
+
+impl Membership for Members {
+    fn annex(&self) -> Arc<dyn Annex> {
+        Arc::new(InviteState::default())
+    }
+
+    fn signs_lists(&self, settings: &Settings) -> bool {
+        settings.rules.has_members || settings.rules.has_rooms
+    }
+
+    fn sign_lists<'t>(
+        &'t self,
+        node: &'t Node,
+        turn: &'t mut Turn<'_>,
+        diff: SettingsDiff<'t>,
+    ) -> BoxFuture<'t, Result<Vec<(u16, String)>, TurnError>> {
+        Box::pin(lists::sign(node, turn, diff))
+    }
+
+    fn style_role(
+        &self,
+        settings: &Settings,
+        role: &Change,
+        [color, order]: [Option<String>; 2],
+    ) -> Vec<Record> {
+        let role = role.entry.clone();
+        let looks = InviteRecord::Looks { role, color, order };
+        settings
+            .rules
+            .has_members
+            .then(|| looks.into())
+            .into_iter()
+            .collect()
+    }
+
+    fn call<'n>(
+        &'n self,
+        node: &'n Node,
+        by: Operator,
+        call: Call,
+        code: String,
+    ) -> BoxFuture<'n, Result<serde_json::Value, ChangeError>> {
+        Box::pin(async move {
+            match call {
+                Call::Invite => invite(node, Invite::new(Some(code), by)).await?,
+                Call::Uninvite => uninvite(node, by, &code).await?,
+                _ => {
+                    let settings = node.settings();
+                    let open = Invites(&settings)
+                        .of(by)
+                        .filter(|invite| invite.lapse(node.clock.now()).is_none());
+                    return Ok(open.map(|invite| invite.code.clone()).collect());
+                }
+            }
+            Ok(true.into())
+        })
+    }
+
+    fn is_asked(&self, settings: &Settings, filters: &[Filter]) -> bool {
+        settings.rules.has_members && filters.iter().any(asks_for_invite)
+    }
+
+    fn answer<'n>(
+        &'n self,
+        node: &'n Node,
+        keys: &'n [PublicKey],
+        filters: &'n [Filter],
+    ) -> BoxFuture<'n, Result<Option<Event>, String>> {
+        Box::pin(requests::invite_for(node, keys, filters))
+    }
+}
+
+fn asks_for_invite(filter: &Filter) -> bool {
+    filter.kinds.as_deref() == Some(&[INVITE])
+}
+
+/// The part of the state is the signed lists and notices, which are events.
+impl Part for Members {
+    fn owns(&self, _: Item<'_>) -> bool {
+        false
+    }
+
+    fn copier(&self) -> Option<Box<dyn Copier>> {
+        None
+    }
+
+    fn check<'n>(&'n self, node: &'n Node, repair: bool) -> Work<'n, Vec<Problem>> {
+        Box::pin(async move {
+            if !node.signs_lists() {
+                return Ok(Vec::new());
+            }
+            let mut turn = node.begin().await?;
+            let draft = SettingsDraft::begin(node, &mut turn).await?;
+            let wrong = draft.sign_lists(&mut turn).await?;
+            if repair {
+                turn.commit().await?;
+            }
+            Ok(super::lists::problems(wrong, repair))
+        })
+    }
+
+    fn forget<'n>(&'n self, node: &'n Node, vanished: &'n Vanished) -> Work<'n> {
+        Box::pin(async move {
+            let settings = node.snapshot();
+            let gone = vanished.keys().filter(|key| !settings.is_member(key));
+            Ok(super::lists::delete_notices(node, [MEMBER_ADDED, MEMBER_REMOVED], gone).await?)
+        })
+    }
+}
+
+pub(crate) async fn invite(node: &Node, invite: Invite) -> Result<(), ChangeError> {
+    let decide = |settings: &Settings| {
+        Invites(settings).check(&invite)?;
+        Ok(vec![InviteRecord::Invite(invite).into()])
+    };
+    node.change_in_turn(decide).await.map(drop)
+}
+
+pub(crate) async fn uninvite(node: &Node, by: Operator, code: &str) -> Result<(), ChangeError> {
+    let decide = |settings: &Settings| {
+        let invite = Invites(settings)
+            .get(code)
+            .filter(|invite| invite.by == by || settings.is_admin(by));
+        let code = invite.ok_or("you have no invite with this code")?.code.clone();
+        Ok(vec![InviteRecord::Uninvite(code).into()])
+    };
+    node.change_in_turn(decide).await.map(drop)
+}

@@ -1,0 +1,120 @@
+//! Requests to join the relay and to leave it (NIP-43, RELAY-53).
+
+use std::net::IpAddr;
+
+use esker_db_api::BoxFuture;
+use esker_events_turn::Turn;
+use esker_nostr::{Event, EventFields};
+use parking_lot::Mutex;
+
+use super::invites::{Claim, Invites};
+use crate::{
+    client::subscriber_network,
+    counters::Refusal,
+    handlers::{Handled, Handler, HandlerError, Incoming},
+    kinds::{INVITE, JOIN, LEAVE, MEMBER_ADDED, MEMBER_REMOVED, MEMBERS, ROLE},
+    node::{Node, SettingsDraft},
+    policy::{Answer, Senders, Verdict},
+    settings::{Record, Settings},
+    tags::values,
+};
+
+/// The seconds by which the time of a request may differ from the relay's.
+const SKEW: u64 = 300;
+/// The unknown codes that an address may send in a minute.
+const GUESSES: u32 = 10;
+
+pub(crate) struct MemberHandler {
+    guesses: Mutex<Senders<IpAddr>>,
+}
+
+impl MemberHandler {
+    pub(crate) fn new() -> Self {
+        Self {
+            guesses: Senders::new(),
+        }
+    }
+
+    fn decide(&self, settings: &Settings, Incoming { event, client }: &Incoming, now: i64) -> Claim {
+        let kind = event.kind();
+        if !matches!(kind, JOIN | LEAVE) {
+            return Claim::Refused(format!("blocked: only the relay signs events of kind {kind}"));
+        }
+        if event.created_at().abs_diff(now) > SKEW {
+            return Claim::Refused(
+                "invalid: the request must be dated within five minutes of now; check your clock".into(),
+            );
+        }
+        if kind == LEAVE {
+            return Invites(settings).leave(event.pubkey(), now);
+        }
+        let code = values(event, "claim").next().unwrap_or_default();
+        let Some(client) = client.as_ref().filter(|_| !code.is_empty()) else {
+            return Invites(settings).join(event.pubkey(), code, now);
+        };
+        // Past the limit, a right code is refused too. The answer would otherwise tell it from a wrong one.
+        let (address, mut guesses) = (subscriber_network(client.address()), self.guesses.lock());
+        let counted = guesses.count(
+            address,
+            GUESSES,
+            now,
+            (Refusal::AddressRate, "with wrong invite codes, your IP address"),
+        );
+        if let Answer::Decided(Verdict::Refuse { message, .. }) = counted {
+            return Claim::Refused(message.into_owned());
+        }
+        let claim = Invites(settings).join(event.pubkey(), code, now);
+        if !matches!(claim, Claim::Unknown) {
+            guesses.forgive(&address);
+        }
+        claim
+    }
+}
+
+impl Handler for MemberHandler {
+    fn wants(&self, node: &Node, event: &Event) -> bool {
+        matches!(
+            event.kind(),
+            JOIN | LEAVE | INVITE | MEMBER_ADDED | MEMBER_REMOVED | MEMBERS | ROLE
+        ) && node.settings().rules.has_members
+    }
+
+    fn batch(&self) -> usize {
+        256
+    }
+
+    fn handle<'a>(
+        &'a self,
+        node: &'a Node,
+        turn: &'a mut Turn<'_>,
+        events: &'a [Incoming],
+    ) -> BoxFuture<'a, Result<Vec<Handled>, HandlerError>> {
+        Box::pin(async move {
+            let (mut draft, now) = (SettingsDraft::begin(node, turn).await?, node.clock.now());
+            let mut answer = |incoming| match self.decide(&draft.after, incoming, now) {
+                Claim::Accepted(text, records) => {
+                    draft.add(Record::together(records));
+                    Handled::Accepted(text.into())
+                }
+                Claim::Refused(reason) => Handled::Refused(reason.into()),
+                Claim::Unknown => Handled::Refused("restricted: this invite code is not valid".into()),
+            };
+            let answers = events.iter().map(&mut answer).collect();
+            if !draft.is_empty() {
+                draft.finish(turn).await?;
+            }
+            Ok(answers)
+        })
+    }
+
+    fn committed<'a>(&'a self, node: &'a Node) -> BoxFuture<'a, ()> {
+        Box::pin(async move {
+            if let Err(error) = node.read_changes().await {
+                tracing::warn!(
+                    error = error.report(),
+                    "a new membership takes effect late on this node"
+                );
+            }
+        })
+    }
+}

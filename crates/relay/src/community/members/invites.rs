@@ -1,0 +1,308 @@
+//! Invites, and the decisions about requests to join and to leave (RELAY-53).
+
+use std::{any::Any, sync::Arc};
+
+use esker_nostr::{PublicKey, text::has_secret_key};
+use rpds::{RedBlackTreeMapSync as Map, RedBlackTreeSetSync as Set};
+use serde::{Deserialize, Serialize};
+
+use crate::{
+    settings::{Annex, Change, MemberRecord, Operator, Record, Settings, Subject, Value},
+    url::Url,
+};
+
+/// The most bytes of a code.
+const CODE_BYTES: usize = 256;
+/// The most invites of an admin, and of anybody else.
+const ADMIN_INVITES: usize = 10_000;
+const INVITES: usize = 100;
+
+/// A code with which keys become members.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct Invite {
+    /// The secret that a client sends.
+    pub code: String,
+    /// The number of keys that may use it, if that is limited.
+    pub uses: Option<u32>,
+    /// The number that have.
+    pub used: u32,
+    /// The unix time from which it is refused.
+    pub expires: Option<i64>,
+    /// The role that it gives.
+    pub role: Option<String>,
+    /// The seconds after which the memberships end.
+    pub member_secs: Option<i64>,
+    /// Its creator.
+    pub by: Operator,
+}
+
+impl Invite {
+    /// An invite without limits. Its code is random unless one is given.
+    pub fn new(code: Option<String>, by: Operator) -> Self {
+        let random = || esker_nostr::hex::encode(&crate::identity::random::<12>());
+        Self {
+            code: code.unwrap_or_else(random),
+            uses: None,
+            used: 0,
+            expires: None,
+            role: None,
+            member_secs: None,
+            by,
+        }
+    }
+
+    /// The link to the page that lets a person join the relay at this URL. Flotilla reads the same parameters.
+    pub fn link(&self, relay: &Url) -> String {
+        let mut query = form_urlencoded::Serializer::new(String::new());
+        query
+            .append_pair("r", &relay.for_clients())
+            .append_pair("c", &self.code);
+        format!("{}/join?{}", relay.pages(), query.finish())
+    }
+
+    /// Says why nobody can use it any more.
+    pub fn lapse(&self, now: i64) -> Option<&'static str> {
+        if self.uses.is_some_and(|uses| self.used >= uses) {
+            return Some("is used up");
+        }
+        self.expires
+            .filter(|expires| *expires <= now)
+            .map(|_| "has expired")
+    }
+}
+
+/// A record of the settings' stream that is about invites, or about the style of a role.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub(super) enum InviteRecord {
+    Invite(Invite),
+    Uninvite(String),
+    /// A key has used this code.
+    Claimed(String),
+    /// The colour and sort order of a role, for clients.
+    Looks {
+        role: String,
+        color: Option<String>,
+        order: Option<String>,
+    },
+}
+
+impl From<InviteRecord> for Record {
+    fn from(record: InviteRecord) -> Self {
+        Self::Members(MemberRecord::Other(serde_json::json!(record)))
+    }
+}
+
+/// The state after all such records.
+#[derive(Debug, Clone, Default)]
+pub(super) struct InviteState {
+    by_code: Map<String, Invite>,
+    /// The codes of each creator.
+    codes: Map<Option<PublicKey>, Set<String>>,
+    pub(super) looks: Map<String, [Option<String>; 2]>,
+}
+
+impl InviteState {
+    pub(super) fn of(settings: &Settings) -> &Self {
+        let annex = settings.stored.annex.as_deref().map(|annex| annex as &dyn Any);
+        annex
+            .and_then(<dyn Any>::downcast_ref)
+            .expect("a node's settings have the invites")
+    }
+
+    fn remove(&mut self, code: &str) {
+        if let Some(codes) = self
+            .by_code
+            .get(code)
+            .and_then(|invite| self.codes.get_mut(&invite.by.key()))
+        {
+            codes.remove_mut(code);
+        }
+        self.by_code.remove_mut(code);
+    }
+}
+
+impl Annex for InviteState {
+    fn with(&self, record: serde_json::Value) -> Option<Arc<dyn Annex>> {
+        let mut next = self.clone();
+        match serde_json::from_value(record).ok()? {
+            InviteRecord::Invite(invite) => {
+                next.remove(&invite.code);
+                let codes = next.codes.get(&invite.by.key()).cloned().unwrap_or_default();
+                next.codes
+                    .insert_mut(invite.by.key(), codes.insert(invite.code.clone()));
+                next.by_code.insert_mut(invite.code.clone(), invite);
+            }
+            InviteRecord::Uninvite(code) => next.remove(&code),
+            InviteRecord::Claimed(code) => next.by_code.get_mut(&code)?.used += 1,
+            InviteRecord::Looks { role, color, order } => next.looks.insert_mut(role, [color, order]),
+        }
+        Some(Arc::new(next))
+    }
+
+    fn without(&self, key: PublicKey) -> Option<Arc<dyn Annex>> {
+        let codes = self.codes.get(&Some(key))?;
+        let mut next = self.clone();
+        next.codes.remove_mut(&Some(key));
+        for code in codes {
+            next.by_code.remove_mut(code);
+        }
+        Some(Arc::new(next))
+    }
+}
+
+/// The answer to a request to join or to leave.
+#[derive(Debug)]
+pub(crate) enum Claim {
+    /// It is accepted with this text, and with these records.
+    Accepted(&'static str, Vec<Record>),
+    Refused(String),
+    /// There is no such code, so the client may be guessing.
+    Unknown,
+}
+
+/// The invites in some settings.
+#[derive(Clone, Copy)]
+pub(crate) struct Invites<'s>(pub(crate) &'s Settings);
+
+impl<'s> Invites<'s> {
+    pub(super) fn get(self, code: &str) -> Option<&'s Invite> {
+        InviteState::of(self.0).by_code.get(code)
+    }
+
+    /// The invites that an operator may see and delete: an admin all, and others their own.
+    pub(crate) fn of(self, by: Operator) -> impl Iterator<Item = &'s Invite> {
+        let all = self
+            .0
+            .is_admin(by)
+            .then(|| InviteState::of(self.0).by_code.values());
+        let own = all.is_none().then(|| self.made_by(by));
+        all.into_iter().flatten().chain(own.into_iter().flatten())
+    }
+
+    pub(super) fn made_by(self, by: Operator) -> impl Iterator<Item = &'s Invite> {
+        let codes = InviteState::of(self.0).codes.get(&by.key());
+        codes.into_iter().flatten().filter_map(move |code| self.get(code))
+    }
+
+    /// Checks a new invite.
+    pub(crate) fn check(self, invite: &Invite) -> Result<(), String> {
+        self.check_inviter(invite)?;
+        let code = &invite.code;
+        if !(1..=CODE_BYTES).contains(&code.len()) || code.trim() != code || has_secret_key(code) {
+            return Err(format!(
+                "a code must have 1 to {CODE_BYTES} bytes, no space at its ends, and no secret key"
+            ));
+        }
+        if self.get(code).is_some() {
+            return Err("there already is an invite with this code".into());
+        }
+        let (made, most) = if self.0.is_admin(invite.by) {
+            (InviteState::of(self.0).by_code.size(), ADMIN_INVITES)
+        } else {
+            (self.made_by(invite.by).count(), INVITES)
+        };
+        if made >= most {
+            return Err(format!("you may have {most} invites; delete some first"));
+        }
+        Ok(())
+    }
+
+    /// An invite holds only while its maker could make it again.
+    fn check_inviter(self, invite: &Invite) -> Result<(), String> {
+        if !self.0.rules.has_members {
+            return Err("this relay takes no invites; set `members.enabled = true`".into());
+        }
+        if !self.0.may_invite(invite.by) {
+            return Err("your role does not allow this; ask an admin to grant you `createclaim`".into());
+        }
+        match &invite.role {
+            Some(_) if !self.0.is_admin(invite.by) => Err("only relay admins may give roles".into()),
+            Some(role) if !self.0.stored.is_role(role) => Err(format!(
+                "there is no role `{role}`; `esker role list` shows the roles"
+            )),
+            _ => Ok(()),
+        }
+    }
+
+    /// Decides about a request to join. Flotilla looks for the words `invite code` in a refusal.
+    pub(crate) fn join(self, key: PublicKey, code: &str, now: i64) -> Claim {
+        let invite = self
+            .get(code.trim())
+            .filter(|invite| self.check_inviter(invite).is_ok());
+        let until = self.0.member_until(&key);
+        let renews = until.is_some() && invite.is_some_and(|invite| invite.lapse(now).is_none());
+        if self.0.is_member(&key) && !renews && (until.is_none() || code.is_empty() || invite.is_some()) {
+            return Claim::Accepted("duplicate: you are already a member", Vec::new());
+        }
+        let invite = match invite {
+            Some(invite) => invite,
+            None if !code.is_empty() => return Claim::Unknown,
+            None if self.0.limits_writers() || self.0.limits_readers() => {
+                return Claim::Refused("restricted: you need an invite code to join this relay".into());
+            }
+            None => return Claim::Accepted("info: this relay is open to everybody", Vec::new()),
+        };
+        if let Some(lapse) = invite.lapse(now) {
+            return Claim::Refused(format!("restricted: this invite code {lapse}"));
+        }
+        let change = |subject, entry: String, reason: &str| Record::Change {
+            change: Change::new(subject, entry, Some(Value::Allowed(reason.to_owned()))),
+            by: invite.by,
+            at: now,
+        };
+        let mut records = vec![
+            change(Subject::Author, key.to_string(), "joined with an invite"),
+            InviteRecord::Claimed(invite.code.clone()).into(),
+        ];
+        records.extend(invite.member_secs.map(|seconds| {
+            let at = until.unwrap_or(now).max(now).saturating_add(seconds);
+            Record::until(&key, at)
+        }));
+        records.extend(
+            invite
+                .role
+                .iter()
+                .map(|role| change(Subject::Right, format!("{key} {role}"), "")),
+        );
+        Claim::Accepted(
+            if renews {
+                "info: your membership was renewed"
+            } else {
+                "info: welcome"
+            },
+            records,
+        )
+    }
+
+    /// Decides about a request to leave.
+    pub(crate) fn leave(self, key: PublicKey, now: i64) -> Claim {
+        let records = self.0.dismissal(key, Operator::Key(key), now);
+        if self.0.stays_member(key) {
+            return Claim::Refused(
+                "restricted: the relay's configuration makes you a member; ask its operator".into(),
+            );
+        }
+        Claim::Accepted(
+            if records.is_empty() {
+                "duplicate: you are not a member"
+            } else {
+                "info: goodbye"
+            },
+            records,
+        )
+    }
+
+    /// Says why nobody can use an invite now.
+    pub(crate) fn lapse_of(self, invite: &Invite, now: i64) -> Option<&'static str> {
+        if !self.0.rules.has_members {
+            return Some("needs `members.enabled = true`");
+        }
+        invite.lapse(now).or_else(|| {
+            self.check_inviter(invite)
+                .err()
+                .map(|_| "needs a right or role that is gone")
+        })
+    }
+}

@@ -1,0 +1,177 @@
+//! The lists and notices that the relay signs about its members (RELAY-54).
+
+use std::{collections::BTreeSet, sync::Arc};
+
+use esker_events_turn::{Turn, TurnError};
+use esker_nostr::{Event, EventFields, Filter, PublicKey, kind};
+
+use super::invites::InviteState;
+use crate::{
+    community::{
+        lists::{List, SignedLists, tag},
+        rooms::may_create,
+    },
+    kinds::{MEMBER_ADDED, MEMBER_REMOVED, MEMBERS, ROLE, ROOM_CREATORS},
+    node::{Node, SettingsDiff, insert_own},
+    settings::{DAY, Record, Settings, Subject, key_of},
+};
+
+/// The lists that the relay signs about itself. That of the members comes first.
+pub(crate) fn lists(settings: &Settings) -> Vec<List> {
+    let mut lists = Vec::new();
+    if settings.rules.has_members {
+        let member = |key: PublicKey| {
+            let roles = settings
+                .roles_of(key)
+                .filter(|right| settings.stored.is_role(right));
+            let roles = roles.map(str::to_owned);
+            ["member".to_owned(), key.to_string()]
+                .into_iter()
+                .chain(roles)
+                .collect()
+        };
+        lists.push(List::new(
+            MEMBERS,
+            "",
+            [tag(["-"])].into_iter().chain(settings.members().map(member)),
+        ));
+        lists.extend(
+            settings
+                .stored
+                .roles()
+                .map(|(id, text)| role_list(settings, id, text)),
+        );
+    }
+    if settings.rules.has_rooms {
+        // The list is public, so it names other members only where they are public anyway.
+        let names_all = settings.rules.has_members
+            && settings.rules.room_creators != crate::settings::Creators::Operators;
+        let creators: Box<dyn Iterator<Item = PublicKey>> = if names_all {
+            Box::new(settings.members())
+        } else {
+            Box::new(
+                settings
+                    .operators()
+                    .into_iter()
+                    .filter(|key| settings.is_member(key)),
+            )
+        };
+        let creators = creators.filter(|key| may_create(settings, *key));
+        lists.push(List::new(
+            ROOM_CREATORS,
+            "",
+            creators.map(|key| tag(["p", &key.to_string()])),
+        ));
+    }
+    lists
+}
+
+fn role_list(settings: &Settings, id: &str, text: &str) -> List {
+    let looks = InviteState::of(settings).looks.get(id);
+    let unlabelled = if looks.is_some() { (text, "") } else { (id, text) };
+    let (label, description) = text.split_once(": ").unwrap_or(unlabelled);
+    let [color, order] = looks.map_or([None; 2], |looks| looks.each_ref().map(Option::as_deref));
+    let fields = [
+        ("label", Some(label)),
+        ("description", Some(description)),
+        ("color", color),
+        ("order", order),
+    ];
+    let tags = fields
+        .into_iter()
+        .filter_map(|(name, value)| Some(tag([name, value.filter(|value| !value.is_empty())?])));
+    List::new(ROLE, id, [tag(["-"])].into_iter().chain(tags))
+}
+
+/// The keys whose membership the records may have changed. A key that has vanished gets no notice.
+fn affected(
+    &SettingsDiff {
+        before,
+        after,
+        records,
+    }: &SettingsDiff<'_>,
+) -> BTreeSet<PublicKey> {
+    let mut keys = BTreeSet::new();
+    for record in records {
+        let Record::Change { change, .. } = record else {
+            continue;
+        };
+        match key_of(change.subject, &change.entry) {
+            Some(key) => drop(keys.insert(key)),
+            // The methods of a role make its holders operators.
+            None if matches!(change.subject, Subject::Right | Subject::Role) => {
+                keys.extend(
+                    before
+                        .stored
+                        .grants
+                        .holders()
+                        .chain(after.stored.grants.holders()),
+                );
+            }
+            None => {}
+        }
+    }
+    keys
+}
+
+/// Signs each list that differs from the settings, and returns their kinds and names.
+pub(super) async fn sign(
+    node: &Node,
+    turn: &mut Turn<'_>,
+    diff: SettingsDiff<'_>,
+) -> Result<Vec<(u16, String)>, TurnError> {
+    let SettingsDiff { before, after, .. } = diff;
+    let keys = node.own_signer().await?.keys();
+    let now = node.clock.now();
+    let filter = Filter::default().kinds([MEMBERS, ROLE, ROOM_CREATORS]);
+    let mut signed = SignedLists::read(&*node.store, keys.public(), filter).await?;
+    let affected = affected(&diff);
+
+    // What a wrong clock has dated would outlast every later version (RELAY-97).
+    let misdated = signed.take_after(now.saturating_add(DAY));
+    if !misdated.is_empty() {
+        let notices = Filter::default()
+            .authors([keys.public()])
+            .kinds([MEMBER_ADDED, MEMBER_REMOVED]);
+        let notices = notices.tag('p', affected.iter().map(ToString::to_string));
+        let notices = turn.query([notices.since(now.saturating_add(DAY))]).await?;
+        turn.delete(misdated.iter().chain(&notices).map(Event::id))
+            .await?;
+    }
+    // All get one time, later than that of every list. So they also follow the 8000, 8001 and deletions of earlier commits.
+    let newest = signed
+        .events()
+        .map(|list| list.created_at().saturating_add(1))
+        .max();
+    let at = now.max(newest.unwrap_or(0));
+    let sign = |kind, about| Arc::new(keys.sign(kind, at, &[tag(["-"]), about], ""));
+
+    let mut events = Vec::new();
+    let mut changed = Vec::new();
+    if after.rules.has_members {
+        let configured = after.configured_keys();
+        for key in affected {
+            let kind = match [before, after].map(|settings| settings.is_named_member(&key, &configured)) {
+                [false, true] => MEMBER_ADDED,
+                [true, false] => MEMBER_REMOVED,
+                _ => continue,
+            };
+            events.push(sign(kind, tag(["p", &key.to_string()])));
+        }
+        let is_gone = |role: &&Event| role.kind() == ROLE && !after.stored.is_role(role.identifier());
+        for role in signed.events().filter(is_gone) {
+            let address = format!("{ROLE}:{}:{}", keys.public(), role.identifier());
+            events.push(sign(kind::DELETION, tag(["a", &address])));
+            changed.push((ROLE, role.identifier().to_owned()));
+        }
+    }
+    let has_news = !events.is_empty();
+    for list in lists(after) {
+        if !signed.has(&list) || has_news && list.kind == MEMBERS {
+            events.push(list.sign(keys, at));
+            changed.push((list.kind, list.name));
+        }
+    }
+    insert_own(turn, events).await?;
+    Ok(changed)
+}

@@ -1,0 +1,79 @@
+//! The request with which older clients ask for an invite: a `REQ` for kind 28935 (RELAY-53).
+
+use esker_nostr::{Event, Filter, PublicKey};
+
+use super::{
+    asks_for_invite,
+    invites::{Invite, InviteRecord, Invites},
+};
+use crate::{
+    kinds::INVITE,
+    node::Node,
+    settings::{Operator, Record, Settings},
+};
+
+/// The seconds for which such an invite holds.
+const WEEK: i64 = 7 * 86_400;
+
+/// An invite for one key. The client gets the same one until it is used or a day old.
+pub(super) async fn invite_for(
+    node: &Node,
+    keys: &[PublicKey],
+    filters: &[Filter],
+) -> Result<Option<Event>, String> {
+    let Some(by) = keys
+        .iter()
+        .map(|key| Operator::Key(*key))
+        .find(|by| node.settings().may_invite(*by))
+    else {
+        let prefix = if keys.is_empty() {
+            "auth-required"
+        } else {
+            "restricted"
+        };
+        return if filters.iter().all(asks_for_invite) {
+            Err(format!("{prefix}: only those who may invite get an invite code"))
+        } else {
+            Ok(None)
+        };
+    };
+    let now = node.clock.now();
+    let is_such = |invite: &&Invite| invite.uses == Some(1) && invite.role.is_none();
+    let is_fresh = |invite: &&Invite| invite.lapse(now + WEEK - 86_400).is_none();
+    let fresh = Invites(&node.settings())
+        .made_by(by)
+        .filter(is_such)
+        .find(is_fresh)
+        .cloned();
+    let invite = fresh.clone().unwrap_or_else(|| Invite {
+        uses: Some(1),
+        expires: Some(now + WEEK),
+        ..Invite::new(None, by)
+    });
+    if fresh.is_none() {
+        let decide = |settings: &Settings| {
+            // Such a client cannot delete those that have lapsed.
+            let lapsed = Invites(settings)
+                .made_by(by)
+                .filter(is_such)
+                .filter(|old| old.lapse(now).is_some());
+            let mut entries: Vec<_> = lapsed
+                .map(|old| InviteRecord::Uninvite(old.code.clone()))
+                .collect();
+            if entries.is_empty() {
+                Invites(settings).check(&invite)?;
+            }
+            entries.push(InviteRecord::Invite(invite.clone()));
+            Ok(entries.into_iter().map(Record::from).collect())
+        };
+        node.change_in_turn(decide)
+            .await
+            .map_err(|error| format!("error: {error}"))?;
+    }
+    let signer = node.signer().await.map_err(|error| format!("error: {error}"))?;
+    Ok(Some(signer.sign(
+        INVITE,
+        &[vec!["-"], vec!["claim", &invite.code]],
+        "",
+    )))
+}

@@ -1,0 +1,137 @@
+//! The changes of rooms within one write turn, and the events that the relay signs for them (RELAY-57).
+
+use std::{collections::BTreeMap, sync::Arc};
+
+use esker_events_turn::{Turn, TurnError};
+use esker_nostr::{Event, EventFields, EventId, Filter, Keys, PublicKey};
+
+use super::{Edit, Edits, Room, Rooms, Standing, state::record};
+use crate::{
+    community::lists::{SignedLists, tag},
+    kinds::{PUT_USER, REMOVE_USER, ROOM_LISTS},
+    node::{Node, insert_own},
+};
+
+/// The rooms as a turn has left them so far.
+pub(crate) struct RoomDraft<'n> {
+    node: &'n Node,
+    known: &'n Rooms,
+    keys: &'n Keys,
+    pub(crate) now: i64,
+    changed: BTreeMap<String, Arc<Room>>,
+    /// The number of rooms, and of records.
+    pub(crate) rooms: usize,
+    records: u64,
+    erased: Vec<EventId>,
+}
+
+impl<'n> RoomDraft<'n> {
+    /// Begins with every change of every node. The turn keeps out further ones.
+    pub(crate) async fn begin(node: &'n Node, _: &mut Turn<'_>) -> Result<Self, TurnError> {
+        let keys = node.own_signer().await?.keys();
+        let known = node.part::<Rooms>();
+        known.read(node).await?;
+        let (rooms, records) = known.sizes();
+        Ok(Self {
+            node,
+            known,
+            keys,
+            now: node.clock.now(),
+            changed: BTreeMap::new(),
+            rooms,
+            records,
+            erased: Vec::new(),
+        })
+    }
+
+    pub(crate) fn get(&self, id: &str) -> Option<Arc<Room>> {
+        self.changed.get(id).cloned().or_else(|| self.known.get(id))
+    }
+
+    /// Lets [`finish`](Self::finish) look at the lists of a room.
+    pub(crate) fn touch(&mut self, id: &str) -> &mut Arc<Room> {
+        self.changed.entry(id.to_owned()).or_insert_with(|| {
+            let known = self.known.get(id);
+            self.rooms += usize::from(known.is_none());
+            known.unwrap_or_default()
+        })
+    }
+
+    /// Makes edits, and returns their record. It must be stored before every event that depends on them.
+    pub(crate) fn edit(&mut self, edits: Edits) -> Arc<Event> {
+        self.record(edits, None)
+    }
+
+    /// The same for edits that take the place of all records that are lost so far.
+    pub(super) fn give_up(&mut self, edits: Edits, lost: u64) -> Arc<Event> {
+        for (id, _) in &edits {
+            Arc::make_mut(self.touch(id)).is_damaged = false;
+        }
+        self.record(edits, Some(lost))
+    }
+
+    fn record(&mut self, edits: Edits, lost: Option<u64>) -> Arc<Event> {
+        self.records += 1;
+        let record = record(self.keys, self.records, lost, &edits, self.now);
+        for (id, edit) in edits {
+            if let Edit::Erase(erased) = &edit {
+                self.erased.extend(EventId::from_hex(erased));
+            }
+            Arc::make_mut(self.touch(&id)).apply(edit);
+        }
+        Arc::new(record)
+    }
+
+    /// The relay's own 9000 and 9001 for the edits of people, unless their cause is the newest such event itself.
+    pub(crate) fn confirm(&self, edits: &Edits, cause: &Event) -> Vec<Arc<Event>> {
+        let confirm = |(id, edit): &(String, Edit)| {
+            let Edit::Person(key, person) = edit else {
+                return None;
+            };
+            let kind = if person.standing == Standing::Member {
+                PUT_USER
+            } else {
+                REMOVE_USER
+            };
+            let tags = [tag(["h", id]), [tag(["p", key]), person.roles.clone()].concat()];
+            ((kind, person.dated) != (cause.kind(), cause.created_at()))
+                .then(|| Arc::new(self.keys.sign(kind, person.dated, &tags, "")))
+        };
+        edits.iter().filter_map(confirm).collect()
+    }
+
+    /// Removes the erased events, and signs each list that differs from the state. Returns their kinds and rooms.
+    pub(crate) async fn finish(mut self, turn: &mut Turn<'_>) -> Result<Vec<(u16, String)>, TurnError> {
+        // The lists of a damaged room are all that is left of its lost records.
+        self.changed.retain(|_, room| !room.is_damaged);
+        if self.changed.is_empty() {
+            return Ok(Vec::new());
+        }
+        let own: PublicKey = self.keys.public();
+        let filter = Filter::default()
+            .kinds(ROOM_LISTS)
+            .tag('d', self.changed.keys().map(String::as_str));
+        let signed = SignedLists::read(&*self.node.store, own, filter).await?;
+        let is_deleted = |list: &&Event| {
+            self.changed
+                .get(list.identifier())
+                .is_some_and(|room| room.about.is_deleted)
+        };
+        self.erased
+            .extend(signed.events().filter(is_deleted).map(Event::id));
+        if !self.erased.is_empty() {
+            turn.delete(self.erased).await?;
+        }
+        let mut lists: Vec<_> = self
+            .changed
+            .iter()
+            .flat_map(|(id, room)| room.lists(id))
+            .collect();
+        lists.retain(|list| !signed.has(list));
+        let events = lists
+            .iter()
+            .map(|list| list.sign(self.keys, signed.next_time(list, self.now)));
+        insert_own(turn, events.collect()).await?;
+        Ok(lists.into_iter().map(|list| (list.kind, list.name)).collect())
+    }
+}

@@ -1,0 +1,205 @@
+//! The state of a room that moves in from another relay (RELAY-60).
+
+use std::collections::BTreeMap;
+
+use esker_nostr::{Event, EventFields, PublicKey};
+
+use super::{
+    Edit, Standing,
+    deciding::metadata,
+    room::{ADMIN, Description, MODERATOR, Participant},
+};
+use crate::{
+    kinds::{DELETE_EVENT, PUT_USER, REMOVE_USER, ROOM_ADMINS, ROOM_MEMBERS, ROOM_METADATA, ROOM_PINS},
+    tags::{owned, values},
+};
+
+/// The other relay's copy of a room.
+pub(crate) struct RoomImport<'m> {
+    /// That relay's key.
+    pub(crate) origin: PublicKey,
+    /// Its lists and moderation events, the oldest first.
+    pub(crate) events: &'m [Event],
+}
+
+impl RoomImport<'_> {
+    /// The edits that make the room here. Invites and subgroups stay behind.
+    pub(crate) fn edits(&self) -> Result<Vec<Edit>, String> {
+        let list = |kind| {
+            let mut events = self.events.iter().rev();
+            events.find(|event| event.kind() == kind && event.pubkey() == self.origin)
+        };
+        let unreadable = |what| {
+            format!("the relay did not send the group's {what}; if the group is private, use a member's key")
+        };
+        let described = list(ROOM_METADATA).ok_or_else(|| unreadable("metadata"))?;
+        let admins = roles(list(ROOM_ADMINS).ok_or_else(|| unreadable("admins"))?);
+        if admins.is_empty() {
+            return Err("the group has no admin".into());
+        }
+        let pins = list(ROOM_PINS)
+            .into_iter()
+            .flat_map(Event::tags)
+            .filter(|tag| ["e", "a"].contains(&tag.name()));
+        let mut edits = vec![Edit::About(Description {
+            metadata: metadata(described),
+            pins: pins.map(owned).collect(),
+            origin: Some(self.origin.to_string()),
+            ..Description::default()
+        })];
+
+        // The other relay has checked the rights of their authors, who may have lost them since.
+        let mut people: BTreeMap<PublicKey, Participant> = BTreeMap::new();
+        let person = |standing, dated| Participant {
+            standing,
+            roles: Vec::new(),
+            dated,
+        };
+        // A relay signs a 9001 when somebody leaves, but may also repeat a moderator's.
+        let mut removals = BTreeMap::new();
+        // The order within a second is unknown, so a removal counts as the later event.
+        let mut events: Vec<&Event> = self.events.iter().collect();
+        events.sort_by_key(|event| (event.created_at(), event.kind() == REMOVE_USER));
+        for event in events {
+            let (kind, time) = (event.kind(), event.created_at());
+            if kind == DELETE_EVENT {
+                edits.extend(values(event, "e").map(|id| Edit::Erase(id.to_owned())));
+            }
+            for key in keys(event) {
+                let standing = match kind {
+                    PUT_USER => {
+                        if removals.get(&key).is_some_and(|removed| *removed < time) {
+                            removals.remove(&key);
+                        }
+                        Standing::Member
+                    }
+                    REMOVE_USER if event.pubkey() != self.origin => {
+                        removals.insert(key, time);
+                        Standing::Removed
+                    }
+                    REMOVE_USER if removals.contains_key(&key) => Standing::Removed,
+                    REMOVE_USER => Standing::Left,
+                    _ => break,
+                };
+                people.insert(key, person(standing, time));
+            }
+        }
+        // The list may be partial, or older than a removal.
+        if let Some(members) = list(ROOM_MEMBERS) {
+            for key in keys(members) {
+                let known = people.entry(key).or_insert_with(|| person(Standing::Member, 0));
+                if known.dated < members.created_at() {
+                    known.standing = Standing::Member;
+                }
+            }
+        }
+        for (key, role) in admins {
+            let admin = people.entry(key).or_insert_with(|| person(Standing::Member, 0));
+            (admin.standing, admin.roles) = (Standing::Member, vec![role.to_owned()]);
+        }
+        edits.extend(
+            people
+                .into_iter()
+                .map(|(key, person)| Edit::Person(key.to_string(), person)),
+        );
+        Ok(edits)
+    }
+}
+
+fn keys(event: &Event) -> impl Iterator<Item = PublicKey> {
+    values(event, "p").filter_map(PublicKey::from_hex)
+}
+
+/// The roles here of the keys in a list of admins. Other relays name their roles as they like, so an unknown one makes a
+/// moderator. If that leaves no admin, the first key becomes one.
+fn roles(list: &Event) -> Vec<(PublicKey, &'static str)> {
+    let tags = list.tags().filter(|tag| tag.name() == "p");
+    let mut roles: Vec<_> = tags
+        .filter_map(|tag| {
+            let is_admin = tag.get(2).is_none()
+                || tag
+                    .elements()
+                    .skip(2)
+                    .any(|role| [ADMIN, "owner"].contains(&role));
+            Some((
+                PublicKey::from_hex(tag.value()?)?,
+                if is_admin { ADMIN } else { MODERATOR },
+            ))
+        })
+        .collect();
+    if roles.iter().all(|(_, role)| *role != ADMIN)
+        && let Some((_, role)) = roles.first_mut()
+    {
+        *role = ADMIN;
+    }
+    roles
+}
+
+#[cfg(test)]
+mod tests {
+    use esker_nostr::Keys;
+
+    use super::*;
+
+    const RELAY: u64 = 1;
+    const OWNER: u64 = 2;
+    const GUEST: u64 = 3;
+
+    /// The guest's standing after events about the guest, each given by its author, kind and time.
+    fn standing(history: &[(u64, u16, i64)]) -> Standing {
+        let key = |seed| Keys::from_seed(seed).public().to_string();
+        let sign = |(author, kind, time), about| {
+            Keys::from_seed(author).sign(kind, time, &[vec!["p", &key(about)]], "")
+        };
+        let mut events = Vec::from([ROOM_METADATA, ROOM_ADMINS].map(|kind| sign((RELAY, kind, 1), OWNER)));
+        events.extend(history.iter().map(|event| sign(*event, GUEST)));
+        let moving = RoomImport {
+            origin: Keys::from_seed(RELAY).public(),
+            events: &events,
+        };
+        let of_guest = |edit| match edit {
+            Edit::Person(about, person) if about == key(GUEST) => Some(person.standing),
+            _ => None,
+        };
+        moving.edits().unwrap().into_iter().find_map(of_guest).unwrap()
+    }
+
+    #[test]
+    fn relay_60_only_a_list_of_a_later_second_brings_a_member_back() {
+        for (remover, gone) in [(OWNER, Standing::Removed), (RELAY, Standing::Left)] {
+            for (listed, expected) in [(10, gone), (11, Standing::Member)] {
+                let history = [(remover, REMOVE_USER, 10), (RELAY, ROOM_MEMBERS, listed)];
+                assert_eq!(standing(&history), expected, "{history:?}");
+            }
+        }
+    }
+
+    #[test]
+    fn relay_60_only_an_addition_in_a_later_second_ends_a_removal() {
+        for (added, expected) in [(10, Standing::Removed), (11, Standing::Left)] {
+            let history = [
+                (OWNER, REMOVE_USER, 10),
+                (OWNER, PUT_USER, added),
+                (RELAY, REMOVE_USER, 12),
+            ];
+            assert_eq!(standing(&history), expected, "{history:?}");
+        }
+    }
+
+    #[test]
+    fn relay_60_a_removal_beats_an_addition_of_the_same_second() {
+        for (remover, gone) in [(OWNER, Standing::Removed), (RELAY, Standing::Left)] {
+            let removal = (remover, REMOVE_USER, 10);
+            let addition = (OWNER, PUT_USER, 10);
+            assert_eq!(standing(&[removal, addition]), gone);
+            assert_eq!(standing(&[addition, removal]), gone);
+            assert_eq!(standing(&[removal, (OWNER, PUT_USER, 11)]), Standing::Member);
+        }
+    }
+
+    #[test]
+    fn relay_60_only_the_list_that_the_other_relay_has_signed_counts() {
+        let history = [(OWNER, REMOVE_USER, 10), (GUEST, ROOM_MEMBERS, 11)];
+        assert_eq!(standing(&history), Standing::Removed);
+    }
+}

@@ -1,0 +1,138 @@
+//! The pages of the rooms. Relay admins see every room and its members, and others what they would see as clients (RELAY-65).
+
+use std::cmp::Reverse;
+
+use esker_nostr::Filter;
+use hyper::StatusCode;
+use maud::{Markup, html};
+
+use super::{Flag, Rank, Room, Rooms};
+use crate::{
+    http::{
+        console::{
+            events,
+            forms::{list, paged},
+            frame::{Console, Page},
+        },
+        html::{counted, foreign},
+    },
+    text::excerpt,
+};
+
+/// The rooms, or the members of one, on a page.
+const ROWS: usize = 100;
+
+fn is_inside(console: &Console, room: &Room) -> bool {
+    console.is_admin()
+        || console
+            .by
+            .key()
+            .is_some_and(|key| room.rank(&key) >= Rank::Member)
+}
+
+fn sees(console: &Console, room: &Room) -> bool {
+    !room.about.is_deleted && (!room.is(Flag::Hidden) || is_inside(console, room))
+}
+
+fn sees_members(console: &Console, room: &Room) -> bool {
+    !room.is(Flag::Private) || is_inside(console, room)
+}
+
+fn name(id: &str, room: &Room) -> String {
+    excerpt(room.text("name").unwrap_or(id), 80)
+}
+
+fn link(id: &str, room: &Room) -> Markup {
+    let id_in_url: String = form_urlencoded::byte_serialize(id.as_bytes()).collect();
+    html! { a href={ "/admin/rooms?id=" (id_in_url) } { (foreign(&name(id, room))) } }
+}
+
+fn facts(console: &Console, room: &Room) -> Markup {
+    html! {
+        span.small {
+            @for flag in room.flags() { span.badge { (flag) } " " }
+            @if sees_members(console, room) { (counted(room.members().count() as u64, "member")) }
+        }
+    }
+}
+
+pub(crate) async fn page(console: Console) -> Page {
+    let (node, id) = (&console.site.node, console.parameter("id"));
+    node.part::<Rooms>().read(node).await?;
+    if !id.is_empty() {
+        return match node.part::<Rooms>().get(&id).filter(|room| sees(&console, room)) {
+            Some(room) => one(&console, &id, &room).await,
+            None => {
+                console
+                    .problem(
+                        StatusCode::NOT_FOUND,
+                        "The relay does not have this room, or it is hidden.",
+                    )
+                    .await
+            }
+        };
+    }
+    let mut all = node.part::<Rooms>().all();
+    all.retain(|(_, room)| sees(&console, room));
+    all.sort_by_cached_key(|(id, room)| name(id, room).to_lowercase());
+    let (shown, pages) = paged(&console, "page", &all, ROWS);
+    let item = |(id, room): &(String, std::sync::Arc<Room>)| {
+        html! {
+            div.row { b { (link(id, room)) } (facts(&console, room)) }
+            div.small { (foreign(&excerpt(room.text("about").unwrap_or_default(), 200))) }
+        }
+    };
+    let body = html! {
+        @if console.settings.rules.has_rooms {
+            p { "A room is what NIP-29 calls a group. People create and manage rooms in their clients." }
+        } @else {
+            p.card { "Rooms (NIP-29 groups) are off. Set " code { "rooms.enabled = true" } " in the configuration, and reload the relay." }
+        }
+        @if console.settings.rules.has_rooms || !all.is_empty() { div.card #page { (list(shown.iter().map(item), "No rooms yet.")) (pages) } }
+    };
+    console.page("Rooms", "Rooms", body).await
+}
+
+async fn one(console: &Console, id: &str, room: &Room) -> Page {
+    let keys = room
+        .members()
+        .map(|(key, _)| *key)
+        .filter(|_| sees_members(console, room));
+    let mut members: Vec<_> = keys.collect();
+    members.sort_by_cached_key(|key| Reverse(room.rank(key)));
+    let (shown, pages) = paged(console, "page", &members, ROWS);
+    let (look, in_room) = (console.queries(), Filter::default().tag('h', [id]));
+    // A query for a room that is closed would walk all of its events, and find none.
+    let is_open = !room.is(Flag::Private) || console.by.key().is_some() && is_inside(console, room);
+    let latest = if is_open {
+        look.first(in_room).await?
+    } else {
+        Vec::new()
+    };
+    let people = look.people(shown.to_vec()).await?;
+    let parent = room
+        .about
+        .parent
+        .as_ref()
+        .and_then(|id| Some((id, console.site.node.part::<Rooms>().get(id)?)));
+    let member = |key| {
+        html! {
+            div.row {
+                (people.link(key))
+                @match room.rank(&key) { Rank::Admin => span.badge.good { "admin" }, Rank::Moderator => span.badge.good { "moderator" }, _ => {} }
+            }
+        }
+    };
+    let body = html! {
+        section.card {
+            div.row { code { (foreign(id)) } (facts(console, room)) }
+            div.text { (foreign(&excerpt(room.text("about").unwrap_or_default(), 1000))) }
+            @if let Some((id, parent)) = parent.filter(|(_, parent)| sees(console, parent)) { p { "Part of " (link(id, &parent)) } }
+        }
+        h2 #page { "Members" }
+        div.card { (list(shown.iter().copied().map(member), "Only the room's members see them.")) (pages) }
+        h2 { "Latest events" }
+        @if is_open { (events::selectable(console, &latest).await?) } @else { p.card.none { "To read a private room, sign in with the key of a member or an admin." } }
+    };
+    console.page("Rooms", &name(id, room), body).await
+}

@@ -1,0 +1,254 @@
+//! Rooms as a part of the relay's state (RELAY-100 to 103).
+
+use esker_db_api::BoxFuture;
+use esker_nostr::{Canonical, Event, EventFields, EventId, Filter, PublicKey};
+
+use super::{
+    Edit, Edits, Flag, Room, RoomDraft, Rooms, Standing,
+    deciding::metadata,
+    loading::each_record,
+    room::{Description, Participant},
+};
+use crate::{
+    community::lists::{self, SignedLists, TAGS_MAX, tag},
+    error::Error,
+    kinds::{
+        PUT_USER, REMOVE_USER, ROOM_ADMINS, ROOM_LISTS, ROOM_MEMBERS, ROOM_METADATA, ROOM_PINS, ROOM_RECORD,
+    },
+    node::{Copier, Item, Node, Part, Problem, Transfer, Vanished, Work, ends_membership, insert_own},
+    services::ServiceError,
+    tags::{owned, values},
+};
+
+/// The rooms that one turn checks or changes.
+const AT_ONCE: usize = 100;
+
+impl Part for Rooms {
+    /// The records are events.
+    fn owns(&self, _: Item<'_>) -> bool {
+        false
+    }
+
+    fn copier(&self) -> Option<Box<dyn Copier>> {
+        Some(Box::new(RoomCopier))
+    }
+
+    fn load<'n>(&'n self, node: &'n Node) -> BoxFuture<'n, Result<(), Error>> {
+        Box::pin(async move { Ok(self.read(node).await?) })
+    }
+
+    fn check<'n>(&'n self, node: &'n Node, repair: bool) -> Work<'n, Vec<Problem>> {
+        Box::pin(async move {
+            if !node.settings().rules.has_rooms && !has_records(node).await? {
+                return Ok(Vec::new());
+            }
+            node.signer().await?;
+            self.read(node).await?;
+            let mut problems = Vec::from_iter(self.check_records(node, repair).await?);
+            for part in self.all().chunks(AT_ONCE) {
+                let mut turn = node.begin().await?;
+                let mut draft = RoomDraft::begin(node, &mut turn).await?;
+                for (id, _) in part {
+                    draft.touch(id);
+                }
+                problems.extend(lists::problems(draft.finish(&mut turn).await?, repair));
+                if repair {
+                    turn.commit().await?;
+                }
+            }
+            Ok(problems)
+        })
+    }
+
+    fn forget<'n>(&'n self, node: &'n Node, vanished: &'n Vanished) -> Work<'n> {
+        Box::pin(async move {
+            self.read(node).await?;
+            if !self.has_records() {
+                return Ok(());
+            }
+            let (mut rooms, now) = (self.all(), node.clock.now());
+            rooms.retain(|(_, room)| leavers(room, vanished, now).next().is_some());
+            for part in rooms.chunks(AT_ONCE) {
+                let mut turn = node.begin().await?;
+                let mut draft = RoomDraft::begin(node, &mut turn).await?;
+                let mut edits = Edits::new();
+                for (id, _) in part {
+                    edits.extend(leavers(draft.touch(id), vanished, now).map(|edit| (id.clone(), edit)));
+                }
+                insert_own(&mut turn, vec![draft.edit(edits)]).await?;
+                draft.finish(&mut turn).await?;
+                turn.commit().await?;
+            }
+            let rooms = self.all();
+            let is_gone = |key: &&PublicKey| {
+                rooms
+                    .iter()
+                    .all(|(_, room)| room.rank(key) == super::Rank::Stranger)
+            };
+            Ok(lists::delete_notices(node, [PUT_USER, REMOVE_USER], vanished.keys().filter(is_gone)).await?)
+        })
+    }
+}
+
+async fn has_records(node: &Node) -> Result<bool, esker_events_api::Error> {
+    let kinds = node.store.stats().await?.kinds;
+    Ok(kinds.iter().any(|stats| stats.kind == ROOM_RECORD))
+}
+
+/// The edits for the members of a room who have vanished. A key that was removed stays removed.
+fn leavers(room: &Room, vanished: &Vanished, now: i64) -> impl Iterator<Item = Edit> {
+    vanished.iter().filter_map(move |(key, at)| {
+        let member = room
+            .people
+            .get(key)
+            .filter(|person| person.standing == Standing::Member)?;
+        let left = Participant {
+            standing: Standing::Left,
+            roles: Vec::new(),
+            dated: member.dated,
+        };
+        ends_membership(*at, member.dated, now).then(|| Edit::Person(key.to_string(), left))
+    })
+}
+
+impl Rooms {
+    async fn check_records(&self, node: &Node, repair: bool) -> Result<Option<Problem>, ServiceError> {
+        let health = self.health();
+        if health.is_foreign {
+            let text = "the store's rooms belong to another relay key; move a relay with `esker copy` or `esker backup`, which keep its key";
+            return Ok(Some(Problem::unrepaired(text.to_owned())));
+        }
+        if health.lost == 0 {
+            return Ok(None);
+        }
+        let mut closed = self.all();
+        closed.retain(|(_, room)| room.is_damaged);
+        let names: Vec<_> = closed.iter().take(5).map(|(id, _)| format!(" `{id}`")).collect();
+        let text = format!(
+            "{} of the records of rooms (kind {ROOM_RECORD}) were deleted or damaged, which closes {} rooms{}; restore a backup, or \
+             let `esker check --repair` rebuild them from their signed lists, without their invites",
+            health.lost,
+            closed.len(),
+            names.concat()
+        );
+        if repair {
+            let mut turn = node.begin().await?;
+            let mut draft = RoomDraft::begin(node, &mut turn).await?;
+            let own = node.signer().await?.public_key();
+            let ids = closed.iter().map(|(id, _)| &**id);
+            let lists = SignedLists::read(
+                &*node.store,
+                own,
+                Filter::default().kinds(ROOM_LISTS).tag('d', ids),
+            )
+            .await?;
+            let mut edits = Edits::new();
+            for (id, room) in &closed {
+                edits.extend(
+                    rebuilt(id, room, &lists, draft.now)
+                        .into_iter()
+                        .map(|edit| (id.clone(), edit)),
+                );
+            }
+            insert_own(&mut turn, vec![draft.give_up(edits, health.lost_in_all)]).await?;
+            draft.finish(&mut turn).await?;
+            turn.commit().await?;
+            self.read(node).await?;
+            let ids = health.damaged.iter().map(|json| Canonical::new(json).id());
+            if let Err(error) = node.store.delete([Filter::default().ids(ids)].into()).await {
+                tracing::debug!(%error, "the damaged records stay in the store");
+            }
+        }
+        Ok(Some(Problem {
+            text,
+            is_repaired: repair,
+            is_derived: false,
+        }))
+    }
+}
+
+/// The edits that make a room agree with its lists. Without them, it is closed to all but its members.
+fn rebuilt(id: &str, room: &Room, lists: &SignedLists, now: i64) -> Vec<Edit> {
+    let list = |kind| lists.get(kind, id);
+    let mut about = Description {
+        is_deleted: false,
+        ..room.about.clone()
+    };
+    match list(ROOM_METADATA) {
+        Some(described) => {
+            about.metadata = metadata(described);
+            about.parent = values(described, "parent").next().map(str::to_owned);
+            about.children = values(described, "child").map(str::to_owned).collect();
+        }
+        None => about.metadata = Flag::NAMES.map(|name| tag([name])).into(),
+    }
+    let pins = list(ROOM_PINS).into_iter().flat_map(Event::tags);
+    about.pins = pins.filter(|tag| tag.name() != "d").map(owned).collect();
+    let mut edits = vec![Edit::About(about)];
+    edits.extend(room.invites.keys().map(|id| Edit::Erase(id.to_string())));
+
+    let Some(members) = list(ROOM_MEMBERS) else {
+        return edits;
+    };
+    let person = |key: &str, standing, roles| {
+        let dated = now;
+        Edit::Person(
+            key.to_owned(),
+            Participant {
+                standing,
+                roles,
+                dated,
+            },
+        )
+    };
+    // A list that is cut short proves nobody's removal. Later edits replace earlier ones.
+    if members.tags().count() < TAGS_MAX {
+        edits.extend(
+            room.members()
+                .map(|(key, _)| person(&key.to_string(), Standing::Removed, Vec::new())),
+        );
+    }
+    edits.extend(values(members, "p").map(|key| person(key, Standing::Member, Vec::new())));
+    let admins = list(ROOM_ADMINS).into_iter().flat_map(Event::tags).map(owned);
+    for tag in admins.filter(|tag| tag[0] == "p" && tag.len() > 2) {
+        edits.push(person(&tag[1], Standing::Member, tag[2..].to_vec()));
+    }
+    edits
+}
+
+/// The records move with the other events, as long as they continue those of the destination.
+struct RoomCopier;
+
+impl Copier for RoomCopier {
+    fn check<'t>(&'t mut self, transfer: &'t Transfer) -> Work<'t> {
+        Box::pin(async move {
+            if !has_records(&transfer.source).await? {
+                return Ok(());
+            }
+            if transfer.has_same_key().await? == Some(false) {
+                return Err("the destination has another relay key, under which the rooms and their privacy would be lost; \
+                            copy to a new store"
+                    .into());
+            }
+            let mut ids: Vec<EventId> = Vec::new();
+            each_record(&*transfer.target.store, |json| {
+                ids.push(Canonical::new(&json).id());
+            })
+            .await?;
+            for ids in ids.chunks(1000) {
+                if transfer
+                    .source
+                    .store
+                    .contains(ids.to_vec())
+                    .await?
+                    .contains(&false)
+                {
+                    return Err("a relay has changed rooms in the destination, so the source's changes cannot follow them; \
+                                copy to a new store"
+                        .into());
+                }
+            }
+            Ok(())
+        })
+    }
+}

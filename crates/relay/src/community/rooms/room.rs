@@ -1,0 +1,266 @@
+//! The state of one room, who sees what of it, and its lists.
+
+use std::cmp::Reverse;
+
+use esker_nostr::{EventFields, EventId, PublicKey};
+use rpds::{HashTrieSetSync, RedBlackTreeMapSync as Map, RedBlackTreeSetSync as Set};
+use serde::{Deserialize, Serialize};
+
+use crate::{
+    community::lists::{List, Tags, tag},
+    kinds::{
+        CREATE_INVITE, DELETE_EVENT, DELETE_ROOM, JOIN_ROOM, LEAVE_ROOM, PUT_USER, REMOVE_USER, ROOM_ADMINS,
+        ROOM_CONTROL, ROOM_LISTS, ROOM_MEMBERS, ROOM_METADATA, ROOM_PINS, ROOM_ROLES,
+    },
+};
+
+pub(super) const ADMIN: &str = "admin";
+pub(super) const MODERATOR: &str = "moderator";
+
+/// The rights of a key in a room, in ascending order.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Rank {
+    Stranger,
+    Member,
+    Moderator,
+    Admin,
+}
+
+/// The tags without a value that limit a room to its members.
+#[derive(Debug, Clone, Copy)]
+pub(crate) enum Flag {
+    /// Only members read.
+    Private,
+    /// Only members write.
+    Restricted,
+    /// Only members see the metadata.
+    Hidden,
+    /// Joining needs a code.
+    Closed,
+}
+
+impl Flag {
+    pub(crate) const NAMES: [&str; 4] = ["private", "restricted", "hidden", "closed"];
+}
+
+/// Everything about a room except its people and events.
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct Description {
+    /// The tags of its metadata, without `d`, `parent` and `child`.
+    pub(crate) metadata: Tags,
+    pub(crate) parent: Option<String>,
+    /// The subgroups that its list names, and the hidden ones.
+    pub(super) children: Vec<String>,
+    pub(super) hidden_children: Vec<String>,
+    pub(super) pins: Tags,
+    pub(crate) is_deleted: bool,
+    /// The key of the relay from which it has moved here.
+    pub(crate) origin: Option<String>,
+}
+
+impl Description {
+    pub(super) fn forget_child(&mut self, id: &str) {
+        self.children.retain(|child| child != id);
+        self.hidden_children.retain(|child| child != id);
+    }
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub(crate) enum Standing {
+    Member,
+    Left,
+    /// Only a moderator can bring the key back.
+    Removed,
+}
+
+/// A key that is or was a member.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub(crate) struct Participant {
+    pub(crate) standing: Standing,
+    pub(crate) roles: Vec<String>,
+    /// `created_at` of the newest 9000 or 9001 about the key, which clients take for its membership.
+    pub(crate) dated: i64,
+}
+
+impl Participant {
+    pub(super) fn rank(&self) -> Rank {
+        let has = |role| self.roles.iter().any(|own| own == role);
+        match self.standing {
+            Standing::Member if has(ADMIN) => Rank::Admin,
+            Standing::Member if has(MODERATOR) => Rank::Moderator,
+            Standing::Member => Rank::Member,
+            Standing::Left | Standing::Removed => Rank::Stranger,
+        }
+    }
+}
+
+/// A change of a room, as records have it. Keys and ids are hexadecimal.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub(crate) enum Edit {
+    About(Description),
+    Person(String, Participant),
+    /// The id of a 9009, and its code.
+    Invite(String, String),
+    /// Blocks an event permanently. If the event is an invite, this revokes it.
+    Erase(String),
+}
+
+/// A clone shares the collections, so a change costs the same in a room of any size.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct Room {
+    pub(crate) about: Description,
+    /// The flags in the metadata, indexed by [`Flag`].
+    flags: [bool; 4],
+    pub(super) people: Map<PublicKey, Participant>,
+    /// The members, those with the most rights first.
+    ranked: Set<(Reverse<Rank>, PublicKey)>,
+    pub(super) invites: Map<EventId, String>,
+    pub(crate) erased: HashTrieSetSync<EventId>,
+    /// A record about it may be lost, so nobody reads or writes (RELAY-101).
+    pub(crate) is_damaged: bool,
+}
+
+impl Room {
+    pub(crate) fn apply(&mut self, edit: Edit) {
+        match edit {
+            Edit::About(about) => {
+                self.flags = Flag::NAMES.map(|name| about.metadata.iter().any(|tag| tag[0] == name));
+                self.about = about;
+            }
+            Edit::Person(key, person) => {
+                let Some(key) = PublicKey::from_hex(&key) else {
+                    return;
+                };
+                self.ranked.remove_mut(&(Reverse(self.rank(&key)), key));
+                if person.standing == Standing::Member {
+                    self.ranked.insert_mut((Reverse(person.rank()), key));
+                }
+                self.people.insert_mut(key, person);
+            }
+            Edit::Invite(id, code) => {
+                if let Some(id) = EventId::from_hex(&id) {
+                    self.invites.insert_mut(id, code);
+                }
+            }
+            Edit::Erase(id) => {
+                if let Some(id) = EventId::from_hex(&id) {
+                    self.invites.remove_mut(&id);
+                    self.erased.insert_mut(id);
+                }
+            }
+        }
+    }
+
+    pub(crate) fn is(&self, flag: Flag) -> bool {
+        self.flags[flag as usize]
+    }
+
+    /// The names of the flags that it has.
+    pub(crate) fn flags(&self) -> impl Iterator<Item = &'static str> {
+        Flag::NAMES
+            .into_iter()
+            .zip(self.flags)
+            .filter_map(|(name, is_set)| is_set.then_some(name))
+    }
+
+    /// A text of its metadata, such as its `name`, unless it is empty.
+    pub(crate) fn text(&self, name: &str) -> Option<&str> {
+        let tag = self.about.metadata.iter().find(|tag| tag[0] == name)?;
+        tag.get(1).map(String::as_str).filter(|text| !text.is_empty())
+    }
+
+    pub(crate) fn rank(&self, key: &PublicKey) -> Rank {
+        self.people.get(key).map_or(Rank::Stranger, Participant::rank)
+    }
+
+    /// The members, in the order of their keys.
+    pub(crate) fn members(&self) -> impl Iterator<Item = (&PublicKey, &Participant)> {
+        self.people
+            .iter()
+            .filter(|(_, person)| person.standing == Standing::Member)
+    }
+
+    pub(crate) fn admins(&self) -> impl Iterator<Item = &PublicKey> {
+        let admins = self.ranked.iter().take_while(|(rank, _)| rank.0 == Rank::Admin);
+        admins.map(|(_, key)| key)
+    }
+
+    /// The rank that a reader with these keys needs for an event of the room. `None` if nobody sees it (RELAY-58).
+    pub(crate) fn needs(&self, event: &impl EventFields, keys: &[PublicKey]) -> Option<Rank> {
+        let kind = event.kind();
+        if self.is_damaged
+            || self.about.is_deleted && kind != DELETE_ROOM
+            || !self.erased.is_empty() && self.erased.contains(&event.id())
+        {
+            return None;
+        }
+        let is_own = |key: Option<PublicKey>| key.is_some_and(|key| keys.contains(&key));
+        let is_about_reader = match kind {
+            PUT_USER | REMOVE_USER => {
+                event.any_tag(&mut |name, key| name == 'p' && is_own(PublicKey::from_hex(key)))
+            }
+            CREATE_INVITE | JOIN_ROOM | LEAVE_ROOM => is_own(Some(event.pubkey())),
+            _ => false,
+        };
+        // The lists could be rebuilt from the events that change them.
+        let describes = ROOM_CONTROL.contains(&kind) && kind != DELETE_EVENT || ROOM_LISTS.contains(&kind);
+        Some(match kind {
+            _ if is_about_reader => Rank::Stranger,
+            CREATE_INVITE | JOIN_ROOM if event.any_long_tag(&mut |name, _| name == "code") => Rank::Moderator,
+            _ if describes && self.is(Flag::Hidden) => Rank::Member,
+            _ if kind != ROOM_METADATA && self.is(Flag::Private) => Rank::Member,
+            _ => Rank::Stranger,
+        })
+    }
+
+    /// The lists that the relay signs for the room.
+    pub(crate) fn lists(&self, id: &str) -> Vec<List> {
+        let Description {
+            metadata,
+            parent,
+            children,
+            pins,
+            is_deleted,
+            ..
+        } = &self.about;
+        if *is_deleted {
+            return Vec::new();
+        }
+        let parent = parent.iter().map(|parent| tag(["parent", parent]));
+        let children = children.iter().map(|child| tag(["child", child]));
+        // A list that is cut short keeps those with rights.
+        let members = &self.ranked;
+        // nostr-tools refuses a list in which a key has a second role.
+        let admins = members.iter().map_while(|(rank, key)| match rank.0 {
+            Rank::Admin => Some(tag(["p", &key.to_string(), ADMIN])),
+            Rank::Moderator => Some(tag(["p", &key.to_string(), MODERATOR])),
+            Rank::Member | Rank::Stranger => None,
+        });
+        let roles = [
+            tag(["role", ADMIN, "Can do everything"]),
+            tag([
+                "role",
+                MODERATOR,
+                "Invites, adds and removes members without a role, and deletes their events",
+            ]),
+        ];
+        vec![
+            List::new(
+                ROOM_METADATA,
+                id,
+                metadata.iter().cloned().chain(parent).chain(children),
+            ),
+            List::new(ROOM_ADMINS, id, admins),
+            List::new(
+                ROOM_MEMBERS,
+                id,
+                members.iter().map(|(_, key)| tag(["p", &key.to_string()])),
+            ),
+            List::new(ROOM_ROLES, id, roles),
+            List::new(ROOM_PINS, id, pins.iter().cloned()),
+        ]
+    }
+}

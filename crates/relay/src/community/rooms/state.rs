@@ -1,0 +1,252 @@
+//! The rooms as this node knows them (RELAY-57).
+//!
+//! Each change is a numbered record: an event that the relay signs and stores right before the event that causes it. So the rooms
+//! change at one offset of the change log, on every node, and a copy of the store has them too.
+
+use std::{
+    collections::HashMap,
+    sync::{
+        Arc, OnceLock,
+        atomic::{AtomicBool, AtomicI64, Ordering::SeqCst},
+    },
+};
+
+use bytes::Bytes;
+use esker_events_api::{Change, Error};
+use esker_nostr::{Event, EventFields, EventId, Filter, Keys, PublicKey};
+use parking_lot::RwLock;
+use tokio::sync::{Mutex, watch};
+
+use super::{Edits, Room, loading};
+use crate::{kinds::ROOM_RECORD, node::Node, tags::values};
+
+/// The records that are asked for at once: at first, and while there are more.
+const WINDOWS: [u64; 2] = [4, 256];
+
+#[derive(Default)]
+pub(crate) struct Rooms {
+    pub(super) own_key: OnceLock<PublicKey>,
+    state: RwLock<State>,
+    has_records: AtomicBool,
+    /// The state has every record up to this offset.
+    known_to: AtomicI64,
+    /// Locked while records are read. True once all have been.
+    is_loaded: Mutex<bool>,
+    /// Tells of a new record, and of a state that is behind.
+    pub(crate) news: watch::Sender<()>,
+}
+
+#[derive(Default)]
+pub(super) struct State {
+    pub(super) rooms: HashMap<String, Arc<Room>>,
+    /// The number of the last record, whether or not it is intact.
+    pub(super) number: u64,
+    /// The number and the id of the last record that was applied.
+    last: Option<(u64, EventId)>,
+    /// The number of the newest record that may exist. While it is greater, the state is behind.
+    heard: u64,
+    /// The records that are damaged or missing, and those of them that a repair has given up.
+    pub(super) lost: u64,
+    pub(super) given_up: u64,
+    pub(super) damaged: Vec<Bytes>,
+    /// The records that another key has signed.
+    pub(super) foreign: u64,
+    /// The ids of the deleted rooms.
+    deleted: Vec<String>,
+}
+
+/// What a check needs to know of the records.
+pub(super) struct Health {
+    pub(super) lost: u64,
+    pub(super) lost_in_all: u64,
+    pub(super) damaged: Vec<Bytes>,
+    pub(super) is_foreign: bool,
+}
+
+fn count_in(record: &Event, tag: &str) -> Option<u64> {
+    values(record, tag).next()?.parse().ok()
+}
+
+pub(super) fn number_of(record: &Event) -> u64 {
+    count_in(record, "n").unwrap_or_default()
+}
+
+/// Signs the record with this number. That of a repair says how many are lost.
+pub(super) fn record(keys: &Keys, number: u64, lost: Option<u64>, edits: &Edits, now: i64) -> Event {
+    let content = serde_json::to_string(edits).expect("edits are JSON");
+    let counts = [("n", Some(number)), ("lost", lost)].into_iter();
+    let tags = counts.filter_map(|(name, count)| Some(vec![name.to_owned(), count?.to_string()]));
+    keys.sign(ROOM_RECORD, now, &tags.collect::<Vec<_>>(), &content)
+}
+
+impl State {
+    /// Returns `false` for a record that cannot be parsed.
+    pub(super) fn apply(&mut self, record: &Event) -> bool {
+        let Ok(edits) = serde_json::from_str::<Edits>(&record.content()) else {
+            self.number = number_of(record);
+            return false;
+        };
+        self.number = number_of(record);
+        self.last = Some((self.number, record.id()));
+        let lost = count_in(record, "lost");
+        self.given_up = lost.unwrap_or(self.given_up);
+        for (id, edit) in edits {
+            let room = Arc::make_mut(self.rooms.entry(id.clone()).or_default());
+            let was_deleted = room.about.is_deleted;
+            room.apply(edit);
+            room.is_damaged &= lost.is_none();
+            if room.about.is_deleted && !was_deleted {
+                self.deleted.push(id);
+            }
+        }
+        true
+    }
+}
+
+impl Rooms {
+    /// True once there has been a room.
+    pub(crate) fn has_records(&self) -> bool {
+        self.has_records.load(SeqCst)
+    }
+
+    pub(crate) fn get(&self, id: &str) -> Option<Arc<Room>> {
+        self.state.read().rooms.get(id).cloned()
+    }
+
+    /// Asks a question about a room. The answer is `false` while the state is behind.
+    pub(super) fn ask(&self, id: &str, question: impl FnOnce(Option<&Room>) -> bool) -> bool {
+        let state = self.state.read();
+        state.heard <= state.number && question(state.rooms.get(id).map(|room| &**room))
+    }
+
+    /// All rooms, in the order of their ids.
+    pub(crate) fn all(&self) -> Vec<(String, Arc<Room>)> {
+        let mut rooms: Vec<_> = self.state.read().rooms.clone().into_iter().collect();
+        rooms.sort_unstable_by(|(a, _), (b, _)| a.cmp(b));
+        rooms
+    }
+
+    /// The number of rooms, and of records.
+    pub(crate) fn sizes(&self) -> (usize, u64) {
+        let state = self.state.read();
+        (state.rooms.len(), state.number)
+    }
+
+    pub(super) fn health(&self) -> Health {
+        let state = self.state.read();
+        Health {
+            lost: state.lost.saturating_sub(state.given_up),
+            lost_in_all: state.lost,
+            damaged: state.damaged.clone(),
+            is_foreign: state.foreign > 0 && state.number == 0,
+        }
+    }
+
+    /// The deleted rooms from a place in their list on, which is in the order of the records.
+    pub(super) fn deleted_from(&self, place: usize) -> Vec<String> {
+        self.state
+            .read()
+            .deleted
+            .get(place..)
+            .unwrap_or_default()
+            .to_vec()
+    }
+
+    pub(crate) fn is_behind(&self) -> bool {
+        let state = self.state.read();
+        state.heard > state.number
+    }
+
+    /// Applies the records among a commit's changes. It must hear of them before the dispatcher does.
+    pub(crate) fn observe(&self, changes: &[Change]) {
+        if changes.is_empty() {
+            // A fail-over may have lost records.
+            let mut state = self.state.write();
+            state.heard = state.number + 1;
+            self.news.send_replace(());
+        }
+        for change in changes {
+            if let Change::Accepted(accepted) = change
+                && accepted.event.kind() == ROOM_RECORD
+                && self.own_key.get() == Some(&accepted.event.pubkey())
+            {
+                self.has_records.store(true, SeqCst);
+                let (number, mut state) = (number_of(&accepted.event), self.state.write());
+                if number == state.number + 1 && state.heard <= state.number {
+                    state.apply(&accepted.event);
+                }
+                state.heard = state.heard.max(number);
+                self.news.send_replace(());
+            }
+        }
+        if let Some(offset) = changes.iter().rev().find_map(Change::offset) {
+            self.known_to.fetch_max(offset, SeqCst);
+        }
+    }
+
+    /// Returns when the state has every record up to an offset that was committed.
+    pub(super) async fn catch_up(&self, node: &Node, offset: i64) -> Result<(), Error> {
+        if offset > self.known_to.load(SeqCst) || self.is_behind() {
+            self.read(node).await?;
+            self.known_to.fetch_max(offset, SeqCst);
+        }
+        Ok(())
+    }
+
+    /// Applies the records that any node has stored so far.
+    pub(crate) async fn read(&self, node: &Node) -> Result<(), Error> {
+        let Some(own) = node.settings().own_key else {
+            return Ok(());
+        };
+        self.own_key.get_or_init(|| own);
+        let mut is_loaded = self.is_loaded.lock().await;
+        let mut window = WINDOWS[0];
+        loop {
+            if !*is_loaded {
+                let loaded = loading::load(&*node.store, own).await?;
+                self.has_records.fetch_or(loaded.number > 0, SeqCst);
+                let mut state = self.state.write();
+                *state = State {
+                    heard: state.heard.max(state.number),
+                    ..loaded
+                };
+                self.news.send_replace(());
+                *is_loaded = true;
+            }
+            let (from, last, heard) = {
+                let state = self.state.read();
+                (state.number, state.last, state.heard)
+            };
+            // The last record is read again, which shows that the store still has it.
+            let numbers = (from + 1..=from + window).chain(last.map(|(number, _)| number));
+            let filter = Filter::default()
+                .kinds([ROOM_RECORD])
+                .tag('n', numbers.map(|number| number.to_string()));
+            let found = node.store.query([filter].into()).await?;
+            let mut records: Vec<_> = found.iter().filter_map(loading::intact).collect();
+            records.retain(|record| record.pubkey() == own);
+            records.sort_by_key(number_of);
+
+            let mut state = self.state.write();
+            if last.is_some_and(|(_, last)| records.iter().all(|record| record.id() != last)) {
+                tracing::warn!(
+                    "changes to rooms were lost, as happens in a fail-over; reading the rest again"
+                );
+                *is_loaded = false;
+            } else if records.last().is_some_and(|newest| number_of(newest) > from) {
+                self.has_records.store(true, SeqCst);
+                for record in &records {
+                    let number = number_of(record);
+                    // Only a reading of all records tells what a gap means.
+                    *is_loaded = *is_loaded
+                        && (number <= state.number || number == state.number + 1 && state.apply(record));
+                }
+                window = WINDOWS[1];
+                self.news.send_replace(());
+            } else if state.heard == heard || state.heard <= state.number {
+                state.heard = state.number;
+                return Ok(());
+            }
+        }
+    }
+}

@@ -1,0 +1,135 @@
+//! The events of rooms that a reader sees (RELAY-58).
+
+use std::sync::Arc;
+
+use esker_events_api::{BoxFuture, Error};
+use esker_nostr::{Canonical, EventFields, Filter, SortedList, kind};
+use tokio::sync::watch;
+
+use super::{Flag, Rank, Room, Rooms};
+use crate::{
+    kinds::{ROOM_LISTS, ROOM_METADATA, ROOM_RECORD},
+    node::{Viewer, VisibilityRule},
+    settings::{Operator, Settings, has},
+};
+
+pub(crate) struct RoomVisibility(pub(crate) Arc<Rooms>);
+
+fn has_rank(viewer: &Viewer, id: &str, room: &Room, needed: Rank) -> bool {
+    let is_guest = || viewer.guest_of.iter().any(|own| **own == *id);
+    needed == Rank::Stranger
+        || viewer.keys.iter().any(|key| room.rank(key) >= needed)
+        || needed == Rank::Member && is_guest()
+        || viewer
+            .keys
+            .iter()
+            .any(|key| viewer.node.settings().is_admin(Operator::Key(*key)))
+}
+
+impl RoomVisibility {
+    fn is_needed(&self, viewer: &Viewer) -> bool {
+        viewer.is_host || self.0.has_records()
+    }
+
+    fn sees_in(&self, viewer: &Viewer, id: &str, event: Canonical<'_>) -> bool {
+        self.0.ask(id, |room| match room {
+            Some(room) => room
+                .needs(&event, &viewer.keys)
+                .is_some_and(|needed| has_rank(viewer, id, room, needed)),
+            None => !viewer.is_host,
+        })
+    }
+
+    /// True if a filter asks only for rooms that are closed to this reader. Without a key, a room that does not exist counts as
+    /// closed, and with one a hidden room does not, so the answer never tells the two apart.
+    fn is_closed(&self, viewer: &Viewer, filter: &Filter) -> bool {
+        // A former member finds the events about their own key.
+        let Some(ids) = rooms_of(filter).filter(|ids| !ids.is_empty() && named(filter, 'p').is_none()) else {
+            return false;
+        };
+        let is_anonymous = viewer.keys.is_empty() && viewer.is_host;
+        let is_shut = |id: &str, room: Option<&Room>| match room
+            .filter(|room| !room.about.is_deleted && !room.is_damaged)
+        {
+            None => is_anonymous,
+            Some(room) if room.is(Flag::Hidden) => is_anonymous && room.is(Flag::Private),
+            Some(room) => room.is(Flag::Private) && !has_rank(viewer, id, room, Rank::Member),
+        };
+        self.is_needed(viewer) && ids.iter().all(|id| self.0.ask(id, |room| is_shut(id, room)))
+    }
+}
+
+fn named(filter: &Filter, name: char) -> Option<&SortedList<Box<str>>> {
+    filter
+        .tags
+        .iter()
+        .find(|tag| tag.name == name)
+        .map(|tag| &tag.values)
+}
+
+/// The ids of the rooms to whose events and private lists a filter is limited.
+fn rooms_of(filter: &Filter) -> Option<&SortedList<Box<str>>> {
+    match &filter.kinds {
+        Some(kinds) if has(kinds, &kind::GROUP_MESSAGE) || has(kinds, &ROOM_METADATA) => None,
+        Some(kinds) if kinds.iter().all(|kind| ROOM_LISTS.contains(kind)) => named(filter, 'd'),
+        _ => named(filter, 'h'),
+    }
+}
+
+impl VisibilityRule for RoomVisibility {
+    fn is_active(&self, settings: &Settings) -> bool {
+        self.0.has_records() || settings.rules.has_rooms
+    }
+
+    fn changes(&self) -> watch::Receiver<()> {
+        self.0.news.subscribe()
+    }
+
+    fn catch_up<'v>(&'v self, viewer: &'v Viewer, offset: i64) -> BoxFuture<'v, Result<(), Error>> {
+        Box::pin(async move {
+            if self.is_needed(viewer) {
+                self.0.catch_up(&viewer.node, offset).await?;
+            }
+            Ok(())
+        })
+    }
+
+    fn sees(&self, viewer: &Viewer, event: Canonical<'_>) -> bool {
+        if !self.is_needed(viewer) {
+            return true;
+        }
+        match event.kind() {
+            ROOM_RECORD => false,
+            kind::GROUP_MESSAGE => true,
+            kind if ROOM_LISTS.contains(&kind) && self.0.own_key.get() == Some(&event.pubkey()) => {
+                self.sees_in(viewer, &event.identifier(), event)
+            }
+            kind if ROOM_LISTS.contains(&kind) && viewer.is_host => false,
+            _ => !event.any_tag(&mut |name, id| name == 'h' && !self.sees_in(viewer, id, event)),
+        }
+    }
+
+    fn is_shut_out<'v>(
+        &'v self,
+        viewer: &'v Viewer,
+        filters: &'v [Filter],
+    ) -> BoxFuture<'v, Result<bool, Error>> {
+        let is_shut_out = || filters.iter().all(|filter| self.is_closed(viewer, filter));
+        Box::pin(async move {
+            if !is_shut_out() {
+                return Ok(false);
+            }
+            // The client may just have joined on another node.
+            self.0.read(&viewer.node).await?;
+            Ok(is_shut_out())
+        })
+    }
+
+    fn may_gain_by_auth(&self, viewer: &Viewer, filter: &Filter) -> bool {
+        let names_lists = filter
+            .kinds
+            .as_ref()
+            .is_some_and(|kinds| kinds.iter().any(|kind| ROOM_LISTS.contains(kind)));
+        self.is_needed(viewer) && viewer.keys.is_empty() && (names_lists || rooms_of(filter).is_some())
+    }
+}

@@ -1,0 +1,277 @@
+//! Hooks: each stored event that matches a filter becomes a job for a program, a web hook or a queue of the app (RELAY-52).
+
+mod follower;
+mod matching;
+mod panel;
+mod program;
+mod restored;
+mod state;
+mod web;
+
+use std::{collections::HashSet, sync::Arc, time::Duration};
+
+use esker_coord_api::{Attempt, CancellationToken, JobError, Name, Queue, QueueOptions, WorkOptions};
+use esker_external::internal::Connector;
+use esker_nostr::{Event, Filter, Keys, nip19};
+use tokio::sync::OnceCell;
+
+use self::web::Endpoint;
+pub(crate) use self::{panel::HookPanel, state::HookState};
+use crate::{
+    error::Error,
+    handlers::Handlers,
+    identity::Signer,
+    node::Node,
+    services::{Service, ServiceError},
+};
+
+/// The seconds after which a delivery that a stopped node had begun is tried again.
+const CLAIM_SECS: i64 = 15;
+/// The longest wait for the wake of a hook's first job, since one may be lost.
+const FIRST_JOB_PAUSE: Duration = Duration::from_mins(1);
+
+/// Turns each stored event that matches a filter into a job. Add it with [`Builder::hook`](crate::Builder::hook). It needs both
+/// stores on one database handle.
+///
+/// A new hook begins with the events that arrive after its first start, and continues under its name after a restart. It gets
+/// private kinds, and the events of private rooms, only if its filter names them, or if its key is a member of the room.
+#[derive(Clone)]
+#[must_use]
+pub struct Hook {
+    name: String,
+    filter: Filter,
+    target: Target,
+    keys: OnceCell<Keys>,
+    concurrency: usize,
+    timeout: Duration,
+    attempts: u32,
+    connector: Connector,
+}
+
+#[derive(Clone)]
+enum Target {
+    Program(String),
+    Web(Result<Endpoint, String>),
+    Queue(String),
+}
+
+impl Hook {
+    fn new(name: impl Into<String>, filter: Filter, target: Target) -> Self {
+        let timeout = Duration::from_secs(30);
+        Self {
+            name: name.into(),
+            filter,
+            target,
+            keys: OnceCell::new(),
+            concurrency: 1,
+            timeout,
+            attempts: 10,
+            connector: Connector::default(),
+        }
+    }
+
+    /// Runs a command with `sh -c` for each event, which is a line on its standard input. It may print events, one on each line:
+    /// signed, or as templates for the hook's key. They commit with the end of the job, so each event is answered exactly once.
+    pub fn program(name: impl Into<String>, filter: Filter, command: impl Into<String>) -> Self {
+        Self::new(name, filter, Target::Program(command.into()))
+    }
+
+    /// Posts each event to a URL, at least once. Requests are signed with a secret `whsec_…`, as Standard Webhooks describes.
+    pub fn web(name: impl Into<String>, filter: Filter, url: &str, secret: &str) -> Self {
+        Self::new(name, filter, Target::Web(Endpoint::new(url, secret)))
+    }
+
+    /// Enqueues each event exactly once, for the app's own workers. The payload is the event's JSON.
+    pub fn queue(name: impl Into<String>, filter: Filter, queue: impl Into<String>) -> Self {
+        Self::new(name, filter, Target::Queue(queue.into()))
+    }
+
+    /// Signs a program's templates with these keys. By default, the store keeps a key for each name.
+    pub fn signing(self, keys: Keys) -> Self {
+        Self {
+            keys: keys.into(),
+            ..self
+        }
+    }
+
+    /// Sets the deliveries that each node makes at the same time. Default 1.
+    pub fn concurrency(self, concurrency: usize) -> Self {
+        Self { concurrency, ..self }
+    }
+
+    /// Sets the time after which a delivery counts as failed. Default 30 s.
+    pub fn timeout(self, timeout: Duration) -> Self {
+        Self { timeout, ..self }
+    }
+
+    /// Sets the attempts after which a job is dead. The pause begins at 5 s and doubles. Default 10.
+    pub fn attempts(self, attempts: u32) -> Self {
+        Self { attempts, ..self }
+    }
+
+    /// Checks everything that can be known before a relay starts.
+    pub fn check(&self) -> Result<(), Error> {
+        let is_word = |letter: char| letter.is_ascii_alphanumeric() || "-_.".contains(letter);
+        let reason = match &self.target {
+            _ if !(1..=64).contains(&self.name.len()) || !self.name.chars().all(is_word) => {
+                "its name must have 1 to 64 letters, digits or `-_.`".into()
+            }
+            _ if !(1..=1024).contains(&self.concurrency) || self.attempts == 0 => {
+                "it needs at least one attempt, and a concurrency of 1 to 1024".into()
+            }
+            _ if self.filter.matches_nothing() => "its filter matches no event".into(),
+            _ if self
+                .filter
+                .kinds
+                .as_ref()
+                .is_some_and(|kinds| kinds.iter().copied().all(esker_nostr::kind::is_ephemeral)) =>
+            {
+                "its filter names only ephemeral kinds, which are never stored".into()
+            }
+            Target::Web(Err(reason)) => reason.clone(),
+            _ => match Name::new(&self.queue_name()) {
+                Ok(_) => return Ok(()),
+                Err(error) => error.to_string(),
+            },
+        };
+        Err(Error::Hook {
+            name: self.name.clone(),
+            reason,
+        })
+    }
+
+    fn service_name(&self) -> String {
+        format!("hook {}", self.name)
+    }
+
+    /// The name of the queue that gets its jobs.
+    pub fn queue_name(&self) -> String {
+        match &self.target {
+            Target::Queue(queue) => queue.clone(),
+            Target::Program(_) | Target::Web(_) => format!("hook.{}", self.name),
+        }
+    }
+
+    fn jobs(&self, node: &Node) -> esker_coord_api::Result<Queue> {
+        let mut options = QueueOptions {
+            max_attempts: self.attempts.into(),
+            ..QueueOptions::default()
+        };
+        if !matches!(self.target, Target::Queue(_)) {
+            options.visibility_timeout_s = CLAIM_SECS;
+        }
+        node.coordination.queue(&self.queue_name(), options)
+    }
+
+    /// Loads the key of a program, or creates it.
+    async fn load_keys(&self, node: &Node) -> esker_coord_api::Result<()> {
+        if let Target::Program(_) = self.target {
+            let name = format!("hook.{}.key", self.name);
+            let load = async || {
+                Signer::load(&node.coordination, &name, node.clock.clone())
+                    .await
+                    .map(|signer| signer.keys().clone())
+            };
+            self.keys.get_or_try_init(load).await?;
+        }
+        Ok(())
+    }
+
+    fn describe(&self) -> String {
+        match self.keys.get() {
+            Some(keys) => format!(
+                "delivers the jobs of the queue {}, and answers as {}",
+                self.queue_name(),
+                nip19::npub(keys.public())
+            ),
+            None => format!("delivers the jobs of the queue {}", self.queue_name()),
+        }
+    }
+}
+
+/// Leaves out the secrets.
+impl std::fmt::Debug for Hook {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Hook")
+            .field("name", &self.name)
+            .finish_non_exhaustive()
+    }
+}
+
+/// One service that makes the jobs of all hooks, and one for each that delivers them.
+pub(crate) fn services(
+    handlers: &Arc<Handlers>,
+    hooks: Vec<Hook>,
+    connector: &Connector,
+) -> Result<Vec<Service>, Error> {
+    let mut names = HashSet::new();
+    for hook in &hooks {
+        hook.check()?;
+        if !names.insert(&hook.name) {
+            return Err(Error::Hook {
+                name: hook.name.clone(),
+                reason: "another hook has the same name".into(),
+            });
+        }
+    }
+    let connected = |hook| Hook {
+        connector: connector.clone(),
+        ..hook
+    };
+    let hooks: Vec<_> = hooks.into_iter().map(connected).map(Arc::new).collect();
+    let worker = |hook: &Arc<Hook>| {
+        let (own, described, handlers) = (Arc::clone(hook), Arc::clone(hook), Arc::clone(handlers));
+        let service = Service::on_every_node(hook.service_name(), move |_| {
+            work(Arc::clone(&own), Arc::clone(&handlers))
+        });
+        service.status(move || described.describe())
+    };
+    let workers = hooks
+        .iter()
+        .filter(|hook| !matches!(hook.target, Target::Queue(_)))
+        .map(worker);
+    let follower = (!hooks.is_empty()).then(|| follower::service(hooks.clone().into()));
+    Ok(follower.into_iter().chain(workers).collect())
+}
+
+async fn work(hook: Arc<Hook>, handlers: Arc<Handlers>) -> Result<(), ServiceError> {
+    tracing::info!("the hook `{}` {}", hook.name, hook.describe());
+    let queue = hook.jobs(&handlers.node)?;
+    // A worker looks for jobs every few seconds, which adds up over many hooks that never have one.
+    let mut wakes = queue.listen().await?;
+    while queue.next_ready_at().await?.is_none() {
+        wakes.recv_timeout(FIRST_JOB_PAUSE).await?;
+    }
+    drop(wakes);
+    let options = WorkOptions {
+        concurrency: hook.concurrency,
+        ..WorkOptions::default()
+    };
+    let deliver = async move |job: &Attempt| {
+        let delivered = deliver(&hook, &handlers, job).await;
+        delivered.inspect_err(|error| {
+            tracing::warn!(
+                error = error.text(),
+                "a delivery of the hook `{}` failed",
+                hook.name
+            );
+        })
+    };
+    queue.work(options, deliver, CancellationToken::new()).await?;
+    Ok(())
+}
+
+async fn deliver(hook: &Hook, handlers: &Handlers, job: &Attempt) -> Result<(), JobError> {
+    let (node, now) = (&handlers.node, handlers.node.clock.now());
+    let is_banned = |event: Event| node.settings().hides(&event).is_some();
+    if Event::parse(job.payload.as_bytes()).is_ok_and(is_banned) {
+        return Err(JobError::fail(
+            "the event or its author was banned before the delivery",
+        ));
+    }
+    match &hook.target {
+        Target::Program(command) => program::deliver(hook, command, handlers, job).await,
+        Target::Web(Ok(endpoint)) => endpoint.deliver(hook, job, now).await,
+        Target::Web(Err(_)) | Target::Queue(_) => unreachable!("such a hook has no worker"),
+    }
+}

@@ -1,0 +1,185 @@
+//! Follows the change log, and commits the jobs of hooks together with their positions.
+//!
+//! Every node follows, so hooks do not pause while a leader is chosen. The saved positions decide who enqueues an event.
+
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
+
+use esker_events_api::{Guard as _, LogPosition, LogTail, Tailed};
+use esker_events_turn::Turn;
+use esker_nostr::{Canonical, Event, EventFields, EventId, Filter, kind};
+use serde::{Deserialize, Serialize};
+use tokio::time::sleep;
+
+use super::{
+    Hook,
+    matching::{HookIndex, Matches},
+    restored::Restored,
+    state::has_vanished,
+};
+use crate::{
+    node::Node,
+    services::{Service, ServiceError},
+    settings::has,
+};
+
+/// The name of the positions among the states of the event store.
+pub(super) const STATE: &str = "relay.hooks";
+/// The changes without a match after which the positions are saved. A restart reads them again.
+const UNSAVED: i64 = 20_000;
+/// The pause after changes without a match, in which a busy relay makes more of them.
+const PAUSE: Duration = Duration::from_millis(20);
+
+type Hooks = Arc<[Arc<Hook>]>;
+
+/// The offset up to which each hook has its jobs, by name. Other nodes may have other hooks.
+#[derive(Default, Serialize, Deserialize)]
+pub(super) struct Positions(pub(super) BTreeMap<String, i64>);
+
+impl Positions {
+    async fn read(turn: &mut Turn<'_>) -> Result<Self, ServiceError> {
+        Ok(turn
+            .state(STATE)
+            .await?
+            .map(|state| serde_json::from_slice(&state))
+            .transpose()?
+            .unwrap_or_default())
+    }
+
+    async fn commit(self, mut turn: Turn<'_>) -> Result<(), ServiceError> {
+        turn.save_state(STATE, Some(serde_json::to_vec(&self)?)).await?;
+        Ok(turn.commit().await?)
+    }
+}
+
+/// The answers of a hook that its filter matches and that others have signed, until the follower has passed them.
+pub(super) struct OwnAnswers {
+    name: String,
+    pub(super) ids: Vec<EventId>,
+}
+
+impl OwnAnswers {
+    pub(super) fn blob_name(hook: &str) -> String {
+        format!("{STATE}.{hook}.answers")
+    }
+
+    pub(super) async fn read(turn: &mut Turn<'_>, hook: &Hook) -> Result<Self, esker_events_turn::TurnError> {
+        let name = Self::blob_name(&hook.name);
+        let state = turn.state(&name).await?.unwrap_or_default();
+        let ids = state.as_chunks().0.iter().map(|id| EventId(*id)).collect();
+        Ok(Self { name, ids })
+    }
+
+    pub(super) async fn save(self, turn: &mut Turn<'_>) -> Result<(), esker_events_turn::TurnError> {
+        let state = (!self.ids.is_empty()).then(|| self.ids.iter().flat_map(|id| id.0).collect());
+        turn.save_state(&self.name, state).await
+    }
+}
+
+pub(super) fn service(hooks: Hooks) -> Service {
+    let prepared = Arc::clone(&hooks);
+    let service = Service::on_every_node("hooks", move |node| follow(node, Arc::clone(&hooks)));
+    service.prepared(move |node| {
+        let hooks = Arc::clone(&prepared);
+        async move { start(&node, &hooks).await.map(drop) }
+    })
+}
+
+/// Gives new hooks the end of the log as their position. Returns the position of the hook that is furthest behind.
+async fn start(node: &Node, hooks: &Hooks) -> Result<LogPosition, ServiceError> {
+    for hook in hooks.iter() {
+        hook.load_keys(node).await?;
+    }
+    let end = node.store.log().end().await?;
+    let mut turn = node.begin().await?;
+    let (mut positions, mut first) = (Positions::read(&mut turn).await?, end.offset());
+    for hook in hooks.iter() {
+        first = first.min(*positions.0.entry(hook.name.clone()).or_insert(end.offset()));
+    }
+    positions.commit(turn).await?;
+    Ok(LogPosition::new(end.epoch(), first).without_removals(end))
+}
+
+async fn follow(node: Arc<Node>, hooks: Hooks) -> Result<(), ServiceError> {
+    const LOST: &str = "the store has lost commits or was replaced; continuing from the saved positions";
+    let (mut matching, start) = (HookIndex::new(&node.store, &hooks), start(&node, &hooks).await?);
+    let mut tail = LogTail::new(Arc::clone(&node.store), Some(start)).ignoring_removals();
+    let mut saved = start.offset();
+    loop {
+        let before = tail.position().unwrap_or(start);
+        let skipped = matching.skip(before.offset());
+        if matching.has_lost_commits() {
+            return Err(LOST.into());
+        }
+        let matches = if let Some(offset) = skipped {
+            tail.seek(Some(before.at(offset)));
+            Matches::new()
+        } else if let Tailed::Changes(changes) = tail.read().await? {
+            matching.find(&changes)
+        } else {
+            return Err(LOST.into());
+        };
+        let offset = tail.position().unwrap_or(start).offset();
+        if !matches.is_empty() || offset - saved >= UNSAVED {
+            enqueue(&node, &hooks, matches, offset).await?;
+            saved = offset;
+        } else if skipped.is_some() {
+            sleep(PAUSE).await;
+        }
+        tail.wait().await;
+    }
+}
+
+/// Commits the jobs that no other node has, and moves all hooks to this offset.
+async fn enqueue(node: &Arc<Node>, hooks: &Hooks, matches: Matches, offset: i64) -> Result<(), ServiceError> {
+    let mut turn = node.begin().await?;
+    let mut positions = Positions::read(&mut turn).await?;
+    let restored = Restored::read(node, &mut turn, offset).await?;
+    let private_kinds = node.settings().fixed.private_kinds.clone();
+    // Their authors may have vanished since the log was read.
+    let owners = matches.values().flatten().map(|(_, event)| event.owner());
+    let requests = turn
+        .query([Filter::default().kinds([kind::VANISH]).authors(owners)])
+        .await?;
+    let vanished = node.vanished_by(requests.iter());
+    for (number, mut events) in matches {
+        let hook = &hooks[number];
+        let (own, done) = (
+            hook.keys.get().map(esker_nostr::Keys::public),
+            positions.0.get(&hook.name).copied(),
+        );
+        events.retain(|(offset, event)| {
+            Some(*offset) > done
+                && Some(event.pubkey()) != own
+                && !restored.has(event.id())
+                && !has_vanished(event, &vanished)
+        });
+        if own.is_some() && !events.is_empty() {
+            let mut answers = OwnAnswers::read(&mut turn, hook).await?;
+            let before = answers.ids.len();
+            events.retain(|(_, event)| answers.ids.extract_if(.., |id| *id == event.id()).count() == 0);
+            if answers.ids.len() < before {
+                answers.save(&mut turn).await?;
+            }
+        }
+        let visibility = node
+            .visibility(own.into_iter().collect())
+            .for_new_events()
+            .with_rooms_of(&hook.filter);
+        visibility.catch_up(offset).await?;
+        let may_see = |event: &Event| {
+            (hook.filter.kinds.is_some() || !has(&private_kinds, &event.kind()))
+                && visibility.sees(Canonical::new(event.json()))
+        };
+        let jobs: Vec<_> = events
+            .iter()
+            .filter(|(_, event)| may_see(event))
+            .map(|(_, event)| event.json().to_vec())
+            .collect();
+        hook.jobs(node)?.enqueue_batch_in(turn.effects(), jobs).await?;
+    }
+    for hook in hooks.iter() {
+        let position = positions.0.entry(hook.name.clone()).or_default();
+        *position = offset.max(*position);
+    }
+    positions.commit(turn).await
+}

@@ -1,0 +1,98 @@
+//! Finds the hooks of events. It also watches the commits go by, so that the change log is read only where a hook may match.
+
+use std::{collections::BTreeMap, sync::Arc};
+
+use esker_events_api::{
+    Change, EventStore, Observing,
+    search::{Candidate, Matcher},
+};
+use esker_live::FilterIndex;
+use esker_nostr::Event;
+use parking_lot::Mutex;
+
+use super::Hook;
+
+/// The matches of each hook, with their offsets.
+pub(super) type Matches = BTreeMap<usize, Vec<(i64, Arc<Event>)>>;
+
+pub(super) struct HookIndex {
+    index: FilterIndex<usize>,
+    conditions: Vec<Matcher>,
+    heard: Arc<Mutex<CommitSummary>>,
+    _observing: Observing,
+}
+
+/// A summary of the observed commits, which arrive in log order.
+#[derive(Default)]
+struct CommitSummary {
+    /// No hook matches a change after the first offset, up to the second.
+    quiet: Option<(i64, i64)>,
+    has_lost_commits: bool,
+}
+
+fn index_of(hooks: &[Arc<Hook>]) -> FilterIndex<usize> {
+    let mut index = FilterIndex::new();
+    for (number, hook) in hooks.iter().enumerate() {
+        index.register(std::slice::from_ref(&hook.filter), number);
+    }
+    index
+}
+
+impl HookIndex {
+    pub(super) fn new(store: &Arc<dyn EventStore>, hooks: &Arc<[Arc<Hook>]>) -> Self {
+        let heard = Arc::<Mutex<CommitSummary>>::default();
+        let observer = {
+            let (index, heard, hooks) = (Mutex::new(index_of(hooks)), Arc::clone(&heard), Arc::clone(hooks));
+            move |changes: &[Change]| {
+                let (mut heard, mut index) = (heard.lock(), index.lock());
+                heard.has_lost_commits |= changes.is_empty();
+                for change in changes {
+                    let Some(offset) = change.offset() else { continue };
+                    let mut may_match = false;
+                    if let Change::Accepted(accepted) = change {
+                        let event = &*accepted.event;
+                        index.for_each_candidate(event, |number| {
+                            may_match |= hooks[number].filter.matches(event);
+                        });
+                    }
+                    let quiet = heard.quiet.filter(|_| !may_match);
+                    heard.quiet = Some((quiet.map_or(offset, |(after, _)| after), offset));
+                }
+            }
+        };
+        let condition = |hook: &Arc<Hook>| Matcher::new([hook.filter.clone()].into(), true);
+        Self {
+            index: index_of(hooks),
+            conditions: hooks.iter().map(condition).collect(),
+            heard,
+            _observing: Observing::new(store, observer),
+        }
+    }
+
+    pub(super) fn has_lost_commits(&self) -> bool {
+        self.heard.lock().has_lost_commits
+    }
+
+    /// The offset to which a reader may jump, if no hook matches on the way.
+    pub(super) fn skip(&self, offset: i64) -> Option<i64> {
+        let (after, last) = self.heard.lock().quiet?;
+        (after..last).contains(&offset).then_some(last)
+    }
+
+    pub(super) fn find(&mut self, changes: &[Change]) -> Matches {
+        let mut matches = Matches::new();
+        for change in changes {
+            let Change::Accepted(accepted) = change else {
+                continue;
+            };
+            let (event, candidate) = (&accepted.event, Candidate::new(&accepted.event));
+            self.index.for_each_candidate(&**event, |number| {
+                if self.conditions[number].matches(&candidate) {
+                    let found = accepted.offset.map(|offset| (offset, Arc::clone(event)));
+                    matches.entry(number).or_default().extend(found);
+                }
+            });
+        }
+        matches
+    }
+}

@@ -1,0 +1,84 @@
+//! The hooks in the console (RELAY-66).
+
+use esker_coord_api::{Controls, Inspection, QueueInspection};
+use maud::{Markup, html};
+
+use super::{Hook, Target};
+use crate::{
+    http::{
+        Panel,
+        console::{
+            forms::list,
+            work::{badge, counts, item},
+        },
+    },
+    services::status::{Health, Status},
+};
+
+struct HookSummary {
+    name: String,
+    queue: String,
+    /// The name of the service that delivers its jobs, unless the app does that.
+    service: Option<String>,
+}
+
+pub(crate) struct HookPanel(Vec<HookSummary>);
+
+impl HookPanel {
+    pub(crate) fn new(hooks: &[Hook]) -> Self {
+        let summary = |hook: &Hook| HookSummary {
+            name: hook.name.clone(),
+            queue: hook.queue_name(),
+            service: (!matches!(hook.target, Target::Queue(_))).then(|| hook.service_name()),
+        };
+        Self(hooks.iter().map(summary).collect())
+    }
+}
+
+impl Panel for HookPanel {
+    fn card(&self, statuses: &mut Vec<Status>, inspection: &Inspection, controls: &Controls) -> Markup {
+        let hook = |hook: &HookSummary| {
+            let worker = statuses
+                .iter()
+                .position(|status| Some(&status.name) == hook.service.as_ref());
+            let worker = worker.map(|index| statuses.remove(index));
+            let queue = inspection.queues.iter().find(|queue| queue.name == hook.queue);
+            hook_item(hook, worker, queue, controls.of_queue(&hook.queue).paused)
+        };
+        let hooks = list(self.0.iter().map(hook), "The configuration has no [[hook]].");
+        html! { section.card { h2 { "Hooks" } (hooks) } }
+    }
+}
+
+/// A hook whose worker runs is still in trouble if its deliveries fail.
+fn hook_item(
+    hook: &HookSummary,
+    worker: Option<Status>,
+    queue: Option<&QueueInspection>,
+    is_paused: bool,
+) -> Markup {
+    let (health, text) = worker.map_or_else(
+        || {
+            (
+                Health::Working,
+                format!("fills the queue {} for your own workers", hook.queue),
+            )
+        },
+        |status| (status.health, status.text),
+    );
+    let badge = match queue {
+        _ if is_paused => html! { span.badge.warn { "paused" } },
+        _ if health != Health::Working => badge(health),
+        Some(queue) if queue.dead > 0 => html! { span.badge.bad { "has dead jobs" } },
+        Some(queue) if queue.scheduled > 0 => html! { span.badge.warn { "retrying" } },
+        Some(queue) if queue.oldest_ready_s > Some(60) => badge(Health::Lagging),
+        _ => badge(health),
+    };
+    html! {
+        (item(&hook.name, &badge, &text))
+        @if let Some(queue) = queue {
+            @let name: String = form_urlencoded::byte_serialize(queue.name.as_bytes()).collect();
+            a.small href={ "?queue=" (name) @if queue.dead > 0 { "&state=dead" } } { (counts(queue)) }
+        }
+    }
+}

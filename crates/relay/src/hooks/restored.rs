@@ -1,0 +1,126 @@
+//! The events that come back from the quarantine. The change log shows them as new, but hooks have had them (RELAY-52).
+//!
+//! Each slice of them has a blob of its own, with the log's end before the slice and the prefixes of its ids. The follower reads a
+//! slice only while it is within it, so the work is linear.
+
+use std::{collections::HashSet, ops::Range};
+
+use esker_events_turn::{Turn, TurnError};
+use esker_nostr::EventId;
+
+use super::follower;
+use crate::{
+    node::{Node, Transfer},
+    services::ServiceError,
+};
+
+/// A blob of the same form, whose offset is that of the last such event. A copy writes it.
+pub(super) const CARRIED: &str = "relay.restored";
+/// The numbers of the first slice and of the next.
+const SLICES: &str = "relay.restored.slices";
+
+type Prefix = [u8; 8];
+
+fn prefix(id: EventId) -> Prefix {
+    id.0.as_chunks().0[0]
+}
+
+fn name(slice: u64) -> String {
+    format!("{CARRIED}.{slice}")
+}
+
+/// The offset and the prefixes in a blob.
+fn split(blob: Option<&Vec<u8>>) -> Option<(i64, &[Prefix])> {
+    let (offset, prefixes) = blob?.as_chunks().0.split_first()?;
+    Some((i64::from_be_bytes(*offset), prefixes))
+}
+
+fn join(offset: i64, prefixes: impl Iterator<Item = Prefix>) -> Vec<u8> {
+    offset
+        .to_be_bytes()
+        .into_iter()
+        .chain(prefixes.flatten())
+        .collect()
+}
+
+async fn slices(node: &Node) -> Result<Range<u64>, esker_events_api::Error> {
+    Ok(node.blob(SLICES).await?.unwrap_or_default())
+}
+
+async fn save_slices(turn: &mut Turn<'_>, slices: &Range<u64>) -> Result<(), TurnError> {
+    let blob = serde_json::to_vec(slices).ok().filter(|_| !slices.is_empty());
+    turn.save_state(SLICES, blob).await
+}
+
+/// Call this before events are restored, and with none after the last. It does nothing in a store that never had a hook.
+pub(super) async fn announce(node: &Node, ids: &[EventId]) -> Result<(), ServiceError> {
+    let log = node.store.log();
+    if log.state_of(follower::STATE.to_owned()).await?.is_none() {
+        return Ok(());
+    }
+    let mut turn = node.begin().await?;
+    let slices = slices(node).await?;
+    if ids.is_empty() && slices.is_empty() {
+        return Ok(());
+    }
+    let blob = join(log.end().await?.offset(), ids.iter().copied().map(prefix));
+    turn.save_state(&name(slices.end), Some(blob)).await?;
+    save_slices(&mut turn, &(slices.start..slices.end + 1)).await?;
+    Ok(turn.commit().await?)
+}
+
+/// Gives the destination the announcements that the source's hooks have not passed.
+pub(super) async fn copy(transfer: &Transfer) -> Result<(), ServiceError> {
+    let mut prefixes = Vec::new();
+    for name in slices(&transfer.source)
+        .await?
+        .map(name)
+        .chain([CARRIED.to_owned()])
+    {
+        let blob = transfer.source.store.log().state_of(name).await?;
+        prefixes.extend(split(blob.as_ref()).unwrap_or_default().1);
+    }
+    let log = transfer.target.store.log();
+    let end = log.end().await?.offset();
+    let blob = (!prefixes.is_empty()).then(|| join(end, prefixes.into_iter()));
+    Ok(log.save_state(CARRIED.to_owned(), blob).await?)
+}
+
+/// The announced events.
+#[derive(Default)]
+pub(super) struct Restored(HashSet<Prefix>);
+
+impl Restored {
+    /// Reads those up to an offset, and forgets the slices that the turn moves the hooks past.
+    pub(super) async fn read(node: &Node, turn: &mut Turn<'_>, offset: i64) -> Result<Self, TurnError> {
+        let mut restored = Self::default();
+        if let Some((last, prefixes)) = split(turn.state(CARRIED).await?.as_ref()) {
+            restored.0.extend(prefixes);
+            if offset >= last {
+                turn.save_state(CARRIED, None).await?;
+            }
+        }
+        let slices = slices(node).await?;
+        let mut first = slices.start;
+        for slice in slices.clone() {
+            let blob = turn.state(&name(slice)).await?;
+            let (from, prefixes) = split(blob.as_ref()).unwrap_or_default();
+            if from > offset {
+                break;
+            }
+            restored.0.extend(prefixes);
+            first = slice + u64::from(prefixes.is_empty());
+        }
+        if first > slices.start {
+            for slice in slices.start..first {
+                turn.save_state(&name(slice), None).await?;
+            }
+            save_slices(turn, &(first..slices.end)).await?;
+        }
+        Ok(restored)
+    }
+
+    pub(super) fn has(&self, id: EventId) -> bool {
+        self.0.contains(&prefix(id))
+    }
+}

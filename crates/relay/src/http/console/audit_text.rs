@@ -1,0 +1,93 @@
+//! The words for what an operator has done (RELAY-67).
+
+use maud::{Markup, html};
+
+use super::{forms::link, reports::DISMISSED};
+use crate::{
+    http::{
+        html::{counted, foreign},
+        people::People,
+    },
+    settings::{HistoryEntry, METHODS, Subject, Value, author},
+    text::{duration, excerpt},
+};
+
+/// The changes of an action, grouped by what they did.
+pub(super) fn groups<'m>(action: &[&'m HistoryEntry]) -> Vec<Vec<&'m HistoryEntry>> {
+    let sort = |made: &HistoryEntry| (made.change.subject, made.verb());
+    let mut groups: Vec<Vec<&HistoryEntry>> = Vec::new();
+    for &made in action {
+        match groups.iter_mut().find(|group| sort(group[0]) == sort(made)) {
+            Some(group) => group.push(made),
+            None => groups.push(vec![made]),
+        }
+    }
+    groups
+}
+
+/// Describes an action in a sentence that names the operator.
+pub(super) fn sentence(people: &People, action: &[&HistoryEntry]) -> Markup {
+    let groups = groups(action);
+    html! {
+        @if action[0].change.subject == Subject::Removal { "The relay " } @else { (people.operator(action[0].by)) " " }
+        @for (index, group) in groups.iter().enumerate() {
+            @if index > 0 { @if index + 1 == groups.len() { ", and " } @else { ", " } }
+            (clause(people, group, groups.len() == 1))
+        }
+    }
+}
+
+/// Describes a single change.
+pub(super) fn deed(people: &People, made: &HistoryEntry) -> Markup {
+    clause(people, &[made], true)
+}
+
+/// What a group of changes did, with their reason if they share one.
+fn clause(people: &People, group: &[&HistoryEntry], is_alone: bool) -> Markup {
+    let (first, count) = (group[0], group.len() as u64);
+    let (subject, value) = (first.change.subject, &first.change.value);
+    let shared = value
+        .as_ref()
+        .filter(|_| group.iter().all(|made| made.change.value == *value));
+    if subject == Subject::Event && shared == Some(&Value::Allowed(DISMISSED.into())) {
+        return html! { "dismissed " a href={ "/admin/event/" (first.change.entry) } { (counted(count, "report")) } };
+    }
+    let reason = excerpt(shared.map_or("", Value::text), 200);
+    html! {
+        (first.verb()) " "
+        @if count == 1 {
+            (object(people, first))
+        } @else if subject == Subject::Quarantine {
+            "the events of " (counted(count, "ban"))
+        } @else {
+            b { (counted(count, subject.name())) }
+        }
+        @if !reason.is_empty() { @if is_alone { ": " (foreign(&reason)) } @else { " (" (foreign(&reason)) ")" } }
+    }
+}
+
+/// The entry of a change, as it follows the verb.
+fn object(people: &People, made: &HistoryEntry) -> Markup {
+    let (subject, entry) = (made.change.subject, &*made.change.entry);
+    if subject == Subject::Removal {
+        return html! { (entry) };
+    }
+    if let (Subject::Right, Some((holder, right))) = (subject, entry.split_once(' ')) {
+        return html! {
+            @if METHODS.iter().any(|(name, _)| *name == right) { "the method " } @else { "the role " }
+            b { (foreign(right)) }
+            @if made.change.value.is_some() { " to " } @else { " from " }
+            @if let Ok(key) = author(holder) { (people.link(key)) } @else { "the role " b { (foreign(holder)) } }
+        };
+    }
+    html! {
+        @match subject {
+            Subject::Author => {},
+            Subject::Relay => "the relay's ",
+            Subject::Quarantine => "the events of change ",
+            _ => { "the " (subject.name()) " " },
+        }
+        (link(people, subject, entry))
+        @if let Some(end) = made.ends { " for " (duration((end - made.at).max(0))) }
+    }
+}

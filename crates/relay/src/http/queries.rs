@@ -1,0 +1,173 @@
+//! The questions that pages ask the store. Each reads a limited number of events, and only those that the operator
+//! could read as a client (RELAY-32).
+
+mod arrivals;
+mod reports;
+
+use std::sync::Arc;
+
+use esker_events_api::{
+    Address, Change, Error, EventStore, Guard as _, PageLimits, Query, Targets, quarantine::Held,
+};
+use esker_nostr::{Canonical, Event, EventId, Filter, PublicKey, kind};
+
+pub(crate) use self::{
+    arrivals::{Recent, Tally},
+    reports::{REPORTS, Reported, targets_of},
+};
+use super::people::People;
+use crate::{
+    node::Visibility,
+    protocol::{Relay, fair_queue::Share},
+    settings::{Access, Operator, Target},
+};
+
+/// The events that are shown of an author, of a room, or for a search.
+pub(crate) const EVENTS: u64 = 50;
+
+/// The store, as one operator sees it.
+pub(crate) struct ConsoleQueries<'r> {
+    relay: &'r Relay,
+    access: Access,
+    /// The store without the rooms that are closed to the operator.
+    store: Arc<dyn EventStore>,
+    visibility: Visibility,
+}
+
+impl<'r> ConsoleQueries<'r> {
+    pub(crate) fn new(relay: &'r Relay, operator: Operator) -> Self {
+        let access = relay.node.settings().access(operator.key().as_slice());
+        let (store, visibility) = (
+            relay.node.view(|| access.keys().clone()),
+            relay.node.visibility(access.keys().clone()),
+        );
+        Self {
+            relay,
+            access,
+            store,
+            visibility,
+        }
+    }
+
+    fn sees(&self, event: &Event) -> bool {
+        self.access.reader().sees(event) && self.visibility.sees(Canonical::new(event.json()))
+    }
+
+    /// Looks at each event that a filter finds. Only one page of them is in memory.
+    async fn each(&self, mut filter: Filter, mut look: impl FnMut(Event)) -> Result<(), Error> {
+        let share = Share::default();
+        self.access.restrict(&mut filter);
+        let mut next = (!filter.matches_nothing()).then(|| Query::new([filter]));
+        while let Some(query) = next {
+            let turn = self.relay.query_turns.next(&share).await;
+            let page = self.store.page(query).await?;
+            turn.complete();
+            let events = page.events.into_iter().map(Event::from_canonical);
+            events.flatten().for_each(&mut look);
+            next = page.next;
+        }
+        Ok(())
+    }
+
+    /// The few events that a filter finds.
+    async fn ask(&self, filter: Filter) -> Result<Vec<Event>, Error> {
+        let mut events = Vec::new();
+        self.each(filter, |event| events.push(event)).await?;
+        Ok(events)
+    }
+
+    /// The names of these people. Those of banned ones come from the quarantine.
+    pub(crate) async fn people(&self, keys: Vec<PublicKey>) -> Result<People, Error> {
+        let (node, mut people) = (&self.relay.node, People::default());
+        let banned = keys
+            .iter()
+            .filter(|key| node.settings().stored.allows(Target::Author(**key)) == Some(false));
+        let addresses: Vec<_> = banned
+            .map(|key| Address {
+                kind: kind::METADATA,
+                pubkey: *key,
+                identifier: String::new(),
+            })
+            .collect();
+        if let Some(quarantine) = node.store.quarantine().filter(|_| !addresses.is_empty()) {
+            let held = quarantine
+                .find(Targets {
+                    ids: Vec::new(),
+                    addresses,
+                })
+                .await?;
+            for profile in held
+                .iter()
+                .filter_map(Held::event)
+                .filter(|profile| self.sees(profile))
+            {
+                people.add(&profile);
+            }
+        }
+        self.each(
+            Filter::default().authors(keys).kinds([kind::METADATA]),
+            |profile| people.add(&profile),
+        )
+        .await?;
+        Ok(people)
+    }
+
+    /// The first events that a filter finds.
+    pub(crate) async fn first(&self, filter: Filter) -> Result<Vec<Event>, Error> {
+        self.ask(filter.limit(EVENTS)).await
+    }
+
+    /// The events with these ids.
+    pub(crate) async fn events(&self, ids: Vec<EventId>) -> Result<Vec<Event>, Error> {
+        self.ask(Filter::default().ids(ids)).await
+    }
+
+    /// The events at these offsets that pass a test, each with its offset, the newest first.
+    pub(crate) async fn at(
+        &self,
+        mut offsets: Vec<i64>,
+        test: impl Fn(&Event) -> bool,
+    ) -> Result<Vec<(i64, Event)>, Error> {
+        offsets.sort_unstable();
+        offsets.dedup();
+        let (log, mut found) = (self.relay.node.store.log(), Vec::new());
+        while !offsets.is_empty() {
+            let changes = log
+                .accepted_at(offsets.clone(), PageLimits::default().bytes)
+                .await?;
+            let last = changes.last().and_then(Change::offset);
+            offsets.retain(|offset| last.is_some_and(|last| *offset > last));
+            self.visibility.catch_up(last.unwrap_or_default()).await?;
+            found.extend(changes.into_iter().filter_map(|change| match change {
+                Change::Accepted(new) if self.sees(&new.event) && test(&new.event) => {
+                    Some((new.offset?, Arc::unwrap_or_clone(new.event)))
+                }
+                _ => None,
+            }));
+        }
+        found.reverse();
+        Ok(found)
+    }
+
+    /// The first events in a case of the quarantine.
+    pub(crate) async fn examples(&self, case: i64, events: usize) -> Result<Vec<Event>, Error> {
+        let Some(quarantine) = self.relay.node.store.quarantine() else {
+            return Ok(Vec::new());
+        };
+        let held = quarantine
+            .read(
+                case,
+                0,
+                PageLimits {
+                    events,
+                    ..PageLimits::default()
+                },
+            )
+            .await?;
+        Ok(held
+            .iter()
+            .filter_map(Held::event)
+            .filter(|event| self.sees(event))
+            .collect())
+    }
+}

@@ -1,0 +1,97 @@
+//! What has arrived lately, counted by author, by text and by address (RELAY-62).
+
+use std::{
+    cmp::Reverse,
+    collections::{HashMap, HashSet},
+    hash::Hash,
+    net::IpAddr,
+};
+
+use esker_nostr::PublicKey;
+use ipnet::IpNet;
+
+use crate::{
+    client::subscriber_network,
+    node::{Arrival, Node, REMEMBERED},
+};
+
+/// The arrivals of a period that every reader sees, the newest first.
+pub(crate) struct Recent<'n> {
+    node: &'n Node,
+    since: i64,
+    pub(crate) arrivals: Vec<Arrival>,
+    /// The time of the oldest arrival, if the node has forgotten earlier ones of the period.
+    pub(crate) cut_at: Option<i64>,
+}
+
+/// Some arrivals with something in common.
+pub(crate) struct Tally {
+    pub(crate) latest: Arrival,
+    pub(crate) events: u64,
+    pub(crate) authors: u64,
+}
+
+impl<'n> Recent<'n> {
+    pub(crate) fn new(node: &'n Node, seconds: i64) -> Self {
+        let (mut arrivals, since) = (node.arrivals.all(), node.clock.now().saturating_sub(seconds));
+        // Removals leave gaps, so the offsets tell whether there were more.
+        let ends = arrivals.first().zip(arrivals.last());
+        let is_cut = |(newest, oldest): &(&Arrival, &Arrival)| {
+            oldest.at > since
+                && newest.offset.abs_diff(oldest.offset) >= REMEMBERED as u64 / 2
+                && oldest.offset > 1
+        };
+        let cut_at = ends.filter(is_cut).map(|(_, oldest)| oldest.at);
+        arrivals.retain(|arrival| arrival.is_public && arrival.at >= since);
+        Self {
+            node,
+            since,
+            arrivals,
+            cut_at,
+        }
+    }
+
+    /// Counts the arrivals that have a value, by that value. The values with the most authors come first, then those with the most events.
+    pub(crate) fn by<V: Copy + Eq + Hash>(&self, value: impl Fn(&Arrival) -> Option<V>) -> Vec<(V, Tally)> {
+        let (mut tallies, mut seen) = (HashMap::new(), HashSet::new());
+        for (value, arrival) in self
+            .arrivals
+            .iter()
+            .filter_map(|arrival| Some((value(arrival)?, arrival)))
+        {
+            let tally = tallies.entry(value).or_insert(Tally {
+                latest: *arrival,
+                events: 0,
+                authors: 0,
+            });
+            tally.events += 1;
+            tally.authors += u64::from(seen.insert((value, arrival.author)));
+        }
+        let mut tallies: Vec<_> = tallies.into_iter().collect();
+        tallies
+            .sort_unstable_by_key(|(_, tally)| Reverse((tally.authors, tally.events, tally.latest.offset)));
+        tallies
+    }
+
+    /// The keys whose first event has arrived in the period, and the number of authors who are not looked up yet.
+    pub(crate) fn new_keys(&self) -> (HashSet<PublicKey>, usize) {
+        let authors: HashSet<_> = self.arrivals.iter().map(|arrival| arrival.author).collect();
+        let first_seen = self.node.arrivals.first_seen.lock();
+        let unknown = authors.iter().filter(|key| !first_seen.contains_key(key)).count();
+        let is_new = |key: &PublicKey| {
+            first_seen
+                .get(key)
+                .is_some_and(|first| *first >= Some(self.since))
+        };
+        (authors.into_iter().filter(is_new).collect(), unknown)
+    }
+
+    /// A function that tells an arrival's address. In IPv6 that is the sender's network.
+    pub(crate) fn senders(&self) -> impl Fn(&Arrival) -> Option<IpNet> + use<> {
+        let sender = self.node.arrivals.senders();
+        move |arrival| match subscriber_network(sender(arrival)?) {
+            address @ IpAddr::V4(_) => Some(address.into()),
+            network @ IpAddr::V6(_) => IpNet::new(network, 64).ok(),
+        }
+    }
+}

@@ -1,0 +1,98 @@
+//! The reports of clients (NIP-56), by what they are about (RELAY-63).
+
+use std::{cmp::Reverse, collections::HashMap};
+
+use esker_events_api::Error;
+use esker_nostr::{Event, EventFields, EventId, Filter, PublicKey};
+
+use super::ConsoleQueries;
+use crate::{kinds::REPORT, settings::Target, text::excerpt};
+
+/// The newest reports that are looked at, and the targets that count of each.
+pub(crate) const REPORTS: u64 = 1000;
+const TARGETS: usize = 5;
+
+/// An event or a person, with the reports about it, the newest first.
+pub(crate) struct Reported {
+    pub(crate) target: Target,
+    pub(crate) reports: Vec<Report>,
+    /// The number of different keys among them.
+    pub(crate) reporters: usize,
+}
+
+pub(crate) struct Report {
+    pub(crate) id: EventId,
+    pub(crate) by: PublicKey,
+    /// Such as `spam`.
+    pub(crate) reason: String,
+    pub(crate) comment: String,
+}
+
+/// What a report is about, each with the reason. A report about an event names its author too, but is not about the person.
+pub(crate) fn targets_of(report: &Event) -> Vec<(Target, String)> {
+    let named = |name, read: fn(&str) -> Option<Target>| {
+        let tags = report.tags().filter(|tag| tag.name() == name);
+        let targets =
+            tags.filter_map(|tag| Some((read(tag.value()?)?, excerpt(tag.get(2).unwrap_or_default(), 100))));
+        targets.take(TARGETS).collect::<Vec<_>>()
+    };
+    let people = named("p", |key| PublicKey::from_hex(key).map(Target::Author));
+    let mut events = named("e", |id| EventId::from_hex(id).map(Target::Event));
+    for ((_, reason), (_, of_author)) in events.iter_mut().zip(people.iter().cycle()) {
+        if reason.is_empty() {
+            reason.clone_from(of_author);
+        }
+    }
+    if events.is_empty() { people } else { events }
+}
+
+impl ConsoleQueries<'_> {
+    /// The people and the stored events with open reports. Those with the most reporters come first.
+    pub(crate) async fn reports(&self) -> Result<Vec<Reported>, Error> {
+        let (settings, mut by_target) = (self.relay.node.snapshot(), HashMap::<Target, Vec<Report>>::new());
+        let is_open = |target: Target| match target {
+            Target::Author(key) => !settings.is_banned(&key),
+            Target::Event(_) => settings.stored.allows(target).is_none(),
+        };
+        self.each(Filter::default().kinds([REPORT]).limit(REPORTS), |report| {
+            let (id, by) = (report.id(), report.pubkey());
+            // An operator dismisses a report by allowing it.
+            for (target, reason) in targets_of(&report)
+                .into_iter()
+                .filter(|(target, _)| is_open(*target) && is_open(Target::Event(id)))
+            {
+                let reports = by_target.entry(target).or_default();
+                if reports.last().is_none_or(|last| last.id != id) {
+                    reports.push(Report {
+                        id,
+                        by,
+                        reason,
+                        comment: excerpt(&report.content(), 300),
+                    });
+                }
+            }
+        })
+        .await?;
+        let (ids, mut targets): (Vec<_>, Vec<_>) = by_target
+            .keys()
+            .copied()
+            .partition(|target| target.event().is_some());
+        let events = Filter::default().ids(ids.into_iter().filter_map(Target::event));
+        self.each(events, |event| targets.push(Target::Event(event.id())))
+            .await?;
+        let reported = |target| {
+            let reports = by_target.remove(&target)?;
+            let mut keys: Vec<_> = reports.iter().map(|report| report.by).collect();
+            keys.sort_unstable();
+            keys.dedup();
+            Some(Reported {
+                target,
+                reports,
+                reporters: keys.len(),
+            })
+        };
+        let mut reported: Vec<_> = targets.into_iter().filter_map(reported).collect();
+        reported.sort_by_key(|reported| (Reverse(reported.reporters), reported.target));
+        Ok(reported)
+    }
+}

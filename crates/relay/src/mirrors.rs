@@ -1,0 +1,268 @@
+//! Other relays that get the same events, or from which they come (RELAY-29).
+
+mod panel;
+
+use std::sync::{Arc, Weak};
+
+use esker_events_api::Observing;
+use esker_events_sync::{
+    Direction, Phase, Screen, Seen, Status, Synchronisation,
+    internal::{dialer, redact_url},
+};
+use esker_external::internal::Connector;
+use esker_nostr::{Event, Filter, Keys};
+use tokio::sync::watch;
+
+pub(crate) use self::panel::MirrorPanel;
+use crate::{
+    node::{Copier, Item, Node, Part},
+    policy::{Plugin, Policies, Source, Verdict},
+    services::{Service, ServiceError, status::Health},
+};
+
+/// Another relay that is kept in sync with this one.
+#[derive(Debug, Clone)]
+pub struct Mirrored {
+    /// The other relay's URL.
+    pub url: String,
+    /// The direction in which events are transferred.
+    pub direction: Direction,
+    /// Selects the events to mirror. Events of private kinds are sent only if the filter names their kinds.
+    pub filter: Filter,
+    /// Accepts or refuses events received from the other relay.
+    pub plugin_down: Option<Arc<Plugin>>,
+    /// Accepts or refuses events to be sent to the other relay.
+    pub plugin_up: Option<Arc<Plugin>>,
+}
+
+/// A [`Mirrored`] relay with the options that [`Builder::mirror`](crate::Builder::mirror) takes.
+#[derive(Debug, Clone)]
+#[must_use]
+pub struct Mirror {
+    mirrored: Mirrored,
+    identity: Identity,
+}
+
+/// The key that a mirror authenticates with (NIP-42).
+#[derive(Debug, Clone)]
+enum Identity {
+    Relay,
+    Own(Keys),
+    Anonymous,
+}
+
+impl Mirror {
+    /// A mirror that authenticates with the relay's own key when the other relay sends a challenge (NIP-42).
+    pub fn new(mirrored: Mirrored) -> Self {
+        Self {
+            mirrored,
+            identity: Identity::Relay,
+        }
+    }
+
+    /// Authenticates with these keys instead, for example to reach a user's inbox.
+    pub fn authenticating(self, keys: Keys) -> Self {
+        Self {
+            identity: Identity::Own(keys),
+            ..self
+        }
+    }
+
+    /// Never authenticates.
+    pub fn anonymous(self) -> Self {
+        Self {
+            identity: Identity::Anonymous,
+            ..self
+        }
+    }
+}
+
+/// The status of a mirror, for the metrics. It is `None` while another node runs the mirror.
+struct MirrorHandle {
+    /// The other relay's URL, without any secret in it.
+    url: String,
+    status: watch::Receiver<Status>,
+    running: Weak<()>,
+}
+
+impl MirrorHandle {
+    fn status(&self) -> Option<Status> {
+        // The service has one count, and its task another.
+        (self.running.strong_count() > 1).then(|| self.status.borrow().clone())
+    }
+}
+
+/// The services of these mirrors. Call this before anything else observes the store, so that mirrors know an ephemeral
+/// event before others get it.
+pub(crate) fn services(
+    node: &Arc<Node>,
+    policies: &Arc<Policies>,
+    mirrors: Vec<Mirror>,
+    connector: &Connector,
+) -> (Vec<Service>, MirrorPanel) {
+    if mirrors.is_empty() {
+        return (Vec::new(), MirrorPanel(Vec::new()));
+    }
+    let ephemeral = Arc::new(Seen::default());
+    let seen = Arc::clone(&ephemeral);
+    let observing = Arc::new(Observing::new(&node.store, move |changes| {
+        seen.add_ephemeral(changes);
+    }));
+    let service = |mirror: Mirror| {
+        service(Task {
+            screens: (
+                down(node, policies, &mirror.mirrored),
+                up(mirror.mirrored.plugin_up.clone()),
+            ),
+            mirror,
+            connector: connector.clone(),
+            ephemeral: Arc::clone(&ephemeral),
+            status: watch::Sender::default(),
+            _observing: Arc::clone(&observing),
+            running: Arc::default(),
+        })
+    };
+    let (services, handles) = mirrors.into_iter().map(service).unzip();
+    (services, MirrorPanel(handles))
+}
+
+/// The unfinished work of mirrors and of `esker sync`. It refers to offsets of its own store, so a copy makes a new pass instead.
+pub(crate) struct Checkpoints;
+
+impl Part for Checkpoints {
+    fn owns(&self, item: Item<'_>) -> bool {
+        matches!(item, Item::Blob(name) if name.starts_with("mirror ") || name.starts_with("sync "))
+    }
+
+    fn copier(&self) -> Option<Box<dyn Copier>> {
+        None
+    }
+}
+
+/// All that a mirror needs to run.
+#[derive(Clone)]
+struct Task {
+    mirror: Mirror,
+    connector: Connector,
+    screens: (Screen, Screen),
+    ephemeral: Arc<Seen>,
+    status: watch::Sender<Status>,
+    _observing: Arc<Observing>,
+    running: Arc<()>,
+}
+
+fn service(task: Task) -> (Service, MirrorHandle) {
+    let Mirrored { url, direction, .. } = &task.mirror.mirrored;
+    let handle = MirrorHandle {
+        url: redact_url(url),
+        status: task.status.subscribe(),
+        running: Arc::downgrade(&task.running),
+    };
+    let direction = match direction {
+        Direction::Down => "downloads events",
+        Direction::Up => "uploads events",
+        Direction::Both => "downloads and uploads events",
+    };
+    let status = task.status.subscribe();
+    let service = Service::on_leader(format!("mirror {}", handle.url), move |node| {
+        task.clone().run(node)
+    });
+    (
+        service.health(move || {
+            let status = status.borrow();
+            (health(&status), format!("{direction}; {}", *status))
+        }),
+        handle,
+    )
+}
+
+fn health(status: &Status) -> Health {
+    match status.phase {
+        Phase::Interrupted(_) => Health::Failing,
+        _ if status.is_up_to_date() => Health::Working,
+        _ => Health::Lagging,
+    }
+}
+
+impl Task {
+    async fn run(self, node: Arc<Node>) -> Result<(), ServiceError> {
+        let Mirrored {
+            url,
+            direction,
+            filter,
+            ..
+        } = &self.mirror.mirrored;
+        let keys = match &self.mirror.identity {
+            Identity::Relay => Some(node.signer().await?.keys().clone()),
+            Identity::Own(keys) => Some(keys.clone()),
+            Identity::Anonymous => None,
+        };
+        loop {
+            // Older events would be fetched and refused in each pass.
+            let (longest, clock) = (node.settings().longest_retention(), node.clock.clone());
+            self.status.send_replace(Status::default());
+            let rule = &node.extensions.visibility;
+            let mut changes = rule.changes();
+            let guards = rule.is_active(&node.settings());
+            let (store, filter) = node.public_view(filter.clone());
+            let mut mirror = Synchronisation::with(url, store, *direction)
+                .connecting_with(dialer(self.connector.clone(), url.clone()))
+                .without(node.settings().fixed.private_kinds.clone())
+                .screening(Arc::clone(&self.screens.0), Arc::clone(&self.screens.1))
+                .not_before(move || longest.map(|seconds| clock.now().saturating_sub(seconds)))
+                .sharing(Arc::clone(&self.ephemeral))
+                .with_clock(node.clock.clone())
+                .reporting_to(self.status.clone());
+            if let Some(keys) = &keys {
+                mirror = mirror.authenticating(keys.clone());
+            }
+            tokio::select! {
+                never = Box::pin(mirror.follow(vec![filter])) => match never {},
+                _ = node.wait_for(|settings| settings.longest_retention() != longest || rule.is_active(settings) != guards) => {}
+                _ = changes.wait_for(|()| rule.is_active(&node.settings())), if !guards => {}
+            }
+        }
+    }
+}
+
+/// Decides about events from the other relay. The relay's limits and bans would otherwise end where a mirror begins.
+fn down(node: &Arc<Node>, policies: &Arc<Policies>, mirrored: &Mirrored) -> Screen {
+    let source = Source::Stream(mirrored.url.clone());
+    let shared = Arc::new((
+        Arc::clone(node),
+        Arc::clone(policies),
+        mirrored.plugin_down.clone(),
+        source,
+    ));
+    Arc::new(move |event: Arc<Event>| {
+        let shared = Arc::clone(&shared);
+        Box::pin(async move {
+            let (node, policies, plugin, source) = &*shared;
+            let verdict = match (policies.decide_mirrored(&event).await, plugin) {
+                (Verdict::Accept, Some(plugin)) => plugin.ask(&event, source).await,
+                (verdict, _) => verdict,
+            };
+            if let Verdict::Refuse { reason, .. } = &verdict {
+                node.counters.refused(*reason).increment();
+            }
+            result_of(verdict)
+        })
+    })
+}
+
+fn up(plugin: Option<Arc<Plugin>>) -> Screen {
+    Arc::new(move |event: Arc<Event>| {
+        let plugin = plugin.clone();
+        Box::pin(async move {
+            let Some(plugin) = plugin else { return Ok(()) };
+            result_of(plugin.ask(&event, &Source::Stored).await)
+        })
+    })
+}
+
+fn result_of(verdict: Verdict) -> Result<(), String> {
+    match verdict {
+        Verdict::Accept => Ok(()),
+        Verdict::Refuse { message, .. } => Err(esker_nostr::text::printable(crate::text::shorten(&message))),
+    }
+}

@@ -1,0 +1,136 @@
+//! The mirrors in the console and in the metrics (RELAY-47, 66).
+
+use std::{
+    collections::BTreeMap,
+    fmt::{self, Write as _},
+};
+
+use esker_coord_api::{Controls, Inspection};
+use esker_events_sync::{Status, Tally};
+use maud::{Markup, html};
+
+use super::MirrorHandle;
+use crate::{
+    http::{
+        Panel,
+        console::{
+            forms::list,
+            work::{badge, item},
+        },
+    },
+    services::status::Status as ServiceStatus,
+};
+
+pub(crate) struct MirrorPanel(pub(super) Vec<MirrorHandle>);
+
+impl Panel for MirrorPanel {
+    /// The services of the mirrors come first.
+    fn card(&self, statuses: &mut Vec<ServiceStatus>, _: &Inspection, _: &Controls) -> Markup {
+        let mirror = |status: ServiceStatus| {
+            item(
+                status.name.trim_start_matches("mirror "),
+                &badge(status.health),
+                &status.text,
+            )
+        };
+        let mirrors = list(
+            statuses.drain(..self.0.len()).map(mirror),
+            "The configuration has no [[mirror]].",
+        );
+        html! { section.card { h2 { "Mirrors" } (mirrors) } }
+    }
+
+    fn metrics(&self, text: &mut String, is_inside: bool) -> fmt::Result {
+        mirrors(text, &self.0, is_inside)
+    }
+}
+
+/// The metrics of the mirrors that this node runs, numbered as in the configuration. Strangers do not learn their URLs.
+fn mirrors(text: &mut String, mirrors: &[MirrorHandle], shows_urls: bool) -> fmt::Result {
+    type Values = fn(&Status) -> Vec<(Option<&str>, u64)>;
+    fn by_reason(tallies: &BTreeMap<String, Tally>) -> Vec<(Option<&str>, u64)> {
+        tallies
+            .iter()
+            .map(|(reason, tally)| (Some(reason.as_str()), tally.events))
+            .collect()
+    }
+    let families: [(&str, &str, &str, Values); 8] = [
+        (
+            "up_to_date",
+            "gauge",
+            "1 if no event waits and none was left out.",
+            |status| vec![(None, status.is_up_to_date().into())],
+        ),
+        (
+            "received_total",
+            "counter",
+            "New events from the other relay.",
+            |status| vec![(None, status.figures.received)],
+        ),
+        (
+            "delivered_total",
+            "counter",
+            "Events that the other relay accepted.",
+            |status| vec![(None, status.figures.sent)],
+        ),
+        (
+            "waiting",
+            "gauge",
+            "Events that are yet to be delivered.",
+            |status| vec![(None, status.waiting)],
+        ),
+        (
+            "refused",
+            "gauge",
+            "Events that the other relay refused and lacks.",
+            |status| by_reason(&status.refused),
+        ),
+        (
+            "declined_total",
+            "counter",
+            "Events that this relay's own rules kept in or out.",
+            |status| by_reason(&status.declined),
+        ),
+        (
+            "unavailable",
+            "gauge",
+            "Events that the other relay has, but did not send intact.",
+            |status| vec![(None, status.figures.unavailable + status.figures.invalid)],
+        ),
+        (
+            "doubts",
+            "gauge",
+            "Reasons why further events may be missing.",
+            |status| vec![(None, status.doubts.len() as u64)],
+        ),
+    ];
+    let quoted = |value: &str| {
+        value
+            .replace('\\', r"\\")
+            .replace('"', "\\\"")
+            .replace('\n', r"\n")
+    };
+    let running: Vec<_> = mirrors
+        .iter()
+        .zip(1..)
+        .filter_map(|(mirror, number)| Some((number, &mirror.url, mirror.status()?)))
+        .collect();
+    for (name, kind, help, values) in families.into_iter().filter(|_| !running.is_empty()) {
+        writeln!(
+            text,
+            "# HELP esker_mirror_{name} {help}\n# TYPE esker_mirror_{name} {kind}"
+        )?;
+        for (number, url, status) in &running {
+            for (reason, value) in values(status) {
+                write!(text, "esker_mirror_{name}{{mirror=\"{number}\"")?;
+                for (label, value) in [("url", shows_urls.then_some(url.as_str())), ("reason", reason)] {
+                    value
+                        .iter()
+                        .try_for_each(|value| write!(text, ",{label}=\"{}\"", quoted(value)))?;
+                }
+                writeln!(text, "}} {value}")?;
+            }
+        }
+    }
+    Ok(())
+}

@@ -1,0 +1,91 @@
+//! Changes of the settings that are decided in a write turn, and commit together with the relay's lists (RELAY-54).
+
+use std::sync::Arc;
+
+use esker_events_turn::{Turn, TurnError};
+
+use super::{ChangeError, Node, SETTINGS_STREAM, SettingsDiff, journal};
+use crate::settings::{Record, Settings};
+
+/// The settings as a turn has left them so far.
+pub(crate) struct SettingsDraft<'n> {
+    node: &'n Node,
+    before: Arc<Settings>,
+    pub(crate) after: Settings,
+    records: Vec<Record>,
+}
+
+impl<'n> SettingsDraft<'n> {
+    /// Begins with every change of every node. The turn keeps out further ones.
+    pub(crate) async fn begin(node: &'n Node, _: &mut Turn<'_>) -> Result<Self, TurnError> {
+        node.read_changes().await?;
+        let before = node.snapshot();
+        Ok(Self {
+            node,
+            after: Settings::clone(&before),
+            before,
+            records: Vec::new(),
+        })
+    }
+
+    pub(crate) fn add(&mut self, records: Vec<Record>) {
+        for record in records {
+            self.after.anticipate(record.clone());
+            self.records.push(record);
+        }
+    }
+
+    pub(crate) fn is_empty(&self) -> bool {
+        self.records.is_empty()
+    }
+
+    /// Signs each list that differs from the settings, and returns their kinds and names.
+    pub(crate) async fn sign_lists(&self, turn: &mut Turn<'_>) -> Result<Vec<(u16, String)>, TurnError> {
+        let diff = SettingsDiff {
+            before: &self.before,
+            after: &self.after,
+            records: &self.records,
+        };
+        self.node
+            .extensions
+            .membership
+            .sign_lists(self.node, turn, diff)
+            .await
+    }
+
+    /// Writes the lists and the records, and returns the offset of the first record.
+    pub(crate) async fn finish(self, turn: &mut Turn<'_>) -> Result<Option<i64>, TurnError> {
+        let events = journal::new_events(&self.records)?;
+        let offsets = turn.effects().publish_batch(SETTINGS_STREAM, events).await?;
+        self.sign_lists(turn).await?;
+        Ok(offsets.first().copied())
+    }
+}
+
+impl Node {
+    /// Decides about records in a write turn, and commits them with the lists. Returns the number of the first, or 0.
+    ///
+    /// If the store has no room for the lists, the records commit alone. The lists follow when it has (RELAY-98).
+    pub(crate) async fn change_in_turn(
+        &self,
+        decide: impl FnOnce(&Settings) -> Result<Vec<Record>, String>,
+    ) -> Result<i64, ChangeError> {
+        let mut turn = self.begin().await?;
+        let mut draft = SettingsDraft::begin(self, &mut turn).await?;
+        let records = decide(&draft.after).map_err(ChangeError::Invalid)?;
+        draft.add(records.clone());
+        let offset = match draft.finish(&mut turn).await {
+            Ok(offset) => offset,
+            Err(error) => {
+                drop(turn);
+                if !self.is_full().await {
+                    return Err(error.into());
+                }
+                tracing::warn!("the store is full, so the relay's lists of members are out of date");
+                return Ok(self.publish(records).await?);
+            }
+        };
+        turn.commit().await?;
+        Ok(self.number_of(offset).await?)
+    }
+}

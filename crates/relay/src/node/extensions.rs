@@ -1,0 +1,196 @@
+//! The traits through which the core knows the optional features.
+
+use std::{any::Any, collections::HashMap, sync::Arc};
+
+use esker_db_api::BoxFuture;
+use esker_events_api::vanish;
+use esker_events_turn::{Turn, TurnError};
+use esker_nostr::{Event, EventFields as _, EventId, Filter, PublicKey};
+
+use super::{ChangeError, Node, Transfer, VisibilityRule};
+use crate::{
+    error::Error,
+    settings::{Annex, Call, Change, Operator, Record, Settings},
+};
+
+/// The features of a node.
+#[derive(Clone)]
+pub(crate) struct Extensions {
+    /// The relay's state, in the order in which it is loaded and copied.
+    pub(crate) parts: Vec<Arc<dyn Part>>,
+    pub(crate) visibility: Arc<dyn VisibilityRule>,
+    pub(crate) membership: Arc<dyn Membership>,
+}
+
+/// Something named that a store keeps besides events.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Item<'n> {
+    /// A stream.
+    Stream(&'n str),
+    /// A queue.
+    Queue(&'n str),
+    /// A lock.
+    Lock(&'n str),
+    /// A secret.
+    Secret(&'n str),
+    /// A state of the event store (STORE-L06).
+    Blob(&'n str),
+}
+
+/// A fault that a check has found.
+#[derive(Debug, Clone)]
+#[non_exhaustive]
+pub struct Problem {
+    /// What is wrong, and what to do.
+    pub text: String,
+    /// True if it was repaired.
+    pub is_repaired: bool,
+    /// True if the faulty data follows from other data.
+    pub is_derived: bool,
+}
+
+impl Problem {
+    pub(crate) fn unrepaired(text: String) -> Self {
+        Self {
+            text,
+            is_repaired: false,
+            is_derived: false,
+        }
+    }
+}
+
+/// The keys that have vanished, each with the time of its request.
+pub(crate) type Vanished = HashMap<PublicKey, i64>;
+
+/// The seconds by which a client's clock may be behind, so that its request to vanish seems older than its membership.
+const VANISH_SKEW: i64 = 300;
+
+/// True if a request to vanish ends a membership. One that begins in the future was dated by a wrong clock.
+pub(crate) fn ends_membership(requested_at: i64, joined_at: i64, now: i64) -> bool {
+    joined_at <= requested_at.saturating_add(VANISH_SKEW) || joined_at > now.saturating_add(VANISH_SKEW)
+}
+
+pub(crate) type Work<'w, T = ()> = BoxFuture<'w, Result<T, Box<dyn std::error::Error + Send + Sync>>>;
+
+fn nothing<T: Default + Send + 'static>() -> Work<'static, T> {
+    Box::pin(async { Ok(T::default()) })
+}
+
+/// A part of the relay's state (RELAY-100). Starts, checks, copies and requests to vanish go through the list of all parts.
+pub(crate) trait Part: Any + Send + Sync {
+    /// True for the items in which it is stored.
+    fn owns(&self, item: Item<'_>) -> bool;
+
+    /// Starts a copy into another store. `None` if the part starts anew there.
+    fn copier(&self) -> Option<Box<dyn Copier>>;
+
+    /// Reads what any node has stored so far.
+    fn load<'n>(&'n self, _node: &'n Node) -> BoxFuture<'n, Result<(), Error>> {
+        Box::pin(async { Ok(()) })
+    }
+
+    fn check<'n>(&'n self, _node: &'n Node, _repair: bool) -> Work<'n, Vec<Problem>> {
+        nothing()
+    }
+
+    /// Removes what it has about keys that have vanished. A second call does nothing.
+    fn forget<'n>(&'n self, _node: &'n Node, _vanished: &'n Vanished) -> Work<'n> {
+        nothing()
+    }
+
+    /// Runs before events come back from the quarantine, and with none after the last.
+    fn restoring<'n>(&'n self, _node: &'n Node, _ids: &'n [EventId]) -> Work<'n> {
+        nothing()
+    }
+}
+
+/// Copies one part. Each step can be repeated, and makes the destination equal or says why it cannot.
+pub(crate) trait Copier: Send {
+    /// Fails if the destination cannot become a copy. It writes nothing.
+    fn check<'t>(&'t mut self, _transfer: &'t Transfer) -> Work<'t> {
+        nothing()
+    }
+
+    /// Copies what must not lag behind the events. It runs before each page of them.
+    fn before_events<'t>(&'t mut self, _transfer: &'t Transfer) -> Work<'t> {
+        nothing()
+    }
+
+    /// Copies the rest, once the events have caught up.
+    fn after_events<'t>(&'t mut self, _transfer: &'t Transfer) -> Work<'t> {
+        nothing()
+    }
+}
+
+/// Settings before and after some records, within the turn that stores them.
+pub(crate) struct SettingsDiff<'s> {
+    pub(crate) before: &'s Settings,
+    pub(crate) after: &'s Settings,
+    pub(crate) records: &'s [Record],
+}
+
+/// Invites, and the lists in which the relay publishes its members.
+pub(crate) trait Membership: Send + Sync {
+    /// Its share of the settings, before any record.
+    fn annex(&self) -> Arc<dyn Annex>;
+
+    /// True if a change of the settings may change a list.
+    fn signs_lists(&self, settings: &Settings) -> bool;
+
+    /// Signs each list that differs from the settings, and returns their kinds and names.
+    fn sign_lists<'t>(
+        &'t self,
+        node: &'t Node,
+        turn: &'t mut Turn<'_>,
+        diff: SettingsDiff<'t>,
+    ) -> BoxFuture<'t, Result<Vec<(u16, String)>, TurnError>>;
+
+    /// The records that give a role its colour and order.
+    fn style_role(&self, settings: &Settings, role: &Change, style: [Option<String>; 2]) -> Vec<Record>;
+
+    /// Answers a method of NIP-86 for invites.
+    fn call<'n>(
+        &'n self,
+        node: &'n Node,
+        by: Operator,
+        call: Call,
+        code: String,
+    ) -> BoxFuture<'n, Result<serde_json::Value, ChangeError>>;
+
+    /// True if a `REQ` asks for an invite.
+    fn is_asked(&self, settings: &Settings, filters: &[Filter]) -> bool;
+
+    /// Answers such a `REQ`. The error is the reason for closing it.
+    fn answer<'n>(
+        &'n self,
+        node: &'n Node,
+        keys: &'n [PublicKey],
+        filters: &'n [Filter],
+    ) -> BoxFuture<'n, Result<Option<Event>, String>>;
+}
+
+impl Node {
+    /// True if an item belongs to the relay's state.
+    pub(crate) fn owns(&self, item: Item<'_>) -> bool {
+        matches!(item, Item::Blob(name) if name.starts_with(Transfer::BLOBS))
+            || self.extensions.parts.iter().any(|part| part.owns(item))
+    }
+
+    /// The keys that have vanished from this relay through some requests.
+    pub(crate) fn vanished_by<'e>(&self, requests: impl Iterator<Item = &'e Event>) -> Vanished {
+        let settings = self.settings();
+        let mut vanished = Vanished::new();
+        for request in requests.filter(|request| vanish::honours(request, Some(&settings.rules.info.url))) {
+            let until = vanished.entry(request.pubkey()).or_insert(i64::MIN);
+            *until = request.created_at().max(*until);
+        }
+        vanished
+    }
+
+    /// The part of the state that has this type.
+    pub(crate) fn part<P: Part>(&self) -> &P {
+        let mut parts = self.extensions.parts.iter();
+        let found = parts.find_map(|part| (&**part as &dyn Any).downcast_ref());
+        found.expect("the list of parts has each one")
+    }
+}

@@ -1,0 +1,105 @@
+//! Reads the contact lists that give groups their members (RELAY-27).
+
+use std::sync::Arc;
+
+use esker_events_api::{Address, Error, EventStore, Filters, Targets};
+use esker_nostr::{Event, Filter, PublicKey, kind};
+
+use super::Node;
+use crate::settings::{Circle, Followed, Rules, Settings};
+
+/// The authors whose contact lists are read at once.
+const AT_ONCE: usize = 300;
+
+/// The contact lists that count.
+#[derive(Debug, Clone, Copy)]
+pub(crate) enum Lists {
+    Stored,
+    /// Also those in the quarantine, which an undo would bring back.
+    Restorable,
+}
+
+/// The members of circles.
+pub(crate) struct Resolved(Vec<(Circle, Arc<Followed>)>);
+
+impl Resolved {
+    /// Gives the groups their members, and returns whether that changed anything.
+    pub(crate) fn apply(&self, settings: &mut Settings) -> bool {
+        let changes = self
+            .0
+            .iter()
+            .filter(|(circle, followed)| settings.resolve(circle, followed));
+        changes.count() > 0
+    }
+}
+
+impl Lists {
+    /// Reads the members of the groups that have them from contact lists.
+    pub(crate) async fn resolve(self, store: &dyn EventStore, rules: &Rules) -> Result<Resolved, Error> {
+        let mut resolved: Vec<(Circle, _)> = Vec::new();
+        for circle in rules.groups.iter().map(Circle::of) {
+            if circle.of.is_empty() || resolved.iter().any(|(known, _)| *known == circle) {
+                continue;
+            }
+            let mut followed = Followed::new(&circle);
+            for hops in 0..circle.steps {
+                for authors in followed.at(hops).chunks(AT_ONCE) {
+                    for list in self.of(store, authors).await? {
+                        followed.add(&list, hops);
+                    }
+                }
+            }
+            resolved.push((circle, Arc::new(followed)));
+        }
+        Ok(Resolved(resolved))
+    }
+
+    async fn of(self, store: &dyn EventStore, authors: &[PublicKey]) -> Result<Vec<Event>, Error> {
+        let filters = Filters::from([Filter::default()
+            .authors(authors.iter().copied())
+            .kinds([kind::CONTACTS])]);
+        let mut lists = store.query(Arc::clone(&filters)).await?;
+        if let (Self::Restorable, Some(quarantine)) = (self, store.quarantine()) {
+            let address = |pubkey: &PublicKey| Address {
+                kind: kind::CONTACTS,
+                pubkey: *pubkey,
+                identifier: String::new(),
+            };
+            let targets = Targets {
+                ids: Vec::new(),
+                addresses: authors.iter().map(address).collect(),
+            };
+            lists.extend(quarantine.find(targets).await?.into_iter().map(|held| held.json));
+            // A list may have been restored between the two reads.
+            lists.extend(store.query(filters).await?);
+        }
+        Ok(lists
+            .into_iter()
+            .filter_map(|json| Event::from_canonical(json).ok())
+            .collect())
+    }
+}
+
+impl Node {
+    /// Reads the contact lists again, and returns whether anything has changed.
+    pub(crate) async fn resolve_groups(&self) -> Result<bool, Error> {
+        let _resolving = self.resolving.lock().await;
+        let resolved = Lists::Stored
+            .resolve(&*self.store, &self.snapshot().rules)
+            .await?;
+        Ok(self.swap(|settings| resolved.apply(settings)))
+    }
+
+    /// Changes the configuration, once the members of its groups are known. After an error, nothing is changed.
+    pub(crate) async fn reconfigure(&self, edit: impl FnOnce(&mut Rules)) -> Result<(), Error> {
+        let _resolving = self.resolving.lock().await;
+        let rules = Self::edited(&self.settings(), edit);
+        let resolved = Lists::Stored.resolve(&*self.store, &rules).await?;
+        self.swap(|settings| {
+            settings.configure(rules);
+            resolved.apply(settings);
+            true
+        });
+        Ok(())
+    }
+}

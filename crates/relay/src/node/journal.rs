@@ -1,0 +1,183 @@
+//! The stream of settings as it is stored: each record has an id, a number and a second copy (RELAY-101).
+//!
+//! The payload of a stream event is the record's JSON. Its key is `CHECKSUM ID NUMBER JSON`:
+//!
+//! - `ID` is a hash of the JSON, so it is the same in every store, and tells whether the payload is intact.
+//! - `NUMBER` is the record's number in the store that it was copied from, or `-`. Then the number is the offset, or one more than
+//!   the number before if that is greater.
+//! - `CHECKSUM` is a hash of the rest of the key.
+
+use esker_coord_api::{Error, NewEvent, Stream, StreamEvent};
+use esker_nostr::hex;
+use sha2::{Digest as _, Sha256};
+
+use crate::settings::{Record, Subject, Target};
+
+/// The records that are read at once.
+const PAGE: i64 = 1000;
+
+fn hash(text: &[u8]) -> String {
+    hex::encode(&Sha256::digest(text)[..8])
+}
+
+/// The key for a record's JSON.
+pub(crate) fn seal(json: &str, number: Option<i64>) -> String {
+    let number = number.map_or_else(|| "-".to_owned(), |number| number.to_string());
+    let rest = format!("{} {number} {json}", hash(json.as_bytes()));
+    format!("{} {rest}", hash(rest.as_bytes()))
+}
+
+pub(crate) fn sealed(json: &str, number: Option<i64>) -> Result<NewEvent, Error> {
+    NewEvent::with_key(&seal(json, number), json)
+}
+
+pub(super) fn new_events(records: &[Record]) -> Result<Vec<NewEvent>, Error> {
+    let json = |record| serde_json::to_string(record).expect("a record is JSON");
+    records.iter().map(|record| sealed(&json(record), None)).collect()
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Condition {
+    Intact,
+    /// An older release has written it, without a key.
+    Unsealed,
+    /// One of its two copies is damaged.
+    Damaged,
+    /// Both are.
+    Unreadable,
+    /// It has no key, and does not look like a record at all.
+    Foreign,
+}
+
+/// A stored record.
+#[derive(Debug)]
+pub(crate) struct JournalEntry {
+    pub(crate) offset: i64,
+    pub(crate) number: i64,
+    pub(crate) created_at: i64,
+    pub(crate) condition: Condition,
+    /// Empty if it is unreadable or foreign.
+    pub(crate) json: String,
+}
+
+impl JournalEntry {
+    fn new(event: &StreamEvent, previous: i64) -> Self {
+        let payload = String::from_utf8_lossy(event.payload.as_bytes());
+        let (condition, number, json) = match &event.key {
+            Some(key) => unseal(key, &payload),
+            None => (condition_without_key(&payload), None, &*payload),
+        };
+        let is_readable = !matches!(condition, Condition::Unreadable | Condition::Foreign);
+        Self {
+            offset: event.offset,
+            number: number.unwrap_or(event.offset).max(previous + 1),
+            created_at: event.created_at,
+            condition,
+            json: if is_readable {
+                json.to_owned()
+            } else {
+                String::new()
+            },
+        }
+    }
+
+    pub(crate) fn id(&self) -> String {
+        hash(self.json.as_bytes())
+    }
+}
+
+/// Any two of the payload, its id and its copy that agree are right.
+fn unseal<'t>(key: &'t str, payload: &'t str) -> (Condition, Option<i64>, &'t str) {
+    let intact = key
+        .split_once(' ')
+        .filter(|(sum, rest)| hash(rest.as_bytes()) == *sum);
+    let fields = intact.and_then(|(_, rest)| rest.split_once(' ')?.1.split_once(' '));
+    match fields {
+        Some((number, copy)) if copy == payload => (Condition::Intact, number.parse().ok(), copy),
+        Some((number, copy)) => (Condition::Damaged, number.parse().ok(), copy),
+        None if key.contains(&hash(payload.as_bytes())) || payload.len() > 2 && key.ends_with(payload) => {
+            (Condition::Damaged, None, payload)
+        }
+        None => (Condition::Unreadable, None, ""),
+    }
+}
+
+/// Without a checksum, only a change that makes no sense shows damage.
+fn condition_without_key(payload: &str) -> Condition {
+    match serde_json::from_str(payload) {
+        Ok(Record::Change { change, .. })
+            if matches!(change.subject, Subject::Author | Subject::Event)
+                && Target::of(&change).is_none() =>
+        {
+            Condition::Unreadable
+        }
+        Ok(_) => Condition::Unsealed,
+        Err(_) if payload.contains("\"subject\"") || payload.contains("\"entry\"") => Condition::Unreadable,
+        Err(_) => Condition::Foreign,
+    }
+}
+
+/// A reader's place in the stream.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct JournalCursor {
+    pub(crate) offset: i64,
+    number: i64,
+    /// The id of the last record that was read.
+    id: String,
+}
+
+impl JournalCursor {
+    /// Reads the next records, and none at the end. `None` if the stream no longer has the last one that was read.
+    pub(crate) async fn next_page(&mut self, stream: &Stream) -> Result<Option<Vec<JournalEntry>>, Error> {
+        let mut events = stream.read_since((self.offset - 1).max(0), PAGE).await?;
+        if self.offset > 0 {
+            let is_known = |event: &StreamEvent| {
+                event.offset == self.offset && JournalEntry::new(event, 0).id() == self.id
+            };
+            if !events.first().is_some_and(is_known) {
+                return Ok(None);
+            }
+            events.remove(0);
+        }
+        let mut entries = Vec::with_capacity(events.len());
+        for event in &events {
+            let entry = JournalEntry::new(event, self.number);
+            self.number = entry.number;
+            entries.push(entry);
+        }
+        if let Some(last) = entries.last() {
+            self.offset = last.offset;
+            self.id = last.id();
+        }
+        Ok(Some(entries))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn flipped(text: &str, bit: usize) -> String {
+        let mut bytes = text.as_bytes().to_vec();
+        bytes[bit / 8] ^= 1 << (bit % 8);
+        String::from_utf8_lossy(&bytes).into_owned()
+    }
+
+    #[test]
+    fn relay_101_a_record_survives_any_flipped_bit_and_shows_it() {
+        let json = r#"{"change":{"subject":"kind","entry":"4","value":{"denied":""},"by":"","at":1}}"#;
+        let key = seal(json, Some(7));
+        assert_eq!(unseal(&key, json), (Condition::Intact, Some(7), json));
+        for bit in 0..8 * json.len() {
+            let payload = flipped(json, bit);
+            assert_eq!(unseal(&key, &payload), (Condition::Damaged, Some(7), json));
+            assert_eq!(unseal(&flipped(&key, 0), &payload).0, Condition::Unreadable);
+        }
+        for bit in 0..8 * key.len() {
+            assert_eq!(
+                unseal(&flipped(&key, bit), json),
+                (Condition::Damaged, None, json)
+            );
+        }
+    }
+}

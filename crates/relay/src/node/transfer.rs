@@ -1,0 +1,303 @@
+//! The means with which the parts of the state are copied into another store (RELAY-103).
+
+use std::{collections::BTreeSet, sync::Arc};
+
+use esker_coord_api::internal::{Cell, ObjectKind, Row, Table, Tables, engine};
+use esker_events_api::{Change, LogPage, LogPosition, PageLimits, Query};
+use esker_nostr::{EventFields as _, Filter, hex};
+use parking_lot::Mutex;
+use serde::{Deserialize, Serialize};
+use sha2::{Digest as _, Sha256};
+
+use super::Node;
+use crate::identity::RELAY_KEY;
+
+type Result<T = ()> = std::result::Result<T, Box<dyn std::error::Error + Send + Sync>>;
+
+/// The two stores of a copy.
+pub(crate) struct Transfer {
+    pub(crate) source: Arc<Node>,
+    pub(crate) target: Arc<Node>,
+    /// The end of the destination's log before the first run. The events up to there are its own.
+    pub(crate) first_offset: i64,
+    /// What could not be copied, and why.
+    pub(crate) omissions: Mutex<BTreeSet<String>>,
+}
+
+/// The hashes of an object in both stores after it was last copied.
+#[derive(Serialize, Deserialize)]
+struct Baseline {
+    source: Option<String>,
+    /// `None` while it is being written.
+    target: Option<String>,
+}
+
+/// The hash of an object's rows.
+#[derive(PartialEq)]
+struct Fingerprint {
+    hash: String,
+    exists: bool,
+    /// False if it has no job, event, consumer or schedule.
+    has_data: bool,
+}
+
+fn tables(node: &Node) -> Result<&dyn Tables> {
+    Ok(engine(&node.coordination)
+        .tables()
+        .ok_or("this store cannot be copied")?)
+}
+
+/// Reads a table page by page.
+struct Pages<'n> {
+    node: &'n Node,
+    table: Table,
+    name: &'n str,
+    after: Option<[Cell; 2]>,
+}
+
+impl<'n> Pages<'n> {
+    fn new(node: &'n Node, table: Table, name: &'n str) -> Self {
+        let after = Some(table.cursor(None));
+        Self {
+            node,
+            table,
+            name,
+            after,
+        }
+    }
+
+    async fn next(&mut self) -> Result<Option<Vec<Row>>> {
+        let Some(after) = self.after.take() else {
+            return Ok(None);
+        };
+        let rows = tables(self.node)?
+            .read(self.table, self.name.to_owned(), after)
+            .await?;
+        self.after = rows
+            .last()
+            .filter(|_| !self.table.has_one_row())
+            .map(|last| self.table.cursor(Some(last)));
+        Ok(Some(rows).filter(|rows| !rows.is_empty()))
+    }
+}
+
+async fn fingerprint(node: &Node, kind: ObjectKind, name: &str) -> Result<Fingerprint> {
+    let mut hash = Sha256::new();
+    let mut exists = false;
+    let mut has_data = false;
+    for &table in kind.tables() {
+        let mut pages = Pages::new(node, table, name);
+        while let Some(rows) = pages.next().await? {
+            exists = true;
+            has_data |= table != Table::Queue && rows[0] != [Cell::Integer(0)];
+            for cell in rows.iter().flatten() {
+                let length = cell.bytes().len() as u64;
+                hash.update([table as u8, u8::from(*cell == Cell::Null)]);
+                hash.update(cell.integer().unwrap_or(length.cast_signed()).to_le_bytes());
+                hash.update(cell.bytes());
+            }
+        }
+    }
+    let hash = hex::encode(&hash.finalize()[..16]);
+    Ok(Fingerprint {
+        hash,
+        exists,
+        has_data,
+    })
+}
+
+async fn secrets(node: &Node) -> Result<Vec<Row>> {
+    let mut pages = Pages::new(node, Table::Secrets, "");
+    let mut all = Vec::new();
+    while let Some(rows) = pages.next().await? {
+        all.extend(rows);
+    }
+    Ok(all)
+}
+
+fn name_of(row: &Row) -> &str {
+    str::from_utf8(row[0].bytes()).unwrap_or_default()
+}
+
+impl Transfer {
+    /// The blobs in which a destination remembers what was copied begin like this.
+    pub(crate) const BLOBS: &str = "copy.";
+
+    /// Notes that something was not copied.
+    pub(crate) fn omit(&self, text: impl Into<String>) {
+        self.omissions.lock().insert(text.into());
+    }
+
+    /// Whether the destination has the source's relay key. `None` if it has none.
+    pub(crate) async fn has_same_key(&self) -> Result<Option<bool>> {
+        let key = |secrets: Vec<Row>| secrets.into_iter().find(|row| name_of(row) == RELAY_KEY);
+        let own = key(secrets(&self.source).await?);
+        Ok(key(secrets(&self.target).await?).map(|other| Some(other) == own))
+    }
+
+    /// Copies the secrets whose names pass a test. The destination keeps those that it has.
+    pub(crate) async fn copy_secrets(&self, test: impl Fn(&str) -> bool) -> Result {
+        let present = secrets(&self.target).await?;
+        let mut wanted = secrets(&self.source).await?;
+        wanted.retain(|row| test(name_of(row)) && !present.contains(row));
+        for taken in wanted.extract_if(.., |row| present.iter().any(|other| other[0] == row[0])) {
+            self.omit(format!(
+                "the secret `{}` was not copied because the destination store has another; to keep it, copy to a new store",
+                name_of(&taken)
+            ));
+        }
+        if !wanted.is_empty() {
+            tables(&self.target)?
+                .write(Table::Secrets, String::new(), wanted)
+                .await?;
+        }
+        Ok(())
+    }
+
+    pub(crate) async fn copy_blob(&self, name: &str) -> Result {
+        let blob = self.source.store.log().state_of(name.to_owned()).await?;
+        Ok(self.target.store.log().save_state(name.to_owned(), blob).await?)
+    }
+
+    /// The offset in the destination's log before which it has the same events as the source before this one.
+    pub(crate) async fn translate(&self, offset: i64) -> Result<i64> {
+        let log = self.source.store.log();
+        let end = log.end().await?;
+        let mut position = LogPosition::new(end.epoch(), offset).without_removals(end);
+        while position.offset() < end.offset() {
+            let LogPage::Changes {
+                changes,
+                next,
+                is_end,
+            } = log.changes(Some(position), PageLimits::default()).await?
+            else {
+                return Err(
+                    "the source's change log no longer has a position that the relay has saved".into(),
+                );
+            };
+            let ids = changes.iter().filter_map(|change| match change {
+                Change::Accepted(accepted) => Some(accepted.event.id()),
+                Change::Removed(_) => None,
+            });
+            let mut query = Some(Query::new([Filter::default().ids(ids)]));
+            let mut offsets = Vec::new();
+            while let Some(next) = query {
+                let page = self.target.store.page(next).await?;
+                offsets.extend(
+                    page.offsets
+                        .into_iter()
+                        .filter(|offset| *offset > self.first_offset),
+                );
+                query = page.next;
+            }
+            if let Some(first) = offsets.into_iter().min() {
+                return Ok(first - 1);
+            }
+            position = if is_end { end } else { next };
+        }
+        Ok(self.target.store.log().end().await?.offset())
+    }
+
+    /// The names of the source's objects of a kind.
+    pub(crate) async fn objects(&self, kind: ObjectKind) -> Result<Vec<String>> {
+        Ok(tables(&self.source)?.names(kind).await?)
+    }
+
+    /// Makes the objects equal whose names pass a test (CX-15).
+    pub(crate) async fn copy_objects(&self, kind: ObjectKind, test: impl Fn(&str) -> bool) -> Result {
+        let present = tables(&self.target)?.names(kind).await?;
+        let mut names: BTreeSet<_> = self.objects(kind).await?.into_iter().chain(present).collect();
+        names.retain(|name| test(name));
+        if kind == ObjectKind::Queue && !names.is_empty() {
+            self.copy_rows(Table::JobIds, "", |_| true).await?;
+        }
+        for name in names {
+            if let Some(reason) = self.copy_object(kind, &name).await? {
+                self.omit(format!(
+                    "the {} `{name}` was not copied because {reason}",
+                    kind.name()
+                ));
+            }
+        }
+        Ok(())
+    }
+
+    /// Adds the rows of a table whose first cell passes a test.
+    pub(crate) async fn copy_rows(&self, table: Table, name: &str, test: impl Fn(&str) -> bool) -> Result {
+        let mut pages = Pages::new(&self.source, table, name);
+        while let Some(mut rows) = pages.next().await? {
+            rows.retain(|row| test(name_of(row)));
+            tables(&self.target)?.write(table, name.to_owned(), rows).await?;
+        }
+        Ok(())
+    }
+
+    /// Replaces an object, unless the destination has changed it since the last run. Returns the reason if it stays behind.
+    async fn copy_object(&self, kind: ObjectKind, name: &str) -> Result<Option<String>> {
+        let blob = format!("{}{}.{name}", Self::BLOBS, kind.name());
+        let baseline: Option<Baseline> = self.target.blob(&blob).await?;
+        let source = fingerprint(&self.source, kind, name).await?;
+        let is_known = baseline.as_ref().map_or(!source.exists, |known| {
+            known.source.as_ref() == Some(&source.hash)
+        });
+        if is_known {
+            return Ok(None);
+        }
+        let mut target = fingerprint(&self.target, kind, name).await?;
+        if target != source {
+            let is_untouched =
+                baseline.is_some_and(|known| known.target.is_none_or(|hash| hash == target.hash));
+            if target.has_data && !is_untouched {
+                return Ok(Some(
+                    "the destination has changed its own; copy to a new store".into(),
+                ));
+            }
+            if let Some(obstacle) = self.obstacle(kind, name).await? {
+                return Ok(Some(obstacle));
+            }
+            let unfinished = Baseline {
+                source: None,
+                target: None,
+            };
+            self.target.save_blob(&blob, &unfinished).await?;
+            tables(&self.target)?.clear(kind, name.to_owned()).await?;
+            for &table in kind.tables() {
+                self.copy_rows(table, name, |_| true).await?;
+            }
+            if kind == ObjectKind::Queue {
+                tables(&self.target)?.settle(name.to_owned()).await?;
+            }
+            target = fingerprint(&self.target, kind, name).await?;
+        }
+        let baseline = Baseline {
+            source: Some(source.hash),
+            target: Some(target.hash),
+        };
+        self.target.save_blob(&blob, &baseline).await?;
+        Ok(None)
+    }
+
+    /// The reason why the destination cannot hold an object.
+    async fn obstacle(&self, kind: ObjectKind, name: &str) -> Result<Option<String>> {
+        let target = tables(&self.target)?;
+        let numbered = [Table::Jobs, Table::DeadJobs, Table::Stream];
+        for &table in kind.tables().iter().filter(|table| numbered.contains(table)) {
+            let mut pages = Pages::new(&self.source, table, name);
+            while let Some(rows) = pages.next().await? {
+                let numbers: Vec<i64> = rows.iter().filter_map(|row| row[0].integer()).collect();
+                if table == Table::Stream {
+                    let is_too_large = numbers.iter().any(|offset| *offset > target.max_offset());
+                    return Ok(
+                        is_too_large.then(|| "a fail-over has made its offsets too large for SQLite".into())
+                    );
+                }
+                if let Some(id) = target.taken_id(name.to_owned(), numbers).await? {
+                    return Ok(Some(format!(
+                        "another job has the id {id} in the destination; copy to a new store"
+                    )));
+                }
+            }
+        }
+        Ok(None)
+    }
+}

@@ -1,0 +1,102 @@
+//! The rate and the daily budget of strangers. Both refuse events, and neither removes any (RELAY-99).
+
+use std::{fmt, net::IpAddr, sync::Arc};
+
+use esker_nostr::{EventFields, kind};
+use parking_lot::Mutex;
+
+use super::{Answer, OfferedEvent, Policy, Senders, Stage};
+use crate::{
+    client::subscriber_network,
+    counters::Refusal,
+    kinds::{JOIN, LEAVE},
+    node::Node,
+    settings::{DAY, is_withdrawal},
+};
+
+/// One address may use this share of the budget, so that it cannot lock out all other strangers.
+const SHARE: u64 = 10;
+
+pub(super) struct StrangerLimits {
+    node: Arc<Node>,
+    events: Mutex<Senders<IpAddr>>,
+    /// `None` stands for all strangers together.
+    bytes: Mutex<Senders<Option<IpAddr>>>,
+}
+
+impl StrangerLimits {
+    pub(super) fn new(node: Arc<Node>) -> Self {
+        Self {
+            node,
+            events: Senders::new(),
+            bytes: Senders::new(),
+        }
+    }
+}
+
+impl fmt::Debug for StrangerLimits {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("StrangerLimits")
+    }
+}
+
+impl Policy for StrangerLimits {
+    /// Forged and refused events use up nothing.
+    fn stage(&self) -> Stage {
+        Stage::AfterSignature
+    }
+
+    fn check(
+        &self,
+        &OfferedEvent {
+            client, event, now, ..
+        }: &OfferedEvent<'_>,
+    ) -> Answer {
+        let settings = self.node.settings();
+        let rate = settings.rules.stranger_events_per_minute;
+        let budget = settings.rules.stranger_daily_bytes;
+        let Some(client) = client.filter(|_| rate > 0 || budget > 0) else {
+            return Answer::ACCEPT;
+        };
+        let is_request = settings.rules.has_members && matches!(event.kind(), JOIN | LEAVE);
+        if is_request
+            || settings.is_member(&event.pubkey())
+            || client.keys().iter().any(|key| settings.is_member(key))
+        {
+            return Answer::ACCEPT;
+        }
+        let address = subscriber_network(client.address());
+        if rate > 0 {
+            let refusal = (
+                Refusal::AddressRate,
+                "without authenticating as a member, your IP address",
+            );
+            let answer = self.events.lock().count(address, rate, now, refusal);
+            if !matches!(answer, Answer::Decided(super::Verdict::Accept)) {
+                return answer;
+            }
+        }
+        if budget == 0 || kind::is_ephemeral(event.kind()) || is_withdrawal(event.kind()) {
+            return Answer::ACCEPT;
+        }
+        let size = event.json().len() as u64;
+        let share = (budget / SHARE).max(1);
+        if size > share {
+            let message = format!("blocked: this relay takes events of at most {share} bytes from strangers");
+            return Answer::refuse(Refusal::AddressRate, message);
+        }
+        let mut bytes = self.bytes.lock();
+        let allowances = [(Some(address), share), (None, budget)];
+        let waits = allowances.map(|(sender, max)| bytes.wait(sender, size, (max, DAY), now));
+        if let Some(wait) = waits.into_iter().flatten().max() {
+            let message = format!(
+                "rate-limited: limit exceeded: strangers have used today's space here; retry in {wait} ms"
+            );
+            return Answer::refuse(Refusal::AddressRate, message);
+        }
+        for (sender, _) in allowances {
+            bytes.spend(sender, size, DAY, now);
+        }
+        Answer::ACCEPT
+    }
+}

@@ -1,0 +1,67 @@
+//! Keeps the members of groups up to date with the contact lists in the store (RELAY-27).
+
+use std::{sync::Arc, time::Duration};
+
+use esker_events_api::{Change, Observing};
+use esker_nostr::{EventFields, kind};
+use tokio::{
+    sync::Notify,
+    time::{Instant, sleep},
+};
+
+use super::{Service, ServiceError};
+use crate::node::Node;
+
+/// The pause after reading the lists is this many times as long as the reading, so that a large group whose lists change
+/// all the time costs a bounded share of a core.
+const REST: u32 = 10;
+const SHORTEST_PAUSE: Duration = Duration::from_millis(50);
+
+pub(crate) fn service() -> Service {
+    Service::on_every_node("groups", run)
+}
+
+async fn run(node: Arc<Node>) -> Result<(), ServiceError> {
+    loop {
+        // A relay without such groups observes nothing.
+        let settings = node.wait_for(|settings| {
+            settings
+                .rules
+                .groups
+                .iter()
+                .any(|group| !group.follows_of.is_empty())
+        });
+        let rules = Arc::clone(&settings.await.rules);
+        tokio::select! {
+            failed = follow(&node) => failed?,
+            _ = node.wait_for(|settings| !Arc::ptr_eq(&settings.rules, &rules)) => {}
+        }
+    }
+}
+
+async fn follow(node: &Arc<Node>) -> Result<(), ServiceError> {
+    let changed = Arc::new(Notify::new());
+    let (observer, notify) = (Arc::clone(node), Arc::clone(&changed));
+    let _observing = Observing::new(&node.store, move |changes| {
+        let settings = observer.settings();
+        let matters = |change: &Change| match change {
+            Change::Accepted(new) => {
+                new.event.kind() == kind::CONTACTS && settings.reads_list_of(&new.event.pubkey())
+            }
+            Change::Removed(removal) => settings.has_read(&removal.id),
+        };
+        // No changes: the store has failed over.
+        if changes.is_empty() || changes.iter().any(matters) {
+            notify.notify_one();
+        }
+    });
+    loop {
+        let began = Instant::now();
+        // The observer did not know the new members yet, so their lists are read once more.
+        let has_changed = node.resolve_groups().await?;
+        sleep(SHORTEST_PAUSE.max(REST * began.elapsed())).await;
+        if !has_changed {
+            changed.notified().await;
+        }
+    }
+}

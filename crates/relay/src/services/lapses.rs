@@ -1,0 +1,42 @@
+//! Ends the memberships whose time is over, and signs the relay's lists after a change of its configuration (RELAY-54, 97).
+
+use std::sync::Arc;
+
+use super::{Service, ServiceError, retention::set_back};
+use crate::{node::Node, settings::Settings};
+
+/// The memberships that end in one turn.
+const AT_ONCE: usize = 1000;
+
+/// The seconds after which a node looks again. Another one may have had a wrong clock, or no room for the lists.
+const PAUSE: i64 = 600;
+
+/// It runs on every node, so that no membership outlasts its time while the nodes choose a leader.
+pub(crate) fn service() -> Service {
+    Service::on_every_node("members", run).prepared(async |node| tidy(&node).await)
+}
+
+async fn tidy(node: &Node) -> Result<(), ServiceError> {
+    let now = node.clock.now();
+    let mut is_needed = node.signs_lists();
+    while std::mem::take(&mut is_needed) || node.settings().lapses_at(now).next().is_some() {
+        let records = |settings: &Settings| Ok(settings.lapses_at(now).take(AT_ONCE).flatten().collect());
+        node.change_in_turn(records).await?;
+    }
+    Ok(())
+}
+
+async fn run(node: Arc<Node>) -> Result<(), ServiceError> {
+    let next_end = |settings: &Settings| settings.stored.terms.next_end();
+    loop {
+        let rules = Arc::clone(&node.settings().rules);
+        let now = node.clock.now();
+        tidy(&node).await?;
+        let end = next_end(&node.settings());
+        tokio::select! {
+            _ = node.wait_for(|settings| !Arc::ptr_eq(&settings.rules, &rules) || next_end(settings) != end) => {}
+            () = node.clock.sleep_until(now.saturating_add(PAUSE).min(end.unwrap_or(i64::MAX))) => {}
+            () = set_back(&node.clock, now) => {}
+        }
+    }
+}

@@ -1,0 +1,113 @@
+//! The removal of old events. Only ageing deletes at once: every sudden removal goes through the quarantine (RELAY-28, 95 to 97).
+
+mod expiry;
+mod pruner;
+mod removals;
+mod returning;
+mod size;
+mod timeline;
+
+use std::{sync::Arc, time::Duration};
+
+use esker_events_api::{Error, EventStore};
+use tokio::time::{Instant, sleep};
+
+pub use self::pruner::Pruned;
+use self::pruner::{Pruner, prune};
+pub(crate) use self::{
+    expiry::service as expiry_service,
+    pruner::AppliedSettings,
+    timeline::{Timeline, set_back},
+};
+use super::{Service, ServiceError};
+use crate::{
+    node::Node,
+    settings::{Fixed, Group, Retention, Rules, Settings},
+};
+
+/// The seconds between two runs.
+const PAUSE: i64 = 3600;
+
+/// The pause after a search of the quarantine is this many times as long as the search, since contact lists change all the time.
+const REST: u32 = 10;
+
+pub(crate) fn service() -> Service {
+    Service::on_leader("retention", run)
+}
+
+/// A run stops when its configuration is replaced, and one with the new configuration begins.
+async fn run(node: Arc<Node>) -> Result<(), ServiceError> {
+    loop {
+        let rules = Arc::clone(&node.settings().rules);
+        for (found, remedy) in crate::settings::retention_warnings(&rules.retention) {
+            tracing::warn!("{found}; {remedy}");
+        }
+        tokio::select! {
+            biased;
+            _ = node.wait_for(|newest| !Arc::ptr_eq(&newest.rules, &rules)) => {}
+            failed = prune_at_intervals(&node) => failed?,
+        }
+    }
+}
+
+/// Prunes each hour. Events come back as soon as the groups or the clock may keep them again.
+async fn prune_at_intervals(node: &Node) -> Result<(), ServiceError> {
+    // A group keeps everybody's events until its members are known.
+    node.resolve_groups().await?;
+    let mut searched_with = node.snapshot();
+    let mut now = node.clock.now();
+    returning::bring_back(node).await?;
+    loop {
+        let pruned = prune(node, false).await?;
+        let Retention { rules, max_bytes } = &searched_with.rules.retention;
+        if !rules.is_empty() || max_bytes.is_some() {
+            tracing::info!(
+                events = pruned.by_rule.iter().sum::<u64>() + pruned.by_size,
+                "old events were removed"
+            );
+        }
+        loop {
+            let has_news = |settings: &Settings| {
+                !settings.has_groups_of(&searched_with) && !settings.stored.removals.is_empty()
+            };
+            let is_set_back = tokio::select! {
+                _ = node.wait_for(has_news) => false,
+                () = timeline::set_back(&node.clock, now) => true,
+                () = node.clock.sleep_until(now.saturating_add(PAUSE)) => break,
+            };
+            let began = Instant::now();
+            searched_with = node.snapshot();
+            returning::bring_back(node).await?;
+            if is_set_back {
+                break;
+            }
+            sleep(Duration::from_millis(1).max(REST * began.elapsed())).await;
+        }
+        now = node.clock.now();
+    }
+}
+
+/// Removes old events from a store at once, without a quarantine.
+pub struct Pruning(Settings);
+
+impl Pruning {
+    /// Creates a pruner from the rules and the groups that they name.
+    pub fn new(retention: Retention, groups: Vec<Group>) -> Self {
+        let rules = Rules {
+            groups,
+            retention,
+            ..Rules::default()
+        };
+        Self(Settings::new(Fixed::default(), rules))
+    }
+
+    /// Removes the events that are too old, and returns how many were removed by each rule and by the size limit.
+    /// With `only_count`, this is a dry run that removes nothing.
+    pub async fn prune(&self, store: &dyn EventStore, now: i64, only_count: bool) -> Result<Vec<u64>, Error> {
+        let pruned = Pruner::new(store, &self.0, now, only_count).await?.run().await?;
+        Ok(pruned.by_rule.into_iter().chain([pruned.by_size]).collect())
+    }
+}
+
+#[cfg(test)]
+mod tests;

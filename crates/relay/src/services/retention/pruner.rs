@@ -1,0 +1,338 @@
+//! One run over a store: the retention rules, and then the size limit (RELAY-28, 95).
+
+use std::{collections::HashMap, time::Duration};
+
+use esker_events_api::{Error, EventStore, Filters, Page, Query};
+use esker_nostr::{Canonical, EventFields, EventId, Filter, PublicKey, hex, kind, nip19};
+use serde::{Deserialize, Serialize};
+use sha2::{Digest as _, Sha256};
+
+use super::{
+    removals::{self, SuddenRemoval},
+    returning,
+    timeline::{SLACK, Timeline},
+};
+use crate::{
+    node::{Lists, Node},
+    settings::{Cause, Group, RetentionDecision, Rules, Settings},
+};
+
+/// The result of a run.
+#[derive(Debug, Default)]
+#[non_exhaustive]
+pub struct Pruned {
+    /// The events that each rule has removed.
+    pub by_rule: Vec<u64>,
+    /// Those that the size limit has.
+    pub by_size: u64,
+    /// The numbers of the changes whose cases have got some of them.
+    pub changes: Vec<i64>,
+    /// The events that have come back from the quarantine.
+    pub restored: u64,
+}
+
+/// The settings of the last complete run.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct AppliedSettings {
+    /// A hash of the rules and their groups.
+    rules: String,
+    /// The time of the first run with these rules, if there were others before.
+    changed_at: Option<i64>,
+    pub(super) max_bytes: Option<u64>,
+    pub(crate) cut: Option<SizeCut>,
+}
+
+/// The size limit has removed all that it could of the events up to an offset and before a time.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct SizeCut {
+    pub(super) created_at: i64,
+    pub(crate) offset: i64,
+}
+
+impl AppliedSettings {
+    pub(crate) const BLOB: &str = "relay.retention";
+}
+
+fn fingerprint(rules: &Rules) -> String {
+    let mut hash = Sha256::new();
+    for rule in &rules.retention.rules {
+        hash.update(serde_json::json!([rule.days, *rule.kinds, rule.group]).to_string());
+    }
+    let names_groups = rules.retention.rules.iter().any(|rule| rule.group.is_some());
+    for group in rules.groups.iter().filter(|_| names_groups) {
+        hash.update(serde_json::json!([group.name, group.steps, group.authors.len()]).to_string());
+        group
+            .authors
+            .iter()
+            .chain(group.follows_of.iter())
+            .for_each(|key| hash.update(key.0));
+    }
+    hex::encode(&hash.finalize()[..8])
+}
+
+/// Prunes a node's store, or only counts the events that this would remove.
+pub(crate) async fn prune(node: &Node, only_count: bool) -> Result<Pruned, Error> {
+    let timeline = Timeline::read(node).await?;
+    let settings = node.snapshot();
+    let earlier: Option<AppliedSettings> = node.blob(AppliedSettings::BLOB).await?;
+    let rules = fingerprint(&settings.rules);
+    let changed_at = earlier.as_ref().and_then(|earlier| {
+        let changed_at = earlier.changed_at.map(|at| at.min(timeline.now));
+        if earlier.rules == rules {
+            changed_at
+        } else {
+            Some(timeline.now)
+        }
+    });
+    let undo = settings.undo_seconds();
+    let mut pruner = Pruner::new(&*node.store, &settings, timeline.now, only_count).await?;
+    pruner.caution = Some(Caution {
+        is_unsettled: timeline.has_jumped_within(undo)
+            || changed_at.is_some_and(|at| timeline.elapsed(at) < undo),
+        held_owners: (!removals::cases(node).await?.is_empty()).then(HashMap::new),
+        earlier: earlier.clone(),
+        ..Caution::of(node)
+    });
+    let result = pruner.run().await?;
+    let applied = AppliedSettings {
+        rules,
+        changed_at,
+        max_bytes: settings.size_limit(),
+        cut: pruner.cut.or(earlier.as_ref().and_then(|earlier| earlier.cut)),
+    };
+    if !only_count && earlier.as_ref() != Some(&applied) {
+        node.save_blob(AppliedSettings::BLOB, &applied).await?;
+    }
+    if !only_count {
+        removals::make_room(node).await?;
+    }
+    Ok(result)
+}
+
+impl Node {
+    /// Brings back the events that the settings keep again, and then prunes.
+    pub(crate) async fn prune_once(&self, only_count: bool) -> Result<Pruned, Error> {
+        self.resolve_groups().await?;
+        let restored = if only_count {
+            0
+        } else {
+            returning::bring_back(self).await?
+        };
+        Ok(Pruned {
+            restored,
+            ..prune(self, only_count).await?
+        })
+    }
+}
+
+/// What a node knows beyond its events, in order to tell sudden removals from ageing.
+pub(super) struct Caution<'r> {
+    /// Its groups may gain members during the run, and its clock may be set back.
+    node: &'r Node,
+    /// The rules or the clock have changed within `undo_days`, and may be wrong.
+    is_unsettled: bool,
+    /// Whether authors have events in the quarantine, if a sudden removal has any there. They may have left a group by mistake.
+    held_owners: Option<HashMap<PublicKey, bool>>,
+    pub(super) earlier: Option<AppliedSettings>,
+    by_rule: SuddenRemoval<'r>,
+    by_size: SuddenRemoval<'r>,
+}
+
+impl<'r> Caution<'r> {
+    pub(super) fn of(node: &'r Node) -> Self {
+        Self {
+            node,
+            is_unsettled: false,
+            held_owners: None,
+            earlier: None,
+            by_rule: SuddenRemoval::new(node, Cause::Retention),
+            by_size: SuddenRemoval::new(node, Cause::Size),
+        }
+    }
+}
+
+/// Removes an event only if every view of the groups agrees.
+pub(super) struct Pruner<'r> {
+    pub(super) store: &'r dyn EventStore,
+    /// The settings with the members that the stored contact lists give.
+    pub(super) settings: Settings,
+    /// The same with the members that undoing a ban would bring back.
+    pub(super) restorable: Settings,
+    pub(super) now: i64,
+    pub(super) only_count: bool,
+    /// Without it, every removal deletes.
+    pub(super) caution: Option<Caution<'r>>,
+    /// The bytes under the size limit that the rules of a dry run would have freed.
+    pub(super) freed: u64,
+    pub(super) cut: Option<SizeCut>,
+}
+
+/// Reads the next page of a query without its time budget, which is for the queries of clients.
+pub(super) async fn next_page(
+    store: &dyn EventStore,
+    next: &mut Option<Query>,
+) -> Result<Option<Page>, Error> {
+    let Some(query) = next.take() else { return Ok(None) };
+    let spent = Duration::ZERO;
+    let mut page = store.page(Query { spent, ..query }).await?;
+    *next = page.next.take();
+    Ok(Some(page))
+}
+
+impl<'r> Pruner<'r> {
+    pub(super) async fn new(
+        store: &'r dyn EventStore,
+        of: &Settings,
+        now: i64,
+        only_count: bool,
+    ) -> Result<Self, Error> {
+        let with = async |lists: Lists| {
+            let mut settings = of.clone();
+            if !of.rules.retention.rules.is_empty() || of.size_limit().is_some() {
+                lists.resolve(store, &of.rules).await?.apply(&mut settings);
+            }
+            Ok::<_, Error>(settings)
+        };
+        Ok(Self {
+            store,
+            settings: with(Lists::Stored).await?,
+            restorable: with(Lists::Restorable).await?,
+            now,
+            only_count,
+            caution: None,
+            freed: 0,
+            cut: None,
+        })
+    }
+
+    pub(super) async fn run(&mut self) -> Result<Pruned, Error> {
+        for (group, key) in self.missing_lists().await? {
+            let key = nip19::npub(key);
+            tracing::warn!(
+                "the store has no contact list of {key}, so its contacts are not in the group `{group}`; fetch the list with `esker sync`"
+            );
+        }
+        let mut pruned = Pruned::default();
+        for rule in 0..self.settings.rules.retention.rules.len() {
+            pruned.by_rule.push(self.apply(rule).await?);
+        }
+        pruned.by_size = self.shrink().await?;
+        if let Some(caution) = &self.caution {
+            caution.by_rule.finish(0).await?;
+            caution.by_size.finish(0).await?;
+            pruned
+                .changes
+                .extend(caution.by_rule.case.into_iter().chain(caution.by_size.case));
+        }
+        Ok(pruned)
+    }
+
+    /// The groups that rules name, each with a key whose contact list it lacks.
+    pub(super) async fn missing_lists(&self) -> Result<Vec<(&str, PublicKey)>, Error> {
+        let rules = &self.settings.rules;
+        let mut missing = Vec::new();
+        let is_named = |group: &&Group| {
+            rules
+                .retention
+                .rules
+                .iter()
+                .any(|rule| rule.group.as_ref() == Some(&group.name))
+        };
+        for group in rules.groups.iter().filter(is_named) {
+            for key in group.follows_of.iter() {
+                let list = Filter::default().authors([*key]).kinds([kind::CONTACTS]);
+                if self.store.count(Filters::from([list])).await? == 0 {
+                    missing.push((&*group.name, *key));
+                }
+            }
+        }
+        Ok(missing)
+    }
+
+    /// The rule that removes an event.
+    pub(super) fn outdating_rule(&self, event: Canonical<'_>) -> Option<usize> {
+        let rule = |settings: &Settings, now| match settings.retention(&event, event.owner(), now) {
+            RetentionDecision::Outdated { rule, .. } => Some(rule),
+            RetentionDecision::Kept | RetentionDecision::Hidden { .. } => None,
+        };
+        let node_agrees =
+            |Caution { node, .. }: &Caution<'_>| rule(&node.settings(), node.clock.now()).is_some();
+        rule(&self.settings, self.now).filter(|_| {
+            rule(&self.restorable, self.now).is_some() && self.caution.as_ref().is_none_or(node_agrees)
+        })
+    }
+
+    async fn apply(&mut self, index: usize) -> Result<u64, Error> {
+        let Some(until) = self.settings.rules.retention.rules[index].removes_until(self.now) else {
+            return Ok(0);
+        };
+        let stored = self.store.stats().await?.kinds;
+        let kinds = stored.iter().map(|stats| stats.kind);
+        let kinds = kinds.filter(|kind| self.settings.may_apply(index, *kind));
+        let mut next = Some(Query::new([Filter::default().kinds(kinds).until(until)]));
+        let mut removed = 0;
+        while let Some(page) = next_page(self.store, &mut next).await? {
+            let mut ids = Vec::new();
+            for json in &page.events {
+                let event = Canonical::new(json);
+                if self.outdating_rule(event) == Some(index) {
+                    let is_sudden = event.created_at() < until.saturating_sub(SLACK)
+                        || self.is_doubtful(event.owner()).await?;
+                    ids.push((event.id(), is_sudden));
+                    if self.only_count && super::size::counts(&self.settings, &event) {
+                        self.freed += json.len() as u64;
+                    }
+                }
+            }
+            removed += self.remove(Cause::Retention, &ids).await?;
+        }
+        Ok(removed)
+    }
+
+    /// True if the settings that make an author's events age may be a mistake.
+    async fn is_doubtful(&mut self, owner: PublicKey) -> Result<bool, Error> {
+        let Some(caution) = &mut self.caution else {
+            return Ok(false);
+        };
+        let has_groups = self
+            .settings
+            .rules
+            .groups
+            .iter()
+            .any(|group| !group.follows_of.is_empty());
+        match caution.held_owners.as_mut().zip(self.store.quarantine()) {
+            Some((held, quarantine)) if has_groups && !caution.is_unsettled => {
+                if let Some(is_held) = held.get(&owner) {
+                    return Ok(*is_held);
+                }
+                let is_held = quarantine.has_events_of(owner, i64::MAX).await?;
+                Ok(*held.entry(owner).or_insert(is_held))
+            }
+            _ => Ok(caution.is_unsettled),
+        }
+    }
+
+    /// Removes events, each with a flag that says whether its removal is sudden.
+    pub(super) async fn remove(&mut self, cause: Cause, ids: &[(EventId, bool)]) -> Result<u64, Error> {
+        if self.only_count {
+            return Ok(ids.len() as u64);
+        }
+        let is_careful = self.caution.is_some();
+        let those = |sudden| -> Vec<_> {
+            let found = ids
+                .iter()
+                .filter(|(_, is_sudden)| (*is_sudden && is_careful) == sudden);
+            found.map(|(id, _)| *id).collect()
+        };
+        let mut removed = match &mut self.caution {
+            Some(caution) if cause == Cause::Size => caution.by_size.remove(&those(true)).await?,
+            Some(caution) => caution.by_rule.remove(&those(true)).await?,
+            None => 0,
+        };
+        let aged = those(false);
+        if !aged.is_empty() {
+            removed += self.store.delete([Filter::default().ids(aged)].into()).await?;
+        }
+        Ok(removed)
+    }
+}

@@ -1,0 +1,162 @@
+//! Moves events that are removed suddenly into the quarantine, as one entry of the changes (RELAY-95).
+
+use esker_events_api::{Error, PageLimits, Quarantine, quarantine::Destination};
+use esker_nostr::{EventId, Filter};
+
+use crate::{
+    node::Node,
+    settings::{Cause, DAY, Hold, Record},
+};
+
+/// The events that one commit moves. Other writes wait for at most one slice.
+pub(super) const SLICE: usize = 125;
+
+pub(super) fn engine_error(error: impl std::error::Error + Send + Sync + 'static) -> Error {
+    Error::Engine(Box::new(error))
+}
+
+/// The sudden removals of one run that have one cause.
+pub(super) struct SuddenRemoval<'n> {
+    node: &'n Node,
+    cause: Cause,
+    /// The case that has got events.
+    pub(super) case: Option<i64>,
+}
+
+impl<'n> SuddenRemoval<'n> {
+    pub(super) fn new(node: &'n Node, cause: Cause) -> Self {
+        Self {
+            node,
+            cause,
+            case: None,
+        }
+    }
+
+    /// Takes events out of the store, and returns their number. A full store deletes them.
+    pub(super) async fn remove(&mut self, ids: &[EventId]) -> Result<u64, Error> {
+        let node = self.node;
+        let quarantine = node
+            .store
+            .quarantine()
+            .filter(|_| node.settings().rules.undo_days > 0);
+        let mut removed = 0;
+        for slice in ids.chunks(SLICE) {
+            if let Some(quarantine) = quarantine {
+                match quarantine.hold(self.open().await?, slice.to_vec()).await {
+                    Ok(held) => {
+                        removed += held;
+                        continue;
+                    }
+                    Err(error) if !matches!(error, Error::DiskFull) => return Err(error),
+                    Err(_) => {
+                        tracing::warn!("the store is full, so {} are deleted at once", self.cause.entry());
+                    }
+                }
+            }
+            removed += node
+                .store
+                .delete([Filter::default().ids(slice.iter().copied())].into())
+                .await?;
+        }
+        Ok(removed)
+    }
+
+    /// The case of this run, or of the last day, or a new one.
+    async fn open(&mut self) -> Result<i64, Error> {
+        let settings = self.node.snapshot();
+        let now = self.node.clock.now();
+        let recent = settings
+            .stored
+            .removals
+            .iter()
+            .rev()
+            .take(10)
+            .find(|(_, removal)| {
+                removal.cause == self.cause
+                    && removal.open_since.is_some_and(|at| (at..at + DAY).contains(&now))
+            });
+        let known = self.case.or(recent.map(|(case, _)| *case));
+        let case = if let Some(case) = known.filter(|case| settings.hold(*case) != Hold::Purged) {
+            case
+        } else {
+            let record = Record::Removal {
+                cause: self.cause,
+                at: now,
+            };
+            let case = self.node.publish([record]).await.map_err(engine_error)?;
+            tracing::warn!(
+                "moving {} into the quarantine, as change {case}. They come back if the settings keep them again within \
+                 moderation.undo_days; `esker purge {case}` deletes them now",
+                self.cause.entry()
+            );
+            case
+        };
+        self.case = Some(case);
+        Ok(case)
+    }
+
+    /// Records the size of the case, and starts its time anew. That is skipped if it was done within so many seconds.
+    pub(super) async fn finish(&self, unless_within: i64) -> Result<(), Error> {
+        let Some((change, quarantine)) = self.case.zip(self.node.store.quarantine()) else {
+            return Ok(());
+        };
+        let settings = self.node.snapshot();
+        let at = self.node.clock.now();
+        let is_counted = settings
+            .stored
+            .history
+            .get(change)
+            .is_none_or(|made| made.events.is_some());
+        if is_counted
+            && matches!(settings.hold(change), Hold::Since(since) if (since..since + unless_within).contains(&at))
+        {
+            return Ok(());
+        }
+        let events = quarantine.size(change).await?;
+        self.node
+            .publish([Record::Done { change, events, at }])
+            .await
+            .map_err(engine_error)?;
+        Ok(())
+    }
+}
+
+/// The cases of sudden removals that still have events, the oldest first.
+pub(super) async fn cases(node: &Node) -> Result<Vec<(i64, &dyn Quarantine)>, Error> {
+    let settings = node.snapshot();
+    let Some(quarantine) = node
+        .store
+        .quarantine()
+        .filter(|_| !settings.stored.removals.is_empty())
+    else {
+        return Ok(Vec::new());
+    };
+    let mut cases = quarantine.cases().await?;
+    cases.retain(|case| {
+        settings.stored.removals.contains_key(&case.number)
+            && matches!(settings.hold(case.number), Hold::Since(_))
+    });
+    Ok(cases.iter().map(|case| (case.number, quarantine)).collect())
+}
+
+/// Deletes such cases while the store is full.
+pub(super) async fn make_room(node: &Node) -> Result<(), Error> {
+    if node.settings().stored.removals.is_empty() || !node.is_full().await {
+        return Ok(());
+    }
+    for (case, quarantine) in cases(node).await? {
+        tracing::warn!("the store is full, so the events of change {case} are deleted before their time");
+        let limits = PageLimits {
+            events: SLICE,
+            ..PageLimits::default()
+        };
+        while let slice @ [_, ..] = &*quarantine.read(case, 0, limits).await? {
+            let ids = slice.iter().map(|held| held.id).collect();
+            quarantine.release(ids, Destination::Nowhere).await?;
+        }
+        if !node.is_full().await {
+            break;
+        }
+    }
+    Ok(())
+}

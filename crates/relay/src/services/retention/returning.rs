@@ -1,0 +1,143 @@
+//! Brings back the events of sudden removals that the settings keep again (RELAY-95).
+
+use std::{cmp::Reverse, collections::BTreeMap};
+
+use esker_events_api::{Error, PageLimits, quarantine::Destination};
+use esker_nostr::{Event, EventFields as _, EventId};
+
+use super::{
+    removals::{self, SLICE, engine_error},
+    size,
+};
+use crate::{
+    node::{Lists, Node},
+    settings::{Record, RetentionDecision, Settings},
+};
+
+/// An event that comes back if the size limit has room for it. They sort from the newest to the oldest.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct Returning {
+    /// False if it comes back in any case.
+    needs_room: bool,
+    created_at: Reverse<i64>,
+    id: Reverse<EventId>,
+    bytes: u64,
+    case: i64,
+}
+
+/// Returns the number of events that have come back.
+pub(super) async fn bring_back(node: &Node) -> Result<u64, Error> {
+    let mut restored = 0;
+    loop {
+        let returned = bring_back_once(node).await?;
+        restored += returned;
+        // Contact lists among them may have made further authors members.
+        if returned == 0
+            || node
+                .settings()
+                .rules
+                .groups
+                .iter()
+                .all(|group| group.follows_of.is_empty())
+        {
+            return Ok(restored);
+        }
+    }
+}
+
+async fn bring_back_once(node: &Node) -> Result<u64, Error> {
+    let cases = removals::cases(node).await?;
+    if cases.is_empty() {
+        return Ok(0);
+    }
+    let mut settings = Settings::clone(&node.settings());
+    Lists::Stored
+        .resolve(&*node.store, &settings.rules)
+        .await?
+        .apply(&mut settings);
+    let now = node.clock.now();
+    let mut returning = Vec::new();
+    for &(case, quarantine) in &cases {
+        let mut after = 0;
+        while let page @ [.., last] = &*quarantine.read(case, after, PageLimits::default()).await? {
+            after = last.cursor;
+            let events = page.iter().filter_map(esker_events_api::quarantine::Held::event);
+            returning.extend(events.filter_map(|event| decide(&settings, &event, case, now)));
+        }
+    }
+    if let Some(limit) = settings.size_limit().filter(|_| !returning.is_empty()) {
+        let mut bytes = size::counted_bytes(&*node.store, &settings, 0).await?;
+        returning.sort_unstable();
+        returning.retain(|event| {
+            bytes += event.bytes;
+            !event.needs_room || bytes <= limit
+        });
+    }
+    let mut by_case = BTreeMap::<i64, Vec<EventId>>::new();
+    for event in returning {
+        by_case.entry(event.case).or_default().push(event.id.0);
+    }
+    let mut restored = 0;
+    for (case, ids) in by_case {
+        let mut events = 0;
+        for slice in ids.chunks(SLICE) {
+            events += restore(node, slice).await?;
+        }
+        node.restore(Vec::new()).await.map_err(engine_error)?;
+        let at = node.clock.now();
+        node.publish([Record::Returned { case, events, at }])
+            .await
+            .map_err(engine_error)?;
+        tracing::info!(
+            events,
+            "the settings keep events of change {case} again, so they are back"
+        );
+        restored += events;
+    }
+    Ok(restored)
+}
+
+/// `None` if the event stays in the quarantine.
+fn decide(settings: &Settings, event: &Event, case: i64, now: i64) -> Option<Returning> {
+    let is_expired = event.expiration().is_some_and(|at| at <= now);
+    let is_outdated = matches!(
+        settings.retention_by_rules(event, event.owner(), now),
+        RetentionDecision::Outdated { .. }
+    );
+    let counts = size::counts(settings, event);
+    (!is_expired && !is_outdated).then(|| Returning {
+        needs_room: counts && !settings.keeps_forever(event.kind(), event.owner()),
+        created_at: Reverse(event.created_at()),
+        id: Reverse(event.id()),
+        bytes: if counts { event.json().len() as u64 } else { 0 },
+        case,
+    })
+}
+
+/// An event that a ban hides must not appear even for a moment.
+async fn restore(node: &Node, ids: &[EventId]) -> Result<u64, Error> {
+    let mut free = ids.to_vec();
+    if let Some(quarantine) = node
+        .store
+        .quarantine()
+        .filter(|_| !node.settings().stored.bans.is_empty())
+    {
+        let targets = esker_events_api::Targets {
+            ids: ids.to_vec(),
+            addresses: Vec::new(),
+        };
+        for held in quarantine.find(targets).await? {
+            if let Some(ban) = held.event().and_then(|event| node.settings().hides(&event)) {
+                crate::services::moderation::renew(node, ban)
+                    .await
+                    .map_err(engine_error)?;
+                quarantine.release(vec![held.id], Destination::Case(ban)).await?;
+                free.retain(|id| *id != held.id);
+            }
+        }
+    }
+    if free.is_empty() {
+        return Ok(0);
+    }
+    node.restore(free).await.map_err(engine_error)
+}

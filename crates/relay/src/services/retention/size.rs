@@ -1,0 +1,148 @@
+//! The size limit: removes the oldest events until the others fit (RELAY-28, 95).
+
+use esker_events_api::{Error, EventStore, Query, Stats};
+use esker_nostr::{Canonical, EventFields, EventId, Filter, kind};
+
+use super::pruner::{Pruner, SizeCut, next_page};
+use crate::settings::{Cause, Settings, is_permanent};
+
+/// The events that are read and sorted at once, unless one second has more.
+const WINDOW: u64 = 2000;
+
+fn is_exempt(kind: u16) -> bool {
+    kind::is_replaceable(kind) || kind::is_addressable(kind) || is_permanent(kind)
+}
+
+/// True if an event counts towards the limit. Strangers with a budget of their own must not push out the events of members.
+pub(super) fn counts(settings: &Settings, event: &impl EventFields) -> bool {
+    !is_exempt(event.kind())
+        && (settings.rules.stranger_daily_bytes == 0 || settings.is_member(&event.pubkey()))
+}
+
+fn counted_kinds(stats: &Stats) -> Filter {
+    let kinds = stats.kinds.iter().map(|stats| stats.kind);
+    Filter::default().kinds(kinds.filter(|kind| !is_exempt(*kind)))
+}
+
+/// The bytes that count. A result of up to `enough` may be too high.
+pub(super) async fn counted_bytes(
+    store: &dyn EventStore,
+    settings: &Settings,
+    enough: u64,
+) -> Result<u64, Error> {
+    let stats = store.stats().await?;
+    let kinds = stats.kinds.iter().filter(|stats| !is_exempt(stats.kind));
+    let all = kinds.map(|stats| stats.json_bytes).sum();
+    if all <= enough || settings.rules.stranger_daily_bytes == 0 {
+        return Ok(all);
+    }
+    let mut next = Some(Query::new([counted_kinds(&stats)]));
+    let mut bytes = 0;
+    while let Some(page) = next_page(store, &mut next).await? {
+        let counted = page
+            .events
+            .iter()
+            .filter(|json| counts(settings, &Canonical::new(json)));
+        bytes += counted.map(|json| json.len() as u64).sum::<u64>();
+    }
+    Ok(bytes)
+}
+
+/// An event that the limit may remove. They sort from the oldest to the newest.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct Candidate {
+    created_at: i64,
+    id: EventId,
+    offset: i64,
+    bytes: u64,
+}
+
+impl Pruner<'_> {
+    /// Returns the number of events that were removed.
+    pub(super) async fn shrink(&mut self) -> Result<u64, Error> {
+        let Some(limit) = self.settings.size_limit() else {
+            return Ok(0);
+        };
+        let offset = self.store.log().end().await?.offset();
+        let mut bytes = counted_bytes(self.store, &self.settings, limit)
+            .await?
+            .saturating_sub(self.freed);
+        let stats = self.store.stats().await?;
+        let earlier = self.caution.as_ref().and_then(|caution| caution.earlier.clone());
+        let earlier_limit = earlier
+            .as_ref()
+            .and_then(|earlier| earlier.max_bytes)
+            .unwrap_or(u64::MAX);
+        // An earlier run has spared such an event, so a rule or a group has changed.
+        let last_cut = earlier.and_then(|earlier| earlier.cut);
+        let was_spared = |event: &Candidate| {
+            last_cut.is_some_and(|cut| event.created_at < cut.created_at && event.offset <= cut.offset)
+        };
+        let mut from = stats.oldest.unwrap_or(0);
+        let mut seconds = 3600;
+        let mut removed = 0;
+        while bytes > limit && Some(from) <= stats.newest {
+            let window = counted_kinds(&stats)
+                .since(from)
+                .until(from.saturating_add(seconds - 1));
+            let events = self
+                .store
+                .count([window.clone().limit(WINDOW + 1)].into())
+                .await?;
+            if events > WINDOW && seconds > 1 {
+                seconds /= 2;
+                continue;
+            }
+            let mut ids = Vec::new();
+            for event in self.candidates(window).await? {
+                if bytes <= limit {
+                    break;
+                }
+                ids.push((event.id, bytes <= earlier_limit || was_spared(&event)));
+                bytes = bytes.saturating_sub(event.bytes);
+                let created_at = event.created_at;
+                self.cut = Some(SizeCut { created_at, offset });
+            }
+            removed += self.remove(Cause::Size, &ids).await?;
+            let Some(next) = from.checked_add(seconds) else {
+                break;
+            };
+            from = next;
+            seconds = seconds.saturating_mul(if events < WINDOW / 2 { 2 } else { 1 });
+        }
+        if bytes > limit {
+            tracing::warn!(
+                bytes,
+                limit,
+                "the store stays above events.kept_bytes, because a retention rule keeps the remaining events forever"
+            );
+        }
+        Ok(removed)
+    }
+
+    async fn candidates(&self, window: Filter) -> Result<Vec<Candidate>, Error> {
+        let may_go = |event: Canonical<'_>| {
+            let is_spared = |settings: &Settings| settings.keeps_forever(event.kind(), event.owner());
+            let is_gone = self.only_count && self.outdating_rule(event).is_some();
+            counts(&self.settings, &event)
+                && !is_spared(&self.settings)
+                && !is_spared(&self.restorable)
+                && !is_gone
+        };
+        let mut next = Some(Query::new([window]));
+        let mut candidates = Vec::new();
+        while let Some(page) = next_page(self.store, &mut next).await? {
+            for (json, offset) in page.events.iter().zip(page.offsets) {
+                let event = Canonical::new(json);
+                candidates.extend(may_go(event).then(|| Candidate {
+                    created_at: event.created_at(),
+                    id: event.id(),
+                    offset,
+                    bytes: json.len() as u64,
+                }));
+            }
+        }
+        candidates.sort_unstable();
+        Ok(candidates)
+    }
+}

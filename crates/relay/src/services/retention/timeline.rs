@@ -1,0 +1,149 @@
+//! The times at which the relay has run (RELAY-97). A clock that jumps ahead looks like a time with the machine off.
+
+use std::time::Duration;
+
+use esker_events_api::{Clock, Error};
+use serde::{Deserialize, Serialize};
+use tokio::time::sleep;
+
+use crate::node::Node;
+
+/// The seconds by which a running relay may be late. An event that is overdue for longer has not simply aged.
+pub(super) const SLACK: i64 = 3 * 3600;
+
+/// The seconds between two notes of the time.
+const TICK: i64 = 600;
+
+/// The seconds by which the clocks of two nodes may differ.
+const SKEW: i64 = 60;
+
+/// The skipped times that are remembered.
+const SKIPS: usize = 500;
+
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Timeline {
+    /// The latest time at which the relay has run.
+    pub(crate) now: i64,
+    /// The times in which it has not, in order.
+    skips: Vec<(i64, i64)>,
+    /// The end of the latest jump ahead.
+    jumped_at: Option<i64>,
+}
+
+impl Timeline {
+    pub(crate) const BLOB: &str = "relay.timeline";
+
+    /// The timeline up to the present, and whether the stored one is out of date.
+    async fn load(node: &Node) -> Result<(Self, bool), Error> {
+        let stored: Option<Self> = node.blob(Self::BLOB).await?;
+        let now = node.clock.now();
+        // Nobody knows how long the relay has run so far.
+        let mut timeline = stored.clone().unwrap_or_else(|| Self {
+            now,
+            skips: vec![(0, now)],
+            jumped_at: None,
+        });
+        timeline.move_to(now);
+        let is_recent = |stored: Self| (stored.now - SKEW..stored.now + TICK).contains(&now);
+        Ok((timeline, !stored.is_some_and(is_recent)))
+    }
+
+    pub(crate) async fn read(node: &Node) -> Result<Self, Error> {
+        Ok(Self::load(node).await?.0)
+    }
+
+    /// Also notes that the relay runs now. Only the leader does that.
+    pub(crate) async fn advance(node: &Node) -> Result<Self, Error> {
+        let (timeline, is_new) = Self::load(node).await?;
+        if is_new && let Err(error) = node.save_blob(Self::BLOB, &timeline).await {
+            tracing::debug!(%error, "cannot note the time");
+        }
+        Ok(timeline)
+    }
+
+    fn move_to(&mut self, now: i64) {
+        if now.saturating_sub(self.now) > SLACK {
+            self.skips.push((self.now, now));
+            self.jumped_at = Some(now);
+        }
+        self.skips.retain_mut(|(from, to)| {
+            *to = now.min(*to);
+            from < to
+        });
+        if self.skips.len() > SKIPS {
+            let (from, _) = self.skips.remove(0);
+            self.skips[0].0 = from;
+        }
+        self.jumped_at = self.jumped_at.map(|at| at.min(now));
+        self.now = now;
+    }
+
+    /// The seconds for which the relay has run since a time.
+    pub(crate) fn elapsed(&self, since: i64) -> i64 {
+        let skipped: i64 = self
+            .skips
+            .iter()
+            .map(|(from, to)| (to - since.max(*from)).max(0))
+            .sum();
+        (self.now.saturating_sub(since) - skipped).max(0)
+    }
+
+    /// True if the clock has jumped ahead within so many seconds of running, so that it may still be wrong.
+    pub(super) fn has_jumped_within(&self, seconds: i64) -> bool {
+        self.jumped_at.is_some_and(|at| self.elapsed(at) < seconds)
+    }
+
+    /// True for a time that the clock has been set back from.
+    pub(crate) fn is_future(&self, time: i64) -> bool {
+        time > self.now.saturating_add(SKEW)
+    }
+}
+
+/// Returns when the clock shows a time before this one.
+pub(crate) async fn set_back(clock: &Clock, from: i64) {
+    while clock.now() >= from.saturating_sub(SKEW) {
+        sleep(Duration::from_secs(1)).await;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{SKIPS, SLACK, Timeline};
+
+    #[test]
+    fn relay_97_only_time_in_which_the_relay_has_run_counts() {
+        let mut timeline = Timeline::default();
+        timeline.move_to(SLACK);
+        assert_eq!(
+            (timeline.elapsed(0), timeline.has_jumped_within(i64::MAX)),
+            (SLACK, false)
+        );
+        timeline.move_to(2 * SLACK + 1);
+        timeline.move_to(2 * SLACK + 11);
+        assert_eq!(
+            [0, SLACK + 5, 2 * SLACK + 5].map(|since| timeline.elapsed(since)),
+            [SLACK + 10, 10, 6]
+        );
+        assert_eq!(
+            [10, 11].map(|seconds| timeline.has_jumped_within(seconds)),
+            [false, true]
+        );
+        // The jump is taken back.
+        timeline.move_to(SLACK + 20);
+        timeline.move_to(SLACK + 50);
+        assert_eq!(
+            [0, 2 * SLACK].map(|since| timeline.elapsed(since)),
+            [SLACK + 30, 0]
+        );
+    }
+
+    #[test]
+    fn relay_97_old_skips_merge_so_that_no_event_is_deleted_early() {
+        let mut timeline = Timeline::default();
+        for _ in 0..SKIPS + 2 {
+            timeline.move_to(timeline.now + SLACK + 1);
+            timeline.move_to(timeline.now + 1);
+        }
+        assert_eq!((timeline.skips.len(), timeline.elapsed(0)), (SKIPS, 500));
+    }
+}

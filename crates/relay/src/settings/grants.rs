@@ -1,0 +1,147 @@
+//! The roles and methods that were granted to keys, and the methods of roles (RELAY-32).
+
+use esker_nostr::PublicKey;
+use rpds::{HashTrieMapSync as Map, RedBlackTreeSetSync as Set};
+
+use super::methods::{ADMIN, Call, METHODS, MODERATOR};
+
+/// The permissions of a key or a role.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub(super) struct Rights {
+    pub(super) is_admin: bool,
+    /// A bit for each of [`METHODS`].
+    methods: u64,
+}
+
+const _: () = assert!(METHODS.len() <= u64::BITS as usize);
+
+/// The bits of the methods that pass a test.
+fn bits(test: impl Fn(&str, Call) -> bool) -> u64 {
+    let methods = METHODS.iter().enumerate();
+    methods.fold(0, |bits, (index, (name, call))| {
+        bits | u64::from(test(name, *call)) << index
+    })
+}
+
+fn method(right: &str) -> u64 {
+    bits(|name, call| name == right && call.can_be_given())
+}
+
+impl Rights {
+    pub(super) fn has(self, name: &str) -> bool {
+        self.methods & method(name) != 0
+    }
+
+    /// True unless its only methods are those for invites, which a mere member may have.
+    pub(super) fn operates(self) -> bool {
+        self.is_admin || self.methods != 0 && self.methods & bits(|_, call| !call.is_for_invites()) != 0
+    }
+}
+
+/// The grants of one key.
+#[derive(Debug, Clone, Default)]
+struct Holder {
+    /// The names of its roles and methods, in order.
+    granted: Vec<Box<str>>,
+    /// The rights that do not depend on a custom role.
+    own: Rights,
+}
+
+/// A role's methods are looked up with each question, so granting one costs the same however many keys hold the role.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct Grants {
+    holders: Map<PublicKey, Holder>,
+    role_methods: Map<Box<str>, u64>,
+    /// The keys that are operators without a custom role.
+    direct: Set<PublicKey>,
+    /// Grows with each change that may make or unmake an operator.
+    pub(super) version: u64,
+}
+
+impl Grants {
+    /// Grants or revokes a right.
+    pub(super) fn set(&mut self, holder: &str, right: &str, is_granted: bool) {
+        let Some(key) = PublicKey::from_hex(holder) else {
+            let others = self
+                .role_methods
+                .get(holder)
+                .map_or(0, |methods| methods & !method(right));
+            let methods = others | if is_granted { method(right) } else { 0 };
+            self.role_methods.insert_mut(holder.into(), methods);
+            self.version += 1;
+            return;
+        };
+        let before = self.rights(&key);
+        let mut granted = self.holders.get(&key).cloned().unwrap_or_default().granted;
+        granted.retain(|own| **own != *right);
+        granted.extend(is_granted.then(|| right.into()));
+        granted.sort_unstable();
+        let mut own = Rights::default();
+        for right in &granted {
+            own.is_admin |= **right == *ADMIN;
+            own.methods |= match &**right {
+                MODERATOR => bits(|_, call| call.is_of_moderators()),
+                right => method(right),
+            };
+        }
+        if own.operates() {
+            self.direct.insert_mut(key);
+        } else {
+            self.direct.remove_mut(&key);
+        }
+        if granted.is_empty() {
+            self.holders.remove_mut(&key);
+        } else {
+            self.holders.insert_mut(key, Holder { granted, own });
+        }
+        let powers = |rights: Option<Rights>| rights.filter(|rights| rights.operates());
+        self.version += u64::from(powers(self.rights(&key)) != powers(before));
+    }
+
+    /// The permissions of a key. A role without methods opens nothing.
+    pub(super) fn rights(&self, key: &PublicKey) -> Option<Rights> {
+        if self.holders.is_empty() {
+            return None;
+        }
+        let holder = self.holders.get(key)?;
+        let of_roles = holder
+            .granted
+            .iter()
+            .filter_map(|role| self.role_methods.get(role));
+        let rights = Rights {
+            methods: of_roles.fold(holder.own.methods, |all, methods| all | methods),
+            ..holder.own
+        };
+        (rights != Rights::default()).then_some(rights)
+    }
+
+    pub(crate) fn holders(&self) -> impl Iterator<Item = PublicKey> {
+        self.holders.keys().copied()
+    }
+
+    /// The keys that may be operators. All holders count only if a custom role makes operators.
+    pub(super) fn candidates(&self) -> Vec<PublicKey> {
+        let operates = |methods: &u64| {
+            Rights {
+                is_admin: false,
+                methods: *methods,
+            }
+            .operates()
+        };
+        if self.role_methods.values().any(operates) {
+            self.holders().collect()
+        } else {
+            self.direct.iter().copied().collect()
+        }
+    }
+
+    /// The roles and methods that were granted to a key.
+    pub(crate) fn of(&self, key: &PublicKey) -> impl Iterator<Item = &str> + use<'_> {
+        let granted = self
+            .holders
+            .get(key)
+            .into_iter()
+            .flat_map(|holder| &holder.granted);
+        granted.map(|right| &**right)
+    }
+}

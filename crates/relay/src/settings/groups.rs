@@ -1,0 +1,148 @@
+//! The members of groups (RELAY-27).
+
+use std::{
+    collections::{HashMap, HashSet},
+    sync::Arc,
+};
+
+use esker_nostr::{Event, EventFields, EventId, PublicKey, SortedList};
+
+use super::{Group, Rules, Settings, has};
+
+/// The most members that contact lists give a group. Somebody who is followed could otherwise fill the relay's memory.
+const MEMBERS_MAX: usize = 1_000_000;
+
+/// The part of a group's definition that contact lists resolve. It has no name, so a renamed group keeps its members.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct Circle {
+    pub(crate) of: SortedList<PublicKey>,
+    pub(crate) steps: usize,
+}
+
+impl Circle {
+    pub(crate) fn of(group: &Group) -> Self {
+        Self {
+            of: group.follows_of.clone(),
+            steps: group.steps,
+        }
+    }
+}
+
+/// The authors of a circle.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub(crate) struct Followed {
+    /// Each with its number of hops from the centre.
+    hops: HashMap<PublicKey, usize>,
+    /// The contact lists that were read.
+    lists: HashSet<EventId>,
+}
+
+impl Followed {
+    /// The centre of a circle.
+    pub(crate) fn new(circle: &Circle) -> Self {
+        Self {
+            hops: circle.of.iter().map(|key| (*key, 0)).collect(),
+            lists: HashSet::new(),
+        }
+    }
+
+    /// The authors at this distance.
+    pub(crate) fn at(&self, hops: usize) -> Vec<PublicKey> {
+        let found = self.hops.iter().filter(|(_, own)| **own == hops);
+        let mut keys: Vec<_> = found.map(|(key, _)| *key).collect();
+        // A circle that is cut off at its limit has the same members each time.
+        keys.sort_unstable();
+        keys
+    }
+
+    /// Adds the contacts of an author at this distance.
+    pub(crate) fn add(&mut self, list: &Event, hops: usize) {
+        self.lists.insert(list.id());
+        let contacts = list.tags().filter(|tag| tag.name() == "p");
+        for key in contacts.filter_map(|tag| PublicKey::from_hex(tag.value()?)) {
+            if self.hops.len() < MEMBERS_MAX {
+                self.hops.entry(key).or_insert(hops + 1);
+            }
+        }
+    }
+}
+
+impl Settings {
+    /// Replaces the configuration. Groups whose circles are known keep their members.
+    pub(crate) fn configure(&mut self, rules: Rules) {
+        let followed = |group: &Group| {
+            let mut known = self
+                .groups()
+                .filter(|(known, _)| Circle::of(known) == Circle::of(group));
+            let known = known.find_map(|(_, followed)| followed.cloned());
+            known.or_else(|| group.follows_of.is_empty().then(Arc::default))
+        };
+        self.followed = rules.groups.iter().map(followed).collect();
+        self.shadowed = super::keeping::shadowed(&rules.retention.rules).into();
+        self.rules = Arc::new(rules);
+    }
+
+    /// Sets the members of the groups with this circle, and returns whether that changed anything.
+    pub(crate) fn resolve(&mut self, circle: &Circle, followed: &Arc<Followed>) -> bool {
+        let mut has_changed = false;
+        for (group, own) in self.rules.groups.iter().zip(&mut self.followed) {
+            if Circle::of(group) == *circle && own.as_ref() != Some(followed) {
+                *own = Some(Arc::clone(followed));
+                has_changed = true;
+            }
+        }
+        has_changed
+    }
+
+    fn groups(&self) -> impl Iterator<Item = (&Group, Option<&Arc<Followed>>)> {
+        self.rules
+            .groups
+            .iter()
+            .zip(self.followed.iter().map(Option::as_ref))
+    }
+
+    /// The first group that one of these keys belongs to.
+    pub(crate) fn group_of(&self, keys: &[PublicKey]) -> Option<&Group> {
+        self.groups_of(keys).next()
+    }
+
+    /// All groups that one of these keys belongs to.
+    pub(super) fn groups_of<'s>(&'s self, keys: &[PublicKey]) -> impl Iterator<Item = &'s Group> {
+        let found = self.groups().filter(|(group, followed)| {
+            let is_followed = |key| followed.is_some_and(|followed| followed.hops.contains_key(key));
+            keys.iter()
+                .any(|key| has(&group.authors, key) || has(&group.follows_of, key) || is_followed(key))
+        });
+        found.map(|(group, _)| group)
+    }
+
+    /// True if the groups have the same members as in an earlier snapshot with the same configuration.
+    pub(crate) fn has_groups_of(&self, earlier: &Self) -> bool {
+        let address = |followed: &Option<Arc<Followed>>| followed.as_ref().map(Arc::as_ptr);
+        self.followed
+            .iter()
+            .map(address)
+            .eq(earlier.followed.iter().map(address))
+    }
+
+    /// True if the members of every group are known.
+    pub(super) fn knows_members(&self) -> bool {
+        self.followed.iter().all(Option::is_some)
+    }
+
+    /// True if the contact list of this author decides who belongs to a group.
+    pub(crate) fn reads_list_of(&self, author: &PublicKey) -> bool {
+        self.groups().any(|(group, followed)| {
+            let hops = followed.and_then(|followed| followed.hops.get(author));
+            has(&group.follows_of, author) || hops.is_some_and(|hops| *hops < group.steps)
+        })
+    }
+
+    /// True if this event is such a contact list.
+    pub(crate) fn has_read(&self, list: &EventId) -> bool {
+        self.followed
+            .iter()
+            .flatten()
+            .any(|followed| followed.lists.contains(list))
+    }
+}

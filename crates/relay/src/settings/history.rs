@@ -1,0 +1,212 @@
+//! The recent changes, which operators can list and undo (RELAY-10, 67).
+
+use std::sync::Arc;
+
+use rpds::RedBlackTreeMapSync as Map;
+
+use super::{
+    Change, Effect, Operator, Subject, Value,
+    change::{BySubject, with_prefix},
+};
+
+/// The number of latest changes that are listed however old they are. The stream has all.
+const LISTED: usize = 1000;
+
+/// A change that was made.
+#[derive(Debug, Clone)]
+pub(crate) struct HistoryEntry {
+    pub(crate) number: i64,
+    /// The number of the first change that the same action has made.
+    pub(crate) action: i64,
+    pub(crate) change: Change,
+    /// The setting before it.
+    pub(super) before: Option<Value>,
+    /// The number of the entry's change before it.
+    pub(crate) previous: Option<i64>,
+    /// The rights that went with a deleted role.
+    pub(super) dropped: Vec<String>,
+    /// The end of the author's membership before it.
+    pub(super) until: Option<i64>,
+    /// The end of the membership that it has given.
+    pub(crate) ends: Option<i64>,
+    pub(crate) by: Operator,
+    pub(crate) at: i64,
+    pub(crate) effect: Option<Effect>,
+    /// The number of events that the effect has reached, once it is carried out.
+    pub(crate) events: Option<u64>,
+}
+
+impl HistoryEntry {
+    pub(super) fn new(number: i64, change: Change, by: Operator, at: i64) -> Self {
+        Self {
+            number,
+            action: number,
+            change,
+            before: None,
+            previous: None,
+            dropped: Vec::new(),
+            until: None,
+            ends: None,
+            by,
+            at,
+            effect: None,
+            events: None,
+        }
+    }
+
+    /// The changes that bring back what was there before.
+    pub(crate) fn undoing(&self) -> Vec<Change> {
+        let Change { subject, entry, .. } = &self.change;
+        let given = Value::Allowed(String::new());
+        let rights = self
+            .dropped
+            .iter()
+            .map(|right| Change::new(Subject::Right, right, Some(given.clone())));
+        [Change::new(*subject, entry, self.before.clone())]
+            .into_iter()
+            .chain(rights)
+            .collect()
+    }
+
+    /// True if it has removed a member whose time is over, so that an undo would not last.
+    pub(crate) fn has_lapsed(&self, now: i64) -> bool {
+        self.change.value.is_none()
+            && matches!(self.before, Some(Value::Allowed(_)))
+            && self.until.is_some_and(|end| end <= now)
+    }
+
+    /// The words for what it did, to be followed by the entry.
+    pub(crate) fn verb(&self) -> &'static str {
+        match (self.change.subject, &self.change.value, &self.before) {
+            (Subject::Quarantine, ..) => "purged",
+            (Subject::Removal, ..) if matches!(self.effect, Some(Effect::Hide(_))) => "removed",
+            (Subject::Removal, ..) => "brought back",
+            (Subject::Right, Some(_), _) => "granted",
+            (Subject::Right, None, _) => "revoked",
+            (Subject::Role, None, _) => "deleted",
+            (_, Some(Value::Allowed(_)), _) => "allowed",
+            (_, Some(Value::Denied(_)), _) => "banned",
+            (_, Some(Value::Text(_)), _) => "set",
+            (_, None, Some(Value::Denied(_))) => "lifted the ban on",
+            (_, None, _) => "cleared the decision on",
+        }
+    }
+}
+
+/// The listed changes. A clone shares them.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct History {
+    by_number: Map<i64, HistoryEntry>,
+    /// The number of each entry's latest change.
+    latest: BySubject<i64>,
+}
+
+impl History {
+    pub(super) fn push(&mut self, entry: Arc<str>, mut made: HistoryEntry) {
+        let latest = &mut self.latest[made.change.subject as usize];
+        made.previous = latest.get(&entry).copied();
+        latest.insert_mut(entry, made.number);
+        self.by_number.insert_mut(made.number, made);
+    }
+
+    pub(super) fn get_mut(&mut self, number: i64) -> Option<&mut HistoryEntry> {
+        self.by_number.get_mut(&number)
+    }
+
+    /// Makes one action of so many latest changes.
+    pub(super) fn join(&mut self, changes: usize) {
+        let numbers: Vec<i64> = self.by_number.keys().rev().take(changes).copied().collect();
+        for number in &numbers {
+            if let Some(made) = self.get_mut(*number) {
+                made.action = numbers[numbers.len() - 1];
+            }
+        }
+    }
+
+    /// Drops the actions that were more than `kept` seconds old when the latest changes began. Call it between actions: only the
+    /// last record of one tells where it began.
+    pub(super) fn forget_old_actions(&mut self, now: i64, kept: i64) {
+        let Some(oldest) = self.iter().nth_back(LISTED - 1) else {
+            return;
+        };
+        let cutoff = oldest.at.min(now).saturating_sub(kept);
+        let is_old = |made: &&HistoryEntry| made.action < oldest.action && made.at < cutoff;
+        let old: Vec<i64> = self.iter().take_while(is_old).map(|made| made.number).collect();
+        for number in old {
+            self.remove(number);
+        }
+    }
+
+    /// Drops the changes of all entries of a subject that begin with this text.
+    pub(super) fn forget(&mut self, subject: Subject, prefix: &str) {
+        let latest = with_prefix(&self.latest[subject as usize], prefix);
+        for mut next in latest.map(|(_, number)| Some(*number)).collect::<Vec<_>>() {
+            while let Some(number) = next {
+                next = self.remove(number);
+            }
+        }
+    }
+
+    /// True if [`forget`](Self::forget) would drop any.
+    pub(super) fn mentions(&self, subject: Subject, prefix: &str) -> bool {
+        with_prefix(&self.latest[subject as usize], prefix)
+            .next()
+            .is_some()
+    }
+
+    /// Returns the number of the same entry's previous change.
+    fn remove(&mut self, number: i64) -> Option<i64> {
+        let made = self.by_number.get(&number)?;
+        let latest = &mut self.latest[made.change.subject as usize];
+        if latest.get(&*made.change.entry) == Some(&number) {
+            latest.remove_mut(&*made.change.entry);
+        }
+        let previous = made.previous;
+        self.by_number.remove_mut(&number);
+        previous
+    }
+
+    /// The changes, from the oldest to the newest.
+    pub(crate) fn iter(&self) -> impl DoubleEndedIterator<Item = &HistoryEntry> {
+        self.by_number.values()
+    }
+
+    /// The change with a number, if it is still listed.
+    pub(crate) fn get(&self, number: i64) -> Option<&HistoryEntry> {
+        self.by_number.get(&number)
+    }
+
+    /// The listed changes of an action.
+    pub(crate) fn action(&self, action: i64) -> Vec<&HistoryEntry> {
+        let later = self.by_number.range(action..).map(|(_, made)| made);
+        later.take_while(|made| made.action == action).collect()
+    }
+
+    /// The latest change of an entry.
+    pub(crate) fn latest(&self, subject: Subject, entry: &str) -> Option<&HistoryEntry> {
+        self.get(*self.latest[subject as usize].get(entry)?)
+    }
+
+    /// The change with a number, if it can be undone. The error says why it cannot.
+    pub(crate) fn undoable(&self, number: i64) -> Result<&HistoryEntry, String> {
+        let unknown = || format!("there is no change {number} among the latest ones");
+        let made = self.get(number).ok_or_else(unknown)?;
+        match (
+            made.change.subject,
+            self.latest(made.change.subject, &made.change.entry),
+        ) {
+            (Subject::Quarantine, _) => Err(format!(
+                "change {number} deleted events forever, which cannot be undone"
+            )),
+            (Subject::Removal, _) => Err(format!(
+                "change {number} follows from the configuration or the clock; removed events come back by themselves once \
+                 you correct that"
+            )),
+            (_, Some(latest)) if latest.number != number => Err(format!(
+                "change {} has changed the same setting since; undo that one instead",
+                latest.number
+            )),
+            _ => Ok(made),
+        }
+    }
+}

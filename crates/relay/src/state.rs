@@ -1,0 +1,106 @@
+//! The core's parts of the relay's state, and the work that goes through all parts (RELAY-100).
+
+mod copy;
+mod quarantine;
+mod settings;
+mod vanish;
+
+pub use self::copy::{LeftBehind, StoreCopy};
+pub(crate) use self::{settings::SettingsStream, vanish::VanishProgress};
+use crate::{
+    identity::{RELAY_KEY, SESSION_KEY},
+    node::{Copier, Item, Part, Transfer, Work},
+    services::{
+        Service, leader,
+        retention::{AppliedSettings, Timeline},
+        status,
+    },
+};
+
+/// The leader carries out requests to vanish, and gives the records of older releases their checksums.
+pub(crate) fn services() -> [Service; 2] {
+    let migration = Service::on_leader("migration", async |node| settings::seal_old_records(&node).await);
+    [vanish::service(), migration]
+}
+
+/// The relay's own keys. Operators sign in again after a move, so the key of their sessions stays behind.
+pub(crate) struct Keys;
+
+impl Part for Keys {
+    fn owns(&self, item: Item<'_>) -> bool {
+        matches!(item, Item::Secret(RELAY_KEY | SESSION_KEY))
+    }
+
+    fn copier(&self) -> Option<Box<dyn Copier>> {
+        Some(Box::new(KeyCopier { is_done: false }))
+    }
+}
+
+struct KeyCopier {
+    is_done: bool,
+}
+
+impl Copier for KeyCopier {
+    /// A relay that finds no key in its store makes a new one.
+    fn before_events<'t>(&'t mut self, transfer: &'t Transfer) -> Work<'t> {
+        Box::pin(async move {
+            if std::mem::replace(&mut self.is_done, true) {
+                return Ok(());
+            }
+            transfer.source.signer().await?;
+            if transfer.has_same_key().await? == Some(false) {
+                transfer.omit(
+                    "the relay's key was not copied because the destination store has another; to keep the relay's identity, copy \
+                     to a new store",
+                );
+                return Ok(());
+            }
+            transfer.copy_secrets(|name| name == RELAY_KEY).await
+        })
+    }
+}
+
+/// The leader's lock and the statuses that it shares. Both end with the leader.
+pub(crate) struct LeaderState;
+
+impl Part for LeaderState {
+    fn owns(&self, item: Item<'_>) -> bool {
+        matches!(item, Item::Lock(leader::LOCK) | Item::Blob(status::STATE))
+    }
+
+    fn copier(&self) -> Option<Box<dyn Copier>> {
+        None
+    }
+}
+
+/// What tells a sudden removal from ageing: when the relay has run, and with which settings.
+pub(crate) struct RetentionState;
+
+impl Part for RetentionState {
+    fn owns(&self, item: Item<'_>) -> bool {
+        matches!(item, Item::Blob(Timeline::BLOB | AppliedSettings::BLOB))
+    }
+
+    fn copier(&self) -> Option<Box<dyn Copier>> {
+        Some(Box::new(Self))
+    }
+}
+
+impl Copier for RetentionState {
+    fn after_events<'t>(&'t mut self, transfer: &'t Transfer) -> Work<'t> {
+        Box::pin(async move {
+            transfer.copy_blob(Timeline::BLOB).await?;
+            if let Some(mut applied) = transfer
+                .source
+                .blob::<AppliedSettings>(AppliedSettings::BLOB)
+                .await?
+            {
+                if let Some(cut) = &mut applied.cut {
+                    cut.offset = transfer.translate(cut.offset).await?;
+                }
+                transfer.target.save_blob(AppliedSettings::BLOB, &applied).await?;
+            }
+            Ok(())
+        })
+    }
+}

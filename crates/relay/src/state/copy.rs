@@ -1,0 +1,240 @@
+//! Copies a relay into another store: its events in the order of the change log, and every part of its state (RELAY-103).
+
+use std::{mem::take, sync::Arc};
+
+use esker_coord_api::{
+    WakeReceiver,
+    internal::{ObjectKind, Table},
+};
+use esker_events_api::{Change, Gap, LogPosition, LogTail, Outcome, PageLimits, Rejection, Tailed};
+use esker_nostr::{Event, EventId, Filter};
+
+use crate::{
+    node::{Copier, Item, Node, Transfer},
+    services::ServiceError,
+};
+
+type Result<T = ()> = std::result::Result<T, ServiceError>;
+
+const KINDS: [ObjectKind; 3] = [ObjectKind::Queue, ObjectKind::Stream, ObjectKind::Schedule];
+
+/// The names of the queues, streams or schedules of apps that a copy has left out, with the word for them.
+pub type LeftBehind = (&'static str, Vec<String>);
+
+/// A copy in progress. It continues where an earlier one between the same stores has stopped.
+pub struct StoreCopy {
+    transfer: Transfer,
+    copiers: Vec<Box<dyn Copier>>,
+    takes_apps: bool,
+    /// The name under which the source keeps the copy's position.
+    consumer: String,
+    tail: LogTail,
+    settings_wakes: WakeReceiver,
+    /// The number of events that were stored.
+    pub copied: u64,
+    /// The number that were removed.
+    pub deleted: u64,
+    /// The number that the destination has refused.
+    pub refused: u64,
+}
+
+impl StoreCopy {
+    /// Fails before it has changed the destination if that cannot become a copy.
+    pub(crate) async fn begin(source: Arc<Node>, target: Arc<Node>, takes_apps: bool) -> Result<Self> {
+        let log = source.store.log();
+        let end = log.end().await?;
+        let target_end = target.store.log().end().await?;
+        let consumer = format!("copy to {:016x}", target_end.epoch());
+        let saved = log.position_of(consumer.clone()).await?;
+        let first_blob = format!("{}from.{:016x}", Transfer::BLOBS, end.epoch());
+        let limits = PageLimits {
+            events: 2_000,
+            bytes: 4 << 20,
+            ..PageLimits::default()
+        };
+        let mut copy = Self {
+            copiers: source
+                .extensions
+                .parts
+                .iter()
+                .filter_map(|part| part.copier())
+                .collect(),
+            takes_apps,
+            consumer,
+            tail: LogTail::new(Arc::clone(&source.store), saved).with_limits(limits),
+            settings_wakes: source.stream.listen().await?,
+            transfer: Transfer {
+                first_offset: target.blob(&first_blob).await?.unwrap_or(0),
+                source: Arc::clone(&source),
+                target: Arc::clone(&target),
+                omissions: parking_lot::Mutex::default(),
+            },
+            copied: 0,
+            deleted: 0,
+            refused: 0,
+        };
+        // A first run reads no removals.
+        if saved.is_none()
+            && target.store.stats().await?.events > 0
+            && copy.transfer.has_same_key().await? == Some(true)
+        {
+            return Err("the destination holds an earlier state of this relay, in which events that were deleted since would \
+                        stay; copy to a new store"
+                .into());
+        }
+        copy.check().await?;
+        if saved.is_none() {
+            target.save_blob(&first_blob, &target_end.offset()).await?;
+            copy.transfer.first_offset = target_end.offset();
+            log.save(
+                copy.consumer.clone(),
+                LogPosition::start(end.epoch(), end.offset()),
+            )
+            .await?;
+        }
+        Ok(copy)
+    }
+
+    async fn check(&mut self) -> Result {
+        for copier in &mut self.copiers {
+            copier.check(&self.transfer).await?;
+        }
+        Ok(())
+    }
+
+    /// The offset of the source's log up to which the events are copied.
+    pub fn offset(&self) -> i64 {
+        self.tail.position().map_or(0, |position| position.offset())
+    }
+
+    /// Copies the next page of events, and returns `true` if it was the last.
+    pub async fn copy_events(&mut self) -> Result<bool> {
+        for copier in &mut self.copiers {
+            copier.before_events(&self.transfer).await?;
+        }
+        let before = self.tail.position();
+        // A copy without the removals in between would keep events that are gone.
+        let refusal = |gap: Gap| format!("cannot resume the copy: {gap}; copy to a new store").into();
+        match self.tail.read().await? {
+            Tailed::Changes(changes) => self.apply(changes).await?,
+            Tailed::Broken(gap) => return Err(refusal(gap)),
+            _ => return Err(refusal(Gap::OtherLog)),
+        }
+        if let Some(next) = self.tail.position().filter(|next| before != Some(*next)) {
+            self.transfer
+                .source
+                .store
+                .log()
+                .save(self.consumer.clone(), next)
+                .await?;
+        }
+        Ok(self.tail.is_at_end())
+    }
+
+    /// Copies the rest of the state. Call it when the events have caught up.
+    pub async fn copy_state(&mut self) -> Result {
+        self.check().await?;
+        for copier in &mut self.copiers {
+            copier.after_events(&self.transfer).await?;
+        }
+        if self.takes_apps {
+            let transfer = &self.transfer;
+            for kind in KINDS {
+                transfer
+                    .copy_objects(kind, |name| is_of_app(transfer, kind, name))
+                    .await?;
+            }
+            transfer
+                .copy_secrets(|name| !transfer.source.owns(Item::Secret(name)))
+                .await?;
+            transfer
+                .copy_rows(Table::Fences, "", |name| !transfer.source.owns(Item::Lock(name)))
+                .await?;
+        }
+        Ok(())
+    }
+
+    /// Returns when the source may have new events or settings.
+    pub async fn changed(&mut self) {
+        tokio::select! {
+            () = self.tail.wait() => {}
+            Some(_) = self.settings_wakes.recv() => {}
+        }
+    }
+
+    /// Says what could not be copied, and why.
+    pub fn omissions(&self) -> Vec<String> {
+        self.transfer.omissions.lock().iter().cloned().collect()
+    }
+
+    /// The objects of apps, unless the copy takes them.
+    pub async fn left_behind(&self) -> Result<Vec<LeftBehind>> {
+        let mut left = Vec::new();
+        for kind in KINDS.into_iter().filter(|_| !self.takes_apps) {
+            let mut names = self.transfer.objects(kind).await?;
+            names.retain(|name| is_of_app(&self.transfer, kind, name));
+            left.extend((!names.is_empty()).then_some((kind.name(), names)));
+        }
+        Ok(left)
+    }
+
+    /// Makes the changes in their order. Those of one kind that follow each other are made together.
+    async fn apply(&mut self, changes: Vec<Change>) -> Result {
+        let mut events = Vec::new();
+        let mut removed = Vec::new();
+        for change in changes {
+            match change {
+                Change::Accepted(accepted) => {
+                    self.remove(take(&mut removed)).await?;
+                    events.push(accepted.event);
+                }
+                Change::Removed(removal) => {
+                    self.store(take(&mut events)).await?;
+                    removed.push(removal.id);
+                }
+            }
+        }
+        self.remove(removed).await?;
+        self.store(events).await
+    }
+
+    async fn store(&mut self, events: Vec<Arc<Event>>) -> Result {
+        if events.is_empty() {
+            return Ok(());
+        }
+        for outcome in self.transfer.target.store.insert_batch(events).await {
+            match outcome {
+                Outcome::Stored => self.copied += 1,
+                // An earlier run has copied it, or it has just expired.
+                Outcome::Duplicate | Outcome::Ephemeral | Outcome::Rejected(Rejection::Expired) => {}
+                Outcome::Replaced | Outcome::Rejected(_) => self.refused += 1,
+                Outcome::Failed(reason) => {
+                    return Err(format!("cannot store an event in the destination store: {reason}").into());
+                }
+            }
+        }
+        Ok(())
+    }
+
+    async fn remove(&mut self, ids: Vec<EventId>) -> Result {
+        if !ids.is_empty() {
+            let deleted = self
+                .transfer
+                .target
+                .store
+                .delete([Filter::default().ids(ids)].into())
+                .await;
+            self.deleted += deleted
+                .map_err(|error| format!("cannot remove events from the destination store: {error}"))?;
+        }
+        Ok(())
+    }
+}
+
+fn is_of_app(transfer: &Transfer, kind: ObjectKind, name: &str) -> bool {
+    match kind {
+        ObjectKind::Queue => !transfer.source.owns(Item::Queue(name)),
+        ObjectKind::Stream => !transfer.source.owns(Item::Stream(name)),
+        ObjectKind::Schedule => true,
+    }
+}

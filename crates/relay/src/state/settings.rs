@@ -1,0 +1,215 @@
+//! The stream of settings and the quarantine of its cases, as a part of the relay's state (RELAY-100 to 103).
+
+use std::collections::VecDeque;
+
+use esker_coord_api::internal::{Cell, Table, engine};
+use esker_db_api::BoxFuture;
+
+use crate::{
+    error::Error,
+    node::{
+        Copier, Item, Node, Part, Problem, SETTINGS_STREAM, Transfer, Vanished, Work, ends_membership,
+        journal::{self, Condition, JournalCursor, JournalEntry},
+    },
+    services::ServiceError,
+    settings::Record,
+};
+
+const LOST: &str = "the store has lost changes to the settings meanwhile; run the command again";
+
+pub(crate) struct SettingsStream;
+
+impl Part for SettingsStream {
+    fn owns(&self, item: Item<'_>) -> bool {
+        item == Item::Stream(SETTINGS_STREAM)
+    }
+
+    fn copier(&self) -> Option<Box<dyn Copier>> {
+        Some(Box::new(SettingsCopier::default()))
+    }
+
+    fn load<'n>(&'n self, node: &'n Node) -> BoxFuture<'n, Result<(), Error>> {
+        Box::pin(async move {
+            node.read_changes().await?;
+            node.resolve_groups().await?;
+            Ok(())
+        })
+    }
+
+    fn check<'n>(&'n self, node: &'n Node, repair: bool) -> Work<'n, Vec<Problem>> {
+        Box::pin(async move {
+            let damaged = reseal(node, Condition::Damaged, repair).await?;
+            let copies = damaged.into_iter().map(|number| Problem {
+                text: format!(
+                    "record {number} of the relay's settings is damaged, but has an intact second copy"
+                ),
+                is_repaired: repair,
+                is_derived: true,
+            });
+            let unreadable: Vec<i64> = node.settings().stored.unreadable.iter().copied().collect();
+            let records: Vec<_> = unreadable
+                .iter()
+                .map(|&record| Record::Dropped { record })
+                .collect();
+            if repair && !records.is_empty() {
+                node.store_action(records).await?;
+            }
+            let lost = unreadable.into_iter().map(|number| Problem {
+                text: format!(
+                    "record {number} of the relay's settings cannot be read, which closes the relay; restore a backup, or let \
+                     `esker check --repair` drop the record, and then see whether `esker ban` and `esker allow` miss anything"
+                ),
+                is_repaired: repair,
+                is_derived: false,
+            });
+            Ok(copies.chain(lost).collect())
+        })
+    }
+
+    fn forget<'n>(&'n self, node: &'n Node, vanished: &'n Vanished) -> Work<'n> {
+        Box::pin(async move {
+            node.read_changes().await?;
+            let settings = node.snapshot();
+            let now = node.clock.now();
+            let is_meant = |(key, at): &(&_, &i64)| {
+                let joined = settings.stored.privileged_at(key);
+                joined.is_none_or(|joined| ends_membership(**at, joined, now))
+                    && settings.stored.mentions(**key)
+            };
+            let record = |(key, _): (&esker_nostr::PublicKey, _)| Record::Vanished { key: key.to_string() };
+            let records: Vec<_> = vanished.iter().filter(is_meant).map(record).collect();
+            if !records.is_empty() {
+                node.store_action(records).await?;
+            }
+            Ok(())
+        })
+    }
+}
+
+/// Gives the records of older releases their checksums.
+pub(super) async fn seal_old_records(node: &Node) -> Result<(), ServiceError> {
+    if node.has_unsealed_records().await {
+        reseal(node, Condition::Unsealed, true).await?;
+    }
+    Ok(())
+}
+
+/// Returns the numbers of the records in some condition, and writes them anew if asked to.
+async fn reseal(node: &Node, condition: Condition, writes: bool) -> Result<Vec<i64>, ServiceError> {
+    let row = |entry: &JournalEntry| {
+        vec![
+            Cell::Integer(entry.offset),
+            Cell::Integer(entry.created_at),
+            Cell::Text(journal::seal(&entry.json, Some(entry.number))),
+            Cell::Bytes(entry.json.clone().into_bytes()),
+            Cell::Null,
+        ]
+    };
+    let mut cursor = JournalCursor::default();
+    let mut numbers = Vec::new();
+    loop {
+        let mut page = cursor.next_page(&node.stream).await?.ok_or(LOST)?;
+        if page.is_empty() {
+            return Ok(numbers);
+        }
+        page.retain(|entry| entry.condition == condition);
+        numbers.extend(page.iter().map(|entry| entry.number));
+        if let Some(tables) = engine(&node.coordination)
+            .tables()
+            .filter(|_| writes && !page.is_empty())
+        {
+            let rows = page.iter().map(row).collect();
+            tables
+                .write(Table::Events, SETTINGS_STREAM.to_owned(), rows)
+                .await?;
+        }
+    }
+}
+
+/// The readable records of a store that are not compared yet.
+#[derive(Default)]
+struct Records {
+    cursor: JournalCursor,
+    ahead: VecDeque<JournalEntry>,
+}
+
+impl Records {
+    /// Returns `false` at the end of the stream.
+    async fn fill(&mut self, node: &Node) -> Result<bool, ServiceError> {
+        while self.ahead.is_empty() {
+            let page = self.cursor.next_page(&node.stream).await?.ok_or(LOST)?;
+            if page.is_empty() {
+                return Ok(false);
+            }
+            self.ahead
+                .extend(page.into_iter().filter(|entry| !entry.json.is_empty()));
+        }
+        Ok(true)
+    }
+}
+
+/// Appends the source's records, as long as the destination has no others.
+#[derive(Default)]
+struct SettingsCopier {
+    source: Records,
+    target: Records,
+    /// The number of the last record that both have.
+    equal_to: i64,
+    has_diverged: bool,
+}
+
+impl Copier for SettingsCopier {
+    fn check<'t>(&'t mut self, transfer: &'t Transfer) -> Work<'t> {
+        Box::pin(async move {
+            transfer.source.read_changes().await?;
+            match transfer.source.settings().stored.unreadable.first() {
+                Some(number) => Err(format!(
+                    "record {number} of the settings cannot be read; run `esker check` first"
+                )
+                .into()),
+                None => Ok(()),
+            }
+        })
+    }
+
+    fn before_events<'t>(&'t mut self, transfer: &'t Transfer) -> Work<'t> {
+        Box::pin(async move {
+            while !self.has_diverged && self.source.fill(&transfer.source).await? {
+                if !self.target.fill(&transfer.target).await? {
+                    let ahead = self.source.ahead.iter();
+                    let events: Result<Vec<_>, _> = ahead
+                        .map(|entry| journal::sealed(&entry.json, Some(entry.number)))
+                        .collect();
+                    transfer.target.stream.publish_batch(events?).await?;
+                    continue;
+                }
+                let identity = |entry: JournalEntry| (entry.number, entry.id());
+                let own = self.source.ahead.pop_front().map(identity);
+                self.has_diverged = own != self.target.ahead.pop_front().map(identity);
+                match own.filter(|_| !self.has_diverged) {
+                    Some((number, _)) => self.equal_to = number,
+                    None => transfer.omit(
+                        "some bans and other settings were not copied because a relay has changed the settings in the destination \
+                         store; add the missing ones there, or copy to a new store",
+                    ),
+                }
+            }
+            Ok(())
+        })
+    }
+
+    fn after_events<'t>(&'t mut self, transfer: &'t Transfer) -> Work<'t> {
+        Box::pin(async move {
+            self.before_events(transfer).await?;
+            if let Some((source, target)) = transfer
+                .source
+                .store
+                .quarantine()
+                .zip(transfer.target.store.quarantine())
+            {
+                super::quarantine::copy(source, target, self.equal_to).await?;
+            }
+            Ok(())
+        })
+    }
+}

@@ -1,0 +1,111 @@
+//! Lets every part of the state forget the keys that have asked to vanish (RELAY-102).
+
+use std::{mem::take, sync::Arc, time::Duration};
+
+use esker_events_api::{Accepted, Change, Observing, Query};
+use esker_nostr::EventFields as _;
+use esker_nostr::{Event, Filter, kind};
+use parking_lot::Mutex;
+use tokio::{
+    sync::Notify,
+    time::{Instant, sleep},
+};
+
+use crate::{
+    node::{Copier, Item, Node, Part, Transfer, Work},
+    services::{Service, ServiceError},
+};
+
+/// The offset of the last request that all parts have carried out.
+const PROGRESS: &str = "relay.vanished";
+
+/// The pause after some requests is this many times as long as their work, so that a flood of them costs a bounded share.
+const REST: u32 = 4;
+
+pub(crate) struct VanishProgress;
+
+impl Part for VanishProgress {
+    fn owns(&self, item: Item<'_>) -> bool {
+        item == Item::Blob(PROGRESS)
+    }
+
+    fn copier(&self) -> Option<Box<dyn Copier>> {
+        Some(Box::new(Self))
+    }
+}
+
+impl Copier for VanishProgress {
+    fn after_events<'t>(&'t mut self, transfer: &'t Transfer) -> Work<'t> {
+        Box::pin(async move {
+            if let Some(offset) = transfer.source.blob(PROGRESS).await? {
+                transfer
+                    .target
+                    .save_blob(PROGRESS, &transfer.translate(offset).await?)
+                    .await?;
+            }
+            Ok(())
+        })
+    }
+}
+
+/// The requests with their offsets.
+type Requests = Vec<(i64, Arc<Event>)>;
+
+pub(super) fn service() -> Service {
+    Service::on_leader("requests to vanish", run)
+}
+
+async fn run(node: Arc<Node>) -> Result<(), ServiceError> {
+    let waiting = Arc::new((Mutex::new(Requests::new()), Notify::new()));
+    let heard = Arc::clone(&waiting);
+    let _observing = Observing::new(&node.store, move |changes| {
+        for change in changes {
+            if let Change::Accepted(Accepted {
+                offset: Some(offset),
+                event,
+            }) = change
+                && event.kind() == kind::VANISH
+            {
+                heard.0.lock().push((*offset, Arc::clone(event)));
+                heard.1.notify_one();
+            }
+        }
+    });
+    let mut done = node.blob(PROGRESS).await?.unwrap_or(0);
+    let mut requests = stored_after(&node, done).await?;
+    loop {
+        requests.retain(|(offset, _)| *offset > done);
+        if let Some(last) = requests.iter().map(|(offset, _)| *offset).max() {
+            let began = Instant::now();
+            let vanished = node.vanished_by(requests.iter().map(|(_, request)| &**request));
+            for part in node.extensions.parts.iter().filter(|_| !vanished.is_empty()) {
+                part.forget(&node, &vanished).await?;
+            }
+            node.save_blob(PROGRESS, &last).await?;
+            done = last;
+            sleep(REST * began.elapsed()).await;
+        }
+        waiting.1.notified().await;
+        requests = take(&mut *waiting.0.lock());
+    }
+}
+
+async fn stored_after(node: &Node, done: i64) -> Result<Requests, esker_events_api::Error> {
+    let mut requests = Requests::new();
+    let mut next = Some(Query::new([Filter::default().kinds([kind::VANISH])]));
+    while let Some(query) = next {
+        // The time budget is for the queries of clients.
+        let spent = Duration::ZERO;
+        let page = node.store.page(Query { spent, ..query }).await?;
+        let found = page
+            .offsets
+            .into_iter()
+            .zip(page.events)
+            .filter(|(offset, _)| *offset > done);
+        requests.extend(
+            found.filter_map(|(offset, json)| Some((offset, Arc::new(Event::from_canonical(json).ok()?)))),
+        );
+        next = page.next;
+    }
+    Ok(requests)
+}
