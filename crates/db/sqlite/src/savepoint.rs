@@ -30,6 +30,10 @@ impl<'c> Savepoint<'c> {
         self.conn
     }
 
+    pub(crate) fn note_no_room(&mut self) {
+        self.after.found_no_room = true;
+    }
+
     pub(crate) fn page_limit(&self) -> Option<u32> {
         self.after.page_limit
     }

@@ -125,12 +125,13 @@ impl Headroom {
     }
 
     /// Fails with [`Error::DiskFull`] if the write has taken reserved pages. The caller rolls it back.
-    pub fn check(self, savepoint: &Savepoint<'_>, priority: Priority) -> Result<(), Error> {
+    pub fn check(self, savepoint: &mut Savepoint<'_>, priority: Priority) -> Result<(), Error> {
         let Some((limit, before)) = self.0 else {
             return Ok(());
         };
         let (used, _) = pages(savepoint.connection())?;
         if used > before && limit.saturating_sub(used) < priority.reserved(limit) {
+            savepoint.note_no_room();
             return Err(Error::DiskFull);
         }
         Ok(())

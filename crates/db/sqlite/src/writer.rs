@@ -191,7 +191,7 @@ impl Writer {
         }
         match result {
             Ok(()) => {
-                self.note_disk_full(done.iter().any(|write| write.found_disk_full()));
+                self.note_disk_full(after.found_no_room || done.iter().any(|write| write.found_disk_full()));
                 after.run(&self.shared.hub);
                 self.when_durable(move |flushed| {
                     for mut write in done {

@@ -25,7 +25,7 @@ does not exist. It also copies the relay's state: its key, the operators' settin
 positions and jobs of hooks. Later runs copy only what has changed, including removals, and an interrupted run is resumed.
 
 The destination keeps any state that it has changed itself, and the command then exits with 3. It is refused if its rooms \
-have changed, or if it holds an earlier state of the same relay.
+have changed, or if it holds another state of the same relay.
 
 To move a relay to another store without losing events: copy, stop the relay, copy again, and start the \
 relay on the new store. With --all, stop the apps too before the last run.
@@ -163,7 +163,7 @@ fn left_behind(kind: &str, names: &[String]) -> String {
         0 => String::new(),
         more => format!(" and {more} more"),
     };
-    format!("the {kind}s of apps stay behind: {}{more}", shown.join(", "))
+    format!("the {kind}s of apps were not copied: {}{more}", shown.join(", "))
 }
 
 fn print_counts(context: &Context, copy: &StoreCopy) -> anyhow::Result<()> {

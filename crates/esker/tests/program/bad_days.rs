@@ -137,6 +137,8 @@ async fn relay_98_a_spammer_who_has_filled_the_store_is_hidden_and_purged() {
             None
         };
 
+        let first = folder.json(&["ban", &key(2)])["change"].to_string();
+        assert_eq!(folder.json(&["undo", &first])["events"], spam - 1);
         let ban = folder.json(&["ban", &key(2)]);
         assert_eq!(
             [&ban["events"], &ban["deferred"]],
@@ -180,7 +182,32 @@ async fn db_20_a_full_store_gives_up_sudden_removals_before_it_refuses_events() 
             .stderr
             .contains("the events of change 1 are deleted before their time")
     );
+    assert!(folder.ok(&["changes"]).contains("200 events deleted"));
     assert!(fill(&mut client, |n| note(3, now(), &format!("{n:5000}"))).await > 150);
+}
+
+#[tokio::test]
+async fn relay_95_a_full_store_keeps_a_removal_that_would_free_little() {
+    let folder = Folder::new();
+    let old: Vec<_> = (0..90)
+        .map(|n| note(1, now() - 99 * DAY, &format!("{n:5000}")))
+        .collect();
+    folder.write("in.jsonl", lines(&old));
+    folder.ok(&["import", "in.jsonl"]);
+    let config = "search.enabled = false\nsqlite.max_bytes = '2MB'\n[[retention]]\ndays = 3";
+    folder.write("esker.toml", config);
+    folder.ok(&["prune"]);
+    let relay = Relay::start(&folder, &[]);
+    let mut client = Client::connect_as(&relay, &Keys::from_seed(1)).await;
+    fill(&mut client, |n| note(2, now(), &format!("{n:5000}"))).await;
+    folder.write("more.jsonl", lines(&[note(3, now(), &"x".repeat(50_000))]));
+    let refused = folder.run(&["import", "more.jsonl"]);
+    assert!(
+        refused.stderr.contains("writes will fail until space is freed"),
+        "{refused:?}"
+    );
+    folder.ok(&["prune"]);
+    assert_eq!(folder.json(&["purge", "1", "--yes"])["events"], 90);
 }
 
 #[tokio::test]

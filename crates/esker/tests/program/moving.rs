@@ -171,7 +171,7 @@ async fn relay_103_a_destination_that_cannot_become_a_copy_is_refused() {
         folder.json(&["room", "list", "--store", "new.db"])[0]["members"],
         1
     );
-    refused("new.db", "esker.db", "an earlier state of this relay");
+    refused("new.db", "esker.db", "another state of this relay");
     send("other.db", signed(1, 1, &[])).await;
     refused("esker.db", "other.db", "another relay key");
 }
@@ -288,7 +288,7 @@ async fn cx_15_an_app_moves_to_postgres_and_back_with_all_that_it_can_observe() 
         plain.code == Some(0)
             && plain
                 .stderr
-                .contains("the schedules of apps stay behind: `dropped`, `nightly`; --all"),
+                .contains("the schedules of apps were not copied: `dropped`, `nightly`; --all"),
         "{plain:?}"
     );
     let middle = esker_coord::open(&url).await.unwrap();

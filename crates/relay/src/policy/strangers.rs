@@ -89,9 +89,11 @@ impl Policy for StrangerLimits {
         let allowances = [(Some(address), share), (None, budget)];
         let waits = allowances.map(|(sender, max)| bytes.wait(sender, size, (max, DAY), now));
         if let Some(wait) = waits.into_iter().flatten().max() {
-            let message = format!(
-                "rate-limited: limit exceeded: strangers have used today's space here; retry in {wait} ms"
-            );
+            let who = match waits {
+                [_, Some(_)] => "strangers have used today's space here",
+                _ => "your IP address has used its share of today's space for strangers",
+            };
+            let message = format!("rate-limited: limit exceeded: {who}; retry in {wait} ms");
             return Answer::refuse(Refusal::AddressRate, message);
         }
         for (sender, _) in allowances {

@@ -142,7 +142,7 @@ impl Moderation<'_> {
             }
             Effect::Restore(case) => match self.empty(case, None).await {
                 Err(_) if node.is_full().await => None,
-                released => Some(released?.restored),
+                released => Some(released?.restored.max(hidden_in_place(node, case))),
             },
             Effect::Purge(case) => Some(self.purge(case).await?),
         })
@@ -436,6 +436,16 @@ pub(crate) async fn count(
         return Ok(None);
     }
     Ok(Some(all.saturating_sub(node.store.count(requests.into()).await?)))
+}
+
+/// The number of events of a ban that had no room to move them.
+fn hidden_in_place(node: &Node, case: i64) -> u64 {
+    let stored = &node.settings().stored;
+    let ban = stored
+        .history
+        .get(case)
+        .filter(|_| stored.deferred.contains_key(&case));
+    ban.and_then(|ban| ban.events).unwrap_or(0)
 }
 
 /// The number of hidden events that purging these cases would delete.

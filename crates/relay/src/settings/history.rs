@@ -154,6 +154,22 @@ impl History {
             .is_some()
     }
 
+    /// Drops the changes of an author before the ban that is in force, so that undoing it only lifts it.
+    pub(super) fn forget_before(&mut self, ban: i64) {
+        let Some(made) = self.get_mut(ban) else { return };
+        (made.before, made.until) = (None, None);
+        let mut next = made.previous.take();
+        while let Some(number) = next {
+            next = self.remove(number);
+        }
+    }
+
+    /// True if [`forget_before`](Self::forget_before) would change anything.
+    pub(super) fn has_past(&self, ban: i64) -> bool {
+        self.get(ban)
+            .is_some_and(|made| made.before.is_some() || made.previous.is_some())
+    }
+
     /// Returns the number of the same entry's previous change.
     fn remove(&mut self, number: i64) -> Option<i64> {
         let made = self.by_number.get(&number)?;

@@ -281,8 +281,9 @@ impl Stored {
         self.terms.set_until(key, None);
         self.terms.forget_lapse(&key);
         self.history.forget(Subject::Right, holder);
-        if self.case_of(Target::Author(key)).is_none() {
-            self.history.forget(Subject::Author, holder);
+        match self.case_of(Target::Author(key)) {
+            Some(ban) => self.history.forget_before(ban),
+            None => self.history.forget(Subject::Author, holder),
         }
         let next = self.annex.as_ref().and_then(|annex| annex.without(key));
         self.annex = next.or(self.annex.take());
@@ -294,7 +295,10 @@ impl Stored {
         self.named.contains(&key)
             || self.terms.mentions(&key)
             || self.history.mentions(Subject::Right, &holder)
-            || self.case_of(Target::Author(key)).is_none() && self.history.mentions(Subject::Author, &holder)
+            || match self.case_of(Target::Author(key)) {
+                Some(ban) => self.history.has_past(ban),
+                None => self.history.mentions(Subject::Author, &holder),
+            }
             || self
                 .annex
                 .as_ref()

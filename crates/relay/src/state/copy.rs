@@ -78,8 +78,8 @@ impl StoreCopy {
             && target.store.stats().await?.events > 0
             && copy.transfer.has_same_key().await? == Some(true)
         {
-            return Err("the destination holds an earlier state of this relay, in which events that were deleted since would \
-                        stay; copy to a new store"
+            return Err("the destination holds another state of this relay, and would keep events that the source has \
+                        deleted; copy to a new store"
                 .into());
         }
         copy.check().await?;

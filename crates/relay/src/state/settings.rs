@@ -188,10 +188,11 @@ impl Copier for SettingsCopier {
                 self.has_diverged = own != self.target.ahead.pop_front().map(identity);
                 match own.filter(|_| !self.has_diverged) {
                     Some((number, _)) => self.equal_to = number,
-                    None => transfer.omit(
+                    None => transfer.omit(format!(
                         "some bans and other settings were not copied because a relay has changed the settings in the destination \
-                         store; add the missing ones there, or copy to a new store",
-                    ),
+                         store; `esker changes` lists them from number {} on. Make them there, or copy to a new store",
+                        self.equal_to + 1
+                    )),
                 }
             }
             Ok(())

@@ -1,10 +1,12 @@
 //! Rooms as a part of the relay's state (RELAY-100 to 103).
 
+use std::collections::HashSet;
+
 use esker_db_api::BoxFuture;
 use esker_nostr::{Canonical, Event, EventFields, EventId, Filter, PublicKey};
 
 use super::{
-    Edit, Edits, Flag, Room, RoomDraft, Rooms, Standing,
+    Edit, Edits, Flag, Rank, Room, RoomDraft, Rooms, Standing,
     deciding::metadata,
     loading::each_record,
     room::{Description, Participant},
@@ -69,9 +71,13 @@ impl Part for Rooms {
             let (mut rooms, now) = (self.all(), node.clock.now());
             rooms.retain(|(_, room)| leavers(room, vanished, now).next().is_some());
             for part in rooms.chunks(AT_ONCE) {
+                let mut edits = Edits::new();
+                for (id, room) in part {
+                    let revoked = orphaned_invites(node, room, vanished).await?;
+                    edits.extend(revoked.map(|edit| (id.clone(), edit)));
+                }
                 let mut turn = node.begin().await?;
                 let mut draft = RoomDraft::begin(node, &mut turn).await?;
-                let mut edits = Edits::new();
                 for (id, _) in part {
                     edits.extend(leavers(draft.touch(id), vanished, now).map(|edit| (id.clone(), edit)));
                 }
@@ -80,11 +86,7 @@ impl Part for Rooms {
                 turn.commit().await?;
             }
             let rooms = self.all();
-            let is_gone = |key: &&PublicKey| {
-                rooms
-                    .iter()
-                    .all(|(_, room)| room.rank(key) == super::Rank::Stranger)
-            };
+            let is_gone = |key: &&PublicKey| rooms.iter().all(|(_, room)| room.rank(key) == Rank::Stranger);
             Ok(lists::delete_notices(node, [PUT_USER, REMOVE_USER], vanished.keys().filter(is_gone)).await?)
         })
     }
@@ -109,6 +111,23 @@ fn leavers(room: &Room, vanished: &Vanished, now: i64) -> impl Iterator<Item = E
         };
         ends_membership(*at, member.dated, now).then(|| Edit::Person(key.to_string(), left))
     })
+}
+
+/// The edits that revoke a room's invites whose events are gone, if somebody who could invite has vanished. Nothing else tells who made one.
+async fn orphaned_invites(
+    node: &Node,
+    room: &Room,
+    vanished: &Vanished,
+) -> Result<impl Iterator<Item = Edit> + use<>, esker_events_api::Error> {
+    let mut orphans = HashSet::new();
+    if vanished.keys().any(|key| room.rank(key) >= Rank::Moderator) {
+        orphans.extend(room.invites.keys().copied());
+        let filter = Filter::default().ids(orphans.iter().copied());
+        for json in node.store.query([filter].into()).await? {
+            orphans.remove(&Canonical::new(&json).id());
+        }
+    }
+    Ok(orphans.into_iter().map(|id| Edit::Erase(id.to_string())))
 }
 
 impl Rooms {

@@ -6,7 +6,7 @@ use esker_events_api::Error;
 use tokio::time::sleep;
 
 use super::{
-    removals::{self, SuddenRemoval},
+    removals::SuddenRemoval,
     timeline::{SLACK, Timeline},
 };
 use crate::{node::Node, services::Service, settings::Cause};
@@ -19,7 +19,9 @@ pub(crate) fn service() -> Service {
         let period = Duration::from_secs(node.settings().fixed.limits.expiry_sweep_secs);
         loop {
             node.counters.expired.add(sweep(&node).await?);
-            removals::make_room(&node).await?;
+            while let Some(purge) = node.make_room().await? {
+                node.carried_out(purge).await;
+            }
             sleep(period).await;
         }
     })

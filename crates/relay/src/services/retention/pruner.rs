@@ -14,7 +14,7 @@ use super::{
 };
 use crate::{
     node::{Lists, Node},
-    settings::{Cause, Group, RetentionDecision, Rules, Settings},
+    settings::{Cause, Group, Hold, RetentionDecision, Rules, Settings},
 };
 
 /// The result of a run.
@@ -36,10 +36,18 @@ pub struct Pruned {
 pub(crate) struct AppliedSettings {
     /// A hash of the rules and their groups.
     rules: String,
-    /// The time of the first run with these rules, if there were others before.
+    /// The time of the first run with these rules, unless they seem to have been there before.
     changed_at: Option<i64>,
     pub(super) max_bytes: Option<u64>,
     pub(crate) cut: Option<SizeCut>,
+    drastic_cut: Option<DrasticCut>,
+}
+
+/// The size limit has suddenly removed more than it has left, so it may be a mistake.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+struct DrasticCut {
+    case: i64,
+    at: i64,
 }
 
 /// The size limit has removed all that it could of the events up to an offset and before a time.
@@ -76,25 +84,41 @@ pub(crate) async fn prune(node: &Node, only_count: bool) -> Result<Pruned, Error
     let settings = node.snapshot();
     let earlier: Option<AppliedSettings> = node.blob(AppliedSettings::BLOB).await?;
     let rules = fingerprint(&settings.rules);
-    let changed_at = earlier.as_ref().and_then(|earlier| {
-        let changed_at = earlier.changed_at.map(|at| at.min(timeline.now));
-        if earlier.rules == rules {
-            changed_at
-        } else {
-            Some(timeline.now)
-        }
-    });
+    let changed_at = match &earlier {
+        Some(earlier) if earlier.rules == rules => earlier.changed_at.map(|at| at.min(timeline.now)),
+        Some(_) => Some(timeline.now),
+        None => has_overdue_events(node, timeline.now)
+            .await?
+            .then_some(timeline.now),
+    };
     let undo = settings.undo_seconds();
+    let earlier_limit = earlier.as_ref().and_then(|earlier| earlier.max_bytes);
+    let drastic_cut = earlier
+        .as_ref()
+        .and_then(|earlier| earlier.drastic_cut)
+        .filter(|cut| {
+            settings.size_limit() <= earlier_limit
+                && matches!(settings.hold(cut.case), Hold::Since(_))
+                && timeline.elapsed(cut.at) < undo
+        });
     let mut pruner = Pruner::new(&*node.store, &settings, timeline.now, only_count).await?;
     pruner.caution = Some(Caution {
         is_unsettled: timeline.has_jumped_within(undo)
             || changed_at.is_some_and(|at| timeline.elapsed(at) < undo),
+        is_limit_doubtful: drastic_cut.is_some(),
         held_owners: (!removals::cases(node).await?.is_empty()).then(HashMap::new),
         earlier: earlier.clone(),
         ..Caution::of(node)
     });
     let result = pruner.run().await?;
+    let case = pruner.caution.as_ref().and_then(|caution| caution.by_size.case);
+    let is_drastic = drastic_cut.is_none() && Some(pruner.suddenly_cut) > settings.size_limit();
+    let at = timeline.now;
     let applied = AppliedSettings {
+        drastic_cut: case
+            .filter(|_| is_drastic)
+            .map(|case| DrasticCut { case, at })
+            .or(drastic_cut),
         rules,
         changed_at,
         max_bytes: settings.size_limit(),
@@ -103,10 +127,18 @@ pub(crate) async fn prune(node: &Node, only_count: bool) -> Result<Pruned, Error
     if !only_count && earlier.as_ref() != Some(&applied) {
         node.save_blob(AppliedSettings::BLOB, &applied).await?;
     }
-    if !only_count {
-        removals::make_room(node).await?;
-    }
     Ok(result)
+}
+
+/// True if the rules cannot have been in force until now. That is the only way to tell before the first run.
+async fn has_overdue_events(node: &Node, now: i64) -> Result<bool, Error> {
+    let mut dry_run = Pruner::new(&*node.store, &node.snapshot(), now - SLACK, true).await?;
+    for rule in 0..dry_run.settings.rules.retention.rules.len() {
+        if dry_run.apply(rule).await? > 0 {
+            return Ok(true);
+        }
+    }
+    Ok(false)
 }
 
 impl Node {
@@ -131,6 +163,8 @@ pub(super) struct Caution<'r> {
     node: &'r Node,
     /// The rules or the clock have changed within `undo_days`, and may be wrong.
     is_unsettled: bool,
+    /// The events of a drastic cut can still come back.
+    pub(super) is_limit_doubtful: bool,
     /// Whether authors have events in the quarantine, if a sudden removal has any there. They may have left a group by mistake.
     held_owners: Option<HashMap<PublicKey, bool>>,
     pub(super) earlier: Option<AppliedSettings>,
@@ -143,6 +177,7 @@ impl<'r> Caution<'r> {
         Self {
             node,
             is_unsettled: false,
+            is_limit_doubtful: false,
             held_owners: None,
             earlier: None,
             by_rule: SuddenRemoval::new(node, Cause::Retention),
@@ -165,6 +200,8 @@ pub(super) struct Pruner<'r> {
     /// The bytes under the size limit that the rules of a dry run would have freed.
     pub(super) freed: u64,
     pub(super) cut: Option<SizeCut>,
+    /// The bytes that the size limit has removed suddenly.
+    pub(super) suddenly_cut: u64,
 }
 
 /// Reads the next page of a query without its time budget, which is for the queries of clients.
@@ -202,6 +239,7 @@ impl<'r> Pruner<'r> {
             caution: None,
             freed: 0,
             cut: None,
+            suddenly_cut: 0,
         })
     }
 

@@ -1,15 +1,18 @@
 //! Moves events that are removed suddenly into the quarantine, as one entry of the changes (RELAY-95).
 
-use esker_events_api::{Error, PageLimits, Quarantine, quarantine::Destination};
+use esker_events_api::{Error, PageLimits, Quarantine};
 use esker_nostr::{EventId, Filter};
 
 use crate::{
     node::Node,
-    settings::{Cause, DAY, Hold, Record},
+    settings::{Cause, Change, DAY, Hold, Operator, Record, Subject, Value},
 };
 
 /// The events that one commit moves. Other writes wait for at most one slice.
 pub(super) const SLICE: usize = 125;
+
+/// The bytes of the smallest case that a full store gives up. Less room would be used up at once.
+const WORTH_PURGING: usize = 512 << 10;
 
 pub(super) fn engine_error(error: impl std::error::Error + Send + Sync + 'static) -> Error {
     Error::Engine(Box::new(error))
@@ -139,24 +142,35 @@ pub(super) async fn cases(node: &Node) -> Result<Vec<(i64, &dyn Quarantine)>, Er
     Ok(cases.iter().map(|case| (case.number, quarantine)).collect())
 }
 
-/// Deletes such cases while the store is full.
-pub(super) async fn make_room(node: &Node) -> Result<(), Error> {
-    if node.settings().stored.removals.is_empty() || !node.is_full().await {
-        return Ok(());
-    }
-    for (case, quarantine) in cases(node).await? {
-        tracing::warn!("the store is full, so the events of change {case} are deleted before their time");
-        let limits = PageLimits {
-            events: SLICE,
-            ..PageLimits::default()
-        };
-        while let slice @ [_, ..] = &*quarantine.read(case, 0, limits).await? {
-            let ids = slice.iter().map(|held| held.id).collect();
-            quarantine.release(ids, Destination::Nowhere).await?;
+impl Node {
+    /// Purges the oldest such case that is worth it, if the store is full. Returns the number of that change, which is not carried out yet.
+    pub(crate) async fn make_room(&self) -> Result<Option<i64>, Error> {
+        if self.settings().stored.removals.is_empty() || !self.is_full().await {
+            return Ok(None);
         }
-        if !node.is_full().await {
-            break;
+        for (case, quarantine) in cases(self).await? {
+            if is_worth_purging(quarantine, case).await? {
+                tracing::warn!(
+                    "the store is full, so the events of change {case} are deleted before their time"
+                );
+                let reason = Value::Denied("the store was full".into());
+                let purge = Change::new(Subject::Quarantine, case.to_string(), Some(reason));
+                return Ok(Some(
+                    self.change(Operator::Local, purge).await.map_err(engine_error)?,
+                ));
+            }
         }
+        Ok(None)
     }
-    Ok(())
+}
+
+async fn is_worth_purging(quarantine: &dyn Quarantine, case: i64) -> Result<bool, Error> {
+    let (mut after, mut bytes) = (0, 0);
+    while bytes < WORTH_PURGING
+        && let page @ [.., last] = &*quarantine.read(case, after, PageLimits::default()).await?
+    {
+        after = last.cursor;
+        bytes += page.iter().map(|held| held.json.len()).sum::<usize>();
+    }
+    Ok(bytes >= WORTH_PURGING)
 }

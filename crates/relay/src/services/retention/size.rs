@@ -69,6 +69,10 @@ impl Pruner<'_> {
             .saturating_sub(self.freed);
         let stats = self.store.stats().await?;
         let earlier = self.caution.as_ref().and_then(|caution| caution.earlier.clone());
+        let is_doubtful = self
+            .caution
+            .as_ref()
+            .is_some_and(|caution| caution.is_limit_doubtful);
         let earlier_limit = earlier
             .as_ref()
             .and_then(|earlier| earlier.max_bytes)
@@ -98,7 +102,9 @@ impl Pruner<'_> {
                 if bytes <= limit {
                     break;
                 }
-                ids.push((event.id, bytes <= earlier_limit || was_spared(&event)));
+                let is_sudden = is_doubtful || bytes <= earlier_limit || was_spared(&event);
+                self.suddenly_cut += if is_sudden { event.bytes } else { 0 };
+                ids.push((event.id, is_sudden));
                 bytes = bytes.saturating_sub(event.bytes);
                 let created_at = event.created_at;
                 self.cut = Some(SizeCut { created_at, offset });

@@ -217,7 +217,9 @@ async fn insert(node: &Node, events: &[Event]) {
 #[tokio::test]
 async fn relay_95_only_an_event_that_has_just_aged_is_deleted_at_once() {
     let events = [0, 1, SLACK + 1, SLACK + 2].map(|overdue| event(1, 1, 30 * DAY + overdue, &[]));
-    let node = node_with(settings(keep_days(30)), &events).await;
+    let node = node_with(settings(keep_days(30)), &[]).await;
+    node.prune_once(false).await.unwrap();
+    insert(&node, &events).await;
     assert_eq!(
         (node.prune_once(true).await.unwrap().by_rule, held(&node).await),
         (vec![3], 0)
@@ -238,6 +240,41 @@ async fn relay_95_only_an_event_that_has_just_aged_is_deleted_at_once() {
     node.reconfigure(keep_days(31)).await.unwrap();
     assert_eq!(node.prune_once(false).await.unwrap().restored, 1);
     assert_eq!(kept(&node, &events).await, [false, false, false, true]);
+}
+
+#[tokio::test]
+async fn relay_95_the_rules_of_a_first_run_are_new_if_an_event_is_overdue() {
+    for (overdue, quarantined) in [(SLACK, 0), (SLACK + 1, 2)] {
+        let events = [1, overdue].map(|overdue| event(1, 1, 30 * DAY + overdue, &[]));
+        let node = node_with(settings(keep_days(30)), &events).await;
+        let removed = node.prune_once(false).await.unwrap().by_rule;
+        assert_eq!((removed, held(&node).await), (vec![2], quarantined));
+    }
+}
+
+#[tokio::test]
+async fn relay_95_after_a_drastic_cut_arrivals_delete_nothing_until_it_is_final() {
+    let notes: Vec<_> = (0..30).map(|age| sized(1, 100 - age, 1000)).collect();
+    let size = notes[0].json().len() as u64;
+    for (end, back) in [("none", 30), ("purge", 10), ("time", 26)] {
+        let limit = |notes| move |rules: &mut Rules| rules.retention.max_bytes = Some(notes * size);
+        let node = node_with(settings(limit(10)), &notes[..21]).await;
+        let case = node.prune_once(false).await.unwrap().changes[0];
+        pass(&node, PAUSE).await;
+        insert(&node, &notes[21..26]).await;
+        node.prune_once(false).await.unwrap();
+        if end == "purge" {
+            node.change(Operator::Local, ban(Subject::Quarantine, &case))
+                .await
+                .unwrap();
+        }
+        pass(&node, 7 * DAY - PAUSE - i64::from(end != "time")).await;
+        insert(&node, &notes[26..]).await;
+        assert_eq!(node.prune_once(false).await.unwrap().by_size, 4);
+        node.reconfigure(limit(30)).await.unwrap();
+        node.prune_once(false).await.unwrap();
+        assert_eq!(node.store.stats().await.unwrap().events, back, "{end}");
+    }
 }
 
 #[tokio::test]

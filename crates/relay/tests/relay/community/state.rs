@@ -20,6 +20,7 @@ use crate::support::{NOW, key, until};
 
 on_every_engine! {
     relay_102_a_member_who_vanishes_is_gone_from_every_part,
+    relay_102_neither_an_invite_nor_an_undo_outlives_a_request,
     relay_102_a_membership_from_the_future_ends_too,
     relay_97_a_membership_comes_back_with_the_clock,
     relay_67_bans_can_be_undone_however_many_changes_follow,
@@ -148,6 +149,32 @@ async fn relay_102_a_member_who_vanishes_is_gone_from_every_part(engine: Engine)
         .filter(|event| String::from_utf8_lossy(event.json()).contains(&key(2)));
     assert_eq!(naming.map(Event::kind).collect::<Vec<_>>(), [62]);
     nodes.check().await;
+}
+
+async fn relay_102_neither_an_invite_nor_an_undo_outlives_a_request(engine: Engine) {
+    let nodes = Nodes::start(engine, community).await;
+    let commands = nodes.commands().await;
+    commands.change(allow(Subject::Author, &key(3))).await.unwrap();
+    nodes.person(0, 3).await.does(1, &[]).await;
+    let case = commands.change(ban(3)).await.unwrap();
+    commands.carry_out(case).await.unwrap();
+    let (mut ada, mut bob) = (nodes.person(0, 1).await, nodes.person(0, 2).await);
+    ada.does(9007, &["h den", "closed"]).await;
+    ada.does(9000, &["h den", &format!("p {} admin", key(2))]).await;
+    ada.does(9009, &["h den", "code hers"]).await;
+    bob.does(9009, &["h den", "code his"]).await;
+    nodes.person(0, 3).await.does(62, &["relay ALL_RELAYS"]).await;
+    bob.does(62, &["relay ALL_RELAYS"]).await;
+    let ada = tokio::sync::Mutex::new(ada);
+    until(async || tags(&ada.lock().await.list(39_002, "den").await, "p").len() == 1).await;
+
+    let mut guest = nodes.person(0, 4).await;
+    guest.cannot(9021, &["h den", "code his"], "closed").await;
+    guest.does(9021, &["h den", "code hers"]).await;
+    let commands = nodes.commands().await;
+    assert_eq!(commands.changes(9).len(), 1);
+    commands.undo(case).await.unwrap();
+    assert_eq!(commands.entries(Subject::Author), []);
 }
 
 async fn relay_102_a_membership_from_the_future_ends_too(engine: Engine) {
