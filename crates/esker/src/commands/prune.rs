@@ -38,7 +38,7 @@ pub(crate) async fn run(context: Context, Prune { dry_run }: Prune) -> anyhow::R
     let access = if dry_run { Access::Read } else { Access::Change };
     let (store, relay) = administration::open_for(config, access).await?;
     let pruning = async { relay.prune(dry_run).await.map_err(|error| anyhow!(error)) };
-    let Some(pruned) = context.unless_interrupted(pruning).await? else {
+    let Some(pruned) = context.unless_interrupted(Box::pin(pruning)).await? else {
         return Ok(Exit::Interrupted);
     };
     store.close().await;

@@ -2,7 +2,6 @@
 
 use std::{
     net::{IpAddr, Ipv4Addr, Ipv6Addr},
-    ops::Bound,
     sync::Arc,
 };
 
@@ -12,7 +11,7 @@ use esker_nostr::{
     text::has_secret_key,
 };
 use ipnet::IpNet;
-use rpds::RedBlackTreeMapSync;
+use rpds::HashTrieMapSync;
 use serde::{Deserialize, Serialize};
 
 /// The most characters of a reason or a description.
@@ -322,19 +321,14 @@ impl From<Operator> for String {
 }
 
 /// A value for each entry of each [`Subject`].
-pub(super) type BySubject<V> = [RedBlackTreeMapSync<Arc<str>, V>; Subject::NAMES.len()];
+pub(super) type BySubject<V> = [HashTrieMapSync<Arc<str>, V>; Subject::NAMES.len()];
 
-/// The entries that begin with a text.
-pub(super) fn with_prefix<'m, V>(
-    entries: &'m RedBlackTreeMapSync<Arc<str>, V>,
-    prefix: &'m str,
-) -> impl Iterator<Item = (&'m Arc<str>, &'m V)> {
-    let later = entries.range::<str, _>((Bound::Included(prefix), Bound::Unbounded));
-    later.take_while(move |(entry, _)| entry.starts_with(prefix))
+/// The first word of an entry. For a grant, that is the key or role that holds it.
+pub(super) fn holder_of(entry: &str) -> &str {
+    entry.split_once(' ').map_or(entry, |(holder, _)| holder)
 }
 
 /// The key that an entry allows, bans or grants something.
 pub(crate) fn key_of(subject: Subject, entry: &str) -> Option<PublicKey> {
-    let holder = entry.split(' ').next()?;
-    matches!(subject, Subject::Author | Subject::Right).then(|| PublicKey::from_hex(holder))?
+    matches!(subject, Subject::Author | Subject::Right).then(|| PublicKey::from_hex(holder_of(entry)))?
 }

@@ -6,7 +6,7 @@ use rpds::RedBlackTreeMapSync as Map;
 
 use super::{
     Change, Effect, Operator, Subject, Value,
-    change::{BySubject, with_prefix},
+    change::{BySubject, holder_of},
 };
 
 /// The number of latest changes that are listed however old they are. The stream has all.
@@ -97,15 +97,20 @@ impl HistoryEntry {
 #[derive(Debug, Clone, Default)]
 pub(crate) struct History {
     by_number: Map<i64, HistoryEntry>,
-    /// The number of each entry's latest change.
-    latest: BySubject<i64>,
+    /// The entries of each holder, with the numbers of their latest changes.
+    latest: BySubject<Vec<(Arc<str>, i64)>>,
 }
 
 impl History {
     pub(super) fn push(&mut self, entry: Arc<str>, mut made: HistoryEntry) {
         let latest = &mut self.latest[made.change.subject as usize];
-        made.previous = latest.get(&entry).copied();
-        latest.insert_mut(entry, made.number);
+        match latest.get_mut(holder_of(&entry)) {
+            Some(entries) => match entries.iter_mut().find(|(known, _)| *known == entry) {
+                Some((_, number)) => made.previous = Some(std::mem::replace(number, made.number)),
+                None => entries.push((entry, made.number)),
+            },
+            None => latest.insert_mut(holder_of(&entry).into(), vec![(entry, made.number)]),
+        }
         self.by_number.insert_mut(made.number, made);
     }
 
@@ -137,10 +142,10 @@ impl History {
         }
     }
 
-    /// Drops the changes of all entries of a subject that begin with this text.
-    pub(super) fn forget(&mut self, subject: Subject, prefix: &str) {
-        let latest = with_prefix(&self.latest[subject as usize], prefix);
-        for mut next in latest.map(|(_, number)| Some(*number)).collect::<Vec<_>>() {
+    /// Drops the changes of a holder's entries.
+    pub(super) fn forget(&mut self, subject: Subject, holder: &str) {
+        let latest = self.latest[subject as usize].get(holder).cloned();
+        for mut next in latest.into_iter().flatten().map(|(_, number)| Some(number)) {
             while let Some(number) = next {
                 next = self.remove(number);
             }
@@ -148,10 +153,8 @@ impl History {
     }
 
     /// True if [`forget`](Self::forget) would drop any.
-    pub(super) fn mentions(&self, subject: Subject, prefix: &str) -> bool {
-        with_prefix(&self.latest[subject as usize], prefix)
-            .next()
-            .is_some()
+    pub(super) fn mentions(&self, subject: Subject, holder: &str) -> bool {
+        self.latest[subject as usize].contains_key(holder)
     }
 
     /// Drops the changes of an author before the ban that is in force, so that undoing it only lifts it.
@@ -174,8 +177,12 @@ impl History {
     fn remove(&mut self, number: i64) -> Option<i64> {
         let made = self.by_number.get(&number)?;
         let latest = &mut self.latest[made.change.subject as usize];
-        if latest.get(&*made.change.entry) == Some(&number) {
-            latest.remove_mut(&*made.change.entry);
+        let holder = holder_of(&made.change.entry);
+        if let Some(entries) = latest.get_mut(holder) {
+            entries.retain(|(_, latest)| *latest != number);
+            if entries.is_empty() {
+                latest.remove_mut(holder);
+            }
         }
         let previous = made.previous;
         self.by_number.remove_mut(&number);
@@ -200,7 +207,8 @@ impl History {
 
     /// The latest change of an entry.
     pub(crate) fn latest(&self, subject: Subject, entry: &str) -> Option<&HistoryEntry> {
-        self.get(*self.latest[subject as usize].get(entry)?)
+        let entries = self.latest[subject as usize].get(holder_of(entry))?;
+        self.get(entries.iter().find(|(known, _)| **known == *entry)?.1)
     }
 
     /// The change with a number, if it can be undone. The error says why it cannot.

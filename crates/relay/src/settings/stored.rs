@@ -361,7 +361,9 @@ impl Stored {
     /// The entries of a subject, in order.
     pub(crate) fn entries(&self, subject: Subject) -> impl Iterator<Item = (&str, &Value)> {
         let entries = self.entries[subject as usize].iter();
-        entries.map(|(entry, (value, _))| (&**entry, value))
+        let mut entries: Vec<_> = entries.map(|(entry, (value, _))| (&**entry, value)).collect();
+        entries.sort_unstable_by_key(|(entry, _)| *entry);
+        entries.into_iter()
     }
 
     /// True for an allowed author or event, false for a banned one. `None` if no operator has decided about it.
