@@ -7,7 +7,7 @@ mod returning;
 mod size;
 mod timeline;
 
-use std::{sync::Arc, time::Duration};
+use std::{panic::AssertUnwindSafe, sync::Arc, time::Duration};
 
 use esker_events_api::{Error, EventStore};
 use tokio::time::{Instant, sleep};
@@ -88,7 +88,7 @@ async fn prune_at_intervals(node: &Node) -> Result<(), ServiceError> {
 }
 
 /// Removes old events from a store at once, without a quarantine.
-pub struct Pruning(Settings);
+pub struct Pruning(AssertUnwindSafe<Settings>);
 
 impl Pruning {
     /// Creates a pruner from the rules and the groups that they name.
@@ -98,7 +98,7 @@ impl Pruning {
             retention,
             ..Rules::default()
         };
-        Self(Settings::new(Fixed::default(), rules))
+        Self(AssertUnwindSafe(Settings::new(Fixed::default(), rules)))
     }
 
     /// Removes the events that are too old, and returns how many were removed by each rule and by the size limit.

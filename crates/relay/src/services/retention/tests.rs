@@ -256,7 +256,7 @@ async fn relay_95_the_rules_of_a_first_run_are_new_if_an_event_is_overdue() {
 async fn relay_95_after_a_drastic_cut_arrivals_delete_nothing_until_it_is_final() {
     let notes: Vec<_> = (0..30).map(|age| sized(1, 100 - age, 1000)).collect();
     let size = notes[0].json().len() as u64;
-    for (end, back) in [("none", 30), ("purge", 10), ("time", 26)] {
+    for (end, back) in [("none", 30), ("purge", 10), ("time", 26), ("raise", 26)] {
         let limit = |notes| move |rules: &mut Rules| rules.retention.max_bytes = Some(notes * size);
         let node = node_with(settings(limit(10)), &notes[..21]).await;
         let case = node.prune_once(false).await.unwrap().changes[0];
@@ -268,6 +268,10 @@ async fn relay_95_after_a_drastic_cut_arrivals_delete_nothing_until_it_is_final(
                 .await
                 .unwrap();
         }
+        if end == "raise" {
+            node.reconfigure(limit(11)).await.unwrap();
+            node.prune_once(false).await.unwrap();
+        }
         pass(&node, 7 * DAY - PAUSE - i64::from(end != "time")).await;
         insert(&node, &notes[26..]).await;
         assert_eq!(node.prune_once(false).await.unwrap().by_size, 4);
@@ -275,6 +279,78 @@ async fn relay_95_after_a_drastic_cut_arrivals_delete_nothing_until_it_is_final(
         node.prune_once(false).await.unwrap();
         assert_eq!(node.store.stats().await.unwrap().events, back, "{end}");
     }
+}
+
+#[tokio::test]
+async fn relay_95_ageing_is_sudden_for_the_undo_days_after_a_change_or_a_jump() {
+    for (is_jump, passed) in [false, true]
+        .into_iter()
+        .flat_map(|is_jump| [7 * DAY - 1, 7 * DAY].map(|passed| (is_jump, passed)))
+    {
+        let node = node_with(settings(keep_days(if is_jump { 30 } else { 31 })), &[]).await;
+        node.prune_once(false).await.unwrap();
+        pass(&node, 0).await;
+        node.reconfigure(keep_days(30)).await.unwrap();
+        node.clock.advance(if is_jump { SLACK + 1 } else { 0 });
+        node.prune_once(false).await.unwrap();
+        pass(&node, passed).await;
+        insert(&node, &[event(1, 1, 30 * DAY + 1 + NOW - node.clock.now(), &[])]).await;
+        let removed = node.prune_once(false).await.unwrap().by_rule;
+        assert_eq!(
+            (removed, held(&node).await),
+            (vec![1], u64::from(passed < 7 * DAY)),
+            "{is_jump}"
+        );
+    }
+}
+
+#[tokio::test]
+async fn relay_95_a_removal_needs_undo_days_and_a_case_that_is_not_purged() {
+    let old = |n: i64| [event(1, 1, 40 * DAY + n, &[])];
+    let node = node_with(settings(keep_days(30)), &old(0)).await;
+    let case = node.prune_once(false).await.unwrap().changes[0];
+    node.change(Operator::Local, ban(Subject::Quarantine, &case))
+        .await
+        .unwrap();
+    insert(&node, &old(1)).await;
+    assert!(node.prune_once(false).await.unwrap().changes[0] > case);
+    node.reconfigure(|rules| rules.undo_days = 0).await.unwrap();
+    insert(&node, &old(2)).await;
+    let pruned = node.prune_once(false).await.unwrap();
+    assert_eq!((pruned.by_rule, pruned.changes), (vec![1], vec![]));
+}
+
+#[tokio::test]
+async fn relay_95_a_backdated_arrival_is_deleted_by_the_size_limit() {
+    let notes: Vec<_> = (0..4).map(|age| sized(1, age, 1000)).collect();
+    let limit = 2 * notes[0].json().len() as u64;
+    let node = node_with(
+        settings(|rules| rules.retention.max_bytes = Some(limit)),
+        &notes[..3],
+    )
+    .await;
+    node.prune_once(false).await.unwrap();
+    insert(&node, &notes[3..]).await;
+    assert_eq!(
+        (node.prune_once(false).await.unwrap().by_size, held(&node).await),
+        (1, 1)
+    );
+}
+
+#[tokio::test]
+async fn relay_28_the_size_limit_spares_a_group_whose_list_a_ban_hides() {
+    let events = [event(1, 3, 0, &[2]), sized(2, 9, 1000), sized(9, 0, 1000)];
+    let limited = |rules: &mut Rules| {
+        configure(rules);
+        rules.retention.max_bytes = Some(2000);
+    };
+    let node = node_with(settings(limited), &events).await;
+    node.change(Operator::Local, ban(Subject::Author, &key(1)))
+        .await
+        .unwrap();
+    Moderation(&node).carry_out_pending().await.unwrap();
+    node.prune_once(false).await.unwrap();
+    assert_eq!(kept(&node, &events).await, [false, true, false]);
 }
 
 #[tokio::test]
@@ -309,7 +385,9 @@ async fn relay_95_friends_notes_come_back_when_the_contact_list_is_repaired() {
         event(4, 1, 90 * DAY, &[]),
         event(2, 1, 91 * DAY, &[]),
     ];
-    let node = node_with(settings(configure), &[&notes[..], &list(9, &[2])].concat()).await;
+    let node = node_with(settings(configure), &list(9, &[2])).await;
+    node.prune_once(false).await.unwrap();
+    insert(&node, &notes).await;
     let leader = tokio::spawn(run(Arc::clone(&node)));
     until(async || held(&node).await == 1).await;
     insert(&node, &list(8, &[])).await;
@@ -454,6 +532,12 @@ async fn relay_97_what_a_jump_of_the_clock_removes_comes_back() {
         Moderation(&node).look_at_cases().await.unwrap();
         node.clock.advance(60);
     }
+    node.reconfigure(keep_days(9999)).await.unwrap();
+    assert_eq!(
+        (node.prune_once(false).await.unwrap().restored, held(&node).await),
+        (0, 3)
+    );
+    node.reconfigure(keep_days(30)).await.unwrap();
     let leader = tokio::spawn(run(Arc::clone(&node)));
     until(async || held(&node).await == 4).await;
     node.clock.set(NOW + 100);
