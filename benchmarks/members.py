@@ -13,8 +13,9 @@ from contextlib import contextmanager
 
 import harness
 
-SIZES = (10_000, 100_000)
-RUNS = 5
+FEW = 10_000
+MANY = 100_000
+ROUNDS = 9
 MOST = 12
 
 
@@ -50,30 +51,39 @@ def relay(store: harness.Store) -> Iterator[None]:
             process.terminate()
 
 
-def start_seconds(store: harness.Store, members: int) -> float:
+def prepare(store: harness.Store, members: int) -> None:
     fill(store, members)
     # The first relay gives the records their checksums.
     last = ["stream", "read", "relay.settings", "--after", 2 * members + 1, "--limit", 1]
     with relay(store):
         while store.run(*last)["key"] is None:
             time.sleep(0.5)
-    times = []
-    for _ in range(RUNS):
-        began = time.monotonic()
-        with relay(store):
-            times.append(time.monotonic() - began)
-    return statistics.median(times)
+
+
+def start_seconds(store: harness.Store) -> float:
+    began = time.monotonic()
+    with relay(store):
+        return time.monotonic() - began
 
 
 def main() -> None:
     arguments = harness.options(__doc__).parse_args()
     program = harness.build(arguments.program)
-    seconds = []
-    for members in SIZES:
-        with harness.new_store(program, arguments.folder, None) as store:
-            seconds.append(start_seconds(store, members))
-        print(f"{members:,} members: {seconds[-1]:.2f} s")
-    if seconds[1] > MOST * seconds[0]:
+    with (
+        harness.new_store(program, arguments.folder, None) as small,
+        harness.new_store(program, arguments.folder, None) as large,
+    ):
+        prepare(small, FEW)
+        prepare(large, MANY)
+        # The sizes take turns of equal length, so that a machine whose speed changes favours neither.
+        rounds = [
+            (statistics.mean(start_seconds(small) for _ in range(MANY // FEW)), start_seconds(large))
+            for _ in range(ROUNDS)
+        ]
+    few, many = (statistics.median(seconds) for seconds in zip(*rounds, strict=True))
+    ratio = statistics.median(slow / fast for fast, slow in rounds)
+    print(f"{FEW:,} members: {few:.2f} s; {MANY:,} members: {many:.2f} s; median ratio: {ratio:.1f}")
+    if ratio > MOST:
         sys.exit(f"ten times the members take more than {MOST} times as long")
 
 
