@@ -235,14 +235,18 @@ mod processes {
 
         let store = open(folder.path(), true, &clock);
         assert_eq!(count(&store).await, 1);
-        let left = rows(&store).await;
-        assert!(left > EVENTS - removed, "{left} rows");
+        // The last commit may have had a second slice, from the background thread, so only the file tells what is left.
+        let notes = |snapshot: &mut Snapshot<'_>| {
+            let count = "SELECT count(*) FROM esker_events WHERE kind = 1";
+            Ok::<i64, Error>(snapshot.connection().query_row(count, [], |row| row.get(0))?)
+        };
+        let mut left = store.database().read(Duration::MAX, notes).await.unwrap();
+        assert!((1..=EVENTS - removed).contains(&left), "{left} notes");
         let (sender, receiver) = channel();
         store.observe(Arc::new(move |changes| sender.send(removals(changes)).unwrap()));
         // The next write finds out that there is work left.
         let other = Keys::from_seed(2).sign::<&str>(1, 1, &[], "");
         assert_eq!(store.insert(Arc::new(other)).await, Outcome::Stored);
-        let mut left = EVENTS - removed;
         while left > 0 {
             let removed = receiver.recv_timeout(Duration::from_secs(20)).unwrap();
             left -= i64::try_from(removed).unwrap();
