@@ -11,6 +11,7 @@ use esker_nostr::{
     RelayMessage,
     message::{Completeness, change_head},
 };
+use tokio::sync::watch;
 
 use crate::{Frame, Outbound, Sink};
 
@@ -31,6 +32,8 @@ pub struct Subscription {
     head: Arc<str>,
     /// The head is followed by the event's offset.
     has_offsets: bool,
+    /// The newest offset that waits for a flush, if events do.
+    unflushed: Option<watch::Sender<i64>>,
     outbound: Arc<Outbound>,
     state: Mutex<State>,
 }
@@ -49,6 +52,8 @@ struct State {
     complete_to: Option<i64>,
     /// The last offset that was dispatched before the subscription was in force; `None` until then.
     last: Option<i64>,
+    /// Live events up to this offset may be sent.
+    flushed_to: i64,
     held: Vec<Held>,
 }
 
@@ -73,6 +78,7 @@ impl Subscription {
             id: id.into(),
             head: Frame::head(id),
             has_offsets: false,
+            unflushed: None,
             outbound,
             state: Mutex::new(State {
                 phase: Phase::Stored,
@@ -82,6 +88,7 @@ impl Subscription {
                 sent: BinaryHeap::new(),
                 complete_to: None,
                 last: None,
+                flushed_to: i64::MAX,
                 held: Vec::new(),
             }),
         }
@@ -93,6 +100,24 @@ impl Subscription {
         subscription.head = change_head(id).into();
         subscription.has_offsets = true;
         subscription
+    }
+
+    /// Holds back each live event until [`flushed`](Self::flushed) has its offset, because the client saves that (STORE-L08).
+    /// `unflushed` gets the newest offset that waits.
+    #[must_use]
+    pub fn after_flushes(mut self, unflushed: watch::Sender<i64>) -> Self {
+        self.unflushed = Some(unflushed);
+        self.lock().flushed_to = 0;
+        self
+    }
+
+    /// Sends the live events up to an offset that is durable.
+    pub fn flushed(&self, offset: i64) {
+        let mut state = self.lock();
+        state.flushed_to = offset;
+        if state.phase == Phase::Live {
+            self.send_held(&mut state);
+        }
     }
 
     /// The id that the client chose.
@@ -189,7 +214,11 @@ impl Subscription {
     }
 
     fn send_held(&self, state: &mut State) {
-        let held = std::mem::take(&mut state.held);
+        let flushed = state
+            .held
+            .partition_point(|held| held.offset <= Some(state.flushed_to));
+        let later = state.held.split_off(flushed);
+        let held = std::mem::replace(&mut state.held, later);
         let (twice, held): (Vec<_>, Vec<_>) = held.into_iter().partition(|held| state.was_sent(held.offset));
         let (frames, bytes) = measure(twice.into_iter().map(|held| held.frame));
         self.outbound.release(frames, bytes);
@@ -288,12 +317,15 @@ impl Sink for Subscription {
             return;
         }
         let frame = self.frame(offset, event.clone(), true);
-        let taken = if state.phase == Phase::Live {
+        let taken = if state.phase == Phase::Live && self.unflushed.is_none() {
             self.outbound.push(frame)
         } else {
             let room = self.outbound.hold(frame.len());
             if room {
                 state.held.push(Held { offset, frame });
+                if let Some((unflushed, offset)) = self.unflushed.as_ref().zip(offset) {
+                    unflushed.send_replace(offset);
+                }
             }
             room
         };

@@ -202,6 +202,12 @@ pub trait Tables: Send + Sync {
     /// Lets the jobs of a queue go on whose serial keys or steps the source had not settled yet.
     fn settle(&self, queue: String) -> BoxFuture<'_, Result<()>>;
 
+    /// Lets all counters of the store jump, also those of its events, because it has gone back (DB-12, DB-23).
+    fn jump(&self) -> BoxFuture<'_, Result<()>>;
+
+    /// Sets a secret, whether or not it exists.
+    fn replace_secret(&self, name: String, secret: Vec<u8>) -> BoxFuture<'_, Result<()>>;
+
     /// The greatest offset that a stream can have.
     fn max_offset(&self) -> i64 {
         i64::MAX

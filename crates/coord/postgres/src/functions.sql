@@ -68,6 +68,9 @@ BEGIN
     WHILE unique_keys[1] IS NOT NULL LOOP
         standing := {schema}.take_key(now_s, queue_names[1], unique_keys[1], repeats[1], start_s, {schema}.after(start_s, expiries[1]));
         IF standing IS NOT NULL THEN
+            IF {schema}.waits_for_standby() THEN
+                PERFORM FROM {schema}.queues q WHERE q.name = queue_names[1] FOR KEY SHARE;
+            END IF;
             RETURN ARRAY[standing];
         END IF;
         INSERT INTO {schema}.jobs AS j (id, queue, state, run_at, expires_at, priority, max_attempts, visibility_timeout_s,
@@ -192,6 +195,7 @@ BEGIN
     END IF;
     IF found_lock.owner = new_owner THEN
         held_fence := found_lock.fence;
+        PERFORM FROM {schema}.locks l WHERE l.name = lock_name AND {schema}.waits_for_standby() FOR KEY SHARE;
     END IF;
     held_until := found_lock.expires_at;
     RETURN QUERY SELECT held_fence, held_until, {schema}.wait_ms(held_until, exact);

@@ -25,6 +25,7 @@ pub const SCHEMA: Schema = Schema {
         include_str!("upgrades/10_to_11.sql"),
         include_str!("upgrades/11_to_12.sql"),
         include_str!("upgrades/12_to_13.sql"),
+        include_str!("upgrades/13_to_14.sql"),
     ],
     functions: concat!(
         include_str!("functions.sql"),
@@ -83,7 +84,7 @@ mod tests {
             });
         assert_eq!(
             (SCHEMA.upgrades.len(), sum),
-            (12, 15_342_331_779_210_675_919),
+            (13, 1_537_471_456_157_334_667),
             "functions.sql has changed: add an upgrade, which drops the functions whose arguments or results changed"
         );
     }

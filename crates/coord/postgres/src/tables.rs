@@ -116,6 +116,12 @@ const SETTLE: &str = "INSERT INTO {schema}.unsettled_keys (queue, serial_key, se
     SELECT DISTINCT queue, serial_key, serial_limit, NULL::bigint FROM {schema}.jobs WHERE queue = $1 AND serial_key IS NOT NULL \
     UNION ALL SELECT queue, '', 0, id FROM {schema}.jobs WHERE queue = $1 AND sleeps_on <> ''";
 
+const JUMP: &str =
+    "SELECT {schema}.rewind(), setval('{schema}.job_id', {schema}.resumed(last_value)) FROM {schema}.job_id";
+
+const REPLACE_SECRET: &str = "INSERT INTO {schema}.secrets (name, secret) VALUES ($1, $2) \
+    ON CONFLICT (name) DO UPDATE SET secret = excluded.secret";
+
 const TAKEN_ID: &str = "SELECT id FROM {schema}.jobs WHERE id = ANY ($2) AND queue <> $1 \
     UNION ALL SELECT id FROM {schema}.dead_jobs WHERE id = ANY ($2) AND queue <> $1 LIMIT 1";
 
@@ -275,6 +281,22 @@ impl Tables for PostgresEngine {
         let sql = delete(kind).replace("{in_queue}", IN_QUEUE);
         self.run(move |database| async move {
             database.write_waiting(&sql, &[(&name, Type::TEXT)]).await?;
+            Ok(())
+        })
+    }
+
+    fn jump(&self) -> BoxFuture<'_, Result<()>> {
+        self.run(move |database| async move {
+            database.write_waiting(JUMP, &[]).await?;
+            Ok(())
+        })
+    }
+
+    fn replace_secret(&self, name: String, secret: Vec<u8>) -> BoxFuture<'_, Result<()>> {
+        self.run(move |database| async move {
+            database
+                .write(REPLACE_SECRET, &[(&name, Type::TEXT), (&secret, Type::BYTEA)])
+                .await?;
             Ok(())
         })
     }

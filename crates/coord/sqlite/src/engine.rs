@@ -15,7 +15,9 @@ use esker_coord_api::{
     LockAttempt, Name, NewEvent, NextTime, Payload, QueueSettings, ReadFrom, Result, SavedOffset,
     SettingsChange, Step, StepAction, StepCall, StepReply, StreamEvent, WakeReceiver, channels,
 };
-use esker_db_sqlite::{Database, HeldTransaction, Options, Savepoint, Snapshot, check_duration};
+use esker_db_sqlite::{
+    Database, HeldTransaction, Options, Savepoint, Snapshot, check_duration, internal::SeenWake,
+};
 
 use crate::{
     Effects, Error, SCHEMA, SqliteTransaction, claims, dead,
@@ -160,6 +162,25 @@ impl SqliteEngine {
         let read = move |snapshot: &mut Snapshot<'_>| work(snapshot, clock.now());
         Box::pin(async move { Ok(self.database.read(self.read_budget, read).await?) })
     }
+
+    /// Reads events, and returns them when they are durable, because their readers save the offsets (CS-03).
+    fn read_flushed<F>(&self, work: F) -> BoxFuture<'_, Result<Vec<StreamEvent>>>
+    where
+        F: FnOnce(&Snapshot<'_>) -> Result<Vec<StreamEvent>, Error> + Send + 'static,
+    {
+        Box::pin(async move {
+            let read = self.read_at(|snapshot, _| {
+                let events = work(snapshot)?;
+                let seen = (!events.is_empty()).then(|| SeenWake::of(snapshot));
+                Ok((events, seen.transpose()?))
+            });
+            let (events, seen) = read.await?;
+            if let Some(seen) = seen {
+                seen.flushed(&self.database).await.map_err(Error::from)?;
+            }
+            Ok(events)
+        })
+    }
 }
 
 /// The queues whose last claim got as many jobs as it asked for. The next claim then takes the write lock without
@@ -222,7 +243,7 @@ impl Engine for SqliteEngine {
     }
 
     fn read(&self, stream: Name, from: ReadFrom, limit: usize) -> BoxFuture<'_, Result<Vec<StreamEvent>>> {
-        self.read_at(move |snapshot, _| streams::read(snapshot.connection(), &stream, &from, limit))
+        self.read_flushed(move |snapshot| streams::read(snapshot.connection(), &stream, &from, limit))
     }
 
     fn save_offset(
@@ -322,7 +343,7 @@ impl Engine for SqliteEngine {
 
     fn job_changes(&self, queue: Name, job: i64, after: i64) -> BoxFuture<'_, Result<Vec<StreamEvent>>> {
         let journal = Name::journal(&queue);
-        self.read_at(move |snapshot, _| journal::changes(snapshot.connection(), &journal, job, after))
+        self.read_flushed(move |snapshot| journal::changes(snapshot.connection(), &journal, job, after))
     }
 
     fn report(&self, queue: Name, claim: Claim, report: String) -> BoxFuture<'_, Result<bool>> {

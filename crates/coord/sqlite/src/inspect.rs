@@ -45,9 +45,11 @@ pub(crate) const EXPIRED_CLAIMS: &str = concat!(
 );
 pub(crate) const DEAD: &str = "SELECT count(*) FROM esker_dead_jobs WHERE queue_id = ?1";
 pub(crate) const STREAMS: &str =
-    "SELECT id, name, last_offset FROM esker_streams WHERE last_offset > 0 ORDER BY name";
+    "SELECT id, name, last_offset, resumed_at FROM esker_streams WHERE last_offset > 0 ORDER BY name";
 pub(crate) const FIRST: &str = "SELECT stream_and_offset FROM esker_stream_events \
      WHERE stream_and_offset > ?1 AND stream_and_offset <= ?2 ORDER BY stream_and_offset LIMIT 1";
+const BETWEEN: &str =
+    "SELECT count(*) FROM esker_stream_events WHERE stream_and_offset > ?1 AND stream_and_offset <= ?2";
 pub(crate) const CONSUMERS: &str =
     "SELECT consumer, saved_offset FROM esker_consumers WHERE stream_id = ?1 ORDER BY consumer";
 const LOCKS: &str = "SELECT name, owner, fence, expires_at FROM esker_locks INDEXED BY esker_locks_held \
@@ -122,10 +124,24 @@ fn streams(conn: &Connection) -> Result<Vec<StreamInspection>, Error> {
                 row.get::<_, i64>(0)
             })
             .optional()?;
+        let resumed_at: i64 = row.get(3)?;
+        // The offsets that a jump has skipped are no lag.
+        let skipped = |saved: i64| {
+            if saved >= resumed_at {
+                return Ok(0);
+            }
+            let events = count(conn, BETWEEN, [event_key(id, saved), event_key(id, resumed_at)]);
+            events.map(|events| resumed_at - saved - events.cast_signed())
+        };
         let consumers = conn
             .prepare_cached(CONSUMERS)?
             .query_map([id], |row| {
-                Ok(ConsumerInspection::new(row.get(0)?, row.get(1)?, last))
+                let saved = row.get(1)?;
+                Ok(ConsumerInspection::new(
+                    row.get(0)?,
+                    saved,
+                    last - skipped(saved)?,
+                ))
             })?
             .collect::<rusqlite::Result<_>>()?;
         streams.push(StreamInspection {

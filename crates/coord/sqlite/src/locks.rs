@@ -7,7 +7,8 @@ use crate::{Error, Savepoint};
 
 pub(crate) const FIND: &str = "SELECT fence, owner, expires_at, ttl FROM esker_locks \
      WHERE name = ?1 AND owner IS NOT NULL AND expires_at > ?2";
-pub(crate) const TAKE: &str = "INSERT INTO esker_locks (name, fence, owner, expires_at, ttl) VALUES (?1, 1, ?2, ?3, ?4) \
+pub(crate) const TAKE: &str = "INSERT INTO esker_locks (name, fence, owner, expires_at, ttl) \
+     VALUES (?1, 1 + (SELECT jumped_to FROM esker_history WHERE one = 1), ?2, ?3, ?4) \
      ON CONFLICT DO UPDATE SET fence = fence + 1, owner = excluded.owner, expires_at = excluded.expires_at, \
      ttl = excluded.ttl RETURNING fence";
 pub(crate) const RENEW: &str = "UPDATE esker_locks SET expires_at = ?4, ttl = ?5 \
@@ -15,6 +16,7 @@ pub(crate) const RENEW: &str = "UPDATE esker_locks SET expires_at = ?4, ttl = ?5
 pub(crate) const RELEASE: &str = "UPDATE esker_locks SET owner = NULL \
      WHERE name = ?1 AND fence = ?2 AND owner IS NOT NULL AND expires_at > ?3";
 
+const TICK: &str = "UPDATE esker_history SET ticks = ticks + 1";
 const CUT: &str = "UPDATE esker_locks SET expires_at = ?2 WHERE name = ?1";
 
 /// The answer to an attempt on a held lock, and the end to which that must be cut first (CX-14).
@@ -39,7 +41,9 @@ fn find(
     }))
 }
 
-/// The current holder of the lock, or `None` if an attempt has to write. This needs no write lock.
+/// Another holder of the lock, or `None` if an attempt has to write. This needs no write lock.
+///
+/// The owner gets its fence from a write, which waits until that is durable.
 pub(crate) fn holder(
     conn: &Connection,
     name: &Name,
@@ -47,7 +51,10 @@ pub(crate) fn holder(
     now: i64,
 ) -> Result<Option<LockAttempt>, Error> {
     let found = find(conn, name, owner, now)?;
-    Ok(found.filter(|(_, cut)| cut.is_none()).map(|(held, _)| held))
+    let is_final = |(held, cut): &(LockAttempt, Option<i64>)| {
+        cut.is_none() && matches!(held, LockAttempt::HeldByOther(_))
+    };
+    Ok(found.filter(is_final).map(|(held, _)| held))
 }
 
 /// Takes the lock if it is free or has expired. The new fence is greater than every earlier one (CL-03).
@@ -67,6 +74,7 @@ pub(crate) fn try_lock(
     let until = now.saturating_add(ttl);
     let taken = params![name.as_str(), owner.as_str(), until, ttl];
     let fence = conn.prepare_cached(TAKE)?.query_one(taken, |row| row.get(0))?;
+    conn.prepare_cached(TICK)?.execute([])?;
     let until = NextTime::new(until, now);
     Ok(LockAttempt::Held { fence, until })
 }

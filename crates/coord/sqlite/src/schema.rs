@@ -31,6 +31,7 @@ pub const SCHEMA: Schema = Schema {
         include_str!("upgrades/7_to_8.sql"),
         to_version_9!(),
         include_str!("upgrades/9_to_10.sql"),
+        include_str!("upgrades/10_to_11.sql"),
     ],
 };
 
@@ -171,15 +172,18 @@ const TABLES: &str = concat!(
     include_str!("secrets.sql"),
     include_str!("upgrades/7_to_8.sql"),
     to_version_9!(),
-    include_str!("upgrades/9_to_10.sql")
+    include_str!("upgrades/9_to_10.sql"),
+    include_str!("upgrades/10_to_11.sql")
 );
 
-/// The tables in memory, with the one for wakes that the database handle has.
+/// The tables in memory, with those of the database handle.
 #[cfg(test)]
 pub(crate) fn in_memory() -> rusqlite::Connection {
+    use esker_db_sqlite::internal;
+
     let conn = rusqlite::Connection::open_in_memory().unwrap();
-    conn.execute_batch("CREATE TABLE esker_wakes (id INTEGER PRIMARY KEY, origin INTEGER, channel TEXT)")
-        .unwrap();
-    conn.execute_batch(SCHEMA.tables).unwrap();
+    for schema in [internal::WAKES, internal::HISTORY, SCHEMA] {
+        conn.execute_batch(schema.tables).unwrap();
+    }
     conn
 }

@@ -6,6 +6,7 @@ use esker_coord_api::{
     BoxFuture, Name, Result, channels,
     internal::{Cell, ObjectKind, PAGE_BYTES, PAGE_ROWS, Row, Table, Tables},
 };
+use esker_db_sqlite::internal::jump;
 use rusqlite::{
     Connection, OptionalExtension, Statement,
     types::{ToSqlOutput, ValueRef},
@@ -283,6 +284,20 @@ impl Tables for SqliteEngine {
         self.write_at(move |tx, now| {
             run_each(tx.connection(), &SETTLE, &queue, now)?;
             tx.wake(&channels::queue(&Name::trusted(queue)));
+            Ok(())
+        })
+    }
+
+    fn jump(&self) -> BoxFuture<'_, Result<()>> {
+        Box::pin(async { Ok(jump(self.database()).await.map_err(Error::from)?) })
+    }
+
+    fn replace_secret(&self, name: String, secret: Vec<u8>) -> BoxFuture<'_, Result<()>> {
+        self.write_at(move |tx, _| {
+            tx.connection().execute(
+                "INSERT OR REPLACE INTO esker_secrets VALUES (?1, ?2)",
+                (name, secret),
+            )?;
             Ok(())
         })
     }

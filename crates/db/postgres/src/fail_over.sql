@@ -1,14 +1,6 @@
 -- A promoted standby may lack the last commits, whose offsets and fences readers have already seen. So each counter keeps the
 -- timeline on which it last grew, and jumps ahead before it grows on another (DB-12).
 
--- The server's timeline, which changes with each promotion. It is null on a standby, and on servers that have no WAL files.
-CREATE FUNCTION {schema}.timeline() RETURNS int LANGUAGE plpgsql STABLE AS $$
-BEGIN
-    RETURN ('x' || left(pg_walfile_name('0/1'), 8))::bit(32)::int;
-EXCEPTION WHEN object_not_in_prerequisite_state OR feature_not_supported OR insufficient_privilege OR undefined_function THEN
-    RETURN NULL;
-END $$;
-
 -- The value at which a counter resumes: the time in microseconds. No counter grows as fast as that, so it is above every lost
 -- value, even after several fail-overs. JavaScript can still hold it exactly.
 CREATE FUNCTION {schema}.resumed(counter bigint) RETURNS bigint LANGUAGE sql STABLE

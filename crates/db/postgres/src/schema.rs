@@ -61,8 +61,18 @@ const SET_VERSION: &str = "INSERT INTO {schema}.schema VALUES ($1, $2) \
 const HAS_SCHEMA: &str = "SELECT count(*) > 0 FROM pg_namespace WHERE nspname = $1";
 const HAS_TABLES: &str = "SELECT count(*) > 0 FROM pg_class c JOIN pg_namespace n ON n.oid = c.relnamespace \
     WHERE n.nspname = $1 AND c.relkind IN ('r', 'p')";
-const HAS_TIMELINE: &str = "SELECT count(*) > 0 FROM pg_proc p JOIN pg_namespace n ON n.oid = p.pronamespace \
-    WHERE n.nspname = $1 AND p.proname = 'timeline'";
+const HAS_FUNCTION: &str = "SELECT count(*) > 0 FROM pg_proc p JOIN pg_namespace n ON n.oid = p.pronamespace \
+    WHERE n.nspname = $1 AND p.proname =";
+/// The scripts that all components share, each with a function that shows that it has run.
+const SHARED: [(&str, &str); 2] = [
+    ("resumed", include_str!("fail_over.sql")),
+    ("rewind", include_str!("history.sql")),
+];
+const WAS_RESTORED: &str = "SELECT FROM {schema}.history WHERE place <> {schema}.place(tableoid, xmin) \
+    AND current_setting('transaction_read_only') = 'off' AND has_table_privilege(tableoid, 'UPDATE')";
+/// Keeps the timeline. Without this, a later dump could come back in the same place on another new server.
+const SETTLE: &str = "UPDATE {schema}.history SET salt = salt # place # {schema}.place(tableoid, xmin), \
+    place = {schema}.place(tableoid, pg_current_xact_id()::xid)";
 /// Ends with the transaction, because a pooler may change the session (CW-08). The first key is `ESKR` in ASCII.
 const LOCK: &str = "SELECT pg_advisory_xact_lock(x'45534b52'::int, hashtext($1))";
 
@@ -122,6 +132,7 @@ impl Migration<'_> {
         self.connections.set_encoding(server.get(2));
         let has_versions = self.ask(HAS_VERSIONS).await?;
         if has_versions && self.outdated().await?.is_empty() {
+            self.settle().await;
             return Ok(false);
         }
         if !has_versions && !create && self.unrecorded().await?.is_empty() {
@@ -141,6 +152,22 @@ impl Migration<'_> {
             return Err(error.into());
         }
         Ok(true)
+    }
+
+    /// Notes a restore. If that fails, a later start does it.
+    async fn settle(&self) {
+        if self.schemas.is_empty() {
+            return;
+        }
+        let restored = self
+            .client
+            .query_typed(&self.connections.sql(WAS_RESTORED), &[])
+            .await;
+        if restored.is_ok_and(|rows| !rows.is_empty()) && self.execute(SETTLE).await.is_ok() {
+            tracing::warn!(
+                "the store is a restored copy; later events, deletions, bans and jobs are missing, and offsets and fences jump ahead"
+            );
+        }
     }
 
     /// Upgrades everything within the transaction, and commits it.
@@ -172,8 +199,10 @@ impl Migration<'_> {
                 self.set_version(schema, 1).await?;
             }
         }
-        if !self.ask(HAS_TIMELINE).await? {
-            self.execute(include_str!("fail_over.sql")).await?;
+        for (function, script) in SHARED {
+            if !self.ask(&format!("{HAS_FUNCTION} '{function}'")).await? {
+                self.execute(script).await?;
+            }
         }
         for (schema, from) in self.outdated().await? {
             self.upgrade(schema, from).await?;

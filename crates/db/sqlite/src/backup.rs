@@ -2,7 +2,7 @@
 
 use std::{
     fs::{self, File, OpenOptions},
-    io::{self, Write as _},
+    io::{self, Seek as _, SeekFrom, Write as _},
     path::{Path, PathBuf},
     thread::sleep,
 };
@@ -19,7 +19,9 @@ use crate::{
     files::{index_path, log_path},
     integrity, log_mark,
     open::{Location, open_reader, page_size},
-    path_check, system,
+    path_check,
+    scrub::Pages,
+    system,
 };
 
 /// The pages that are copied between two reports of progress.
@@ -62,6 +64,11 @@ pub(crate) fn back_up(
     drop(source);
     epoch::leave(&target)?;
     check(&target)?;
+    // Free pages may have the content of deleted rows.
+    target
+        .prepare("PRAGMA incremental_vacuum")?
+        .query_map([], |_| Ok(()))?
+        .collect::<Result<(), _>>()?;
     target.close().map_err(|(_, error)| error)?;
     copy.finish(to)?;
     Ok(true)
@@ -100,13 +107,20 @@ impl Unfinished {
     fn finish(&self, to: &Path) -> Result<(), Error> {
         let failed = |error: io::Error| Error::io(to, error);
         let mark = |mut file: File| {
-            file.write_all(&log_mark::OF_BACKUP)
-                .and_then(|()| file.sync_all())
+            if let Some(mut pages) = Pages::of(&file)? {
+                pages.scrub(0..usize::MAX)?;
+            }
+            file.seek(SeekFrom::End(0))?;
+            file.write_all(&log_mark::OF_BACKUP)?;
+            file.sync_all()
         };
-        let file = OpenOptions::new().append(true).open(&self.0);
+        let file = OpenOptions::new().read(true).write(true).open(&self.0);
         file.and_then(mark).map_err(failed)?;
         match system::rename_new(&self.0, to) {
-            Ok(()) => system::flush_name(to).map_err(failed),
+            Ok(()) => system::flush_name(to).map_err(|error| {
+                let _ = fs::remove_file(to);
+                failed(error)
+            }),
             Err(error) if error.kind() == io::ErrorKind::AlreadyExists => Err(Error::Exists(to.to_owned())),
             Err(error) => Err(failed(error)),
         }

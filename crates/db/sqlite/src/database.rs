@@ -174,7 +174,8 @@ impl Database {
         answer.await.unwrap_or(Err(Error::Lost))
     }
 
-    /// Fails if the files of the store were replaced or removed (DB-01). It reads only their metadata.
+    /// Fails if the files of the store were replaced or removed (DB-01), or could not be flushed (DB-21). It reads only their
+    /// metadata.
     pub fn check_files(&self) -> Result<(), Error> {
         let shared = self.shared();
         // SQLite has removed the log by then.
@@ -205,8 +206,8 @@ impl Database {
         self.handle.close().await;
     }
 
-    /// Returns `true` if all later work will be refused: the handle was closed, its files were replaced or removed, or
-    /// this process is a fork of the one that opened the file.
+    /// Returns `true` if all later work will be refused: the handle was closed, its files were replaced or could not be
+    /// flushed, or this process is a fork of the one that opened the file.
     pub fn is_closed(&self) -> bool {
         let shared = self.shared();
         shared.writes.is_closed() || shared.check_intact().is_err() || self.handle.check_process().is_err()

@@ -7,6 +7,7 @@ const READ: &str = "SELECT version FROM esker_schema WHERE component = 'epoch'";
 const CHOOSE: &str = "INSERT OR IGNORE INTO esker_schema (component, version) VALUES ('epoch', ?1)";
 const LEAVE: &str =
     "UPDATE esker_schema SET component = 'former epoch ' || version WHERE component = 'epoch'";
+const HAS_FORMER: &str = "SELECT 1 FROM esker_schema WHERE component GLOB 'former epoch *'";
 const WAS: &str = "SELECT EXISTS (SELECT 1 FROM esker_schema WHERE component = 'former epoch ' || ?1)";
 
 /// The store's number, if it was asked for before.
@@ -16,6 +17,11 @@ pub(crate) fn read(conn: &Connection) -> rusqlite::Result<Option<u64>> {
         .query_one([], |row| row.get(0))
         .optional()?;
     Ok(epoch.map(i64::cast_unsigned))
+}
+
+/// Returns `true` for a backup that has no number of its own yet.
+pub(crate) fn is_left(conn: &Connection) -> rusqlite::Result<bool> {
+    Ok(read(conn)?.is_none() && conn.prepare_cached(HAS_FORMER)?.exists([])?)
 }
 
 /// Gives the store a number, unless it has one.

@@ -18,11 +18,11 @@ pub enum Error {
     /// The commit failed, and with it every write in it.
     #[error("the commit failed: {0}")]
     Commit(Arc<rusqlite::Error>),
-    /// The log could not be flushed to the disk. The commit may be lost in a power cut. The handle writes nothing more:
-    /// open the store again when the disk works.
+    /// A file could not be flushed to the disk. The commit may be lost in a power cut. The handle refuses all further work:
+    /// open the store again when the disk works (DB-21).
     #[error("{path} could not be flushed to disk: {cause}")]
     Flush {
-        /// The write-ahead log.
+        /// The write-ahead log, or the database file.
         path: PathBuf,
         /// The system's reason.
         cause: Arc<io::Error>,
@@ -65,6 +65,10 @@ pub enum Error {
     /// (CX-09, DB-01). Nothing more is written.
     #[error("{0} was replaced or removed while the store was open; open the store again")]
     Replaced(PathBuf),
+    /// The content of the file was replaced by an earlier state or another store while it was open (DB-24). Nothing more is
+    /// written.
+    #[error("{0} was restored while the store was open; open the store again")]
+    Restored(PathBuf),
     /// The database file was copied without its write-ahead log, or the log was removed, so the newest writes are missing
     /// (DB-02).
     #[error(
@@ -93,7 +97,7 @@ pub enum Error {
     /// SQLite has found pages that are damaged, so writes fail.
     #[error(
         "{0} is damaged: stop the processes that use it and restore it from a backup, or save what is \
-         readable with `esker export`"
+         readable with `esker copy` or `esker export`"
     )]
     Damaged(PathBuf),
     /// The handle was opened with [`Options::read_only`](crate::Options::read_only).
@@ -222,7 +226,7 @@ pub enum Error {
         kind: &'static str,
     },
     /// The file exists and is not a SQLite database.
-    #[error("{0} is not a SQLite database and was not changed; choose another file")]
+    #[error("{0} is not a SQLite database and was not changed; choose another file, or restore a backup")]
     NotADatabase(PathBuf),
     /// The file is another program's SQLite database.
     #[error(
@@ -307,7 +311,8 @@ impl Error {
     }
 
     /// Returns `true` if SQLite found the file damaged.
-    pub(crate) fn is_damage(&self) -> bool {
+    #[doc(hidden)]
+    pub fn is_damage(&self) -> bool {
         let (Self::Sqlite(cause) | Self::Commit(cause)) = self else {
             return false;
         };

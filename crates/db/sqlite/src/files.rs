@@ -11,11 +11,15 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use crate::system::file_id as id;
+use crate::{log_mark, system::file_id as id};
 
 /// The identities of the files that this process has open.
 #[derive(Default)]
-pub(crate) struct Files(Vec<File>);
+pub(crate) struct Files {
+    list: Vec<File>,
+    /// The database file had the mark of a backup when it was opened.
+    was_backup: bool,
+}
 
 struct File {
     path: PathBuf,
@@ -26,19 +30,23 @@ impl Files {
     /// Notes the files of this database, which an open connection keeps in their places. A file that is only read may have no
     /// log.
     pub(crate) fn of(database: &Path) -> Self {
-        let paths = [database.to_owned(), log_path(database), index_path(database)];
-        let files = paths.into_iter().filter_map(|path| {
+        let files = store_files(database).into_iter().filter_map(|path| {
             let found = fs::metadata(&path).ok()?;
             Some(File { id: id(&found), path })
         });
-        Self(files.collect())
+        Self {
+            list: files.collect(),
+            was_backup: log_mark::is_of_backup(log_mark::size(database)),
+        }
     }
 
     /// Fails with the first path that leads to another file by now, or to none. Returns the size of the database file.
     pub(crate) fn check(&self) -> Result<u64, &Path> {
         let mut database_size = None;
-        for file in &self.0 {
-            let found = fs::metadata(&file.path).ok().filter(|found| id(found) == file.id);
+        for file in &self.list {
+            let found = fs::metadata(&file.path)
+                .ok()
+                .filter(|found| self.is_same(file, found));
             database_size = database_size.or(Some(found.ok_or(file.path.as_path())?.len()));
         }
         Ok(database_size.unwrap_or(0))
@@ -47,16 +55,27 @@ impl Files {
     /// Returns `true` if the open log may still be copied to the database file: that file is the same, and no other process
     /// has begun a new log.
     pub(crate) fn may_save_log(&self) -> bool {
-        let [database, log, index] = self.0.as_slice() else {
+        let [database, log, index] = self.list.as_slice() else {
             return false;
         };
         let is_new = |file: &File| {
             fs::metadata(&file.path).is_ok_and(|found| id(&found) != file.id && found.len() > 0)
         };
-        fs::metadata(&database.path).is_ok_and(|found| id(&found) == database.id)
+        fs::metadata(&database.path).is_ok_and(|found| self.is_same(database, &found))
             && !is_new(log)
             && !is_new(index)
     }
+
+    /// A backup that is copied over the database file keeps its inode.
+    fn is_same(&self, file: &File, found: &fs::Metadata) -> bool {
+        let is_database = self.list[0].path == file.path;
+        id(found) == file.id && (!is_database || self.was_backup || !log_mark::is_of_backup(found.len()))
+    }
+}
+
+/// The paths of a database file, its write-ahead log and the log's index.
+pub fn store_files(database: &Path) -> [PathBuf; 3] {
+    [database.to_owned(), log_path(database), index_path(database)]
 }
 
 /// The path of a database's write-ahead log.
@@ -69,7 +88,7 @@ pub(crate) fn index_path(database: &Path) -> PathBuf {
     with_suffix(database, "-shm")
 }
 
-fn with_suffix(database: &Path, suffix: &str) -> PathBuf {
+pub(crate) fn with_suffix(database: &Path, suffix: &str) -> PathBuf {
     let mut path = database.as_os_str().to_owned();
     path.push(suffix);
     path.into()

@@ -11,17 +11,16 @@
 
 use std::{
     sync::{
-        Arc, OnceLock,
-        atomic::{
-            AtomicUsize,
-            Ordering::{Relaxed, SeqCst},
-        },
+        Arc, OnceLock, Weak,
+        atomic::{AtomicU64, AtomicUsize, Ordering::SeqCst},
         mpsc::{Receiver, SyncSender, sync_channel},
     },
     thread::{self, JoinHandle},
 };
 
-use crate::{Error, files::log_path, shared::Shared, stats::Counters, system};
+use tokio::sync::watch;
+
+use crate::{Error, files::log_path, filesystem, shared::Shared, stats::Counters, system};
 
 /// The most commits that can wait for a flush. The writer waits when there are more.
 const MOST_WAITING: usize = 64;
@@ -29,14 +28,52 @@ const MOST_WAITING: usize = 64;
 /// Called with the result of the flush.
 type Callback = Box<dyn FnOnce(Result<(), Error>) + Send>;
 
+/// The readers' access to the flusher's thread. Each commit and each request takes a ticket, and a flush covers the tickets
+/// that were taken before it began.
+#[derive(Default)]
+pub(crate) struct Flushes {
+    tickets: AtomicU64,
+    covered: watch::Sender<u64>,
+    /// The thread's queue and the number of entries in it. Empty if the handle flushes nothing.
+    queue: OnceLock<(Weak<SyncSender<Callback>>, Arc<AtomicUsize>)>,
+}
+
+impl Flushes {
+    /// Call this for each commit, before anybody is told of it.
+    pub(crate) fn take_ticket(&self) -> u64 {
+        self.tickets.fetch_add(1, SeqCst) + 1
+    }
+
+    /// Resolves after a flush of all commits so far, whether or not it succeeds. Those of this handle need no further one.
+    pub(crate) async fn wait(&self, only_own: bool) -> Result<(), Error> {
+        let Some((sender, waiting)) = self.queue.get() else {
+            return Ok(());
+        };
+        let ticket = if only_own {
+            self.tickets.load(SeqCst)
+        } else {
+            let sender = sender.upgrade().ok_or(Error::Closed)?;
+            let ticket = self.take_ticket();
+            waiting.fetch_add(1, SeqCst);
+            // A full queue causes a flush too.
+            if sender.try_send(Box::new(drop)).is_err() {
+                waiting.fetch_sub(1, SeqCst);
+            }
+            ticket
+        };
+        let mut covered = self.covered.subscribe();
+        let done = covered.wait_for(|covered| *covered >= ticket).await;
+        done.map(drop).map_err(|_| Error::Closed)
+    }
+}
+
 /// The writer's access to the flusher's thread.
 pub(crate) struct Flusher {
     /// `None` only while this is dropped.
-    sender: Option<SyncSender<Callback>>,
+    sender: Option<Arc<SyncSender<Callback>>>,
     thread: Option<JoinHandle<()>>,
     /// The number of commits that wait for a flush.
     waiting: Arc<AtomicUsize>,
-    failed: Arc<OnceLock<Error>>,
 }
 
 impl Flusher {
@@ -46,17 +83,27 @@ impl Flusher {
         let file = system::open_for_flush(&log).map_err(|error| Error::io(&log, error))?;
         let (confirming, queue) = (shared.clone(), shared.clone());
         let flush = move || {
-            let flushed = file.sync_data().map_err(|error| Error::Flush {
-                path: log.clone(),
-                cause: Arc::new(error),
-            });
-            let confirmed = flushed.and_then(|()| confirming.confirm_commits());
-            if confirmed.is_err() {
-                confirming.is_failing.store(true, Relaxed);
-            }
+            let tickets = confirming.flushes.tickets.load(SeqCst);
+            let flushed = match file.sync_data() {
+                // Nobody can have written a log on a read-only file system.
+                Err(_) if confirming.options.read_only && filesystem::is_read_only(&log) => Ok(()),
+                flushed => flushed.map_err(|error| Error::Flush {
+                    path: log.clone(),
+                    cause: Arc::new(error),
+                }),
+            };
+            let confirmed = confirming
+                .watch(flushed)
+                .and_then(|()| confirming.confirm_commits());
+            // No flush follows a failed one.
+            let covered = if confirmed.is_ok() { tickets } else { u64::MAX };
+            confirming.flushes.covered.send_replace(covered);
             confirmed
         };
-        Self::with(shared.counters.clone(), move || queue.writes.recheck(), flush)
+        let flusher = Self::with(shared.counters.clone(), move || queue.writes.recheck(), flush)?;
+        let sender = flusher.sender.as_ref().map_or_else(Weak::new, Arc::downgrade);
+        drop(shared.flushes.queue.set((sender, flusher.waiting.clone())));
+        Ok(flusher)
     }
 
     /// Each time that no commit waits for a flush any more, the thread calls `idle`.
@@ -66,9 +113,9 @@ impl Flusher {
         mut flush: impl FnMut() -> Result<(), Error> + Send + 'static,
     ) -> Result<Self, Error> {
         let (sender, receiver) = sync_channel(MOST_WAITING);
-        let failed = Arc::new(OnceLock::new());
         let waiting = Arc::new(AtomicUsize::new(0));
-        let (first_error, still_waiting) = (failed.clone(), waiting.clone());
+        let first_error = OnceLock::new();
+        let still_waiting = waiting.clone();
         let thread = thread::Builder::new()
             .name("esker-flusher".to_owned())
             .spawn(move || {
@@ -85,10 +132,9 @@ impl Flusher {
             })
             .map_err(|error| Error::io("esker-flusher", error))?;
         Ok(Self {
-            sender: Some(sender),
+            sender: Some(Arc::new(sender)),
             thread: Some(thread),
             waiting,
-            failed,
         })
     }
 
@@ -103,12 +149,6 @@ impl Flusher {
     /// Returns `true` if a commit waits for a flush.
     pub(crate) fn is_busy(&self) -> bool {
         self.waiting.load(SeqCst) > 0
-    }
-
-    /// Returns the error of the first failed flush. After it nothing more may be committed, because nobody can tell
-    /// which parts of the log the system still holds and which it has dropped.
-    pub(crate) fn check(&self) -> Result<(), Error> {
-        self.failed.get().map_or(Ok(()), |error| Err(error.clone()))
     }
 }
 
@@ -137,10 +177,7 @@ fn flush_once(
     if let Some(error) = failed.get() {
         return Err(error.clone());
     }
-    flush().inspect_err(|error| {
-        tracing::error!(%error, "cannot flush the write-ahead log; all further writes will fail");
-        drop(failed.set(error.clone()));
-    })?;
+    flush().inspect_err(|error| drop(failed.set(error.clone())))?;
     counters.flushes.increment();
     Ok(())
 }
@@ -214,7 +251,6 @@ mod tests {
             let error = answers.recv().unwrap().unwrap_err();
             assert_eq!(error.outcome(), Outcome::Unknown, "{error}");
         }
-        assert!(flusher.check().is_err());
         assert_eq!(counters.flushes.get(), 0);
     }
 }

@@ -58,8 +58,10 @@ impl Handle {
             readers.push(shared.spawn(format!("esker-reader-{n}"), run)?);
         }
         let flusher = match shared.options.synchronous {
-            Synchronous::Full if !shared.options.read_only => Some(Flusher::start(&shared)?),
-            _ => None,
+            // It flushes the commits of others for its readers, if there is a log.
+            Synchronous::Full if shared.options.read_only => Flusher::start(&shared).ok(),
+            Synchronous::Full => Some(Flusher::start(&shared)?),
+            Synchronous::Normal => None,
         };
         let writer = Writer::new(shared.clone(), writer, readers, flusher, ending);
         let thread = shared.spawn("esker-writer".to_owned(), move || writer.run())?;

@@ -10,6 +10,8 @@ const TABLES: &str = "SELECT 'sqlite_schema' \
     UNION ALL SELECT name FROM sqlite_schema WHERE type = 'table' AND rootpage > 0";
 
 const QUICK_CHECK: &str = "SELECT quick_check FROM pragma_quick_check(?1) WHERE quick_check <> 'ok'";
+const FULL_CHECK: &str =
+    "SELECT integrity_check FROM pragma_integrity_check(?1) WHERE integrity_check <> 'ok'";
 
 /// Returns `true` if a check or a rewrite failed for want of an application's code. SQLite has no
 /// code for that, but has one for damage, locks and each fault of the system.
@@ -35,7 +37,13 @@ pub(crate) fn check_file(conn: &Connection) -> rusqlite::Result<Option<String>> 
 
 /// The problems of a table and its indexes.
 pub(crate) fn check_table(conn: &Connection, table: &str) -> rusqlite::Result<Vec<String>> {
-    match texts(conn, QUICK_CHECK, [table]) {
+    // Only the slower check compares the indexes with the rows. An app's tables may be of any size.
+    let check = if table.starts_with("esker_") {
+        FULL_CHECK
+    } else {
+        QUICK_CHECK
+    };
+    match texts(conn, check, [table]) {
         Err(cause) if needs_application(&cause) => {
             tracing::warn!(
                 table,

@@ -41,12 +41,12 @@
 //! # Code map
 //!
 //! - `database.rs`: the handle. `schema.rs`: components and their versions.
-//! - `writer.rs`: the group commit. `flusher.rs`: the flush to the disk.
+//! - `writer.rs`: the group commit. `flusher.rs`: the flush to the disk, for which readers wait in `watermark.rs`.
 //! - `readers.rs`: the pool of readers.
 //! - `wal.rs`: checkpoints of the write-ahead log. `wal/copier.rs`: checkpoints during a bulk load.
 //! - `watcher.rs` and `wakes.rs` detect the commits of other processes.
-//! - `files.rs` and `log_mark.rs` detect lost files and incomplete copies.
-//! - `backup.rs`: online backups. `compact.rs` returns free space to the file system.
+//! - `files.rs` and `log_mark.rs` detect lost files and incomplete copies, and `history.rs` a store that has gone back.
+//! - `backup.rs`: online backups. `compact.rs` returns free space to the file system. Both use `scrub.rs`.
 
 pub use rusqlite;
 
@@ -58,6 +58,7 @@ mod database;
 mod deprecated;
 mod handle;
 mod held;
+mod watermark;
 
 // Its threads.
 mod readers;
@@ -79,16 +80,20 @@ mod write;
 // The file.
 mod backup;
 mod busy_timeout;
+mod checkpoint;
+mod damaged_log;
 pub mod epoch;
 mod files;
 mod filesystem;
 mod flusher;
+mod history;
 mod integrity;
 mod library;
 mod log_mark;
 mod open;
 mod path_check;
 mod schema;
+mod scrub;
 mod space;
 mod system;
 mod wakes;
@@ -115,7 +120,11 @@ pub use stats::Stats;
 #[doc(hidden)]
 pub mod internal {
     pub use crate::{
+        files::store_files,
+        history::{SCHEMA as HISTORY, jump, note_path, store_id},
         space::{Headroom, Priority, check_room},
-        system::{Disk, disk},
+        system::{Disk, disk, lock_holders::others as other_processes},
+        wakes::SCHEMA as WAKES,
+        watermark::{SeenWake, Watermark},
     };
 }

@@ -7,23 +7,26 @@
 //! The byte would damage a page that a checkpoint writes to the same place at that moment. So it is added only while no
 //! connection has anything to copy: by the first commit after a complete checkpoint, just before it commits.
 //!
-//! A backup has two such bytes until it is opened for the first time. It has everything, so a log beside it belongs to the file
-//! that it has replaced (DB-08).
+//! A backup has two such bytes until its first complete checkpoint. It has everything, so a log beside it belongs to the file
+//! that it has replaced, unless a program has given it one (DB-08).
 
 use std::{
     ffi::c_int,
-    fs,
+    fs::{self, File},
+    io::Read as _,
     path::Path,
     thread::sleep,
     time::{Duration, Instant},
 };
 
 use rusqlite::{
-    Connection, DEFAULT_NAME, ErrorCode, FileControl, MAIN_DB, Transaction, TransactionBehavior,
-    wal::CheckpointMode,
+    Connection, DEFAULT_NAME, ErrorCode, FileControl, Transaction, TransactionBehavior, wal::CheckpointMode,
 };
 
-use crate::{busy_timeout::LOCK_POLL, files::log_path, savepoint::data_version};
+use crate::{
+    Error, busy_timeout::LOCK_POLL, checkpoint, files::log_path, savepoint::data_version, shared::Shared,
+    system,
+};
 
 /// The smallest page of SQLite. Every page size is a multiple of it.
 const SMALLEST_PAGE: u64 = 512;
@@ -52,6 +55,18 @@ pub(crate) fn is_of_backup(size: u64) -> bool {
     size % SMALLEST_PAGE == OF_BACKUP.len() as u64
 }
 
+/// Returns `true` if a backup has a log although no program has put it into WAL mode.
+pub(crate) fn has_foreign_log(database: &Path) -> bool {
+    /// The byte of the header that is 2 in WAL mode.
+    const WRITE_VERSION: usize = 18;
+    let is_in_wal_mode = || {
+        let mut header = [0; WRITE_VERSION + 1];
+        let read = File::open(database).and_then(|file| system::keep_open(file).read_exact(&mut header));
+        read.is_ok() && header[WRITE_VERSION] == 2
+    };
+    is_of_backup(size(database)) && size(&log_path(database)) > 0 && !is_in_wal_mode()
+}
+
 /// Adds the mark in the transactions of one writer.
 #[derive(Default)]
 pub(crate) struct LogMark {
@@ -67,14 +82,14 @@ impl LogMark {
     /// Looks whether the next transaction should add the mark. Usually the first one after a complete checkpoint does. If there
     /// is no mark later, something has removed it without copying the whole log, and this copies the rest, unless
     /// the log is being copied already.
-    pub(crate) fn before_begin(&mut self, conn: &Connection, database: &Path, is_copying: bool) {
+    pub(crate) fn before_begin(&mut self, conn: &Connection, shared: &Shared, is_copying: bool) {
         self.complete_at = None;
         let now = Instant::now();
-        if is_copying || is_in(size(database)) || self.retry_at.is_some_and(|at| now < at) {
+        if is_copying || is_in(size(&shared.location.path)) || self.retry_at.is_some_and(|at| now < at) {
             return;
         }
         let version = data_version(conn).ok();
-        let complete = copy_log(conn);
+        let complete = copy_log(conn, shared);
         self.complete_at = version.filter(|_| complete);
         self.retry_at = (!complete).then(|| now + RETRY);
     }
@@ -109,16 +124,23 @@ fn add(conn: &Connection, size: u64) {
 }
 
 /// Copies what it can of the log to the database file, without waiting for anybody. Returns `true` if the file has everything.
-pub(crate) fn copy_log(conn: &Connection) -> bool {
-    conn.wal_checkpoint_v2(Some(MAIN_DB), CheckpointMode::PASSIVE)
-        .is_ok_and(|(pages, copied)| pages == copied)
+pub(crate) fn copy_log(conn: &Connection, shared: &Shared) -> bool {
+    let done = shared.checkpoint(conn, CheckpointMode::PASSIVE);
+    done.is_ok_and(|(pages, copied)| pages == copied)
 }
 
-/// Removes the mark of a missing log or of a backup. SQLite does that after its next commit and checkpoint.
-pub(crate) fn remove(conn: &Connection) -> rusqlite::Result<()> {
+/// Runs a checkpoint that the writer can make up for later. Only a failed flush is an error.
+pub(crate) fn try_copy(conn: &Connection, database: &Path, mode: CheckpointMode) -> Result<(), Error> {
+    match checkpoint::run(conn, database, mode) {
+        Err(error @ Error::Flush { .. }) => Err(error),
+        _ => Ok(()),
+    }
+}
+
+/// Removes the mark of a missing log. SQLite does that after its next commit and checkpoint.
+pub(crate) fn remove(conn: &Connection, database: &Path) -> Result<(), Error> {
     write_header(conn)?;
-    conn.wal_checkpoint_v2(Some(MAIN_DB), CheckpointMode::TRUNCATE)?;
-    Ok(())
+    checkpoint::run(conn, database, CheckpointMode::TRUNCATE).map(drop)
 }
 
 /// Writes the header of the database without changing it.

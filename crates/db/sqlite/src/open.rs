@@ -13,13 +13,16 @@ use std::{
     time::{Duration, Instant},
 };
 
-use rusqlite::{Connection, ErrorCode, MAIN_DB, OpenFlags, config::DbConfig};
+use rusqlite::{Connection, ErrorCode, MAIN_DB, OpenFlags, config::DbConfig, wal::CheckpointMode};
 
 use crate::{
     Error, Options, Schema, Synchronous,
     busy_timeout::{BusyTimeout, LOCK_POLL},
+    checkpoint, damaged_log, epoch,
     files::{Files, log_path},
-    filesystem, library, log_mark,
+    filesystem,
+    history::{self, Sign},
+    library, log_mark,
     options::PAGE_SIZE,
     path_check, schema,
     stats::Counters,
@@ -85,6 +88,28 @@ pub(crate) struct Opened {
     pub(crate) files: Files,
 }
 
+/// The state of the log before the first connection changes it.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Log {
+    Missing,
+    /// A process has the store open, or may have.
+    InUse,
+    /// Its last process has not closed the store.
+    Abandoned,
+}
+
+impl Log {
+    fn of(database: &Path) -> Self {
+        if !log_path(database).exists() {
+            Self::Missing
+        } else if lock_holders::has_any(database) {
+            Self::InUse
+        } else {
+            Self::Abandoned
+        }
+    }
+}
+
 /// The absolute path of the file, which stays right when the process changes its working folder.
 pub(crate) fn file_path(path: &Path) -> Result<PathBuf, Error> {
     let text = path.to_string_lossy();
@@ -131,10 +156,13 @@ pub(crate) fn open(
     let opened = if options.read_only {
         open_existing(&mut location, options, schemas, counters)
     } else {
-        let had_log = log_path(&location.path).exists();
+        let log = Log::of(&location.path);
         // SQLite gives the log the same permissions. If this fails, so does SQLite, and the reason is found then.
         let is_new = system::create_private(&location.path).is_ok();
-        let prepared = prepare(&location, options, schemas, counters, had_log);
+        if is_new && history::note_path(&location.path).exists() {
+            tracing::warn!(path = %location.path.display(), "there was a store here before; if it is lost, restore a backup");
+        }
+        let prepared = prepare(&location, options, schemas, counters, log);
         if prepared.is_err() && is_new && fs::metadata(&location.path).is_ok_and(|file| file.len() == 0) {
             // A failed start leaves no empty store.
             let _ = fs::remove_file(&location.path);
@@ -158,26 +186,18 @@ pub(crate) fn open(
 /// name (DB-08). SQLite would mix their pages.
 fn check_log(path: &Path, options: &Options) -> Result<(), Error> {
     let began = Instant::now();
-    loop {
-        let is_foreign = log_mark::is_of_backup(log_mark::size(path)) && log_mark::size(&log_path(path)) > 0;
-        let elsewhere = lock_holders::with_another_log(path);
-        if !is_foreign && elsewhere.is_none() {
-            return Ok(());
-        }
+    while let Some(holders) = lock_holders::with_another_log(path) {
         // Another process may be opening the file at this moment.
-        let is_in_use = elsewhere.is_some() || lock_holders::has_any(path);
-        if is_in_use && began.elapsed() < options.busy_timeout.min(OPENING) {
-            sleep(LOCK_POLL);
-            continue;
+        if began.elapsed() >= options.busy_timeout.min(OPENING) {
+            let path = path.to_owned();
+            return Err(Error::OtherName { path, holders });
         }
-        return Err(match elsewhere {
-            Some(holders) => Error::OtherName {
-                path: path.to_owned(),
-                holders,
-            },
-            None => Error::ForeignLog(path.to_owned()),
-        });
+        sleep(LOCK_POLL);
     }
+    if log_mark::has_foreign_log(path) {
+        return Err(Error::ForeignLog(path.to_owned()));
+    }
+    Ok(())
 }
 
 fn prepare(
@@ -185,17 +205,20 @@ fn prepare(
     options: &Options,
     schemas: &[Schema],
     counters: &Arc<Counters>,
-    had_log: bool,
+    log: Log,
 ) -> Result<WriterConnection, Error> {
-    let schemas = [&[wakes::SCHEMA], schemas].concat();
+    let schemas = [&[wakes::SCHEMA, history::SCHEMA], schemas].concat();
     let create = OpenFlags::SQLITE_OPEN_READ_WRITE | OpenFlags::SQLITE_OPEN_CREATE;
     let mut conn = connect(location, create, options)?;
     let busy_timeout = BusyTimeout::new(options.busy_timeout);
     conn.busy_handler(Some(busy_timeout.handler()))?;
 
     let began = Instant::now();
+    let mut sign = None;
     loop {
-        match prepare_file(&mut conn, &location.path, options, &schemas, had_log) {
+        let prepared = inspect(&conn, &location.path, options, log, &mut sign)
+            .and_then(|()| prepare_file(&mut conn, &location.path, options, &schemas, sign));
+        match prepared {
             // SQLite does not wait where that could cause a deadlock, for example when two processes change the journal
             // mode.
             Err(Error::Busy) if began.elapsed() < options.busy_timeout => sleep(LOCK_POLL),
@@ -215,13 +238,13 @@ fn open_existing(
     schemas: &[Schema],
     counters: &Arc<Counters>,
 ) -> Result<WriterConnection, Error> {
-    let log_bytes = fs::metadata(log_path(&location.path)).map(|log| log.len());
-    let opened = read_existing(location, options, schemas, log_bytes.is_ok());
+    let log_bytes = log_mark::size(&log_path(&location.path));
+    let opened = read_existing(location, options, schemas, Log::of(&location.path));
     let conn = match opened {
         // SQLite cannot create the log or its index here. Without a log, it needs neither.
-        Err(Error::Sqlite(cause)) if path_check::is_refusal(&cause) && log_bytes.unwrap_or(0) == 0 => {
+        Err(Error::Sqlite(cause)) if path_check::is_refusal(&cause) && log_bytes == 0 => {
             location.immutable = true;
-            read_existing(location, options, schemas, true)?
+            read_existing(location, options, schemas, Log::InUse)?
         }
         opened => opened?,
     };
@@ -232,14 +255,21 @@ fn read_existing(
     location: &Location,
     options: &Options,
     schemas: &[Schema],
-    had_log: bool,
+    log: Log,
 ) -> Result<Connection, Error> {
     // A connection that could write removes the log and its index when it is the last one.
     let conn = connect(location, OpenFlags::SQLITE_OPEN_READ_WRITE, options)?;
     conn.busy_timeout(options.busy_timeout)?;
     check_owner(&conn, &location.path, options)?;
-    if !had_log && log_mark::lacks_log(&conn, &location.path)? {
-        warn_of_missing_log(&location.path);
+    let path = &location.path;
+    if log == Log::Missing && log_mark::lacks_log(&conn, path)? {
+        warn_of_missing_log(path);
+    } else if log == Log::Abandoned && damaged_log::has_lost_commits(&conn, path) {
+        // The next writer needs the sign too.
+        checkpoint::keep_log(&conn);
+        Sign::DamagedLog.warn(path);
+    } else if history::is_behind_note(&conn, path) {
+        Sign::Note.warn(path);
     }
     schema::check(&conn, schemas)?;
     Ok(conn)
@@ -313,27 +343,54 @@ fn warn_of_missing_log(path: &Path) {
     );
 }
 
-fn prepare_file(
-    conn: &mut Connection,
+/// Refuses a file that must not be written, and notes a sign that it has gone back. Preparing the file removes such signs.
+fn inspect(
+    conn: &Connection,
     path: &Path,
     options: &Options,
-    schemas: &[Schema],
-    had_log: bool,
+    log: Log,
+    sign: &mut Option<Sign>,
 ) -> Result<(), Error> {
     // This comes first: a foreign file must not be changed.
     check_owner(conn, path, options)?;
     if conn.is_readonly(MAIN_DB)? {
         return Err(Error::NotWritable(path.to_owned()));
     }
-    if !had_log && log_mark::lacks_log(conn, path)? {
+    if log == Log::Missing && log_mark::lacks_log(conn, path)? {
         if !options.accept_missing_log {
             return Err(Error::MissingLog(path.to_owned()));
         }
         warn_of_missing_log(path);
-        log_mark::remove(conn)?;
+        *sign = Some(Sign::MissingLog);
+        log_mark::remove(conn, path)?;
+    } else if log == Log::Abandoned && damaged_log::has_lost_commits(conn, path) {
+        *sign = Some(Sign::DamagedLog);
+    } else if history::exists(conn)? && !has_wal_mode(conn)? {
+        *sign = Some(Sign::Copy);
+    } else if log_mark::is_of_backup(log_mark::size(path)) && matches!(epoch::read(conn), Ok(None)) {
+        *sign = Some(Sign::Backup);
     }
-    let mode: String = conn.query_row("PRAGMA journal_mode", [], |row| row.get(0))?;
-    if mode != "wal" {
+    // After a failed flush, the system's cache has frames that the disk lacks. No commit may follow them.
+    if log == Log::Abandoned || log == Log::InUse && !lock_holders::ARE_KNOWN {
+        log_mark::try_copy(conn, path, CheckpointMode::PASSIVE)?;
+    }
+    Ok(())
+}
+
+fn has_wal_mode(conn: &Connection) -> rusqlite::Result<bool> {
+    conn.query_row("PRAGMA journal_mode", [], |row| {
+        Ok(row.get_ref(0)?.as_str()? == "wal")
+    })
+}
+
+fn prepare_file(
+    conn: &mut Connection,
+    path: &Path,
+    options: &Options,
+    schemas: &[Schema],
+    sign: Option<Sign>,
+) -> Result<(), Error> {
+    if !has_wal_mode(conn)? {
         conn.pragma_update(None, "page_size", PAGE_SIZE)?;
         // Free pages can be given back in slices (see `compact.rs`).
         conn.pragma_update(None, "auto_vacuum", "incremental")?;
@@ -344,9 +401,6 @@ fn prepare_file(
                 mode,
             });
         }
-    }
-    if log_mark::is_of_backup(log_mark::size(path)) {
-        log_mark::remove(conn)?;
     }
     set_cache(conn, options.writer_cache)?;
     let synchronous = match options.synchronous {
@@ -362,7 +416,14 @@ fn prepare_file(
     if let Some(pages) = options.max_pages {
         conn.query_row(&format!("PRAGMA max_page_count = {pages}"), [], |_| Ok(()))?;
     }
-    schema::migrate(conn, path, options.adopt, schemas)
+    schema::migrate(conn, path, options.adopt, schemas)?;
+    history::resume(conn, path, sign)?;
+    // This removes the mark of a backup, unless a reader is in the way.
+    if log_mark::is_of_backup(log_mark::size(path)) {
+        log_mark::write_header(conn)?;
+        log_mark::try_copy(conn, path, CheckpointMode::PASSIVE)?;
+    }
+    Ok(())
 }
 
 #[cfg(test)]

@@ -2,11 +2,9 @@
 
 use std::path::Path;
 
-use rusqlite::{
-    Connection, MAIN_DB, OptionalExtension, Transaction, TransactionBehavior, wal::CheckpointMode,
-};
+use rusqlite::{Connection, OptionalExtension, Transaction, TransactionBehavior, wal::CheckpointMode};
 
-use crate::{Error, epoch, integrity, system::lock_holders};
+use crate::{Error, epoch, integrity, log_mark, system::lock_holders};
 
 /// `ESKR` in ASCII, the file's `application_id`.
 const APPLICATION_ID: i32 = 0x4553_4B52;
@@ -120,12 +118,13 @@ pub(crate) fn migrate(
         upgrade(&tx, schema, version)?;
     }
     tx.pragma_update(None, "writable_schema", false)?;
-    if epoch::read(&tx)?.is_none() {
+    // A backup gets its number together with its jump.
+    if !epoch::is_left(&tx)? {
         epoch::choose(&tx)?;
     }
     tx.commit().map_err(Error::of_commit)?;
     // From now on, a copy of the file alone has the tables. If this fails, the writer does it later.
-    let _ = conn.wal_checkpoint_v2(Some(MAIN_DB), CheckpointMode::PASSIVE);
+    log_mark::try_copy(conn, path, CheckpointMode::PASSIVE)?;
     let path = path.display();
     if is_new {
         tracing::info!(%path, adopted = adopt, "a new store was created");

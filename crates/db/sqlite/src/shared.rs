@@ -2,7 +2,6 @@
 
 use std::{
     io,
-    path::{Path, PathBuf},
     sync::{
         Arc, Mutex, MutexGuard, OnceLock, PoisonError,
         atomic::{AtomicBool, Ordering::Relaxed},
@@ -11,16 +10,19 @@ use std::{
 };
 
 use esker_db_api::WakeHub;
+use rusqlite::{Connection, wal::CheckpointMode};
 
 use crate::{
-    Error, Options,
+    Error, Options, checkpoint,
     files::Files,
+    flusher::Flushes,
     open::Location,
     read::Read,
     readers::Readers,
     requests::{HeldCalls, Request},
     stats::Counters,
     watcher_thread::WatcherThread,
+    watermark::Watermark,
     work_queue::WorkQueue,
 };
 
@@ -34,8 +36,11 @@ pub(crate) struct Shared {
     held: Mutex<Option<Arc<HeldCalls>>>,
     pub(crate) location: Location,
     pub(crate) files: Files,
-    /// The first of the files that was found replaced or removed. The handle never works again after that.
-    replaced: OnceLock<PathBuf>,
+    /// A file was replaced, or could not be flushed. The handle never works again after that.
+    fault: OnceLock<Error>,
+    pub(crate) flushes: Flushes,
+    /// The ids of the wakes that are durable.
+    pub(crate) wakes: Watermark,
     /// The last commit failed, or a write in it found the disk full.
     pub(crate) is_failing: AtomicBool,
     /// The next restart of the log comes early.
@@ -60,7 +65,9 @@ impl Shared {
             counters,
             held: Mutex::new(None),
             files,
-            replaced: OnceLock::new(),
+            fault: OnceLock::new(),
+            flushes: Flushes::default(),
+            wakes: Watermark::default(),
             is_failing: AtomicBool::new(false),
             wants_short_log: AtomicBool::new(false),
             wants_long_log: AtomicBool::new(false),
@@ -100,23 +107,22 @@ impl Shared {
         *self.held() = None;
     }
 
-    /// Fails if a file of the store was found replaced or removed.
+    /// Fails if a file of the store was found replaced or removed, or could not be flushed.
     pub(crate) fn check_intact(&self) -> Result<(), Error> {
-        self.replaced
-            .get()
-            .map_or(Ok(()), |path| Err(Error::Replaced(path.clone())))
+        self.fault.get().map_or(Ok(()), |error| Err(error.clone()))
     }
 
     /// Looks whether a file of the store was replaced or removed, and fails then. Returns the size of the database file.
     pub(crate) fn check_files(&self) -> Result<u64, Error> {
         self.check_intact()?;
-        self.files.check().map_err(|path| self.note_replaced(path))
+        let checked = self.files.check();
+        checked.map_err(|path| self.stop(Error::Replaced(path.to_owned())))
     }
 
     /// Confirms that the commits so far are in files that a later open finds (DB-01).
     pub(crate) fn confirm_commits(&self) -> Result<(), Error> {
         match self.check_files() {
-            Err(Error::Replaced(path)) => Err(Error::Flush {
+            Err(Error::Replaced(path) | Error::Restored(path)) => Err(Error::Flush {
                 path,
                 cause: Arc::new(io::Error::other(
                     "it was replaced or removed while the store was open",
@@ -141,15 +147,29 @@ impl Shared {
         Ok(())
     }
 
-    fn note_replaced(&self, path: &Path) -> Error {
-        if self.replaced.set(path.to_owned()).is_ok() {
-            tracing::error!(
-                path = %path.display(),
-                "one of the store's files was replaced or removed; all further writes will fail"
-            );
+    /// Makes all further work fail with this error, and returns it.
+    pub(crate) fn stop(&self, error: Error) -> Error {
+        if self.fault.set(error.clone()).is_ok() {
+            tracing::error!("all further writes will fail: {error}");
             self.hub.close();
         }
-        Error::Replaced(path.to_owned())
+        error
+    }
+
+    /// Stops the handle if the result is a failed flush (DB-21).
+    pub(crate) fn watch<T>(&self, result: Result<T, Error>) -> Result<T, Error> {
+        result.map_err(|error| match error {
+            Error::Flush { .. } => self.stop(error),
+            other => other,
+        })
+    }
+
+    /// Runs a checkpoint, unless a flush has failed.
+    pub(crate) fn checkpoint(&self, conn: &Connection, mode: CheckpointMode) -> Result<(i32, i32), Error> {
+        if let Err(error @ Error::Flush { .. }) = self.check_intact() {
+            return Err(error);
+        }
+        self.watch(checkpoint::run(conn, &self.location.path, mode))
     }
 
     pub(crate) fn spawn(

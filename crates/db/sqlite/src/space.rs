@@ -82,7 +82,7 @@ pub(crate) fn check_writable(shared: &Shared) -> Result<(), Error> {
     Ok(())
 }
 
-/// How close to the limit a write may fill the file. Writes without a [`Headroom`] may fill all of it.
+/// The share of the file that a write may fill. Writes without a [`Headroom`] may fill all of it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Priority {
     /// New data. It leaves two shares free.

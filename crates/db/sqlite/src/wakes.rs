@@ -17,7 +17,7 @@ macro_rules! prune {
 }
 
 /// The handle's own table.
-pub(crate) const SCHEMA: Schema = Schema {
+pub const SCHEMA: Schema = Schema {
     component: "wakes",
     tables: concat!(
         "CREATE TABLE esker_wakes (
@@ -71,16 +71,16 @@ impl Wakes {
         }
     }
 
-    /// Writes a row for each channel.
-    pub(crate) fn write(&self, conn: &Connection, origin: i64) -> rusqlite::Result<()> {
+    /// Writes a row for each channel, and returns the id of the last, or 0.
+    pub(crate) fn write(&self, conn: &Connection, origin: i64) -> rusqlite::Result<i64> {
         if self.order.is_empty() {
-            return Ok(());
+            return Ok(0);
         }
         let mut insert = conn.prepare_cached(INSERT)?;
         for (channel, _) in &self.order {
             insert.execute(params![origin, channel.as_str()])?;
         }
-        Ok(())
+        Ok(conn.last_insert_rowid())
     }
 
     /// Wakes the listeners of this process.

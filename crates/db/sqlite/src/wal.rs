@@ -14,14 +14,14 @@ mod copier;
 mod others;
 
 use std::{
-    sync::atomic::Ordering,
+    sync::{Arc, atomic::Ordering},
     time::{Duration, Instant},
 };
 
-use rusqlite::{MAIN_DB, config::DbConfig, wal::CheckpointMode};
+use rusqlite::wal::CheckpointMode;
 
 use crate::{
-    Error, Options, log_mark,
+    Error, Options, checkpoint, log_mark,
     open::WriterConnection,
     options::PAGE_SIZE,
     shared::Shared,
@@ -132,7 +132,7 @@ impl Checkpoints {
         if shared.check_files().is_ok() {
             self.copy(db, shared);
         } else {
-            self.save_removed_log(db, shared);
+            self.end(db, shared);
         }
     }
 
@@ -145,7 +145,7 @@ impl Checkpoints {
     /// (DB-02).
     pub(crate) fn copy(&mut self, db: &WriterConnection, shared: &Shared) {
         self.copier = None;
-        if log_mark::copy_log(&db.conn) && Self::has_no_mark(db, shared) {
+        if log_mark::copy_log(&db.conn, shared) && Self::has_no_mark(db, shared) {
             // The next commit begins the log anew.
             shared.counters.wal_pages.set(0);
             self.copy_at = None;
@@ -161,7 +161,7 @@ impl Checkpoints {
         if is_marked() {
             db.busy_timeout.set(Duration::ZERO);
             db.allow_commit();
-            drop(log_mark::remove(&db.conn));
+            drop(shared.watch(log_mark::remove(&db.conn, &shared.location.path)));
             db.busy_timeout.set(shared.options.busy_timeout);
         }
         !is_marked()
@@ -169,7 +169,10 @@ impl Checkpoints {
 
     /// Restarts the log if it has reached its limit and no reader prevents it. The limit is small while the disk has little
     /// space.
-    pub(crate) fn run(&mut self, db: &WriterConnection, shared: &Shared, little_space: bool) {
+    pub(crate) fn run(&mut self, db: &WriterConnection, shared: &Arc<Shared>, little_space: bool) {
+        if shared.check_intact().is_err() {
+            return;
+        }
         let pages = shared.counters.wal_pages.get();
         let limit = if little_space {
             self.limit.min(SMALL_LIMIT)
@@ -208,15 +211,14 @@ impl Checkpoints {
 
     fn restart(&mut self, db: &WriterConnection, shared: &Shared) {
         db.busy_timeout.set(WAIT.min(self.busy_timeout));
-        let done = db
-            .conn
-            .wal_checkpoint_v2(Some(MAIN_DB), CheckpointMode::PASSIVE)
-            .and_then(|_| db.conn.wal_checkpoint_v2(Some(MAIN_DB), CheckpointMode::RESTART));
+        let done = shared
+            .checkpoint(&db.conn, CheckpointMode::PASSIVE)
+            .and_then(|_| shared.checkpoint(&db.conn, CheckpointMode::RESTART));
         db.busy_timeout.set(self.busy_timeout);
         if let Err(error) = done {
             shared.counters.checkpoints_held_up.increment();
             self.held_up = Some(HeldUp {
-                reason: error.into(),
+                reason: error,
                 retry_at: Instant::now() + RETRY,
             });
             return;
@@ -234,17 +236,25 @@ impl Checkpoints {
         self.held_up = None;
     }
 
-    /// Copies a log that was removed or replaced to the database file. SQLite can do that as long as it has the log open.
-    pub(crate) fn save_removed_log(&mut self, db: &WriterConnection, shared: &Shared) {
-        (self.copy_at, self.copier) = (None, None);
+    /// Ends the checkpoints of a handle that has stopped.
+    pub(crate) fn end(&mut self, db: &WriterConnection, shared: &Shared) {
+        let has_commits = self.copy_at.take().is_some();
+        self.copier = None;
         self.is_active = false;
-        // At its close, SQLite would remove the files that are in these places now.
-        drop(
-            db.conn
-                .set_db_config(DbConfig::SQLITE_DBCONFIG_NO_CKPT_ON_CLOSE, true),
-        );
+        // At its close, SQLite would remove the files that are in these places now, or repeat a failed flush.
+        checkpoint::keep_log(&db.conn);
         db.busy_timeout.set(SAVE_WAIT.min(self.busy_timeout));
-        let checkpoint = |mode| db.conn.wal_checkpoint_v2(Some(MAIN_DB), mode);
+        match shared.check_intact() {
+            Err(Error::Replaced(_)) if has_commits => Self::save_removed_log(db, shared),
+            // The next open would apply the old frames to the restored file.
+            Err(Error::Restored(_)) => drop(shared.checkpoint(&db.conn, CheckpointMode::TRUNCATE)),
+            _ => {}
+        }
+    }
+
+    /// Copies a log that was removed or replaced to the database file. SQLite can do that as long as it has the log open.
+    fn save_removed_log(db: &WriterConnection, shared: &Shared) {
+        let checkpoint = |mode| shared.checkpoint(&db.conn, mode);
         let saved = shared.files.may_save_log()
             && (checkpoint(CheckpointMode::TRUNCATE).is_ok()
                 || checkpoint(CheckpointMode::PASSIVE).is_ok_and(|(pages, copied)| pages == copied));

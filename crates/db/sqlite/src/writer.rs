@@ -15,7 +15,9 @@ use crate::{
     Error, Savepoint,
     after_commit::AfterCommit,
     busy_timeout::LOCK_POLL,
+    checkpoint,
     flusher::Flusher,
+    history::History,
     log_mark::LogMark,
     open::WriterConnection,
     requests::{Begin, HeldCall, HeldCalls, Request},
@@ -51,6 +53,7 @@ pub(crate) struct Writer {
     /// SQLite's counter of other connections' commits.
     data_version: i64,
     log_mark: LogMark,
+    history: History,
     /// Other processes count as writing until then.
     contended_until: Option<Instant>,
     /// The lock stays free for other processes until then.
@@ -74,6 +77,7 @@ impl Writer {
     ) -> Self {
         let checkpoints = Checkpoints::new(&shared.options);
         let growth = Growth::new(&shared.options);
+        let history = History::new(&db.conn, &shared.location.path);
         Self {
             shared,
             db,
@@ -84,6 +88,7 @@ impl Writer {
             flusher,
             data_version: 0,
             log_mark: LogMark::default(),
+            history,
             contended_until: None,
             yields_until: None,
             disk_full: false,
@@ -112,10 +117,11 @@ impl Writer {
         if self.shared.options.read_only {
             return;
         }
-        if self.shared.check_files().is_ok() {
+        if self.shared.check_files().is_ok() && self.history.update(&self.db.conn, &self.shared).is_ok() {
             self.checkpoints.copy(&self.db, &self.shared);
-        } else if self.checkpoints.pause().is_some() {
-            self.checkpoints.save_removed_log(&self.db, &self.shared);
+        }
+        if self.shared.check_intact().is_err() {
+            self.checkpoints.end(&self.db, &self.shared);
         }
     }
 
@@ -137,6 +143,7 @@ impl Writer {
                     Popped::TimedOut => {}
                 }
             }
+            self.history.poll(&self.db.conn, &self.shared);
             self.checkpoints.run_due(&self.db, &self.shared);
         }
         self.shared.writes.pop()
@@ -201,6 +208,7 @@ impl Writer {
                         answer(write);
                     }
                 });
+                self.history.after_commit(&self.db.conn, &self.shared);
             }
             Err(error) => {
                 // If the transaction could not begin, the writes behind the first have waited for the lock as long as
@@ -269,37 +277,45 @@ impl Writer {
             sleep(until.saturating_duration_since(Instant::now()));
         }
         self.shared.check_intact()?;
-        self.flusher.as_ref().map_or(Ok(()), Flusher::check)?;
         let conn = &self.db.conn;
         roll_back(conn);
         self.log_mark
-            .before_begin(conn, &self.shared.location.path, self.checkpoints.is_copying());
+            .before_begin(conn, &self.shared, self.checkpoints.is_copying());
         execute(conn, "BEGIN IMMEDIATE")?;
-        let begun = data_version(conn).and_then(|version| {
+        let begun = data_version(conn).map_err(Error::from).and_then(|version| {
+            if version != self.data_version {
+                self.history.update(conn, &self.shared)?;
+            }
             if version != self.data_version && self.data_version != 0 {
                 self.contended_until = Some(Instant::now() + CONTENDED);
                 self.shared.wants_long_log.store(false, Relaxed);
             }
             self.data_version = version;
             self.log_mark.after_begin(conn, version);
-            self.growth.check(conn, &self.shared)
+            Ok(self.growth.check(conn, &self.shared)?)
         });
-        begun.map_err(|error| {
-            roll_back(conn);
-            error.into()
-        })
+        begun.inspect_err(|_| roll_back(conn))
     }
 
     /// Commits, or rolls everything back if that fails.
     fn commit(&mut self, after: &AfterCommit) -> Result<(), Error> {
         let conn = &self.db.conn;
         let committed = self.shared.check_files().and_then(|database_size| {
-            after.wakes.write(conn, self.shared.origin)?;
+            let wake = after.wakes.write(conn, self.shared.origin)?;
             if self.log_mark.before_commit(conn, database_size) {
                 self.checkpoints.note_commit();
             }
             self.db.allow_commit();
-            execute(conn, "COMMIT").map_err(Error::of_commit)
+            // SQLite flushes the header of a restarted log.
+            execute(conn, "COMMIT").map_err(|cause| {
+                match checkpoint::failed_flush(&cause, &self.shared.location.path) {
+                    Some(error) => self.shared.stop(error),
+                    None => Error::of_commit(cause),
+                }
+            })?;
+            self.shared.flushes.take_ticket();
+            self.shared.wakes.commit(wake);
+            Ok(())
         });
         self.db.may_commit.store(false, Relaxed);
         match &committed {
@@ -394,6 +410,7 @@ impl Writer {
                             self.note_disk_full(false);
                             after.run(&self.shared.hub);
                             self.when_durable(move |flushed| drop(caller.send(flushed)));
+                            self.history.after_commit(&self.db.conn, &self.shared);
                         }
                         Err(error) => {
                             if error.is_full() {

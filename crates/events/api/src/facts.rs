@@ -11,6 +11,7 @@ use esker_nostr::{Event, EventFields, EventId, PublicKey, kind};
 use crate::{
     Address, Decision, Effects, Options, Position, Reason, Targets,
     admission::{decide, position},
+    keys::{self, Secret},
     vanish,
 };
 
@@ -97,6 +98,20 @@ pub struct BatchFacts<'o> {
     versions: HashMap<Address, Position>,
     /// The deletion and vanish requests of each author. Those that are no longer stored do not count.
     requests: HashMap<PublicKey, Vec<(EventId, Targets)>>,
+    unreadable: Vec<Unreadable>,
+}
+
+/// A damaged request, of which only an index row is known (STORE-K13).
+#[derive(Debug, Clone, Copy)]
+pub struct Unreadable {
+    /// The key of the index.
+    pub secret: Secret,
+    /// The key of its author.
+    pub author: i64,
+    /// The key of an event or an address that it names. `None` for a request to vanish.
+    pub target: Option<i64>,
+    /// Its `created_at`.
+    pub time: i64,
 }
 
 impl<'o> BatchFacts<'o> {
@@ -107,11 +122,18 @@ impl<'o> BatchFacts<'o> {
             stored: HashMap::new(),
             versions: HashMap::new(),
             requests: HashMap::new(),
+            unreadable: Vec::new(),
         };
         for event in stored {
             facts.add(event);
         }
         facts
+    }
+
+    /// Lets damaged requests block too.
+    #[must_use]
+    pub fn with_unreadable(self, unreadable: Vec<Unreadable>) -> Self {
+        Self { unreadable, ..self }
     }
 
     /// Decides about the batch's next event, and notes the effects. Gives the decision, and the known events that it
@@ -183,6 +205,12 @@ impl<'o> BatchFacts<'o> {
         let found = stored.filter(|(request, targets)| test(request, targets));
         found.map(|(request, _)| request.created_at()).max()
     }
+
+    fn newest_unreadable(&self, author: PublicKey, test: impl Fn(&Unreadable) -> bool) -> Option<i64> {
+        let requests = self.unreadable.iter();
+        let found = requests.filter(|request| request.author == keys::author(author) && test(request));
+        found.map(|request| request.time).max()
+    }
 }
 
 impl Facts for BatchFacts<'_> {
@@ -194,7 +222,8 @@ impl Facts for BatchFacts<'_> {
 
     fn vanished_at(&mut self, author: PublicKey) -> Result<Option<i64>, Infallible> {
         let relay_url = self.options.relay_url.as_deref();
-        Ok(self.newest(author, |request, _| vanish::honours(request, relay_url)))
+        let unreadable = self.newest_unreadable(author, |request| request.target.is_none());
+        Ok(unreadable.max(self.newest(author, |request, _| vanish::honours(request, relay_url))))
     }
 
     fn deleted_at(
@@ -203,7 +232,11 @@ impl Facts for BatchFacts<'_> {
         id: EventId,
         address: Option<&Address>,
     ) -> Result<Option<i64>, Infallible> {
-        Ok(self.newest(author, |_, targets| targets.name(id, address)))
+        let unreadable = self.newest_unreadable(author, |Unreadable { secret, target, .. }| {
+            *target == Some(secret.deleted_id(id))
+                || address.is_some_and(|address| *target == Some(secret.deleted_address(address)))
+        });
+        Ok(unreadable.max(self.newest(author, |_, targets| targets.name(id, address))))
     }
 
     fn version(&mut self, address: &Address) -> Result<Option<Position>, Infallible> {

@@ -93,7 +93,7 @@ pub fn author(pubkey: PublicKey) -> i64 {
 }
 
 /// The key of the store's hashes. It is secret, so that nobody can construct collisions (STORE-F06).
-#[derive(Debug, Clone, Copy)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Secret(u64, u64);
 
 impl From<[u8; 16]> for Secret {

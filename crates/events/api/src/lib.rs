@@ -18,7 +18,7 @@
 //! - `reconciliation.rs` and `sums.rs`: the comparison with another store.
 //! - `search/`: the search grammar, the tokenizer, and the searchable text of each kind.
 //! - `quarantine.rs`: removed events that can be restored.
-//! - `check.rs` verifies a store's derived data against its events.
+//! - `check.rs` verifies a store's derived data against its events. `damage.rs` notices changed bytes.
 
 pub mod address;
 pub mod admission;
@@ -26,6 +26,7 @@ pub mod cache;
 pub mod change;
 pub mod check;
 pub mod cursor;
+pub mod damage;
 pub mod deletion;
 pub mod facts;
 mod guard;

@@ -73,6 +73,13 @@ impl LogPosition {
         Self { epoch, ..self }
     }
 
+    /// The position at which this reader continues, if the commits after `last` were lost.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn before_fork(self, last: i64) -> Self {
+        Self::start(self.epoch, last).at(self.offset.min(last))
+    }
+
     /// The same reader's position after the change at `offset`.
     #[must_use]
     pub fn at(self, offset: i64) -> Self {
@@ -203,8 +210,20 @@ pub trait ChangeLog: Send + Sync {
     /// Removes a consumer and returns whether it existed.
     fn forget(&self, consumer: String) -> BoxFuture<'_, Result<bool, Error>>;
 
-    /// If a reader at this position has seen commits that were lost in a fail-over, returns the position from which it gets
-    /// every change since (STORE-L05).
+    /// Resolves when the change at this offset is durable. Observers and queries see a change earlier, so wait for this before you
+    /// save one of their offsets (STORE-L08).
+    fn flushed(&self, _offset: i64) -> BoxFuture<'_, Result<(), Error>> {
+        Box::pin(async { Ok(()) })
+    }
+
+    /// Lets the offsets jump if the log ends before a position that was saved outside the store (STORE-L05).
+    #[doc(hidden)]
+    fn resume_after(&self, _seen: LogPosition) -> BoxFuture<'_, Result<(), Error>> {
+        Box::pin(async { Ok(()) })
+    }
+
+    /// If a reader at this position has seen commits that were lost in a fail-over or a restore, returns the position from which it
+    /// gets every change since (STORE-L05).
     fn fork(&self, _position: LogPosition) -> BoxFuture<'_, Result<Option<LogPosition>, Error>> {
         Box::pin(async { Ok(None) })
     }

@@ -6,7 +6,9 @@ use bytes::Bytes;
 use esker_nostr::{Event, EventFields, EventId, PublicKey, kind};
 use sha2::{Digest, Sha256};
 
-use crate::{Address, BoxFuture, Check, Effects, Error, PageLimits, Part, Reporter, Targets, check::found};
+use crate::{
+    Address, BoxFuture, Check, Effects, Error, PageLimits, Part, Reporter, Targets, check::found, damage,
+};
 
 /// The events that were taken out of a store and can be put back. No query finds them, and they block nothing.
 ///
@@ -49,6 +51,19 @@ pub trait Quarantine: Send + Sync {
 
     /// Returns `true` if it has an event of this owner up to this time.
     fn has_events_of(&self, owner: PublicKey, until: i64) -> BoxFuture<'_, Result<bool, Error>>;
+
+    /// Returns the damaged events that this handle's reads and checks have skipped, and that are still in the store: the offset and
+    /// the first bytes of each (STORE-K12).
+    fn damaged(&self) -> BoxFuture<'_, Result<Vec<(i64, Bytes)>, Error>> {
+        Box::pin(async { Ok(Vec::new()) })
+    }
+
+    /// Moves the damaged events among these offsets to a table of their own, and returns how many it moved. A request keeps blocking what
+    /// it named. Run a check with repairs afterwards, for their index rows (STORE-K13).
+    fn set_aside(&self, offsets: Vec<i64>) -> BoxFuture<'_, Result<u64, Error>> {
+        let _ = offsets;
+        Box::pin(async { Ok(0) })
+    }
 }
 
 /// Where released events go.
@@ -100,7 +115,10 @@ impl Held {
 
     /// The event, unless its JSON is damaged.
     pub fn event(&self) -> Option<Event> {
-        Event::from_canonical(self.json.clone()).ok()
+        let is_intact = damage::is_intact(&self.json, None);
+        Event::from_canonical(self.json.clone())
+            .ok()
+            .filter(|_| is_intact)
     }
 }
 

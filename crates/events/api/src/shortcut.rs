@@ -133,6 +133,7 @@ impl Shortcut {
             self.reset();
             return Ok(());
         }
+        store.log().flushed(part.as_of).await?;
         self.up_to = self.up_to.min(part.as_of);
         self.offsets.extend(part.offsets);
         self.offsets

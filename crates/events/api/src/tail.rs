@@ -31,7 +31,7 @@ pub struct LogTail<S = Arc<dyn EventStore>> {
 pub enum Tailed {
     /// The next changes, in order. There may be none.
     Changes(Vec<Change>),
-    /// Some changes that were read before are gone, because they were lost in a fail-over (STORE-L05). The next read
+    /// Some changes that were read before are gone, because they were lost in a fail-over or a restore (STORE-L05). The next read
     /// returns the changes since then.
     WentBack,
     /// The log cannot continue here.

@@ -23,12 +23,12 @@ impl ChangeLog for PostgresStore {
         after: Option<LogPosition>,
         limits: PageLimits,
     ) -> BoxFuture<'_, Result<LogPage, Error>> {
-        Box::pin(async move { log::page(self.database(), after, limits).await.map_err(error) })
+        Box::pin(async move { log::page(&self.writer, after, limits).await.map_err(error) })
     }
 
     fn accepted_at(&self, offsets: Vec<i64>, bytes: usize) -> BoxFuture<'_, Result<Vec<Change>, Error>> {
         Box::pin(async move {
-            log::accepted_at(self.database(), &offsets, bytes)
+            log::accepted_at(&self.writer, offsets, bytes)
                 .await
                 .map_err(error)
         })
@@ -58,6 +58,18 @@ impl ChangeLog for PostgresStore {
             log::forget_consumer(self.database(), &consumer)
                 .await
                 .map_err(error)
+        })
+    }
+
+    fn resume_after(&self, seen: LogPosition) -> BoxFuture<'_, Result<(), Error>> {
+        Box::pin(async move {
+            let end = self.end().await?;
+            if end.epoch() == seen.epoch() && end.offset() < seen.offset() {
+                fail_over::resume(self.database(), seen.offset())
+                    .await
+                    .map_err(error)?;
+            }
+            Ok(())
         })
     }
 

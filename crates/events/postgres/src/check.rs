@@ -27,7 +27,7 @@ pub(crate) async fn check(writer: &Writer, check: Check, report: Reporter<'_>) -
 }
 
 /// A snapshot, or a transaction in which nobody else changes events.
-async fn begin(writer: &Writer, for_repair: bool) -> Result<HeldTransaction, DatabaseError> {
+pub(crate) async fn begin(writer: &Writer, for_repair: bool) -> Result<HeldTransaction, DatabaseError> {
     if !for_repair {
         return writer.database.snapshot_with(BY_INDEX).await;
     }

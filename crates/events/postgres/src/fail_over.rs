@@ -1,25 +1,31 @@
-//! Continues the change log after a fail-over, without using an offset twice (STORE-L05).
+//! Continues the change log after a fail-over or a restore, without using an offset twice (STORE-L05).
 
 use esker_db_postgres::{Database, Error};
 use esker_events_api::LogPosition;
 use tokio_postgres::types::Type;
 
+/// Begins a new timeline if the log ends before an offset that was seen.
+const REWIND: &str = "SELECT {schema}.rewind() FROM {schema}.event_log \
+    WHERE last_offset < $1 AND timeline = {schema}.timeline()";
+
 /// Lets the offsets jump ahead, once for each timeline.
 const RESUME: &str = "WITH fork AS (INSERT INTO {schema}.event_forks \
-    SELECT last_offset, {schema}.resumed(last_offset) FROM {schema}.event_log WHERE timeline <> {schema}.timeline() FOR UPDATE \
+    SELECT last_offset, {schema}.resumed(greatest(last_offset, $1)) \
+    FROM {schema}.event_log WHERE timeline <> {schema}.timeline() FOR UPDATE \
     RETURNING *) \
     UPDATE {schema}.event_log SET last_offset = fork.resumed_at, resumed_at = fork.resumed_at, timeline = {schema}.timeline() \
     FROM fork RETURNING fork.last_offset";
 
 const FORK: &str = "SELECT last_offset FROM {schema}.event_forks WHERE last_offset < $1 AND $1 < resumed_at";
 
-/// Continues the log on the server's timeline, unless another relay has done so.
-pub(crate) async fn resume(database: &Database) -> Result<(), Error> {
-    if let Some(fork) = database.write(RESUME, &[]).await?.first() {
+/// Continues the log on the server's timeline, unless another relay has done so. `seen` is an offset that it once had.
+pub(crate) async fn resume(database: &Database, seen: i64) -> Result<(), Error> {
+    database.write(REWIND, &[(&seen, Type::INT8)]).await?;
+    if let Some(fork) = database.write(RESUME, &[(&seen, Type::INT8)]).await?.first() {
         let offset: i64 = fork.get(0);
         tracing::warn!(
             offset,
-            "PostgreSQL has failed over; any events after this offset are lost, and new offsets jump ahead"
+            "PostgreSQL has failed over or was restored; any events after this offset are lost, and new offsets jump ahead"
         );
     }
     Ok(())
@@ -30,8 +36,5 @@ pub(crate) async fn fork(database: &Database, position: LogPosition) -> Result<O
     let rows = database
         .read(FORK, &[(&position.removals_after(), Type::INT8)])
         .await?;
-    Ok(rows.first().map(|row| {
-        let last: i64 = row.get(0);
-        LogPosition::start(position.epoch(), last).at(position.offset().min(last))
-    }))
+    Ok(rows.first().map(|row| position.before_fork(row.get(0))))
 }

@@ -2,6 +2,7 @@
 
 use std::{
     collections::{BTreeMap, HashSet},
+    sync::atomic::Ordering::Relaxed,
     time::Duration,
 };
 
@@ -13,11 +14,17 @@ use esker_events_api::{
 use esker_nostr::{Canonical, EventFields, EventId, Filter, PublicKey};
 use tokio_postgres::{Row, types::Type};
 
-use crate::{parameters::Parameters, rows::with_ids};
+use crate::{
+    parameters::Parameters,
+    rows::WITH_ID,
+    writing::{Writer, stored},
+};
 
 const SECRET: &str = "SELECT secret FROM {schema}.event_log";
 
 const READ_ONLY: &str = "SELECT current_setting('transaction_read_only') = 'on'";
+
+const AWAIT_STANDBY: &str = "SELECT FROM {schema}.events WHERE seq = $1 FOR KEY SHARE";
 
 const KINDS: &str = "SELECT kind, events, bytes FROM {schema}.event_kinds WHERE events > 0 ORDER BY kind";
 
@@ -60,18 +67,41 @@ pub(crate) async fn is_read_only(database: &Database) -> Result<bool, Error> {
     Ok(rows.first().is_some_and(|row| row.get(0)))
 }
 
-/// Those of the ids whose events are stored.
-pub(crate) async fn stored(database: &Database, ids: &[EventId]) -> Result<HashSet<EventId>, Error> {
+/// Those of the ids whose events are stored. Callers acknowledge them, so this waits for the standbys as a commit does (DB-27).
+pub(crate) async fn stored(writer: &Writer, ids: &[EventId]) -> Result<HashSet<EventId>, Error> {
+    let Writer {
+        database,
+        damage,
+        replicated,
+        ..
+    } = writer;
+    let sql = format!(
+        "SELECT x.seq, x.json, x.checksum, {{schema}}.waits_for_standby() FROM unnest($1) p (value) CROSS JOIN LATERAL {WITH_ID} x"
+    );
     let keys: Vec<i64> = ids.iter().map(|id| id_order(*id)).collect();
     let rows = database
         .read_planned(
             Planner::ByIndex,
             Duration::MAX,
-            &with_ids(),
+            &sql,
             &[(&keys, Type::INT8_ARRAY)],
         )
         .await?;
-    Ok(rows.iter().map(|row| Canonical::new(row.get(1)).id()).collect())
+    let newest = rows
+        .iter()
+        .filter(|row| row.get(3))
+        .map(|row| row.get::<_, i64>(0))
+        .max();
+    if let Some(newest) = newest.filter(|newest| *newest > replicated.load(Relaxed))
+        && !database
+            .write(AWAIT_STANDBY, &[(&newest, Type::INT8)])
+            .await?
+            .is_empty()
+    {
+        replicated.fetch_max(newest, Relaxed);
+    }
+    let intact = rows.iter().filter_map(|row| stored::intact(row, damage));
+    Ok(intact.map(|json| Canonical::new(&json).id()).collect())
 }
 
 /// Events and bytes by kind, the oldest and newest time, and the size on disk.

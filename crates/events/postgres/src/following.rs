@@ -2,7 +2,7 @@
 
 use std::{sync::Weak, time::Duration};
 
-use crate::{log, writing::Writer};
+use crate::{fail_over, log, writing::Writer};
 use esker_db_api::RESERVED;
 use esker_db_postgres::{Channel, Error, WakeReceiver};
 
@@ -24,7 +24,12 @@ pub(crate) async fn follow(writer: Weak<Writer>, mut wakes: WakeReceiver, interv
 impl Writer {
     /// Tells the observers of everything that was committed so far.
     pub(crate) async fn catch_up(&self) -> Result<(), Error> {
-        let newest = log::end(&self.database).await?.offset();
+        let seen = *self.known_offset.lock().await;
+        let mut newest = log::end(&self.database).await?.offset();
+        if newest < seen && !self.database.is_standby() {
+            fail_over::resume(&self.database, seen).await?;
+            newest = log::end(&self.database).await?.offset();
+        }
         loop {
             // Own writes go on between two pages.
             let mut known = self.known_offset.lock().await;
@@ -43,7 +48,7 @@ impl Writer {
             *known = until;
             return Ok(());
         }
-        let next = log::tell(&self.database, *known, until).await?;
+        let next = log::tell(self, *known, until).await?;
         if (*known + 1..=next.up_to).contains(&next.state.resumed_at) {
             self.call_observers_with(&[]);
         }

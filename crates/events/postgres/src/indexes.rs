@@ -15,7 +15,8 @@ use crate::{
 
 const READ: &str = "SELECT indexes, last_offset FROM {schema}.event_log";
 const WRITE: &str = "UPDATE {schema}.event_log SET indexes = $1";
-const UNBUILT: &str = "SELECT seq, json FROM {schema}.events WHERE seq <= $1 ORDER BY seq DESC LIMIT 500";
+const UNBUILT: &str =
+    "SELECT seq, json, checksum FROM {schema}.events WHERE seq <= $1 ORDER BY seq DESC LIMIT 500";
 
 /// The states as a transaction sees them.
 pub(crate) async fn read(transaction: &mut HeldTransaction) -> Result<IndexStates, Error> {
@@ -59,12 +60,11 @@ impl Writer {
     pub(crate) async fn complete_indexes(&self) -> Result<(), Error> {
         while self.index_states().await?.0.unbuilt() > 0 {
             let (mut transaction, before, _) = self.lock_index_states().await?;
-            let events = stored::events(
-                &transaction
-                    .query(UNBUILT, &[(&before.unbuilt(), Type::INT8)])
-                    .await?,
-            )?;
-            let after = before.built_after(events.last().map_or(0, |(seq, _)| seq - 1));
+            let found = transaction
+                .query(UNBUILT, &[(&before.unbuilt(), Type::INT8)])
+                .await?;
+            let events = stored::events(&found, &self.damage)?;
+            let after = before.built_after(found.last().map_or(0, |row| row.get::<_, i64>(0) - 1));
             let mut added = Vec::new();
             for (seq, event) in &events {
                 let had = rows::of(event, *seq, (self.secret, &before), false);

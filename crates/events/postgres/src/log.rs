@@ -2,13 +2,17 @@
 
 use std::time::Duration;
 
-use bytes::Bytes;
 use esker_db_postgres::{Database, Error, HeldTransaction, Planner};
-use esker_events_api::{Accepted, Change, Gap, LogPage, LogPosition, PageLimits, Reason, Removal};
+use esker_events_api::{
+    Accepted, Change, Gap, LogPage, LogPosition, PageLimits, Reason, Removal, damage::Damage,
+};
 use esker_nostr::{EventFields, EventId, kind};
 use tokio_postgres::{Row, types::Type};
 
-use crate::{fail_over, writing::stored};
+use crate::{
+    fail_over,
+    writing::{Writer, stored},
+};
 
 /// The columns of a [`State`], and whether the server has failed over since. A database that was restored from a dump has other
 /// table numbers.
@@ -16,19 +20,19 @@ const STATE: &str = "SELECT epoch # tableoid::bigint, last_offset, forgotten_to,
     (timeline <> {schema}.timeline()) IS TRUE FROM {schema}.event_log";
 
 /// Each part has a limit of its own. Otherwise the server would sort the whole rest of the log for each page.
-const ACCEPTED_AND_REMOVED: &str = "(SELECT seq, NULL::bytea AS id, NULL::text AS reason, json FROM {schema}.events \
+const ACCEPTED_AND_REMOVED: &str = "(SELECT seq, NULL::bytea AS id, NULL::text AS reason, json, checksum FROM {schema}.events \
     WHERE seq > $1 AND seq <= $3 ORDER BY seq LIMIT $4) \
-    UNION ALL (SELECT seq, id, reason, NULL::bytea FROM {schema}.event_removals \
+    UNION ALL (SELECT seq, id, reason, NULL::bytea, NULL::int FROM {schema}.event_removals \
     WHERE seq > coalesce($2, l.last_offset) AND seq <= $3 ORDER BY seq LIMIT $4)";
 
-const EPHEMERAL: &str = "UNION ALL (SELECT seq, NULL::bytea, NULL::text, json FROM {schema}.ephemeral_events \
+const EPHEMERAL: &str = "UNION ALL (SELECT seq, NULL::bytea, NULL::text, json, NULL::int FROM {schema}.ephemeral_events \
     WHERE seq > $1 AND seq <= $3 ORDER BY seq LIMIT $4)";
 
 /// The next changes after the offset `$1`, with the removals after `$2`, up to `$3`: at most `$4`, and as many as it takes to
 /// reach `$5` bytes. The log's state is of the same moment. Without changes, it comes alone.
 fn next_changes(changes: &str) -> String {
     format!(
-        "SELECT l.epoch # l.tableoid::bigint, l.last_offset, l.forgotten_to, c.seq, c.id, c.reason, c.json, l.resumed_at \
+        "SELECT l.epoch # l.tableoid::bigint, l.last_offset, l.forgotten_to, c.seq, c.id, c.reason, c.json, c.checksum, l.resumed_at \
          FROM {{schema}}.event_log l LEFT JOIN LATERAL (\
            SELECT *, coalesce(sum(octet_length(json)) OVER \
              (ORDER BY seq ROWS BETWEEN UNBOUNDED PRECEDING AND 1 PRECEDING), 0) AS bytes_before \
@@ -37,9 +41,9 @@ fn next_changes(changes: &str) -> String {
 }
 
 /// The events at the offsets `$1`, as many as it takes to reach `$2` bytes.
-const ACCEPTED_AT: &str = "SELECT seq, json FROM (SELECT k.seq, e.json, coalesce(sum(octet_length(e.json)) OVER \
+const ACCEPTED_AT: &str = "SELECT seq, json, checksum FROM (SELECT k.seq, e.json, e.checksum, coalesce(sum(octet_length(e.json)) OVER \
     (ORDER BY k.seq ROWS BETWEEN UNBOUNDED PRECEDING AND 1 PRECEDING), 0) AS bytes_before \
-    FROM unnest($1) k (seq) CROSS JOIN LATERAL (SELECT json FROM {schema}.events WHERE seq = k.seq LIMIT 1) e) found \
+    FROM unnest($1) k (seq) CROSS JOIN LATERAL (SELECT json, checksum FROM {schema}.events WHERE seq = k.seq LIMIT 1) e) found \
     WHERE bytes_before < $2 ORDER BY seq";
 
 const POSITION_OF: &str = "SELECT position FROM {schema}.event_consumers WHERE name = $1";
@@ -92,7 +96,7 @@ pub(crate) fn only_row(rows: &[Row]) -> Result<&Row, Error> {
 pub(crate) async fn state(database: &Database) -> Result<State, Error> {
     let mut rows = read_row(database, STATE).await?;
     // A role that may only read leaves this to the next write.
-    if only_row(&rows)?.get(4) && fail_over::resume(database).await.is_ok() {
+    if only_row(&rows)?.get(4) && fail_over::resume(database, 0).await.is_ok() {
         rows = read_row(database, STATE).await?;
     }
     State::of(&rows)
@@ -115,7 +119,7 @@ pub(crate) struct Next {
 
 /// Reads the next changes up to an offset. Without `removals_after`, removals are left out.
 async fn next(
-    database: &Database,
+    Writer { database, damage, .. }: &Writer,
     changes: &str,
     after: i64,
     removals_after: Option<i64>,
@@ -141,10 +145,11 @@ async fn next(
         .await?;
     let state = State::of(&rows)?;
     let found = rows.iter().filter(|row| row.get::<_, Option<i64>>(3).is_some());
-    let changes = found.map(change).collect::<Result<Vec<_>, _>>()?;
-    let is_full = changes.len() >= limits.events.max(1)
-        || changes.iter().map(Change::json_bytes).sum::<usize>() >= limits.bytes.max(1);
-    let last = rows.last().and_then(|row| row.get(3));
+    let changes = found
+        .filter_map(|row| change(row, damage))
+        .collect::<Result<Vec<_>, _>>()?;
+    let is_full = rows.len() >= limits.events.max(1) || json_bytes(&rows) >= limits.bytes.max(1);
+    let last = rows.last().and_then(|row| row.get("seq"));
     Ok(Next {
         after: after.max(state.forgotten_to),
         up_to: last.filter(|_| is_full).unwrap_or(until.min(state.end.offset())),
@@ -153,54 +158,56 @@ async fn next(
     })
 }
 
-fn change(row: &Row) -> Result<Change, Error> {
-    let offset = row.get(3);
-    if let Some(reason) = row.get::<_, Option<&str>>(5) {
-        let damaged = |what: &str| Error::Damaged(format!("the removal at offset {offset} has {what}"));
-        let id = row
-            .get::<_, &[u8]>(4)
-            .try_into()
-            .map_err(|_| damaged("an incomplete id"))?;
-        return Ok(Change::Removed(Removal {
-            offset,
-            id: EventId(id),
-            reason: Reason::named(reason).ok_or_else(|| damaged("an unknown reason"))?,
-            event: None,
-        }));
-    }
-    let event = stored::parse(Bytes::copy_from_slice(row.get(6)))?;
-    Ok(Change::Accepted(Accepted {
-        offset: (!kind::is_ephemeral(event.kind())).then_some(offset),
-        event,
+fn json_bytes(rows: &[Row]) -> usize {
+    rows.iter()
+        .filter_map(|row| row.get::<_, Option<&[u8]>>("json"))
+        .map(<[u8]>::len)
+        .sum()
+}
+
+/// `None` if it is damaged. A check reports that, and an unknown reason.
+fn change(row: &Row, damage: &Damage) -> Option<Result<Change, Error>> {
+    let Some(reason) = row.get(5) else {
+        return accepted(row, damage);
+    };
+    Some(Ok(Change::Removed(Removal {
+        offset: row.get(3),
+        id: EventId(row.get::<_, &[u8]>(4).try_into().ok()?),
+        reason: Reason::named(reason).unwrap_or(Reason::Erased),
+        event: None,
+    })))
+}
+
+fn accepted(row: &Row, damage: &Damage) -> Option<Result<Change, Error>> {
+    Some(stored::parse(stored::intact(row, damage)?).map(|event| {
+        let offset = (!kind::is_ephemeral(event.kind())).then(|| row.get("seq"));
+        Change::Accepted(Accepted { offset, event })
     }))
 }
 
 /// Reads the next changes for observers, ephemeral events too.
-pub(crate) async fn tell(database: &Database, after: i64, until: i64) -> Result<Next, Error> {
+pub(crate) async fn tell(writer: &Writer, after: i64, until: i64) -> Result<Next, Error> {
     // A standby cannot read unlogged tables.
-    let ephemeral = if database.is_standby() { "" } else { EPHEMERAL };
+    let ephemeral = if writer.database.is_standby() {
+        ""
+    } else {
+        EPHEMERAL
+    };
     let changes = format!("{ACCEPTED_AND_REMOVED} {ephemeral}");
-    let next = next(
-        database,
-        &changes,
-        after,
-        Some(after),
-        until,
-        PageLimits::default(),
-    );
+    let next = next(writer, &changes, after, Some(after), until, PageLimits::default());
     next.await
 }
 
 /// Reads a page of the log for a reader at this position.
 pub(crate) async fn page(
-    database: &Database,
+    writer: &Writer,
     after: Option<LogPosition>,
     limits: PageLimits,
 ) -> Result<LogPage, Error> {
     let (offset, removals_after) =
         after.map_or((0, None), |after| (after.offset(), Some(after.removals_after())));
     let next = next(
-        database,
+        writer,
         ACCEPTED_AND_REMOVED,
         offset,
         removals_after,
@@ -220,7 +227,8 @@ pub(crate) async fn page(
     let position = after.unwrap_or_else(|| LogPosition::start(end.epoch(), end.offset()));
     if position.epoch() != end.epoch()
         || position.removals_after() > end.offset()
-        || position.removals_after() < resumed_at && fail_over::fork(database, position).await?.is_some()
+        || position.removals_after() < resumed_at
+            && fail_over::fork(&writer.database, position).await?.is_some()
     {
         return Ok(LogPage::StartAgain(Gap::OtherLog));
     }
@@ -236,23 +244,27 @@ pub(crate) async fn page(
 
 /// The stored events at some offsets, until they have a number of bytes.
 pub(crate) async fn accepted_at(
-    database: &Database,
-    offsets: &[i64],
+    writer: &Writer,
+    mut offsets: Vec<i64>,
     bytes: usize,
 ) -> Result<Vec<Change>, Error> {
-    let bytes = i64::try_from(bytes.max(1)).unwrap_or(i64::MAX);
-    let parameters = [(&offsets as _, Type::INT8_ARRAY), (&bytes as _, Type::INT8)];
-    let rows = database
-        .read_planned(Planner::ByIndex, Duration::MAX, ACCEPTED_AT, &parameters)
-        .await?;
-    let accepted = |row: &Row| {
-        let event = stored::parse(Bytes::copy_from_slice(row.get(1)))?;
-        Ok(Change::Accepted(Accepted {
-            offset: row.get(0),
-            event,
-        }))
-    };
-    rows.iter().map(accepted).collect()
+    let (mut found, mut left) = (Vec::new(), bytes.max(1));
+    loop {
+        let most = i64::try_from(left).unwrap_or(i64::MAX);
+        let parameters = [(&offsets as _, Type::INT8_ARRAY), (&most as _, Type::INT8)];
+        let rows = writer
+            .database
+            .read_planned(Planner::ByIndex, Duration::MAX, ACCEPTED_AT, &parameters)
+            .await?;
+        let intact = rows.iter().filter_map(|row| accepted(row, &writer.damage));
+        let mut intact = intact.collect::<Result<Vec<_>, _>>()?;
+        // Damaged events do not count against the bytes.
+        left = left.saturating_sub(intact.iter().map(Change::json_bytes).sum());
+        let last = rows.last().filter(|_| intact.len() < rows.len() && left > 0);
+        found.append(&mut intact);
+        let Some(last) = last else { return Ok(found) };
+        offsets.retain(|offset| *offset > last.get("seq"));
+    }
 }
 
 /// The saved position of a consumer.
@@ -260,7 +272,15 @@ pub(crate) async fn position_of(database: &Database, consumer: &str) -> Result<O
     let rows = database.read(POSITION_OF, &[(&consumer, Type::TEXT)]).await?;
     let parse = |row: &Row| row.get::<_, &str>(0).parse();
     let damaged = |error| Error::Damaged(format!("the position of the consumer {consumer:?}: {error}"));
-    rows.first().map(parse).transpose().map_err(damaged)
+    let saved: Option<LogPosition> = rows.first().map(parse).transpose().map_err(damaged)?;
+    let Some(saved) = saved else { return Ok(None) };
+    // A restored dump has what the consumer had done by then. Its epoch differs only by the number of a table.
+    let epoch = end(database).await?.epoch();
+    Ok(Some(if (saved.epoch() ^ epoch) >> u32::BITS == 0 {
+        saved.in_copy(epoch)
+    } else {
+        saved
+    }))
 }
 
 /// Saves a consumer's position, unless it has saved a later one.

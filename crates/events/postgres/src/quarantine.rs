@@ -2,6 +2,7 @@
 
 use std::{sync::Arc, time::Duration};
 
+use bytes::Bytes;
 use esker_db_postgres::{Parameter, Planner};
 use esker_events_api::{
     BoxFuture, Error, PageLimits, Targets,
@@ -10,13 +11,25 @@ use esker_events_api::{
 use esker_nostr::{Canonical, Event, EventFields as _, EventId, PublicKey};
 use tokio_postgres::{Row, types::Type};
 
-use crate::{PostgresStore, store::error, writing::held::of_row};
+use crate::{
+    PostgresStore, check,
+    store::error,
+    writing::{held::of_row, stored},
+};
 
 const CASES: &str = "SELECT case_number, count(*) FROM {schema}.event_quarantine GROUP BY 1 ORDER BY 1";
 
 const SIZE: &str = "SELECT count(*) FROM {schema}.event_quarantine WHERE case_number = $1";
 
-const EXPIRED: &str = "SELECT json FROM {schema}.events WHERE expires <= $1 AND kind NOT IN (5, 62) ORDER BY expires, seq LIMIT $2";
+const EXPIRED: &str = "SELECT seq, json, checksum FROM {schema}.events WHERE expires <= $1 AND kind NOT IN (5, 62) \
+    ORDER BY expires, seq LIMIT $2";
+
+const ASIDE: &str = "SELECT seq FROM {schema}.damaged_events WHERE seq = ANY ($1)";
+
+const AT: &str = "SELECT seq, json, checksum FROM {schema}.events WHERE seq = ANY ($1)";
+
+const SET_ASIDE: &str = "WITH moved AS (DELETE FROM {schema}.events WHERE seq = ANY ($1) RETURNING seq, json) \
+    INSERT INTO {schema}.damaged_events SELECT * FROM moved RETURNING 1";
 
 const READ: &str = "SELECT cursor, id, json FROM (\
     SELECT *, sum(octet_length(json)) OVER (ORDER BY cursor) - octet_length(json) AS bytes_before FROM (\
@@ -70,7 +83,10 @@ impl Quarantine for PostgresStore {
             let rows = self
                 .look(EXPIRED, &[(&until, Type::INT8), (&limit, Type::INT8)])
                 .await?;
-            Ok(rows.iter().map(|row| Canonical::new(row.get(0)).id()).collect())
+            let intact = rows
+                .iter()
+                .filter_map(|row| stored::intact(row, &self.writer.damage));
+            Ok(intact.map(|json| Canonical::new(&json).id()).collect())
         })
     }
 
@@ -99,6 +115,33 @@ impl Quarantine for PostgresStore {
                 .look(HAS_EVENTS, &[(&owner, Type::BYTEA), (&until, Type::INT8)])
                 .await?;
             Ok(!rows.is_empty())
+        })
+    }
+
+    fn damaged(&self) -> BoxFuture<'_, Result<Vec<(i64, Bytes)>, Error>> {
+        Box::pin(async move {
+            let damage = &self.writer.damage;
+            let offsets: Vec<i64> = damage.list().iter().map(|(offset, _)| *offset).collect();
+            if !offsets.is_empty() {
+                let aside = self.look(ASIDE, &[(&offsets, Type::INT8_ARRAY)]).await?;
+                damage.forget(&aside.iter().map(|row| row.get(0)).collect::<Vec<_>>());
+            }
+            Ok(damage.list())
+        })
+    }
+
+    fn set_aside(&self, offsets: Vec<i64>) -> BoxFuture<'_, Result<u64, Error>> {
+        self.write(move |writer| async move {
+            let mut transaction = check::begin(&writer, true).await?;
+            let rows = transaction.query(AT, &[(&offsets, Type::INT8_ARRAY)]).await?;
+            let damaged = rows
+                .iter()
+                .filter(|row| stored::intact(row, &writer.damage).is_none());
+            let offsets: Vec<i64> = damaged.map(|row| row.get(0)).collect();
+            let moved = transaction
+                .commit_with(SET_ASIDE, &[(&offsets, Type::INT8_ARRAY)])
+                .await?;
+            Ok(moved.len() as u64)
         })
     }
 }

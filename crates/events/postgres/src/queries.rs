@@ -250,13 +250,7 @@ impl<'w> Selection<'w> {
     ) -> Result<Vec<Option<Stored>>, Error> {
         let most = self.scaled(wanted.events, CANDIDATES) + 1;
         let keys = &keys[..keys.len().min(most)];
-        texts::of(
-            &self.writer.recent,
-            source,
-            keys,
-            self.scaled(wanted.bytes, BYTES),
-        )
-        .await
+        texts::of(self.writer, source, keys, self.scaled(wanted.bytes, BYTES)).await
     }
 
     /// The way with the fewest rows.

@@ -31,13 +31,16 @@ const LOOKS_BEHIND: u32 = 10;
 const PATIENCE: Duration = Duration::from_millis(20);
 const PAUSE: Duration = Duration::from_millis(1);
 
-const END: &str = "SELECT epoch # tableoid::bigint, last_offset FROM {schema}.event_log";
+const END: &str =
+    "SELECT epoch # tableoid::bigint, last_offset, resumed_at, pg_is_in_recovery() FROM {schema}.event_log";
 
 /// The end of a log.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct End {
     pub(crate) epoch: i64,
     pub(crate) offset: i64,
+    /// The offset to which it last jumped. A standby of another primary has another one.
+    pub(crate) resumed_at: i64,
 }
 
 /// The replicas of one handle.
@@ -112,9 +115,14 @@ impl Replica {
             return None;
         }
         // The URL may lead to another server than at the last look. The division then fails the transaction.
-        let End { epoch, offset } = needed;
+        let End {
+            epoch,
+            offset,
+            resumed_at,
+        } = needed;
         let guard = database.sql(&format!(
-            "{BY_INDEX}; SELECT 1 / count(*) FROM {{schema}}.event_log WHERE epoch # tableoid::bigint = '{epoch}' AND last_offset >= {offset}"
+            "{BY_INDEX}; SELECT 1 / count(*) FROM {{schema}}.event_log WHERE epoch # tableoid::bigint = '{epoch}' \
+             AND last_offset >= {offset} AND resumed_at = {resumed_at} AND pg_is_in_recovery()"
         ));
         let parameters = parameters.list();
         let rows = pin!(database.read_with(&guard, limit, sql, &parameters));
@@ -131,16 +139,16 @@ impl Replica {
     }
 
     async fn reach(&self, database: &Database, offset: i64) -> Result<(), Error> {
-        while self.reached.load(Relaxed) < offset && self.look(database).await?.offset < offset {
+        while self.reached.load(Relaxed) < offset && self.look(database).await?.0.offset < offset {
             sleep(PAUSE).await;
         }
         Ok(())
     }
 
-    async fn look(&self, database: &Database) -> Result<End, Error> {
-        let end = end_of(database).await?;
-        self.reached.store(end.offset, Relaxed);
-        Ok(end)
+    async fn look(&self, database: &Database) -> Result<(End, bool), Error> {
+        let found = end_of(database).await?;
+        self.reached.store(found.0.offset, Relaxed);
+        Ok(found)
     }
 
     /// Connects, and keeps track of whether the replica can be used, until the store is dropped or closed.
@@ -192,19 +200,23 @@ impl Replica {
         };
         let own = timeout(SILENCE, self.look(&database)).await;
         let own = own.map_err(|_| format!("it has not answered for {SILENCE:?}"))?;
-        let own = own.map_err(|error| error.to_string())?;
-        if end_of(&primary).await.is_ok_and(|end| end.epoch != own.epoch) {
+        let (own, is_standby) = own.map_err(|error| error.to_string())?;
+        let is_other = |(end, _): (End, bool)| end.epoch != own.epoch || end.resumed_at < own.resumed_at;
+        if !is_standby || end_of(&primary).await.is_ok_and(is_other) {
             return Err("it is not a physical standby of the store's server".to_owned());
         }
         Ok(database)
     }
 }
 
-async fn end_of(database: &Database) -> Result<End, Error> {
+/// The end of a server's log, and whether the server is a standby.
+async fn end_of(database: &Database) -> Result<(End, bool), Error> {
     let rows = database.read(END, &[]).await?;
     let row = log::only_row(&rows)?;
-    Ok(End {
+    let end = End {
         epoch: row.get(0),
         offset: row.get(1),
-    })
+        resumed_at: row.get(2),
+    };
+    Ok((end, row.get(3)))
 }

@@ -47,6 +47,8 @@ pub(crate) const TABLES: [Table; 2] = [
     },
 ];
 
+pub(crate) const REQUESTS: usize = 1;
+
 /// The columns in which a replaceable event has its tags.
 #[derive(Default)]
 pub(crate) struct Lists {
@@ -121,7 +123,7 @@ pub(crate) fn of(
         .targets(event)
         .into_iter()
         .chain(is_honoured.then_some(EVERYTHING));
-    rows.extend(targets.map(|target| IndexRow::new(1, seq, [author, target, time])));
+    rows.extend(targets.map(|target| IndexRow::new(REQUESTS, seq, [author, target, time])));
     rows
 }
 

@@ -27,7 +27,7 @@ use crate::{
 /// An event store on one Postgres schema, for many relays; clones share it.
 #[derive(Clone)]
 pub struct PostgresStore {
-    writer: Arc<Writer>,
+    pub(crate) writer: Arc<Writer>,
     inserts: Arc<Batcher<Insert>>,
 }
 
@@ -279,7 +279,7 @@ impl EventStore for PostgresStore {
 
     fn contains(&self, ids: Vec<EventId>) -> BoxFuture<'_, Result<Vec<bool>, Error>> {
         Box::pin(async move {
-            let stored = figures::stored(self.database(), &ids).await.map_err(error)?;
+            let stored = figures::stored(&self.writer, &ids).await.map_err(error)?;
             Ok(ids.iter().map(|id| stored.contains(id)).collect())
         })
     }
@@ -337,9 +337,14 @@ impl EventStore for PostgresStore {
 
     fn check_writable(&self) -> BoxFuture<'_, Result<(), Error>> {
         // It changes nothing, but a read-only server, a missing right or a publication can refuse it.
-        let trial = "WITH tags AS (DELETE FROM {schema}.event_tags WHERE false) \
-            DELETE FROM {schema}.events WHERE false";
-        Box::pin(async move { self.database().read(trial, &[]).await.map(drop).map_err(error) })
+        let trial = "WITH tags AS (DELETE FROM {schema}.event_tags WHERE false), \
+            events AS (DELETE FROM {schema}.events WHERE false) SELECT secret FROM {schema}.event_log";
+        Box::pin(async move {
+            let rows = self.database().read(trial, &[]).await.map_err(error)?;
+            log::only_row(&rows)
+                .and_then(|row| self.writer.check_secret(row.get(0)))
+                .map_err(error)
+        })
     }
 
     fn check<'c>(&'c self, check: Check, report: Reporter<'c>) -> BoxFuture<'c, Result<(), Error>> {

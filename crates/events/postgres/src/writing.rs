@@ -10,18 +10,24 @@ pub(crate) mod stored;
 
 use std::{
     mem,
-    sync::{PoisonError, RwLock},
+    sync::{
+        PoisonError, RwLock,
+        atomic::{AtomicI64, Ordering::Relaxed},
+    },
 };
 
 use esker_db_postgres::{Batcher, Database, Error, HeldTransaction};
 use esker_events_api::{
-    Change, Observer, Options, indexes::IndexStates, keys::Secret, recent::Recent, sums::RunStart,
+    Change, Observer, Options, damage::Damage, indexes::IndexStates, keys::Secret, recent::Recent,
+    sums::RunStart,
 };
 use tokio::sync::{Mutex, MutexGuard};
 
 use self::batch::Batch;
 pub(crate) use self::insert::Insert;
-use crate::{BY_INDEX, fail_over, following, heads::Heads, queries::Now, replicas::Replicas, sums};
+use crate::{
+    BY_INDEX, fail_over, following, heads::Heads, log::only_row, queries::Now, replicas::Replicas, sums,
+};
 
 /// The parts of a store that every write uses.
 pub(crate) struct Writer {
@@ -30,6 +36,9 @@ pub(crate) struct Writer {
     pub(crate) options: Options,
     pub(crate) secret: Secret,
     pub(crate) recent: Recent,
+    pub(crate) damage: Damage,
+    /// The standbys that commits wait for have everything up to this offset (DB-27).
+    pub(crate) replicated: AtomicI64,
     pub(crate) heads: Heads,
     pub(crate) moments: Batcher<Now>,
     /// False without memory for heads, and on a read-only server other than a standby.
@@ -46,7 +55,8 @@ pub(crate) struct Writer {
 
 /// The lock of all writes, of this process and others. The facts are read by a later statement, because a statement that
 /// waits for the lock does not see what was committed meanwhile.
-pub(crate) const LOCK: &str = "SELECT last_offset, (timeline <> {schema}.timeline()) IS TRUE, indexes FROM {schema}.event_log FOR UPDATE";
+pub(crate) const LOCK: &str = "SELECT last_offset, (timeline <> {schema}.timeline()) IS TRUE, indexes, secret, \
+    {schema}.waits_for_standby() FROM {schema}.event_log FOR UPDATE";
 
 /// A transaction in which nobody else changes events. `T` is the transaction or a borrow of it.
 struct Turn<'w, T = HeldTransaction> {
@@ -59,6 +69,8 @@ struct Turn<'w, T = HeldTransaction> {
     batch: Batch<'w>,
     /// True if there is something to commit even without a change of the stored events.
     has_changed_quarantine: bool,
+    /// True if a standby may lack what the turn has read, so that even a duplicate must wait for a commit.
+    is_ahead_of_standby: bool,
     known_offset: MutexGuard<'w, i64>,
 }
 
@@ -73,6 +85,8 @@ impl Writer {
         let head_bytes = options.cached_bytes / 4;
         Self {
             recent: Recent::new(options.cached_bytes - head_bytes),
+            damage: Damage::default(),
+            replicated: AtomicI64::new(0),
             heads: Heads::new(head_bytes, secret),
             moments: Batcher::new(&database),
             uses_heads: head_bytes > 0 && (!is_read_only || database.is_standby()),
@@ -89,20 +103,17 @@ impl Writer {
 
     async fn turn(&self) -> Result<Turn<'_>, Error> {
         let known_offset = self.known_offset.lock().await;
-        let (mut transaction, first_offset, indexes) = loop {
+        let (mut transaction, log) = loop {
             let mut transaction = self.database.begin_with(BY_INDEX).await?;
-            let log = transaction.query(LOCK, &[]).await?;
-            let (newest, has_failed_over) = log.first().map_or((0, false), |row| (row.get(0), row.get(1)));
-            if !has_failed_over {
-                break (
-                    transaction,
-                    newest,
-                    IndexStates::parse(log.first().map_or("", |row| row.get(2))),
-                );
+            let log = only_row(&transaction.query(LOCK, &[]).await?)?.clone();
+            self.check_secret(log.get(3))?;
+            if !log.get::<_, bool>(1) && log.get::<_, i64>(0) >= *known_offset {
+                break (transaction, log);
             }
             transaction.rollback().await?;
-            Box::pin(fail_over::resume(&self.database)).await?;
+            Box::pin(fail_over::resume(&self.database, *known_offset)).await?;
         };
+        let (first_offset, indexes) = (log.get(0), IndexStates::parse(log.get(2)));
         let large_runs = mem::take(&mut *self.large_runs.write().unwrap_or_else(PoisonError::into_inner));
         if !large_runs.is_empty() {
             sums::cut(&mut transaction, &large_runs).await?;
@@ -114,8 +125,19 @@ impl Writer {
             written: Vec::new(),
             batch: self.batch(first_offset, indexes),
             has_changed_quarantine: false,
+            is_ahead_of_standby: log.get(4) && first_offset > self.replicated.load(Relaxed),
             known_offset,
         })
+    }
+
+    /// Fails if the tables are those of another store by now. Its index keys differ.
+    pub(crate) fn check_secret(&self, secret: &[u8]) -> Result<(), Error> {
+        if <[u8; 16]>::try_from(secret).is_ok_and(|secret| self.secret == secret.into()) {
+            return Ok(());
+        }
+        Err(Error::Damaged(
+            "the store was replaced by another one; restart this process".to_owned(),
+        ))
     }
 
     fn batch(&self, newest_offset: i64, indexes: IndexStates) -> Batch<'_> {
@@ -188,7 +210,9 @@ impl Turn<'_> {
                 let rows = transaction.commit_with(&sql, &parameters).await?;
                 turn.writer.note_large_runs(&rows);
             }
-            None if turn.written.is_empty() && !turn.has_changed_quarantine => transaction.rollback().await?,
+            None if turn.written.is_empty() && !turn.has_changed_quarantine && !turn.is_ahead_of_standby => {
+                return transaction.rollback().await;
+            }
             None => transaction.commit().await?,
         }
         turn.committed().await;
@@ -206,6 +230,7 @@ impl<'w, T> Turn<'w, T> {
             written: self.written,
             batch: self.batch,
             has_changed_quarantine: self.has_changed_quarantine,
+            is_ahead_of_standby: self.is_ahead_of_standby,
             known_offset: self.known_offset,
         };
         (turn, self.transaction)
@@ -221,6 +246,9 @@ impl<'w, T> Turn<'w, T> {
 
     /// Tells the observers: first of the events that others committed before.
     async fn committed(mut self) {
+        self.writer
+            .replicated
+            .fetch_max(self.batch.newest_offset, Relaxed);
         let mut changes = self.written;
         changes.extend(self.batch.changes);
         if changes.is_empty() {

@@ -106,6 +106,12 @@ impl Upkeep {
                 (index, writer)
             }
         };
+        // A store that cannot be written is only read, so its offsets may stay.
+        if let Ok(Some(state)) = folder.state()
+            && let Err(error) = store.log().resume_after(state.at).await
+        {
+            tracing::debug!(%error, "the search index is ahead of the store");
+        }
         let upkeep = Self {
             store,
             path,

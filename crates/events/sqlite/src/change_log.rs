@@ -1,8 +1,8 @@
 //! The change log as its readers use it (STORE-L02, L03).
 
-use std::time::Duration;
+use std::{sync::Arc, time::Duration};
 
-use esker_db_sqlite::{Error as DatabaseError, Savepoint, Snapshot, epoch};
+use esker_db_sqlite::{Error as DatabaseError, Savepoint, Snapshot, epoch, internal::jump};
 use esker_events_api::{BoxFuture, Change, ChangeLog, Error, LogPage, LogPosition, PageLimits};
 
 use crate::{SqliteStore, log, store::error, view::newest_offset};
@@ -27,24 +27,70 @@ impl ChangeLog for SqliteStore {
     ) -> BoxFuture<'_, Result<LogPage, Error>> {
         Box::pin(async move {
             let epoch = self.database.epoch().await.map_err(error)?;
-            let read =
-                move |snapshot: &mut Snapshot<'_>| log::page(snapshot.connection(), epoch, after, limits);
-            self.database.read(Duration::MAX, read).await.map_err(error)
+            let tag_cache = Arc::clone(&self.writer.tag_cache);
+            let page = self
+                .look(move |sql| log::page(sql, tag_cache.damage(), epoch, after, limits))
+                .await?;
+            if let LogPage::Changes { next, .. } = &page {
+                self.flushed(next.removals_after()).await?;
+            }
+            Ok(page)
         })
     }
 
     fn accepted_at(&self, offsets: Vec<i64>, bytes: usize) -> BoxFuture<'_, Result<Vec<Change>, Error>> {
-        let read =
-            move |snapshot: &mut Snapshot<'_>| log::accepted_at(snapshot.connection(), &offsets, bytes);
-        Box::pin(async move { self.database.read(Duration::MAX, read).await.map_err(error) })
+        Box::pin(async move {
+            let found = self
+                .look(move |sql| log::accepted_at(sql, &offsets, bytes))
+                .await?;
+            self.flushed(found.last().and_then(Change::offset).unwrap_or(0))
+                .await?;
+            Ok(found)
+        })
     }
 
     fn end(&self) -> BoxFuture<'_, Result<LogPosition, Error>> {
         Box::pin(async move {
             let epoch = self.database.epoch().await.map_err(error)?;
-            let read = |snapshot: &mut Snapshot<'_>| newest_offset(snapshot.connection());
-            let newest = self.database.read(Duration::MAX, read).await.map_err(error)?;
+            let newest = self.look(newest_offset).await?;
+            self.flushed(newest).await?;
             Ok(LogPosition::new(epoch, newest))
+        })
+    }
+
+    fn flushed(&self, offset: i64) -> BoxFuture<'_, Result<(), Error>> {
+        Box::pin(async move {
+            self.observers
+                .durable
+                .wait(&self.database, offset)
+                .await
+                .map_err(error)
+        })
+    }
+
+    fn resume_after(&self, seen: LogPosition) -> BoxFuture<'_, Result<(), Error>> {
+        Box::pin(async move {
+            let end = self.end().await?;
+            if end.epoch() == seen.epoch() && end.offset() < seen.offset() {
+                jump(&self.database).await.map_err(error)?;
+                tracing::warn!(
+                    offset = end.offset(),
+                    "the store has lost the events after this offset; new offsets jump ahead"
+                );
+            }
+            Ok(())
+        })
+    }
+
+    fn fork(&self, position: LogPosition) -> BoxFuture<'_, Result<Option<LogPosition>, Error>> {
+        Box::pin(async move {
+            if self.database.epoch().await.map_err(error)? != position.epoch() {
+                return Ok(None);
+            }
+            let last = self
+                .look(move |sql| log::fork(sql, position.removals_after()))
+                .await?;
+            Ok(last.map(|last| position.before_fork(last)))
         })
     }
 

@@ -92,15 +92,11 @@ mod tests {
     use esker_nostr::{EventFields, Keys};
 
     use super::*;
-    use crate::{
-        log::{add_removal, forget_removals},
-        schema::SCHEMA,
-    };
+    use crate::log::{add_removal, forget_removals};
 
     /// A store whose only event has the offset 1.
     fn store() -> (Connection, EventId, Key, Stored) {
-        let sql = Connection::open_in_memory().unwrap();
-        sql.execute_batch(SCHEMA.tables).unwrap();
+        let sql = crate::schema::in_memory();
         let insert = "INSERT INTO esker_events (kind, json) VALUES (1, x'00')";
         sql.execute(insert, []).unwrap();
         let event = Keys::from_seed(1).sign::<&str>(1, 1, &[], "");

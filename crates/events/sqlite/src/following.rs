@@ -16,9 +16,13 @@ use std::{
 use bytes::Bytes;
 use esker_db_sqlite::{
     Channel, Database, Error, RESERVED, Savepoint, Snapshot, WakeReceiver, WeakDatabase, block_on,
+    internal::Watermark,
     rusqlite::{Connection, OptionalExtension},
 };
-use esker_events_api::{Accepted, Change, Clock, Observer, PageLimits};
+use esker_events_api::{
+    Accepted, Change, Clock, Observer, PageLimits,
+    damage::{Damage, is_intact},
+};
 use esker_nostr::{EventFields, kind};
 
 use crate::{
@@ -42,6 +46,9 @@ pub(crate) struct Observers {
     list: RwLock<Vec<Observer>>,
     /// Locked while they are told of changes, so that they hear of them in order.
     known: Mutex<Known>,
+    /// The offsets that may be given to readers who save them (STORE-L08).
+    pub(crate) durable: Watermark,
+    damage: Arc<Damage>,
 }
 
 /// The changes that the observers were told of.
@@ -61,13 +68,21 @@ fn channel() -> Channel {
     Channel::new(format!("{RESERVED}events"))
 }
 
+fn has_failed(database: &Database) -> bool {
+    database
+        .check_files()
+        .is_err_and(|error| !matches!(error, Error::Closed))
+}
+
 impl Observers {
-    pub(crate) fn new(clock: Clock) -> Self {
+    pub(crate) fn new(clock: Clock, damage: Arc<Damage>) -> Self {
         Self {
             clock,
             follower: RandomState::new().hash_one(()).cast_signed(),
             list: RwLock::default(),
             known: Mutex::default(),
+            durable: Watermark::default(),
+            damage,
         }
     }
 
@@ -123,9 +138,13 @@ impl Observers {
     }
 
     fn call(&self, changes: &[Change]) {
-        if changes.is_empty() {
-            return;
+        if !changes.is_empty() {
+            self.call_with(changes);
         }
+    }
+
+    /// Without changes, this tells of a jump.
+    fn call_with(&self, changes: &[Change]) {
         for observer in self.list.read().unwrap_or_else(PoisonError::into_inner).iter() {
             observer(changes);
         }
@@ -159,6 +178,7 @@ impl Observers {
         };
         let last = offsets.next_back().unwrap_or(first);
         known.committed = last;
+        self.durable.commit(last);
         if known.offset.is_none_or(|offset| offset + 1 == first) {
             known.offset = known.offset.and(Some(last));
             return self.call(changes);
@@ -188,6 +208,10 @@ impl Observers {
             match wakes.recv_timeout(FOLLOWS / 2).await {
                 Ok(Some(_)) => {}
                 Ok(None) => self.stay_registered(database).await,
+                // Readers that wait for changes then read again, and get the error (DB-24).
+                Err(_) if database.upgrade().is_some_and(|database| has_failed(&database)) => {
+                    return self.call_with(&[]);
+                }
                 Err(_) => return,
             }
             if let Some(database) = database.upgrade()
@@ -209,13 +233,14 @@ impl Observers {
                 (known.offset, known.ephemeral)
             };
             let Some(after) = offset else { return Ok(()) };
-            let follower = self.follower;
+            let (follower, damage) = (self.follower, Arc::clone(&self.damage));
             let read = move |snapshot: &mut Snapshot<'_>| {
                 let sql = snapshot.connection();
-                let changes = log::changes(sql, after, after, PageLimits::default())?;
-                Ok::<_, Error>((changes, ephemeral_after(sql, ephemeral, follower)?))
+                let changes = log::changes(sql, &damage, after, after, PageLimits::default())?;
+                let has_jumped = log::has_jumped(sql, after, changes.up_to)?;
+                Ok::<_, Error>((changes, has_jumped, ephemeral_after(sql, ephemeral, follower)?))
             };
-            let (next, (broadcast, newest)) = database.read(Duration::MAX, read).await?;
+            let (next, has_jumped, (broadcast, newest)) = database.read(Duration::MAX, read).await?;
             let Changes {
                 list: changes,
                 up_to,
@@ -227,6 +252,9 @@ impl Observers {
                 continue;
             }
             (known.offset, known.ephemeral) = (Some(up_to), newest);
+            if has_jumped {
+                self.call_with(&[]);
+            }
             self.call(&changes);
             self.call(&broadcast);
             if is_end && known.committed <= up_to {
@@ -332,7 +360,7 @@ fn ephemeral_after(sql: &Connection, after: i64, follower: i64) -> Result<(Vec<C
     let (mut changes, mut newest) = (Vec::new(), after);
     while let Some(row) = rows.next()? {
         newest = row.get(0)?;
-        if row.get::<_, i64>(1)? != follower {
+        if row.get::<_, i64>(1)? != follower && is_intact(blob(row, 2)?, None) {
             let event = parse_stored(Bytes::copy_from_slice(blob(row, 2)?))?;
             changes.push(Change::Accepted(Accepted {
                 offset: None,

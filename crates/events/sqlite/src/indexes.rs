@@ -8,8 +8,7 @@ use esker_events_api::{Indexes, indexes::IndexStates};
 use esker_nostr::Canonical;
 
 use crate::{
-    SqliteStore,
-    columns::blob,
+    SqliteStore, damage,
     keys::Secret,
     tag_index::{
         Row,
@@ -131,8 +130,9 @@ struct Lacking {
 impl Lacking {
     /// Adds those of some older events.
     fn derive(mut self, sql: &Connection, secret: Secret) -> Result<Self, Error> {
-        let mut statement =
-            sql.prepare_cached("SELECT seq, json FROM esker_events WHERE seq <= ?1 ORDER BY seq DESC")?;
+        let mut statement = sql.prepare_cached(
+            "SELECT json, checksum, seq FROM esker_events WHERE seq <= ?1 ORDER BY seq DESC",
+        )?;
         let mut events = statement.query([self.after])?;
         let (complete, enough) = (self.states.built_after(0), self.rows + ROWS);
         while self.rows < enough {
@@ -140,7 +140,11 @@ impl Lacking {
                 self.after = 0;
                 break;
             };
-            let (seq, event) = (row.get(0)?, Canonical::new(blob(row, 1)?));
+            let (seq, (json, is_intact)) = (row.get(2)?, damage::read(row));
+            if !is_intact {
+                continue;
+            }
+            let event = Canonical::new(json);
             let of = |states| TagRows::of(&event, seq, secret, states);
             let (had, needs) = (
                 self.states.has_marks(seq).then(|| of(&self.states)),

@@ -10,7 +10,7 @@
 //! - `log.rs`: the change log. `following.rs`: observers, and the commits of other processes.
 //! - `queries.rs` returns the events that index scans (walks) find. `event_cache.rs` caches them.
 //! - `sums.rs`: the sums of ids for reconciliations.
-//! - `check/` verifies and repairs the tables.
+//! - `check/` verifies and repairs the tables. `damage.rs` reads around damaged rows and pages.
 //!
 //! In `queries/`:
 //!
@@ -33,6 +33,7 @@ mod background;
 mod change_log;
 mod check;
 mod columns;
+mod damage;
 mod event_cache;
 mod following;
 mod indexes;

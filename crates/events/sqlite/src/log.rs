@@ -1,14 +1,19 @@
 //! The change log: the events themselves, and a row for each removal. Both take their offsets from the sequence of
 //! `esker_events`.
 
+use std::ops::ControlFlow;
+
+use bytes::Bytes;
 use esker_db_sqlite::{
     Error,
     rusqlite::{self, Connection, OptionalExtension, Row, params, types::Type},
 };
-use esker_events_api::{Accepted, Change, Gap, LogPage, LogPosition, PageLimits, Reason, Removal};
+use esker_events_api::{
+    Accepted, Change, Gap, LogPage, LogPosition, PageLimits, Reason, Removal, damage::Damage,
+};
 use esker_nostr::{Canonical, EventId};
 
-use crate::{columns::blob, vanishing::Vanishing, view::newest_offset, writing::remove::parse_stored};
+use crate::{damage, vanishing::Vanishing, view::newest_offset, writing::remove::parse_stored};
 
 const NEXT_OFFSET: &str =
     "UPDATE sqlite_sequence SET seq = seq + 1 WHERE name = 'esker_events' RETURNING seq";
@@ -72,9 +77,9 @@ pub(crate) fn forget_removals(sql: &Connection, before: i64, most: usize) -> Res
     Ok(())
 }
 
-/// Accepted events and removals in one order.
-pub(crate) const CHANGES: &str = "SELECT seq, NULL, NULL, json FROM esker_events WHERE seq > ?1 \
-    UNION ALL SELECT seq, id, reason, NULL FROM esker_event_removals WHERE seq > ?2 ORDER BY seq";
+const REMOVALS: &str = "SELECT seq, id, reason FROM esker_event_removals WHERE seq > ?1 ORDER BY seq";
+
+const FORK: &str = "SELECT last_offset FROM esker_event_forks WHERE last_offset < ?1 AND ?1 < resumed_at";
 
 /// The next changes of the log.
 pub(crate) struct Changes {
@@ -89,37 +94,44 @@ pub(crate) struct Changes {
 /// left out.
 pub(crate) fn changes(
     sql: &Connection,
+    damage: &Damage,
     after: i64,
     removals_after: i64,
     limits: PageLimits,
 ) -> Result<Changes, Error> {
-    let newest = newest_offset(sql)?;
-    let vanishing = Vanishing::read(sql)?;
-    let mut statement = sql.prepare_cached(CHANGES)?;
-    let mut rows = statement.query([after, removals_after])?;
-    let (mut changes, mut up_to, mut bytes) = (Vec::new(), after, 0);
-    while let Some(row) = rows.next()? {
-        if changes.len() >= limits.events.max(1) || bytes >= limits.bytes.max(1) {
-            return Ok(Changes {
-                list: changes,
-                up_to,
-                is_end: false,
-            });
+    let (newest, vanishing) = (newest_offset(sql)?, Vanishing::read(sql)?);
+    let mut statement = sql.prepare_cached(REMOVALS)?;
+    let mut removals = statement
+        .query_map([removals_after], removal)?
+        .filter_map(Result::transpose)
+        .peekable();
+    let (mut list, mut up_to, mut bytes) = (Vec::new(), after, 0);
+    // Adds the removals before an offset, and the event there.
+    let mut add = |seq: i64, mut json: Option<&[u8]>| loop {
+        let removal = removals.next_if(|next| !next.as_ref().is_ok_and(|next| next.offset > seq));
+        if removal.is_none() && json.is_none() {
+            return Ok::<_, Error>(ControlFlow::Continue(()));
         }
-        let change = change(row)?;
-        up_to = row.get(0)?;
-        if let Change::Accepted(Accepted { event, .. }) = &change
-            && vanishing.hides(sql, up_to, Canonical::new(event.json()))?
-        {
-            continue;
+        if list.len() >= limits.events.max(1) || bytes >= limits.bytes.max(1) {
+            return Ok(ControlFlow::Break(()));
         }
-        bytes += change.json_bytes();
-        changes.push(change);
-    }
+        if let Some(removal) = removal.transpose()? {
+            up_to = up_to.max(removal.offset);
+            list.push(Change::Removed(removal));
+        } else if let Some(json) = json.take() {
+            up_to = up_to.max(seq);
+            if !vanishing.hides(sql, seq, Canonical::new(json))? {
+                bytes += json.len();
+                list.push(accepted(seq, Bytes::copy_from_slice(json))?);
+            }
+        }
+    };
+    let is_end = !damage::scan(sql, damage, after, |seq, json| add(seq, Some(json)))?
+        && add(newest, None)?.is_continue();
     Ok(Changes {
-        list: changes,
-        up_to: newest,
-        is_end: true,
+        list,
+        up_to: if is_end { newest } else { up_to },
+        is_end,
     })
 }
 
@@ -131,10 +143,7 @@ pub(crate) fn accepted_at(sql: &Connection, offsets: &[i64], bytes: usize) -> Re
             continue;
         };
         read += json.len();
-        found.push(Change::Accepted(Accepted {
-            offset: Some(offset),
-            event: parse_stored(json)?.into(),
-        }));
+        found.push(accepted(offset, json)?);
         if read >= bytes {
             break;
         }
@@ -142,41 +151,52 @@ pub(crate) fn accepted_at(sql: &Connection, offsets: &[i64], bytes: usize) -> Re
     Ok(found)
 }
 
-fn change(row: &Row<'_>) -> Result<Change, Error> {
-    let offset = row.get(0)?;
-    let Some(reason) = row.get_ref(2)?.as_str_or_null().map_err(rusqlite::Error::from)? else {
-        let event = parse_stored(bytes::Bytes::copy_from_slice(blob(row, 3)?))?;
-        return Ok(Change::Accepted(Accepted {
-            offset: Some(offset),
-            event: event.into(),
-        }));
-    };
-    let unknown = || {
-        let text = format!("{reason:?} is not a valid removal reason");
-        Error::from(rusqlite::Error::FromSqlConversionFailure(
-            2,
-            Type::Text,
-            text.into(),
-        ))
-    };
-    Ok(Change::Removed(Removal {
+fn accepted(offset: i64, json: Bytes) -> Result<Change, Error> {
+    Ok(Change::Accepted(Accepted {
+        offset: Some(offset),
+        event: parse_stored(json)?.into(),
+    }))
+}
+
+/// `None` if its id is damaged. A check reports that, and an unknown reason.
+fn removal(row: &Row<'_>) -> rusqlite::Result<Option<Removal>> {
+    let (offset, reason) = (row.get(0)?, row.get_ref(2)?.as_str().ok().and_then(Reason::named));
+    Ok(row.get(1).ok().map(|id| Removal {
         offset,
-        id: EventId(row.get(1)?),
-        reason: Reason::named(reason).ok_or_else(unknown)?,
+        id: EventId(id),
+        reason: reason.unwrap_or(Reason::Erased),
         event: None,
     }))
+}
+
+/// The last offset before the jump that has skipped this one, if there was such a jump.
+pub(crate) fn fork(sql: &Connection, offset: i64) -> Result<Option<i64>, Error> {
+    Ok(sql
+        .prepare_cached(FORK)?
+        .query_row([offset], |row| row.get(0))
+        .optional()?)
+}
+
+/// Returns `true` if the offsets have jumped after one offset and up to another.
+pub(crate) fn has_jumped(sql: &Connection, after: i64, up_to: i64) -> Result<bool, Error> {
+    let jumps = "SELECT 1 FROM esker_event_forks WHERE resumed_at > ?1 AND resumed_at <= ?2";
+    Ok(sql.prepare_cached(jumps)?.exists([after, up_to])?)
 }
 
 /// Reads a page of the log for a reader at this position.
 pub(crate) fn page(
     sql: &Connection,
+    damage: &Damage,
     epoch: u64,
     after: Option<LogPosition>,
     limits: PageLimits,
 ) -> Result<LogPage, Error> {
     let newest = newest_offset(sql)?;
     let position = after.unwrap_or_else(|| LogPosition::start(epoch, newest));
-    if position.epoch() != epoch || position.removals_after() > newest {
+    if position.epoch() != epoch
+        || position.removals_after() > newest
+        || fork(sql, position.removals_after())?.is_some()
+    {
         return Ok(LogPage::StartAgain(Gap::OtherLog));
     }
     if position.removals_after() < forgotten_to(sql)? {
@@ -186,7 +206,7 @@ pub(crate) fn page(
         list: changes,
         up_to,
         is_end,
-    } = changes(sql, position.offset(), position.removals_after(), limits)?;
+    } = changes(sql, damage, position.offset(), position.removals_after(), limits)?;
     Ok(LogPage::Changes {
         changes,
         next: position.at(up_to),
@@ -243,15 +263,12 @@ pub(crate) fn save_state(sql: &Connection, name: &str, state: Option<&[u8]>) -> 
 
 #[cfg(test)]
 mod tests {
-    use esker_db_sqlite::rusqlite::Connection;
-
-    use super::{CHANGES, OLDEST};
-    use crate::SCHEMA;
+    use super::{OLDEST, REMOVALS};
+    use crate::damage::SCAN;
 
     #[test]
     fn store_l02_a_page_of_the_log_reads_only_its_own_rows() {
-        let conn = Connection::open_in_memory().unwrap();
-        conn.execute_batch(SCHEMA.tables).unwrap();
+        let conn = crate::schema::in_memory();
         let plan = |statement: &str| -> Vec<String> {
             let mut explain = conn.prepare(&format!("EXPLAIN QUERY PLAN {statement}")).unwrap();
             let parameters = vec![0; explain.parameter_count()];
@@ -261,14 +278,12 @@ mod tests {
             rows.unwrap().map(Result::unwrap).collect()
         };
         assert_eq!(
-            plan(CHANGES),
-            [
-                "MERGE (UNION ALL)",
-                "LEFT",
-                "SEARCH esker_events USING INTEGER PRIMARY KEY (rowid>?)",
-                "RIGHT",
-                "SEARCH esker_event_removals USING INTEGER PRIMARY KEY (rowid>?)",
-            ]
+            plan(SCAN),
+            ["SEARCH esker_events USING INTEGER PRIMARY KEY (rowid>?)"]
+        );
+        assert_eq!(
+            plan(REMOVALS),
+            ["SEARCH esker_event_removals USING INTEGER PRIMARY KEY (rowid>?)"]
         );
         assert_eq!(plan(OLDEST), ["SEARCH esker_event_removals"]);
     }

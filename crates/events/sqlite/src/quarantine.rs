@@ -17,6 +17,7 @@ use esker_nostr::{Canonical, Event, EventFields as _, EventId, PublicKey};
 use crate::{
     SqliteStore,
     columns::blob,
+    damage,
     store::error,
     vanishing::Vanishing,
     view::Scope,
@@ -26,8 +27,8 @@ use crate::{
 const CASES: &str =
     "SELECT case_number, count(*) FROM esker_quarantine GROUP BY case_number ORDER BY case_number";
 const SIZE: &str = "SELECT count(*) FROM esker_quarantine WHERE case_number = ?1";
-const EXPIRED: &str = "SELECT json FROM esker_events_by_expiry x CROSS JOIN esker_events USING (seq) \
-    WHERE x.expires <= ?1 AND kind NOT IN (5, 62) ORDER BY x.expires, seq LIMIT ?2";
+const EXPIRED: &str = "SELECT json, checksum, seq FROM esker_events_by_expiry x CROSS JOIN esker_events USING (seq) \
+    WHERE x.expires <= ?1 AND kind NOT IN (5, 62) ORDER BY x.expires, seq";
 const READ: &str =
     "SELECT cursor, id, json FROM esker_quarantine WHERE case_number = ?1 AND cursor > ?2 ORDER BY cursor";
 const FIND: &str = "SELECT cursor, id, json FROM esker_quarantine WHERE id = ?1 OR address = ?1";
@@ -65,7 +66,7 @@ impl From<DatabaseError> for Undone {
 }
 
 impl SqliteStore {
-    fn look<T: Send + 'static>(
+    pub(crate) fn look<T: Send + 'static>(
         &self,
         work: impl FnOnce(&Connection) -> Result<T, DatabaseError> + Send + 'static,
     ) -> BoxFuture<'_, Result<T, Error>> {
@@ -166,12 +167,16 @@ impl Quarantine for SqliteStore {
     }
 
     fn expired(&self, until: i64, limit: u16) -> BoxFuture<'_, Result<Vec<EventId>, Error>> {
+        let tag_cache = Arc::clone(&self.writer.tag_cache);
         self.look(move |sql| {
             let mut statement = sql.prepare_cached(EXPIRED)?;
-            let mut rows = statement.query(params![until, limit])?;
+            let mut rows = statement.query([until])?;
             let mut ids = Vec::new();
-            while let Some(row) = rows.next()? {
-                ids.push(Canonical::new(blob(row, 0)?).id());
+            while ids.len() < limit.into()
+                && let Some(row) = rows.next()?
+            {
+                let json = damage::intact(row, row.get(2)?, tag_cache.damage());
+                ids.extend(json.map(|json| Canonical::new(json).id()));
             }
             Ok(ids)
         })
@@ -207,5 +212,28 @@ impl Quarantine for SqliteStore {
             let mut statement = sql.prepare_cached(HAS_EVENTS)?;
             Ok(statement.query_one(params![owner.0, until], |row| row.get(0))?)
         })
+    }
+
+    fn damaged(&self) -> BoxFuture<'_, Result<Vec<(i64, Bytes)>, Error>> {
+        Box::pin(async move {
+            let damage = self.writer.tag_cache.damage();
+            let offsets: Vec<i64> = damage.list().iter().map(|(offset, _)| *offset).collect();
+            if !offsets.is_empty() {
+                damage.forget(&self.look(|sql| damage::aside(sql, offsets)).await?);
+            }
+            Ok(damage.list())
+        })
+    }
+
+    fn set_aside(&self, offsets: Vec<i64>) -> BoxFuture<'_, Result<u64, Error>> {
+        let write = move |savepoint: &mut Savepoint<'_>| {
+            let moved = offsets
+                .iter()
+                .map(|seq| damage::set_aside(savepoint.connection(), *seq));
+            moved
+                .map(|moved| moved.map(u64::from))
+                .sum::<Result<u64, DatabaseError>>()
+        };
+        Box::pin(async move { self.database.write(write).await.map_err(error) })
     }
 }

@@ -1,6 +1,6 @@
 //! Removes many events in slices, so that other writes run in between.
 
-use std::time::Duration;
+use std::{mem, time::Duration};
 
 use bytes::Bytes;
 use esker_db_sqlite::{Error as DatabaseError, Savepoint, Snapshot};
@@ -50,7 +50,7 @@ impl SqliteStore {
     /// Removes the events that have expired by now, and gives their number.
     pub(crate) async fn remove_expired(&self) -> Result<u64, Error> {
         let now = self.writer.options.clock.now();
-        let mut removed = 0;
+        let (mut removed, mut previous) = (0, Vec::new());
         loop {
             let expired = self
                 .database
@@ -60,8 +60,10 @@ impl SqliteStore {
                 .await
                 .map_err(error)?;
             let is_last = expired.len() < SLICE;
+            // Damaged events stay until they are set aside.
+            let is_stuck = mem::replace(&mut previous, expired.clone()) == expired;
             removed += self.remove_slice(expired, Reason::Expired).await?;
-            if is_last {
+            if is_last || is_stuck {
                 return Ok(removed);
             }
         }

@@ -54,6 +54,8 @@ const TABLES: [Table; 7] = [
 ];
 
 pub(crate) const BY_TAG: usize = 2;
+pub(crate) const DELETIONS: usize = 5;
+pub(crate) const VANISHES: usize = 6;
 
 /// The names of the tables.
 pub(crate) const NAMES: [&str; TABLES.len()] = {
@@ -125,10 +127,10 @@ pub(crate) fn of(event: &Event, seq: i64, secret: Secret, is_honoured: bool) -> 
         secret
             .targets(event)
             .into_iter()
-            .map(|target| IndexRow::new(5, seq, [target])),
+            .map(|target| IndexRow::new(DELETIONS, seq, [target])),
     );
     if is_honoured {
-        rows.push(IndexRow::new(6, seq, [author]));
+        rows.push(IndexRow::new(VANISHES, seq, [author]));
     }
     rows
 }

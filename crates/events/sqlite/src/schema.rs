@@ -18,6 +18,7 @@ pub const SCHEMA: Schema = Schema {
         include_str!("tag_index/runs.sql"),
         include_str!("tag_index/marks.sql"),
         include_str!("tag_index/newest.sql"),
+        include_str!("recovery.sql"),
     ],
 };
 
@@ -143,8 +144,21 @@ INSERT INTO esker_event_store (one, secret, slices, flushes) VALUES (1, randombl
     include_str!("reader_states.sql"),
     include_str!("indexes.sql"),
     include_str!("tag_index/runs.sql"),
-    include_str!("tag_index/newest.sql")
+    include_str!("tag_index/newest.sql"),
+    include_str!("recovery.sql")
 );
+
+/// The tables in memory, with those of the database handle.
+#[cfg(test)]
+pub(crate) fn in_memory() -> esker_db_sqlite::rusqlite::Connection {
+    use esker_db_sqlite::{internal, rusqlite::Connection};
+
+    let sql = Connection::open_in_memory().unwrap();
+    for schema in [internal::WAKES, internal::HISTORY, SCHEMA] {
+        sql.execute_batch(schema.tables).unwrap();
+    }
+    sql
+}
 
 /// From version 1 to 2: every name begins with `esker_`. Only the schema is rewritten, so the size of the store does not
 /// matter.

@@ -113,7 +113,8 @@ impl SqliteStore {
     /// [`close`](EventStore::close) closes the handle, for the other components too.
     pub fn on(database: Database, options: Options, settings: &Settings) -> Result<Self, Error> {
         let secret = block_on(database.read(Duration::MAX, upkeep::secret)).map_err(error)?;
-        let observers = Arc::new(Observers::new(options.clock.clone()));
+        let damage = Arc::default();
+        let observers = Arc::new(Observers::new(options.clock.clone(), Arc::clone(&damage)));
         block_on(sums::ensure_built(&database)).map_err(error)?;
         let recent = Recent::new(options.cached_bytes);
         Ok(Self {
@@ -121,7 +122,12 @@ impl SqliteStore {
             writer: EventWriter {
                 options: Arc::new(options),
                 secret,
-                tag_cache: Arc::new(TagCache::new(secret, recent.cache(), settings.waiting_tag_rows)),
+                tag_cache: Arc::new(TagCache::new(
+                    secret,
+                    recent.cache(),
+                    settings.waiting_tag_rows,
+                    damage,
+                )),
                 event_cache: Arc::new(EventCache::new(recent)),
                 waiting_tag_rows: settings.waiting_tag_rows,
             },
@@ -312,16 +318,9 @@ impl EventStore for SqliteStore {
     fn contains(&self, ids: Vec<EventId>) -> BoxFuture<'_, Result<Vec<bool>, Error>> {
         Box::pin(async move {
             let found = self.offsets(ids.iter().copied(), Scope::Stored).await?;
-            let stored: Vec<bool> = ids.iter().map(|id| found.contains_key(id)).collect();
-            if stored.contains(&true) {
-                // A reader sees a commit before it is durable, but callers rely on this answer.
-                match self.database.write(|_: &mut Savepoint<'_>| Ok(())).await {
-                    // A handle that cannot write acknowledges nothing.
-                    Ok(()) | Err(DatabaseError::ReadOnly) => {}
-                    Err(failed) => return Err(error(failed)),
-                }
-            }
-            Ok(stored)
+            // Callers acknowledge these events.
+            self.flushed(found.values().copied().max().unwrap_or(0)).await?;
+            Ok(ids.iter().map(|id| found.contains_key(id)).collect())
         })
     }
 
@@ -489,6 +488,7 @@ impl EventStore for SqliteStore {
                 .read(Duration::MAX, upkeep::database_bytes)
                 .await
                 .map_err(error)?;
+            self.remove_vanished().await?;
             self.complete_indexes().await.map_err(error)?;
             self.purge_tag_rows(i64::MAX, usize::MAX).await.map_err(error)?;
             let (_, after) = self.database.compact(report).await.map_err(error)?;

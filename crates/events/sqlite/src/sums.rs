@@ -125,8 +125,11 @@ pub(crate) async fn ensure_built(database: &Database) -> Result<(), DatabaseErro
     let found = database.read(Duration::MAX, |snapshot: &mut Snapshot<'_>| {
         is_built(snapshot.connection())
     });
-    if found.await? {
-        return Ok(());
+    match found.await {
+        Ok(false) => {}
+        // The events can still be read, and saved.
+        Err(error) if error.is_damage() => return Ok(()),
+        built => return built.map(drop),
     }
     let built = database.write(|savepoint: &mut Savepoint<'_>| build(savepoint.connection()));
     match built.await {

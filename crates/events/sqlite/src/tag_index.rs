@@ -34,17 +34,20 @@ pub(crate) use rows::Row;
 pub(crate) use waiting::Newest;
 pub use waiting::WAITING_ROW_BYTES;
 
-use std::sync::{Mutex, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
+use std::{
+    ops::ControlFlow,
+    sync::{Arc, Mutex, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard},
+};
 
 use esker_db_sqlite::{
     Error,
     rusqlite::{self, Connection, ffi},
 };
-use esker_events_api::cache::Cache;
+use esker_events_api::{cache::Cache, damage::Damage};
 use esker_nostr::Canonical;
 
 use crate::{
-    columns::blob,
+    damage,
     keys::Secret,
     tag_index::{
         heads::Heads,
@@ -69,6 +72,7 @@ fn damaged() -> Error {
 #[derive(Debug)]
 pub(crate) struct TagCache {
     secret: Secret,
+    damage: Arc<Damage>,
     pub(crate) heads: Heads,
     pub(crate) runs: RunCache,
     bulk_load: BulkLoad,
@@ -88,10 +92,11 @@ struct Rows {
 }
 
 impl TagCache {
-    pub(crate) fn new(secret: Secret, cache: Cache, waiting_rows: usize) -> Self {
+    pub(crate) fn new(secret: Secret, cache: Cache, waiting_rows: usize, damage: Arc<Damage>) -> Self {
         let directory_bytes = DIRECTORY_BYTES.saturating_mul(waiting_rows as u64);
         Self {
             secret,
+            damage,
             heads: Heads::new(cache.clone()),
             runs: RunCache::new(directory_bytes.clamp(LEAST_DIRECTORY_BYTES, 1 << 32)).borrowing_from(cache),
             bulk_load: BulkLoad::default(),
@@ -137,7 +142,7 @@ impl TagCache {
         let _turn = self.deriving.lock().unwrap_or_else(PoisonError::into_inner);
         let slices = Slices::read(sql)?;
         let from = self.read().derived_to.unwrap_or(0).max(slices.least());
-        let derived = derive_rows(sql, from, last, self.secret)?;
+        let derived = self.derive_rows(sql, from, last)?;
         let complete = i64::try_from(derived.len()).unwrap_or(i64::MAX) >= last - from;
         let mut rows = self.write();
         rows.slices.resize_with(SLICES, Waiting::default);
@@ -196,6 +201,24 @@ impl TagCache {
         self.write().give_up(complete_to);
     }
 
+    /// The rows of the stored events with `from < seq <= last`, one entry per event.
+    fn derive_rows(&self, sql: &Connection, from: i64, last: i64) -> Result<Vec<TagRows>, Error> {
+        let (mut derived, indexes) = (Vec::new(), crate::indexes::read(sql)?);
+        damage::scan(sql, &self.damage, from, |seq, json| {
+            if seq > last {
+                return Ok(ControlFlow::Break(()));
+            }
+            derived.push(TagRows::of(&Canonical::new(json), seq, self.secret, &indexes));
+            Ok(ControlFlow::Continue(()))
+        })?;
+        Ok(derived)
+    }
+
+    /// The damaged events that this handle has met.
+    pub(crate) fn damage(&self) -> &Damage {
+        &self.damage
+    }
+
     fn read(&self) -> RwLockReadGuard<'_, Rows> {
         self.rows.read().unwrap_or_else(PoisonError::into_inner)
     }
@@ -231,17 +254,4 @@ impl Rows {
             }
         }
     }
-}
-
-/// The rows of the stored events with `from < seq <= last`, one entry per event.
-fn derive_rows(sql: &Connection, from: i64, last: i64, secret: Secret) -> Result<Vec<TagRows>, Error> {
-    let mut statement =
-        sql.prepare_cached("SELECT seq, json FROM esker_events WHERE seq > ?1 AND seq <= ?2 ORDER BY seq")?;
-    let mut rows = statement.query([from, last])?;
-    let (mut derived, indexes) = (Vec::new(), crate::indexes::read(sql)?);
-    while let Some(row) = rows.next()? {
-        let event = Canonical::new(blob(row, 1)?);
-        derived.push(TagRows::of(&event, row.get(0)?, secret, &indexes));
-    }
-    Ok(derived)
 }

@@ -7,11 +7,11 @@ use esker_db_sqlite::{
     Error,
     rusqlite::{CachedStatement, Connection, OptionalExtension},
 };
-use esker_events_api::{Options, admission::is_expired, recent::Stored};
+use esker_events_api::{Options, admission::is_expired, damage::Damage, recent::Stored};
 use esker_nostr::{Canonical, EventId};
 
 use crate::{
-    columns::blob,
+    damage,
     event_cache::{Cached, EventCache},
     keys::{Key, Secret},
     tag_index::{Newest, TagCache, heads::Heads, removed::Removed, runs::Runs, slices::Slices},
@@ -19,7 +19,7 @@ use crate::{
     vanishing::Vanishing,
 };
 
-pub(crate) const EVENT: &str = "SELECT json, expires FROM esker_events WHERE seq = ?1";
+pub(crate) const EVENT: &str = "SELECT json, checksum, expires FROM esker_events WHERE seq = ?1";
 
 /// After this many rows of removed events, asking for the bit of each row is cheaper than for its event.
 const MISSES: u32 = 8;
@@ -102,14 +102,25 @@ impl<'c> View<'c> {
         }
         *reads += 1;
         let mut rows = statement.query([key.seq])?;
-        // An index row without an event belongs to a removed event, and is removed later.
-        let Some(row) = rows.next()? else {
-            self.misses.set(self.misses.get().saturating_add(1));
+        let row = match rows.next().map_err(Error::from) {
+            Ok(Some(row)) => row,
+            // An index row without an event belongs to a removed event, and is removed later.
+            Ok(None) => {
+                self.misses.set(self.misses.get().saturating_add(1));
+                return Ok(None);
+            }
+            Err(error) if error.is_damage() => {
+                self.damage().note(key.seq, &[]);
+                return Ok(None);
+            }
+            Err(error) => return Err(error),
+        };
+        let Some(json) = damage::intact(row, key.seq, self.damage()) else {
             return Ok(None);
         };
         let stored = Stored {
-            json: Bytes::copy_from_slice(blob(row, 0)?),
-            expires: row.get(1)?,
+            json: Bytes::copy_from_slice(json),
+            expires: row.get(2).unwrap_or_else(|_| Canonical::new(json).expiration()),
         };
         if !self.sees(key, &stored)? {
             return Ok(None);
@@ -178,6 +189,10 @@ impl<'c> View<'c> {
 
     pub(crate) fn slices(&self) -> Result<&Slices, Error> {
         Ok(&self.runs()?.slices)
+    }
+
+    pub(crate) fn damage(&self) -> &Damage {
+        self.tag_cache.damage()
     }
 
     pub(crate) fn heads(&self) -> &Heads {

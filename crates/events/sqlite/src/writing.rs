@@ -16,6 +16,7 @@ use esker_db_sqlite::{
 use esker_events_api::{
     Accepted, Change, Options, Outcome, Reason,
     admission::{self, Decision},
+    damage::checksum,
 };
 use esker_nostr::{Canonical, Event, EventFields, PublicKey, kind};
 
@@ -280,8 +281,15 @@ impl EventWriter {
 
     /// Writes the event's rows, except those of the tag index, which wait. Returns its `seq`.
     fn add(&self, sql: &Connection, event: &Event, vanished: Option<(PublicKey, i64)>) -> Result<i64, Error> {
-        sql.prepare_cached("INSERT INTO esker_events (kind, expires, json) VALUES (?1, ?2, ?3)")?
-            .execute(params![event.kind(), event.expiration(), &event.json()[..]])?;
+        sql.prepare_cached(
+            "INSERT INTO esker_events (kind, expires, json, checksum) VALUES (?1, ?2, ?3, ?4)",
+        )?
+        .execute(params![
+            event.kind(),
+            event.expiration(),
+            &event.json()[..],
+            checksum(event.json())
+        ])?;
         let seq = sql.last_insert_rowid();
         for row in rows::of(event, seq, self.secret, vanished.is_some()) {
             rows::insert(sql, &row)?;

@@ -99,7 +99,7 @@ impl<const WAITING: usize, const BACKGROUND: bool> Engine for Sqlite<WAITING, BA
         (Part::Figures, "DELETE FROM esker_event_kinds WHERE kind = 62"),
         (
             Part::Log,
-            "UPDATE sqlite_sequence SET seq = 3 WHERE name = 'esker_events'",
+            "UPDATE sqlite_sequence SET name = 'esker_mislaid' WHERE name = 'esker_events'",
         ),
         (Part::Log, "UPDATE esker_event_removals SET reason = 'mislaid'"),
         (

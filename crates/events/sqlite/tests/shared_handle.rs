@@ -204,7 +204,8 @@ async fn store_w08_an_event_that_another_handle_stored_is_a_duplicate() {
 #[tokio::test]
 async fn store_w11_an_event_is_confirmed_after_a_flush() {
     let shared = Shared::open(1_000);
-    assert_eq!(shared.events.insert(note(1)).await, Outcome::Stored);
+    let other = SqliteStore::open(shared.database.path(), Options::default(), Settings::default()).unwrap();
+    assert_eq!(other.insert(note(1)).await, Outcome::Stored);
     for (time, stored) in [(1, true), (2, false)] {
         let flushes = shared.database.stats().flushes;
         let ids = vec![note(time).id()];

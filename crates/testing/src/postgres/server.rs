@@ -66,9 +66,30 @@ impl Server {
     pub fn fail_over_to(&self, standby: &Self) {
         self.stop("immediate");
         standby.start_again();
+        standby.promote();
+    }
+
+    /// Stops the server, and starts it on the files of a stopped standby. It recovers on a new timeline, as after a point-in-time
+    /// recovery, or else continues as after a snapshot of its disk.
+    pub fn restore(&self, copy: &Self, has_new_timeline: bool) {
+        self.stop("immediate");
+        fs::remove_dir_all(self.data()).unwrap();
+        run(ordinary("cp").arg("-a").arg(copy.data()).arg(self.data()));
+        fs::remove_file(self.data().join("standby.signal")).unwrap();
+        if has_new_timeline {
+            let recover =
+                "touch \"$0/recovery.signal\"; echo \"restore_command = 'false'\" >> \"$0/postgresql.conf\"";
+            run(ordinary("sh").args(["-c", recover]).arg(self.data()));
+        }
+        self.start_again();
+        crate::poll_while!(self.ask("SELECT pg_is_in_recovery()") == "t");
+    }
+
+    /// Lets this standby take writes.
+    pub fn promote(&self) {
         run(ordinary("pg_ctl")
             .args(["promote", "-w", "-s", "-D"])
-            .arg(standby.data()));
+            .arg(self.data()));
     }
 
     /// The URL of whichever of some servers is the primary.

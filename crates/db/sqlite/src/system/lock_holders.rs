@@ -49,7 +49,7 @@ fn runs_this_program(pid: u32) -> bool {
 }
 
 /// Names the other processes that have the database open.
-pub(crate) fn others(database: &Path) -> Option<String> {
+pub fn others(database: &Path) -> Option<String> {
     let others = other_holders(database);
     (!others.is_empty()).then(|| describe(&others))
 }

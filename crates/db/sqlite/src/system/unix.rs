@@ -4,7 +4,8 @@ pub(crate) use std::fs::canonicalize;
 use std::{
     fs::{File, Metadata},
     io,
-    os::unix::fs::MetadataExt as _,
+    mem::ManuallyDrop,
+    os::unix::fs::{MetadataExt as _, fchown},
     path::Path,
 };
 
@@ -43,6 +44,17 @@ pub(super) fn rename_exclusively(from: &Path, to: &Path) -> io::Result<()> {
 /// Opens a file only to flush it. On macOS, the standard library flushes with `F_FULLFSYNC`.
 pub(crate) fn open_for_flush(file: &Path) -> io::Result<File> {
     File::open(file)
+}
+
+/// Wraps a descriptor of a database file or its `-shm`, which must never be closed: that would drop SQLite's locks.
+pub(crate) fn keep_open(file: File) -> ManuallyDrop<File> {
+    ManuallyDrop::new(file)
+}
+
+/// Gives a new file the permissions of another, and its owner if this user may do that.
+pub(crate) fn share_access(file: &File, other: &Metadata) -> io::Result<()> {
+    let _ = fchown(file, Some(other.uid()), Some(other.gid()));
+    file.set_permissions(other.permissions())
 }
 
 /// Makes the name of a new or renamed file durable.

@@ -62,6 +62,17 @@ pub(crate) fn open_for_flush(file: &Path) -> io::Result<File> {
     OpenOptions::new().write(true).open(file)
 }
 
+/// Wraps a handle of a database file or its `-shm`. It may be closed here.
+pub(crate) fn keep_open(file: File) -> Box<File> {
+    Box::new(file)
+}
+
+/// Does nothing: a new file inherits the access rights of its folder.
+#[expect(clippy::unnecessary_wraps, reason = "it can fail on other systems")]
+pub(crate) fn share_access(_file: &File, _other: &Metadata) -> io::Result<()> {
+    Ok(())
+}
+
 /// Makes the name of a new or renamed file durable. A flush includes the file's metadata.
 pub(crate) fn flush_name(file: &Path) -> io::Result<()> {
     open_for_flush(file)?.sync_all()

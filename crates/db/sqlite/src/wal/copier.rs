@@ -1,17 +1,20 @@
 //! Copies a long log to the database file while the writer goes on. The writer's own checkpoint then has only the rest to copy.
 
-use std::thread::{self, JoinHandle};
+use std::{
+    sync::Arc,
+    thread::{self, JoinHandle},
+};
 
-use rusqlite::{OpenFlags, config::DbConfig};
+use rusqlite::OpenFlags;
 
-use crate::{Error, log_mark, open::connect, savepoint::data_version, shared::Shared};
+use crate::{Error, checkpoint, log_mark, open::connect, savepoint::data_version, shared::Shared};
 
 /// One copy, which waits for nobody. Its drop waits for its end.
 pub(super) struct Copier(Option<JoinHandle<bool>>);
 
 impl Copier {
     /// If the copy cannot start, it counts as finished, and the writer copies everything.
-    pub(super) fn start(shared: &Shared) -> Self {
+    pub(super) fn start(shared: &Arc<Shared>) -> Self {
         let started = spawn(shared).inspect_err(
             |error| tracing::debug!(%error, "cannot copy the write-ahead log in the background"),
         );
@@ -29,18 +32,19 @@ impl Drop for Copier {
     }
 }
 
-fn spawn(shared: &Shared) -> Result<JoinHandle<bool>, Error> {
+fn spawn(shared: &Arc<Shared>) -> Result<JoinHandle<bool>, Error> {
     let conn = connect(
         &shared.location,
         OpenFlags::SQLITE_OPEN_READ_WRITE,
         &shared.options,
     )?;
-    conn.set_db_config(DbConfig::SQLITE_DBCONFIG_NO_CKPT_ON_CLOSE, true)?;
+    checkpoint::keep_log(&conn);
     // The first read opens the log, which must still be the writer's (DB-01).
     data_version(&conn)?;
     shared.check_files()?;
+    let of_copier = Arc::clone(shared);
     thread::Builder::new()
         .name("esker-copier".to_owned())
-        .spawn(move || log_mark::copy_log(&conn))
+        .spawn(move || log_mark::copy_log(&conn, &of_copier))
         .map_err(|error| Error::io(&shared.location.path, error))
 }

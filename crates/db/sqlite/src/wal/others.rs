@@ -5,7 +5,7 @@
 
 use std::time::{Duration, Instant};
 
-use rusqlite::{MAIN_DB, wal::CheckpointMode};
+use rusqlite::wal::CheckpointMode;
 
 use super::{Checkpoints, WAIT, warn};
 use crate::{
@@ -59,7 +59,7 @@ impl OtherWriters {
 
     /// Empties the log. Only truncating shrinks its file, as other programs set no `journal_size_limit`.
     fn truncate(&mut self, db: &WriterConnection, shared: &Shared) -> Result<(), Error> {
-        let checkpoint = |mode| db.conn.wal_checkpoint_v2(Some(MAIN_DB), mode);
+        let checkpoint = |mode| shared.checkpoint(&db.conn, mode);
         let (frames, copied) = checkpoint(CheckpointMode::PASSIVE)?;
         // Without progress, a long read is in the way, and waiting for it would only block writers (DB-03).
         let is_stuck = self.copied.replace(copied) == Some(copied);

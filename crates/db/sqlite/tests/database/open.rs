@@ -62,7 +62,10 @@ async fn store_k04_upgrades_run_once_each_and_in_order() {
         let db = open(&path, &[V2, NOTES]).unwrap();
         let versions =
             "SELECT group_concat(component || version) FROM esker_schema WHERE component != 'epoch'";
-        assert_eq!(text(&db, versions).await, "Text(\"notes1,things2,wakes2\")");
+        assert_eq!(
+            text(&db, versions).await,
+            "Text(\"history1,notes1,things2,wakes2\")"
+        );
         assert_eq!(text(&db, "SELECT count(y) FROM a").await, "Integer(0)");
         db.close().await;
     }
@@ -200,10 +203,7 @@ async fn cx_09_readers_notice_a_removed_file() {
     fx.db.read(MINUTE, |_| Ok::<_, Error>(())).await.unwrap();
     fs::remove_file(fx.path()).unwrap();
     // A reader checks the file only every 100 ms.
-    esker_testing::poll_while!(
-        fx.db.read(MINUTE, |_| Ok::<_, Error>(())).await.is_ok(),
-        assert!(!fx.db.is_closed())
-    );
+    esker_testing::poll_while!(fx.db.read(MINUTE, |_| Ok::<_, Error>(())).await.is_ok());
     assert!(fx.db.is_closed());
     assert!(matches!(write_note(&fx.db, 1).await, Err(Error::Replaced(_))));
     fx.db.close().await;

@@ -22,14 +22,16 @@ pub struct Examined {
 }
 
 impl Examined {
-    /// Checks the JSON of an event, its id, and its signature.
-    pub fn new(own: IndexRow, json: Bytes, check: Check) -> Self {
+    /// Checks the JSON of an event, its id, and its signature. Damaged JSON is `None`.
+    pub fn new(own: IndexRow, json: Option<Bytes>, check: Check) -> Self {
         let (seq, mut problems) = (own.seq, Vec::new());
-        let event = Event::from_canonical(json).ok();
+        let event = json.and_then(|json| Event::from_canonical(json).ok());
         match &event {
             None => problems.push((
                 Part::Events,
-                format!("event {seq} has damaged JSON; save the others with `esker export`"),
+                format!(
+                    "event {seq} has damaged JSON, so readers skip it; `esker check --set-aside` takes it out"
+                ),
             )),
             Some(event) => {
                 if let Some(wrong) = wrong(event, check.signatures) {

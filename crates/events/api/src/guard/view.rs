@@ -145,6 +145,7 @@ impl EventStore for Guarded {
     }
 }
 
+#[deny(clippy::missing_trait_methods)]
 impl ChangeLog for Guarded {
     fn changes(
         &self,
@@ -190,6 +191,14 @@ impl ChangeLog for Guarded {
 
     fn forget(&self, consumer: String) -> BoxFuture<'_, Result<bool, Error>> {
         self.store.log().forget(consumer)
+    }
+
+    fn flushed(&self, offset: i64) -> BoxFuture<'_, Result<(), Error>> {
+        self.store.log().flushed(offset)
+    }
+
+    fn resume_after(&self, seen: LogPosition) -> BoxFuture<'_, Result<(), Error>> {
+        self.store.log().resume_after(seen)
     }
 
     fn fork(&self, position: LogPosition) -> BoxFuture<'_, Result<Option<LogPosition>, Error>> {

@@ -21,7 +21,7 @@ use crate::{
     rows::{self, Lists},
     store::error,
     sums,
-    writing::{Writer, facts},
+    writing::{Writer, facts, stored::intact},
 };
 
 /// The columns beside the JSON of an event, as a row of one more table. The lists are there as their sum.
@@ -32,13 +32,15 @@ const NEWEST: &str = "SELECT last_offset FROM {schema}.event_log";
 /// The next events, at most 250 and about 4 MiB.
 const NEXT: &str = "SELECT * FROM (SELECT *, sum(octet_length(json)) OVER (ORDER BY seq ROWS UNBOUNDED PRECEDING) \
     - octet_length(json) AS before FROM (SELECT seq, time, id_order, author, kind::bigint, coalesce(expires, 0), \
-    coalesce(address, 0), coalesce((SELECT sum(entry) FROM unnest(lists) entry), 0), json, mark, list_proof, id_rest \
+    coalesce(address, 0), coalesce((SELECT sum(entry) FROM unnest(lists) entry), 0), json, mark, list_proof, id_rest, checksum \
     FROM {schema}.events WHERE seq > $1 ORDER BY seq LIMIT 250) e) e \
     WHERE before < 4194304 ORDER BY seq";
 
 const STORED: &str = "SELECT seq, time, id_order, author, kind::bigint, coalesce(expires, 0), coalesce(address, 0), \
-    coalesce((SELECT sum(entry) FROM unnest(lists) entry), 0), json, mark, list_proof, id_rest \
+    coalesce((SELECT sum(entry) FROM unnest(lists) entry), 0), json, mark, list_proof, id_rest, checksum \
     FROM {schema}.events WHERE seq = ANY ($1)";
+
+const ASIDE: &str = "SELECT seq FROM {schema}.damaged_events WHERE seq = ANY ($1)";
 
 const SET_OWN: &str = "UPDATE {schema}.events SET time = $2, id_order = $3, author = $4, kind = $5::bigint::int, \
     expires = nullif($6, 0), address = nullif($7, 0), lists = nullif($8, '{}'), list_proof = $9, mark = $10, id_rest = $11 \
@@ -126,18 +128,14 @@ impl Index<'_> {
         let found = snapshot.query(NEXT, &[(&after, Type::INT8)]).await?;
         let mut examined: Vec<_> = found
             .iter()
-            .map(|row| Examined::new(own(row, *secret), json(row), check))
+            .map(|row| Examined::new(own(row, *secret), intact(row, &self.0.damage), check))
             .collect();
         let events: Vec<_> = examined
             .iter()
             .filter_map(|examined| examined.event.clone())
             .map(Arc::new)
             .collect();
-        let mut stored = match facts::fetch(&mut snapshot, &events, options, *secret).await {
-            // The damaged event is reported itself.
-            Err(DatabaseError::Damaged(_)) => Vec::new(),
-            stored => stored?,
-        };
+        let (mut stored, _) = facts::fetch(&mut snapshot, &events, self.0).await?;
         snapshot.rollback().await?;
         // Of two versions, the same one is always taken for the stored one.
         stored.sort_unstable_by_key(|(seq, _)| *seq);
@@ -158,7 +156,7 @@ impl Index<'_> {
         let indexes = crate::indexes::read(&mut transaction).await?;
         let mut incomplete = Vec::new();
         let mut needed = Vec::new();
-        for (found, event) in stored(&mut transaction, seqs, self.0.secret).await?.into_values() {
+        for (found, event) in stored(&mut transaction, seqs, self.0).await?.into_values() {
             // Another URL may have been configured when the request came.
             let mut rows = self.rows(&indexes, &event, found.seq, vanish::names_all_relays(&event));
             let own = rows.pop().filter(|own| *own != found);
@@ -195,7 +193,7 @@ impl Index<'_> {
         let mut transaction = begin(self.0, repair).await?;
         let indexes = crate::indexes::read(&mut transaction).await?;
         let seqs: Vec<_> = rows.iter().map(|row| row.seq).collect();
-        let stored = stored(&mut transaction, &seqs, self.0.secret).await?;
+        let stored = stored(&mut transaction, &seqs, self.0).await?;
         let mut own: HashMap<i64, Vec<IndexRow>> = HashMap::new();
         for (seq, (_, event)) in &stored {
             own.insert(
@@ -206,6 +204,10 @@ impl Index<'_> {
         // Their events may have been removed since these rows were read.
         let gone = missing(&mut transaction, &rows).await?;
         rows.retain(|row| !gone.contains(row));
+        let aside = transaction.query(ASIDE, &[(&seqs, Type::INT8_ARRAY)]).await?;
+        rows.retain(|row| {
+            row.table != rows::REQUESTS || aside.iter().all(|aside| aside.get::<_, i64>(0) != row.seq)
+        });
         // Each row is needed once.
         rows.retain(|row| {
             let Some(own) = own.get_mut(&row.seq) else {
@@ -228,13 +230,16 @@ impl Index<'_> {
 async fn stored(
     transaction: &mut HeldTransaction,
     seqs: &[i64],
-    secret: Secret,
+    Writer { secret, damage, .. }: &Writer,
 ) -> Result<HashMap<i64, (IndexRow, Event)>, DatabaseError> {
     let rows = transaction.query(STORED, &[(&seqs, Type::INT8_ARRAY)]).await?;
     let event = |row: &Row| {
         Some((
             row.get(0),
-            (own(row, secret), Event::from_canonical(json(row)).ok()?),
+            (
+                own(row, *secret),
+                Event::from_canonical(intact(row, damage)?).ok()?,
+            ),
         ))
     };
     Ok(rows.iter().filter_map(event).collect())

@@ -77,7 +77,7 @@ async fn catch_up(writer: &Writer, now: Moment) {
     match writer.heads.followed().filter(|followed| followed.era == now.era) {
         None => writer.heads.begin_at(now),
         Some(followed) if (1..=MOST_CHANGES).contains(&(now.offset - followed.offset)) => {
-            if let Ok(next) = log::tell(&writer.database, followed.offset, now.offset).await {
+            if let Ok(next) = log::tell(writer, followed.offset, now.offset).await {
                 writer.remember(next.after, next.up_to, &next.changes);
             }
         }

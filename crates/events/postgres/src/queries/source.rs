@@ -112,13 +112,15 @@ impl Pool<'_> {
             return Ok(());
         }
         let now = format!(
-            "SELECT epoch # tableoid::bigint, last_offset, {ERA}, (timeline <> {{schema}}.timeline()) IS TRUE FROM {{schema}}.event_log"
+            "SELECT epoch # tableoid::bigint, last_offset, {ERA}, (timeline <> {{schema}}.timeline()) IS TRUE, resumed_at \
+             FROM {{schema}}.event_log"
         );
         let rows = log::read_row(&self.writer.database, &now).await?;
         let now = log::only_row(&rows)?;
         let end = End {
             epoch: now.get(0),
             offset: now.get(1),
+            resumed_at: now.get(4),
         };
         // Until the offsets have jumped after a fail-over, a replica may be ahead with commits that were lost.
         let replica = self.writer.replicas.next().filter(|_| !now.get::<_, bool>(3));

@@ -10,19 +10,19 @@ use esker_events_api::{
 };
 
 use super::Source;
-use crate::parameters::Parameters;
+use crate::{parameters::Parameters, writing::Writer};
 
 /// The events with these offsets, without the texts that are longer than `$2`. A running sum of the lengths would bound the answer
 /// exactly, but takes the server a third longer.
-pub(super) const TEXTS: &str = "seq, octet_length(json), expires, CASE WHEN octet_length(json) <= $2 THEN json END \
+pub(super) const TEXTS: &str = "seq, octet_length(json), expires, CASE WHEN octet_length(json) <= $2 THEN json END, checksum \
     FROM {schema}.events WHERE seq = ANY ($1)";
 
 /// A text may have this many times its share of the bytes before it needs a second statement.
 const SLACK: usize = 4;
 
-/// The texts of the first keys: of all, or of enough to have read `bytes`. An event that was removed meanwhile has none.
+/// The texts of the first keys: of all, or of enough to have read `bytes`. An event that was removed meanwhile, or is damaged, has none.
 pub(super) async fn of(
-    recent: &Recent,
+    Writer { recent, damage, .. }: &Writer,
     source: &mut Source<'_>,
     keys: &[Key],
     bytes: usize,
@@ -42,6 +42,9 @@ pub(super) async fn of(
                 continue;
             };
             match row.get::<_, Option<&[u8]>>(4) {
+                Some(json)
+                    if !damage.passes(keys[index].seq, json, row.get::<_, Option<i32>>(5).map(i64::from)) => {
+                }
                 Some(json) => {
                     let stored = Stored {
                         json: Bytes::copy_from_slice(json),

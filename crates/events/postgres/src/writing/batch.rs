@@ -7,6 +7,7 @@ use std::{
 
 use esker_events_api::{
     Accepted, Address, Change, Effects, Options, Reason, Removal,
+    damage::checksum,
     indexes::IndexStates,
     keys::{self, Key, Secret},
     quarantine::{Withdrawn, withdrawn},
@@ -279,13 +280,15 @@ impl<'w> Batch<'w> {
                     .map(|(_, event)| rows::mark(event.pubkey(), self.secret))
                     .collect(),
             ),
+            parameters.ints(events().map(|(_, event)| checksum(event.json())).collect()),
             parameters.optional_byteas(proofs),
             parameters.optional_byteas(events().map(|(_, event)| Some(rows::id_rest(event))).collect()),
             parameters.bigints(ends.iter().map(|(first, _)| place(*first)).collect()),
             parameters.bigints(ends.iter().map(|(_, last)| place(*last)).collect()),
         ];
         let (columns, lists) = (rows_of(&columns), parameters.ints(lists));
-        let own = "seq, time, id_order, author, kind, expires, address, json, mark, list_proof, id_rest";
+        let own =
+            "seq, time, id_order, author, kind, expires, address, json, mark, checksum, list_proof, id_rest";
         format!(
             "INSERT INTO {{schema}}.events ({own}, lists) \
              SELECT {own}, CASE WHEN first <= last THEN ({lists})[first:last] END \

@@ -4,12 +4,14 @@ use std::sync::Arc;
 
 use esker_db_postgres::{Error, HeldTransaction};
 use esker_events_api::{
-    Address, FactsRequest, Options,
+    Address, FactsRequest,
+    facts::Unreadable,
     keys::{self, Secret, id_order},
 };
 use esker_nostr::{Event, EventFields};
+use tokio_postgres::{Row, types::Type};
 
-use super::stored;
+use super::{Writer, stored};
 use crate::{
     parameters::Parameters,
     rows::{AT_ADDRESS, EVERYTHING, WITH_ID},
@@ -19,14 +21,17 @@ use crate::{
 /// stand in for requests that only share its key.
 const REQUESTS: usize = 4;
 
+const UNREADABLE: &str =
+    "SELECT author, target, time FROM {schema}.event_requests WHERE author = ANY ($1) AND seq = ANY ($2)";
+
 /// The stored events that a [`FactsRequest`] for the batch includes, with their `seq`, and perhaps a few others that share a
-/// key with them.
+/// key with them. The damaged requests among them come separately.
 pub(crate) async fn fetch(
     transaction: &mut HeldTransaction,
     events: &[Arc<Event>],
-    options: &Options,
-    secret: Secret,
-) -> Result<Vec<(i64, Arc<Event>)>, Error> {
+    writer: &Writer,
+) -> Result<(Vec<(i64, Arc<Event>)>, Vec<Unreadable>), Error> {
+    let (options, secret) = (&writer.options, writer.secret);
     let FactsRequest { ids, addresses, .. } = FactsRequest::of(events);
     // The batch itself may remove requests.
     let requests = if options.revocable_deletions {
@@ -41,16 +46,31 @@ pub(crate) async fn fetch(
     let (authors, targets) = requests_about(events, secret).into_iter().unzip();
     let (authors, targets) = (parameters.bigints(authors), parameters.bigints(targets));
     let sql = format!(
-        "SELECT e.seq, e.json FROM (\
+        "SELECT found.seq, e.json, e.checksum FROM (\
            SELECT f.seq FROM unnest({ids}) AS p (value) CROSS JOIN LATERAL {WITH_ID} f \
            UNION SELECT f.seq FROM unnest({addresses}) AS p (value) CROSS JOIN LATERAL {AT_ADDRESS} f \
            UNION SELECT f.seq FROM unnest({authors}, {targets}) AS r (author, target) CROSS JOIN LATERAL (\
              SELECT seq FROM {{schema}}.event_requests x WHERE x.author = r.author AND x.target = r.target \
              ORDER BY x.time DESC LIMIT {requests}) f\
-         ) found CROSS JOIN LATERAL (SELECT seq, json FROM {{schema}}.events x WHERE x.seq = found.seq LIMIT 1) e"
+         ) found LEFT JOIN LATERAL (SELECT json, checksum FROM {{schema}}.events x WHERE x.seq = found.seq LIMIT 1) e ON true"
     );
     let rows = transaction.query(&sql, &parameters.list()).await?;
-    stored::events(&rows)
+    let stored = stored::events(&rows, &writer.damage)?;
+    if stored.len() == rows.len() {
+        return Ok((stored, Vec::new()));
+    }
+    let mut seqs: Vec<i64> = rows.iter().map(|row| row.get(0)).collect();
+    seqs.retain(|seq| stored.iter().all(|(other, _)| other != seq));
+    let owners: Vec<i64> = events.iter().map(|event| keys::author(event.owner())).collect();
+    let parameters = [(&owners as _, Type::INT8_ARRAY), (&seqs as _, Type::INT8_ARRAY)];
+    let request = |row: &Row| Unreadable {
+        secret,
+        author: row.get(0),
+        target: Some(row.get(1)).filter(|target| *target != EVERYTHING),
+        time: row.get(2),
+    };
+    let unreadable = transaction.query(UNREADABLE, &parameters).await?;
+    Ok((stored, unreadable.iter().map(request).collect()))
 }
 
 /// The authors and targets of the requests that could keep the events out.

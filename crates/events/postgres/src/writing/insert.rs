@@ -91,16 +91,17 @@ impl Writer {
 impl<T: BorrowMut<HeldTransaction> + Send> Turn<'_, T> {
     /// Decides about the events, and adds their changes to the batch.
     pub(super) async fn insert(&mut self, events: &[Arc<Event>]) -> Result<Vec<Outcome>, Error> {
-        let Writer { options, secret, .. } = self.writer;
+        let options = &self.writer.options;
         let now = options.clock.now();
         if events.len() >= MANY {
             self.batch.newest_run = sums::newest_run(self.transaction.borrow_mut()).await?;
         }
-        let stored = facts::fetch(self.transaction.borrow_mut(), events, options, *secret).await?;
+        let (stored, unreadable) = facts::fetch(self.transaction.borrow_mut(), events, self.writer).await?;
         for (seq, event) in &stored {
             self.batch.know(*seq, event);
         }
-        let mut facts = BatchFacts::new(stored.into_iter().map(|(_, event)| event), options);
+        let mut facts =
+            BatchFacts::new(stored.into_iter().map(|(_, event)| event), options).with_unreadable(unreadable);
         let mut outcomes = Vec::with_capacity(events.len());
         for event in events {
             let (decision, removed) = facts.decide(event, now);

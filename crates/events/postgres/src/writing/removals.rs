@@ -17,7 +17,7 @@ pub(super) const SLICE: Wanted = Wanted {
 };
 
 const EXPIRED: &str =
-    "SELECT seq, json FROM {schema}.events WHERE expires <= $1 ORDER BY expires, seq LIMIT $2";
+    "SELECT seq, json, checksum FROM {schema}.events WHERE expires <= $1 ORDER BY expires, seq LIMIT $2";
 
 /// Removals are forgotten from the oldest on. The log's row is locked first, as by every write.
 const FORGET_REMOVALS: &str = "
@@ -62,12 +62,15 @@ impl Writer {
                 .transaction
                 .query(EXPIRED, &[(&now, Type::INT8), (&slice, Type::INT8)])
                 .await?;
-            for (seq, event) in stored::events(&expired)? {
+            // Damaged events stay until they are set aside.
+            let intact = stored::events(&expired, &self.damage)?;
+            let count = intact.len() as u64;
+            for (seq, event) in intact {
                 turn.batch.remove(seq, event, Reason::Expired);
             }
             turn.commit().await?;
-            removed += expired.len() as u64;
-            if expired.len() < SLICE.events {
+            removed += count;
+            if expired.len() < SLICE.events || count == 0 {
                 break;
             }
         }

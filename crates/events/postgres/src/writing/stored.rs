@@ -4,13 +4,21 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use esker_db_postgres::Error;
+use esker_events_api::damage::Damage;
 use esker_nostr::Event;
 use tokio_postgres::Row;
 
-/// The events of rows that have their `seq` and JSON.
-pub(crate) fn events(rows: &[Row]) -> Result<Vec<(i64, Arc<Event>)>, Error> {
-    let event = |row: &Row| Ok((row.get(0), parse(Bytes::copy_from_slice(row.get(1)))?));
-    rows.iter().map(event).collect()
+/// The intact events of rows that have their `seq`, `json` and `checksum`.
+pub(crate) fn events(rows: &[Row], damage: &Damage) -> Result<Vec<(i64, Arc<Event>)>, Error> {
+    let event = |row: &Row| Some(parse(intact(row, damage)?).map(|event| (row.get("seq"), event)));
+    rows.iter().filter_map(event).collect()
+}
+
+/// The JSON of such a row, unless it is missing or damaged.
+pub(crate) fn intact(row: &Row, damage: &Damage) -> Option<Bytes> {
+    let (json, checksum): (Option<&[u8]>, Option<i32>) = (row.get("json"), row.get("checksum"));
+    let json = json.filter(|json| damage.passes(row.get("seq"), json, checksum.map(i64::from)));
+    json.map(Bytes::copy_from_slice)
 }
 
 pub(crate) fn parse(json: Bytes) -> Result<Arc<Event>, Error> {

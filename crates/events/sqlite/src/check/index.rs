@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use bytes::Bytes;
 use esker_db_sqlite::{
     Error as DatabaseError,
     rusqlite::{Connection, params},
@@ -18,8 +19,7 @@ use esker_nostr::{Canonical, Event, EventFields as _, kind};
 use crate::{
     SqliteStore,
     check::tags,
-    columns::blob,
-    indexes, rows, sums,
+    damage, indexes, rows, sums,
     tag_index::{
         Row,
         merging::Merger,
@@ -30,12 +30,7 @@ use crate::{
     },
     vanishing::Vanishing,
     view::newest_offset,
-    writing::{
-        EventWriter,
-        added::Added,
-        facts::FileFacts,
-        remove::{fetch, is_damaged_event},
-    },
+    writing::{EventWriter, added::Added, facts::FileFacts, remove::fetch},
 };
 
 /// The events that are read at once, and the bytes of their JSON, about.
@@ -48,7 +43,7 @@ const DIRECTORY_BYTES: u64 = 8 << 20;
 const OWN: usize = rows::NAMES.len();
 
 const NEXT: &str =
-    "SELECT seq, kind, coalesce(expires, 0), json FROM esker_events WHERE seq > ?1 ORDER BY seq";
+    "SELECT json, checksum, seq, kind, coalesce(expires, 0) FROM esker_events WHERE seq > ?1 ORDER BY seq";
 const HAS_OWN: &str = "SELECT EXISTS (SELECT 1 FROM esker_events \
     WHERE seq = ?1 AND kind = ?2 AND coalesce(expires, 0) = ?3)";
 const SET_OWN: &str = "UPDATE esker_events SET kind = ?2, expires = nullif(?3, 0) WHERE seq = ?1";
@@ -185,21 +180,17 @@ impl Rules {
             && bytes < BYTES
             && let Some(row) = found.next()?
         {
-            let own = IndexRow::new(OWN, row.get(0)?, [row.get(1)?, row.get(2)?]);
-            let json = bytes::Bytes::copy_from_slice(blob(row, 3)?);
-            bytes += json.len();
-            let mut examined = Examined::new(own, json, check);
+            let own = IndexRow::new(OWN, row.get(2)?, [row.get(3)?, row.get(4)?]);
+            let json = damage::intact(row, own.seq, self.writer.tag_cache.damage());
+            bytes += json.map_or(0, <[u8]>::len);
+            let mut examined = Examined::new(own, json.map(Bytes::copy_from_slice), check);
             if let Some(event) = &examined.event {
                 let mut rows = self.rows(&indexes, event, own.seq, vanish::honours(event, relay_url));
                 rows.retain(|row| self.is_due(row));
                 examined.rows = Some(rows);
                 if !vanishing.hides(sql, own.seq, Canonical::new(event.json()))? {
-                    match forbidden(event, &mut facts) {
-                        Ok(forbidden) => examined.forbid(forbidden),
-                        // It is another event, and is reported itself.
-                        Err(error) if is_damaged_event(&error) => {}
-                        Err(error) => return Err(error),
-                    }
+                    let forbidden = forbidden(event, &mut facts)?;
+                    examined.forbid(forbidden);
                 }
             }
             events.push(examined);
@@ -259,6 +250,7 @@ impl Rules {
                     rows::BY_TAG => {
                         !removed.has(seq)? && tags::find(&runs, row)? == Some(Row::of_index_row(row))
                     }
+                    rows::DELETIONS | rows::VANISHES if damage::is_kept_request(sql, seq)? => false,
                     _ => exists(&runs, row)?,
                 };
                 if is_there {

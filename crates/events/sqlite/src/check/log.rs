@@ -22,7 +22,7 @@ const LAST: &str = "SELECT max(coalesce((SELECT max(seq) FROM esker_events), 0),
 const REMOVALS: &str = "SELECT seq, id, reason, EXISTS (SELECT 1 FROM esker_events e WHERE e.seq = r.seq) \
     FROM esker_event_removals r WHERE seq > ?1 ORDER BY seq LIMIT ?2";
 
-/// The offsets whose bits are read at once.
+/// The events whose bits are read at once.
 const BITS: i64 = 100_000;
 
 impl SqliteStore {
@@ -35,11 +35,13 @@ impl SqliteStore {
                 self.read_or_write(true, mend_counter).await?;
             }
         }
-        for first in (0..=last / BITS).map(|part| part * BITS) {
-            for seq in self
-                .read_or_write(false, move |sql| wrongly_removed(sql, first))
-                .await?
-            {
+        let mut next = Some(0);
+        while let Some(after) = next {
+            let wrong;
+            (wrong, next) = self
+                .read_or_write(false, move |sql| wrongly_removed(sql, after))
+                .await?;
+            for seq in wrong {
                 let text = format!("the tag index is about to lose the rows of event {seq}, which is stored");
                 found(report, Part::Log, text, repair);
                 if repair {
@@ -104,16 +106,18 @@ fn mend_counter(sql: &Connection) -> Result<(), DatabaseError> {
     Ok(())
 }
 
-/// The stored events from an offset on that have the bit of a removed one.
-fn wrongly_removed(sql: &Connection, first: i64) -> Result<Vec<i64>, DatabaseError> {
-    let mut is_stored = sql.prepare_cached("SELECT 1 FROM esker_events WHERE seq = ?1")?;
-    let (mut removed, mut wrong) = (Removed::new(sql, newest_offset(sql)?), Vec::new());
-    for seq in first..first + BITS {
-        if removed.has(seq)? && is_stored.exists([seq])? {
+/// Those of the next stored events that have the bit of a removed one, and the last event that was looked at.
+fn wrongly_removed(sql: &Connection, after: i64) -> Result<(Vec<i64>, Option<i64>), DatabaseError> {
+    let mut stored =
+        sql.prepare_cached("SELECT seq FROM esker_events WHERE seq > ?1 ORDER BY seq LIMIT ?2")?;
+    let (mut removed, mut wrong, mut last) = (Removed::new(sql, newest_offset(sql)?), Vec::new(), None);
+    for seq in stored.query_map([after, BITS], |row| row.get(0))? {
+        let seq = *last.insert(seq?);
+        if removed.has(seq)? {
             wrong.push(seq);
         }
     }
-    Ok(wrong)
+    Ok((wrong, last))
 }
 
 struct Removal {

@@ -21,7 +21,7 @@ use esker_events_api::{Address, indexes::IndexStates};
 use esker_nostr::{Canonical, EventId, Filter, PublicKey, TagCondition, kind};
 
 use crate::{
-    columns::blob,
+    damage,
     keys::{self, Key},
     queries::proof::Covers,
     queries::waiting::WaitingWalk,
@@ -123,7 +123,7 @@ fn is_feed(authors: &[PublicKey], kinds: &[u16], wanted: u64) -> bool {
 pub(crate) const KINDS_BELOW_EPHEMERAL: &str =
     "SELECT kind FROM esker_event_kinds WHERE events > 0 AND kind < 20000";
 pub(crate) const ADDRESSES: &str = "
-    SELECT esker_events.seq, json FROM esker_events_by_address JOIN esker_events USING (seq)
+    SELECT json, checksum, esker_events.seq FROM esker_events_by_address JOIN esker_events USING (seq)
     WHERE address = ?1";
 
 fn by_ids(view: &View<'_>, ids: &[EventId], range: Range, cost: &mut Cost) -> Result<Option<Walks>, Error> {
@@ -157,9 +157,11 @@ fn by_addresses(view: &View<'_>, addresses: &[Address], cost: &mut Cost) -> Resu
         let mut rows = statement.query(params![view.secret.address(address)])?;
         while let Some(row) = rows.next()? {
             cost.rows += 1;
-            found
-                .leads
-                .push(Key::of(&Canonical::new(blob(row, 1)?), row.get(0)?).into());
+            let seq = row.get(2)?;
+            let key = damage::intact(row, seq, view.damage()).map(|json| Key::of(&Canonical::new(json), seq));
+            if let Some(key) = key {
+                found.leads.push(key.into());
+            }
         }
     }
     Ok(found)

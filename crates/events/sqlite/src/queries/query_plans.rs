@@ -9,7 +9,6 @@ use crate::{
         sinks::ID_REST,
         walk::{BY_KIND, BY_KIND_WITH_AUTHOR, BY_TIME},
     },
-    schema::SCHEMA,
     sums::OF_KIND,
     tag_index::{
         part::BLOCK,
@@ -18,12 +17,6 @@ use crate::{
     },
     view::EVENT,
 };
-
-fn database() -> Connection {
-    let database = Connection::open_in_memory().unwrap();
-    database.execute_batch(SCHEMA.tables).unwrap();
-    database
-}
 
 fn plan_of(database: &Connection, statement: &str) -> String {
     let mut explain = database
@@ -41,7 +34,7 @@ fn plan_of(database: &Connection, statement: &str) -> String {
 
 #[test]
 fn store_f09_each_read_path_is_one_search_of_its_key() {
-    let database = database();
+    let database = crate::schema::in_memory();
     let walk = "time>? AND (time,id_order,seq)<(?,?,?))";
     let expected = [
         (BY_TIME, format!("SEARCH esker_events_by_time USING PRIMARY KEY ({walk}")),
@@ -70,7 +63,7 @@ fn store_f09_each_read_path_is_one_search_of_its_key() {
 
 #[test]
 fn store_w03_the_database_refuses_an_ephemeral_row() {
-    let database = database();
+    let database = crate::schema::in_memory();
     let insert =
         |kind: i64| database.execute("INSERT INTO esker_events (kind, json) VALUES (?1, x'00')", [kind]);
     assert!(insert(20_000).is_err());
@@ -81,5 +74,8 @@ fn store_w03_the_database_refuses_an_ephemeral_row() {
 
 #[test]
 fn a_new_file_has_every_slice() {
-    assert_eq!(Slices::read(&database()).unwrap().complete_to[..], [0; SLICES]);
+    assert_eq!(
+        Slices::read(&crate::schema::in_memory()).unwrap().complete_to[..],
+        [0; SLICES]
+    );
 }

@@ -169,8 +169,6 @@ fn head<'v>(value: &'v [u8], slices: &Slices, tag: i64) -> Option<(&'v [Packed],
 mod tests {
     use std::ops::Range;
 
-    use esker_db_sqlite::rusqlite::Connection;
-
     use super::*;
 
     const PATH: (i64, u16) = (5, 0);
@@ -192,8 +190,7 @@ mod tests {
 
     /// A cache with a head for the times from 990 to 999.
     fn heads() -> (Slices, Heads) {
-        let sql = Connection::open_in_memory().unwrap();
-        sql.execute_batch(crate::SCHEMA.tables).unwrap();
+        let sql = crate::schema::in_memory();
         let (slices, heads) = (Slices::read(&sql).unwrap(), Heads::new(Cache::new(1 << 20)));
         assert!(heads.extend(&slices, PATH, Key::TOP, &page(990..1_000)));
         (slices, heads)

@@ -13,6 +13,29 @@ const SEQS: usize = 8 * BYTES;
 
 type Bits = Box<[u8; BYTES]>;
 
+/// The rows that were read. Offsets jump, so they are kept in chunks, of which most stores need one.
+#[derive(Default)]
+struct Pages(Vec<(usize, Vec<Option<Bits>>)>);
+
+impl Pages {
+    const CHUNK: usize = 4_096;
+
+    #[inline]
+    fn slot(&mut self, page: usize) -> &mut Option<Bits> {
+        let (number, index) = (page / Self::CHUNK, page % Self::CHUNK);
+        let found = self.0.iter().position(|(other, _)| *other == number);
+        let found = found.unwrap_or_else(|| {
+            self.0.push((number, Vec::new()));
+            self.0.len() - 1
+        });
+        let chunk = &mut self.0[found].1;
+        if index >= chunk.len() {
+            chunk.resize(index + 1, None);
+        }
+        &mut chunk[index]
+    }
+}
+
 /// The row of an event, and its byte and its bit there.
 fn place(seq: i64) -> (usize, usize, u8) {
     let seq = usize::try_from(seq).unwrap_or(0);
@@ -20,6 +43,7 @@ fn place(seq: i64) -> (usize, usize, u8) {
 }
 
 /// The bits of a row. Those that the file lacks are not set.
+#[cold]
 fn read(sql: &Connection, page: usize) -> Result<Bits, Error> {
     let mut statement = sql.prepare_cached("SELECT bits FROM esker_removed_events WHERE page = ?1")?;
     let mut bits: Vec<u8> = statement
@@ -53,7 +77,7 @@ pub(crate) fn set(sql: &Connection, seq: i64, is_removed: bool) -> Result<(), Er
 pub(super) struct Known {
     /// The merge's identity.
     merge: Vec<i64>,
-    pages: Vec<Option<Bits>>,
+    pages: Pages,
 }
 
 /// The removed events of a snapshot. Each row of bits is read when it is first needed.
@@ -61,7 +85,7 @@ pub(crate) struct Removed<'c> {
     sql: &'c Connection,
     /// The newest offset. Only damage names a later one.
     last: i64,
-    pages: Vec<Option<Bits>>,
+    pages: Pages,
 }
 
 impl<'c> Removed<'c> {
@@ -69,7 +93,7 @@ impl<'c> Removed<'c> {
         Self {
             sql,
             last,
-            pages: Vec::new(),
+            pages: Pages::default(),
         }
     }
 
@@ -78,7 +102,7 @@ impl<'c> Removed<'c> {
         let pages = if known.merge == merge {
             known.pages
         } else {
-            Vec::new()
+            Pages::default()
         };
         Self { sql, last, pages }
     }
@@ -105,20 +129,14 @@ impl<'c> Removed<'c> {
 
     #[inline]
     pub(crate) fn has(&mut self, seq: i64) -> Result<bool, Error> {
+        if seq > self.last {
+            return Ok(false);
+        }
         let (page, byte, bit) = place(seq);
-        let bits = match self.pages.get(page) {
-            _ if seq > self.last => return Ok(false),
-            Some(Some(bits)) => bits,
-            _ => self.load(page)?,
+        let bits = match self.pages.slot(page) {
+            Some(bits) => bits,
+            slot => slot.insert(read(self.sql, page)?),
         };
         Ok(bits[byte] & bit != 0)
-    }
-
-    #[cold]
-    fn load(&mut self, page: usize) -> Result<&Bits, Error> {
-        if page >= self.pages.len() {
-            self.pages.resize(page + 1, None);
-        }
-        Ok(self.pages[page].insert(read(self.sql, page)?))
     }
 }

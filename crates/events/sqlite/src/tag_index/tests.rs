@@ -36,8 +36,7 @@ struct File {
 
 impl File {
     fn new(seed: u64) -> Self {
-        let sql = Connection::open_in_memory().unwrap();
-        sql.execute_batch(SCHEMA.tables).unwrap();
+        let sql = crate::schema::in_memory();
         sql.execute(
             "INSERT INTO sqlite_sequence VALUES ('esker_events', 10000000)",
             [],

@@ -8,6 +8,7 @@ use esker_events_api::{Address, Effects, Facts, Position, admission::position, d
 use esker_nostr::{Canonical, Event, EventFields, EventId, PublicKey};
 
 use crate::{
+    damage,
     keys::{self, Secret},
     tag_index::{Row, TagCache, runs::Runs},
     vanishing::Vanishing,
@@ -80,6 +81,17 @@ impl FileFacts<'_> {
         Ok(None)
     }
 
+    /// The time of a damaged request of this author, which blocks by its index rows alone (STORE-K13).
+    fn unreadable_at(&self, seq: i64, author: PublicKey) -> Result<Option<i64>, Error> {
+        if fetch(self.sql, seq)?.is_some() {
+            return Ok(None);
+        }
+        let request = damage::request(self.sql, seq)?;
+        Ok(request
+            .filter(|(by, _)| *by == keys::author(author))
+            .map(|(_, time)| time))
+    }
+
     /// The event that has rows under this `seq`, even if it has vanished.
     pub(crate) fn event(&mut self, seq: i64) -> Result<Option<Event>, Error> {
         match self.version.take_if(|(known, _)| *known == seq) {
@@ -129,6 +141,7 @@ impl Facts for FileFacts<'_> {
             keys::author(author),
         )? {
             let Some(json) = self.vanishing.stored(self.sql, seq)? else {
+                newest = newest.max(self.unreadable_at(seq, author)?);
                 continue;
             };
             let request = Canonical::new(&json);
@@ -153,6 +166,7 @@ impl Facts for FileFacts<'_> {
         for target in targets.into_iter().flatten() {
             for seq in self.indexed("SELECT seq FROM esker_deletions WHERE target = ?1", target)? {
                 let Some(json) = self.vanishing.stored(self.sql, seq)? else {
+                    newest = newest.max(self.unreadable_at(seq, author)?);
                     continue;
                 };
                 let request = parse_stored(json)?;

@@ -8,7 +8,7 @@ use esker_db_sqlite::{
 use esker_events_api::{Change, Reason, Removal};
 use esker_nostr::{Event, EventFields, kind};
 
-use crate::{columns::blob, keys::Secret, log::add_removal, rows, tag_index::removed, writing::tally::Tally};
+use crate::{damage, keys::Secret, log::add_removal, rows, tag_index::removed, writing::tally::Tally};
 
 /// Removes a stored event and adds the change.
 pub(crate) fn remove(
@@ -36,12 +36,13 @@ pub(crate) fn remove(
     Ok(())
 }
 
-/// The JSON of a stored event, if it is stored.
+/// The JSON of a stored event, if it is stored and intact.
 pub(crate) fn fetch(sql: &Connection, seq: i64) -> Result<Option<Bytes>, Error> {
-    let mut statement = sql.prepare_cached("SELECT json FROM esker_events WHERE seq = ?1")?;
+    let mut statement = sql.prepare_cached("SELECT json, checksum FROM esker_events WHERE seq = ?1")?;
     let mut rows = statement.query(params![seq])?;
     let Some(row) = rows.next()? else { return Ok(None) };
-    Ok(Some(Bytes::copy_from_slice(blob(row, 0)?)))
+    let (json, is_intact) = damage::read(row);
+    Ok(is_intact.then(|| Bytes::copy_from_slice(json)))
 }
 
 /// A stored event, parsed.
@@ -51,10 +52,4 @@ pub(crate) fn parse_stored(json: Bytes) -> Result<Event, Error> {
             rusqlite::Error::FromSqlConversionFailure(0, rusqlite::types::Type::Blob, Box::new(error));
         Error::from(damaged)
     })
-}
-
-/// True for the error of [`parse_stored`].
-pub(crate) fn is_damaged_event(error: &Error) -> bool {
-    let Error::Sqlite(cause) = error else { return false };
-    matches!(**cause, rusqlite::Error::FromSqlConversionFailure(..))
 }

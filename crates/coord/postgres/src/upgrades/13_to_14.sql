@@ -1,0 +1,2 @@
+
+-- Version 14 only has other functions.

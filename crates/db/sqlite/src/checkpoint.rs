@@ -1,0 +1,54 @@
+//! One checkpoint, and what follows if its flush fails (DB-21).
+//!
+//! Linux reports a failed flush once, and then treats the unwritten pages as written. A second flush would succeed without
+//! them, and SQLite would reuse the log that has their only copy. So a failed flush is never repeated.
+
+use std::{
+    fs::OpenOptions,
+    io::{self, Seek as _, SeekFrom, Write as _},
+    path::Path,
+    sync::Arc,
+};
+
+use rusqlite::{Connection, MAIN_DB, config::DbConfig, ffi, wal::CheckpointMode};
+
+use crate::{Error, error::extended_code, files::index_path, system};
+
+/// The place of `nBackfill` in the log's index: the number of frames that checkpoints have copied.
+const COPIED_FRAMES: u64 = 96;
+
+/// Returns the number of frames in the log, and how many of them the database file has.
+pub(crate) fn run(conn: &Connection, database: &Path, mode: CheckpointMode) -> Result<(i32, i32), Error> {
+    conn.wal_checkpoint_v2(Some(MAIN_DB), mode).map_err(|cause| {
+        let Some(error) = failed_flush(&cause, database) else {
+            return cause.into();
+        };
+        keep_log(conn);
+        if let Err(error) = rewind(database) {
+            tracing::error!(%error, "stop every process that has the store open, or it may lose commits");
+        }
+        error
+    })
+}
+
+/// The error for a call in which SQLite could not flush a file.
+pub(crate) fn failed_flush(cause: &rusqlite::Error, file: &Path) -> Option<Error> {
+    let code = extended_code(*cause.sqlite_error()?);
+    (code == ffi::SQLITE_IOERR_FSYNC).then(|| Error::Flush {
+        path: file.to_owned(),
+        cause: Arc::new(io::Error::other(cause.to_string())),
+    })
+}
+
+/// Keeps SQLite from checkpointing and removing the log when this connection closes.
+pub(crate) fn keep_log(conn: &Connection) {
+    drop(conn.set_db_config(DbConfig::SQLITE_DBCONFIG_NO_CKPT_ON_CLOSE, true));
+}
+
+/// Makes the next checkpoint of any process copy the whole log. One that a reader has cut short does not flush, so its
+/// pages may be among the lost ones.
+fn rewind(database: &Path) -> io::Result<()> {
+    let mut index = system::keep_open(OpenOptions::new().write(true).open(index_path(database))?);
+    index.seek(SeekFrom::Start(COPIED_FRAMES))?;
+    index.write_all(&[0; 4])
+}

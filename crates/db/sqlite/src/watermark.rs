@@ -1,0 +1,51 @@
+//! Lets a reader wait until what it has read is on the disk (DB-22).
+//!
+//! Readers see a commit before its flush. A power cut can take it back, and its offsets would then be used again.
+
+use std::sync::atomic::{AtomicI64, Ordering::SeqCst};
+
+use crate::{Database, Error, Snapshot, wakes};
+
+/// The part of a counter that is durable. The counter must grow in commit order.
+#[derive(Debug, Default)]
+pub struct Watermark {
+    /// The highest value that this handle has committed.
+    committed: AtomicI64,
+    flushed: AtomicI64,
+}
+
+impl Watermark {
+    /// Notes a commit of this handle, whose flush a reader can share. Call it after the commit.
+    pub fn commit(&self, value: i64) {
+        self.committed.fetch_max(value, SeqCst);
+    }
+
+    /// Resolves when the commit that has given the counter this value is durable.
+    pub async fn wait(&self, database: &Database, value: i64) -> Result<(), Error> {
+        if value <= self.flushed.load(SeqCst) {
+            return Ok(());
+        }
+        let shared = database.shared();
+        let is_own = value <= self.committed.load(SeqCst);
+        shared.flushes.wait(is_own).await?;
+        shared.check_intact()?;
+        self.flushed.fetch_max(value, SeqCst);
+        Ok(())
+    }
+}
+
+/// The newest wake that a read has seen. It stands for every earlier commit.
+#[derive(Debug, Clone, Copy)]
+pub struct SeenWake(i64);
+
+impl SeenWake {
+    /// Reads it.
+    pub fn of(snapshot: &Snapshot<'_>) -> Result<Self, Error> {
+        Ok(Self(wakes::newest(snapshot.connection())?))
+    }
+
+    /// Resolves when its commit is durable.
+    pub async fn flushed(self, database: &Database) -> Result<(), Error> {
+        database.shared().wakes.wait(database, self.0).await
+    }
+}

@@ -1,0 +1,141 @@
+//! Reads events around damaged rows and pages, and sets damaged ones aside (STORE-K12, K13).
+
+use std::ops::ControlFlow;
+
+use esker_db_sqlite::{
+    Error,
+    rusqlite::{Connection, OptionalExtension as _, Row, types::ValueRef},
+};
+use esker_events_api::damage::{Damage, is_intact};
+
+use crate::{tag_index::removed, view::newest_offset, writing::remove::fetch};
+
+pub(crate) const SCAN: &str = "SELECT json, checksum, seq FROM esker_events WHERE seq > ?1 ORDER BY seq";
+const SEEK: &str = "SELECT seq FROM esker_events WHERE seq > ?1 ORDER BY seq LIMIT 1";
+
+const REQUEST: &str = "SELECT author, time FROM esker_damaged_events WHERE seq = ?1 AND author IS NOT NULL \
+    UNION ALL SELECT author, time FROM esker_events_by_kind WHERE kind IN (5, 62) AND seq = ?1";
+
+/// The bytes of a row whose first columns are `json` and `checksum`, and whether they are intact.
+pub(crate) fn read<'r>(row: &'r Row<'_>) -> (&'r [u8], bool) {
+    let checksum = row.get_ref(1).ok().and_then(|value| value.as_i64().ok());
+    match row.get_ref(0) {
+        Ok(ValueRef::Blob(json) | ValueRef::Text(json)) => (json, is_intact(json, checksum)),
+        _ => (&[], false),
+    }
+}
+
+/// The same bytes if they are intact. Otherwise the event is noted.
+pub(crate) fn intact<'r>(row: &'r Row<'_>, seq: i64, damage: &Damage) -> Option<&'r [u8]> {
+    let (json, is_intact) = read(row);
+    if !is_intact {
+        damage.note(seq, json);
+    }
+    is_intact.then_some(json)
+}
+
+/// Gives the intact events after an offset to `each`, in order, until it breaks. Returns `true` if it did.
+pub(crate) fn scan(
+    sql: &Connection,
+    damage: &Damage,
+    mut after: i64,
+    mut each: impl FnMut(i64, &[u8]) -> Result<ControlFlow<()>, Error>,
+) -> Result<bool, Error> {
+    let (mut statement, newest) = (sql.prepare_cached(SCAN)?, newest_offset(sql)?);
+    while after < newest {
+        let (start, mut rows) = (after, statement.query([after])?);
+        loop {
+            let row = match rows.next().map_err(Error::from) {
+                Ok(Some(row)) => row,
+                Ok(None) => return Ok(false),
+                Err(error) if error.is_damage() => break,
+                Err(error) => return Err(error),
+            };
+            let seq = row.get(2)?;
+            if seq <= start || seq > newest {
+                damage.note(seq, read(row).0);
+                continue;
+            }
+            after = after.max(seq);
+            if let Some(json) = intact(row, seq, damage)
+                && each(seq, json)?.is_break()
+            {
+                return Ok(true);
+            }
+        }
+        after = end_of_damage(sql, after, newest)?;
+        damage.note(after, &[]);
+    }
+    Ok(false)
+}
+
+/// The last offset of the unreadable row or page that follows `after`.
+fn end_of_damage(sql: &Connection, after: i64, newest: i64) -> Result<i64, Error> {
+    let mut statement = sql.prepare_cached(SEEK)?;
+    let mut seek = |after: i64| match statement
+        .query_row([after], |row| row.get::<_, i64>(0))
+        .optional()
+    {
+        Ok(next) => Ok(Some(next.unwrap_or(newest))),
+        Err(error) => Some(Error::from(error))
+            .filter(|error| !error.is_damage())
+            .map_or(Ok(None), Err),
+    };
+    if let Some(row) = seek(after)? {
+        return Ok(row.min(newest).max(after + 1));
+    }
+    let (mut bad, mut step) = (after, 1_i64);
+    let mut good = loop {
+        let next = bad.saturating_add(step);
+        if next >= newest || seek(next)?.is_some() {
+            break next.min(newest).max(after + 1);
+        }
+        (bad, step) = (next, step.saturating_mul(2));
+    };
+    while good - bad > 1 {
+        let middle = bad.midpoint(good);
+        *if seek(middle)?.is_some() {
+            &mut good
+        } else {
+            &mut bad
+        } = middle;
+    }
+    Ok(good)
+}
+
+/// The key of the author, and the time, of a request that is damaged or was set aside.
+pub(crate) fn request(sql: &Connection, seq: i64) -> Result<Option<(i64, i64)>, Error> {
+    Ok(sql
+        .prepare_cached(REQUEST)?
+        .query_row([seq], |row| row.try_into())
+        .optional()?)
+}
+
+/// Returns `true` for a request that was set aside.
+pub(crate) fn is_kept_request(sql: &Connection, seq: i64) -> Result<bool, Error> {
+    let kept = "SELECT 1 FROM esker_damaged_events WHERE seq = ?1 AND author IS NOT NULL";
+    Ok(sql.prepare_cached(kept)?.exists([seq])?)
+}
+
+/// Those of the offsets that were set aside.
+pub(crate) fn aside(sql: &Connection, mut offsets: Vec<i64>) -> Result<Vec<i64>, Error> {
+    let mut statement = sql.prepare_cached("SELECT 1 FROM esker_damaged_events WHERE seq = ?1")?;
+    offsets.retain(|seq| statement.exists([seq]).unwrap_or(false));
+    Ok(offsets)
+}
+
+/// Moves an event to the damaged ones. Returns `false` if there is none, or if it is intact.
+pub(crate) fn set_aside(sql: &Connection, seq: i64) -> Result<bool, Error> {
+    if fetch(sql, seq)?.is_some() {
+        return Ok(false);
+    }
+    let (author, time) = request(sql, seq)?.unzip();
+    let keep = "INSERT OR REPLACE INTO esker_damaged_events \
+        SELECT seq, ?2, ?3, ifnull(CAST(json AS BLOB), x'') FROM esker_events WHERE seq = ?1";
+    let is_there = sql.execute(keep, (seq, author, time))? > 0;
+    if is_there {
+        sql.execute("DELETE FROM esker_events WHERE seq = ?1", [seq])?;
+        removed::set(sql, seq, true)?;
+    }
+    Ok(is_there)
+}
