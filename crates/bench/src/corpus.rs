@@ -130,7 +130,9 @@ fn write(program: &dyn Program, file: &Path, recipe: Recipe) -> anyhow::Result<b
         next = end;
         bar.set_position(next);
     }
-    output.finish().with_context(failed)?;
+    if next == events || !output.is_atomic() {
+        output.finish().with_context(failed)?;
+    }
     bar.finish_and_clear();
     Ok(next == events)
 }

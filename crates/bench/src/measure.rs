@@ -1,10 +1,10 @@
 //! Latencies, rates and the report of a measurement.
 
-use std::{fs, path::Path, time::Duration};
+use std::{io::Write as _, path::Path, time::Duration};
 
 use anyhow::Context as _;
 use comfy_table::Table;
-use esker_terminal::output;
+use esker_terminal::{output, whole::WholeFile};
 
 use crate::Program;
 
@@ -65,7 +65,8 @@ pub(crate) fn report(
     table: &Table,
 ) -> anyhow::Result<()> {
     if let Some(path) = out {
-        fs::write(path, format!("{figures:#}\n"))
+        WholeFile::create(path, true)
+            .and_then(|(whole, mut file)| writeln!(file, "{figures:#}").and_then(|()| whole.finish()))
             .with_context(|| format!("cannot write {}", path.display()))?;
     }
     if program.json() {

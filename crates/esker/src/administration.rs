@@ -6,7 +6,9 @@ use anyhow::{Context as _, anyhow};
 use esker_events_api::{EventStore, Options};
 use esker_events_memory::MemoryStore;
 use esker_nostr::{Filter, nip19};
-use esker_relay::internal::{Administration, Effect, Listed, Operator, ROOM_RECORD, Subject, author, event};
+use esker_relay::internal::{
+    Administration, Effect, Listed, Operator, ROOM_RECORD, Relay, Subject, author, event,
+};
 use serde_json::json;
 
 use crate::{
@@ -60,6 +62,15 @@ pub(crate) async fn open_for(config: &Config, access: Access) -> anyhow::Result<
     let relay =
         Administration::open(Arc::clone(store.events()), coordination, policies::rules(config)).await?;
     Ok((store, relay))
+}
+
+/// An open store with the configured rules.
+pub(crate) fn relay(config: &Config, store: &OpenStore) -> anyhow::Result<Relay> {
+    Ok(Relay(
+        Arc::clone(store.events()),
+        store.coordination()?.clone(),
+        policies::rules(config),
+    ))
 }
 
 /// The access for a change that may be a relay's first. It creates the store only if `trial` succeeds on an

@@ -12,7 +12,7 @@ use crate::{
     commands::{
         admin, backup, bench, changes, check, compact, completions, config, copy, count, dashboard, decide,
         delete, doctor, export, follow, import, import_config, init, invite, lock, prune, query, queue,
-        reindex, role, room, schedule, serve, stats, stream, sync,
+        reindex, restore, role, room, rotate, schedule, serve, stats, stream, sync,
     },
     config::{Config, Sources},
     context::Context,
@@ -92,6 +92,10 @@ enum Command {
     Sync(sync::Sync),
     /// Back up the whole store to a new file, even while it is in use
     Backup(backup::BackupArgs),
+    /// Replace the store with a backup, and keep later bans and deletions
+    Restore(restore::Restore),
+    /// Replace the secret of the console's sessions, or the relay's key
+    Rotate(rotate::Rotate),
     /// Verify the store's indexes, and optionally repair them
     Check(check::CheckArgs),
     /// Reclaim the disk space of deleted events
@@ -176,7 +180,7 @@ impl Cli {
         }
         let config = Config::load(&sources)?;
         let serving = matches!(command, Command::Serve(_));
-        logging::start(&config, serving);
+        logging::start(&config, serving, matches!(command, Command::Restore(_)));
         config.warn_of_deprecated_keys();
         store::warn_of_another(&config);
         let runtime = tokio::runtime::Builder::new_multi_thread()
@@ -218,6 +222,8 @@ impl Command {
             Self::Export(args) => Box::pin(export::run(context, args)),
             Self::Sync(args) => Box::pin(sync::run(context, args)),
             Self::Backup(args) => Box::pin(backup::run(context, args)),
+            Self::Restore(args) => Box::pin(restore::run(context, args)),
+            Self::Rotate(args) => Box::pin(rotate::run(context, args)),
             Self::Check(args) => Box::pin(check::run(context, args)),
             Self::Compact(args) => Box::pin(compact::run(context, args)),
             Self::Copy(args) => Box::pin(copy::run(context, args)),

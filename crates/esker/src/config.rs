@@ -100,6 +100,7 @@ pub(crate) struct Origins {
     pub(crate) proxy_trusted: Origin,
     pub(crate) proxy_header: Origin,
     pub(crate) search_folder: Origin,
+    pub(crate) backup_folder: Origin,
     pub(crate) sqlite_wal_bytes: Origin,
     pub(crate) log_level: Origin,
 }
@@ -122,6 +123,7 @@ pub(crate) struct Config {
     pub(crate) postgres: sections::Postgres,
     pub(crate) search: sections::Search,
     pub(crate) sqlite: sections::Sqlite,
+    pub(crate) backup: sections::Backup,
     pub(crate) limits: esker_relay::Limits,
     pub(crate) log: sections::Log,
     #[serde(rename = "group")]
@@ -328,6 +330,7 @@ impl Origins {
             proxy_trusted: of("proxy.trusted"),
             proxy_header: of("proxy.header"),
             search_folder: of("search.folder"),
+            backup_folder: of("backup.folder"),
             sqlite_wal_bytes: of("sqlite.wal_bytes"),
             log_level: of("log.level"),
         }

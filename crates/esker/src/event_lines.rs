@@ -2,9 +2,12 @@
 
 use std::{io, path::Path, time::Duration};
 
-use anyhow::Context as _;
-use esker_events_api::{EventStore, PageLimits, Query};
-use esker_nostr::Filter;
+use anyhow::{Context as _, bail};
+use bytes::Bytes;
+use esker_events_api::{
+    Accepted, Change, Error, EventStore, LogTail, PageLimits, Position, Query, Tailed, admission::position,
+};
+use esker_nostr::{Canonical, Filter};
 
 use crate::{
     context::Context,
@@ -23,11 +26,19 @@ const PAGE: PageLimits = PageLimits {
 pub(crate) struct Written {
     /// The number of lines.
     pub(crate) events: u64,
-    /// [`Exit::Interrupted`] if the user stopped it early.
+    /// [`Exit::Interrupted`] if the user stopped it early, and [`Exit::Partly`] if the store is damaged.
     pub(crate) exit: Exit,
 }
 
-/// Writes events page by page to a file, and replaces an existing one. It ends early at an interrupt, or when the reader of the output has closed it.
+/// The pages of a result. If an index is damaged, the change log gives the rest, in the order of arrival.
+enum Pages<'s> {
+    Query(Option<Query>),
+    /// The events up to this position are written already.
+    Log(Box<LogTail<&'s dyn EventStore>>, Option<Position>),
+}
+
+/// Writes events page by page to a file, and replaces an existing one once all are written. It ends early at an interrupt, or when
+/// the reader of the output has closed it.
 pub(crate) async fn write(
     context: &Context,
     store: &dyn EventStore,
@@ -37,33 +48,88 @@ pub(crate) async fn write(
 ) -> anyhow::Result<Written> {
     let failed = || format!("cannot write {}", file.display());
     let mut output = Writer::create(file).with_context(failed)?;
-    let mut events = 0;
-    let mut next = Some(Query::new(filters).with_limits(PAGE));
-    while let Some(query) = next.take() {
+    let (mut events, mut last) = (0, None);
+    let mut pages = Pages::Query(Some(Query::new(filters.clone()).with_limits(PAGE)));
+    loop {
         if context.interrupt.is_set() {
-            output.finish().with_context(failed)?;
+            if output.output.is_atomic() {
+                eprintln!("stopped, so {} was not written", file.display());
+                events = 0;
+            } else {
+                output.finish().with_context(failed)?;
+            }
             return Ok(Written {
                 events,
                 exit: Exit::Interrupted,
             });
         }
-        let page = store.page(query).await?;
-        for event in &page.events {
+        let page = match &mut pages {
+            Pages::Query(next) => {
+                let Some(query) = next.take() else { break };
+                match store.page(query).await {
+                    Err(error) if is_damage(&error) && filters.iter().all(is_plain) => {
+                        eprintln!("warning: an index is damaged, so the rest is in the order of arrival");
+                        pages = Pages::Log(Box::new(LogTail::new(store, None).with_limits(PAGE)), last);
+                        continue;
+                    }
+                    page => page.map(|page| {
+                        *next = page.next;
+                        page.events
+                    })?,
+                }
+            }
+            Pages::Log(tail, _) if tail.is_at_end() => break,
+            Pages::Log(tail, written) => rest(tail.read().await?, &filters, *written)?,
+        };
+        for event in &page {
             if let Err(error) = output.add(event) {
                 return reader_left(error, events).with_context(failed);
             }
             events += 1;
         }
+        last = page.last().map(|json| position(&Canonical::new(json))).or(last);
         progress(events);
-        next = page.next;
     }
-    match output.finish() {
-        Ok(()) => Ok(Written {
-            events,
-            exit: Exit::Done,
-        }),
-        Err(error) => reader_left(error, events).with_context(failed),
+    if let Err(error) = output.finish() {
+        return reader_left(error, events).with_context(failed);
     }
+    let damaged = match store.quarantine() {
+        Some(quarantine) => quarantine.damaged().await?.len(),
+        None => 0,
+    };
+    if damaged > 0 {
+        eprintln!("damaged events were left out ({damaged} or more); `esker check` lists them");
+    }
+    let is_whole = damaged == 0 && matches!(pages, Pages::Query(_));
+    Ok(Written {
+        events,
+        exit: if is_whole { Exit::Done } else { Exit::Partly },
+    })
+}
+
+/// True if SQLite has found a damaged page.
+pub(crate) fn is_damage(error: &Error) -> bool {
+    matches!(error, Error::Engine(cause) if cause.downcast_ref().is_some_and(esker_db_sqlite::Error::is_damage))
+}
+
+fn is_plain(filter: &Filter) -> bool {
+    filter.limit.is_none() && filter.search.is_none()
+}
+
+/// The events of a page of the log that match, and follow those that are written.
+fn rest(page: Tailed, filters: &[Filter], written: Option<Position>) -> anyhow::Result<Vec<Bytes>> {
+    let Tailed::Changes(changes) = page else {
+        bail!("the store has gone back meanwhile");
+    };
+    let wanted = |change| match change {
+        Change::Accepted(Accepted { event, .. })
+            if Some(position(&*event)) > written && filters.iter().any(|filter| filter.matches(&*event)) =>
+        {
+            Some(event.json().clone())
+        }
+        _ => None,
+    };
+    Ok(changes.into_iter().filter_map(wanted).collect())
 }
 
 struct Writer {

@@ -2,7 +2,12 @@
 
 use std::io::{self, IsTerminal as _};
 
-use tracing_subscriber::{filter::Targets, fmt, layer::SubscriberExt as _, util::SubscriberInitExt as _};
+use tracing_subscriber::{
+    filter::{LevelFilter, Targets},
+    fmt,
+    layer::SubscriberExt as _,
+    util::SubscriberInitExt as _,
+};
 
 use crate::{
     config::{Config, sections::LogFormat},
@@ -10,13 +15,17 @@ use crate::{
 };
 
 /// Starts logging. Commands other than `serve` log warnings only, unless the user sets a level.
-pub(crate) fn start(config: &Config, serving: bool) {
+pub(crate) fn start(config: &Config, serving: bool, restoring: bool) {
     let level = if serving || config.origins.log_level.is_chosen() {
         &config.log.level
     } else {
         "warn"
     };
-    let levels: Targets = level.parse().expect("the configuration has checked it");
+    let mut levels: Targets = level.parse().expect("the configuration has checked it");
+    if restoring {
+        // The command's own report says what is lost.
+        levels = levels.with_target("esker_db_sqlite::history", LevelFilter::OFF);
+    }
     let lines = fmt::layer()
         .with_writer(|| Stderr)
         .with_ansi(io::stderr().is_terminal());

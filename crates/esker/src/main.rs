@@ -6,6 +6,7 @@
 //!   events. `doctor/public.rs` goes through the proxy.
 //! - `config/`: keys, files, and the origin of each value.
 //! - `store.rs`: the one function that opens a store.
+//! - `backups.rs`: the backups that a running relay makes.
 //! - `secrets.rs` keeps secrets out of standard error.
 //! - `system/`: everything that depends on the operating system.
 
@@ -19,6 +20,7 @@ macro_rules! eprintln {
 }
 
 mod administration;
+mod backups;
 mod cli;
 mod commands;
 mod config;
@@ -27,6 +29,7 @@ mod coordination;
 mod event_lines;
 mod exit;
 mod filters;
+mod free_space;
 mod hosts;
 mod interrupt;
 mod job_options;

@@ -16,14 +16,14 @@ use esker_coord::{
     Location, Store,
     sqlite::{SCHEMA as COORDINATION, Settings, SqliteEngine},
 };
-use esker_db_sqlite::{Database, Error, Schema};
+use esker_db_sqlite::{Database, Error, Schema, Snapshot};
 use esker_events::internal;
 use esker_events_api::EventStore;
 use esker_events_memory::MemoryStore;
 use esker_events_sqlite::{SCHEMA as EVENTS, SqliteStore};
 
 pub(crate) use self::{
-    owner::restore_owners,
+    owner::{note as note_owner, restore_owners},
     waiting::{is_unavailable, when_available},
 };
 use crate::{config::Config, exit::Usage, location, package, service, system};
@@ -211,6 +211,9 @@ async fn open_engine(
                 open_file(config, (path, options), purpose, false)
             };
             let store = opened.with_context(|| format!("cannot open the store at {}", path.display()))?;
+            if let Some(database) = store.database.as_ref().filter(|_| purpose == Purpose::Serving) {
+                check_names(database).await?;
+            }
             let preloaded = config.sqlite.preload_mib << 20;
             if exists && purpose == Purpose::Serving && preloaded > 0 {
                 system::preload(path, preloaded)?;
@@ -221,6 +224,23 @@ async fn open_engine(
             Ok(store)
         }
     }
+}
+
+/// A relay finds its settings and its key by their names, and would start without them if one were damaged.
+async fn check_names(database: &Database) -> Result<(), Error> {
+    let check = |snapshot: &mut Snapshot<'_>| {
+        Ok::<_, Error>(
+            [
+                snapshot.check_table("esker_streams")?,
+                snapshot.check_table("esker_secrets")?,
+            ]
+            .concat(),
+        )
+    };
+    if database.read(Duration::MAX, check).await?.is_empty() {
+        return Ok(());
+    }
+    Err(Error::Damaged(database.path().to_owned()))
 }
 
 /// Opens the components of a database that the purpose needs, on one handle.
@@ -252,12 +272,12 @@ async fn open_postgres(
     })
 }
 
-/// Opens the configured file for a copy of everything in it, whatever the versions of its tables.
-pub(crate) fn open_whole(config: &Config) -> anyhow::Result<Database> {
+/// Opens a file for a copy of everything in it, whatever the versions of its tables.
+pub(crate) fn open_whole(config: &Config, location: Location) -> anyhow::Result<Database> {
     let Location::Sqlite {
         path,
         options: of_url,
-    } = configured(config)?
+    } = location
     else {
         return Err(Usage("`backup` only supports SQLite; use `pg_dump` for PostgreSQL".into()).into());
     };
@@ -299,6 +319,11 @@ fn read_file(config: &Config, file: (&Path, &str), purpose: Purpose) -> anyhow::
             }),
         _ => Err(outdated),
     })
+}
+
+/// Opens a file for reading, and never changes it.
+pub(crate) fn inspect_file(config: &Config, path: &Path, purpose: Purpose) -> anyhow::Result<OpenStore> {
+    open_file(config, (path, ""), purpose, true)
 }
 
 /// Opens a file once, and puts the components that the purpose needs on that handle. The file gets no tables of others: an
@@ -360,6 +385,11 @@ impl OpenStore {
             .ok_or_else(|| Usage(NOT_IN_MEMORY.into()))
     }
 
+    /// The file of a store on SQLite.
+    pub(crate) fn database(&self) -> Option<&Database> {
+        self.database.as_ref()
+    }
+
     /// Prepares the store for many events, for whose commits no client waits. A size of the log that the user has chosen holds.
     pub(crate) fn begin_bulk_load(&self) {
         let Some(sqlite) = &self.sqlite else { return };
@@ -378,7 +408,7 @@ impl OpenStore {
         }
     }
 
-    /// Resolves when somebody has removed or replaced the files of the store. It is useless then.
+    /// Resolves when somebody has removed or replaced the files of the store, or a flush has failed. It is useless then.
     pub(crate) async fn lost(&self) -> Error {
         loop {
             tokio::time::sleep(FILE_CHECK).await;

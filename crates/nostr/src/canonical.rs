@@ -6,7 +6,7 @@ use crate::{
     escape,
     event::{self, EventFields, EventId, PublicKey},
     hex, kind,
-    layout::{BEFORE_KIND, BEFORE_TAGS, CREATED_AT, ID, PUBKEY},
+    layout::{self, BEFORE_KIND, BEFORE_TAGS, CREATED_AT, ID, PUBKEY},
 };
 
 /// A view of canonical event JSON ([`crate::Event::json`]). Its fixed layout puts most fields at known offsets.
@@ -21,6 +21,11 @@ impl<'a> Canonical<'a> {
     /// The bytes.
     pub fn json(&self) -> &'a [u8] {
         self.0
+    }
+    /// Returns `true` if these are the canonical bytes of the event that has their id. The signature is not verified.
+    #[doc(hidden)]
+    pub fn has_own_id(&self) -> bool {
+        layout::has_own_id(self.0)
     }
     /// Returns the owner (STORE-W06), like [`crate::Event::owner`].
     pub fn owner(&self) -> PublicKey {

@@ -104,19 +104,13 @@ impl Draft {
     /// JSON.
     pub(crate) fn id(&self) -> EventId {
         let json = &self.json;
-        let mut hash = Sha256::new();
-        hash.update(b"[0,");
-        hash.update(&json[PUBKEY.start - 1..=PUBKEY.end]);
-        hash.update(b",");
-        hash.update(&json[CREATED_AT..self.created_at_end]);
-        hash.update(b",");
-        hash.update(&json[self.created_at_end + BEFORE_KIND.len()..self.kind_end]);
-        hash.update(b",");
-        hash.update(&json[self.kind_end + BEFORE_TAGS.len()..self.tags_end]);
-        hash.update(b",");
-        hash.update(&json[self.content_start()..json.len() - CONTENT_FROM_END]);
-        hash.update(b"]");
-        EventId(hash.finalize().into())
+        hash([
+            &json[PUBKEY.start - 1..=PUBKEY.end],
+            &json[CREATED_AT..self.created_at_end],
+            &json[self.created_at_end + BEFORE_KIND.len()..self.kind_end],
+            &json[self.kind_end + BEFORE_TAGS.len()..self.tags_end],
+            &json[self.content_start()..json.len() - CONTENT_FROM_END],
+        ])
     }
 
     /// The start of the content, at its opening quote.
@@ -131,6 +125,37 @@ impl Draft {
         self.json[sig_start..sig_start + 128].copy_from_slice(hex::encode(sig).as_bytes());
         self.json.into()
     }
+}
+
+fn hash(fields: [&[u8]; 5]) -> EventId {
+    let mut hash = Sha256::new();
+    hash.update(b"[0");
+    for field in fields {
+        hash.update(b",");
+        hash.update(field);
+    }
+    hash.update(b"]");
+    EventId(hash.finalize().into())
+}
+
+/// Returns `true` if the bytes have the layout, and the id is the hash of the other fields.
+pub(crate) fn has_own_id(json: &[u8]) -> bool {
+    fn until<'j>(rest: &mut &'j [u8], key: &str) -> Option<&'j [u8]> {
+        let (field, after) = rest.split_at(memchr::memmem::find(rest, key.as_bytes())?);
+        *rest = &after[key.len()..];
+        Some(field)
+    }
+    let check = || {
+        let (fields, end) = json.split_at_checked(json.len().checked_sub(CONTENT_FROM_END)?)?;
+        hex::decode::<64>(end.strip_prefix(b",\"sig\":\"")?.strip_suffix(b"\"}")?)?;
+        let mut rest = fields.strip_prefix(b"{\"id\":\"")?;
+        let id = EventId(hex::decode(until(&mut rest, "\",\"pubkey\":")?)?);
+        let mut next = |key| until(&mut rest, key);
+        let (pubkey, created_at) = (next(",\"created_at\":")?, next(BEFORE_KIND)?);
+        let (kind, tags) = (next(BEFORE_TAGS)?, next(BEFORE_CONTENT)?);
+        Some(hash([pubkey, created_at, kind, tags, rest]) == id)
+    };
+    check() == Some(true)
 }
 
 fn push_hex<const N: usize>(bytes: &[u8; N], out: &mut Vec<u8>) {

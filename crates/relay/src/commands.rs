@@ -1,6 +1,7 @@
 //! The settings of a relay as the commands of the program `esker` see and change them, whether or not a relay runs.
 
 mod community;
+mod recovery;
 
 use std::sync::Arc;
 
@@ -8,7 +9,10 @@ use esker_coord_api::Store;
 use esker_events_api::{Clock, EventStore};
 use esker_nostr::EventId;
 
-pub use self::community::{ListedRoom, Moved};
+pub use self::{
+    community::{ListedRoom, Moved},
+    recovery::{Relay, carry_over, jump, merge, rotate_key},
+};
 use crate::{
     features,
     node::{ChangeError, Item, Node, Problem},

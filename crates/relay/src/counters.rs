@@ -1,6 +1,6 @@
 //! The relay's counters. Most only grow; those named `…_open` show the current number.
 
-use std::{collections::BTreeMap, panic::RefUnwindSafe};
+use std::{collections::BTreeMap, panic::RefUnwindSafe, sync::atomic::AtomicI64};
 
 use esker_db_api::Counter;
 use parking_lot::Mutex;
@@ -167,6 +167,8 @@ pub struct Counters {
     pub events_replaced: Counter,
     /// Events that the store failed to insert.
     pub events_failed: Counter,
+    /// The time of the last such failure, or 0 if an event was stored since.
+    pub(crate) failed_at: AtomicI64,
     /// Signatures checked.
     pub verifications: Counter,
     /// Currently open subscriptions.

@@ -1,6 +1,7 @@
 //! HTTP: WebSocket upgrades, the NIP-11 document, the stream of changes, the landing page and the console.
 
 mod authorization;
+mod cached;
 mod changes;
 mod chart;
 pub(crate) mod console;

@@ -1,6 +1,9 @@
 //! The relay's secret keys, which all its nodes share through the store (RELAY-14).
 
-use esker_coord_api::{Error, Outcome, Store};
+use esker_coord_api::{
+    Error, Outcome, Store,
+    internal::{Table, engine},
+};
 use esker_events_api::Clock;
 use esker_nostr::{Event, Keys, PublicKey};
 
@@ -47,6 +50,38 @@ impl Signer {
     pub fn sign<S: AsRef<str>>(&self, kind: u16, tags: &[Vec<S>], content: &str) -> Event {
         self.keys.sign(kind, self.clock.now(), tags, content)
     }
+}
+
+/// The secret with this name, unless the store has none yet. This only reads.
+pub(crate) async fn stored_secret(store: &Store, name: &str) -> Result<Option<Vec<u8>>, Error> {
+    let Some(tables) = engine(store).tables() else {
+        return Ok(None);
+    };
+    let mut after = Table::Secrets.cursor(None);
+    loop {
+        let rows = tables.read(Table::Secrets, String::new(), after).await?;
+        if let Some(row) = rows.iter().find(|row| row[0].bytes() == name.as_bytes()) {
+            return Ok(Some(row[1].bytes().to_vec()));
+        }
+        let Some(last) = rows.last() else { return Ok(None) };
+        after = Table::Secrets.cursor(Some(last));
+    }
+}
+
+/// The relay's keys, unless the store has none yet.
+pub(crate) async fn stored_keys(store: &Store) -> Result<Option<Keys>, Error> {
+    let secret = stored_secret(store, RELAY_KEY).await?;
+    Ok(secret.and_then(|secret| Keys::from_secret(secret.try_into().ok()?)))
+}
+
+/// Sets a secret, whether or not it exists.
+pub(crate) async fn replace_secret(store: &Store, name: &str, secret: Vec<u8>) -> Result<(), Error> {
+    let missing = || Error::database("the secrets of this store cannot be replaced", Outcome::Aborted);
+    engine(store)
+        .tables()
+        .ok_or_else(missing)?
+        .replace_secret(name.to_owned(), secret)
+        .await
 }
 
 /// Returns a new secret key.

@@ -15,7 +15,7 @@
 //!   `session/` has the messages of one client, and `ingest/` leads from an offer to its `OK`.
 //!   `fair_queue.rs` and `query_turns.rs` share the relay among busy clients.
 //! - `services` run in the background: moderation, retention and others.
-//! - `state` has the core's parts of the relay's state, and copies all parts.
+//! - `state` has the core's parts of the relay's state, and the work on all parts: a copy, a restore, a merge and a new key.
 //! - `http` has the routes, the information document and the console.
 //! - `community`, `hooks` and `mirrors` are the optional features, each with its state, decisions, services and pages.
 //! - `features` lists them and all parts of the state.
@@ -29,6 +29,7 @@ mod counters;
 mod deprecated;
 mod error;
 mod features;
+mod finding;
 mod handlers;
 mod hooks;
 mod http;
@@ -80,19 +81,22 @@ pub use settings::{Configured, Creators, Demands, Group, Info, Keep, Retention, 
 #[doc(hidden)]
 pub mod internal {
     pub use crate::{
-        commands::{Administration, Listed, ListedRoom, Moved, copy_store},
+        commands::{
+            Administration, Listed, ListedRoom, Moved, Relay, carry_over, copy_store, jump, merge, rotate_key,
+        },
         community::Invite,
+        finding::{Finding, Level},
         http::sign_in_path,
         identity::{RELAY_KEY, new_secret},
         kinds::{ROOM_RECORD, without_records},
-        node::{ChangeError, Item, Problem, SETTINGS_STREAM},
-        server::with_connector,
+        node::{Carried, ChangeError, Item, Problem, SETTINGS_STREAM},
+        server::{with_connector, with_probe},
         services::{
             leader::leader_address,
             retention::{Pruned, Pruning},
         },
         settings::{Change, Effect, Operator, Subject, Value, author, event, retention_warnings},
-        state::{LeftBehind, StoreCopy},
+        state::{LeftBehind, Merged, StoreCopy, rotate_sessions},
         text::duration,
         url::Url,
     };

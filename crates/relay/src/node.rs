@@ -6,6 +6,7 @@ mod draft;
 mod extensions;
 mod groups;
 pub(crate) mod journal;
+mod restore;
 mod tokens;
 mod transfer;
 mod visibility;
@@ -16,6 +17,7 @@ use std::sync::{
 };
 
 use arc_swap::{ArcSwap, Guard};
+use bytes::Bytes;
 use esker_coord_api::{Store, Stream};
 use esker_events_api::{Clock, EventStore, Refused, quarantine::Destination};
 use esker_events_turn::{Turn, TurnError};
@@ -30,18 +32,20 @@ pub(crate) use self::{
     draft::SettingsDraft,
     extensions::{Copier, Extensions, Membership, Part, SettingsDiff, Vanished, Work, ends_membership},
     groups::Lists,
+    restore::Restore,
     transfer::Transfer,
     visibility::{Viewer, Visibility, VisibilityRule},
 };
 pub use self::{
     changes::ChangeError,
     extensions::{Item, Problem},
+    restore::Carried,
 };
 use self::{changes::Reading, tokens::Tokens};
 use crate::{
     counters::Counters,
     error::Error,
-    identity::{RELAY_KEY, Signer},
+    identity::{RELAY_KEY, Signer, stored_keys},
     settings::{Rules, Settings, Stored},
 };
 
@@ -132,6 +136,14 @@ impl Node {
         self.signer.get_or_try_init(load).await
     }
 
+    /// Loads the whole state without a write. A store that has no key yet gets none.
+    pub(crate) async fn inspect(&self) -> Result<(), Error> {
+        if let Some(keys) = stored_keys(&self.coordination).await? {
+            self.swap(|settings| settings.own_key.replace(keys.public()).is_none());
+        }
+        self.refresh().await
+    }
+
     /// Returns when this node applies every change of the settings and the rooms, and every contact list, that any node has stored so
     /// far. A running node does this by itself within moments.
     pub async fn refresh(&self) -> Result<(), Error> {
@@ -177,14 +189,28 @@ impl Node {
     /// Puts events of the quarantine back into the store, and returns how many it took. Call it with none after the last.
     pub(crate) async fn restore(&self, ids: Vec<EventId>) -> Result<u64, Error> {
         let _restoring = self.restoring.lock().await;
-        for part in &self.extensions.parts {
-            part.restoring(self, &ids)
-                .await
-                .map_err(esker_events_api::Error::Engine)?;
-        }
+        self.announce(&ids).await?;
         match self.store.quarantine().filter(|_| !ids.is_empty()) {
             Some(quarantine) => Ok(quarantine.release(ids, Destination::Store).await?),
             None => Ok(0),
+        }
+    }
+
+    /// Tells the parts of events that are about to be stored, but are not new. Call it with none after the last.
+    pub(crate) async fn announce(&self, ids: &[EventId]) -> Result<(), esker_events_api::Error> {
+        for part in &self.extensions.parts {
+            part.restoring(self, ids)
+                .await
+                .map_err(esker_events_api::Error::Engine)?;
+        }
+        Ok(())
+    }
+
+    /// The damaged events that this node's store has skipped.
+    pub(crate) async fn damaged(&self) -> Result<Vec<(i64, Bytes)>, esker_events_api::Error> {
+        match self.store.quarantine() {
+            Some(quarantine) => quarantine.damaged().await,
+            None => Ok(Vec::new()),
         }
     }
 

@@ -14,7 +14,7 @@ use tokio::{
 };
 use tracing::{Instrument as _, Span};
 
-pub use self::builder::{Builder, with_connector};
+pub use self::builder::{Builder, with_connector, with_probe};
 use crate::{
     config::{Config, Reloaded},
     counters::Counters,

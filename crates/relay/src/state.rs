@@ -2,11 +2,23 @@
 
 mod copy;
 mod quarantine;
+mod restore;
+mod restrictions;
+mod rotation;
 mod settings;
 mod vanish;
 
-pub use self::copy::{LeftBehind, StoreCopy};
-pub(crate) use self::{settings::SettingsStream, vanish::VanishProgress};
+pub use self::{
+    copy::{LeftBehind, StoreCopy},
+    restore::Merged,
+    rotation::rotate_sessions,
+};
+pub(crate) use self::{
+    restore::{carry_over, merge},
+    rotation::{adopt_key, retire_keys},
+    settings::SettingsStream,
+    vanish::VanishProgress,
+};
 use crate::{
     identity::{RELAY_KEY, SESSION_KEY},
     node::{Copier, Item, Part, Transfer, Work},

@@ -9,3 +9,4 @@ pub mod progress;
 mod system;
 pub mod table;
 pub mod text;
+pub mod whole;

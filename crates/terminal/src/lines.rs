@@ -1,7 +1,7 @@
 //! Files of JSON lines. The extension of a new file chooses its compression; `-` is standard input or output.
 
 use std::{
-    fs::{self, File, OpenOptions},
+    fs::{self, File},
     io::{self, BufWriter, IsTerminal as _, Read, Write},
     path::Path,
 };
@@ -10,7 +10,10 @@ use bzip2::write::BzEncoder;
 use flate2::write::GzEncoder;
 use liblzma::write::XzEncoder;
 
-use crate::content::{self, Compression, Format};
+use crate::{
+    content::{self, Compression, Format},
+    whole::WholeFile,
+};
 
 /// The extensions of formats that Esker does not write.
 const UNWRITTEN: &[&str] = &[
@@ -89,9 +92,13 @@ pub fn open<R: Read + Send + 'static>(
     })
 }
 
-/// A file, or standard output, for writing lines.
-#[non_exhaustive]
-pub enum Output {
+/// A file, or standard output, for writing lines. A file appears only when it is finished.
+pub struct Output {
+    encoder: Encoder,
+    file: Option<WholeFile>,
+}
+
+enum Encoder {
     /// Uncompressed.
     Plain(BufWriter<Box<dyn Write + Send>>),
     /// Standard output on a terminal, where characters that would control it are escaped.
@@ -111,25 +118,44 @@ const BUFFER: usize = 1 << 18;
 impl Output {
     /// Creates the file, which only its owner can read. An existing file is an error, unless `overwrite` is set.
     pub fn create(path: &Path, overwrite: bool) -> io::Result<Self> {
-        if is_pipe(path) && io::stdout().is_terminal() {
-            return Ok(Self::Terminal);
-        }
         if is_pipe(path) {
-            return Ok(Self::Plain(BufWriter::with_capacity(
-                BUFFER,
-                Box::new(io::stdout()),
-            )));
+            let encoder = if io::stdout().is_terminal() {
+                Encoder::Terminal
+            } else {
+                Encoder::new(Box::new(io::stdout()), None)?
+            };
+            return Ok(Self { encoder, file: None });
         }
         if !overwrite && is_existing_file(path) {
             return Err(io::Error::other("it already exists; choose another file"));
         }
         let (compression, _) = format_of_name(path)?;
-        let mut options = OpenOptions::new();
-        crate::system::private(&mut options)
-            .write(true)
-            .create(true)
-            .truncate(true);
-        let file: Box<dyn Write + Send> = Box::new(options.open(path)?);
+        let (whole, file) = WholeFile::create(path, overwrite)?;
+        Ok(Self {
+            encoder: Encoder::new(Box::new(file), compression)?,
+            file: Some(whole),
+        })
+    }
+
+    /// Writes one line.
+    pub fn line(&mut self, line: &[u8]) -> io::Result<()> {
+        self.encoder.line(line)
+    }
+
+    /// True if dropping it discards the lines.
+    pub fn is_atomic(&self) -> bool {
+        self.file.as_ref().is_some_and(WholeFile::is_atomic)
+    }
+
+    /// Writes all buffered lines and the end of the compressed stream, and gives a file its name.
+    pub fn finish(self) -> io::Result<()> {
+        self.encoder.finish()?;
+        self.file.map_or(Ok(()), WholeFile::finish)
+    }
+}
+
+impl Encoder {
+    fn new(file: Box<dyn Write + Send>, compression: Option<Compression>) -> io::Result<Self> {
         Ok(match compression {
             None => Self::Plain(BufWriter::with_capacity(BUFFER, file)),
             // The higher levels take ten times the memory, and signatures do not compress.
@@ -149,8 +175,7 @@ impl Output {
         })
     }
 
-    /// Writes one line.
-    pub fn line(&mut self, line: &[u8]) -> io::Result<()> {
+    fn line(&mut self, line: &[u8]) -> io::Result<()> {
         let writer: &mut dyn Write = match self {
             Self::Plain(writer) => writer,
             Self::Terminal => return crate::output::event(line),
@@ -163,8 +188,7 @@ impl Output {
         writer.write_all(b"\n")
     }
 
-    /// Writes all buffered lines and the end of the compressed stream.
-    pub fn finish(self) -> io::Result<()> {
+    fn finish(self) -> io::Result<()> {
         match self {
             Self::Plain(mut writer) => writer.flush(),
             Self::Terminal => Ok(()),

@@ -6,13 +6,13 @@ use clap::Command;
 
 /// Each heading with the names of its commands.
 const GROUPS: [(&str, &str); 6] = [
-    ("Relay", "serve init doctor config import-config"),
+    ("Relay", "serve init doctor rotate config import-config"),
     (
         "Moderation",
         "admin ban allow role invite room changes undo purge",
     ),
     ("Event", "import export sync query count follow delete prune"),
-    ("Store", "stats backup copy check compact reindex"),
+    ("Store", "stats backup restore copy check compact reindex"),
     ("Coordination", "queue stream lock schedule dashboard"),
     ("Other", "bench completions"),
 ];

@@ -4,7 +4,7 @@ use std::path::PathBuf;
 
 use serde_json::json;
 
-use crate::{context::Context, exit::Exit, output, progress, store, table};
+use crate::{backups, context::Context, exit::Exit, output, progress, store, table};
 
 /// Arguments of `backup`.
 #[derive(Debug, clap::Args)]
@@ -13,8 +13,8 @@ Copies everything in the file: events, queues, streams, locks, schedules and you
 other programs can keep reading and writing; the backup is a snapshot taken at the start. It is verified, \
 and gets its final name only once it is complete. Only your user can read it.
 
-A backup is an ordinary store. To restore it, stop all programs that use the store, remove esker.db-wal and \
-esker.db-shm if they still exist, and replace esker.db with the backup.
+A backup is an ordinary store, and `esker restore` brings it back. It has the relay's secrets, so keep it private. With \
+`backup.enabled`, the running relay makes backups by itself.
 
 Examples:
   esker backup backup.db
@@ -28,7 +28,7 @@ pub(crate) struct BackupArgs {
 
 /// Runs the command.
 pub(crate) async fn run(context: Context, args: BackupArgs) -> anyhow::Result<Exit> {
-    let database = store::open_whole(&context.config)?;
+    let database = store::open_whole(&context.config, store::configured(&context.config)?)?;
     let bar = progress::bytes(Some(database.disk_bytes()), context.json);
     let (copied, interrupt) = (bar.clone(), context.interrupt.clone());
     let done = database
@@ -41,6 +41,13 @@ pub(crate) async fn run(context: Context, args: BackupArgs) -> anyhow::Result<Ex
     database.close().await;
     if !done? {
         return Ok(Exit::Interrupted);
+    }
+    // It has every byte of the store, so this is no failure. A store without events, or of an older version, cannot tell.
+    if backups::is_intact(&args.file)
+        .await
+        .is_ok_and(|is_intact| !is_intact)
+    {
+        eprintln!("warning: the store has damaged events; keep your older backups, and run `esker check`");
     }
     let bytes = std::fs::metadata(&args.file)?.len();
     if context.json {

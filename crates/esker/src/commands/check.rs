@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeMap, time::Instant};
 
-use esker_events_api::{Check, CheckReport, EventStore, Finding, Part};
+use esker_events_api::{Check, CheckReport, EventStore, Finding, Part, Reporter};
 use indicatif::ProgressBar;
 use serde_json::json;
 
@@ -25,15 +25,22 @@ can keep running.
 --repair fixes everything that can be rebuilt from the events. It never removes a user's event; the output shows \
 the command that does. It gives up a record that cannot be read, so run the check without it first. The exit code is 1 if any problem remains.
 
+Readers skip an event whose bytes are damaged. --set-aside takes it out of the store and keeps its bytes. A damaged request \
+to delete or to vanish still blocks what it named. `esker restore --merge` then brings the event back from a backup.
+
 Examples:
   esker check
   esker check --no-verify          skips signatures, which is faster
   esker check --repair
+  esker check --set-aside
   esker check --json | jq .findings")]
 pub(crate) struct CheckArgs {
     /// Repair everything that can be rebuilt from the events
     #[arg(long)]
     repair: bool,
+    /// Repair, and move damaged events to a table of their own
+    #[arg(long)]
+    set_aside: bool,
     /// Do not check signatures
     #[arg(long)]
     no_verify: bool,
@@ -49,10 +56,13 @@ struct Findings {
     /// The number of findings of each part, and of those that were mended.
     parts: BTreeMap<Part, (usize, usize)>,
     shown: Vec<Finding>,
+    /// The number of damaged events that were set aside.
+    aside: usize,
 }
 
 /// Runs the command.
-pub(crate) async fn run(context: Context, args: CheckArgs) -> anyhow::Result<Exit> {
+pub(crate) async fn run(context: Context, mut args: CheckArgs) -> anyhow::Result<Exit> {
+    args.repair |= args.set_aside;
     let access = if args.repair { Access::Change } else { Access::Read };
     let store = store::open(&context.config, Purpose::Events, access).await?;
     let began = Instant::now();
@@ -65,15 +75,25 @@ pub(crate) async fn run(context: Context, args: CheckArgs) -> anyhow::Result<Exi
         json: context.json,
         parts: BTreeMap::new(),
         shown: Vec::new(),
+        aside: 0,
     };
     let done = context
-        .unless_interrupted(work(&context, store.events().as_ref(), check, &mut findings))
+        .unless_interrupted(work(
+            &context,
+            store.events().as_ref(),
+            check,
+            args.set_aside,
+            &mut findings,
+        ))
         .await;
     findings.bar.finish_and_clear();
     if done?.is_none() {
         return Ok(Exit::Interrupted);
     }
-    let events = store.events().stats().await?.events;
+    let events = match store.events().stats().await {
+        Err(_) if findings.parts.contains_key(&Part::File) => 0,
+        stats => stats?.events,
+    };
     store.close().await;
     let is_right = findings.parts.values().all(|(found, mended)| found == mended);
     if context.json {
@@ -92,16 +112,65 @@ async fn work(
     context: &Context,
     store: &dyn EventStore,
     check: Check,
+    sets_aside: bool,
     findings: &mut Findings,
 ) -> anyhow::Result<()> {
-    let mut report = |report| findings.note(report);
-    store.check(check, &mut report).await?;
+    store.check(check, &mut |report| findings.note(report)).await?;
+    if findings.parts.contains_key(&Part::File) {
+        return Ok(());
+    }
+    let damaged = damaged(store).await?;
+    // The rooms must see a damaged record before it is gone.
+    check_relay(context, store, check, &mut |report| findings.note(report)).await?;
+    if let Some(quarantine) = store.quarantine().filter(|_| check.repair && !damaged.is_empty()) {
+        if sets_aside {
+            quarantine.set_aside(damaged.clone()).await?;
+        }
+        let moved = damaged.len().saturating_sub(quarantine.damaged().await?.len());
+        if moved > 0 {
+            // Their index rows are stray now.
+            store
+                .check(
+                    Check {
+                        signatures: false,
+                        ..check
+                    },
+                    &mut drop,
+                )
+                .await?;
+            findings.set_aside(moved);
+        }
+    }
     let folder = store::search_folder(&context.config, &store::configured(&context.config)?);
     if context.config.search.enabled
         && let Some(folder) = folder
     {
-        esker_events::internal::check_search(store, &folder, check.repair, &mut report).await?;
+        esker_events::internal::check_search(store, &folder, check.repair, &mut |report| {
+            findings.note(report);
+        })
+        .await?;
     }
+    Ok(())
+}
+
+async fn damaged(store: &dyn EventStore) -> anyhow::Result<Vec<i64>> {
+    let Some(quarantine) = store.quarantine() else {
+        return Ok(Vec::new());
+    };
+    Ok(quarantine
+        .damaged()
+        .await?
+        .into_iter()
+        .map(|(offset, _)| offset)
+        .collect())
+}
+
+async fn check_relay(
+    context: &Context,
+    store: &dyn EventStore,
+    check: Check,
+    report: Reporter<'_>,
+) -> anyhow::Result<()> {
     // Lists are compared in a write turn.
     let has_lists =
         context.config.members.enabled || administration::has_rooms(&context.config, store).await?;
@@ -158,6 +227,12 @@ impl Findings {
         }
     }
 
+    fn set_aside(&mut self, events: usize) {
+        let (found, mended) = self.parts.entry(Part::Events).or_default();
+        *mended = (*mended + events).min(*found);
+        self.aside = events;
+    }
+
     fn to_json(&self, events: u64) -> serde_json::Value {
         let sum = |of: fn(&(usize, usize)) -> usize| self.parts.values().map(of).sum::<usize>();
         let findings: Vec<_> = self
@@ -175,6 +250,7 @@ impl Findings {
             "events": events,
             "found": sum(|(found, _)| *found),
             "mended": sum(|(_, mended)| *mended),
+            "set_aside": self.aside,
             "findings": findings,
         })
     }
@@ -188,6 +264,7 @@ impl Findings {
             let (name, number) = (part.name(), table::number(*found as u64));
             parts.push(match mended {
                 0 => format!("{name} {number}"),
+                _ if *part == Part::Events => format!("{name} {number} ({} set aside)", self.aside),
                 mended if mended == found => format!("{name} {number} (repaired)"),
                 mended => format!("{name} {number} ({} repaired)", table::number(*mended as u64)),
             });

@@ -14,7 +14,7 @@ use crate::{
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 New events reuse the space of deleted ones, so you only need this to shrink the store after a large \
-deletion. The relay can keep running, and other programs can keep writing.
+deletion, or to erase what is left of deleted events in a SQLite file. The relay can keep running, and other programs can keep writing.
 
 On SQLite, this moves the last pages of the file into free space and truncates the file. A file created by \
 an older version or by your application is rewritten in full the first time, so stop the relay, workers and \

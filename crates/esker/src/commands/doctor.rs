@@ -22,6 +22,7 @@ use crate::{
     config::Config,
     context::Context,
     exit::Exit,
+    free_space::FreeSpace,
     hosts, output, package,
     public_url::PublicUrl,
     store,
@@ -73,13 +74,13 @@ async fn examine(config: &Config) -> anyhow::Result<Vec<Finding>> {
     let (relay, document) = local::check(config, listen, url.clone().and_then(Result::ok)).await;
     let process = document.as_ref().and_then(|_| Process::listening_on(listen));
     let mut findings = vec![configuration(config, process.as_ref()), relay];
-    let (public, skew) = public::check(config, listen, url, document.as_ref()).await;
+    let (public, skew) = public::check(config, listen, url.clone(), document.as_ref()).await;
     findings.extend(public);
     findings.extend(outbound_proxy::check(config).await);
 
     findings.extend(retention(config));
     findings.push(machine::open_files(config, process.as_ref()));
-    findings.push(machine::free_space(config, &store));
+    findings.push(FreeSpace::of(config, &store).check().into());
     findings.push(clock::check(skew));
     findings.extend(programs::check(config, process.as_ref()));
     match &store {
@@ -97,6 +98,9 @@ async fn examine(config: &Config) -> anyhow::Result<Vec<Finding>> {
                 .problem("this build has no PostgreSQL support")
                 .remedy("rebuild with `--features postgres`"),
         ),
+    }
+    if document.is_some() {
+        local::add_report(&mut findings, listen, url.and_then(Result::ok)).await;
     }
     for (other, _) in hosts::load(config)? {
         let shared = format!(

@@ -19,12 +19,14 @@ use crate::{
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Writes one event per line as canonical JSON, newest first. A file named .json gets one array. Add .gz, .zst, .xz or \
-.bz2 to compress it. Ctrl-C stops after a complete line. With --json, \
+.bz2 to compress it. The file gets its name only when it is complete, so an older one stays if the export fails or is stopped. With --json, \
 a report is printed to standard error. Only your user can read the file. To copy the whole store, including \
 queues, use `esker backup`.
 
-To resume an interrupted export, write a second file with a filter whose `until` is the `created_at` of the \
-last line. Some events from that second will be in both files; an import stores them only once.
+From a damaged store, it saves all events that can be read, and exits with 3.
+
+On standard output, Ctrl-C stops after a complete line. To resume, write a second file with a filter whose `until` is the \
+`created_at` of the last line. Some events from that second will be in both files; an import stores them only once.
 
 Examples:
   esker export                      all events, to standard output
@@ -82,16 +84,20 @@ pub(crate) async fn run(context: Context, args: Export) -> anyhow::Result<Exit> 
     lines::format_of_name(&args.file)
         .map_err(|error| Usage(format!("cannot write {}: {error}", args.file.display())))?;
     let store = store::open(&context.config, Purpose::Events, Access::Read).await?;
-    let filters = if has_records(store.events().as_ref()).await? {
+    let has_records = has_records(store.events().as_ref()).await;
+    if matches!(has_records, Ok(true)) {
         tracing::warn!(
             "an export has the events of rooms, but not their state, so a relay that imports it makes private ones public; to move a relay, use `esker copy` or `esker backup`"
         );
-        filters.into_iter().map(without_records).collect()
-    } else {
+    }
+    // A damaged store may be unable to answer either question.
+    let filters = if matches!(has_records, Ok(false)) {
         filters
+    } else {
+        filters.into_iter().map(without_records).collect()
     };
     let total = if args.filter.is_empty() {
-        Some(store.events().stats().await?.events)
+        store.events().stats().await.ok().map(|stats| stats.events)
     } else {
         None
     };
@@ -111,7 +117,7 @@ pub(crate) async fn run(context: Context, args: Export) -> anyhow::Result<Exit> 
             "{}",
             json!({ "exported": events, "interrupted": exit == Exit::Interrupted })
         );
-    } else if !lines::is_pipe(&args.file) {
+    } else if !lines::is_pipe(&args.file) && exit != Exit::Interrupted {
         eprintln!(
             "exported {} events to {}",
             table::number(events),

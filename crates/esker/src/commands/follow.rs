@@ -68,6 +68,8 @@ enum From {
 /// The pauses before a failed command is run again.
 const BACKOFF: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_mins(1));
 
+const WENT_BACK: &str = "warning: the store has failed over or was restored, and may have lost the last events that were read from it";
+
 /// Runs the command.
 pub(crate) async fn run(context: Context, args: Follow) -> anyhow::Result<Exit> {
     let filters = if args.filter.is_empty() {
@@ -142,14 +144,28 @@ impl Follower<'_> {
         let before = tail.position();
         let changes = match self.retrying(async || tail.read().await).await? {
             Tailed::Changes(changes) => changes,
-            Tailed::Broken(gap) => bail!(
-                "cannot resume: {gap}; start over with --restart, and add --from start to get every stored \
-                 event"
-            ),
+            Tailed::Broken(gap) => {
+                // A restored dump has the position that was saved by then.
+                let saved = match &self.args.consumer {
+                    Some(consumer) => {
+                        self.retrying(async || self.log().position_of(consumer.clone()).await)
+                            .await?
+                    }
+                    None => None,
+                };
+                let Some(saved) =
+                    saved.filter(|saved| before.is_some_and(|before| before.epoch() != saved.epoch()))
+                else {
+                    bail!(
+                        "cannot resume: {gap}; start over with --restart, and add --from start to get every stored event"
+                    );
+                };
+                eprintln!("{WENT_BACK}");
+                tail.seek(Some(saved));
+                return Ok(Handled::Done);
+            }
             _ => {
-                eprintln!(
-                    "warning: the store has failed over, and may have lost the last events that were read from it"
-                );
+                eprintln!("{WENT_BACK}");
                 return Ok(Handled::Done);
             }
         };

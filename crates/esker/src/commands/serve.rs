@@ -8,14 +8,19 @@ mod reload;
 
 use std::{hint::black_box, io, sync::Arc, thread, time::Duration};
 
-use esker_relay::{Builder, Limits, Proxies, Server, internal::with_connector};
+use esker_relay::{
+    Builder, Limits, Proxies, Server,
+    internal::{with_connector, with_probe},
+};
 use futures_util::future::select_all;
 use serde_json::json;
 
 use crate::{
+    backups,
     config::Config,
     context::Context,
     exit::{Exit, Usage},
+    free_space::FreeSpace,
     hosts, outbound, output,
     secrets::without_password,
     service::{self, Start},
@@ -151,6 +156,11 @@ fn relay(builder: Builder, config: &Config, limits: Limits, first: &Config, stor
     };
     let mut configured = policies::rules(config);
     configured.configured = effective::values(config, config);
+    let mut builder = backups::add(builder, config, store.database());
+    if let Ok(location) = store::configured(config) {
+        let space = FreeSpace::of(config, &location);
+        builder = with_probe(builder, move || space.check());
+    }
     with_connector(builder, outbound::of_relay(config, first))
         .config(fixed)
         .rules(|rules| *rules = configured)

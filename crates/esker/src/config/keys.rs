@@ -18,8 +18,18 @@ use super::checks;
 const U32: i64 = 0xFFFF_FFFF;
 
 /// Every key, in the order of the reference.
-pub(crate) static KEYS: LazyLock<Vec<Key>> =
-    LazyLock::new(|| [RELAY, policy::KEYS, community::KEYS, STORE, limits::KEYS, LOG].concat());
+pub(crate) static KEYS: LazyLock<Vec<Key>> = LazyLock::new(|| {
+    [
+        RELAY,
+        policy::KEYS,
+        community::KEYS,
+        STORE,
+        BACKUP,
+        limits::KEYS,
+        LOG,
+    ]
+    .concat()
+});
 
 const RELAY: &[Key] = &[
     text(
@@ -314,6 +324,33 @@ const STORE: &[Key] = &[
         (0, 10_000_000),
         "Maximum number of tag index rows buffered in memory before they are written, as far as \
          `memory_mib` allows.",
+    ),
+];
+
+const BACKUP: &[Key] = &[
+    bool(
+        "backup.enabled",
+        false,
+        "Let the running relay make and verify backups of a SQLite store. `esker restore` brings one back. Copy them to another \
+         machine too.",
+    ),
+    text(
+        "backup.folder",
+        "",
+        checks::any,
+        "The folder of the backups. By default it is `esker.db-backups` next to the SQLite file. Each store needs its own.",
+    ),
+    integer(
+        "backup.interval_secs",
+        86_400,
+        (1, U32),
+        "The time between two backups.",
+    ),
+    integer(
+        "backup.keep",
+        3,
+        (1, 10_000),
+        "The number of backups to keep. Each is as large as the store, and has the events that were deleted after it was made.",
     ),
 ];
 

@@ -90,7 +90,7 @@ pub(crate) struct Policy {
     pub(crate) plugin_secs: u64,
 }
 
-/// Who may write, or read.
+/// The people who may write, or read.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub(crate) enum Audience {
@@ -126,7 +126,7 @@ pub(crate) struct Rooms {
     pub(crate) keep_private: bool,
 }
 
-/// Who may create a room.
+/// The people who may create a room.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub(crate) enum Creators {
@@ -195,7 +195,18 @@ pub(crate) struct Sqlite {
     pub(crate) waiting_tag_rows: u64,
 }
 
-/// When an event counts as stored.
+/// `[backup]`
+#[derive(Debug, Clone, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct Backup {
+    pub(crate) enabled: bool,
+    #[serde(deserialize_with = "fields::optional")]
+    pub(crate) folder: Option<String>,
+    pub(crate) interval_secs: u64,
+    pub(crate) keep: usize,
+}
+
+/// The point at which an event counts as stored.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub(crate) enum Durability {
@@ -242,7 +253,7 @@ pub(crate) struct Group {
     pub(crate) limit_max: Option<u64>,
 }
 
-/// Whether the authors of a group may write.
+/// The right of a group's authors to write.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub(crate) enum Permission {

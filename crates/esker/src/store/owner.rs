@@ -27,7 +27,7 @@ struct Files {
 type Owner = (u32, u32);
 
 /// Notes a store and the folder of its search index, before they are opened.
-pub(super) fn note(location: &Location, index: Option<PathBuf>) {
+pub(crate) fn note(location: &Location, index: Option<PathBuf>) {
     let files = Files {
         database: match location {
             Location::Sqlite { path, .. } => Some(path.clone()),
@@ -53,7 +53,7 @@ impl Files {
         if let Some(database) = &self.database
             && let Some(service) = service_owner(database)
         {
-            for suffix in ["", "-wal", "-shm"] {
+            for suffix in ["", "-wal", "-shm", "-seen"] {
                 let mut file = database.clone().into_os_string();
                 file.push(suffix);
                 give(Path::new(&file), service);

@@ -4,7 +4,7 @@ use std::{
     ffi::OsStr,
     fs::{self, File, Metadata, Permissions},
     io,
-    os::unix::fs::{MetadataExt as _, OpenOptionsExt as _, PermissionsExt as _},
+    os::unix::fs::{MetadataExt as _, PermissionsExt as _},
     path::Path,
     process::Command,
 };
@@ -108,16 +108,18 @@ pub(crate) fn file_status(file: &Metadata) -> FileStatus {
     }
 }
 
-/// Creates a file with exactly this mode, whatever the umask. Fails if it exists.
-pub(crate) fn create_with_mode(path: &Path, mode: u32) -> io::Result<File> {
-    let file = File::options()
-        .write(true)
-        .create_new(true)
-        .mode(mode)
-        .open(path)?;
+/// Gives a file exactly this mode, whatever the umask.
+pub(crate) fn set_mode(file: &File, mode: u32) -> io::Result<()> {
     file.set_permissions(Permissions::from_mode(mode))
-        .inspect_err(|_| drop(fs::remove_file(path)))?;
-    Ok(file)
+}
+
+/// Creates a folder that only its owner can enter, unless it exists.
+pub(crate) fn create_private_folder(path: &Path) -> io::Result<()> {
+    use std::os::unix::fs::DirBuilderExt as _;
+    std::fs::DirBuilder::new()
+        .recursive(true)
+        .mode(0o700)
+        .create(path)
 }
 
 pub(crate) fn host_name() -> String {

@@ -79,9 +79,15 @@ pub(crate) fn file_status(_file: &Metadata) -> FileStatus {
     FileStatus::default()
 }
 
-/// Creates a file, which inherits the access rights of its folder. Fails if it exists.
-pub(crate) fn create_with_mode(path: &Path, _mode: u32) -> io::Result<File> {
-    File::create_new(path)
+/// A file inherits the access rights of its folder.
+#[expect(clippy::unnecessary_wraps, reason = "it can fail on Unix")]
+pub(crate) fn set_mode(_file: &File, _mode: u32) -> io::Result<()> {
+    Ok(())
+}
+
+/// The folder inherits the access rights of its parent.
+pub(crate) fn create_private_folder(path: &Path) -> io::Result<()> {
+    std::fs::create_dir_all(path)
 }
 
 pub(crate) fn host_name() -> String {

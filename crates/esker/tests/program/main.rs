@@ -37,6 +37,7 @@ mod outages;
 mod outbound;
 mod package;
 mod platforms;
+mod recovery;
 mod releases;
 mod rust_nostr;
 mod searching;

@@ -181,7 +181,12 @@ pub(crate) struct Relay {
 impl Relay {
     /// Starts the relay in the folder, on a free port.
     pub(crate) fn start(folder: &Folder, args: &[&str]) -> Self {
-        let mut command = folder.esker([&["serve", "--listen", "127.0.0.1:0"], args].concat());
+        let command = folder.esker([&["serve", "--listen", "127.0.0.1:0"], args].concat());
+        Self::of(command).unwrap_or_else(|log| panic!("the relay did not start: {log}"))
+    }
+
+    /// Runs a command that serves. The error is its output.
+    pub(crate) fn of(mut command: Command) -> Result<Self, String> {
         let mut process = command
             .stdout(Stdio::piped())
             .stderr(Stdio::piped())
@@ -195,13 +200,14 @@ impl Relay {
         let Some(url) = line.trim_end().strip_prefix("listening on ") else {
             let mut log = String::new();
             let _ = stderr.read_to_string(&mut log);
-            panic!("the relay did not start: {line}{log}");
+            process.wait().unwrap();
+            return Err(line + &log);
         };
-        Self {
+        Ok(Self {
             url: url.to_owned(),
             process,
             stderr,
-        }
+        })
     }
 
     /// Stops it with SIGTERM and waits for its end.

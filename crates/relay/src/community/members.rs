@@ -19,10 +19,10 @@ use self::invites::{Invite, InviteRecord, InviteState, Invites};
 use crate::{
     kinds::{INVITE, MEMBER_ADDED, MEMBER_REMOVED},
     node::{
-        ChangeError, Copier, Item, Membership, Node, Part, Problem, SettingsDiff, SettingsDraft, Vanished,
-        Work,
+        ChangeError, Copier, Item, Membership, Node, Part, Problem, Restore, SettingsDiff, SettingsDraft,
+        Vanished, Work,
     },
-    settings::{Annex, Call, Change, Operator, Record, Settings},
+    settings::{Annex, Call, Change, MemberRecord, Operator, Record, Settings},
 };
 
 pub(crate) struct Members;
@@ -125,6 +125,38 @@ impl Part for Members {
             }
             Ok(super::lists::problems(wrong, repair))
         })
+    }
+
+    fn carry_over<'n>(&'n self, restore: &'n Restore) -> Work<'n> {
+        Box::pin(async move {
+            let (settings, mut records) = (restore.node.snapshot(), Vec::new());
+            for record in &restore.later {
+                let Record::Members(MemberRecord::Other(json)) = record else {
+                    continue;
+                };
+                let (name, code) = match serde_json::from_value(json.clone()) {
+                    Ok(InviteRecord::Uninvite(code)) => ("revoked invites", code),
+                    Ok(InviteRecord::Claimed(code)) => ("uses of invites", code),
+                    Ok(InviteRecord::Invite(_)) => {
+                        restore.lose("invites", 1);
+                        continue;
+                    }
+                    _ => continue,
+                };
+                if Invites(&settings).get(&code).is_some() {
+                    restore.keep(name, 1);
+                    records.push(record.clone());
+                }
+            }
+            if !records.is_empty() {
+                restore.node.publish(records).await?;
+            }
+            Ok(())
+        })
+    }
+
+    fn signed_kinds(&self) -> &'static [u16] {
+        &[MEMBER_ADDED, MEMBER_REMOVED]
     }
 
     fn forget<'n>(&'n self, node: &'n Node, vanished: &'n Vanished) -> Work<'n> {

@@ -10,6 +10,7 @@ mod loading;
 pub(super) mod page;
 mod part;
 pub(super) mod references;
+mod restore;
 mod room;
 pub(super) mod service;
 mod state;

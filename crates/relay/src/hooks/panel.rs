@@ -5,12 +5,14 @@ use maud::{Markup, html};
 
 use super::{Hook, Target};
 use crate::{
+    finding::{Finding, Level},
     http::{
         Panel,
         console::{
             forms::list,
             work::{badge, counts, item},
         },
+        html::counted,
     },
     services::status::{Health, Status},
 };
@@ -47,6 +49,28 @@ impl Panel for HookPanel {
         };
         let hooks = list(self.0.iter().map(hook), "The configuration has no [[hook]].");
         html! { section.card { h2 { "Hooks" } (hooks) } }
+    }
+
+    fn health(&self, _: &mut Vec<Status>, inspection: &Inspection) -> Option<Finding> {
+        self.0.first()?;
+        let is_own = |queue: &&QueueInspection| self.0.iter().any(|hook| hook.queue == queue.name);
+        let dead = inspection
+            .queues
+            .iter()
+            .filter(is_own)
+            .map(|queue| queue.dead)
+            .sum();
+        let finding = match dead {
+            0 => Level::Ok.of("hooks", "no job is dead"),
+            dead => Level::Warning
+                .of("hooks", format!("they have {}", counted(dead, "dead job")))
+                .remedy("the console's Work page shows the errors, and retries the jobs"),
+        };
+        Some(finding.gauge(
+            "esker_hook_dead_jobs",
+            "Jobs of hooks that have used up their attempts.",
+            dead,
+        ))
     }
 }
 

@@ -31,6 +31,7 @@ pub(super) fn routes() -> Router<Arc<Site>> {
     Router::new()
         .route("/admin", get(overview::page))
         .route("/admin/figures", get(overview::figures))
+        .route("/admin/health", get(super::health::page))
         .route("/admin/arrivals", get(arrivals::page))
         .route("/admin/reports", get(reports::page))
         .route("/admin/find", get(browse::find))

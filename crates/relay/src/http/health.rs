@@ -1,34 +1,199 @@
-//! The health of the relay: whether it can store events.
+//! The health report, which the console, `esker doctor` and the metrics share (RELAY-107).
 
-use std::time::Duration;
+use std::{
+    sync::{Arc, atomic::Ordering::Relaxed},
+    time::Duration,
+};
 
-use esker_events_api::EventStore;
+use axum::{
+    extract::{Extension, State},
+    response::Response,
+};
+use esker_events_api::{Clock, Error, EventStore};
+use hyper::StatusCode;
+use parking_lot::Mutex;
 use tokio::{
-    sync::Mutex,
+    task::spawn_blocking,
     time::{Instant, timeout},
 };
 
-/// The time for which an answer of the store is repeated, however many clients ask.
-const VALID: Duration = Duration::from_secs(1);
+use super::{
+    cached::Cached,
+    html::counted,
+    response::{plain, with_type},
+    site::{Peer, Site},
+};
+use crate::{
+    finding::{Finding, Level},
+    node::Node,
+    services::{ServiceError, leader::leader, retention::Timeline, status},
+    text::duration,
+};
 
 /// The time after which a store that does not answer counts as failing.
 const TIMEOUT: Duration = Duration::from_secs(5);
 
-/// The last answer of the store, with its time.
+/// The seconds for which a failed event counts, unless a later one is stored.
+const FAILURE_SHOWN: i64 = 300;
+
+/// The seconds from which a step of the clock is reported, and the time for which it is.
+const STEP: i64 = 60;
+const STEP_SHOWN: Duration = Duration::from_hours(1);
+
+const READ_LOG: &str = "the relay's log names the cause";
+
 #[derive(Default)]
-pub(crate) struct Health(Mutex<Option<(Instant, bool)>>);
+pub(crate) struct Health {
+    obstacle: Cached<Option<Obstacle>>,
+    report: Cached<Vec<Finding>>,
+    /// The clock at the last report, and its last step.
+    clock: Mutex<Option<(Instant, i64)>>,
+    step: Mutex<Option<(Instant, i64)>>,
+}
+
+/// The reason why no event can be stored.
+#[derive(Debug, Default, Clone, Copy)]
+pub(super) enum Obstacle {
+    Full,
+    #[default]
+    Other,
+}
 
 impl Health {
-    /// Returns `true` if the store can be written.
-    pub(crate) async fn check(&self, store: &dyn EventStore) -> bool {
-        let mut last = self.0.lock().await;
-        if let Some((time, healthy)) = *last
-            && time.elapsed() < VALID
-        {
-            return healthy;
-        }
-        let healthy = matches!(timeout(TIMEOUT, store.check_writable()).await, Ok(Ok(())));
-        *last = Some((Instant::now(), healthy));
-        healthy
+    pub(super) async fn obstacle(&self, store: &dyn EventStore) -> Option<Obstacle> {
+        let ask = async {
+            match timeout(TIMEOUT, store.check_writable()).await {
+                Ok(Ok(())) => None,
+                Ok(Err(Error::DiskFull)) => Some(Obstacle::Full),
+                _ => Some(Obstacle::Other),
+            }
+        };
+        self.obstacle.get(|_| ask).await
     }
+
+    async fn writes(&self, node: &Node) -> Finding {
+        let failed_at = node.counters.failed_at.load(Relaxed);
+        let problem = |found| Level::Problem.of("writes", found);
+        match self.obstacle(&*node.store).await {
+            Some(Obstacle::Full) => problem("no event can be stored, because the store is full").remedy(
+                "enlarge the disk or `sqlite.max_bytes`, or free space with `esker purge` and `esker prune`",
+            ),
+            Some(Obstacle::Other) => problem("no event can be stored").remedy(READ_LOG),
+            None if failed_at != 0 && Clock::system().now() - failed_at < FAILURE_SHOWN => {
+                problem("the last event could not be stored").remedy(READ_LOG)
+            }
+            None => Level::Ok.of("writes", "events can be stored"),
+        }
+    }
+
+    /// The seconds by which the clock was set within the last hour, or 0.
+    fn step(&self, now: i64) -> i64 {
+        let before = self.clock.lock().replace((Instant::now(), now));
+        let moved = before.map_or(0, |(at, then)| now - then - at.elapsed().as_secs().cast_signed());
+        let mut step = self.step.lock();
+        if moved.abs() >= STEP {
+            *step = Some((Instant::now(), moved));
+        }
+        step.filter(|(at, _)| at.elapsed() < STEP_SHOWN)
+            .map_or(0, |(_, moved)| moved)
+    }
+
+    async fn clock(&self, node: &Node) -> Result<Finding, Error> {
+        let stored: Timeline = node.blob(Timeline::BLOB).await?.unwrap_or_default();
+        let now = node.clock.now();
+        let found = match (self.step(now), stored.now - now) {
+            (_, behind @ STEP..) => format!(
+                "it is {} behind the last time at which the relay ran",
+                duration(behind)
+            ),
+            (0, _) => return Ok(Level::Ok.of("clock", "it has not jumped")),
+            (step, _) => format!(
+                "it has jumped {} {}",
+                duration(step.abs()),
+                if step < 0 { "back" } else { "ahead" }
+            ),
+        };
+        Ok(Level::Warning
+            .of("clock", found)
+            .remedy("if it is wrong now, run `sudo timedatectl set-ntp true` on each node"))
+    }
+}
+
+pub(super) async fn report(site: &Site) -> Vec<Finding> {
+    let ask = async {
+        let probes = site.surface.probes.clone();
+        let running = spawn_blocking(move || probes.iter().map(|probe| probe()).collect::<Vec<_>>());
+        let (writes, outside, stored) = tokio::join!(
+            site.health.writes(&site.node),
+            timeout(TIMEOUT, running),
+            timeout(TIMEOUT, of_store(site))
+        );
+        let unread = || {
+            vec![
+                Level::Problem
+                    .of("reads", "the store cannot be read")
+                    .remedy(READ_LOG),
+            ]
+        };
+        let mut findings = vec![writes];
+        findings.extend(outside.into_iter().flatten().flatten());
+        findings.extend(stored.ok().and_then(Result::ok).unwrap_or_else(unread));
+        findings
+    };
+    site.health.report.get(|_| ask).await
+}
+
+async fn of_store(site: &Site) -> Result<Vec<Finding>, ServiceError> {
+    let (node, inspection) = (&site.node, site.node.coordination.inspect().await?);
+    let mut statuses = site.services.statuses(node, leader(&inspection)).await?;
+    let mut findings = vec![
+        match leader(&inspection) {
+            Some(_) => Level::Ok.of("leader", "a node leads"),
+            None => Level::Problem
+                .of("leader", "no node leads, so bans, retention and mirrors wait")
+                .remedy(READ_LOG),
+        },
+        site.health.clock(node).await?,
+        damage(node).await?,
+    ];
+    let panels = site.surface.panels.iter();
+    findings.extend(panels.filter_map(|panel| panel.health(&mut statuses, &inspection)));
+    statuses.retain(|status| status.health == status::Health::Failing);
+    let names: Vec<_> = statuses.iter().map(|status| &*status.name).collect();
+    findings.push(match &*names.join(", ") {
+        "" => Level::Ok.of("services", "none is failing"),
+        names => Level::Problem
+            .of("services", format!("these are failing: {names}"))
+            .remedy(READ_LOG),
+    });
+    Ok(findings)
+}
+
+async fn damage(node: &Node) -> Result<Finding, Error> {
+    let events = node.damaged().await?.len() as u64;
+    let problem = |found: &str| Level::Problem.of("damage", found).remedy("run `esker check`");
+    let finding = if node.extensions.parts.iter().any(|part| part.is_damaged(node)) {
+        problem("a damaged record closes the relay or some of its rooms")
+    } else if events > 0 {
+        problem(&format!("this node skips {}", counted(events, "damaged event")))
+    } else {
+        Level::Ok.of("damage", "this node has met none")
+    };
+    Ok(finding.gauge(
+        "esker_damaged_events",
+        "Damaged events that this node has skipped.",
+        events,
+    ))
+}
+
+/// `/admin/health`: the report as JSON, for the relay's own network.
+pub(super) async fn page(State(site): State<Arc<Site>>, Extension(peer): Extension<Peer>) -> Response {
+    if !peer.is_inside {
+        return plain(
+            StatusCode::FORBIDDEN,
+            "this relay reports its health only to its own network\n",
+        );
+    }
+    let checks = serde_json::json!({ "checks": report(&site).await });
+    with_type(checks.to_string().into(), "application/json")
 }

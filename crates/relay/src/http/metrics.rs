@@ -13,10 +13,14 @@ use esker_db_api::Counter;
 use hyper::StatusCode;
 
 use super::{
+    health,
     response::plain,
     site::{Peer, Site},
 };
-use crate::counters::{Counters, Refusal};
+use crate::{
+    counters::{Counters, Refusal},
+    finding::{Finding, Level},
+};
 
 pub(super) async fn page(State(site): State<Arc<Site>>, Extension(peer): Extension<Peer>) -> Response {
     if site.node.settings().limits_readers() && !peer.is_inside {
@@ -25,7 +29,7 @@ pub(super) async fn page(State(site): State<Arc<Site>>, Extension(peer): Extensi
             "this relay serves its metrics only to its own network\n",
         );
     }
-    let relay = &site.relay;
+    let (relay, findings) = (&site.relay, health::report(&site).await);
     let mut text = String::new();
     let overflows = &relay.dispatcher.counters().overflows;
     write(
@@ -34,6 +38,7 @@ pub(super) async fn page(State(site): State<Arc<Site>>, Extension(peer): Extensi
         &relay.slow_queries.count,
         overflows,
     )
+    .and_then(|()| levels(&mut text, &findings, peer.is_inside))
     .and_then(|()| {
         site.surface
             .panels
@@ -76,39 +81,65 @@ fn write(text: &mut String, counters: &Counters, slow_queries: &Counter, overflo
         "reason",
         &reasons,
     )?;
-    for (name, counter) in [
-        ("connections_open", &counters.connections_open),
-        ("sessions_open", &counters.sessions_open),
-        ("subscriptions_open", &counters.subscriptions_open),
+    singles(text, counters, slow_queries, overflows)
+}
+
+#[rustfmt::skip]
+fn singles(text: &mut String, counters: &Counters, slow_queries: &Counter, overflows: &Counter) -> fmt::Result {
+    for (name, counter, help) in [
+        ("connections_open", &counters.connections_open, "Open connections, both HTTP and WebSocket."),
+        ("sessions_open", &counters.sessions_open, "Open WebSocket connections."),
+        ("subscriptions_open", &counters.subscriptions_open, "Open subscriptions."),
+        ("connections_total", &counters.connections, "Accepted connections."),
+        ("connections_refused_in_all_total", &counters.connections_over_total, "Connections refused at the limit for all clients."),
+        ("connections_refused_per_ip_total", &counters.connections_over_ip, "Connections refused at the limit for one address."),
+        ("events_duplicate_total", &counters.events_duplicate, "Events that were already stored."),
+        ("events_replaced_total", &counters.events_replaced, "Events of which a newer version was stored."),
+        ("events_failed_total", &counters.events_failed, "Events that the store failed to insert."),
+        ("events_expired_total", &counters.expired, "Events removed because they had expired."),
+        ("queries_failed_total", &counters.queries_failed, "Queries that failed in the store."),
+        ("queries_slow_total", slow_queries, "Slow queries."),
+        ("clients_disconnected_stalled_total", &counters.stalled, "Clients that stopped reading."),
+        ("clients_disconnected_overflow_total", overflows, "Clients that read too slowly."),
+        ("clients_disconnected_idle_total", &counters.idle, "Clients that were idle for too long."),
+        ("clients_disconnected_violation_total", &counters.violations, "Clients that violated the protocol."),
+        ("clients_disconnected_memory_total", &counters.over_memory, "Clients that held the most memory when the budget was exceeded."),
     ] {
-        single(text, name, "gauge", counter)?;
-    }
-    for (name, counter) in [
-        ("connections_total", &counters.connections),
-        (
-            "connections_refused_in_all_total",
-            &counters.connections_over_total,
-        ),
-        ("connections_refused_per_ip_total", &counters.connections_over_ip),
-        ("events_duplicate_total", &counters.events_duplicate),
-        ("events_replaced_total", &counters.events_replaced),
-        ("events_failed_total", &counters.events_failed),
-        ("events_expired_total", &counters.expired),
-        ("queries_failed_total", &counters.queries_failed),
-        ("queries_slow_total", slow_queries),
-        ("clients_disconnected_stalled_total", &counters.stalled),
-        ("clients_disconnected_overflow_total", overflows),
-        ("clients_disconnected_idle_total", &counters.idle),
-        ("clients_disconnected_violation_total", &counters.violations),
-        ("clients_disconnected_memory_total", &counters.over_memory),
-    ] {
-        single(text, name, "counter", counter)?;
+        single(text, &format!("esker_{name}"), help, counter.get())?;
     }
     Ok(())
 }
 
-fn single(text: &mut String, name: &str, kind: &str, counter: &Counter) -> fmt::Result {
-    writeln!(text, "# TYPE esker_{name} {kind}\nesker_{name} {}", counter.get())
+fn single(text: &mut String, name: &str, help: &str, value: u64) -> fmt::Result {
+    let kind = if name.ends_with("_total") {
+        "counter"
+    } else {
+        "gauge"
+    };
+    writeln!(text, "# HELP {name} {help}\n# TYPE {name} {kind}\n{name} {value}")
+}
+
+/// The level of each check. Strangers do not get the figures behind them.
+fn levels(text: &mut String, findings: &[Finding], is_inside: bool) -> fmt::Result {
+    text.push_str("# HELP esker_health The result of a check: 0 is fine, 1 a warning, 2 a problem.\n# TYPE esker_health gauge\n");
+    for Finding { check, status, .. } in findings {
+        let level = match status {
+            Level::Ok => 0,
+            Level::Warning => 1,
+            Level::Problem => 2,
+            Level::Skipped => continue,
+        };
+        writeln!(
+            text,
+            "esker_health{{check=\"{}\"}} {level}",
+            check.replace(' ', "_")
+        )?;
+    }
+    let mut gauges = findings
+        .iter()
+        .filter_map(|finding| finding.gauge)
+        .filter(|_| is_inside);
+    gauges.try_for_each(|(name, help, value)| single(text, name, help, value))
 }
 
 /// Counters of one meaning, told apart by a label.

@@ -1,6 +1,6 @@
 //! The public pages: the NIP-11 document, the landing page, and the health checks.
 
-use std::sync::Arc;
+use std::{sync::Arc, time::Duration};
 
 use axum::{
     extract::{Request, State},
@@ -8,6 +8,7 @@ use axum::{
     response::Response,
 };
 use hyper::{HeaderMap, Method, StatusCode, header::ACCEPT};
+use tokio::time::timeout;
 
 use super::{
     html, landing,
@@ -28,8 +29,7 @@ pub(super) async fn document(State(site): State<Arc<Site>>, request: Request, ne
             if let Some(response) = off_endpoint(&site.node, request.uri()) {
                 return response;
             }
-            let epoch = async || site.node.store.log().end().await.map(|end| end.epoch());
-            let epoch = site.epoch.get_or_try_init(epoch).await.ok().copied();
+            let epoch = site.epoch.get(|known| epoch(&site, known.flatten())).await;
             let mut response = with_type(
                 site.node.settings().document(epoch).to_string().into(),
                 NOSTR_JSON,
@@ -39,6 +39,13 @@ pub(super) async fn document(State(site): State<Arc<Site>>, request: Request, ne
         }
         _ => next.run(request).await,
     }
+}
+
+/// A restore changes the epoch. A slow database must not delay the document.
+async fn epoch(site: &Site, known: Option<u64>) -> Option<u64> {
+    let patience = known.map_or(Duration::MAX, |_| Duration::from_millis(200));
+    let end = timeout(patience, site.node.store.log().end()).await;
+    end.ok().and_then(Result::ok).map(|end| end.epoch()).or(known)
 }
 
 /// `/`: the page for people.
@@ -56,7 +63,7 @@ pub(super) async fn figures(State(site): State<Arc<Site>>) -> Response {
 
 /// `/healthz`.
 pub(super) async fn health(State(site): State<Arc<Site>>) -> Response {
-    if site.health.check(&*site.node.store).await {
+    if site.health.obstacle(&*site.node.store).await.is_none() {
         plain(StatusCode::OK, "ok\n")
     } else {
         plain(StatusCode::SERVICE_UNAVAILABLE, "the relay cannot store events\n")

@@ -1,4 +1,4 @@
-//! What the routes of a relay share, and what they know of a connection.
+//! The state that the routes of a relay share, and their view of a connection.
 
 use std::{fmt, sync::Arc};
 
@@ -6,11 +6,12 @@ use axum::Router;
 use esker_coord_api::{Controls, Inspection};
 use hyper::HeaderMap;
 use maud::Markup;
-use tokio::sync::{OnceCell, watch};
+use tokio::sync::{Mutex, watch};
 
-use super::health::Health;
+use super::{cached::Cached, health::Health};
 use crate::{
     client::Client,
+    finding::{Finding, Probe},
     identity::Signer,
     net::{connection_limit::ConnectionPermit, proxies::Proxies, transport::websocket::DeflatePool},
     node::Node,
@@ -24,16 +25,20 @@ pub(crate) trait Panel: Send + Sync {
     /// Returns its card, and takes the statuses that it shows there out of the list.
     fn card(&self, statuses: &mut Vec<Status>, inspection: &Inspection, controls: &Controls) -> Markup;
 
+    /// Returns its line of the health report, if it is configured, and takes the statuses that this covers out of the list.
+    fn health(&self, statuses: &mut Vec<Status>, inspection: &Inspection) -> Option<Finding>;
+
     /// Appends its metrics. `is_inside` is false for a stranger.
     fn metrics(&self, _text: &mut String, _is_inside: bool) -> fmt::Result {
         Ok(())
     }
 }
 
-/// What the features add to the pages.
+/// The features' additions to the pages.
 pub(crate) struct Surface {
     pub(crate) routes: Router<Arc<Site>>,
     pub(crate) panels: Vec<Box<dyn Panel>>,
+    pub(crate) probes: Vec<Probe>,
     /// The routes of the embedding program.
     pub(crate) mounted: Router<Arc<Node>>,
 }
@@ -48,9 +53,10 @@ pub(crate) struct Site {
     pub(super) surface: Surface,
     pub(super) deflate: Arc<DeflatePool>,
     pub(super) health: Health,
-    /// The epoch of the store's change log, and the key of the console's sessions, once they are known.
-    pub(super) epoch: OnceCell<u64>,
-    pub(super) session_key: OnceCell<Signer>,
+    /// The epoch of the store's change log, as it was last read.
+    pub(super) epoch: Cached<Option<u64>>,
+    /// The key of the console's sessions, with the number of the record that was its latest rotation.
+    pub(super) session_key: Mutex<Option<(i64, Signer)>>,
 }
 
 impl Site {
@@ -70,8 +76,8 @@ impl Site {
             surface,
             deflate: Arc::default(),
             health: Health::default(),
-            epoch: OnceCell::new(),
-            session_key: OnceCell::new(),
+            epoch: Cached::default(),
+            session_key: Mutex::default(),
         })
     }
 

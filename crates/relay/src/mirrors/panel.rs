@@ -11,6 +11,7 @@ use maud::{Markup, html};
 
 use super::MirrorHandle;
 use crate::{
+    finding::{Finding, Level},
     http::{
         Panel,
         console::{
@@ -18,7 +19,7 @@ use crate::{
             work::{badge, item},
         },
     },
-    services::status::Status as ServiceStatus,
+    services::status::{Health, Status as ServiceStatus},
 };
 
 pub(crate) struct MirrorPanel(pub(super) Vec<MirrorHandle>);
@@ -38,6 +39,23 @@ impl Panel for MirrorPanel {
             "The configuration has no [[mirror]].",
         );
         html! { section.card { h2 { "Mirrors" } (mirrors) } }
+    }
+
+    fn health(&self, statuses: &mut Vec<ServiceStatus>, _: &Inspection) -> Option<Finding> {
+        self.0.first()?;
+        let own: Vec<_> = statuses
+            .drain(..self.0.len())
+            .map(|status| status.health)
+            .collect();
+        let count = |health| own.iter().filter(|own| **own == health).count();
+        Some(
+            match (count(Health::Failing), count(Health::Working), own.len()) {
+                (0, working, all) => Level::Ok.of("mirrors", format!("{working} of {all} are up to date")),
+                (failing, _, all) => Level::Warning
+                    .of("mirrors", format!("{failing} of {all} are interrupted"))
+                    .remedy("the console's Work page names the cause"),
+            },
+        )
     }
 
     fn metrics(&self, text: &mut String, is_inside: bool) -> fmt::Result {

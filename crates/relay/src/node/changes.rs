@@ -2,12 +2,15 @@
 
 use std::{collections::HashMap, convert::Infallible, sync::Arc, time::Duration};
 
-use esker_coord_api::Error;
+use esker_coord_api::{
+    Error,
+    internal::{Table, engine},
+};
 use esker_events_api::{Filters, Targets};
 use esker_nostr::{Event, EventFields as _, EventId, Filter, text::without_secret_keys};
 
 use super::{
-    Node,
+    Node, SETTINGS_STREAM,
     journal::{self, Condition, JournalCursor, JournalEntry},
 };
 use crate::settings::{Action, Change, Operator, Record, Stored, Subject, Target, Value};
@@ -36,7 +39,7 @@ pub enum ChangeError {
     Turn(#[from] esker_events_turn::TurnError),
 }
 
-/// How far a node has read the stream.
+/// A node's place in the stream.
 #[derive(Default)]
 pub(super) struct Reading {
     cursor: JournalCursor,
@@ -95,6 +98,40 @@ impl Node {
             });
         }
         reading.cursor = cursor;
+        Ok(())
+    }
+
+    /// Also closes the relay if damage has cut off the end of the stream.
+    pub(crate) async fn load_changes(&self) -> Result<(), Error> {
+        let newest = match engine(&self.coordination).tables() {
+            Some(tables) => {
+                tables
+                    .read(
+                        Table::Stream,
+                        SETTINGS_STREAM.to_owned(),
+                        Table::Stream.cursor(None),
+                    )
+                    .await?
+            }
+            None => Vec::new(),
+        };
+        self.read_changes().await?;
+        let JournalCursor { offset, number, .. } = self.reading.lock().await.cursor;
+        if newest
+            .first()
+            .and_then(|row| row[0].integer())
+            .is_some_and(|newest| journal::is_gap(offset, newest))
+        {
+            tracing::error!(
+                "the last records of the settings are missing, so the relay is closed; run `esker check`"
+            );
+            self.swap(|settings| {
+                Arc::make_mut(&mut settings.stored)
+                    .unreadable
+                    .insert_mut(number + 1);
+                true
+            });
+        }
         Ok(())
     }
 

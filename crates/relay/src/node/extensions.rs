@@ -7,7 +7,7 @@ use esker_events_api::vanish;
 use esker_events_turn::{Turn, TurnError};
 use esker_nostr::{Event, EventFields as _, EventId, Filter, PublicKey};
 
-use super::{ChangeError, Node, Transfer, VisibilityRule};
+use super::{ChangeError, Node, Restore, Transfer, VisibilityRule};
 use crate::{
     error::Error,
     settings::{Annex, Call, Change, Operator, Record, Settings},
@@ -76,7 +76,7 @@ fn nothing<T: Default + Send + 'static>() -> Work<'static, T> {
     Box::pin(async { Ok(T::default()) })
 }
 
-/// A part of the relay's state (RELAY-100). Starts, checks, copies and requests to vanish go through the list of all parts.
+/// A part of the relay's state (RELAY-100). Starts, checks, copies, restores and requests to vanish go through the list of all parts.
 pub(crate) trait Part: Any + Send + Sync {
     /// True for the items in which it is stored.
     fn owns(&self, item: Item<'_>) -> bool;
@@ -98,7 +98,32 @@ pub(crate) trait Part: Any + Send + Sync {
         nothing()
     }
 
-    /// Runs before events come back from the quarantine, and with none after the last.
+    /// True while it keeps something closed, because a record cannot be read.
+    fn is_damaged(&self, _node: &Node) -> bool {
+        false
+    }
+
+    /// Repeats in a restored store what must not be undone, and notes what is lost (RELAY-104).
+    fn carry_over<'n>(&'n self, _restore: &'n Restore) -> Work<'n> {
+        nothing()
+    }
+
+    /// False for an event of another copy of the store that a merge must leave out (RELAY-105).
+    fn admits(&self, _event: &Event) -> bool {
+        true
+    }
+
+    /// True for one that more people could read here than in its source.
+    fn exposes(&self, _source: &Node, _event: &Event) -> bool {
+        false
+    }
+
+    /// The kinds of the relay's own events that do not follow from the state, so that a new key must sign them again (RELAY-108).
+    fn signed_kinds(&self) -> &'static [u16] {
+        &[]
+    }
+
+    /// Runs before events come back from the quarantine or a backup, and with none after the last.
     fn restoring<'n>(&'n self, _node: &'n Node, _ids: &'n [EventId]) -> Work<'n> {
         nothing()
     }

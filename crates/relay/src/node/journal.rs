@@ -31,7 +31,7 @@ pub(crate) fn sealed(json: &str, number: Option<i64>) -> Result<NewEvent, Error>
     NewEvent::with_key(&seal(json, number), json)
 }
 
-pub(super) fn new_events(records: &[Record]) -> Result<Vec<NewEvent>, Error> {
+pub(crate) fn new_events(records: &[Record]) -> Result<Vec<NewEvent>, Error> {
     let json = |record| serde_json::to_string(record).expect("a record is JSON");
     records.iter().map(|record| sealed(&json(record), None)).collect()
 }
@@ -43,7 +43,7 @@ pub(crate) enum Condition {
     Unsealed,
     /// One of its two copies is damaged.
     Damaged,
-    /// Both are.
+    /// Both are, or the record is missing.
     Unreadable,
     /// It has no key, and does not look like a record at all.
     Foreign,
@@ -78,6 +78,16 @@ impl JournalEntry {
             } else {
                 String::new()
             },
+        }
+    }
+
+    pub(super) fn missing(offset: i64, number: i64) -> Self {
+        Self {
+            offset,
+            number,
+            created_at: 0,
+            condition: Condition::Unreadable,
+            json: String::new(),
         }
     }
 
@@ -117,11 +127,16 @@ fn condition_without_key(payload: &str) -> Condition {
     }
 }
 
+/// True if records are missing after one that was read, up to an offset. A jump skips far more offsets than damage can.
+pub(super) fn is_gap(read: i64, up_to: i64) -> bool {
+    read > 0 && (1..1_000_000).contains(&(up_to - read))
+}
+
 /// A reader's place in the stream.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct JournalCursor {
     pub(crate) offset: i64,
-    number: i64,
+    pub(super) number: i64,
     /// The id of the last record that was read.
     id: String,
 }
@@ -140,7 +155,12 @@ impl JournalCursor {
             events.remove(0);
         }
         let mut entries = Vec::with_capacity(events.len());
+        let mut before = self.offset;
         for event in &events {
+            if is_gap(std::mem::replace(&mut before, event.offset), event.offset - 1) {
+                self.number += 1;
+                entries.push(JournalEntry::missing(event.offset - 1, self.number));
+            }
             let entry = JournalEntry::new(event, self.number);
             self.number = entry.number;
             entries.push(entry);

@@ -20,7 +20,7 @@ pub(crate) struct Transfer {
     pub(crate) target: Arc<Node>,
     /// The end of the destination's log before the first run. The events up to there are its own.
     pub(crate) first_offset: i64,
-    /// What could not be copied, and why.
+    /// The things that could not be copied, each with the reason.
     pub(crate) omissions: Mutex<BTreeSet<String>>,
 }
 
@@ -128,7 +128,7 @@ impl Transfer {
         self.omissions.lock().insert(text.into());
     }
 
-    /// Whether the destination has the source's relay key. `None` if it has none.
+    /// True if the destination has the source's relay key. `None` if it has none.
     pub(crate) async fn has_same_key(&self) -> Result<Option<bool>> {
         let key = |secrets: Vec<Row>| secrets.into_iter().find(|row| name_of(row) == RELAY_KEY);
         let own = key(secrets(&self.source).await?);
@@ -287,9 +287,9 @@ impl Transfer {
                 let numbers: Vec<i64> = rows.iter().filter_map(|row| row[0].integer()).collect();
                 if table == Table::Stream {
                     let is_too_large = numbers.iter().any(|offset| *offset > target.max_offset());
-                    return Ok(
-                        is_too_large.then(|| "a fail-over has made its offsets too large for SQLite".into())
-                    );
+                    return Ok(is_too_large.then(|| {
+                        "a fail-over or a restore has made its offsets too large for SQLite".into()
+                    }));
                 }
                 if let Some(id) = target.taken_id(name.to_owned(), numbers).await? {
                     return Ok(Some(format!(

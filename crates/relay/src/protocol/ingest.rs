@@ -21,6 +21,7 @@ use std::{
     future::poll_fn,
     panic::{AssertUnwindSafe, catch_unwind},
     sync::Arc,
+    sync::atomic::Ordering::Relaxed,
     task::{Context, Poll, Waker},
     thread,
 };
@@ -502,6 +503,11 @@ fn answer(counters: &Counters, arrivals: &Arrivals, offer: Offer, event: &Event,
     }
     if matches!(outcome, Outcome::Stored | Outcome::Ephemeral) {
         counters.by_kind.increment(event.kind());
+    }
+    match outcome {
+        Outcome::Stored => counters.failed_at.store(0, Relaxed),
+        Outcome::Failed(_) => counters.failed_at.store(Clock::system().now(), Relaxed),
+        _ => {}
     }
     match outcome {
         Outcome::Stored => &counters.events_stored,

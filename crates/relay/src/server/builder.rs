@@ -20,6 +20,7 @@ use crate::{
     config::Config,
     error::Error,
     features,
+    finding::{Finding, Probe},
     handlers::{Handler, Handlers},
     hooks::{self, Hook, HookPanel},
     http::{Site, Surface},
@@ -52,12 +53,19 @@ pub struct Builder {
     handlers: Vec<Arc<dyn Handler>>,
     hooks: Vec<Hook>,
     connector: Connector,
+    probes: Vec<Probe>,
     routes: Router<Arc<Node>>,
 }
 
 /// Sets the connector of a relay's mirrors and web hooks.
 pub fn with_connector(builder: Builder, connector: Connector) -> Builder {
     Builder { connector, ..builder }
+}
+
+/// Adds a check to the health report.
+pub fn with_probe(mut builder: Builder, probe: impl Fn() -> Finding + Send + Sync + 'static) -> Builder {
+    builder.probes.push(Arc::new(probe));
+    builder
 }
 
 impl Builder {
@@ -273,6 +281,7 @@ impl Builder {
         let surface = Surface {
             routes: community::routes(),
             panels: vec![Box::new(mirror_panel), Box::new(hook_panel)],
+            probes: self.probes,
             mounted: self.routes,
         };
         Ok(Site::new(relay, services, activity, config.proxies, surface))

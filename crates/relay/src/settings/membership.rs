@@ -43,7 +43,7 @@ impl Terms {
         }
     }
 
-    pub(super) fn until(&self, key: &PublicKey) -> Option<i64> {
+    pub(crate) fn until(&self, key: &PublicKey) -> Option<i64> {
         self.until.get(key).copied()
     }
 

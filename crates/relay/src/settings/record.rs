@@ -39,6 +39,10 @@ pub(crate) enum Record {
     Vanished { key: String },
     /// An operator has given up the unreadable record with this number.
     Dropped { record: i64 },
+    /// The secret of the console's sessions was replaced.
+    SessionsRotated,
+    /// The relay's key, of which this is the public one, is being replaced.
+    KeyRotated { former: String },
     /// Stands where a store had the relay's key before its migration.
     KeyCreated,
 }

@@ -86,6 +86,10 @@ pub(crate) struct Stored {
     pub(crate) deferred: Map<i64, Effect>,
     /// The numbers of the records that cannot be read. They close the relay (RELAY-101).
     pub(crate) unreadable: Set<i64>,
+    /// The number of the record that last replaced the secret of sessions.
+    pub(crate) sessions_rotated_at: i64,
+    /// The keys that the relay has given up, or was about to.
+    pub(crate) former_keys: Set<PublicKey>,
     pub(crate) history: History,
     pub(crate) annex: Option<Arc<dyn Annex>>,
 }
@@ -144,6 +148,12 @@ impl Stored {
             }
             Record::Vanished { key } => self.forget(&key),
             Record::Dropped { record } => drop(self.unreadable.remove_mut(&record)),
+            Record::SessionsRotated => self.sessions_rotated_at = number,
+            Record::KeyRotated { former } => {
+                if let Some(key) = PublicKey::from_hex(&former) {
+                    self.former_keys.insert_mut(key);
+                }
+            }
             Record::Used { .. } | Record::KeyCreated => {}
         }
     }

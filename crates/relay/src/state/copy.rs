@@ -137,6 +137,11 @@ impl StoreCopy {
         for copier in &mut self.copiers {
             copier.after_events(&self.transfer).await?;
         }
+        if let count @ 1.. = self.transfer.source.damaged().await?.len() {
+            self.transfer.omit(format!(
+                "damaged events were left out ({count} or more); `esker check` lists them"
+            ));
+        }
         if self.takes_apps {
             let transfer = &self.transfer;
             for kind in KINDS {

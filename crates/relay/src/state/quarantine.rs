@@ -10,12 +10,14 @@ use esker_events_api::{
     quarantine::{Destination, Held},
 };
 
-/// Makes the cases equal that both stores know, which are those up to the record `equal_to`.
+/// Makes the cases equal that both stores know, which are those up to the record `equal_to`. Returns `false` if some
+/// events are damaged.
 pub(super) async fn copy(
     source: &dyn Quarantine,
     target: &dyn Quarantine,
     equal_to: i64,
-) -> Result<(), Error> {
+) -> Result<bool, Error> {
+    let mut is_whole = true;
     let cases = [source.cases().await?, target.cases().await?].concat();
     let cases: BTreeSet<i64> = cases.iter().map(|case| case.number).collect();
     for &case in cases.range(..=equal_to) {
@@ -29,7 +31,10 @@ pub(super) async fn copy(
         while let page @ [.., last] = &*source.read(case, after, PageLimits::default()).await? {
             after = last.cursor;
             let missing = page.iter().filter(|held| !others.remove(&held.id));
-            let missing: Vec<_> = missing.filter_map(Held::event).map(Arc::new).collect();
+            let missing = missing
+                .map(Held::event)
+                .inspect(|event| is_whole &= event.is_some());
+            let missing: Vec<_> = missing.flatten().map(Arc::new).collect();
             if !missing.is_empty() {
                 target.put(case, missing).await?;
             }
@@ -39,5 +44,5 @@ pub(super) async fn copy(
             target.release(ids.to_vec(), Destination::Nowhere).await?;
         }
     }
-    Ok(())
+    Ok(is_whole)
 }

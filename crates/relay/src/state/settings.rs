@@ -8,7 +8,8 @@ use esker_db_api::BoxFuture;
 use crate::{
     error::Error,
     node::{
-        Copier, Item, Node, Part, Problem, SETTINGS_STREAM, Transfer, Vanished, Work, ends_membership,
+        Copier, Item, Node, Part, Problem, Restore, SETTINGS_STREAM, Transfer, Vanished, Work,
+        ends_membership,
         journal::{self, Condition, JournalCursor, JournalEntry},
     },
     services::ServiceError,
@@ -30,7 +31,7 @@ impl Part for SettingsStream {
 
     fn load<'n>(&'n self, node: &'n Node) -> BoxFuture<'n, Result<(), Error>> {
         Box::pin(async move {
-            node.read_changes().await?;
+            node.load_changes().await?;
             node.resolve_groups().await?;
             Ok(())
         })
@@ -64,6 +65,14 @@ impl Part for SettingsStream {
             });
             Ok(copies.chain(lost).collect())
         })
+    }
+
+    fn is_damaged(&self, node: &Node) -> bool {
+        !node.settings().stored.unreadable.is_empty()
+    }
+
+    fn carry_over<'n>(&'n self, restore: &'n Restore) -> Work<'n> {
+        Box::pin(async move { Ok(super::restrictions::carry_over(restore).await?) })
     }
 
     fn forget<'n>(&'n self, node: &'n Node, vanished: &'n Vanished) -> Work<'n> {
@@ -148,6 +157,23 @@ impl Records {
     }
 }
 
+/// The records of one store from the first one on that another store lacks.
+pub(super) async fn later_records(previous: &Node, restored: &Node) -> Result<Vec<Record>, ServiceError> {
+    let (mut theirs, mut own, mut later) = (Records::default(), Records::default(), Vec::new());
+    let mut is_common = true;
+    while theirs.fill(previous).await?
+        && let Some(entry) = theirs.ahead.pop_front()
+    {
+        is_common = is_common
+            && own.fill(restored).await?
+            && own.ahead.pop_front().is_some_and(|own| own.json == entry.json);
+        if !is_common {
+            later.extend(serde_json::from_str::<Record>(&entry.json));
+        }
+    }
+    Ok(later)
+}
+
 /// Appends the source's records, as long as the destination has no others.
 #[derive(Default)]
 struct SettingsCopier {
@@ -207,8 +233,9 @@ impl Copier for SettingsCopier {
                 .store
                 .quarantine()
                 .zip(transfer.target.store.quarantine())
+                && !super::quarantine::copy(source, target, self.equal_to).await?
             {
-                super::quarantine::copy(source, target, self.equal_to).await?;
+                transfer.omit("damaged events in the quarantine were left out; `esker check` lists them");
             }
             Ok(())
         })

@@ -3,12 +3,13 @@
 use std::{fs, path::Path};
 
 /// Each module may use only those before it, so the core, which ends with `http`, uses no feature.
-const LAYERS: [&str; 28] = [
+const LAYERS: [&str; 29] = [
     "system",
     "identity",
     "client",
     "warning",
     "counters",
+    "finding",
     "error",
     "limits",
     "text",

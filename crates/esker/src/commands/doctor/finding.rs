@@ -2,6 +2,7 @@
 
 use std::fmt;
 
+pub(super) use esker_relay::internal::Level as Status;
 use serde::Serialize;
 
 use crate::{output::printable, secrets::hide};
@@ -10,22 +11,10 @@ use crate::{output::printable, secrets::hide};
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Check(pub(super) &'static str);
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
-#[serde(rename_all = "lowercase")]
-pub(super) enum Status {
-    Ok,
-    /// The relay works, but less well or less safely than it could.
-    Warning,
-    /// Clients or data are affected.
-    Problem,
-    /// The check does not apply, or could not be made.
-    Skipped,
-}
-
 /// What a check has found. Its texts have no secrets, since people paste them into bug reports.
 #[derive(Debug, Serialize)]
 pub(super) struct Finding {
-    check: &'static str,
+    pub(super) check: String,
     pub(super) status: Status,
     found: String,
     remedy: Option<String>,
@@ -54,7 +43,7 @@ impl Check {
 
     pub(super) fn ends(self, status: Status, found: impl AsRef<str>) -> Finding {
         Finding {
-            check: self.0,
+            check: self.0.to_owned(),
             status,
             found: hide(found.as_ref()),
             remedy: None,
@@ -66,6 +55,17 @@ impl Finding {
     pub(super) fn remedy(mut self, remedy: impl AsRef<str>) -> Self {
         self.remedy = Some(hide(remedy.as_ref()));
         self
+    }
+}
+
+impl From<esker_relay::internal::Finding> for Finding {
+    fn from(reported: esker_relay::internal::Finding) -> Self {
+        Self {
+            check: printable(&reported.check),
+            status: reported.status,
+            found: hide(&reported.found),
+            remedy: reported.remedy.as_deref().map(hide),
+        }
     }
 }
 

@@ -3,12 +3,47 @@
 use std::net::SocketAddr;
 
 use esker_external::internal::Connector;
+use esker_relay::internal::Finding as Reported;
 use serde_json::Value;
 
-use super::{Check, Finding, http::Server};
+use super::{Check, Finding, Status, http::Server};
 use crate::{commands::admin::reachable, config::Config, package, public_url::PublicUrl};
 
 const RELAY: Check = Check("relay");
+
+fn server(address: SocketAddr, url: Option<PublicUrl>) -> Server {
+    Server {
+        url: url.unwrap_or_else(|| PublicUrl {
+            is_encrypted: false,
+            host: "localhost".to_owned(),
+            port: address.port(),
+            path: String::new(),
+        }),
+        address: Some(address),
+        connector: Connector::default(),
+    }
+}
+
+/// Adds the relay's own health report. Of two checks with one name, the one that needs attention stays.
+pub(super) async fn add_report(findings: &mut Vec<Finding>, listen: SocketAddr, url: Option<PublicUrl>) {
+    let answer = server(reachable(listen), url).get("/admin/health").await;
+    let report = answer
+        .ok()
+        .and_then(|answer| serde_json::from_value::<Vec<Reported>>(answer.json()["checks"].take()).ok());
+    let Some(report) = report else {
+        return findings
+            .push(Check("health").skipped("the relay gives its report only to a private address"));
+    };
+    for reported in report {
+        match findings.iter_mut().find(|own| own.check == reported.check) {
+            Some(own) if reported.needs_attention() && own.status != Status::Problem => {
+                *own = reported.into();
+            }
+            Some(_) => {}
+            None => findings.push(reported.into()),
+        }
+    }
+}
 
 /// Returns the finding, and the information document if a relay answers.
 pub(super) async fn check(
@@ -21,16 +56,7 @@ pub(super) async fn check(
         return (finding.remedy("pass `--set listen=ADDRESS:PORT`"), None);
     }
     let (address, has_url) = (reachable(listen), url.is_some());
-    let server = Server {
-        url: url.unwrap_or_else(|| PublicUrl {
-            is_encrypted: false,
-            host: "localhost".to_owned(),
-            port: address.port(),
-            path: String::new(),
-        }),
-        address: Some(address),
-        connector: Connector::default(),
-    };
+    let server = server(address, url);
     let start = package::start(config.file());
     let answer = match server.document().await {
         Ok(answer) => answer,

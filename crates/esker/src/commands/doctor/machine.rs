@@ -1,19 +1,16 @@
-//! What the relay needs from its machine: open files, free space, and the store's file (RELAY-77).
+//! What the relay needs from its machine: open files, and the store's file (RELAY-77).
 
 use std::{fs, io, path::Path};
 
-use esker_coord::Location;
-
-use super::{Check, Finding, Process, Status};
+use super::{Check, Finding, Process};
 use crate::{
     config::Config,
-    package, store,
+    package,
     system::{IS_LINUX, RESERVED_FILES},
     table::{bytes, number},
 };
 
 const FILES: Check = Check("open files");
-const SPACE: Check = Check("free space");
 const STORE: Check = Check("store");
 
 const AS_ROOT: &str = "run `esker doctor` while the relay runs, with sudo or as the relay's user";
@@ -40,42 +37,6 @@ pub(super) fn open_files(config: &Config, relay: Option<&Process>) -> Finding {
         .remedy(format!(
             "set `LimitNOFILE={enough}` with `sudo systemctl edit esker`, or `ulimit -n {enough}` in its shell, or lower `limits.connections`"
         ))
-}
-
-pub(super) fn free_space(config: &Config, location: &Location) -> Finding {
-    let (what, path) = match location {
-        Location::Sqlite { path, .. } => ("the store", Some(path.clone())),
-        _ => (
-            "the search index",
-            store::search_folder(config, location).filter(|_| config.search.enabled),
-        ),
-    };
-    let Some(path) = path.and_then(|path| std::path::absolute(path).ok()) else {
-        return SPACE.skipped("the relay keeps no files on this machine");
-    };
-    // The nearest folder that exists is on the disk where the rest will be.
-    let disk = path
-        .ancestors()
-        .map(esker_db_sqlite::internal::disk)
-        .find(|disk| !matches!(disk, Err(error) if error.kind() == io::ErrorKind::NotFound));
-    match disk {
-        Some(Ok(disk)) => space(what, disk.free),
-        _ => SPACE
-            .skipped(format!("cannot access {}", path.display()))
-            .remedy(AS_ROOT),
-    }
-}
-
-fn space(what: &str, free: u64) -> Finding {
-    let found = format!("{} are free for {what}", bytes(free));
-    let status = match free >> 20 {
-        ..128 => Status::Problem,
-        128..1024 => Status::Warning,
-        _ => return SPACE.ok(found),
-    };
-    SPACE
-        .ends(status, format!("only {found}"))
-        .remedy("enlarge the disk, or set `events.kept_bytes` and run `esker prune`, `esker purge` and `esker compact`")
 }
 
 /// Looks at the file without opening it.
@@ -114,25 +75,5 @@ pub(super) fn store_file(config: &Config, path: &Path, relay: Option<&Process>) 
         None => STORE
             .skipped(format!("{name} exists, but the relay's process is not visible"))
             .remedy(AS_ROOT),
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::{Status, space};
-
-    #[test]
-    fn relay_77_little_free_space_is_a_warning_and_then_a_problem() {
-        let status = |mib: u64| space("the store", mib << 20).status;
-        assert_eq!(
-            [0, 127, 128, 1023, 1024].map(status),
-            [
-                Status::Problem,
-                Status::Problem,
-                Status::Warning,
-                Status::Warning,
-                Status::Ok
-            ]
-        );
     }
 }

@@ -7,6 +7,7 @@ use std::{
 };
 
 use anyhow::{Context as _, anyhow};
+use esker_terminal::whole::WholeFile;
 
 use super::shown;
 use crate::{exit::Usage, system};
@@ -30,13 +31,11 @@ pub(super) fn create(path: &Path, text: &str) -> anyhow::Result<()> {
     write_new(path, text.as_bytes(), MODE).map_err(|error| unwritable(path, &error))
 }
 
-/// Copies a file, overwrites it, and returns the path of the copy. Writing in place keeps its owner, permissions and links.
+/// Copies a file, overwrites it, and returns the path of the copy. The file keeps its owner, permissions and symbolic links.
 pub(super) fn replace(path: &Path, text: &str) -> anyhow::Result<PathBuf> {
-    let mut file = open(path)?;
-    let backup = back_up(path, system::file_status(&file.metadata()?).mode)?;
-    let written = file.set_len(0).and_then(|()| file.write_all(text.as_bytes()));
-    written
-        .and_then(|()| file.sync_all())
+    let backup = back_up(path, system::file_status(&open(path)?.metadata()?).mode)?;
+    WholeFile::create(path, true)
+        .and_then(|(whole, mut file)| file.write_all(text.as_bytes()).and_then(|()| whole.finish()))
         .with_context(|| format!("cannot write {}; restore it from {}", shown(path), shown(&backup)))?;
     Ok(backup)
 }
@@ -61,10 +60,13 @@ fn back_up(path: &Path, mode: u32) -> anyhow::Result<PathBuf> {
 }
 
 fn write_new(path: &Path, content: &[u8], mode: u32) -> io::Result<()> {
-    let mut file = system::create_with_mode(path, mode)?;
-    file.write_all(content)
-        .and_then(|()| file.sync_all())
-        .inspect_err(|_| drop(fs::remove_file(path)))
+    if path.symlink_metadata().is_ok() {
+        return Err(io::ErrorKind::AlreadyExists.into());
+    }
+    let (whole, mut file) = WholeFile::create(path, false)?;
+    system::set_mode(&file, mode)?;
+    file.write_all(content)?;
+    whole.finish()
 }
 
 fn unwritable(path: &Path, error: &io::Error) -> anyhow::Error {

@@ -2,9 +2,10 @@
 
 use std::net::SocketAddr;
 
+use esker_coord::Location;
 use esker_nostr::{PublicKey, nip19::npub, text::printable_json};
 
-use crate::{commands::admin::reachable, config::Config, public_url::PublicUrl};
+use crate::{commands::admin::reachable, config::Config, location, public_url::PublicUrl};
 
 /// The keys that a new file takes over from the one that it replaces.
 pub(super) const KEPT: [&str; 6] = [
@@ -148,6 +149,10 @@ impl Recipe {
         };
         if before.origins.proxy_header.is_chosen() {
             text += &assignment("header", &before.proxy.header);
+        }
+
+        if matches!(location::parse(store), Ok(Location::Sqlite { .. })) {
+            text += "\n[backup]\n# Keep three daily backups beside the store. Copy them to another machine too.\nenabled = true\n";
         }
 
         text += "\n[policy]\n";

@@ -66,6 +66,10 @@ lock release report
 schedule add nightly @every_1d reports go
 schedule list
 schedule remove nightly
+rotate sessions
+rotate key
+restore --merge backup.db
+restore backup.db
 bench ingest --events 50 --connections 1
 bench query --events 3000 --seconds 0.01 --connections 1
 bench fanout --subscriptions 2 --connections 1 --messages 2

@@ -10,13 +10,14 @@ use std::{
 
 use bytes::Bytes;
 use esker_events_api::{Error, EventStore, Query};
-use esker_nostr::{Event, EventFields, Filter, PublicKey};
+use esker_nostr::{Canonical, Event, EventFields, Filter, PublicKey};
 use serde::de::IgnoredAny;
 
 use super::state::{State, number_of};
 use crate::{
     community::lists::SignedLists,
     kinds::{ROOM_LISTS, ROOM_RECORD},
+    node::Node,
 };
 
 /// The event, if its id is the hash of its content.
@@ -46,7 +47,8 @@ async fn stored(store: &dyn EventStore) -> Result<u64, Error> {
         .map_or(0, |stats| stats.events))
 }
 
-pub(super) async fn load(store: &dyn EventStore, own: PublicKey) -> Result<State, Error> {
+pub(super) async fn load(node: &Node, own: PublicKey) -> Result<State, Error> {
+    let store = &*node.store;
     loop {
         let counted = stored(store).await?;
         let mut state = replay(store, own, counted).await?;
@@ -56,7 +58,7 @@ pub(super) async fn load(store: &dyn EventStore, own: PublicKey) -> Result<State
         let lists = SignedLists::read(store, own, Filter::default().kinds(ROOM_LISTS)).await?;
         // A commit in between would look like damage.
         if stored(store).await? == counted {
-            close_rooms(&mut state, &lists);
+            close_rooms(&mut state, &lists, node.damaged().await?);
             return Ok(state);
         }
     }
@@ -69,7 +71,7 @@ async fn replay(store: &dyn EventStore, own: PublicKey, counted: u64) -> Result<
     each_record(store, |json| match intact(&json) {
         Some(record) if record.pubkey() == own => drop(records.insert(number_of(&record), record)),
         Some(_) => state.foreign += 1,
-        None => state.damaged.push(json),
+        None => {}
     })
     .await?;
     let mut applied = 0;
@@ -81,13 +83,15 @@ async fn replay(store: &dyn EventStore, own: PublicKey, counted: u64) -> Result<
     Ok(state)
 }
 
-fn close_rooms(state: &mut State, lists: &SignedLists) {
-    let named: HashSet<String> = state
-        .damaged
-        .iter()
-        .filter_map(rooms_named_in)
-        .flatten()
-        .collect();
+fn close_rooms(state: &mut State, lists: &SignedLists, damaged: Vec<(i64, Bytes)>) {
+    let mut named = HashSet::new();
+    for (offset, json) in damaged {
+        let rooms = rooms_named_in(&json);
+        if rooms.is_some() || Canonical::new(&json).kind() == ROOM_RECORD {
+            state.damaged.push(offset);
+        }
+        named.extend(rooms.into_iter().flatten());
+    }
     for list in lists.events() {
         state.rooms.entry(list.identifier().to_owned()).or_default();
     }

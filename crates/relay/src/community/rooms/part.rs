@@ -10,14 +10,18 @@ use super::{
     deciding::metadata,
     loading::each_record,
     room::{Description, Participant},
+    room_of,
 };
 use crate::{
     community::lists::{self, SignedLists, TAGS_MAX, tag},
     error::Error,
     kinds::{
-        PUT_USER, REMOVE_USER, ROOM_ADMINS, ROOM_LISTS, ROOM_MEMBERS, ROOM_METADATA, ROOM_PINS, ROOM_RECORD,
+        PUT_USER, REMOVE_USER, ROOM_ADMINS, ROOM_CONTROL, ROOM_LISTS, ROOM_MEMBERS, ROOM_METADATA, ROOM_PINS,
+        ROOM_RECORD,
     },
-    node::{Copier, Item, Node, Part, Problem, Transfer, Vanished, Work, ends_membership, insert_own},
+    node::{
+        Copier, Item, Node, Part, Problem, Restore, Transfer, Vanished, Work, ends_membership, insert_own,
+    },
     services::ServiceError,
     tags::{owned, values},
 };
@@ -60,6 +64,38 @@ impl Part for Rooms {
             }
             Ok(problems)
         })
+    }
+
+    fn is_damaged(&self, _: &Node) -> bool {
+        self.health().lost > 0
+    }
+
+    fn carry_over<'n>(&'n self, restore: &'n Restore) -> Work<'n> {
+        Box::pin(super::restore::carry_over(restore))
+    }
+
+    /// An event that changes a room would contradict the state.
+    fn admits(&self, event: &Event) -> bool {
+        let is_welcome = |id: &str| {
+            self.get(id)
+                .is_none_or(|room| !ROOM_CONTROL.contains(&event.kind()) && room.needs(event, &[]).is_some())
+        };
+        event.kind() != ROOM_RECORD && (room_of(event).is_none() || values(event, "h").all(is_welcome))
+    }
+
+    /// An event whose room is missing would have no guard.
+    fn exposes(&self, source: &Node, event: &Event) -> bool {
+        let theirs = source.part::<Self>();
+        let is_exposed = |id: &str| match (self.get(id), theirs.get(id)) {
+            (Some(room), Some(their)) => super::restore::has_more_readers(&room, &their),
+            (Some(_), None) => false,
+            (None, their) => their.is_some() || theirs.health().lost > 0,
+        };
+        room_of(event).is_some() && values(event, "h").any(is_exposed)
+    }
+
+    fn signed_kinds(&self) -> &'static [u16] {
+        &[ROOM_RECORD, PUT_USER, REMOVE_USER]
     }
 
     fn forget<'n>(&'n self, node: &'n Node, vanished: &'n Vanished) -> Work<'n> {
@@ -173,9 +209,8 @@ impl Rooms {
             draft.finish(&mut turn).await?;
             turn.commit().await?;
             self.read(node).await?;
-            let ids = health.damaged.iter().map(|json| Canonical::new(json).id());
-            if let Err(error) = node.store.delete([Filter::default().ids(ids)].into()).await {
-                tracing::debug!(%error, "the damaged records stay in the store");
+            if let Some(quarantine) = node.store.quarantine() {
+                quarantine.set_aside(health.damaged).await?;
             }
         }
         Ok(Some(Problem {
@@ -243,6 +278,10 @@ impl Copier for RoomCopier {
         Box::pin(async move {
             if !has_records(&transfer.source).await? {
                 return Ok(());
+            }
+            transfer.source.inspect().await?;
+            if transfer.source.part::<Rooms>().health().lost > 0 {
+                return Err("a record of the rooms is damaged or missing, and the copy could open a private one; run `esker check` first".into());
             }
             if transfer.has_same_key().await? == Some(false) {
                 return Err("the destination has another relay key, under which the rooms and their privacy would be lost; \

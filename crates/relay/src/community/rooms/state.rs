@@ -11,7 +11,6 @@ use std::{
     },
 };
 
-use bytes::Bytes;
 use esker_events_api::{Change, Error};
 use esker_nostr::{Event, EventFields, EventId, Filter, Keys, PublicKey};
 use parking_lot::RwLock;
@@ -48,18 +47,19 @@ pub(super) struct State {
     /// The records that are damaged or missing, and those of them that a repair has given up.
     pub(super) lost: u64,
     pub(super) given_up: u64,
-    pub(super) damaged: Vec<Bytes>,
+    /// The offsets of the damaged ones.
+    pub(super) damaged: Vec<i64>,
     /// The records that another key has signed.
     pub(super) foreign: u64,
     /// The ids of the deleted rooms.
     deleted: Vec<String>,
 }
 
-/// What a check needs to know of the records.
+/// The condition of the records, for a check.
 pub(super) struct Health {
     pub(super) lost: u64,
     pub(super) lost_in_all: u64,
-    pub(super) damaged: Vec<Bytes>,
+    pub(super) damaged: Vec<i64>,
     pub(super) is_foreign: bool,
 }
 
@@ -130,6 +130,11 @@ impl Rooms {
     pub(crate) fn sizes(&self) -> (usize, u64) {
         let state = self.state.read();
         (state.rooms.len(), state.number)
+    }
+
+    /// The id of the last record that was applied.
+    pub(super) fn last_record(&self) -> Option<EventId> {
+        self.state.read().last.map(|(_, id)| id)
     }
 
     pub(super) fn health(&self) -> Health {
@@ -203,7 +208,7 @@ impl Rooms {
         let mut window = WINDOWS[0];
         loop {
             if !*is_loaded {
-                let loaded = loading::load(&*node.store, own).await?;
+                let loaded = loading::load(node, own).await?;
                 self.has_records.fetch_or(loaded.number > 0, SeqCst);
                 let mut state = self.state.write();
                 *state = State {

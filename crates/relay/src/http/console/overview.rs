@@ -11,8 +11,10 @@ use super::{
     frame::{Console, Page},
 };
 use crate::{
+    finding::{Finding, Level},
     http::{
         chart::{self, chart},
+        health,
         html::{self, bytes, counted, number},
         people::People,
         queries::Tally,
@@ -28,10 +30,34 @@ const REPEATS: u64 = 3;
 
 /// The figures at the top of the page, which update themselves.
 pub(super) async fn figures(console: Console) -> Page {
-    Ok(html::part(figures_of(
-        &console,
-        &console.site.node.store.stats().await?,
-    )))
+    let figures = figures_of(&console, &console.site.node.store.stats().await?);
+    Ok(html::part(html! { (health_of(&console).await) (figures) }))
+}
+
+/// A notice for each finding that needs attention, and a badge for each other one.
+async fn health_of(console: &Console) -> Markup {
+    let (urgent, others): (Vec<_>, Vec<_>) = health::report(&console.site)
+        .await
+        .into_iter()
+        .partition(Finding::needs_attention);
+    html! {
+        @for finding in urgent {
+            p.notice.problem[finding.status == Level::Problem] {
+                b { (finding.check) ": " } (finding.found)
+                @for (index, text) in finding.remedy.iter().flat_map(|remedy| remedy.split('`')).enumerate() {
+                    @if index == 0 { "; " }
+                    @if index % 2 == 1 { code { (text) } } @else { (text) }
+                }
+            }
+        }
+        p aria-label="Health" {
+            @for finding in others {
+                span.badge.good[finding.status == Level::Ok] title=(finding.found) {
+                    (finding.check) @if finding.status == Level::Skipped { ": off" }
+                } " "
+            }
+        }
+    }
 }
 
 fn figures_of(console: &Console, stats: &Stats) -> Markup {
@@ -99,7 +125,7 @@ pub(super) async fn page(console: Console) -> Page {
         @if !reports.is_empty() {
             p.notice { a href="/admin/reports" { "Open reports" } ": " (counted(reported, "event")) " and " (counted(reports.len() as u64 - reported, "author")) }
         }
-        div data-live="/admin/figures" { (figures_of(&console, &stats)) }
+        div data-live="/admin/figures" { (health_of(&console).await) (figures_of(&console, &stats)) }
         div.row.heading { h2 { "Arrivals" } (period.switch(&console)) }
         (arrivals::coverage(&console, &recent))
         div.pair {

@@ -84,9 +84,22 @@ fn tokens(headers: &HeaderMap) -> Vec<&str> {
         .collect()
 }
 
-async fn signer(site: &Site) -> Result<&Signer, Error> {
-    let load = || Signer::load(&site.node.coordination, SESSION_KEY, site.node.clock.clone());
-    site.session_key.get_or_try_init(load).await
+async fn signer(
+    Site {
+        node, session_key, ..
+    }: &Site,
+) -> Result<Signer, Error> {
+    // The operator may have signed out, lost a role or replaced the secret on another node a moment ago.
+    node.read_changes().await?;
+    let (version, mut known) = (
+        node.settings().stored.sessions_rotated_at,
+        session_key.lock().await,
+    );
+    if let Some((_, signer)) = known.as_ref().filter(|(loaded, _)| *loaded == version) {
+        return Ok(signer.clone());
+    }
+    let signer = Signer::load(&node.coordination, SESSION_KEY, node.clock.clone()).await?;
+    Ok(known.insert((version, signer)).1.clone())
 }
 
 /// A text with which an operator is signed in for a while. No two are the same.
@@ -113,8 +126,6 @@ async fn check(site: &Site, token: &str, purpose: &str) -> Result<Option<(Operat
     }) else {
         return Ok(None);
     };
-    // The operator may have signed out, or lost a role, on another node a moment ago.
-    node.read_changes().await?;
     let named = event
         .tags()
         .find(|tag| tag.name() == "p")
@@ -198,7 +209,7 @@ pub(super) async fn open_link(
 
 async fn begin(site: &Site, operator: Operator, headers: &HeaderMap) -> Page {
     let token = token(
-        signer(site).await?,
+        &signer(site).await?,
         operator,
         NAME,
         site.node.clock.now().saturating_add(LASTS),

@@ -1,6 +1,6 @@
 //! CHANGES: a client continues by the order of arrival, from the offset that it has reached (RELAY-15).
 
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 
 use bytes::Bytes;
 use esker_events_api::{
@@ -10,7 +10,7 @@ use esker_events_api::{
 use esker_live::{Charge, Subscription};
 use esker_nostr::{Canonical, Filter, RelayMessage};
 use serde_json::{Map, Value};
-use tokio::sync::oneshot;
+use tokio::sync::{oneshot, watch};
 
 use super::{Session, filters, queries::Job};
 use crate::{node::Visibility, text::shorten};
@@ -75,10 +75,13 @@ impl Session {
         let admitted = self.admit(&mut filters).await?;
         let filters: Filters = filters.into();
         let matcher = Matcher::new(Arc::clone(&filters), self.relay.node.store.has_search());
-        let subscription = Subscription::to_changes(id, Arc::clone(&self.outbound));
+        let (waiting, unflushed) = watch::channel(0);
+        let subscription = Subscription::to_changes(id, Arc::clone(&self.outbound)).after_flushes(waiting);
         let tail = LogTail::new(Arc::clone(&self.relay.node.store), None).with_limits(self.page_limits());
         let (tail, memory) = (tail.only(&filters), self.charge(0));
         let job = |subscription, ready| {
+            let store = Arc::clone(&self.relay.node.store);
+            tokio::spawn(release_flushed(store, Arc::downgrade(&subscription), unflushed));
             Job::Changes(Box::new(Reading {
                 subscription,
                 ready,
@@ -141,6 +144,22 @@ impl Session {
 
     fn changes_error(&self, id: &str, reason: &str) {
         self.send(&RelayMessage::ChangesError(id, shorten(reason)));
+    }
+}
+
+/// Lets live events through once they are durable. After a failed flush none follows, and the relay exits.
+async fn release_flushed(
+    store: Arc<dyn EventStore>,
+    subscription: Weak<Subscription>,
+    mut unflushed: watch::Receiver<i64>,
+) {
+    while unflushed.changed().await.is_ok() {
+        let offset = *unflushed.borrow_and_update();
+        if store.log().flushed(offset).await.is_ok()
+            && let Some(subscription) = subscription.upgrade()
+        {
+            subscription.flushed(offset);
+        }
     }
 }
 

@@ -11,7 +11,7 @@ use super::{
 };
 use crate::{
     administration::{OPERATOR, ask},
-    support::{TestRelay, key, sign},
+    support::{TestRelay, key, sign, until},
 };
 
 on_every_engine! {
@@ -72,9 +72,11 @@ async fn relay_54_the_undo_of_a_lapse_is_refused(engine: Engine) {
     (invite.member_secs, invite.role) = (Some(3600), Some("moderator".into()));
     nodes.commands().await.invite(invite).await.unwrap();
     nodes.person(0, 1).await.does(28934, &["claim hour"]).await;
+    let newest = async || form_of(&browser.html(relay, "/changes").await, "Undo");
+    let joining = newest().await;
     nodes.clock.advance(3600);
-    browser.sees(relay, "/members", "1 member.").await;
-    let undo = form_of(&browser.html(relay, "/changes").await, "Undo");
+    until(async || newest().await != joining).await;
+    let undo = newest().await;
     assert_eq!(undo.matches("change=").count(), 2);
     has(
         &browser.post(relay, "/undo", &undo).await.1,

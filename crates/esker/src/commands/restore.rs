@@ -1,0 +1,239 @@
+//! `esker restore`: brings back a backup, without undoing bans and deletions (RELAY-104, 105).
+
+mod files;
+mod report;
+mod source;
+
+use std::path::Path;
+
+use anyhow::{Context as _, anyhow, bail};
+use esker_coord::Location;
+use esker_db_sqlite::internal::other_processes;
+use esker_events_api::{Check, CheckReport, Part};
+use esker_relay::internal::{Carried, carry_over, jump, merge, rotate_sessions};
+
+use self::{files::Staged, report::Report, source::Source};
+use crate::{
+    administration::{self, events},
+    config::Config,
+    context::Context,
+    exit::{Exit, Usage},
+    location, output,
+    store::{self, Access, OpenStore, Purpose},
+};
+
+/// Arguments of `restore`.
+#[derive(Debug, clap::Args)]
+#[command(after_help = "\
+Stop the relay and all other programs that use the store first. The command checks the backup, keeps the present store \
+beside it, and swaps them. It carries over what must not be undone: deletion requests, requests to vanish, bans, moderators' \
+deletions, rooms made private, a new relay key, and withdrawn roles, memberships and invites. It lists these, and what is lost. \
+Offsets and fences jump ahead, and operators sign in again. The exit code is 3 if something could not be read.
+
+--merge only adds the events that the store lacks, and none that is withdrawn or banned. The relay can keep running.
+
+On PostgreSQL, restore with its own tools, and then use --in-place before the relay starts.
+
+Examples:
+  esker restore esker.db-backups/esker-000012-2026-12-29-5f3a90c1.db
+  esker restore --merge backup.db
+  esker restore --in-place
+  esker restore --in-place --previous postgres://app@db/before")]
+pub(crate) struct Restore {
+    /// The backup: a SQLite file, or with --merge any store
+    #[arg(required_unless_present = "in_place", conflicts_with = "in_place")]
+    backup: Option<String>,
+    /// Keep the store, and only bring back the backup's missing events
+    #[arg(long, conflicts_with = "in_place")]
+    merge: bool,
+    /// Finish a restore that another tool has made
+    #[arg(long)]
+    in_place: bool,
+    /// With --in-place: the store as it was before, whose decisions are carried over
+    #[arg(long, value_name = "STORE", requires = "in_place", conflicts_with = "backup")]
+    previous: Option<String>,
+}
+
+/// Runs the command.
+pub(crate) async fn run(context: Context, args: Restore) -> anyhow::Result<Exit> {
+    // The relay builds its search index again by itself.
+    let mut config = context.config.clone();
+    config.search.enabled = false;
+    // A full store must be able to come back.
+    config.sqlite.max_bytes = config.sqlite.max_bytes.filter(|_| args.merge);
+    let own = store::configured(&config)?;
+    let other = args
+        .backup
+        .or(args.previous)
+        .map(|text| parse(&text))
+        .transpose()?;
+    if let (Location::Sqlite { path, .. }, Some(Location::Sqlite { path: other, .. })) = (&own, &other)
+        && store::is_same(path, other)
+    {
+        bail!(Usage(
+            "that is the store itself; if another tool has restored it, use only --in-place".into()
+        ));
+    }
+    let work = async {
+        let report = match (other, &own) {
+            (Some(backup), _) if args.merge => return merge_from(&config, backup, context.json).await,
+            (previous, _) if args.in_place => in_place(&config, previous).await?,
+            (Some(backup @ Location::Sqlite { .. }), Location::Sqlite { path, .. }) => replace(&config, backup, path).await?,
+            _ => bail!(Usage(
+                "only a SQLite file can replace another; restore PostgreSQL with its own tools, and then run `esker restore --in-place`"
+                    .into()
+            )),
+        };
+        report.print(&config, context.json)
+    };
+    context.interruptible(Box::pin(work)).await
+}
+
+/// The name of a file is no URL, whatever it contains.
+fn parse(text: &str) -> Result<Location, Usage> {
+    if Path::new(text).is_file() {
+        return Ok(Location::Sqlite {
+            path: text.into(),
+            options: String::new(),
+        });
+    }
+    match location::parse(text).map_err(Usage)? {
+        Location::Sqlite { path, .. } if path.is_dir() => Err(Usage(format!(
+            "{} is a folder; name one of its files",
+            path.display()
+        ))),
+        Location::Sqlite { path, .. } if !path.is_file() => {
+            Err(Usage(format!("there is no file {}", path.display())))
+        }
+        location => Ok(location),
+    }
+}
+
+async fn merge_from(config: &Config, backup: Location, in_json: bool) -> anyhow::Result<Exit> {
+    let store = store::open(config, Purpose::Administration, Access::Change).await?;
+    let source = Source::open(config, backup).await?;
+    let merged = merge(&source.relay, &administration::relay(config, &store)?).await;
+    source.close().await;
+    store.close().await;
+    let merged = merged.map_err(|error| anyhow!(error))?;
+    if in_json {
+        output::line(serde_json::to_value(merged)?)?;
+    } else {
+        output::line(format_args!("brought back {}", events(merged.merged)))?;
+        if merged.left_out > 0 {
+            output::line(format_args!(
+                "left out {}: withdrawn, banned, replaced, not kept, or part of the relay's state",
+                merged.left_out
+            ))?;
+        }
+    }
+    if merged.withheld > 0 {
+        eprintln!(
+            "left out {} of rooms that are missing here, or have more readers; if the source is a later state of this store, name it in \
+             `esker restore --in-place --previous`, and merge again",
+            events(merged.withheld)
+        );
+    }
+    if merged.damaged > 0 {
+        eprintln!(
+            "some events of the backup are damaged ({} or more)",
+            merged.damaged
+        );
+    }
+    Ok(if merged.withheld + merged.damaged == 0 {
+        Exit::Done
+    } else {
+        Exit::Partly
+    })
+}
+
+async fn in_place(config: &Config, previous: Option<Location>) -> anyhow::Result<Report> {
+    let purpose = if previous.is_some() {
+        Purpose::Administration
+    } else {
+        Purpose::Coordination
+    };
+    let store = store::open(config, purpose, Access::Change).await?;
+    jump(store.coordination()?).await?;
+    let mut report = Report::default();
+    if let Some(previous) = previous {
+        report.note(carry(config, previous, &store).await);
+    }
+    rotate_sessions(store.coordination()?).await?;
+    store.close().await;
+    Ok(report)
+}
+
+async fn carry(config: &Config, previous: Location, restored: &OpenStore) -> anyhow::Result<Carried> {
+    let previous = Source::open(config, previous).await?;
+    let carried = carry_over(&previous.relay, &administration::relay(config, restored)?).await;
+    previous.close().await;
+    carried.map_err(|error| anyhow!(error))
+}
+
+async fn replace(config: &Config, backup: Location, path: &Path) -> anyhow::Result<Report> {
+    let path = &path.canonicalize().unwrap_or_else(|_| path.to_owned());
+    ensure_unused(path)?;
+    let staged = Staged::copy(config, backup, path)
+        .await
+        .context("nothing was changed")?;
+    staged.follow(path)?;
+    let has_events = staged.has_events(config)?;
+    let purpose = if has_events {
+        Purpose::Administration
+    } else {
+        Purpose::Coordination
+    };
+    let restored = store::open_at(config, &staged.location(), purpose, Access::Change).await?;
+    let prepare = async {
+        let mut report = Report::default();
+        if has_events {
+            report.problems = verify(&restored).await?;
+            if path.exists() {
+                report.note(carry(config, store::configured(config)?, &restored).await);
+            }
+            restored.events().check_writable().await?;
+            report.events = Some(restored.events().stats().await?.events);
+        }
+        rotate_sessions(restored.coordination()?).await?;
+        anyhow::Ok(report)
+    };
+    let report = prepare.await;
+    restored.close().await;
+    let mut report = report.context("nothing was changed")?;
+    ensure_unused(path)?;
+    report.aside = staged.swap(path)?;
+    Ok(report)
+}
+
+fn ensure_unused(path: &Path) -> anyhow::Result<()> {
+    match other_processes(path) {
+        Some(others) => bail!(
+            "the store is in use by {others}; stop that first, or use --merge to bring back only events"
+        ),
+        None => Ok(()),
+    }
+}
+
+/// Repairs what follows from the events, and returns the other problems.
+async fn verify(store: &OpenStore) -> anyhow::Result<Vec<String>> {
+    let mut findings = Vec::new();
+    let mut note = |report| match report {
+        CheckReport::Found(finding) if !finding.is_mended => findings.push(finding),
+        _ => {}
+    };
+    store
+        .events()
+        .check(
+            Check {
+                repair: true,
+                signatures: false,
+            },
+            &mut note,
+        )
+        .await?;
+    if let Some(finding) = findings.iter().find(|finding| finding.part == Part::File) {
+        bail!("the backup is damaged: {}", finding.text);
+    }
+    Ok(findings.into_iter().map(|finding| finding.text).collect())
+}

@@ -1,0 +1,409 @@
+//! Flipped bits and lost pages (STORE-K12, K13, RELAY-101).
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    fs::File,
+    io::Read as _,
+    os::fd::AsFd as _,
+};
+
+use esker_nostr::{Event, EventFields as _};
+use esker_testing::{postgres::Database, random::Random, thorough::scaled};
+use serde_json::json;
+
+use super::{COMMUNITY, ask, damage, folder, health, ids, ids_in, key, notes, offer, sign, sql};
+use crate::support::{Client, Folder, Relay, lines, note, patiently, until};
+
+#[tokio::test]
+async fn store_k12_a_damaged_event_is_skipped_by_every_reader_and_set_aside_with_what_it_blocks() {
+    let database = Database::new();
+    for store in ["esker.db", &database.url()] {
+        let folder = folder(&format!("store = '{store}'"));
+        let (intact, withdrawn) = (
+            notes("intact", 9),
+            [
+                note(2, 1_700_000_000, "deleted"),
+                note(3, 1_700_000_000, "vanished"),
+            ],
+        );
+        let victims = [
+            note(1, 1_700_000_004, "victim"),
+            sign(2, 5, &[&format!("e {}", withdrawn[0].id())], "victim"),
+            sign(3, 62, &["relay ALL_RELAYS"], "victim"),
+        ];
+        folder.pipe(
+            &["import", "-"],
+            &lines(intact[..4].iter().chain(&victims).chain(&intact[4..])),
+        );
+        folder.ok(&["copy", "saved.db"]);
+        if store == "esker.db" {
+            assert_eq!(folder.run(&["backup", "intact.db"]).stderr, "");
+            damage(&folder.path(store), "victim");
+            assert!(
+                folder
+                    .run(&["backup", "damaged.db"])
+                    .stderr
+                    .contains("keep your older backups")
+            );
+        } else {
+            let flip = "UPDATE esker.events SET json = set_byte(json, position('victim' IN json), 233) WHERE position('victim' IN json) > 0";
+            database.client().await.batch_execute(flip).await.unwrap();
+        }
+
+        let exported = folder.run(&["export"]);
+        assert_eq!((exported.code, ids_in(&exported.stdout)), (Some(3), ids(&intact)));
+        assert_eq!(folder.run(&["copy", "rescued.db"]).code, Some(3));
+        assert_eq!(
+            ids_in(&folder.ok(&["export", "--store", "rescued.db"])),
+            ids(&intact)
+        );
+        folder.ok(&["reindex"]);
+        let relay = Relay::start(&folder, &[]);
+        let mut client = Client::connect(&relay).await;
+        for filter in [
+            json!({}),
+            json!({ "#t": ["esker"] }),
+            json!({ "search": "intact" }),
+        ] {
+            assert_eq!(ask(&mut client, filter).await.len(), 9);
+        }
+        client.send(&json!(["CHANGES", "c", {}])).await;
+        for expected in [["EVENT"; 9].as_slice(), &["EOSE"]].concat() {
+            assert_eq!(client.next().await.unwrap()[2], expected);
+        }
+        assert_eq!(
+            health(&relay, "damage")["found"],
+            "this node skips 3 damaged events"
+        );
+        assert_eq!(
+            folder.json(&["delete", r#"{"kinds":[1],"since":1700000004,"until":1700000004}"#])["deleted"],
+            1
+        );
+
+        let mut client = Client::connect(&relay).await;
+        for (flag, code, aside) in [
+            ("--no-verify", 1, 0),
+            ("--repair", 1, 0),
+            ("--set-aside", 0, 3),
+            ("--repair", 0, 0),
+        ] {
+            let checked = folder.run(&["check", flag, "--json"]);
+            let report: serde_json::Value = serde_json::from_str(&checked.stdout).unwrap();
+            assert_eq!(
+                (checked.code, &report["set_aside"]),
+                (Some(code), &json!(aside)),
+                "{flag}: {checked:?}"
+            );
+            for event in &withdrawn {
+                assert!(
+                    client.offer(event).await.unwrap_err().starts_with("blocked:"),
+                    "{flag}"
+                );
+            }
+        }
+        client.offer(&note(2, 1_700_000_000, "another")).await.unwrap();
+        assert!(folder.ok(&["check"]).contains("checked 9 events"));
+        until(async || health(&relay, "damage")["status"] == "ok").await;
+        assert_eq!(
+            folder.json(&["restore", "--merge", "saved.db"])["merged"],
+            3,
+            "the request to vanish blocks itself"
+        );
+        folder.ok(&["check"]);
+    }
+    let kept = "SELECT count(*) FROM esker.damaged_events WHERE length(json) > 300";
+    let kept = database.client().await.query_one(kept, &[]).await;
+    assert_eq!(kept.unwrap().get::<_, i64>(0), 3);
+}
+
+/// The pages of a tree, each with whether it is an inner one.
+fn pages_of(file: &[u8], root: usize) -> Vec<(usize, bool)> {
+    let page = &file[(root - 1) * 4096..];
+    let number = |at: usize, size| {
+        page[at..at + size]
+            .iter()
+            .fold(0, |number, byte| number << 8 | usize::from(*byte))
+    };
+    let header = if root == 1 { 100 } else { 0 };
+    let is_inner = page[header] < 10;
+    let mut pages = vec![(root, is_inner)];
+    if is_inner {
+        let cells = (0..number(header + 3, 2)).map(|cell| number(header + 12 + 2 * cell, 2));
+        pages.extend(
+            cells
+                .chain([header + 8])
+                .flat_map(|at| pages_of(file, number(at, 4))),
+        );
+    }
+    pages
+}
+
+#[test]
+fn store_k12_an_export_saves_nearly_all_events_whichever_page_is_lost() {
+    let folder = folder("search.enabled = false");
+    let events: Vec<_> = (0..600)
+        .map(|n| {
+            note(
+                n % 7,
+                1_700_000_000 + n.cast_signed(),
+                &"x".repeat([50, 9000][usize::from(n % 200 == 0)]),
+            )
+        })
+        .collect();
+    folder.pipe(&["import", "-"], &lines(&events));
+    let (pristine, all) = (folder.read("esker.db"), ids(&events));
+    let file = esker_db_sqlite::rusqlite::Connection::open(folder.path("esker.db")).unwrap();
+    // Pages that are in no tree hold the ends of long rows.
+    let mut pages: BTreeMap<_, _> = (1..=pristine.len() / 4096)
+        .map(|page| (page, (String::new(), false)))
+        .collect();
+    let roots = "SELECT rootpage, name FROM sqlite_schema WHERE rootpage > 0 UNION SELECT 1, 'sqlite_schema'";
+    for root in file
+        .prepare(roots)
+        .unwrap()
+        .query_map([], |row| row.try_into())
+        .unwrap()
+    {
+        let (root, table): (u32, String) = root.unwrap();
+        let tree = pages_of(&pristine, root as usize).into_iter();
+        pages.extend(tree.map(|(page, is_inner)| (page, (table.clone(), is_inner))));
+    }
+    drop(file);
+    let (mut fatal, mut tried) = (BTreeSet::new(), Vec::new());
+    for (page, (table, is_inner)) in pages {
+        tried.push((table.clone(), is_inner));
+        if tried
+            .iter()
+            .filter(|other| other.0 == table && other.1 == is_inner)
+            .count()
+            > scaled(3, usize::MAX)
+        {
+            continue;
+        }
+        let mut bytes = pristine.clone();
+        bytes[(page - 1) * 4096..page * 4096].fill(0);
+        let copy = super::folder("search.enabled = false");
+        copy.write("esker.db", bytes);
+        let exported = copy.run(&["export"]);
+        let saved = ids_in(&exported.stdout);
+        assert!(saved.is_subset(&all) && saved.len() == exported.stdout.lines().count());
+        assert!(
+            exported.code != Some(0) || saved == all,
+            "{table}: {}",
+            exported.stderr
+        );
+        if saved.len() < 580 {
+            fatal.insert(table + if is_inner { " (inner page)" } else { "" });
+        }
+    }
+    let essential = [
+        "esker_event_removals",
+        "esker_event_store",
+        "esker_events (inner page)",
+        "esker_schema",
+        "esker_vanishing",
+        "sqlite_schema",
+        "sqlite_schema (inner page)",
+        "sqlite_sequence",
+    ];
+    assert_eq!(fatal, essential.map(str::to_owned).into());
+}
+
+#[tokio::test]
+async fn relay_101_a_missing_record_of_the_settings_closes_the_relay() {
+    for record in [2, 3] {
+        let folder = folder("search.enabled = false");
+        folder.pipe(&["import", "-"], &lines(&notes("first", 1)));
+        for kind in ["7", "8", "9"] {
+            folder.ok(&["ban", "--kind", kind]);
+        }
+        sql(
+            &folder.path("esker.db"),
+            &format!("DELETE FROM esker_stream_events WHERE stream_and_offset & 255 = {record}"),
+        );
+        let relay = Relay::start(&folder, &[]);
+        let mut client = Client::connect(&relay).await;
+        assert!(client.offer(&sign(1, 1, &[], "")).await.is_err());
+        assert_eq!(health(&relay, "damage")["status"], "problem");
+        assert!(
+            folder
+                .run(&["check"])
+                .stdout
+                .contains(&format!("record {record} of"))
+        );
+        folder.ok(&["check", "--repair"]);
+        until(async || client.offer(&sign(1, 1, &[], "")).await.is_ok()).await;
+        folder.ok(&["check"]);
+    }
+}
+
+/// A closed store with every feature, and the events in it that a stranger must not get.
+async fn with_every_feature() -> (Folder, Vec<Event>) {
+    let folder = folder(&format!(
+        "{COMMUNITY}[[hook]]\nname = 'h'\nqueue = 'hooked'\nfilter = {{ kinds = [1] }}"
+    ));
+    let relay = Relay::start(&folder, &[]);
+    let to = format!("p {}", key(2));
+    let private = vec![
+        sign(1, 9, &["h pond"], "private"),
+        sign(1, 4, &[&to], "private"),
+        sign(5, 1059, &[&to], "private"),
+        sign(4, 1, &[], "private"),
+    ];
+    let deleted = sign(2, 1, &[], "private");
+    offer(
+        &relay,
+        &[
+            sign(1, 9007, &["h pond"], ""),
+            sign(1, 9002, &["h pond", "private"], ""),
+            deleted.clone(),
+        ],
+    )
+    .await;
+    offer(
+        &relay,
+        &[
+            &private[..],
+            &notes("public", 8),
+            &[
+                sign(1, 0, &[], "{}"),
+                sign(1, 30_023, &["d a", "expiration 4000000000"], ""),
+            ],
+        ]
+        .concat(),
+    )
+    .await;
+    offer(
+        &relay,
+        &[
+            sign(2, 5, &[&format!("e {}", deleted.id())], ""),
+            sign(3, 62, &["relay ALL_RELAYS"], ""),
+        ],
+    )
+    .await;
+    folder.ok(&["ban", &key(4)]);
+    folder.ok(&["role", "grant", &key(6), "moderator"]);
+    folder.ok(&["invite", "create"]);
+    folder.ok(&["allow", "--writers", "allowed"]);
+    assert!(relay.stop().success());
+    (folder, private)
+}
+
+/// The events and the rights in a store.
+fn meaning(folder: &Folder) -> Vec<String> {
+    let commands: [&[&str]; 4] = [
+        &["export"],
+        &["changes", "--json"],
+        &["room", "list", "--json"],
+        &["invite", "list", "--json"],
+    ];
+    commands
+        .iter()
+        .map(|args| String::from_utf8_lossy(&folder.esker(*args).output().unwrap().stdout).into_owned())
+        .collect()
+}
+
+async fn flip(seeds: impl Iterator<Item = u64>) {
+    let (template, private) = with_every_feature().await;
+    let (pristine, expected) = (template.read("esker.db"), meaning(&template));
+    // Most of a small file is unused, or the text of its tables.
+    let is_schema: Vec<_> = pristine
+        .chunks(4096)
+        .map(|page| memchr::memmem::find(page, b"CREATE ").is_some())
+        .collect();
+    let is_used = |(place, byte): &(usize, &u8)| **byte != 0 && (place % 16 == 0 || !is_schema[place / 4096]);
+    let used: Vec<usize> = pristine
+        .iter()
+        .enumerate()
+        .filter(is_used)
+        .map(|(place, _)| place)
+        .collect();
+    for seed in seeds {
+        let mut random = Random::new(seed);
+        let (folder, mut bytes) = (Folder::new(), pristine.clone());
+        let place = random.pick(&used);
+        bytes[place] ^= 1 << random.below(8);
+        folder.write("esker.toml", template.read("esker.toml"));
+        folder.write("esker.db", &bytes);
+        let context = format!(
+            "seed {seed}, after {:?}",
+            String::from_utf8_lossy(&bytes[place.saturating_sub(40)..=place])
+        );
+        let checked = folder.esker(["check"]).output().unwrap();
+        assert!(
+            matches!(checked.status.code(), Some(0 | 1)),
+            "{context}: {checked:?}"
+        );
+        assert!(
+            !checked.status.success() || meaning(&folder) == expected,
+            "{context}"
+        );
+
+        let relay = match Relay::of(folder.esker(["serve", "--listen", "127.0.0.1:0"])) {
+            Ok(relay) => relay,
+            Err(log) => {
+                assert!(
+                    !log.contains("panicked") && !checked.status.success(),
+                    "{context}: {log}"
+                );
+                continue;
+            }
+        };
+        // A relay that cannot load its settings lets no client in.
+        let log = tokio::task::spawn_blocking({
+            let (mut stderr, mut log) = (
+                File::from(relay.stderr.get_ref().as_fd().try_clone_to_owned().unwrap()),
+                [0; 4096],
+            );
+            move || {
+                let mut text = String::new();
+                while !text.contains("cannot load")
+                    && let Ok(length @ 1..) = stderr.read(&mut log)
+                {
+                    text += &String::from_utf8_lossy(&log[..length]);
+                }
+                text
+            }
+        });
+        let mut log = std::pin::pin!(log);
+        let served = async {
+            let mut client = Client::connect(&relay).await;
+            let mut served = ask(&mut client, json!({})).await;
+            served.extend(ask(&mut client, json!({ "ids": ids(&private) })).await);
+            client.send(&json!(["CHANGES", "c", {}])).await;
+            while let Some(message) = client
+                .next()
+                .await
+                .filter(|message| message[2] != "EOSE" && message[2] != "ERR")
+            {
+                served.push(message[4].clone());
+            }
+            served
+        };
+        let served = tokio::select! {
+            served = patiently(served) => served,
+            log = &mut log => {
+                assert!(!log.unwrap().contains("panicked") && !checked.status.success(), "{context}");
+                continue;
+            }
+        };
+        for event in served.iter().filter(|event| event.is_object()) {
+            assert!(
+                event["content"] != "private" && Event::parse(event.to_string().as_bytes()).is_ok(),
+                "{context}: {event}"
+            );
+        }
+        drop(relay);
+        assert!(!log.await.unwrap().contains("panicked"), "{context}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn store_k12_no_flipped_bit_causes_a_panic_or_a_leak_and_check_finds_each_that_matters() {
+    flip(0..scaled(30, 500)).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn store_k12_nor_does_any_of_as_many_further_flips() {
+    flip(500..scaled(530, 1000)).await;
+}

@@ -1,0 +1,133 @@
+//! A disk that loses unflushed writes. `disk.c` records what the program does, and this replays it.
+
+use std::{collections::HashMap, process::Command};
+
+use esker_testing::random::Random;
+
+use crate::support::{Folder, tests_folder};
+
+const FILES: [&str; 2] = ["esker.db", "esker.db-wal"];
+const SECTOR: usize = 512;
+
+/// The compiled `disk.c`.
+pub(super) struct Library(Folder);
+
+impl Library {
+    pub(super) fn new() -> Self {
+        let folder = Folder::new();
+        let mut compile = Command::new("cc");
+        compile
+            .args(["-shared", "-fPIC", "-O1", "-o"])
+            .arg(folder.path("disk.so"));
+        assert!(
+            compile
+                .arg(tests_folder().join("program/recovery/disk.c"))
+                .status()
+                .unwrap()
+                .success()
+        );
+        Self(folder)
+    }
+}
+
+pub(super) struct Disk<'d> {
+    library: &'d Library,
+    pub(super) folder: Folder,
+    before: Vec<u8>,
+}
+
+#[derive(Clone, Copy)]
+struct Record<'j> {
+    kind: usize,
+    file: usize,
+    number: usize,
+    bytes: &'j [u8],
+}
+
+impl<'d> Disk<'d> {
+    /// Begins with the configuration and the closed store of another folder.
+    pub(super) fn new(library: &'d Library, template: &Folder) -> Self {
+        let (folder, before) = (Folder::new(), template.read(FILES[0]));
+        folder.write("esker.toml", template.read("esker.toml"));
+        folder.write(FILES[0], &before);
+        Self {
+            library,
+            folder,
+            before,
+        }
+    }
+
+    pub(super) fn esker(&self, args: &[&str], fault: &str) -> Command {
+        let mut command = self.folder.esker(args);
+        command
+            .env("LD_PRELOAD", self.library.0.path("disk.so"))
+            .env("DISK_JOURNAL", self.folder.path("journal"))
+            .env("DISK_FAULT", fault);
+        command
+    }
+
+    pub(super) fn has_met_fault(&self) -> bool {
+        records(&self.folder.read("journal")).any(|record| record.kind == 5)
+    }
+
+    /// The files after a power cut. Unflushed sectors are lost, or with a seed some of them.
+    pub(super) fn after_power_cut(&self, seed: Option<u64>) -> Folder {
+        let journal = self.folder.read("journal");
+        let (mut files, mut begun) = ([self.before.clone(), Vec::new()], HashMap::new());
+        let mut dirty: [Vec<(usize, Record<'_>)>; 2] = Default::default();
+        for (place, record) in records(&journal).enumerate() {
+            let (file, dirty) = (&mut files[record.file], &mut dirty[record.file]);
+            match record.kind {
+                0 => dirty.push((place, record)),
+                // A shorter or missing file may reach the disk at once.
+                1 | 2 => {
+                    file.resize(record.number, 0);
+                    dirty.retain(|(_, write)| write.number < record.number);
+                }
+                3 => drop(begun.insert(record.number, place)),
+                4 => {
+                    for (_, write) in dirty.extract_if(.., |(at, _)| *at < begun[&record.number]) {
+                        put(file, write.number, write.bytes);
+                    }
+                }
+                // Linux drops the pages of a failed flush.
+                _ if record.number == 1 => dirty.clear(),
+                _ => {}
+            }
+        }
+        let (folder, mut random) = (Folder::new(), seed.map(Random::new));
+        for ((name, file), dirty) in FILES.into_iter().zip(&mut files).zip(dirty) {
+            for (_, write) in dirty {
+                for (index, sector) in write.bytes.chunks(SECTOR).enumerate() {
+                    if random.as_mut().is_some_and(|random| !random.once_in(20)) {
+                        put(file, write.number + index * SECTOR, sector);
+                    }
+                }
+            }
+            folder.write(name, file);
+        }
+        folder.write("esker.toml", self.folder.read("esker.toml"));
+        folder
+    }
+}
+
+fn put(file: &mut Vec<u8>, offset: usize, bytes: &[u8]) {
+    file.resize(file.len().max(offset + bytes.len()), 0);
+    file[offset..offset + bytes.len()].copy_from_slice(bytes);
+}
+
+fn records(mut journal: &[u8]) -> impl Iterator<Item = Record<'_>> {
+    std::iter::from_fn(move || {
+        let (head, rest) = journal.split_at_checked(32)?;
+        let [kind, file, number, length] =
+            std::array::from_fn(|index| usize::from_ne_bytes(head.as_chunks().0[index]));
+        let bytes;
+        (bytes, journal) = rest.split_at_checked(length)?;
+        Some(Record {
+            kind,
+            file,
+            number,
+            bytes,
+        })
+    })
+}

@@ -1,0 +1,89 @@
+//! Standbys that commits wait for, and replicas that are promoted (DB-27, STORE-K11).
+
+use std::process::Command;
+
+use esker_testing::postgres::Server;
+use serde_json::json;
+
+use super::{ask, folder, health, notes, offer};
+use crate::support::{Client, Relay, Running, lines, until, wait_for_line};
+
+#[tokio::test(flavor = "multi_thread")]
+async fn db_27_a_repetition_is_not_acknowledged_before_the_standby_has_the_first() {
+    let primary = Server::start();
+    let standby = primary.standby();
+    let folder = folder(&format!("store = '{}'\nsearch.enabled = false", primary.admin()));
+    let (relay, events) = (Relay::start(&folder, &[]), notes("waiting", 2));
+    let enqueue = ["queue", "enqueue", "mail", "{}", "--unique", "k"];
+    folder.ok(&["queue", "enqueue", "mail", "{}"]);
+    offer(&relay, &events[..1]).await;
+    standby.stop("fast");
+    primary.ask("ALTER SYSTEM SET synchronous_standby_names = '*'");
+    primary.ask("SELECT pg_reload_conf()");
+    until(async || primary.ask("SHOW synchronous_standby_names") == "*").await;
+    // The checkpointer tells the other processes whether commits wait.
+    primary.ask("CHECKPOINT");
+
+    // Ending the wait has the effect of a time-out, and takes no 40 seconds.
+    let end_waits = "DO $$ BEGIN LOOP PERFORM pg_stat_clear_snapshot(), pg_sleep(0.05); \
+        PERFORM pg_terminate_backend(pid) FROM pg_stat_activity WHERE wait_event = 'SyncRep'; END LOOP; END $$";
+    let _ending = Running(
+        Command::new("psql")
+            .args(["-Xc", end_waits, &primary.admin()])
+            .spawn()
+            .unwrap(),
+    );
+
+    let mut client = Client::connect(&relay).await;
+    assert!(client.offer(&events[1]).await.is_err());
+    until(async || primary.ask("SELECT count(*) FROM esker.events") == "2").await;
+    assert!(client.offer(&events[1]).await.is_err());
+    assert_eq!(health(&relay, "writes")["status"], "problem");
+    assert_eq!(folder.pipe(&["import", "-"], &lines(&events[1..])).code, Some(1));
+    assert_eq!(
+        [folder.run(&enqueue).code, folder.run(&enqueue).code],
+        [Some(1); 2]
+    );
+
+    standby.start_again();
+    primary.ask("SELECT pg_cancel_backend(pid) FROM pg_stat_activity WHERE query LIKE 'DO %'");
+    let mut client = Client::connect(&relay).await;
+    until(async || client.offer(&events[1]).await.is_ok()).await;
+    folder.ok(&enqueue);
+    standby.catch_up_with(&primary);
+    assert_eq!(standby.ask("SELECT count(*) FROM esker.events"), "2");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn store_k11_a_replica_that_is_promoted_beside_its_primary_is_left_out() {
+    let primary = Server::start();
+    let folder = folder(&format!("store = '{}'\nsearch.enabled = false", primary.admin()));
+    assert!(Relay::start(&folder, &[]).stop().success());
+    let replica = primary.standby();
+    let mut relay = Relay::start(
+        &folder,
+        &["--set", &format!("postgres.read_urls={}", replica.admin())],
+    );
+    wait_for_line(&mut relay.stderr, "a read replica is in use");
+    replica.promote();
+    assert_eq!(
+        folder
+            .pipe(
+                &["import", "-", "--store", &replica.admin()],
+                &lines(&notes("elsewhere", 1))
+            )
+            .code,
+        Some(0)
+    );
+    offer(&relay, &notes("new", 10)).await;
+    let found = ask(
+        &mut Client::connect(&relay).await,
+        json!({ "until": 1_800_000_000 }),
+    )
+    .await;
+    assert!(
+        found.len() == 10 && found.iter().all(|event| event["content"] == "new"),
+        "{found:?}"
+    );
+    wait_for_line(&mut relay.stderr, "not a physical standby");
+}

@@ -1,0 +1,112 @@
+//! Restores, merges and a new key, as the commands of the program `esker` make them.
+
+use std::{collections::HashSet, sync::Arc};
+
+use esker_coord_api::{Error, Store, internal::engine};
+use esker_events_api::EventStore;
+use esker_nostr::PublicKey;
+
+use crate::{
+    identity::{RELAY_KEY, new_secret, stored_secret},
+    node::{Carried, Node},
+    services::{ServiceError, leader::leader_address},
+    settings::Rules,
+    state::{self, Merged},
+};
+
+/// The two parts of a relay's store, and its configuration.
+#[derive(Clone)]
+pub struct Relay(pub Arc<dyn EventStore>, pub Store, pub Rules);
+
+impl Relay {
+    async fn node(&self) -> Result<Arc<Node>, ServiceError> {
+        let Self(events, coordination, rules) = self.clone();
+        let node = super::node(events, coordination, rules);
+        node.inspect().await?;
+        Ok(node)
+    }
+
+    /// Returns the node with the new key.
+    async fn change_key(&self, node: &Node, secret: Vec<u8>) -> Result<Arc<Node>, ServiceError> {
+        for part in &node.extensions.parts {
+            if let Some(problem) = part
+                .check(node, false)
+                .await?
+                .iter()
+                .find(|problem| !problem.is_derived)
+            {
+                return Err(format!("cannot replace the relay's key: {}", problem.text).into());
+            }
+        }
+        state::adopt_key(node, secret).await?;
+        let node = self.node().await?;
+        state::retire_keys(&node).await?;
+        Ok(node)
+    }
+}
+
+/// The present and the former keys of a relay.
+fn keys(node: &Node) -> HashSet<PublicKey> {
+    let settings = node.settings();
+    settings
+        .stored
+        .former_keys
+        .iter()
+        .copied()
+        .chain(settings.own_key)
+        .collect()
+}
+
+/// Lets the offsets and fences of a store jump, because another tool has restored it.
+pub async fn jump(store: &Store) -> Result<(), Error> {
+    match engine(store).tables() {
+        Some(tables) => tables.jump().await,
+        None => Ok(()),
+    }
+}
+
+/// Repeats in a restored store the decisions of the previous one that must not be undone (RELAY-104).
+pub async fn carry_over(previous: &Relay, restored: &Relay) -> Result<Carried, ServiceError> {
+    let mut node = restored.node().await?;
+    let Ok(earlier) = previous.node().await else {
+        let Relay(events, coordination, rules) = previous.clone();
+        return state::carry_over(super::node(events, coordination, rules), node, false).await;
+    };
+    if !keys(&node).is_empty() && keys(&node).is_disjoint(&keys(&earlier)) {
+        return Err("it is new or another relay's, for it has never had the backup's relay key".into());
+    }
+    let (settings, own) = (earlier.snapshot(), node.settings().own_key);
+    let is_rotated =
+        own.is_some_and(|own| settings.stored.former_keys.contains(&own)) && own != settings.own_key;
+    let secret = stored_secret(&previous.1, RELAY_KEY)
+        .await?
+        .filter(|_| is_rotated);
+    if let Some(secret) = secret.clone() {
+        node = restored.change_key(&node, secret).await?;
+    }
+    let mut carried = state::carry_over(earlier, node, true).await?;
+    carried.kept.extend(secret.map(|_| ("new relay key", 1)));
+    Ok(carried)
+}
+
+/// Brings back the events of another copy of the store, unless they were withdrawn or banned (RELAY-105).
+pub async fn merge(source: &Relay, relay: &Relay) -> Result<Merged, ServiceError> {
+    state::merge(&*source.node().await?, &*relay.node().await?).await
+}
+
+/// Gives a stopped relay a new key, and returns the former and the new one (RELAY-108).
+pub async fn rotate_key(relay: &Relay) -> Result<[PublicKey; 2], ServiceError> {
+    if let Some(address) = leader_address(&relay.1).await? {
+        return Err(format!(
+            "a relay at {address} would go on signing with the old key; stop all its nodes first"
+        )
+        .into());
+    }
+    let node = relay.node().await?;
+    let former = node
+        .settings()
+        .own_key
+        .ok_or("the relay has no key yet; it makes one at its first start")?;
+    let node = relay.change_key(&node, new_secret().into()).await?;
+    Ok([former, node.signer().await?.public_key()])
+}

@@ -1,0 +1,93 @@
+//! The operators' changes that a restore must not undo (RELAY-104).
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use esker_nostr::PublicKey;
+
+use crate::{
+    node::{ChangeError, Restore, TOGETHER},
+    settings::{ALL, Change, MemberRecord, READERS, Record, Subject, Value, WRITERS},
+};
+
+/// Greater for a setting that permits more.
+fn openness(subject: Subject, value: Option<&Value>) -> u8 {
+    match (subject, value) {
+        (_, None) => 1,
+        (_, Some(Value::Denied(_))) => 0,
+        (Subject::Relay, Some(value)) if value.text() != ALL => 0,
+        _ => 2,
+    }
+}
+
+/// Repeats each later change that permits less than the restored store does.
+pub(super) async fn carry_over(restore: &Restore) -> Result<(), ChangeError> {
+    let (previous, restored) = (restore.previous.snapshot(), restore.node.snapshot());
+    let (mut latest, mut timed) = (BTreeMap::new(), BTreeSet::new());
+    for record in &restore.later {
+        match record {
+            Record::Change { change, by, at } => {
+                // A role loses its holders when it is deleted, even if it is made again.
+                let is_dropped = |right: &&str| {
+                    change.subject == Subject::Role
+                        && change.value.is_none()
+                        && right.split(' ').any(|part| part == change.entry)
+                };
+                let rights =
+                    (change.subject == Subject::Role).then(|| restored.stored.entries(Subject::Right));
+                for right in rights
+                    .into_iter()
+                    .flatten()
+                    .map(|(right, _)| right)
+                    .filter(is_dropped)
+                {
+                    latest.insert((Subject::Right, right), (*by, *at));
+                }
+                latest.insert((change.subject, &*change.entry), (*by, *at));
+            }
+            Record::Members(MemberRecord::Until { key, .. }) => timed.extend(PublicKey::from_hex(key)),
+            _ => {}
+        }
+    }
+    let mut records = Vec::new();
+    for ((subject, entry), (by, at)) in latest {
+        let [value, own] = [&previous, &restored].map(|settings| settings.stored.get(subject, entry));
+        let is_description = subject == Subject::Relay && ![WRITERS, READERS].contains(&entry);
+        let (wanted, present) = (openness(subject, value), openness(subject, own));
+        match subject {
+            // Its number may be that of another case by now.
+            Subject::Quarantine if value != own => restore.lose("purges", 1),
+            _ if value == own => {}
+            _ if is_description || wanted == present => restore.lose("other changes of the settings", 1),
+            _ if wanted > present && matches!(own, Some(Value::Denied(_))) => restore.lose("lifted bans", 1),
+            _ if wanted > present => restore.lose("new members, roles and permissions", 1),
+            _ => {
+                let change = Change::new(subject, entry, value.cloned());
+                restore.keep(
+                    if change.denies() {
+                        "bans"
+                    } else {
+                        "withdrawn memberships, roles and permissions"
+                    },
+                    1,
+                );
+                records.push(Record::Change { change, by, at });
+            }
+        }
+    }
+    for key in timed.iter().filter(|key| restored.is_member(key)) {
+        if let Some(end) = previous.stored.terms.until(key)
+            && restored.stored.terms.until(key).is_none_or(|own| end < own)
+        {
+            restore.keep("shortened memberships", 1);
+            records.push(Record::until(key, end));
+        }
+    }
+    for part in records.chunks(TOGETHER) {
+        restore.node.store_action(part.to_vec()).await?;
+    }
+    restore.lose(
+        "unreadable changes of the settings",
+        previous.stored.unreadable.size(),
+    );
+    Ok(())
+}
