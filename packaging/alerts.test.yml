@@ -1,0 +1,22 @@
+# Tests of the alert rules, for `promtool test rules`.
+rule_files: [alerts.yml]
+tests:
+  - interval: 1m
+    input_series:
+      - { series: 'up{job="esker", instance="a"}', values: 1x9 0x600 }
+      - { series: 'esker_health{instance="a", check="writes"}', values: 0x9 2x600 }
+      - { series: 'esker_health{instance="a", check="hooks"}', values: 0x9 1x600 }
+      - { series: 'esker_free_bytes{instance="a"}', values: 2000-1x600 }
+      - { series: 'esker_free_bytes{instance="b"}', values: 9000-1x600 }
+      - { series: 'esker_events_failed_total{instance="a"}', values: 0x9 1+1x600 }
+      - { series: 'esker_events_failed_total{instance="b"}', values: 0x9 1x600 }
+    promql_expr_test:
+      - { expr: 'count(ALERTS{alertstate="firing"}) or vector(0)', eval_time: 11m, exp_samples: [{ labels: "{}", value: 0 }] }
+      - expr: count by (alertname, instance) (ALERTS{alertstate="firing"})
+        eval_time: 7h
+        exp_samples:
+          - { labels: '{alertname="EskerDown", instance="a"}', value: 1 }
+          - { labels: '{alertname="EskerProblem", instance="a"}', value: 1 }
+          - { labels: '{alertname="EskerWarning", instance="a"}', value: 1 }
+          - { labels: '{alertname="EskerDiskFillsUp", instance="a"}', value: 1 }
+          - { labels: '{alertname="EskerEventsFail", instance="a"}', value: 1 }
