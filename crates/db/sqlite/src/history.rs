@@ -51,7 +51,7 @@ const ORIGIN: Duration = Duration::from_hours(490_896);
 const LATEST: i64 = 1 << 39;
 
 /// The shortest time between two updates of the note after commits.
-const PAUSE: Duration = Duration::from_millis(10);
+const PAUSE: Duration = Duration::from_millis(100);
 
 /// The reason to believe that a store has gone back.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -9,7 +9,7 @@ use std::{
 
 use esker_coord_sqlite::Effects;
 use esker_db_sqlite::{Database, Error, Savepoint, Snapshot};
-use esker_events_api::{Change, EventStore, Options, Outcome};
+use esker_events_api::{Change, EventStore, Options, Outcome, PageLimits};
 use esker_events_sqlite::{Settings, SqliteStore};
 use esker_nostr::{Event, EventFields, EventId, Filter, Keys};
 
@@ -215,6 +215,70 @@ async fn store_w11_an_event_is_confirmed_after_a_flush() {
     let flushes = shared.database.stats().flushes;
     assert_eq!(shared.events.insert(note(1)).await, Outcome::Duplicate);
     assert_eq!(shared.database.stats().flushes, flushes + 1);
+}
+
+#[tokio::test]
+async fn store_l08_an_offset_of_another_process_is_flushed_once_before_a_reader_gets_it() {
+    let folder = tempfile::tempdir().unwrap();
+    let open = || {
+        SqliteStore::open(
+            &folder.path().join("events.db"),
+            Options::default(),
+            Settings::default(),
+        )
+        .unwrap()
+    };
+    let (writer, reader) = (open(), open());
+    let flushes = || reader.database().stats().flushes;
+    reader.log().end().await.unwrap();
+    for time in 0..2 {
+        assert_eq!(writer.insert(note(time)).await, Outcome::Stored);
+        let before = flushes();
+        for _ in 0..2 {
+            if time == 0 {
+                reader.log().end().await.unwrap();
+            } else {
+                reader.log().changes(None, PageLimits::default()).await.unwrap();
+            }
+            assert_eq!(flushes(), before + 1);
+        }
+    }
+}
+
+#[tokio::test]
+async fn store_k13_only_damaged_events_are_set_aside_and_their_bytes_are_kept() {
+    let shared = Shared::open(0);
+    shared.events.insert_batch(vec![note(1), note(2)]).await;
+    let damage = "UPDATE esker_events SET json = substr(json, 2) WHERE seq = 2";
+    let damage =
+        move |savepoint: &mut Savepoint<'_>| Ok::<_, Error>(savepoint.connection().execute(damage, [])?);
+    shared.database.write(damage).await.unwrap();
+    assert_eq!(
+        shared
+            .events
+            .quarantine()
+            .unwrap()
+            .set_aside(vec![1, 2, 3])
+            .await
+            .unwrap(),
+        1
+    );
+    assert_eq!(
+        shared
+            .events
+            .contains(vec![note(1).id(), note(2).id()])
+            .await
+            .unwrap(),
+        [true, false]
+    );
+    let kept = |snapshot: &mut Snapshot<'_>| {
+        let kept = "SELECT json FROM esker_damaged_events";
+        Ok::<Vec<u8>, Error>(snapshot.connection().query_one(kept, [], |row| row.get(0))?)
+    };
+    assert_eq!(
+        shared.database.read(Duration::MAX, kept).await.unwrap(),
+        note(2).json()[1..]
+    );
 }
 
 /// A process that only ever inserts within its own writes fills the tag index too.

@@ -294,7 +294,7 @@ async fn cross(way: Way, is_running: bool) {
 }
 
 macro_rules! cells {
-    ($($name:ident: $way:ident, $is_running:literal;)*) => {$(
+    ($(fn $name:ident: $way:ident, $is_running:literal;)*) => {$(
         #[tokio::test(flavor = "multi_thread")]
         async fn $name() {
             Box::pin(cross(Way::$way, $is_running)).await;
@@ -303,21 +303,21 @@ macro_rules! cells {
 }
 
 cells! {
-    relay_104_every_reader_goes_on_after_a_restore: Restore, false;
-    db_23_every_reader_goes_on_after_a_backup_is_copied_back: Copy, false;
-    db_24_every_reader_goes_on_after_a_backup_is_copied_over_a_running_relay: Copy, true;
-    db_23_every_reader_goes_on_after_vacuum_into: VacuumInto, false;
-    db_24_every_reader_goes_on_after_vacuum_into_under_a_running_relay: VacuumInto, true;
-    db_23_every_reader_goes_on_after_the_backup_api: BackupApi, false;
-    db_24_every_reader_goes_on_after_the_backup_api_under_a_running_relay: BackupApi, true;
-    db_23_every_reader_goes_on_after_a_power_cut_has_lost_commits: PowerCut, false;
-    relay_104_every_reader_goes_on_after_a_folder_is_restored_in_place: Folder, false;
-    db_12_every_reader_goes_on_after_a_dump: Dump, false;
-    db_12_every_reader_goes_on_after_a_dump_under_a_running_relay: Dump, true;
-    db_12_every_reader_goes_on_after_point_in_time_recovery: PointInTime, false;
-    db_12_every_reader_goes_on_after_point_in_time_recovery_under_a_running_relay: PointInTime, true;
-    db_12_every_reader_goes_on_after_a_promotion: Promotion, false;
-    db_12_every_reader_goes_on_after_a_promotion_under_a_running_relay: Promotion, true;
-    relay_104_every_reader_goes_on_after_a_disk_snapshot_is_restored_in_place: DiskSnapshot, false;
-    db_12_every_reader_goes_on_after_a_disk_snapshot_under_a_running_relay: DiskSnapshot, true;
+    fn relay_104_every_reader_goes_on_after_a_restore: Restore, false;
+    fn db_23_every_reader_goes_on_after_a_backup_is_copied_back: Copy, false;
+    fn db_24_every_reader_goes_on_after_a_backup_is_copied_over_a_running_relay: Copy, true;
+    fn db_23_every_reader_goes_on_after_vacuum_into: VacuumInto, false;
+    fn db_24_every_reader_goes_on_after_vacuum_into_under_a_running_relay: VacuumInto, true;
+    fn db_23_every_reader_goes_on_after_the_backup_api: BackupApi, false;
+    fn db_24_every_reader_goes_on_after_the_backup_api_under_a_running_relay: BackupApi, true;
+    fn db_23_every_reader_goes_on_after_a_power_cut_has_lost_commits: PowerCut, false;
+    fn relay_104_every_reader_goes_on_after_a_folder_is_restored_in_place: Folder, false;
+    fn db_12_every_reader_goes_on_after_a_dump: Dump, false;
+    fn db_12_every_reader_goes_on_after_a_dump_under_a_running_relay: Dump, true;
+    fn db_12_every_reader_goes_on_after_point_in_time_recovery: PointInTime, false;
+    fn db_12_every_reader_goes_on_after_point_in_time_recovery_under_a_running_relay: PointInTime, true;
+    fn db_12_every_reader_goes_on_after_a_promotion: Promotion, false;
+    fn db_12_every_reader_goes_on_after_a_promotion_under_a_running_relay: Promotion, true;
+    fn relay_104_every_reader_goes_on_after_a_disk_snapshot_is_restored_in_place: DiskSnapshot, false;
+    fn db_12_every_reader_goes_on_after_a_disk_snapshot_under_a_running_relay: DiskSnapshot, true;
 }
