@@ -62,9 +62,9 @@ pub(crate) fn open_for_flush(file: &Path) -> io::Result<File> {
     OpenOptions::new().write(true).open(file)
 }
 
-/// Wraps a handle of a database file or its `-shm`. It may be closed here.
-pub(crate) fn keep_open(file: File) -> Box<File> {
-    Box::new(file)
+/// Returns the handle as it is, because closing it drops no lock of another handle.
+pub(crate) fn keep_open(file: File) -> File {
+    file
 }
 
 /// Does nothing: a new file inherits the access rights of its folder.

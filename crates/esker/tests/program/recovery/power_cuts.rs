@@ -32,10 +32,12 @@ async fn work(relay: &Relay, word: &str, count: i64) -> BTreeSet<String> {
     use futures_util::{SinkExt as _, StreamExt as _};
 
     let mut promised = BTreeSet::new();
-    let Ok((mut socket, _)) = Box::pin(tokio_tungstenite::connect_async(&relay.url)).await else {
+    // A publisher's own subscriptions wait for its `OK` anyway, so the follower has another connection.
+    let connect = async || Box::pin(tokio_tungstenite::connect_async(&relay.url)).await;
+    let (Ok((mut socket, _)), Ok((mut follower, _))) = (connect().await, connect().await) else {
         return promised;
     };
-    let _ = socket
+    let _ = follower
         .send(Message::text(
             json!(["CHANGES", "c", { "live": true }]).to_string(),
         ))
@@ -53,15 +55,19 @@ async fn work(relay: &Relay, word: &str, count: i64) -> BTreeSet<String> {
         let mut answers = 0;
         while answers < 4 {
             let Some(Ok(Message::Text(text))) = patiently(socket.next()).await else {
+                while let Some(Ok(Message::Text(text))) = patiently(follower.next()).await {
+                    let message: serde_json::Value = serde_json::from_str(&text).unwrap();
+                    promised.extend(message[4]["id"].as_str().map(str::to_owned));
+                }
                 return promised;
             };
             let message: serde_json::Value = serde_json::from_str(&text).unwrap();
-            let id = if message[2] == true {
-                &message[1]
-            } else {
-                &message[4]["id"]
-            };
-            promised.extend(id.as_str().map(str::to_owned));
+            promised.extend(
+                message[1]
+                    .as_str()
+                    .filter(|_| message[2] == true)
+                    .map(str::to_owned),
+            );
             answers += usize::from(message[0] == "OK");
         }
     }
