@@ -125,7 +125,7 @@ fn streams(conn: &Connection) -> Result<Vec<StreamInspection>, Error> {
             })
             .optional()?;
         let resumed_at: i64 = row.get(3)?;
-        // The offsets that a jump has skipped are no lag.
+        // The offsets that a jump has skipped do not count as lag.
         let skipped = |saved: i64| {
             if saved >= resumed_at {
                 return Ok(0);

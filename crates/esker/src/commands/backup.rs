@@ -42,7 +42,7 @@ pub(crate) async fn run(context: Context, args: BackupArgs) -> anyhow::Result<Ex
     if !done? {
         return Ok(Exit::Interrupted);
     }
-    // It has every byte of the store, so this is no failure. A store without events, or of an older version, cannot tell.
+    // It has every byte of the store, so this is not a failure. A store without events, or of an older version, cannot tell.
     if backups::is_intact(&args.file)
         .await
         .is_ok_and(|is_intact| !is_intact)

@@ -29,7 +29,7 @@ pub(super) struct Report {
     pub(super) problems: Vec<String>,
 }
 
-/// The names are prose, so they are no field names.
+/// The names are prose, so they are not used as field names.
 fn rows(counts: &BTreeMap<&str, u64>) -> Value {
     counts
         .iter()
