@@ -17,7 +17,7 @@ pub use self::note::note_path;
 use self::note::{Note, Progress};
 use crate::{Database, Error, Savepoint, Schema, Snapshot, epoch, open::open_reader, shared::Shared};
 
-/// The table whose update is a jump. `AUTOINCREMENT` creates `sqlite_sequence`, which [`PROGRESS`] reads.
+/// The table whose update is a jump. `AUTOINCREMENT` creates `sqlite_sequence`, from which the progress is read.
 pub const SCHEMA: Schema = Schema {
     component: "history",
     tables: "CREATE TABLE esker_history (
