@@ -93,12 +93,8 @@ pub fn open<R: Read + Send + 'static>(
 }
 
 /// A file, or standard output, for writing lines. A file appears only when it is finished.
-pub struct Output {
-    encoder: Encoder,
-    file: Option<WholeFile>,
-}
-
-enum Encoder {
+#[non_exhaustive]
+pub enum Output {
     /// Uncompressed.
     Plain(BufWriter<Box<dyn Write + Send>>),
     /// Standard output on a terminal, where characters that would control it are escaped.
@@ -111,6 +107,8 @@ enum Encoder {
     Xz(BufWriter<XzEncoder<Box<dyn Write + Send>>>),
     /// Compressed with bzip2.
     Bzip2(BufWriter<BzEncoder<Box<dyn Write + Send>>>),
+    /// One of the others, in a file that has not got its name yet.
+    Unfinished(Box<Output>, WholeFile),
 }
 
 const BUFFER: usize = 1 << 18;
@@ -119,42 +117,28 @@ impl Output {
     /// Creates the file, which only its owner can read. An existing file is an error, unless `overwrite` is set.
     pub fn create(path: &Path, overwrite: bool) -> io::Result<Self> {
         if is_pipe(path) {
-            let encoder = if io::stdout().is_terminal() {
-                Encoder::Terminal
+            return if io::stdout().is_terminal() {
+                Ok(Self::Terminal)
             } else {
-                Encoder::new(Box::new(io::stdout()), None)?
+                Self::new(Box::new(io::stdout()), None)
             };
-            return Ok(Self { encoder, file: None });
         }
         if !overwrite && is_existing_file(path) {
             return Err(io::Error::other("it already exists; choose another file"));
         }
         let (compression, _) = format_of_name(path)?;
         let (whole, file) = WholeFile::create(path, overwrite)?;
-        Ok(Self {
-            encoder: Encoder::new(Box::new(file), compression)?,
-            file: Some(whole),
-        })
-    }
-
-    /// Writes one line.
-    pub fn line(&mut self, line: &[u8]) -> io::Result<()> {
-        self.encoder.line(line)
+        Ok(Self::Unfinished(
+            Box::new(Self::new(Box::new(file), compression)?),
+            whole,
+        ))
     }
 
     /// True if dropping it discards the lines.
     pub fn is_atomic(&self) -> bool {
-        self.file.as_ref().is_some_and(WholeFile::is_atomic)
+        matches!(self, Self::Unfinished(_, file) if file.is_atomic())
     }
 
-    /// Writes all buffered lines and the end of the compressed stream, and gives a file its name.
-    pub fn finish(self) -> io::Result<()> {
-        self.encoder.finish()?;
-        self.file.map_or(Ok(()), WholeFile::finish)
-    }
-}
-
-impl Encoder {
     fn new(file: Box<dyn Write + Send>, compression: Option<Compression>) -> io::Result<Self> {
         Ok(match compression {
             None => Self::Plain(BufWriter::with_capacity(BUFFER, file)),
@@ -175,7 +159,8 @@ impl Encoder {
         })
     }
 
-    fn line(&mut self, line: &[u8]) -> io::Result<()> {
+    /// Writes one line.
+    pub fn line(&mut self, line: &[u8]) -> io::Result<()> {
         let writer: &mut dyn Write = match self {
             Self::Plain(writer) => writer,
             Self::Terminal => return crate::output::event(line),
@@ -183,12 +168,14 @@ impl Encoder {
             Self::Zstd(writer) => writer,
             Self::Xz(writer) => writer,
             Self::Bzip2(writer) => writer,
+            Self::Unfinished(output, _) => return output.line(line),
         };
         writer.write_all(line)?;
         writer.write_all(b"\n")
     }
 
-    fn finish(self) -> io::Result<()> {
+    /// Writes all buffered lines and the end of the compressed stream, and gives a file its name.
+    pub fn finish(self) -> io::Result<()> {
         match self {
             Self::Plain(mut writer) => writer.flush(),
             Self::Terminal => Ok(()),
@@ -196,6 +183,7 @@ impl Encoder {
             Self::Zstd(writer) => writer.into_inner()?.finish()?.flush(),
             Self::Xz(writer) => writer.into_inner()?.finish()?.flush(),
             Self::Bzip2(writer) => writer.into_inner()?.finish()?.flush(),
+            Self::Unfinished(output, file) => output.finish().and_then(|()| file.finish()),
         }
     }
 }

@@ -10,6 +10,7 @@
 //! the log only after the last connection. After each flush, a check confirms that nobody else has removed it (DB-01).
 
 use std::{
+    panic::AssertUnwindSafe,
     sync::{
         Arc, OnceLock, Weak,
         atomic::{AtomicU64, AtomicUsize, Ordering::SeqCst},
@@ -33,7 +34,8 @@ type Callback = Box<dyn FnOnce(Result<(), Error>) + Send>;
 #[derive(Default)]
 pub(crate) struct Flushes {
     tickets: AtomicU64,
-    covered: watch::Sender<u64>,
+    /// Without the wrapper, `Database` would not be `UnwindSafe`.
+    covered: AssertUnwindSafe<watch::Sender<u64>>,
     /// The thread's queue and the number of entries in it. Empty if the handle flushes nothing.
     queue: OnceLock<(Weak<SyncSender<Callback>>, Arc<AtomicUsize>)>,
 }

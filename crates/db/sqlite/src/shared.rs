@@ -2,6 +2,7 @@
 
 use std::{
     io,
+    panic::AssertUnwindSafe,
     sync::{
         Arc, Mutex, MutexGuard, OnceLock, PoisonError,
         atomic::{AtomicBool, Ordering::Relaxed},
@@ -37,7 +38,7 @@ pub(crate) struct Shared {
     pub(crate) location: Location,
     pub(crate) files: Files,
     /// A file was replaced, or could not be flushed. The handle never works again after that.
-    fault: OnceLock<Error>,
+    fault: AssertUnwindSafe<OnceLock<Error>>,
     pub(crate) flushes: Flushes,
     /// The ids of the wakes that are durable.
     pub(crate) wakes: Watermark,
@@ -65,7 +66,7 @@ impl Shared {
             counters,
             held: Mutex::new(None),
             files,
-            fault: OnceLock::new(),
+            fault: AssertUnwindSafe::default(),
             flushes: Flushes::default(),
             wakes: Watermark::default(),
             is_failing: AtomicBool::new(false),
