@@ -104,14 +104,22 @@ pub struct BatchFacts<'o> {
 /// A damaged request, of which only an index row is known (STORE-K13).
 #[derive(Debug, Clone, Copy)]
 pub struct Unreadable {
-    /// The key of the index.
-    pub secret: Secret,
-    /// The key of its author.
-    pub author: i64,
-    /// The key of an event or an address that it names. `None` for a request to vanish.
-    pub target: Option<i64>,
-    /// Its `created_at`.
-    pub time: i64,
+    secret: Secret,
+    author: i64,
+    target: Option<i64>,
+    time: i64,
+}
+
+impl Unreadable {
+    /// Takes the keys of its author and of the event or address that it names, and its `created_at`. A request to vanish has no target.
+    pub fn new(secret: Secret, author: i64, target: Option<i64>, time: i64) -> Self {
+        Self {
+            secret,
+            author,
+            target,
+            time,
+        }
+    }
 }
 
 impl<'o> BatchFacts<'o> {

@@ -22,10 +22,10 @@ pub struct Examined {
 }
 
 impl Examined {
-    /// Checks the JSON of an event, its id, and its signature. Damaged JSON is `None`.
-    pub fn new(own: IndexRow, json: Option<Bytes>, check: Check) -> Self {
+    /// Checks the JSON of an event, its id, and its signature. For damaged JSON, pass no bytes.
+    pub fn new(own: IndexRow, json: Bytes, check: Check) -> Self {
         let (seq, mut problems) = (own.seq, Vec::new());
-        let event = json.and_then(|json| Event::from_canonical(json).ok());
+        let event = Event::from_canonical(json).ok();
         match &event {
             None => problems.push((
                 Part::Events,

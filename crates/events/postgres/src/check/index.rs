@@ -128,7 +128,13 @@ impl Index<'_> {
         let found = snapshot.query(NEXT, &[(&after, Type::INT8)]).await?;
         let mut examined: Vec<_> = found
             .iter()
-            .map(|row| Examined::new(own(row, *secret), intact(row, &self.0.damage), check))
+            .map(|row| {
+                Examined::new(
+                    own(row, *secret),
+                    intact(row, &self.0.damage).unwrap_or_default(),
+                    check,
+                )
+            })
             .collect();
         let events: Vec<_> = examined
             .iter()

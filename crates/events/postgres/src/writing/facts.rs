@@ -63,11 +63,9 @@ pub(crate) async fn fetch(
     seqs.retain(|seq| stored.iter().all(|(other, _)| other != seq));
     let owners: Vec<i64> = events.iter().map(|event| keys::author(event.owner())).collect();
     let parameters = [(&owners as _, Type::INT8_ARRAY), (&seqs as _, Type::INT8_ARRAY)];
-    let request = |row: &Row| Unreadable {
-        secret,
-        author: row.get(0),
-        target: Some(row.get(1)).filter(|target| *target != EVERYTHING),
-        time: row.get(2),
+    let request = |row: &Row| {
+        let target = Some(row.get(1)).filter(|target| *target != EVERYTHING);
+        Unreadable::new(secret, row.get(0), target, row.get(2))
     };
     let unreadable = transaction.query(UNREADABLE, &parameters).await?;
     Ok((stored, unreadable.iter().map(request).collect()))

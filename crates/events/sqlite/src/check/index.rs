@@ -183,7 +183,7 @@ impl Rules {
             let own = IndexRow::new(OWN, row.get(2)?, [row.get(3)?, row.get(4)?]);
             let json = damage::intact(row, own.seq, self.writer.tag_cache.damage());
             bytes += json.map_or(0, <[u8]>::len);
-            let mut examined = Examined::new(own, json.map(Bytes::copy_from_slice), check);
+            let mut examined = Examined::new(own, Bytes::copy_from_slice(json.unwrap_or_default()), check);
             if let Some(event) = &examined.event {
                 let mut rows = self.rows(&indexes, event, own.seq, vanish::honours(event, relay_url));
                 rows.retain(|row| self.is_due(row));
