@@ -8,7 +8,7 @@ use crate::{Error, Savepoint};
 pub(crate) const FIND: &str = "SELECT fence, owner, expires_at, ttl FROM esker_locks \
      WHERE name = ?1 AND owner IS NOT NULL AND expires_at > ?2";
 pub(crate) const TAKE: &str = "INSERT INTO esker_locks (name, fence, owner, expires_at, ttl) \
-     VALUES (?1, 1 + (SELECT jumped_to FROM esker_history WHERE one = 1), ?2, ?3, ?4) \
+     SELECT ?1, jumped_to + 1, ?2, ?3, ?4 FROM esker_history WHERE one = 1 \
      ON CONFLICT DO UPDATE SET fence = fence + 1, owner = excluded.owner, expires_at = excluded.expires_at, \
      ttl = excluded.ttl RETURNING fence";
 pub(crate) const RENEW: &str = "UPDATE esker_locks SET expires_at = ?4, ttl = ?5 \

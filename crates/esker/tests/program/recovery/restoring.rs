@@ -437,9 +437,10 @@ async fn relay_108_a_new_key_signs_the_lists_again_and_outlasts_a_restore() {
         let rotated = folder.json(&["rotate", "key"]);
         for restores in [false, true] {
             if restores && has_backup {
-                assert_eq!(
-                    folder.json(&["restore", "saved.db"])["carried_over"]["new relay key"],
-                    1
+                assert!(
+                    folder
+                        .ok(&["restore", "saved.db"])
+                        .contains("  new relay key: 1\n")
                 );
             }
             assert!(
