@@ -37,12 +37,13 @@ pub(super) struct Positions(pub(super) BTreeMap<String, i64>);
 
 impl Positions {
     async fn read(turn: &mut Turn<'_>) -> Result<Self, ServiceError> {
-        Ok(turn
-            .state(STATE)
-            .await?
-            .map(|state| serde_json::from_slice(&state))
-            .transpose()?
-            .unwrap_or_default())
+        let Some(state) = turn.state(STATE).await? else {
+            return Ok(Self::default());
+        };
+        Ok(serde_json::from_slice(&state).unwrap_or_else(|error| {
+            tracing::error!(%error, "the positions of the hooks are damaged; the hooks continue with new events, and may have missed some");
+            Self::default()
+        }))
     }
 
     async fn commit(self, mut turn: Turn<'_>) -> Result<(), ServiceError> {

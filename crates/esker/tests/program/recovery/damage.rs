@@ -5,6 +5,7 @@ use std::{
     fs::File,
     io::Read as _,
     os::fd::AsFd as _,
+    time::Duration,
 };
 
 use esker_nostr::{Event, EventFields as _};
@@ -12,7 +13,7 @@ use esker_testing::{postgres::Database, random::Random, thorough::scaled};
 use serde_json::json;
 
 use super::{COMMUNITY, ask, damage, folder, health, ids, ids_in, key, notes, offer, sign, sql};
-use crate::support::{Client, Folder, Relay, lines, note, patiently, until};
+use crate::support::{Client, Folder, Relay, lines, note, until};
 
 #[tokio::test]
 async fn store_k12_a_damaged_event_is_skipped_by_every_reader_and_set_aside_with_what_it_blocks() {
@@ -237,6 +238,22 @@ async fn relay_101_a_missing_record_of_the_settings_closes_the_relay() {
     }
 }
 
+#[tokio::test]
+async fn store_k12_damaged_positions_of_hooks_keep_no_client_out() {
+    let folder = folder("search.enabled = false\n[[hook]]\nname = 'h'\nqueue = 'hooked'");
+    for word in ["before", "after"] {
+        let (relay, events) = (Relay::start(&folder, &[]), notes(word, 1));
+        offer(&relay, &events).await;
+        let id = events[0].id().to_string();
+        until(async || folder.ok(&["queue", "jobs", "hooked", "--json"]).contains(&id)).await;
+        assert!(relay.stop().success());
+        sql(
+            &folder.path("esker.db"),
+            "UPDATE esker_event_reader_states SET state = x'7b' WHERE name = 'relay.hooks'",
+        );
+    }
+}
+
 /// A closed store with every feature, and the events in it that a stranger must not get.
 async fn with_every_feature() -> (Folder, Vec<Event>) {
     let folder = folder(&format!(
@@ -334,10 +351,9 @@ async fn flip(seeds: impl Iterator<Item = u64>) {
             matches!(checked.status.code(), Some(0 | 1)),
             "{context}: {checked:?}"
         );
-        assert!(
-            !checked.status.success() || meaning(&folder) == expected,
-            "{context}"
-        );
+        if checked.status.success() {
+            assert_eq!(meaning(&folder), expected, "{context}");
+        }
 
         let relay = match Relay::of(folder.esker(["serve", "--listen", "127.0.0.1:0"])) {
             Ok(relay) => relay,
@@ -381,7 +397,7 @@ async fn flip(seeds: impl Iterator<Item = u64>) {
             served
         };
         let served = tokio::select! {
-            served = patiently(served) => served,
+            served = tokio::time::timeout(Duration::from_mins(2), served) => served.expect(&context),
             log = &mut log => {
                 assert!(!log.unwrap().contains("panicked") && !checked.status.success(), "{context}");
                 continue;
@@ -399,11 +415,13 @@ async fn flip(seeds: impl Iterator<Item = u64>) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "it takes minutes; .ci/parts/flips runs it"]
 async fn store_k12_no_flipped_bit_causes_a_panic_or_a_leak_and_check_finds_each_that_matters() {
-    flip(0..scaled(30, 500)).await;
+    flip(0..500).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "it takes minutes; .ci/parts/flips runs it"]
 async fn store_k12_nor_does_any_of_as_many_further_flips() {
-    flip(500..scaled(530, 1000)).await;
+    flip(500..1000).await;
 }
