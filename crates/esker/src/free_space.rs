@@ -70,11 +70,17 @@ mod tests {
 
     #[test]
     fn relay_77_free_space_warns_below_a_gibibyte_and_is_a_problem_below_128_mib() {
-        let levels =
-            [(128 << 20) - 1, 128 << 20, (1 << 30) - 1, 1 << 30].map(|free| judge("the store", free).status);
+        let levels = [0, (128 << 20) - 1, 128 << 20, (1 << 30) - 1, 1 << 30]
+            .map(|free| judge("the store", free).status);
         assert_eq!(
             levels,
-            [Level::Problem, Level::Warning, Level::Warning, Level::Ok]
+            [
+                Level::Problem,
+                Level::Problem,
+                Level::Warning,
+                Level::Warning,
+                Level::Ok
+            ]
         );
     }
 }
