@@ -3,8 +3,8 @@
 use std::{collections::HashMap, convert::Infallible, sync::Arc, time::Duration};
 
 use esker_coord_api::{
-    Error,
-    internal::{Table, engine},
+    Error, Outcome,
+    internal::{Cell, Table, engine},
 };
 use esker_events_api::{Filters, Targets};
 use esker_nostr::{Event, EventFields as _, EventId, Filter, text::without_secret_keys};
@@ -20,6 +20,8 @@ pub(crate) const TOGETHER: usize = 500;
 
 /// The longest wait for a wake, since one may be lost.
 const WAKE_TIMEOUT: Duration = Duration::from_secs(5);
+
+const OUT_OF_ORDER: &str = "the records of the settings are out of order; run `esker check`";
 
 /// The reason why a setting was not changed.
 #[derive(Debug, thiserror::Error)]
@@ -65,9 +67,13 @@ impl Node {
     pub(crate) async fn read_changes(&self) -> Result<(), Error> {
         let mut reading = self.reading.lock().await;
         let mut cursor = reading.cursor.clone();
-        let mut next = None::<Stored>;
+        let (mut next, mut has_started_over) = (None::<Stored>, false);
         loop {
             let Some(page) = cursor.next_page(&self.stream).await? else {
+                // Records that damage has put out of order are lost in every pass.
+                if std::mem::replace(&mut has_started_over, true) {
+                    return Err(Error::database(OUT_OF_ORDER, Outcome::Aborted));
+                }
                 tracing::warn!(
                     offset = cursor.offset,
                     "changes to the settings were lost, as happens in a fail-over; check `esker changes`, and repeat the missing ones"
@@ -101,29 +107,46 @@ impl Node {
         Ok(())
     }
 
-    /// Also closes the relay if damage has cut off the end of the stream.
-    pub(crate) async fn load_changes(&self) -> Result<(), Error> {
-        let newest = match engine(&self.coordination).tables() {
-            Some(tables) => {
-                tables
-                    .read(
-                        Table::Stream,
-                        SETTINGS_STREAM.to_owned(),
-                        Table::Stream.cursor(None),
-                    )
-                    .await?
-            }
-            None => Vec::new(),
+    /// The offset that the stream has handed out last.
+    async fn newest_offset(&self) -> Result<Option<i64>, Error> {
+        let Some(tables) = engine(&self.coordination).tables() else {
+            return Ok(None);
         };
+        let (name, start) = (SETTINGS_STREAM.to_owned(), Table::Stream.cursor(None));
+        let rows = tables.read(Table::Stream, name, start).await?;
+        Ok(rows.first().and_then(|row| row[0].integer()))
+    }
+
+    /// The offset of the last record, if damage has put it beyond the stream's counter. Nobody would read the next records.
+    async fn offset_beyond_counter(&self) -> Result<Option<i64>, Error> {
+        let offset = self.reading.lock().await.cursor.offset;
+        let newest = self.newest_offset().await?;
+        Ok(newest.filter(|newest| *newest < offset).map(|_| offset))
+    }
+
+    /// Lets new records follow the last one.
+    pub(crate) async fn repair_counter(&self) -> Result<(), Error> {
+        if let Some(offset) = self.offset_beyond_counter().await?
+            && let Some(tables) = engine(&self.coordination).tables()
+        {
+            let rows = vec![vec![Cell::Integer(offset)]];
+            tables
+                .write(Table::Stream, SETTINGS_STREAM.to_owned(), rows)
+                .await?;
+        }
+        Ok(())
+    }
+
+    /// Also closes the relay if the stream does not end where its counter says.
+    pub(crate) async fn load_changes(&self) -> Result<(), Error> {
+        let newest = self.newest_offset().await?;
         self.read_changes().await?;
         let JournalCursor { offset, number, .. } = self.reading.lock().await.cursor;
-        if newest
-            .first()
-            .and_then(|row| row[0].integer())
-            .is_some_and(|newest| journal::is_gap(offset, newest))
+        if newest.is_some_and(|newest| journal::is_gap(offset, newest))
+            || self.offset_beyond_counter().await?.is_some()
         {
             tracing::error!(
-                "the last records of the settings are missing, so the relay is closed; run `esker check`"
+                "the last records of the settings are missing or misplaced, so the relay is closed; run `esker check`"
             );
             self.swap(|settings| {
                 Arc::make_mut(&mut settings.stored)

@@ -53,6 +53,7 @@ impl Part for SettingsStream {
                 .map(|&record| Record::Dropped { record })
                 .collect();
             if repair && !records.is_empty() {
+                node.repair_counter().await?;
                 node.store_action(records).await?;
             }
             let lost = unreadable.into_iter().map(|number| Problem {
@@ -235,7 +236,7 @@ impl Copier for SettingsCopier {
                 .zip(transfer.target.store.quarantine())
                 && !super::quarantine::copy(source, target, self.equal_to).await?
             {
-                transfer.omit("damaged events in the quarantine were left out; `esker check` lists them");
+                transfer.omit("damaged events in the quarantine were left out; run `esker check`");
             }
             Ok(())
         })

@@ -8,6 +8,7 @@ use std::{
     time::Duration,
 };
 
+use esker_db_sqlite::rusqlite::Connection;
 use esker_nostr::{Event, EventFields as _};
 use esker_testing::{postgres::Database, random::Random, thorough::scaled};
 use serde_json::json;
@@ -153,7 +154,7 @@ fn store_k12_an_export_saves_nearly_all_events_whichever_page_is_lost() {
         .collect();
     folder.pipe(&["import", "-"], &lines(&events));
     let (pristine, all) = (folder.read("esker.db"), ids(&events));
-    let file = esker_db_sqlite::rusqlite::Connection::open(folder.path("esker.db")).unwrap();
+    let file = Connection::open(folder.path("esker.db")).unwrap();
     // Pages that are in no tree hold the ends of long rows.
     let mut pages: BTreeMap<_, _> = (1..=pristine.len() / 4096)
         .map(|page| (page, (String::new(), false)))
@@ -211,17 +212,26 @@ fn store_k12_an_export_saves_nearly_all_events_whichever_page_is_lost() {
 }
 
 #[tokio::test]
-async fn relay_101_a_missing_record_of_the_settings_closes_the_relay() {
-    for record in [2, 3] {
+async fn relay_101_a_missing_or_misplaced_record_of_the_settings_closes_the_relay() {
+    let lost = |record| format!("DELETE FROM esker_stream_events WHERE stream_and_offset & 255 = {record}");
+    let moved = |by| {
+        format!(
+            "UPDATE esker_stream_events SET stream_and_offset = stream_and_offset + {by} WHERE stream_and_offset & 255 = 3"
+        )
+    };
+    for (damage, record) in [
+        (lost(2), 2),
+        (lost(3), 3),
+        (moved(4), 3),
+        (moved(1 << 24), (1 << 24) + 4),
+        ("UPDATE esker_streams SET last_offset = 2".to_owned(), 4),
+    ] {
         let folder = folder("search.enabled = false");
         folder.pipe(&["import", "-"], &lines(&notes("first", 1)));
         for kind in ["7", "8", "9"] {
             folder.ok(&["ban", "--kind", kind]);
         }
-        sql(
-            &folder.path("esker.db"),
-            &format!("DELETE FROM esker_stream_events WHERE stream_and_offset & 255 = {record}"),
-        );
+        sql(&folder.path("esker.db"), &damage);
         let relay = Relay::start(&folder, &[]);
         let mut client = Client::connect(&relay).await;
         assert!(client.offer(&sign(1, 1, &[], "")).await.is_err());
@@ -235,7 +245,34 @@ async fn relay_101_a_missing_record_of_the_settings_closes_the_relay() {
         folder.ok(&["check", "--repair"]);
         until(async || client.offer(&sign(1, 1, &[], "")).await.is_ok()).await;
         folder.ok(&["check"]);
+        folder.ok(&["ban", "--kind", "1"]);
+        until(async || client.offer(&sign(2, 1, &[], "")).await.is_err()).await;
     }
+}
+
+#[test]
+fn relay_101_records_of_the_settings_that_are_out_of_order_give_an_error() {
+    let folder = folder("search.enabled = false");
+    folder.pipe(&["import", "-"], &lines(&notes("first", 1)));
+    for kind in ["7", "8", "9"] {
+        folder.ok(&["ban", "--kind", kind]);
+    }
+    // The key of the first stream's second record, as SQLite writes it, becomes that of its tenth.
+    let mut bytes = folder.read("esker.db");
+    let places: Vec<_> = memchr::memmem::find_iter(&bytes, b"\xa0\x80\x80\x80\x80\x02").collect();
+    assert!(!places.is_empty());
+    for place in places {
+        bytes[place + 5] ^= 8;
+    }
+    folder.write("esker.db", bytes);
+    let listed = folder.run(&["ban"]);
+    assert_eq!(listed.code, Some(1));
+    assert!(
+        listed.stderr.contains("out of order; run `esker check`"),
+        "{}",
+        listed.stderr
+    );
+    assert_eq!(folder.run(&["check"]).code, Some(1));
 }
 
 #[tokio::test]
@@ -304,6 +341,54 @@ async fn with_every_feature() -> (Folder, Vec<Event>) {
     folder.ok(&["allow", "--writers", "allowed"]);
     assert!(relay.stop().success());
     (folder, private)
+}
+
+#[tokio::test]
+async fn relay_101_no_misplaced_row_of_the_events_keeps_a_command_reading_the_rooms() {
+    let (folder, _) = with_every_feature().await;
+    let (pristine, root) = (
+        folder.read("esker.db"),
+        "SELECT rootpage FROM sqlite_schema WHERE name = 'esker_events'",
+    );
+    let root: u32 = Connection::open(folder.path("esker.db"))
+        .unwrap()
+        .query_one(root, [], |row| row.get(0))
+        .unwrap();
+    let leaves = pages_of(&pristine, root as usize)
+        .into_iter()
+        .filter(|(_, is_inner)| !is_inner);
+    let mut errors = String::new();
+    for start in leaves.map(|(page, _)| (page - 1) * 4096) {
+        // The rows' places follow the page's header, which has their number.
+        for row in 0..usize::from(pristine[start + 4]) {
+            let (copy, mut bytes) = (Folder::new(), pristine.clone());
+            bytes[start + 9 + 2 * row] ^= 16;
+            copy.write("esker.toml", folder.read("esker.toml"));
+            copy.write("esker.db", bytes);
+            let listed = copy.run(&["room", "list"]);
+            assert!(matches!(listed.code, Some(0 | 1)), "{}", listed.stderr);
+            errors += &listed.stderr;
+        }
+    }
+    assert!(errors.contains("differ from one query to the next"));
+}
+
+#[test]
+fn store_k12_check_finds_a_damaged_name_of_a_column() {
+    let folder = folder("search.enabled = false");
+    folder.pipe(&["import", "-"], &lines(&notes("first", 1)));
+    folder.ok(&["check"]);
+    sql(
+        &folder.path("esker.db"),
+        "ALTER TABLE esker_event_reader_states RENAME name TO nale",
+    );
+    let checked = folder.run(&["check"]);
+    assert_eq!(checked.code, Some(1));
+    assert!(
+        checked
+            .stdout
+            .contains("esker_event_reader_states has no column `name`")
+    );
 }
 
 /// The events and the rights in a store.

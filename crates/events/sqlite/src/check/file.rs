@@ -2,8 +2,36 @@
 
 use std::time::Duration;
 
-use esker_db_sqlite::{Database, Error, Snapshot};
+use esker_db_sqlite::{
+    Database, Error, Snapshot,
+    internal::{HISTORY, WAKES},
+    rusqlite::Connection,
+};
 use esker_events_api::{CheckReport, Part, Reporter, check::found};
+
+use crate::SCHEMA;
+
+const ADVICE: &str = "restore a backup, or save the events with `esker export`";
+
+/// The columns that the event store's tables should have, but lack. SQLite does not notice damage to a name.
+fn missing_columns(file: &Connection) -> Result<Vec<String>, Error> {
+    let new = Connection::open_in_memory()?;
+    for schema in [WAKES, HISTORY, SCHEMA] {
+        new.execute_batch(schema.tables)?;
+    }
+    let mut expected = new.prepare(
+        "SELECT t.name, c.name FROM sqlite_schema t, pragma_table_info(t.name) c WHERE t.type = 'table'",
+    )?;
+    let mut present = file.prepare("SELECT 1 FROM pragma_table_info(?1) WHERE name = ?2")?;
+    let mut missing = Vec::new();
+    for names in expected.query_map([], |row| <(String, String)>::try_from(row))? {
+        let (table, column) = names?;
+        if !present.exists([&table, &column])? {
+            missing.push(format!("{table} has no column `{column}`"));
+        }
+    }
+    Ok(missing)
+}
 
 /// Checks every table of the file, also those of queues and of an app. Returns `false` if one is damaged.
 pub(super) async fn is_intact(database: &Database, report: Reporter<'_>) -> Result<bool, Error> {
@@ -23,14 +51,20 @@ pub(super) async fn is_intact(database: &Database, report: Reporter<'_>) -> Resu
         });
         for problem in problems.await? {
             is_intact = false;
-            let text = format!("{problem}; restore a backup, or save the events with `esker export`");
-            found(report, Part::File, text, false);
+            found(report, Part::File, format!("{problem}; {ADVICE}"), false);
         }
         report(CheckReport::Progress {
             part: Part::File,
             done,
             total,
         });
+    }
+    let missing = database.read(Duration::MAX, |snapshot: &mut Snapshot<'_>| {
+        missing_columns(snapshot.connection())
+    });
+    for problem in missing.await? {
+        is_intact = false;
+        found(report, Part::File, format!("{problem}; {ADVICE}"), false);
     }
     Ok(is_intact)
 }

@@ -21,6 +21,9 @@ use crate::{kinds::ROOM_RECORD, node::Node, tags::values};
 
 /// The records that are asked for at once: at first, and while there are more.
 const WINDOWS: [u64; 2] = [4, 256];
+/// The readings of all records after which one call gives up. In a damaged file, two queries may never agree.
+const LOADS: u32 = 4;
+const UNSTEADY: &str = "the records of the rooms differ from one query to the next; run `esker check`";
 
 #[derive(Default)]
 pub(crate) struct Rooms {
@@ -205,9 +208,13 @@ impl Rooms {
         };
         self.own_key.get_or_init(|| own);
         let mut is_loaded = self.is_loaded.lock().await;
-        let mut window = WINDOWS[0];
+        let (mut window, mut loads) = (WINDOWS[0], 0);
         loop {
             if !*is_loaded {
+                loads += 1;
+                if loads > LOADS {
+                    return Err(Error::Engine(UNSTEADY.into()));
+                }
                 let loaded = loading::load(node, own).await?;
                 self.has_records.fetch_or(loaded.number > 0, SeqCst);
                 let mut state = self.state.write();
