@@ -52,6 +52,16 @@ struct Backups {
     failure: Mutex<Option<String>>,
 }
 
+/// A file with the name of a backup.
+struct NamedFile {
+    number: u64,
+    /// The id of its store.
+    id: String,
+    /// The rest of the name.
+    end: String,
+    path: PathBuf,
+}
+
 struct Backup {
     number: u64,
     path: PathBuf,
@@ -127,8 +137,7 @@ impl Backups {
         }
     }
 
-    /// The files with the names of backups: the number, the id, the rest of the name, and the path.
-    fn files(&self) -> io::Result<Vec<(u64, String, String, PathBuf)>> {
+    fn files(&self) -> io::Result<Vec<NamedFile>> {
         let parse = |file: fs::DirEntry| {
             let name = file.file_name().into_string().ok()?;
             let (number, rest) = name
@@ -136,7 +145,12 @@ impl Backups {
                 .split_once('-')
                 .filter(|(number, _)| number.len() >= 6)?;
             let (id, end) = rest.get("2026-12-29-".len()..)?.split_at_checked(8)?;
-            Some((number.parse().ok()?, id.to_owned(), end.to_owned(), file.path()))
+            Some(NamedFile {
+                number: number.parse().ok()?,
+                id: id.to_owned(),
+                end: end.to_owned(),
+                path: file.path(),
+            })
         };
         match fs::read_dir(&self.folder) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(Vec::new()),
@@ -147,7 +161,13 @@ impl Backups {
     /// The newest first.
     fn list(&self) -> io::Result<Vec<Backup>> {
         let mut backups = Vec::new();
-        for (number, id, end, path) in self.files()? {
+        for NamedFile {
+            number,
+            id,
+            end,
+            path,
+        } in self.files()?
+        {
             if [".db", DAMAGED].contains(&&*end) {
                 let made = fs::metadata(&path).and_then(|file| file.modified());
                 let (is_damaged, is_own) = (end == DAMAGED, self.id.get().is_none_or(|own| *own == id));
@@ -224,12 +244,10 @@ impl Backups {
 
     /// Removes unfinished backups and those beyond the number, and returns the newest. A damaged one replaces no intact one.
     fn drop_old(&self) -> io::Result<Option<Backup>> {
-        for (.., path) in self
-            .files()?
-            .into_iter()
-            .filter(|(.., end, _)| end.starts_with(UNVERIFIED))
-        {
-            fs::remove_file(path)?;
+        for file in self.files()? {
+            if file.end.starts_with(UNVERIFIED) {
+                fs::remove_file(file.path)?;
+            }
         }
         let (mut backups, mut intact) = (self.list()?, 0);
         backups.retain(|backup| backup.is_own);

@@ -98,7 +98,7 @@ pub(crate) async fn write(
         None => 0,
     };
     if damaged > 0 {
-        eprintln!("damaged events were left out ({damaged} or more); `esker check` lists them");
+        eprintln!("damaged events were left out ({damaged} or more); run `esker check`");
     }
     let is_whole = damaged == 0 && matches!(pages, Pages::Query(_));
     Ok(Written {

@@ -43,7 +43,12 @@ pub(crate) fn back_up(
     let source = open_reader(store, options)?;
     // One transaction for all steps: otherwise each commit of another process would begin the copy anew.
     source.execute_batch("BEGIN")?;
-    source.query_row("SELECT count(*) FROM sqlite_schema", [], |_| Ok(()))?;
+    if !source
+        .prepare("SELECT 1 FROM sqlite_schema WHERE name = 'esker_schema'")?
+        .exists([])?
+    {
+        return Err(Error::NoTables("Esker"));
+    }
     let page_size = page_size(&source)?;
     let mut target = copy.connect()?;
     {

@@ -26,6 +26,8 @@ pub struct Carried {
     pub kept: BTreeMap<&'static str, u64>,
     /// Those that only the previous store has.
     pub lost: BTreeMap<&'static str, u64>,
+    /// Some are lost because they cannot be read.
+    pub has_damage: bool,
 }
 
 impl Restore {
@@ -35,6 +37,11 @@ impl Restore {
 
     pub(crate) fn lose(&self, name: &'static str, count: usize) {
         add(&mut self.carried.lock().lost, name, count);
+    }
+
+    pub(crate) fn lose_to_damage(&self, name: &'static str, count: usize) {
+        self.lose(name, count);
+        self.carried.lock().has_damage |= count > 0;
     }
 }
 

@@ -139,7 +139,7 @@ impl StoreCopy {
         }
         if let count @ 1.. = self.transfer.source.damaged().await?.len() {
             self.transfer.omit(format!(
-                "damaged events were left out ({count} or more); `esker check` lists them"
+                "damaged events were left out ({count} or more); run `esker check`"
             ));
         }
         if self.takes_apps {

@@ -95,7 +95,7 @@ pub(crate) async fn carry_over(previous: Arc<Node>, node: Arc<Node>, has_state: 
     for part in node.extensions.parts.iter().filter(|_| has_state) {
         part.carry_over(&restore).await?;
     }
-    restore.lose(
+    restore.lose_to_damage(
         "unreadable settings, with their bans and withdrawn rights",
         usize::from(!has_state),
     );
@@ -122,7 +122,7 @@ pub(crate) async fn carry_over(previous: Arc<Node>, node: Arc<Node>, has_state: 
     node.announce(&[]).await?;
     node.store.finish_removals().await?;
     Moderation(node).carry_out_pending().await?;
-    restore.lose("damaged events", previous.damaged().await?.len());
+    restore.lose_to_damage("damaged events", previous.damaged().await?.len());
     Ok(restore.carried.into_inner())
 }
 

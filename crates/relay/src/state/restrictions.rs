@@ -85,7 +85,7 @@ pub(super) async fn carry_over(restore: &Restore) -> Result<(), ChangeError> {
     for part in records.chunks(TOGETHER) {
         restore.node.store_action(part.to_vec()).await?;
     }
-    restore.lose(
+    restore.lose_to_damage(
         "unreadable changes of the settings",
         previous.stored.unreadable.size(),
     );

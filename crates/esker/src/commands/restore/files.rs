@@ -46,7 +46,7 @@ impl Staged {
         database.close().await;
         match copied {
             Err(Error::DamagedCopy(problem)) => bail!("the backup is damaged ({problem}); try an older one"),
-            Err(error) if error.to_string().contains("no such table") => bail!(NO_BACKUP),
+            Err(Error::NoTables(_)) => bail!(NO_BACKUP),
             copied => copied.context("cannot copy the backup")?,
         };
         Ok(Self {

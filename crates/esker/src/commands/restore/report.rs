@@ -68,10 +68,9 @@ impl Report {
                  know of"
             );
         }
-        let mut lost = self.carried.iter().flat_map(|carried| carried.lost.keys());
         let is_whole = self.problems.is_empty()
             && self.unreadable.is_none()
-            && !lost.any(|name| name.starts_with("unreadable") || name.starts_with("damaged"));
+            && self.carried.as_ref().is_none_or(|carried| !carried.has_damage);
         Ok(if is_whole { Exit::Done } else { Exit::Partly })
     }
 

@@ -30,7 +30,7 @@ pub(super) async fn carry_over(restore: &Restore) -> Result<(), ServiceError> {
                         .map(|edit| (id.clone(), edit)),
                 );
             }
-            None if later.is_damaged => restore.lose("damaged rooms", 1),
+            None if later.is_damaged => restore.lose_to_damage("damaged rooms", 1),
             None if !later.about.is_deleted => {
                 edits.extend(creation(restore, &later).map(|edit| (id.clone(), edit)));
             }
@@ -53,7 +53,7 @@ pub(super) async fn carry_over(restore: &Restore) -> Result<(), ServiceError> {
         draft.finish(&mut turn).await?;
         turn.commit().await?;
     }
-    restore.lose(
+    restore.lose_to_damage(
         "unreadable changes of rooms",
         usize::try_from(previous.health().lost)?,
     );
