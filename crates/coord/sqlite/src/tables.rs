@@ -9,7 +9,7 @@ use esker_coord_api::{
 use esker_db_sqlite::internal::jump;
 use rusqlite::{
     Connection, OptionalExtension, Statement,
-    types::{ToSqlOutput, ValueRef},
+    types::{Null, ValueRef},
 };
 
 use crate::{Error, SqliteEngine, jobs::MOST_INLINE, journal, streams::MOST_OFFSET};
@@ -180,15 +180,13 @@ impl<'c> Prepared<'c> {
 
     fn bind(&mut self, object: &str, values: &[Cell]) -> rusqlite::Result<&mut Statement<'c>> {
         for (index, place) in (1..).zip(&self.places) {
-            let value = match values.get(*place) {
-                None => ValueRef::from(object),
-                Some(Cell::Null) => ValueRef::Null,
-                Some(Cell::Integer(number)) => ValueRef::Integer(*number),
-                Some(Cell::Text(text)) => ValueRef::from(&**text),
-                Some(Cell::Bytes(bytes)) => ValueRef::Blob(bytes),
-            };
-            self.statement
-                .raw_bind_parameter(index, ToSqlOutput::Borrowed(value))?;
+            match values.get(*place) {
+                None => self.statement.raw_bind_parameter(index, object),
+                Some(Cell::Null) => self.statement.raw_bind_parameter(index, Null),
+                Some(Cell::Integer(number)) => self.statement.raw_bind_parameter(index, *number),
+                Some(Cell::Text(text)) => self.statement.raw_bind_parameter(index, &**text),
+                Some(Cell::Bytes(bytes)) => self.statement.raw_bind_parameter(index, &**bytes),
+            }?;
         }
         Ok(&mut self.statement)
     }
