@@ -1,5 +1,7 @@
 //! Hooks: each stored event that matches a filter becomes a job for a program, a web hook or a queue of the app (RELAY-52).
 
+mod chains;
+mod filters;
 mod follower;
 mod matching;
 mod panel;
@@ -11,8 +13,9 @@ mod web;
 use std::{collections::HashSet, sync::Arc, time::Duration};
 
 use esker_coord_api::{Attempt, CancellationToken, JobError, Name, Queue, QueueOptions, WorkOptions};
+use esker_events_api::Guard as _;
 use esker_external::internal::Connector;
-use esker_nostr::{Event, Filter, Keys, nip19};
+use esker_nostr::{Canonical, Event, Filter, Keys, nip19};
 use tokio::sync::OnceCell;
 
 use self::web::Endpoint;
@@ -21,7 +24,7 @@ use crate::{
     error::Error,
     handlers::Handlers,
     identity::Signer,
-    node::Node,
+    node::{Node, Visibility},
     services::{Service, ServiceError},
 };
 
@@ -45,8 +48,11 @@ pub struct Hook {
     concurrency: usize,
     timeout: Duration,
     attempts: u32,
+    max_chain: u32,
     connector: Connector,
 }
+
+type Hooks = Arc<[Arc<Hook>]>;
 
 #[derive(Clone)]
 enum Target {
@@ -66,6 +72,7 @@ impl Hook {
             concurrency: 1,
             timeout,
             attempts: 10,
+            max_chain: 10,
             connector: Connector::default(),
         }
     }
@@ -109,6 +116,11 @@ impl Hook {
         Self { attempts, ..self }
     }
 
+    /// Sets the number of answers in a row after which a program is no longer run, in case hooks answer each other. Default 10.
+    pub fn max_chain(self, max_chain: u32) -> Self {
+        Self { max_chain, ..self }
+    }
+
     /// Checks everything that can be known before a relay starts.
     pub fn check(&self) -> Result<(), Error> {
         let is_word = |letter: char| letter.is_ascii_alphanumeric() || "-_.".contains(letter);
@@ -119,6 +131,7 @@ impl Hook {
             _ if !(1..=1024).contains(&self.concurrency) || self.attempts == 0 => {
                 "it needs at least one attempt, and a concurrency of 1 to 1024".into()
             }
+            _ if self.max_chain == 0 => "its `max_chain` must be at least 1".into(),
             _ if self.filter.matches_nothing() => "its filter matches no event".into(),
             _ if self
                 .filter
@@ -138,6 +151,17 @@ impl Hook {
             name: self.name.clone(),
             reason,
         })
+    }
+
+    fn is_program(&self) -> bool {
+        matches!(self.target, Target::Program(_))
+    }
+
+    /// The guard of the events that it gets with a filter.
+    fn visibility(&self, node: &Arc<Node>, filter: &Filter) -> Visibility {
+        node.visibility(self.keys.get().map(Keys::public).into_iter().collect())
+            .for_new_events()
+            .with_rooms_of(filter)
     }
 
     fn service_name(&self) -> String {
@@ -165,7 +189,7 @@ impl Hook {
 
     /// Loads the key of a program, or creates it.
     async fn load_keys(&self, node: &Node) -> esker_coord_api::Result<()> {
-        if let Target::Program(_) = self.target {
+        if self.is_program() {
             let name = format!("hook.{}.key", self.name);
             let load = async || {
                 Signer::load(&node.coordination, &name, node.clock.clone())
@@ -218,11 +242,12 @@ pub(crate) fn services(
         connector: connector.clone(),
         ..hook
     };
-    let hooks: Vec<_> = hooks.into_iter().map(connected).map(Arc::new).collect();
+    let hooks: Hooks = hooks.into_iter().map(connected).map(Arc::new).collect();
     let worker = |hook: &Arc<Hook>| {
         let (own, described, handlers) = (Arc::clone(hook), Arc::clone(hook), Arc::clone(handlers));
+        let all = Arc::clone(&hooks);
         let service = Service::on_every_node(hook.service_name(), move |_| {
-            work(Arc::clone(&own), Arc::clone(&handlers))
+            work(Arc::clone(&own), Arc::clone(&all), Arc::clone(&handlers))
         });
         service.status(move || described.describe())
     };
@@ -230,11 +255,11 @@ pub(crate) fn services(
         .iter()
         .filter(|hook| !matches!(hook.target, Target::Queue(_)))
         .map(worker);
-    let follower = (!hooks.is_empty()).then(|| follower::service(hooks.clone().into()));
+    let follower = (!hooks.is_empty()).then(|| follower::service(Arc::clone(&hooks)));
     Ok(follower.into_iter().chain(workers).collect())
 }
 
-async fn work(hook: Arc<Hook>, handlers: Arc<Handlers>) -> Result<(), ServiceError> {
+async fn work(hook: Arc<Hook>, all: Hooks, handlers: Arc<Handlers>) -> Result<(), ServiceError> {
     tracing::info!("the hook `{}` {}", hook.name, hook.describe());
     let queue = hook.jobs(&handlers.node)?;
     // A worker looks for jobs every few seconds, which adds up over many hooks that never have one.
@@ -248,7 +273,7 @@ async fn work(hook: Arc<Hook>, handlers: Arc<Handlers>) -> Result<(), ServiceErr
         ..WorkOptions::default()
     };
     let deliver = async move |job: &Attempt| {
-        let delivered = deliver(&hook, &handlers, job).await;
+        let delivered = deliver(&hook, &all, &handlers, job).await;
         delivered.inspect_err(|error| {
             tracing::warn!(
                 error = error.text(),
@@ -261,16 +286,36 @@ async fn work(hook: Arc<Hook>, handlers: Arc<Handlers>) -> Result<(), ServiceErr
     Ok(())
 }
 
-async fn deliver(hook: &Hook, handlers: &Handlers, job: &Attempt) -> Result<(), JobError> {
+/// False if a moderator has deleted the event, or the hook may no longer read its room.
+async fn may_see(hook: &Hook, node: &Arc<Node>, event: &Event) -> Result<bool, ServiceError> {
+    let visibility = hook.visibility(node, &hook.filter);
+    if visibility.sees(Canonical::new(event.json())) {
+        return Ok(true);
+    }
+    // Nothing is seen while the rooms are behind, and a turn keeps further changes out.
+    let _turn = node.begin().await?;
+    visibility
+        .catch_up(node.store.log().end().await?.offset())
+        .await?;
+    Ok(visibility.sees(Canonical::new(event.json())))
+}
+
+async fn deliver(hook: &Hook, all: &[Arc<Hook>], handlers: &Handlers, job: &Attempt) -> Result<(), JobError> {
     let (node, now) = (&handlers.node, handlers.node.clock.now());
-    let is_banned = |event: Event| node.settings().hides(&event).is_some();
-    if Event::parse(job.payload.as_bytes()).is_ok_and(is_banned) {
-        return Err(JobError::fail(
-            "the event or its author was banned before the delivery",
-        ));
+    if let Ok(event) = Event::parse(job.payload.as_bytes()) {
+        if node.settings().hides(&event).is_some() {
+            return Err(JobError::fail(
+                "the event or its author was banned before the delivery",
+            ));
+        }
+        if !may_see(hook, node, &event).await? {
+            return Err(JobError::fail(
+                "before the delivery, a moderator deleted the event, or its room was closed to the hook",
+            ));
+        }
     }
     match &hook.target {
-        Target::Program(command) => program::deliver(hook, command, handlers, job).await,
+        Target::Program(command) => program::deliver(hook, all, command, handlers, job).await,
         Target::Web(Ok(endpoint)) => endpoint.deliver(hook, job, now).await,
         Target::Web(Err(_)) | Target::Queue(_) => unreachable!("such a hook has no worker"),
     }

@@ -320,6 +320,7 @@ pub(crate) struct Hook {
     pub(crate) concurrency: usize,
     pub(crate) timeout_secs: u64,
     pub(crate) attempts: u32,
+    pub(crate) max_chain: u32,
 }
 
 /// `[[host]]`

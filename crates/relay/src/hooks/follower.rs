@@ -4,14 +4,20 @@
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
-use esker_events_api::{Guard as _, LogPosition, LogTail, Tailed};
+use esker_coord_api::NewJob;
+use esker_events_api::{
+    Guard as _, LogPosition, LogTail, Tailed,
+    search::{Candidate, Matcher},
+};
 use esker_events_turn::Turn;
 use esker_nostr::{Canonical, Event, EventFields, EventId, Filter, kind};
 use serde::{Deserialize, Serialize};
 use tokio::time::sleep;
 
 use super::{
-    Hook,
+    Hook, Hooks,
+    chains::Depths,
+    filters::FilterHistory,
     matching::{HookIndex, Matches},
     restored::Restored,
     state::has_vanished,
@@ -28,8 +34,6 @@ pub(super) const STATE: &str = "relay.hooks";
 const UNSAVED: i64 = 20_000;
 /// The pause after changes without a match, in which a busy relay makes more of them.
 const PAUSE: Duration = Duration::from_millis(20);
-
-type Hooks = Arc<[Arc<Hook>]>;
 
 /// The offset up to which each hook has its jobs, by name. Other nodes may have other hooks.
 #[derive(Default, Serialize, Deserialize)]
@@ -93,9 +97,13 @@ async fn start(node: &Node, hooks: &Hooks) -> Result<LogPosition, ServiceError> 
     let end = node.store.log().end().await?;
     let mut turn = node.begin().await?;
     let (mut positions, mut first) = (Positions::read(&mut turn).await?, end.offset());
+    let mut filters = FilterHistory::read(&mut turn).await?;
     for hook in hooks.iter() {
-        first = first.min(*positions.0.entry(hook.name.clone()).or_insert(end.offset()));
+        let position = *positions.0.entry(hook.name.clone()).or_insert(end.offset());
+        filters.note(hook, position, end.offset());
+        first = first.min(position);
     }
+    filters.save(&mut turn).await?;
     positions.commit(turn).await?;
     Ok(LogPosition::new(end.epoch(), first).without_removals(end))
 }
@@ -135,6 +143,11 @@ async fn enqueue(node: &Arc<Node>, hooks: &Hooks, matches: Matches, offset: i64)
     let mut turn = node.begin().await?;
     let mut positions = Positions::read(&mut turn).await?;
     let restored = Restored::read(node, &mut turn, offset).await?;
+    let (filters, mut depths) = (
+        FilterHistory::read(&mut turn).await?,
+        Depths::read(&mut turn).await?,
+    );
+    let ids: Vec<_> = matches.values().flatten().map(|(_, event)| event.id()).collect();
     let private_kinds = node.settings().fixed.private_kinds.clone();
     // Their authors may have vanished since the log was read.
     let owners = matches.values().flatten().map(|(_, event)| event.owner());
@@ -162,22 +175,35 @@ async fn enqueue(node: &Arc<Node>, hooks: &Hooks, matches: Matches, offset: i64)
                 answers.save(&mut turn).await?;
             }
         }
-        let visibility = node
-            .visibility(own.into_iter().collect())
-            .for_new_events()
-            .with_rooms_of(&hook.filter);
-        visibility.catch_up(offset).await?;
-        let may_see = |event: &Event| {
-            (hook.filter.kinds.is_some() || !has(&private_kinds, &event.kind()))
-                && visibility.sees(Canonical::new(event.json()))
+        hook.visibility(node, &hook.filter).catch_up(offset).await?;
+        let may_see = |filter: &Filter, event: &Event| {
+            (filter.kinds.is_some() || !has(&private_kinds, &event.kind()))
+                && hook.visibility(node, filter).sees(Canonical::new(event.json()))
         };
-        let jobs: Vec<_> = events
-            .iter()
-            .filter(|(_, event)| may_see(event))
-            .map(|(_, event)| event.json().to_vec())
-            .collect();
+        let was_wanted = |former: Filter, event: &Event| {
+            may_see(&former, event) && Matcher::new([former].into(), true).matches(&Candidate::new(event))
+        };
+        events.retain(|(offset, event)| {
+            may_see(&hook.filter, event)
+                && filters
+                    .at(hook, *offset)
+                    .is_none_or(|former| was_wanted(former, event))
+        });
+        let job = |(_, event): &(i64, Arc<Event>)| {
+            let job = NewJob::new(event.json().to_vec());
+            if hook.is_program() {
+                depths.mark(job, event.id())
+            } else {
+                job
+            }
+        };
+        let jobs: Vec<_> = events.iter().map(job).collect();
         hook.jobs(node)?.enqueue_batch_in(turn.effects(), jobs).await?;
     }
+    for id in ids {
+        depths.forget(id);
+    }
+    depths.save(&mut turn).await?;
     for hook in hooks.iter() {
         let position = positions.0.entry(hook.name.clone()).or_default();
         *position = offset.max(*position);

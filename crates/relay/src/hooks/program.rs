@@ -4,15 +4,21 @@ use std::{io, process::Stdio, sync::Arc, time::Duration};
 
 use esker_coord_api::{Attempt, JobError};
 use esker_events_api::Outcome;
+use esker_events_turn::{Turn, TurnError};
 use esker_external::internal::{EXIT_FAIL, Exchange, Finished, Program, Scope, shell};
-use esker_nostr::{Event, EventFields, Keys};
+use esker_nostr::{Event, EventFields, Filter, Keys, kind};
 use serde::Deserialize;
 use tokio::time::sleep;
 
-use super::{Hook, follower::OwnAnswers};
+use super::{
+    Hook,
+    chains::{self, Depths},
+    follower::OwnAnswers,
+};
 use crate::{
     handlers::{Handled, Handlers},
     limits::Limits,
+    tags::owned,
     text::{duration, excerpt},
 };
 
@@ -31,12 +37,26 @@ struct Template {
     created_at: Option<i64>,
 }
 
+/// A line of a program's output.
+struct Answer {
+    event: Arc<Event>,
+    /// It is a template without a time, so it is meant as a new event.
+    is_undated: bool,
+}
+
 pub(super) async fn deliver(
     hook: &Hook,
+    all: &[Arc<Hook>],
     command: &str,
     handlers: &Handlers,
     job: &Attempt,
 ) -> Result<(), JobError> {
+    if chains::depth_of(job) >= hook.max_chain {
+        return Err(JobError::fail(format!(
+            "the event ends a chain of {} answers, so hooks may be answering each other; narrow their filters, or raise `max_chain`",
+            chains::depth_of(job)
+        )));
+    }
     let Finished {
         status,
         stopped,
@@ -68,34 +88,81 @@ pub(super) async fn deliver(
     {
         let quoted = || excerpt(&String::from_utf8_lossy(line), 200);
         let answer = parse(line, keys, &limits, node.clock.now());
-        answers.push(Arc::new(answer.map_err(|reason| {
+        answers.push(answer.map_err(|reason| {
             JobError::fail(format!(
                 "the program printed a line that is not an event ({reason}): {}",
                 quoted()
             ))
-        })?));
+        })?);
     }
     if answers.is_empty() {
         return Ok(());
     }
-    store(hook, keys, handlers, job, &answers).await
+    store(hook, all, keys, handlers, job, answers).await
+}
+
+/// Signs each undated template again that would be taken for an earlier answer of the same second, or would lose to it.
+async fn distinct(
+    turn: &mut Turn<'_>,
+    keys: &Keys,
+    answers: Vec<Answer>,
+) -> Result<Vec<Arc<Event>>, TurnError> {
+    let mut events: Vec<Arc<Event>> = Vec::new();
+    for Answer { event, is_undated } in answers {
+        if !is_undated {
+            events.push(event);
+            continue;
+        }
+        let has_versions = kind::is_replaceable(event.kind()) || kind::is_addressable(event.kind());
+        let filter = if has_versions {
+            let own = Filter::default().authors([keys.public()]).kinds([event.kind()]);
+            own.since(event.created_at())
+        } else {
+            Filter::default().ids([event.id()])
+        };
+        let stored = turn.query([filter.clone()]).await?;
+        let earlier = stored.iter().chain(events.iter().map(|event| &**event));
+        let rivals = earlier.filter(|other| {
+            filter.matches(*other)
+                && (!kind::is_addressable(event.kind()) || other.identifier() == event.identifier())
+        });
+        let (mut at, mut tags) = (event.created_at(), event.tags().map(owned).collect::<Vec<_>>());
+        match rivals.map(Event::created_at).max() {
+            None => {
+                events.push(event);
+                continue;
+            }
+            Some(newest) if has_versions => at = newest.saturating_add(1),
+            Some(_) => tags.push(vec!["nonce".into(), fastrand::u64(..).to_string(), "0".into()]),
+        }
+        events.push(Arc::new(keys.sign(event.kind(), at, &tags, &event.content())));
+    }
+    Ok(events)
 }
 
 async fn store(
     hook: &Hook,
+    all: &[Arc<Hook>],
     keys: &Keys,
     handlers: &Handlers,
     job: &Attempt,
-    answers: &[Arc<Event>],
+    answers: Vec<Answer>,
 ) -> Result<(), JobError> {
     let mut turn = handlers.node.begin().await?;
-    let mut returning = Vec::new();
-    for (answer, handled) in answers.iter().zip(handlers.insert(&mut turn, answers).await?) {
+    let answers = distinct(&mut turn, keys, answers).await?;
+    let (mut returning, mut depths) = (Vec::new(), Depths::read(&mut turn).await?);
+    for (answer, handled) in answers.iter().zip(handlers.insert(&mut turn, &answers).await?) {
         let reason = match handled {
-            Handled::Inserted(Outcome::Stored)
-                if answer.pubkey() != keys.public() && hook.filter.matches(&**answer) =>
-            {
-                returning.push(answer.id());
+            Handled::Inserted(Outcome::Stored) => {
+                if answer.pubkey() != keys.public() && hook.filter.matches(&**answer) {
+                    returning.push(answer.id());
+                }
+                let may_answer = |other: &Arc<Hook>| {
+                    other.is_program() && other.name != hook.name && other.filter.matches(&**answer)
+                };
+                if all.iter().any(may_answer) {
+                    depths.add(answer.id(), chains::depth_of(job) + 1);
+                }
                 continue;
             }
             Handled::Inserted(outcome) if !outcome.reply().0 => outcome.reply().1,
@@ -112,12 +179,14 @@ async fn store(
         own.ids.append(&mut returning);
         own.save(&mut turn).await?;
     }
+    depths.save(&mut turn).await?;
     job.ack_in(turn.effects()).await?;
     Ok(turn.commit().await?)
 }
 
-fn parse(line: &[u8], keys: &Keys, limits: &Limits, now: i64) -> Result<Event, String> {
+fn parse(line: &[u8], keys: &Keys, limits: &Limits, now: i64) -> Result<Answer, String> {
     let fields: serde_json::Value = serde_json::from_slice(line).map_err(|error| error.to_string())?;
+    let is_undated = fields["created_at"].is_null();
     let event = if fields.get("sig").is_some() {
         Event::parse(line).and_then(|event| event.verify().map(|()| event))
     } else {
@@ -136,7 +205,8 @@ fn parse(line: &[u8], keys: &Keys, limits: &Limits, now: i64) -> Result<Event, S
     if event.created_at().saturating_sub(now) > limits.created_at_ahead_secs.into() {
         return Err("its `created_at` is too far in the future; it counts seconds".into());
     }
-    Ok(event)
+    let event = Arc::new(event);
+    Ok(Answer { event, is_undated })
 }
 
 async fn run(command: &str, job: &Attempt, timeout: Duration) -> io::Result<Finished<()>> {

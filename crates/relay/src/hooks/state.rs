@@ -9,7 +9,8 @@ use esker_coord_api::{
 use esker_nostr::{Event, EventFields, EventId};
 
 use super::{
-    Hook,
+    Hook, chains,
+    filters::FilterHistory,
     follower::{self, OwnAnswers, Positions},
     restored,
 };
@@ -114,6 +115,8 @@ impl Copier for HookCopier {
                 .copy_objects(ObjectKind::Queue, |name| owns(Item::Queue(name)))
                 .await?;
             restored::copy(transfer).await?;
+            FilterHistory::copy(transfer).await?;
+            transfer.copy_blob(chains::BLOB).await?;
             let mut moved: Positions = transfer.target.blob(follower::STATE).await?.unwrap_or_default();
             for (name, offset) in positions {
                 transfer.copy_blob(&OwnAnswers::blob_name(&name)).await?;

@@ -1,22 +1,44 @@
 //! Posts events to a web hook, signed as the Standard Webhooks specification describes.
 
+use std::{
+    sync::Arc,
+    time::{Duration, UNIX_EPOCH},
+};
+
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use esker_coord_api::{Attempt, JobError};
 use esker_external::internal::{Connector, send};
 use esker_nostr::{Canonical, EventFields};
 use hmac::{Hmac, KeyInit as _, Mac as _};
-use hyper::{Request, StatusCode, Uri};
+use hyper::{HeaderMap, Request, StatusCode, Uri, header::RETRY_AFTER};
+use parking_lot::Mutex;
 use sha2::Sha256;
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout};
 
 use super::Hook;
-use crate::{services::ServiceError, text::duration};
+use crate::{services::ServiceError, settings::DAY, text::duration};
 
 /// The URL of a web hook, and its secret.
 #[derive(Clone)]
 pub(super) struct Endpoint {
     url: Uri,
     secret: Vec<u8>,
+    /// The server has asked for no requests before then.
+    paused_until: Arc<Mutex<Option<Instant>>>,
+}
+
+/// The seconds that a `Retry-After` header asks for, up to a day. It has a number or a date.
+fn retry_after(headers: &HeaderMap, now: i64) -> Option<i64> {
+    let text = headers.get(RETRY_AFTER)?.to_str().ok()?.trim();
+    let until_date = || {
+        let date = httpdate::parse_http_date(text)
+            .ok()?
+            .duration_since(UNIX_EPOCH)
+            .ok()?;
+        Some(date.as_secs().saturating_sub(now.unsigned_abs()))
+    };
+    let seconds = text.parse().ok().or_else(until_date)?;
+    Some(seconds.min(DAY.cast_unsigned()).cast_signed()).filter(|seconds| *seconds > 0)
 }
 
 impl Endpoint {
@@ -38,7 +60,11 @@ impl Endpoint {
             .and_then(|secret| STANDARD.decode(secret).ok());
         let secret = secret.filter(|secret| (24..=64).contains(&secret.len()));
         let secret = secret.ok_or("its secret must be `whsec_` and 24 to 64 bytes in base64; make one with `echo whsec_$(openssl rand -base64 32)`")?;
-        Ok(Self { url, secret })
+        Ok(Self {
+            url,
+            secret,
+            paused_until: Arc::default(),
+        })
     }
 
     fn signature(&self, id: &str, time: i64, body: &[u8]) -> String {
@@ -52,24 +78,39 @@ impl Endpoint {
 
     /// Succeeds on a status of 2xx. After 410 the job is dead at once. Redirects are not followed.
     pub(super) async fn deliver(&self, hook: &Hook, job: &Attempt, now: i64) -> Result<(), JobError> {
+        let paused_until = *self.paused_until.lock();
+        if let Some(left) = paused_until.and_then(|until| until.checked_duration_since(Instant::now())) {
+            return Err(JobError::snooze(left.as_secs().cast_signed() + 1));
+        }
         let answered = timeout(
             hook.timeout,
             self.post(&hook.connector, job.payload.as_bytes(), now),
         )
         .await;
         let seconds = hook.timeout.as_secs().cast_signed();
-        let status = answered.map_err(|_| {
+        let (status, pause) = answered.map_err(|_| {
             JobError::retry(format!("the server did not answer within {}", duration(seconds)))
         })??;
         let error = format!("the server answered {status}");
-        match status {
+        match (status, pause) {
             _ if status.is_success() => Ok(()),
-            StatusCode::GONE => Err(JobError::fail(error)),
-            _ => Err(JobError::retry(error)),
+            (StatusCode::GONE, _) => Err(JobError::fail(error)),
+            (_, None) => Err(JobError::retry(error)),
+            (_, Some(pause)) => {
+                *self.paused_until.lock() = Some(Instant::now() + Duration::from_secs(pause.cast_unsigned()));
+                // Jobs count whole seconds. A short pause must not use up the attempts sooner than none would.
+                let usual = 5 << (job.attempts - 1).clamp(0, 9);
+                Err(JobError::retry_after(error, (pause + 1).max(usual)))
+            }
         }
     }
 
-    async fn post(&self, connector: &Connector, event: &[u8], now: i64) -> Result<StatusCode, ServiceError> {
+    async fn post(
+        &self,
+        connector: &Connector,
+        event: &[u8],
+        now: i64,
+    ) -> Result<(StatusCode, Option<i64>), ServiceError> {
         // Every attempt has the same id, so that the receiver can tell a repetition.
         let id = Canonical::new(event).id().to_string();
         let request = Request::post(&self.url)
@@ -81,13 +122,14 @@ impl Endpoint {
         let host = self.url.host().unwrap_or_default();
         let connection = connector.connect(&self.url.to_string()).await;
         let connection = connection.map_err(|error| format!("cannot connect to {host}: {error}"))?;
-        Ok(send(connection, request, None).await?.status())
+        let response = send(connection, request, None).await?;
+        Ok((response.status(), retry_after(response.headers(), now)))
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use super::Endpoint;
+    use super::*;
 
     #[test]
     fn relay_52_the_signature_is_that_of_the_reference_libraries() {
@@ -99,5 +141,21 @@ mod tests {
             br#"{"test": 2432232314}"#,
         );
         assert_eq!(signature, "v1,g0hM9SsE+OTPJTGt/tmIKtSyZlE3uFJELVlNIOLJ1OE=");
+    }
+
+    #[test]
+    fn relay_112_retry_after_is_a_number_or_a_date_and_at_most_a_day() {
+        for (text, expected) in [
+            ("120", Some(120)),
+            ("Tue, 14 Nov 2023 22:14:20 GMT", Some(60)),
+            ("Tue, 14 Nov 2023 22:13:00 GMT", None),
+            ("86401", Some(DAY)),
+            ("0", None),
+            ("-5", None),
+            ("soon", None),
+        ] {
+            let headers = HeaderMap::from_iter([(RETRY_AFTER, text.parse().unwrap())]);
+            assert_eq!(retry_after(&headers, 1_700_000_000), expected, "{text}");
+        }
     }
 }

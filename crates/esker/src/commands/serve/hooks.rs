@@ -25,6 +25,7 @@ pub(crate) fn of(config: &Config, table: &sections::Hook) -> Hook {
     hook.concurrency(table.concurrency)
         .timeout(Duration::from_secs(table.timeout_secs))
         .attempts(table.attempts)
+        .max_chain(table.max_chain)
 }
 
 pub(super) fn configured(config: &Config) -> Result<Vec<Hook>, Usage> {

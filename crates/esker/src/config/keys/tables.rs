@@ -110,6 +110,12 @@ const HOOK: &[Key] = &[
         (1, 1000),
         "Number of attempts before a job is dead. The pause between them starts at 5 s and doubles.",
     ),
+    integer(
+        "max_chain",
+        10,
+        (1, 1_000_000),
+        "Number of answers in a row after which `exec` is no longer run, in case hooks answer each other.",
+    ),
 ];
 
 const HOST: &[Key] = &[text(

@@ -1,9 +1,13 @@
 //! Hooks (RELAY-52). `crates/esker/tests` has a bot that is killed.
 
-use std::{collections::HashMap, sync::Arc, time::Duration};
+use std::{
+    collections::HashMap,
+    sync::{Arc, Mutex},
+    time::Duration,
+};
 
 use base64::{Engine as _, engine::general_purpose::STANDARD};
-use esker_coord_api::{DeadPage, QueueOptions};
+use esker_coord_api::{DeadPage, JobPage, Queue, QueueOptions};
 use esker_nostr::{Event, EventFields, Filter, Keys};
 use esker_relay::{
     Hook, Server,
@@ -34,6 +38,12 @@ on_every_engine! {
     relay_52_a_bot_in_a_room_is_held_to_its_rules,
     relay_52_a_web_hook_is_signed_and_retried,
     relay_52_an_event_that_an_undo_brings_back_is_not_new,
+    relay_52_equal_templates_within_a_second_are_separate_answers,
+    relay_52_a_corrected_filter_applies_to_new_events_and_loses_none_that_both_match,
+    relay_52_an_event_that_goes_before_the_hook_reads_it_gets_no_job,
+    relay_52_a_waiting_job_outlives_its_event_unless_a_moderator_deletes_it,
+    relay_111_two_bots_stop_answering_each_other,
+    relay_112_retry_after_holds_back_the_retry_and_the_other_jobs,
 }
 
 fn filter(json: &str) -> Filter {
@@ -249,6 +259,14 @@ async fn relay_52_a_bot_in_a_room_is_held_to_its_rules(engine: Engine) {
 
 /// Answers one request with a status. Returns its first line, its headers and its body.
 async fn serve(listener: &TcpListener, status: u16) -> (String, HashMap<String, String>, String) {
+    serve_with(listener, status, "location: /other").await
+}
+
+async fn serve_with(
+    listener: &TcpListener,
+    status: u16,
+    header: &str,
+) -> (String, HashMap<String, String>, String) {
     let mut stream = BufReader::new(patiently(listener.accept()).await.unwrap().0);
     let mut head = String::new();
     while !head.ends_with("\r\n\r\n") {
@@ -261,7 +279,7 @@ async fn serve(listener: &TcpListener, status: u16) -> (String, HashMap<String, 
         .collect();
     let mut body = vec![0; headers["content-length"].parse().unwrap()];
     stream.read_exact(&mut body).await.unwrap();
-    let response = format!("HTTP/1.1 {status} X\r\nlocation: /other\r\ncontent-length: 0\r\n\r\n");
+    let response = format!("HTTP/1.1 {status} X\r\n{header}\r\ncontent-length: 0\r\n\r\n");
     stream.write_all(response.as_bytes()).await.unwrap();
     (
         head.lines().next().unwrap().to_owned(),
@@ -365,4 +383,158 @@ async fn relay_52_an_event_that_is_banned_while_its_job_waits_is_not_delivered(e
     );
     until(async || ben.count(json!({ "#e": [wanted] })).await["count"] == 1).await;
     assert_eq!(ben.count(json!({ "kinds": [7] })).await["count"], 1);
+}
+
+fn queue_of(nodes: &Nodes, name: &str) -> Queue {
+    nodes
+        .node(1)
+        .coordination()
+        .queue(name, QueueOptions::default())
+        .unwrap()
+}
+
+async fn relay_52_equal_templates_within_a_second_are_separate_answers(engine: Engine) {
+    let command = r#"echo '{"kind":7,"content":"pong"}'; echo '{"kind":7,"content":"pong"}'
+        echo '{"kind":8,"created_at":1700000000}'
+        printf '{"kind":30000,"tags":[["d","last"],["e","%s"]]}\n{"kind":30000,"tags":[["d","other"]]}\n' "$(cut -c8-71)""#;
+    let hook = move || Hook::program("bot", filter(r#"{"kinds":[1]}"#), command);
+    let nodes = Nodes::start(engine, move |builder| builder.hook(hook())).await;
+    let mut ada = nodes.person(0, 1).await;
+    for pings in 1..=10 {
+        let ping = id(&ada.does(1, &[]).await);
+        until(async || ada.count(json!({ "kinds": [7] })).await["count"] == 2 * pings).await;
+        assert_eq!(tags(&ada.list(30000, "last").await, "e"), [ping]);
+    }
+    assert_eq!(ada.count(json!({ "kinds": [8] })).await["count"], 1);
+    let pongs = ada.find(json!({ "kinds": [7] })).await.unwrap();
+    assert_eq!(pongs.iter().filter(|pong| pong.tags().len() == 0).count(), 1);
+    assert!(pongs.iter().all(|pong| pong.created_at() == nodes.clock.now()));
+}
+
+/// Stops both nodes, stores events as an import does, and starts the nodes again.
+async fn while_down(nodes: &mut Nodes, events: &[Event]) {
+    nodes.stop(1).await;
+    let running = &mut nodes.all[0].relay;
+    running.stop();
+    (&mut running.running).await.unwrap();
+    for event in events {
+        running.store(std::slice::from_ref(event)).await;
+    }
+    nodes.resume(1).await;
+}
+
+async fn relay_52_a_corrected_filter_applies_to_new_events_and_loses_none_that_both_match(engine: Engine) {
+    let json = Arc::new(Mutex::new(r##"{"#t":["tpyo","kept"]}"##));
+    let own = Arc::clone(&json);
+    let hook = move || Hook::queue("topic", filter(&own.lock().unwrap()), "mine");
+    let mut nodes = Nodes::start(engine, move |builder| builder.hook(hook())).await;
+    nodes.person(0, 1).await.does(1, &["t typo"]).await;
+    *json.lock().unwrap() = r##"{"#t":["typo","kept"],"kinds":[1,4]}"##;
+    let kept = sign(2, 1, &[vec!["t", "kept"]], "");
+    let private = sign(2, 4, &[vec!["t", "kept"]], "");
+    while_down(
+        &mut nodes,
+        &[kept.clone(), private, sign(2, 1, &[vec!["t", "typo"]], "")],
+    )
+    .await;
+    let last = nodes.person(1, 1).await.does(1, &["t typo"]).await;
+    assert_eq!(jobs_before(&nodes, "mine", &last).await, [id(&kept)]);
+}
+
+async fn relay_52_an_event_that_goes_before_the_hook_reads_it_gets_no_job(engine: Engine) {
+    let hook = || Hook::queue("all", filter(r#"{"kinds":[1,30000]}"#), "mine");
+    let mut nodes = Nodes::start(engine, move |builder| builder.hook(hook())).await;
+    let ada = nodes.person(0, 1).await;
+    let mut events: Vec<_> = (0..100)
+        .rev()
+        .map(|ago| ada.sign_ago(ago, 30000, &["d a"]))
+        .collect();
+    let (newest, deleted) = (id(&events[99]), ada.sign(1, &[]));
+    events.extend([deleted.clone(), ada.sign(5, &[&format!("e {}", deleted.id())])]);
+    drop(ada);
+    while_down(&mut nodes, &events).await;
+    let last = nodes.person(1, 1).await.does(1, &[]).await;
+    assert_eq!(jobs_before(&nodes, "mine", &last).await, [newest]);
+}
+
+async fn relay_52_a_waiting_job_outlives_its_event_unless_a_moderator_deletes_it(engine: Engine) {
+    let hook = || Hook::program("bot", filter(r#"{"kinds":[1,9,30000]}"#), answering(7, ""));
+    let nodes = Nodes::start(engine, move |builder| community(builder).hook(hook())).await;
+    let queue = queue_of(&nodes, "hook.bot");
+    queue.pause().await.unwrap();
+    let mut ada = nodes.person(0, 1).await;
+    ada.does(9007, &["h pond"]).await;
+    let replaced = ada.sign_ago(1, 30000, &["d a"]);
+    ada.send(&replaced).await.unwrap();
+    let (withdrawn, pruned) = (ada.does(1, &[]).await, ada.does(1, &[]).await);
+    let erased = ada.does(9, &["h pond"]).await;
+    until(async || queue.jobs(JobPage::default()).await.unwrap().len() == 4).await;
+    let newest = ada.does(30000, &["d a"]).await;
+    ada.does(5, &[&format!("e {}", withdrawn.id())]).await;
+    let store = nodes.node(0).store();
+    store
+        .delete([Filter::default().ids([pruned.id()])].into())
+        .await
+        .unwrap();
+    ada.does(9005, &["h pond", &format!("e {}", erased.id())]).await;
+    // Each node knows of the deletion when it has answered a query.
+    nodes.person(1, 1).await.find(json!({})).await.unwrap();
+    queue.resume().await.unwrap();
+    assert!(dead(&nodes, "hook.bot", 1).await[0].contains("a moderator deleted the event"));
+    until(async || ada.count(json!({ "kinds": [7] })).await["count"] == 4).await;
+    let answers = ada.find(json!({ "kinds": [7] })).await.unwrap();
+    assert_eq!(
+        sorted(answers.iter().flat_map(|answer| tags(answer, "e"))),
+        sorted([replaced, withdrawn, pruned, newest].iter().map(id))
+    );
+}
+
+async fn relay_111_two_bots_stop_answering_each_other(engine: Engine) {
+    let hook =
+        |name, from, to| Hook::program(name, Filter::default().kinds([from]), answering(to, "")).max_chain(5);
+    let build =
+        move |builder: esker_relay::Builder| builder.hook(hook("ping", 1, 7)).hook(hook("pong", 7, 1));
+    let nodes = Nodes::start(engine, build).await;
+    let mut ada = nodes.person(0, 1).await;
+    for round in 1..=2 {
+        ada.does(1, &[]).await;
+        assert!(dead(&nodes, "hook.pong", round).await[0].contains("a chain of 5 answers"));
+        assert_eq!(ada.count(json!({})).await["count"], 6 * round);
+    }
+    let depths = nodes
+        .node(0)
+        .store()
+        .log()
+        .state_of("relay.hooks.depths".into())
+        .await;
+    assert_eq!(depths.unwrap(), None);
+}
+
+async fn relay_112_retry_after_holds_back_the_retry_and_the_other_jobs(engine: Engine) {
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let url = format!("http://{}/", listener.local_addr().unwrap());
+    let hook = move || {
+        Hook::web(
+            "web",
+            filter("{}"),
+            &url,
+            &format!("whsec_{}", STANDARD.encode([9; 32])),
+        )
+    };
+    let mut nodes = Nodes::start(engine, move |builder| builder.hook(hook())).await;
+    nodes.stop(0).await;
+    let (mut ada, queue) = (nodes.person(1, 1).await, queue_of(&nodes, "hook.web"));
+    ada.does(1, &[]).await;
+    ada.does(1, &[]).await;
+    serve_with(&listener, 429, "retry-after: 7200").await;
+    let mut jobs = Vec::new();
+    until(async || {
+        jobs = queue.jobs(JobPage::default()).await.unwrap();
+        jobs.iter()
+            .filter(|job| job.run_at > job.created_at + 7000)
+            .count()
+            == 2
+    })
+    .await;
+    assert_eq!(jobs.iter().map(|job| job.attempts).collect::<Vec<_>>(), [1, 0]);
 }

@@ -1,0 +1,66 @@
+//! Counts the answers in a row, so that hooks cannot answer each other forever (RELAY-111).
+//!
+//! An event that no program has printed has depth 0, and an answer has one more than its question. A blob holds the depth until the
+//! follower makes the answer's jobs. From then on it is their priority, negated.
+
+use esker_coord_api::{Attempt, NewJob};
+use esker_events_turn::{Turn, TurnError};
+use esker_nostr::EventId;
+
+pub(super) const BLOB: &str = "relay.hooks.depths";
+/// The most answers that are remembered. One that is removed before the follower reads it would stay forever.
+const REMEMBERED: usize = 10_000;
+
+/// The first bytes of an id, and then the depth.
+type Entry = [u8; 12];
+
+pub(super) fn depth_of(job: &Attempt) -> u32 {
+    u32::try_from(job.priority.saturating_neg()).unwrap_or(0)
+}
+
+/// The depths of the answers that wait for the follower.
+pub(super) struct Depths {
+    entries: Vec<Entry>,
+    is_changed: bool,
+}
+
+impl Depths {
+    pub(super) async fn read(turn: &mut Turn<'_>) -> Result<Self, TurnError> {
+        Ok(Self {
+            entries: turn.state(BLOB).await?.unwrap_or_default().as_chunks().0.to_vec(),
+            is_changed: false,
+        })
+    }
+
+    pub(super) fn add(&mut self, id: EventId, depth: u32) {
+        let mut entry = Entry::default();
+        entry[..8].copy_from_slice(&id.0[..8]);
+        entry[8..].copy_from_slice(&depth.to_be_bytes());
+        self.entries.push(entry);
+        self.is_changed = true;
+    }
+
+    /// Gives the job for an event its depth.
+    pub(super) fn mark(&self, job: NewJob, id: EventId) -> NewJob {
+        let entry = self.entries.iter().find(|entry| entry[..8] == id.0[..8]);
+        let depth = entry
+            .and_then(|entry| entry.last_chunk())
+            .map_or(0, |depth| u32::from_be_bytes(*depth));
+        job.priority(-i64::from(depth))
+    }
+
+    pub(super) fn forget(&mut self, id: EventId) {
+        let before = self.entries.len();
+        self.entries.retain(|entry| entry[..8] != id.0[..8]);
+        self.is_changed |= self.entries.len() < before;
+    }
+
+    pub(super) async fn save(self, turn: &mut Turn<'_>) -> Result<(), TurnError> {
+        if self.is_changed {
+            let newest = &self.entries[self.entries.len().saturating_sub(REMEMBERED)..];
+            let blob = (!newest.is_empty()).then(|| newest.concat());
+            turn.save_state(BLOB, blob).await?;
+        }
+        Ok(())
+    }
+}
