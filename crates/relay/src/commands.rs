@@ -1,7 +1,8 @@
 //! The settings of a relay as the commands of the program `esker` see and change them, whether or not a relay runs.
 
-mod community;
+mod members;
 mod recovery;
+mod rooms;
 
 use std::sync::Arc;
 
@@ -10,8 +11,8 @@ use esker_events_api::{Clock, EventStore};
 use esker_nostr::EventId;
 
 pub use self::{
-    community::{ListedRoom, Moved},
     recovery::{Relay, carry_over, jump, merge, rotate_key},
+    rooms::{ListedCode, ListedRoom, Moved},
 };
 use crate::{
     features,

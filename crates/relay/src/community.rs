@@ -3,6 +3,7 @@
 mod lists;
 pub(crate) mod members;
 pub(crate) mod rooms;
+mod settling;
 
 use std::sync::Arc;
 
@@ -11,9 +12,17 @@ use axum::{Router, routing::get};
 pub use self::members::invites::Invite;
 pub(crate) use self::{
     members::Members,
-    rooms::{RoomVisibility, Rooms, service::services},
+    rooms::{RoomVisibility, Rooms},
 };
-use crate::{handlers::Handler, http::Site, node::Node, policy::Policy};
+use crate::{handlers::Handler, http::Site, node::Node, policy::Policy, services::Service};
+
+/// Call this before anything else observes the store, so that the rooms are up to date when others hear of an event.
+pub(crate) fn services(node: &Arc<Node>) -> Vec<Service> {
+    rooms::service::services(node)
+        .into_iter()
+        .chain([settling::service()])
+        .collect()
+}
 
 pub(crate) fn handlers() -> Vec<Arc<dyn Handler>> {
     vec![
@@ -34,5 +43,5 @@ pub(crate) fn routes() -> Router<Arc<Site>> {
             "/admin/invites",
             get(invites_page::page).post(invites_page::change),
         )
-        .route("/admin/rooms", get(rooms::page::page))
+        .route("/admin/rooms", get(rooms::page::page).post(rooms::forms::change))
 }

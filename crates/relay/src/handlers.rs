@@ -95,13 +95,18 @@ impl Handlers {
         let handlers = Arc::clone(self);
         let from_clients = policy::from_fn(Stage::BeforeSignature, move |offered| {
             let is_mirrored = offered.client.is_none() && !is_withdrawal(offered.event.kind());
-            if is_mirrored && handlers.wanting(offered.event).is_some() {
-                return Answer::refuse(
+            if !is_mirrored || handlers.wanting(offered.event).is_none() {
+                return Answer::ACCEPT;
+            }
+            let node = &handlers.node;
+            match node.extensions.visibility.admits(node, offered.event) {
+                Some(Ok(())) => Answer::ACCEPT,
+                Some(Err(reason)) => Answer::refuse(Refusal::Policy, reason),
+                None => Answer::refuse(
                     Refusal::Policy,
                     "blocked: this relay takes such events only from its own clients",
-                );
+                ),
             }
-            Answer::ACCEPT
         });
         Arc::new(from_clients)
     }

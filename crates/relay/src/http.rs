@@ -39,7 +39,7 @@ use hyper_util::{
 };
 use tokio::{net::TcpStream, sync::watch, time::timeout};
 
-pub use self::console::sign_in_path;
+pub use self::console::{sign_in_path, sign_in_path_of};
 use self::site::Peer;
 pub(crate) use self::{
     routes::Hosts,

@@ -6,6 +6,8 @@ use esker_nostr::{Filter, Reader, SortedList};
 
 /// A report (NIP-56).
 pub(crate) const REPORT: u16 = 1984;
+/// The receipt of a zap (NIP-57), which the recipient's wallet signs.
+pub(crate) const ZAP_RECEIPT: u16 = 9735;
 
 pub(crate) const PUT_USER: u16 = 9000;
 pub(crate) const REMOVE_USER: u16 = 9001;

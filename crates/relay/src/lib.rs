@@ -82,11 +82,12 @@ pub use settings::{Configured, Creators, Demands, Group, Info, Keep, Retention, 
 pub mod internal {
     pub use crate::{
         commands::{
-            Administration, Listed, ListedRoom, Moved, Relay, carry_over, copy_store, jump, merge, rotate_key,
+            Administration, Listed, ListedCode, ListedRoom, Moved, Relay, carry_over, copy_store, jump,
+            merge, rotate_key,
         },
         community::Invite,
         finding::{Finding, Level},
-        http::sign_in_path,
+        http::{sign_in_path, sign_in_path_of},
         identity::{RELAY_KEY, new_secret},
         kinds::{ROOM_RECORD, without_records},
         node::{Carried, ChangeError, Item, Problem, SETTINGS_STREAM},

@@ -41,7 +41,7 @@ pub struct Limits {
     pub subscriptions: usize,
     /// Maximum number of pending COUNTs per connection. Default 20.
     pub counts: usize,
-    /// Maximum number of open reconciliations per connection (NIP-77). Default 20.
+    /// Maximum number of open reconciliations per connection (NIP-77). Default 300.
     pub reconciliations: usize,
     /// Maximum number of events that a connection's reconciliations cover in total, each with up to 40 bytes of memory. Only
     /// reconciliations with conditions other than `since` and `until` count. Default 1,000,000.
@@ -112,7 +112,7 @@ impl Default for Limits {
             created_at_ahead_secs: 900,
             subscriptions: 300,
             counts: 20,
-            reconciliations: 20,
+            reconciliations: 300,
             reconciliation_events: 1_000_000,
             filters: 100,
             filter_values: 20_000,

@@ -18,7 +18,10 @@ use crate::{
     node::{Copier, Item, Node, Part},
     policy::{Plugin, Policies, Source, Verdict},
     services::{Service, ServiceError, status::Health},
+    settings::Settings,
 };
+
+const MEMBERS_ONLY: &str = "restricted: only members may read this relay; to send its events anyway, set `for_member = true` for the mirror";
 
 /// Another relay that is kept in sync with this one.
 #[derive(Debug, Clone)]
@@ -41,6 +44,7 @@ pub struct Mirrored {
 pub struct Mirror {
     mirrored: Mirrored,
     identity: Identity,
+    is_member: bool,
 }
 
 /// The key that a mirror authenticates with (NIP-42).
@@ -57,6 +61,7 @@ impl Mirror {
         Self {
             mirrored,
             identity: Identity::Relay,
+            is_member: false,
         }
     }
 
@@ -68,12 +73,25 @@ impl Mirror {
         }
     }
 
+    /// Sends events although only members may read this relay. Private rooms still stay here.
+    pub fn for_member(self) -> Self {
+        Self {
+            is_member: true,
+            ..self
+        }
+    }
+
     /// Never authenticates.
     pub fn anonymous(self) -> Self {
         Self {
             identity: Identity::Anonymous,
             ..self
         }
+    }
+
+    /// True if it should send events, but the other relay may not read them.
+    fn is_closed(&self, settings: &Settings) -> bool {
+        self.mirrored.direction != Direction::Down && !self.is_member && settings.limits_readers()
     }
 }
 
@@ -109,18 +127,18 @@ pub(crate) fn services(
         seen.add_ephemeral(changes);
     }));
     let service = |mirror: Mirror| {
-        service(Task {
-            screens: (
-                down(node, policies, &mirror.mirrored),
-                up(mirror.mirrored.plugin_up.clone()),
-            ),
-            mirror,
-            connector: connector.clone(),
-            ephemeral: Arc::clone(&ephemeral),
-            status: watch::Sender::default(),
-            _observing: Arc::clone(&observing),
-            running: Arc::default(),
-        })
+        service(
+            node,
+            Task {
+                screens: (down(node, policies, &mirror.mirrored), up(node, &mirror)),
+                mirror,
+                connector: connector.clone(),
+                ephemeral: Arc::clone(&ephemeral),
+                status: watch::Sender::default(),
+                _observing: Arc::clone(&observing),
+                running: Arc::default(),
+            },
+        )
     };
     let (services, handles) = mirrors.into_iter().map(service).unzip();
     (services, MirrorPanel(handles))
@@ -151,7 +169,7 @@ struct Task {
     running: Arc<()>,
 }
 
-fn service(task: Task) -> (Service, MirrorHandle) {
+fn service(node: &Arc<Node>, task: Task) -> (Service, MirrorHandle) {
     let Mirrored { url, direction, .. } = &task.mirror.mirrored;
     let handle = MirrorHandle {
         url: redact_url(url),
@@ -163,13 +181,19 @@ fn service(task: Task) -> (Service, MirrorHandle) {
         Direction::Up => "uploads events",
         Direction::Both => "downloads and uploads events",
     };
-    let status = task.status.subscribe();
+    let (status, mirror, node) = (task.status.subscribe(), task.mirror.clone(), Arc::clone(node));
     let service = Service::on_leader(format!("mirror {}", handle.url), move |node| {
         task.clone().run(node)
     });
     (
         service.health(move || {
             let status = status.borrow();
+            if mirror.is_closed(&node.settings()) {
+                return (
+                    Health::Failing,
+                    format!("sends nothing ({MEMBERS_ONLY}); {}", *status),
+                );
+            }
             (health(&status), format!("{direction}; {}", *status))
         }),
         handle,
@@ -205,6 +229,10 @@ impl Task {
             let mut changes = rule.changes();
             let guards = rule.is_active(&node.settings());
             let (store, filter) = node.public_view(filter.clone());
+            let is_closed = self.mirror.is_closed(&node.settings());
+            if is_closed {
+                tracing::warn!("nothing is sent to {}: {MEMBERS_ONLY}", redact_url(url));
+            }
             let mut mirror = Synchronisation::with(url, store, *direction)
                 .connecting_with(dialer(self.connector.clone(), url.clone()))
                 .without(node.settings().fixed.private_kinds.clone())
@@ -218,7 +246,7 @@ impl Task {
             }
             tokio::select! {
                 never = Box::pin(mirror.follow(vec![filter])) => match never {},
-                _ = node.wait_for(|settings| settings.longest_retention() != longest || rule.is_active(settings) != guards) => {}
+                _ = node.wait_for(|settings| settings.longest_retention() != longest || rule.is_active(settings) != guards || self.mirror.is_closed(settings) != is_closed) => {}
                 _ = changes.wait_for(|()| rule.is_active(&node.settings())), if !guards => {}
             }
         }
@@ -250,10 +278,17 @@ fn down(node: &Arc<Node>, policies: &Arc<Policies>, mirrored: &Mirrored) -> Scre
     })
 }
 
-fn up(plugin: Option<Arc<Plugin>>) -> Screen {
+fn up(node: &Arc<Node>, mirror: &Mirror) -> Screen {
+    let (node, mirror) = (Arc::clone(node), mirror.clone());
     Arc::new(move |event: Arc<Event>| {
-        let plugin = plugin.clone();
+        let (plugin, is_closed) = (
+            mirror.mirrored.plugin_up.clone(),
+            mirror.is_closed(&node.settings()),
+        );
         Box::pin(async move {
+            if is_closed {
+                return Err(MEMBERS_ONLY.into());
+            }
             let Some(plugin) = plugin else { return Ok(()) };
             result_of(plugin.ask(&event, &Source::Stored).await)
         })

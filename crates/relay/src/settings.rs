@@ -35,7 +35,7 @@ pub(crate) use self::{
     document::Kinds,
     groups::{Circle, Followed},
     history::HistoryEntry,
-    keeping::{DAY, Hold, RetentionDecision, is_permanent, is_withdrawal},
+    keeping::{DAY, Hold, RetentionDecision, is_withdrawal},
     methods::{Call, METHODS},
     reading::{Access, may_gain_by_auth},
     record::{Cause, MemberRecord, Record},

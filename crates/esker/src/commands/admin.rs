@@ -2,15 +2,17 @@
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 
-use anyhow::Context as _;
+use anyhow::{Context as _, ensure};
 use esker_events_api::Clock;
-use esker_relay::internal::{Url, leader_address, sign_in_path};
+use esker_nostr::PublicKey;
+use esker_relay::internal::{Operator, Url, leader_address, sign_in_path_of};
 use serde_json::json;
 
 use crate::{
+    administration,
     context::Context,
     exit::Exit,
-    output,
+    filters, output,
     store::{self, Access, Purpose},
 };
 
@@ -23,15 +25,19 @@ a link: they open /admin and sign in with a key from relay.pubkey or relay.opera
 Examples:
   esker admin
   xdg-open \"$(esker admin)\"
+  esker admin --for npub1…          a link for a moderator, with only their rights
   esker admin --url https://relay.example.com")]
 pub(crate) struct Admin {
     /// The base URL of the relay's pages. Without it and `relay.url`, the link has the address of the leader
     #[arg(long, value_name = "URL")]
     url: Option<String>,
+    /// Sign in as the operator with this key
+    #[arg(long = "for", value_name = "KEY", value_parser = filters::public_key)]
+    key: Option<PublicKey>,
 }
 
 /// Runs the command.
-pub(crate) async fn run(context: Context, Admin { url }: Admin) -> anyhow::Result<Exit> {
+pub(crate) async fn run(context: Context, Admin { url, key }: Admin) -> anyhow::Result<Exit> {
     let config = &context.config;
     let chosen = url.or_else(|| config.relay.url.clone()).map(|url| {
         let invalid =
@@ -39,10 +45,19 @@ pub(crate) async fn run(context: Context, Admin { url }: Admin) -> anyhow::Resul
         Url::parse(&url).context(invalid)
     });
     let chosen = chosen.transpose()?;
+    if let Some(key) = key {
+        let (store, relay) = administration::open_for(config, Access::Read).await?;
+        store.close().await;
+        ensure!(
+            relay.may_sign_in(key),
+            "this key is no operator; give it a role with `esker role grant`"
+        );
+    }
     let store = store::open(config, Purpose::Coordination, Access::Change).await?;
     let coordination = store.coordination()?;
     let reading = async {
-        let path = sign_in_path(coordination, Clock::system()).await?;
+        let operator = key.map_or(Operator::Local, Operator::Key);
+        let path = sign_in_path_of(coordination, Clock::system(), operator).await?;
         anyhow::Ok((path, leader_address(coordination).await?))
     };
     let Some((path, running)) = context.unless_interrupted(reading).await? else {

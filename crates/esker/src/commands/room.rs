@@ -1,23 +1,21 @@
 //! `esker room`: the groups of NIP-29 that the relay hosts.
 
-use std::sync::Arc;
+mod move_in;
 
 use anyhow::{anyhow, bail};
-use esker_events_api::EventStore;
-use esker_events_memory::MemoryStore;
-use esker_events_sqlite::{Settings as Usual, SqliteStore};
-use esker_events_sync::{Connection, Direction, Synchronisation};
-use esker_nostr::{Event, PublicKey, nip19};
-use esker_relay::internal::{Administration, ListedRoom};
+use esker_nostr::{PublicKey, nip19};
+use esker_relay::internal::{ListedCode, ListedRoom};
 use serde_json::json;
 
+use self::move_in::MoveIn;
 use crate::{
     administration::{self, Settings, events},
     context::Context,
     exit::{Exit, Usage},
-    filters, key_file,
+    filters,
     output::{self, printable},
     store::Access,
+    table,
 };
 
 /// Arguments of `room`.
@@ -27,6 +25,10 @@ Rooms need rooms.enabled. People create and moderate them in their clients, and 
 
 Examples:
   esker room list
+  esker room codes gardening
+  esker room revoke gardening sesame
+  esker room delete gardening --yes
+  esker room adopt gardening --admin npub1…
   esker room move-in wss://old.example.com gardening --key-file member.key")]
 pub(crate) struct RoomArgs {
     #[command(subcommand)]
@@ -36,41 +38,76 @@ pub(crate) struct RoomArgs {
 #[derive(Debug, clap::Subcommand)]
 enum Command {
     /// List the rooms
-    List,
+    List {
+        /// List those that their admins have deleted, and that still count among rooms.max
+        #[arg(long)]
+        deleted: bool,
+    },
+    /// List the codes that admit people to a room
+    Codes {
+        /// The room's id
+        id: String,
+    },
+    /// End a code; those who have used it stay members
+    Revoke {
+        /// The room's id
+        id: String,
+        /// The code
+        #[arg(allow_hyphen_values = true)]
+        code: String,
+    },
+    /// Delete a room with its events, and free its place among rooms.max
+    Delete {
+        /// The room's id
+        id: String,
+        /// Confirm; this cannot be undone
+        #[arg(long)]
+        yes: bool,
+    },
+    /// Make a room for stored events that name it: from an import, or from before rooms were on
+    Adopt(Adopt),
     /// Copy a group from another relay, with its members, roles and events; a second run adds new events
     MoveIn(MoveIn),
 }
 
 #[derive(Debug, clap::Args)]
-struct MoveIn {
-    /// The other relay, as ws://… or wss://…
-    url: String,
-    /// The group's id
+struct Adopt {
+    /// The room's id, as in the events' `h` tags
     id: String,
-    /// Authenticate (NIP-42) with the secret key in this file, as a private group needs
-    #[arg(long, value_name = "FILE")]
-    key_file: Option<String>,
-    /// The other relay's own key, if several keys describe the group
+    /// The room's admin and first member
     #[arg(long, value_name = "KEY", value_parser = filters::public_key)]
+    admin: Option<PublicKey>,
+    /// Let anybody read, write and join; by default, the room is private and closed
+    #[arg(long, requires = "admin")]
+    public: bool,
+    /// Take members, roles and flags from the stored lists that this key of the former relay has signed
+    #[arg(long, value_name = "KEY", value_parser = filters::public_key, conflicts_with = "admin")]
     relay_key: Option<PublicKey>,
 }
 
 /// Runs the command.
 pub(crate) async fn run(context: Context, args: RoomArgs) -> anyhow::Result<Exit> {
-    match args.command {
-        Command::List => administration::run(&context, Access::Change, list).await,
-        Command::MoveIn(args) => {
-            super::sync::check_url(&args.url)?;
-            if !context.config.rooms.enabled {
-                return Err(Usage("this relay hosts no rooms; set `rooms.enabled = true`".into()).into());
-            }
-            move_in(&context, &args).await
-        }
+    if let Command::MoveIn(args) = &args.command {
+        return move_in::run(&context, args).await;
     }
+    let work = async |settings: &Settings| match &args.command {
+        Command::List { deleted } => list(settings, *deleted).await,
+        Command::Codes { id } => codes(settings, id).await,
+        Command::Revoke { id, code } => revoke(settings, id, code).await,
+        Command::Delete { id, yes } => delete(settings, id, *yes).await,
+        Command::Adopt(args) => adopt(settings, args).await,
+        Command::MoveIn(_) => Ok(()),
+    };
+    Box::pin(administration::run(&context, Access::Change, work)).await
 }
 
-async fn list(settings: &Settings) -> anyhow::Result<()> {
-    let rooms = settings.relay.rooms().await.map_err(|error| anyhow!(error))?;
+async fn list(settings: &Settings, deleted: bool) -> anyhow::Result<()> {
+    let rooms = if deleted {
+        settings.relay.deleted_rooms().await
+    } else {
+        settings.relay.rooms().await
+    };
+    let rooms = rooms.map_err(|error| anyhow!(error))?;
     if settings.json {
         return Ok(output::line(format_args!(
             "{:#}",
@@ -83,91 +120,108 @@ async fn list(settings: &Settings) -> anyhow::Result<()> {
     Ok(rooms.iter().try_for_each(|room| output::line(describe(room)))?)
 }
 
-async fn move_in(context: &Context, args: &MoveIn) -> anyhow::Result<Exit> {
-    let keys = args
-        .key_file
-        .as_deref()
-        .map(key_file::read)
-        .transpose()
-        .map_err(Usage)?;
-    // The events wait in a store of their own, until the room exists that guards them.
-    let folder = tempfile::tempdir()?;
-    let options = esker_events_api::Options {
-        query_budget: std::time::Duration::from_hours(24),
-        ..Default::default()
-    };
-    let source: Arc<dyn EventStore> = Arc::new(SqliteStore::open(
-        &folder.path().join("room.db"),
-        options,
-        Usual::small(),
-    )?);
-    let moved = async {
-        let Some(()) = context.unless_interrupted(download(&source, args, keys)).await? else {
-            return Ok(Exit::Interrupted);
-        };
-        let trial = async |empty: &Administration| try_state(empty, &*source, args).await;
-        let access = administration::access_after(&context.config, trial).await?;
-        administration::run(context, access, async |settings| {
-            copy(settings, &*source, args).await
-        })
-        .await
-    };
-    let moved = Box::pin(moved).await;
-    source.close().await;
-    moved
-}
-
-/// Moves in the group's state without its messages, which may not fit into memory.
-async fn try_state(relay: &Administration, source: &dyn EventStore, args: &MoveIn) -> anyhow::Result<()> {
-    let filters = Administration::filters_of_room(&args.id);
-    let found = source.query(filters[..1].into()).await?;
-    let events = found.into_iter().flat_map(Event::from_canonical);
-    let state = MemoryStore::open(esker_events_api::Options::default());
-    state.insert_batch(events.map(Arc::new).collect()).await;
-    let moved = relay.move_in(&state, &args.id, args.relay_key).await;
-    moved.map(drop).map_err(|error| anyhow!(error))
-}
-
-async fn copy(settings: &Settings, source: &dyn EventStore, args: &MoveIn) -> anyhow::Result<()> {
-    let moved = settings.relay.move_in(source, &args.id, args.relay_key).await;
-    let moved = moved.map_err(|error| anyhow!(error))?;
+async fn codes(settings: &Settings, id: &str) -> anyhow::Result<()> {
+    let codes = settings.relay.codes(id).await.map_err(|error| anyhow!(error))?;
     if settings.json {
-        return Ok(output::line(
-            json!({ "room": to_json(&moved.room), "copied": moved.copied }),
-        )?);
+        let to_json = |code: &ListedCode| json!({ "code": code.code, "by": code.by.to_string(), "created_at": code.created_at, "expires": code.expires });
+        return Ok(output::line(format_args!(
+            "{:#}",
+            codes.iter().map(to_json).collect::<serde_json::Value>()
+        ))?);
     }
-    output::line(describe(&moved.room))?;
-    Ok(output::line(format_args!(
-        "copied {}; invites and subgroups stay behind",
-        events(moved.copied)
-    ))?)
-}
-
-async fn download(
-    source: &Arc<dyn EventStore>,
-    args: &MoveIn,
-    keys: Option<esker_nostr::Keys>,
-) -> anyhow::Result<()> {
-    let mut sync = Synchronisation::new(
-        Connection::open(&args.url).await?,
-        Arc::clone(source),
-        Direction::Down,
-    );
-    if let Some(keys) = keys {
-        sync = sync.authenticating(keys);
+    if codes.is_empty() {
+        eprintln!("the room has no codes");
     }
-    let hint =
-        "nothing was moved; check the id, and note that a private group needs a member's key in --key-file";
-    let done = Box::pin(sync.run(Administration::filters_of_room(&args.id))).await;
-    sync.finish().await?;
-    done.map_err(|error| anyhow!("{error}; {hint}"))?;
-    if !sync.status().is_up_to_date() {
-        bail!(
-            "the relay may have withheld events ({}); {hint}",
-            printable(&sync.status().to_string())
-        );
+    for code in codes {
+        let end = code
+            .expires
+            .map(|end| format!(", until {}", table::time(end)))
+            .unwrap_or_default();
+        let (made, by) = (table::time(code.created_at), nip19::npub(code.by));
+        output::line(format_args!(
+            "{}\tmade {made} by {by}{end}",
+            printable(&code.code)
+        ))?;
     }
     Ok(())
+}
+
+async fn revoke(settings: &Settings, id: &str, code: &str) -> anyhow::Result<()> {
+    settings
+        .relay
+        .revoke_code(id, code)
+        .await
+        .map_err(|error| anyhow!(error))?;
+    if settings.json {
+        return Ok(output::line(json!({ "revoked": code }))?);
+    }
+    Ok(output::line(
+        "revoked the code; those who have used it stay members",
+    )?)
+}
+
+async fn delete(settings: &Settings, id: &str, is_confirmed: bool) -> anyhow::Result<()> {
+    let relay = &settings.relay;
+    let count = relay.events_of_room(id).await.map_err(|error| anyhow!(error))?;
+    let rooms = relay.rooms().await.map_err(|error| anyhow!(error))?;
+    let exists = rooms.iter().any(|room| room.id == id);
+    if exists && !is_confirmed {
+        bail!(Usage(format!(
+            "this would delete the room and its {} for ever; to confirm, add --yes",
+            events(count)
+        )));
+    }
+    relay.delete_room(id).await.map_err(|error| anyhow!(error))?;
+    if settings.json {
+        return Ok(output::line(json!({ "deleted": id }))?);
+    }
+    if exists {
+        output::line(format_args!(
+            "deleted the room; its {} are hidden, and the relay removes them",
+            events(count)
+        ))?;
+    }
+    Ok(output::line("its place is free, and its id stays taken")?)
+}
+
+async fn adopt(settings: &Settings, args: &Adopt) -> anyhow::Result<()> {
+    let (relay, id) = (&settings.relay, &*args.id);
+    let room = match (args.admin, args.relay_key) {
+        (Some(admin), _) => relay.adopt(id, admin, args.public).await,
+        (_, Some(origin)) => relay.adopt_from(id, origin).await,
+        _ => {
+            let keys = relay.describers(id).await.map_err(|error| anyhow!(error))?;
+            let keys: Vec<_> = keys.into_iter().take(5).map(nip19::npub).collect();
+            bail!(Usage(match &keys[..] {
+                [] => "name the room's admin with --admin".to_owned(),
+                keys => format!(
+                    "name the room's admin with --admin, or its former relay with --relay-key; the store has lists by {}",
+                    keys.join(", ")
+                ),
+            }))
+        }
+    };
+    let room = room.map_err(|error| anyhow!(error))?;
+    if settings.json {
+        output::line(json!({ "room": to_json(&room) }))?;
+    } else {
+        output::line(describe(&room))?;
+    }
+    if args.admin.is_some() && !args.public {
+        eprintln!("only the admin reads the room so far, and can add its members in a client");
+    }
+    note_outsiders(settings, &room);
+    Ok(())
+}
+
+/// Says if members of a room cannot reach it.
+fn note_outsiders(settings: &Settings, room: &ListedRoom) {
+    if room.outsiders > 0 && !settings.json {
+        eprintln!(
+            "{} of the room's members may not use this relay yet; invite them, or add them with `esker allow`",
+            room.outsiders
+        );
+    }
 }
 
 fn describe(room: &ListedRoom) -> String {

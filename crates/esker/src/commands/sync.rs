@@ -1,8 +1,7 @@
 //! `esker sync`: finds out which events only one of two relays has, and transfers them.
 
+mod gates;
 mod report;
-
-use std::sync::Arc;
 
 use anyhow::Context as _;
 use clap::ValueEnum;
@@ -11,12 +10,12 @@ use esker_nostr::Keys;
 use esker_relay::internal::{RELAY_KEY, new_secret};
 
 use crate::{
-    administration,
     context::Context,
     exit::{Exit, Usage},
     key_file, outbound,
     store::{self, Access, Purpose},
 };
+use gates::Gates;
 use report::Report;
 
 /// Arguments of `sync`.
@@ -27,6 +26,8 @@ nearly in sync. Any other relay is read page by page, and an interrupted run con
 adapts to the relay's limits, and waits when it is asked to slow down. Every event is verified before it is \
 stored. It also works while a relay is serving the store. Encrypted messages are sent only if a filter \
 lists their kinds, and most relays serve them only with --key-file.
+
+Only what a stranger may read is sent. An event for a room is stored only if the room takes it from a client, whatever its age.
 
 The exit code is 3 if any event was left out, or may have been. The report says why.
 
@@ -50,6 +51,9 @@ pub(crate) struct Sync {
     /// Only list the ids of the events that would be transferred
     #[arg(long)]
     dry_run: bool,
+    /// Send events although only members may read this relay; private rooms still stay here
+    #[arg(long)]
+    for_member: bool,
     /// Authenticate (NIP-42) with this store's own relay key
     #[arg(long)]
     auth: bool,
@@ -116,24 +120,17 @@ pub(crate) async fn run(context: Context, args: Sync) -> anyhow::Result<Exit> {
         keys = Some(relay_keys(&context, if only_reads { Access::Change } else { access }).await?);
     }
     let store = store::open(&context.config, Purpose::Events, access).await?;
-    let sends = args.direction != Direction::Down;
-    let (store, events, filters) =
-        if sends && administration::has_rooms(&context.config, &**store.events()).await? {
-            store.close().await;
-            let (store, relay) = administration::open(&context.config).await?;
-            let (events, filters) = relay
-                .public_view(filters)
-                .await
-                .map_err(|error| anyhow::anyhow!(error))?;
-            eprintln!("note: only what a stranger may read of the rooms is sent");
-            (store, events, filters)
-        } else {
-            let events = Arc::clone(store.events());
-            (store, events, filters)
-        };
+    let (store, gates) = Gates::open(&context.config, store, &args, filters).await?;
+    let Gates {
+        events,
+        filters,
+        down,
+        up,
+    } = gates;
     let report = Report::new(context.json);
     let mut sync = Synchronisation::new(connection, events, args.direction.into())
         .connecting_with(connect)
+        .screening(down, up)
         .without(context.config.events.private_kinds.iter().copied().collect())
         .telling(|progress| report.show(&progress));
     if args.dry_run {
@@ -160,7 +157,7 @@ pub(crate) async fn run(context: Context, args: Sync) -> anyhow::Result<Exit> {
     stored?;
     Ok(match interrupted {
         true => Exit::Interrupted,
-        false if status.is_up_to_date() => Exit::Done,
+        false if status.is_up_to_date() && status.declined_events() == 0 => Exit::Done,
         false => Exit::Partly,
     })
 }

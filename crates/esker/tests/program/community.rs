@@ -5,7 +5,7 @@ use esker_nostr::{Event, EventFields, Keys};
 use esker_testing::postgres::Database;
 use serde_json::json;
 
-use crate::support::{Client, Folder, Relay};
+use crate::support::{Client, Folder, Relay, lines, until};
 
 const COMMUNITY: &str = "members.enabled = true\nrooms.enabled = true\nsearch.enabled = false\n";
 
@@ -210,5 +210,182 @@ async fn relay_57_the_state_is_neither_deleted_nor_exported() {
         );
         assert_eq!(folder.json(&["delete", r#"{"since":1}"#])["deleted"], events);
         assert_eq!(folder.json(&["room", "list"]), rooms);
+    }
+}
+
+#[tokio::test]
+async fn relay_115_sync_and_move_in_store_only_what_a_room_takes() {
+    let (folder, other) = (community(""), community(""));
+    let relay = Relay::start(&folder, &[]);
+    fill(&relay).await;
+    let plain = Folder::new();
+    let put = sign(9, 9000, &["h pond", &format!("p {} admin", keys(9).public())]);
+    let (taken, refused) = (
+        [
+            keys(2).sign(9, 1_700_000_000, &[vec!["h", "pond"]], ""),
+            sign(9, 1, &[]),
+        ],
+        [sign(9, 9, &["h pond"]), put],
+    );
+    let further = [
+        sign(3, 9, &["h pond"]),
+        sign(2, 9, &["h none"]),
+        sign(1, 9008, &["h pond"]),
+    ];
+    plain.pipe(
+        &["import", "-"],
+        &lines(taken.iter().chain(&refused).chain(&further)),
+    );
+    let source = Relay::start(&plain, &[]);
+    let synced = folder.run(&["sync", &source.url]);
+    assert!(
+        synced.code == Some(3) && synced.stdout.contains("held back, for example"),
+        "{synced:?}"
+    );
+    let has = |folder: &Folder, event: &Event| folder.ok(&["export"]).contains(&event.id().to_string());
+    assert!(taken.iter().all(|event| has(&folder, event)));
+    assert!(!refused.iter().chain(&further).any(|event| has(&folder, event)));
+
+    folder.pipe(&["import", "-"], &lines(&refused));
+    other.write("member.key", "02".repeat(32));
+    let arguments = ["room", "move-in", &relay.url, "pond", "--key-file", "member.key"];
+    let moved = other.run(&arguments);
+    assert!(
+        moved.code == Some(3) && moved.stderr.contains("held back 2 events"),
+        "{moved:?}"
+    );
+    assert!(has(&other, &taken[0]) && !refused.iter().any(|event| has(&other, event)));
+    assert_eq!(other.json(&[&arguments[..], &["--all"]].concat())["copied"], 2);
+    assert_eq!(other.json(&["room", "list"])[0]["members"], 2);
+}
+
+#[tokio::test]
+async fn relay_115_a_relay_for_members_sends_its_events_only_if_asked_to() {
+    let (other, note) = (Folder::new(), sign(1, 1, &[]));
+    let public = Relay::start(&other, &[]);
+    let folder = Folder::new();
+    let settings = format!(
+        "search.enabled = false\n[[mirror]]\nurl = {:?}\ndirection = 'up'\n",
+        public.url
+    );
+    folder.write("esker.toml", &settings);
+    folder.pipe(&["import", "-"], &lines([&note]));
+    folder.ok(&["allow", "--readers", "allowed"]);
+    let synced = folder.run(&["sync", "--direction", "up", &public.url]);
+    assert!(
+        synced.code == Some(3) && synced.stdout.contains("--for-member"),
+        "{synced:?}"
+    );
+    let relay = Relay::start(&folder, &[]);
+    let cookie = relay.sign_in(&folder, &[]);
+    let page = || relay.request(&format!("GET /admin/work HTTP/1.1\r\nCookie: {cookie}"), "");
+    until(async || page().contains("sends nothing") && page().contains("declined here")).await;
+    assert!(relay.stop().success());
+    assert_eq!(other.ok(&["export"]), "");
+
+    folder.ok(&["sync", "--direction", "up", "--for-member", &public.url]);
+    assert_eq!(other.ok(&["export"]).lines().count(), 1);
+    folder.pipe(&["import", "-"], &lines([&sign(1, 1, &[])]));
+    folder.write("esker.toml", settings + "for_member = true");
+    let _relay = Relay::start(&folder, &[]);
+    until(async || other.ok(&["export"]).lines().count() == 2).await;
+}
+
+#[tokio::test]
+async fn relay_114_an_operator_revokes_deletes_and_adopts_on_the_command_line() {
+    let (old, new) = (community(""), community(""));
+    let relay = Relay::start(&old, &[]);
+    let (_, spam) = fill(&relay).await;
+    let mut client = Client::connect(&relay).await;
+    client
+        .offer(&sign(2, 9009, &["h pond", "code -\u{1b}x"]))
+        .await
+        .unwrap();
+    assert_eq!(
+        old.json(&["room", "codes", "pond"])[0]["by"],
+        keys(2).public().to_string()
+    );
+    assert!(!old.ok(&["room", "codes", "pond"]).contains('\u{1b}'));
+    old.ok(&["room", "revoke", "pond", "-\u{1b}x"]);
+    assert_eq!(old.json(&["room", "codes", "pond"]), json!([]));
+    assert_eq!(old.run(&["room", "codes", "none"]).code, Some(1));
+
+    let imported = new.pipe(&["import", "-"], old.ok(&["export"]).as_bytes());
+    assert_eq!(
+        imported.stderr.matches("esker room adopt").count(),
+        1,
+        "{imported:?}"
+    );
+    let asked = new.run(&["room", "adopt", "pond"]);
+    assert_eq!(asked.code, Some(2));
+    let origin = asked
+        .stderr
+        .split_whitespace()
+        .find(|word| word.starts_with("npub1"))
+        .unwrap();
+    assert_eq!(
+        new.run(&[
+            "room",
+            "adopt",
+            "pond",
+            "--relay-key",
+            &keys(1).public().to_string()
+        ])
+        .code,
+        Some(1)
+    );
+    new.ok(&["room", "adopt", "pond", "--relay-key", origin]);
+    has_the_room(&new, &spam).await;
+
+    assert_eq!(old.run(&["room", "delete", "pond"]).code, Some(2));
+    client.offer(&sign(1, 9, &["h pond"])).await.unwrap();
+    old.ok(&["room", "delete", "pond", "--yes"]);
+    assert!(client.offer(&sign(1, 9, &["h pond"])).await.is_err());
+    assert_eq!(old.json(&["room", "list"]), json!([]));
+    old.ok(&["check"]);
+}
+
+#[test]
+fn relay_116_a_moderator_signs_in_with_a_link_that_has_only_their_rights() {
+    let (folder, key) = (community(""), keys(7).public().to_string());
+    let relay = Relay::start(&folder, &[]);
+    assert_eq!(folder.run(&["admin", "--for", &key]).code, Some(1));
+    folder.ok(&["role", "grant", &key, "moderator"]);
+    let post =
+        |cookie: &str, path: &str| relay.request(&format!("POST {path} HTTP/1.1\r\nCookie: {cookie}"), "");
+    let desktop = relay.sign_in(&folder, &["--for", &key]);
+    let page = post(&desktop, "/admin/session/link");
+    assert!(page.contains("aria-label=\"QR code\""));
+    let path = &page[page.find("/admin/session?token=").unwrap()..];
+    let open = || relay.request(&format!("GET {} HTTP/1.1", path.split('<').next().unwrap()), "");
+    let opened = open();
+    let phone = opened
+        .split_once("set-cookie: ")
+        .unwrap()
+        .1
+        .split(';')
+        .next()
+        .unwrap();
+    assert!(open().starts_with("HTTP/1.1 403"));
+    for cookie in [&desktop, phone] {
+        assert!(post(cookie, "/admin/rooms").starts_with("HTTP/1.1 403"));
+    }
+    assert!(post("none=", "/admin/session/link").starts_with("HTTP/1.1 401"));
+    folder.ok(&["role", "revoke", &key, "moderator"]);
+    assert!(post(phone, "/admin/session/link").starts_with("HTTP/1.1 401"));
+}
+
+#[tokio::test]
+async fn relay_11_a_client_reconciles_a_hundred_favourite_rooms_by_default() {
+    let folder = community("");
+    let relay = Relay::start(&folder, &[]);
+    let mut client = Client::connect_as(&relay, &keys(1)).await;
+    for number in 0..214 {
+        client
+            .send(&json!(["NEG-OPEN", number.to_string(), { "#h": [number.to_string()] }, "6100000200"]))
+            .await;
+    }
+    for _ in 0..214 {
+        assert_eq!(client.next().await.unwrap()[0], "NEG-MSG");
     }
 }

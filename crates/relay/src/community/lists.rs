@@ -3,16 +3,24 @@
 use std::{collections::HashMap, sync::Arc};
 
 use esker_events_api::{Error, EventStore};
+use esker_events_turn::{Turn, TurnError};
 use esker_nostr::{Event, EventFields, Filter, Keys, PublicKey};
 
 use crate::{
-    node::{Node, Problem},
+    node::{Node, Problem, insert_own},
     tags::owned,
 };
 
 /// The most tags of a list, and their most bytes. Both are within the default limits of an event.
 pub(super) const TAGS_MAX: usize = 5000;
 const BYTES_MAX: usize = 450_000;
+
+/// The seconds by which a burst of changes may date a list ahead. Further versions keep the date (RELAY-113).
+pub(super) const AHEAD: i64 = 30;
+/// A list that is this much further ahead was dated by a wrong clock. Waiting for it would take too long.
+const SKEW: i64 = 300;
+/// The content of a version that has kept the date. Clients may ignore it, so a later one must follow.
+pub(super) const PROVISIONAL: &str = "provisional";
 
 pub(crate) type Tags = Vec<Vec<String>>;
 
@@ -88,6 +96,32 @@ impl SignedLists {
     pub(crate) fn next_time(&self, list: &List, now: i64) -> i64 {
         let stored = self.version(list);
         stored.map_or(now, |stored| now.max(stored.created_at().saturating_add(1)))
+    }
+
+    /// Signs new versions, and stores them in the place of these.
+    pub(crate) async fn replace(
+        &self,
+        turn: &mut Turn<'_>,
+        keys: &Keys,
+        lists: &[List],
+        now: i64,
+    ) -> Result<(), TurnError> {
+        let (mut events, mut replaced) = (Vec::new(), Vec::new());
+        let is_ahead =
+            |stored: &&Event| (AHEAD..AHEAD + SKEW).contains(&stored.created_at().saturating_sub(now));
+        for list in lists {
+            events.push(match self.version(list).filter(is_ahead) {
+                Some(stored) => {
+                    replaced.push(stored.id());
+                    Arc::new(keys.sign(list.kind, stored.created_at(), &list.tags, PROVISIONAL))
+                }
+                None => list.sign(keys, self.next_time(list, now)),
+            });
+        }
+        if !replaced.is_empty() {
+            turn.delete(replaced).await?;
+        }
+        insert_own(turn, events).await
     }
 
     /// Takes out the lists that are dated after a time.

@@ -136,7 +136,9 @@ impl Part for Members {
                 };
                 let (name, code) = match serde_json::from_value(json.clone()) {
                     Ok(InviteRecord::Uninvite(code)) => ("revoked invites", code),
-                    Ok(InviteRecord::Claimed(code)) => ("uses of invites", code),
+                    Ok(InviteRecord::Claimed(code) | InviteRecord::ClaimedBy { code, .. }) => {
+                        ("uses of invites", code)
+                    }
                     Ok(InviteRecord::Invite(_)) => {
                         restore.lose("invites", 1);
                         continue;

@@ -4,9 +4,11 @@
 
 mod deciding;
 mod draft;
+pub(super) mod forms;
 pub(super) mod handler;
 mod import;
 mod loading;
+pub(crate) mod operating;
 pub(super) mod page;
 mod part;
 pub(super) mod references;

@@ -23,7 +23,7 @@ use axum::{
     routing::{get, post},
 };
 
-pub use self::session::sign_in_path;
+pub use self::session::{sign_in_path, sign_in_path_of};
 use super::site::Site;
 
 /// The routes of the pages.
@@ -45,6 +45,7 @@ pub(super) fn routes() -> Router<Arc<Site>> {
         .route("/admin/change", post(actions::change))
         .route("/admin/undo", post(actions::undo))
         .route("/admin/session", get(session::open_link).post(session::sign_in))
+        .route("/admin/session/link", post(session::show_link))
         .route("/admin/session/end", post(session::end))
 }
 

@@ -1,5 +1,7 @@
 //! The parts that the pages of the relay have in common.
 
+use std::fmt::Write as _;
+
 use axum::response::Response;
 use esker_nostr::text::is_direction_mark;
 use hyper::{
@@ -7,6 +9,7 @@ use hyper::{
     header::{CACHE_CONTROL, CONTENT_SECURITY_POLICY, HeaderValue, REFERRER_POLICY, VARY},
 };
 use maud::{DOCTYPE, Markup, PreEscaped, html};
+use qrcodegen::{QrCode, QrCodeEcc};
 
 use super::response::with_type;
 use crate::settings::Info;
@@ -96,6 +99,26 @@ pub(crate) fn problem(status: StatusCode, text: &str) -> Response {
 pub(crate) fn copyable(text: &str, what: &str) -> Markup {
     let text = text.replace(is_direction_mark, "");
     html! { div.copy { code { (text) } button type="button" data-copy=(text) title={ "Copy " (what) } hidden { "Copy" } } }
+}
+
+/// A QR code, in black on white whatever the theme. It is empty if the text is too long.
+pub(crate) fn qr_code(text: &str) -> Markup {
+    const MARGIN: i32 = 4;
+    let Ok(code) = QrCode::encode_text(text, QrCodeEcc::Low) else {
+        return html! {};
+    };
+    let (size, mut path) = (code.size() + 2 * MARGIN, String::new());
+    for (x, y) in (0..code.size()).flat_map(|y| (0..code.size()).map(move |x| (x, y))) {
+        if code.get_module(x, y) {
+            let _ = write!(path, "M{} {}h1v1h-1z", x + MARGIN, y + MARGIN);
+        }
+    }
+    html! {
+        svg.qr role="img" aria-label="QR code" viewBox={ "0 0 " (size) " " (size) } shape-rendering="crispEdges" {
+            rect width=(size) height=(size) fill="#fff" {}
+            path d=(path) fill="#000" {}
+        }
+    }
 }
 
 /// The values of the fields with a name, in a form or a query string.

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use esker_events_api::{BoxFuture, Error, EventStore, Guard, Guarded};
 use esker_live::Sink;
-use esker_nostr::{Canonical, Filter, PublicKey, SortedList};
+use esker_nostr::{Canonical, Event, Filter, PublicKey, SortedList};
 use tokio::sync::watch;
 
 use super::Node;
@@ -41,6 +41,9 @@ pub(crate) trait VisibilityRule: Send + Sync {
         viewer: &'v Viewer,
         filters: &'v [Filter],
     ) -> BoxFuture<'v, Result<bool, Error>>;
+
+    /// Decides about an event from another relay as for a client, whatever its age. `None` if the rule does not concern it.
+    fn admits(&self, node: &Node, event: &Event) -> Option<Result<(), String>>;
 
     /// True if a key may reveal more of what a filter asks for.
     fn may_gain_by_auth(&self, viewer: &Viewer, filter: &Filter) -> bool;

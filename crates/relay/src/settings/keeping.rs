@@ -144,7 +144,7 @@ impl Settings {
         let is_own_list = kinds::is_list(event.kind()) && self.own_key.is_none_or(|own| own == owner);
         let rule = self
             .rule_of(event.kind(), owner)
-            .filter(|_| !is_needed && !is_own_list && !is_permanent(event.kind()));
+            .filter(|_| !is_needed && !is_own_list && !self.spares(event.kind()));
         let outdated = rule.and_then(|rule| {
             let keep = &self.rules.retention.rules[rule];
             let days = keep
@@ -153,6 +153,13 @@ impl Settings {
             Some(RetentionDecision::Outdated { rule, days })
         });
         outdated.unwrap_or(RetentionDecision::Kept)
+    }
+
+    /// True for the kinds that no rule and no limit removes. Clients learn from them who is in a room, and codes end with them.
+    pub(crate) fn spares(&self, kind: u16) -> bool {
+        is_permanent(kind)
+            || self.rules.has_rooms
+                && matches!(kind, kinds::PUT_USER | kinds::REMOVE_USER | kinds::CREATE_INVITE)
     }
 
     /// The case of the ban that hides an event. Only an admin's ban reaches an event of an operator.

@@ -182,6 +182,8 @@ impl Settings {
             {
                 return Ok(());
             }
+            // A member's wallet signs it, and is no member.
+            Standing::Stranger if self.rules.has_rooms && event.kind() == kinds::ZAP_RECEIPT => {}
             // Nothing removes a withdrawal, so a tag must not be enough to store one.
             Standing::Stranger if self.rules.accept_replies && !is_withdrawal(event.kind()) => {}
             _ => return blocked(),

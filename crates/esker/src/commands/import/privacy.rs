@@ -21,6 +21,8 @@ const GROUP_METADATA: [u16; 2] = [9002, 39_000];
 const IF_OPEN: &str = "any reader of this relay can fetch them. To prevent that, set `policy.readers = \
                        \"allowed\"`, or remove them with `esker delete`";
 const IF_CLOSED: &str = "this relay keeps them from strangers, but all of its allowed authors can fetch them";
+const IF_ROOMS: &str = "it has events of rooms. Nobody sees those whose room does not exist here, until you run `esker room adopt` \
+                        with the id in their `h` tags";
 
 /// Finds the warnings of one import. Each is given once.
 pub(super) struct Privacy {
@@ -29,6 +31,7 @@ pub(super) struct Privacy {
     /// The end of each warning, which names the readers of the events on this relay.
     exposure: &'static str,
     source: Arc<str>,
+    hosts_rooms: bool,
     has_group: bool,
 }
 
@@ -45,6 +48,7 @@ impl Privacy {
                 Audience::All => IF_OPEN,
             },
             source: "".into(),
+            hosts_rooms: config.rooms.enabled,
             has_group: false,
         }
     }
@@ -73,13 +77,18 @@ impl Privacy {
                  them. To prevent that, add {kind} to `events.private_kinds`"
             ));
         }
+        if self.hosts_rooms {
+            let is_in_room = kind != kind::GROUP_MESSAGE && event.tags().any(|tag| tag.name() == "h");
+            let is_first = is_in_room && !std::mem::replace(&mut self.has_group, true);
+            return is_first.then(|| IF_ROOMS.to_owned());
+        }
         let is_private = || event.tags().any(|tag| matches!(tag.name(), "private" | "hidden"));
         if self.has_group || !GROUP_METADATA.contains(&kind) || !is_private() {
             return None;
         }
         self.has_group = true;
         Some(format!(
-            "it has events of a private group, whose access rules only `esker room move-in` carries over. \
+            "it has events of a private group, whose access rules only `esker room move-in` and `adopt` carry over. \
              Without that room, {}",
             self.exposure
         ))

@@ -117,6 +117,11 @@ pub(super) fn mirrors(config: &Config) -> Result<Vec<Mirror>, Usage> {
     };
     let mirror = |table: &sections::Mirror| {
         let mirror = Mirror::new(mirrored(table));
+        let mirror = if table.for_member {
+            mirror.for_member()
+        } else {
+            mirror
+        };
         Ok(match &table.key_file {
             _ if !table.auth => mirror.anonymous(),
             Some(path) => mirror.authenticating(

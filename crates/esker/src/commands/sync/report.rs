@@ -93,7 +93,8 @@ impl Report {
                 "waiting": status.waiting,
                 "waiting_reason": status.waiting_reason,
                 "doubts": status.doubts,
-                "complete": has_ended && status.is_up_to_date(),
+                "held_back": status.declined_events(),
+                "complete": has_ended && status.is_up_to_date() && status.declined.is_empty(),
                 "interrupted": interrupted,
             });
             return output::line(format_args!("{figures:#}"));
@@ -112,6 +113,7 @@ impl Report {
             (format!("refused by the relay: {reason}"), *count)
         }));
         rows.push(("still waiting to be sent".to_owned(), status.waiting));
+        rows.push(("held back".to_owned(), status.declined_events()));
         let always = ["received", "stored", "sent"];
         rows.retain(|(name, count)| *count > 0 || always.contains(&name.as_str()));
         let width = rows
@@ -129,6 +131,12 @@ impl Report {
             .chain(&status.waiting_reason)
         {
             output::line(format_args!("the relay said: {reason}"))?;
+        }
+        for tally in status.declined.values() {
+            output::line(format_args!(
+                "held back, for example: {}",
+                output::printable(&tally.example)
+            ))?;
         }
         if interrupted {
             output::line("stopped early; transferred events are kept")?;

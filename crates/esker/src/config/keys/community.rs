@@ -42,7 +42,7 @@ pub(super) const KEYS: &[Key] = &[
         "rooms.max",
         10_000,
         (0, 10_000_000),
-        "Maximum number of rooms, including deleted ones.",
+        "Maximum number of rooms. A deleted room counts until an operator deletes it too.",
     )
     .reloaded(),
     bool(

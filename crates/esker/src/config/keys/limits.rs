@@ -66,7 +66,7 @@ pub(super) const KEYS: &[Key] = &[
     ),
     integer(
         "limits.reconciliations",
-        20,
+        300,
         (0, 100_000),
         "Maximum number of open reconciliations (NIP-77) per connection.",
     ),

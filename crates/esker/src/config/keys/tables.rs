@@ -233,6 +233,11 @@ const MIRROR: &[Key] = &[
          filter lists those kinds.",
     ),
     bool(
+        "for_member",
+        false,
+        "Send events although only members may read this relay (`policy.readers`). Private rooms still stay here.",
+    ),
+    bool(
         "auth",
         true,
         "Authenticate (NIP-42) when the other relay sends a challenge. The mirror uses this relay's own key, which its \

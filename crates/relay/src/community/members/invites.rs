@@ -78,8 +78,14 @@ impl Invite {
 pub(super) enum InviteRecord {
     Invite(Invite),
     Uninvite(String),
-    /// A key has used this code.
+    /// A key has used this code. Older releases wrote this.
     Claimed(String),
+    /// This key has, and its membership was to end then.
+    ClaimedBy {
+        code: String,
+        key: String,
+        until: Option<i64>,
+    },
     /// The colour and sort order of a role, for clients.
     Looks {
         role: String,
@@ -100,6 +106,8 @@ pub(super) struct InviteState {
     by_code: Map<String, Invite>,
     /// The codes of each creator.
     codes: Map<Option<PublicKey>, Set<String>>,
+    /// The keys that have used each code, with the ends of their memberships.
+    claims: Map<String, Map<PublicKey, Option<i64>>>,
     pub(super) looks: Map<String, [Option<String>; 2]>,
 }
 
@@ -120,6 +128,7 @@ impl InviteState {
             codes.remove_mut(code);
         }
         self.by_code.remove_mut(code);
+        self.claims.remove_mut(code);
     }
 }
 
@@ -136,18 +145,34 @@ impl Annex for InviteState {
             }
             InviteRecord::Uninvite(code) => next.remove(&code),
             InviteRecord::Claimed(code) => next.by_code.get_mut(&code)?.used += 1,
+            InviteRecord::ClaimedBy { code, key, until } => {
+                next.by_code.get_mut(&code)?.used += 1;
+                let claims = next.claims.get(&code).cloned().unwrap_or_default();
+                next.claims
+                    .insert_mut(code, claims.insert(PublicKey::from_hex(&key)?, until));
+            }
             InviteRecord::Looks { role, color, order } => next.looks.insert_mut(role, [color, order]),
         }
         Some(Arc::new(next))
     }
 
     fn without(&self, key: PublicKey) -> Option<Arc<dyn Annex>> {
-        let codes = self.codes.get(&Some(key))?;
-        let mut next = self.clone();
-        next.codes.remove_mut(&Some(key));
-        for code in codes {
-            next.by_code.remove_mut(code);
+        let (mut next, own) = (self.clone(), self.codes.get(&Some(key)));
+        let mut claimed = self
+            .claims
+            .iter()
+            .filter(|(_, keys)| keys.contains_key(&key))
+            .peekable();
+        if own.is_none() && claimed.peek().is_none() {
+            return None;
         }
+        for (code, keys) in claimed {
+            next.claims.insert_mut(code.clone(), keys.remove(&key));
+        }
+        for code in own.into_iter().flatten() {
+            next.remove(code);
+        }
+        next.codes.remove_mut(&Some(key));
         Some(Arc::new(next))
     }
 }
@@ -232,7 +257,10 @@ impl<'s> Invites<'s> {
             .get(code.trim())
             .filter(|invite| self.check_inviter(invite).is_ok());
         let until = self.0.member_until(&key);
-        let renews = until.is_some() && invite.is_some_and(|invite| invite.lapse(now).is_none());
+        let claims = invite.and_then(|invite| InviteState::of(self.0).claims.get(&invite.code));
+        let earlier = claims.and_then(|claims| claims.get(&key)).copied();
+        let renews =
+            until.is_some() && earlier.is_none() && invite.is_some_and(|invite| invite.lapse(now).is_none());
         if self.0.is_member(&key) && !renews && (until.is_none() || code.is_empty() || invite.is_some()) {
             return Claim::Accepted("duplicate: you are already a member", Vec::new());
         }
@@ -247,19 +275,25 @@ impl<'s> Invites<'s> {
         if let Some(lapse) = invite.lapse(now) {
             return Claim::Refused(format!("restricted: this invite code {lapse}"));
         }
+        if earlier.flatten().is_some_and(|end| end <= now) {
+            return Claim::Refused(
+                "restricted: you have already used this invite code; ask for a new one".into(),
+            );
+        }
         let change = |subject, entry: String, reason: &str| Record::Change {
             change: Change::new(subject, entry, Some(Value::Allowed(reason.to_owned()))),
             by: invite.by,
             at: now,
         };
-        let mut records = vec![
-            change(Subject::Author, key.to_string(), "joined with an invite"),
-            InviteRecord::Claimed(invite.code.clone()).into(),
-        ];
-        records.extend(invite.member_secs.map(|seconds| {
-            let at = until.unwrap_or(now).max(now).saturating_add(seconds);
-            Record::until(&key, at)
-        }));
+        let mut records = vec![change(Subject::Author, key.to_string(), "joined with an invite")];
+        // A key that comes back gets the rest of its time, and takes nobody's place.
+        let from = until.unwrap_or(now).max(now);
+        let until = earlier.unwrap_or_else(|| invite.member_secs.map(|seconds| from.saturating_add(seconds)));
+        if earlier.is_none() {
+            let (code, key) = (invite.code.clone(), key.to_string());
+            records.push(InviteRecord::ClaimedBy { code, key, until }.into());
+        }
+        records.extend(until.map(|at| Record::until(&key, at)));
         records.extend(
             invite
                 .role

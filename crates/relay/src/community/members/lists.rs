@@ -1,6 +1,9 @@
 //! The lists and notices that the relay signs about its members (RELAY-54).
 
-use std::{collections::BTreeSet, sync::Arc};
+use std::{
+    collections::{BTreeSet, HashMap},
+    sync::Arc,
+};
 
 use esker_events_turn::{Turn, TurnError};
 use esker_nostr::{Event, EventFields, Filter, PublicKey, kind};
@@ -14,6 +17,7 @@ use crate::{
     kinds::{MEMBER_ADDED, MEMBER_REMOVED, MEMBERS, ROLE, ROOM_CREATORS},
     node::{Node, SettingsDiff, insert_own},
     settings::{DAY, Record, Settings, Subject, key_of},
+    tags::values,
 };
 
 /// The lists that the relay signs about itself. That of the members comes first.
@@ -114,6 +118,29 @@ fn affected(
     keys
 }
 
+/// The dates of the newest notices about keys, and of the newest deletions of roles. Clients go by the latest.
+struct Dates(HashMap<String, i64>);
+
+impl Dates {
+    async fn read(turn: &mut Turn<'_>, filters: [Filter; 2]) -> Result<Self, TurnError> {
+        let mut dates = HashMap::new();
+        for event in turn.query(filters).await? {
+            for subject in values(&event, "p").chain(values(&event, "a")) {
+                let newest = dates.entry(subject.to_owned()).or_default();
+                *newest = event.created_at().max(*newest);
+            }
+        }
+        Ok(Self(dates))
+    }
+
+    /// The first date from `earliest` on that is later than all about a subject.
+    fn after(&self, subject: &str, earliest: i64) -> i64 {
+        self.0
+            .get(subject)
+            .map_or(earliest, |newest| earliest.max(newest.saturating_add(1)))
+    }
+}
+
 /// Signs each list that differs from the settings, and returns their kinds and names.
 pub(super) async fn sign(
     node: &Node,
@@ -138,39 +165,53 @@ pub(super) async fn sign(
         turn.delete(misdated.iter().chain(&notices).map(Event::id))
             .await?;
     }
-    // All get one time, later than that of every list. So they also follow the 8000, 8001 and deletions of earlier commits.
-    let newest = signed
-        .events()
-        .map(|list| list.created_at().saturating_add(1))
-        .max();
-    let at = now.max(newest.unwrap_or(0));
-    let sign = |kind, about| Arc::new(keys.sign(kind, at, &[tag(["-"]), about], ""));
 
-    let mut events = Vec::new();
-    let mut changed = Vec::new();
-    if after.rules.has_members {
-        let configured = after.configured_keys();
-        for key in affected {
-            let kind = match [before, after].map(|settings| settings.is_named_member(&key, &configured)) {
-                [false, true] => MEMBER_ADDED,
-                [true, false] => MEMBER_REMOVED,
-                _ => continue,
-            };
-            events.push(sign(kind, tag(["p", &key.to_string()])));
-        }
-        let is_gone = |role: &&Event| role.kind() == ROLE && !after.stored.is_role(role.identifier());
-        for role in signed.events().filter(is_gone) {
-            let address = format!("{ROLE}:{}:{}", keys.public(), role.identifier());
-            events.push(sign(kind::DELETION, tag(["a", &address])));
-            changed.push((ROLE, role.identifier().to_owned()));
-        }
+    let mut lists = lists(after);
+    lists.retain(|list| !signed.has(list));
+    let mut changed: Vec<_> = lists.iter().map(|list| (list.kind, list.name.clone())).collect();
+    let (roles, lists): (Vec<_>, Vec<_>) = lists.into_iter().partition(|list| list.kind == ROLE);
+    signed.replace(turn, keys, &lists, now).await?;
+    if !after.rules.has_members {
+        return Ok(changed);
     }
-    let has_news = !events.is_empty();
-    for list in lists(after) {
-        if !signed.has(&list) || has_news && list.kind == MEMBERS {
-            events.push(list.sign(keys, at));
-            changed.push((list.kind, list.name));
-        }
+
+    let configured = after.configured_keys();
+    let notice =
+        |key: PublicKey| match [before, after].map(|settings| settings.is_named_member(&key, &configured)) {
+            [false, true] => Some((MEMBER_ADDED, key.to_string())),
+            [true, false] => Some((MEMBER_REMOVED, key.to_string())),
+            _ => None,
+        };
+    let notices: Vec<_> = affected.into_iter().filter_map(notice).collect();
+    let address = |role: &str| format!("{ROLE}:{}:{role}", keys.public());
+    let own = Filter::default().authors([keys.public()]).since(now);
+    let dates = Dates::read(
+        turn,
+        [
+            own.clone()
+                .kinds([MEMBER_ADDED, MEMBER_REMOVED])
+                .tag('p', notices.iter().map(|(_, key)| &**key)),
+            own.kinds([kind::DELETION])
+                .tag('a', roles.iter().map(|role| address(&role.name))),
+        ],
+    )
+    .await?;
+    let sign = |kind, at, about| Arc::new(keys.sign(kind, at, &[tag(["-"]), about], ""));
+    let mut events = Vec::new();
+    for (kind, key) in &notices {
+        events.push(sign(*kind, dates.after(key, now), tag(["p", key])));
+    }
+    for role in &roles {
+        events.push(role.sign(
+            keys,
+            dates.after(&address(&role.name), signed.next_time(role, now)),
+        ));
+    }
+    let is_gone = |role: &&Event| role.kind() == ROLE && !after.stored.is_role(role.identifier());
+    for role in signed.events().filter(is_gone) {
+        let (at, name) = (now.max(role.created_at().saturating_add(1)), role.identifier());
+        events.push(sign(kind::DELETION, at, tag(["a", &address(name)])));
+        changed.push((ROLE, name.to_owned()));
     }
     insert_own(turn, events).await?;
     Ok(changed)

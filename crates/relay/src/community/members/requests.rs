@@ -14,8 +14,10 @@ use crate::{
 
 /// The seconds for which such an invite holds.
 const WEEK: i64 = 7 * 86_400;
+/// The keys that it admits. A client shows one link, which its user may send to several friends.
+const USES: u32 = 10;
 
-/// An invite for one key. The client gets the same one until it is used or a day old.
+/// An invite. The client gets the same one until somebody has used it, or it is a day old.
 pub(super) async fn invite_for(
     node: &Node,
     keys: &[PublicKey],
@@ -38,15 +40,19 @@ pub(super) async fn invite_for(
         };
     };
     let now = node.clock.now();
-    let is_such = |invite: &&Invite| invite.uses == Some(1) && invite.role.is_none();
-    let is_fresh = |invite: &&Invite| invite.lapse(now + WEEK - 86_400).is_none();
+    let is_such = |invite: &&Invite| {
+        matches!(invite.uses, Some(1 | USES)) && invite.role.is_none() && invite.member_secs.is_none()
+    };
+    let is_fresh = |invite: &&Invite| {
+        invite.uses == Some(USES) && invite.used == 0 && invite.lapse(now + WEEK - 86_400).is_none()
+    };
     let fresh = Invites(&node.settings())
         .made_by(by)
         .filter(is_such)
         .find(is_fresh)
         .cloned();
     let invite = fresh.clone().unwrap_or_else(|| Invite {
-        uses: Some(1),
+        uses: Some(USES),
         expires: Some(now + WEEK),
         ..Invite::new(None, by)
     });

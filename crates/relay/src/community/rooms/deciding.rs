@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeMap, iter::successors};
 
-use esker_nostr::{Event, EventFields, EventId, PublicKey};
+use esker_nostr::{Event, EventFields, EventId, Filter, PublicKey};
 
 use super::{
     Edit, Edits, Flag, Lookup, Rank, Room, Standing,
@@ -13,8 +13,9 @@ use crate::{
     community::lists::Tags,
     kinds::{
         CREATE_INVITE, CREATE_ROOM, DELETE_EVENT, DELETE_ROOM, EDIT_METADATA, JOIN_ROOM, LEAVE_ROOM,
-        PUT_USER, REMOVE_USER, ROOM_CONTROL, ROOM_CREATORS, ROOM_LISTS, SET_PINS,
+        PUT_USER, REMOVE_USER, ROOM_CONTROL, ROOM_CREATORS, ROOM_LISTS, SET_PINS, ZAP_RECEIPT,
     },
+    settings::DAY,
     tags::{owned, values},
     text::duration,
 };
@@ -23,11 +24,15 @@ use crate::{
 const CONTROL_AGE: i64 = 600;
 const AGE: i64 = 3600;
 /// The most bytes of a room's id, and of an event that changes a room. Every node keeps these in memory.
-const ID_BYTES: usize = 256;
+pub(super) const ID_BYTES: usize = 256;
 const CONTROL_BYTES: usize = 64 << 10;
 /// The most keys that a room remembers, and its most open invites.
 const PEOPLE_MAX: usize = 100_000;
 const INVITES_MAX: usize = 1000;
+/// The most requests to join that a closed room keeps in a day.
+const REQUESTS_MAX: usize = 100;
+/// An admin whose client cannot send the tag `public` adds this to the room's name.
+const CONFIRMATION: &str = "[public]";
 /// The tags of a 9002 that do not become metadata. The relay's list must neither expire nor be protected.
 const NOT_METADATA: [&str; 9] = [
     "h",
@@ -55,13 +60,39 @@ pub(crate) struct Request<'r> {
     pub(crate) is_operator: bool,
     /// A 9002 without `private` must say `public`.
     pub(crate) keeps_private: bool,
-    /// The stored events that a 9005 names.
+    /// The stored events that [`evidence`] asks for.
     pub(crate) targets: &'r [Event],
     pub(crate) now: i64,
 }
 
+/// The filters for the stored events that the decision about an event depends on.
+pub(super) fn evidence(event: &Event, id: &str, room: &Room, now: i64) -> Vec<Filter> {
+    let (author, in_room) = (event.pubkey(), Filter::default().tag('h', [id]));
+    match event.kind() {
+        DELETE_EVENT => vec![Filter::default().ids(values(event, "e").filter_map(EventId::from_hex))],
+        CREATE_INVITE if room.invites.size() >= INVITES_MAX => {
+            vec![Filter::default().ids(room.invites.keys().copied())]
+        }
+        JOIN_ROOM if room.rank(&author) > Rank::Stranger => {
+            let notices = in_room.kinds([PUT_USER, REMOVE_USER]);
+            vec![notices.tag('p', [author.to_string()]).limit(1)]
+        }
+        JOIN_ROOM if room.is(Flag::Closed) => {
+            let is_named = |code: &String| values(event, "code").any(|named| named == code);
+            let invites = room.invites.iter().filter(|(_, code)| is_named(code));
+            let requests = in_room.kinds([JOIN_ROOM]).since(now.saturating_sub(DAY));
+            vec![
+                Filter::default().ids(invites.map(|(id, _)| *id)),
+                requests.clone().authors([author]).limit(1),
+                requests.limit(2 * REQUESTS_MAX as u64),
+            ]
+        }
+        _ => Vec::new(),
+    }
+}
+
 impl Request<'_> {
-    /// Returns the edits that storing the event makes. Whether the author may create rooms is decided before.
+    /// Returns the edits that storing the event makes. A request to join that makes none waits for a moderator. Whether the author may create rooms is decided before.
     pub(crate) fn decide(&self) -> Result<Edits, String> {
         let id = self.check_form()?;
         match ((self.rooms)(id), self.event.kind()) {
@@ -90,6 +121,9 @@ impl Request<'_> {
 
     /// Flotilla forgives this refusal for the word `already`.
     pub(crate) const TAKEN: &'static str = "duplicate: a group with this id already exists";
+
+    /// The answer to a request to join that is kept. NIP-29 demands a refusal.
+    pub(crate) const PENDING: &'static str = "restricted: this group is closed; your request is pending, until a moderator adds you or gives you an invite code";
 
     fn check_form(&self) -> Result<&str, String> {
         let (event, kind) = (self.event, self.event.kind());
@@ -133,6 +167,14 @@ impl Request<'_> {
                 (Rank::Moderator, "admins and moderators may do this")
             }
             EDIT_METADATA | DELETE_ROOM | SET_PINS => (Rank::Admin, "admins may do this"),
+            // A member's wallet signs it.
+            ZAP_RECEIPT
+                if values(event, "p")
+                    .filter_map(PublicKey::from_hex)
+                    .any(|key| room.rank(&key) > Rank::Stranger) =>
+            {
+                (Rank::Stranger, "")
+            }
             _ if ROOM_CONTROL.contains(&kind) || !room.is(Flag::Restricted) => (Rank::Stranger, ""),
             _ => (Rank::Member, "members may write"),
         };
@@ -146,10 +188,10 @@ impl Request<'_> {
             EDIT_METADATA => return self.describe(id, room),
             DELETE_ROOM => return Ok(self.delete(id, room)),
             PUT_USER | REMOVE_USER => self.put_or_remove(room)?,
-            JOIN_ROOM => vec![self.join(room)?],
+            JOIN_ROOM => Vec::from_iter(self.join(room)?),
             LEAVE_ROOM => vec![self.leave(room)?],
             DELETE_EVENT => self.erase(id, room)?,
-            CREATE_INVITE => vec![self.invite(room)?],
+            CREATE_INVITE => self.invite(room)?,
             SET_PINS => {
                 let pins = event
                     .tags()
@@ -170,8 +212,7 @@ impl Request<'_> {
     }
 
     fn post(&self, room: &Room) -> Result<(), String> {
-        let is_removed = |person: &Participant| person.standing == Standing::Removed;
-        if !self.is_operator && room.people.get(&self.event.pubkey()).is_some_and(is_removed) {
+        if !self.is_operator && room.has_removed(&self.event.pubkey()) {
             return Err("restricted: you were removed from this group".into());
         }
         let kind = self.event.kind();
@@ -181,7 +222,10 @@ impl Request<'_> {
             .iter()
             .filter(|tag| tag[0] == "supported_kinds")
             .peekable();
-        if lists.peek().is_none() || lists.any(|tag| tag[1..].contains(&kind.to_string())) {
+        if kind == ZAP_RECEIPT
+            || lists.peek().is_none()
+            || lists.any(|tag| tag[1..].contains(&kind.to_string()))
+        {
             return Ok(());
         }
         Err(format!("blocked: this group does not take events of kind {kind}"))
@@ -234,24 +278,47 @@ impl Request<'_> {
             .collect())
     }
 
-    fn join(&self, room: &Room) -> Result<Edit, String> {
-        let key = self.event.pubkey();
-        let is_invited =
-            values(self.event, "code").any(|code| room.invites.values().any(|known| known == code));
-        match room.people.get(&key).map(|person| person.standing) {
-            Some(Standing::Member) => return Err("duplicate: you are already a member".into()),
+    fn join(&self, room: &Room) -> Result<Option<Edit>, String> {
+        let (key, known) = (self.event.pubkey(), room.people.get(&self.event.pubkey()));
+        let is_invited = self
+            .targets
+            .iter()
+            .any(|target| room.invites.contains_key(&target.id()));
+        match known.map(|person| (person.standing, &person.roles)) {
+            Some((Standing::Member, roles)) => {
+                // Without that event, the client takes its user for a stranger.
+                let newest = self.targets.iter().max_by_key(|notice| notice.created_at());
+                if newest.is_some_and(|notice| notice.kind() == PUT_USER) {
+                    return Err("duplicate: you are already a member".into());
+                }
+                return Ok(Some(self.person(room, key, Standing::Member, roles.clone())));
+            }
             _ if self.is_operator => {}
-            Some(Standing::Removed) => {
+            Some((Standing::Removed, _)) => {
                 return Err(
                     "restricted: you were removed from this group; only a moderator can add you again".into(),
                 );
             }
-            _ if room.is(Flag::Closed) && !is_invited => {
-                return Err("restricted: this group is closed, and your request is not kept; join with a valid invite code".into());
-            }
+            _ if room.is(Flag::Closed) && !is_invited => return self.keep_request(room).map(|()| None),
             known => check_room_for(room, usize::from(known.is_none()))?,
         }
-        Ok(self.person(room, key, Standing::Member, Vec::new()))
+        Ok(Some(self.person(room, key, Standing::Member, Vec::new())))
+    }
+
+    /// Fails unless a request to join a closed room is to be stored. In a hidden room, that would show that the room exists.
+    fn keep_request(&self, room: &Room) -> Result<(), String> {
+        let is_waiting = |request: &&Event| {
+            let person = room.people.get(&request.pubkey());
+            person.is_none_or(|person| person.dated < request.created_at())
+        };
+        let mut waiting = self.targets.iter().filter(is_waiting);
+        if room.is(Flag::Hidden) || waiting.clone().count() >= REQUESTS_MAX {
+            return Err("restricted: this group is closed, and your request is not kept; join with a valid invite code".into());
+        }
+        if waiting.any(|request| request.pubkey() == self.event.pubkey()) {
+            return Err(Self::PENDING.into());
+        }
+        Ok(())
     }
 
     fn leave(&self, room: &Room) -> Result<Edit, String> {
@@ -263,16 +330,21 @@ impl Request<'_> {
         Ok(self.person(room, key, Standing::Left, Vec::new()))
     }
 
-    fn invite(&self, room: &Room) -> Result<Edit, String> {
+    fn invite(&self, room: &Room) -> Result<Vec<Edit>, String> {
         let code = values(self.event, "code").find(|code| (1..=ID_BYTES).contains(&code.len()));
         let code =
             code.ok_or_else(|| format!("invalid: an invite needs a `code` tag of 1 to {ID_BYTES} bytes"))?;
+        let mut edits = Vec::new();
         if room.invites.size() >= INVITES_MAX {
-            return Err(format!(
-                "blocked: a group may have {INVITES_MAX} invites; delete some first"
-            ));
+            let has_ended = |id: &&EventId| self.targets.iter().all(|target| target.id() != **id);
+            let ended = room.invites.keys().find(has_ended);
+            let ended = ended.ok_or_else(|| {
+                format!("blocked: a group may have {INVITES_MAX} invites; delete some first")
+            })?;
+            edits.push(Edit::Erase(ended.to_string()));
         }
-        Ok(Edit::Invite(self.event.id().to_string(), code.to_owned()))
+        edits.push(Edit::Invite(self.event.id().to_string(), code.to_owned()));
+        Ok(edits)
     }
 
     fn erase(&self, id: &str, room: &Room) -> Result<Vec<Edit>, String> {
@@ -309,8 +381,13 @@ impl Request<'_> {
     /// Replaces the metadata, and moves the room to its new parent.
     fn describe(&self, id: &str, room: &Room) -> Result<Edits, String> {
         let has = |name| self.event.tags().any(|tag| tag.name() == name);
-        if self.keeps_private && room.is(Flag::Private) && !has("private") && !has("public") {
-            return Err("restricted: this edit would make the group's history public; add the tag `private` to keep it private, or `public` to confirm".into());
+        let mut metadata = metadata(self.event);
+        let opens = room.is(Flag::Private) && !has("private");
+        if opens && self.keeps_private && !has("public") && !take_confirmation(room, &mut metadata) {
+            return Err(format!(
+                "restricted: this edit would make the group's history public; keep the group private, or confirm by adding \
+                 {CONFIRMATION} to its name, which the relay removes again"
+            ));
         }
         let children: Vec<_> = values(self.event, "child").map(str::to_owned).collect();
         let before = &room.about.children;
@@ -323,7 +400,7 @@ impl Request<'_> {
             return Err("invalid: a group can have only one parent".into());
         }
         let about = Description {
-            metadata: metadata(self.event),
+            metadata,
             parent: parent.map(str::to_owned),
             children,
             ..room.about.clone()
@@ -389,6 +466,7 @@ impl Request<'_> {
         let about = Description {
             metadata: flags.cloned().collect(),
             is_deleted: true,
+            has_freed_place: self.is_operator,
             ..Description::default()
         };
         let orphans = room
@@ -410,6 +488,18 @@ pub(super) fn metadata(event: &Event) -> Tags {
         .tags()
         .filter(|tag| !tag.name().is_empty() && !NOT_METADATA.contains(&tag.name()));
     tags.map(owned).collect()
+}
+
+/// Removes the confirmation from the new name of a room, if the old name does not have it.
+fn take_confirmation(room: &Room, metadata: &mut Tags) -> bool {
+    let name = metadata
+        .iter_mut()
+        .find(|tag| tag[0] == "name")
+        .and_then(|tag| tag.get_mut(1));
+    let was_there = room.text("name").is_some_and(|name| name.contains(CONFIRMATION));
+    name.filter(|name| name.contains(CONFIRMATION) && !was_there)
+        .map(|name| name.replace(CONFIRMATION, "").trim().clone_into(name))
+        .is_some()
 }
 
 /// Fails if every admin is among those who lose their roles.

@@ -1,15 +1,18 @@
 //! The changes of rooms within one write turn, and the events that the relay signs for them (RELAY-57).
 
-use std::{collections::BTreeMap, sync::Arc};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
 
 use esker_events_turn::{Turn, TurnError};
 use esker_nostr::{Event, EventFields, EventId, Filter, Keys, PublicKey};
 
-use super::{Edit, Edits, Room, Rooms, Standing, state::record};
+use super::{Edit, Edits, Flag, Rank, Room, Rooms, Standing, state::record};
 use crate::{
     community::lists::{SignedLists, tag},
     kinds::{PUT_USER, REMOVE_USER, ROOM_LISTS},
-    node::{Node, insert_own},
+    node::Node,
 };
 
 /// The rooms as a turn has left them so far.
@@ -23,6 +26,8 @@ pub(crate) struct RoomDraft<'n> {
     pub(crate) rooms: usize,
     records: u64,
     erased: Vec<EventId>,
+    /// The hidden rooms with a new member, who has never got their lists.
+    revealed: BTreeSet<String>,
 }
 
 impl<'n> RoomDraft<'n> {
@@ -41,6 +46,7 @@ impl<'n> RoomDraft<'n> {
             rooms,
             records,
             erased: Vec::new(),
+            revealed: BTreeSet::new(),
         })
     }
 
@@ -76,6 +82,14 @@ impl<'n> RoomDraft<'n> {
         for (id, edit) in edits {
             if let Edit::Erase(erased) = &edit {
                 self.erased.extend(EventId::from_hex(erased));
+            }
+            if let Edit::Person(key, person) = &edit
+                && let Some((key, room)) = PublicKey::from_hex(key).zip(self.get(&id))
+                && room.is(Flag::Hidden)
+                && room.rank(&key) == Rank::Stranger
+                && person.standing == Standing::Member
+            {
+                self.revealed.insert(id.clone());
             }
             Arc::make_mut(self.touch(&id)).apply(edit);
         }
@@ -127,11 +141,8 @@ impl<'n> RoomDraft<'n> {
             .iter()
             .flat_map(|(id, room)| room.lists(id))
             .collect();
-        lists.retain(|list| !signed.has(list));
-        let events = lists
-            .iter()
-            .map(|list| list.sign(self.keys, signed.next_time(list, self.now)));
-        insert_own(turn, events.collect()).await?;
+        lists.retain(|list| !signed.has(list) || self.revealed.contains(&list.name));
+        signed.replace(turn, self.keys, &lists, self.now).await?;
         Ok(lists.into_iter().map(|list| (list.kind, list.name)).collect())
     }
 }

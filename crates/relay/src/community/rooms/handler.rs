@@ -5,14 +5,14 @@ use std::sync::Arc;
 use esker_db_api::BoxFuture;
 use esker_events_api::{Outcome, Refused};
 use esker_events_turn::Turn;
-use esker_nostr::{Event, EventFields, EventId, Filter};
+use esker_nostr::{Event, EventFields, Filter, kind};
 
-use super::{Edits, Request, RoomDraft, Rooms, may_create, room_of};
+use super::{Edits, Request, RoomDraft, Rooms, deciding::evidence, may_create, room_of};
 use crate::{
     handlers::{Handled, Handler, HandlerError, Incoming},
     kinds::{
-        CREATE_ROOM, DELETE_EVENT, DELETE_ROOM, EDIT_METADATA, LEAVE_ROOM, REMOVE_USER, ROOM_CONTROL,
-        ROOM_CREATORS, ROOM_LISTS, ROOM_RECORD,
+        CREATE_ROOM, DELETE_EVENT, DELETE_ROOM, EDIT_METADATA, JOIN_ROOM, LEAVE_ROOM, REMOVE_USER,
+        ROOM_CONTROL, ROOM_CREATORS, ROOM_LISTS, ROOM_RECORD,
     },
     node::Node,
     policy::withdraws_stored,
@@ -46,18 +46,27 @@ impl Handler for RoomHandler {
         turn: &'a mut Turn<'_>,
         events: &'a [Incoming],
     ) -> BoxFuture<'a, Result<Vec<Handled>, HandlerError>> {
-        Box::pin(async move {
-            let draft = RoomDraft::begin(node, turn).await?;
-            let batch = Batch {
-                node,
-                settings: node.snapshot(),
-                draft,
-                is_full: node.was_full(),
-                accepted: Vec::new(),
-            };
-            batch.run(turn, events).await
-        })
+        Box::pin(async move { Batch::begin(node, turn).await?.run(turn, events).await })
     }
+}
+
+/// Handles an event that the relay has signed for an operator.
+pub(super) async fn handle_own(
+    node: &Node,
+    turn: &mut Turn<'_>,
+    event: Event,
+) -> Result<Handled, HandlerError> {
+    let batch = Batch {
+        is_own: true,
+        ..Batch::begin(node, turn).await?
+    };
+    let (event, client) = (Arc::new(event), None);
+    Ok(batch.run(turn, &[Incoming { event, client }]).await?.remove(0))
+}
+
+/// False for a stored event that has expired, or that a ban is about to hide.
+pub(super) fn is_in_force(settings: &Settings, event: &Event, now: i64) -> bool {
+    settings.hides(event).is_none() && event.expiration().is_none_or(|end| end > now)
 }
 
 struct Batch<'n> {
@@ -65,11 +74,24 @@ struct Batch<'n> {
     settings: Arc<Settings>,
     draft: RoomDraft<'n>,
     is_full: bool,
+    /// The events are the relay's own, and have the rights of its admins.
+    is_own: bool,
     /// The events to insert, the relay's own among them.
     accepted: Vec<Arc<Event>>,
 }
 
-impl Batch<'_> {
+impl<'n> Batch<'n> {
+    async fn begin(node: &'n Node, turn: &mut Turn<'_>) -> Result<Self, HandlerError> {
+        Ok(Self {
+            draft: RoomDraft::begin(node, turn).await?,
+            node,
+            settings: node.snapshot(),
+            is_full: node.was_full(),
+            is_own: false,
+            accepted: Vec::new(),
+        })
+    }
+
     async fn run(mut self, turn: &mut Turn<'_>, events: &[Incoming]) -> Result<Vec<Handled>, HandlerError> {
         // For each event: its place among the accepted ones and whether it changes a room, or the reason for its refusal.
         let mut decisions = Vec::with_capacity(events.len());
@@ -87,6 +109,9 @@ impl Batch<'_> {
                         index,
                         outcome: outcomes[place].clone(),
                     }));
+                }
+                Ok((_, false)) if events[index].event.kind() == JOIN_ROOM => {
+                    Handled::Refused(Request::PENDING.into())
                 }
                 Ok((place, _)) => Handled::Inserted(outcomes[place].clone()),
                 Err(reason) => Handled::Refused(reason.into()),
@@ -124,23 +149,17 @@ impl Batch<'_> {
         if self.is_full && !moderates && !is_withdrawal(event.kind()) {
             return Ok(Err("error: the disk is full".into()));
         }
-        let mut targets = Vec::new();
-        if event.kind() == DELETE_EVENT {
-            let ids: Vec<_> = values(event, "e").filter_map(EventId::from_hex).collect();
-            let fresh = self.accepted.iter().filter(|fresh| ids.contains(&fresh.id()));
-            targets.extend(fresh.map(|fresh| Event::clone(fresh)));
-            targets.extend(turn.query([Filter::default().ids(ids)]).await?);
-        }
+        let targets = self.evidence(turn, event).await?;
         let rules = &self.settings.rules;
         let request = Request {
             event,
             rooms: &|id| self.draft.get(id),
-            is_operator: self.settings.is_admin(Operator::Key(event.pubkey())),
+            is_operator: self.is_own || self.settings.is_admin(Operator::Key(event.pubkey())),
             keeps_private: rules.keeps_rooms_private,
             targets: &targets,
             now: self.draft.now,
         };
-        let decision = if rules.has_rooms {
+        let decision = if rules.has_rooms || self.is_own {
             request.decide()
         } else {
             Err("blocked: this relay no longer hosts groups".into())
@@ -155,6 +174,33 @@ impl Batch<'_> {
             }
             (decision, _) => decision,
         })
+    }
+
+    /// The events that a decision depends on, those of this batch included.
+    async fn evidence(&self, turn: &mut Turn<'_>, event: &Event) -> Result<Vec<Event>, HandlerError> {
+        let (now, room) = (
+            self.draft.now,
+            room_of(event).and_then(|id| Some((id, self.draft.get(id)?))),
+        );
+        let filters = room.map_or_else(Vec::new, |(id, room)| evidence(event, id, &room, now));
+        if filters.is_empty() {
+            return Ok(Vec::new());
+        }
+        let fresh = self.accepted.iter().map(|fresh| &**fresh);
+        let is_wanted = |fresh: &&Event| filters.iter().any(|filter| filter.matches(*fresh));
+        let mut events: Vec<_> = fresh.clone().filter(is_wanted).cloned().collect();
+        events.extend(turn.query(filters).await?);
+        if event.kind() != DELETE_EVENT {
+            let requests: Vec<_> = fresh.filter(|fresh| fresh.kind() == kind::DELETION).collect();
+            let is_withdrawn = |event: &Event| {
+                requests.iter().any(|request| {
+                    request.pubkey() == event.pubkey()
+                        && values(request, "e").any(|id| id == event.id().to_string())
+                })
+            };
+            events.retain(|event| is_in_force(&self.settings, event, now) && !is_withdrawn(event));
+        }
+        Ok(events)
     }
 
     /// The reason why a room cannot be created, if there is one.

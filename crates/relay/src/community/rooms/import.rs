@@ -1,8 +1,8 @@
 //! The state of a room that moves in from another relay (RELAY-60).
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
-use esker_nostr::{Event, EventFields, PublicKey};
+use esker_nostr::{Event, EventFields, PublicKey, Tag};
 
 use super::{
     Edit, Standing,
@@ -10,6 +10,7 @@ use super::{
     room::{ADMIN, Description, MODERATOR, Participant},
 };
 use crate::{
+    community::lists::TAGS_MAX,
     kinds::{DELETE_EVENT, PUT_USER, REMOVE_USER, ROOM_ADMINS, ROOM_MEMBERS, ROOM_METADATA, ROOM_PINS},
     tags::{owned, values},
 };
@@ -23,12 +24,55 @@ pub(crate) struct RoomImport<'m> {
 }
 
 impl RoomImport<'_> {
+    fn list(&self, kind: u16) -> Option<&Event> {
+        let mut events = self.events.iter().rev();
+        events.find(|event| event.kind() == kind && event.pubkey() == self.origin)
+    }
+
+    /// The keys whose moderation counts: the relay's, and those that have a role or once got one from such a key.
+    pub(crate) fn moderators(&self) -> BTreeSet<PublicKey> {
+        let listed = self.list(ROOM_ADMINS).into_iter().flat_map(keys);
+        let mut moderators: BTreeSet<_> = listed.chain([self.origin]).collect();
+        loop {
+            let known = moderators.len();
+            for event in self.events.iter().filter(|event| event.kind() == PUT_USER) {
+                if moderators.contains(&event.pubkey()) {
+                    let has_role = |tag: &Tag<'_>| {
+                        tag.name() == "p"
+                            && tag.elements().skip(2).any(|role| !["", "member"].contains(&role))
+                    };
+                    let tags = event.tags().filter(has_role);
+                    moderators.extend(tags.filter_map(|tag| PublicKey::from_hex(tag.value()?)));
+                }
+            }
+            if moderators.len() == known {
+                return moderators;
+            }
+        }
+    }
+
+    /// The keys whose newest event adds them, which clients take for a membership.
+    pub(crate) fn seeming_members(&self) -> BTreeSet<&str> {
+        let mut newest = BTreeMap::new();
+        for event in self
+            .events
+            .iter()
+            .filter(|event| matches!(event.kind(), PUT_USER | REMOVE_USER))
+        {
+            for key in values(event, "p") {
+                let known = newest.entry(key).or_default();
+                *known = (event.created_at(), event.kind()).max(*known);
+            }
+        }
+        newest
+            .into_iter()
+            .filter_map(|(key, (_, kind))| (kind == PUT_USER).then_some(key))
+            .collect()
+    }
+
     /// The edits that make the room here. Invites and subgroups stay behind.
     pub(crate) fn edits(&self) -> Result<Vec<Edit>, String> {
-        let list = |kind| {
-            let mut events = self.events.iter().rev();
-            events.find(|event| event.kind() == kind && event.pubkey() == self.origin)
-        };
+        let (list, moderators) = (|kind| self.list(kind), self.moderators());
         let unreadable = |what| {
             format!("the relay did not send the group's {what}; if the group is private, use a member's key")
         };
@@ -48,7 +92,6 @@ impl RoomImport<'_> {
             ..Description::default()
         })];
 
-        // The other relay has checked the rights of their authors, who may have lost them since.
         let mut people: BTreeMap<PublicKey, Participant> = BTreeMap::new();
         let person = |standing, dated| Participant {
             standing,
@@ -58,7 +101,11 @@ impl RoomImport<'_> {
         // A relay signs a 9001 when somebody leaves, but may also repeat a moderator's.
         let mut removals = BTreeMap::new();
         // The order within a second is unknown, so a removal counts as the later event.
-        let mut events: Vec<&Event> = self.events.iter().collect();
+        let mut events: Vec<&Event> = self
+            .events
+            .iter()
+            .filter(|event| moderators.contains(&event.pubkey()))
+            .collect();
         events.sort_by_key(|event| (event.created_at(), event.kind() == REMOVE_USER));
         for event in events {
             let (kind, time) = (event.kind(), event.created_at());
@@ -84,8 +131,16 @@ impl RoomImport<'_> {
                 people.insert(key, person(standing, time));
             }
         }
-        // The list may be partial, or older than a removal.
+        // Of a key's event and the list, the newer one counts. An empty list is withheld, and a long one may be cut short.
         if let Some(members) = list(ROOM_MEMBERS) {
+            let listed: BTreeSet<_> = keys(members).collect();
+            if (1..TAGS_MAX - 1).contains(&listed.len()) {
+                for (_, omitted) in people.iter_mut().filter(|(key, _)| !listed.contains(key)) {
+                    if omitted.standing == Standing::Member && omitted.dated < members.created_at() {
+                        *omitted = person(Standing::Left, members.created_at());
+                    }
+                }
+            }
             for key in keys(members) {
                 let known = people.entry(key).or_insert_with(|| person(Standing::Member, 0));
                 if known.dated < members.created_at() {
@@ -144,6 +199,8 @@ mod tests {
     const RELAY: u64 = 1;
     const OWNER: u64 = 2;
     const GUEST: u64 = 3;
+    /// Stands for a list of members without the guest.
+    const OMITTING: u16 = 0;
 
     /// The guest's standing after events about the guest, each given by its author, kind and time.
     fn standing(history: &[(u64, u16, i64)]) -> Standing {
@@ -152,7 +209,10 @@ mod tests {
             Keys::from_seed(author).sign(kind, time, &[vec!["p", &key(about)]], "")
         };
         let mut events = Vec::from([ROOM_METADATA, ROOM_ADMINS].map(|kind| sign((RELAY, kind, 1), OWNER)));
-        events.extend(history.iter().map(|event| sign(*event, GUEST)));
+        events.extend(history.iter().map(|event| match *event {
+            (author, OMITTING, time) => sign((author, ROOM_MEMBERS, time), OWNER),
+            event => sign(event, GUEST),
+        }));
         let moving = RoomImport {
             origin: Keys::from_seed(RELAY).public(),
             events: &events,
@@ -195,6 +255,26 @@ mod tests {
             assert_eq!(standing(&[addition, removal]), gone);
             assert_eq!(standing(&[removal, (OWNER, PUT_USER, 11)]), Standing::Member);
         }
+    }
+
+    #[test]
+    fn relay_60_only_a_list_of_a_later_second_ends_a_membership_that_it_omits() {
+        for (listed, expected) in [(10, Standing::Member), (11, Standing::Left)] {
+            let history = [(OWNER, PUT_USER, 10), (RELAY, OMITTING, listed)];
+            assert_eq!(standing(&history), expected, "{history:?}");
+        }
+    }
+
+    #[test]
+    fn relay_60_the_moderation_of_a_key_without_a_role_does_not_count() {
+        assert_eq!(
+            standing(&[(OWNER, REMOVE_USER, 10), (GUEST, PUT_USER, 11)]),
+            Standing::Removed
+        );
+        assert_eq!(
+            standing(&[(OWNER, PUT_USER, 10), (4, REMOVE_USER, 11)]),
+            Standing::Member
+        );
     }
 
     #[test]

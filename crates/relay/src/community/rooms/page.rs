@@ -6,7 +6,7 @@ use esker_nostr::Filter;
 use hyper::StatusCode;
 use maud::{Markup, html};
 
-use super::{Flag, Rank, Room, Rooms};
+use super::{Flag, Rank, Room, Rooms, forms};
 use crate::{
     http::{
         console::{
@@ -43,8 +43,7 @@ fn name(id: &str, room: &Room) -> String {
 }
 
 fn link(id: &str, room: &Room) -> Markup {
-    let id_in_url: String = form_urlencoded::byte_serialize(id.as_bytes()).collect();
-    html! { a href={ "/admin/rooms?id=" (id_in_url) } { (foreign(&name(id, room))) } }
+    html! { a href=(forms::path(id)) { (foreign(&name(id, room))) } }
 }
 
 fn facts(console: &Console, room: &Room) -> Markup {
@@ -89,6 +88,7 @@ pub(crate) async fn page(console: Console) -> Page {
             p.card { "Rooms (NIP-29 groups) are off. Set " code { "rooms.enabled = true" } " in the configuration, and reload the relay." }
         }
         @if console.settings.rules.has_rooms || !all.is_empty() { div.card #page { (list(shown.iter().map(item), "No rooms yet.")) (pages) } }
+        @if console.settings.rules.has_rooms && console.is_admin() { (forms::adoption()) }
     };
     console.page("Rooms", "Rooms", body).await
 }
@@ -131,6 +131,7 @@ async fn one(console: &Console, id: &str, room: &Room) -> Page {
         }
         h2 #page { "Members" }
         div.card { (list(shown.iter().copied().map(member), "Only the room's members see them.")) (pages) }
+        @if console.is_admin() { (forms::of_room(console, id).await?) }
         h2 { "Latest events" }
         @if is_open { (events::selectable(console, &latest).await?) } @else { p.card.none { "To read a private room, sign in with the key of a member or an admin." } }
     };

@@ -1,7 +1,5 @@
 //! Rooms as a part of the relay's state (RELAY-100 to 103).
 
-use std::collections::HashSet;
-
 use esker_db_api::BoxFuture;
 use esker_nostr::{Canonical, Event, EventFields, EventId, Filter, PublicKey};
 
@@ -108,10 +106,6 @@ impl Part for Rooms {
             rooms.retain(|(_, room)| leavers(room, vanished, now).next().is_some());
             for part in rooms.chunks(AT_ONCE) {
                 let mut edits = Edits::new();
-                for (id, room) in part {
-                    let revoked = orphaned_invites(node, room, vanished).await?;
-                    edits.extend(revoked.map(|edit| (id.clone(), edit)));
-                }
                 let mut turn = node.begin().await?;
                 let mut draft = RoomDraft::begin(node, &mut turn).await?;
                 for (id, _) in part {
@@ -147,23 +141,6 @@ fn leavers(room: &Room, vanished: &Vanished, now: i64) -> impl Iterator<Item = E
         };
         ends_membership(*at, member.dated, now).then(|| Edit::Person(key.to_string(), left))
     })
-}
-
-/// The edits that revoke a room's invites whose events are gone, if somebody who could invite has vanished. Nothing else tells who made one.
-async fn orphaned_invites(
-    node: &Node,
-    room: &Room,
-    vanished: &Vanished,
-) -> Result<impl Iterator<Item = Edit> + use<>, esker_events_api::Error> {
-    let mut orphans = HashSet::new();
-    if vanished.keys().any(|key| room.rank(key) >= Rank::Moderator) {
-        orphans.extend(room.invites.keys().copied());
-        let filter = Filter::default().ids(orphans.iter().copied());
-        for json in node.store.query([filter].into()).await? {
-            orphans.remove(&Canonical::new(&json).id());
-        }
-    }
-    Ok(orphans.into_iter().map(|id| Edit::Erase(id.to_string())))
 }
 
 impl Rooms {
@@ -226,6 +203,7 @@ fn rebuilt(id: &str, room: &Room, lists: &SignedLists, now: i64) -> Vec<Edit> {
     let list = |kind| lists.get(kind, id);
     let mut about = Description {
         is_deleted: false,
+        has_freed_place: false,
         ..room.about.clone()
     };
     match list(ROOM_METADATA) {

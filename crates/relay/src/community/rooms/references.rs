@@ -1,9 +1,9 @@
-//! Refuses an event of a room whose `previous` tags name events that the room has never had (RELAY-59).
+//! Refuses an event of a room whose `previous` tags name events that the relay has never had (RELAY-59).
 
 use std::{collections::HashSet, fmt, hash::BuildHasher, hash::RandomState, sync::Arc};
 
 use esker_events_api::{Change, Detail, Error, LogPage, LogPosition, PageLimits, Query};
-use esker_nostr::{EventFields, EventId, Filter, hex};
+use esker_nostr::{EventFields, EventId, Filter, PublicKey, hex};
 use parking_lot::Mutex;
 
 use super::{Flag, Rank, Room, Rooms, room_of};
@@ -16,6 +16,8 @@ use crate::{
 
 /// The newest events of a room that are searched, and the newest changes of the log. An older reference is believed.
 const SEARCHED: u64 = 10_000;
+/// The author's other rooms that are searched, and the newest events of each.
+const OTHERS: usize = 100;
 /// The references that are remembered, in each of two generations.
 const REMEMBERED: usize = 100_000;
 
@@ -30,10 +32,10 @@ fn prefix(id: EventId) -> Prefix {
 pub(crate) struct TimelineReferences {
     node: Arc<Node>,
     hasher: RandomState,
-    /// Hashes of a room's id with a prefix. A removed event has no room.
+    /// Hashes of a room's id with a prefix. An event that was found elsewhere has no room.
     known: Arc<Mutex<[HashSet<u64>; 2]>>,
-    /// The offset up to which the log's removals are among them.
-    removals_to: Arc<tokio::sync::Mutex<i64>>,
+    /// The offset up to which the log's events are among them.
+    read_to: Arc<tokio::sync::Mutex<i64>>,
 }
 
 impl TimelineReferences {
@@ -42,7 +44,7 @@ impl TimelineReferences {
             node: Arc::clone(node),
             hasher: RandomState::new(),
             known: Arc::default(),
-            removals_to: Arc::default(),
+            read_to: Arc::default(),
         }
     }
 
@@ -64,8 +66,14 @@ impl TimelineReferences {
             .any(|known| hashes.iter().any(|hash| known.contains(hash)))
     }
 
-    /// Returns `false` if the room has certainly never had one of the events.
-    async fn look_up(&self, id: &str, room: &Room, mut missing: Vec<Prefix>) -> Result<bool, Error> {
+    /// Returns `false` if one of the events is not where a client could have seen it.
+    async fn look_up(
+        &self,
+        id: &str,
+        room: &Room,
+        author: PublicKey,
+        mut missing: Vec<Prefix>,
+    ) -> Result<bool, Error> {
         // Most references are to the newest events.
         for limit in [100, SEARCHED] {
             let (mut next, mut read) = (
@@ -85,15 +93,36 @@ impl TimelineReferences {
                 return Ok(true);
             }
         }
-        self.read_removals().await?;
+        self.read_log().await?;
+        if !missing.iter().all(|missing| self.knows(id, *missing)) {
+            self.read_rooms_of(author).await?;
+        }
         let is_erased = |missing| room.erased.iter().any(|id| prefix(*id) == missing);
         Ok(missing
             .into_iter()
             .all(|missing| self.knows(id, missing) || is_erased(missing)))
     }
 
-    async fn read_removals(&self) -> Result<(), Error> {
-        let (log, mut read_to) = (self.node.store.log(), self.removals_to.lock().await);
+    /// Some clients name the events that they have seen last, in whichever room.
+    async fn read_rooms_of(&self, author: PublicKey) -> Result<(), Error> {
+        let rooms = self.node.part::<Rooms>().all().into_iter();
+        let own = rooms
+            .filter(|(_, room)| room.rank(&author) > Rank::Stranger)
+            .take(OTHERS);
+        let filters = own.map(|(id, _)| Filter::default().tag('h', [id]).limit(OTHERS as u64));
+        let mut next = Some(Query::new(filters.collect::<Vec<_>>()));
+        while let Some(query) = next {
+            let part = self.node.store.outline(query, Detail::Positions).await?;
+            for position in part.positions.into_iter().flatten() {
+                self.remember(None, position.id);
+            }
+            next = part.next;
+        }
+        Ok(())
+    }
+
+    async fn read_log(&self) -> Result<(), Error> {
+        let (log, mut read_to) = (self.node.store.log(), self.read_to.lock().await);
         let end = log.end().await?;
         let mut position =
             LogPosition::new(end.epoch(), (*read_to).max(end.offset() - SEARCHED.cast_signed()));
@@ -106,8 +135,9 @@ impl TimelineReferences {
                 continue;
             };
             for change in changes {
-                if let Change::Removed(removal) = change {
-                    self.remember(None, removal.id);
+                match change {
+                    Change::Removed(removal) => self.remember(None, removal.id),
+                    Change::Accepted(accepted) => self.remember(None, accepted.event.id()),
                 }
             }
             position = next;
@@ -132,9 +162,12 @@ impl Policy for TimelineReferences {
         true
     }
 
-    fn check(&self, OfferedEvent { event, .. }: &OfferedEvent<'_>) -> Answer {
+    fn check(&self, OfferedEvent { event, client, .. }: &OfferedEvent<'_>) -> Answer {
         let rooms = self.node.part::<Rooms>();
-        let id = rooms.has_records().then(|| room_of(event)).flatten();
+        // A mirror brings the newest events first.
+        let id = (rooms.has_records() && client.is_some())
+            .then(|| room_of(event))
+            .flatten();
         let Some((id, room)) = id.and_then(|id| Some((id, rooms.get(id)?))) else {
             return Answer::ACCEPT;
         };
@@ -163,12 +196,12 @@ impl Policy for TimelineReferences {
         if missing.is_empty() {
             return Answer::ACCEPT;
         }
-        let (previous, id) = (self.clone(), id.to_owned());
+        let (previous, id, author) = (self.clone(), id.to_owned(), event.pubkey());
         Answer::Pending(Box::pin(async move {
-            let message = match previous.look_up(&id, &room, missing).await {
+            let message = match previous.look_up(&id, &room, author, missing).await {
                 Ok(true) => return Verdict::Accept,
                 Ok(false) => {
-                    "invalid: a `previous` tag names an event that this group does not have".to_owned()
+                    "invalid: a `previous` tag names an event that this relay does not have".to_owned()
                 }
                 Err(error) => format!("error: {error}"),
             };

@@ -55,6 +55,9 @@ pub(crate) struct Description {
     pub(super) hidden_children: Vec<String>,
     pub(super) pins: Tags,
     pub(crate) is_deleted: bool,
+    /// An operator has deleted it, so it does not count among `rooms.max`.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) has_freed_place: bool,
     /// The key of the relay from which it has moved here.
     pub(crate) origin: Option<String>,
 }
@@ -183,6 +186,19 @@ impl Room {
             .filter(|(_, person)| person.standing == Standing::Member)
     }
 
+    pub(crate) fn has_removed(&self, key: &PublicKey) -> bool {
+        self.people
+            .get(key)
+            .is_some_and(|person| person.standing == Standing::Removed)
+    }
+
+    /// True if a key has left or was removed, but not before a time.
+    pub(crate) fn had_member(&self, key: &PublicKey, at: i64) -> bool {
+        self.people
+            .get(key)
+            .is_some_and(|person| person.standing != Standing::Member && at <= person.dated)
+    }
+
     pub(crate) fn admins(&self) -> impl Iterator<Item = &PublicKey> {
         let admins = self.ranked.iter().take_while(|(rank, _)| rank.0 == Rank::Admin);
         admins.map(|(_, key)| key)
@@ -210,6 +226,9 @@ impl Room {
         Some(match kind {
             _ if is_about_reader => Rank::Stranger,
             CREATE_INVITE | JOIN_ROOM if event.any_long_tag(&mut |name, _| name == "code") => Rank::Moderator,
+            JOIN_ROOM if self.is(Flag::Closed) && self.rank(&event.pubkey()) == Rank::Stranger => {
+                Rank::Moderator
+            }
             _ if describes && self.is(Flag::Hidden) => Rank::Member,
             _ if kind != ROOM_METADATA && self.is(Flag::Private) => Rank::Member,
             _ => Rank::Stranger,

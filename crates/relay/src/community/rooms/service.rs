@@ -17,7 +17,6 @@ use crate::{
 /// The pause between two looks for deleted rooms. Nobody sees their events meanwhile.
 const PAUSE: Duration = Duration::from_secs(1);
 
-/// Call this before anything else observes the store, so that the rooms are up to date when others hear of an event.
 pub(crate) fn services(node: &Arc<Node>) -> [Service; 2] {
     let observer = Arc::downgrade(node);
     let observing = Observing::new(&node.store, move |changes| {

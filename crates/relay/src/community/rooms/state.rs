@@ -56,6 +56,8 @@ pub(super) struct State {
     pub(super) foreign: u64,
     /// The ids of the deleted rooms.
     deleted: Vec<String>,
+    /// The number of those that have freed their places.
+    freed: usize,
 }
 
 /// The condition of the records, for a check.
@@ -95,8 +97,9 @@ impl State {
         self.given_up = lost.unwrap_or(self.given_up);
         for (id, edit) in edits {
             let room = Arc::make_mut(self.rooms.entry(id.clone()).or_default());
-            let was_deleted = room.about.is_deleted;
+            let (was_deleted, had_freed) = (room.about.is_deleted, room.about.has_freed_place);
             room.apply(edit);
+            self.freed = self.freed + usize::from(room.about.has_freed_place) - usize::from(had_freed);
             room.is_damaged &= lost.is_none();
             if room.about.is_deleted && !was_deleted {
                 self.deleted.push(id);
@@ -129,10 +132,10 @@ impl Rooms {
         rooms
     }
 
-    /// The number of rooms, and of records.
+    /// The number of rooms that take a place, and of records.
     pub(crate) fn sizes(&self) -> (usize, u64) {
         let state = self.state.read();
-        (state.rooms.len(), state.number)
+        (state.rooms.len() - state.freed, state.number)
     }
 
     /// The id of the last record that was applied.

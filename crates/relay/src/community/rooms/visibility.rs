@@ -3,14 +3,15 @@
 use std::sync::Arc;
 
 use esker_events_api::{BoxFuture, Error};
-use esker_nostr::{Canonical, EventFields, Filter, SortedList, kind};
+use esker_nostr::{Canonical, Event, EventFields, Filter, SortedList, kind};
 use tokio::sync::watch;
 
-use super::{Flag, Rank, Room, Rooms};
+use super::{Flag, Rank, Request, Room, Rooms, handler::RoomHandler};
 use crate::{
-    kinds::{ROOM_LISTS, ROOM_METADATA, ROOM_RECORD},
-    node::{Viewer, VisibilityRule},
-    settings::{Operator, Settings, has},
+    handlers::Handler as _,
+    kinds::{ROOM_CONTROL, ROOM_LISTS, ROOM_METADATA, ROOM_RECORD},
+    node::{Node, Viewer, VisibilityRule},
+    settings::{Operator, Settings, has, is_withdrawal},
 };
 
 pub(crate) struct RoomVisibility(pub(crate) Arc<Rooms>);
@@ -123,6 +124,28 @@ impl VisibilityRule for RoomVisibility {
             self.0.read(&viewer.node).await?;
             Ok(is_shut_out())
         })
+    }
+
+    fn admits(&self, node: &Node, event: &Event) -> Option<Result<(), String>> {
+        let (settings, kind) = (node.settings(), event.kind());
+        if is_withdrawal(kind) || kind != ROOM_RECORD && !RoomHandler.wants(node, event) {
+            return None;
+        }
+        // The order of changes is unknown, so they would contradict the state.
+        if kind == ROOM_RECORD || ROOM_CONTROL.contains(&kind) || !settings.rules.has_rooms {
+            return Some(Err(
+                "blocked: this relay takes such events only from its own clients".into(),
+            ));
+        }
+        let request = Request {
+            event,
+            rooms: &|id| self.0.get(id),
+            is_operator: settings.is_admin(Operator::Key(event.pubkey())),
+            keeps_private: true,
+            targets: &[],
+            now: event.created_at(),
+        };
+        Some(request.decide().map(drop))
     }
 
     fn may_gain_by_auth(&self, viewer: &Viewer, filter: &Filter) -> bool {

@@ -160,6 +160,7 @@ pub(super) async fn page(console: Console) -> Page {
                 }
             }
         }
+        form method="post" action="/admin/session/link" { button { "Sign in on a phone" } }
     };
     console.page("Overview", "Overview", body).await
 }

@@ -142,12 +142,37 @@ async fn check(site: &Site, token: &str, purpose: &str) -> Result<Option<(Operat
 /// Creates a sign-in link, as a path with a query string. It works once, on any node of a relay that uses this
 /// store, and expires in ten minutes.
 pub async fn sign_in_path(store: &Store, clock: Clock) -> Result<String, Error> {
+    sign_in_path_of(store, clock, Operator::Local).await
+}
+
+/// The same with the rights that an operator has when the link is used (RELAY-116).
+pub async fn sign_in_path_of(store: &Store, clock: Clock, operator: Operator) -> Result<String, Error> {
     let until = clock.now().saturating_add(LINK_LASTS);
     let signer = Signer::load(store, SESSION_KEY, clock).await?;
     Ok(format!(
         "/admin/session?{TOKEN}={}",
-        token(&signer, Operator::Local, TOKEN, until)
+        token(&signer, operator, TOKEN, until)
     ))
+}
+
+/// `POST /admin/session/link`: shows a link with which the operator signs in on another device.
+pub(super) async fn show_link(console: Console) -> Page {
+    let node = &console.site.node;
+    let Some(url) = console.site.url(&console.headers) else {
+        return console
+            .refuse("the relay does not know its address; set `relay.url`")
+            .await;
+    };
+    let path = sign_in_path_of(&node.coordination, node.clock.clone(), console.by).await?;
+    let link = format!("{}{path}", url.pages());
+    let body = html! {
+        section.card {
+            p { "Scan this code with your phone. It signs you in with your own rights, works once, and expires in ten minutes." }
+            (html::qr_code(&link))
+            (html::copyable(&link, "the link"))
+        }
+    };
+    console.page("", "Sign in on a phone", body).await
 }
 
 fn sign_in_page(site: &Site) -> Response {

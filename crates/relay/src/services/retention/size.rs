@@ -4,24 +4,24 @@ use esker_events_api::{Error, EventStore, Query, Stats};
 use esker_nostr::{Canonical, EventFields, EventId, Filter, kind};
 
 use super::pruner::{Pruner, SizeCut, next_page};
-use crate::settings::{Cause, Settings, is_permanent};
+use crate::settings::{Cause, Settings};
 
 /// The events that are read and sorted at once, unless one second has more.
 const WINDOW: u64 = 2000;
 
-fn is_exempt(kind: u16) -> bool {
-    kind::is_replaceable(kind) || kind::is_addressable(kind) || is_permanent(kind)
+fn is_exempt(settings: &Settings, kind: u16) -> bool {
+    kind::is_replaceable(kind) || kind::is_addressable(kind) || settings.spares(kind)
 }
 
 /// True if an event counts towards the limit. Strangers with a budget of their own must not push out the events of members.
 pub(super) fn counts(settings: &Settings, event: &impl EventFields) -> bool {
-    !is_exempt(event.kind())
+    !is_exempt(settings, event.kind())
         && (settings.rules.stranger_daily_bytes == 0 || settings.is_member(&event.pubkey()))
 }
 
-fn counted_kinds(stats: &Stats) -> Filter {
+fn counted_kinds(settings: &Settings, stats: &Stats) -> Filter {
     let kinds = stats.kinds.iter().map(|stats| stats.kind);
-    Filter::default().kinds(kinds.filter(|kind| !is_exempt(*kind)))
+    Filter::default().kinds(kinds.filter(|kind| !is_exempt(settings, *kind)))
 }
 
 /// The bytes that count. A result of up to `enough` may be too high.
@@ -31,12 +31,15 @@ pub(super) async fn counted_bytes(
     enough: u64,
 ) -> Result<u64, Error> {
     let stats = store.stats().await?;
-    let kinds = stats.kinds.iter().filter(|stats| !is_exempt(stats.kind));
+    let kinds = stats
+        .kinds
+        .iter()
+        .filter(|stats| !is_exempt(settings, stats.kind));
     let all = kinds.map(|stats| stats.json_bytes).sum();
     if all <= enough || settings.rules.stranger_daily_bytes == 0 {
         return Ok(all);
     }
-    let mut next = Some(Query::new([counted_kinds(&stats)]));
+    let mut next = Some(Query::new([counted_kinds(settings, &stats)]));
     let mut bytes = 0;
     while let Some(page) = next_page(store, &mut next).await? {
         let counted = page
@@ -86,7 +89,7 @@ impl Pruner<'_> {
         let mut seconds = 3600;
         let mut removed = 0;
         while bytes > limit && Some(from) <= stats.newest {
-            let window = counted_kinds(&stats)
+            let window = counted_kinds(&self.settings, &stats)
                 .since(from)
                 .until(from.saturating_add(seconds - 1));
             let events = self

@@ -22,6 +22,9 @@ on_every_engine! {
     relay_53_of_200_who_race_on_two_nodes_for_10_uses_exactly_10_join,
     relay_53_a_key_joins_with_a_code_and_leaves,
     relay_53_guessing_codes_is_limited,
+    relay_53_a_key_uses_an_invite_once,
+    relay_113_a_burst_of_members_dates_no_list_far_ahead,
+    relay_55_a_community_takes_the_zap_receipts_of_its_members,
     relay_53_members_invite_if_their_role_allows_it,
     relay_54_the_lists_follow_every_change_in_its_commit,
     relay_54_a_membership_ends_with_its_role_and_can_be_renewed,
@@ -231,16 +234,19 @@ async fn relay_53_members_invite_if_their_role_allows_it(engine: Engine) {
 
     let code = tags(&ada.find(invites.clone()).await.unwrap()[0], "claim");
     assert_eq!(tags(&ada.find(invites.clone()).await.unwrap()[0], "claim"), code);
+    let claim = format!("claim {}", code[0]);
+    for friend in 10..20 {
+        nodes.person(1, friend).await.does(28934, &[&claim]).await;
+    }
+    nodes.person(1, 3).await.cannot(28934, &[&claim], "used up").await;
+    // A code that somebody has used may not be enough for the next friends.
+    let next = tags(&ada.find(invites.clone()).await.unwrap()[0], "claim");
     nodes
-        .person(1, 2)
+        .person(0, 2)
         .await
-        .does(28934, &[&format!("claim {}", code[0])])
+        .does(28934, &[&format!("claim {}", next[0])])
         .await;
-    nodes
-        .person(1, 3)
-        .await
-        .cannot(28934, &[&format!("claim {}", code[0])], "used up")
-        .await;
+    assert_ne!(tags(&ada.find(invites.clone()).await.unwrap()[0], "claim"), next);
 
     ask(relay, "banpubkey", json!([key(1)])).await;
     nodes
@@ -316,15 +322,17 @@ async fn relay_54_the_lists_follow_every_change_in_its_commit(engine: Engine) {
 
 async fn relay_54_a_membership_ends_with_its_role_and_can_be_renewed(engine: Engine) {
     let nodes = Nodes::start(engine, closed).await;
-    invite(&nodes, "hour", |invite| {
-        (invite.member_secs, invite.role) = (Some(3600), Some("moderator".into()));
-    })
-    .await;
+    for code in ["hour", "more"] {
+        invite(&nodes, code, |invite| {
+            (invite.member_secs, invite.role) = (Some(3600), Some("moderator".into()));
+        })
+        .await;
+    }
     let (mut ada, mut bob) = (nodes.person(0, 1).await, nodes.person(0, 2).await);
     ada.does(28934, &["claim hour"]).await;
     bob.does(28934, &["claim hour"]).await;
     assert_eq!(
-        bob.send(&bob.sign(28934, &["claim hour"])).await.unwrap(),
+        bob.send(&bob.sign(28934, &["claim more"])).await.unwrap(),
         "info: your membership was renewed"
     );
     nodes.clock.advance(3600);
@@ -394,4 +402,92 @@ async fn relay_55_a_former_member_of_the_relay_can_still_leave_a_room(engine: En
     assert_eq!(tags(&operator.list(39002, "a").await, "p"), [key(OPERATOR)]);
     ada.cannot(9022, &["h a"], "not a member").await;
     ada.cannot(9022, &[], "`h` tag").await;
+}
+
+async fn relay_53_a_key_uses_an_invite_once(engine: Engine) {
+    let mut nodes = Nodes::start(engine, closed).await;
+    invite(&nodes, "hour", |invite| {
+        (invite.uses, invite.member_secs) = (Some(2), Some(3600));
+    })
+    .await;
+    let mut ada = nodes.person(0, 1).await;
+    let requests: Vec<_> = (0..10).map(|_| ada.sign(28934, &["claim hour"])).collect();
+    let answers = ada.send_all(&requests).await;
+    assert!(
+        answers[1..]
+            .iter()
+            .all(|answer| answer.as_ref().unwrap().starts_with("duplicate:"))
+    );
+    nodes.restart(1).await;
+    nodes.clock.advance(1800);
+    let mut ada = nodes.person(1, 1).await;
+    ada.does(28936, &[]).await;
+    ada.does(28934, &["claim hour"]).await;
+    let commands = nodes.commands().await;
+    let until_then = commands.member_until(&esker_nostr::Keys::from_seed(1).public());
+    assert_eq!((commands.invites()[0].used, until_then), (1, Some(NOW + 3600)));
+    nodes.clock.advance(1800);
+    until(async || members(&nodes).await.is_empty()).await;
+    ada.cannot(28934, &["claim hour"], "already used this invite code")
+        .await;
+    nodes.person(0, 2).await.does(28934, &["claim hour"]).await;
+}
+
+async fn relay_113_a_burst_of_members_dates_no_list_far_ahead(engine: Engine) {
+    let nodes = Nodes::start(engine, community).await;
+    invite(&nodes, "all", |_| {}).await;
+    let mut ada = nodes.person(0, 1).await;
+    ada.does(9007, &["h a"]).await;
+    for seed in 10..50 {
+        let mut person = nodes.person(usize::from(seed % 2 == 0), seed).await;
+        person.does(28934, &["claim all"]).await;
+        person.does(9021, &["h a"]).await;
+    }
+    let lists = [(13534, "", "member", 41), (39002, "a", "p", 41)];
+    for (kind, name, tag, members) in lists {
+        let list = ada.list(kind, name).await;
+        assert_eq!((list.created_at(), tags(&list, tag).len()), (NOW + 30, members));
+    }
+    // Those who have the first version of that date get a later one.
+    nodes.clock.advance(1);
+    for (kind, name, tag, members) in lists {
+        until(async || ada.list(kind, name).await.created_at() == NOW + 31).await;
+        let list = ada.list(kind, name).await;
+        assert_eq!((&*list.content(), tags(&list, tag).len()), ("", members));
+    }
+    let mut last = nodes.person(0, 49).await;
+    last.does(28936, &[]).await;
+    last.does(28934, &["claim all"]).await;
+    let notices = ada
+        .find(json!({ "kinds": [8000, 8001], "#p": [key(49)] }))
+        .await
+        .unwrap();
+    assert_eq!(
+        notices
+            .iter()
+            .map(|notice| (notice.kind(), notice.created_at() - NOW))
+            .collect::<Vec<_>>(),
+        [(8000, 2), (8001, 1), (8000, 0)]
+    );
+    nodes.check().await;
+}
+
+async fn relay_55_a_community_takes_the_zap_receipts_of_its_members(engine: Engine) {
+    let nodes = Nodes::start(engine, |builder| {
+        community(builder).rules(|rules| rules.lists.only_allowed = true)
+    })
+    .await;
+    invite(&nodes, "all", |_| {}).await;
+    let (mut ada, mut wallet) = (nodes.person(0, 1).await, nodes.anonymous(0).await);
+    ada.does(28934, &["claim all"]).await;
+    nodes.person(0, 2).await.does(28934, &["claim all"]).await;
+    ada.does(9007, &["h a", "restricted", "supported_kinds 9"]).await;
+    let [to_ada, to_bob, to_stranger] = [1, 2, 3].map(super::rooms::p);
+    wallet.does(9735, &[&to_ada]).await;
+    wallet.does(9735, &[&to_ada, "h a"]).await;
+    wallet
+        .cannot(9735, &[&to_bob, "h a"], "only members may write")
+        .await;
+    wallet.cannot(9735, &[&to_stranger], "blocked:").await;
+    wallet.cannot(1, &[&to_ada], "blocked:").await;
 }

@@ -19,7 +19,7 @@ on_every_engine! {
     relay_58_the_lists_of_a_hidden_room_cannot_be_rebuilt_from_its_events,
     relay_58_a_stranger_learns_nothing_of_a_private_room_by_any_path,
     relay_58_a_hidden_room_answers_like_none,
-    relay_58_a_mirror_sends_what_a_stranger_sees_and_brings_nothing_into_a_room,
+    relay_58_a_mirror_sends_what_a_stranger_sees_and_brings_only_what_a_room_takes,
     relay_58_rooms_stay_private_when_they_are_switched_off,
     relay_58_fault_4_a_private_room_closes_only_requests_for_nothing_else,
     relay_58_fault_8_a_code_reaches_only_moderators_and_its_sender,
@@ -173,7 +173,7 @@ async fn relay_58_a_hidden_room_answers_like_none(engine: Engine) {
     }
 }
 
-async fn relay_58_a_mirror_sends_what_a_stranger_sees_and_brings_nothing_into_a_room(engine: Engine) {
+async fn relay_58_a_mirror_sends_what_a_stranger_sees_and_brings_only_what_a_room_takes(engine: Engine) {
     let other = TestRelay::start();
     let mirrored = Mirrored {
         url: format!("ws://{}", other.address),
@@ -187,7 +187,11 @@ async fn relay_58_a_mirror_sends_what_a_stranger_sees_and_brings_nothing_into_a_
     })
     .await;
     nodes.stop(1).await;
-    nodes.person(0, 1).await.does(9007, &["h a", "private"]).await;
+    nodes
+        .person(0, 1)
+        .await
+        .does(9007, &["h a", "private", "restricted"])
+        .await;
     // The events are new for the mirror, and then old.
     for round in 0..2 {
         let mut ada = nodes.person(0, 1).await;
@@ -195,13 +199,28 @@ async fn relay_58_a_mirror_sends_what_a_stranger_sees_and_brings_nothing_into_a_
             sign(3, 9, &[vec!["h", "a"]], &round.to_string()),
             note(3, round, ""),
         );
-        other.store(&[intruder.clone(), theirs.clone()]).await;
+        let own = ada.sign_ago(7200, 9, &["h a", "previous 00000000"]);
+        let change = ada.sign(9000, &["h a", &format!("p {}", key(3))]);
+        other
+            .store(&[intruder.clone(), change.clone(), own.clone(), theirs.clone()])
+            .await;
         ada.does(9, &["h a"]).await;
         ada.does(20001, &["h a"]).await;
         let ours = ada.does(1, &[]).await;
         until(async || other.store.contains(vec![ours.id()]).await.unwrap() == [true]).await;
         until(async || stored(&nodes).await.contains(&theirs)).await;
-        assert!(!stored(&nodes).await.contains(&intruder));
+        until(async || stored(&nodes).await.contains(&own)).await;
+        assert!(
+            stored(&nodes)
+                .await
+                .iter()
+                .all(|event| *event != intruder && *event != change)
+        );
+        other
+            .store
+            .delete([Filter::default().ids([own.id(), change.id()])].into())
+            .await
+            .unwrap();
         nodes.restart(0).await;
     }
     let sent = other.store.query([Filter::default()].into()).await.unwrap();

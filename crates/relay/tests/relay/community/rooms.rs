@@ -30,14 +30,14 @@ on_every_engine! {
     relay_57_the_state_outlives_the_events_that_made_it,
     relay_57_a_change_that_the_store_refuses_changes_nothing,
     relay_57_a_check_finds_and_repairs_a_wrong_list,
-    relay_59_fault_5_previous_may_name_any_event_that_the_room_has_had,
+    relay_59_fault_5_previous_may_name_any_event_that_the_relay_has_had,
 }
 
 pub(super) fn p(seed: u64) -> String {
     format!("p {}", key(seed))
 }
 
-fn e(event: &Event) -> String {
+pub(super) fn e(event: &Event) -> String {
     format!("e {}", event.id())
 }
 
@@ -266,6 +266,11 @@ async fn relay_56_an_edit_keeps_unknown_tags_and_makes_nothing_public_by_acciden
         "would make the group's history public",
     )
     .await;
+    ada.does(9002, &["h a", "name Open[public]"]).await;
+    assert_eq!(tags(&ada.list(39000, "a").await, "name"), ["Open"]);
+    ada.does(9002, &["h a", "name [public]", "private"]).await;
+    ada.cannot(9002, &["h a", "name [public]"], "adding [public] to its name")
+        .await;
     ada.does(9002, &["h a", "name New", "t birds", "public", "open", "-"])
         .await;
     let metadata = ada.list(39000, "a").await;
@@ -515,7 +520,7 @@ async fn relay_57_a_check_finds_and_repairs_a_wrong_list(engine: Engine) {
     assert_eq!(members(&mut ada, "a").await, [key(1)]);
 }
 
-async fn relay_59_fault_5_previous_may_name_any_event_that_the_room_has_had(engine: Engine) {
+async fn relay_59_fault_5_previous_may_name_any_event_that_the_relay_has_had(engine: Engine) {
     let mut nodes = Nodes::start(engine, community).await;
     let mut ada = nodes.person(0, 1).await;
     ada.does(9007, &["h a"]).await;
@@ -547,9 +552,12 @@ async fn relay_59_fault_5_previous_may_name_any_event_that_the_room_has_had(engi
     let own = bob.sign(9, &["h a"]);
     let next = bob.sign(9, &["h a", &format!("previous {}", short(&own))]);
     assert!(bob.send_all(&[own, next]).await.iter().all(Result::is_ok));
+    bob.does(9, &["h a", &format!("previous {oldest} {}", short(&elsewhere))])
+        .await;
+    let unknown = short(&bob.sign(9, &["h a"]));
     bob.cannot(
         9,
-        &["h a", &format!("previous {oldest} {}", short(&elsewhere))],
+        &["h a", &format!("previous {oldest} {unknown}")],
         "does not have",
     )
     .await;

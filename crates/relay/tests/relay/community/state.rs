@@ -171,13 +171,6 @@ async fn relay_102_neither_an_invite_nor_an_undo_outlives_a_request(engine: Engi
     let mut guest = nodes.person(0, 4).await;
     guest.cannot(9021, &["h den", "code his"], "closed").await;
     guest.does(9021, &["h den", "code hers"]).await;
-    // A mere member has made no invite, so one whose event has aged out still holds.
-    nodes
-        .node(0)
-        .store()
-        .delete([Filter::default().kinds([9009])].into())
-        .await
-        .unwrap();
     guest.does(62, &["relay ALL_RELAYS"]).await;
     until(async || tags(&ada.lock().await.list(39_002, "den").await, "p").len() == 1).await;
     nodes.person(0, 5).await.does(9021, &["h den", "code hers"]).await;

@@ -1,0 +1,147 @@
+//! `esker room move-in`: copies a group from another relay (RELAY-60).
+
+use std::sync::Arc;
+
+use anyhow::{anyhow, bail};
+use esker_events_api::EventStore;
+use esker_events_memory::MemoryStore;
+use esker_events_sqlite::{Settings as Usual, SqliteStore};
+use esker_events_sync::{Connection, Direction, Synchronisation};
+use esker_nostr::{Event, PublicKey};
+use esker_relay::internal::Administration;
+use serde_json::json;
+
+use super::{describe, to_json};
+use crate::{
+    administration::{self, Settings, events},
+    commands::sync::check_url,
+    context::Context,
+    exit::{Exit, Usage},
+    filters, key_file,
+    output::{self, printable},
+};
+
+#[derive(Debug, clap::Args)]
+pub(super) struct MoveIn {
+    /// The other relay, as ws://… or wss://…
+    url: String,
+    /// The group's id
+    id: String,
+    /// Authenticate (NIP-42) with the secret key in this file, as a private group needs
+    #[arg(long, value_name = "FILE")]
+    key_file: Option<String>,
+    /// The other relay's own key, if several keys describe the group
+    #[arg(long, value_name = "KEY", value_parser = filters::public_key)]
+    relay_key: Option<PublicKey>,
+    /// Also copy the events whose authors had no right to send them to the group
+    #[arg(long)]
+    all: bool,
+}
+
+pub(super) async fn run(context: &Context, args: &MoveIn) -> anyhow::Result<Exit> {
+    check_url(&args.url)?;
+    if !context.config.rooms.enabled {
+        return Err(Usage("this relay hosts no rooms; set `rooms.enabled = true`".into()).into());
+    }
+    let keys = args
+        .key_file
+        .as_deref()
+        .map(key_file::read)
+        .transpose()
+        .map_err(Usage)?;
+    // The events wait in a store of their own, until the room exists that guards them.
+    let folder = tempfile::tempdir()?;
+    let options = esker_events_api::Options {
+        query_budget: std::time::Duration::from_hours(24),
+        ..Default::default()
+    };
+    let source: Arc<dyn EventStore> = Arc::new(SqliteStore::open(
+        &folder.path().join("room.db"),
+        options,
+        Usual::small(),
+    )?);
+    let moved = async {
+        let Some(()) = context.unless_interrupted(download(&source, args, keys)).await? else {
+            return Ok(Exit::Interrupted);
+        };
+        let trial = async |empty: &Administration| try_state(empty, &*source, args).await;
+        let access = administration::access_after(&context.config, trial).await?;
+        let mut held_back = 0;
+        let exit = administration::run(context, access, async |settings| {
+            held_back = copy(settings, &*source, args).await?;
+            Ok(())
+        })
+        .await?;
+        if held_back == 0 {
+            return Ok(exit);
+        }
+        eprintln!(
+            "held back {} whose authors were no members, or no moderators; to copy these too, add --all",
+            events(held_back)
+        );
+        Ok(Exit::Partly)
+    };
+    let moved = Box::pin(moved).await;
+    source.close().await;
+    moved
+}
+
+/// Moves in the group's state without its messages, which may not fit into memory.
+async fn try_state(relay: &Administration, source: &dyn EventStore, args: &MoveIn) -> anyhow::Result<()> {
+    let filters = Administration::filters_of_room(&args.id);
+    let found = source.query(filters[..1].into()).await?;
+    let events = found.into_iter().flat_map(Event::from_canonical);
+    let state = MemoryStore::open(esker_events_api::Options::default());
+    state.insert_batch(events.map(Arc::new).collect()).await;
+    let moved = relay.move_in(&state, &args.id, args.relay_key).await;
+    moved.map(drop).map_err(|error| anyhow!(error))
+}
+
+/// Returns the number of events that were held back.
+async fn copy(settings: &Settings, source: &dyn EventStore, args: &MoveIn) -> anyhow::Result<u64> {
+    let moved = settings
+        .relay
+        .move_in_with(source, &args.id, args.relay_key, args.all)
+        .await;
+    let moved = moved.map_err(|error| anyhow!(error))?;
+    if settings.json {
+        output::line(
+            json!({ "room": to_json(&moved.room), "copied": moved.copied, "held_back": moved.held_back }),
+        )?;
+    } else {
+        output::line(describe(&moved.room))?;
+        output::line(format_args!(
+            "copied {}; invites and subgroups stay behind",
+            events(moved.copied)
+        ))?;
+    }
+    super::note_outsiders(settings, &moved.room);
+    Ok(moved.held_back)
+}
+
+async fn download(
+    source: &Arc<dyn EventStore>,
+    args: &MoveIn,
+    keys: Option<esker_nostr::Keys>,
+) -> anyhow::Result<()> {
+    let mut sync = Synchronisation::new(
+        Connection::open(&args.url).await?,
+        Arc::clone(source),
+        Direction::Down,
+    );
+    if let Some(keys) = keys {
+        sync = sync.authenticating(keys);
+    }
+    let hint =
+        "nothing was moved; check the id, and note that a private group needs a member's key in --key-file";
+    let done = Box::pin(sync.run(Administration::filters_of_room(&args.id))).await;
+    sync.finish().await?;
+    done.map_err(|error| anyhow!("{error}; {hint}"))?;
+    if !sync.status().is_up_to_date() {
+        bail!(
+            "the relay may have withheld events ({}); {hint}",
+            printable(&sync.status().to_string())
+        );
+    }
+    Ok(())
+}

@@ -1,0 +1,68 @@
+//! The rules that events pass on their way in and out (RELAY-115).
+
+use std::sync::Arc;
+
+use anyhow::anyhow;
+use esker_events_api::EventStore;
+use esker_events_sync::Screen;
+use esker_nostr::Filter;
+
+use super::{Direction, Sync};
+use crate::{
+    administration,
+    config::Config,
+    store::{Access, OpenStore},
+};
+
+const MEMBERS_ONLY: &str =
+    "restricted: only members may read this relay; to send its events anyway, add --for-member";
+
+/// The store as the other relay may see it, with the filters for it.
+pub(super) struct Gates {
+    pub(super) events: Arc<dyn EventStore>,
+    pub(super) filters: Vec<Filter>,
+    pub(super) down: Screen,
+    pub(super) up: Screen,
+}
+
+fn always(answer: Result<(), String>) -> Screen {
+    Arc::new(move |_| Box::pin(std::future::ready(answer.clone())))
+}
+
+impl Gates {
+    /// A store with rooms is opened again, together with its settings.
+    pub(super) async fn open(
+        config: &Config,
+        mut store: OpenStore,
+        args: &Sync,
+        filters: Vec<Filter>,
+    ) -> anyhow::Result<(OpenStore, Self)> {
+        let sends = args.direction != Direction::Down;
+        let mut gates = Self {
+            events: Arc::clone(store.events()),
+            filters,
+            down: always(Ok(())),
+            up: always(Ok(())),
+        };
+        if sends && !args.for_member {
+            let (settings, relay) = administration::open_for(config, Access::Read).await?;
+            settings.close().await;
+            if relay.limits_readers() {
+                gates.up = always(Err(MEMBERS_ONLY.to_owned()));
+            }
+        }
+        if (sends || !args.dry_run) && administration::has_rooms(config, &*gates.events).await? {
+            store.close().await;
+            let relay;
+            (store, relay) = administration::open(config).await?;
+            gates.events = Arc::clone(store.events());
+            gates.down = relay.screen().await.map_err(|error| anyhow!(error))?;
+            if sends {
+                let view = relay.public_view(gates.filters).await;
+                (gates.events, gates.filters) = view.map_err(|error| anyhow!(error))?;
+                eprintln!("note: only what a stranger may read of the rooms is sent");
+            }
+        }
+        Ok((store, gates))
+    }
+}

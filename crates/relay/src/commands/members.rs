@@ -1,0 +1,57 @@
+//! Members and invites, as the commands of the program `esker` see and change them.
+
+use esker_nostr::PublicKey;
+
+use super::Administration;
+use crate::{
+    community::{
+        Invite,
+        members::{self, invites::Invites},
+    },
+    node::ChangeError,
+    settings::{Action, Change, Operator, Record},
+};
+
+impl Administration {
+    /// Makes an invite.
+    pub async fn invite(&self, invite: Invite) -> Result<(), ChangeError> {
+        members::invite(&self.0, invite).await
+    }
+
+    /// Deletes an invite. Those who have used it stay members.
+    pub async fn uninvite(&self, code: &str) -> Result<(), ChangeError> {
+        members::uninvite(&self.0, Operator::Local, code).await
+    }
+
+    /// All invites.
+    pub fn invites(&self) -> Vec<Invite> {
+        Invites(&self.0.settings()).of(Operator::Local).cloned().collect()
+    }
+
+    /// Says why nobody can use an invite now.
+    pub fn lapse_of(&self, invite: &Invite, now: i64) -> Option<&'static str> {
+        Invites(&self.0.settings()).lapse_of(invite, now)
+    }
+
+    /// Allows an author for some seconds, and returns the number of the change.
+    pub async fn allow_for(&self, change: Change, seconds: i64) -> Result<i64, ChangeError> {
+        let until =
+            |change: &Change, now: i64| vec![Record::until(&change.entry, now.saturating_add(seconds))];
+        self.0.change_with(Operator::Local, change, until).await
+    }
+
+    /// The time at which a membership ends, if it does.
+    pub fn member_until(&self, key: &PublicKey) -> Option<i64> {
+        self.0.settings().member_until(key)
+    }
+
+    /// True if only members may read.
+    pub fn limits_readers(&self) -> bool {
+        self.0.settings().limits_readers()
+    }
+
+    /// True if a key may sign in to the console.
+    pub fn may_sign_in(&self, key: PublicKey) -> bool {
+        self.0.settings().may(Operator::Key(key), Action::Look).is_ok()
+    }
+}

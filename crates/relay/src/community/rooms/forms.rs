@@ -1,0 +1,109 @@
+//! The forms with which the relay's admins revoke codes, and delete and adopt rooms (RELAY-114).
+
+use axum::body::Bytes;
+use esker_nostr::{EventFields as _, Filter};
+use hyper::StatusCode;
+use maud::{Markup, html};
+
+use super::operating;
+use crate::{
+    http::{
+        console::{
+            actions::failure,
+            forms::{hidden, labelled, list, paged, see},
+            frame::{Console, Failed, Page},
+        },
+        html::{ago, copyable, counted, field, foreign},
+    },
+    node::ChangeError,
+    settings::author,
+};
+
+/// The codes on a page.
+const CODES: usize = 50;
+
+pub(super) fn path(id: &str) -> String {
+    let id: String = form_urlencoded::byte_serialize(id.as_bytes()).collect();
+    format!("/admin/rooms?id={id}")
+}
+
+fn form(action: &str, fields: &Markup) -> Markup {
+    html! { form.line method="post" action="/admin/rooms" { (hidden("action", action)) (fields) } }
+}
+
+/// A room's codes, and the button that deletes it.
+pub(super) async fn of_room(console: &Console, id: &str) -> Result<Markup, Failed> {
+    let all = operating::invites(&console.site.node, id).await?;
+    let (shown, pages) = paged(console, "codes", &all, CODES);
+    let makers = shown.iter().map(|(_, invite)| invite.pubkey());
+    let people = console.queries().people(makers.collect()).await?;
+    let items = shown.iter().map(|(code, invite)| {
+        html! {
+            (copyable(code, "the code"))
+            div.row {
+                span.small { "Made by " (people.link(invite.pubkey())) ", " (ago(console.now - invite.created_at())) }
+                (form("revoke", &html! { (hidden("id", id)) (hidden("code", code)) button.danger { "Revoke" } }))
+            }
+        }
+    });
+    Ok(html! {
+        h2 #codes { "Invite codes" }
+        div.card { (list(items, "No code admits anybody.")) (pages) }
+        (form("ask", &html! { (hidden("id", id)) button.danger { "Delete the room…" } }))
+    })
+}
+
+pub(super) fn adoption() -> Markup {
+    let fields = html! {
+        (labelled("Room id", &html! { input name="id" required; }))
+        (labelled("Its admin", &html! { input name="admin" required placeholder="npub1…"; }))
+        button { "Adopt" }
+    };
+    html! {
+        h2 { "Adopt a history" }
+        div.card {
+            p.small { "Nobody sees imported or older events whose room does not exist here. This makes a private room for them." }
+            (form("adopt", &fields))
+        }
+    }
+}
+
+async fn question(console: &Console, id: &str) -> Page {
+    let filter = Filter::default().tag('h', [id]);
+    let events = counted(console.site.node.store.count([filter].into()).await?, "event");
+    let body = html! {
+        section.card {
+            p { "This deletes the room " code { (foreign(id)) } " and its " b { (events) } ", which cannot be undone. Its id stays taken." }
+            (form("delete", &html! { (hidden("id", id)) button.main.danger { "Delete the room" } }))
+            a href=(path(id)) { "Cancel" }
+        }
+    };
+    console.page("Rooms", "Delete this room?", body).await
+}
+
+/// `POST /admin/rooms`
+pub(crate) async fn change(console: Console, form: Bytes) -> Page {
+    if !console.is_admin() {
+        return console
+            .problem(StatusCode::FORBIDDEN, "Only the relay's admins may do this.")
+            .await;
+    }
+    let (node, id) = (&console.site.node, field(&form, "id"));
+    let (changed, next) = match &*field(&form, "action") {
+        "ask" => return question(&console, &id).await,
+        "revoke" => (
+            operating::revoke(node, &id, &field(&form, "code")).await,
+            path(&id),
+        ),
+        "delete" => (operating::delete(node, &id).await, "/admin/rooms".to_owned()),
+        "adopt" => match author(field(&form, "admin").trim()) {
+            Ok(admin) => (operating::adopt(node, &id, admin, false).await, path(&id)),
+            Err(reason) => (Err(ChangeError::Invalid(reason)), String::new()),
+        },
+        _ => return console.refuse("the form names no action").await,
+    };
+    match changed {
+        Ok(()) => Ok(see(&next)),
+        Err(error) => failure(&console, &error).await,
+    }
+}

@@ -1,0 +1,151 @@
+//! The actions of the relay's operators in rooms, from the console or a terminal (RELAY-114).
+
+use std::sync::Arc;
+
+use esker_events_api::Error;
+use esker_nostr::{Event, EventFields, Filter, PublicKey};
+
+use super::{
+    Edit, Flag, Room, RoomDraft, Rooms, Standing,
+    deciding::ID_BYTES,
+    handler,
+    room::{ADMIN, Description, Participant},
+};
+use crate::{
+    community::lists::{Tags, tag},
+    handlers::Handled,
+    kinds::{DELETE_EVENT, DELETE_ROOM},
+    node::{ChangeError, Node, insert_own},
+};
+
+const NO_ROOM: &str = "the relay has no such room";
+
+fn invalid(reason: impl Into<String>) -> ChangeError {
+    ChangeError::Invalid(reason.into())
+}
+
+async fn room(node: &Node, id: &str) -> Result<Arc<Room>, ChangeError> {
+    node.part::<Rooms>().read(node).await?;
+    node.part::<Rooms>().get(id).ok_or_else(|| invalid(NO_ROOM))
+}
+
+/// Lets the relay's key act as an admin of a room.
+async fn act(node: &Node, id: &str, kind: u16, mut tags: Tags) -> Result<(), ChangeError> {
+    tags.insert(0, tag(["h", id]));
+    let event = node
+        .own_signer()
+        .await?
+        .keys()
+        .sign(kind, node.clock.now(), &tags, "");
+    let mut turn = node.begin().await?;
+    match handler::handle_own(node, &mut turn, event)
+        .await
+        .map_err(Error::Engine)?
+    {
+        Handled::Refused(reason) => Err(invalid(
+            reason.split_once(": ").map_or(&*reason, |(_, text)| text),
+        )),
+        _ => Ok(turn.commit().await?),
+    }
+}
+
+/// The invites of a room that admit people, each with its code, the newest first.
+pub(crate) async fn invites(node: &Node, id: &str) -> Result<Vec<(String, Event)>, ChangeError> {
+    let room = room(node, id).await?;
+    if room.about.is_deleted {
+        return Err(invalid(NO_ROOM));
+    }
+    let filter = Filter::default().ids(room.invites.keys().copied());
+    let (stored, settings) = (node.store.query([filter].into()).await?, node.settings());
+    let events = stored.into_iter().flat_map(Event::from_canonical);
+    let in_force = events.filter(|event| handler::is_in_force(&settings, event, node.clock.now()));
+    Ok(in_force
+        .filter_map(|event| Some((room.invites.get(&event.id())?.clone(), event)))
+        .collect())
+}
+
+/// Ends every invite with a code, also one that an undo of a ban would bring back.
+pub(crate) async fn revoke(node: &Node, id: &str, code: &str) -> Result<(), ChangeError> {
+    let room = room(node, id).await?;
+    let invites = room.invites.iter().filter(|(_, own)| *own == code);
+    let tags: Tags = invites.map(|(id, _)| tag(["e", &id.to_string()])).collect();
+    if tags.is_empty() {
+        return Err(invalid("the room has no such code"));
+    }
+    // One event of a room cannot name a thousand.
+    for tags in tags.chunks(500) {
+        act(node, id, DELETE_EVENT, tags.to_vec()).await?;
+    }
+    Ok(())
+}
+
+/// Deletes a room, unless its admin has, and frees its place among `rooms.max`.
+pub(crate) async fn delete(node: &Node, id: &str) -> Result<(), ChangeError> {
+    let room = room(node, id).await?;
+    if !room.about.is_deleted {
+        return act(node, id, DELETE_ROOM, Tags::new()).await;
+    }
+    if room.about.has_freed_place {
+        return Err(invalid("the room is already deleted"));
+    }
+    let about = Description {
+        has_freed_place: true,
+        ..room.about.clone()
+    };
+    let mut turn = node.begin().await?;
+    let mut draft = RoomDraft::begin(node, &mut turn).await?;
+    insert_own(
+        &mut turn,
+        vec![draft.edit(vec![(id.to_owned(), Edit::About(about))])],
+    )
+    .await?;
+    Ok(turn.commit().await?)
+}
+
+/// Fails unless the store has events for a room that does not exist.
+pub(crate) async fn check_orphaned(node: &Node, id: &str) -> Result<(), ChangeError> {
+    if !node.settings().rules.has_rooms {
+        return Err(invalid("this relay hosts no rooms; set `rooms.enabled = true`"));
+    }
+    node.part::<Rooms>().read(node).await?;
+    if node.part::<Rooms>().get(id).is_some() {
+        return Err(invalid("the relay already has a room with this id"));
+    }
+    let filter = Filter::default().tag('h', [id]).limit(1);
+    if !(1..=ID_BYTES).contains(&id.len()) || node.store.query([filter].into()).await?.is_empty() {
+        return Err(invalid("no stored event names this room in an `h` tag"));
+    }
+    Ok(())
+}
+
+/// Makes a room for stored events that name it. Its admin is its only member.
+pub(crate) async fn adopt(
+    node: &Node,
+    id: &str,
+    admin: PublicKey,
+    is_public: bool,
+) -> Result<(), ChangeError> {
+    let mut turn = node.begin().await?;
+    check_orphaned(node, id).await?;
+    let mut draft = RoomDraft::begin(node, &mut turn).await?;
+    let flags = [Flag::Private, Flag::Restricted, Flag::Closed]
+        .into_iter()
+        .filter(|_| !is_public);
+    let flags = flags.map(|flag| tag([Flag::NAMES[flag as usize]]));
+    let about = Description {
+        metadata: [tag(["name", id])].into_iter().chain(flags).collect(),
+        ..Description::default()
+    };
+    let person = Participant {
+        standing: Standing::Member,
+        roles: vec![ADMIN.into()],
+        dated: draft.now,
+    };
+    let edits = [Edit::About(about), Edit::Person(admin.to_string(), person)];
+    let edits = edits.map(|edit| (id.to_owned(), edit)).to_vec();
+    let record = draft.edit(edits.clone());
+    let notices = draft.confirm(&edits, &record);
+    insert_own(&mut turn, [vec![record], notices].concat()).await?;
+    draft.finish(&mut turn).await?;
+    Ok(turn.commit().await?)
+}

@@ -1,0 +1,72 @@
+//! Replaces each provisional list by one with a later date, which clients accept (RELAY-113).
+
+use std::sync::Arc;
+
+use esker_events_api::{Change, Observing};
+use esker_nostr::{Event, EventFields, Filter};
+use tokio::sync::Notify;
+
+use super::lists::{AHEAD, PROVISIONAL, Tags};
+use crate::{
+    kinds::{MEMBERS, ROLE, ROOM_CREATORS, ROOM_LISTS, is_list},
+    node::{Node, insert_own},
+    services::{Service, ServiceError},
+    settings::DAY,
+    tags::owned,
+};
+
+pub(super) fn service() -> Service {
+    Service::on_leader("lists", settle)
+}
+
+fn is_provisional(event: &Event) -> bool {
+    is_list(event.kind()) && event.content() == PROVISIONAL
+}
+
+async fn settle(node: Arc<Node>) -> Result<(), ServiceError> {
+    node.wait_for(|settings| settings.rules.has_members || settings.rules.has_rooms)
+        .await;
+    let (own, news) = (node.signer().await?.public_key(), Arc::new(Notify::new()));
+    let heard = Arc::clone(&news);
+    let _observing = Observing::new(&node.store, move |changes| {
+        let is_news = |change: &Change| matches!(change, Change::Accepted(accepted) if accepted.event.pubkey() == own && is_provisional(&accepted.event));
+        if changes.iter().any(is_news) {
+            heard.notify_one();
+        }
+    });
+    let lists = Filter::default()
+        .authors([own])
+        .kinds(ROOM_LISTS.chain([MEMBERS, ROLE, ROOM_CREATORS]));
+    // A command may have left one while no relay ran.
+    let mut since = node.clock.now().saturating_sub(30 * DAY);
+    loop {
+        let now = node.clock.now();
+        let stored = node.store.query([lists.clone().since(since)].into()).await?;
+        let stored = stored.into_iter().flat_map(Event::from_canonical);
+        let Some(oldest) = stored.filter(is_provisional).map(|list| list.created_at()).min() else {
+            since = now;
+            news.notified().await;
+            continue;
+        };
+        node.clock.sleep_until(oldest + 1 - AHEAD).await;
+        sign_again(&node, lists.clone().since(oldest)).await?;
+    }
+}
+
+async fn sign_again(node: &Node, filter: Filter) -> Result<(), ServiceError> {
+    let (keys, mut turn) = (node.signer().await?.keys(), node.begin().await?);
+    let due = turn.query([filter.until(node.clock.now() + AHEAD - 1)]).await?;
+    let later = |list: &Event| {
+        let tags: Tags = list.tags().map(owned).collect();
+        Arc::new(keys.sign(list.kind(), list.created_at() + 1, &tags, ""))
+    };
+    insert_own(
+        &mut turn,
+        due.iter()
+            .filter(|list| is_provisional(list))
+            .map(later)
+            .collect(),
+    )
+    .await?;
+    Ok(turn.commit().await?)
+}
