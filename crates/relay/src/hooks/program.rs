@@ -24,6 +24,8 @@ use crate::{
 
 /// The most bytes that a program may print.
 const OUTPUT_BYTES: usize = 4 << 20;
+/// The seconds by which quick versions of an address may date it ahead. Further ones take the place of the last.
+const AHEAD: i64 = 30;
 
 /// An event for the hook's own key.
 #[derive(Deserialize)]
@@ -127,12 +129,16 @@ async fn distinct(
                 && (!kind::is_addressable(event.kind()) || other.identifier() == event.identifier())
         });
         let (mut at, mut tags) = (event.created_at(), event.tags().map(owned).collect::<Vec<_>>());
-        match rivals.map(Event::created_at).max() {
+        match rivals.map(|rival| (rival.created_at(), rival.id())).max() {
             None => {
                 events.push(event);
                 continue;
             }
-            Some(newest) if has_versions => at = newest.saturating_add(1),
+            Some((newest, _)) if has_versions && newest - at < AHEAD => at = newest + 1,
+            Some((newest, id)) if has_versions => {
+                turn.delete([id]).await?;
+                at = newest;
+            }
             Some(_) => tags.push(vec!["nonce".into(), fastrand::u64(..).to_string(), "0".into()]),
         }
         events.push(Arc::new(keys.sign(event.kind(), at, &tags, &event.content())));

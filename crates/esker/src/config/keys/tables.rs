@@ -114,7 +114,7 @@ const HOOK: &[Key] = &[
         "max_chain",
         10,
         (1, 1_000_000),
-        "Number of answers in a row after which `exec` is no longer run, in case hooks answer each other.",
+        "Number of answers in a row at which `exec` stops answering, in case hooks answer each other.",
     ),
 ];
 

@@ -1,6 +1,10 @@
 //! May this author send this event to a room, and what does it change? (RELAY-55, 56)
 
-use std::{collections::BTreeMap, iter::successors};
+use std::{
+    collections::{BTreeMap, HashSet},
+    iter::successors,
+    sync::Arc,
+};
 
 use esker_nostr::{Event, EventFields, EventId, Filter, PublicKey};
 
@@ -61,7 +65,7 @@ pub(crate) struct Request<'r> {
     /// A 9002 without `private` must say `public`.
     pub(crate) keeps_private: bool,
     /// The stored events that [`evidence`] asks for.
-    pub(crate) targets: &'r [Event],
+    pub(crate) targets: &'r [Arc<Event>],
     pub(crate) now: i64,
 }
 
@@ -307,7 +311,7 @@ impl Request<'_> {
 
     /// Fails unless a request to join a closed room is to be stored. In a hidden room, that would show that the room exists.
     fn keep_request(&self, room: &Room) -> Result<(), String> {
-        let is_waiting = |request: &&Event| {
+        let is_waiting = |request: &&Arc<Event>| {
             let person = room.people.get(&request.pubkey());
             person.is_none_or(|person| person.dated < request.created_at())
         };
@@ -336,12 +340,14 @@ impl Request<'_> {
             code.ok_or_else(|| format!("invalid: an invite needs a `code` tag of 1 to {ID_BYTES} bytes"))?;
         let mut edits = Vec::new();
         if room.invites.size() >= INVITES_MAX {
-            let has_ended = |id: &&EventId| self.targets.iter().all(|target| target.id() != **id);
-            let ended = room.invites.keys().find(has_ended);
-            let ended = ended.ok_or_else(|| {
-                format!("blocked: a group may have {INVITES_MAX} invites; delete some first")
-            })?;
-            edits.push(Edit::Erase(ended.to_string()));
+            let in_force: HashSet<_> = self.targets.iter().map(|target| target.id()).collect();
+            let ended = room.invites.keys().filter(|id| !in_force.contains(id));
+            edits.extend(ended.map(|id| Edit::Erase(id.to_string())));
+            if edits.is_empty() {
+                return Err(format!(
+                    "blocked: a group may have {INVITES_MAX} invites; delete some first"
+                ));
+            }
         }
         edits.push(Edit::Invite(self.event.id().to_string(), code.to_owned()));
         Ok(edits)
@@ -350,7 +356,7 @@ impl Request<'_> {
     fn erase(&self, id: &str, room: &Room) -> Result<Vec<Edit>, String> {
         let mut edits = Vec::new();
         for named in values(self.event, "e") {
-            let is_target = |target: &&Event| {
+            let is_target = |target: &&Arc<Event>| {
                 Some(target.id()) == EventId::from_hex(named) && room_of(target) == Some(id)
             };
             // The 9009 of an invite may be gone, while its code still holds.

@@ -1,11 +1,14 @@
 //! The events of rooms (NIP-29): one commit has the check of rights, the events, the new state and the relay's lists (RELAY-57).
 
-use std::sync::Arc;
+use std::{
+    collections::{HashMap, HashSet, hash_map::Entry},
+    sync::Arc,
+};
 
 use esker_db_api::BoxFuture;
 use esker_events_api::{Outcome, Refused};
 use esker_events_turn::Turn;
-use esker_nostr::{Event, EventFields, Filter, kind};
+use esker_nostr::{Event, EventFields, EventId, Filter, PublicKey, kind};
 
 use super::{Edits, Request, RoomDraft, Rooms, deciding::evidence, may_create, room_of};
 use crate::{
@@ -78,6 +81,10 @@ struct Batch<'n> {
     is_own: bool,
     /// The events to insert, the relay's own among them.
     accepted: Vec<Arc<Event>>,
+    /// The events that deletion requests among them name, each with the request's author.
+    withdrawn: HashSet<(PublicKey, EventId)>,
+    /// The answers of the store. A turn does not see its own writes, so each holds for the whole batch.
+    stored: HashMap<Filter, Vec<Arc<Event>>>,
 }
 
 impl<'n> Batch<'n> {
@@ -89,6 +96,8 @@ impl<'n> Batch<'n> {
             is_full: node.was_full(),
             is_own: false,
             accepted: Vec::new(),
+            withdrawn: HashSet::new(),
+            stored: HashMap::new(),
         })
     }
 
@@ -130,6 +139,10 @@ impl<'n> Batch<'n> {
         if changes {
             self.accepted.push(self.draft.edit(edits));
         }
+        if event.kind() == kind::DELETION {
+            let named = values(event, "e").filter_map(EventId::from_hex);
+            self.withdrawn.extend(named.map(|id| (event.pubkey(), id)));
+        }
         let place = self.accepted.len();
         self.accepted.push(Arc::clone(event));
         self.accepted.extend(own);
@@ -137,7 +150,7 @@ impl<'n> Batch<'n> {
     }
 
     async fn decide(
-        &self,
+        &mut self,
         turn: &mut Turn<'_>,
         event: &Event,
     ) -> Result<Result<Edits, String>, HandlerError> {
@@ -177,28 +190,31 @@ impl<'n> Batch<'n> {
     }
 
     /// The events that a decision depends on, those of this batch included.
-    async fn evidence(&self, turn: &mut Turn<'_>, event: &Event) -> Result<Vec<Event>, HandlerError> {
-        let (now, room) = (
-            self.draft.now,
-            room_of(event).and_then(|id| Some((id, self.draft.get(id)?))),
-        );
-        let filters = room.map_or_else(Vec::new, |(id, room)| evidence(event, id, &room, now));
-        if filters.is_empty() {
-            return Ok(Vec::new());
-        }
-        let fresh = self.accepted.iter().map(|fresh| &**fresh);
-        let is_wanted = |fresh: &&Event| filters.iter().any(|filter| filter.matches(*fresh));
-        let mut events: Vec<_> = fresh.clone().filter(is_wanted).cloned().collect();
-        events.extend(turn.query(filters).await?);
-        if event.kind() != DELETE_EVENT {
-            let requests: Vec<_> = fresh.filter(|fresh| fresh.kind() == kind::DELETION).collect();
-            let is_withdrawn = |event: &Event| {
-                requests.iter().any(|request| {
-                    request.pubkey() == event.pubkey()
-                        && values(request, "e").any(|id| id == event.id().to_string())
-                })
+    async fn evidence(
+        &mut self,
+        turn: &mut Turn<'_>,
+        event: &Event,
+    ) -> Result<Vec<Arc<Event>>, HandlerError> {
+        let room = room_of(event).and_then(|id| Some((id, self.draft.get(id)?)));
+        let filters = room.map_or_else(Vec::new, |(id, room)| evidence(event, id, &room, self.draft.now));
+        let is_wanted = |fresh: &&Arc<Event>| filters.iter().any(|filter| filter.matches(&***fresh));
+        let fresh = self.accepted.iter().take_while(|_| !filters.is_empty());
+        let mut events: Vec<_> = fresh.filter(is_wanted).cloned().collect();
+        for filter in filters {
+            let stored = match self.stored.entry(filter) {
+                Entry::Occupied(known) => known.into_mut(),
+                Entry::Vacant(new) => {
+                    let found = turn.query([new.key().clone()]).await?;
+                    new.insert(found.into_iter().map(Arc::new).collect())
+                }
             };
-            events.retain(|event| is_in_force(&self.settings, event, now) && !is_withdrawn(event));
+            events.extend(stored.iter().cloned());
+        }
+        if event.kind() != DELETE_EVENT {
+            events.retain(|event| {
+                is_in_force(&self.settings, event, self.draft.now)
+                    && !self.withdrawn.contains(&(event.pubkey(), event.id()))
+            });
         }
         Ok(events)
     }

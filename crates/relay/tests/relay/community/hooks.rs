@@ -400,13 +400,14 @@ async fn relay_52_equal_templates_within_a_second_are_separate_answers(engine: E
     let hook = move || Hook::program("bot", filter(r#"{"kinds":[1]}"#), command);
     let nodes = Nodes::start(engine, move |builder| builder.hook(hook())).await;
     let mut ada = nodes.person(0, 1).await;
-    for pings in 1..=10 {
+    for pings in 1..=36 {
         let ping = id(&ada.does(1, &[]).await);
         until(async || ada.count(json!({ "kinds": [7] })).await["count"] == 2 * pings).await;
         assert_eq!(tags(&ada.list(30000, "last").await, "e"), [ping]);
     }
     assert_eq!(ada.count(json!({ "kinds": [8] })).await["count"], 1);
-    let pongs = ada.find(json!({ "kinds": [7] })).await.unwrap();
+    assert_eq!(ada.list(30000, "last").await.created_at(), nodes.clock.now() + 30);
+    let pongs = ada.find(json!({ "kinds": [7], "limit": 100 })).await.unwrap();
     assert_eq!(pongs.iter().filter(|pong| pong.tags().len() == 0).count(), 1);
     assert!(pongs.iter().all(|pong| pong.created_at() == nodes.clock.now()));
 }

@@ -63,6 +63,18 @@ async fn relay_56_a_code_ends_with_its_invite_however_that_goes(engine: Engine) 
             .await;
     }
     bob.does(9021, &["h a", "code good"]).await;
+    // These may share a turn.
+    let (invite, request) = (
+        ada.sign(9009, &["h a", "code brief"]),
+        nodes.person(0, 5).await.sign(9021, &["h a", "code brief"]),
+    );
+    let answers = ada
+        .send_all(&[invite.clone(), ada.sign(5, &["h a", &e(&invite)]), request])
+        .await;
+    assert_eq!(
+        answers.iter().map(Result::is_ok).collect::<Vec<_>>(),
+        [true, true, false]
+    );
 }
 
 async fn relay_56_an_ended_invite_makes_room_for_a_new_one(engine: Engine) {
