@@ -105,7 +105,8 @@ impl LogMark {
             .unmarked_since
             .take()
             .is_some_and(|changes| changes != conn.total_changes());
-        if due {
+        // Another process may have added it for a transaction that wrote no page. Two would be the mark of a backup.
+        if due && size.is_multiple_of(SMALLEST_PAGE) {
             add(conn, size);
         }
         due
@@ -176,5 +177,27 @@ pub(crate) fn lacks_log(conn: &Connection, database: &Path) -> rusqlite::Result<
             Ok(lacks())
         }
         Err(error) => Err(error),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn db_02_two_writers_that_both_found_no_mark_add_one() {
+        let folder = tempfile::tempdir().unwrap();
+        let path = folder.path().join("marked.db");
+        let conn = Connection::open(&path).unwrap();
+        conn.execute_batch("CREATE TABLE note (text); INSERT INTO note VALUES (1)")
+            .unwrap();
+        for _ in 0..2 {
+            let mut mark = LogMark {
+                unmarked_since: Some(0),
+                ..LogMark::default()
+            };
+            mark.before_commit(&conn, size(&path));
+            assert!(is_in(size(&path)));
+        }
     }
 }
