@@ -76,7 +76,7 @@ enum Command {
     Role(role::RoleArgs),
     /// Create, list and delete invites for new members
     Invite(invite::InviteArgs),
-    /// List the rooms (NIP-29 groups), or move one in from another relay
+    /// List the rooms (NIP-29 groups), manage them, or move one in from another relay
     Room(room::RoomArgs),
     /// List the changes that operators have made
     Changes(changes::Changes),

@@ -275,11 +275,10 @@ async fn work(hook: Arc<Hook>, all: Hooks, handlers: Arc<Handlers>) -> Result<()
     let deliver = async move |job: &Attempt| {
         let delivered = deliver(&hook, &all, &handlers, job).await;
         delivered.inspect_err(|error| {
-            tracing::warn!(
-                error = error.text(),
-                "a delivery of the hook `{}` failed",
-                hook.name
-            );
+            // A job that only waits has no error.
+            if let Some(error) = error.text() {
+                tracing::warn!(error, "a delivery of the hook `{}` failed", hook.name);
+            }
         })
     };
     queue.work(options, deliver, CancellationToken::new()).await?;

@@ -3,7 +3,7 @@
 mod check;
 mod database;
 mod pace;
-mod privacy;
+pub(super) mod privacy;
 mod read;
 mod report;
 mod source;

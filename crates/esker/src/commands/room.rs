@@ -115,7 +115,7 @@ async fn list(settings: &Settings, deleted: bool) -> anyhow::Result<()> {
         ))?);
     }
     if rooms.is_empty() {
-        eprintln!("there are no rooms");
+        eprintln!("there are no {}rooms", if deleted { "such " } else { "" });
     }
     Ok(rooms.iter().try_for_each(|room| output::line(describe(room)))?)
 }

@@ -389,3 +389,26 @@ async fn relay_11_a_client_reconciles_a_hundred_favourite_rooms_by_default() {
         assert_eq!(client.next().await.unwrap()[0], "NEG-MSG");
     }
 }
+
+#[tokio::test]
+async fn relay_115_sync_makes_no_room_elsewhere_and_warns_of_private_events_that_lose_their_room() {
+    let (folder, other, plain) = (community(""), community(""), Folder::new());
+    let (relay, host) = (Relay::start(&folder, &[]), Relay::start(&other, &[]));
+    fill(&relay).await;
+    Client::connect(&relay)
+        .await
+        .offer(&sign(1, 9007, &["h open"]))
+        .await
+        .unwrap();
+    folder.run(&["sync", "--direction", "up", &host.url]);
+    assert_eq!(other.json(&["room", "list"]), json!([]));
+    other.ok(&["room", "move-in", &relay.url, "open"]);
+
+    plain.write("member.key", "02".repeat(32));
+    let synced = plain.run(&["sync", "--key-file", "member.key", &relay.url]);
+    assert_eq!(
+        synced.stderr.matches("events of a private group").count(),
+        1,
+        "{synced:?}"
+    );
+}

@@ -5,11 +5,14 @@ use std::sync::Arc;
 use bytes::Bytes;
 use esker_events_api::{BoxFuture, Error, EventStore, Guard, Guarded};
 use esker_live::Sink;
-use esker_nostr::{Canonical, Event, Filter, PublicKey, SortedList};
+use esker_nostr::{Canonical, Event, EventFields as _, Filter, PublicKey, SortedList};
 use tokio::sync::watch;
 
 use super::Node;
-use crate::{kinds::without_records, settings::Settings};
+use crate::{
+    kinds::{CREATE_ROOM, without_records},
+    settings::Settings,
+};
 
 /// Somebody who reads. Membership counts at the moment of each question.
 #[derive(Clone)]
@@ -102,7 +105,7 @@ impl Node {
         let guard = self.visibility(SortedList::default()).for_new_events();
         // With a reader, a reconciliation reads the events once, instead of asking for the store's sums in each step.
         (
-            Arc::new(Guarded::new(store, Arc::new(guard))),
+            Arc::new(Guarded::new(store, Arc::new(OtherRelay(guard)))),
             without_records(filter),
         )
     }
@@ -150,6 +153,19 @@ impl Guard for Visibility {
             .as_ref()
             .is_some_and(|settings| settings.hides(&event).is_some());
         !is_banned && self.rule().sees(&self.viewer, event)
+    }
+}
+
+/// The guard of another relay. One that hosts rooms would take a fresh 9007 for a new room, without the flags that follow.
+struct OtherRelay(Visibility);
+
+impl Guard for OtherRelay {
+    fn catch_up(&self, offset: i64) -> BoxFuture<'_, Result<(), Error>> {
+        self.0.catch_up(offset)
+    }
+
+    fn sees(&self, event: Canonical<'_>) -> bool {
+        event.kind() != CREATE_ROOM && self.0.sees(event)
     }
 }
 

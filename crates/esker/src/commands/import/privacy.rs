@@ -25,7 +25,7 @@ const IF_ROOMS: &str = "it has events of rooms. Nobody sees those whose room doe
                         with the id in their `h` tags";
 
 /// Finds the warnings of one import. Each is given once.
-pub(super) struct Privacy {
+pub(crate) struct Privacy {
     /// The kinds of messages that this relay does not guard.
     open_kinds: BTreeSet<u16>,
     /// The end of each warning, which names the readers of the events on this relay.
@@ -36,7 +36,7 @@ pub(super) struct Privacy {
 }
 
 impl Privacy {
-    pub(super) fn new(config: &Config) -> Self {
+    pub(crate) fn new(config: &Config) -> Self {
         let guarded = &config.events.private_kinds;
         Self {
             open_kinds: MESSAGES
@@ -69,7 +69,7 @@ impl Privacy {
     }
 
     /// The warning for a new event.
-    pub(super) fn of_event(&mut self, event: &Event) -> Option<String> {
+    pub(crate) fn of_event(&mut self, event: &Event) -> Option<String> {
         let kind = event.kind();
         if self.open_kinds.remove(&kind) {
             return Some(format!(

@@ -1,6 +1,6 @@
 //! The rules that events pass on their way in and out (RELAY-115).
 
-use std::sync::Arc;
+use std::sync::{Arc, Mutex, PoisonError};
 
 use anyhow::anyhow;
 use esker_events_api::EventStore;
@@ -10,6 +10,7 @@ use esker_nostr::Filter;
 use super::{Direction, Sync};
 use crate::{
     administration,
+    commands::import::privacy::Privacy,
     config::Config,
     store::{Access, OpenStore},
 };
@@ -29,6 +30,21 @@ fn always(answer: Result<(), String>) -> Screen {
     Arc::new(move |_| Box::pin(std::future::ready(answer.clone())))
 }
 
+/// Lets all events in, and warns of those that the other relay keeps from strangers (RELAY-83).
+fn warning(config: &Config) -> Screen {
+    let privacy = Mutex::new(Privacy::new(config));
+    Arc::new(move |event| {
+        if let Some(warning) = privacy
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
+            .of_event(&event)
+        {
+            eprintln!("warning: the other relay: {warning}");
+        }
+        Box::pin(std::future::ready(Ok(())))
+    })
+}
+
 impl Gates {
     /// A store with rooms is opened again, together with its settings.
     pub(super) async fn open(
@@ -41,13 +57,14 @@ impl Gates {
         let mut gates = Self {
             events: Arc::clone(store.events()),
             filters,
-            down: always(Ok(())),
+            down: warning(config),
             up: always(Ok(())),
         };
         if sends && !args.for_member {
             let (settings, relay) = administration::open_for(config, Access::Read).await?;
             settings.close().await;
             if relay.limits_readers() {
+                eprintln!("note: only members may read this relay, so nothing is sent without --for-member");
                 gates.up = always(Err(MEMBERS_ONLY.to_owned()));
             }
         }

@@ -86,6 +86,10 @@ pub(super) enum InviteRecord {
         key: String,
         until: Option<i64>,
     },
+    /// This key has left by itself, so it may come back with a code that it has used.
+    Left(String),
+    /// It has.
+    Returned(String),
     /// The colour and sort order of a role, for clients.
     Looks {
         role: String,
@@ -108,6 +112,7 @@ pub(super) struct InviteState {
     codes: Map<Option<PublicKey>, Set<String>>,
     /// The keys that have used each code, with the ends of their memberships.
     claims: Map<String, Map<PublicKey, Option<i64>>>,
+    left: Set<PublicKey>,
     pub(super) looks: Map<String, [Option<String>; 2]>,
 }
 
@@ -147,10 +152,13 @@ impl Annex for InviteState {
             InviteRecord::Claimed(code) => next.by_code.get_mut(&code)?.used += 1,
             InviteRecord::ClaimedBy { code, key, until } => {
                 next.by_code.get_mut(&code)?.used += 1;
+                next.left.remove_mut(&PublicKey::from_hex(&key)?);
                 let claims = next.claims.get(&code).cloned().unwrap_or_default();
                 next.claims
                     .insert_mut(code, claims.insert(PublicKey::from_hex(&key)?, until));
             }
+            InviteRecord::Left(key) => next.left.insert_mut(PublicKey::from_hex(&key)?),
+            InviteRecord::Returned(key) => drop(next.left.remove_mut(&PublicKey::from_hex(&key)?)),
             InviteRecord::Looks { role, color, order } => next.looks.insert_mut(role, [color, order]),
         }
         Some(Arc::new(next))
@@ -163,7 +171,7 @@ impl Annex for InviteState {
             .iter()
             .filter(|(_, keys)| keys.contains_key(&key))
             .peekable();
-        if own.is_none() && claimed.peek().is_none() {
+        if !next.left.remove_mut(&key) && own.is_none() && claimed.peek().is_none() {
             return None;
         }
         for (code, keys) in claimed {
@@ -272,27 +280,40 @@ impl<'s> Invites<'s> {
             }
             None => return Claim::Accepted("info: this relay is open to everybody", Vec::new()),
         };
-        if let Some(lapse) = invite.lapse(now) {
-            return Claim::Refused(format!("restricted: this invite code {lapse}"));
-        }
-        if earlier.flatten().is_some_and(|end| end <= now) {
-            return Claim::Refused(
-                "restricted: you have already used this invite code; ask for a new one".into(),
-            );
-        }
         let change = |subject, entry: String, reason: &str| Record::Change {
             change: Change::new(subject, entry, Some(Value::Allowed(reason.to_owned()))),
             by: invite.by,
             at: now,
         };
         let mut records = vec![change(Subject::Author, key.to_string(), "joined with an invite")];
-        // A key that comes back gets the rest of its time, and takes nobody's place.
-        let from = until.unwrap_or(now).max(now);
-        let until = earlier.unwrap_or_else(|| invite.member_secs.map(|seconds| from.saturating_add(seconds)));
-        if earlier.is_none() {
-            let (code, key) = (invite.code.clone(), key.to_string());
-            records.push(InviteRecord::ClaimedBy { code, key, until }.into());
+        // A key that comes back takes nobody's place. It gets the rest of its time, but no role, which it may have lost.
+        if let Some(until) = earlier {
+            if !InviteState::of(self.0).left.contains(&key)
+                || until.into_iter().chain(invite.expires).any(|end| end <= now)
+            {
+                return Claim::Refused(
+                    "restricted: you have already used this invite code; ask for a new one".into(),
+                );
+            }
+            records.push(InviteRecord::Returned(key.to_string()).into());
+            records.extend(until.map(|at| Record::until(&key, at)));
+            return Claim::Accepted("info: welcome back", records);
         }
+        if let Some(lapse) = invite.lapse(now) {
+            return Claim::Refused(format!("restricted: this invite code {lapse}"));
+        }
+        let until = invite
+            .member_secs
+            .map(|seconds| until.unwrap_or(now).max(now).saturating_add(seconds));
+        let code = invite.code.clone();
+        records.push(
+            InviteRecord::ClaimedBy {
+                code,
+                key: key.to_string(),
+                until,
+            }
+            .into(),
+        );
         records.extend(until.map(|at| Record::until(&key, at)));
         records.extend(
             invite
@@ -312,7 +333,10 @@ impl<'s> Invites<'s> {
 
     /// Decides about a request to leave.
     pub(crate) fn leave(self, key: PublicKey, now: i64) -> Claim {
-        let records = self.0.dismissal(key, Operator::Key(key), now);
+        let mut records = self.0.dismissal(key, Operator::Key(key), now);
+        if !records.is_empty() {
+            records.push(InviteRecord::Left(key.to_string()).into());
+        }
         if self.0.stays_member(key) {
             return Claim::Refused(
                 "restricted: the relay's configuration makes you a member; ask its operator".into(),

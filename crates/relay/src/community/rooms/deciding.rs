@@ -127,7 +127,13 @@ impl Request<'_> {
     pub(crate) const TAKEN: &'static str = "duplicate: a group with this id already exists";
 
     /// The answer to a request to join that is kept. NIP-29 demands a refusal.
-    pub(crate) const PENDING: &'static str = "restricted: this group is closed; your request is pending, until a moderator adds you or gives you an invite code";
+    pub(crate) fn pending(request: &Event) -> &'static str {
+        if values(request, "code").any(|code| !code.is_empty()) {
+            "restricted: this invite code is not valid, and the group is closed; your request is pending until a moderator adds you"
+        } else {
+            "restricted: this group is closed; your request is pending until a moderator adds you or gives you an invite code"
+        }
+    }
 
     fn check_form(&self) -> Result<&str, String> {
         let (event, kind) = (self.event, self.event.kind());
@@ -287,7 +293,7 @@ impl Request<'_> {
         let is_invited = self
             .targets
             .iter()
-            .any(|target| room.invites.contains_key(&target.id()));
+            .any(|target| room.code_of(&**target).is_some());
         match known.map(|person| (person.standing, &person.roles)) {
             Some((Standing::Member, roles)) => {
                 // Without that event, the client takes its user for a stranger.
@@ -320,7 +326,7 @@ impl Request<'_> {
             return Err("restricted: this group is closed, and your request is not kept; join with a valid invite code".into());
         }
         if waiting.any(|request| request.pubkey() == self.event.pubkey()) {
-            return Err(Self::PENDING.into());
+            return Err(Self::pending(self.event).into());
         }
         Ok(())
     }
@@ -340,7 +346,11 @@ impl Request<'_> {
             code.ok_or_else(|| format!("invalid: an invite needs a `code` tag of 1 to {ID_BYTES} bytes"))?;
         let mut edits = Vec::new();
         if room.invites.size() >= INVITES_MAX {
-            let in_force: HashSet<_> = self.targets.iter().map(|target| target.id()).collect();
+            let in_force = self
+                .targets
+                .iter()
+                .filter(|target| room.code_of(&***target).is_some());
+            let in_force: HashSet<_> = in_force.map(|target| target.id()).collect();
             let ended = room.invites.keys().filter(|id| !in_force.contains(id));
             edits.extend(ended.map(|id| Edit::Erase(id.to_string())));
             if edits.is_empty() {
@@ -388,8 +398,9 @@ impl Request<'_> {
     fn describe(&self, id: &str, room: &Room) -> Result<Edits, String> {
         let has = |name| self.event.tags().any(|tag| tag.name() == name);
         let mut metadata = metadata(self.event);
-        let opens = room.is(Flag::Private) && !has("private");
-        if opens && self.keeps_private && !has("public") && !take_confirmation(room, &mut metadata) {
+        let is_guarded = self.keeps_private && room.is(Flag::Private);
+        let is_confirmed = is_guarded && take_confirmation(room, &mut metadata);
+        if is_guarded && !has("private") && !has("public") && !is_confirmed {
             return Err(format!(
                 "restricted: this edit would make the group's history public; keep the group private, or confirm by adding \
                  {CONFIRMATION} to its name, which the relay removes again"
@@ -496,16 +507,21 @@ pub(super) fn metadata(event: &Event) -> Tags {
     tags.map(owned).collect()
 }
 
-/// Removes the confirmation from the new name of a room, if the old name does not have it.
+/// Removes the confirmation from the new name of a room, unless it only repeats that of the old name.
 fn take_confirmation(room: &Room, metadata: &mut Tags) -> bool {
+    let count = |name: &str| name.to_ascii_lowercase().matches(CONFIRMATION).count();
     let name = metadata
         .iter_mut()
         .find(|tag| tag[0] == "name")
         .and_then(|tag| tag.get_mut(1));
-    let was_there = room.text("name").is_some_and(|name| name.contains(CONFIRMATION));
-    name.filter(|name| name.contains(CONFIRMATION) && !was_there)
-        .map(|name| name.replace(CONFIRMATION, "").trim().clone_into(name))
-        .is_some()
+    let Some(name) = name.filter(|name| count(name) > room.text("name").map_or(0, count)) else {
+        return false;
+    };
+    while let Some(start) = name.to_ascii_lowercase().find(CONFIRMATION) {
+        name.replace_range(start..start + CONFIRMATION.len(), "");
+    }
+    *name = name.trim().into();
+    true
 }
 
 /// Fails if every admin is among those who lose their roles.

@@ -120,7 +120,7 @@ impl<'n> Batch<'n> {
                     }));
                 }
                 Ok((_, false)) if events[index].event.kind() == JOIN_ROOM => {
-                    Handled::Refused(Request::PENDING.into())
+                    Handled::Refused(Request::pending(&events[index].event).into())
                 }
                 Ok((place, _)) => Handled::Inserted(outcomes[place].clone()),
                 Err(reason) => Handled::Refused(reason.into()),

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use esker_events_api::Error;
-use esker_nostr::{Event, EventFields, Filter, PublicKey};
+use esker_nostr::{Event, Filter, PublicKey};
 
 use super::{
     Edit, Flag, Room, RoomDraft, Rooms, Standing,
@@ -60,7 +60,7 @@ pub(crate) async fn invites(node: &Node, id: &str) -> Result<Vec<(String, Event)
     let events = stored.into_iter().flat_map(Event::from_canonical);
     let in_force = events.filter(|event| handler::is_in_force(&settings, event, node.clock.now()));
     Ok(in_force
-        .filter_map(|event| Some((room.invites.get(&event.id())?.clone(), event)))
+        .filter_map(|event| Some((room.code_of(&event)?.clone(), event)))
         .collect())
 }
 
@@ -109,7 +109,7 @@ pub(crate) async fn check_orphaned(node: &Node, id: &str) -> Result<(), ChangeEr
     }
     node.part::<Rooms>().read(node).await?;
     if node.part::<Rooms>().get(id).is_some() {
-        return Err(invalid("the relay already has a room with this id"));
+        return Err(invalid("a room has this id, or had it before it was deleted"));
     }
     let filter = Filter::default().tag('h', [id]).limit(1);
     if !(1..=ID_BYTES).contains(&id.len()) || node.store.query([filter].into()).await?.is_empty() {

@@ -186,6 +186,13 @@ impl Room {
             .filter(|(_, person)| person.standing == Standing::Member)
     }
 
+    /// The code of an invite, unless that was revoked or its author was removed.
+    pub(super) fn code_of(&self, invite: &impl EventFields) -> Option<&String> {
+        self.invites
+            .get(&invite.id())
+            .filter(|_| !self.has_removed(&invite.pubkey()))
+    }
+
     pub(crate) fn has_removed(&self, key: &PublicKey) -> bool {
         self.people
             .get(key)

@@ -6,7 +6,7 @@ use esker_events_api::{BoxFuture, Error};
 use esker_nostr::{Canonical, Event, EventFields, Filter, SortedList, kind};
 use tokio::sync::watch;
 
-use super::{Flag, Rank, Request, Room, Rooms, handler::RoomHandler};
+use super::{Flag, Rank, Request, Room, Rooms, handler::RoomHandler, room_of};
 use crate::{
     handlers::Handler as _,
     kinds::{ROOM_CONTROL, ROOM_LISTS, ROOM_METADATA, ROOM_RECORD},
@@ -135,6 +135,11 @@ impl VisibilityRule for RoomVisibility {
         if kind == ROOM_RECORD || ROOM_CONTROL.contains(&kind) || !settings.rules.has_rooms {
             return Some(Err(
                 "blocked: this relay takes such events only from its own clients".into(),
+            ));
+        }
+        if room_of(event).is_some_and(|id| self.0.get(id).is_none()) {
+            return Some(Err(
+                "blocked: this relay lacks the event's room; `esker room move-in` makes it".into(),
             ));
         }
         let request = Request {

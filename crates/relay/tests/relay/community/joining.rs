@@ -63,6 +63,14 @@ async fn relay_56_a_code_ends_with_its_invite_however_that_goes(engine: Engine) 
             .await;
     }
     bob.does(9021, &["h a", "code good"]).await;
+    ada.does(9000, &["h a", &format!("{} moderator", p(4))]).await;
+    bob.does(9009, &["h a", "code removed"]).await;
+    ada.does(9001, &["h a", &p(4)]).await;
+    nodes
+        .person(0, 6)
+        .await
+        .cannot(9021, &["h a", "code removed"], "invite code is not valid")
+        .await;
     // These may share a turn.
     let (invite, request) = (
         ada.sign(9009, &["h a", "code brief"]),

@@ -430,7 +430,28 @@ async fn relay_53_a_key_uses_an_invite_once(engine: Engine) {
     until(async || members(&nodes).await.is_empty()).await;
     ada.cannot(28934, &["claim hour"], "already used this invite code")
         .await;
-    nodes.person(0, 2).await.does(28934, &["claim hour"]).await;
+    let mut bob = nodes.person(0, 2).await;
+    bob.does(28934, &["claim hour"]).await;
+    // The invite is used up now.
+    bob.does(28936, &[]).await;
+    bob.does(28934, &["claim hour"]).await;
+    let removal = esker_relay::internal::Change::new(esker_relay::internal::Subject::Author, key(2), None);
+    nodes.commands().await.change(removal).await.unwrap();
+    bob.cannot(28934, &["claim hour"], "already used this invite code")
+        .await;
+
+    invite(&nodes, "role", |invite| {
+        (invite.role, invite.expires) = (Some("moderator".into()), Some(NOW + 4000))
+    })
+    .await;
+    bob.does(28934, &["claim role"]).await;
+    bob.does(28936, &[]).await;
+    bob.does(28934, &["claim role"]).await;
+    assert_eq!(members(&nodes).await, [key(2)]);
+    bob.does(28936, &[]).await;
+    nodes.clock.set(NOW + 4000);
+    bob.cannot(28934, &["claim role"], "already used this invite code")
+        .await;
 }
 
 async fn relay_113_a_burst_of_members_dates_no_list_far_ahead(engine: Engine) {

@@ -266,7 +266,8 @@ async fn relay_56_an_edit_keeps_unknown_tags_and_makes_nothing_public_by_acciden
         "would make the group's history public",
     )
     .await;
-    ada.does(9002, &["h a", "name Open[public]"]).await;
+    ada.does(9002, &["h a", "name Still[public]", "private"]).await;
+    ada.does(9002, &["h a", "name Open[Public]"]).await;
     assert_eq!(tags(&ada.list(39000, "a").await, "name"), ["Open"]);
     ada.does(9002, &["h a", "name [public]", "private"]).await;
     ada.cannot(9002, &["h a", "name [public]"], "adding [public] to its name")
