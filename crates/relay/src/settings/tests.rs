@@ -118,7 +118,7 @@ impl Settings {
         self.make_as(Operator::Local, change)
     }
 
-    fn with(mut self, changes: impl IntoIterator<Item = Change>) -> Self {
+    pub(crate) fn with(mut self, changes: impl IntoIterator<Item = Change>) -> Self {
         changes.into_iter().for_each(|change| _ = self.make(change));
         self
     }

@@ -238,3 +238,24 @@ impl<'n> Batch<'n> {
         Ok(earlier.first().map(|_| Request::TAKEN.into()))
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::settings::{
+        Subject,
+        tests::{NOW, ban, event, key, settings},
+    };
+
+    #[test]
+    fn relay_56_a_ban_ends_an_invite_before_the_leader_has_moved_it() {
+        let invite = event(1, 9009, 0, &[]);
+        for (change, holds) in [
+            (ban(Subject::Author, &key(1)), false),
+            (ban(Subject::Event, &invite.id()), false),
+            (ban(Subject::Author, &key(2)), true),
+        ] {
+            assert_eq!(is_in_force(&settings(|_| {}).with([change]), &invite, NOW), holds);
+        }
+    }
+}
