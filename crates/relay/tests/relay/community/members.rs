@@ -441,7 +441,7 @@ async fn relay_53_a_key_uses_an_invite_once(engine: Engine) {
         .await;
 
     invite(&nodes, "role", |invite| {
-        (invite.role, invite.expires) = (Some("moderator".into()), Some(NOW + 4000))
+        (invite.role, invite.expires) = (Some("moderator".into()), Some(NOW + 4000));
     })
     .await;
     bob.does(28934, &["claim role"]).await;
