@@ -1,7 +1,7 @@
 //! Posts events to a web hook, signed as the Standard Webhooks specification describes.
 
 use std::{
-    sync::Arc,
+    sync::{Arc, Mutex, PoisonError},
     time::{Duration, UNIX_EPOCH},
 };
 
@@ -11,7 +11,6 @@ use esker_external::internal::{Connector, send};
 use esker_nostr::{Canonical, EventFields};
 use hmac::{Hmac, KeyInit as _, Mac as _};
 use hyper::{HeaderMap, Request, StatusCode, Uri, header::RETRY_AFTER};
-use parking_lot::Mutex;
 use sha2::Sha256;
 use tokio::time::{Instant, timeout};
 
@@ -78,7 +77,7 @@ impl Endpoint {
 
     /// Succeeds on a status of 2xx. After 410 the job is dead at once. Redirects are not followed.
     pub(super) async fn deliver(&self, hook: &Hook, job: &Attempt, now: i64) -> Result<(), JobError> {
-        let paused_until = *self.paused_until.lock();
+        let paused_until = *self.paused_until.lock().unwrap_or_else(PoisonError::into_inner);
         if let Some(left) = paused_until.and_then(|until| until.checked_duration_since(Instant::now())) {
             return Err(JobError::snooze(left.as_secs().cast_signed() + 1));
         }
@@ -97,7 +96,8 @@ impl Endpoint {
             (StatusCode::GONE, _) => Err(JobError::fail(error)),
             (_, None) => Err(JobError::retry(error)),
             (_, Some(pause)) => {
-                *self.paused_until.lock() = Some(Instant::now() + Duration::from_secs(pause.cast_unsigned()));
+                *self.paused_until.lock().unwrap_or_else(PoisonError::into_inner) =
+                    Some(Instant::now() + Duration::from_secs(pause.cast_unsigned()));
                 // Jobs count whole seconds. A short pause must not use up the attempts sooner than none would.
                 let usual = 5 << (job.attempts - 1).clamp(0, 9);
                 Err(JobError::retry_after(error, (pause + 1).max(usual)))
