@@ -25,7 +25,7 @@ a link: they open /admin and sign in with a key from relay.pubkey or relay.opera
 Examples:
   esker admin
   xdg-open \"$(esker admin)\"
-  esker admin --for npub1…          a link for a moderator, with only their rights
+  esker admin --for npub1…      with only that operator's rights
   esker admin --url https://relay.example.com")]
 pub(crate) struct Admin {
     /// The base URL of the relay's pages. Without it and `relay.url`, the link has the address of the leader
