@@ -34,8 +34,8 @@ pub(super) struct MoveIn {
     #[arg(long, value_name = "KEY", value_parser = filters::public_key)]
     relay_key: Option<PublicKey>,
     /// Also copy the events whose authors had no right to send them to the group
-    #[arg(long)]
-    all: bool,
+    #[arg(long = "all")]
+    takes_all: bool,
 }
 
 pub(super) async fn run(context: &Context, args: &MoveIn) -> anyhow::Result<Exit> {
@@ -101,7 +101,7 @@ async fn try_state(relay: &Administration, source: &dyn EventStore, args: &MoveI
 async fn copy(settings: &Settings, source: &dyn EventStore, args: &MoveIn) -> anyhow::Result<u64> {
     let moved = settings
         .relay
-        .move_in_with(source, &args.id, args.relay_key, args.all)
+        .move_in_with(source, &args.id, args.relay_key, args.takes_all)
         .await;
     let moved = moved.map_err(|error| anyhow!(error))?;
     if settings.json {
