@@ -23,7 +23,7 @@ use super::{
     state::has_vanished,
 };
 use crate::{
-    node::Node,
+    node::{Node, Visibility},
     services::{Service, ServiceError},
     settings::has,
 };
@@ -175,16 +175,18 @@ async fn enqueue(node: &Arc<Node>, hooks: &Hooks, matches: Matches, offset: i64)
                 answers.save(&mut turn).await?;
             }
         }
-        hook.visibility(node, &hook.filter).catch_up(offset).await?;
-        let may_see = |filter: &Filter, event: &Event| {
+        let visibility = hook.visibility(node, &hook.filter);
+        visibility.catch_up(offset).await?;
+        let may_see = |filter: &Filter, visibility: &Visibility, event: &Event| {
             (filter.kinds.is_some() || !has(&private_kinds, &event.kind()))
-                && hook.visibility(node, filter).sees(Canonical::new(event.json()))
+                && visibility.sees(Canonical::new(event.json()))
         };
         let was_wanted = |former: Filter, event: &Event| {
-            may_see(&former, event) && Matcher::new([former].into(), true).matches(&Candidate::new(event))
+            may_see(&former, &hook.visibility(node, &former), event)
+                && Matcher::new([former].into(), true).matches(&Candidate::new(event))
         };
         events.retain(|(offset, event)| {
-            may_see(&hook.filter, event)
+            may_see(&hook.filter, &visibility, event)
                 && filters
                     .at(hook, *offset)
                     .is_none_or(|former| was_wanted(former, event))

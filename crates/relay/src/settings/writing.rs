@@ -182,7 +182,7 @@ impl Settings {
             {
                 return Ok(());
             }
-            // A member's wallet signs it, and is no member.
+            // The recipient's wallet signs the receipt, and wallets are not members.
             Standing::Stranger if self.rules.has_rooms && event.kind() == kinds::ZAP_RECEIPT => {}
             // Nothing removes a withdrawal, so a tag must not be enough to store one.
             Standing::Stranger if self.rules.accept_replies && !is_withdrawal(event.kind()) => {}

@@ -82,8 +82,11 @@ pub(super) fn evidence(event: &Event, id: &str, room: &Room, now: i64) -> Vec<Fi
             vec![notices.tag('p', [author.to_string()]).limit(1)]
         }
         JOIN_ROOM if room.is(Flag::Closed) => {
-            let is_named = |code: &String| values(event, "code").any(|named| named == code);
-            let invites = room.invites.iter().filter(|(_, code)| is_named(code));
+            let named: HashSet<_> = values(event, "code").collect();
+            let invites = room
+                .invites
+                .iter()
+                .filter(|(_, code)| named.contains(code.as_str()));
             let requests = in_room.kinds([JOIN_ROOM]).since(now.saturating_sub(DAY));
             vec![
                 Filter::default().ids(invites.map(|(id, _)| *id)),
@@ -517,10 +520,15 @@ fn take_confirmation(room: &Room, metadata: &mut Tags) -> bool {
     let Some(name) = name.filter(|name| count(name) > room.text("name").map_or(0, count)) else {
         return false;
     };
-    while let Some(start) = name.to_ascii_lowercase().find(CONFIRMATION) {
-        name.replace_range(start..start + CONFIRMATION.len(), "");
+    let mut rest = String::new();
+    for letter in name.chars() {
+        rest.push(letter);
+        let start = rest.len().saturating_sub(CONFIRMATION.len());
+        if rest.as_bytes()[start..].eq_ignore_ascii_case(CONFIRMATION.as_bytes()) {
+            rest.truncate(start);
+        }
     }
-    *name = name.trim().into();
+    *name = rest.trim().into();
     true
 }
 
