@@ -316,6 +316,7 @@ impl<'a> Dispatch<'a> {
                 }
                 matches += 1;
                 Some(match &entry.target {
+                    Target::Sink(sink) if !sink.wants(&accepted.event) => true,
                     Target::Sink(sink) => {
                         let body = body.get_or_insert_with(|| memory.share(accepted.event.json().clone()));
                         sink.deliver(accepted.offset, body);

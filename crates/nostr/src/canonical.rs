@@ -95,7 +95,7 @@ fn hex_at<const N: usize>(json: &[u8], range: std::ops::Range<usize>) -> [u8; N]
 }
 
 /// A string as it stands between its quotes, unescaped.
-fn decode(raw: &[u8]) -> Option<Cow<'_, str>> {
+pub(crate) fn decode(raw: &[u8]) -> Option<Cow<'_, str>> {
     let raw = std::str::from_utf8(raw).ok()?;
     if memchr::memchr(b'\\', raw.as_bytes()).is_none() {
         return Some(Cow::Borrowed(raw));
@@ -197,6 +197,9 @@ impl EventFields for Canonical<'_> {
                 .zip(decode(value))
                 .is_some_and(|(name, value)| test(&name, &value))
         })
+    }
+    fn audience(&self) -> Option<Cow<'_, str>> {
+        event::audience::Parts::of(self.0).map(|parts| parts.room)
     }
 }
 

@@ -11,6 +11,7 @@ use crate::{
     scan,
 };
 
+pub(crate) mod audience;
 mod parse;
 
 pub use parse::peek_id;
@@ -40,6 +41,12 @@ pub trait EventFields {
     fn any_long_tag(&self, _test: &mut dyn FnMut(&str, &str) -> bool) -> bool {
         false
     }
+
+    /// The room that a store keeps with the event (STORE-A01).
+    #[doc(hidden)]
+    fn audience(&self) -> Option<Cow<'_, str>> {
+        None
+    }
 }
 
 /// A well-formed event whose id is the hash of its canonical form.
@@ -56,6 +63,7 @@ pub struct Event {
     /// The start of the content in `json`, at its opening quote.
     content_start: usize,
     tags: TagTexts,
+    audience: Option<Box<audience::Audience>>,
 }
 
 /// The elements of all tags, unescaped and joined.
@@ -227,6 +235,9 @@ impl EventFields for Event {
     fn any_long_tag(&self, test: &mut dyn FnMut(&str, &str) -> bool) -> bool {
         let mut tags = self.tags().filter_map(|tag| Some((tag.get(0)?, tag.get(1)?)));
         tags.any(|(name, value)| letter(name.as_bytes()).is_none() && test(name, value))
+    }
+    fn audience(&self) -> Option<Cow<'_, str>> {
+        self.room().map(Cow::Borrowed)
     }
 }
 

@@ -31,8 +31,11 @@ pub(crate) fn handlers() -> Vec<Arc<dyn Handler>> {
     ]
 }
 
-pub(crate) fn policy(node: &Arc<Node>) -> Arc<dyn Policy> {
-    Arc::new(rooms::references::TimelineReferences::new(node))
+pub(crate) fn policies(node: &Arc<Node>) -> Vec<Arc<dyn Policy>> {
+    vec![
+        Arc::new(rooms::references::TimelineReferences::new(node)),
+        Arc::new(rooms::answers::AnswerRules(Arc::clone(node))),
+    ]
 }
 
 pub(crate) fn routes() -> Router<Arc<Site>> {

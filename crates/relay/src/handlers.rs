@@ -162,10 +162,24 @@ impl Handlers {
         events: &[Arc<Event>],
     ) -> Result<Vec<Handled>, HandlerError> {
         let wanted: Vec<_> = events.iter().map(|event| self.wanting(event)).collect();
-        let mut answers = Vec::new();
+        let (node, mut answers) = (&*self.node, Vec::new());
+        let mut is_open = vec![true; events.len()];
+        for (index, event) in events.iter().enumerate() {
+            let admitted = node
+                .extensions
+                .visibility
+                .admits_answer(node, event, Some(node.clock.now()));
+            if let Err(reason) = admitted.await {
+                if reason.starts_with("error:") {
+                    return Err(reason.into());
+                }
+                answers.push((index, Handled::Refused(reason.into())));
+                is_open[index] = false;
+            }
+        }
         for handler in [None].into_iter().chain((0..self.list.len()).map(Some)) {
             let indexes: Vec<_> = (0..events.len())
-                .filter(|index| wanted[*index] == handler)
+                .filter(|index| is_open[*index] && wanted[*index] == handler)
                 .collect();
             for part in indexes.chunks(handler.map_or(usize::MAX, |handler| self.batch(handler))) {
                 let own = part.iter().map(|index| Arc::clone(&events[*index]));

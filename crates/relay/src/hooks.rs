@@ -13,7 +13,7 @@ mod web;
 use std::{collections::HashSet, sync::Arc, time::Duration};
 
 use esker_coord_api::{Attempt, CancellationToken, JobError, Name, Queue, QueueOptions, WorkOptions};
-use esker_events_api::Guard as _;
+use esker_events_api::{Guard as _, audience};
 use esker_external::internal::Connector;
 use esker_nostr::{Canonical, Event, Filter, Keys, nip19};
 use tokio::sync::OnceCell;
@@ -287,8 +287,16 @@ async fn work(hook: Arc<Hook>, all: Hooks, handlers: Arc<Handlers>) -> Result<()
 
 /// False if a moderator has deleted the event, or the hook may no longer read its room.
 async fn may_see(hook: &Hook, node: &Arc<Node>, event: &Event) -> Result<bool, ServiceError> {
-    let visibility = hook.visibility(node, &hook.filter);
-    if visibility.sees(Canonical::new(event.json())) {
+    let (visibility, mut stored) = (hook.visibility(node, &hook.filter), event.json().clone());
+    // A job has the event without its audience.
+    if let Some(audiences) = node.store.audiences()
+        && node.guards_events()
+        && audience::answered(event).next().is_some()
+        && let [room, ..] = &audience::Answered::by(audiences, event).await?.rooms[..]
+    {
+        stored = event.with_audience(room, None, false).stored().clone();
+    }
+    if visibility.sees(Canonical::new(&stored)) {
         return Ok(true);
     }
     // Nothing is seen while the rooms are behind, and a turn keeps further changes out.
@@ -296,7 +304,7 @@ async fn may_see(hook: &Hook, node: &Arc<Node>, event: &Event) -> Result<bool, S
     visibility
         .catch_up(node.store.log().end().await?.offset())
         .await?;
-    Ok(visibility.sees(Canonical::new(event.json())))
+    Ok(visibility.sees(Canonical::new(&stored)))
 }
 
 async fn deliver(hook: &Hook, all: &[Arc<Hook>], handlers: &Handlers, job: &Attempt) -> Result<(), JobError> {

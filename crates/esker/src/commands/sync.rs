@@ -7,7 +7,7 @@ use anyhow::Context as _;
 use clap::ValueEnum;
 use esker_events_sync::{Synchronisation, internal::dialer};
 use esker_nostr::Keys;
-use esker_relay::internal::{RELAY_KEY, new_secret};
+use esker_relay::internal::{OtherRelay, RELAY_KEY, new_secret};
 
 use crate::{
     context::Context,
@@ -120,7 +120,10 @@ pub(crate) async fn run(context: Context, args: Sync) -> anyhow::Result<Exit> {
         keys = Some(relay_keys(&context, if only_reads { Access::Change } else { access }).await?);
     }
     let store = store::open(&context.config, Purpose::Events, access).await?;
-    let (store, gates) = Gates::open(&context.config, store, &args, filters).await?;
+    let source = keys
+        .clone()
+        .map(|keys| OtherRelay::new(args.url.clone(), outbound::connector(&context.config), keys));
+    let (store, gates) = Gates::open(&context.config, store, &args, (source, filters)).await?;
     let Gates {
         events,
         filters,

@@ -1,7 +1,7 @@
 //! The commands for members and rooms (RELAY-53, 57, 58, 60).
 
 use esker_coord::Clock;
-use esker_nostr::{Event, EventFields, Keys};
+use esker_nostr::{Event, EventFields, Keys, testing::unsigned};
 use esker_testing::postgres::Database;
 use serde_json::json;
 
@@ -87,11 +87,20 @@ async fn has_the_room(folder: &Folder, spam: &Event) {
     folder.ok(&["check"]);
 }
 
+/// Asserts how many answers a member of that room sees, and a stranger.
+async fn keeps_answers_private(folder: &Folder, answers: [u64; 2]) {
+    let relay = Relay::start(folder, &[]);
+    for (seed, expected) in [2, 9].into_iter().zip(answers) {
+        let mut client = Client::connect_as(&relay, &keys(seed)).await;
+        assert_eq!(client.count(json!({ "kinds": [7, 1111] })).await, expected);
+    }
+}
+
 #[tokio::test]
 async fn relay_60_a_room_moves_in_with_its_members_roles_and_deletions() {
     let (old, new) = (community(""), community(""));
     let relay = Relay::start(&old, &[]);
-    let (_, spam) = fill(&relay).await;
+    let (kept, spam) = fill(&relay).await;
     let refused = new.run(&["room", "move-in", &relay.url, "pond"]);
     assert!(
         refused.code == Some(1) && refused.stderr.contains("--key-file") && !refused.stderr.contains("ERROR"),
@@ -112,7 +121,18 @@ async fn relay_60_a_room_moves_in_with_its_members_roles_and_deletions() {
         .await
         .unwrap();
     assert_eq!(new.json(&arguments)["copied"], 1);
+
+    let reply = sign(1, 1111, &[&format!("E {}", kept.id())]);
+    for answer in [
+        &reply,
+        &sign(2, 7, &[&format!("e {}", reply.id())]),
+        &sign(2, 7, &[&format!("e {}", late.id())]),
+    ] {
+        client.offer(answer).await.unwrap();
+    }
+    assert_eq!(new.json(&arguments)["copied"], 3);
     has_the_room(&new, &spam).await;
+    keeps_answers_private(&new, [3, 0]).await;
 }
 
 #[tokio::test]
@@ -120,15 +140,26 @@ async fn relay_57_a_copy_has_the_rooms_and_a_sync_only_what_is_public() {
     let (old, database) = (community(""), Database::new());
     let relay = Relay::start(&old, &[]);
     let (kept, spam) = fill(&relay).await;
+    // The second answer outlives what it answers.
+    let reply = sign(1, 1111, &[&format!("E {}", kept.id())]);
+    let [reaction, deletion] = [7, 5].map(|kind| sign(1, kind, &[&format!("e {}", reply.id())]));
+    let mut client = Client::connect(&relay).await;
+    for event in [&reply, &reaction, &deletion] {
+        client.offer(event).await.unwrap();
+    }
     old.ok(&["copy", &database.url()]);
-    has_the_room(&community(&format!("store = {:?}", database.url())), &spam).await;
+    let copy = community(&format!("store = {:?}", database.url()));
+    has_the_room(&copy, &spam).await;
+    keeps_answers_private(&copy, [1, 0]).await;
 
     let other = Folder::new();
     let plain = Relay::start(&other, &[]);
     old.run(&["sync", "--direction", "up", &plain.url]);
     let sent = other.ok(&["export"]);
     assert!(
-        sent.contains(r#""kind":39000"#) && !sent.contains(&kept.id().to_string()),
+        sent.contains(r#""kind":39000"#)
+            && !sent.contains(&kept.id().to_string())
+            && !sent.contains(r#""kind":7,"#),
         "{sent}"
     );
 
@@ -377,17 +408,37 @@ fn relay_116_a_moderator_signs_in_with_a_link_that_has_only_their_rights() {
 
 #[tokio::test]
 async fn relay_11_a_client_reconciles_a_hundred_favourite_rooms_by_default() {
-    let folder = community("");
+    // A sixteenth of the smallest default.
+    let folder = community("limits.memory_bytes = 4194304");
     let relay = Relay::start(&folder, &[]);
     let mut client = Client::connect_as(&relay, &keys(1)).await;
-    for number in 0..214 {
+    let (mut messages, mut filters) = (Vec::new(), vec![json!({ "kinds": [9] }); 4]);
+    filters.extend(vec![json!({ "kinds": [39000] }); 10]);
+    for room in (0..100).map(|number| number.to_string()) {
+        let tags = [vec!["h", &room]];
         client
-            .send(&json!(["NEG-OPEN", number.to_string(), { "#h": [number.to_string()] }, "6100000200"]))
+            .offer(&sign(1, 9007, &[&tags[0].join(" "), "private"]))
+            .await
+            .unwrap();
+        messages.extend((0..100).map(|time| unsigned(keys(1).public(), 9, 1_700_000_000 + time, &tags, "")));
+        filters.extend([[9], [9007]].map(|kinds| json!({ "kinds": kinds, "#h": [room] })));
+    }
+    folder.pipe(&["import", "--no-verify", "-"], &lines(&messages));
+    for (number, filter) in filters.iter().enumerate() {
+        // The client has no events, so the answer lists all ids.
+        client
+            .send(&json!(["NEG-OPEN", number.to_string(), filter, "6100000200"]))
             .await;
     }
-    for _ in 0..214 {
-        assert_eq!(client.next().await.unwrap()[0], "NEG-MSG");
+    let mut ids = Vec::new();
+    for _ in &filters {
+        let answer = client.next().await.unwrap();
+        assert_eq!(answer[0], "NEG-MSG", "{answer}");
+        ids.push(answer[2].as_str().unwrap().len() / 64);
     }
+    assert_eq!(ids.iter().filter(|ids| **ids == 100).count(), 110);
+    assert_eq!(ids.iter().filter(|ids| **ids == 1).count(), 100);
+    assert!(relay.has_metric("esker_clients_disconnected_memory_total 0"));
 }
 
 #[tokio::test]
@@ -411,4 +462,68 @@ async fn relay_115_sync_makes_no_room_elsewhere_and_warns_of_private_events_that
         1,
         "{synced:?}"
     );
+}
+
+#[tokio::test]
+async fn relay_119_a_members_key_brings_no_answers_of_a_private_room_that_is_missing_here() {
+    let folder = community("");
+    let relay = Relay::start(&folder, &[]);
+    let (kept, _) = fill(&relay).await;
+    let answer = |to: &Event| sign(2, 1111, &[&format!("e {}", to.id())]);
+    let (note, elsewhere) = (sign(9, 1, &[]), sign(9, 1, &[]));
+    let [private, public, orphan] = [&kept, &note, &elsewhere].map(answer);
+    let mut client = Client::connect(&relay).await;
+    // The outsider is a former member.
+    let [join, leave] = [9021, 9022].map(|kind| sign(9, kind, &["h pond"]));
+    for event in [&note, &private, &public, &orphan, &join, &leave] {
+        client.offer(event).await.unwrap();
+    }
+    let has = |folder: &Folder| {
+        let all = folder.ok(&["export"]);
+        [&private, &public, &orphan].map(|event| all.contains(&event.id().to_string()))
+    };
+    let sync = ["sync", "--key-file", "own.key", &relay.url];
+    let (outsider, member) = (community(""), community(""));
+    outsider.write("own.key", "09".repeat(32));
+    outsider.run(&sync);
+    assert_eq!(has(&outsider), [false, true, true]);
+    member.write("own.key", "02".repeat(32));
+    member.pipe(&["import", "-"], &lines([&note]));
+    let synced = member.run(&[&sync[..], &[r#"{"kinds":[1111]}"#]].concat());
+    assert!(
+        synced.code == Some(3) && synced.stdout.contains(r#"the private room "pond""#),
+        "{synced:?}"
+    );
+    assert_eq!(has(&member), [false, true, false]);
+    member.ok(&["room", "move-in", &relay.url, "pond", "--key-file", "own.key"]);
+    member.run(&sync);
+    assert_eq!(has(&member), [true; 3]);
+    keeps_answers_private(&member, [3, 2]).await;
+
+    // A mirror notices that its key has joined.
+    let mirror = community(&format!(
+        "[[mirror]]\nurl = {:?}\nkey_file = 'own.key'",
+        relay.url
+    ));
+    mirror.write("own.key", "08".repeat(32));
+    let _mirror = Relay::start(&mirror, &[]);
+    until(async || has(&mirror) == [false, true, true]).await;
+    let (late, last) = (answer(&kept), sign(9, 1, &[]));
+    let put = sign(1, 9000, &["h pond", &format!("p {}", keys(8).public())]);
+    for event in [&put, &late, &last] {
+        client.offer(event).await.unwrap();
+    }
+    until(async || mirror.ok(&["export"]).contains(&last.id().to_string())).await;
+    assert!(!mirror.ok(&["export"]).contains(&late.id().to_string()));
+    mirror.ok(&["room", "move-in", &relay.url, "pond", "--key-file", "own.key"]);
+    until(async || {
+        let next = answer(&elsewhere);
+        client.offer(&next).await.unwrap();
+        mirror
+            .ok(&["query", r#"{"kinds":[1111]}"#])
+            .matches(&elsewhere.id().to_string())
+            .count()
+            > 1
+    })
+    .await;
 }

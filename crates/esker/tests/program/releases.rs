@@ -129,13 +129,17 @@ impl Released {
         assert!(relay.stop().success());
     }
 
-    /// Checks all of a store that has steps and a community, with the configuration that wrote it.
-    async fn check_all(&self, release: &str, engine: &str) {
+    fn configure_as(&self, release: &str) {
         let configuration = [
             self.folder.read("esker.toml"),
             fixture(&format!("{release}/esker.toml")),
         ];
         self.folder.write("esker.toml", configuration.join(&b'\n'));
+    }
+
+    /// Checks all of a store that has steps and a community, with the configuration that wrote it.
+    async fn check_all(&self, release: &str, engine: &str) {
+        self.configure_as(release);
         let store = self.check_coordination().await;
         steps::check(&store).await;
         check_keys_and_journal(store).await;
@@ -283,4 +287,15 @@ async fn rel_03_the_sqlite_store_of_084b191_opens_whole() {
 async fn rel_03_the_postgres_store_of_084b191_opens_whole() {
     let released = Released::on_postgres("084b191").await;
     released.check_all("084b191", "postgres").await;
+}
+
+#[tokio::test]
+async fn relay_117_the_answers_in_a_store_of_084b191_join_their_rooms() {
+    for released in [
+        Released::on_sqlite("084b191"),
+        Released::on_postgres("084b191").await,
+    ] {
+        released.configure_as("084b191");
+        community::check_audiences(&released).await;
+    }
 }

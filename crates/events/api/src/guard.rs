@@ -1,13 +1,18 @@
 //! Queries for a reader from whom a rule outside the store hides events (STORE-F18).
 
+mod halves;
 mod view;
 
 use std::{iter::zip, time::Instant};
 
-use esker_nostr::Canonical;
+use esker_nostr::{Canonical, Event, Filter};
 
 pub use self::view::Guarded;
-use crate::{BoxFuture, Cursor, Error, EventStore, Page, Progress, Query, admission::position};
+use crate::{
+    BoxFuture, Cursor, Error, EventStore, Page, Progress, Query,
+    admission::position,
+    audience::{self, Reach, Reaches},
+};
 
 /// Decides which events a reader sees, by a state that follows the store's changes.
 pub trait Guard: Send + Sync {
@@ -16,13 +21,49 @@ pub trait Guard: Send + Sync {
 
     /// Returns `true` if the reader may see the event.
     fn sees(&self, event: Canonical<'_>) -> bool;
+
+    /// The events among which are all that match a filter and that the reader may see (STORE-A04).
+    #[doc(hidden)]
+    fn reach(&self, _filter: &Filter) -> Reach {
+        Reach::ALL
+    }
+
+    /// Returns `true` if the reader may see every event without an audience.
+    #[doc(hidden)]
+    fn sees_public(&self) -> bool {
+        false
+    }
 }
 
-/// Reads a page of a query without searches. Hidden events do not count against the limits of its filters.
-pub(crate) async fn page(
+/// Reads a page within the guard's reach, with the events in their stored form. The guard then knows the moment of the page.
+async fn within_reach(
     store: &(impl EventStore + ?Sized),
     query: Query,
     guard: &dyn Guard,
+    with_public: bool,
+) -> Result<Page, Error> {
+    let reach = |filter| {
+        let Reach { public, rooms } = guard.reach(filter);
+        Reach::new(public && with_public, rooms)
+    };
+    let reaches = || query.filters.iter().map(reach).collect::<Reaches>();
+    let assumed = reaches();
+    let page = audience::page(store, query.clone(), Reaches::clone(&assumed)).await?;
+    guard.catch_up(page.as_of).await?;
+    // The reader may have joined a room that the page has left out.
+    let (known, as_of) = (reaches(), Some(page.as_of));
+    if known == assumed {
+        return Ok(page);
+    }
+    audience::page(store, Query { as_of, ..query }, known).await
+}
+
+/// Reads a page of a query without searches. Hidden events do not count against the limits of its filters.
+pub(crate) async fn read(
+    store: &(impl EventStore + ?Sized),
+    query: Query,
+    guard: &dyn Guard,
+    with_public: bool,
 ) -> Result<Page, Error> {
     let (began, mut own) = (Instant::now(), Progress::of(&query)?);
     // The first page asks for no more than the limits, because most results have no hidden event.
@@ -41,19 +82,15 @@ pub(crate) async fn page(
             ..own.clone()
         })
     });
-    let page = store
-        .page(Query {
-            cursor,
-            ..query.clone()
-        })
-        .await?;
+    let wider = Query {
+        cursor,
+        ..query.clone()
+    };
+    let page = within_reach(store, wider, guard, with_public).await?;
     let spent = page
         .next
         .as_ref()
         .map_or_else(|| query.spent + began.elapsed(), |next| next.spent);
-    if !page.events.is_empty() {
-        guard.catch_up(page.as_of).await?;
-    }
 
     let (mut events, mut offsets, mut is_cut) = (Vec::new(), Vec::new(), false);
     for (offset, json) in zip(page.offsets, page.events) {
@@ -70,7 +107,7 @@ pub(crate) async fn page(
         }
         own.after = Some(position(&event));
         if is_given {
-            events.push(json);
+            events.push(Event::without_audience(json));
             offsets.push(offset);
         }
         if is_cut {

@@ -6,13 +6,13 @@ use std::hash::Hasher;
 use esker_nostr::{Event, EventFields, EventId, PublicKey, TagCondition, kind};
 use siphasher::sip::SipHasher13;
 
-use crate::{Address, Position, Targets};
+use crate::{Address, Position, Targets, audience};
 
 /// An event's sort key as the index tables hold it. Larger comes first: `id_order` is the id's first 64 bits, inverted.
 /// A walk backwards through an index therefore gives the newest first and, at equal times, ids ascending (STORE-F08).
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Key {
-    /// `created_at`.
+    /// `created_at`, or an earlier time for an event with an audience (STORE-A04).
     pub time: i64,
     /// The id's first 64 bits, inverted.
     pub id_order: i64,
@@ -31,10 +31,17 @@ impl Key {
     /// The key of an event.
     pub fn of(event: &impl EventFields, seq: i64) -> Self {
         Self {
-            time: event.created_at(),
+            time: audience::indexed_time(event),
             id_order: id_order(event.id()),
             seq,
         }
+    }
+
+    /// The key by which the events of both halves of an index are ordered. It has `created_at`.
+    #[must_use]
+    pub fn in_order(self) -> Self {
+        let time = audience::created_at(self.time);
+        Self { time, ..self }
     }
 
     /// The largest key that an event after `position` may have. Ids with the same first 64 bits are included; the
@@ -52,14 +59,14 @@ impl Key {
         let mut id = [0xff; 32];
         id[..8].copy_from_slice(&id_prefix(self.id_order));
         Position {
-            created_at: self.time,
+            created_at: self.in_order().time,
             id: EventId(id),
         }
     }
 
     /// True if only the whole ids tell which of two events comes first.
     pub fn same_sort_key(self, other: Self) -> bool {
-        self.time == other.time && self.id_order == other.id_order
+        self.id_order == other.id_order && self.in_order().time == other.in_order().time
     }
 }
 
@@ -172,14 +179,14 @@ impl Secret {
         });
     }
 
-    /// Gives the keys and the value of each tag whose name is a letter.
+    /// Gives the keys and the value of each tag whose name is a letter, and of each name of the event's audience.
     pub(crate) fn letter_tags(self, event: &impl EventFields, with_author: bool, each: EachTag<'_>) {
         let (kind, author) = (event.kind(), event.pubkey());
         // The index by author finds an author's few events of a replaceable or addressable kind. Other kinds have a key
         // for each tag and author together.
         let paired = with_author && has_pair_keys(kind);
         let replaceable = kind::is_replaceable(kind);
-        event.any_tag(&mut |name, value| {
+        let mut give = |name: char, value: &str| {
             // Every replaceable event has an empty `d`, so the index by kind finds it.
             if replaceable && name == 'd' && value.is_empty() {
                 return false;
@@ -189,7 +196,11 @@ impl Secret {
                 each(self.tag_of(name, value, author), value);
             }
             false
-        });
+        };
+        event.any_tag(&mut give);
+        for name in audience::names(event) {
+            give(audience::TAG, &name);
+        }
     }
 
     /// The keys of the events and addresses that a kind 5 names; none for other kinds.

@@ -12,6 +12,7 @@
 //!   part of a write turn.
 //! - Reading: `query.rs` and `cursor.rs` have paged queries, `selection.rs` the stored events of a
 //!   subscription, and `outline.rs` index-only results. `guard.rs` wraps a store and hides events.
+//! - `audience.rs`: the rooms of events, and the two halves of the indexes.
 //! - Caching: `cache.rs` packs values into a fixed amount of memory, `cache/admission.rs` chooses them, and
 //!   `recent.rs` caches events.
 //! - The change log: `log.rs` has its positions, `tail.rs` follows it, and `shortcut.rs` is a skip scan.
@@ -22,6 +23,8 @@
 
 pub mod address;
 pub mod admission;
+#[doc(hidden)]
+pub mod audience;
 pub mod cache;
 pub mod change;
 pub mod check;
@@ -32,6 +35,8 @@ pub mod facts;
 mod guard;
 pub mod indexes;
 pub mod keys;
+#[doc(hidden)]
+pub mod kinds;
 pub mod log;
 mod observing;
 pub mod outcome;

@@ -1,8 +1,8 @@
 //! A query's result without the text of its events, which an engine may find in its indexes alone (STORE-C03).
 
-use esker_nostr::{Canonical, DistinctAuthors, EventFields as _, Filter};
+use esker_nostr::{Canonical, DistinctAuthors, EventFields as _, Filter, negentropy::Item};
 
-use crate::{Error, EventStore, Position, Query, admission::position};
+use crate::{Error, EventStore, Page, Position, Query, admission::position};
 
 /// What an [`Outline`] tells of its events, beside their offsets.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -16,7 +16,7 @@ pub enum Detail {
     Authors,
 }
 
-/// A part of a query's result, in its order.
+/// A part of a query's result, in its order. Behind a [`Guard`](crate::Guard), only one with positions has an order.
 #[derive(Debug, Clone)]
 #[non_exhaustive]
 pub struct Outline {
@@ -67,12 +67,25 @@ impl Outline {
         query: Query,
         detail: Detail,
     ) -> Result<Self, Error> {
-        let mut outline = Self::new(&query.filters, detail);
-        let page = store.page(query).await?;
+        Ok(Self::new(&query.filters, detail).with(store.page(query).await?))
+    }
+
+    /// Adds the events of a page, and continues as it does.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn with(mut self, page: Page) -> Self {
         for (offset, json) in page.offsets.iter().zip(&page.events) {
-            outline.add(*offset, Canonical::new(json));
+            self.add(*offset, Canonical::new(json));
         }
-        (outline.as_of, outline.next) = (page.as_of, page.next);
-        Ok(outline)
+        (self.as_of, self.next) = (page.as_of, page.next);
+        self
+    }
+
+    /// Its positions, for a reconciliation.
+    pub(crate) fn items(&self) -> impl Iterator<Item = Item> {
+        self.positions.iter().flatten().map(|position| Item {
+            time: position.created_at,
+            id: position.id,
+        })
     }
 }

@@ -105,18 +105,25 @@ pub struct Held {
     pub id: EventId,
     /// Its canonical JSON.
     pub json: Bytes,
+    /// The same with its audience.
+    stored: Bytes,
 }
 
 impl Held {
     /// Describes an event.
     pub fn new(cursor: i64, id: EventId, json: Bytes) -> Self {
-        Self { cursor, id, json }
+        Self {
+            cursor,
+            id,
+            json: Event::without_audience(json.clone()),
+            stored: json,
+        }
     }
 
     /// The event, unless its JSON is damaged.
     pub fn event(&self) -> Option<Event> {
         let is_intact = damage::is_intact(&self.json, None);
-        Event::from_canonical(self.json.clone())
+        Event::from_canonical(self.stored.clone())
             .ok()
             .filter(|_| is_intact)
     }

@@ -96,7 +96,7 @@ impl Recent {
                 event,
             }) = change
             {
-                self.keep_copy(Key::of(&**event, *seq), event.json(), event.expiration());
+                self.keep_copy(Key::of(&**event, *seq), event.stored(), event.expiration());
             }
         }
     }

@@ -83,7 +83,24 @@ impl Reconcile {
         &self,
         store: &(impl EventStore + ?Sized),
     ) -> Result<Answer, Error> {
-        let filter = Filter {
+        let positions = store.snapshot([self.filter()].into(), usize::MAX).await?;
+        let items = positions.iter().map(|position| Item {
+            time: position.created_at,
+            id: position.id,
+        });
+        self.with_items(items.collect())
+    }
+
+    pub(crate) fn with_items(&self, items: Vec<Item>) -> Result<Answer, Error> {
+        match self.step(&Set::of_items(items))? {
+            Step::Done(answer) => Ok(answer),
+            Step::Load(_) => unreachable!("every item of the set is loaded"),
+        }
+    }
+
+    /// The filter for the events that it covers.
+    pub(crate) fn filter(&self) -> Filter {
+        Filter {
             since: self.since,
             until: self.until,
             reader: Some(Reader {
@@ -91,15 +108,6 @@ impl Reconcile {
                 keys: SortedList::default(),
             }),
             ..Filter::default()
-        };
-        let positions = store.snapshot([filter].into(), usize::MAX).await?;
-        let items = positions.iter().map(|position| Item {
-            time: position.created_at,
-            id: position.id,
-        });
-        match self.step(&Set::of_items(items.collect()))? {
-            Step::Done(answer) => Ok(answer),
-            Step::Load(_) => unreachable!("every item of the set is loaded"),
         }
     }
 }

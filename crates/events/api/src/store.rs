@@ -140,7 +140,7 @@ pub trait EventStore: Send + Sync + 'static {
 
     /// Like [`page`](Self::page), without the events that a guard hides. They do not count against any limit (STORE-F18).
     fn guarded_page(&self, query: Query, guard: Arc<dyn Guard>) -> BoxFuture<'_, Result<Page, Error>> {
-        Box::pin(async move { crate::guard::page(self, query, &*guard).await })
+        Box::pin(async move { crate::guard::read(self, query, &*guard, true).await })
     }
 
     /// Reads the whole result of a query into memory: canonical JSON, newest first.
@@ -259,6 +259,12 @@ pub trait EventStore: Send + Sync + 'static {
 
     /// Returns the quarantine, if the store has one (STORE-Q01). All of Esker's engines do.
     fn quarantine(&self) -> Option<&dyn Quarantine> {
+        None
+    }
+
+    /// Returns the part that knows the rooms of events (STORE-A01). A wrapper must forward this, or replies that name no room are public.
+    #[doc(hidden)]
+    fn audiences(&self) -> Option<&dyn crate::audience::Audiences> {
         None
     }
 

@@ -1,7 +1,7 @@
 //! Sums of ids over runs of events, which a store keeps for its reconciliations (STORE-N02).
 //!
 //! A run begins at the bound that its row names, and ends at the next row's. The first begins at [`Item::START`]. A bound is a
-//! time and the first 64 bits of an id.
+//! time and the first 64 bits of an id. Events with an audience are in no run.
 
 use std::{collections::BTreeMap, ops::Add};
 
@@ -91,6 +91,22 @@ impl From<RunStart> for Item {
     }
 }
 
+/// Joins the neighbours among all runs that fit into one. Returns the runs that have grown, and the starts of those that are gone.
+pub fn join(runs: impl IntoIterator<Item = (RunStart, RunSum)>) -> (Vec<(RunStart, RunSum)>, Vec<RunStart>) {
+    let (mut kept, mut gone) = (Vec::<(RunStart, RunSum, bool)>::new(), Vec::new());
+    for (start, sum) in runs {
+        match kept.last_mut() {
+            Some((_, last, has_grown)) if (*last + sum).all.count <= RUN_MAX => {
+                (*last, *has_grown) = (*last + sum, true);
+                gone.push(start);
+            }
+            _ => kept.push((start, sum, false)),
+        }
+    }
+    let grown = kept.into_iter().filter(|(_, _, has_grown)| *has_grown);
+    (grown.map(|(start, sum, _)| (start, sum)).collect(), gone)
+}
+
 /// The changes of the sums by the events of one write.
 #[derive(Debug, Default)]
 pub struct SumChanges(BTreeMap<RunStart, RunSum>);
@@ -129,7 +145,7 @@ impl SumChanges {
 
     fn note(&mut self, event: &impl EventFields, change: Sum) {
         let item = Item::of(event);
-        if (Item::START..Item::END).contains(&item) {
+        if (Item::START..Item::END).contains(&item) && event.audience().is_none() {
             let private = if PRIVATE.contains(&event.kind()) {
                 change
             } else {
@@ -192,7 +208,7 @@ pub fn id(id_order: i64, rest: &[u8]) -> EventId {
 mod tests {
     use esker_nostr::{EventId, negentropy::Item};
 
-    use super::{RUN_MAX, RunEvents, RunStart, cut_run, id};
+    use super::{RUN_MAX, RunEvents, RunStart, RunSum, Sum, cut_run, id, join};
     use crate::keys::id_order;
 
     fn item(time: i64, first: u8) -> Item {
@@ -202,6 +218,18 @@ mod tests {
             time,
             id: EventId(id),
         }
+    }
+
+    #[test]
+    fn store_a03_neighbours_are_joined_while_they_fit_into_one_run() {
+        let run = |time, count| {
+            let (all, private) = (Sum::from_parts(count, &[0; 32]), Sum::default());
+            (RunStart::from(Item::at(time)), RunSum { all, private })
+        };
+        let runs = (0..).zip([0, 400, 600, 1, RUN_MAX, 0, 7]);
+        let (grown, gone) = join(runs.map(|(time, count)| run(time, count)));
+        assert_eq!(grown, [run(0, RUN_MAX), run(4, RUN_MAX)]);
+        assert_eq!(gone, [1, 2, 5].map(|time| run(time, 0).0));
     }
 
     #[test]

@@ -21,6 +21,7 @@
 //! # }
 //! ```
 
+mod audiences;
 mod quarantine;
 mod rows;
 mod store;

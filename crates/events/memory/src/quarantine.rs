@@ -47,7 +47,7 @@ impl Cases {
             .held
             .iter()
             .filter(move |(_, (case, event))| test(*case, event));
-        found.map(|(cursor, (_, event))| Held::new(*cursor, event.id(), event.json().clone()))
+        found.map(|(cursor, (_, event))| Held::new(*cursor, event.id(), event.stored().clone()))
     }
 }
 

@@ -10,8 +10,9 @@ use esker_events_api::{
     Accepted, Change, FactsRequest, Gap, LogPage, LogPosition, PageLimits, Position, Progress, Reason,
     Removal,
     admission::{is_expired, position},
+    audience::{self, Reach},
 };
-use esker_nostr::{Event, EventFields};
+use esker_nostr::{Event, EventFields, EventId};
 
 use crate::quarantine::Cases;
 
@@ -27,13 +28,14 @@ pub(crate) struct Row {
 pub(crate) struct Rows {
     stored: BTreeMap<Position, Row>,
     last_offset: i64,
-    /// The removals in the change log, by offset, each with its time.
-    removals: BTreeMap<i64, (i64, Removal)>,
+    /// The removals in the change log, by offset, each with its time and the event's room.
+    removals: BTreeMap<i64, (i64, Removal, Option<String>)>,
     /// Removals up to this offset are forgotten.
     forgotten_to: i64,
     pub(crate) consumers: HashMap<String, LogPosition>,
     pub(crate) reader_states: HashMap<String, Vec<u8>>,
     pub(crate) cases: Cases,
+    pub(crate) has_audiences: bool,
 }
 
 impl Rows {
@@ -44,6 +46,25 @@ impl Rows {
 
     pub(crate) fn events(&self) -> impl Iterator<Item = &Event> {
         self.stored.values().map(|row| &*row.event)
+    }
+
+    /// The same with their offsets.
+    pub(crate) fn all(&self) -> Vec<(i64, Arc<Event>)> {
+        let rows = self.stored.values();
+        rows.map(|row| (row.offset, Arc::clone(&row.event))).collect()
+    }
+
+    /// The room of each of these events that was removed from one.
+    pub(crate) fn rooms_of_removed(&self, ids: &[EventId]) -> Vec<(EventId, String)> {
+        let room = |id: &EventId| {
+            let mut own = self
+                .removals
+                .values()
+                .filter(|(_, removal, _)| removal.id == *id)
+                .rev();
+            own.find_map(|(.., room)| Some((*id, room.clone()?)))
+        };
+        ids.iter().filter_map(room).collect()
     }
 
     /// Stores an event with the next sequence number.
@@ -69,7 +90,8 @@ impl Rows {
             reason,
             event: None,
         };
-        self.removals.insert(removal.offset, (now, removal.clone()));
+        let room = audience::remembered(&event).map(str::to_owned);
+        self.removals.insert(removal.offset, (now, removal.clone(), room));
         Some(Removal {
             event: Some(event.json().clone()),
             ..removal
@@ -106,7 +128,7 @@ impl Rows {
             })
         });
         let removed = self.removals.range(start.removals_after() + 1..);
-        let removed = removed.map(|(_, (_, removal))| Change::Removed(removal.clone()));
+        let removed = removed.map(|(_, (_, removal, _))| Change::Removed(removal.clone()));
         let mut changes: Vec<_> = accepted
             .chain(removed)
             .filter(|change| change.offset() > Some(start.offset()))
@@ -145,7 +167,12 @@ impl Rows {
 
     /// The next row of a query's result, to which the progress moves on. An event counts against every filter that it
     /// matches and that may still give one (STORE-F07). Events that have expired by `expired_by` are left out.
-    pub(crate) fn next(&self, progress: &mut Progress, expired_by: Option<i64>) -> Option<&Row> {
+    pub(crate) fn next(
+        &self,
+        progress: &mut Progress,
+        reach: &[Reach],
+        expired_by: Option<i64>,
+    ) -> Option<&Row> {
         let open = (0..progress.filters.len())
             .filter(|index| progress.is_open(*index))
             .collect::<Vec<_>>();
@@ -161,7 +188,9 @@ impl Rows {
             }
             let mut selected = false;
             for index in &open {
-                if progress.filters[*index].matches(&*row.event) {
+                if progress.filters[*index].matches(&*row.event)
+                    && Reach::at(reach, *index).contains(&*row.event)
+                {
                     progress.remaining[*index] -= 1;
                     selected = true;
                 }

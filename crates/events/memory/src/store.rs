@@ -12,6 +12,7 @@ use esker_events_api::{
     FactsRequest, Filters, KindStats, LogPage, LogPosition, Observer, Options, Outcome, Page, PageLimits,
     Position, Progress, Quarantine, Query, Reason, Refused, Reporter, Stats,
     admission::{is_expired, position},
+    audience::{self, Audiences, Reach},
     quarantine,
     turn::Begun,
 };
@@ -86,7 +87,10 @@ impl MemoryStore {
         events: Vec<Arc<Event>>,
         changes: &mut Vec<Change>,
     ) -> Vec<Outcome> {
-        let now = self.options.clock.now();
+        let (now, events) = (
+            self.options.clock.now(),
+            self.assign_in(rows, (events, &audience::Lacking::default()), changes),
+        );
         let stored = rows.facts(&FactsRequest::of(&events));
         let mut facts = BatchFacts::new(stored, &self.options);
         let mut insert = |event| {
@@ -142,14 +146,14 @@ impl MemoryStore {
         self.options.hide_expired.then(|| self.options.clock.now())
     }
 
-    fn page_of(&self, rows: &Rows, query: Query) -> Result<Page, Error> {
+    pub(crate) fn page_of(&self, rows: &Rows, query: Query, reach: &[Reach]) -> Result<Page, Error> {
         let expired_by = self.expired_by();
         let mut progress = Progress::of(&query)?;
         let as_of = *progress.as_of.get_or_insert(rows.last_offset());
         let (mut events, mut offsets, mut bytes) = (Vec::new(), Vec::new(), 0);
         let next = loop {
             let mut ahead = progress.clone();
-            let Some(row) = rows.next(&mut ahead, expired_by) else {
+            let Some(row) = rows.next(&mut ahead, reach, expired_by) else {
                 break None;
             };
             let full = events.len() >= query.limits.events || bytes >= query.limits.bytes;
@@ -161,7 +165,7 @@ impl MemoryStore {
                 });
             }
             bytes += row.event.json().len();
-            events.push(row.event.json().clone());
+            events.push(row.event.stored().clone());
             offsets.push(row.offset);
             progress = ahead;
         };
@@ -176,7 +180,7 @@ impl MemoryStore {
 
 /// The positions of the events that a query selects, `max` at most.
 fn select(rows: &Rows, mut progress: Progress, expired_by: Option<i64>, max: usize) -> Vec<Position> {
-    let selected = std::iter::from_fn(|| rows.next(&mut progress, expired_by));
+    let selected = std::iter::from_fn(|| rows.next(&mut progress, &[], expired_by));
     selected.map(|row| position(&*row.event)).take(max).collect()
 }
 
@@ -200,6 +204,7 @@ impl EventStore for MemoryStore {
                 Decision::Keep(_) => Outcome::Stored,
             });
             Refused::check(&refusals.collect::<Vec<_>>())?;
+            let events = self.assign_in(rows, (events, &audience::Lacking::default()), changes);
             for (event, decision) in events.into_iter().zip(decisions) {
                 self.apply(rows, event, decision, changes);
             }
@@ -224,7 +229,8 @@ impl EventStore for MemoryStore {
     }
 
     fn page(&self, query: Query) -> BoxFuture<'_, Result<Page, Error>> {
-        done(self.read(|rows| self.page_of(rows, query)).flatten())
+        let page = self.read(|rows| self.page_of(rows, query, &[])).flatten();
+        done(page.map(audience::without_audiences))
     }
 
     fn count(&self, filters: Filters) -> BoxFuture<'_, Result<u64, Error>> {
@@ -297,7 +303,7 @@ impl EventStore for MemoryStore {
                     json_bytes: 0,
                 });
                 share.events += 1;
-                share.json_bytes += event.json().len() as u64;
+                share.json_bytes += event.stored().len() as u64;
             }
             Stats {
                 events: kinds.values().map(|share| share.events).sum(),
@@ -323,6 +329,10 @@ impl EventStore for MemoryStore {
     }
 
     fn quarantine(&self) -> Option<&dyn Quarantine> {
+        Some(self)
+    }
+
+    fn audiences(&self) -> Option<&dyn Audiences> {
         Some(self)
     }
 

@@ -1,15 +1,13 @@
 //! Rare reads: figures, counts that need no event, and authors without a relay list.
 
-use std::{
-    collections::{BTreeMap, HashSet},
-    sync::atomic::Ordering::Relaxed,
-    time::Duration,
-};
+use std::{collections::HashSet, sync::atomic::Ordering::Relaxed, time::Duration};
 
 use esker_db_postgres::{Database, Error, Planner};
 use esker_events_api::{
     KindStats, Stats,
+    audience::{Half, created_at},
     keys::{Secret, id_order},
+    kinds::KindChanges,
 };
 use esker_nostr::{Canonical, EventFields, EventId, Filter, PublicKey};
 use tokio_postgres::{Row, types::Type};
@@ -28,7 +26,9 @@ const AWAIT_STANDBY: &str = "SELECT FROM {schema}.events WHERE seq = $1 FOR KEY 
 
 const KINDS: &str = "SELECT kind, events, bytes FROM {schema}.event_kinds WHERE events > 0 ORDER BY kind";
 
-const WHOLE: &str = "SELECT (SELECT min(time + 0) FROM {schema}.events), (SELECT max(time + 0) FROM {schema}.events), \
+/// The first and the last time of each half of the index, of which the public one begins at `$2`, and the size on disk.
+const WHOLE: &str = "SELECT ARRAY[(SELECT min(time + 0) FROM {schema}.events), (SELECT max(time + 0) FROM {schema}.events), \
+    (SELECT min(time + 0) FROM {schema}.events WHERE time + 0 >= $2), (SELECT max(time + 0) FROM {schema}.events WHERE time + 0 < $2)], \
     (SELECT coalesce(sum(pg_total_relation_size(c.oid)), 0)::bigint FROM pg_class c \
     JOIN pg_namespace n ON n.oid = c.relnamespace \
     WHERE n.nspname = $1 AND c.relkind = 'r' AND c.relname IN \
@@ -107,7 +107,12 @@ pub(crate) async fn stored(writer: &Writer, ids: &[EventId]) -> Result<HashSet<E
 /// Events and bytes by kind, the oldest and newest time, and the size on disk.
 pub(crate) async fn stats(database: &Database) -> Result<Stats, Error> {
     let kinds = database.read(KINDS, &[]).await?;
-    let whole = database.read(WHOLE, &[(&database.schema(), Type::TEXT)]).await?;
+    let (public, _) = Half::Public.times(i64::MIN, i64::MAX);
+    let whole = database
+        .read(WHOLE, &[(&database.schema(), Type::TEXT), (&public, Type::INT8)])
+        .await?;
+    let ends: Vec<Option<i64>> = whole.first().map_or_else(Vec::new, |row| row.get(0));
+    let times = || ends.iter().flatten().copied().map(created_at);
     let number = |row: &Row, column: usize| u64::try_from(row.get::<_, i64>(column)).unwrap_or_default();
     let kinds: Vec<KindStats> = kinds
         .iter()
@@ -120,28 +125,24 @@ pub(crate) async fn stats(database: &Database) -> Result<Stats, Error> {
     Ok(Stats {
         events: kinds.iter().map(|kind| kind.events).sum(),
         json_bytes: kinds.iter().map(|kind| kind.json_bytes).sum(),
-        disk_bytes: whole.first().map_or(0, |row| number(row, 2)),
+        disk_bytes: whole.first().map_or(0, |row| number(row, 1)),
         kinds,
-        oldest: whole.first().and_then(|row| row.get(0)),
-        newest: whole.first().and_then(|row| row.get(1)),
+        oldest: times().min(),
+        newest: times().max(),
     })
 }
 
-/// The part of a statement that adds events and bytes to the figures of each kind, if there are any.
-pub(crate) fn add(mut kinds: BTreeMap<u16, (i64, i64)>, parameters: &mut Parameters<'_>) -> Option<String> {
-    kinds.retain(|_, change| *change != (0, 0));
-    (!kinds.is_empty()).then(|| {
-        let columns = [
-            parameters.kinds(kinds.keys().copied()),
-            parameters.bigints(kinds.values().map(|(events, _)| *events).collect()),
-            parameters.bigints(kinds.values().map(|(_, bytes)| *bytes).collect()),
-        ];
-        format!(
-            "INSERT INTO {{schema}}.event_kinds AS k (kind, events, bytes) SELECT * FROM unnest({}) \
-             ON CONFLICT (kind) DO UPDATE SET events = k.events + excluded.events, bytes = k.bytes + excluded.bytes",
-            columns.join(", ")
-        )
-    })
+/// The part of a statement that changes the figures of each kind, if any change.
+pub(crate) fn add(changes: &KindChanges, parameters: &mut Parameters<'_>) -> Option<String> {
+    changes.iter().next()?;
+    let kinds = parameters.kinds(changes.iter().map(|(kind, _)| kind));
+    let [events, bytes, of_rooms] = [0, 1, 2]
+        .map(|figure| parameters.bigints(changes.iter().map(|(_, figures)| figures[figure]).collect()));
+    Some(format!(
+        "INSERT INTO {{schema}}.event_kinds AS k (kind, events, bytes, room_events) \
+         SELECT * FROM unnest({kinds}, {events}, {bytes}, {of_rooms}) ON CONFLICT (kind) DO UPDATE SET \
+         events = k.events + excluded.events, bytes = k.bytes + excluded.bytes, room_events = k.room_events + excluded.room_events"
+    ))
 }
 
 /// The authors who have an event other than a gift wrap but no relay list, in key order (STORE-K03).
@@ -155,46 +156,51 @@ pub(crate) async fn authors_missing_outbox(database: &Database) -> Result<Vec<Pu
     Ok(authors)
 }
 
-/// Counts the events of kinds and times from an index (STORE-C01). `expired_by` is the time by which expired events are
-/// hidden. While such an event waits for the sweep, an index cannot count, and this gives `None`.
+/// Counts the events of kinds and times from an index (STORE-C01), and gives the newest offset that this includes. `expired_by` is the
+/// time by which expired events are hidden. While such an event waits for the sweep, an index cannot count, and this gives `None`.
 pub(crate) async fn count(
     database: &Database,
-    filter: &Filter,
+    (filter, with_rooms): (&Filter, bool),
     expired_by: Option<i64>,
     limit: Duration,
-) -> Result<Option<u64>, Error> {
+) -> Result<Option<(u64, i64)>, Error> {
     let mut parameters = Parameters::default();
     let kinds = filter.kinds.as_ref();
-    let mut of_kind = |column: &str| match kinds {
-        Some(kinds) => format!("{column} = ANY ({})", parameters.kinds(kinds.iter().copied())),
+    let of_kind = match kinds {
+        Some(kinds) => format!("kind = ANY ({})", parameters.kinds(kinds.iter().copied())),
         None => "true".to_owned(),
     };
-    let is_timeless = filter.since.is_none() && filter.until.is_none();
-    let mut sql = if is_timeless {
-        format!(
-            "SELECT coalesce(sum(events), 0)::bigint FROM {{schema}}.event_kinds WHERE {}",
-            of_kind("kind")
-        )
+    let counted = if filter.since.is_none() && filter.until.is_none() {
+        let events = if with_rooms {
+            "events"
+        } else {
+            "events - room_events"
+        };
+        format!("(SELECT coalesce(sum({events}), 0)::bigint FROM {{schema}}.event_kinds WHERE {of_kind})")
     } else {
-        let of_kind = of_kind("kind");
-        let since = parameters.bigint(filter.since.unwrap_or(i64::MIN));
-        let until = parameters.bigint(filter.until.unwrap_or(i64::MAX));
         // Each of the two has an index of its own.
         let time = if kinds.is_some() { "time" } else { "time + 0" };
-        format!(
-            "SELECT count(*) FROM {{schema}}.events WHERE {of_kind} AND {time} BETWEEN {since} AND {until}"
-        )
+        let [whole, public, rooms] = [Half::Whole, Half::Public, Half::Rooms].map(|half| {
+            let (since, until) = half.times(filter.since.unwrap_or(i64::MIN), filter.until.unwrap_or(i64::MAX));
+            let (since, until) = (parameters.bigint(since), parameters.bigint(until));
+            format!("(SELECT count(*) FROM {{schema}}.events WHERE {of_kind} AND {time} BETWEEN {since} AND {until})")
+        });
+        let rooms = if with_rooms { &rooms } else { "0" };
+        format!("CASE WHEN has_audiences THEN {public} + {rooms} ELSE {whole} END")
     };
-    if let Some(now) = expired_by {
+    let unless = expired_by.map(|now| {
         let now = parameters.bigint(now);
-        sql =
-            format!("SELECT ({sql}) WHERE NOT EXISTS (SELECT FROM {{schema}}.events WHERE expires <= {now})");
-    }
+        format!("WHERE NOT EXISTS (SELECT FROM {{schema}}.events WHERE expires <= {now})")
+    });
+    let sql = format!(
+        "SELECT {counted}, last_offset FROM {{schema}}.event_log {}",
+        unless.unwrap_or_default()
+    );
     let rows = database
         .read_planned(Planner::ByIndex, limit, &sql, &parameters.list())
         .await?;
-    let count = rows
-        .first()
-        .map(|row| u64::try_from(row.get::<_, i64>(0)).unwrap_or_default());
-    Ok(count.map(|count| filter.limit.map_or(count, |limit| count.min(limit))))
+    Ok(rows.first().map(|row| {
+        let count = u64::try_from(row.get::<_, i64>(0)).unwrap_or_default();
+        (count.min(filter.limit.unwrap_or(u64::MAX)), row.get(1))
+    }))
 }

@@ -26,6 +26,7 @@
 //! - `remembered.rs` reads missing heads, and `texts.rs` missing texts.
 //! - `outline.rs` counts from index rows.
 
+mod audiences;
 mod change_log;
 mod check;
 mod fail_over;

@@ -11,9 +11,18 @@ mod source;
 mod texts;
 mod walk;
 
+use std::{cmp::Reverse, convert::Infallible};
+
 use bytes::Bytes;
 use esker_db_postgres::Error;
-use esker_events_api::{Progress, admission::position, indexes::IndexStates, keys::Key, recent::Stored};
+use esker_events_api::{
+    Progress,
+    admission::position,
+    audience::{Half, Reach, Reaches, created_at},
+    indexes::IndexStates,
+    keys::Key,
+    recent::Stored,
+};
 use esker_nostr::{Canonical, EventFields, Filter};
 
 pub(crate) use self::{moment::Now, source::Source};
@@ -56,6 +65,8 @@ pub(crate) struct Round {
 /// The query of one caller, and the size of its next statement.
 pub(crate) struct Selection<'w> {
     pub(crate) progress: Progress,
+    /// The events among which each filter looks.
+    pub(crate) reach: Reaches,
     writer: &'w Writer,
     /// Events that expire at this time or before are hidden.
     expired_by: Option<i64>,
@@ -93,6 +104,7 @@ impl<'w> Selection<'w> {
         Self {
             factor: 1 + usize::from(progress.filters.iter().any(meets_private_kinds)),
             progress,
+            reach: Reaches::default(),
             writer,
             expired_by,
             stretch: 1,
@@ -104,7 +116,7 @@ impl<'w> Selection<'w> {
 
     /// Reads the next events. The progress follows, and a round that gives no event may still have more.
     pub(crate) async fn next(&mut self, source: &mut Source<'_>, wanted: Wanted) -> Result<Round, Error> {
-        let mut round = Round::default();
+        let (mut round, knew_audiences) = (Round::default(), self.writer.knows_audiences());
         let Some(candidates) = self.candidates(source, wanted).await? else {
             if self.progress.as_of.is_none() {
                 let newest = source.select(NEWEST_OFFSET, &Parameters::default()).await?;
@@ -112,6 +124,10 @@ impl<'w> Selection<'w> {
             }
             return Ok(round);
         };
+        if self.writer.knows_audiences() != knew_audiences {
+            round.more = true;
+            return Ok(round);
+        }
         source.needs(candidates.newest_offset);
         let texts = self.texts(source, &candidates.keys, wanted).await?;
         let (before, read) = (self.progress.after, texts.len());
@@ -129,6 +145,13 @@ impl<'w> Selection<'w> {
             1
         };
         Ok(round)
+    }
+
+    /// The halves of the indexes that a filter walks.
+    fn halves(&self, filter: usize) -> &'static [Half] {
+        let Ok(halves) =
+            Reach::at(&self.reach, filter).halves(|| Ok::<_, Infallible>(self.writer.knows_audiences()));
+        halves
     }
 
     /// A number of candidates or bytes, larger while few candidates match.
@@ -152,13 +175,28 @@ impl<'w> Selection<'w> {
             let remaining = usize::try_from(self.progress.remaining[index]).unwrap_or(usize::MAX);
             // One more than wanted tells whether there are more.
             let limit = self.scaled(wanted.events.min(remaining), CANDIDATES) + 1;
-            let walks = self.best_way(source, filter, range).await?.into_iter();
-            parts.extend(walks.map(|walk| Part {
-                filter: index,
-                walk,
-                range,
-                limit,
-            }));
+            for &half in self.halves(index) {
+                let Some(range) = range.within(half) else { continue };
+                let narrowed = Reach::at(&self.reach, index).narrowed(filter, half);
+                let walks = self
+                    .best_way(source, narrowed.as_ref().unwrap_or(filter), range)
+                    .await?;
+                // A head begins with the public half, which only these lack.
+                let is_first = half != Half::Rooms
+                    || narrowed.is_some()
+                        && filter.authors.is_none()
+                        && filter.tags.is_empty()
+                        && filter.tags_all.is_empty()
+                    || filter.ids.is_some()
+                    || filter.tags.iter().any(|tag| tag.name == 'h');
+                parts.extend(walks.into_iter().map(|walk| Part {
+                    filter: index,
+                    has_heads: is_first && walk.has_heads(),
+                    walk,
+                    range,
+                    limit,
+                }));
+            }
         }
         if parts.is_empty() {
             return Ok(None);
@@ -184,7 +222,9 @@ impl<'w> Selection<'w> {
         if !rest.is_empty() {
             self.walk(source, rest, &mut candidates).await?;
         }
-        candidates.keys.sort_unstable_by(|a, b| b.cmp(a));
+        candidates
+            .keys
+            .sort_unstable_by_key(|key| Reverse(key.in_order()));
         candidates.keys.dedup();
         Ok(Some(candidates))
     }
@@ -192,8 +232,8 @@ impl<'w> Selection<'w> {
     /// Moves the parts that the heads should answer to the front, and returns their requests. Heads do not know the changes of an open
     /// transaction.
     fn merges(&self, source: &Source<'_>, parts: &mut [Part]) -> Vec<Merge> {
-        parts.sort_by_key(|part| !part.walk.has_heads());
-        let (own, others) = parts.split_at(parts.partition_point(|part| part.walk.has_heads()));
+        parts.sort_by_key(|part| !part.has_heads);
+        let (own, others) = parts.split_at(parts.partition_point(|part| part.has_heads));
         let paths: usize = own.iter().map(|part| part.walk.count_paths()).sum();
         let pays = paths <= MOST_PATHS && (others.is_empty() || paths > FEW_PATHS);
         if !self.remembers || !pays || matches!(source, Source::Write(_)) {
@@ -230,11 +270,13 @@ impl<'w> Selection<'w> {
             walks.push(format!("SELECT {} AS walk, k.* FROM ({keys}) k", walks.len()));
         }
         let walks = walks.join(" UNION ALL ");
-        let sql = format!("l.last_offset, w.* FROM {{schema}}.event_log l CROSS JOIN ({walks}) w");
+        let sql =
+            format!("l.last_offset, w.*, l.has_audiences FROM {{schema}}.event_log l CROSS JOIN ({walks}) w");
         for row in source.select(&sql, &parameters).await? {
             let part = &parts[usize::try_from(row.get::<_, i32>(2)).unwrap_or_default()];
             let end = row.get::<_, Option<i64>>(6).zip(row.get(7));
             candidates.newest_offset = candidates.newest_offset.min(row.get(1));
+            self.writer.note_audiences(row.get(8));
             candidates.add(part, read_keys(&row, 3).collect(), end.unwrap_or(WHOLE));
         }
         Ok(())
@@ -311,7 +353,7 @@ impl<'w> Selection<'w> {
                 return true;
             };
             // Other events of this group, or before the next one, may not have been read.
-            if sort_key(group[0]) <= end || next.is_some_and(|next| next.same_sort_key(group[0])) {
+            if sort_key(group[0].in_order()) <= end || next.is_some_and(|next| next.same_sort_key(group[0])) {
                 return false;
             }
             let last = group[0].position();
@@ -362,6 +404,7 @@ impl<'w> Selection<'w> {
 struct Part {
     filter: usize,
     walk: Walk,
+    has_heads: bool,
     range: Range,
     limit: usize,
 }
@@ -383,8 +426,8 @@ impl Candidates {
     /// Adds the keys of a walk. If they are fewer than its limit, it has read everything before `end`.
     fn add(&mut self, part: &Part, keys: Vec<Key>, end: SortKey) {
         let oldest = keys.iter().min().filter(|_| keys.len() >= part.limit);
-        let end = oldest.map_or(end, |key| sort_key(*key));
-        self.ends[part.filter] = self.ends[part.filter].max(Some(end));
+        let (time, id_order) = oldest.map_or(end, |key| sort_key(*key));
+        self.ends[part.filter] = self.ends[part.filter].max(Some((created_at(time), id_order)));
         self.keys.extend(keys);
     }
 }

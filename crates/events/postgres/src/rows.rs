@@ -123,7 +123,7 @@ pub(crate) fn of(
         .targets(event)
         .into_iter()
         .chain(is_honoured.then_some(EVERYTHING));
-    rows.extend(targets.map(|target| IndexRow::new(REQUESTS, seq, [author, target, time])));
+    rows.extend(targets.map(|target| IndexRow::new(REQUESTS, seq, [author, target, event.created_at()])));
     rows
 }
 

@@ -13,7 +13,8 @@ pub const SCHEMA: Schema = Schema {
         include_str!("upgrades/8_to_9.sql"),
         include_str!("upgrades/9_to_10.sql"),
         include_str!("upgrades/10_to_11.sql"),
-        include_str!("upgrades/11_to_12.sql")
+        include_str!("upgrades/11_to_12.sql"),
+        include_str!("upgrades/12_to_13.sql")
     ),
     upgrades: &[
         // It deletes tags, so it needs their replica identity already.
@@ -31,6 +32,7 @@ pub const SCHEMA: Schema = Schema {
         include_str!("upgrades/9_to_10.sql"),
         include_str!("upgrades/10_to_11.sql"),
         include_str!("upgrades/11_to_12.sql"),
+        include_str!("upgrades/12_to_13.sql"),
     ],
     functions: include_str!("functions.sql"),
     indexes: &[],
@@ -87,7 +89,9 @@ mod tests {
             "CREATE INDEX events_by_author ON {schema}.events (author, kind, time, id_order) INCLUDE (seq)",
             "DROP TABLE {schema}.event_era, {schema}.event_quarantine, {schema}.event_forks, {schema}.event_reader_states",
             "DROP TABLE {schema}.damaged_events",
-            "ALTER TABLE {schema}.event_log DROP timeline, DROP resumed_at, DROP indexes",
+            "ALTER TABLE {schema}.event_log DROP timeline, DROP resumed_at, DROP indexes, DROP has_audiences",
+            "ALTER TABLE {schema}.event_kinds DROP room_events",
+            "ALTER TABLE {schema}.event_removals DROP room",
             "ALTER TABLE {schema}.event_sums DROP private_events, DROP private_total",
             "ALTER TABLE {schema}.events RESET (autovacuum_vacuum_insert_scale_factor)",
             "ALTER TABLE {schema}.event_tags RESET (autovacuum_vacuum_insert_scale_factor)",
@@ -101,7 +105,7 @@ mod tests {
 
     #[tokio::test(flavor = "multi_thread")]
     async fn store_k04_a_store_of_version_1_is_brought_up_to_date() {
-        assert_eq!(SCHEMA.upgrades.len(), 11);
+        assert_eq!(SCHEMA.upgrades.len(), 12);
         let server = postgres::Database::new();
         let store = open(&server).await;
         assert_eq!(tables_with_early_vacuum(&store).await, ["event_tags", "events"]);

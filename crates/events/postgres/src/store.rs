@@ -9,7 +9,10 @@ use esker_db_postgres::{Batcher, Database, Error as DatabaseError, Options as Da
 use esker_events_api::{
     BoxFuture, ChangeLog, Check, Cursor, Detail, Error, EventStore, Filters, Indexes, Observer, Options,
     Outcome, Outline, Page, PageLimits, Position, Progress, Quarantine, Query, Reconcile, Refused, Reporter,
-    Stats, quarantine, turn::Begun,
+    Stats,
+    audience::{self, Audiences, Reach, Reaches},
+    quarantine,
+    turn::Begun,
 };
 use esker_nostr::{Event, EventId, PublicKey, negentropy::Answer};
 use tokio::time::timeout;
@@ -20,7 +23,6 @@ use crate::{
     queries::{Round, Selection, Source, Wanted},
     replicas::Replicas,
     schema::SCHEMA,
-    sums,
     writing::{Insert, Writer},
 };
 
@@ -92,12 +94,14 @@ impl PostgresStore {
         Box::pin(async move { self.database().run(|_| work(writer)).await.map_err(error) })
     }
 
-    fn selection(&self, progress: Progress) -> Selection<'_> {
-        Selection::new(&self.writer, progress, self.expired_by())
+    fn selection(&self, progress: Progress, reach: Reaches) -> Selection<'_> {
+        let mut selection = Selection::new(&self.writer, progress, self.expired_by());
+        selection.reach = reach;
+        selection
     }
 
     /// The time by which expired events are hidden from queries, if they are (STORE-W05).
-    fn expired_by(&self) -> Option<i64> {
+    pub(crate) fn expired_by(&self) -> Option<i64> {
         let Options {
             hide_expired, clock, ..
         } = &self.writer.options;
@@ -151,10 +155,15 @@ impl PostgresStore {
         }
     }
 
-    async fn read_outline(&self, query: Query, detail: Detail) -> Result<Outline, Error> {
+    pub(crate) async fn read_outline(
+        &self,
+        query: Query,
+        reach: Reaches,
+        detail: Detail,
+    ) -> Result<Outline, Error> {
         let mut left = self.writer.options.query_budget.saturating_sub(query.spent);
         self.within_budget(Ok(()), left, &query.filters)?;
-        let mut selection = self.selection(Progress::of(&query)?);
+        let mut selection = self.selection(Progress::of(&query)?, Reaches::clone(&reach));
         let mut outline = Outline::new(&query.filters, detail);
         let most = query.limits.events.saturating_mul(Outline::PAGES);
         let more = selection
@@ -162,7 +171,7 @@ impl PostgresStore {
             .await;
         let Some(more) = self.within_budget(more, left, &query.filters)? else {
             let spent = self.writer.options.query_budget.saturating_sub(left);
-            return Outline::of_page(self, Query { spent, ..query }, detail).await;
+            return Ok(outline.with(self.read_page(Query { spent, ..query }, reach).await?));
         };
         outline.as_of = selection.progress.as_of.unwrap_or_default();
         outline.next = more.then(|| self.rest(query, selection, left));
@@ -172,7 +181,7 @@ impl PostgresStore {
     /// Gives the parts of a query's outline to `each`, until that returns `false`.
     async fn outline_all(
         &self,
-        filters: Filters,
+        (filters, reach): (Filters, Reaches),
         detail: Detail,
         mut each: impl FnMut(Outline) -> bool,
     ) -> Result<(), Error> {
@@ -182,7 +191,7 @@ impl PostgresStore {
             ..PageLimits::default()
         }));
         while let Some(query) = next {
-            let mut part = self.read_outline(query, detail).await?;
+            let mut part = self.read_outline(query, Reaches::clone(&reach), detail).await?;
             next = part.next.take();
             if !each(part) {
                 break;
@@ -191,11 +200,11 @@ impl PostgresStore {
         Ok(())
     }
 
-    async fn read_page(&self, query: Query) -> Result<Page, Error> {
+    pub(crate) async fn read_page(&self, query: Query, reach: Reaches) -> Result<Page, Error> {
         let (began, limits) = (Instant::now(), query.limits);
         let budget = self.writer.options.query_budget;
         let mut left = budget.saturating_sub(query.spent);
-        let mut selection = self.selection(Progress::of(&query)?);
+        let mut selection = self.selection(Progress::of(&query)?, reach);
         let (mut events, mut offsets, mut bytes) = (Vec::new(), Vec::new(), 0);
         let start = selection.progress.after;
         let more = loop {
@@ -226,22 +235,24 @@ impl PostgresStore {
         })
     }
 
-    async fn count_all(&self, filters: Filters) -> Result<u64, Error> {
+    /// Counts with or without the events of rooms, and gives the newest offset that it saw.
+    pub(crate) async fn count_all(&self, filters: Filters, with_rooms: bool) -> Result<(u64, i64), Error> {
         if let Some(filter) = Progress::plain(&filters) {
             let budget = self.writer.options.query_budget;
-            match figures::count(self.database(), filter, self.expired_by(), budget).await {
+            match figures::count(self.database(), (filter, with_rooms), self.expired_by(), budget).await {
                 Err(DatabaseError::Timeout { .. }) => return Err(self.over_budget(&filters)),
                 Ok(None) => {}
                 other => return other.map(Option::unwrap_or_default).map_err(error),
             }
         }
-        let mut count = 0;
-        self.outline_all(filters, Detail::Offsets, |part| {
-            count += part.offsets.len() as u64;
+        let reach = if with_rooms { Reach::ALL } else { Reach::PUBLIC }.for_each(&filters);
+        let (mut count, mut as_of) = (0, 0);
+        self.outline_all((filters, reach), Detail::Offsets, |part| {
+            (count, as_of) = (count + part.offsets.len() as u64, part.as_of);
             true
         })
         .await?;
-        Ok(count)
+        Ok((count, as_of))
     }
 }
 
@@ -285,15 +296,19 @@ impl EventStore for PostgresStore {
     }
 
     fn page(&self, query: Query) -> BoxFuture<'_, Result<Page, Error>> {
-        Box::pin(self.read_page(query))
+        Box::pin(async move {
+            self.read_page(query, Reaches::default())
+                .await
+                .map(audience::without_audiences)
+        })
     }
 
     fn count(&self, filters: Filters) -> BoxFuture<'_, Result<u64, Error>> {
-        Box::pin(self.count_all(filters))
+        Box::pin(async move { Ok(self.count_all(filters, true).await?.0) })
     }
 
     fn outline(&self, query: Query, detail: Detail) -> BoxFuture<'_, Result<Outline, Error>> {
-        Box::pin(self.read_outline(query, detail))
+        Box::pin(self.read_outline(query, Reaches::default(), detail))
     }
 
     fn snapshot(&self, filters: Filters, max: usize) -> BoxFuture<'_, Result<Vec<Position>, Error>> {
@@ -303,17 +318,15 @@ impl EventStore for PostgresStore {
                 positions.extend(part.positions.into_iter().flatten());
                 positions.len() <= max
             };
-            self.outline_all(filters, Detail::Positions, each).await?;
+            self.outline_all((filters, Reaches::default()), Detail::Positions, each)
+                .await?;
             positions.truncate(max.saturating_add(1));
             Ok(positions)
         })
     }
 
     fn reconcile(&self, step: Reconcile) -> BoxFuture<'_, Result<Answer, Error>> {
-        Box::pin(async move {
-            let answer = sums::answer(self.database(), &step, self.expired_by()).await;
-            Ok(answer.map_err(error)??)
-        })
+        Box::pin(audience::reconcile(self, step))
     }
 
     fn delete(&self, filters: Filters) -> BoxFuture<'_, Result<u64, Error>> {
@@ -387,6 +400,10 @@ impl EventStore for PostgresStore {
     }
 
     fn quarantine(&self) -> Option<&dyn Quarantine> {
+        Some(self)
+    }
+
+    fn audiences(&self) -> Option<&dyn Audiences> {
         Some(self)
     }
 

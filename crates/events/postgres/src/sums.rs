@@ -23,7 +23,8 @@ const FROM: &str = "SELECT time, id_prefix, events, total::text, private_events,
     WHERE (time, id_prefix) >= ($1, $2) ORDER BY time, id_prefix LIMIT 21";
 const CHECKED: usize = 20;
 
-const EXPIRED: &str = "SELECT kind, substring(json FOR 200) FROM {schema}.events WHERE expires <= $1";
+const EXPIRED: &str =
+    "SELECT kind, substring(json FOR 200) FROM {schema}.events WHERE expires <= $1 AND time >= 0";
 
 const OF_KINDS: &str =
     "SELECT substring(json FOR 200) FROM {schema}.events WHERE kind = ANY ($1) AND time BETWEEN $2 AND $3";
@@ -150,6 +151,20 @@ pub(crate) async fn cut(transaction: &mut HeldTransaction, runs: &[RunStart]) ->
     put(transaction, &runs).await
 }
 
+/// Joins the runs that have lost many events.
+pub(crate) async fn join(transaction: &mut HeldTransaction) -> Result<(), Error> {
+    let (grown, gone) = sums::join(transaction.query(ALL, &[]).await?.iter().map(run));
+    let (times, prefixes): (Vec<i64>, Vec<i64>) =
+        gone.iter().map(|start| (start.time, start.id_prefix)).unzip();
+    let delete = "DELETE FROM {schema}.event_sums WHERE (time, id_prefix) IN (SELECT * FROM unnest($1, $2))";
+    let parameters = [
+        (&times as _, Type::INT8_ARRAY),
+        (&prefixes as _, Type::INT8_ARRAY),
+    ];
+    transaction.query(delete, &parameters).await?;
+    put(transaction, &grown).await
+}
+
 async fn put(transaction: &mut HeldTransaction, runs: &[(RunStart, RunSum)]) -> Result<(), Error> {
     let mut parameters = Parameters::default();
     let columns = columns(runs, &mut parameters);
@@ -239,10 +254,11 @@ fn item(row: &Row, column: usize) -> Item {
     Item::of(&Canonical::new(row.get(column)))
 }
 
-/// Answers a message of a reconciliation from one snapshot. Events that expire at `expired_by` or before are hidden.
+/// Answers a message of a reconciliation from one snapshot. `others` are events of rooms, which the sums lack. Events that expire at `expired_by` or before are hidden.
 pub(crate) async fn answer(
     database: &Database,
     step: &Reconcile,
+    others: Vec<Item>,
     expired_by: Option<i64>,
 ) -> Result<Result<Answer, NegentropyError>, Error> {
     let mut snapshot = database.snapshot_with(BY_INDEX).await?;
@@ -255,7 +271,7 @@ pub(crate) async fn answer(
     let left_out = step.without.iter().filter(|kind| step.counts(**kind));
     let kinds: Vec<i32> = left_out.map(|kind| i32::from(*kind)).collect();
     if !kinds.is_empty() {
-        let (since, until) = (step.since.unwrap_or(i64::MIN), step.until.unwrap_or(i64::MAX));
+        let (since, until) = (step.since.unwrap_or(0).max(0), step.until.unwrap_or(i64::MAX));
         let parameters = [
             (&kinds as _, Type::INT4_ARRAY),
             (&since as _, Type::INT8),
@@ -269,7 +285,9 @@ pub(crate) async fn answer(
         .iter()
         .map(run)
         .map(|(start, sum)| (start.into(), step.sum(&sum)));
-    let mut set = Set::of_sums(sums, hidden).within(step.since, step.until);
+    let mut set = Set::of_sums(sums, hidden)
+        .with(others)
+        .within(step.since, step.until);
     let answer = loop {
         match step.step(&set) {
             Ok(Step::Done(answer)) => break Ok(answer),

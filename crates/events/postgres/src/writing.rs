@@ -1,5 +1,6 @@
 //! Inserts and removes events. Writes take turns: see [`Turn`].
 
+mod assigning;
 mod batch;
 pub(crate) mod facts;
 pub(crate) mod held;
@@ -12,7 +13,7 @@ use std::{
     mem,
     sync::{
         PoisonError, RwLock,
-        atomic::{AtomicI64, Ordering::Relaxed},
+        atomic::{AtomicBool, AtomicI64, Ordering::Relaxed},
     },
 };
 
@@ -39,6 +40,7 @@ pub(crate) struct Writer {
     pub(crate) damage: Damage,
     /// The standbys that commits wait for have everything up to this offset (DB-27).
     pub(crate) replicated: AtomicI64,
+    pub(crate) has_audiences: AtomicBool,
     pub(crate) heads: Heads,
     pub(crate) moments: Batcher<Now>,
     /// False without memory for heads, and on a read-only server other than a standby.
@@ -56,7 +58,7 @@ pub(crate) struct Writer {
 /// The lock of all writes, of this process and others. The facts are read by a later statement, because a statement that
 /// waits for the lock does not see what was committed meanwhile.
 pub(crate) const LOCK: &str = "SELECT last_offset, (timeline <> {schema}.timeline()) IS TRUE, indexes, secret, \
-    {schema}.waits_for_standby() FROM {schema}.event_log FOR UPDATE";
+    {schema}.waits_for_standby(), has_audiences FROM {schema}.event_log FOR UPDATE";
 
 /// A transaction in which nobody else changes events. `T` is the transaction or a borrow of it.
 struct Turn<'w, T = HeldTransaction> {
@@ -68,7 +70,8 @@ struct Turn<'w, T = HeldTransaction> {
     written: Vec<Change>,
     batch: Batch<'w>,
     /// True if there is something to commit even without a change of the stored events.
-    has_changed_quarantine: bool,
+    must_commit: bool,
+    has_audiences: bool,
     /// True if a standby may lack what the turn has read, so that even a duplicate must wait for a commit.
     is_ahead_of_standby: bool,
     known_offset: MutexGuard<'w, i64>,
@@ -87,6 +90,7 @@ impl Writer {
             recent: Recent::new(options.cached_bytes - head_bytes),
             damage: Damage::default(),
             replicated: AtomicI64::new(0),
+            has_audiences: AtomicBool::new(false),
             heads: Heads::new(head_bytes, secret),
             moments: Batcher::new(&database),
             uses_heads: head_bytes > 0 && (!is_read_only || database.is_standby()),
@@ -114,6 +118,7 @@ impl Writer {
             Box::pin(fail_over::resume(&self.database, *known_offset)).await?;
         };
         let (first_offset, indexes) = (log.get(0), IndexStates::parse(log.get(2)));
+        self.note_audiences(log.get(5));
         let large_runs = mem::take(&mut *self.large_runs.write().unwrap_or_else(PoisonError::into_inner));
         if !large_runs.is_empty() {
             sums::cut(&mut transaction, &large_runs).await?;
@@ -124,7 +129,8 @@ impl Writer {
             first_offset,
             written: Vec::new(),
             batch: self.batch(first_offset, indexes),
-            has_changed_quarantine: false,
+            must_commit: false,
+            has_audiences: log.get(5),
             is_ahead_of_standby: log.get(4) && first_offset > self.replicated.load(Relaxed),
             known_offset,
         })
@@ -210,7 +216,7 @@ impl Turn<'_> {
                 let rows = transaction.commit_with(&sql, &parameters).await?;
                 turn.writer.note_large_runs(&rows);
             }
-            None if turn.written.is_empty() && !turn.has_changed_quarantine && !turn.is_ahead_of_standby => {
+            None if turn.written.is_empty() && !turn.must_commit && !turn.is_ahead_of_standby => {
                 return transaction.rollback().await;
             }
             None => transaction.commit().await?,
@@ -229,7 +235,8 @@ impl<'w, T> Turn<'w, T> {
             first_offset: self.first_offset,
             written: self.written,
             batch: self.batch,
-            has_changed_quarantine: self.has_changed_quarantine,
+            must_commit: self.must_commit,
+            has_audiences: self.has_audiences,
             is_ahead_of_standby: self.is_ahead_of_standby,
             known_offset: self.known_offset,
         };

@@ -2,7 +2,10 @@
 
 use std::ops::Bound;
 
-use esker_events_api::search::{Search, Words};
+use esker_events_api::{
+    audience::Half,
+    search::{Search, Words},
+};
 use esker_nostr::Filter;
 use tantivy::{
     Term,
@@ -13,7 +16,7 @@ use tantivy::{
     schema::{Field, IndexRecordOption},
 };
 
-use crate::schema::Fields;
+use crate::schema::{Fields, OF_ROOM};
 
 /// The last character, which no word has.
 const LAST: char = char::MAX;
@@ -27,29 +30,54 @@ pub(crate) struct Question {
 }
 
 impl Question {
-    pub(crate) fn new(fields: &Fields, search: &Search, filter: &Filter, by_relevance: bool) -> Self {
-        let all = of(fields, search, filter);
+    /// Takes the halves of the index to search, each with the filter for it.
+    pub(crate) fn new(
+        fields: &Fields,
+        search: &Search,
+        halves: &[(Half, Filter)],
+        by_relevance: bool,
+    ) -> Self {
+        let in_each = |question: &dyn Fn(Half, &Filter) -> Box<dyn Query>| {
+            let mut questions: Vec<_> = halves
+                .iter()
+                .map(|(half, filter)| question(*half, filter))
+                .collect();
+            match questions.len() {
+                1 => questions.remove(0),
+                _ => Box::new(BooleanQuery::union(questions)),
+            }
+        };
+        let all = in_each(&|half, filter| of(fields, search, filter, half));
         if !by_relevance {
             return Self {
                 all: unscored(all),
                 named: None,
             };
         }
-        let both = || {
+        let both = |half, filter: &Filter| {
             one_or_all(vec![
-                (Occur::Must, text(fields.names, search)),
-                (Occur::Must, unscored(all.box_clone())),
+                (Occur::Must, text((fields.names, half), search)),
+                (Occur::Must, unscored(of(fields, search, filter, half))),
             ])
         };
         // Any name would match a search that only excludes words.
-        let named = (!search.matches(&Words::default())).then(both);
+        let named = (!search.matches(&Words::default())).then(|| in_each(&both));
         Self { all, named }
     }
 }
 
-/// Asks for the events that match a search and, apart from a few more, the filter's other conditions.
-fn of(fields: &Fields, search: &Search, filter: &Filter) -> Box<dyn Query> {
-    let mut parts = vec![(Occur::Must, text(fields.words, search))];
+/// Asks for the events of a half that match a search and, apart from a few more, the filter's other conditions.
+fn of(fields: &Fields, search: &Search, filter: &Filter, half: Half) -> Box<dyn Query> {
+    let mut parts = vec![(Occur::Must, text((fields.words, half), search))];
+    if half != Half::Whole && search.matches(&Words::default()) {
+        // The other half has none of the words that it excludes.
+        let occur = if half == Half::Rooms {
+            Occur::Must
+        } else {
+            Occur::MustNot
+        };
+        parts.push((occur, unscored(any_of([fields.of_rooms()]))));
+    }
     let mut restrict = |condition: Box<dyn Query>| parts.push((Occur::Must, unscored(condition)));
     if let Some(ids) = &filter.ids {
         restrict(any_of(ids.iter().map(|id| fields.with_id(id))));
@@ -94,8 +122,9 @@ fn any_of(terms: impl IntoIterator<Item = Term>) -> Box<dyn Query> {
     }
 }
 
-fn text(field: Field, search: &Search) -> Box<dyn Query> {
-    let word = |word: &String| Term::from_field_text(field, word);
+fn text(field: (Field, Half), search: &Search) -> Box<dyn Query> {
+    let mark = if field.1 == Half::Rooms { OF_ROOM } else { "" };
+    let word = |word: &String| Term::from_field_text(field.0, &format!("{mark}{word}"));
     match search {
         Search::Phrase(words) => match &words[..] {
             [one] => Box::new(TermQuery::new(word(one), IndexRecordOption::WithFreqs)),
@@ -115,7 +144,7 @@ fn text(field: Field, search: &Search) -> Box<dyn Query> {
     }
 }
 
-fn required(field: Field, search: &Search) -> (Occur, Box<dyn Query>) {
+fn required(field: (Field, Half), search: &Search) -> (Occur, Box<dyn Query>) {
     match search {
         Search::Not(part) => (Occur::MustNot, text(field, part)),
         part => (Occur::Must, text(field, part)),

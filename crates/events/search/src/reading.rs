@@ -14,6 +14,7 @@ use bytes::Bytes;
 use esker_events_api::{
     Cursor, Error, EventStore, Filters, Page, PageLimits, Query,
     admission::position,
+    audience::Reach,
     search::{Search, searches},
 };
 use esker_nostr::{Canonical, EventId, Filter};
@@ -88,17 +89,34 @@ struct Found {
 }
 
 impl Reading {
-    /// The beginning of a query.
-    pub(crate) fn begin(filters: &Filters, fields: &Fields, snapshot: Arc<Snapshot>) -> Result<Self, Error> {
+    /// The beginning of a query. `reach` tells among which events a filter looks.
+    pub(crate) fn begin(
+        filters: &Filters,
+        reach: impl Fn(&Filter) -> Reach,
+        fields: &Fields,
+        snapshot: Arc<Snapshot>,
+    ) -> Result<Self, Error> {
         let by_relevance = filters.iter().all(searches);
-        let mut sources = Vec::new();
+        // An event that has just got its audience may be in both halves.
+        let (mut sources, mut has_both_halves) = (Vec::new(), false);
         for filter in filters.iter().filter(|filter| searches(filter)) {
             let search = Search::parse(filter.search.as_deref().unwrap_or_default())?;
             let Some(search) = search.filter(|_| !filter.matches_nothing()) else {
                 continue;
             };
+            let reach = reach(filter);
+            let halves = reach.halves(|| snapshot.has_term(&fields.of_rooms()))?.iter();
+            let halves: Vec<_> = halves
+                .map(|&half| {
+                    (
+                        half,
+                        reach.narrowed(filter, half).unwrap_or_else(|| filter.clone()),
+                    )
+                })
+                .collect();
+            has_both_halves |= halves.len() > 1;
             sources.push(Source::new(Origin::Searched(Searched {
-                query: Arc::new(Question::new(fields, &search, filter, by_relevance)),
+                query: Arc::new(Question::new(fields, &search, &halves, by_relevance)),
                 filter: Filter {
                     search: None,
                     limit: None,
@@ -123,7 +141,7 @@ impl Reading {
         }
         Ok(Self {
             snapshot,
-            given: (by_relevance && sources.len() > 1).then(HashSet::new),
+            given: (by_relevance && (sources.len() > 1 || has_both_halves)).then(HashSet::new),
             sources,
             last: None,
         })

@@ -1,7 +1,7 @@
 //! The documents of the index: the words of an event, and the keys of the conditions that filters may add.
 
 use esker_events_api::{
-    Position,
+    Position, audience,
     keys::{self, Secret},
     search,
 };
@@ -16,6 +16,10 @@ use tantivy::{
 
 /// The name by which the index finds [`Divider`].
 pub(crate) const DIVIDER: &str = "esker";
+
+/// The words of an event with an audience begin with this, which no word does. So they cost other searches nothing, and do not change
+/// their order (STORE-A05).
+pub(crate) const OF_ROOM: &str = "#";
 
 /// The columns with an id, eight bytes each.
 const ID: [&str; 4] = ["id0", "id1", "id2", "id3"];
@@ -61,9 +65,17 @@ impl Fields {
     /// The document of an event, if it can be searched.
     pub(crate) fn document(&self, event: &Event) -> Option<TantivyDocument> {
         let mut document = TantivyDocument::new();
-        document.add_text(self.words, search::text(event)?);
+        let marked = |text: &str| format!("{}{text}", if event.room().is_some() { OF_ROOM } else { " " });
+        document.add_text(self.words, marked(&search::text(event)?));
         if let Some(name) = search::name(event) {
-            document.add_text(self.names, name);
+            document.add_text(self.names, marked(&name));
+        }
+        for name in audience::names(event)
+            .iter()
+            .map(|name| &**name)
+            .chain(event.room().map(|_| ""))
+        {
+            document.add_i64(self.tag, tag_key(audience::TAG, name));
         }
         document.add_bytes(self.id, half(&event.id()));
         document.add_i64(self.author, keys::author(event.pubkey()));
@@ -93,6 +105,11 @@ impl Fields {
 
     pub(crate) fn with_tag(&self, name: char, value: &str) -> Term {
         Term::from_field_i64(self.tag, tag_key(name, value))
+    }
+
+    /// The term of all events with an audience.
+    pub(crate) fn of_rooms(&self) -> Term {
+        self.with_tag(audience::TAG, "")
     }
 
     pub(crate) fn at(&self, time: i64) -> Term {
@@ -151,8 +168,14 @@ impl Tokenizer for Divider {
     type TokenStream<'a> = Divided;
 
     fn token_stream<'a>(&'a mut self, text: &'a str) -> Divided {
+        let mut words = search::words(text);
+        if text.starts_with(OF_ROOM) {
+            for word in &mut words {
+                word.insert_str(0, OF_ROOM);
+            }
+        }
         Divided {
-            words: search::words(text).into_iter(),
+            words: words.into_iter(),
             token: Token::default(),
         }
     }

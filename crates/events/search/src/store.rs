@@ -10,7 +10,10 @@ use bytes::Bytes;
 use esker_events_api::{
     BoxFuture, ChangeLog, Check, Detail, Error, EventStore, Filters, Guard, Guarded, Indexes, LogPosition,
     Observer, Outcome, Outline, Page, Position, Quarantine, Query, Reconcile, Refused, Reporter, Stats,
-    admission::position, search::searches, turn::Begun,
+    admission::position,
+    audience::{Audiences, Reach},
+    search::searches,
+    turn::Begun,
 };
 use esker_nostr::{Canonical, Event, EventId, Filter, PublicKey, negentropy::Answer};
 use tokio::{sync::OnceCell, task::JoinSet, time::timeout};
@@ -89,8 +92,12 @@ impl SearchStore {
         }
     }
 
-    /// Reads a page of a search, and checks its candidates with `store`.
-    async fn read(&self, store: &dyn EventStore, mut query: Query) -> Result<Page, Error> {
+    /// Reads a page of a search, without the events that a guard hides.
+    async fn read(&self, guard: Option<Arc<dyn Guard>>, mut query: Query) -> Result<Page, Error> {
+        let guarded = guard
+            .clone()
+            .map(|guard| Guarded::new(Arc::clone(&self.store), guard));
+        let store: &dyn EventStore = guarded.as_ref().map_or(&*self.store, |guarded| guarded);
         if query.spent > self.budget {
             return Err(Error::over_budget(self.budget, &query.filters));
         }
@@ -101,7 +108,11 @@ impl SearchStore {
         let upkeep = self.upkeep().await?;
         let end = self.store.log().end().await?;
         let snapshot = self.snapshot_at(upkeep, end).await?;
-        let reading = Reading::begin(&query.filters, upkeep.folder().fields(), snapshot)?;
+        if let Some(guard) = &guard {
+            guard.catch_up(end.offset()).await?;
+        }
+        let reach = |filter: &Filter| guard.as_ref().map_or(Reach::ALL, |guard| guard.reach(filter));
+        let reading = Reading::begin(&query.filters, reach, upkeep.folder().fields(), snapshot)?;
         let as_of = query.as_of.unwrap_or(end.offset());
         reading.page(store, query, as_of).await
     }
@@ -148,7 +159,7 @@ fn is_search(filters: &[Filter]) -> bool {
 impl EventStore for SearchStore {
     fn page(&self, query: Query) -> BoxFuture<'_, Result<Page, Error>> {
         if is_search(&query.filters) {
-            Box::pin(self.read(&*self.store, query))
+            Box::pin(self.read(None, query))
         } else {
             self.store.page(query)
         }
@@ -158,8 +169,7 @@ impl EventStore for SearchStore {
         if !is_search(&query.filters) {
             return self.store.guarded_page(query, guard);
         }
-        let guarded = Guarded::new(Arc::clone(&self.store), guard);
-        Box::pin(async move { self.read(&guarded, query).await })
+        Box::pin(self.read(Some(guard), query))
     }
 
     fn begin_turn(&self) -> BoxFuture<'_, Result<Begun<'_>, Error>> {
@@ -173,7 +183,7 @@ impl EventStore for SearchStore {
         Box::pin(async move {
             let (mut events, mut next) = (Vec::new(), Some(Query::new(filters)));
             while let Some(query) = next {
-                let page = self.read(&*self.store, query).await?;
+                let page = self.read(None, query).await?;
                 events.extend(page.events);
                 next = page.next;
             }
@@ -328,6 +338,10 @@ impl EventStore for SearchStore {
 
     fn quarantine(&self) -> Option<&dyn Quarantine> {
         self.store.quarantine()
+    }
+
+    fn audiences(&self) -> Option<&dyn Audiences> {
+        self.store.audiences()
     }
 
     fn log(&self) -> &dyn ChangeLog {

@@ -10,14 +10,14 @@ use std::{
 };
 
 use esker_events_api::{Error, EventStore, LogPosition, LogTail};
-use tantivy::Searcher;
+use tantivy::{Searcher, Term};
 use tokio::{
     sync::{Notify, watch},
     time::sleep,
 };
 
 use crate::{
-    blocking,
+    blocking, failed,
     index::EventIndex,
     writer::{Step, Writer, tail},
 };
@@ -51,6 +51,14 @@ pub(crate) struct Snapshot {
 }
 
 impl Snapshot {
+    pub(crate) fn has_term(&self, term: &Term) -> Result<bool, Error> {
+        let [folder, newest] = self
+            .searchers
+            .each_ref()
+            .map(|searcher| searcher.doc_freq(term).map_err(failed));
+        Ok(folder? + newest? > 0)
+    }
+
     /// True if everything up to this position of the log is in the index.
     pub(crate) fn covers(&self, end: LogPosition) -> bool {
         self.at.epoch() == end.epoch() && self.at.offset() >= end.offset()

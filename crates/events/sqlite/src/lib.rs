@@ -29,6 +29,7 @@
 //!   reader can prepare.
 //! - `heads.rs` caches the first rows of scans.
 
+mod audiences;
 mod background;
 mod change_log;
 mod check;

@@ -19,10 +19,17 @@ const NEXT_OFFSET: &str =
     "UPDATE sqlite_sequence SET seq = seq + 1 WHERE name = 'esker_events' RETURNING seq";
 
 /// Notes a removal, and gives its offset.
-pub(crate) fn add_removal(sql: &Connection, id: EventId, reason: Reason, now: i64) -> Result<i64, Error> {
+pub(crate) fn add_removal(
+    sql: &Connection,
+    (id, room): (EventId, Option<&str>),
+    reason: Reason,
+    now: i64,
+) -> Result<i64, Error> {
     let offset = sql.prepare_cached(NEXT_OFFSET)?.query_one([], |row| row.get(0))?;
-    sql.prepare_cached("INSERT INTO esker_event_removals (seq, id, reason, time) VALUES (?1, ?2, ?3, ?4)")?
-        .execute(params![offset, id.0, reason.name(), now])?;
+    sql.prepare_cached(
+        "INSERT INTO esker_event_removals (seq, id, reason, time, room) VALUES (?1, ?2, ?3, ?4, ?5)",
+    )?
+    .execute(params![offset, id.0, reason.name(), now, room])?;
     Ok(offset)
 }
 

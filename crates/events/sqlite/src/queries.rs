@@ -128,7 +128,7 @@ impl<S: Sink> Giving<'_, '_, S> {
         let is_begun = |after: Position| Key::after(after).same_sort_key(key);
         if group
             .iter()
-            .any(|other| other.seq != key.seq || other.proven.is_none())
+            .any(|other| other.key.seq != key.seq || other.proven.is_none())
             || self.progress.after.is_some_and(is_begun)
         {
             return Ok(None);
@@ -162,12 +162,12 @@ impl<S: Sink> Giving<'_, '_, S> {
             matched,
             ..
         } = self;
-        for candidates in group.chunk_by(|a, b| a.seq == b.seq) {
-            let seq = candidates[0].seq;
+        for candidates in group.chunk_by(|a, b| a.key.seq == b.key.seq) {
+            let seq = candidates[0].key.seq;
             if seq <= self.as_of {
                 let json = self
                     .view
-                    .event(Key { seq, ..key }, &mut self.statement, &mut cost.events)?;
+                    .event(candidates[0].key, &mut self.statement, &mut cost.events)?;
                 events.extend(json.map(|json| (seq, json)));
             }
         }
@@ -181,7 +181,7 @@ impl<S: Sink> Giving<'_, '_, S> {
             });
             let filters = group
                 .iter()
-                .filter(|other| other.seq == seq)
+                .filter(|other| other.key.seq == seq)
                 .map(|other| other.filter);
             matched.clear();
             matched.extend(

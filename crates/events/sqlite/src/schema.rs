@@ -19,6 +19,7 @@ pub const SCHEMA: Schema = Schema {
         include_str!("tag_index/marks.sql"),
         include_str!("tag_index/newest.sql"),
         include_str!("recovery.sql"),
+        include_str!("audiences.sql"),
     ],
 };
 
@@ -145,7 +146,8 @@ INSERT INTO esker_event_store (one, secret, slices, flushes) VALUES (1, randombl
     include_str!("indexes.sql"),
     include_str!("tag_index/runs.sql"),
     include_str!("tag_index/newest.sql"),
-    include_str!("recovery.sql")
+    include_str!("recovery.sql"),
+    include_str!("audiences.sql")
 );
 
 /// The tables in memory, with those of the database handle.

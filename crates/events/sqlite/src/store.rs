@@ -15,8 +15,10 @@ use esker_db_sqlite::{
 };
 use esker_events_api::{
     BoxFuture, Change, ChangeLog, Check, Detail, Error, EventStore, Filters, Indexes, Observer, Options,
-    Outcome, Outline, Page, Position, Progress, Quarantine, Query, Reason, Reconcile, Refused, Reporter,
-    Stats, recent::Recent, turn::Begun,
+    Outcome, Outline, Page, Position, Quarantine, Query, Reason, Reconcile, Refused, Reporter, Stats,
+    audience::{self, Audiences, Reaches},
+    recent::Recent,
+    turn::Begun,
 };
 use esker_nostr::{Canonical, Event, EventFields, EventId, Filter, PublicKey, negentropy::Answer};
 
@@ -24,11 +26,7 @@ use crate::{
     background::Background,
     event_cache::EventCache,
     following::Observers,
-    queries::{
-        Take,
-        sinks::{Count, Outlining},
-        walk::Cost,
-    },
+    queries::{Take, sinks::Outlining, walk::Cost},
     schema::SCHEMA,
     sums,
     tag_index::{
@@ -183,6 +181,16 @@ impl SqliteStore {
         events: &[Arc<Event>],
         priority: Priority,
     ) -> Result<Vec<Outcome>, DatabaseError> {
+        self.insert_moving(savepoint, (events, &audience::Lacking::default()), priority)
+    }
+
+    /// The same, and some stored events get their audiences.
+    pub(crate) fn insert_moving(
+        &self,
+        savepoint: &mut Savepoint<'_>,
+        events: (&[Arc<Event>], &audience::Lacking),
+        priority: Priority,
+    ) -> Result<Vec<Outcome>, DatabaseError> {
         let BatchResult {
             outcomes,
             changes,
@@ -325,34 +333,8 @@ impl EventStore for SqliteStore {
     }
 
     fn page(&self, query: Query) -> BoxFuture<'_, Result<Page, Error>> {
-        Box::pin(async move {
-            let limits = query.limits;
-            let mut bytes = 0;
-            let take = move |found: &mut Vec<(i64, Bytes)>, seq, event: Bytes| {
-                let size = event.len();
-                let full = found.len() >= limits.events || bytes + size > limits.bytes;
-                if full && !found.is_empty() {
-                    return Take::Full;
-                }
-                bytes += size;
-                found.push((seq, event));
-                if found.len() >= limits.events {
-                    Take::Enough
-                } else {
-                    Take::More
-                }
-            };
-            let ((found, _), next, as_of) = self
-                .run(query, Scope::Visible, Some(limits.time), (Vec::new(), take))
-                .await?;
-            let (offsets, events) = found.into_iter().unzip();
-            Ok(Page {
-                events,
-                offsets,
-                as_of,
-                next,
-            })
-        })
+        let page = self.page_within(query, Reaches::default());
+        Box::pin(async move { page.await.map(audience::without_audiences) })
     }
 
     fn count(&self, filters: Filters) -> BoxFuture<'_, Result<u64, Error>> {
@@ -370,30 +352,13 @@ impl EventStore for SqliteStore {
 
     fn count_page(&self, query: Query) -> BoxFuture<'_, Result<(u64, Option<Query>), Error>> {
         Box::pin(async move {
-            if query.cursor.is_none()
-                && let Some(filter) = Progress::plain(&query.filters)
-                && let Some(counted) = self.fast_count(filter, &query.filters).await?
-            {
-                return Ok((counted, None));
-            }
-            let time = query.limits.time;
-            let (Count(count), next, _) = self.run(query, Scope::Visible, Some(time), Count(0)).await?;
-            Ok((count, next))
+            let (counted, next, _) = self.count_within(query, true).await?;
+            Ok((counted, next))
         })
     }
 
     fn outline(&self, query: Query, detail: Detail) -> BoxFuture<'_, Result<Outline, Error>> {
-        Box::pin(async move {
-            let (outline, limits) = (Outline::new(&query.filters, detail), query.limits);
-            let sink = Outlining {
-                outline,
-                most: limits.events.saturating_mul(Outline::PAGES),
-            };
-            let (Outlining { mut outline, .. }, next, as_of) =
-                self.run(query, Scope::Visible, Some(limits.time), sink).await?;
-            (outline.next, outline.as_of) = (next, as_of);
-            Ok(outline)
-        })
+        self.outline_within(query, Reaches::default(), detail)
     }
 
     fn readers(&self) -> usize {
@@ -412,7 +377,7 @@ impl EventStore for SqliteStore {
     }
 
     fn reconcile(&self, step: Reconcile) -> BoxFuture<'_, Result<Answer, Error>> {
-        Box::pin(self.answer(step))
+        Box::pin(audience::reconcile(self, step))
     }
 
     fn delete(&self, filters: Filters) -> BoxFuture<'_, Result<u64, Error>> {
@@ -513,6 +478,10 @@ impl EventStore for SqliteStore {
     }
 
     fn quarantine(&self) -> Option<&dyn Quarantine> {
+        Some(self)
+    }
+
+    fn audiences(&self) -> Option<&dyn Audiences> {
         Some(self)
     }
 

@@ -85,6 +85,17 @@ pub(crate) fn write(sql: &Connection, changes: &SumChanges) -> Result<(), Databa
     Ok(())
 }
 
+/// Joins the runs that have lost many events.
+pub(crate) fn join(sql: &Connection) -> Result<(), DatabaseError> {
+    let runs: Result<Vec<_>, _> = sql.prepare(ALL)?.query_map([], read_run)?.collect();
+    let (grown, gone) = sums::join(runs?);
+    for start in gone {
+        sql.prepare_cached(DELETE)?
+            .execute(params![start.time, start.id_prefix])?;
+    }
+    grown.into_iter().try_for_each(|run| put(sql, run))
+}
+
 /// The runs that are checked at once.
 const CHECKED: usize = 20;
 
@@ -236,8 +247,8 @@ fn item(row: &Row<'_>) -> Result<Item, DatabaseError> {
 }
 
 impl SqliteStore {
-    /// Answers a message of a reconciliation from one snapshot.
-    pub(crate) async fn answer(&self, step: Reconcile) -> Result<Answer, Error> {
+    /// Answers a message of a reconciliation from one snapshot. `others` are events of rooms, which the sums lack.
+    pub(crate) async fn answer(&self, step: Reconcile, others: Vec<Item>) -> Result<Answer, Error> {
         let writer = self.writer.clone();
         let budget = writer.options.query_budget;
         let answer = self.database.read(budget, move |snapshot: &mut Snapshot<'_>| {
@@ -250,7 +261,7 @@ impl SqliteStore {
                     snapshot.refresh()?;
                     continue;
                 };
-                return answer(sql, &step, hidden).map(Some);
+                return answer(sql, &step, hidden, others).map(Some);
             }
         });
         match answer.await.map_err(error)? {
@@ -268,13 +279,16 @@ fn answer(
     sql: &Connection,
     step: &Reconcile,
     hidden: Vec<Item>,
+    others: Vec<Item>,
 ) -> Result<Result<Answer, NegentropyError>, DatabaseError> {
     let mut statement = sql.prepare_cached(ALL)?;
     let runs: Vec<_> = statement.query_map([], read_run)?.collect::<Result<_, _>>()?;
     let sums = runs
         .into_iter()
         .map(|(start, sum)| (start.into(), step.sum(&sum)));
-    let mut set = Set::of_sums(sums, hidden).within(step.since, step.until);
+    let mut set = Set::of_sums(sums, hidden)
+        .with(others)
+        .within(step.since, step.until);
     loop {
         match step.step(&set) {
             Ok(Step::Done(answer)) => return Ok(Ok(answer)),
@@ -297,12 +311,12 @@ fn hidden(
     step: &Reconcile,
 ) -> Result<Option<Vec<Item>>, DatabaseError> {
     let mut hidden = Vec::new();
-    let range = (step.since.unwrap_or(i64::MIN), step.until.unwrap_or(i64::MAX));
+    let range = (step.since.unwrap_or(0).max(0), step.until.unwrap_or(i64::MAX));
     for kind in step.without.iter().filter(|kind| step.counts(**kind)) {
         of_kind(sql, *kind, range, &mut hidden)?;
     }
     let mut hide = |event: &Canonical<'_>| {
-        if step.counts(event.kind()) {
+        if step.counts(event.kind()) && event.audience().is_none() {
             hidden.push(Item::of(event));
         }
     };

@@ -6,10 +6,13 @@ use esker_db_sqlite::{
     Error, Snapshot,
     rusqlite::{Connection, params},
 };
-use esker_events_api::{KindStats, Stats};
+use esker_events_api::{
+    KindStats, Stats,
+    audience::{Reach, created_at},
+};
 use esker_nostr::{Canonical, EventFields, PublicKey};
 
-use crate::{keys::Secret, vanishing::Vanishing};
+use crate::{audiences, keys::Secret, vanishing::Vanishing};
 
 /// The secret key of the file's hashes.
 pub(crate) fn secret(snapshot: &mut Snapshot<'_>) -> Result<Secret, Error> {
@@ -38,6 +41,9 @@ pub(crate) fn expired(sql: &Connection, now: i64, limit: usize) -> Result<Vec<i6
     Ok(seqs)
 }
 
+const ENDS: &str = "SELECT (SELECT min(time) FROM esker_events_by_time WHERE time BETWEEN ?1 AND ?2), \
+    (SELECT max(time) FROM esker_events_by_time WHERE time BETWEEN ?1 AND ?2)";
+
 /// Events and bytes by kind, and the oldest and newest time.
 pub(crate) fn stats(sql: &Connection) -> Result<Stats, Error> {
     let mut stats = Stats::default();
@@ -54,12 +60,13 @@ pub(crate) fn stats(sql: &Connection) -> Result<Stats, Error> {
         stats.json_bytes += kind.json_bytes;
         stats.kinds.push(kind);
     }
-    stats.oldest = sql
-        .prepare_cached("SELECT min(time) FROM esker_events_by_time")?
-        .query_row([], |row| row.get(0))?;
-    stats.newest = sql
-        .prepare_cached("SELECT max(time) FROM esker_events_by_time")?
-        .query_row([], |row| row.get(0))?;
+    let mut ends = sql.prepare_cached(ENDS)?;
+    for half in Reach::ALL.halves(|| audiences::are_assigned(sql))? {
+        let times = half.times(i64::MIN, i64::MAX);
+        let (oldest, newest): (Option<i64>, Option<i64>) = ends.query_row(times, |row| row.try_into())?;
+        stats.oldest = oldest.map(created_at).into_iter().chain(stats.oldest).min();
+        stats.newest = newest.map(created_at).max(stats.newest);
+    }
     Ok(stats)
 }
 

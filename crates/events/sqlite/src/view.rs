@@ -7,11 +7,17 @@ use esker_db_sqlite::{
     Error,
     rusqlite::{CachedStatement, Connection, OptionalExtension},
 };
-use esker_events_api::{Options, admission::is_expired, damage::Damage, recent::Stored};
+use esker_events_api::{
+    Options,
+    admission::is_expired,
+    audience::{Half, Reach},
+    damage::Damage,
+    recent::Stored,
+};
 use esker_nostr::{Canonical, EventId};
 
 use crate::{
-    damage,
+    audiences, damage,
     event_cache::{Cached, EventCache},
     keys::{Key, Secret},
     tag_index::{Newest, TagCache, heads::Heads, removed::Removed, runs::Runs, slices::Slices},
@@ -47,6 +53,9 @@ pub(crate) struct View<'c> {
     cached: Option<Cached<'c>>,
     /// False on a thread that others wait for, because to derive the tag rows of many new events can take long.
     pub(crate) may_derive: bool,
+    /// The events among which each filter looks.
+    pub(crate) reach: &'c [Reach],
+    has_audiences: Cell<Option<bool>>,
     /// The newest committed `seq`.
     pub(crate) last: i64,
     /// Events that expire at this time or before are hidden.
@@ -75,6 +84,8 @@ impl<'c> View<'c> {
             tag_cache,
             cached: cached.transpose()?,
             may_derive: true,
+            reach: &[],
+            has_audiences: Cell::new(None),
             last,
             expired_by: (scope == Scope::Visible && options.hide_expired).then(|| options.clock.now()),
             vanishing: match scope {
@@ -130,6 +141,16 @@ impl<'c> View<'c> {
             cached.keep(Key::of(&Canonical::new(&stored.json), key.seq), &stored);
         }
         Ok(Some(stored.json))
+    }
+
+    /// The halves of the indexes that a filter with this reach walks.
+    pub(crate) fn halves(&self, reach: &Reach) -> Result<&'static [Half], Error> {
+        reach.halves(|| {
+            let known = self.has_audiences.get();
+            let has_audiences = known.map_or_else(|| audiences::are_assigned(self.sql), Ok)?;
+            self.has_audiences.set(Some(has_audiences));
+            Ok(has_audiences)
+        })
     }
 
     /// The hidden events, in ascending order of their `seq`. `None` if only the events themselves can tell.

@@ -1,12 +1,13 @@
 //! Inserts and removes events, with all their rows, in the writer's transaction.
 
 pub(crate) mod added;
+mod assigning;
 pub(crate) mod facts;
 pub(crate) mod held;
 pub(crate) mod remove;
 pub(crate) mod tally;
 
-use std::sync::Arc;
+use std::{borrow::Cow, sync::Arc};
 
 use esker_db_sqlite::{
     Error, Savepoint,
@@ -16,13 +17,15 @@ use esker_db_sqlite::{
 use esker_events_api::{
     Accepted, Change, Options, Outcome, Reason,
     admission::{self, Decision},
+    audience::{self, Assignment, Lacking},
     damage::checksum,
 };
 use esker_nostr::{Canonical, Event, EventFields, PublicKey, kind};
 
 use crate::{
+    audiences,
     event_cache::EventCache,
-    keys::Secret,
+    keys::{self, Secret},
     rows,
     tag_index::{TagCache, rows::TagRows, runs::Runs, slices::SLICES},
     vanishing::{Unfinished, Vanishing},
@@ -71,9 +74,24 @@ struct Batch {
 impl Batch {
     fn absorb(&mut self, outcome: Outcome, done: EventResult) {
         self.outcomes.push(outcome);
+        self.take(done);
+    }
+
+    fn take(&mut self, done: EventResult) {
         self.changes.extend(done.changes);
         self.tally.absorb(done.tally);
         self.rows.extend(done.rows);
+    }
+
+    fn followed_by(mut self, later: Self) -> Self {
+        if self.changes.is_empty() {
+            return later;
+        }
+        self.outcomes.extend(later.outcomes);
+        self.changes.extend(later.changes);
+        self.tally.absorb(later.tally);
+        self.rows.extend(later.rows);
+        self
     }
 }
 
@@ -89,17 +107,35 @@ impl EventWriter {
     /// Inserts a batch in the writer's transaction (STORE-W08).
     ///
     /// The events share one savepoint, because each savepoint copies every page that changes in it. If an event fails,
-    /// the batch is repeated with a savepoint for each event, so that the others are stored.
+    /// the batch is repeated with a savepoint for each event, so that the others are stored. The `lacking` events get their
+    /// audiences first.
     pub(crate) fn insert_batch(
         &self,
         savepoint: &mut Savepoint<'_>,
-        events: &[Arc<Event>],
+        (events, lacking): (&[Arc<Event>], &Lacking),
         priority: Priority,
     ) -> Result<BatchResult, Error> {
         let now = self.options.clock.now();
+        if Assignment::is_needed(events) {
+            audiences::switch_on(savepoint.connection())?;
+        }
         let added = Added::of(savepoint, &self.tag_cache)?;
         let before = newest_offset(savepoint.connection())?;
         let mut vanishing = Vanishing::read(savepoint.connection())?;
+        let (mut moves, mut events) = (Batch::default(), Cow::Borrowed(events));
+        if added.has_audiences.get() {
+            let sql = savepoint.connection();
+            let facts = FileFacts {
+                sql,
+                runs: &Runs::read(sql, &self.tag_cache.runs)?,
+                secret: self.secret,
+                vanishing,
+                waiting: (&self.tag_cache, &added),
+                version: None,
+            };
+            events = Cow::Owned(self.assign(&facts, (&events, lacking), now, &mut moves)?);
+        }
+        let events = &*events;
         let together = savepoint.savepoint(|savepoint| {
             let headroom = Headroom::measure(savepoint)?;
             let (mut batch, runs) = (
@@ -125,7 +161,7 @@ impl EventWriter {
             changes,
             tally,
             rows,
-        } = batch;
+        } = moves.followed_by(batch);
         tally.write(savepoint.connection())?;
         self.make_room(savepoint, rows.iter().map(|event| event.tags.len()).sum())?;
         let newest = rows.last().map_or(before, |event| event.shared.key.seq);
@@ -263,20 +299,35 @@ impl EventWriter {
                     }
                 }
                 held::delete_named(sql, event, &effects)?;
-                let seq = self.add(sql, event, effects.vanished)?;
-                let rows = TagRows::of(&**event, seq, self.secret, &added.indexes.borrow());
-                added.insert(event.id(), rows.shared.key.seq);
+                self.keep(sql, added, event, effects.vanished, done)?;
                 vanishing.any |= effects.vanished.is_some();
-                done.tally.stored(event);
-                let accepted = Accepted {
-                    offset: Some(rows.shared.key.seq),
-                    event: Arc::clone(event),
-                };
-                done.changes.push(Change::Accepted(accepted));
-                done.rows = Some(rows);
                 Ok(Outcome::Stored)
             }
         }
+    }
+
+    fn keep(
+        &self,
+        sql: &Connection,
+        added: &Added,
+        event: &Arc<Event>,
+        vanished: Option<(PublicKey, i64)>,
+        done: &mut EventResult,
+    ) -> Result<(), Error> {
+        let seq = self.add(sql, event, vanished)?;
+        added.insert(keys::id(event.id()), seq);
+        if added.has_audiences.get() && event.room().is_none() {
+            for (name, value) in audience::answered(event) {
+                added.insert(self.secret.tag(name, value), seq);
+            }
+        }
+        done.tally.stored(event);
+        done.changes.push(Change::Accepted(Accepted {
+            offset: Some(seq),
+            event: Arc::clone(event),
+        }));
+        done.rows = Some(TagRows::of(&**event, seq, self.secret, &added.indexes.borrow()));
+        Ok(())
     }
 
     /// Writes the event's rows, except those of the tag index, which wait. Returns its `seq`.
@@ -287,8 +338,8 @@ impl EventWriter {
         .execute(params![
             event.kind(),
             event.expiration(),
-            &event.json()[..],
-            checksum(event.json())
+            &event.stored()[..],
+            checksum(event.stored())
         ])?;
         let seq = sql.last_insert_rowid();
         for row in rows::of(event, seq, self.secret, vanished.is_some()) {

@@ -55,6 +55,11 @@ pub(crate) async fn outlines_agree(
                 .for_each(|(all, part)| all.merge(&part));
             next = part.next;
         }
+        if detail == Detail::Authors && store.audiences().is_none() {
+            // Behind a guard, only positions have an order.
+            found.offsets.sort_unstable();
+            expected.offsets.sort_unstable();
+        }
         if (&found.offsets, &found.positions, &found.authors)
             != (&expected.offsets, &expected.positions, &expected.authors)
         {

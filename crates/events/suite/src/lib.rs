@@ -30,6 +30,7 @@
 // All rules have the same signature, also those that await nothing.
 #![allow(clippy::unused_async)]
 
+pub mod audiences;
 pub mod changes;
 pub mod checking;
 pub mod counting;
@@ -124,6 +125,14 @@ macro_rules! all_rules {
                 store_t02_a_turn_sees_every_earlier_commit_and_others_wait_for_it,
                 store_t03_a_turn_with_a_failed_write_cannot_commit,
                 store_t03_a_turn_needs_stores_on_one_handle,
+            ],
+            audiences: [
+                store_a01_an_event_belongs_to_the_room_that_it_names_or_answers,
+                store_a02_an_audience_outlives_the_event_that_gave_it,
+                store_a03_answers_follow_an_event_that_arrives_after_them,
+                store_a03_within_a_batch_no_answer_is_public_for_a_moment,
+                store_a03_stored_events_get_their_audiences_once,
+                store_a04_a_guard_gets_both_halves_in_one_order,
             ],
             guarding: [
                 store_f18_hidden_events_count_against_no_limit,
@@ -255,6 +264,11 @@ macro_rules! suite {
         fn store_f09_generated_histories_agree_with_memory() {
             $crate::check_model::<$engine>();
         }
+
+        #[test]
+        fn store_a04_generated_histories_with_rooms_agree_with_memory() {
+            $crate::model::check_rooms::<$engine>();
+        }
     };
 }
 
@@ -278,6 +292,7 @@ macro_rules! search_rules {
                 store_s06_other_handles_find_the_same,
                 store_d08_what_a_search_finds_can_be_deleted,
                 store_f18_a_search_passes_over_hidden_events,
+                store_a05_a_search_finds_the_events_of_the_rooms_that_it_reaches,
             ],
         }
     };
@@ -298,6 +313,7 @@ mod tests {
     #[test]
     fn no_rule_is_left_out_of_the_suite() {
         let topics = [
+            ("audiences", include_str!("audiences.rs")),
             ("filters", include_str!("filters.rs")),
             ("results", include_str!("results.rs")),
             ("writing", include_str!("writing.rs")),

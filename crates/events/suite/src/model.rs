@@ -19,6 +19,9 @@ use crate::{Engine, engine::open};
 /// The seeds of the histories of a thorough run. An ordinary run takes a [`sample`].
 pub const SEEDS: Range<u64> = 0..40;
 
+/// The bit of a seed that puts rooms into its history.
+const WITH_ROOMS: u64 = 1 << 32;
+
 /// The number of steps in a history.
 pub const STEPS: usize = 80;
 
@@ -39,9 +42,22 @@ pub async fn run_model<E: Engine>(
 /// Panics when engine and memory differ, with the seed and the shortest history that shows it, and when the variable is
 /// malformed.
 pub fn check_model<E: Engine>() {
+    check::<E>(0);
+}
+
+/// The same for histories in which the store begins to give audiences.
+///
+/// # Panics
+///
+/// Panics as [`check_model`] does.
+pub fn check_rooms<E: Engine>() {
+    check::<E>(WITH_ROOMS);
+}
+
+fn check<E: Engine>(first_seed: u64) {
     // One by one, so that a test that hangs differs from many that take their time.
     for seed in histories::seeds(sample(SEEDS)) {
-        if let Err(failure) = block_on(run_model::<E>([seed], STEPS)) {
+        if let Err(failure) = block_on(run_model::<E>([first_seed | seed], STEPS)) {
             panic!("{failure}");
         }
     }

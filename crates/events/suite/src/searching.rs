@@ -359,3 +359,22 @@ pub async fn store_f18_a_search_passes_over_hidden_events(mut world: World) {
     crate::guarding::hide_bob(&mut world);
     world.ranks(&[r#"{"search":"heron","limit":2}"#], &shown).await;
 }
+
+pub async fn store_a05_a_search_finds_the_events_of_the_rooms_that_it_reaches(mut world: World) {
+    let public = [note(ALICE, 1, "#cat cat"), note(ALICE, 2, "dog")];
+    let [own, other] =
+        ["x", "y"].map(|room| event(ALICE, 1, 3, &[["h", room]], &format!("a cat and more {room}")));
+    let reply = event(BOB, 1, 4, &[["e", &id(&other)]], "cats");
+    world.put(public.iter().chain([&own, &other, &reply])).await;
+    world.ranks(&[r#"{"search":"cats"}"#], [&reply]).await;
+    crate::audiences::assign(&*world.store).await;
+    world.ranks(&[r#"{"search":"cats"}"#], [&reply]).await;
+    world.ranks(&[r#"{"search":"-cat"}"#], [&reply, &public[1]]).await;
+
+    world.store = crate::audiences::as_member_of_x(&world.store);
+    world.ranks(&[r#"{"search":"cat"}"#], [&public[0], &own]).await;
+    world.ranks(&[r#"{"search":"ca*"}"#], [&own, &public[0]]).await;
+    world.ranks(&[r#"{"search":"\"and more\""}"#], [&own]).await;
+    world.ranks(&[r#"{"search":"-dog"}"#], [&own, &public[0]]).await;
+    world.ranks(&[r#"{"search":"-cat"}"#], [&public[1]]).await;
+}

@@ -4,7 +4,7 @@ use std::ops::RangeInclusive;
 
 use bytes::Bytes;
 
-use super::{Event, EventError, EventId, PublicKey, TagTexts};
+use super::{Event, EventError, EventId, PublicKey, TagTexts, audience};
 use crate::{
     hex,
     layout::{self, Draft},
@@ -79,6 +79,7 @@ impl Event {
             tags: tags.texts,
             // The copy has the exact size, so that white space and unknown fields cost no memory later.
             json: Bytes::from(draft.json.into_boxed_slice()),
+            audience: None,
         })
     }
 
@@ -88,7 +89,8 @@ impl Event {
         Self::read_canonical(json).ok_or(EventError::NotCanonical)
     }
 
-    fn read_canonical(json: Bytes) -> Option<Self> {
+    fn read_canonical(stored: Bytes) -> Option<Self> {
+        let (json, audience) = audience::split(stored);
         u32::try_from(json.len()).ok()?;
         let mut scanner = Scanner::new(scan::text(&json).ok()?);
         scanner.literal("{\"id\":").ok()?;
@@ -118,6 +120,7 @@ impl Event {
             content_start,
             tags: tags.texts,
             json,
+            audience,
         })
     }
 }

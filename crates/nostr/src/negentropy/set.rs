@@ -18,6 +18,8 @@ pub struct Set {
     to: Item,
     /// Items that count as absent, though the stored sums contain them. They are sorted.
     hidden: Vec<Item>,
+    /// Items that count as present, though the stored runs lack them. They are sorted.
+    added: Vec<Item>,
 }
 
 #[derive(Debug, Clone)]
@@ -116,7 +118,24 @@ impl Set {
             from: Item::START,
             to: Item::END,
             hidden,
+            added: Vec::new(),
         }
+    }
+
+    /// Adds items that its runs lack, before any run is loaded.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn with(mut self, mut added: Vec<Item>) -> Self {
+        added.retain(|item| (Item::START..Item::END).contains(item));
+        added.sort_unstable();
+        let (mut rest, mut before) = (&added[..], Sum::default());
+        for run in &mut self.runs {
+            let (earlier, later) = rest.split_at(rest.partition_point(|item| *item < run.start));
+            (rest, before) = (later, before + sum(earlier));
+            run.before = run.before + before;
+        }
+        self.total = self.total + before + sum(rest);
+        Self { added, ..self }
     }
 
     /// Restricts the set to the seconds from `since` to `until`, inclusive.
@@ -136,6 +155,9 @@ impl Set {
     /// Adds the items of a run, in any order.
     pub fn load(&mut self, run: usize, mut items: Vec<Item>) {
         items.retain(|item| self.hidden.binary_search(item).is_err());
+        let (start, end) = self.bounds(run);
+        let [from, to] = [start, end].map(|bound| self.added.partition_point(|item| *item < bound));
+        items.extend(&self.added[from..to]);
         items.sort_unstable();
         self.runs[run].items = Some(Items::new(items.into()));
     }

@@ -1,21 +1,29 @@
 //! Rooms, as the commands of the program `esker` see and change them.
 
-use std::{collections::BTreeSet, sync::Arc, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet, HashSet},
+    sync::Arc,
+};
 
-use esker_events_api::{EventStore, Outcome, Query};
+use esker_events_api::{
+    EventStore, Outcome,
+    audience::{self, Lacking, Reach},
+};
 use esker_events_sync::Screen;
 use esker_nostr::{Event, EventFields, EventId, Filter, PublicKey, kind, nip19};
 
 use super::Administration;
 use crate::{
     community::rooms::{
-        Edit, Edits, Flag, Rank, Room, RoomDraft, RoomImport, Rooms, Standing, operating, room_of,
+        Edit, Edits, Room, RoomDraft, RoomEvents, RoomImport, Rooms, Standing, VALUES_AT_ONCE, operating,
+        room_of,
     },
     kinds::{
         CREATE_INVITE, DELETE_EVENT, JOIN_ROOM, LEAVE_ROOM, PUT_USER, REMOVE_USER, ROOM_CONTROL, ROOM_LISTS,
-        ROOM_METADATA, ROOM_RECORD, ZAP_RECEIPT,
+        ROOM_METADATA, ROOM_RECORD,
     },
     node::insert_own,
+    other_relay::OtherRelay,
     services::ServiceError,
     settings::{Settings, is_withdrawal},
     tags::values,
@@ -91,6 +99,12 @@ impl Administration {
         Ok(self.0.refresh().await?)
     }
 
+    /// The same for work with the events of rooms, which need their audiences.
+    async fn index_rooms(&self) -> Result<(), ServiceError> {
+        self.read_rooms().await?;
+        Ok(self.0.part::<Rooms>().assign(&self.0).await?)
+    }
+
     /// The rooms that are not deleted.
     pub async fn rooms(&self) -> Result<Vec<ListedRoom>, ServiceError> {
         self.rooms_with(|room| !room.about.is_deleted).await
@@ -159,7 +173,7 @@ impl Administration {
         admin: PublicKey,
         is_public: bool,
     ) -> Result<ListedRoom, ServiceError> {
-        self.read_rooms().await?;
+        self.index_rooms().await?;
         operating::adopt(&self.0, id, admin, is_public).await?;
         let mut rooms = self.rooms().await?.into_iter();
         Ok(rooms
@@ -169,7 +183,7 @@ impl Administration {
 
     /// The same with the members and flags of the stored lists that a former relay has signed with the key `origin`.
     pub async fn adopt_from(&self, id: &str, origin: PublicKey) -> Result<ListedRoom, ServiceError> {
-        self.read_rooms().await?;
+        self.index_rooms().await?;
         operating::check_orphaned(&self.0, id).await?;
         if !self.describers(id).await?.contains(&origin) {
             return Err("the store has no metadata of this room that this key has signed".into());
@@ -189,11 +203,11 @@ impl Administration {
             .collect())
     }
 
-    /// Decides about events from another relay by the rules of rooms (RELAY-115).
-    pub async fn screen(&self) -> Result<Screen, ServiceError> {
-        self.read_rooms().await?;
+    /// Decides about events from another relay by the rules of rooms (RELAY-115). `source` is given if it is read with a key.
+    pub async fn screen(&self, source: Option<OtherRelay>) -> Result<Screen, ServiceError> {
+        self.index_rooms().await?;
         let node = Arc::clone(&self.0);
-        Ok(Arc::new(move |event: Arc<Event>| {
+        let screen: Screen = Arc::new(move |event: Arc<Event>| {
             let node = Arc::clone(&node);
             Box::pin(async move {
                 if room_of(&event).is_some() {
@@ -202,9 +216,15 @@ impl Administration {
                         .await
                         .map_err(|error| format!("error: {error}"))?;
                 }
-                node.extensions.visibility.admits(&node, &event).unwrap_or(Ok(()))
+                let rule = &node.extensions.visibility;
+                rule.admits_answer(&node, &event, None).await?;
+                rule.admits(&node, &event).unwrap_or(Ok(()))
             })
-        }))
+        });
+        Ok(match source {
+            Some(source) => self.0.extensions.visibility.screen(&self.0, source, screen),
+            None => screen,
+        })
     }
 
     /// The store without what a stranger may not see of rooms, and the filters with which to synchronise it.
@@ -212,7 +232,7 @@ impl Administration {
         &self,
         filters: Vec<Filter>,
     ) -> Result<(Arc<dyn EventStore>, Vec<Filter>), ServiceError> {
-        self.read_rooms().await?;
+        self.index_rooms().await?;
         let filters = filters.into_iter().map(|filter| self.0.public_view(filter).1);
         Ok((self.0.public_view(Filter::default()).0, filters.collect()))
     }
@@ -223,6 +243,30 @@ impl Administration {
             Filter::default().kinds(ROOM_LISTS).tag('d', [id]),
             Filter::default().tag('h', [id]),
         ]
+    }
+
+    /// The filters that find the answers to those of a room's events in `source` that were not `asked` about. There are none at the end.
+    pub async fn filters_of_answers(
+        source: &dyn EventStore,
+        id: &str,
+        asked: &mut HashSet<EventId>,
+    ) -> Result<Vec<Filter>, ServiceError> {
+        index(source, id).await?;
+        let (mut pages, mut references) = (RoomEvents::new(source, id), BTreeMap::<_, Vec<_>>::new());
+        while let Some(events) = pages.next().await? {
+            let is_new = |event: &&Event| {
+                (event.kind() == DELETE_EVENT || !ROOM_CONTROL.contains(&event.kind()))
+                    && asked.insert(event.id())
+            };
+            for (name, value) in events.iter().filter(is_new).flat_map(audience::mentions) {
+                references.entry(name).or_default().push(value);
+            }
+        }
+        let filters = references.iter().flat_map(|(name, values)| {
+            let parts = values.chunks(VALUES_AT_ONCE);
+            parts.map(|values| Filter::default().tag(*name, values.iter().map(String::as_str)))
+        });
+        Ok(filters.collect())
     }
 
     /// Makes a room from another relay's events, which are in `source`, and copies them (RELAY-60). `origin` is that relay's key.
@@ -246,30 +290,24 @@ impl Administration {
     ) -> Result<Moved, ServiceError> {
         let node = &*self.0;
         let (room, moderators) = self.make_room(source, id, origin).await?;
+        self.index_rooms().await?;
         let belongs = |event: &Event| {
             let is_left_behind = matches!(event.kind(), CREATE_INVITE | ROOM_RECORD | kind::VANISH)
                 || room.erased.contains(&event.id());
-            room_of(event).is_some()
+            room_of(event) == Some(id)
+                && !ROOM_LISTS.contains(&event.kind())
                 && values(event, "h").all(|own| own == id)
                 && !is_left_behind
                 && node.settings().hides(event).is_none()
         };
         let (mut copied, mut held_back) = (0, 0);
-        let mut next = Some(Query::new([Filter::default().tag('h', [id])]));
-        while let Some(query) = next {
-            let page = source
-                .page(Query {
-                    spent: Duration::ZERO,
-                    ..query
-                })
-                .await?;
-            let events = page
-                .events
-                .into_iter()
-                .flat_map(Event::from_canonical)
-                .filter(belongs);
+        index(source, id).await?;
+        let mut pages = RoomEvents::new(source, id);
+        while let Some(events) = pages.next().await? {
+            let events = events.into_iter().filter(belongs);
             let (events, refused): (Vec<_>, Vec<_>) = events
-                .map(Arc::new)
+                // They are checked here, in whichever order they came.
+                .map(|event| Arc::new(event.with_audience(id, None, false)))
                 .partition(|event| takes_all || had_right(&room, &moderators, event));
             let are_stored = node
                 .store
@@ -282,7 +320,6 @@ impl Administration {
                     outcome => copied += u64::from(outcome == Outcome::Stored),
                 }
             }
-            next = page.next;
         }
         Ok(Moved {
             room: ListedRoom::new(&self.0.settings(), id, &room),
@@ -316,6 +353,9 @@ impl Administration {
             events: &events,
         };
         let (known, mut edits) = (draft.get(id), import.edits()?);
+        if let Some(Edit::About(about)) = edits.first_mut() {
+            about.adopted_at = Some(draft.now);
+        }
         if let Some(room) = &known {
             if room.about.origin != Some(origin.to_string()) || room.about.is_deleted {
                 return Err(format!("this relay already has a room `{id}`").into());
@@ -343,15 +383,26 @@ impl Administration {
     }
 }
 
+/// Gives the events that were fetched from another relay their audiences, also the answers to those that a room has deleted.
+async fn index(source: &dyn EventStore, id: &str) -> Result<(), ServiceError> {
+    audience::assign_stored(source).await?;
+    if let Some(audiences) = source.audiences() {
+        let filter = Filter::default().kinds(audience::DELETIONS).tag('h', [id]);
+        let (deletions, _) = audience::read(audiences, vec![filter], &Reach::ALL).await?;
+        let lacking = Lacking::among(audiences, &deletions.iter().collect::<Vec<_>>()).await?;
+        audiences.assign(lacking).await?;
+    }
+    Ok(())
+}
+
 /// True if the author of an event could send it to a room at its time, as far as the other relay shows.
 fn had_right(room: &Room, moderators: &BTreeSet<PublicKey>, event: &Event) -> bool {
     let (author, kind) = (event.pubkey(), event.kind());
-    let was_member = room.rank(&author) > Rank::Stranger || room.had_member(&author, event.created_at());
     match kind {
         _ if is_withdrawal(kind) || moderators.contains(&author) => true,
-        JOIN_ROOM | LEAVE_ROOM | ZAP_RECEIPT => true,
+        JOIN_ROOM | LEAVE_ROOM => true,
         _ if ROOM_CONTROL.contains(&kind) => false,
-        _ => was_member || !room.is(Flag::Restricted) && !room.has_removed(&author),
+        _ => room.took(event),
     }
 }
 

@@ -2,12 +2,15 @@
 //!
 //! `room.rs` and `deciding.rs` do no I/O and read no clock. `state.rs` follows the records, and `handler.rs` adds to them.
 
+pub(super) mod answers;
 mod deciding;
 mod draft;
+mod events;
 pub(super) mod forms;
 pub(super) mod handler;
 mod import;
 mod loading;
+mod missing;
 pub(crate) mod operating;
 pub(super) mod page;
 mod part;
@@ -20,11 +23,13 @@ mod visibility;
 
 use std::sync::Arc;
 
+use esker_events_api::audience;
 use esker_nostr::{Event, EventFields, PublicKey, kind};
 
 pub(crate) use self::{
     deciding::Request,
     draft::RoomDraft,
+    events::RoomEvents,
     import::RoomImport,
     room::{Edit, Flag, Rank, Room, Standing},
     state::Rooms,
@@ -35,17 +40,25 @@ use crate::{
     tags::values,
 };
 
+/// The values of one filter for another relay.
+pub(crate) const VALUES_AT_ONCE: usize = 200;
+
 /// Edits, each with the id of its room.
 pub(crate) type Edits = Vec<(String, Edit)>;
 
 /// Finds a room by its id.
 pub(crate) type Lookup<'l> = &'l (dyn Fn(&str) -> Option<Arc<Room>> + Sync);
 
-/// The id of the room that an event belongs to. Marmot's messages use the same tag for groups that no relay knows.
+/// The ids of the rooms that an event names, or else that of the event that it answers. Marmot's messages use the same tag for groups that
+/// no relay knows.
+pub(crate) fn rooms_of(event: &Event) -> impl Iterator<Item = &str> {
+    let named = values(event, "h").filter(|_| event.kind() != kind::GROUP_MESSAGE);
+    named.chain(event.room().filter(|_| audience::own(event).is_none()))
+}
+
+/// The first of them.
 pub(crate) fn room_of(event: &Event) -> Option<&str> {
-    values(event, "h")
-        .next()
-        .filter(|_| event.kind() != kind::GROUP_MESSAGE)
+    rooms_of(event).next()
 }
 
 pub(super) fn may_create(settings: &Settings, key: PublicKey) -> bool {

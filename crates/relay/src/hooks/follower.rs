@@ -6,7 +6,7 @@ use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use esker_coord_api::NewJob;
 use esker_events_api::{
-    Guard as _, LogPosition, LogTail, Tailed,
+    Change, Guard as _, LogPosition, LogTail, Tailed,
     search::{Candidate, Matcher},
 };
 use esker_events_turn::Turn;
@@ -112,7 +112,8 @@ async fn follow(node: Arc<Node>, hooks: Hooks) -> Result<(), ServiceError> {
     const LOST: &str = "the store has lost commits or was replaced; continuing from the saved positions";
     let (mut matching, start) = (HookIndex::new(&node.store, &hooks), start(&node, &hooks).await?);
     let mut tail = LogTail::new(Arc::clone(&node.store), Some(start)).ignoring_removals();
-    let mut saved = start.offset();
+    // No event up to `seen` can have been moved before it was read.
+    let (mut saved, mut seen) = (start.offset(), start.offset());
     loop {
         let before = tail.position().unwrap_or(start);
         let skipped = matching.skip(before.offset());
@@ -122,12 +123,16 @@ async fn follow(node: Arc<Node>, hooks: Hooks) -> Result<(), ServiceError> {
         let matches = if let Some(offset) = skipped {
             tail.seek(Some(before.at(offset)));
             Matches::new()
-        } else if let Tailed::Changes(changes) = tail.read().await? {
+        } else if let Tailed::Changes(mut changes) = tail.read().await? {
+            changes.retain(|change| !is_moved_from(change, seen));
             matching.find(&changes)
         } else {
             return Err(LOST.into());
         };
         let offset = tail.position().unwrap_or(start).offset();
+        if skipped.is_some() || tail.is_at_end() {
+            seen = offset;
+        }
         if !matches.is_empty() || offset - saved >= UNSAVED {
             enqueue(&node, &hooks, matches, offset).await?;
             saved = offset;
@@ -136,6 +141,11 @@ async fn follow(node: Arc<Node>, hooks: Hooks) -> Result<(), ServiceError> {
         }
         tail.wait().await;
     }
+}
+
+/// True for an event that had an offset up to `seen` before it got its audience (STORE-A03).
+fn is_moved_from(change: &Change, seen: i64) -> bool {
+    matches!(change, Change::Accepted(accepted) if accepted.event.former_offset().is_some_and(|former| former <= seen))
 }
 
 /// Commits the jobs that no other node has, and moves all hooks to this offset.
@@ -179,7 +189,7 @@ async fn enqueue(node: &Arc<Node>, hooks: &Hooks, matches: Matches, offset: i64)
         visibility.catch_up(offset).await?;
         let may_see = |filter: &Filter, visibility: &Visibility, event: &Event| {
             (filter.kinds.is_some() || !has(&private_kinds, &event.kind()))
-                && visibility.sees(Canonical::new(event.json()))
+                && visibility.sees(Canonical::new(event.stored()))
         };
         let was_wanted = |former: Filter, event: &Event| {
             may_see(&former, &hook.visibility(node, &former), event)

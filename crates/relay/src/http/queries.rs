@@ -7,7 +7,8 @@ mod reports;
 use std::sync::Arc;
 
 use esker_events_api::{
-    Address, Change, Error, EventStore, Guard as _, PageLimits, Query, Targets, quarantine::Held,
+    Address, Change, Error, EventStore as _, Guard as _, Guarded, PageLimits, Query, Targets,
+    quarantine::Held,
 };
 use esker_nostr::{Canonical, Event, EventId, Filter, PublicKey, kind};
 
@@ -30,17 +31,15 @@ pub(crate) struct ConsoleQueries<'r> {
     relay: &'r Relay,
     access: Access,
     /// The store without the rooms that are closed to the operator.
-    store: Arc<dyn EventStore>,
+    store: Guarded,
     visibility: Visibility,
 }
 
 impl<'r> ConsoleQueries<'r> {
     pub(crate) fn new(relay: &'r Relay, operator: Operator) -> Self {
         let access = relay.node.settings().access(operator.key().as_slice());
-        let (store, visibility) = (
-            relay.node.view(|| access.keys().clone()),
-            relay.node.visibility(access.keys().clone()),
-        );
+        let visibility = relay.node.visibility(access.keys().clone()).with_reports();
+        let store = visibility.clone().store();
         Self {
             relay,
             access,
@@ -50,7 +49,7 @@ impl<'r> ConsoleQueries<'r> {
     }
 
     fn sees(&self, event: &Event) -> bool {
-        self.access.reader().sees(event) && self.visibility.sees(Canonical::new(event.json()))
+        self.access.reader().sees(event) && self.visibility.sees(Canonical::new(event.stored()))
     }
 
     /// Looks at each event that a filter finds. Only one page of them is in memory.

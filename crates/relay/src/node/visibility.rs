@@ -3,14 +3,16 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use esker_events_api::{BoxFuture, Error, EventStore, Guard, Guarded};
+use esker_events_api::{BoxFuture, Error, EventStore, Guard, Guarded, audience::Reach};
+use esker_events_sync::Screen;
 use esker_live::Sink;
 use esker_nostr::{Canonical, Event, EventFields as _, Filter, PublicKey, SortedList};
 use tokio::sync::watch;
 
 use super::Node;
 use crate::{
-    kinds::{CREATE_ROOM, without_records},
+    kinds::{CREATE_ROOM, REPORT, without_records},
+    other_relay::OtherRelay,
     settings::Settings,
 };
 
@@ -23,6 +25,8 @@ pub(crate) struct Viewer {
     pub(crate) guest_of: SortedList<Box<str>>,
     /// The relay hosts rooms, so events of other rooms are for nobody.
     pub(crate) is_host: bool,
+    /// It moderates for the relay, so it sees the reports in the rooms that it reads.
+    pub(crate) reads_reports: bool,
 }
 
 /// Hides events from some readers.
@@ -38,6 +42,12 @@ pub(crate) trait VisibilityRule: Send + Sync {
 
     fn sees(&self, viewer: &Viewer, event: Canonical<'_>) -> bool;
 
+    /// The events among which are all that match a filter and that the viewer sees.
+    fn reach(&self, viewer: &Viewer, filter: &Filter) -> Reach;
+
+    /// True if it hides no event without an audience.
+    fn sees_public(&self) -> bool;
+
     /// True if the filters ask for nothing but what is closed to the viewer.
     fn is_shut_out<'v>(
         &'v self,
@@ -47,6 +57,17 @@ pub(crate) trait VisibilityRule: Send + Sync {
 
     /// Decides about an event from another relay as for a client, whatever its age. `None` if the rule does not concern it.
     fn admits(&self, node: &Node, event: &Event) -> Option<Result<(), String>>;
+
+    /// Decides about an event that names no room, by the room of the event that it answers. `now` is `None` for one from another relay.
+    fn admits_answer<'v>(
+        &'v self,
+        node: &'v Node,
+        event: &'v Event,
+        now: Option<i64>,
+    ) -> BoxFuture<'v, Result<(), String>>;
+
+    /// Adds to a screen what only the other relay can tell about its events.
+    fn screen(&self, node: &Arc<Node>, source: OtherRelay, inner: Screen) -> Screen;
 
     /// True if a key may reveal more of what a filter asks for.
     fn may_gain_by_auth(&self, viewer: &Viewer, filter: &Filter) -> bool;
@@ -75,6 +96,7 @@ impl Node {
                 node: Arc::clone(self),
                 keys,
                 guest_of: SortedList::default(),
+                reads_reports: false,
             },
             bans: settings
                 .stored
@@ -88,11 +110,10 @@ impl Node {
         self: &Arc<Self>,
         keys: impl FnOnce() -> SortedList<PublicKey>,
     ) -> Arc<dyn EventStore> {
-        let store = Arc::clone(&self.store);
         if self.guards_events() {
-            Arc::new(Guarded::new(store, Arc::new(self.visibility(keys()))))
+            Arc::new(self.visibility(keys()).store())
         } else {
-            store
+            Arc::clone(&self.store)
         }
     }
 
@@ -105,7 +126,7 @@ impl Node {
         let guard = self.visibility(SortedList::default()).for_new_events();
         // With a reader, a reconciliation reads the events once, instead of asking for the store's sums in each step.
         (
-            Arc::new(Guarded::new(store, Arc::new(OtherRelay(guard)))),
+            Arc::new(Guarded::new(store, Arc::new(Outgoing(guard)))),
             without_records(filter),
         )
     }
@@ -121,11 +142,23 @@ impl Visibility {
         Self { bans: None, ..self }
     }
 
-    /// The same reader, to whom the operator has opened the rooms that a filter names.
+    /// The same reader, to whom the operator has opened the rooms that a filter names, and the reports if it names those.
     pub(crate) fn with_rooms_of(mut self, filter: &Filter) -> Self {
         let named = filter.tags.iter().find(|tag| tag.name == 'h');
         self.viewer.guest_of = named.map(|tag| tag.values.clone()).unwrap_or_default();
+        self.viewer.reads_reports = filter.kinds.as_ref().is_some_and(|kinds| kinds.contains(&REPORT));
         self
+    }
+
+    /// The same reader in the console.
+    pub(crate) fn with_reports(mut self) -> Self {
+        self.viewer.reads_reports = true;
+        self
+    }
+
+    /// The store as this reader sees it.
+    pub(crate) fn store(self) -> Guarded {
+        Guarded::new(Arc::clone(&self.viewer.node.store), Arc::new(self))
     }
 
     pub(crate) async fn is_shut_out(&self, filters: &[Filter]) -> Result<bool, Error> {
@@ -154,12 +187,20 @@ impl Guard for Visibility {
             .is_some_and(|settings| settings.hides(&event).is_some());
         !is_banned && self.rule().sees(&self.viewer, event)
     }
+
+    fn reach(&self, filter: &Filter) -> Reach {
+        self.rule().reach(&self.viewer, filter)
+    }
+
+    fn sees_public(&self) -> bool {
+        self.bans.is_none() && self.rule().sees_public()
+    }
 }
 
 /// The guard of another relay. One that hosts rooms would take a fresh 9007 for a new room, without the flags that follow.
-struct OtherRelay(Visibility);
+struct Outgoing(Visibility);
 
-impl Guard for OtherRelay {
+impl Guard for Outgoing {
     fn catch_up(&self, offset: i64) -> BoxFuture<'_, Result<(), Error>> {
         self.0.catch_up(offset)
     }
@@ -167,15 +208,25 @@ impl Guard for OtherRelay {
     fn sees(&self, event: Canonical<'_>) -> bool {
         event.kind() != CREATE_ROOM && self.0.sees(event)
     }
+
+    fn reach(&self, filter: &Filter) -> Reach {
+        self.0.reach(filter)
+    }
+
+    fn sees_public(&self) -> bool {
+        self.0.sees_public()
+    }
 }
 
 struct GuardedSink(Visibility, Arc<dyn Sink>);
 
 impl Sink for GuardedSink {
+    fn wants(&self, event: &Event) -> bool {
+        self.0.sees(Canonical::new(event.stored()))
+    }
+
     fn deliver(&self, offset: Option<i64>, event: &Bytes) {
-        if self.0.sees(Canonical::new(event)) {
-            self.1.deliver(offset, event);
-        }
+        self.1.deliver(offset, event);
     }
 
     fn in_force(&self, last: Option<i64>) {

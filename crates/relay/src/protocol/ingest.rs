@@ -27,7 +27,7 @@ use std::{
 };
 
 use esker_db_api::BoxFuture;
-use esker_events_api::{Clock, EventStore, Outcome, Rejection, admission};
+use esker_events_api::{Clock, EventStore, Outcome, Rejection, admission, audience};
 use esker_nostr::{Event, EventFields};
 use parking_lot::{Condvar, Mutex, MutexGuard};
 use tokio::{runtime::Handle, sync::Semaphore};
@@ -390,7 +390,10 @@ impl Shared {
 
     /// Waits for a lookup, and asks the rest of its stage.
     async fn finish(&self, lookup: Lookup, offer: &Offer, event: &Event, now: i64) -> Verdict {
-        if lookup.reads_store {
+        // An answer may follow the request to join its room, or the event that it answers.
+        let follows_turns =
+            offer.publisher().has_offers_in_lane() && audience::answered(event).next().is_some();
+        if lookup.reads_store || follows_turns {
             offer.earlier_answered().await;
         }
         self.policies.finish(lookup, offer.describe(event, now)).await

@@ -385,7 +385,7 @@ impl Session {
                     [filter] => DistinctAuthors::of(filter),
                     _ => None,
                 },
-                parts: Part::of(filters, self.page_limits(), !self.relay.node.guards_events()),
+                parts: Part::of(filters, self.page_limits()),
                 counted: 0,
                 admitted,
             }));

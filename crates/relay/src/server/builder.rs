@@ -246,7 +246,7 @@ impl Builder {
         let handlers = Handlers::new(&node, [community::handlers(), self.handlers].concat());
         let hook_panel = HookPanel::new(&self.hooks);
         let hook_services = hooks::services(&handlers, self.hooks, &self.connector)?;
-        let own_policies = vec![handlers.policy(), community::policy(&node)];
+        let own_policies = [vec![handlers.policy()], community::policies(&node)].concat();
         let policies = Arc::new(Policies::new(&node, [write_policies, own_policies].concat()));
         let mirrors = config
             .mirrors

@@ -48,7 +48,7 @@ fn note(node: &Arc<Node>, changes: &[Change], mut time_of: impl FnMut(i64) -> i6
                 let is_wrapped = matches!(event.kind(), kind::GIFT_WRAP | kind::GROUP_MESSAGE);
                 let is_public = !is_wrapped
                     && !has(&settings.fixed.private_kinds, &event.kind())
-                    && stranger.sees(Canonical::new(event.json()));
+                    && stranger.sees(Canonical::new(event.stored()));
                 node.arrivals.add(Arrival::new(
                     event,
                     *offset,

@@ -20,7 +20,9 @@ macro_rules! on_every_engine {
 }
 
 mod actions;
+mod answers;
 mod browser;
+mod clients;
 mod console;
 mod handlers;
 mod hooks;

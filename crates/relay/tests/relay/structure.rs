@@ -3,7 +3,7 @@
 use std::{fs, path::Path};
 
 /// Each module may use only those before it, so the core, which ends with `http`, uses no feature.
-const LAYERS: [&str; 29] = [
+const LAYERS: [&str; 30] = [
     "system",
     "identity",
     "client",
@@ -16,6 +16,7 @@ const LAYERS: [&str; 29] = [
     "url",
     "kinds",
     "tags",
+    "other_relay",
     "settings",
     "node",
     "policy",

@@ -1,13 +1,13 @@
 //! `esker room move-in`: copies a group from another relay (RELAY-60).
 
-use std::sync::Arc;
+use std::{collections::HashSet, sync::Arc};
 
-use anyhow::{anyhow, bail};
+use anyhow::anyhow;
 use esker_events_api::EventStore;
 use esker_events_memory::MemoryStore;
 use esker_events_sqlite::{Settings as Usual, SqliteStore};
 use esker_events_sync::{Connection, Direction, Synchronisation};
-use esker_nostr::{Event, PublicKey};
+use esker_nostr::{Event, Filter, Keys, PublicKey};
 use esker_relay::internal::Administration;
 use serde_json::json;
 
@@ -61,7 +61,7 @@ pub(super) async fn run(context: &Context, args: &MoveIn) -> anyhow::Result<Exit
         Usual::small(),
     )?);
     let moved = async {
-        let Some(()) = context.unless_interrupted(download(&source, args, keys)).await? else {
+        let Some(has_answers) = context.unless_interrupted(download(&source, args, keys)).await? else {
             return Ok(Exit::Interrupted);
         };
         let trial = async |empty: &Administration| try_state(empty, &*source, args).await;
@@ -73,7 +73,7 @@ pub(super) async fn run(context: &Context, args: &MoveIn) -> anyhow::Result<Exit
         })
         .await?;
         if held_back == 0 {
-            return Ok(exit);
+            return Ok(if has_answers { exit } else { Exit::Partly });
         }
         eprintln!(
             "held back {} whose authors were no members, or no moderators; to copy these too, add --all",
@@ -119,29 +119,53 @@ async fn copy(settings: &Settings, source: &dyn EventStore, args: &MoveIn) -> an
     Ok(moved.held_back)
 }
 
-async fn download(
+/// Downloads the group. Returns `false` if replies and reactions without an `h` tag may be missing.
+async fn download(source: &Arc<dyn EventStore>, args: &MoveIn, keys: Option<Keys>) -> anyhow::Result<bool> {
+    let hint =
+        "nothing was moved; check the id, and note that a private group needs a member's key in --key-file";
+    let own = fetch(
+        source,
+        args,
+        keys.clone(),
+        Administration::filters_of_room(&args.id),
+    )
+    .await?;
+    own.map_err(|reason| anyhow!("{reason}; {hint}"))?;
+    // Answers have answers too.
+    let mut asked = HashSet::new();
+    loop {
+        let filters = Administration::filters_of_answers(&**source, &args.id, &mut asked).await;
+        let filters = filters.map_err(|error| anyhow!(error))?;
+        if filters.is_empty() {
+            return Ok(true);
+        }
+        if let Err(reason) = fetch(source, args, keys.clone(), filters).await? {
+            eprintln!("replies and reactions without an `h` tag may be missing: {reason}");
+            return Ok(false);
+        }
+    }
+}
+
+/// The inner error says why the relay may not have sent everything.
+async fn fetch(
     source: &Arc<dyn EventStore>,
     args: &MoveIn,
-    keys: Option<esker_nostr::Keys>,
-) -> anyhow::Result<()> {
-    let mut sync = Synchronisation::new(
-        Connection::open(&args.url).await?,
-        Arc::clone(source),
-        Direction::Down,
-    );
+    keys: Option<Keys>,
+    filters: Vec<Filter>,
+) -> anyhow::Result<Result<(), String>> {
+    let connection = Connection::open(&args.url).await?;
+    let mut sync = Synchronisation::new(connection, Arc::clone(source), Direction::Down);
     if let Some(keys) = keys {
         sync = sync.authenticating(keys);
     }
-    let hint =
-        "nothing was moved; check the id, and note that a private group needs a member's key in --key-file";
-    let done = Box::pin(sync.run(Administration::filters_of_room(&args.id))).await;
+    let done = Box::pin(sync.run(filters)).await;
     sync.finish().await?;
-    done.map_err(|error| anyhow!("{error}; {hint}"))?;
-    if !sync.status().is_up_to_date() {
-        bail!(
-            "the relay may have withheld events ({}); {hint}",
+    Ok(match done {
+        Err(error) => Err(error.to_string()),
+        Ok(()) if sync.status().is_up_to_date() => Ok(()),
+        Ok(()) => Err(format!(
+            "the relay may have withheld events ({})",
             printable(&sync.status().to_string())
-        );
-    }
-    Ok(())
+        )),
+    })
 }

@@ -6,6 +6,7 @@ use anyhow::anyhow;
 use esker_events_api::EventStore;
 use esker_events_sync::Screen;
 use esker_nostr::Filter;
+use esker_relay::internal::OtherRelay;
 
 use super::{Direction, Sync};
 use crate::{
@@ -51,7 +52,7 @@ impl Gates {
         config: &Config,
         mut store: OpenStore,
         args: &Sync,
-        filters: Vec<Filter>,
+        (source, filters): (Option<OtherRelay>, Vec<Filter>),
     ) -> anyhow::Result<(OpenStore, Self)> {
         let sends = args.direction != Direction::Down;
         let mut gates = Self {
@@ -73,7 +74,7 @@ impl Gates {
             let relay;
             (store, relay) = administration::open(config).await?;
             gates.events = Arc::clone(store.events());
-            gates.down = relay.screen().await.map_err(|error| anyhow!(error))?;
+            gates.down = relay.screen(source).await.map_err(|error| anyhow!(error))?;
             if sends {
                 let view = relay.public_view(gates.filters).await;
                 (gates.events, gates.filters) = view.map_err(|error| anyhow!(error))?;

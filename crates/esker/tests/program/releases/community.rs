@@ -5,7 +5,7 @@ use esker_nostr::{Event, EventFields as _, Keys};
 use serde_json::{Value, json};
 
 use super::{CENTURY, Released};
-use crate::support::{Client, Folder, Relay, until};
+use crate::support::{Client, Folder, Relay, lines, until};
 
 const ADMIN: u8 = 1;
 const MODERATOR: u8 = 2;
@@ -105,4 +105,34 @@ async fn check_hooks(released: &Released, relay: &Relay) {
         .collect();
     assert_eq!(contents, ["note", "article", "answered", "late", "new"]);
     store.close().await;
+}
+
+/// An answer without an `h` tag joins its private room at the first start.
+pub(super) async fn check_audiences(released: &Released) {
+    let folder = &released.folder;
+    let message = folder.ok(&["query", r#"{"kinds":[9]}"#]);
+    let message = Event::parse(message.trim().as_bytes()).unwrap();
+    let reply = keys(ADMIN).sign(
+        1111,
+        1_700_000_000,
+        &[vec!["E", &message.id().to_string()]],
+        "heron",
+    );
+    folder.pipe(&["import", "-"], &lines([&reply]));
+    let before = folder.ok(&["export"]);
+
+    let relay = Relay::start(folder, &[]);
+    for (person, expected) in [(MODERATOR, 1), (NEWCOMER, 0)] {
+        let mut client = Client::connect_as(&relay, &keys(person)).await;
+        for filter in [
+            json!({ "kinds": [1111], "authors": [key(ADMIN)] }),
+            json!({ "search": "heron" }),
+        ] {
+            assert_eq!(client.count(filter).await, expected);
+        }
+    }
+    assert!(relay.stop().success());
+    let after = folder.ok(&["export"]);
+    assert!(before.lines().all(|line| after.contains(line)));
+    folder.ok(&["check"]);
 }

@@ -2,16 +2,16 @@
 
 use std::sync::{Arc, Mutex, PoisonError};
 
-use esker_nostr::{Canonical, Event, EventId, PublicKey};
+use esker_nostr::{Canonical, Event, EventId, PublicKey, negentropy::Answer};
 
-use super::Guard;
+use super::{Guard, halves::Halves};
 use crate::{
-    BoxFuture, Change, ChangeLog, Error, EventStore, Filters, LogPage, LogPosition, Observer, Outcome, Page,
-    PageLimits, Position, Query, Refused, Stats, admission::position,
+    BoxFuture, Change, ChangeLog, Detail, Error, EventStore, Filters, LogPage, LogPosition, Observer,
+    Outcome, Outline, Page, PageLimits, Position, Query, Reconcile, Refused, Stats,
 };
 
 /// A store whose results, counts, log and observers lack the events that a guard hides. Counts and reconciliations read every
-/// event, because an index does not know the guard. Writes and statistics are those of the store itself.
+/// event that it may hide, because an index does not know the guard. Writes and statistics are those of the store itself.
 pub struct Guarded {
     store: Arc<dyn EventStore>,
     guard: Arc<dyn Guard>,
@@ -29,6 +29,15 @@ impl Guarded {
         }
     }
 
+    /// Answers a step of a reconciliation from the store's sums. `None` if it would have to read more than `most` events for that.
+    #[doc(hidden)]
+    pub async fn reconcile_by_sums(&self, step: Reconcile, most: usize) -> Result<Option<Answer>, Error> {
+        match Halves::new(&*self.store, &*self.guard, false) {
+            Some(halves) => halves.reconcile(step, most).await,
+            None => Ok(None),
+        }
+    }
+
     async fn hide(&self, changes: &mut Vec<Change>) -> Result<(), Error> {
         if let Some(offset) = changes.last().and_then(Change::offset) {
             self.guard.catch_up(offset).await?;
@@ -40,7 +49,7 @@ impl Guarded {
 
 fn shows(guard: &dyn Guard, change: &Change) -> bool {
     match change {
-        Change::Accepted(accepted) => guard.sees(Canonical::new(accepted.event.json())),
+        Change::Accepted(accepted) => guard.sees(Canonical::new(accepted.event.stored())),
         Change::Removed(removal) => removal
             .event
             .as_ref()
@@ -55,26 +64,52 @@ impl EventStore for Guarded {
 
     fn count_page(&self, query: Query) -> BoxFuture<'_, Result<(u64, Option<Query>), Error>> {
         Box::pin(async move {
+            if let Some(halves) = Halves::of(&*self.store, &*self.guard, &query) {
+                return halves.count_page(query).await;
+            }
             let page = self.page(query).await?;
             Ok((page.events.len() as u64, page.next))
         })
     }
 
     fn count(&self, filters: Filters) -> BoxFuture<'_, Result<u64, Error>> {
-        Box::pin(async move { Ok(self.snapshot(filters, usize::MAX).await?.len() as u64) })
+        Box::pin(async move {
+            let (mut counted, mut next) = (0, Some(Query::new(filters)));
+            while let Some(query) = next {
+                let (part, rest) = self.count_page(query).await?;
+                (counted, next) = (counted + part, rest);
+            }
+            Ok(counted)
+        })
+    }
+
+    fn outline(&self, query: Query, detail: Detail) -> BoxFuture<'_, Result<Outline, Error>> {
+        match Halves::of(&*self.store, &*self.guard, &query) {
+            Some(halves) => Box::pin(halves.outline(query, detail)),
+            None => Box::pin(Outline::of_page(self, query, detail)),
+        }
     }
 
     fn snapshot(&self, filters: Filters, max: usize) -> BoxFuture<'_, Result<Vec<Position>, Error>> {
         Box::pin(async move {
             let (mut positions, mut next) = (Vec::new(), Some(Query::new(filters)));
             while let Some(query) = next.filter(|_| positions.len() <= max) {
-                let page = self.page(query).await?;
-                positions.extend(page.events.iter().map(|json| position(&Canonical::new(json))));
-                next = page.next;
+                let part = self.outline(query, Detail::Positions).await?;
+                positions.extend(part.positions.into_iter().flatten());
+                next = part.next;
             }
             positions.truncate(max.saturating_add(1));
             positions.sort_unstable();
             Ok(positions)
+        })
+    }
+
+    fn reconcile(&self, step: Reconcile) -> BoxFuture<'_, Result<Answer, Error>> {
+        Box::pin(async move {
+            match self.reconcile_by_sums(step.clone(), usize::MAX).await? {
+                Some(answer) => Ok(answer),
+                None => step.with_all_positions(self).await,
+            }
         })
     }
 

@@ -3,6 +3,7 @@
 use esker_db_postgres::Error;
 use esker_events_api::{
     Outline,
+    audience::{Half, Reach},
     keys::{self, Key, Secret},
 };
 use esker_nostr::{Canonical, Filter, PublicKey};
@@ -101,11 +102,17 @@ impl Selection<'_> {
         let (Some(0), None) = (open.next(), open.next()) else {
             return Ok(None);
         };
-        let filter = &self.progress.filters[0];
+        let (filter, &[half]) = (&self.progress.filters[0], self.halves(0)) else {
+            return Ok(None);
+        };
+        if Reach::at(&self.reach, 0).narrowed(filter, half).is_some() {
+            return Ok(None);
+        }
         // Only whole ids tell which events with the last sort key were given already.
         let after = self.progress.after;
         let is_between = after.is_none_or(|after| Key::after(after).position() == after);
         let range = Range::after(after, filter.since, filter.until).filter(|_| is_between);
+        let range = range.and_then(|range| range.within(half));
         let Some((range, walk)) = range.zip(only_walk(filter, self.writer.secret)) else {
             return Ok(None);
         };
@@ -132,12 +139,16 @@ impl Selection<'_> {
             .expired_by
             .map_or_else(|| "NULL".to_owned(), |now| parameters.bigint(now));
         let sql = format!(
-            "l.last_offset, ARRAY (SELECT seq FROM {{schema}}.events WHERE expires <= {expired} LIMIT {MOST_EXPIRED} + 1), k.* \
+            "l.last_offset, ARRAY (SELECT seq FROM {{schema}}.events WHERE expires <= {expired} LIMIT {MOST_EXPIRED} + 1), k.*, l.has_audiences \
              FROM {{schema}}.event_log l CROSS JOIN (SELECT array_agg(time), array_agg(id_order), array_agg(seq), \
              array_agg(CASE WHEN is_match AND kind <> ALL ({private}) THEN {needed} END), bool_or(ends_early) IS TRUE FROM ({proofs}) w) k"
         );
         let found = source.select(&sql, &parameters).await?;
         let found = crate::log::only_row(&found)?;
+        self.writer.note_audiences(found.get(8));
+        if half == Half::Whole && found.get(8) {
+            return Ok(None);
+        }
         source.needs(found.get(1));
         self.progress.as_of.get_or_insert(found.get(1));
         let mut hidden: Vec<i64> = found.get(2);

@@ -75,13 +75,15 @@ pub(super) async fn keys(
 async fn catch_up(writer: &Writer, now: Moment) {
     let _alone = writer.catching_up.lock().await;
     match writer.heads.followed().filter(|followed| followed.era == now.era) {
-        None => writer.heads.begin_at(now),
+        None if writer.knows_audiences() || writer.read_audiences().await.is_ok() => {
+            writer.heads.begin_at(now);
+        }
         Some(followed) if (1..=MOST_CHANGES).contains(&(now.offset - followed.offset)) => {
             if let Ok(next) = log::tell(writer, followed.offset, now.offset).await {
                 writer.remember(next.after, next.up_to, &next.changes);
             }
         }
-        Some(_) => {}
+        _ => {}
     }
 }
 

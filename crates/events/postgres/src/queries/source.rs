@@ -38,8 +38,9 @@ enum Route {
 }
 
 /// The number of an era. A backup has it too, but comes back in other tables or with a new start of the server.
+/// It also changes when the store gets audiences.
 pub(super) const ERA: &str = "(SELECT number # tableoid::bigint FROM {schema}.event_era WHERE one) \
-    # (date_part('epoch', pg_postmaster_start_time()) * 1e6)::bigint";
+    # (date_part('epoch', pg_postmaster_start_time()) * 1e6)::bigint # has_audiences::int";
 
 /// The microseconds that the server has worked on a statement that is a transaction of its own. A wait for this process or
 /// the network does not count as the work of a query (STORE-K05).

@@ -4,7 +4,11 @@
 //! chooses the index again for each statement, so the statement leaves it no choice: every path is a lateral subquery with
 //! a limit, and only one index has its columns and its order.
 
-use esker_events_api::{Position, keys::Key};
+use esker_events_api::{
+    Position,
+    audience::{Half, created_at},
+    keys::Key,
+};
 
 use crate::{
     heads::{Index, Merge, Path, SortKey},
@@ -62,6 +66,18 @@ impl Range {
             since: since.unwrap_or(i64::MIN),
         };
         (range.since <= range.from.0).then_some(range)
+    }
+
+    /// The rows that a half has of these events, if there can be any.
+    pub(crate) fn within(self, half: Half) -> Option<Self> {
+        let (since, time) = half.times(self.since, self.from.0);
+        let id_order = if created_at(time) == self.from.0 {
+            self.from.1
+        } else {
+            i64::MAX
+        };
+        let from = (time, id_order);
+        (since <= time).then_some(Self { from, since })
     }
 }
 

@@ -6,10 +6,11 @@ use std::{
 };
 
 use esker_events_api::{
-    Accepted, Address, Change, Effects, Options, Reason, Removal,
+    Accepted, Address, Change, Effects, Options, Reason, Removal, audience,
     damage::checksum,
     indexes::IndexStates,
     keys::{self, Key, Secret},
+    kinds::KindChanges,
     quarantine::{Withdrawn, withdrawn},
     sums::{RunStart, SumChanges},
     vanish,
@@ -41,7 +42,8 @@ pub(super) struct Batch<'w> {
     added: BTreeMap<i64, Arc<Event>>,
     removed: Vec<(i64, Arc<Event>)>,
     removed_seqs: HashSet<i64>,
-    removals: Vec<Removal>,
+    /// Each with the room that the log remembers.
+    removals: Vec<(Removal, Option<String>)>,
     ephemeral: Vec<(i64, Arc<Event>)>,
     /// The events that deletion requests remove from the quarantine, and the owners who vanish from it, up to a time.
     withdrawn: Vec<Withdrawn>,
@@ -76,9 +78,11 @@ impl<'w> Batch<'w> {
         }
     }
 
-    /// Notes a stored event that the batch may remove.
+    /// Notes a stored event that the batch may remove, unless it has moved it.
     pub(super) fn know(&mut self, seq: i64, event: &Event) {
-        self.known.insert(event.id(), seq);
+        if !self.removed_seqs.contains(&seq) {
+            self.known.insert(event.id(), seq);
+        }
     }
 
     /// Passes an ephemeral event to the observers of all relays. It has a place in the order of changes, and is not stored.
@@ -125,7 +129,8 @@ impl<'w> Batch<'w> {
             reason,
             event: Some(event.json().clone()),
         };
-        self.removals.push(removal.clone());
+        let room = audience::remembered(&event).map(str::to_owned);
+        self.removals.push((removal.clone(), room));
         self.changes.push(Change::Removed(removal));
         if self.added.remove(&seq).is_none() {
             self.removed.push((seq, event));
@@ -197,15 +202,20 @@ impl<'w> Batch<'w> {
     }
 
     fn insert_removals<'b>(&'b self, now: i64, parameters: &mut Parameters<'b>) -> String {
-        let removals = || self.removals.iter();
+        let removals = || self.removals.iter().map(|(removal, _)| removal);
+        let rooms = self
+            .removals
+            .iter()
+            .map(|(_, room)| room.clone().map(String::into_bytes));
         let columns = [
             parameters.bigints(removals().map(|removal| removal.offset).collect()),
             parameters.byteas(removals().map(|removal| &removal.id.0[..]).collect()),
             parameters.texts(removals().map(|removal| removal.reason.name()).collect()),
+            parameters.optional_byteas(rooms.collect()),
         ];
         let (columns, now) = (columns.join(", "), parameters.bigint(now));
         format!(
-            "INSERT INTO {{schema}}.event_removals (seq, id, reason, time) SELECT r.*, {now} FROM unnest({columns}) r"
+            "INSERT INTO {{schema}}.event_removals (seq, id, reason, room, time) SELECT r.*, {now} FROM unnest({columns}) r"
         )
     }
 
@@ -274,13 +284,13 @@ impl<'w> Batch<'w> {
             parameters.kinds(events().map(|(_, event)| event.kind())),
             parameters.optional_bigints(events().map(|(_, event)| event.expiration()).collect()),
             parameters.optional_bigints(events().map(|(_, event)| address(event)).collect()),
-            parameters.byteas(events().map(|(_, event)| &event.json()[..]).collect()),
+            parameters.byteas(events().map(|(_, event)| &event.stored()[..]).collect()),
             parameters.ints(
                 events()
                     .map(|(_, event)| rows::mark(event.pubkey(), self.secret))
                     .collect(),
             ),
-            parameters.ints(events().map(|(_, event)| checksum(event.json())).collect()),
+            parameters.ints(events().map(|(_, event)| checksum(event.stored())).collect()),
             parameters.optional_byteas(proofs),
             parameters.optional_byteas(events().map(|(_, event)| Some(rows::id_rest(event))).collect()),
             parameters.bigints(ends.iter().map(|(first, _)| place(*first)).collect()),
@@ -311,14 +321,9 @@ impl<'w> Batch<'w> {
 
     /// The change of each kind's figures (STORE-K01), if there is any.
     fn tally(&self, parameters: &mut Parameters<'_>) -> Option<String> {
-        let mut kinds: BTreeMap<u16, (i64, i64)> = BTreeMap::new();
-        let added = self.added.values().map(|event| (1, event));
-        let removed = self.removed.iter().map(|(_, event)| (-1, event));
-        for (sign, event) in added.chain(removed) {
-            let (events, bytes) = kinds.entry(event.kind()).or_default();
-            *events += sign;
-            *bytes += sign * i64::try_from(event.json().len()).unwrap_or(i64::MAX);
-        }
-        figures::add(kinds, parameters)
+        let mut kinds = KindChanges::default();
+        self.added.values().for_each(|event| kinds.add(event, 1));
+        self.removed.iter().for_each(|(_, event)| kinds.add(event, -1));
+        figures::add(&kinds, parameters)
     }
 }

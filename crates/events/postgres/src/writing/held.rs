@@ -61,7 +61,7 @@ impl Writer {
         let ids: Vec<&[u8]> = ids.iter().map(|id| &id.0[..]).collect();
         let mut turn = self.turn().await?;
         let taken = turn.transaction.query(TAKE, &[(&ids, Type::BYTEA_ARRAY)]).await?;
-        turn.has_changed_quarantine = true;
+        turn.must_commit = true;
         let events: Vec<_> = taken
             .iter()
             .filter_map(|row| of_row(row).event())
@@ -92,7 +92,7 @@ impl Turn<'_> {
         let ids: Vec<Vec<u8>> = events().map(|event| event.id().0.into()).collect();
         let addresses: Vec<Option<Vec<u8>>> = events().map(|event| address(event)).collect();
         let owners: Vec<Vec<u8>> = events().map(|event| event.owner().0.into()).collect();
-        let texts: Vec<&[u8]> = events().map(|event| &event.json()[..]).collect();
+        let texts: Vec<&[u8]> = events().map(|event| &event.stored()[..]).collect();
         let parameters = [
             (&case as _, Type::INT8),
             (&times as _, Type::INT8_ARRAY),
@@ -102,7 +102,7 @@ impl Turn<'_> {
             (&texts as _, Type::BYTEA_ARRAY),
         ];
         self.transaction.query(PUT, &parameters).await?;
-        self.has_changed_quarantine = true;
+        self.must_commit = true;
         Ok(())
     }
 }

@@ -1,9 +1,16 @@
 //! Inserts events. Calls that are made at the same time share a transaction.
 
-use std::{borrow::BorrowMut, slice, sync::Arc};
+use std::{
+    borrow::{BorrowMut, Cow},
+    slice,
+    sync::Arc,
+};
 
 use esker_db_postgres::{Call, Database, Error, HeldTransaction};
-use esker_events_api::{BatchFacts, Decision, Outcome, Refused};
+use esker_events_api::{
+    BatchFacts, Decision, Outcome, Refused,
+    audience::{Assignment, Lacking},
+};
 use esker_nostr::Event;
 
 use super::{Turn, Writer, facts};
@@ -96,12 +103,22 @@ impl<T: BorrowMut<HeldTransaction> + Send> Turn<'_, T> {
         if events.len() >= MANY {
             self.batch.newest_run = sums::newest_run(self.transaction.borrow_mut()).await?;
         }
+        if Assignment::is_needed(events) {
+            self.switch_on_audiences().await?;
+        }
+        let (moved, events) = if self.has_audiences {
+            let (moved, events) = Box::pin(self.assign(events, &Lacking::default())).await?;
+            (moved, Cow::Owned(events))
+        } else {
+            (Vec::new(), Cow::Borrowed(events))
+        };
+        let events = &*events;
         let (stored, unreadable) = facts::fetch(self.transaction.borrow_mut(), events, self.writer).await?;
         for (seq, event) in &stored {
             self.batch.know(*seq, event);
         }
-        let mut facts =
-            BatchFacts::new(stored.into_iter().map(|(_, event)| event), options).with_unreadable(unreadable);
+        let stored = stored.into_iter().map(|(_, event)| event);
+        let mut facts = BatchFacts::new(stored.chain(moved), options).with_unreadable(unreadable);
         let mut outcomes = Vec::with_capacity(events.len());
         for event in events {
             let (decision, removed) = facts.decide(event, now);

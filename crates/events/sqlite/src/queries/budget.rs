@@ -6,14 +6,14 @@ use std::{
 };
 
 use esker_db_sqlite::{Error as DatabaseError, Snapshot};
-use esker_events_api::{Cursor, Error, Filters, Progress, Query};
+use esker_events_api::{Cursor, Error, Filters, Progress, Query, audience::Reaches};
 use esker_nostr::Filter;
 
 use crate::{
     SqliteStore, keys,
     queries::{Ended, counting::fast_count, execute, sinks::Sink, walk::Cost, walks::DIRECT_KINDS},
     store::error,
-    view::{Scope, View},
+    view::{Scope, View, newest_offset},
     writing::EventWriter,
 };
 
@@ -62,6 +62,7 @@ enum Thread {
 struct Work<S> {
     writer: EventWriter,
     scope: Scope,
+    reach: Reaches,
     progress: Progress,
     sink: S,
     cost: Cost,
@@ -104,6 +105,7 @@ impl<S: Sink> Work<S> {
             self.scope,
             options,
         )?;
+        view.reach = &self.reach;
         view.may_derive = thread == Thread::Reader;
         let ended = execute(&view, &mut self.progress, time, &mut self.cost, &mut self.sink);
         if self.progress.after.is_some() || ended.as_ref().is_ok_and(|ended| *ended != Ended::Stale) {
@@ -134,6 +136,28 @@ impl SqliteStore {
         page_time: Option<Duration>,
         sink: S,
     ) -> Result<(S, Option<Query>, i64), Error> {
+        self.work(query, (scope, Reaches::default()), page_time, sink)
+            .await
+    }
+
+    /// The same for a page of the visible events within some reach.
+    pub(crate) async fn run_within<S: Sink + Send + 'static>(
+        &self,
+        query: Query,
+        reach: Reaches,
+        sink: S,
+    ) -> Result<(S, Option<Query>, i64), Error> {
+        let time = Some(query.limits.time);
+        self.work(query, (Scope::Visible, reach), time, sink).await
+    }
+
+    async fn work<S: Sink + Send + 'static>(
+        &self,
+        query: Query,
+        (scope, reach): (Scope, Reaches),
+        page_time: Option<Duration>,
+        sink: S,
+    ) -> Result<(S, Option<Query>, i64), Error> {
         let budget = match scope {
             Scope::Visible => self.writer.options.query_budget,
             Scope::Stored | Scope::Present => Duration::MAX,
@@ -147,6 +171,7 @@ impl SqliteStore {
         let mut work = Work {
             writer: self.writer.clone(),
             scope,
+            reach,
             progress: Progress::of(&query)?,
             sink,
             cost: Cost::default(),
@@ -197,8 +222,13 @@ impl SqliteStore {
         Ok((work.sink, next, as_of))
     }
 
-    /// A count that comes from an index alone.
-    pub(crate) async fn fast_count(&self, filter: &Filter, filters: &Filters) -> Result<Option<u64>, Error> {
+    /// A count that comes from an index alone, and the newest offset that it includes.
+    pub(crate) async fn fast_count(
+        &self,
+        filter: &Filter,
+        filters: &Filters,
+        with_rooms: bool,
+    ) -> Result<Option<(u64, i64)>, Error> {
         let filter = filter.clone();
         let expired_by = self
             .writer
@@ -209,7 +239,8 @@ impl SqliteStore {
         let counted = self
             .database
             .read(budget, move |snapshot: &mut Snapshot<'_>| {
-                fast_count(snapshot.connection(), &filter, expired_by)
+                let sql = snapshot.connection();
+                Ok(fast_count(sql, &filter, with_rooms, expired_by)?.zip(Some(newest_offset(sql)?)))
             })
             .await;
         match counted {

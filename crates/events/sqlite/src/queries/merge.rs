@@ -3,15 +3,15 @@
 use std::collections::BinaryHeap;
 
 use esker_db_sqlite::Error;
-use esker_events_api::Progress;
+use esker_events_api::{Progress, audience::Reach};
 use esker_nostr::Filter;
 
 use crate::{
     keys::Key,
     queries::{
         feed::{Feed, Refill},
-        plan::{Plan, plan},
-        proof::Proof,
+        plan::{Plan, look_up, plan},
+        proof::{Covers, Proof},
         waiting::{Stale, WaitingWalk},
         walk::{Cost, Lead, Path, Range, Walk},
         walks::Walks,
@@ -22,13 +22,13 @@ use crate::{
 /// An event that may match a filter.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Candidate {
-    pub(super) seq: i64,
+    pub(super) key: Key,
     pub(super) filter: usize,
     /// Its row, if that proves the match.
     pub(super) proven: Option<Lead>,
 }
 
-/// The sources of all filters, with the newest key on top.
+/// The sources of all filters, with the newest key on top. Both heaps have their keys [in order](Key::in_order).
 pub(super) struct Merge {
     sources: Vec<Source>,
     heads: BinaryHeap<(Key, usize)>,
@@ -114,29 +114,70 @@ impl Merge {
                 below,
                 since: filter.since.unwrap_or(i64::MIN),
             };
-            let wanted = progress.remaining[index];
-            match plan(view, filter, range, wanted, cost)? {
-                None => merge.is_stale = true,
-                Some(Plan::Walks(walks)) => {
-                    if let Some(proof) = merge.proofs.get_mut(index) {
-                        *proof = Proof::new(view, filter, walks.covers);
-                    }
-                    merge.add_walks(view, progress, index, walks, range)?;
-                }
-                Some(Plan::Feed { kinds, authors }) => {
-                    let feed = Feed::new(kinds, authors, range, wanted);
-                    merge.add_feed(view, progress, index, feed, cost)?;
-                }
-            }
+            merge.add_filter(view, progress, index, range, cost)?;
         }
         merge.begin_walks(view, progress, None, cost)?;
         Ok(merge)
     }
 
+    /// Adds the sources of a filter, for each half of the indexes that it reaches.
+    fn add_filter(
+        &mut self,
+        view: &View<'_>,
+        progress: &Progress,
+        index: usize,
+        range: Range,
+        cost: &mut Cost,
+    ) -> Result<(), Error> {
+        let (filter, wanted) = (&progress.filters[index], progress.remaining[index]);
+        let reach = Reach::at(view.reach, index);
+        let found = match look_up(view, filter, cost)?.transpose() {
+            Ok(found) => found,
+            Err(Stale) => {
+                self.is_stale = true;
+                return Ok(());
+            }
+        };
+        let mut covered = None;
+        for &half in view.halves(&reach)? {
+            let (range, narrowed) = (range.within(half), reach.narrowed(filter, half));
+            let planned = match found.clone() {
+                Some(leads) => Some(Plan::Walks(Walks {
+                    leads,
+                    ..Walks::default()
+                })),
+                None => plan(view, narrowed.as_ref().unwrap_or(filter), range, wanted, cost)?,
+            };
+            let covers = match &planned {
+                Some(Plan::Walks(walks)) if covered.is_none_or(|other| other == walks.covers) => walks.covers,
+                _ => Covers::Part,
+            };
+            covered = Some(covers);
+            match planned {
+                None => self.is_stale = true,
+                Some(Plan::Walks(walks)) => self.add_walks(view, progress, index, walks, range)?,
+                Some(Plan::Feed { kinds, authors }) => {
+                    let feed = Feed::new(kinds, authors, range, wanted);
+                    self.add_feed(view, progress, index, feed, cost)?;
+                }
+            }
+        }
+        if let Some(proof) = self.proofs.get_mut(index) {
+            *proof = Proof::new(view, filter, covered.unwrap_or_default());
+        }
+        Ok(())
+    }
+
+    /// Notes the next row of a source.
+    fn push(&mut self, source: usize, lead: Lead) {
+        self.heads.push((lead.key.in_order(), source));
+        self.sources[source].lead = lead;
+    }
+
     /// Adds a source whose newest key was taken from it, unless it had none.
     fn add(&mut self, filter: usize, newest: Option<Lead>, from: From) {
         if let Some(lead) = newest {
-            self.heads.push((lead.key, self.sources.len()));
+            self.heads.push((lead.key.in_order(), self.sources.len()));
             self.sources.push(Source { filter, lead, from });
         }
     }
@@ -197,7 +238,7 @@ impl Merge {
         self.unbegun.extend(
             paths
                 .chain(tags)
-                .map(|(next, bound)| (bound.min(range.below), next, start)),
+                .map(|(next, bound)| (bound.min(range.below).in_order(), next, start)),
         );
     }
 
@@ -264,7 +305,7 @@ impl Merge {
         }
         for slot in 0..slots {
             match self.feeds[feed_number].next(view.sql, slot, cost)? {
-                Refill::Key(key) => self.heads.push((key, first + slot)),
+                Refill::Key(key) => self.push(first + slot, key.into()),
                 Refill::Ended => {}
                 Refill::TooExpensive => {
                     return self.leave_feed(view, progress, filter, feed_number, below, cost);
@@ -333,14 +374,16 @@ impl Merge {
                 .get(filter)
                 .filter(|proof| proof.holds(&progress.filters[filter], lead));
             group.push(Candidate {
-                seq: key.seq,
+                key: lead.key,
                 filter,
                 proven: proof.map(|_| lead),
             });
-            self.advance(view, progress, source, key, cost)?;
+            self.advance(view, progress, source, lead.key, cost)?;
         }
-        group.sort_unstable_by_key(|candidate| (candidate.seq, candidate.filter, candidate.proven.is_some()));
-        group.dedup_by_key(|candidate| (candidate.seq, candidate.filter));
+        group.sort_unstable_by_key(|candidate| {
+            (candidate.key.seq, candidate.filter, candidate.proven.is_some())
+        });
+        group.dedup_by_key(|candidate| (candidate.key.seq, candidate.filter));
         Ok(group_key.filter(|_| !self.is_stale))
     }
 
@@ -367,14 +410,14 @@ impl Merge {
                 .map(sort_key);
             let mut taken = 0;
             for next in walk.ahead() {
-                let is_first = Some(sort_key(next.key)) > other;
+                let is_first = Some(sort_key(next.key.in_order())) > other;
                 if !(is_first && proof.holds(&filters[*filter], next) && take(*filter, next)?) {
                     break;
                 }
                 taken += 1;
             }
             *lead = walk.pass(taken);
-            self.heads.push((lead.key, number));
+            self.heads.push((lead.key.in_order(), number));
             if taken == 0 {
                 break;
             }
@@ -409,8 +452,7 @@ impl Merge {
             }
         };
         if let Some(next) = next {
-            self.heads.push((next.key, source));
-            self.sources[source].lead = next;
+            self.push(source, next);
         }
         Ok(())
     }

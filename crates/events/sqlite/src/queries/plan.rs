@@ -24,8 +24,8 @@ use crate::{
     damage,
     keys::{self, Key},
     queries::proof::Covers,
-    queries::waiting::WaitingWalk,
-    queries::walk::{Cost, Path, Range},
+    queries::waiting::{Stale, WaitingWalk},
+    queries::walk::{Cost, Lead, Path, Range},
     queries::walks::Walks,
     tag_index::Row,
     view::View,
@@ -53,7 +53,7 @@ const PROBES: [usize; 3] = [32, 256, 2048];
 /// The number of events that take as long to read as a tag's rows, which are in several runs.
 const EVENTS_PER_LOOKUP: usize = 3;
 
-/// Chooses the path for a filter that can match something. `None` if the snapshot is too old for the tag rows in memory.
+/// Chooses the path for a filter that can match something, and that cannot be [looked up](look_up). `None` if the snapshot is too old for the tag rows in memory.
 pub(crate) fn plan(
     view: &View<'_>,
     filter: &Filter,
@@ -70,11 +70,7 @@ pub(crate) fn plan(
     };
     let covered = indexes.covered(filter);
     let (is_whole, filter) = (matches!(covered, Cow::Borrowed(_)), &*covered);
-    let mut walks = if let Some(ids) = &filter.ids {
-        by_ids(view, ids, range, cost)?
-    } else if let Some(addresses) = Address::named_by(filter, most_addresses(filter)) {
-        Some(by_addresses(view, &addresses, cost)?)
-    } else if let (Some(authors), Some(kinds)) = (&filter.authors, &filter.kinds)
+    let mut walks = if let (Some(authors), Some(kinds)) = (&filter.authors, &filter.kinds)
         && !has_tags(filter)
         && is_feed(authors, kinds, wanted)
     {
@@ -126,32 +122,47 @@ pub(crate) const ADDRESSES: &str = "
     SELECT json, checksum, esker_events.seq FROM esker_events_by_address JOIN esker_events USING (seq)
     WHERE address = ?1";
 
-fn by_ids(view: &View<'_>, ids: &[EventId], range: Range, cost: &mut Cost) -> Result<Option<Walks>, Error> {
-    let (mut found, mut unknown) = (Walks::default(), Vec::new());
+/// The rows of a filter that names its events by id or by address, at any time. `None` for another filter.
+pub(crate) fn look_up(
+    view: &View<'_>,
+    filter: &Filter,
+    cost: &mut Cost,
+) -> Result<Option<Result<Vec<Lead>, Stale>>, Error> {
+    if let Some(ids) = &filter.ids {
+        return by_ids(view, ids, cost).map(Some);
+    }
+    let addresses = Address::named_by(filter, most_addresses(filter));
+    addresses
+        .map(|addresses| by_addresses(view, &addresses, cost).map(Ok))
+        .transpose()
+}
+
+fn by_ids(view: &View<'_>, ids: &[EventId], cost: &mut Cost) -> Result<Result<Vec<Lead>, Stale>, Error> {
+    let (mut found, mut unknown) = (Vec::new(), Vec::new());
     for &id in ids {
         match view.known_key(id) {
-            Some(key) => found.leads.push(key.into()),
+            Some(key) => found.push(key.into()),
             None => unknown.push(keys::id(id)),
         }
     }
-    found.waiting = WaitingWalk::begin(view, unknown.clone(), None, range, usize::MAX)?;
-    if found.waiting.is_none() {
-        return Ok(None);
-    }
+    let Some(waiting) = WaitingWalk::begin(view, unknown.clone(), None, Range::ALL, usize::MAX)? else {
+        return Ok(Err(Stale));
+    };
+    found.extend(waiting.at_hand());
     for tag in unknown {
         cost.statements += 1;
         let mut rows = view.runs()?.of_tag(Row::first_of(tag))?;
         while let Some(row) = rows.next()? {
             cost.rows += 1;
-            found.leads.push(row.into());
+            found.push(row.into());
         }
     }
-    Ok(Some(found))
+    Ok(Ok(found))
 }
 
-fn by_addresses(view: &View<'_>, addresses: &[Address], cost: &mut Cost) -> Result<Walks, Error> {
+fn by_addresses(view: &View<'_>, addresses: &[Address], cost: &mut Cost) -> Result<Vec<Lead>, Error> {
     let mut statement = view.sql.prepare_cached(ADDRESSES)?;
-    let mut found = Walks::default();
+    let mut found = Vec::new();
     for address in addresses {
         cost.statements += 1;
         let mut rows = statement.query(params![view.secret.address(address)])?;
@@ -159,9 +170,7 @@ fn by_addresses(view: &View<'_>, addresses: &[Address], cost: &mut Cost) -> Resu
             cost.rows += 1;
             let seq = row.get(2)?;
             let key = damage::intact(row, seq, view.damage()).map(|json| Key::of(&Canonical::new(json), seq));
-            if let Some(key) = key {
-                found.leads.push(key.into());
-            }
+            found.extend(key.map(Lead::from));
         }
     }
     Ok(found)

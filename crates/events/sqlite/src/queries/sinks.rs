@@ -119,7 +119,7 @@ impl Sink for Outlining {
                 sums::id(key.id_order, &id_rest)
             };
             positions.push(Position {
-                created_at: key.time,
+                created_at: key.in_order().time,
                 id,
             });
         }

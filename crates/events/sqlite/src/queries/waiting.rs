@@ -47,6 +47,11 @@ impl WaitingWalk {
         self.rows.len()
     }
 
+    /// The rows at hand.
+    pub(crate) fn at_hand(self) -> impl Iterator<Item = Lead> {
+        self.rows.into_iter().map(Lead::from)
+    }
+
     pub(crate) fn next(&mut self, view: &View<'_>) -> Result<Result<Option<Lead>, Stale>, Error> {
         Ok(self.fill(view)?.map(|()| self.rows.pop().map(Lead::from)))
     }

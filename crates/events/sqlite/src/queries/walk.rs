@@ -8,6 +8,8 @@ use esker_db_sqlite::{
     rusqlite::{self, Connection, Row, params_from_iter},
 };
 
+use esker_events_api::audience::{Half, created_at};
+
 use crate::{
     keys::Key,
     tag_index::{
@@ -124,6 +126,25 @@ pub(crate) struct Range {
 }
 
 impl Range {
+    pub(crate) const ALL: Self = Self {
+        below: Key::TOP,
+        since: i64::MIN,
+    };
+
+    /// The rows that a half has of the events in this range of times.
+    pub(crate) fn within(self, half: Half) -> Self {
+        let (since, time) = half.times(self.since, self.below.time);
+        let below = if created_at(time) == self.below.time {
+            self.below
+        } else {
+            Key::TOP
+        };
+        Self {
+            below: Key { time, ..below },
+            since,
+        }
+    }
+
     pub(crate) fn contains(&self, key: Key) -> bool {
         key < self.below && key.time >= self.since
     }

@@ -2,10 +2,11 @@
 //!
 //! Each is kept with the stamp of its slice. So it holds for every snapshot with that stamp, also if other processes write.
 
-use esker_events_api::cache::Cache;
+use esker_events_api::{audience::Half, cache::Cache};
 
 use crate::{
     keys::Key,
+    queries::walk::Range,
     tag_index::{
         rows::{Mark, UNMARKED},
         slices::Slices,
@@ -76,7 +77,7 @@ impl Heads {
 
     /// The next keys below a key, if the head in a snapshot with these slices reaches there.
     pub(crate) fn page(&self, slices: &Slices, (tag, kind): (i64, u16), below: Key) -> Option<Page> {
-        self.0.read(head_key(tag, kind), |value| {
+        self.0.read(head_key(tag, kind, below), |value| {
             let (rows, floor) = head(value, slices, tag).filter(|(_, floor)| *floor < below)?;
             let rows = &rows[rows.partition_point(|row| Listed::unpack(row).key >= below)..];
             let copied = rows.iter().take(COPIED).map(Listed::unpack);
@@ -92,10 +93,10 @@ impl Heads {
 
     /// Adds the page that was read below a key to the head. Returns `false` if the head does not end there, or is long enough.
     pub(crate) fn extend(&self, slices: &Slices, (tag, kind): (i64, u16), below: Key, page: &Page) -> bool {
-        let known = if below == Key::TOP {
+        let known = if below == Key::TOP || below == Range::ALL.within(Half::Rooms).below {
             Some(Vec::new())
         } else {
-            self.0.read(head_key(tag, kind), |value| {
+            self.0.read(head_key(tag, kind, below), |value| {
                 let (rows, floor) = head(value, slices, tag)?;
                 (floor == below && rows.len() < LONG_HEAD).then(|| rows.to_vec())
             })
@@ -110,7 +111,7 @@ impl Heads {
             };
             rows.push(row.pack());
         }
-        self.keep(head_key(tag, kind), slices, tag, &rows);
+        self.keep(head_key(tag, kind, below), slices, tag, &rows);
         true
     }
 
@@ -137,9 +138,10 @@ fn overview_key(tag: i64) -> i64 {
     tag | i64::MIN
 }
 
-/// It differs for each kind of a tag, and from the key of the overview.
-fn head_key(tag: i64, kind: u16) -> i64 {
-    overview_key(tag) ^ ((i64::from(kind) + 1) << 16)
+/// It differs for each kind of a tag, for the half that has the rows below a key, and from the key of the overview.
+fn head_key(tag: i64, kind: u16, below: Key) -> i64 {
+    let of_rooms = i64::from(Half::of(below.time) == Half::Rooms);
+    overview_key(tag) ^ ((i64::from(kind) + 1) << 16) ^ (of_rooms << 40)
 }
 
 /// Tells apart the tags that share a key, and the states of a slice.
@@ -237,9 +239,12 @@ mod tests {
 
     #[test]
     fn store_f17_tags_that_share_a_key_in_the_cache_do_not_share_rows() {
-        let ((slices, heads), shared) = (heads(), head_key(PATH.0, PATH.1));
+        let ((slices, heads), shared) = (heads(), head_key(PATH.0, PATH.1, Key::TOP));
         assert!(heads.overview(&slices, PATH.0).is_none());
         assert!(heads.overview(&slices, shared).is_none());
-        assert_eq!(heads.page(&slices, (head_key(shared, 7), 7), Key::TOP), None);
+        assert_eq!(
+            heads.page(&slices, (head_key(shared, 7, Key::TOP), 7), Key::TOP),
+            None
+        );
     }
 }

@@ -7,6 +7,7 @@ use esker_db_sqlite::{
     Error,
     rusqlite::{self, Connection, OptionalExtension as _, params},
 };
+use esker_events_api::audience::{Half, created_at};
 use esker_nostr::EventId;
 
 use crate::{
@@ -26,35 +27,39 @@ const PROBES: u32 = 5;
 pub(super) struct Fence {
     tag: i64,
     kind: u16,
+    is_public: bool,
     time: u32,
 }
 
 impl Fence {
-    const BYTES: usize = 14;
+    /// The bytes of a fence in a part without rows of rooms. In another part, each has one more for its half.
+    const NARROW: usize = 14;
 
     pub(super) fn of(row: &Row) -> Self {
-        let time = u32::try_from(row.key.time.max(0)).unwrap_or(u32::MAX);
         Self {
             tag: row.tag,
             kind: row.kind,
-            time,
+            is_public: row.key.time >= Half::Public.times(i64::MIN, i64::MAX).0,
+            time: u32::try_from(created_at(row.key.time).max(0)).unwrap_or(u32::MAX),
         }
     }
 
-    fn from_bytes([tag @ .., k0, k1, t0, t1, t2, t3]: [u8; Self::BYTES]) -> Self {
-        Self {
+    fn from_bytes(bytes: &[u8]) -> Option<Self> {
+        let (&[tag @ .., k0, k1, t0, t1, t2, t3], half) = bytes.split_first_chunk::<{ Self::NARROW }>()?;
+        Some(Self {
             tag: i64::from_be_bytes(tag),
             kind: u16::from_be_bytes([k0, k1]),
+            is_public: half != [0],
             time: u32::from_be_bytes([t0, t1, t2, t3]),
-        }
+        })
     }
 
-    fn bytes(self) -> impl Iterator<Item = u8> {
-        let Self { tag, kind, time } = self;
-        tag.to_be_bytes()
-            .into_iter()
-            .chain(kind.to_be_bytes())
-            .chain(time.to_be_bytes())
+    fn bytes(self, width: usize) -> impl Iterator<Item = u8> {
+        let bytes = self.tag.to_be_bytes().into_iter().chain(self.kind.to_be_bytes());
+        bytes
+            .chain(self.time.to_be_bytes())
+            .chain([self.is_public.into()])
+            .take(width)
     }
 }
 
@@ -86,13 +91,14 @@ pub(super) struct Directory {
 impl Directory {
     pub(super) fn read(sql: &Connection, part: &Part, with_filter: bool) -> Result<Self, Error> {
         let mut statement = sql.prepare_cached(
-            "SELECT fences, iif(?2, filter, x'') FROM esker_tag_parts WHERE first_block = ?1",
+            "SELECT fences, iif(?2, filter, x''), length(last) FROM esker_tag_parts WHERE first_block = ?1",
         )?;
         let mut rows = statement.query(params![part.blocks.start, with_filter])?;
         let row = rows.next()?.ok_or_else(damaged)?;
-        let ((fences, _), (words, _)) = (blob(row, 0)?.as_chunks(), blob(row, 1)?.as_chunks());
+        let fences = blob(row, 0)?.chunks_exact(Fence::NARROW.max(row.get(2)?));
+        let (words, _) = blob(row, 1)?.as_chunks();
         Ok(Self {
-            fences: fences.iter().copied().map(Fence::from_bytes).collect(),
+            fences: fences.filter_map(Fence::from_bytes).collect(),
             filter: words.iter().copied().map(u64::from_be_bytes).collect(),
         })
     }
@@ -128,11 +134,10 @@ pub(super) fn list(sql: &Connection, run: i64) -> Result<Vec<Part>, Error> {
         Ok(Part {
             blocks: row.get(0)?..row.get(1)?,
             stamp: row.get(2)?,
-            last: Fence::from_bytes(row.get(3)?),
+            last: Fence::from_bytes(blob(row, 3)?).ok_or_else(damaged)?,
         })
     };
-    let parts = statement.query_map([run], part)?;
-    Ok(parts.collect::<Result<_, _>>()?)
+    statement.query_and_then([run], part)?.collect()
 }
 
 /// A block of the file, if it is there.
@@ -160,7 +165,7 @@ const NEXT_BLOCK: &str = "SELECT 1 + max(coalesce((SELECT max(block) FROM esker_
 pub(super) struct Packed {
     pub(super) blocks: Vec<Vec<u8>>,
     pub(super) rows: usize,
-    fences: Vec<u8>,
+    fences: Vec<Fence>,
     tags: Vec<i64>,
     newest: Option<i64>,
 }
@@ -173,7 +178,7 @@ impl Packed {
             let mut block = Vec::with_capacity(4 << 10);
             done += block::pack(&rows[done..], &mut block);
             self.blocks.push(block);
-            self.fences.extend(Fence::of(&rows[done - 1]).bytes());
+            self.fences.push(Fence::of(&rows[done - 1]));
         }
         for row in &rows[..done] {
             self.newest = self.newest.max(Some(row.key.time));
@@ -194,7 +199,9 @@ impl Packed {
             newest,
             ..
         } = self;
-        let Some(last) = fences.last_chunk::<{ Fence::BYTES }>() else {
+        let width = Fence::NARROW + usize::from(fences.iter().any(|fence| !fence.is_public));
+        let fences: Vec<u8> = fences.iter().flat_map(|fence| fence.bytes(width)).collect();
+        let Some(last) = fences.rchunks_exact(width).next() else {
             return Ok(());
         };
         let first: i64 = sql.prepare_cached(NEXT_BLOCK)?.query_row([], |row| row.get(0))?;

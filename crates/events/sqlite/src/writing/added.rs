@@ -7,18 +7,18 @@ use std::{
 };
 
 use esker_db_sqlite::{Error, Savepoint};
-use esker_events_api::{indexes::IndexStates, keys};
-use esker_nostr::EventId;
+use esker_events_api::indexes::IndexStates;
 
 use crate::{tag_index::TagCache, view::newest_offset};
 
-/// The key of each id, with the event's `seq`. After a savepoint was rolled back, some lead to other events or to none.
+/// The key of each id, and of each tag with which an event may get an audience, with the event's `seq`. After a savepoint was rolled back, some lead to other events or to none.
 #[derive(Debug, Default)]
 pub(crate) struct Added {
     is_begun: Cell<bool>,
     keys: RefCell<BTreeSet<(i64, i64)>>,
     /// The optional indexes at the beginning of the current write.
     pub(crate) indexes: RefCell<IndexStates>,
+    pub(crate) has_audiences: Cell<bool>,
 }
 
 impl Added {
@@ -34,14 +34,17 @@ impl Added {
         added
             .indexes
             .replace(crate::indexes::read(savepoint.connection())?);
+        added
+            .has_audiences
+            .set(crate::audiences::are_assigned(savepoint.connection())?);
         Ok(added)
     }
 
-    pub(crate) fn insert(&self, id: EventId, seq: i64) {
-        self.keys.borrow_mut().insert((keys::id(id), seq));
+    pub(crate) fn insert(&self, key: i64, seq: i64) {
+        self.keys.borrow_mut().insert((key, seq));
     }
 
-    /// The events that may have an id with this key.
+    /// The events that may have this key.
     pub(crate) fn seqs(&self, key: i64) -> Vec<i64> {
         let keys = self.keys.borrow();
         let found = keys.range((key, i64::MIN)..=(key, i64::MAX));

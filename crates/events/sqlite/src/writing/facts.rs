@@ -1,10 +1,16 @@
 //! Looks up the facts that admission needs, one by one (see `esker_events_api::facts`).
 
+use bytes::Bytes;
 use esker_db_sqlite::{
     Error,
     rusqlite::{Connection, params},
 };
-use esker_events_api::{Address, Effects, Facts, Position, admission::position, deletion::Targets};
+use esker_events_api::{
+    Address, Effects, Facts, Position,
+    admission::position,
+    audience::{Half, created_at},
+    deletion::Targets,
+};
 use esker_nostr::{Canonical, Event, EventFields, EventId, PublicKey};
 
 use crate::{
@@ -42,21 +48,29 @@ impl FileFacts<'_> {
 
     /// The events whose id may be this one, some of them more than once. Those before a time may be missing.
     fn with_id(&self, id: EventId, since: i64) -> Result<Vec<i64>, Error> {
-        let key = keys::id(id);
+        self.with_key(keys::id(id), since)
+    }
+
+    /// The events without an audience that may have a tag with this key, and a few others.
+    pub(crate) fn public_with_tag(&self, key: i64) -> Result<Vec<i64>, Error> {
+        self.with_key(key, Half::Public.times(i64::MIN, i64::MAX).0)
+    }
+
+    fn with_key(&self, key: i64, since: i64) -> Result<Vec<i64>, Error> {
         let (tag_cache, added) = self.waiting;
         let (mut seqs, mut rows) = (
             tag_cache.seqs(key),
             self.runs.cursor(Row::first_of(key), key, since)?,
         );
         while let Some(row) = rows.next()? {
-            seqs.push(row.key.seq);
+            seqs.extend((row.key.time >= since).then_some(row.key.seq));
         }
         seqs.extend(added.seqs(key));
         Ok(seqs)
     }
 
     /// The events that may have this address.
-    fn at_address(&self, address: &Address) -> Result<Vec<i64>, Error> {
+    pub(crate) fn at_address(&self, address: &Address) -> Result<Vec<i64>, Error> {
         self.indexed(
             "SELECT seq FROM esker_events_by_address WHERE address = ?1",
             self.secret.address(address),
@@ -66,6 +80,25 @@ impl FileFacts<'_> {
     /// The `seq` of the stored event with this id.
     pub(crate) fn find(&self, id: EventId) -> Result<Option<i64>, Error> {
         self.find_since(id, i64::MIN)
+    }
+
+    /// The event with this id, even if it has vanished and still has rows. The log does not have its removal yet.
+    pub(crate) fn json_of(&self, id: EventId) -> Result<Option<Bytes>, Error> {
+        for seq in self.with_id(id, i64::MIN)? {
+            if let Some(json) = fetch(self.sql, seq)?.filter(|json| Canonical::new(json).id() == id) {
+                return Ok(Some(json));
+            }
+        }
+        Ok(None)
+    }
+
+    /// The earliest time under which the index may have an event.
+    fn earliest(&self, event: &Event) -> i64 {
+        if self.waiting.1.has_audiences.get() {
+            i64::MIN
+        } else {
+            event.created_at()
+        }
     }
 
     fn find_since(&self, id: EventId, since: i64) -> Result<Option<i64>, Error> {
@@ -89,7 +122,7 @@ impl FileFacts<'_> {
         let request = damage::request(self.sql, seq)?;
         Ok(request
             .filter(|(by, _)| *by == keys::author(author))
-            .map(|(_, time)| time))
+            .map(|(_, time)| created_at(time)))
     }
 
     /// The event that has rows under this `seq`, even if it has vanished.
@@ -106,7 +139,7 @@ impl FileFacts<'_> {
         let mut seqs = Vec::new();
         // An event that has vanished may still have rows with the new event's id or address.
         if self.vanishing.any {
-            seqs.extend(self.with_id(event.id(), event.created_at())?);
+            seqs.extend(self.with_id(event.id(), self.earliest(event))?);
             if let Some(address) = Address::of(event) {
                 seqs.extend(self.at_address(&address)?);
             }
@@ -131,7 +164,7 @@ impl Facts for FileFacts<'_> {
 
     fn holds(&mut self, event: &Event) -> Result<bool, Error> {
         // The id is a hash of the time too, so a new event needs no look at the older runs.
-        Ok(self.find_since(event.id(), event.created_at())?.is_some())
+        Ok(self.find_since(event.id(), self.earliest(event))?.is_some())
     }
 
     fn vanished_at(&mut self, author: PublicKey) -> Result<Option<i64>, Error> {

@@ -22,7 +22,7 @@ const VANISH: &str = "DELETE FROM esker_quarantine WHERE cursor IN \
 
 pub(crate) fn put(sql: &Connection, case: i64, event: &Event) -> Result<(), Error> {
     let address = Address::of(event).as_ref().map(address_key);
-    let (id, owner, json) = (event.id().0, event.owner().0, &event.json()[..]);
+    let (id, owner, json) = (event.id().0, event.owner().0, &event.stored()[..]);
     sql.prepare_cached(PUT)?
         .execute(params![case, id, address, owner, event.created_at(), json])?;
     Ok(())

@@ -5,7 +5,7 @@ use esker_db_sqlite::{
     Error,
     rusqlite::{self, Connection, params},
 };
-use esker_events_api::{Change, Reason, Removal};
+use esker_events_api::{Change, Reason, Removal, audience};
 use esker_nostr::{Event, EventFields, kind};
 
 use crate::{damage, keys::Secret, log::add_removal, rows, tag_index::removed, writing::tally::Tally};
@@ -28,7 +28,7 @@ pub(crate) fn remove(
     removed::set(sql, seq, true)?;
     tally.removed(event);
     changes.push(Change::Removed(Removal {
-        offset: add_removal(sql, event.id(), reason, now)?,
+        offset: add_removal(sql, (event.id(), audience::remembered(event)), reason, now)?,
         id: event.id(),
         reason,
         event: Some(event.json().clone()),

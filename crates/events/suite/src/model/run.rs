@@ -4,8 +4,8 @@ use std::{fmt::Debug, sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use esker_events_api::{
-    BoxFuture, Check, Clock, Error, EventStore, Filters, Options, Outcome, PageLimits, Query, Reconcile,
-    Stats, sums::PRIVATE,
+    BoxFuture, Check, Clock, Error, EventStore, Filters, Guarded, Options, Outcome, PageLimits, Query,
+    Reconcile, Stats, sums::PRIVATE,
 };
 use esker_events_memory::MemoryStore;
 use esker_events_turn::{Turn, TurnError};
@@ -16,6 +16,7 @@ use super::{
     step::{CURSORS, History, Step, short},
 };
 use crate::{
+    audiences::{MemberOfX, as_member_of_x, assign},
     counting::outlines_agree,
     engine::Subject,
     naive,
@@ -45,6 +46,7 @@ struct Run {
     expected: Expected,
     clock: Clock,
     two_handles: bool,
+    has_audiences: bool,
     cursors: [Option<Cursor>; CURSORS],
 }
 
@@ -63,6 +65,7 @@ pub(crate) async fn run(open: Open, history: &History) -> Verdict {
         expected: Expected::default(),
         clock,
         two_handles: history.two_handles,
+        has_audiences: false,
         cursors: [const { None }; CURSORS],
     };
     run.attach(open(options).await).await;
@@ -141,11 +144,18 @@ impl Run {
                 commits: true,
             } => {
                 offered = events;
-                let engine = self.turn(events, true).await?;
-                (
-                    0,
-                    same("outcomes", &engine, &memory.insert_batch(events.clone()).await),
-                )
+                let (engine, mut expected) = (self.turn(events, true).await?, Vec::new());
+                for event in events {
+                    expected.push(memory.insert(event.clone()).await);
+                }
+                (0, same("outcomes", &engine, &expected))
+            }
+            Step::Assign { handle } => {
+                let (handle, store) = self.handle(*handle);
+                assign(&*store).await;
+                assign(&*memory).await;
+                self.has_audiences = true;
+                (handle, Ok(()))
             }
             Step::Turn { events, .. } => (0, self.turn(events, false).await.map(drop)),
             Step::Delete { handle, filters } => {
@@ -178,9 +188,11 @@ impl Run {
     async fn turn(&self, events: &[Arc<Event>], commits: bool) -> Result<Vec<Outcome>, String> {
         let store = &*self.handles[0];
         let Some(coordination) = self.engine.as_ref().and_then(|engine| engine.coordination()) else {
-            return Ok(store
-                .insert_batch(events.iter().filter(|_| commits).cloned().collect())
-                .await);
+            let mut outcomes = Vec::new();
+            for event in events.iter().filter(|_| commits) {
+                outcomes.push(store.insert(event.clone()).await);
+            }
+            return Ok(outcomes);
         };
         let work = async {
             let (mut turn, mut outcomes) = (Turn::begin(store, &coordination).await?, Vec::new());
@@ -241,13 +253,39 @@ impl Run {
                 self.gather();
                 self.attach(engine).await;
             }
-            Step::Insert { .. } | Step::Turn { .. } | Step::Delete { .. } | Step::Sweep { .. } => {}
+            Step::Insert { .. }
+            | Step::Turn { .. }
+            | Step::Delete { .. }
+            | Step::Sweep { .. }
+            | Step::Assign { .. } => {}
         }
         Ok(())
     }
 
+    /// A handle with memory, and both behind a guard if there are audiences. That of memory reads every event.
+    fn views(&self, handle: usize) -> Vec<[Arc<dyn EventStore>; 2]> {
+        let ((_, store), memory) = (self.handle(handle), self.memory.clone());
+        let guarded = Guarded::new(memory.clone(), Arc::new(MemberOfX { knows_halves: false }));
+        let guarded = [as_member_of_x(&store), Arc::new(guarded)];
+        [[store, memory]]
+            .into_iter()
+            .chain(self.has_audiences.then_some(guarded))
+            .collect()
+    }
+
     async fn ask(&self, handle: usize, filters: &Filters, size: usize, max: usize) -> Verdict {
-        let (_, store) = self.handle(handle);
+        for view in self.views(handle) {
+            Self::ask_view(view, filters, size, max).await?;
+        }
+        Ok(())
+    }
+
+    async fn ask_view(
+        [store, memory]: [Arc<dyn EventStore>; 2],
+        filters: &Filters,
+        size: usize,
+        max: usize,
+    ) -> Verdict {
         let limits = PageLimits {
             events: size,
             ..PageLimits::default()
@@ -259,7 +297,7 @@ impl Run {
             events.extend(page.events);
             next = page.next;
         }
-        let expected = answered(self.memory.query(filters.clone()).await)?;
+        let expected = answered(memory.query(filters.clone()).await)?;
         same_events("query", &events, &expected)?;
         let count = answered(store.count(filters.clone()).await)?;
         same("count", &count, &(expected.len() as u64))?;
@@ -268,7 +306,7 @@ impl Run {
         same(
             "snapshot",
             &snapshot,
-            &answered(self.memory.snapshot(filters.clone(), max).await)?,
+            &answered(memory.snapshot(filters.clone(), max).await)?,
         )
     }
 
@@ -341,11 +379,19 @@ impl Run {
         )?;
         // Figures may count vanished events until their removal is finished.
         answered(store.finish_removals().await)?;
-        let stats = Stats {
-            disk_bytes: 0,
-            ..answered(store.stats().await)?
+        let comparable = |mut stats: Stats| {
+            // A moved event has its former offset, and engines number differently.
+            if self.has_audiences {
+                stats.json_bytes = 0;
+                stats.kinds.iter_mut().for_each(|kind| kind.json_bytes = 0);
+            }
+            Stats {
+                disk_bytes: 0,
+                ..stats
+            }
         };
-        same("stats", &stats, &answered(self.memory.stats().await)?)
+        let stats = comparable(answered(store.stats().await)?);
+        same("stats", &stats, &comparable(answered(self.memory.stats().await)?))
     }
 
     async fn same_content(&self) -> Verdict {
@@ -357,8 +403,7 @@ impl Run {
     }
 
     /// Asks for the differences to the events of memory. The store's sums still show every mistake of the history.
-    async fn reconcile(&self, handle: usize) -> Verdict {
-        let (_, store) = self.handle(handle);
+    async fn reconcile([store, memory]: [Arc<dyn EventStore>; 2]) -> Verdict {
         for without in [SortedList::default(), PRIVATE.into_iter().collect()] {
             let step = |role, message| Reconcile {
                 since: None,
@@ -368,13 +413,13 @@ impl Run {
                 without: without.clone(),
                 max: usize::MAX,
             };
-            let first = answered(self.memory.reconcile(step(Role::Initiator, None)).await)?;
+            let first = answered(memory.reconcile(step(Role::Initiator, None)).await)?;
             let second = step(Role::Responder, first.message);
             let engine = answered(store.reconcile(second.clone()).await)?;
             same(
                 "reconciliation",
                 &engine,
-                &answered(self.memory.reconcile(second).await)?,
+                &answered(memory.reconcile(second).await)?,
             )?;
         }
         Ok(())
@@ -398,7 +443,9 @@ impl Run {
         self.same_content().await?;
         for handle in 0..self.handles.len() {
             self.figures(handle).await?;
-            self.reconcile(handle).await?;
+            for view in self.views(handle) {
+                Self::reconcile(view).await?;
+            }
         }
         self.check().await?;
         for store in &self.handles {

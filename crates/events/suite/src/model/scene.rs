@@ -27,6 +27,7 @@ pub struct Scene {
     first: i64,
     times: usize,
     made: Vec<Arc<Event>>,
+    pub(crate) has_rooms: bool,
 }
 
 const DS: &[&str] = &["", "a", "a-b", "a:b", "A"];
@@ -54,12 +55,14 @@ impl Scene {
             first: NOW - 100,
             times,
             made: Vec::new(),
+            has_rooms: false,
         }
     }
 
     fn time(&self, random: &mut Random) -> i64 {
         if random.once_in(60) {
-            return random.pick(&[i64::MIN, i64::MAX, 0, -1]);
+            // A guard does not look for events so long before 1970.
+            return random.pick(&[if self.has_rooms { -2 } else { i64::MIN }, i64::MAX, 0, -1]);
         }
         self.first + i64::try_from(random.below(self.times)).expect("small")
     }
@@ -103,6 +106,13 @@ impl Scene {
         if !random.once_in(4) {
             tags.extend(random.some(3, |random| self.tag(random)));
         }
+        if self.has_rooms {
+            match random.below(6) {
+                0 => tags.push(vec!["h".into(), random.pick(&["x", "y"]).into()]),
+                1..4 => tags.push(self.target(random)),
+                _ => {}
+            }
+        }
         if random.once_in(8) {
             let at = NOW + random.pick(&[-1, 0, 1, 5, 10, 20, 50]);
             tags.push(vec!["expiration".into(), at.to_string()]);
@@ -111,6 +121,10 @@ impl Scene {
         let event =
             Arc::new(keys(random.below(self.authors)).unsigned(kind, self.time(random), &tags, &content));
         self.made.push(event.clone());
+        if self.has_rooms && random.once_in(6) {
+            // Its answers come first.
+            return self.event(random);
+        }
         event
     }
 
@@ -180,6 +194,9 @@ impl Scene {
             if random.once_in(2 * chance) {
                 filter.tags_all.push(self.condition(name, 2, random));
             }
+        }
+        if self.has_rooms && random.once_in(8) {
+            filter.tags.push(self.condition('h', 2, random));
         }
         if random.once_in(4) {
             filter.since = Some(self.time(random));

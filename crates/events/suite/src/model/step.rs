@@ -59,6 +59,10 @@ pub(crate) enum Step {
         handle: usize,
     },
     Reopen,
+    /// Makes the store give audiences.
+    Assign {
+        handle: usize,
+    },
 }
 
 /// The number of queries that may be in progress at once.
@@ -88,6 +92,7 @@ impl histories::History for History {
             Profile::Narrow
         };
         let mut scene = Scene::new(profile, random);
+        scene.has_rooms = seed & super::WITH_ROOMS != 0;
         let mut now = NOW;
         let mut history = Self {
             options: Options {
@@ -105,6 +110,10 @@ impl histories::History for History {
         history.steps = (0..steps)
             .map(|_| step(profile, &mut scene, &mut now, random))
             .collect();
+        if scene.has_rooms {
+            let (before, handle) = (random.below(steps / 3 + 1), random.below(2));
+            history.steps.insert(before, Step::Assign { handle });
+        }
         history
     }
 
@@ -292,6 +301,7 @@ impl fmt::Display for Step {
             }
             Self::Figures { handle } => write!(f, "[{handle}] stats and authors without outbox"),
             Self::Reopen => f.write_str("reopen"),
+            Self::Assign { handle } => write!(f, "[{handle}] give audiences"),
         }
     }
 }

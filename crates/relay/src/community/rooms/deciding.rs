@@ -17,7 +17,7 @@ use crate::{
     community::lists::Tags,
     kinds::{
         CREATE_INVITE, CREATE_ROOM, DELETE_EVENT, DELETE_ROOM, EDIT_METADATA, JOIN_ROOM, LEAVE_ROOM,
-        PUT_USER, REMOVE_USER, ROOM_CONTROL, ROOM_CREATORS, ROOM_LISTS, SET_PINS, ZAP_RECEIPT,
+        PUT_USER, REMOVE_USER, REPORT, ROOM_CONTROL, ROOM_CREATORS, ROOM_LISTS, SET_PINS, ZAP_RECEIPT,
     },
     settings::DAY,
     tags::{owned, values},
@@ -129,6 +129,8 @@ impl Request<'_> {
     /// Flotilla forgives this refusal for the word `already`.
     pub(crate) const TAKEN: &'static str = "duplicate: a group with this id already exists";
 
+    pub(super) const SWITCHED_OFF: &'static str = "blocked: this relay no longer hosts groups";
+
     /// The answer to a request to join that is kept. NIP-29 demands a refusal.
     pub(crate) fn pending(request: &Event) -> &'static str {
         if values(request, "code").any(|code| !code.is_empty()) {
@@ -180,6 +182,8 @@ impl Request<'_> {
                 (Rank::Moderator, "admins and moderators may do this")
             }
             EDIT_METADATA | DELETE_ROOM | SET_PINS => (Rank::Admin, "admins may do this"),
+            // The id of an event shows no more than that the sender has seen it.
+            ZAP_RECEIPT | REPORT if values(event, "h").next().is_none() => (Rank::Stranger, ""),
             // A member's wallet signs it.
             ZAP_RECEIPT
                 if values(event, "p")
@@ -235,7 +239,7 @@ impl Request<'_> {
             .iter()
             .filter(|tag| tag[0] == "supported_kinds")
             .peekable();
-        if kind == ZAP_RECEIPT
+        if matches!(kind, ZAP_RECEIPT | REPORT)
             || lists.peek().is_none()
             || lists.any(|tag| tag[1..].contains(&kind.to_string()))
         {

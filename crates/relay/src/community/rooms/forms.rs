@@ -19,8 +19,8 @@ use crate::{
     settings::author,
 };
 
-/// The codes on a page.
-const CODES: usize = 50;
+/// The codes, or the deleted rooms, on a page.
+const ROWS: usize = 50;
 
 pub(super) fn path(id: &str) -> String {
     let id: String = form_urlencoded::byte_serialize(id.as_bytes()).collect();
@@ -34,7 +34,7 @@ fn form(action: &str, fields: &Markup) -> Markup {
 /// A room's codes, and the button that deletes it.
 pub(super) async fn of_room(console: &Console, id: &str) -> Result<Markup, Failed> {
     let all = operating::invites(&console.site.node, id).await?;
-    let (shown, pages) = paged(console, "codes", &all, CODES);
+    let (shown, pages) = paged(console, "codes", &all, ROWS);
     let makers = shown.iter().map(|(_, invite)| invite.pubkey());
     let people = console.queries().people(makers.collect()).await?;
     let items = shown.iter().map(|(code, invite)| {
@@ -51,6 +51,18 @@ pub(super) async fn of_room(console: &Console, id: &str) -> Result<Markup, Faile
         div.card { (list(items, "No code admits anybody.")) (pages) }
         (form("ask", &html! { (hidden("id", id)) button.danger { "Delete the room…" } }))
     })
+}
+
+/// The rooms that their admins have deleted, each with the button that frees its place.
+pub(super) fn deleted(console: &Console, ids: &[String]) -> Markup {
+    let (shown, pages) = paged(console, "deleted", ids, ROWS);
+    let items = shown.iter().map(|id| {
+        html! { div.row { code { (foreign(id)) } (form("delete", &html! { (hidden("id", id)) button { "Free its place" } })) } }
+    });
+    html! {
+        h2 #deleted { "Deleted rooms" }
+        div.card { p.small { "These still count among " code { "rooms.max" } "." } (list(items, "")) (pages) }
+    }
 }
 
 pub(super) fn adoption() -> Markup {

@@ -10,7 +10,7 @@ use esker_events_api::{Outcome, Refused};
 use esker_events_turn::Turn;
 use esker_nostr::{Event, EventFields, EventId, Filter, PublicKey, kind};
 
-use super::{Edits, Request, RoomDraft, Rooms, deciding::evidence, may_create, room_of};
+use super::{Edits, Request, RoomDraft, Rooms, deciding::evidence, events, may_create, room_of};
 use crate::{
     handlers::{Handled, Handler, HandlerError, Incoming},
     kinds::{
@@ -162,7 +162,7 @@ impl<'n> Batch<'n> {
         if self.is_full && !moderates && !is_withdrawal(event.kind()) {
             return Ok(Err("error: the disk is full".into()));
         }
-        let targets = self.evidence(turn, event).await?;
+        let targets = self.evidence(event).await?;
         let rules = &self.settings.rules;
         let request = Request {
             event,
@@ -175,7 +175,7 @@ impl<'n> Batch<'n> {
         let decision = if rules.has_rooms || self.is_own {
             request.decide()
         } else {
-            Err("blocked: this relay no longer hosts groups".into())
+            Err(Request::SWITCHED_OFF.into())
         };
         Ok(match (decision, room_of(event)) {
             (Ok(edits), Some(id)) if event.kind() == CREATE_ROOM => {
@@ -190,11 +190,7 @@ impl<'n> Batch<'n> {
     }
 
     /// The events that a decision depends on, those of this batch included.
-    async fn evidence(
-        &mut self,
-        turn: &mut Turn<'_>,
-        event: &Event,
-    ) -> Result<Vec<Arc<Event>>, HandlerError> {
+    async fn evidence(&mut self, event: &Event) -> Result<Vec<Arc<Event>>, HandlerError> {
         let room = room_of(event).and_then(|id| Some((id, self.draft.get(id)?)));
         let filters = room.map_or_else(Vec::new, |(id, room)| evidence(event, id, &room, self.draft.now));
         let is_wanted = |fresh: &&Arc<Event>| filters.iter().any(|filter| filter.matches(&***fresh));
@@ -204,7 +200,7 @@ impl<'n> Batch<'n> {
             let stored = match self.stored.entry(filter) {
                 Entry::Occupied(known) => known.into_mut(),
                 Entry::Vacant(new) => {
-                    let found = turn.query([new.key().clone()]).await?;
+                    let found = events::with_audiences(&*self.node.store, new.key().clone()).await?;
                     new.insert(found.into_iter().map(Arc::new).collect())
                 }
             };

@@ -134,6 +134,7 @@ pub(crate) async fn adopt(
     let flags = flags.map(|flag| tag([Flag::NAMES[flag as usize]]));
     let about = Description {
         metadata: [tag(["name", id])].into_iter().chain(flags).collect(),
+        adopted_at: Some(draft.now),
         ..Description::default()
     };
     let person = Participant {

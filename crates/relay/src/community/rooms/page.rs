@@ -72,6 +72,10 @@ pub(crate) async fn page(console: Console) -> Page {
         };
     }
     let mut all = node.part::<Rooms>().all();
+    let deleted = all
+        .iter()
+        .filter(|(_, room)| room.about.is_deleted && !room.about.has_freed_place);
+    let deleted: Vec<String> = deleted.map(|(id, _)| id.clone()).collect();
     all.retain(|(_, room)| sees(&console, room));
     all.sort_by_cached_key(|(id, room)| name(id, room).to_lowercase());
     let (shown, pages) = paged(&console, "page", &all, ROWS);
@@ -88,6 +92,7 @@ pub(crate) async fn page(console: Console) -> Page {
             p.card { "Rooms (NIP-29 groups) are off. Set " code { "rooms.enabled = true" } " in the configuration, and reload the relay." }
         }
         @if console.settings.rules.has_rooms || !all.is_empty() { div.card #page { (list(shown.iter().map(item), "No rooms yet.")) (pages) } }
+        @if console.is_admin() && !deleted.is_empty() { (forms::deleted(&console, &deleted)) }
         @if console.settings.rules.has_rooms && console.is_admin() { (forms::adoption()) }
     };
     console.page("Rooms", "Rooms", body).await

@@ -8,7 +8,7 @@ use super::{
     deciding::metadata,
     loading::each_record,
     room::{Description, Participant},
-    room_of,
+    rooms_of,
 };
 use crate::{
     community::lists::{self, SignedLists, TAGS_MAX, tag},
@@ -78,7 +78,7 @@ impl Part for Rooms {
             self.get(id)
                 .is_none_or(|room| !ROOM_CONTROL.contains(&event.kind()) && room.needs(event, &[]).is_some())
         };
-        event.kind() != ROOM_RECORD && (room_of(event).is_none() || values(event, "h").all(is_welcome))
+        event.kind() != ROOM_RECORD && rooms_of(event).all(is_welcome)
     }
 
     /// An event whose room is missing would have no guard.
@@ -89,7 +89,7 @@ impl Part for Rooms {
             (Some(_), None) => false,
             (None, their) => their.is_some() || theirs.health().lost > 0,
         };
-        room_of(event).is_some() && values(event, "h").any(is_exposed)
+        rooms_of(event).any(is_exposed)
     }
 
     fn signed_kinds(&self) -> &'static [u16] {

@@ -9,8 +9,9 @@ use serde::{Deserialize, Serialize};
 use crate::{
     community::lists::{List, Tags, tag},
     kinds::{
-        CREATE_INVITE, DELETE_EVENT, DELETE_ROOM, JOIN_ROOM, LEAVE_ROOM, PUT_USER, REMOVE_USER, ROOM_ADMINS,
-        ROOM_CONTROL, ROOM_LISTS, ROOM_MEMBERS, ROOM_METADATA, ROOM_PINS, ROOM_ROLES,
+        CREATE_INVITE, DELETE_EVENT, DELETE_ROOM, JOIN_ROOM, LEAVE_ROOM, PUT_USER, REMOVE_USER, REPORT,
+        ROOM_ADMINS, ROOM_CONTROL, ROOM_LISTS, ROOM_MEMBERS, ROOM_METADATA, ROOM_PINS, ROOM_ROLES,
+        ZAP_RECEIPT,
     },
 };
 
@@ -60,6 +61,9 @@ pub(crate) struct Description {
     pub(crate) has_freed_place: bool,
     /// The key of the relay from which it has moved here.
     pub(crate) origin: Option<String>,
+    /// The time at which it was made for events from elsewhere. Their authors need not be known here.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) adopted_at: Option<i64>,
 }
 
 impl Description {
@@ -199,11 +203,18 @@ impl Room {
             .is_some_and(|person| person.standing == Standing::Removed)
     }
 
-    /// True if a key has left or was removed, but not before a time.
-    pub(crate) fn had_member(&self, key: &PublicKey, at: i64) -> bool {
-        self.people
-            .get(key)
-            .is_some_and(|person| person.standing != Standing::Member && at <= person.dated)
+    /// True if the author of an ordinary event could send it at its time, as far as the present state shows.
+    pub(crate) fn took(&self, event: &impl EventFields) -> bool {
+        let standing = self
+            .people
+            .get(&event.pubkey())
+            .map(|person| (person.standing, person.dated));
+        match standing {
+            _ if matches!(event.kind(), ZAP_RECEIPT | REPORT) => true,
+            Some((standing, dated)) if standing == Standing::Member || event.created_at() <= dated => true,
+            Some((Standing::Removed, _)) => false,
+            _ => !self.is(Flag::Restricted),
+        }
     }
 
     pub(crate) fn admins(&self) -> impl Iterator<Item = &PublicKey> {
@@ -225,21 +236,31 @@ impl Room {
             PUT_USER | REMOVE_USER => {
                 event.any_tag(&mut |name, key| name == 'p' && is_own(PublicKey::from_hex(key)))
             }
-            CREATE_INVITE | JOIN_ROOM | LEAVE_ROOM => is_own(Some(event.pubkey())),
+            CREATE_INVITE | JOIN_ROOM | LEAVE_ROOM | REPORT => is_own(Some(event.pubkey())),
             _ => false,
         };
         // The lists could be rebuilt from the events that change them.
         let describes = ROOM_CONTROL.contains(&kind) && kind != DELETE_EVENT || ROOM_LISTS.contains(&kind);
         Some(match kind {
             _ if is_about_reader => Rank::Stranger,
+            REPORT => Rank::Moderator,
             CREATE_INVITE | JOIN_ROOM if event.any_long_tag(&mut |name, _| name == "code") => Rank::Moderator,
             JOIN_ROOM if self.is(Flag::Closed) && self.rank(&event.pubkey()) == Rank::Stranger => {
                 Rank::Moderator
             }
             _ if describes && self.is(Flag::Hidden) => Rank::Member,
-            _ if kind != ROOM_METADATA && self.is(Flag::Private) => Rank::Member,
-            _ => Rank::Stranger,
+            ROOM_METADATA => Rank::Stranger,
+            _ => self.readers(),
         })
+    }
+
+    /// The rank that its ordinary events need.
+    pub(super) fn readers(&self) -> Rank {
+        if self.is(Flag::Private) {
+            Rank::Member
+        } else {
+            Rank::Stranger
+        }
     }
 
     /// The lists that the relay signs for the room.

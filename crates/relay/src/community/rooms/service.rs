@@ -1,12 +1,12 @@
-//! The upkeep of rooms: a node's state after a fail-over, and the events of deleted rooms (RELAY-56).
+//! The upkeep of rooms: a node's state after a fail-over, the audiences of older events, and the events of deleted rooms (RELAY-56).
 
 use std::{sync::Arc, time::Duration};
 
-use esker_events_api::{Observing, Query};
-use esker_nostr::{Canonical, EventFields, Filter, kind};
+use esker_events_api::Observing;
+use esker_nostr::{Event, EventFields, Filter};
 use tokio::time::sleep;
 
-use super::Rooms;
+use super::{RoomEvents, Rooms};
 use crate::{
     kinds::DELETE_ROOM,
     node::Node,
@@ -17,7 +17,7 @@ use crate::{
 /// The pause between two looks for deleted rooms. Nobody sees their events meanwhile.
 const PAUSE: Duration = Duration::from_secs(1);
 
-pub(crate) fn services(node: &Arc<Node>) -> [Service; 2] {
+pub(crate) fn services(node: &Arc<Node>) -> [Service; 3] {
     let observer = Arc::downgrade(node);
     let observing = Observing::new(&node.store, move |changes| {
         if let Some(node) = observer.upgrade() {
@@ -28,7 +28,12 @@ pub(crate) fn services(node: &Arc<Node>) -> [Service; 2] {
         let _ = &observing;
         follow(node)
     });
-    [follow, Service::on_leader("deleted rooms", clear)]
+    let audiences = Service::on_every_node("audiences", assign).prepared(async |node| {
+        // A relay on a full disk or a standby must start all the same. The service says what is wrong.
+        let _failed = node.part::<Rooms>().assign(&node).await;
+        Ok(())
+    });
+    [follow, audiences, Service::on_leader("deleted rooms", clear)]
 }
 
 async fn follow(node: Arc<Node>) -> Result<(), ServiceError> {
@@ -40,6 +45,19 @@ async fn follow(node: Arc<Node>) -> Result<(), ServiceError> {
         }
         news.changed().await?;
     }
+}
+
+/// Has the stored events indexed by their rooms as soon as the relay hosts any.
+async fn assign(node: Arc<Node>) -> Result<(), ServiceError> {
+    let rooms = node.part::<Rooms>();
+    let (mut news, mut swaps) = (rooms.news.subscribe(), node.swaps());
+    while !rooms.is_active(&node.settings()) {
+        tokio::select! {
+            changed = news.changed() => changed?,
+            changed = swaps.changed() => changed?,
+        }
+    }
+    Ok(rooms.assign(&node).await?)
 }
 
 async fn clear(node: Arc<Node>) -> Result<(), ServiceError> {
@@ -68,23 +86,11 @@ async fn clear(node: Arc<Node>) -> Result<(), ServiceError> {
 
 /// Removes a room's events, a page at a time. Its 9008 stays, and so do requests to withdraw.
 async fn remove_events(node: &Node, id: &str) -> Result<(), ServiceError> {
-    let stays = |kind| matches!(kind, DELETE_ROOM | kind::GROUP_MESSAGE) || is_withdrawal(kind);
-    let mut next = Some(Query::new([Filter::default().tag('h', [id])]));
-    while let Some(query) = next {
-        // The time budget is for the queries of clients.
-        let page = node
-            .store
-            .page(Query {
-                spent: Duration::ZERO,
-                ..query
-            })
-            .await?;
-        let events = page.events.iter().map(|json| Canonical::new(json));
-        let ids = events
-            .filter(|event| !stays(event.kind()))
-            .map(|event| event.id());
+    let stays = |kind| kind == DELETE_ROOM || is_withdrawal(kind);
+    let mut pages = RoomEvents::new(&*node.store, id);
+    while let Some(events) = pages.next().await? {
+        let ids = events.iter().filter(|event| !stays(event.kind())).map(Event::id);
         node.store.delete([Filter::default().ids(ids)].into()).await?;
-        next = page.next;
     }
     Ok(())
 }

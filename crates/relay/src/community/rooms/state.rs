@@ -4,20 +4,20 @@
 //! change at one offset of the change log, on every node, and a copy of the store has them too.
 
 use std::{
-    collections::HashMap,
+    collections::{BTreeSet, HashMap},
     sync::{
         Arc, OnceLock,
         atomic::{AtomicBool, AtomicI64, Ordering::SeqCst},
     },
 };
 
-use esker_events_api::{Change, Error};
+use esker_events_api::{Change, Error, audience};
 use esker_nostr::{Event, EventFields, EventId, Filter, Keys, PublicKey};
 use parking_lot::RwLock;
 use tokio::sync::{Mutex, watch};
 
-use super::{Edits, Room, loading};
-use crate::{kinds::ROOM_RECORD, node::Node, tags::values};
+use super::{Edit, Edits, Flag, Room, Standing, loading};
+use crate::{kinds::ROOM_RECORD, node::Node, settings::Settings, tags::values};
 
 /// The records that are asked for at once: at first, and while there are more.
 const WINDOWS: [u64; 2] = [4, 256];
@@ -30,6 +30,8 @@ pub(crate) struct Rooms {
     pub(super) own_key: OnceLock<PublicKey>,
     state: RwLock<State>,
     has_records: AtomicBool,
+    /// Each stored event of a room has its audience.
+    are_assigned: AtomicBool,
     /// The state has every record up to this offset.
     known_to: AtomicI64,
     /// Locked while records are read. True once all have been.
@@ -41,6 +43,9 @@ pub(crate) struct Rooms {
 #[derive(Default)]
 pub(super) struct State {
     pub(super) rooms: HashMap<String, Arc<Room>>,
+    /// The ids of those that are not private, and of each key's own.
+    open: BTreeSet<String>,
+    joined: HashMap<PublicKey, BTreeSet<String>>,
     /// The number of the last record, whether or not it is intact.
     pub(super) number: u64,
     /// The number and the id of the last record that was applied.
@@ -84,6 +89,14 @@ pub(super) fn record(keys: &Keys, number: u64, lost: Option<u64>, edits: &Edits,
     keys.sign(ROOM_RECORD, now, &tags.collect::<Vec<_>>(), &content)
 }
 
+fn include(ids: &mut BTreeSet<String>, id: &str, is_included: bool) {
+    if is_included {
+        ids.insert(id.to_owned());
+    } else {
+        ids.remove(id);
+    }
+}
+
 impl State {
     /// Returns `false` for a record that cannot be parsed.
     pub(super) fn apply(&mut self, record: &Event) -> bool {
@@ -98,7 +111,14 @@ impl State {
         for (id, edit) in edits {
             let room = Arc::make_mut(self.rooms.entry(id.clone()).or_default());
             let (was_deleted, had_freed) = (room.about.is_deleted, room.about.has_freed_place);
+            if let Edit::Person(key, person) = &edit
+                && let Some(key) = PublicKey::from_hex(key)
+            {
+                let joined = self.joined.entry(key).or_default();
+                include(joined, &id, person.standing == Standing::Member);
+            }
             room.apply(edit);
+            include(&mut self.open, &id, !room.is(Flag::Private));
             self.freed = self.freed + usize::from(room.about.has_freed_place) - usize::from(had_freed);
             room.is_damaged &= lost.is_none();
             if room.about.is_deleted && !was_deleted {
@@ -113,6 +133,35 @@ impl Rooms {
     /// True once there has been a room.
     pub(crate) fn has_records(&self) -> bool {
         self.has_records.load(SeqCst)
+    }
+
+    /// True if the store may have events of rooms that not everybody sees.
+    pub(super) fn is_active(&self, settings: &Settings) -> bool {
+        self.has_records() || settings.rules.has_rooms
+    }
+
+    pub(super) fn are_assigned(&self) -> bool {
+        self.are_assigned.load(SeqCst)
+    }
+
+    /// Gives the stored events their audiences, unless the relay has no rooms or that is done.
+    pub(crate) async fn assign(&self, node: &Node) -> Result<(), Error> {
+        if !self.are_assigned() && self.is_active(&node.settings()) {
+            self.are_assigned
+                .store(audience::assign_stored(&*node.store).await?, SeqCst);
+        }
+        Ok(())
+    }
+
+    /// Gives the ids of the rooms whose ordinary events some keys may read to a function, some of them twice.
+    pub(super) fn readable_by<T>(
+        &self,
+        keys: &[PublicKey],
+        take: impl FnOnce(&mut dyn Iterator<Item = &str>) -> T,
+    ) -> T {
+        let state = self.state.read();
+        let joined = keys.iter().filter_map(|key| state.joined.get(key)).flatten();
+        take(&mut state.open.iter().chain(joined).map(String::as_str))
     }
 
     pub(crate) fn get(&self, id: &str) -> Option<Arc<Room>> {

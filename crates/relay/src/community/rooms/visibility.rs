@@ -2,17 +2,25 @@
 
 use std::sync::Arc;
 
-use esker_events_api::{BoxFuture, Error};
+use esker_events_api::{
+    BoxFuture, Error,
+    audience::{Among, Name, Reach},
+};
+use esker_events_sync::Screen;
 use esker_nostr::{Canonical, Event, EventFields, Filter, SortedList, kind};
 use tokio::sync::watch;
 
-use super::{Flag, Rank, Request, Room, Rooms, handler::RoomHandler, room_of};
+use super::{Flag, Rank, Request, Room, Rooms, answers, handler::RoomHandler, missing, room_of};
 use crate::{
     handlers::Handler as _,
-    kinds::{ROOM_CONTROL, ROOM_LISTS, ROOM_METADATA, ROOM_RECORD},
+    kinds::{REPORT, ROOM_CONTROL, ROOM_LISTS, ROOM_METADATA, ROOM_RECORD},
     node::{Node, Viewer, VisibilityRule},
+    other_relay::OtherRelay,
     settings::{Operator, Settings, has, is_withdrawal},
 };
+
+/// A filter that has authors or tags finds its events sooner by those than in so many rooms.
+const MANY_ROOMS: usize = 32;
 
 pub(crate) struct RoomVisibility(pub(crate) Arc<Rooms>);
 
@@ -21,10 +29,31 @@ fn has_rank(viewer: &Viewer, id: &str, room: &Room, needed: Rank) -> bool {
     needed == Rank::Stranger
         || viewer.keys.iter().any(|key| room.rank(key) >= needed)
         || needed == Rank::Member && is_guest()
-        || viewer
-            .keys
-            .iter()
-            .any(|key| viewer.node.settings().is_admin(Operator::Key(*key)))
+        || is_any(viewer, Settings::is_admin)
+}
+
+fn is_any(viewer: &Viewer, is: fn(&Settings, Operator) -> bool) -> bool {
+    viewer
+        .keys
+        .iter()
+        .any(|key| is(&viewer.node.settings(), Operator::Key(*key)))
+}
+
+/// The rank that a viewer needs for an event of a room. `None` if nobody sees it.
+fn needs(viewer: &Viewer, room: &Room, event: Canonical<'_>) -> Option<Rank> {
+    let needed = room.needs(&event, &viewer.keys)?;
+    if event.kind() == REPORT && (viewer.reads_reports || is_any(viewer, Settings::is_operator)) {
+        return Some(needed.min(room.readers()));
+    }
+    // The rules could not refuse it, as it came before the event that it answers (RELAY-117).
+    let is_unwelcome = event.is_early()
+        && !room.took(&event)
+        && room
+            .about
+            .adopted_at
+            .is_none_or(|adopted| event.created_at() > adopted)
+        && !viewer.node.settings().is_admin(Operator::Key(event.pubkey()));
+    Some(if is_unwelcome { Rank::Moderator } else { needed })
 }
 
 impl RoomVisibility {
@@ -34,9 +63,7 @@ impl RoomVisibility {
 
     fn sees_in(&self, viewer: &Viewer, id: &str, event: Canonical<'_>) -> bool {
         self.0.ask(id, |room| match room {
-            Some(room) => room
-                .needs(&event, &viewer.keys)
-                .is_some_and(|needed| has_rank(viewer, id, room, needed)),
+            Some(room) => needs(viewer, room, event).is_some_and(|needed| has_rank(viewer, id, room, needed)),
             None => !viewer.is_host,
         })
     }
@@ -79,7 +106,7 @@ fn rooms_of(filter: &Filter) -> Option<&SortedList<Box<str>>> {
 
 impl VisibilityRule for RoomVisibility {
     fn is_active(&self, settings: &Settings) -> bool {
-        self.0.has_records() || settings.rules.has_rooms
+        self.0.is_active(settings)
     }
 
     fn changes(&self) -> watch::Receiver<()> {
@@ -101,13 +128,69 @@ impl VisibilityRule for RoomVisibility {
         }
         match event.kind() {
             ROOM_RECORD => false,
-            kind::GROUP_MESSAGE => true,
+            kind::GROUP_MESSAGE | kind::VANISH => true,
             kind if ROOM_LISTS.contains(&kind) && self.0.own_key.get() == Some(&event.pubkey()) => {
                 self.sees_in(viewer, &event.identifier(), event)
             }
             kind if ROOM_LISTS.contains(&kind) && viewer.is_host => false,
-            _ => !event.any_tag(&mut |name, id| name == 'h' && !self.sees_in(viewer, id, event)),
+            // The lists of another relay's rooms have audiences that mean nothing here.
+            kind => {
+                let audience = event.audience().filter(|_| !ROOM_LISTS.contains(&kind));
+                let is_hidden = |id: &str| !self.sees_in(viewer, id, event);
+                !audience.as_deref().is_some_and(is_hidden)
+                    && !event.any_tag(&mut |name, id| {
+                        name == 'h' && audience.as_deref() != Some(id) && is_hidden(id)
+                    })
+            }
         }
+    }
+
+    fn reach(&self, viewer: &Viewer, filter: &Filter) -> Reach {
+        let reads_all = !viewer.is_host || !viewer.guest_of.is_empty() || is_any(viewer, Settings::is_admin);
+        if reads_all || !self.0.are_assigned() {
+            return Reach::ALL;
+        }
+        let (kinds, asked) = (filter.kinds.as_deref(), named(filter, 'h'));
+        let public = asked.is_none()
+            || kinds.is_none_or(|kinds| {
+                [kind::GROUP_MESSAGE, kind::VANISH]
+                    .iter()
+                    .any(|kind| kinds.contains(kind))
+            });
+        let is_selective = filter.authors.is_some() || asked.is_none() && !filter.tags.is_empty();
+        let names = self.0.readable_by(&viewer.keys, |ids| {
+            let ids = ids
+                .filter(|id| asked.is_none_or(|asked| asked.binary_search_by(|own| (**own).cmp(id)).is_ok()));
+            let names = ids
+                .enumerate()
+                .map(|(number, id)| (number < MANY_ROOMS || !is_selective).then(|| Name::Room(id).into()));
+            names.collect::<Option<SortedList<Box<str>>>>()
+        });
+        let is_needed = |names: &SortedList<_>| {
+            filter.ids.is_none() && asked.is_none_or(|asked| asked.len() > names.len())
+        };
+        let Some(names) = names.filter(is_needed) else {
+            return Reach::new(public, Among::Everything);
+        };
+        let own_key = self.0.own_key.get().filter(|_| self.0.has_records());
+        let is_by_relay =
+            own_key.is_some_and(|own| filter.authors.as_ref().is_none_or(|authors| has(authors, own)));
+        let metadata = (is_by_relay && asked.is_none()).then_some(Name::Metadata);
+        let others = viewer.keys.iter().copied().map(Name::Person).chain(metadata);
+        let others = others.filter(|name| name.may_have(kinds)).map(Into::into);
+        let names: SortedList<_> = names.iter().cloned().chain(others).collect();
+        Reach::new(
+            public,
+            if names.is_empty() {
+                Among::Nothing
+            } else {
+                Among::Named(names)
+            },
+        )
+    }
+
+    fn sees_public(&self) -> bool {
+        self.0.are_assigned()
     }
 
     fn is_shut_out<'v>(
@@ -151,6 +234,24 @@ impl VisibilityRule for RoomVisibility {
             now: event.created_at(),
         };
         Some(request.decide().map(drop))
+    }
+
+    fn admits_answer<'v>(
+        &'v self,
+        node: &'v Node,
+        event: &'v Event,
+        now: Option<i64>,
+    ) -> BoxFuture<'v, Result<(), String>> {
+        Box::pin(async move {
+            if answers::may_answer(node, event) {
+                answers::decide(node, event, now).await?;
+            }
+            Ok(())
+        })
+    }
+
+    fn screen(&self, node: &Arc<Node>, source: OtherRelay, inner: Screen) -> Screen {
+        missing::screen(node, source, inner)
     }
 
     fn may_gain_by_auth(&self, viewer: &Viewer, filter: &Filter) -> bool {

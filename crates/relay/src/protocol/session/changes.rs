@@ -191,7 +191,7 @@ impl Reading {
         let events = changes.into_iter().filter_map(|change| match change {
             Change::Accepted(accepted)
                 if self.matcher.matches(&Candidate::new(&accepted.event))
-                    && visibility.sees(Canonical::new(accepted.event.json())) =>
+                    && visibility.sees(Canonical::new(accepted.event.stored())) =>
             {
                 Some((accepted.offset?, accepted.event.json().clone()))
             }

@@ -70,7 +70,7 @@ impl Part {
     ///
     /// An index can count kinds and times, but does not know who may see a private event. So these are taken off, and those that the
     /// reader sees are added.
-    pub(super) fn of(filters: Vec<Filter>, limits: PageLimits, has_index: bool) -> Vec<Self> {
+    pub(super) fn of(filters: Vec<Filter>, limits: PageLimits) -> Vec<Self> {
         let part = |is_subtracted, filters: Vec<Filter>| Self {
             query: Query::new(filters).with_limits(limits),
             is_subtracted,
@@ -91,7 +91,7 @@ impl Part {
             }
             _ => return vec![part(false, filters)],
         };
-        if !has_index || Progress::plain(&[all.clone()].into()).is_none() {
+        if Progress::plain(&[all.clone()].into()).is_none() {
             return vec![part(false, filters)];
         }
         let Reader { private_kinds, keys } = &reader;

@@ -2,8 +2,6 @@
 
 mod matches;
 
-use std::mem;
-
 use esker_events_api::{Error, Query, Reconcile};
 use esker_live::Charge;
 use esker_nostr::{
@@ -17,6 +15,9 @@ use matches::Matches;
 
 /// The most bytes of an answer. In hexadecimal it has twice as many.
 const ANSWER_MAX: usize = 500_000;
+
+/// The most events of rooms that are read for each message, because the store's sums lack them.
+const BESIDE_SUMS: usize = 2_000;
 
 /// A client's open reconciliation, as its connection knows it.
 pub(super) struct Open {
@@ -42,7 +43,12 @@ pub(super) struct Reconciliation {
 /// The events that a reconciliation covers.
 enum Events {
     /// All events of a range of time. The store has their sums, and nothing is kept between two messages.
-    Time { since: Option<i64>, until: Option<i64> },
+    Time {
+        since: Option<i64>,
+        until: Option<i64>,
+        /// The query for them, in case the client sees too many events of rooms for that.
+        query: Box<Query>,
+    },
     /// Those that matched another filter when the reconciliation began.
     Matches(Box<Matches>),
 }
@@ -71,9 +77,9 @@ impl Session {
         if let Err(reason) = admitted.and_then(|admitted| self.confirm(admitted)) {
             return self.refuse_reconciliation(id, &reason);
         }
-        // The store leaves out private kinds by itself, but its sums include the events of rooms.
+        // The store leaves out private kinds by itself.
         let time_range = match &filters[..] {
-            [filter] if !self.relay.node.guards_events() => Reconcile::time_range(&Filter {
+            [filter] => Reconcile::time_range(&Filter {
                 reader: None,
                 ..filter.clone()
             }),
@@ -81,11 +87,10 @@ impl Session {
         };
         let message = decode(message);
         let filter_bytes = filters::bytes(&filters);
+        let query = Box::new(Query::new(filters).with_limits(self.page_limits()));
         let events = match time_range {
-            Some((since, until)) => Events::Time { since, until },
-            None => Events::Matches(Box::new(Matches::new(
-                Query::new(filters).with_limits(self.page_limits()),
-            ))),
+            Some((since, until)) => Events::Time { since, until, query },
+            None => Events::Matches(Box::new(Matches::new(*query))),
         };
         let mut reconciliation = Box::new(Reconciliation {
             id: id.into(),
@@ -175,16 +180,30 @@ impl Session {
         let turn = self.relay.query_turns.next(&self.query_share).await;
         let message = &mut reconciliation.message;
         let answer = match &mut reconciliation.events {
-            Events::Time { since, until } => {
+            Events::Time { since, until, query } => {
                 let step = Reconcile {
                     since: *since,
                     until: *until,
                     without: self.relay.node.settings().fixed.private_kinds.clone(),
                     role: Role::Responder,
-                    message: Some(mem::take(message)),
+                    message: Some(message.clone()),
                     max,
                 };
-                Some(self.store().reconcile(step).await?)
+                let answer = if self.relay.node.guards_events() {
+                    self.visibility()
+                        .store()
+                        .reconcile_by_sums(step, BESIDE_SUMS)
+                        .await?
+                } else {
+                    Some(self.store().reconcile(step).await?)
+                };
+                match answer {
+                    Some(_) => *message = Vec::new(),
+                    None => {
+                        reconciliation.events = Events::Matches(Box::new(Matches::new(Query::clone(query))));
+                    }
+                }
+                answer
             }
             Events::Matches(matches) => {
                 let answer = matches.answer(&*self.store(), message, max).await?;

@@ -56,7 +56,7 @@ fn answering(kind: u16, tag: &str) -> String {
 }
 
 /// Takes the jobs of a queue, up to that of the last event.
-async fn jobs_before(nodes: &Nodes, queue: &str, last: &Event) -> Vec<String> {
+pub(super) async fn jobs_before(nodes: &Nodes, queue: &str, last: &Event) -> Vec<String> {
     let queue = nodes
         .node(1)
         .coordination()

@@ -38,7 +38,7 @@ fn closed(builder: Builder) -> Builder {
     })
 }
 
-async fn invite(nodes: &Nodes, code: &str, edit: impl FnOnce(&mut Invite)) {
+pub(super) async fn invite(nodes: &Nodes, code: &str, edit: impl FnOnce(&mut Invite)) {
     let mut invite = Invite::new(Some(code.into()), Operator::Local);
     edit(&mut invite);
     nodes.commands().await.invite(invite).await.unwrap();

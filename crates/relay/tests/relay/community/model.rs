@@ -3,9 +3,10 @@
 use std::{
     collections::{BTreeMap, BTreeSet},
     fmt,
+    sync::Arc,
 };
 
-use esker_nostr::{Event, EventFields};
+use esker_nostr::{Event, EventFields, EventId, Filter};
 use esker_testing::{
     histories::{self, compare, seeds},
     random::Random,
@@ -50,6 +51,12 @@ enum Act {
     },
     Leave,
     Chat,
+    /// Answers the newest message that the room has had, without naming the room.
+    Reply,
+    /// Like `Chat`, after a reply to it.
+    ChatAfterReply,
+    /// Offers a reply as `esker sync` does, and stores it if that would.
+    SyncedReply,
     /// Deletes the room's newest message.
     Erase,
     Delete,
@@ -86,7 +93,10 @@ impl histories::History for History {
                     with_code: random.once_in(2),
                 },
                 30..33 => Act::Leave,
-                33..47 => Act::Chat,
+                33..39 => Act::Chat,
+                39..43 => Act::Reply,
+                43..45 => Act::ChatAfterReply,
+                45..47 => Act::SyncedReply,
                 47..51 => Act::Erase,
                 51 if number > steps / 2 => Act::Delete,
                 52 => Act::Restart,
@@ -135,6 +145,8 @@ struct Room {
     has_invite: bool,
     is_deleted: bool,
     chat: Vec<(u64, Event)>,
+    /// The newest message, even if it is deleted.
+    newest: Option<EventId>,
 }
 
 impl Room {
@@ -175,8 +187,11 @@ impl Room {
                 self.roles.insert(*who, "");
             }
             Act::Leave if rank > 0 => drop(self.roles.remove(who)),
-            Act::Chat if !is_removed && (rank > 0 || !self.is("restricted")) => {
+            Act::Chat | Act::Reply | Act::ChatAfterReply | Act::SyncedReply
+                if !is_removed && (rank > 0 || !self.is("restricted")) =>
+            {
                 self.chat.push((*who, event.clone()));
+                self.newest = Some(event.id());
             }
             Act::Erase
                 if self
@@ -214,8 +229,11 @@ fn event_of(step: &Step, room: Option<&Room>, person: &Person) -> Event {
                 .collect(),
         ),
         Act::Delete => (9008, Vec::new()),
-        Act::Chat | Act::Read | Act::Restart => (9, Vec::new()),
+        _ => (9, Vec::new()),
     };
+    if let (Act::Reply | Act::SyncedReply, Some(newest)) = (&step.act, room.and_then(|room| room.newest)) {
+        return person.sign(kind, &[&format!("e {newest}")]);
+    }
     tags.push(format!("h {}", step.room));
     person.sign(kind, &tags.iter().map(String::as_str).collect::<Vec<_>>())
 }
@@ -251,6 +269,19 @@ async fn read(nodes: &Nodes, rooms: &BTreeMap<&str, Room>, step: &Step) -> Resul
         &sorted(shown.map(|(_, event)| id(event))),
     )?;
 
+    let (sent, _) = nodes.commands().await.public_view(Vec::new()).await.unwrap();
+    let sent = sent.query([Filter::default().kinds([9])].into()).await.unwrap();
+    let sent = sent.into_iter().flat_map(Event::from_canonical);
+    let public = rooms
+        .values()
+        .filter(|room| room.shows_chat(0))
+        .flat_map(|room| &room.chat);
+    same(
+        step,
+        &sorted(sent.map(|event| id(&event))),
+        &sorted(public.map(|(_, event)| id(event))),
+    )?;
+
     let lists = person.find(json!({ "kinds": [39000, 39002] })).await?;
     let found = lists
         .iter()
@@ -267,6 +298,14 @@ async fn read(nodes: &Nodes, rooms: &BTreeMap<&str, Room>, step: &Step) -> Resul
         );
     }
     same(step, &sorted(found), &expected)
+}
+
+async fn synchronise(nodes: &Nodes, event: &Event) -> bool {
+    let (screen, event) = (
+        nodes.commands().await.screen(None).await.unwrap(),
+        Arc::new(event.clone()),
+    );
+    screen(event.clone()).await.is_ok() && nodes.node(0).store().insert(event).await.reply().0
 }
 
 async fn run(engine: Engine, history: History) -> Result<(), String> {
@@ -286,7 +325,7 @@ async fn run(engine: Engine, history: History) -> Result<(), String> {
             _ => {
                 let (mut person, room) = (nodes.person(step.node, step.who).await, rooms.get(step.room));
                 let event = event_of(step, room, &person);
-                let after = match (&step.act, room) {
+                let mut after = match (&step.act, room) {
                     (Act::Create(flags), None) => Some(Room {
                         flags: flags.clone(),
                         roles: [(step.who, "admin")].into(),
@@ -294,14 +333,27 @@ async fn run(engine: Engine, history: History) -> Result<(), String> {
                     }),
                     (_, room) => room.and_then(|room| room.clone().after(step, &event)),
                 };
-                same(step, &person.send(&event).await.is_ok(), &after.is_some())?;
+                let mut live = vec![event.clone()];
+                if let (Act::ChatAfterReply, Some(room)) = (&step.act, &mut after) {
+                    let early = person.does(9, &[&format!("e {}", event.id())]).await;
+                    for (_, watcher) in &mut watching {
+                        same(step, &watcher.live_before(&early).await, &Vec::new())?;
+                    }
+                    room.chat.insert(room.chat.len() - 1, (step.who, early.clone()));
+                    live.insert(0, early);
+                }
+                let is_accepted = match step.act {
+                    Act::SyncedReply => synchronise(&nodes, &event).await,
+                    _ => person.send(&event).await.is_ok(),
+                };
+                same(step, &is_accepted, &after.is_some())?;
                 let last = person.does(1, &[]).await;
                 for (who, watcher) in &mut watching {
                     let gets = event.kind() == 9 && after.as_ref().is_some_and(|room| room.shows_chat(*who));
                     same(
                         step,
                         &watcher.live_before(&last).await,
-                        &gets.then(|| event.clone()).into_iter().collect(),
+                        &live.iter().filter(|_| gets).cloned().collect(),
                     )?;
                 }
                 rooms.extend(after.map(|room| (step.room, room)));

@@ -76,7 +76,12 @@ async fn relay_114_only_an_operators_deletion_frees_a_place(engine: Engine) {
     ada.does(9008, &["h a"]).await;
     ada.cannot(9007, &["h b"], "at most 1").await;
     assert_eq!(commands.deleted_rooms().await.unwrap()[0].id, "a");
-    commands.delete_room("a").await.unwrap();
+    let (relay, admin) = (nodes.relay(1), Browser::of(&nodes, OPERATOR).await);
+    let moderator = Browser::of(&nodes, MODERATOR).await;
+    assert!(!moderator.html(relay, "/rooms").await.contains("Free its place"));
+    let form = form_of(&admin.html(relay, "/rooms").await, "Free its place");
+    assert_eq!(admin.post(relay, "/rooms", &form).await.0, 303);
+    assert!(!admin.html(relay, "/rooms").await.contains("Free its place"));
     assert!(commands.delete_room("a").await.is_err() && commands.delete_room("none").await.is_err());
     ada.does(9007, &["h b"]).await;
     commands.delete_room("b").await.unwrap();

@@ -8,6 +8,7 @@ use serde_json::json;
 use super::{
     nodes::{Engine, Nodes, community},
     person::{Person, sorted, tags},
+    privacy::stored,
 };
 use crate::{
     administration::OPERATOR,
@@ -30,6 +31,7 @@ on_every_engine! {
     relay_57_the_state_outlives_the_events_that_made_it,
     relay_57_a_change_that_the_store_refuses_changes_nothing,
     relay_57_a_check_finds_and_repairs_a_wrong_list,
+    relay_57_a_join_writes_as_much_in_a_large_room_apart_from_its_list,
     relay_59_fault_5_previous_may_name_any_event_that_the_relay_has_had,
 }
 
@@ -564,4 +566,31 @@ async fn relay_59_fault_5_previous_may_name_any_event_that_the_relay_has_had(eng
     .await;
     bob.cannot(9, &["h a", "previous xyz"], "8 hexadecimal digits")
         .await;
+}
+
+async fn relay_57_a_join_writes_as_much_in_a_large_room_apart_from_its_list(engine: Engine) {
+    let nodes = Nodes::start(engine, community).await;
+    let (mut ada, mut bob) = (nodes.person(0, 1).await, nodes.person(0, 2).await);
+    let mut written = Vec::new();
+    for (room, members) in [("h a", 400), ("h b", 4_000)] {
+        ada.does(9007, &[room]).await;
+        let people: Vec<_> = (1..members).map(|number| format!("p {number:064x}")).collect();
+        for people in people.chunks(400) {
+            let people = people.iter().map(String::as_str);
+            ada.does(9000, &[room].into_iter().chain(people).collect::<Vec<_>>())
+                .await;
+        }
+        let before = stored(&nodes).await;
+        bob.does(9021, &[room]).await;
+        let new = stored(&nodes)
+            .await
+            .into_iter()
+            .filter(|event| !before.contains(event));
+        let (lists, others): (Vec<_>, Vec<_>) = new.partition(|event| event.kind() == 39002);
+        assert_eq!(tags(&lists[0], "p").len(), members + 1);
+        let bytes: usize = others.iter().map(|event| event.json().len()).sum();
+        written.push((sorted(others.iter().map(Event::kind)), bytes));
+    }
+    assert_eq!([&written[0].0, &written[1].0], [&[9000, 9021, 9029]; 2]);
+    assert!(written[1].1.abs_diff(written[0].1) < 10, "{written:?}");
 }

@@ -1,0 +1,367 @@
+//! Audiences: the room to which an event belongs, as the store knows it (STORE-A01 to A05).
+//!
+//! The audience is part of an event's stored bytes. The indexes have such an event under an earlier time than any other, so each of them
+//! has two [halves](Half). A reader who sees no room walks exactly the rows that a store without rooms has, and the sums of ids cover
+//! only those.
+
+mod answered;
+mod assignment;
+mod half;
+
+use std::{sync::Arc, time::Duration};
+
+use bytes::Bytes;
+use esker_nostr::{
+    Event, EventFields, EventId, Filter, PublicKey, SortedList, TagCondition, kind,
+    negentropy::{Answer, Item},
+};
+
+pub use self::{
+    answered::{Answered, DELETIONS, Lacking, mentions, read},
+    assignment::{Assignment, Moved, assign_stored},
+    half::{Half, created_at, indexed_time},
+};
+use crate::{Address, BoxFuture, Detail, Error, EventStore, Outline, Page, Query, Reconcile, Targets};
+
+/// The name under which the tag index has audiences. No tag can have it.
+pub const TAG: char = '\u{e001}';
+
+/// The kinds that a relay signs about the room in their `d` tag.
+const LISTS: std::ops::RangeInclusive<u16> = 39000..=39005;
+const METADATA: u16 = 39000;
+/// The kind of a relay's own records of its rooms.
+const RECORD: u16 = 9029;
+/// The kinds that concern a key: their author, or with the second list those in their `p` tags.
+const ABOUT_PERSON: [u16; 6] = [1984, 9000, 9001, 9009, 9021, 9022];
+const ABOUT_OTHERS: [u16; 2] = [9000, 9001];
+/// The answer to an invitation in a calendar, the only one with an address of its own.
+const RSVP: u16 = 31925;
+
+/// A part of a count, the query for the rest, and the newest offset that it includes.
+pub type Counted = (u64, Option<Query>, i64);
+
+/// The part of a store that knows audiences. Each reading method takes a [`Reach`] for each filter, or none for all events.
+pub trait Audiences: Send + Sync {
+    /// Makes the store give audiences from now on, and gives them to these stored events and their answers.
+    fn assign(&self, lacking: Lacking) -> BoxFuture<'_, Result<(), Error>>;
+
+    /// Removes what many such moves have left behind in the public half of the indexes and in the sums.
+    fn tidy(&self) -> BoxFuture<'_, Result<(), Error>> {
+        Box::pin(async { Ok(()) })
+    }
+
+    /// Returns `true` if the store gives audiences.
+    fn are_assigned(&self) -> BoxFuture<'_, Result<bool, Error>>;
+
+    /// The rooms of those of these events that were removed, as long as the change log remembers that.
+    fn of_removed(&self, ids: Vec<EventId>) -> BoxFuture<'_, Result<Vec<(EventId, String)>, Error>>;
+
+    /// Like [`EventStore::page`], with the events in their stored form.
+    fn page_within(&self, query: Query, reach: Reaches) -> BoxFuture<'_, Result<Page, Error>>;
+
+    /// Like [`EventStore::outline`].
+    fn outline_within(
+        &self,
+        query: Query,
+        reach: Reaches,
+        detail: Detail,
+    ) -> BoxFuture<'_, Result<Outline, Error>> {
+        Box::pin(async move {
+            let outline = Outline::new(&query.filters, detail);
+            Ok(outline.with(self.page_within(query, reach).await?))
+        })
+    }
+
+    /// Like [`EventStore::count_page`], for the events without an audience.
+    fn count_public(&self, query: Query) -> BoxFuture<'_, Result<Counted, Error>> {
+        Box::pin(async move {
+            let reach = Reach::PUBLIC.for_each(&query.filters);
+            let part = self.outline_within(query, reach, Detail::Offsets).await?;
+            Ok((part.offsets.len() as u64, part.next, part.as_of))
+        })
+    }
+
+    /// Like [`EventStore::reconcile`], for the events without an audience and these others.
+    fn reconcile_public(
+        &self,
+        step: Reconcile,
+        mut others: Vec<Item>,
+    ) -> BoxFuture<'_, Result<Answer, Error>> {
+        Box::pin(async move {
+            others.extend(items(self, step.filter(), Reach::PUBLIC).await?);
+            step.with_items(others)
+        })
+    }
+}
+
+/// The events among which a filter looks.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Reach {
+    /// Those without an audience.
+    pub public: bool,
+    /// Those with one.
+    pub rooms: Among,
+}
+
+/// A choice of the events that have an audience.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Among {
+    /// None of them.
+    Nothing,
+    /// At least those that the index has under one of these [names](Name). A store may find others too.
+    Named(SortedList<Box<str>>),
+    /// All of them.
+    Everything,
+}
+
+/// A reach for each filter of a query. A filter without one reaches all events.
+pub type Reaches = Arc<[Reach]>;
+
+impl Reach {
+    /// All events.
+    pub const ALL: Self = Self::new(true, Among::Everything);
+    /// The events without an audience.
+    pub const PUBLIC: Self = Self::new(true, Among::Nothing);
+
+    /// Chooses the events.
+    pub const fn new(public: bool, rooms: Among) -> Self {
+        Self { public, rooms }
+    }
+
+    /// The same reach for each of some filters.
+    pub fn for_each(&self, filters: &[Filter]) -> Reaches {
+        vec![self.clone(); filters.len()].into()
+    }
+
+    /// The reach of the filter at an index.
+    pub fn at(reaches: &[Self], index: usize) -> Self {
+        reaches.get(index).cloned().unwrap_or(Self::ALL)
+    }
+
+    /// Returns `true` if it covers some of a half.
+    pub fn has(&self, half: Half) -> bool {
+        match half {
+            Half::Rooms => self.rooms != Among::Nothing,
+            _ => self.public,
+        }
+    }
+
+    /// The halves to walk. `has_audiences` is asked only if it matters.
+    pub fn halves<E>(&self, has_audiences: impl FnOnce() -> Result<bool, E>) -> Result<&'static [Half], E> {
+        Ok(match (self.public, self.has(Half::Rooms)) {
+            (true, true) if has_audiences()? => &[Half::Public, Half::Rooms],
+            (true, true) => &[Half::Whole],
+            (true, false) => &[Half::Public],
+            (false, true) => &[Half::Rooms],
+            (false, false) => &[],
+        })
+    }
+
+    /// The filter with the names as one more condition, and only the kinds that they can have, if that gives a half another access path.
+    /// It is not for matching.
+    pub fn narrowed(&self, filter: &Filter, half: Half) -> Option<Filter> {
+        let (Half::Rooms, Among::Named(names)) = (half, &self.rooms) else {
+            return None;
+        };
+        let mut filter = filter.clone();
+        filter.tags.push(TagCondition {
+            name: TAG,
+            values: names.clone(),
+        });
+        let of_names: Option<Vec<_>> = names.iter().map(|name| Name::kinds_of(name)).collect();
+        let mut kinds = of_names.unwrap_or_default().concat();
+        kinds.retain(|kind| filter.kinds.as_ref().is_none_or(|asked| asked.contains(kind)));
+        if !kinds.is_empty() {
+            filter = filter.kinds(kinds);
+        }
+        Some(filter)
+    }
+
+    /// Returns `true` if a store must find an event.
+    pub fn contains(&self, event: &impl EventFields) -> bool {
+        match (event.audience(), &self.rooms) {
+            (None, _) => self.public,
+            (Some(_), Among::Named(names)) => self::names(event).iter().any(|name| names.contains(name)),
+            (Some(_), rooms) => *rooms == Among::Everything,
+        }
+    }
+}
+
+/// A name under which the index has events with an audience. These are part of the stored format.
+#[derive(Debug, Clone, Copy)]
+#[non_exhaustive]
+pub enum Name<'r> {
+    /// The events of a room.
+    Room(&'r str),
+    /// The metadata of all rooms.
+    Metadata,
+    /// The events of all rooms that concern the membership of a key, and its reports.
+    Person(PublicKey),
+}
+
+impl Name<'_> {
+    /// Returns `false` if no event of these kinds has this name.
+    pub fn may_have(self, kinds: Option<&[u16]>) -> bool {
+        let own = Self::kinds_of(&Box::from(self));
+        own.zip(kinds)
+            .is_none_or(|(own, kinds)| own.iter().any(|kind| kinds.contains(kind)))
+    }
+
+    /// The kinds that the events under a stored name can have, unless they can have all.
+    fn kinds_of(name: &str) -> Option<&'static [u16]> {
+        match name.chars().next() {
+            Some('*') => Some(&[METADATA]),
+            Some('@') => Some(&ABOUT_PERSON),
+            _ => None,
+        }
+    }
+}
+
+impl From<Name<'_>> for Box<str> {
+    fn from(name: Name<'_>) -> Self {
+        match name {
+            Name::Room(room) => format!("#{room}").into(),
+            Name::Metadata => "*".into(),
+            Name::Person(key) => format!("@{key}").into(),
+        }
+    }
+}
+
+/// The names of an event. One without an audience has none.
+pub fn names(event: &impl EventFields) -> Vec<Box<str>> {
+    let Some(room) = event.audience() else {
+        return Vec::new();
+    };
+    let mut names = vec![Name::Room(&room).into()];
+    match event.kind() {
+        METADATA => names.push(Name::Metadata.into()),
+        kind if ABOUT_OTHERS.contains(&kind) => {
+            event.any_tag(&mut |name, value| {
+                let key = PublicKey::from_hex(value).filter(|_| name == 'p');
+                names.extend(key.map(|key| Name::Person(key).into()));
+                false
+            });
+        }
+        kind if ABOUT_PERSON.contains(&kind) => names.push(Name::Person(event.pubkey()).into()),
+        _ => {}
+    }
+    names
+}
+
+/// The room that an event names itself. A record has the empty id, which no room can have.
+pub fn own(event: &Event) -> Option<&str> {
+    match event.kind() {
+        _ if !half::can_shift(event.created_at()) => None,
+        // Marmot's groups are known to no relay, and a request to vanish is meant for everybody.
+        kind::GROUP_MESSAGE | kind::VANISH => None,
+        kind if kind::is_ephemeral(kind) => None,
+        RECORD => Some(""),
+        kind if LISTS.contains(&kind) => Some(event.identifier()),
+        _ => event
+            .tags()
+            .find_map(|tag| tag.value().filter(|_| tag.name() == "h")),
+    }
+}
+
+/// The tags with the ids and addresses that an event answers, unless it names a room itself.
+pub fn answered(event: &Event) -> impl Iterator<Item = (char, &str)> {
+    let kind = event.kind();
+    let is_list = kind::is_replaceable(kind) || kind::is_addressable(kind) && kind != RSVP;
+    let is_apart = matches!(
+        kind,
+        kind::DIRECT_MESSAGE | kind::GIFT_WRAP | kind::GROUP_MESSAGE | kind::DELETION | kind::VANISH
+    );
+    let is_stored = !kind::is_ephemeral(kind) && half::can_shift(event.created_at());
+    let may_answer = !is_list && !is_apart && is_stored && own(event).is_none();
+    let tags = event.tags().take_while(move |_| may_answer);
+    tags.filter(|tag| tag.get(3) != Some("mention"))
+        .filter_map(|tag| tag.indexed())
+        .filter(|(name, _)| matches!(name, 'e' | 'E' | 'a' | 'A'))
+}
+
+/// The tags with the ids and addresses that a deletion request names, unless it names a room itself.
+fn withdrawn(event: &Event) -> impl Iterator<Item = (char, &str)> {
+    let is_request =
+        event.kind() == kind::DELETION && half::can_shift(event.created_at()) && own(event).is_none();
+    let tags = event.tags().take_while(move |_| is_request);
+    tags.filter_map(|tag| tag.indexed())
+        .filter(|(name, _)| matches!(name, 'e' | 'a'))
+}
+
+/// The events that some events answer or withdraw.
+pub fn targets<'e>(events: impl IntoIterator<Item = &'e Event>) -> Targets {
+    let mut targets = Targets::default();
+    let named = |event| answered(event).chain(withdrawn(event));
+    for (name, value) in events.into_iter().flat_map(named) {
+        if name.eq_ignore_ascii_case(&'e') {
+            targets.ids.extend(EventId::from_hex(value));
+        } else {
+            targets.addresses.extend(Address::parse(value));
+        }
+    }
+    targets.ids.sort_unstable();
+    targets.ids.dedup();
+    targets.addresses.sort_unstable();
+    targets.addresses.dedup();
+    targets
+}
+
+/// The tags with which an answer may name an event. A note about a room's lists is no answer to anything in it.
+pub fn references(event: &Event) -> Vec<(char, String)> {
+    if event.kind() == RECORD || LISTS.contains(&event.kind()) {
+        return Vec::new();
+    }
+    let address = Address::of(event).map(|own| own.to_string());
+    let by_id = ['e', 'E'].map(|name| (name, event.id().to_string()));
+    let by_address = address
+        .into_iter()
+        .flat_map(|own| [('a', own.clone()), ('A', own)]);
+    by_id.into_iter().chain(by_address).collect()
+}
+
+/// The room that the change log keeps with the removal of an event.
+pub fn remembered(event: &Event) -> Option<&str> {
+    event.room().filter(|_| !references(event).is_empty())
+}
+
+/// Reads a page with the events in their stored form, from any store.
+pub async fn page(store: &(impl EventStore + ?Sized), query: Query, reach: Reaches) -> Result<Page, Error> {
+    match store.audiences() {
+        Some(audiences) => audiences.page_within(query, reach).await,
+        None => store.page(query).await,
+    }
+}
+
+/// The same page with canonical JSON.
+pub fn without_audiences(mut page: Page) -> Page {
+    for json in &mut page.events {
+        *json = Event::without_audience(std::mem::replace(json, Bytes::new()));
+    }
+    page
+}
+
+/// Answers a step of a reconciliation that covers the events of rooms too.
+pub async fn reconcile(store: &dyn Audiences, step: Reconcile) -> Result<Answer, Error> {
+    let of_rooms = if store.are_assigned().await? {
+        items(store, step.filter(), Reach::new(false, Among::Everything)).await?
+    } else {
+        Vec::new()
+    };
+    store.reconcile_public(step, of_rooms).await
+}
+
+async fn items(store: &(impl Audiences + ?Sized), filter: Filter, reach: Reach) -> Result<Vec<Item>, Error> {
+    let (mut items, mut next) = (Vec::new(), Some(Query::new([filter])));
+    while let Some(query) = next {
+        // Such a reconciliation may cover any number of events.
+        let (spent, reach) = (Duration::ZERO, [reach.clone()].into());
+        let part = store
+            .outline_within(Query { spent, ..query }, reach, Detail::Positions)
+            .await?;
+        items.extend(part.items());
+        next = part.next;
+    }
+    Ok(items)
+}

@@ -1,0 +1,179 @@
+//! What a store knows of the events that an event answers, or that a room has deleted (STORE-A01, A03).
+
+use esker_nostr::{Event, EventFields, EventId, Filter, kind};
+
+use super::{Among, Audiences, Reach, Reaches, own, references, targets};
+use crate::{Address, Error, Query, Targets};
+
+/// The kind with which a moderator deletes events of a room.
+const DELETE_EVENT: u16 = 9005;
+/// The kinds that delete events of a room.
+pub const DELETIONS: [u16; 2] = [kind::DELETION, DELETE_EVENT];
+
+/// The events that an event answers.
+#[derive(Debug, Default)]
+#[non_exhaustive]
+pub struct Answered {
+    /// Their rooms, each once.
+    pub rooms: Vec<String>,
+    /// True if one of them is stored, or its room is remembered.
+    pub is_known: bool,
+    /// True if they have no room that the store could give, but one was deleted in a room.
+    pub is_deleted: bool,
+    /// The newest offset that this includes.
+    pub as_of: i64,
+}
+
+impl Answered {
+    /// Looks them up.
+    pub async fn by(store: &dyn Audiences, event: &Event) -> Result<Self, Error> {
+        let mut missing = targets([event]);
+        let (stored, as_of) = take_stored(store, &mut missing).await?;
+        let mut rooms: Vec<_> = stored
+            .iter()
+            .filter_map(super::remembered)
+            .map(str::to_owned)
+            .collect();
+        if !missing.ids.is_empty() {
+            let removed = store.of_removed(missing.ids.clone()).await?;
+            rooms.extend(removed.into_iter().map(|(_, room)| room));
+        }
+        rooms.sort_unstable();
+        rooms.dedup();
+        Ok(Self {
+            is_known: !stored.is_empty() || !rooms.is_empty(),
+            is_deleted: rooms.is_empty() && is_deleted(store, event, &missing).await?,
+            rooms,
+            as_of,
+        })
+    }
+}
+
+/// Stored events that lack their audiences.
+#[derive(Debug, Default, Clone)]
+pub struct Lacking {
+    ids: Vec<EventId>,
+    /// The tags that name deleted events, each with their room.
+    pub(super) deleted: Vec<((char, String), String)>,
+}
+
+impl Lacking {
+    /// Those of these events that name a room, and the answers to what they have deleted there.
+    pub async fn among(store: &dyn Audiences, events: &[&Event]) -> Result<Self, Error> {
+        let mut lacking = Self::default();
+        for (event, room) in events.iter().filter_map(|event| Some((event, own(event)?))) {
+            lacking.ids.extend(event.room().is_none().then(|| event.id()));
+            let mut gone = deleted_by(event);
+            take_stored(store, &mut gone).await?;
+            let tags = tags_of(&gone).into_iter();
+            lacking.deleted.extend(tags.map(|tag| (tag, room.to_owned())));
+        }
+        Ok(lacking)
+    }
+
+    /// The events that name their rooms.
+    pub fn ids(&self) -> &[EventId] {
+        &self.ids
+    }
+
+    /// Returns `true` if there are none.
+    pub fn is_empty(&self) -> bool {
+        self.ids.is_empty() && self.deleted.is_empty()
+    }
+}
+
+/// The tags with which an answer may name an event, or what that event deletes.
+pub fn mentions(event: &Event) -> Vec<(char, String)> {
+    [references(event), tags_of(&deleted_by(event))].concat()
+}
+
+fn tags_of(Targets { ids, addresses }: &Targets) -> Vec<(char, String)> {
+    let by_id = ids
+        .iter()
+        .flat_map(|id| ['e', 'E'].map(|name| (name, id.to_string())));
+    let by_address = addresses
+        .iter()
+        .flat_map(|address| ['a', 'A'].map(|name| (name, address.to_string())));
+    by_id.chain(by_address).collect()
+}
+
+fn deleted_by(event: &Event) -> Targets {
+    let mut targets = Targets::default();
+    let tags = event.tags().take_while(|_| DELETIONS.contains(&event.kind()));
+    for (name, value) in tags.filter_map(|tag| tag.indexed()) {
+        match name {
+            'e' => targets.ids.extend(EventId::from_hex(value)),
+            'a' => {
+                let own = Address::parse(value).filter(|address| address.pubkey == event.pubkey());
+                targets.addresses.extend(own);
+            }
+            _ => {}
+        }
+    }
+    targets
+}
+
+/// True if an event of a room deletes one of an answer's `missing` targets. Anybody can ask to delete any id, so a request counts only if
+/// the answer is by its author or names them.
+async fn is_deleted(store: &dyn Audiences, answer: &Event, missing: &Targets) -> Result<bool, Error> {
+    let tags = tags_of(missing);
+    let filters = ['e', 'a'].into_iter().filter_map(|name| {
+        let mut values = tags
+            .iter()
+            .filter(|tag| tag.0 == name)
+            .map(|tag| &*tag.1)
+            .peekable();
+        values.peek()?;
+        Some(Filter::default().kinds(DELETIONS).tag(name, values).limit(20))
+    });
+    let (deletions, _) = read(store, filters.collect(), &Reach::new(false, Among::Everything)).await?;
+    Ok(deletions.iter().any(|deletion| {
+        let author = deletion.pubkey().to_string();
+        let is_named = answer.pubkey() == deletion.pubkey()
+            || answer
+                .tags()
+                .any(|tag| tag.elements().any(|element| element.contains(&author)));
+        (deletion.kind() == DELETE_EVENT || is_named)
+            && tags_of(&deleted_by(deletion))
+                .iter()
+                .any(|tag| tags.contains(tag))
+    }))
+}
+
+/// Returns the targets that are stored, and leaves the others.
+async fn take_stored(store: &dyn Audiences, targets: &mut Targets) -> Result<(Vec<Event>, i64), Error> {
+    let Targets { ids, addresses } = targets;
+    let at = |address: &Address| {
+        let version = Filter::default().kinds([address.kind]).authors([address.pubkey]);
+        version.tag('d', [&*address.identifier])
+    };
+    let by_id = (!ids.is_empty()).then(|| Filter::default().ids(ids.iter().copied()));
+    let (stored, as_of) = read(
+        store,
+        addresses.iter().map(at).chain(by_id).collect(),
+        &Reach::ALL,
+    )
+    .await?;
+    for event in &stored {
+        let own = Address::of(event);
+        ids.retain(|id| *id != event.id());
+        addresses.retain(|address| own.as_ref() != Some(address));
+    }
+    Ok((stored, as_of))
+}
+
+/// The events that some filters find, with their audiences, and the newest offset that this includes.
+pub async fn read(
+    store: &dyn Audiences,
+    filters: Vec<Filter>,
+    reach: &Reach,
+) -> Result<(Vec<Event>, i64), Error> {
+    let (reach, mut events, mut as_of) = (reach.for_each(&filters), Vec::new(), 0);
+    let mut next = (!filters.is_empty()).then(|| Query::new(filters));
+    while let Some(query) = next {
+        let page = store.page_within(query, Reaches::clone(&reach)).await?;
+        events.extend(page.events.into_iter().flat_map(Event::from_canonical));
+        (as_of, next) = (page.as_of, page.next);
+    }
+    Ok((events, as_of))
+}

@@ -1,0 +1,222 @@
+//! Gives the events of a batch their audiences, and finds the stored answers that have arrived before them (STORE-A01 to A03).
+
+use std::{
+    collections::{BTreeMap, HashMap},
+    mem::take,
+    sync::Arc,
+};
+
+use esker_nostr::{Canonical, Event, EventId};
+
+use super::{Lacking, answered, own, references, targets, withdrawn};
+use crate::{Change, Error, EventStore, LogPosition, LogTail, PageLimits, Tailed, Targets};
+
+/// The name under which a store keeps the offset up to which [`assign_stored`] has come.
+const STATE: &str = "audiences";
+const DONE: i64 = i64::MAX;
+
+/// The decisions about one batch. An engine looks up its [`targets`](Self::targets), and then its [`answers`](Self::answers) until there
+/// are no more, all in the transaction of the insert.
+#[derive(Default)]
+pub struct Assignment {
+    batch: Vec<Arc<Event>>,
+    /// The events of the batch that have no audience yet, by the ids and addresses that they answer.
+    waiting: HashMap<String, Vec<usize>>,
+    /// The rooms of the targets, and of the events that have got an audience, by the values of their references.
+    rooms: HashMap<String, String>,
+    /// Those references, until their stored answers were asked for.
+    unasked: Vec<(char, String)>,
+    moved: BTreeMap<i64, Moved>,
+}
+
+/// A stored event that gets an audience. An engine removes it and adds it again.
+#[derive(Debug)]
+#[non_exhaustive]
+pub struct Moved {
+    /// Its offset.
+    pub offset: i64,
+    /// The event as it is stored.
+    pub from: Arc<Event>,
+    /// The event with its audience.
+    pub to: Arc<Event>,
+}
+
+impl Assignment {
+    /// Returns `true` if a batch needs one in a store that gives no audiences yet. It comes from a store that does.
+    pub fn is_needed(batch: &[Arc<Event>]) -> bool {
+        batch.iter().any(|event| event.room().is_some())
+    }
+
+    /// Begins with the audiences that the events name or bring along, and those of deleted events.
+    pub fn new(batch: &[Arc<Event>], lacking: &Lacking) -> Self {
+        let mut assignment = Self {
+            batch: batch.to_vec(),
+            ..Self::default()
+        };
+        for (index, event) in batch
+            .iter()
+            .enumerate()
+            .filter(|(_, event)| event.room().is_none())
+        {
+            for (_, value) in answered(event) {
+                assignment
+                    .waiting
+                    .entry(value.to_owned())
+                    .or_default()
+                    .push(index);
+            }
+        }
+        for (index, event) in batch.iter().enumerate() {
+            if let Some(room) = event.room().or_else(|| own(event)) {
+                let references = assignment.give(index, room, Canonical::new(event.stored()).is_early());
+                assignment.spread(references, room);
+            }
+        }
+        for (tag, room) in &lacking.deleted {
+            assignment.spread(vec![tag.clone()], room);
+        }
+        assignment
+    }
+
+    /// The events whose rooms the batch needs to know.
+    pub fn targets(&self) -> Targets {
+        targets(
+            self.batch
+                .iter()
+                .map(|event| &**event)
+                .filter(|event| event.room().is_none()),
+        )
+    }
+
+    /// Takes the stored targets, and the rooms of the removed ones, in any order.
+    pub fn found(&mut self, stored: &[Arc<Event>], removed: Vec<(EventId, String)>) {
+        let of_stored = stored.iter().filter_map(|event| Some((event, event.room()?)));
+        let of_stored = of_stored.flat_map(|(event, room)| {
+            references(event)
+                .into_iter()
+                .map(|(_, value)| (value, room.to_owned()))
+        });
+        let of_removed = removed.into_iter().map(|(id, room)| (id.to_string(), room));
+        for (value, room) in of_removed.chain(of_stored).collect::<BTreeMap<_, _>>() {
+            let references = self.give_answers(&value, &room, false);
+            self.spread(references, &room);
+            self.rooms.entry(value).or_insert(room);
+        }
+    }
+
+    /// The tags whose stored events without an audience are to be [offered](Self::offer) next. It is empty at the end.
+    pub fn answers(&mut self) -> Vec<(char, String)> {
+        take(&mut self.unasked)
+    }
+
+    /// Looks at stored events, each with its offset. Those that name a room or answer an event of one are moved.
+    pub fn offer(&mut self, mut stored: Vec<(i64, Arc<Event>)>) {
+        stored.sort_unstable_by_key(|(offset, _)| *offset);
+        for (offset, from) in stored {
+            let inherited = || answered(&from).find_map(|(_, value)| Some(&**self.rooms.get(value)?));
+            let room = own(&from).or_else(inherited).map(str::to_owned);
+            if let Some(room) = room.filter(|_| from.room().is_none() && !self.moved.contains_key(&offset)) {
+                // Without a batch, what it answers is stored too.
+                let is_early = own(&from).is_none() && !self.batch.is_empty();
+                let to = Arc::new(from.with_audience(&room, Some(offset), is_early));
+                self.spread(references(&to), &room);
+                self.moved.insert(offset, Moved { offset, from, to });
+            }
+        }
+    }
+
+    /// The events to move first, and the batch with its audiences.
+    pub fn finish(mut self) -> (Vec<Moved>, Vec<Arc<Event>>) {
+        for event in self.batch.iter_mut().filter(|event| event.room().is_none()) {
+            // A request that names anything else must reach everybody.
+            let rooms: Vec<_> = withdrawn(event).map(|(_, value)| self.rooms.get(value)).collect();
+            if let [Some(room), ..] = rooms[..]
+                && rooms.iter().all(|other| *other == Some(room))
+            {
+                *event = Arc::new(event.with_audience(room, None, false));
+            }
+        }
+        (self.moved.into_values().collect(), self.batch)
+    }
+
+    /// Gives an event of the batch its audience, and returns its references.
+    fn give(&mut self, index: usize, room: &str, is_early: bool) -> Vec<(char, String)> {
+        self.batch[index] = Arc::new(self.batch[index].with_audience(room, None, is_early));
+        references(&self.batch[index])
+    }
+
+    /// The same for those that answer an id or an address.
+    fn give_answers(&mut self, value: &str, room: &str, is_early: bool) -> Vec<(char, String)> {
+        let mut references = Vec::new();
+        for index in self.waiting.remove(value).unwrap_or_default() {
+            if self.batch[index].room().is_none() {
+                references.extend(self.give(index, room, is_early));
+            }
+        }
+        references
+    }
+
+    /// Passes a room on from some events to the answers in the batch, and to theirs.
+    fn spread(&mut self, mut references: Vec<(char, String)>, room: &str) {
+        while let Some((name, value)) = references.pop() {
+            references.extend(self.give_answers(&value, room, true));
+            self.rooms.entry(value.clone()).or_insert_with(|| room.to_owned());
+            self.unasked.push((name, value));
+        }
+    }
+}
+
+/// Makes a store give audiences, and gives them to the events that it has. It continues where an earlier call has stopped, and
+/// only reads a state once that is done. Returns `false` for a store that knows no audiences.
+pub async fn assign_stored(store: &dyn EventStore) -> Result<bool, Error> {
+    let (Some(audiences), log) = (store.audiences(), store.log()) else {
+        return Ok(false);
+    };
+    let state = log.state_of(STATE.into()).await?;
+    let mut done = state
+        .and_then(|state| state.try_into().ok())
+        .map_or(0, i64::from_be_bytes);
+    if done == DONE && audiences.are_assigned().await? {
+        return Ok(true);
+    }
+    audiences.assign(Lacking::default()).await?;
+    let end = log.end().await?;
+    done = if done > end.offset() { 0 } else { done };
+    let limits = PageLimits {
+        events: 2_000,
+        bytes: 4 << 20,
+        ..PageLimits::default()
+    };
+    let start = LogPosition::new(end.epoch(), done).without_removals(end);
+    let mut tail = LogTail::new(store, Some(start))
+        .ignoring_removals()
+        .with_limits(limits);
+    let (mut tenths, mut has_moved) = (None, done > 0);
+    while done < end.offset() {
+        let Tailed::Changes(changes) = tail.read().await? else {
+            return Err(Error::Engine("the store has lost commits meanwhile".into()));
+        };
+        let events = changes.iter().filter_map(|change| match change {
+            Change::Accepted(accepted) => Some(&*accepted.event),
+            Change::Removed(_) => None,
+        });
+        let lacking = Lacking::among(audiences, &events.collect::<Vec<_>>()).await?;
+        done = tail.position().map_or(done, |position| position.offset());
+        if !lacking.is_empty() {
+            audiences.assign(lacking).await?;
+            has_moved = true;
+            log.save_state(STATE.into(), Some(done.to_be_bytes().into()))
+                .await?;
+        }
+        let tenth = done.saturating_mul(10) / end.offset();
+        if tenth < 10 && tenths.replace(tenth) != Some(tenth) {
+            tracing::info!(percent = tenth * 10, "indexing the events of rooms");
+        }
+    }
+    if has_moved {
+        audiences.tidy().await?;
+    }
+    log.save_state(STATE.into(), Some(DONE.to_be_bytes().into()))
+        .await?;
+    Ok(true)
+}

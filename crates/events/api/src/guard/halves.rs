@@ -1,0 +1,214 @@
+//! Counts and outlines that take the events without an audience from the indexes, and show the guard only the others (STORE-A04).
+
+use std::collections::VecDeque;
+
+use esker_nostr::negentropy::Answer;
+
+use super::{Guard, read};
+use crate::{
+    Cursor, Detail, Error, EventStore, Outline, Page, PageLimits, Position, Query, Reconcile,
+    audience::{Audiences, Half, Reach},
+    search::searches,
+};
+
+/// A store and a guard that hides no event without an audience.
+#[derive(Clone, Copy)]
+pub(super) struct Halves<'s> {
+    store: &'s dyn EventStore,
+    audiences: &'s dyn Audiences,
+    guard: &'s dyn Guard,
+}
+
+/// The cursor of a query that reads the halves apart.
+#[derive(Clone)]
+struct Apart {
+    public: Rest,
+    rooms: Rest,
+}
+
+#[derive(Clone)]
+struct Rest {
+    query: Option<Query>,
+    /// The events of an outline that were read and not given, with their offsets.
+    waiting: VecDeque<(Position, i64)>,
+}
+
+impl<'s> Halves<'s> {
+    /// `None` unless the guard sees the public half, or did so when a query `has_begun`.
+    pub(super) fn new(store: &'s dyn EventStore, guard: &'s dyn Guard, has_begun: bool) -> Option<Self> {
+        let audiences = store.audiences().filter(|_| has_begun || guard.sees_public())?;
+        Some(Self {
+            store,
+            audiences,
+            guard,
+        })
+    }
+
+    /// The same, if they can read a query apart. A limit would have to be shared.
+    pub(super) fn of(store: &'s dyn EventStore, guard: &'s dyn Guard, query: &Query) -> Option<Self> {
+        let mut filters = query.filters.iter();
+        let suits =
+            query.cursor.is_none() && filters.all(|filter| filter.limit.is_none() && !searches(filter));
+        let has_begun = Apart::of(query).is_some();
+        Self::new(store, guard, has_begun).filter(|_| suits || has_begun)
+    }
+
+    /// Reads the next events of rooms, unless the guard knows that there are none.
+    async fn of_rooms(self, query: Query, as_of: i64) -> Result<Option<Page>, Error> {
+        self.guard.catch_up(as_of).await?;
+        if !self.reaches_rooms(&query) {
+            return Ok(None);
+        }
+        let as_of = Some(as_of);
+        read(self.store, Query { as_of, ..query }, self.guard, false)
+            .await
+            .map(Some)
+    }
+
+    fn reaches_rooms(self, query: &Query) -> bool {
+        let mut filters = query.filters.iter();
+        filters.any(|filter| self.guard.reach(filter).has(Half::Rooms))
+    }
+
+    pub(super) async fn count_page(self, mut query: Query) -> Result<(u64, Option<Query>), Error> {
+        let (mut apart, mut counted) = (Apart::resume(&query), 0);
+        if let Some(public) = apart.public.take(&query) {
+            let as_of;
+            (counted, apart.public.query, as_of) = self.audiences.count_public(public).await?;
+            query.as_of.get_or_insert(as_of);
+        }
+        if apart.public.query.is_none()
+            && let Some(rooms) = apart.rooms.take(&query)
+            && let Some(page) = self.of_rooms(rooms, query.as_of.unwrap_or_default()).await?
+        {
+            counted += page.events.len() as u64;
+            apart.rooms.query = page.next;
+        }
+        Ok((counted, apart.suspend(query)))
+    }
+
+    pub(super) async fn outline(self, mut query: Query, detail: Detail) -> Result<Outline, Error> {
+        let (mut apart, mut outline) = (Apart::resume(&query), Outline::new(&query.filters, detail));
+        if let Some(public) = apart.public.take(&query) {
+            // Few positions should wait for those of the rooms.
+            let may_wait =
+                detail == Detail::Positions && apart.rooms.query.is_some() && self.reaches_rooms(&query);
+            let events = query
+                .limits
+                .events
+                .div_ceil(if may_wait { Outline::PAGES } else { 1 });
+            let (limits, reach) = (
+                PageLimits {
+                    events,
+                    ..query.limits
+                },
+                Reach::PUBLIC.for_each(&query.filters),
+            );
+            let part = self
+                .audiences
+                .outline_within(public.with_limits(limits), reach, detail)
+                .await?;
+            query.as_of.get_or_insert(part.as_of);
+            apart.public.add(part, &mut outline);
+        }
+        outline.as_of = query.as_of.unwrap_or_default();
+        if let Some(rooms) = apart.rooms.take(&query)
+            && let Some(page) = self.of_rooms(rooms, outline.as_of).await?
+        {
+            let part = Outline::new(&query.filters, detail).with(page);
+            apart.rooms.add(part, &mut outline);
+        }
+        while let Some((position, offset)) = apart.next() {
+            outline
+                .positions
+                .iter_mut()
+                .for_each(|positions| positions.push(position));
+            outline.offsets.push(offset);
+        }
+        outline.next = apart.suspend(query);
+        Ok(outline)
+    }
+
+    /// Answers from the store's sums. `None` if the guard shows more than `most` events of rooms, which each step reads.
+    pub(super) async fn reconcile(self, step: Reconcile, most: usize) -> Result<Option<Answer>, Error> {
+        let (mut items, mut next) = (Vec::new(), Some(Query::new([step.filter()])));
+        while let Some(query) = next {
+            let outline = Outline::new(&[], Detail::Positions);
+            let part = outline.with(read(self.store, query, self.guard, false).await?);
+            items.extend(part.items());
+            if items.len() > most {
+                return Ok(None);
+            }
+            next = part.next;
+        }
+        self.audiences.reconcile_public(step, items).await.map(Some)
+    }
+}
+
+impl Apart {
+    fn of(query: &Query) -> Option<&Self> {
+        query.cursor.as_ref()?.state().ok()
+    }
+
+    fn resume(query: &Query) -> Self {
+        let whole = || Rest {
+            query: Some(query.clone()),
+            waiting: VecDeque::new(),
+        };
+        Self::of(query).cloned().unwrap_or_else(|| Self {
+            public: whole(),
+            rooms: whole(),
+        })
+    }
+
+    /// The query that continues, unless both halves have ended.
+    fn suspend(self, query: Query) -> Option<Query> {
+        let rests = [&self.public, &self.rooms];
+        let spent = rests
+            .iter()
+            .flat_map(|rest| &rest.query)
+            .map(|next| next.spent)
+            .max();
+        (!rests.iter().all(|rest| rest.has_ended())).then(|| Query {
+            spent: spent.unwrap_or(query.spent).max(query.spent),
+            cursor: Some(Cursor::new(self)),
+            ..query
+        })
+    }
+
+    /// The next event of both halves, if that is known.
+    fn next(&mut self) -> Option<(Position, i64)> {
+        match (self.public.waiting.front(), self.rooms.waiting.front()) {
+            (Some(public), Some(of_room)) if public < of_room => self.public.waiting.pop_front(),
+            (Some(_), Some(_)) => self.rooms.waiting.pop_front(),
+            (Some(_), None) if self.rooms.has_ended() => self.public.waiting.pop_front(),
+            (None, Some(_)) if self.public.has_ended() => self.rooms.waiting.pop_front(),
+            _ => None,
+        }
+    }
+}
+
+impl Rest {
+    fn has_ended(&self) -> bool {
+        self.query.is_none() && self.waiting.is_empty()
+    }
+
+    /// Its query if it has to read on, with the time that the whole has spent.
+    fn take(&mut self, whole: &Query) -> Option<Query> {
+        let is_due = self.waiting.is_empty();
+        let (query, spent) = (self.query.take_if(|_| is_due)?, whole.spent);
+        Some(Query { spent, ..query })
+    }
+
+    /// Takes the next part of its outline. Only events with positions have to wait for their turn.
+    fn add(&mut self, part: Outline, whole: &mut Outline) {
+        self.query = part.next;
+        match part.positions {
+            Some(positions) => self.waiting.extend(positions.into_iter().zip(part.offsets)),
+            None => whole.offsets.extend(part.offsets),
+        }
+        if let Some((all, own)) = whole.authors.as_mut().zip(part.authors) {
+            all.merge(&own);
+        }
+    }
+}

@@ -1,0 +1,71 @@
+//! Audiences, with a look at every row (STORE-A01 to A04).
+
+use std::sync::Arc;
+
+use esker_events_api::{
+    Accepted, BoxFuture, Change, Error, Page, Query, Reason,
+    admission::position,
+    audience::{Assignment, Audiences, Lacking, Reaches},
+};
+use esker_nostr::{Event, EventFields, EventId};
+
+use crate::{
+    rows::Rows,
+    store::{MemoryStore, done},
+};
+
+impl MemoryStore {
+    /// Gives a batch its audiences, and moves the stored events that get one: the `lacking` ones, and the answers.
+    pub(crate) fn assign_in(
+        &self,
+        rows: &mut Rows,
+        (batch, lacking): (Vec<Arc<Event>>, &Lacking),
+        changes: &mut Vec<Change>,
+    ) -> Vec<Arc<Event>> {
+        rows.has_audiences |= Assignment::is_needed(&batch);
+        if !rows.has_audiences {
+            return batch;
+        }
+        let mut assignment = Assignment::new(&batch, lacking);
+        let (targets, all) = (assignment.targets(), rows.all());
+        let stored: Vec<_> = all.iter().map(|(_, event)| Arc::clone(event)).collect();
+        let is_missing = |id: &&EventId| stored.iter().all(|event| event.id() != **id);
+        let missing: Vec<_> = targets.ids.iter().filter(is_missing).copied().collect();
+        assignment.found(&stored, rows.rooms_of_removed(&missing));
+        let having =
+            |test: &dyn Fn(&Event) -> bool| all.iter().filter(|(_, event)| test(event)).cloned().collect();
+        assignment.offer(having(&|event| lacking.ids().contains(&event.id())));
+        while let tags @ [_, ..] = &assignment.answers()[..] {
+            let is_named = &|name, value: &str| tags.iter().any(|tag| (tag.0, &*tag.1) == (name, value));
+            assignment.offer(having(&|event| event.any_tag(&mut &is_named)));
+        }
+        let (moved, batch) = assignment.finish();
+        for moved in moved {
+            self.remove(rows, [(position(&*moved.from), Reason::Erased)], changes);
+            let (offset, event) = (Some(rows.add(Arc::clone(&moved.to))), moved.to);
+            changes.push(Change::Accepted(Accepted { offset, event }));
+        }
+        batch
+    }
+}
+
+impl Audiences for MemoryStore {
+    fn assign(&self, lacking: Lacking) -> BoxFuture<'_, Result<(), Error>> {
+        self.write(move |rows, changes| {
+            rows.has_audiences = true;
+            self.assign_in(rows, (Vec::new(), &lacking), changes);
+        })
+    }
+
+    fn are_assigned(&self) -> BoxFuture<'_, Result<bool, Error>> {
+        done(self.read(|rows| rows.has_audiences))
+    }
+
+    fn of_removed(&self, ids: Vec<EventId>) -> BoxFuture<'_, Result<Vec<(EventId, String)>, Error>> {
+        done(self.read(|rows| rows.rooms_of_removed(&ids)))
+    }
+
+    fn page_within(&self, query: Query, reach: Reaches) -> BoxFuture<'_, Result<Page, Error>> {
+        done(self.read(|rows| self.page_of(rows, query, &reach)).flatten())
+    }
+}

@@ -1,0 +1,106 @@
+//! Reads that know the audiences of events (STORE-A04). `writing/assigning.rs` gives them.
+//!
+//! A handle walks one range of each index until it learns that the store has audiences. Each statement that finds keys tells that, and the
+//! round is then repeated.
+
+use std::{sync::atomic::Ordering::SeqCst, time::Duration};
+
+use esker_db_postgres::{Error as DatabaseError, Planner};
+use esker_events_api::{
+    BoxFuture, Detail, Error, Outline, Page, Query, Reconcile,
+    audience::{Audiences, Lacking, Reaches},
+};
+use esker_nostr::{
+    EventId,
+    negentropy::{Answer, Item},
+};
+use tokio_postgres::{Row, types::Type};
+
+use crate::{PostgresStore, log, store::error, sums, writing::Writer};
+
+/// The newest removal from a room of each of the ids `$1`.
+pub(crate) const REMOVED: &str = "SELECT p.id, r.room FROM unnest($1) p (id) CROSS JOIN LATERAL (\
+    SELECT room FROM {schema}.event_removals x WHERE x.id = p.id AND x.room IS NOT NULL ORDER BY x.seq + 0 DESC LIMIT 1) r";
+
+/// The rows of that statement.
+pub(crate) fn rooms(rows: &[Row]) -> Vec<(EventId, String)> {
+    let room = |row: &Row| {
+        let id = EventId(row.get::<_, &[u8]>(0).try_into().ok()?);
+        Some((id, String::from_utf8_lossy(row.get(1)).into_owned()))
+    };
+    rows.iter().filter_map(room).collect()
+}
+
+impl Writer {
+    /// Returns `true` once this handle knows that the store has audiences.
+    pub(crate) fn knows_audiences(&self) -> bool {
+        self.has_audiences.load(SeqCst)
+    }
+
+    /// Notes what the server has said about that.
+    pub(crate) fn note_audiences(&self, has_audiences: bool) {
+        if has_audiences && !self.knows_audiences() {
+            self.has_audiences.store(true, SeqCst);
+        }
+    }
+
+    /// Asks the server.
+    pub(crate) async fn read_audiences(&self) -> Result<bool, DatabaseError> {
+        let rows = log::read_row(&self.database, "SELECT has_audiences FROM {schema}.event_log").await?;
+        let has_audiences = log::only_row(&rows)?.get(0);
+        self.note_audiences(has_audiences);
+        Ok(has_audiences)
+    }
+}
+
+impl Audiences for PostgresStore {
+    fn assign(&self, lacking: Lacking) -> BoxFuture<'_, Result<(), Error>> {
+        self.write(move |writer| async move { writer.assign(&lacking).await })
+    }
+
+    fn tidy(&self) -> BoxFuture<'_, Result<(), Error>> {
+        self.write(move |writer| async move { writer.join_sums().await })
+    }
+
+    fn are_assigned(&self) -> BoxFuture<'_, Result<bool, Error>> {
+        Box::pin(async move { self.writer.read_audiences().await.map_err(error) })
+    }
+
+    fn of_removed(&self, ids: Vec<EventId>) -> BoxFuture<'_, Result<Vec<(EventId, String)>, Error>> {
+        Box::pin(async move {
+            let ids: Vec<&[u8]> = ids.iter().map(|id| &id.0[..]).collect();
+            let parameters = [(&ids as _, Type::BYTEA_ARRAY)];
+            let rows = self
+                .database()
+                .read_planned(Planner::ByIndex, Duration::MAX, REMOVED, &parameters);
+            Ok(rooms(&rows.await.map_err(error)?))
+        })
+    }
+
+    fn page_within(&self, query: Query, reach: Reaches) -> BoxFuture<'_, Result<Page, Error>> {
+        Box::pin(self.read_page(query, reach))
+    }
+
+    fn outline_within(
+        &self,
+        query: Query,
+        reach: Reaches,
+        detail: Detail,
+    ) -> BoxFuture<'_, Result<Outline, Error>> {
+        Box::pin(self.read_outline(query, reach, detail))
+    }
+
+    fn count_public(&self, query: Query) -> BoxFuture<'_, Result<(u64, Option<Query>, i64), Error>> {
+        Box::pin(async move {
+            let (counted, as_of) = self.count_all(query.filters, false).await?;
+            Ok((counted, None, as_of))
+        })
+    }
+
+    fn reconcile_public(&self, step: Reconcile, others: Vec<Item>) -> BoxFuture<'_, Result<Answer, Error>> {
+        Box::pin(async move {
+            let answer = sums::answer(self.database(), &step, others, self.expired_by()).await;
+            Ok(answer.map_err(error)??)
+        })
+    }
+}

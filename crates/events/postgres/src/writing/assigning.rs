@@ -1,0 +1,126 @@
+//! Gives the events of a batch their audiences, and moves the stored events that get one (STORE-A01 to A03).
+
+use std::{borrow::BorrowMut, collections::HashSet, sync::Arc};
+
+use esker_db_postgres::{Error, HeldTransaction};
+use esker_events_api::{
+    Reason, Targets,
+    audience::{Assignment, Half, Lacking, Moved},
+    keys::id_order,
+};
+use esker_nostr::{Event, EventFields as _};
+use tokio_postgres::types::Type;
+
+use super::{Turn, Writer, stored};
+use crate::{
+    audiences::{REMOVED, rooms},
+    parameters::Parameters,
+    rows::{AT_ADDRESS, WITH_ID},
+};
+
+/// The events without an audience that have one of the tags `$1`. `$2` is the first time of their half.
+const WITH_TAGS: &str = "SELECT found.seq, e.json, e.checksum FROM (SELECT DISTINCT t.seq FROM unnest($1) p (value) \
+    CROSS JOIN LATERAL (SELECT seq FROM {schema}.event_tags x WHERE x.tag = p.value AND x.time >= $2 OFFSET 0) t) found \
+    CROSS JOIN LATERAL (SELECT json, checksum FROM {schema}.events x WHERE x.seq = found.seq LIMIT 1) e";
+
+const SWITCH_ON: &str = "UPDATE {schema}.event_log SET has_audiences = true";
+
+impl Writer {
+    /// Makes the store give audiences, and gives them to these stored events.
+    pub(crate) async fn assign(&self, lacking: &Lacking) -> Result<(), Error> {
+        let mut turn = self.turn().await?;
+        turn.switch_on_audiences().await?;
+        turn.assign(&[], lacking).await?;
+        turn.commit().await
+    }
+
+    pub(crate) async fn join_sums(&self) -> Result<(), Error> {
+        let mut turn = self.turn().await?;
+        crate::sums::join(&mut turn.transaction).await?;
+        turn.must_commit = true;
+        turn.commit().await
+    }
+}
+
+impl<T: BorrowMut<HeldTransaction> + Send> Turn<'_, T> {
+    pub(super) async fn switch_on_audiences(&mut self) -> Result<(), Error> {
+        if !self.has_audiences {
+            self.transaction.borrow_mut().query(SWITCH_ON, &[]).await?;
+            (self.has_audiences, self.must_commit) = (true, true);
+            self.writer.note_audiences(true);
+        }
+        Ok(())
+    }
+
+    /// Returns the events that it has moved, which are the answers and the `lacking` ones, and the batch with its audiences.
+    pub(super) async fn assign(
+        &mut self,
+        events: &[Arc<Event>],
+        lacking: &Lacking,
+    ) -> Result<(Vec<Arc<Event>>, Vec<Arc<Event>>), Error> {
+        let mut assignment = Assignment::new(events, lacking);
+        let targets = assignment.targets();
+        let found: Vec<_> = self
+            .named(&targets)
+            .await?
+            .into_iter()
+            .map(|(_, event)| event)
+            .collect();
+        let stored: HashSet<_> = found.iter().map(|event| event.id()).collect();
+        let missing = targets.ids.iter().filter(|id| !stored.contains(id));
+        let (missing, mut removed) = (missing.map(|id| &id.0[..]).collect::<Vec<_>>(), Vec::new());
+        if !missing.is_empty() {
+            let parameters = [(&missing as _, Type::BYTEA_ARRAY)];
+            removed = rooms(&self.transaction.borrow_mut().query(REMOVED, &parameters).await?);
+        }
+        assignment.found(&found, removed);
+
+        let (ids, addresses) = (lacking.ids().to_vec(), Vec::new());
+        assignment.offer(self.named(&Targets { ids, addresses }).await?);
+        while let tags @ [_, ..] = &assignment.answers()[..] {
+            let keys: Vec<_> = tags
+                .iter()
+                .map(|(name, value)| self.writer.secret.tag(*name, value))
+                .collect();
+            let (since, _) = Half::Public.times(i64::MIN, i64::MAX);
+            let parameters = [(&keys as _, Type::INT8_ARRAY), (&since as _, Type::INT8)];
+            let rows = self
+                .transaction
+                .borrow_mut()
+                .query(WITH_TAGS, &parameters)
+                .await?;
+            assignment.offer(stored::events(&rows, &self.writer.damage)?);
+        }
+
+        let (moved, events) = assignment.finish();
+        let apply = |Moved { offset, from, to, .. }| {
+            self.batch.remove(offset, from, Reason::Erased);
+            self.batch.add(Arc::clone(&to));
+            to
+        };
+        Ok((moved.into_iter().map(apply).collect(), events))
+    }
+
+    /// The stored events with some ids and addresses, and perhaps a few others that share a key with them.
+    async fn named(&mut self, Targets { ids, addresses }: &Targets) -> Result<Vec<(i64, Arc<Event>)>, Error> {
+        if ids.is_empty() && addresses.is_empty() {
+            return Ok(Vec::new());
+        }
+        let mut parameters = Parameters::default();
+        let ids = parameters.bigints(ids.iter().map(|id| id_order(*id)).collect());
+        let addresses = addresses
+            .iter()
+            .map(|address| self.writer.secret.address(address));
+        let addresses = parameters.bigints(addresses.collect());
+        let sql = format!(
+            "SELECT seq, json, checksum FROM unnest({ids}) p (value) CROSS JOIN LATERAL {WITH_ID} x \
+             UNION ALL SELECT seq, json, checksum FROM unnest({addresses}) p (value) CROSS JOIN LATERAL {AT_ADDRESS} x"
+        );
+        let rows = self
+            .transaction
+            .borrow_mut()
+            .query(&sql, &parameters.list())
+            .await?;
+        stored::events(&rows, &self.writer.damage)
+    }
+}

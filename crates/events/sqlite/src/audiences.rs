@@ -1,0 +1,156 @@
+//! Reads that know the audiences of events (STORE-A04). `writing/assigning.rs` gives them.
+
+use bytes::Bytes;
+use esker_db_sqlite::{
+    Error as DatabaseError, Savepoint,
+    internal::Priority,
+    rusqlite::{Connection, OptionalExtension as _},
+};
+use esker_events_api::{
+    BoxFuture, Detail, Error, Outline, Page, Progress, Query, Reconcile,
+    audience::{Audiences, Lacking, Reach, Reaches},
+};
+use esker_nostr::{
+    EventId,
+    negentropy::{Answer, Item},
+};
+
+use crate::{
+    SqliteStore,
+    queries::{
+        Take,
+        sinks::{Count, Outlining},
+    },
+    store::error,
+};
+
+pub(crate) const REMOVED: &str =
+    "SELECT room FROM esker_event_removals WHERE id = ?1 AND room IS NOT NULL ORDER BY seq DESC LIMIT 1";
+
+pub(crate) fn are_assigned(sql: &Connection) -> Result<bool, DatabaseError> {
+    let mut statement = sql.prepare_cached("SELECT has_audiences FROM esker_event_store")?;
+    Ok(statement.query_row([], |row| row.get(0))?)
+}
+
+pub(crate) fn switch_on(sql: &Connection) -> Result<(), DatabaseError> {
+    sql.execute(
+        "UPDATE esker_event_store SET has_audiences = 1 WHERE NOT has_audiences",
+        [],
+    )?;
+    Ok(())
+}
+
+pub(crate) fn of_removed(sql: &Connection, ids: &[EventId]) -> Result<Vec<(EventId, String)>, DatabaseError> {
+    let (mut statement, mut rooms) = (sql.prepare_cached(REMOVED)?, Vec::new());
+    for id in ids {
+        let room = statement.query_row([id.0], |row| row.get(0)).optional()?;
+        rooms.extend(room.map(|room| (*id, room)));
+    }
+    Ok(rooms)
+}
+
+impl SqliteStore {
+    /// Counts a part of a query's result, with or without the events of rooms. The last value is the newest offset that it saw.
+    pub(crate) async fn count_within(
+        &self,
+        query: Query,
+        with_rooms: bool,
+    ) -> Result<(u64, Option<Query>, i64), Error> {
+        if query.cursor.is_none()
+            && let Some(filter) = Progress::plain(&query.filters)
+            && let Some((counted, as_of)) = self.fast_count(filter, &query.filters, with_rooms).await?
+        {
+            return Ok((counted, None, as_of));
+        }
+        let reach = if with_rooms {
+            Reaches::default()
+        } else {
+            Reach::PUBLIC.for_each(&query.filters)
+        };
+        let (Count(count), next, as_of) = self.run_within(query, reach, Count(0)).await?;
+        Ok((count, next, as_of))
+    }
+}
+
+impl Audiences for SqliteStore {
+    fn assign(&self, lacking: Lacking) -> BoxFuture<'_, Result<(), Error>> {
+        let store = self.clone();
+        let write = move |savepoint: &mut Savepoint<'_>| {
+            switch_on(savepoint.connection())?;
+            store
+                .insert_moving(savepoint, (&[], &lacking), Priority::Bulk)
+                .map(drop)
+        };
+        Box::pin(async move { self.database.write(write).await.map_err(error) })
+    }
+
+    fn tidy(&self) -> BoxFuture<'_, Result<(), Error>> {
+        Box::pin(async move {
+            let join = |savepoint: &mut Savepoint<'_>| crate::sums::join(savepoint.connection());
+            self.database.write(join).await.map_err(error)?;
+            self.purge_tag_rows(i64::MAX, usize::MAX).await.map_err(error)
+        })
+    }
+
+    fn are_assigned(&self) -> BoxFuture<'_, Result<bool, Error>> {
+        self.look(are_assigned)
+    }
+
+    fn of_removed(&self, ids: Vec<EventId>) -> BoxFuture<'_, Result<Vec<(EventId, String)>, Error>> {
+        self.look(move |sql| of_removed(sql, &ids))
+    }
+
+    fn page_within(&self, query: Query, reach: Reaches) -> BoxFuture<'_, Result<Page, Error>> {
+        Box::pin(async move {
+            let limits = query.limits;
+            let mut bytes = 0;
+            let take = move |found: &mut Vec<(i64, Bytes)>, seq, event: Bytes| {
+                let size = event.len();
+                let full = found.len() >= limits.events || bytes + size > limits.bytes;
+                if full && !found.is_empty() {
+                    return Take::Full;
+                }
+                bytes += size;
+                found.push((seq, event));
+                if found.len() >= limits.events {
+                    Take::Enough
+                } else {
+                    Take::More
+                }
+            };
+            let ((found, _), next, as_of) = self.run_within(query, reach, (Vec::new(), take)).await?;
+            let (offsets, events) = found.into_iter().unzip();
+            Ok(Page {
+                events,
+                offsets,
+                as_of,
+                next,
+            })
+        })
+    }
+
+    fn outline_within(
+        &self,
+        query: Query,
+        reach: Reaches,
+        detail: Detail,
+    ) -> BoxFuture<'_, Result<Outline, Error>> {
+        Box::pin(async move {
+            let sink = Outlining {
+                outline: Outline::new(&query.filters, detail),
+                most: query.limits.events.saturating_mul(Outline::PAGES),
+            };
+            let (Outlining { mut outline, .. }, next, as_of) = self.run_within(query, reach, sink).await?;
+            (outline.next, outline.as_of) = (next, as_of);
+            Ok(outline)
+        })
+    }
+
+    fn count_public(&self, query: Query) -> BoxFuture<'_, Result<(u64, Option<Query>, i64), Error>> {
+        Box::pin(self.count_within(query, false))
+    }
+
+    fn reconcile_public(&self, step: Reconcile, others: Vec<Item>) -> BoxFuture<'_, Result<Answer, Error>> {
+        Box::pin(self.answer(step, others))
+    }
+}

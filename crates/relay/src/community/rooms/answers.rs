@@ -1,0 +1,130 @@
+//! The rules of a room for the replies, reactions, zaps and reports that name only an event of it (RELAY-117).
+
+use std::{fmt, sync::Arc};
+
+use esker_events_api::{
+    Address, Error,
+    audience::{self, Answered, Reach},
+};
+use esker_nostr::{Event, EventFields as _, Filter, kind};
+
+use super::{Request, Rooms};
+use crate::{
+    counters::Refusal,
+    node::Node,
+    policy::{Answer, OfferedEvent, Policy, Stage, Verdict},
+    settings::Operator,
+};
+
+/// True if an event without an `h` tag may belong to a room.
+pub(super) fn may_answer(node: &Node, event: &Event) -> bool {
+    node.part::<Rooms>().has_records() && audience::answered(event).next().is_some()
+}
+
+/// Decides about such an event. One from another relay has no time at which it arrives `now`.
+pub(super) async fn decide(node: &Node, event: &Event, now: Option<i64>) -> Result<(), String> {
+    let failed = |error: Error| format!("error: {error}");
+    let Some(audiences) = node.store.audiences() else {
+        return Ok(());
+    };
+    let answered = Answered::by(audiences, event).await.map_err(failed)?;
+    let id = match &answered.rooms[..] {
+        [] if answered.is_deleted => return Err("invalid: the event that this answers was deleted".into()),
+        [] => return Ok(()),
+        [id] => id,
+        _ => return Err("invalid: an event can belong to only one group".into()),
+    };
+    let rooms = node.part::<Rooms>();
+    rooms.catch_up(node, answered.as_of).await.map_err(failed)?;
+    let settings = node.settings();
+    if !settings.rules.has_rooms {
+        return rooms
+            .get(id)
+            .map_or(Ok(()), |_| Err(Request::SWITCHED_OFF.into()));
+    }
+    let request = Request {
+        event: &event.with_audience(id, None, false),
+        rooms: &|id| rooms.get(id),
+        is_operator: settings.is_admin(Operator::Key(event.pubkey())),
+        keeps_private: true,
+        targets: &[],
+        now: now.unwrap_or(event.created_at()),
+    };
+    request.decide().map(drop)
+}
+
+/// The address of an event that names a room, if its author has chosen that.
+fn address_in_room(node: &Node, event: &Event) -> Option<Address> {
+    let is_in_room = node.part::<Rooms>().has_records() && audience::own(event).is_some();
+    is_in_room
+        .then(|| Address::of(event))?
+        .filter(|address| kind::is_addressable(address.kind))
+}
+
+/// Refuses a version that would take other people's answers to a public version into a room.
+async fn check_address(node: &Node, event: &Event, address: Address) -> Result<(), String> {
+    let Some(audiences) = node.store.audiences() else {
+        return Ok(());
+    };
+    let named = address.to_string();
+    let version = Filter::default().kinds([address.kind]).authors([address.pubkey]);
+    let answers = ['a', 'A'].map(|name| Filter::default().tag(name, [&*named]).limit(100));
+    let filters = answers
+        .into_iter()
+        .chain([version.tag('d', [address.identifier])]);
+    let found = audience::read(audiences, filters.collect(), &Reach::PUBLIC).await;
+    let (found, _) = found.map_err(|error| format!("error: {error}"))?;
+    let was_public = found
+        .iter()
+        .any(|other| Address::of(other).is_some_and(|own| own.to_string() == named));
+    let is_taken = |other: &Event| {
+        other.pubkey() != event.pubkey()
+            && audience::answered(other).any(|(_, value)| value == named)
+            && (was_public || other.created_at() < event.created_at())
+    };
+    if found.iter().any(is_taken) {
+        return Err(
+            "invalid: this event has public comments; to post it in a group, give it a new `d` tag".into(),
+        );
+    }
+    Ok(())
+}
+
+/// The policy that applies them to clients and mirrors. Most answers concern no room, so they stay out of the write turns.
+pub(crate) struct AnswerRules(pub(crate) Arc<Node>);
+
+impl fmt::Debug for AnswerRules {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("AnswerRules")
+    }
+}
+
+impl Policy for AnswerRules {
+    fn stage(&self) -> Stage {
+        Stage::AfterSignature
+    }
+
+    fn check(&self, offered: &OfferedEvent<'_>) -> Answer {
+        let address = offered
+            .client
+            .and_then(|_| address_in_room(&self.0, offered.event));
+        if address.is_none() && !may_answer(&self.0, offered.event) {
+            return Answer::ACCEPT;
+        }
+        let (node, event) = (Arc::clone(&self.0), offered.event.clone());
+        let now = offered.client.map(|_| offered.now);
+        Answer::Pending(Box::pin(async move {
+            let decided = match address {
+                Some(address) => check_address(&node, &event, address).await,
+                None => decide(&node, &event, now).await,
+            };
+            match decided {
+                Ok(()) => Verdict::Accept,
+                Err(message) => Verdict::Refuse {
+                    reason: Refusal::Policy,
+                    message: message.into(),
+                },
+            }
+        }))
+    }
+}
