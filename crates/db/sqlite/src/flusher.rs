@@ -21,7 +21,7 @@ use std::{
 
 use tokio::sync::watch;
 
-use crate::{Error, files::log_path, filesystem, shared::Shared, stats::Counters, system};
+use crate::{Error, files::log_path, filesystem, shared::Shared, system};
 
 /// The most commits that can wait for a flush. The writer waits when there are more.
 const MOST_WAITING: usize = 64;
@@ -96,13 +96,14 @@ impl Flusher {
             };
             let confirmed = confirming
                 .watch(flushed)
-                .and_then(|()| confirming.confirm_commits());
+                .and_then(|()| confirming.confirm_commits())
+                .inspect(|()| confirming.counters.flushes.increment());
             // No flush follows a failed one.
             let covered = if confirmed.is_ok() { tickets } else { u64::MAX };
             confirming.flushes.covered.send_replace(covered);
             confirmed
         };
-        let flusher = Self::with(shared.counters.clone(), move || queue.writes.recheck(), flush)?;
+        let flusher = Self::with(move || queue.writes.recheck(), flush)?;
         let sender = flusher.sender.as_ref().map_or_else(Weak::new, Arc::downgrade);
         drop(shared.flushes.queue.set((sender, flusher.waiting.clone())));
         Ok(flusher)
@@ -110,7 +111,6 @@ impl Flusher {
 
     /// Each time that no commit waits for a flush any more, the thread calls `idle`.
     fn with(
-        counters: Arc<Counters>,
         idle: impl Fn() + Send + 'static,
         mut flush: impl FnMut() -> Result<(), Error> + Send + 'static,
     ) -> Result<Self, Error> {
@@ -123,7 +123,7 @@ impl Flusher {
             .spawn(move || {
                 while let Some(group) = next_group(&receiver) {
                     let answered = group.len();
-                    let result = flush_once(&first_error, &counters, &mut flush);
+                    let result = flush_once(&first_error, &mut flush);
                     for callback in group {
                         callback(result.clone());
                     }
@@ -171,17 +171,11 @@ fn next_group(receiver: &Receiver<Callback>) -> Option<Vec<Callback>> {
     Some(group)
 }
 
-fn flush_once(
-    failed: &OnceLock<Error>,
-    counters: &Counters,
-    flush: &mut impl FnMut() -> Result<(), Error>,
-) -> Result<(), Error> {
+fn flush_once(failed: &OnceLock<Error>, flush: &mut impl FnMut() -> Result<(), Error>) -> Result<(), Error> {
     if let Some(error) = failed.get() {
         return Err(error.clone());
     }
-    flush().inspect_err(|error| drop(failed.set(error.clone())))?;
-    counters.flushes.increment();
-    Ok(())
+    flush().inspect_err(|error| drop(failed.set(error.clone())))
 }
 
 #[cfg(test)]
@@ -192,11 +186,13 @@ mod tests {
     };
 
     use super::*;
-    use crate::Outcome;
+    use crate::{Outcome, stats::Counters};
 
-    fn flusher(flush: impl FnMut() -> Result<(), Error> + Send + 'static) -> (Flusher, Arc<Counters>) {
+    fn flusher(mut flush: impl FnMut() -> Result<(), Error> + Send + 'static) -> (Flusher, Arc<Counters>) {
         let counters = Arc::new(Counters::default());
-        (Flusher::with(counters.clone(), || (), flush).unwrap(), counters)
+        let counting = counters.clone();
+        let flush = move || flush().inspect(|()| counting.flushes.increment());
+        (Flusher::with(|| (), flush).unwrap(), counters)
     }
 
     #[test]
