@@ -28,9 +28,9 @@ use crate::{
 const AT_ONCE: usize = 100;
 
 impl Part for Rooms {
-    /// The records are events.
-    fn owns(&self, _: Item<'_>) -> bool {
-        false
+    /// The records are events. The progress in giving audiences is an offset, so a copy makes its own.
+    fn owns(&self, item: Item<'_>) -> bool {
+        matches!(item, Item::Blob("audiences"))
     }
 
     fn copier(&self) -> Option<Box<dyn Copier>> {

@@ -341,7 +341,7 @@ async fn relay_100_everything_in_a_busy_store_belongs_to_a_part_and_is_copied() 
         (
             "event_reader_states",
             |name| Item::Blob(name),
-            &["relay.services", "relay.restored."],
+            &["audiences", "relay.services", "relay.restored."],
         ),
     ];
     for (table, item, left) in kinds {
