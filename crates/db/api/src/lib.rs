@@ -15,6 +15,7 @@ mod duration;
 pub mod location;
 mod outcome;
 mod panic;
+mod versions;
 mod wake;
 
 pub use backoff::Backoff;
@@ -29,6 +30,11 @@ pub use wake::{Channel, Closed, RECONNECTED, RESERVED, Wake, WakeHub, WakeReceiv
 #[doc(hidden)]
 pub mod internal {
     pub use crate::duration::{parse_duration, parse_seconds};
+
+    /// The versions of tables.
+    pub mod versions {
+        pub use crate::versions::{Need, Versions, oldest_user, rows, scripts, version};
+    }
 }
 
 /// A boxed future, so that traits are object safe and need no runtime (CX-01).

@@ -58,7 +58,17 @@ impl Database {
         };
         let stats = Arc::new(Counters::default());
         let connections = Connections::open(&main, &options, stats.clone()).await;
-        schema::migrate(&connections, schemas, options.create).await?;
+        if !main.migrates
+            && !schema::pending(
+                &options.schema,
+                &schema::read_versions(&connections).await?,
+                schemas,
+            )?
+            .is_empty()
+        {
+            return Err(Error::NotMigrated(options.schema));
+        }
+        schema::migrate(&connections, schemas, options.create && main.migrates).await?;
         let shared = Arc::new(Shared::new(connections, options, stats));
         let listener = Listener::start(&shared, listener).await?;
         let (runtime, stop) = (&shared.runtime, &shared.stop);

@@ -86,6 +86,11 @@ pub enum Error {
          (`?schema=NAME` in the URL)"
     )]
     ForeignSchema(String),
+    /// The tables in this schema are missing or old, and the URL forbids migrating them (DB-29).
+    #[error(
+        "the tables in schema {0} are missing or out of date, and the URL has `migrate=false`; run `esker migrate` first"
+    )]
+    NotMigrated(String),
     /// A newer build made the tables.
     #[error(
         "the {component} tables in schema {schema} are at version {found}, but this build supports only up \

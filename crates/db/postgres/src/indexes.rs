@@ -37,26 +37,26 @@ pub(crate) async fn build(
     stats: Arc<Counters>,
     stop: CancellationToken,
 ) {
-    let building = async {
-        loop {
-            match build_missing(&connections, &indexes).await {
-                Ok(true) => return stats.indexes_ready.store(true, Relaxed),
-                // Other processes may build the same indexes. One succeeds, and the others pause for different times.
-                Ok(false) => {}
-                Err(error) if error.is_conflict() => {}
-                Err(error) => {
-                    return tracing::warn!(
-                        %error,
-                        "cannot build an index; the next process that opens the database will retry"
-                    );
-                }
-            }
-            sleep(PAUSE * fastrand::u32(1..=8)).await;
+    match stop.run_until_cancelled(build_all(&connections, &indexes)).await {
+        Some(Ok(())) => stats.indexes_ready.store(true, Relaxed),
+        Some(Err(error)) => {
+            tracing::warn!(%error, "cannot build an index; the next process that opens the database will retry");
         }
-    };
-    tokio::select! {
-        () = building => {}
-        () = stop.cancelled() => {}
+        None => {}
+    }
+}
+
+/// Resolves when every index is there.
+pub(crate) async fn build_all(connections: &Connections, indexes: &[DeferredIndex]) -> Result<(), Error> {
+    loop {
+        match build_missing(connections, indexes).await {
+            Ok(true) => return Ok(()),
+            // Other processes may build the same indexes. One succeeds, and the others pause for different times.
+            Ok(false) => {}
+            Err(error) if error.is_conflict() => {}
+            Err(error) => return Err(error),
+        }
+        sleep(PAUSE * fastrand::u32(1..=8)).await;
     }
 }
 

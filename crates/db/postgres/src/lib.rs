@@ -54,6 +54,7 @@ mod eager;
 mod error;
 mod indexes;
 mod listener;
+mod migrator;
 mod notification;
 mod options;
 mod planner;
@@ -83,3 +84,9 @@ pub use planner::{BY_INDEX, Planner};
 pub use schema::Schema;
 pub use stats::Stats;
 pub use transaction::HeldTransaction;
+
+/// Parts that the program `esker` shares with this crate. They may change in any release.
+#[doc(hidden)]
+pub mod internal {
+    pub use crate::migrator::Migrator;
+}

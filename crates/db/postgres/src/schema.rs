@@ -2,8 +2,9 @@
 
 use std::time::Duration;
 
+use esker_db_api::internal::versions::{self, Need, Versions};
 use tokio::time::{Instant, sleep, timeout, timeout_at};
-use tokio_postgres::types::Type;
+use tokio_postgres::{Row, types::Type};
 
 use crate::{
     DeferredIndex, Error,
@@ -20,7 +21,8 @@ pub struct Schema {
     pub component: &'static str,
     /// The script that creates the current tables in a schema that has none of this component.
     pub tables: &'static str,
-    /// The scripts that bring older tables up to date. The first leads from version 1 to 2, the second from 2 to 3.
+    /// The scripts that bring older tables up to date. The first leads from version 1 to 2, the second from 2 to 3. One that begins
+    /// with `-- additive` lets programs of the version before keep running (DB-28), so it must keep the functions that they call.
     pub upgrades: &'static [&'static str],
     /// The script that creates the component's functions. It runs after the tables were created or upgraded, and must replace
     /// functions that exist. An upgrade drops the functions whose arguments or results have changed.
@@ -37,6 +39,68 @@ impl Schema {
     fn version(&self) -> i32 {
         i32::try_from(self.upgrades.len()).map_or(i32::MAX, |upgrades| upgrades + 1)
     }
+
+    /// The scripts that lead from a version to the current one.
+    pub(crate) fn scripts(&self, from: i64) -> Vec<&'static str> {
+        [
+            versions::scripts(self.tables, self.upgrades, from),
+            vec![self.functions],
+        ]
+        .concat()
+    }
+
+    pub(crate) fn create_indexes(&self) -> String {
+        let create = |DeferredIndex { name, on }: &DeferredIndex| {
+            format!("CREATE INDEX IF NOT EXISTS {name} ON {{schema}}.{on};")
+        };
+        self.indexes.iter().map(create).collect::<Vec<_>>().join("\n")
+    }
+}
+
+/// The statement that stores rows of the table of versions.
+pub(crate) fn record(rows: &str) -> String {
+    format!(
+        "INSERT INTO {{schema}}.schema VALUES {rows} ON CONFLICT (component) DO UPDATE SET version = excluded.version;"
+    )
+}
+
+/// The rows of the table of versions. There are none without it.
+pub(crate) async fn read_versions(connections: &Connections) -> Result<Versions, Error> {
+    let has_versions = connections
+        .read(HAS_VERSIONS, &[(&connections.schema(), Type::TEXT)])
+        .await?;
+    if has_versions.first().is_some_and(|row| row.get(0)) {
+        return Ok(to_versions(&connections.read(ALL_VERSIONS, &[]).await?));
+    }
+    Ok(Versions::default())
+}
+
+fn to_versions(rows: &[Row]) -> Versions {
+    rows.iter().map(|row| (row.get(0), row.get(1))).collect()
+}
+
+/// The components whose tables are missing (version 0) or old, each with its version in the database.
+pub(crate) fn pending<'s>(
+    name: &str,
+    versions: &Versions,
+    schemas: &'s [Schema],
+) -> Result<Vec<(&'s Schema, i64)>, Error> {
+    let mut outdated = Vec::new();
+    for schema in schemas {
+        match versions.need(schema.component, schema.upgrades) {
+            Need::Upgrade(found) => outdated.push((schema, found)),
+            Need::NewerProgram(found) => {
+                return Err(Error::NewerSchema {
+                    schema: name.to_owned(),
+                    component: schema.component,
+                    found: i32::try_from(found).unwrap_or(i32::MAX),
+                    known: schema.version(),
+                });
+            }
+            _ => {}
+        }
+    }
+    Ok(outdated)
 }
 
 /// The pause before an upgrade runs again after a conflict.
@@ -54,17 +118,16 @@ const SERVER: &str = "SELECT current_setting('server_version_num')::int, current
 const HAS_VERSIONS: &str = "SELECT count(*) = 2 FROM pg_class c JOIN pg_namespace n ON n.oid = c.relnamespace \
     JOIN pg_attribute a ON a.attrelid = c.oid WHERE n.nspname = $1 AND c.relname = 'schema' AND c.relkind = 'r' \
     AND (a.attname, a.atttypid) IN (('component', 'text'::regtype), ('version', 'int'::regtype))";
-const VERSIONS: &str = "CREATE TABLE {schema}.schema (component text PRIMARY KEY, version int NOT NULL)";
-const VERSION: &str = "SELECT version FROM {schema}.schema WHERE component = $1";
-const SET_VERSION: &str = "INSERT INTO {schema}.schema VALUES ($1, $2) \
-    ON CONFLICT (component) DO UPDATE SET version = excluded.version";
+pub(crate) const VERSIONS: &str =
+    "CREATE TABLE IF NOT EXISTS {schema}.schema (component text PRIMARY KEY, version int NOT NULL)";
+const ALL_VERSIONS: &str = "SELECT component, version::bigint FROM {schema}.schema";
 const HAS_SCHEMA: &str = "SELECT count(*) > 0 FROM pg_namespace WHERE nspname = $1";
 const HAS_TABLES: &str = "SELECT count(*) > 0 FROM pg_class c JOIN pg_namespace n ON n.oid = c.relnamespace \
     WHERE n.nspname = $1 AND c.relkind IN ('r', 'p')";
 const HAS_FUNCTION: &str = "SELECT count(*) > 0 FROM pg_proc p JOIN pg_namespace n ON n.oid = p.pronamespace \
     WHERE n.nspname = $1 AND p.proname =";
 /// The scripts that all components share, each with a function that shows that it has run.
-const SHARED: [(&str, &str); 2] = [
+pub(crate) const SHARED: [(&str, &str); 2] = [
     ("resumed", include_str!("fail_over.sql")),
     ("rewind", include_str!("history.sql")),
 ];
@@ -196,7 +259,8 @@ impl Migration<'_> {
             }
             self.execute(VERSIONS).await?;
             for schema in unrecorded {
-                self.set_version(schema, 1).await?;
+                self.execute(&record(&versions::rows(schema.component, &[])))
+                    .await?;
             }
         }
         for (function, script) in SHARED {
@@ -210,29 +274,13 @@ impl Migration<'_> {
         Ok(())
     }
 
-    /// The components whose tables are missing (version 0) or old, each with its version in the database.
-    async fn outdated(&self) -> Result<Vec<(&Schema, i32)>, Error> {
-        let mut outdated = Vec::new();
-        for schema in self.schemas {
-            let sql = self.connections.sql(VERSION);
-            let row = self
-                .client
-                .query_typed_opt(&sql, &[(&schema.component, Type::TEXT)])
-                .await?;
-            let (found, known) = (row.map_or(0, |row| row.get(0)), schema.version());
-            if !(0..=known).contains(&found) {
-                return Err(Error::NewerSchema {
-                    schema: self.connections.schema().to_owned(),
-                    component: schema.component,
-                    found,
-                    known,
-                });
-            }
-            if found < known {
-                outdated.push((schema, found));
-            }
-        }
-        Ok(outdated)
+    /// See [`pending`].
+    async fn outdated(&self) -> Result<Vec<(&Schema, i64)>, Error> {
+        let rows = self
+            .client
+            .query_typed(&self.connections.sql(ALL_VERSIONS), &[])
+            .await?;
+        pending(self.connections.schema(), &to_versions(&rows), self.schemas)
     }
 
     /// The components whose version 1 is there without a record.
@@ -248,20 +296,9 @@ impl Migration<'_> {
         Ok(found)
     }
 
-    async fn upgrade(&self, schema: &Schema, from: i32) -> Result<(), Error> {
-        let Schema {
-            component,
-            tables,
-            upgrades,
-            functions,
-            ..
-        } = *schema;
-        let to = schema.version();
-        let scripts = match usize::try_from(from) {
-            Ok(version @ 1..) => &upgrades[version - 1..],
-            _ => &[tables],
-        };
-        for script in scripts.iter().chain([&functions]) {
+    async fn upgrade(&self, schema: &Schema, from: i64) -> Result<(), Error> {
+        let component = schema.component;
+        for script in schema.scripts(from) {
             let sql = self.connections.sql(script);
             self.client
                 .batch_execute(&sql)
@@ -269,19 +306,24 @@ impl Migration<'_> {
                 .map_err(|cause| Error::Migration {
                     schema: self.connections.schema().to_owned(),
                     component,
-                    version: to,
+                    version: schema.version(),
                     cause: cause.into(),
                 })?;
         }
         if from == 0 {
-            for DeferredIndex { name, on } in schema.indexes {
-                self.execute(&format!("CREATE INDEX {name} ON {{schema}}.{on}"))
-                    .await?;
-            }
+            self.execute(&schema.create_indexes()).await?;
         }
-        self.set_version(schema, to).await?;
+        self.execute(&record(&versions::rows(component, schema.upgrades)))
+            .await?;
+        let is_breaking = from < versions::oldest_user(schema.upgrades);
         let schema = self.connections.schema();
-        if from > 0 {
+        if from > 0 && !is_breaking {
+            tracing::info!(
+                schema,
+                component,
+                "the tables were upgraded; the version of Esker before can still use them"
+            );
+        } else if from > 0 {
             tracing::warn!(
                 schema,
                 component,
@@ -290,14 +332,6 @@ impl Migration<'_> {
         } else {
             tracing::debug!(schema, component, "the tables were created");
         }
-        Ok(())
-    }
-
-    async fn set_version(&self, schema: &Schema, version: i32) -> Result<(), Error> {
-        let sql = self.connections.sql(SET_VERSION);
-        let parameters: [(&(dyn tokio_postgres::types::ToSql + Sync), _); 2] =
-            [(&schema.component, Type::TEXT), (&version, Type::INT4)];
-        self.client.query_typed(&sql, &parameters).await?;
         Ok(())
     }
 

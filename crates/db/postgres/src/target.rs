@@ -32,6 +32,8 @@ pub(crate) struct Target {
     /// The kinds of server that suit, in order of preference (`target_session_attrs`).
     wanted: &'static [Role],
     shuffles: bool,
+    /// False if opening must not create or upgrade tables (DB-29).
+    pub(crate) migrates: bool,
     pub(crate) tls: Arc<Connector>,
 }
 
@@ -110,6 +112,9 @@ impl Target {
             wanted: info
                 .choice("target_session_attrs", ROLES)?
                 .unwrap_or(&[Role::Any]),
+            migrates: info
+                .choice("migrate", &[("true", true), ("false", false)])?
+                .unwrap_or(true),
             shuffles: info
                 .choice("load_balance_hosts", &[("disable", false), ("random", true)])?
                 .unwrap_or(false),

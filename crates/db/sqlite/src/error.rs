@@ -247,6 +247,11 @@ pub enum Error {
         /// The journal mode that remains.
         mode: String,
     },
+    /// The tables are missing or old, and the URL forbids migrating them (DB-29).
+    #[error(
+        "the store's tables are missing or out of date, and its URL has `migrate=false`; run `esker migrate` first"
+    )]
+    NotMigrated,
     /// A newer version of Esker has written the file (CX-09).
     #[error(
         "the file's {component} tables are at version {found}, but this build supports only up to {known}; \

@@ -122,8 +122,10 @@ pub mod internal {
     pub use crate::{
         files::store_files,
         history::{SCHEMA as HISTORY, jump, note_path, store_id},
+        schema::{read_versions, script},
         space::{Headroom, Priority, check_room},
         system::{Disk, disk, lock_holders::others as other_processes},
+        url::ensure_migrated,
         wakes::SCHEMA as WAKES,
         watermark::{SeenWake, Watermark},
     };

@@ -2,9 +2,10 @@
 
 use std::path::Path;
 
-use rusqlite::{Connection, OptionalExtension, Transaction, TransactionBehavior, wal::CheckpointMode};
+use esker_db_api::internal::versions::{self, Need, Versions};
+use rusqlite::{Connection, Transaction, TransactionBehavior, wal::CheckpointMode};
 
-use crate::{Error, epoch, integrity, log_mark, system::lock_holders};
+use crate::{Error, epoch, history, integrity, log_mark, system::lock_holders, wakes};
 
 /// `ESKR` in ASCII, the file's `application_id`.
 const APPLICATION_ID: i32 = 0x4553_4B52;
@@ -19,14 +20,23 @@ pub struct Schema {
     pub component: &'static str,
     /// The script that creates the current tables in a file without this component.
     pub tables: &'static str,
-    /// The scripts that bring older tables up to date. The first leads from version 1 to 2, the second from 2 to 3.
+    /// The scripts that bring older tables up to date. The first leads from version 1 to 2, the second from 2 to 3. One that begins
+    /// with `-- additive` lets programs of the version before keep running (DB-28).
     pub upgrades: &'static [&'static str],
 }
 
 impl Schema {
     /// The version of the current tables.
     fn version(&self) -> i64 {
-        i64::try_from(self.upgrades.len()).map_or(i64::MAX, |upgrades| upgrades + 1)
+        versions::version(self.upgrades)
+    }
+
+    /// The statement that records that version.
+    fn record(&self) -> String {
+        format!(
+            "INSERT OR REPLACE INTO esker_schema VALUES {};",
+            versions::rows(self.component, self.upgrades)
+        )
     }
 }
 
@@ -54,14 +64,7 @@ pub(crate) fn is_ours(conn: &Connection, path: &Path, adopt: bool) -> Result<boo
 
 /// Fails if a component's tables are missing, old or too new for reading.
 pub(crate) fn check(conn: &Connection, schemas: &[Schema]) -> Result<(), Error> {
-    let has_versions = "SELECT count(*) FROM sqlite_schema WHERE name = 'esker_schema'";
-    let has_versions: bool = conn.query_row(has_versions, [], |row| row.get(0))?;
-    let outdated = if has_versions {
-        outdated(conn, schemas)?
-    } else {
-        schemas.iter().map(|schema| (schema, 0)).collect()
-    };
-    match outdated.first() {
+    match outdated(conn, schemas)?.first() {
         None => Ok(()),
         Some((schema, 0)) => Err(Error::NoTables(schema.component)),
         Some((schema, found)) => Err(Error::OldTables {
@@ -94,11 +97,14 @@ pub(crate) fn migrate(
     }
     let outdated = outdated(&tx, schemas)?;
     let is_upgrade = outdated.iter().any(|(_, version)| *version > 0);
+    let is_breaking = outdated
+        .iter()
+        .any(|(schema, version)| (1..versions::oldest_user(schema.upgrades)).contains(version));
     // A program that has the old tables open would fail from now on.
-    if is_upgrade && let Some(others) = lock_holders::other_programs(path) {
+    if is_breaking && let Some(others) = lock_holders::other_programs(path) {
         return Err(Error::InUse(others));
     }
-    if is_upgrade && !lock_holders::ARE_KNOWN {
+    if is_breaking && !lock_holders::ARE_KNOWN {
         tracing::warn!(
             "upgrading the store; this system does not show who else has it open, so restart any older program \
              that uses it"
@@ -128,8 +134,10 @@ pub(crate) fn migrate(
     let path = path.display();
     if is_new {
         tracing::info!(%path, adopted = adopt, "a new store was created");
-    } else if is_upgrade {
+    } else if is_breaking {
         tracing::warn!(%path, "the store was upgraded; older versions of Esker can no longer use it");
+    } else if is_upgrade {
+        tracing::info!(%path, "the store was upgraded; the version of Esker before can still use it");
     }
     Ok(())
 }
@@ -148,29 +156,53 @@ fn unresolvable(tx: &Transaction<'_>) -> rusqlite::Result<Option<rusqlite::Error
 
 /// The components whose tables are missing or old, each with its version in the file, which is 0 for missing tables.
 fn outdated<'s>(conn: &Connection, schemas: &'s [Schema]) -> Result<Vec<(&'s Schema, i64)>, Error> {
+    pending(&read_versions(conn)?, schemas)
+}
+
+/// The rows of the table of versions. There are none without it.
+pub fn read_versions(conn: &Connection) -> rusqlite::Result<Versions> {
+    if !conn.table_exists(None, "esker_schema")? {
+        return Ok(Versions::default());
+    }
+    conn.prepare("SELECT component, version FROM esker_schema")?
+        .query_map([], |row| row.try_into())?
+        .collect()
+}
+
+fn pending<'s>(versions: &Versions, schemas: &'s [Schema]) -> Result<Vec<(&'s Schema, i64)>, Error> {
     let mut outdated = Vec::new();
     for schema in schemas {
-        let found: i64 = conn
-            .query_row(
-                "SELECT version FROM esker_schema WHERE component = ?1",
-                [schema.component],
-                |row| row.get(0),
-            )
-            .optional()?
-            .unwrap_or(0);
-        let known = schema.version();
-        if !(0..=known).contains(&found) {
-            return Err(Error::NewerSchema {
-                component: schema.component.to_owned(),
-                found,
-                known,
-            });
-        }
-        if found < known {
-            outdated.push((schema, found));
+        match versions.need(schema.component, schema.upgrades) {
+            Need::Upgrade(found) => outdated.push((schema, found)),
+            Need::NewerProgram(found) => {
+                return Err(Error::NewerSchema {
+                    component: schema.component.to_owned(),
+                    found,
+                    known: schema.version(),
+                });
+            }
+            _ => {}
         }
     }
     Ok(outdated)
+}
+
+/// The SQL that brings a file with these versions up to date, for an application's own migrations (DB-29). It is empty if the file is.
+pub fn script(versions: &Versions, schemas: &[Schema]) -> Result<String, Error> {
+    let schemas = [&[wakes::SCHEMA, history::SCHEMA], schemas].concat();
+    let mut statements = Vec::new();
+    for (schema, from) in pending(versions, &schemas)? {
+        statements.extend(
+            versions::scripts(schema.tables, schema.upgrades, from)
+                .into_iter()
+                .map(str::to_owned),
+        );
+        statements.push(schema.record());
+    }
+    if !statements.is_empty() {
+        statements.insert(0, format!("{VERSION_TABLE};"));
+    }
+    Ok(statements.join("\n"))
 }
 
 /// Creates or upgrades the tables of one component.
@@ -180,11 +212,10 @@ fn upgrade(tx: &Transaction<'_>, schema: &Schema, from: i64) -> Result<(), Error
         tables,
         upgrades,
     } = *schema;
-    let scripts = match usize::try_from(from) {
-        Ok(version @ 1..) => &upgrades[version - 1..],
-        _ if has_tables(tx, schema)? => return Err(Error::NoVersion(component)),
-        _ => &[tables],
-    };
+    if from == 0 && has_tables(tx, schema)? {
+        return Err(Error::NoVersion(component));
+    }
+    let scripts = versions::scripts(tables, upgrades, from);
     for (script, version) in scripts.iter().zip(from..) {
         tx.execute_batch(script)
             .map_err(|error| match Error::from(error) {
@@ -197,10 +228,7 @@ fn upgrade(tx: &Transaction<'_>, schema: &Schema, from: i64) -> Result<(), Error
             })?;
     }
     let to = schema.version();
-    tx.execute(
-        "INSERT OR REPLACE INTO esker_schema VALUES (?1, ?2)",
-        rusqlite::params![component, to],
-    )?;
+    tx.execute_batch(&schema.record())?;
     tracing::debug!(component, from, to, "the database tables were brought up to date");
     Ok(())
 }

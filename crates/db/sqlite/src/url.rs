@@ -1,13 +1,13 @@
 //! The options in the URL of a SQLite file (CX-02).
 
-use std::time::Duration;
+use std::{path::Path, time::Duration};
 
 use esker_db_api::{internal::parse_duration, location::decode};
 
-use crate::{Options, Synchronous};
+use crate::{Database, Error, Options, Schema, Synchronous};
 
 const NAMES: &str = "adopt, synchronous, readers, busy_timeout_ms, read_budget_ms, idle_transaction_ms, inotify, watch_interval_ms, \
-    safety_poll_ms, writer_cache_kib, reader_cache_kib, wal_limit_bytes, max_pages, mode";
+    safety_poll_ms, writer_cache_kib, reader_cache_kib, wal_limit_bytes, max_pages, migrate, mode";
 
 impl Options {
     /// Sets the options that follow the `?` of a URL. Returns the time limit for reads if there is one, because each component has
@@ -38,6 +38,8 @@ impl Options {
                 "reader_cache_kib" => self.reader_cache = value.parse().map_err(not_whole)?,
                 "wal_limit_bytes" => self.wal_limit = value.parse().map_err(not_whole)?,
                 "max_pages" => self.max_pages = Some(value.parse().map_err(not_whole)?),
+                // `ensure_migrated` obeys it.
+                "migrate" => drop(flag()?),
                 // Other libraries create a file only with this option.
                 "mode" if value == "rwc" => {}
                 "mode" => return Err(wrong("`rwc`")),
@@ -45,5 +47,24 @@ impl Options {
             }
         }
         Ok(read_budget)
+    }
+}
+
+/// Fails if the options of a URL have `migrate=false`, and opening the file would create or upgrade tables (DB-29).
+pub fn ensure_migrated(path: &Path, of_url: &str, schemas: &[Schema]) -> Result<(), Error> {
+    let migrates = of_url.rsplit('&').find_map(|pair| pair.strip_prefix("migrate="));
+    if migrates.is_none_or(|value| decode(value).is_ok_and(|value| value == "true")) {
+        return Ok(());
+    }
+    let options = Options {
+        read_only: true,
+        adopt: true,
+        readers: 1,
+        ..Options::default()
+    };
+    let schemas = [&[crate::wakes::SCHEMA, crate::history::SCHEMA], schemas].concat();
+    match path.exists().then(|| Database::open(path, options, &schemas)) {
+        None | Some(Err(Error::NoTables(_) | Error::OldTables { .. })) => Err(Error::NotMigrated),
+        Some(opened) => opened.map(drop),
     }
 }

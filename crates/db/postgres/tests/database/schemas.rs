@@ -208,3 +208,30 @@ async fn cx_09_new_tables_are_created_together_with_all_their_indexes() {
         "SELECT FROM pg_class c, esker.schema s WHERE c.relname = 'notes_stars' AND c.xmin = s.xmin";
     assert_eq!(database.client().await.execute(together, &[]).await.unwrap(), 1);
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn db_28_the_program_before_an_additive_upgrade_keeps_running_and_can_start_again() {
+    const ADDS: &str = "-- additive\nALTER TABLE {schema}.notes ADD stars int";
+    let database = postgres::Database::new();
+    let upgrade = async |upgrades| {
+        Database::open(
+            &database.url(),
+            Options::default(),
+            &[Schema { upgrades, ..NEXT }],
+        )
+        .await
+    };
+    let old = open(&database, Options::default()).await;
+    let add = "INSERT INTO {schema}.notes (text) VALUES (gen_random_uuid())";
+    old.write(add, &[]).await.unwrap();
+    upgrade(&[ADDS]).await.unwrap().close().await;
+    old.write(add, &[]).await.unwrap();
+    assert_eq!(notes(&open(&database, Options::default()).await).await.len(), 2);
+    // The script would fail if it ran again.
+    upgrade(&[ADDS]).await.unwrap().close().await;
+    upgrade(&[ADDS, "SELECT 1"]).await.unwrap().close().await;
+    assert!(matches!(
+        upgrade(&[ADDS]).await,
+        Err(Error::NewerSchema { found: 3, .. })
+    ));
+}

@@ -240,3 +240,37 @@ async fn cx_08_a_store_behind_links_flushes_the_log_of_the_real_file() {
     }
     assert_eq!(fs::read(folder.path().join("link.db-wal")).unwrap(), b"");
 }
+
+/// Python has the file open, so a breaking upgrade is refused.
+#[cfg(target_os = "linux")]
+#[tokio::test]
+async fn db_28_the_program_before_an_additive_upgrade_keeps_running_and_can_start_again() {
+    use std::{
+        io::Read as _,
+        process::{Command, Stdio},
+    };
+
+    const ADDS: &str = "-- additive\nALTER TABLE note ADD stars INTEGER";
+    let fx = Fixture::new();
+    let upgrade = |upgrades| open(&fx.path(), &[Schema { upgrades, ..NOTES }]);
+    let script = "import sqlite3, sys; c = sqlite3.connect(sys.argv[1]); c.execute('SELECT * FROM note'); print(flush=True); sys.stdin.read()";
+    let mut python = Command::new("python3");
+    python
+        .args(["-c", script])
+        .arg(fx.path())
+        .stdin(Stdio::piped())
+        .stdout(Stdio::piped());
+    let mut other = python.spawn().unwrap();
+    other.stdout.as_mut().unwrap().read_exact(&mut [0]).unwrap();
+    write_note(&fx.db, 1).await.unwrap();
+    upgrade(&[ADDS]).unwrap().close().await;
+    write_note(&fx.db, 2).await.unwrap();
+    write_note(&upgrade(&[]).unwrap(), 3).await.unwrap();
+    assert!(matches!(upgrade(&[ADDS, "SELECT 1"]), Err(Error::InUse(_))));
+    assert!(other.wait().unwrap().success());
+    upgrade(&[ADDS, "DELETE FROM note"]).unwrap().close().await;
+    assert!(matches!(
+        upgrade(&[ADDS]),
+        Err(Error::NewerSchema { found: 3, .. })
+    ));
+}

@@ -1,0 +1,98 @@
+//! What `esker migrate` needs besides opening a store: its versions, the SQL of its migrations, and grants (DB-29).
+
+use std::sync::Arc;
+
+use esker_db_api::internal::versions::{self, Versions};
+
+use crate::{
+    Error, Options, Schema,
+    connections::Connections,
+    conninfo::process_environment,
+    indexes,
+    schema::{self, SHARED, VERSIONS},
+    target::Target,
+};
+
+/// A store whose tables may be missing or old. It connects only when a call needs that.
+pub struct Migrator {
+    target: Target,
+    options: Options,
+}
+
+impl Migrator {
+    /// Reads a URL.
+    pub fn new(url: &str) -> Result<Self, Error> {
+        let mut options = Options::default();
+        let target = Target::parse(url, &mut options, &process_environment)?;
+        options.check()?;
+        Ok(Self { target, options })
+    }
+
+    /// Reads the versions of the tables.
+    pub async fn versions(&self) -> Result<Versions, Error> {
+        schema::read_versions(&self.connect().await).await
+    }
+
+    /// The SQL that brings a store with these versions up to date. It is empty if the store is.
+    pub fn script(&self, found: &Versions, schemas: &[Schema]) -> Result<String, Error> {
+        let mut statements = Vec::new();
+        for (schema, from) in schema::pending(&self.options.schema, found, schemas)? {
+            statements.extend(schema.scripts(from).into_iter().map(str::to_owned));
+            statements.push(schema.create_indexes());
+            statements.push(schema::record(&versions::rows(schema.component, schema.upgrades)));
+        }
+        if statements.is_empty() {
+            return Ok(String::new());
+        }
+        // Creating a schema needs a right that using one does not, even with `IF NOT EXISTS`.
+        let create = unless("to_regnamespace('{schema}')", "CREATE SCHEMA {schema}");
+        let shared =
+            SHARED.map(|(function, script)| unless(&format!("to_regproc('{{schema}}.{function}')"), script));
+        let first = [create, format!("{VERSIONS};")].into_iter().chain(shared);
+        Ok(self.in_schema(&first.chain(statements).collect::<Vec<_>>().join("\n")))
+    }
+
+    /// The statements that let a role use the store, but not change its tables.
+    pub fn grants(&self, role: &str) -> Vec<String> {
+        let rights = [
+            "USAGE ON SCHEMA {schema}",
+            "SELECT, INSERT, UPDATE, DELETE ON ALL TABLES IN SCHEMA {schema}",
+            "USAGE, SELECT, UPDATE ON ALL SEQUENCES IN SCHEMA {schema}",
+            "EXECUTE ON ALL FUNCTIONS IN SCHEMA {schema}",
+        ];
+        let role = role.replace('"', "\"\"");
+        rights
+            .map(|right| format!("GRANT {} TO \"{role}\";", self.in_schema(right)))
+            .into()
+    }
+
+    /// Builds the indexes that an upgrade has left for later, and runs the [`grants`](Self::grants) of some roles.
+    pub async fn finish(&self, schemas: &[Schema], roles: &[String]) -> Result<(), Error> {
+        let connections = self.connect().await;
+        let deferred: Vec<_> = schemas
+            .iter()
+            .flat_map(|schema| schema.indexes)
+            .copied()
+            .collect();
+        indexes::build_all(&connections, &deferred).await?;
+        for grant in roles.iter().flat_map(|role| self.grants(role)) {
+            connections.connection().await?.batch_execute(&grant).await?;
+        }
+        Ok(())
+    }
+
+    async fn connect(&self) -> Connections {
+        Connections::open(&self.target, &self.options, Arc::default()).await
+    }
+
+    fn in_schema(&self, template: &str) -> String {
+        template.replace("{schema}", &format!("\"{}\"", self.options.schema))
+    }
+}
+
+/// A statement that runs a script if an expression is null.
+fn unless(found: &str, script: &str) -> String {
+    format!(
+        "DO $esker$ BEGIN IF {found} IS NULL THEN EXECUTE $script$\n{script}\n$script$; END IF; END $esker$;"
+    )
+}
