@@ -25,7 +25,9 @@ pub async fn follow_up(store: &Store, transaction: &mut AnyConnection, order: &O
     mails.enqueue_in(&mut effects, Mail::about(order, "is on its way")).await?;
     effects.publish("orders", order_json.clone()).await?;
     effects.outbox_enqueue("warehouse", order_json).await?;
-    store.tasks::<Order>()?.enqueue_in(&mut effects, order).await
+    // One customer's many orders hold up nobody else's.
+    let fulfilment = order.job()?.tenant(&order.email, 2).attempts_per_step();
+    store.tasks::<Order>()?.queue().enqueue_in(&mut effects, fulfilment).await
 }
 
 /// Works until the shop closes. Several processes can do this at the same time.

@@ -80,8 +80,9 @@ async fn delivered(
     place: String,
 ) -> Result<StatusCode, (StatusCode, String)> {
     let orders = shop.store.tasks::<Order>().map_err(failure)?;
-    let is_awaited = orders.queue().signal(job, "delivered", &place).await.map_err(failure)?;
-    Ok(if is_awaited { StatusCode::NO_CONTENT } else { StatusCode::CONFLICT })
+    // If the order is dead at the moment, it gets the signal after its redrive.
+    let is_kept = orders.queue().send(job, "delivered", &place).await.map_err(failure)?;
+    Ok(if is_kept { StatusCode::NO_CONTENT } else { StatusCode::CONFLICT })
 }
 
 fn failure(error: impl Display) -> (StatusCode, String) {

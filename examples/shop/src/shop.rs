@@ -29,7 +29,7 @@ pub struct NewOrder {
 pub struct Order {
     pub id: i64,
     item: String,
-    email: String,
+    pub email: String,
 }
 
 #[derive(Serialize)]

@@ -65,8 +65,8 @@ async fn order(url: &str, database: &str) -> Result<(), Box<dyn Error>> {
         received += str::from_utf8(&changes.chunk().await?.ok_or("the changes have ended")?)?;
     }
 
-    for status in [204, 409] {
-        let request = reqwest::Client::new().post(format!("{address}/delivered/{fulfilment}"));
+    for (job, status) in [(fulfilment, 204), ("999", 409)] {
+        let request = reqwest::Client::new().post(format!("{address}/delivered/{job}"));
         assert_eq!(request.body("at the door").send().await?.status(), status);
     }
     for line in ["mail to ada@example.com: your tea is at the door", "order 1 is complete, with 1 more mail"]

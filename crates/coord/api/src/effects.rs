@@ -1,8 +1,8 @@
 //! Changes that commit with a transaction, the store's own or one of an application (CT-01, CJ-01).
 
 use crate::{
-    CheckedJob, EngineEffects, EngineTransaction, Job, LocalName, Name, NewEvent, NewJob, Payload,
-    QueueOptions, ReadFrom, Result, SavedOffset, StreamEvent, options::clamp_limit, outbox,
+    EngineEffects, EngineTransaction, Job, LocalName, Name, NewEvent, NewJob, Payload, QueueOptions,
+    ReadFrom, Result, SavedOffset, StreamEvent, extras::FullJob, options::clamp_limit, outbox,
 };
 
 /// Changes that commit with a transaction, and reads that include them.
@@ -159,11 +159,11 @@ impl Effects<'_> {
         options: QueueOptions,
         jobs: impl IntoIterator<Item = impl Into<NewJob>>,
     ) -> Result<Vec<i64>> {
-        let jobs = CheckedJob::batch(jobs, options)?;
+        let jobs = FullJob::batch(jobs, options)?;
         if jobs.is_empty() {
             return Ok(Vec::new());
         }
-        self.engine().enqueue(queue.clone(), jobs).await
+        self.engine().enqueue_full(queue.clone(), jobs).await
     }
 
     async fn read(&mut self, stream: Name, from: ReadFrom, limit: i64) -> Result<Vec<StreamEvent>> {

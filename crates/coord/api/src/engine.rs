@@ -3,9 +3,12 @@
 use std::{any::Any, ops::RangeInclusive, time::Duration};
 
 use crate::{
-    BoxFuture, Channel, CheckedJob, CheckedSchedule, Claim, Claimed, Controls, DeadPage, Error,
+    BoxFuture, Channel, CheckedJob, CheckedSchedule, Child, Claim, Claimed, Clock, Controls, DeadPage, Error,
     ForeignTransaction, Inspection, Job, JobPage, LocalName, Name, NewEvent, Outcome, Payload, QueueSettings,
     ReadFrom, Result, SettingsChange, Step, StepCall, StepReply, StreamEvent, WakeReceiver,
+    details::{Activity, FoundJobs, JobDetails, JobFacts, JobList, JobScan, MAX_SCANNED},
+    extras::{FullJob, JobExtras},
+    repair::StepReset,
 };
 
 /// The answer of an engine that was written before an operation existed.
@@ -208,7 +211,8 @@ pub trait Engine: Any + Send + Sync {
         lacking("snooze jobs")
     }
 
-    /// Changes the [`Gate`](crate::Gate) of a queue, wakes the queue, and returns its settings (CQ-11).
+    /// Changes the [`Gate`](crate::Gate) of a queue, wakes the queue and [`channels::taken`](crate::channels::taken), and returns
+    /// its settings (CQ-11).
     fn configure(&self, queue: Name, change: SettingsChange) -> BoxFuture<'_, Result<QueueSettings>> {
         let _ = (queue, change);
         lacking("configure queues")
@@ -250,7 +254,7 @@ pub trait Engine: Any + Send + Sync {
         lacking("delete single dead jobs")
     }
 
-    /// Cuts a queue's claims and its rate to their own lengths, if they began in the future (CX-14).
+    /// Cuts a queue's claims to their own lengths, if they began in the future (CX-14).
     #[doc(hidden)]
     fn cut_leases(&self, queue: Name) -> BoxFuture<'_, Result<()>> {
         let _ = queue;
@@ -261,6 +265,133 @@ pub trait Engine: Any + Send + Sync {
     #[doc(hidden)]
     fn rewind_schedules(&self) -> BoxFuture<'_, Result<()>> {
         Box::pin(async { Ok(()) })
+    }
+
+    /// Like [`enqueue`](Self::enqueue), with all options.
+    #[doc(hidden)]
+    fn enqueue_full(&self, queue: Name, jobs: Vec<FullJob>) -> BoxFuture<'_, Result<Vec<i64>>> {
+        match jobs.into_iter().map(FullJob::into_plain).collect() {
+            Ok(jobs) => self.enqueue(queue, jobs),
+            Err(error) => Box::pin(async { Err(error) }),
+        }
+    }
+
+    /// Like [`schedule`](Self::schedule), with all options.
+    #[doc(hidden)]
+    fn schedule_full(&self, schedule: CheckedSchedule, extras: JobExtras) -> BoxFuture<'_, Result<i64>> {
+        match extras.ensure_none() {
+            Ok(()) => self.schedule(schedule),
+            Err(error) => Box::pin(async { Err(error) }),
+        }
+    }
+
+    /// Up to `limit` children of a step whose ids come after this one, ordered by id, within a [`Budget`](crate::Budget) (CP-12).
+    #[doc(hidden)]
+    fn children(
+        &self,
+        queue: Name,
+        job: i64,
+        step: Name,
+        after: i64,
+        limit: usize,
+    ) -> BoxFuture<'_, Result<Vec<Child>>> {
+        let _ = (queue, job, step, after, limit);
+        lacking("list children")
+    }
+
+    /// Like [`redrive`](Self::redrive). If the job is pending again, its steps change in the same transaction (CP-10).
+    #[doc(hidden)]
+    fn redrive_from(&self, queue: Name, id: i64, reset: StepReset) -> BoxFuture<'_, Result<bool>> {
+        let _ = (queue, id, reset);
+        lacking("redrive from a step")
+    }
+
+    /// Moves the start of a pending job from the future to now, and so the deadlines of the sleeps that it is in (CI-05).
+    #[doc(hidden)]
+    fn run_now(&self, queue: Name, id: i64) -> BoxFuture<'_, Result<bool>> {
+        let _ = (queue, id);
+        lacking("move jobs up")
+    }
+
+    /// Cancels the live ones among a job and its descendants, and returns their number (CP-12).
+    #[doc(hidden)]
+    fn cancel_with_children(&self, queue: Name, id: i64) -> BoxFuture<'_, Result<u64>> {
+        let _ = (queue, id);
+        lacking("cancel children")
+    }
+
+    /// Deletes some of what the queue's settings no longer keep, and returns when to call this again (CQ-17). It writes nothing if there
+    /// is nothing to delete.
+    #[doc(hidden)]
+    fn prune(&self, queue: Name) -> BoxFuture<'_, Result<NextTime>> {
+        let _ = queue;
+        Box::pin(async { Ok(NextTime::new(i64::MAX, 0)) })
+    }
+
+    /// Adds to the queue's activity in this minute.
+    #[doc(hidden)]
+    fn add_activity(&self, queue: Name, activity: Activity) -> BoxFuture<'_, Result<()>> {
+        let _ = (queue, activity);
+        Box::pin(async { Ok(()) })
+    }
+
+    /// The minutes of the last day in which the queue was active, each as its distance from the current one.
+    #[doc(hidden)]
+    fn activity(&self, queue: Name) -> BoxFuture<'_, Result<Vec<(i64, Activity)>>> {
+        let _ = queue;
+        Box::pin(async { Ok(Vec::new()) })
+    }
+
+    /// Looks up a live, dead or done job (CI-06).
+    #[doc(hidden)]
+    fn job_details(&self, queue: Name, id: i64) -> BoxFuture<'_, Result<Option<JobDetails>>> {
+        Box::pin(async move {
+            let facts = JobFacts {
+                now: Clock::system().now(),
+                ..JobFacts::default()
+            };
+            Ok(self
+                .get_job(queue, id)
+                .await?
+                .map(|job| JobDetails::new(job, facts)))
+        })
+    }
+
+    /// Reads the start of a list, at a cost that does not grow with the number of jobs (CI-04).
+    #[doc(hidden)]
+    fn scan_jobs(&self, queue: Name, list: JobList) -> BoxFuture<'_, Result<JobScan>> {
+        Box::pin(async move {
+            let limit = i64::try_from(MAX_SCANNED).unwrap_or(i64::MAX) + 1;
+            let jobs = match list {
+                JobList::Done => Vec::new(),
+                JobList::In(crate::Phase::Dead) => {
+                    self.dead_jobs(queue, DeadPage { after: 0, limit }).await?
+                }
+                JobList::In(phase) => {
+                    self.live_jobs(queue, JobPage::default().phase(phase).limit(limit))
+                        .await?
+                }
+            };
+            Ok(JobScan::of(
+                list,
+                jobs.iter().map(|job| (job.id, job.run_at)),
+                Clock::system().now(),
+            ))
+        })
+    }
+
+    /// Finds the jobs of all queues that have a text as their id, key or tenant, or in their payload or error. Unless it `is_thorough`,
+    /// it reads only the job with that id and the newest live, dead and done jobs (CI-04).
+    #[doc(hidden)]
+    fn search_jobs(&self, text: String, is_thorough: bool) -> BoxFuture<'_, Result<FoundJobs>> {
+        let _ = (text, is_thorough);
+        lacking("search jobs")
+    }
+
+    /// Like [`inspect`](Self::inspect), but may leave the numbers of jobs at 0.
+    #[doc(hidden)]
+    fn outline(&self) -> BoxFuture<'_, Result<Inspection>> {
+        self.inspect()
     }
 
     /// Returns the rows of the store, if it has any that can be copied (CX-15).
@@ -331,6 +462,15 @@ pub trait EngineEffects: Send {
     fn step(&mut self, call: StepCall) -> BoxFuture<'_, Result<StepReply>> {
         let _ = call;
         lacking("keep steps")
+    }
+
+    /// Like [`enqueue`](Self::enqueue), with all options.
+    #[doc(hidden)]
+    fn enqueue_full(&mut self, queue: Name, jobs: Vec<FullJob>) -> BoxFuture<'_, Result<Vec<i64>>> {
+        match jobs.into_iter().map(FullJob::into_plain).collect() {
+            Ok(jobs) => self.enqueue(queue, jobs),
+            Err(error) => Box::pin(async { Err(error) }),
+        }
     }
 }
 

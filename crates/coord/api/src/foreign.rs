@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
 use crate::{
     BoxFuture, CheckedJob, Claim, Error, Job, JobKeys, JobState, LocalName, Name, NewEvent, Outcome, Payload,
-    QueueOptions, Result, SavedOffset, Start, StreamEvent,
+    QueueOptions, Result, SavedOffset, Start, StreamEvent, extras::FullJob,
 };
 
 /// A transaction that an application has opened with its own driver.
@@ -70,11 +70,18 @@ struct JobToStore<'j> {
     #[serde(flatten)]
     keys: &'j JobKeys,
     trace_context: &'j Option<String>,
+    options: Option<String>,
 }
 
 /// New jobs as a JSON array. Its objects have the names of the arguments in SQL (CJ-04).
 pub fn jobs_to_json(jobs: &[CheckedJob]) -> String {
-    fn job(job: &CheckedJob) -> JobToStore<'_> {
+    full_jobs_to_json(&FullJob::plain(jobs.to_vec()))
+}
+
+/// The same, with the text of each job's column `options`.
+#[doc(hidden)]
+pub fn full_jobs_to_json(jobs: &[FullJob]) -> String {
+    fn job(job: &FullJob) -> JobToStore<'_> {
         let (delay, run_at) = match job.start {
             Start::Now => (None, None),
             Start::After(delay) => (Some(delay), None),
@@ -92,6 +99,7 @@ pub fn jobs_to_json(jobs: &[CheckedJob]) -> String {
             dead_letter_retention_s: job.options.dead_letter_retention_s,
             keys: &job.keys,
             trace_context: &job.trace_context,
+            options: job.extras.to_json(),
         }
     }
     json(&jobs.iter().map(job).collect::<Vec<_>>())

@@ -59,7 +59,7 @@ impl Queue {
     /// Turns the queue's journal on or off for jobs that are enqueued from now on (CJ-15).
     ///
     /// Every change to a journaled job is appended to a stream in the same commit. The stream grows until you
-    /// [trim](Stream::trim_to) it. Call this at application startup; if the setting is unchanged, it costs one
+    /// [trim](Stream::trim_to) it, or give it a [retention](crate::SettingsChange::keep_journal_for). Call this at application startup; if the setting is unchanged, it costs one
     /// read.
     pub async fn keep_journal(&self, keep: bool) -> Result<()> {
         self.engine.keep_journal(self.name.clone(), keep).await
@@ -108,7 +108,10 @@ impl Queue {
         let wakes = self.engine.listen(channels::ended(job)).await?;
         let mut waiting = Waiting::new(self.engine.clone(), wakes);
         loop {
-            let history = self.history(job).await?;
+            let mut history = self.history(job).await?;
+            if history.is_empty() {
+                history = self.trimmed_history(job).await?;
+            }
             let Some(last) = history.last() else {
                 let reason = format!("the queue {:?} has no journal of job {job}", self.name());
                 return Err(Error::option(
@@ -130,11 +133,34 @@ impl Queue {
             }
         }
     }
+
+    /// Stands in for the history of a job that is older than the journal's retention.
+    async fn trimmed_history(&self, job: i64) -> Result<Vec<JobChange>> {
+        let details = self.engine.job_details(self.name.clone(), job).await?;
+        if let Some(found) = details.filter(|details| details.facts.in_journal) {
+            let state = if found.job.died_at.is_some() {
+                ChangedTo::Dead
+            } else {
+                ChangedTo::Pending
+            };
+            let (attempts, error) = (found.job.attempts, found.job.last_error);
+            return Ok(vec![JobChange {
+                job,
+                state,
+                attempts,
+                worker: None,
+                error,
+                report: None,
+            }]);
+        }
+        // It may have ended meanwhile.
+        self.history(job).await
+    }
 }
 
 impl JobHandle {
     /// Appends a value, such as progress or the job's result, to the queue's journal. Returns `false` if the claim
-    /// is no longer valid. If the queue has no journal, nothing is written.
+    /// is no longer valid. If the queue has no journal, only a parent gets the value.
     pub async fn report<T: Serialize + ?Sized>(&self, value: &T) -> Result<bool> {
         let value = serde_json::to_string(value).map_err(|error| Error::Codec(error.into()))?;
         self.engine.report(self.queue(), self.claim.clone(), value).await

@@ -16,7 +16,8 @@
 //! - `effects.rs`: changes that commit with a transaction. `foreign.rs`: transactions of other libraries.
 //! - `work.rs`: workers. `lease.rs` renews claims and locks.
 //! - `settings.rs`: queue settings, and the limiter (`Gate`) that decides how many jobs a claim gets.
-//! - `steps.rs`: the engines' side of steps. `work/steps.rs`: the handlers' side.
+//! - `steps.rs`: the engines' side of steps. `work/steps.rs`: the handlers' side, and `work/sequencer.rs`: their order.
+//! - `extras.rs`: the options that share one column. `details.rs` and `repair.rs`: what operators see and do.
 //! - `scheduler.rs` runs schedules. `spec.rs` and `cron.rs` compute their due times.
 //! - `rewind.rs`: what a clock that is set back leaves behind. `tables.rs`: the rows that a copy moves between engines.
 
@@ -26,9 +27,11 @@ pub mod channels;
 mod cron;
 mod debug;
 mod deprecated;
+mod details;
 mod effects;
 mod engine;
 mod error;
+mod extras;
 pub mod foreign;
 mod inspect;
 mod job;
@@ -44,10 +47,12 @@ mod options;
 mod outbox;
 mod payload;
 mod queue;
+mod repair;
 mod rewind;
 mod schedule;
 mod scheduler;
 mod settings;
+mod signals;
 mod spec;
 mod steps;
 mod store;
@@ -99,7 +104,8 @@ pub use schedule::{CheckedSchedule, MAX_FIRED, Schedule};
 pub use scheduler::SchedulerOptions;
 pub use settings::{Controls, Gate, MAX_TURNS_PER_CLAIM, QueueSettings, Rate, SettingsChange};
 pub use spec::{CatchUp, MAX_REPLAYED, Spec};
-pub use steps::{Joined, MAX_STEP_BYTES, Step, StepAction, StepCall, StepReply};
+use steps::Timer;
+pub use steps::{Child, Joined, MAX_STEP_BYTES, Step, StepAction, StepCall, StepReply};
 pub use store::Store;
 pub use stream::{EventReceiver, NewEvent, ReadFrom, Stream, StreamEvent};
 pub use task::{Task, Tasks};
@@ -113,12 +119,27 @@ pub use work::{Attempt, JobError, WorkOptions, WorkReport};
 #[doc(hidden)]
 pub mod internal {
     pub use crate::{
-        rewind::{CLOCK_TOLERANCE, cut_lease, cut_rate, rewind_schedule},
+        details::{
+            ACTIVITY_MINUTES, Activity, FoundJobs, JobDetails, JobFacts, JobList, JobScan, MAX_FOUND,
+            MAX_SCANNED, Parent, Reason, engine_of, queue_reasons,
+        },
+        extras::{FullJob, JobExtras, settings_from_options, settings_to_options},
+        repair::StepReset,
+        rewind::{CLOCK_TOLERANCE, cut_lease, is_ahead, rewind_schedule},
+        signals::numbered,
+        steps::Timer,
         tables::{Cell, ColumnType, ObjectKind, PAGE_BYTES, PAGE_ROWS, Row, Table, Tables},
+        work::upkeep::{MAX_PRUNED, next_pruning},
     };
 
     /// Returns the engine behind a store.
     pub fn engine(store: &crate::Store) -> &dyn crate::Engine {
         &*store.0
+    }
+
+    /// Returns the queue for workers whose handlers run in other processes, and so cannot kill the worker (CJ-21).
+    pub fn without_isolation(mut queue: crate::Queue) -> crate::Queue {
+        queue.isolates = false;
+        queue
     }
 }

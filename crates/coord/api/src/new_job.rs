@@ -1,6 +1,10 @@
 //! A job to enqueue, and its checked form, which engines store (CQ-01).
 
-use crate::{JobKeys, Name, Payload, QueueOptions, Repeat, Result, options::positive};
+use crate::{
+    JobKeys, Name, Payload, QueueOptions, Repeat, Result,
+    extras::{FullJob, JobExtras},
+    options::positive,
+};
 
 /// A job to enqueue: a payload and the job's own options.
 ///
@@ -16,6 +20,7 @@ pub struct NewJob {
     expires_after: Option<i64>,
     keys: JobKeys,
     trace_context: Option<String>,
+    extras: JobExtras,
 }
 
 /// The earliest time at which a job can be claimed.
@@ -101,12 +106,56 @@ impl NewJob {
     /// Allows at most `limit` jobs with this key to run concurrently in the queue, in order of start time.
     ///
     /// A failed job keeps its place until it is done or dead. Jobs that use the same key with a different limit are
-    /// counted separately. In a [fair](crate::SettingsChange::fair) queue, the key is the tenant.
+    /// counted separately. To share a queue among customers, use [`tenant`](Self::tenant).
     #[must_use]
     pub fn serial(mut self, key: impl Into<String>, limit: i64) -> Self {
         self.keys.serial_key = Some(key.into());
         self.keys.serial_limit = limit;
         self
+    }
+
+    /// Runs the job only while at most `limit` jobs of this tenant run in the queue, itself included (CQ-16). A tenant's jobs start
+    /// in order of start time, and in a [fair](crate::SettingsChange::fair) queue the tenants take turns.
+    ///
+    /// A job that sleeps, waits or backs off holds no place. To change a tenant's limit, give its new jobs another one. A job can
+    /// have a serial key too.
+    #[must_use]
+    pub fn tenant(mut self, tenant: impl Into<String>, limit: i64) -> Self {
+        self.extras.tenant = Some(tenant.into());
+        self.extras.tenant_limit = Some(limit);
+        self
+    }
+
+    /// Counts the attempts for each [step](crate::Attempt::step) instead of the whole job (CP-11). Once a step is saved, the run that has
+    /// saved it is the first attempt of the next.
+    #[must_use]
+    pub fn attempts_per_step(mut self) -> Self {
+        self.extras.attempts_per_step = true;
+        self
+    }
+
+    pub(crate) fn check(self, queue: QueueOptions) -> Result<FullJob> {
+        let max_attempts = self.max_attempts.unwrap_or(queue.max_attempts);
+        positive("max_attempts", max_attempts)?;
+        self.keys.check()?;
+        self.extras.check()?;
+        if let Some(traceparent) = &self.trace_context {
+            Name::new(traceparent)?;
+        }
+        let job = CheckedJob {
+            payload: self.payload,
+            priority: self.priority,
+            start: self.start,
+            expires_after: self.expires_after,
+            options: QueueOptions {
+                max_attempts,
+                ..queue
+            },
+            boundary: None,
+            keys: self.keys,
+            trace_context: self.trace_context,
+        };
+        Ok(FullJob::new(job, self.extras))
     }
 }
 
@@ -139,28 +188,10 @@ pub struct CheckedJob {
 
 impl CheckedJob {
     /// Validates a job for a queue with these options. Returns
-    /// [`Error::InvalidOption`](crate::Error::InvalidOption) if its attempts or its limit are not positive.
+    /// [`Error::InvalidOption`](crate::Error::InvalidOption) if its attempts or its limit are not positive. It also fails for a
+    /// tenant or attempts per step, which this type cannot hold.
     pub fn new(job: impl Into<NewJob>, queue: QueueOptions) -> Result<Self> {
-        let job = job.into();
-        let max_attempts = job.max_attempts.unwrap_or(queue.max_attempts);
-        positive("max_attempts", max_attempts)?;
-        job.keys.check()?;
-        if let Some(traceparent) = &job.trace_context {
-            Name::new(traceparent)?;
-        }
-        Ok(Self {
-            payload: job.payload,
-            priority: job.priority,
-            start: job.start,
-            expires_after: job.expires_after,
-            options: QueueOptions {
-                max_attempts,
-                ..queue
-            },
-            boundary: None,
-            keys: job.keys,
-            trace_context: job.trace_context,
-        })
+        job.into().check(queue)?.into_plain()
     }
 
     /// Validates several jobs for a queue with these options. With the `opentelemetry` feature, jobs without a
@@ -169,17 +200,8 @@ impl CheckedJob {
         jobs: impl IntoIterator<Item = impl Into<NewJob>>,
         queue: QueueOptions,
     ) -> Result<Vec<Self>> {
-        let jobs = jobs.into_iter().map(|job| Self::new(job, queue));
-        #[cfg(feature = "opentelemetry")]
-        let jobs = {
-            let current = crate::telemetry::current();
-            let traced = move |job: Self| Self {
-                trace_context: job.trace_context.or_else(|| current.clone()),
-                ..job
-            };
-            jobs.map(move |job| job.map(&traced))
-        };
-        jobs.collect()
+        let jobs = FullJob::batch(jobs, queue)?;
+        jobs.into_iter().map(FullJob::into_plain).collect()
     }
 
     /// The unix time from which the job can be claimed, if it is enqueued `now`.

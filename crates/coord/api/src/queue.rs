@@ -5,10 +5,10 @@ use std::{sync::Arc, time::Instant};
 use serde::de::DeserializeOwned;
 
 use crate::{
-    CheckedJob, Claim, Claimed, Effects, Engine, Job, LocalName, Name, NewJob, QueueOptions, Result,
-    WakeReceiver,
+    Claim, Claimed, Effects, Engine, Job, LocalName, Name, NewJob, QueueOptions, Result, WakeReceiver,
     backoff::backoff,
     channels,
+    extras::FullJob,
     options::{clamp_limit, positive},
 };
 
@@ -18,6 +18,8 @@ pub struct Queue {
     pub(crate) engine: Arc<dyn Engine>,
     pub(crate) name: Name,
     options: QueueOptions,
+    /// False if the handlers of its workers cannot kill their process (CJ-21).
+    pub(crate) isolates: bool,
 }
 
 /// Selects a page of dead jobs (CI-02). The default is the first 100.
@@ -43,6 +45,7 @@ impl Queue {
             engine,
             name,
             options,
+            isolates: true,
         })
     }
 
@@ -64,11 +67,11 @@ impl Queue {
 
     /// Enqueues several jobs in one transaction and returns their ids, in order (CQ-09).
     pub async fn enqueue_batch(&self, jobs: impl IntoIterator<Item = impl Into<NewJob>>) -> Result<Vec<i64>> {
-        let jobs = CheckedJob::batch(jobs, self.options)?;
+        let jobs = FullJob::batch(jobs, self.options)?;
         if jobs.is_empty() {
             return Ok(Vec::new());
         }
-        self.engine.enqueue(self.name.clone(), jobs).await
+        self.engine.enqueue_full(self.name.clone(), jobs).await
     }
 
     /// Enqueues a job with this queue's options inside a transaction, and returns its id. The transaction must

@@ -14,10 +14,11 @@ pub fn cut_lease(end: i64, length: i64, now: i64) -> Option<i64> {
     (end > latest.saturating_add(CLOCK_TOLERANCE)).then_some(latest)
 }
 
-/// Returns the gate with a pause of one period, if its rate demands a longer one.
-pub fn cut_rate(mut gate: Gate, now: i64) -> Option<Gate> {
-    gate.slot_second = cut_lease(gate.slot_second, gate.settings.rate?.seconds, now)?;
-    Some(gate)
+/// True if the last claim of a queue with a rate or with turns was made in the future. The next claim then starts the rate anew, and moves
+/// the jobs that got their turns in the future back to now.
+pub fn is_ahead(gate: &Gate, now: i64) -> bool {
+    let period = gate.settings.rate.map_or(0, |rate| rate.seconds);
+    gate.counts_claims() && !gate.settings.paused && cut_lease(gate.slot_second, period, now).is_some()
 }
 
 /// Returns the next boundary of a schedule, if the stored one is impossibly far ahead.

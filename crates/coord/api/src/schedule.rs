@@ -1,6 +1,6 @@
 //! Schedules, and the jobs of their boundaries (CD-03).
 
-use crate::{Budget, CatchUp, CheckedJob, Name, NewJob, Queue, Result, Spec, Store};
+use crate::{Budget, CatchUp, CheckedJob, Name, NewJob, Queue, Result, Spec, Store, extras::FullJob};
 
 /// The number of jobs after which a transaction stops firing further schedules. A schedule is always fired in full,
 /// because a partly fired one could lose its oldest boundaries to newer ones.
@@ -40,14 +40,15 @@ impl Queue {
     /// Creates or updates the named schedule, which enqueues jobs in this queue with the queue's options. See
     /// [`Store::schedule`].
     pub async fn schedule(&self, name: &str, spec: &str, job: impl Into<NewJob>) -> Result<Schedule> {
+        let (name, spec) = (Name::new(name)?, spec.parse()?);
+        let FullJob { job, extras } = job.into().check(self.options())?;
         let schedule = CheckedSchedule {
-            name: Name::new(name)?,
-            spec: spec.parse()?,
+            name: name.clone(),
+            spec,
             queue: self.name.clone(),
-            job: CheckedJob::new(job, self.options())?,
+            job,
         };
-        let name = schedule.name.clone();
-        let next = self.engine.schedule(schedule).await?;
+        let next = self.engine.schedule_full(schedule, extras).await?;
         Ok(Schedule::new(Store(self.engine.clone()), name, next))
     }
 }

@@ -34,6 +34,12 @@ impl Default for SchedulerOptions {
     }
 }
 
+/// Checks the options of a runner, and names it.
+fn new_owner(options: SchedulerOptions) -> Result<LocalName> {
+    renewable("ttl_s", options.ttl_s)?;
+    LocalName::new(&format!("scheduler-{}-{:016x}", process::id(), fastrand::u64(..)))
+}
+
 impl Store {
     /// Fires the schedules with the default options until `stop` is cancelled. See
     /// [`run_schedules_with`](Self::run_schedules_with).
@@ -50,9 +56,8 @@ impl Store {
     /// A runner keeps retrying while the database fails, and stands by again if it loses the lead. It returns `Ok` once stopped, and
     /// [`Error::Closed`] if the store is closed.
     pub async fn run_schedules_with(&self, options: SchedulerOptions, stop: CancellationToken) -> Result<()> {
-        renewable("ttl_s", options.ttl_s)?;
         // The name stays, so that a lock that could not be released is this runner's again at once.
-        let owner = LocalName::new(&format!("scheduler-{}-{:016x}", process::id(), fastrand::u64(..)))?;
+        let owner = new_owner(options)?;
         let mut backoff = Backoff::default();
         while !stop.is_cancelled() {
             let began = Instant::now();
@@ -71,6 +76,16 @@ impl Store {
             stop.run_until_cancelled(backoff.wait()).await;
         }
         Ok(())
+    }
+
+    /// Like [`run_schedules_with`](Self::run_schedules_with), but leaves it to the caller to start again (CD-02). Returns
+    /// [`Error::LeadershipLost`] if the runner loses the lead, and the error if the database fails.
+    pub async fn run_schedules_until_lost(
+        &self,
+        options: SchedulerOptions,
+        stop: CancellationToken,
+    ) -> Result<()> {
+        self.lead(options, &new_owner(options)?, &stop).await
     }
 
     /// Waits for the lead, and fires the schedules until the stop or an error.

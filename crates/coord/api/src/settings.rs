@@ -28,10 +28,25 @@ pub struct QueueSettings {
     pub concurrency: Option<i64>,
     /// The most claims in a period. No limit by default.
     pub rate: Option<Rate>,
-    /// Serial keys take turns. Default `false`.
+    /// Tenants and serial keys take turns. Default `false`.
     pub fair: bool,
     /// A last attempt that follows an expired claim runs alone in its worker. Default `true`.
     pub isolate: bool,
+    /// The seconds for which done jobs are kept. By default, they are deleted at once.
+    pub keep_done_s: Option<i64>,
+    /// The seconds for which dead jobs without a retention of their own are kept. Forever by default.
+    pub keep_dead_s: Option<i64>,
+    /// The seconds for which the changes in the journal are kept. Forever by default.
+    pub keep_journal_s: Option<i64>,
+}
+
+impl QueueSettings {
+    pub(crate) fn has_retention(&self) -> bool {
+        self.keep_done_s
+            .or(self.keep_dead_s)
+            .or(self.keep_journal_s)
+            .is_some()
+    }
 }
 
 impl Default for QueueSettings {
@@ -42,6 +57,9 @@ impl Default for QueueSettings {
             rate: None,
             fair: false,
             isolate: true,
+            keep_done_s: None,
+            keep_dead_s: None,
+            keep_journal_s: None,
         }
     }
 }
@@ -49,6 +67,13 @@ impl Default for QueueSettings {
 /// The settings that differ from the default, such as `paused, 20 at a time, 100 per 60 s`.
 impl fmt::Display for QueueSettings {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let kept = |what, seconds: Option<i64>| {
+            let span = jiff::SignedDuration::from_secs(seconds?);
+            Some(match span.as_secs() {
+                whole if whole % 86_400 == 0 => format!("keeps {what} {}d", whole / 86_400),
+                _ => format!("keeps {what} {span:#}"),
+            })
+        };
         let parts = [
             self.paused.then(|| "paused".to_owned()),
             self.concurrency.map(|jobs| format!("{jobs} at a time")),
@@ -56,6 +81,9 @@ impl fmt::Display for QueueSettings {
                 .map(|rate| format!("{} per {} s", rate.jobs, rate.seconds)),
             self.fair.then(|| "fair".to_owned()),
             (!self.isolate).then(|| "no isolation".to_owned()),
+            kept("done jobs", self.keep_done_s),
+            kept("dead jobs", self.keep_dead_s),
+            kept("its journal", self.keep_journal_s),
         ];
         f.pad(&parts.into_iter().flatten().collect::<Vec<_>>().join(", "))
     }
@@ -87,6 +115,9 @@ pub struct SettingsChange {
     rate: Option<Option<Rate>>,
     fair: Option<bool>,
     isolate: Option<bool>,
+    keep_done_s: Option<Option<i64>>,
+    keep_dead_s: Option<Option<i64>>,
+    keep_journal_s: Option<Option<i64>>,
 }
 
 impl SettingsChange {
@@ -131,7 +162,7 @@ impl SettingsChange {
         }
     }
 
-    /// Lets the [serial keys](crate::NewJob::serial) take turns, so that one tenant's backlog does not hold up another (CQ-14).
+    /// Lets [tenants](crate::NewJob::tenant) and serial keys take turns, so that one's backlog does not hold up another (CQ-14).
     #[must_use]
     pub fn fair(self, fair: bool) -> Self {
         Self {
@@ -150,6 +181,35 @@ impl SettingsChange {
         }
     }
 
+    /// Keeps done jobs with their steps for so many seconds, for the dashboard and `esker queue show` (CQ-17). `None` deletes them at
+    /// once.
+    #[must_use]
+    pub fn keep_done_for(self, seconds: impl Into<Option<i64>>) -> Self {
+        Self {
+            keep_done_s: Some(seconds.into()),
+            ..self
+        }
+    }
+
+    /// Lets running workers delete dead jobs after so many seconds, or after a job's own retention if it has one (CQ-17). `None` keeps
+    /// them.
+    #[must_use]
+    pub fn keep_dead_for(self, seconds: impl Into<Option<i64>>) -> Self {
+        Self {
+            keep_dead_s: Some(seconds.into()),
+            ..self
+        }
+    }
+
+    /// Lets running workers trim the changes in the [journal](Queue::keep_journal) after so many seconds (CQ-17). `None` keeps them.
+    #[must_use]
+    pub fn keep_journal_for(self, seconds: impl Into<Option<i64>>) -> Self {
+        Self {
+            keep_journal_s: Some(seconds.into()),
+            ..self
+        }
+    }
+
     fn check(&self) -> Result<()> {
         let within = |option, value: i64, most| {
             let reason = || Error::option(option, format!("it must be from 1 to {most}, not {value}"));
@@ -161,6 +221,16 @@ impl SettingsChange {
         if let Some(rate) = self.rate.flatten() {
             within("the rate's jobs", rate.jobs, MOST_JOBS)?;
             within("the rate's seconds", rate.seconds, LONGEST_PERIOD)?;
+        }
+        let retentions = [
+            ("the retention of done jobs", self.keep_done_s),
+            ("the retention of dead jobs", self.keep_dead_s),
+            ("the retention of the journal", self.keep_journal_s),
+        ];
+        for (option, seconds) in retentions {
+            seconds
+                .flatten()
+                .map_or(Ok(()), |seconds| within(option, seconds, 100 * LONGEST_PERIOD))?;
         }
         Ok(())
     }
@@ -190,7 +260,7 @@ impl Controls {
 pub struct Gate {
     /// The settings.
     pub settings: QueueSettings,
-    /// The second in which the rate allows the next claim.
+    /// The second in which the rate allows the next claim. Without a rate, that of the last claim.
     pub slot_second: i64,
     /// The place of that claim within its second, which has as many places as the rate has jobs.
     pub slot_part: i64,
@@ -218,6 +288,9 @@ impl Gate {
             rate: change.rate.unwrap_or(old.rate),
             fair: change.fair.unwrap_or(old.fair),
             isolate: change.isolate.unwrap_or(old.isolate),
+            keep_done_s: change.keep_done_s.unwrap_or(old.keep_done_s),
+            keep_dead_s: change.keep_dead_s.unwrap_or(old.keep_dead_s),
+            keep_journal_s: change.keep_journal_s.unwrap_or(old.keep_journal_s),
         };
         if self.settings.rate != old.rate {
             (self.slot_second, self.slot_part) = (0, 0);
@@ -251,6 +324,8 @@ impl Gate {
         if let Some(Rate { jobs, seconds }) = self.settings.rate {
             let place = self.first_place(now) + i64::try_from(claimed).unwrap_or(jobs) * seconds;
             (self.slot_second, self.slot_part) = (now.saturating_add(place / jobs), place % jobs);
+        } else {
+            self.slot_second = now;
         }
     }
 

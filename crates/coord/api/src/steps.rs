@@ -1,8 +1,8 @@
 //! Steps: the named values of a job, each written once (CP-*). This is the part that engines and other processes see.
 
-use serde::{Deserialize, Serialize};
+use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
-use crate::{Claim, Effects, Error, Name, Outcome, Payload, Queue, Result};
+use crate::{Budget, ChangedTo, Claim, Engine, Error, Name, Outcome, Payload, Queue, Result};
 
 /// The most bytes of a step's value, as JSON.
 pub const MAX_STEP_BYTES: usize = 1 << 20;
@@ -21,9 +21,132 @@ pub struct Step {
     pub deadline: Option<i64>,
     /// The children that have ended, and the number of those that have not, if the step has spawned any.
     pub children: Option<(Joined, u64)>,
+    /// When it got its value, if that is known.
+    pub answered_at: Option<i64>,
+    /// True if the job has died because it could not decode the value. A signal then corrects it (CP-10).
+    pub is_unreadable: bool,
+    /// Its number among all that the handler has begun and got. A signal that the handler has not asked for has none.
+    #[doc(hidden)]
+    pub begin_order: Option<i64>,
+    /// The number, from the same count, with which the handler first got the value (CP-07).
+    #[doc(hidden)]
+    pub answer_order: Option<i64>,
+    /// Its number among the job's signals.
+    #[doc(hidden)]
+    pub signal_order: Option<i64>,
+    /// Set if it waits only for its deadline.
+    #[doc(hidden)]
+    pub timer: Option<Timer>,
+}
+
+/// The purpose of a step that waits only for its deadline.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Timer {
+    /// A sleep, which an operator can end.
+    Sleep,
+    /// The timeout of a join.
+    Timeout,
+}
+
+impl Timer {
+    /// The text in a database.
+    pub fn as_str(self) -> &'static str {
+        match self {
+            Self::Sleep => "sleep",
+            Self::Timeout => "timeout",
+        }
+    }
+
+    /// Reads that text.
+    pub fn named(text: Option<&str>) -> Option<Self> {
+        [Self::Sleep, Self::Timeout]
+            .into_iter()
+            .find(|timer| Some(timer.as_str()) == text)
+    }
+}
+
+/// A child of a job, from [`Attempt::children`](crate::Attempt::children).
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+#[non_exhaustive]
+pub struct Child {
+    /// Its id.
+    pub id: i64,
+    /// Its queue, as long as the store has the job.
+    pub queue: Option<String>,
+    /// [`Done`](ChangedTo::Done), [`Dead`](ChangedTo::Dead) or [`Cancelled`](ChangedTo::Cancelled), or `None` while it lives.
+    pub ended: Option<ChangedTo>,
+    /// The last value that its handler has [reported](crate::Attempt::report), as JSON.
+    pub result: Option<Payload>,
+}
+
+impl Child {
+    /// Decodes the result of a child that is done and has reported one.
+    pub fn result_as<T: DeserializeOwned>(&self) -> Result<Option<T>> {
+        let result = self
+            .result
+            .as_ref()
+            .filter(|_| self.ended == Some(ChangedTo::Done));
+        result.map(Payload::decode).transpose()
+    }
+
+    /// Its state in a word: `live`, `done`, `dead` or `cancelled`.
+    #[doc(hidden)]
+    pub fn state(&self) -> &'static str {
+        match self.ended {
+            Some(ChangedTo::Done) => "done",
+            Some(ChangedTo::Dead) => "dead",
+            Some(ChangedTo::Cancelled) => "cancelled",
+            _ => "live",
+        }
+    }
+
+    /// A child as a database has it.
+    #[doc(hidden)]
+    pub fn stored(id: i64, queue: Option<String>, ended: Option<&str>, result: Option<Vec<u8>>) -> Self {
+        let ended = ended.map(|ended| match ended {
+            "done" => ChangedTo::Done,
+            "dead" => ChangedTo::Dead,
+            _ => ChangedTo::Cancelled,
+        });
+        Self {
+            id,
+            queue,
+            ended,
+            result: result.map(Payload::new),
+        }
+    }
 }
 
 impl Step {
+    /// The place of its value among the answers of a replay. Steps of earlier releases have no numbers, and come first.
+    pub(crate) fn recorded_as(&self) -> Option<i64> {
+        let is_old = self.value.is_some() && self.begin_order.is_none() && self.signal_order.is_none();
+        self.answer_order.or(is_old.then_some(0))
+    }
+
+    /// True if somebody has sent its value. In earlier releases, only a signal that was awaited shows that.
+    #[doc(hidden)]
+    pub fn is_signal(&self) -> bool {
+        let has_value = self
+            .value
+            .as_ref()
+            .is_some_and(|value| !value.as_bytes().is_empty());
+        self.signal_order.is_some() || has_value && self.deadline.is_some() && self.children.is_none()
+    }
+
+    /// True if its join has counted a child as dead that was redriven since.
+    #[doc(hidden)]
+    pub fn has_revived_children(&self) -> bool {
+        let saved = self
+            .value
+            .as_ref()
+            .and_then(|value| value.decode::<Joined>().ok());
+        saved
+            .zip(self.children)
+            .is_some_and(|(saved, (now, _))| now.dead < saved.dead)
+    }
+
     /// Its state in a few words, for people.
     pub fn state(&self) -> String {
         match (&self.value, self.children) {
@@ -39,6 +162,7 @@ impl Step {
                 )),
             ) => format!("children: {live} live, {done} done, {dead} dead, {cancelled} cancelled"),
             (None, None) => "waiting".to_owned(),
+            (Some(_), None) if self.is_unreadable => "cannot be read".to_owned(),
             (Some(value), None) if value.as_bytes().is_empty() => "time has passed".to_owned(),
             (Some(_), None) => "saved".to_owned(),
         }
@@ -89,6 +213,12 @@ pub enum StepAction {
     Wait(Claim, i64),
     /// Snoozes the job until the step's deadline, or until it has a value or all its children have ended. Gives `Stored`.
     Sleep(Claim),
+    /// As `Signal`, under the first of the names `name`, `name#2`, … that takes it. `Refused` only if the job is neither live nor dead.
+    Send(Payload),
+    /// Forgets that the handler has had the step's value. If the step has children, it forgets the value too. Gives `Stored`.
+    Reopen(Claim),
+    /// Lets a signal replace the step's value, also in a dead job. Gives `Stored`.
+    MarkUnreadable(Claim),
 }
 
 /// An action on the step of a job.
@@ -103,6 +233,19 @@ pub struct StepCall {
     pub name: Name,
     /// The operation to perform.
     pub action: StepAction,
+    /// The number for [`Step::begin_order`], unless the step has one. By default, one more than any that the job has.
+    #[doc(hidden)]
+    pub order: Option<i64>,
+    /// True if the handler gets the value of this `Save` or `Wait`. The step then has `order` as its [`Step::answer_order`], unless it
+    /// has one, and is no longer unreadable.
+    #[doc(hidden)]
+    pub is_answer: bool,
+    /// The purpose of a new `Wait`.
+    #[doc(hidden)]
+    pub timer: Option<Timer>,
+    /// The other steps that end a `Sleep`.
+    #[doc(hidden)]
+    pub also_awaited: Vec<Name>,
 }
 
 impl StepCall {
@@ -113,7 +256,23 @@ impl StepCall {
             job,
             name,
             action,
+            order: None,
+            is_answer: false,
+            timer: None,
+            also_awaited: Vec::new(),
         }
+    }
+
+    /// All steps that end a `Sleep`, one in each line.
+    #[doc(hidden)]
+    pub fn sleeps_on(&self) -> String {
+        let names: Vec<_> = self
+            .also_awaited
+            .iter()
+            .chain([&self.name])
+            .map(Name::as_str)
+            .collect();
+        names.join("\n")
     }
 
     /// The claim that the action needs.
@@ -122,8 +281,10 @@ impl StepCall {
             StepAction::Save(claim, _)
             | StepAction::Spawn(claim)
             | StepAction::Wait(claim, _)
-            | StepAction::Sleep(claim) => Some(claim),
-            StepAction::Read | StepAction::Adopt(_) | StepAction::Signal(_) => None,
+            | StepAction::Sleep(claim)
+            | StepAction::Reopen(claim)
+            | StepAction::MarkUnreadable(claim) => Some(claim),
+            StepAction::Read | StepAction::Adopt(_) | StepAction::Signal(_) | StepAction::Send(_) => None,
         }
     }
 
@@ -136,13 +297,22 @@ impl StepCall {
                 const_hex::encode(claim.worker.as_str()).into(),
             );
         }
+        (call["order"], call["is_answer"]) = (self.order.into(), self.is_answer.into());
+        call["timer"] = self.timer.map(Timer::as_str).into();
         match &self.action {
-            StepAction::Save(_, value) | StepAction::Signal(value) => {
+            StepAction::Sleep(_) => {
+                let names = self.sleeps_on();
+                (call["awaited"], call["sleeps_on"]) = (names.split('\n').collect(), names.as_str().into());
+            }
+            StepAction::Save(_, value) | StepAction::Signal(value) | StepAction::Send(value) => {
                 call["value"] = const_hex::encode(value.as_bytes()).into();
             }
             StepAction::Adopt(children) => call["children"] = children.as_slice().into(),
             StepAction::Wait(_, seconds) => call["seconds"] = (*seconds).into(),
-            StepAction::Read | StepAction::Spawn(_) | StepAction::Sleep(_) => {}
+            StepAction::Read
+            | StepAction::Spawn(_)
+            | StepAction::Reopen(_)
+            | StepAction::MarkUnreadable(_) => {}
         }
         call.to_string()
     }
@@ -204,46 +374,52 @@ pub(crate) fn encode<T: Serialize + ?Sized>(value: &T) -> Result<Payload> {
 }
 
 impl Queue {
-    /// Sends a value to the job that [waits](crate::Attempt::wait) for it, now or later (CP-04).
-    ///
-    /// Returns `false` if it comes too late: the job has ended, an earlier signal has this name, or the wait has timed out.
-    pub async fn signal<T: Serialize + ?Sized>(&self, job: i64, name: &str, value: &T) -> Result<bool> {
-        let call = self.signal_call(job, name, value)?;
-        Ok(self.engine.step(call).await? != StepReply::Refused)
-    }
-
-    /// Like [`signal`](Self::signal), inside a transaction.
-    pub async fn signal_in<T: Serialize + ?Sized>(
-        &self,
-        effects: &mut Effects<'_>,
-        job: i64,
-        name: &str,
-        value: &T,
-    ) -> Result<bool> {
-        let call = self.signal_call(job, name, value)?;
-        Ok(effects.engine().step(call).await? != StepReply::Refused)
-    }
-
-    fn signal_call<T: Serialize + ?Sized>(&self, job: i64, name: &str, value: &T) -> Result<StepCall> {
-        Ok(StepCall::new(
-            self.name.clone(),
-            job,
-            Name::new(name)?,
-            StepAction::Signal(encode(value)?),
-        ))
-    }
-
     /// Returns the steps of a live or dead job, the oldest first. Those of one second are ordered by name.
     pub async fn steps(&self, job: i64) -> Result<Vec<Step>> {
-        let mut steps: Vec<Step> = Vec::new();
-        loop {
-            let after = steps.last().map(|step| step.name.clone()).unwrap_or_default();
-            let page = self.engine.steps(self.name.clone(), job, after).await?;
-            if page.is_empty() {
-                steps.sort_by_key(|step| step.created_at);
-                return Ok(steps);
-            }
-            steps.extend(page);
+        let mut steps = read_all(&*self.engine, &self.name, job).await?;
+        steps.sort_by_key(|step| step.created_at);
+        Ok(steps)
+    }
+
+    /// Returns the children that a job has spawned under a name, in that order (CP-12).
+    pub async fn children(&self, job: i64, name: &str) -> Result<Vec<Child>> {
+        read_children(&*self.engine, &self.name, job, Name::new(name)?).await
+    }
+}
+
+/// The steps of a job, ordered by name. That is one read, unless their values are large.
+pub(crate) async fn read_all(engine: &dyn Engine, queue: &Name, job: i64) -> Result<Vec<Step>> {
+    let mut steps: Vec<Step> = Vec::new();
+    loop {
+        let after = steps.last().map(|step| step.name.clone()).unwrap_or_default();
+        let page = engine.steps(queue.clone(), job, after).await?;
+        let bytes: usize = page
+            .iter()
+            .flat_map(|step| &step.value)
+            .map(|value| value.as_bytes().len())
+            .sum();
+        steps.extend(page);
+        if bytes < Budget::BYTES {
+            return Ok(steps);
         }
+    }
+}
+
+pub(crate) async fn read_children(
+    engine: &dyn Engine,
+    queue: &Name,
+    job: i64,
+    name: Name,
+) -> Result<Vec<Child>> {
+    let mut children: Vec<Child> = Vec::new();
+    loop {
+        let after = children.last().map_or(0, |child| child.id);
+        let page = engine
+            .children(queue.clone(), job, name.clone(), after, 10_000)
+            .await?;
+        if page.is_empty() {
+            return Ok(children);
+        }
+        children.extend(page);
     }
 }

@@ -65,6 +65,8 @@ pub enum Table {
     Jobs,
     /// Its dead jobs.
     DeadJobs,
+    /// The done jobs that it keeps.
+    DoneJobs,
     /// The steps of its jobs.
     Steps,
     /// The children of its jobs.
@@ -90,26 +92,33 @@ impl Table {
     pub fn columns(self) -> impl Iterator<Item = &'static str> + Clone {
         let columns = match self {
             Self::Queue => {
-                "keeps_journal paused concurrency rate_jobs rate_seconds fair isolate slot_second slot_part round"
+                "keeps_journal paused concurrency rate_jobs rate_seconds fair isolate slot_second slot_part round options"
             }
             Self::Jobs => {
                 "id priority run_at attempts max_attempts visibility_timeout_s backoff_base_s dead_letter_retention_s \
                  created_at expires_at boundary last_error payload unique_key key_until_done serial_key serial_limit \
-                 in_journal state token claimed_at claim_expires_at worker trace_context turn sleeps_on former_key"
+                 in_journal state token claimed_at claim_expires_at worker trace_context turn sleeps_on former_key options"
             }
             Self::DeadJobs => {
                 "id priority run_at attempts max_attempts visibility_timeout_s backoff_base_s dead_letter_retention_s \
                  created_at expires_at boundary last_error payload unique_key key_until_done serial_key serial_limit \
-                 in_journal died_at delete_at"
+                 in_journal died_at delete_at options"
             }
-            Self::Steps => "job_id name created_at deadline has_children value",
-            Self::Children => "child_id job_id name ended",
+            Self::DoneJobs => {
+                "id priority run_at attempts max_attempts visibility_timeout_s backoff_base_s created_at last_error payload \
+                 unique_key serial_key serial_limit options done_at"
+            }
+            Self::Steps => {
+                "job_id name created_at deadline has_children value answered_at begin_order answer_order signal_order timer \
+                 is_unreadable"
+            }
+            Self::Children => "child_id job_id name ended result",
             Self::Stream => "last_offset",
             Self::Events => "event_offset created_at key payload job_id",
             Self::Consumers => "consumer saved_offset",
             Self::Schedule => {
                 "next_at spec queue priority expires_s max_attempts visibility_timeout_s backoff_base_s \
-                 dead_letter_retention_s payload keys paused"
+                 dead_letter_retention_s payload keys paused options"
             }
             Self::JobIds => "last_id",
             Self::Fences => "name fence",
@@ -121,10 +130,10 @@ impl Table {
     /// The types of the columns.
     pub fn types(self) -> impl Iterator<Item = ColumnType> + Clone {
         self.columns().map(|column| match column {
-            "payload" | "value" | "secret" => ColumnType::Bytes,
+            "payload" | "value" | "secret" | "result" => ColumnType::Bytes,
             "last_error" | "worker" | "key" | "consumer" => ColumnType::Text,
             "unique_key" | "serial_key" | "former_key" | "state" | "trace_context" | "sleeps_on" | "name"
-            | "ended" | "spec" | "queue" | "keys" => ColumnType::Name,
+            | "ended" | "spec" | "queue" | "keys" | "options" | "timer" => ColumnType::Name,
             _ => ColumnType::Integer,
         })
     }
@@ -173,9 +182,9 @@ impl ObjectKind {
 
     /// Its tables, in the order in which they are written.
     pub fn tables(self) -> &'static [Table] {
-        use Table::{Children, Consumers, DeadJobs, Events, Jobs, Queue, Schedule, Steps, Stream};
+        use Table::{Children, Consumers, DeadJobs, DoneJobs, Events, Jobs, Queue, Schedule, Steps, Stream};
         match self {
-            Self::Queue => &[Queue, Jobs, DeadJobs, Steps, Children],
+            Self::Queue => &[Queue, Jobs, DeadJobs, DoneJobs, Steps, Children],
             Self::Stream => &[Stream, Events, Consumers],
             Self::Schedule => &[Schedule],
         }
@@ -193,7 +202,7 @@ pub trait Tables: Send + Sync {
     /// Adds rows in one transaction. An event replaces the one at its offset.
     fn write(&self, table: Table, name: String, rows: Vec<Row>) -> BoxFuture<'_, Result<()>>;
 
-    /// Returns one of these ids that a live or dead job of another queue has.
+    /// Returns one of these ids that a live, dead or done job of another queue has.
     fn taken_id(&self, queue: String, ids: Vec<i64>) -> BoxFuture<'_, Result<Option<i64>>>;
 
     /// Deletes all rows of an object.

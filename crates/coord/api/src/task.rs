@@ -1,6 +1,6 @@
 //! Typed jobs: a type that names its queue, its options and its payload (CJ-10).
 
-use std::{borrow::Borrow, marker::PhantomData, time::Duration};
+use std::{borrow::Borrow, marker::PhantomData, sync::atomic::Ordering::Relaxed, time::Duration};
 
 use serde::{Serialize, de::DeserializeOwned};
 use tokio_util::sync::CancellationToken;
@@ -55,8 +55,8 @@ pub trait Task: Serialize + DeserializeOwned {
         None
     }
 
-    /// Return `true` to retry a job whose payload cannot be decoded, which otherwise becomes dead at once. During a deploy, a worker of
-    /// the new version can then pick up what an old one does not know.
+    /// Return `true` to retry a job whose payload or step cannot be decoded, which otherwise becomes dead at once. During a deploy, a
+    /// worker of the new version can then pick up what an old one does not know.
     fn retry_undecodable() -> bool {
         false
     }
@@ -142,13 +142,8 @@ fn begin<T: Task>(job: &Attempt) -> Result<T, JobError> {
     if let Some(timeout) = T::timeout() {
         job.set_timeout(timeout);
     }
-    job.payload_as().map_err(|error| {
-        if T::retry_undecodable() {
-            JobError::retry(error.report())
-        } else {
-            error.into()
-        }
-    })
+    job.retries_undecodable.store(T::retry_undecodable(), Relaxed);
+    job.payload_as().map_err(|error| job.undecodable(error.report()))
 }
 
 impl<T> Clone for Tasks<T> {

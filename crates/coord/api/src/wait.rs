@@ -1,12 +1,15 @@
 //! Waiting for work: for a wake, a time or the safety interval (CQ-07, CW-05).
 
-use std::{future::pending, sync::Arc};
+use std::{future::pending, sync::Arc, time::Duration};
 
-use futures_util::{FutureExt, select_biased};
+use futures_util::{FutureExt, future::select, select_biased};
 
 use esker_db_api::sleep;
 
 use crate::{BoxFuture, Engine, NextTime, WakeReceiver};
+
+/// A wait for a time ends so much later than planned, whatever the clock shows.
+const OVERDUE: Duration = Duration::from_secs(2);
 
 /// The reason for which a wait ended.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -37,7 +40,11 @@ impl Waiting {
     /// Waits for a wake or until `time`. If wakes can be lost, it waits no longer than the safety interval.
     pub(crate) async fn wait(&mut self, time: Option<NextTime>) -> Woken {
         let due: BoxFuture<'static, ()> = match time {
-            Some(time) => self.engine.sleep_until(time),
+            // The clock may be set back meanwhile (CX-14).
+            Some(time) => {
+                let overdue = Box::pin(sleep(time.wait.saturating_add(OVERDUE)));
+                Box::pin(select(self.engine.sleep_until(time), overdue).map(drop))
+            }
             None => Box::pin(pending()),
         };
         let safety: BoxFuture<'static, ()> = match self.engine.safety_interval() {

@@ -1,17 +1,23 @@
 //! Workers, which claim jobs and run a handler for each (CQ-07, CO-02).
 
 mod attempt;
+mod children;
 mod error;
+mod isolation;
 #[cfg(feature = "metrics")]
 mod measured;
+mod replay;
 mod run;
+mod sequencer;
 mod steps;
+pub(crate) mod upkeep;
+mod waits;
 
 use std::{future::pending, pin::pin, process, sync::Arc, time::Duration};
 
 use futures_util::{
     FutureExt as _, StreamExt as _,
-    future::{Either, join, select},
+    future::{Either, join, join5, select},
     select_biased,
     stream::FuturesUnordered,
 };
@@ -22,11 +28,12 @@ use tokio_util::sync::CancellationToken;
 pub use attempt::Attempt;
 pub use error::JobError;
 use run::{Ending, Pace, run};
+use upkeep::Upkeep;
 
 use esker_db_api::{Backoff, sleep};
 
 use crate::{
-    Error, JobHandle, LocalName, Queue, Result, channels,
+    Error, JobHandle, LocalName, Queue, QueueSettings, Result, channels,
     wait::{Waiting, Woken},
 };
 
@@ -47,7 +54,7 @@ pub struct WorkOptions {
     /// With a value such as 100, short jobs share commits and run many times faster. The trade-off is that
     /// prefetched jobs are unavailable to other workers, an urgent job waits behind them, and a crash costs each of
     /// them an attempt. Stopping the worker releases them. A job that was claimed before its expiry may start after
-    /// it.
+    /// it. A queue with a rate is not prefetched.
     pub prefetch: usize,
     /// How many times a claim is renewed per visibility timeout while its handler runs. At least 2. Default 3.
     pub heartbeats: u32,
@@ -137,6 +144,7 @@ impl Queue {
     ///   The remaining jobs are released.
     /// - If the database fails, the worker keeps retrying.
     /// - A last attempt that follows an expired claim runs alone, in case that job kills its process (CJ-21).
+    /// - The worker deletes what the queue's [settings](Self::configure) no longer keep (CQ-17).
     ///
     /// All handlers run inside this one future. Spawn long computations and blocking work separately, or they will
     /// delay the renewal of every claim. To spawn the future itself, make the handler an `async move` closure.
@@ -181,6 +189,7 @@ impl Queue {
             handlers: Semaphore::new(options.concurrency),
             stopping: stop.child_token(),
             over: CancellationToken::new(),
+            upkeep: Upkeep::new(self),
             options: &options,
         };
         let (sender, receiver) = mpsc::channel(most_held);
@@ -192,10 +201,22 @@ impl Queue {
             pending::<()>().await;
         };
         // Listens before the first claim, if the engine answers at once.
-        match select(pin!(join(worker.watch_taken(), grace)), pin!(work)).await {
-            Either::Right(((report, fed), _)) => fed.map(|()| report),
-            Either::Left(_) => unreachable!("the grace's future never resolves"),
-        }
+        let upkeep = &worker.upkeep;
+        let settings = upkeep.follow_settings(worker.taken.subscribe());
+        let beside = join5(
+            worker.watch_taken(),
+            settings,
+            upkeep.prune(),
+            upkeep.report(),
+            grace,
+        );
+        // In a set of its own, it is polled only when it is woken, and not for each job.
+        let mut beside = FuturesUnordered::from_iter([beside]);
+        let Either::Right(((report, fed), _)) = select(beside.next(), pin!(work)).await else {
+            unreachable!("the grace's future never resolves")
+        };
+        upkeep.report_last().await;
+        fed.map(|()| report)
     }
 }
 
@@ -235,6 +256,8 @@ impl Queue {
             heartbeats: options.heartbeats,
             grace: options.grace,
             alone: None,
+            isolates: false,
+            settings: None,
             handlers: &Semaphore::new(1),
             stopping: &never,
             over: &never,
@@ -246,18 +269,21 @@ impl Queue {
 /// The wait for a job from which a worker suspects the clock.
 const LONG_WAIT: Duration = Duration::from_mins(1);
 
-/// A claimed job, its permit, a receiver that is older than the claim, and its [`Pace::alone`].
-type Held = (
-    JobHandle,
-    OwnedSemaphorePermit,
-    watch::Receiver<()>,
-    Option<CancellationToken>,
-);
+/// A claimed job. Its receivers are older than the claim.
+struct Held {
+    handle: JobHandle,
+    slot: OwnedSemaphorePermit,
+    taken: watch::Receiver<()>,
+    /// See [`Pace::settings`].
+    settings: Option<watch::Receiver<Option<QueueSettings>>>,
+    /// See [`Pace::alone`].
+    alone: Option<CancellationToken>,
+}
 
 struct Worker<'w> {
     queue: &'w Queue,
     options: &'w WorkOptions,
-    /// Changes when jobs were taken from their workers.
+    /// Changes when jobs were taken from their workers, or the queue was configured.
     taken: watch::Sender<()>,
     /// One permit for each handler that may run.
     handlers: Semaphore,
@@ -267,6 +293,7 @@ struct Worker<'w> {
     stopping: CancellationToken,
     /// Cancelled after the grace period: handlers are dropped.
     over: CancellationToken,
+    upkeep: Upkeep<'w>,
 }
 
 impl Worker<'_> {
@@ -385,10 +412,23 @@ impl Worker<'_> {
                 self.queue.listen().await?,
             )),
         };
+        let mut settings = (self.options.prefetch > 0).then(|| self.upkeep.settings.subscribe());
+        if let Some(settings) = &mut settings {
+            if settings.borrow_and_update().is_none() {
+                self.stopping
+                    .run_until_cancelled(self.upkeep.read_settings())
+                    .await
+                    .transpose()?;
+                return Ok(Next::More);
+            }
+            drop(slots.split(self.spare_slots().min(slots.num_permits())));
+        }
         let wanted = slots.num_permits();
         // The stop does not interrupt a claim. Otherwise jobs could be claimed that nobody works on.
         let taken = self.taken.subscribe();
-        let claim = self.queue.claim(&self.options.worker, wanted, true);
+        let claim = self
+            .queue
+            .claim(&self.options.worker, wanted, self.queue.isolates);
         let Some((handles, is_alone)) = self.over.run_until_cancelled(claim).await.transpose()? else {
             return Ok(Next::More);
         };
@@ -396,7 +436,18 @@ impl Worker<'_> {
         for (number, handle) in (1..).zip(handles) {
             let slot = slots.split(1).expect("no more jobs than slots were claimed");
             let alone = alone.clone().filter(|_| number == claimed);
-            if running.send((handle, slot, taken.clone(), alone)).await.is_err() {
+            let (taken, settings) = (taken.clone(), settings.clone());
+            if running
+                .send(Held {
+                    handle,
+                    slot,
+                    taken,
+                    settings,
+                    alone,
+                })
+                .await
+                .is_err()
+            {
                 unreachable!("jobs are received until this sender is dropped")
             }
         }
@@ -430,9 +481,25 @@ impl Worker<'_> {
         let _own = self.slots.acquire().await;
     }
 
-    /// Waits for a free permit, then takes all that are free.
+    /// The permits that must stay unused. Under a rate, prefetched jobs would gather and then start all at once (CJ-18).
+    fn spare_slots(&self) -> usize {
+        let has_rate = || {
+            self.upkeep
+                .settings
+                .borrow()
+                .is_some_and(|settings| settings.rate.is_some())
+        };
+        if self.options.prefetch > 0 && has_rate() {
+            self.options.prefetch
+        } else {
+            0
+        }
+    }
+
+    /// Waits for a permit beyond the spare ones, then takes all that are free.
     async fn free_slots(&self) -> OwnedSemaphorePermit {
-        let acquired = self.slots.clone().acquire_owned().await;
+        let needed = u32::try_from(self.spare_slots() + 1).expect("the options bound it");
+        let acquired = self.slots.clone().acquire_many_owned(needed).await;
         let mut slots = acquired.expect("the semaphore is never closed");
         let rest = u32::try_from(self.slots.available_permits()).expect("the options bound it");
         if let Ok(rest) = self.slots.clone().try_acquire_many_owned(rest) {
@@ -443,7 +510,13 @@ impl Worker<'_> {
 
     async fn process(
         &self,
-        (handle, slot, taken, alone): Held,
+        Held {
+            handle,
+            slot,
+            taken,
+            settings,
+            alone,
+        }: Held,
         handler: &impl AsyncFn(&Attempt) -> Result<(), JobError>,
     ) -> Ending {
         let pace = Pace {
@@ -453,8 +526,10 @@ impl Worker<'_> {
             over: &self.over,
             grace: self.options.grace,
             alone: alone.as_ref(),
+            isolates: self.queue.isolates,
+            settings: settings.as_ref(),
         };
-        let job = handle.job().id;
+        let (job, waited_s) = (handle.job().id, upkeep::waited(handle.job()));
         let ending = run(handle, Some(taken), handler, pace)
             .await
             .unwrap_or_else(|error| {
@@ -466,6 +541,7 @@ impl Worker<'_> {
                 );
                 Ending::Lost
             });
+        self.upkeep.count(ending, waited_s);
         drop(slot);
         ending
     }

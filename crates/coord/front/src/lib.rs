@@ -474,7 +474,9 @@ pub use esker_coord_api::{
     WorkOptions, WorkReport, last_error,
 };
 #[doc(inline)]
-pub use esker_coord_api::{Controls, JobPage, Joined, Phase, QueueSettings, Rate, SettingsChange, Step};
+pub use esker_coord_api::{
+    Child, Controls, JobPage, Joined, Phase, QueueSettings, Rate, SettingsChange, Step,
+};
 pub use location::Location;
 pub use open::{adopt, open, open_existing};
 

@@ -14,11 +14,12 @@ use crate::location::Location;
 ///
 /// Options go in the URL's query string, after the `?`, as `name=value` pairs joined by `&`. Percent-encode special
 /// characters in the path and in values; for example, `%3F` is a question mark. PostgreSQL accepts the libpq
-/// options, plus `schema`, `pool_size` and `listener`. SQLite accepts these:
+/// options, plus `schema`, `pool_size`, `listener` and `migrate`. SQLite accepts these:
 ///
 /// | Name | Value |
 /// |---|---|
 /// | `adopt` | `true` adds the store's tables to another program's database, such as your application's |
+/// | `migrate` | `false` fails instead of creating or upgrading the tables, which `esker migrate` then does |
 /// | `synchronous` | `full` (default): commits are durable immediately. `normal`: a power cut can lose the latest commits |
 /// | `readers` | the number of reader threads |
 /// | `busy_timeout_ms` | how long to wait for another process's lock on the file |
@@ -82,7 +83,7 @@ async fn open_as(location: &str, opening: Opening) -> Result<Store> {
         Location::Sqlite { path, options } => {
             let mut settings = crate::sqlite_url::settings(&options)?;
             settings.database.adopt |= opening == Opening::Adopt;
-            sqlite(path, settings).await
+            sqlite(path, options, settings).await
         }
         #[cfg(feature = "postgres")]
         Location::Postgres(url) => postgres(&url, opening).await,
@@ -106,12 +107,18 @@ fn left_out(engine: &str) -> Error {
 }
 
 #[cfg(feature = "sqlite")]
-async fn sqlite(path: std::path::PathBuf, settings: esker_coord_sqlite::Settings) -> Result<Store> {
+async fn sqlite(
+    path: std::path::PathBuf,
+    of_url: String,
+    settings: esker_coord_sqlite::Settings,
+) -> Result<Store> {
     let (answer, opened) = tokio::sync::oneshot::channel();
     // Opening blocks: it waits for the disk, and for other processes that open the same file.
     std::thread::spawn(move || {
         // Sending fails only if the caller has dropped the future.
-        let _ = answer.send(esker_coord_sqlite::SqliteEngine::open(&path, settings));
+        let _ = answer.send(esker_coord_sqlite::SqliteEngine::open_url(
+            &path, &of_url, settings,
+        ));
     });
     match opened.await {
         Ok(engine) => Ok(Store::new(engine?)),

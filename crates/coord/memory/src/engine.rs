@@ -3,10 +3,14 @@
 use std::{any::Any, future::ready, ops::RangeInclusive, sync::Arc};
 
 use esker_coord_api::{
-    BoxFuture, ChangedTo, Channel, CheckedJob, CheckedSchedule, Claim, Claimed, Controls, DeadPage, Engine,
-    EngineTransaction, Error, Firing, Inspection, Job, JobChange, JobPage, JobState, LocalName, LockAttempt,
-    Name, NewEvent, NextTime, Payload, QueueSettings, ReadFrom, Result, SavedOffset, SettingsChange, Step,
-    StepCall, StepReply, StreamEvent, WakeHub, WakeReceiver, channels,
+    BoxFuture, ChangedTo, Channel, CheckedJob, CheckedSchedule, Child, Claim, Claimed, Controls, DeadPage,
+    Engine, EngineTransaction, Error, Firing, Inspection, Job, JobChange, JobPage, JobState, LocalName,
+    LockAttempt, Name, NewEvent, NextTime, Payload, QueueSettings, ReadFrom, Result, SavedOffset,
+    SettingsChange, Step, StepCall, StepReply, StreamEvent, WakeHub, WakeReceiver, channels,
+    internal::{
+        Activity, FoundJobs, FullJob, JobDetails, JobExtras, JobList, JobScan, MAX_PRUNED, StepReset,
+        next_pruning,
+    },
 };
 
 use tokio::sync::oneshot;
@@ -127,6 +131,14 @@ impl MemoryEngine {
     }
 }
 
+/// Removes a live job, and returns whether there was one.
+fn cancel(jobs: &mut Jobs, queue: &Name, id: i64, wakes: &mut Vec<Channel>) -> bool {
+    wakes.extend(jobs.is_awaited(id).then(|| channels::queue(queue)));
+    let cancelled = jobs.cancel(queue, id);
+    wakes.extend((cancelled == Some(JobState::Processing)).then(|| channels::taken(queue)));
+    cancelled.is_some()
+}
+
 /// Ends the handle's receivers, as the end of a process would.
 impl Drop for MemoryEngine {
     fn drop(&mut self) {
@@ -192,6 +204,10 @@ impl Engine for MemoryEngine {
     }
 
     fn enqueue(&self, queue: Name, jobs: Vec<CheckedJob>) -> BoxFuture<'_, Result<Vec<i64>>> {
+        self.enqueue_full(queue, FullJob::plain(jobs))
+    }
+
+    fn enqueue_full(&self, queue: Name, jobs: Vec<FullJob>) -> BoxFuture<'_, Result<Vec<i64>>> {
         self.write_holding(
             keys(&queue, &jobs),
             Some(channels::queue(&queue)),
@@ -277,7 +293,7 @@ impl Engine for MemoryEngine {
 
     fn configure(&self, queue: Name, change: SettingsChange) -> BoxFuture<'_, Result<QueueSettings>> {
         self.write(|state, _, wakes| {
-            wakes.push(channels::queue(&queue));
+            wakes.extend([channels::queue(&queue), channels::taken(&queue)]);
             state.jobs.configure(&queue, &change)
         })
     }
@@ -335,13 +351,82 @@ impl Engine for MemoryEngine {
     }
 
     fn cancel(&self, queue: Name, id: i64) -> BoxFuture<'_, Result<bool>> {
+        self.write(|state, _, wakes| cancel(&mut state.jobs, &queue, id, wakes))
+    }
+
+    fn cancel_with_children(&self, queue: Name, id: i64) -> BoxFuture<'_, Result<u64>> {
         self.write(|state, _, wakes| {
-            wakes.extend(state.jobs.is_awaited(id).then(|| channels::queue(&queue)));
-            let cancelled = state.jobs.cancel(&queue, id);
-            let claimed = cancelled.is_some_and(|state| state == JobState::Processing);
-            wakes.extend(claimed.then(|| channels::taken(&queue)));
-            cancelled.is_some()
+            let family = state.jobs.family(&queue, id).into_iter();
+            family
+                .map(|(queue, id)| u64::from(cancel(&mut state.jobs, &queue, id, wakes)))
+                .sum()
         })
+    }
+
+    fn children(
+        &self,
+        queue: Name,
+        job: i64,
+        step: Name,
+        after: i64,
+        limit: usize,
+    ) -> BoxFuture<'_, Result<Vec<Child>>> {
+        self.view(|state, _| state.jobs.children(&queue, (job, &step), after, limit))
+    }
+
+    fn redrive_from(&self, queue: Name, id: i64, reset: StepReset) -> BoxFuture<'_, Result<bool>> {
+        self.write(|state, now, wakes| {
+            let is_redriven = state.jobs.redrive(&queue, now, |dead| dead == id) > 0;
+            if is_redriven {
+                state.jobs.steps.reset(id, &reset);
+                wakes.push(channels::queue(&queue));
+            }
+            is_redriven
+        })
+    }
+
+    fn run_now(&self, queue: Name, id: i64) -> BoxFuture<'_, Result<bool>> {
+        self.write(|state, now, _| state.jobs.run_now(&queue, id, now))
+    }
+
+    fn prune(&self, queue: Name) -> BoxFuture<'_, Result<NextTime>> {
+        self.write(|state, now, _| {
+            let (journal, kept) = (
+                Name::journal(&queue),
+                state.jobs.gate(&queue).settings.keep_journal_s,
+            );
+            let is_old =
+                |event: &&StreamEvent| kept.is_some_and(|kept| event.created_at.saturating_add(kept) <= now);
+            let old: Vec<_> = state
+                .streams
+                .after(&journal, 0)
+                .take(MAX_PRUNED)
+                .take_while(is_old)
+                .map(|event| event.offset)
+                .collect();
+            state.streams.trim_to(&journal, old.last().copied().unwrap_or(0));
+            next_pruning(state.jobs.prune(&queue, now).max(old.len()), now)
+        })
+    }
+
+    fn add_activity(&self, queue: Name, activity: Activity) -> BoxFuture<'_, Result<()>> {
+        self.write(|state, now, _| state.jobs.add_activity(queue, activity, now))
+    }
+
+    fn activity(&self, queue: Name) -> BoxFuture<'_, Result<Vec<(i64, Activity)>>> {
+        self.view(|state, now| state.jobs.activity(&queue, now))
+    }
+
+    fn job_details(&self, queue: Name, id: i64) -> BoxFuture<'_, Result<Option<JobDetails>>> {
+        self.view(|state, now| state.jobs.details(&queue, id, now))
+    }
+
+    fn scan_jobs(&self, queue: Name, list: JobList) -> BoxFuture<'_, Result<JobScan>> {
+        self.view(|state, now| state.jobs.scan(&queue, list, now))
+    }
+
+    fn search_jobs(&self, text: String, _is_thorough: bool) -> BoxFuture<'_, Result<FoundJobs>> {
+        self.view(|state, _| state.jobs.search(&text))
     }
 
     fn get_job(&self, queue: Name, id: i64) -> BoxFuture<'_, Result<Option<Job>>> {
@@ -379,6 +464,7 @@ impl Engine for MemoryEngine {
             if state.jobs.held(&queue, &claim, now).is_none() {
                 return false;
             }
+            state.jobs.steps.set_result(claim.id, Payload::from(&report));
             if let Some(job) = state.jobs.in_journal(&claim) {
                 let change = JobChange {
                     job: job.id,
@@ -447,9 +533,13 @@ impl Engine for MemoryEngine {
     }
 
     fn schedule(&self, schedule: CheckedSchedule) -> BoxFuture<'_, Result<i64>> {
+        self.schedule_full(schedule, JobExtras::default())
+    }
+
+    fn schedule_full(&self, schedule: CheckedSchedule, extras: JobExtras) -> BoxFuture<'_, Result<i64>> {
         self.write(|state, now, wakes| {
             wakes.push(channels::schedules());
-            state.schedules.set(schedule, now)
+            state.schedules.set(schedule, extras, now)
         })
     }
 

@@ -1,6 +1,7 @@
 //! The jobs of all queues, dead or not.
 
 mod claims;
+mod upkeep;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -8,8 +9,10 @@ use std::{
 };
 
 use esker_coord_api::{
-    Budget, ChangedTo, CheckedJob, Claim, DeadPage, Gate, Job, JobChange, JobPage, JobState, Name, Phase,
-    Repeat, clamp_limit, death_reason, is_claim_expired, last_attempt_error, last_error,
+    Budget, ChangedTo, Claim, DeadPage, Gate, Job, JobChange, JobPage, JobState, Name, Phase, Repeat,
+    clamp_limit, death_reason,
+    internal::{Activity, FullJob, JobExtras},
+    is_claim_expired, last_attempt_error, last_error,
 };
 
 use crate::steps::Steps;
@@ -18,6 +21,10 @@ use crate::steps::Steps;
 pub(crate) struct Jobs {
     last_id: i64,
     rows: BTreeMap<i64, Row>,
+    /// The done jobs that their queues keep, each with the time of its end.
+    done: BTreeMap<i64, (Row, i64)>,
+    /// By queue and minute.
+    activity: BTreeMap<(Name, i64), Activity>,
     /// All queues that have or had jobs.
     queues: BTreeSet<Name>,
     /// The queues whose new jobs are in a journal.
@@ -53,10 +60,11 @@ pub(crate) struct Row {
     former: Option<(String, bool)>,
     /// The serial key and its limit.
     serial: Option<(String, i64)>,
+    extras: JobExtras,
     in_journal: bool,
     /// The claim that put it in line in a fair queue, or 0.
     turn: i64,
-    /// The step that it sleeps on. Empty if it sleeps on none, but has snoozed before.
+    /// The steps that it sleeps on, one in each line. Empty if it sleeps on none, but has snoozed or written a step before.
     sleeps_on: Option<String>,
 }
 
@@ -82,7 +90,7 @@ impl Jobs {
     }
 
     /// Stores a job unless its unique key is taken (CJ-12). Returns the id of the job that stands.
-    pub(crate) fn enqueue(&mut self, queue: &Name, job: CheckedJob, now: i64) -> i64 {
+    pub(crate) fn enqueue(&mut self, queue: &Name, job: FullJob, now: i64) -> i64 {
         let place = self.place(queue, &job, now);
         let id = match place {
             Place::New(_) => self.next_id(),
@@ -93,7 +101,7 @@ impl Jobs {
     }
 
     /// The place of a new job.
-    pub(crate) fn place(&self, queue: &Name, job: &CheckedJob, now: i64) -> Place {
+    pub(crate) fn place(&self, queue: &Name, job: &FullJob, now: i64) -> Place {
         let Some((key, _)) = job.keys.unique() else {
             return Place::New(None);
         };
@@ -151,15 +159,14 @@ impl Jobs {
     /// Ends a valid claim as if it had not been made.
     pub(crate) fn release(&mut self, id: i64) {
         let Some(row) = self.rows.get(&id) else { return };
-        let is_first = row.job.attempts == 1 && row.sleeps_on.is_none();
+        let is_first = row.job.attempts == 1 && row.sleeps_on.is_none() && !self.steps.has_begun(id);
         let key = row
             .former
             .clone()
             .filter(|(key, keeps)| is_first && !keeps && self.holder(&row.job.queue, key).is_none());
         if let Some(row) = self.rows.get_mut(&id) {
             row.unique = row.unique.take().or(key);
-            row.sleeps_on.iter_mut().for_each(String::clear);
-            pend(&mut row.job);
+            row.end_claim(self.steps.has_begun(id));
             row.job.attempts -= 1;
         }
     }
@@ -167,7 +174,7 @@ impl Jobs {
     /// Ends a valid claim until a time, or until a step has an answer.
     pub(crate) fn snooze(&mut self, id: i64, until: i64, step: String) {
         if let Some(row) = self.rows.get_mut(&id) {
-            pend(&mut row.job);
+            row.end_claim(true);
             row.job.attempts -= 1;
             (row.job.run_at, row.sleeps_on) = (until, Some(step));
             self.woken.push(row.job.queue.clone());
@@ -176,22 +183,29 @@ impl Jobs {
 
     /// [`Engine::retry`](esker_coord_api::Engine::retry) for a valid claim. Returns whether the job is pending.
     pub(crate) fn retry(&mut self, id: i64, error: Option<String>, delay: i64, now: i64) -> bool {
-        let Some(Row { job, sleeps_on, .. }) = self.rows.get_mut(&id) else {
+        let Some(row) = self.rows.get_mut(&id) else {
             return false;
         };
+        let job = &mut row.job;
         if job.attempts >= job.options.max_attempts {
             let error = last_attempt_error(error, job.last_error.clone());
             die(job, error, now);
             return false;
         }
-        pend(job);
-        sleeps_on.iter_mut().for_each(String::clear);
         job.run_at = now.saturating_add(delay);
         job.last_error = error.or(job.last_error.take());
+        row.end_claim(self.steps.has_begun(id));
         true
     }
 
-    /// The step on which a job sleeps.
+    /// Gives a job its attempts back after a step, if it has them for each (CP-11).
+    pub(crate) fn note_progress(&mut self, id: i64) {
+        if let Some(row) = self.rows.get_mut(&id).filter(|row| row.extras.attempts_per_step) {
+            row.job.attempts = row.job.attempts.min(1);
+        }
+    }
+
+    /// The steps on which a job sleeps.
     pub(crate) fn sleeps_on(&self, id: i64, now: i64) -> Option<&String> {
         let row = self
             .rows
@@ -228,7 +242,7 @@ impl Jobs {
     pub(crate) fn ack(&mut self, queue: &Name, claim: &Claim, now: i64) -> bool {
         let holds = self.held(queue, claim, now).is_some();
         if holds {
-            self.rows.remove(&claim.id);
+            self.finish(claim.id, now);
         }
         holds
     }
@@ -256,9 +270,14 @@ impl Jobs {
         }
     }
 
-    /// Deletes a job that a transaction has acknowledged.
-    pub(crate) fn remove(&mut self, id: i64) {
-        self.rows.remove(&id);
+    /// Ends a job that was acknowledged.
+    pub(crate) fn finish(&mut self, id: i64, now: i64) {
+        let row = self.rows.remove(&id);
+        if let Some(mut row) = row.filter(|row| self.gate(&row.job.queue).settings.keep_done_s.is_some()) {
+            pend(&mut row.job);
+            row.job.state = JobState::Dead;
+            self.done.insert(id, (row, now));
+        }
     }
 
     /// Removes a live job, and returns its last state.
@@ -334,7 +353,12 @@ impl Jobs {
             });
         let changed = after
             .iter()
-            .filter(|(id, noted)| before.get(id) != Some(noted))
+            // A step that gives the attempts back is no change of state.
+            .filter(|(id, noted)| {
+                before
+                    .get(id)
+                    .is_none_or(|old| (old.state, old.token) != (noted.state, noted.token))
+            })
             .map(|(id, noted)| {
                 let state = match noted.state {
                     JobState::Pending => ChangedTo::Pending,
@@ -365,7 +389,7 @@ impl Jobs {
     /// Returns `true` if other jobs may wait for the end of this one.
     pub(crate) fn is_awaited(&self, id: i64) -> bool {
         let is_limited =
-            |row: &Row| row.serial.is_some() || self.gate(&row.job.queue).settings.concurrency.is_some();
+            |row: &Row| row.has_place() || self.gate(&row.job.queue).settings.concurrency.is_some();
         self.rows.get(&id).is_some_and(is_limited)
     }
 
@@ -420,16 +444,13 @@ impl Jobs {
     }
 
     pub(crate) fn cut_leases(&mut self, queue: &Name, now: i64) {
-        use esker_coord_api::internal::{CLOCK_TOLERANCE, cut_rate};
+        use esker_coord_api::internal::CLOCK_TOLERANCE;
         for Row { job, .. } in self.of(queue) {
             if job.claimed_at > Some(now.saturating_add(CLOCK_TOLERANCE)) {
                 let end = now.saturating_add(job.options.visibility_timeout_s);
                 job.claimed_at = Some(now);
                 job.claim_expires_at = job.claim_expires_at.min(Some(end));
             }
-        }
-        if let Some(gate) = self.gates.get_mut(queue) {
-            *gate = cut_rate(*gate, now).unwrap_or(*gate);
         }
     }
 
@@ -484,7 +505,8 @@ impl Jobs {
 }
 
 impl Row {
-    pub(crate) fn new(id: i64, queue: Name, new: CheckedJob, now: i64) -> Self {
+    pub(crate) fn new(id: i64, queue: Name, full: FullJob, now: i64) -> Self {
+        let FullJob { job: new, extras, .. } = full;
         let unique = new.keys.unique().map(|(key, keeps)| (key.to_owned(), keeps));
         let serial = new.keys.serial().map(|(key, limit)| (key.to_owned(), limit));
         let job = Job {
@@ -513,10 +535,25 @@ impl Row {
             unique,
             former: None,
             serial,
+            extras,
             in_journal: false,
             turn: 0,
             sleeps_on: None,
         }
+    }
+
+    /// Makes the job pending. It gives up the place of its tenant.
+    fn end_claim(&mut self, has_begun: bool) {
+        pend(&mut self.job);
+        self.sleeps_on = (has_begun || self.sleeps_on.is_some()).then(String::new);
+        if self.extras.tenant.is_some() {
+            self.turn = 0;
+        }
+    }
+
+    /// True if it needs the place of a serial key or a tenant.
+    fn has_place(&self) -> bool {
+        self.serial.is_some() || self.extras.tenant.is_some()
     }
 
     /// Returns `true` if the next claim marks the job as dead.

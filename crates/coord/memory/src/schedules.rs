@@ -2,7 +2,10 @@
 
 use std::collections::BTreeMap;
 
-use esker_coord_api::{Budget, CheckedSchedule, MAX_FIRED, Name, internal::rewind_schedule};
+use esker_coord_api::{
+    Budget, CheckedSchedule, MAX_FIRED, Name,
+    internal::{FullJob, JobExtras, rewind_schedule},
+};
 
 use crate::jobs::Jobs;
 
@@ -13,6 +16,7 @@ pub(crate) struct Schedules(BTreeMap<Name, Scheduled>);
 #[derive(Clone)]
 pub(crate) struct Scheduled {
     pub(crate) schedule: CheckedSchedule,
+    extras: JobExtras,
     /// The first boundary that has not fired.
     pub(crate) next: i64,
     pub(crate) is_paused: bool,
@@ -20,7 +24,7 @@ pub(crate) struct Scheduled {
 
 impl Schedules {
     /// Adds or changes a schedule, and returns its next boundary.
-    pub(crate) fn set(&mut self, schedule: CheckedSchedule, now: i64) -> i64 {
+    pub(crate) fn set(&mut self, schedule: CheckedSchedule, extras: JobExtras, now: i64) -> i64 {
         let next = match self.0.get(&schedule.name) {
             Some(known) if known.schedule.spec == schedule.spec => known.next,
             _ => schedule.spec.first(now),
@@ -30,6 +34,7 @@ impl Schedules {
             schedule.name.clone(),
             Scheduled {
                 schedule,
+                extras,
                 next,
                 is_paused,
             },
@@ -69,13 +74,23 @@ impl Schedules {
             .filter(|one| one.next <= now && !one.is_paused)
             .collect();
         due.sort_by_key(|one| one.next);
-        for Scheduled { schedule, next, .. } in due {
+        for Scheduled {
+            schedule,
+            extras,
+            next,
+            ..
+        } in due
+        {
             if !budget.is_left() {
                 break;
             }
             let caught_up = schedule.fire(*next, now, &mut budget);
             for boundary in caught_up.fire {
-                jobs.enqueue(&schedule.queue, schedule.job_at(boundary), now);
+                jobs.enqueue(
+                    &schedule.queue,
+                    FullJob::new(schedule.job_at(boundary), extras.clone()),
+                    now,
+                );
                 fired.push(schedule.queue.clone());
             }
             *next = caught_up.next;

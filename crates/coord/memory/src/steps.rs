@@ -3,7 +3,8 @@
 use std::collections::BTreeMap;
 
 use esker_coord_api::{
-    Budget, ChangedTo, JobState, Joined, Name, Payload, Step, StepAction, StepCall, StepReply,
+    Budget, ChangedTo, Child, JobState, Joined, Name, Payload, Step, StepAction, StepCall, StepReply,
+    internal::{StepReset, Timer, numbered},
 };
 
 use crate::{holds::Part, jobs::Jobs};
@@ -12,8 +13,8 @@ use crate::{holds::Part, jobs::Jobs};
 pub(crate) struct Steps {
     /// By job and name. `children` only tells whether the step has any.
     rows: BTreeMap<(i64, String), Step>,
-    /// The step of each child, and how the child has ended.
-    children: BTreeMap<i64, ((i64, String), Option<ChangedTo>)>,
+    /// The step of each child, and the child without its queue.
+    children: BTreeMap<i64, ((i64, String), Child)>,
 }
 
 impl Steps {
@@ -22,7 +23,7 @@ impl Steps {
         let count = |end| {
             self.children
                 .values()
-                .filter(|child| child.0 == *key && child.1 == end)
+                .filter(|child| child.0 == *key && child.1.ended == end)
                 .count() as u64
         };
         let [done, dead, cancelled] =
@@ -31,6 +32,87 @@ impl Steps {
             .children
             .map(|_| (Joined::new(done, dead, cancelled), count(None)));
         Some(step)
+    }
+
+    fn of(&self, job: i64) -> impl Iterator<Item = &Step> {
+        self.rows
+            .range((job, String::new())..)
+            .take_while(move |(key, _)| key.0 == job)
+            .map(|(_, step)| step)
+    }
+
+    /// True if a handler has written a step of a job.
+    pub(crate) fn has_begun(&self, job: i64) -> bool {
+        self.of(job)
+            .any(|step| step.begin_order.is_some() || step.signal_order.is_none())
+    }
+
+    /// The job and the step that have spawned a child.
+    pub(crate) fn parent(&self, child: i64) -> Option<&(i64, String)> {
+        Some(&self.children.get(&child)?.0)
+    }
+
+    pub(crate) fn children_of(&self, job: i64) -> Vec<i64> {
+        self.children
+            .values()
+            .filter(|(step, _)| step.0 == job)
+            .map(|(_, child)| child.id)
+            .collect()
+    }
+
+    pub(crate) fn set_result(&mut self, child: i64, result: Payload) {
+        self.children
+            .entry(child)
+            .and_modify(|(_, child)| child.result = Some(result));
+    }
+
+    pub(crate) fn reset(&mut self, job: i64, reset: &StepReset) {
+        self.rows
+            .retain(|key, _| key.0 != job || !reset.forget.contains(&key.1));
+        for name in &reset.reopen {
+            self.rows.entry((job, name.clone())).and_modify(reopen);
+        }
+    }
+
+    /// Moves the deadlines of the sleeps among these steps up to now.
+    pub(crate) fn end_sleeps(&mut self, job: i64, names: &str, now: i64) {
+        for (key, step) in &mut self.rows {
+            if key.0 == job && is_among(names, &key.1) && step.timer == Some(Timer::Sleep) {
+                step.deadline = step.deadline.min(Some(now));
+            }
+        }
+    }
+}
+
+fn new_step(name: &str, now: i64) -> Step {
+    let mut step = Step::default();
+    (step.name, step.created_at) = (name.to_owned(), now);
+    step
+}
+
+fn is_among(names: &str, name: &str) -> bool {
+    names.split('\n').any(|line| line == name)
+}
+
+/// Gives a step its deadline, and the value that is due.
+fn wait(step: &mut Step, seconds: i64, now: i64) {
+    if step.value.is_some() {
+        return;
+    }
+    let deadline = *step.deadline.get_or_insert(now.saturating_add(seconds));
+    (step.value, step.answered_at) = match step.children {
+        Some((joined, 0)) => (Payload::json(&joined).ok(), Some(now)),
+        None if deadline <= now => (Some(Payload::default()), Some(deadline)),
+        _ => (None, None),
+    };
+}
+
+fn reopen(step: &mut Step) {
+    (step.answer_order, step.is_unreadable) = (None, false);
+    if step.children.is_some() {
+        (step.value, step.answered_at) = (None, None);
+    } else {
+        step.begin_order = None;
     }
 }
 
@@ -55,16 +137,18 @@ impl Jobs {
 
     /// The same for a claim that was valid.
     pub(crate) fn step_unchecked(&mut self, call: &StepCall, now: i64) -> Option<StepReply> {
-        let (key, state) = (
-            (call.job, call.name.to_string()),
-            self.get(&call.queue, call.job).map(|job| job.state),
-        );
-        let found = self.steps.with_children(&key).filter(|_| state.is_some());
-        let mut step = found.clone().unwrap_or_default();
-        if found.is_none() {
-            (step.name, step.created_at) = (key.1.clone(), now);
-        }
-        let is_over = |step: &Step| step.deadline.is_some_and(|deadline| deadline <= now);
+        let key = (call.job, call.name.to_string());
+        let found = self
+            .steps
+            .with_children(&key)
+            .filter(|_| self.has_steps(&call.queue, call.job));
+        let mut step = found.clone().unwrap_or_else(|| new_step(&key.1, now));
+        let last_order = self
+            .steps
+            .of(call.job)
+            .filter_map(|step| step.begin_order.max(step.answer_order))
+            .max();
+        let order = Some(call.order.unwrap_or(last_order.unwrap_or(0) + 1));
         let read = |step: &Step| step.value.clone().map_or(StepReply::Open, StepReply::Value);
         let mut reply = StepReply::Stored(None);
         match (&call.action, &found) {
@@ -72,41 +156,109 @@ impl Jobs {
             (StepAction::Read | StepAction::Save(..) | StepAction::Spawn(_), Some(found)) => {
                 return Some(read(found));
             }
-            (StepAction::Save(_, value), None) => step.value = Some(value.clone()),
-            (StepAction::Spawn(_), None) => {
-                step.children = Some(Default::default());
-                reply = StepReply::Stored(self.serial_key(call.job));
+            (StepAction::Save(_, value), None) => {
+                (step.value, step.answered_at) = (Some(value.clone()), Some(now));
+                (step.begin_order, step.answer_order) = (order, order.filter(|_| call.is_answer));
+                self.note_progress(call.job);
             }
-            (StepAction::Adopt(ids), _) => self
-                .steps
-                .children
-                .extend(ids.iter().map(|id| (*id, (key.clone(), None)))),
-            (StepAction::Signal(value), _) => {
-                let is_live = state.is_some_and(|state| state != JobState::Dead);
-                if !is_live || step.value.is_some() || step.children.is_some() || is_over(&step) {
-                    return Some(StepReply::Refused);
-                }
-                step.value = Some(value.clone());
+            (StepAction::Spawn(_), None) => {
+                (step.children, step.begin_order) = (Some(Default::default()), order);
+                reply = StepReply::Stored(self.serial_key(call.job));
+                self.note_progress(call.job);
+            }
+            (StepAction::Adopt(ids), _) => {
+                let child = |id: &i64| (*id, (key.clone(), Child::stored(*id, None, None, None)));
+                self.steps.children.extend(ids.iter().map(child));
+            }
+            (StepAction::Signal(value) | StepAction::Send(value), _) => {
+                return Some(self.signal(call, value, now));
             }
             (StepAction::Wait(_, seconds), _) => {
-                if step.value.is_none() {
-                    step.deadline.get_or_insert(now.saturating_add(*seconds));
-                    step.value = match step.children {
-                        Some((joined, 0)) => Payload::json(&joined).ok(),
-                        Some(_) => None,
-                        None => is_over(&step).then(Payload::default),
-                    };
+                if found.is_none() {
+                    (step.begin_order, step.timer) = (order, call.timer);
+                }
+                wait(&mut step, *seconds, now);
+                if call.is_answer && step.value.is_some() {
+                    (step.begin_order, step.answer_order) =
+                        (step.begin_order.or(order), step.answer_order.or(order));
+                    step.is_unreadable = false;
                 }
                 reply = read(&step);
             }
             (StepAction::Sleep(_), _) => {
-                self.snooze(call.job, step.deadline.unwrap_or(now).max(now), key.1);
+                let names = call.sleeps_on();
+                let deadlines = self
+                    .steps
+                    .of(call.job)
+                    .filter(|step| is_among(&names, &step.name))
+                    .filter_map(|step| step.deadline);
+                self.snooze(call.job, deadlines.min().unwrap_or(now).max(now), names);
                 return Some(reply);
             }
+            (StepAction::Reopen(_) | StepAction::MarkUnreadable(_), None) => return Some(reply),
+            (StepAction::Reopen(_), _) => reopen(&mut step),
+            (StepAction::MarkUnreadable(_), _) => step.is_unreadable = true,
             _ => return None,
         }
         self.steps.rows.insert(key, step);
         Some(reply)
+    }
+
+    fn signal(&mut self, call: &StepCall, value: &Payload, now: i64) -> StepReply {
+        let Some(job) = self.get(&call.queue, call.job) else {
+            return StepReply::Refused;
+        };
+        let repeats = matches!(call.action, StepAction::Send(_));
+        let takes = |step: &Step| {
+            let is_open = step.value.is_none()
+                && step.children.is_none()
+                && step.deadline.is_none_or(|deadline| deadline > now);
+            step.is_unreadable || is_open && (repeats || job.state != JobState::Dead)
+        };
+        let names = numbered(call.name.as_str()).take(if repeats { usize::MAX } else { 1 });
+        let mut steps = names.map(|name| {
+            self.steps
+                .rows
+                .get(&(call.job, name.clone()))
+                .cloned()
+                .unwrap_or_else(|| new_step(&name, now))
+        });
+        let Some(mut step) = steps.find(takes) else {
+            return StepReply::Refused;
+        };
+        if step.value.is_none() {
+            let last = self.steps.of(call.job).filter_map(|step| step.signal_order).max();
+            step.signal_order = Some(last.unwrap_or(0) + 1);
+        }
+        (step.value, step.answered_at, step.is_unreadable) = (Some(value.clone()), Some(now), false);
+        self.steps.rows.insert((call.job, step.name.clone()), step);
+        StepReply::Stored(None)
+    }
+
+    /// [`Engine::children`](esker_coord_api::Engine::children).
+    pub(crate) fn children(
+        &self,
+        queue: &Name,
+        (job, step): (i64, &Name),
+        after: i64,
+        limit: usize,
+    ) -> Vec<Child> {
+        let of_step = |((parent, name), child): &&((i64, String), Child)| {
+            *parent == job && name == step.as_str() && child.id > after
+        };
+        let children = self
+            .steps
+            .children
+            .values()
+            .filter(of_step)
+            .filter(|_| self.has_steps(queue, job));
+        let children = children.map(|(_, child)| {
+            let mut child = child.clone();
+            child.queue = self.queue_of(child.id).map(Name::to_string);
+            child
+        });
+        let bytes = |child: &Child| child.result.as_ref().map_or(0, |result| result.as_bytes().len());
+        Budget::new(limit).take(children, bytes).collect()
     }
 
     pub(crate) fn steps_after(&self, queue: &Name, job: i64, after: &str) -> Vec<Step> {
@@ -114,7 +266,7 @@ impl Jobs {
             .steps
             .rows
             .keys()
-            .filter(|key| key.0 == job && *key.1 > *after && self.get(queue, job).is_some());
+            .filter(|key| key.0 == job && *key.1 > *after && self.has_steps(queue, job));
         let bytes = |step: &Step| step.value.as_ref().map_or(0, |value| value.as_bytes().len());
         Budget::new(usize::MAX)
             .take(keys.filter_map(|key| self.steps.with_children(key)), bytes)
@@ -124,11 +276,11 @@ impl Jobs {
     /// Notes the ends of children, forgets the steps of jobs that are gone, and wakes the jobs whose steps have an answer.
     pub(crate) fn settle_steps(&mut self, now: i64) {
         let mut steps = std::mem::take(&mut self.steps);
-        steps.rows.retain(|(job, _), _| self.state(*job).is_some());
+        steps.rows.retain(|(job, _), _| self.queue_of(*job).is_some());
         steps
             .children
             .retain(|_, (step, _)| steps.rows.contains_key(step));
-        for (child, (_, end)) in &mut steps.children {
+        for (child, (_, Child { ended: end, .. })) in &mut steps.children {
             *end = match self.state(*child) {
                 Some(state) => (state == JobState::Dead).then_some(ChangedTo::Dead),
                 None if self.cancelled.contains(child) => Some(ChangedTo::Cancelled),
@@ -138,7 +290,10 @@ impl Jobs {
         for key in steps.rows.keys() {
             let has_answer =
                 |step: Step| step.value.is_some() || step.children.is_some_and(|(_, live)| live == 0);
-            if self.sleeps_on(key.0, now) == Some(&key.1) && steps.with_children(key).is_some_and(has_answer)
+            if self
+                .sleeps_on(key.0, now)
+                .is_some_and(|names| is_among(names, &key.1))
+                && steps.with_children(key).is_some_and(has_answer)
             {
                 self.wake(key.0, now);
             }

@@ -8,6 +8,7 @@ use std::{collections::BTreeMap, future::ready, mem, ops::RangeInclusive, sync::
 use esker_coord_api::{
     BoxFuture, Channel, CheckedJob, Claim, EngineEffects, EngineTransaction, Error, Job, LocalName, Name,
     NewEvent, Payload, ReadFrom, Result, SavedOffset, StepCall, StepReply, StreamEvent, channels,
+    internal::FullJob,
 };
 use tokio::sync::oneshot;
 
@@ -120,7 +121,7 @@ impl MemoryTransaction {
     }
 
     /// Records a job unless its unique key is taken, and returns the id of the job that stands.
-    fn enqueue_one(&mut self, queue: &Name, job: CheckedJob) -> Result<i64> {
+    fn enqueue_one(&mut self, queue: &Name, job: FullJob) -> Result<i64> {
         let now = self.shared.clock.now();
         let mut state = self.shared.state();
         let place = match job.keys.unique() {
@@ -162,8 +163,8 @@ impl MemoryTransaction {
 }
 
 /// The unique keys of new jobs (CJ-12).
-pub(crate) fn keys(queue: &Name, jobs: &[CheckedJob]) -> Vec<Part> {
-    let key = |job: &CheckedJob| Some(Part::Key(queue.clone(), job.keys.unique()?.0.to_owned()));
+pub(crate) fn keys(queue: &Name, jobs: &[FullJob]) -> Vec<Part> {
+    let key = |job: &FullJob| Some(Part::Key(queue.clone(), job.keys.unique()?.0.to_owned()));
     jobs.iter().filter_map(key).collect()
 }
 
@@ -178,6 +179,10 @@ impl Drop for Waiting<'_> {
 
 impl EngineEffects for MemoryTransaction {
     fn enqueue(&mut self, queue: Name, jobs: Vec<CheckedJob>) -> BoxFuture<'_, Result<Vec<i64>>> {
+        self.enqueue_full(queue, FullJob::plain(jobs))
+    }
+
+    fn enqueue_full(&mut self, queue: Name, jobs: Vec<FullJob>) -> BoxFuture<'_, Result<Vec<i64>>> {
         Box::pin(async move {
             for part in keys(&queue, &jobs) {
                 self.hold(part).await?;
@@ -200,7 +205,7 @@ impl EngineEffects for MemoryTransaction {
         let wake = ids.iter().any(|id| self.shared.state().jobs.is_awaited(*id));
         let recorded = self.record(wake.then(|| channels::queue(&queue)), move |state| {
             for id in &ids {
-                state.jobs.remove(*id);
+                state.jobs.finish(*id, now);
             }
         });
         Box::pin(ready(recorded.map(|()| acked)))

@@ -4,7 +4,10 @@
 //!
 //! The server may read all names of queues or streams while it believes that they are few. Its next `ANALYZE` corrects that.
 
-use esker_coord_api::{CheckedJob, Claim, Claimed, LocalName, Name, NewEvent, Start};
+use esker_coord_api::{
+    Claim, Claimed, LocalName, Name, NewEvent, Start,
+    internal::{FullJob, JobExtras},
+};
 use esker_db_postgres::{Database, Error};
 use tokio_postgres::types::Type;
 
@@ -37,18 +40,18 @@ pub(crate) const ENQUEUE_JOINED: &str = insert_job!(
     "concat('[', {schema}.changed(j), ',', pg_current_xact_id(), ']', CASE WHEN $10::boolean THEN {schema}.wake_own('queue:' || $2) END)"
 );
 
-/// True if a job has no times and no keys.
-pub(crate) fn is_plain(job: &CheckedJob) -> bool {
+/// True if a job has no times, no keys and no further options.
+pub(crate) fn is_plain(job: &FullJob) -> bool {
     let has_keys = job.keys.unique().is_some() || job.keys.serial().is_some();
-    matches!(job.start, Start::Now) && job.expires_after.is_none() && job.boundary.is_none() && !has_keys
+    matches!(job.start, Start::Now)
+        && job.expires_after.is_none()
+        && job.boundary.is_none()
+        && !has_keys
+        && job.extras == JobExtras::default()
 }
 
 /// Stores a plain job in a queue that exists, and returns its id.
-pub(crate) async fn enqueue(
-    database: &Database,
-    queue: &Name,
-    job: &CheckedJob,
-) -> Result<Option<i64>, Error> {
+pub(crate) async fn enqueue(database: &Database, queue: &Name, job: &FullJob) -> Result<Option<i64>, Error> {
     if !is_plain(job) {
         return Ok(None);
     }

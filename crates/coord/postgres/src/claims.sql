@@ -76,7 +76,7 @@ BEGIN
         died := died + {schema}.move_to_dead(now_s, others, NULL);
     END IF;
     expired := ARRAY(SELECT j.id FROM {schema}.jobs j
-        WHERE j.queue = queue_name AND j.state IN ('pending', 'expired_claim', 'waiting')
+        WHERE j.queue = queue_name AND j.state IN ('pending', 'expired_claim', 'waiting', 'tenant_waiting')
             AND j.expires_at IS NOT NULL AND j.expires_at <= now_s
             AND (j.token IS NULL OR j.claim_expires_at < now_s)
         ORDER BY j.expires_at LIMIT max_jobs FOR UPDATE SKIP LOCKED);
@@ -91,11 +91,11 @@ END $$;
 CREATE OR REPLACE FUNCTION {schema}.overdue(now_s bigint, queue_name text) RETURNS SETOF int LANGUAGE sql STABLE
 AS $$ SELECT 1 FROM {schema}.jobs j WHERE j.queue = queue_name AND j.state = 'processing' AND j.claim_expires_at < now_s
     UNION ALL SELECT 1 FROM {schema}.jobs j WHERE j.queue = queue_name AND j.state = 'final_attempt' AND j.claim_expires_at < now_s
-    UNION ALL SELECT 1 FROM {schema}.jobs j WHERE j.queue = queue_name AND j.state IN ('pending', 'expired_claim', 'waiting')
+    UNION ALL SELECT 1 FROM {schema}.jobs j WHERE j.queue = queue_name AND j.state IN ('pending', 'expired_claim', 'waiting', 'tenant_waiting')
         AND j.expires_at IS NOT NULL AND j.expires_at <= now_s
     UNION ALL SELECT 1 FROM {schema}.unsettled_keys u WHERE u.queue = queue_name
     UNION ALL SELECT 2 FROM {schema}.queue_settings s WHERE s.queue = queue_name
-        AND (s.paused OR s.concurrency IS NOT NULL OR s.rate_jobs IS NOT NULL OR s.fair OR NOT s.isolate) $$;
+        AND (s.paused OR s.concurrency IS NOT NULL OR s.rate_jobs IS NOT NULL OR s.fair OR NOT s.isolate OR {schema}.keeps_done(s.options)) $$;
 
 -- Claims jobs for several requests. The requests must be sorted by queue; those for one queue share its jobs, and the first
 -- request gets the first jobs in the order of claims. It has enough when it has its number of jobs, or `max_bytes` of their
@@ -156,6 +156,9 @@ BEGIN
             END IF;
         END IF;
         IF gate.queue IS NOT NULL THEN
+            IF {schema}.is_ahead(now_s, gate) THEN
+                gate := {schema}.rewind_gate(now_s, gate);
+            END IF;
             wanted := {schema}.open_gate(now_s, gate, wanted);
         END IF;
         picked := '{}';
@@ -209,7 +212,7 @@ BEGIN
                     worker = request_workers[p.request], claimed_at = now_s,
                     claim_expires_at = {schema}.after(now_s, j.visibility_timeout_s),
                     unique_key = CASE WHEN j.key_until_done THEN j.unique_key END, former_key = coalesce(j.unique_key, j.former_key),
-                    notes_end = j.notes_end OR nullif(gate.concurrency IS NOT NULL, false)
+                    notes_end = j.notes_end OR nullif(gate.concurrency IS NOT NULL OR {schema}.keeps_done(gate.options), false)
                 FROM unnest(ids, requests) WITH ORDINALITY AS p (id, request, rank)
                 WHERE j.id = ANY (ids) AND j.id = p.id
                 RETURNING p.request, p.rank, {schema}.changed(j), CASE WHEN j.id = ANY (alone) THEN 'alone' ELSE j.state END,
@@ -264,7 +267,7 @@ BEGIN
         USING unnest(queues, ids, tokens, workers) WITH ORDINALITY AS c (queue, id, token, worker, rank)
         WHERE j.id = ANY (ids) AND j.id = c.id AND j.queue = c.queue AND j.token = c.token AND j.worker = c.worker
             AND j.claim_expires_at >= now_s
-        RETURNING c.rank, {schema}.ended(j, 'done')) SELECT a.rank FROM acked a;
+        RETURNING c.rank, {schema}.ended(j, 'done', NULL, now_s)) SELECT a.rank FROM acked a;
 END $$;
 
 -- As `ack`, for one claim. Returns whether it was valid.
@@ -275,7 +278,7 @@ AS $$
 BEGIN
     DELETE FROM {schema}.jobs j WHERE j.id = job AND j.queue = queue_name AND j.token = claim AND j.worker = claimed_by
         AND j.claim_expires_at >= {schema}.clock(given_now) AND j.in_journal IS NOT TRUE AND j.serial_key IS NULL
-        AND j.notes_end IS NOT TRUE;
+        AND j.tenant IS NULL AND j.notes_end IS NOT TRUE;
     IF NOT FOUND THEN
         PERFORM {schema}.ack(given_now, ARRAY[queue_name], ARRAY[job], ARRAY[claim], ARRAY[claimed_by]);
     END IF;
@@ -315,8 +318,10 @@ AS $$
 DECLARE
     now_s bigint := {schema}.clock(given_now);
     was_last boolean;
+    has_begun boolean;
+    of_tenant text;
 BEGIN
-    SELECT j.attempts >= j.max_attempts INTO was_last FROM {schema}.jobs j
+    SELECT j.attempts >= j.max_attempts, verb = 'snooze' OR j.sleeps_on IS NOT NULL, j.tenant INTO was_last, has_begun, of_tenant FROM {schema}.jobs j
         WHERE j.id = job AND j.queue = queue_name AND j.token = claim AND j.worker = claimed_by
             AND j.claim_expires_at >= now_s
         FOR UPDATE;
@@ -330,13 +335,18 @@ BEGIN
         PERFORM {schema}.move_to_dead(now_s, ARRAY[job], error);
         RETURN false;
     ELSE
+        has_begun := has_begun OR EXISTS (SELECT FROM {schema}.job_steps s
+            WHERE s.job_id = job AND (s.begin_order IS NOT NULL OR s.signal_order IS NULL));
         UPDATE {schema}.jobs j SET state = 'pending', token = NULL, worker = NULL, claimed_at = NULL,
             claim_expires_at = NULL,
             attempts = CASE verb WHEN 'retry' THEN j.attempts ELSE j.attempts - 1 END,
-            sleeps_on = CASE WHEN verb = 'snooze' OR j.sleeps_on IS NOT NULL THEN '' END,
+            sleeps_on = CASE WHEN has_begun THEN '' END, turn = CASE WHEN j.tenant IS NULL THEN j.turn ELSE 0 END,
             run_at = CASE verb WHEN 'release' THEN j.run_at ELSE {schema}.after(now_s, delay) END,
             last_error = coalesce(error, j.last_error)
             WHERE j.id = job RETURNING {schema}.changed(j) INTO job;
+        IF of_tenant IS NOT NULL THEN
+            PERFORM {schema}.note_tenant(queue_name, of_tenant);
+        END IF;
         IF verb = 'release' THEN
             PERFORM {schema}.restore_key(job);
             INSERT INTO {schema}.changed_keys (queue, serial_key, serial_limit)
@@ -379,7 +389,7 @@ BEGIN
         -- job with an expired claim is due since the deadline.
         SELECT greatest(j.run_at, now_s, {schema}.after(j.claim_expires_at, 1)) INTO found_at FROM {schema}.jobs j
             WHERE j.queue = queue_name AND j.state IN ('pending', 'expired_claim') AND j.priority = level
-                AND (j.expires_at IS NULL OR j.serial_key IS NOT NULL
+                AND (j.expires_at IS NULL OR j.serial_key IS NOT NULL OR j.tenant IS NOT NULL
                     OR j.expires_at > greatest(j.run_at, now_s, {schema}.after(j.claim_expires_at, 1)))
             ORDER BY j.run_at, j.turn, j.id LIMIT 1;
         IF FOUND THEN
@@ -392,23 +402,21 @@ BEGIN
         -- A deadline at the largest time never passes.
         SELECT j.claim_expires_at + 1 INTO found_at FROM {schema}.jobs j
             WHERE j.queue = queue_name AND j.state = 'processing' AND j.claim_expires_at < 9223372036854775807
-                AND (j.expires_at IS NULL OR j.serial_key IS NOT NULL
+                AND (j.expires_at IS NULL OR j.serial_key IS NOT NULL OR j.tenant IS NOT NULL
                     OR j.expires_at > greatest(j.claim_expires_at + 1, now_s))
             ORDER BY j.claim_expires_at LIMIT 1;
         IF FOUND THEN
             soonest := least(soonest, greatest(found_at, now_s));
         END IF;
         SELECT j.claim_expires_at + 1 INTO found_at FROM {schema}.jobs j
-            WHERE j.queue = queue_name AND j.state = 'final_attempt' AND j.serial_key IS NOT NULL
+            WHERE j.queue = queue_name AND j.state = 'final_attempt' AND (j.serial_key IS NOT NULL OR j.tenant IS NOT NULL)
                 AND j.claim_expires_at < 9223372036854775807
             ORDER BY j.claim_expires_at LIMIT 1;
         IF FOUND THEN
             soonest := least(soonest, greatest(found_at, now_s));
         END IF;
     END IF;
-    IF soonest IS NOT NULL THEN
-        soonest := {schema}.allowed_from(now_s, queue_name, soonest);
-    END IF;
+    soonest := {schema}.allowed_from(now_s, queue_name, soonest);
     RETURN QUERY SELECT soonest, {schema}.wait_ms(soonest, exact);
 END $$;
 
@@ -426,7 +434,7 @@ BEGIN
         ready_at := least(ready_at,
             (SELECT {schema}.after(min(j.claim_expires_at), 1) FROM {schema}.jobs j WHERE j.queue = queue_name AND j.state = 'final_attempt'),
             (SELECT greatest(j.expires_at, {schema}.after(j.claim_expires_at, 1)) FROM {schema}.jobs j
-                WHERE j.queue = queue_name AND j.state IN ('pending', 'expired_claim', 'waiting') AND j.expires_at IS NOT NULL
+                WHERE j.queue = queue_name AND j.state IN ('pending', 'expired_claim', 'waiting', 'tenant_waiting') AND j.expires_at IS NOT NULL
                 ORDER BY j.expires_at LIMIT 1),
             (SELECT greatest(j.expires_at, {schema}.after(j.claim_expires_at, 1)) FROM {schema}.jobs j
                 WHERE j.queue = queue_name AND j.state = 'processing' AND j.expires_at IS NOT NULL

@@ -3,16 +3,18 @@
 use std::{any::Any, future::Future, ops::RangeInclusive, time::Duration};
 
 use esker_coord_api::{
-    BoxFuture, Channel, CheckedJob, CheckedSchedule, Claim, Claimed, Controls, DeadPage, Engine,
+    BoxFuture, Channel, CheckedJob, CheckedSchedule, Child, Claim, Claimed, Controls, DeadPage, Engine,
     EngineEffects, EngineTransaction, Firing, ForeignTransaction, Inspection, Job, JobPage, LocalName,
     LockAttempt, Name, NewEvent, NextTime, Payload, QueueSettings, ReadFrom, Result, SavedOffset,
-    SettingsChange, Step, StepAction, StepCall, StepReply, StreamEvent, WakeReceiver, channels, sleep,
+    SettingsChange, Step, StepAction, StepCall, StepReply, StreamEvent, WakeReceiver, channels,
+    internal::{Activity, FoundJobs, FullJob, JobDetails, JobExtras, JobList, JobScan, StepReset},
+    sleep,
 };
 use esker_db_postgres::{Batcher, Call, Database, HeldTransaction, Options};
 use tokio_postgres::types::Type;
 
 use crate::{
-    Error, SCHEMA, inspect, job,
+    Error, SCHEMA, details, inspect, job,
     joined::Joined,
     locks,
     queues::{self, Ack, ClaimRequest, Ending, Enqueue},
@@ -20,6 +22,7 @@ use crate::{
     steps::{self, Act},
     streams::{self, Consumer, GET_OFFSET, Publish, Reading, SAVE_OFFSET, save_answer, saved},
     transaction::PostgresTransaction,
+    upkeep,
 };
 
 /// A coordination store on one Postgres schema, for many hosts. Consumers use it through [`esker_coord_api::Store`].
@@ -142,6 +145,10 @@ impl Engine for PostgresEngine {
     }
 
     fn enqueue(&self, queue: Name, jobs: Vec<CheckedJob>) -> BoxFuture<'_, Result<Vec<i64>>> {
+        self.enqueue_full(queue, FullJob::plain(jobs))
+    }
+
+    fn enqueue_full(&self, queue: Name, jobs: Vec<FullJob>) -> BoxFuture<'_, Result<Vec<i64>>> {
         share(&self.enqueues, Enqueue { queue, jobs })
     }
 
@@ -306,6 +313,59 @@ impl Engine for PostgresEngine {
         self.run(move |database| async move { queues::delete_dead(&database, &queue, id).await })
     }
 
+    fn children(
+        &self,
+        queue: Name,
+        job: i64,
+        step: Name,
+        after: i64,
+        limit: usize,
+    ) -> BoxFuture<'_, Result<Vec<Child>>> {
+        self.run(move |database| async move {
+            steps::children(&database, &queue, (job, &step), after, limit).await
+        })
+    }
+
+    fn redrive_from(&self, queue: Name, id: i64, reset: StepReset) -> BoxFuture<'_, Result<bool>> {
+        self.run(move |database| async move { upkeep::redrive_from(&database, &queue, id, &reset).await })
+    }
+
+    fn run_now(&self, queue: Name, id: i64) -> BoxFuture<'_, Result<bool>> {
+        self.run(move |database| async move { upkeep::run_now(&database, &queue, id).await })
+    }
+
+    fn cancel_with_children(&self, queue: Name, id: i64) -> BoxFuture<'_, Result<u64>> {
+        self.run(move |database| async move { upkeep::cancel_with_children(&database, &queue, id).await })
+    }
+
+    fn prune(&self, queue: Name) -> BoxFuture<'_, Result<NextTime>> {
+        self.run(move |database| async move { upkeep::prune(&database, &queue).await })
+    }
+
+    fn add_activity(&self, queue: Name, activity: Activity) -> BoxFuture<'_, Result<()>> {
+        self.run(move |database| async move { upkeep::add_activity(&database, &queue, activity).await })
+    }
+
+    fn activity(&self, queue: Name) -> BoxFuture<'_, Result<Vec<(i64, Activity)>>> {
+        self.run(move |database| async move { upkeep::activity(&database, &queue).await })
+    }
+
+    fn job_details(&self, queue: Name, id: i64) -> BoxFuture<'_, Result<Option<JobDetails>>> {
+        self.run(move |database| async move { details::details(&database, &queue, id).await })
+    }
+
+    fn scan_jobs(&self, queue: Name, list: JobList) -> BoxFuture<'_, Result<JobScan>> {
+        self.run(move |database| async move { details::scan(&database, &queue, list).await })
+    }
+
+    fn search_jobs(&self, text: String, is_thorough: bool) -> BoxFuture<'_, Result<FoundJobs>> {
+        self.run(move |database| async move { details::search(&database, &text, is_thorough).await })
+    }
+
+    fn outline(&self) -> BoxFuture<'_, Result<Inspection>> {
+        self.run(move |database| async move { inspect::inspect(&database, false).await })
+    }
+
     fn cut_leases(&self, queue: Name) -> BoxFuture<'_, Result<()>> {
         self.run(move |database| async move { rewind::cut_leases(&database, &queue).await })
     }
@@ -331,7 +391,11 @@ impl Engine for PostgresEngine {
     }
 
     fn schedule(&self, schedule: CheckedSchedule) -> BoxFuture<'_, Result<i64>> {
-        self.run(move |database| async move { schedules::set(&database, &schedule).await })
+        self.schedule_full(schedule, JobExtras::default())
+    }
+
+    fn schedule_full(&self, schedule: CheckedSchedule, extras: JobExtras) -> BoxFuture<'_, Result<i64>> {
+        self.run(move |database| async move { schedules::set(&database, &schedule, &extras).await })
     }
 
     fn unschedule(&self, name: Name) -> BoxFuture<'_, Result<bool>> {
@@ -343,7 +407,7 @@ impl Engine for PostgresEngine {
     }
 
     fn inspect(&self) -> BoxFuture<'_, Result<Inspection>> {
-        self.run(move |database| async move { inspect::inspect(&database).await })
+        self.run(move |database| async move { inspect::inspect(&database, true).await })
     }
 
     fn begin(&self) -> BoxFuture<'_, Result<Box<dyn EngineTransaction>>> {

@@ -21,12 +21,26 @@ AS $$ SELECT CASE
 CREATE OR REPLACE FUNCTION {schema}.wait_ms(until_s bigint, now_exact double precision) RETURNS bigint LANGUAGE sql IMMUTABLE
 AS $$ SELECT least(greatest(ceil((until_s - now_exact) * 1000), 0), 9e18)::bigint $$;
 
+-- The tenant in a job's options, and its limit.
+CREATE OR REPLACE FUNCTION {schema}.tenant(options text) RETURNS text LANGUAGE sql STABLE
+AS $$ SELECT options::json ->> 'tenant' $$;
+CREATE OR REPLACE FUNCTION {schema}.tenant_limit(options text) RETURNS bigint LANGUAGE sql STABLE
+AS $$ SELECT (options::json ->> 'tenant_limit')::bigint $$;
+
+-- True if a queue's options make it keep done jobs.
+CREATE OR REPLACE FUNCTION {schema}.keeps_done(options text) RETURNS boolean LANGUAGE sql STABLE
+AS $$ SELECT options::json ->> 'keep_done_s' IS NOT NULL $$;
+
+-- The state of a job before its keys are settled.
+CREATE OR REPLACE FUNCTION {schema}.first_state(serial_key text, options text) RETURNS text LANGUAGE sql STABLE
+AS $$ SELECT CASE WHEN serial_key IS NOT NULL THEN 'waiting' WHEN {schema}.tenant(options) IS NULL THEN 'pending' ELSE 'tenant_waiting' END $$;
+
 -- Stores jobs, and returns their ids in order. For a job whose unique key is taken, it is that of the job that has the key.
 CREATE OR REPLACE FUNCTION {schema}.enqueue(
     given_now bigint, queue_names text[], job_queues int[], delays bigint[], run_ats bigint[], priorities bigint[],
     expiries bigint[], attempts_allowed bigint[], visibilities bigint[], backoffs bigint[], retentions bigint[],
     boundaries bigint[], payloads bytea[], unique_keys text[], repeats text[], serial_keys text[], serial_limits bigint[],
-    trace_contexts text[]
+    trace_contexts text[], job_options text[] DEFAULT NULL
 ) RETURNS bigint[] LANGUAGE plpgsql
 SET jit = off SET enable_seqscan = off SET enable_bitmapscan = off SET plan_cache_mode = force_generic_plan
 AS $$
@@ -48,7 +62,7 @@ BEGIN
                 ARRAY[run_ats[i]], ARRAY[priorities[i]], ARRAY[expiries[i]], ARRAY[attempts_allowed[i]],
                 ARRAY[visibilities[i]], ARRAY[backoffs[i]], ARRAY[retentions[i]], ARRAY[boundaries[i]], ARRAY[payloads[i]],
                 ARRAY[unique_keys[i]], ARRAY[repeats[i]], ARRAY[serial_keys[i]], ARRAY[serial_limits[i]],
-                ARRAY[trace_contexts[i]]);
+                ARRAY[trace_contexts[i]], CASE WHEN job_options[i] IS NOT NULL THEN ARRAY[job_options[i]] END);
         END LOOP;
         RETURN ids;
     END IF;
@@ -75,15 +89,19 @@ BEGIN
         END IF;
         INSERT INTO {schema}.jobs AS j (id, queue, state, run_at, expires_at, priority, max_attempts, visibility_timeout_s,
                 backoff_base_s, dead_letter_retention_s, created_at, boundary, payload, unique_key, key_until_done,
-                serial_key, serial_limit, in_journal, trace_context)
-            VALUES (nextval('{schema}.job_id'), queue_names[1], CASE WHEN serial_keys[1] IS NULL THEN 'pending' ELSE 'waiting' END,
+                serial_key, serial_limit, in_journal, trace_context, options, tenant, tenant_limit)
+            VALUES (nextval('{schema}.job_id'), queue_names[1], {schema}.first_state(serial_keys[1], job_options[1]),
                 start_s, {schema}.after(start_s, expiries[1]), priorities[1], attempts_allowed[1], visibilities[1], backoffs[1],
                 retentions[1], now_s, boundaries[1], payloads[1], unique_keys[1], repeats[1] = 'skip_until_done',
-                serial_keys[1], serial_limits[1], journals[1], trace_contexts[1])
+                serial_keys[1], serial_limits[1], journals[1], trace_contexts[1],
+                job_options[1], {schema}.tenant(job_options[1]), {schema}.tenant_limit(job_options[1]))
             ON CONFLICT (queue, unique_key) WHERE unique_key IS NOT NULL DO NOTHING RETURNING {schema}.changed(j) INTO standing;
         IF FOUND THEN
             IF serial_keys[1] IS NOT NULL THEN
                 INSERT INTO {schema}.changed_keys (queue, serial_key, serial_limit) VALUES (queue_names[1], serial_keys[1], serial_limits[1]);
+            END IF;
+            IF job_options IS NOT NULL THEN
+                PERFORM {schema}.note_tenant(queue_names[1], {schema}.tenant(job_options[1]));
             END IF;
             RETURN ARRAY[standing];
         END IF;
@@ -93,18 +111,18 @@ BEGIN
     END LOOP;
     INSERT INTO {schema}.jobs (id, queue, state, run_at, expires_at, priority, max_attempts, visibility_timeout_s,
             backoff_base_s, dead_letter_retention_s, created_at, boundary, payload, serial_key, serial_limit, in_journal,
-            trace_context)
-        SELECT j.id, queue_names[j.queue], CASE WHEN j.serial_key IS NULL THEN 'pending' ELSE 'waiting' END, r.run_at,
+            trace_context, options, tenant, tenant_limit)
+        SELECT j.id, queue_names[j.queue], {schema}.first_state(j.serial_key, j.options), r.run_at,
             {schema}.after(r.run_at, j.expires), j.priority, j.attempts, j.visibility, j.backoff, j.retention, now_s,
             j.boundary, j.payload, j.serial_key, j.serial_limit,
-            journals[j.queue], j.trace_context
+            journals[j.queue], j.trace_context, j.options, {schema}.tenant(j.options), {schema}.tenant_limit(j.options)
         -- With `unnest` after FROM, the server would first copy each array into a table.
         FROM (SELECT unnest(ids), unnest(job_queues), unnest(delays), unnest(run_ats), unnest(priorities), unnest(expiries),
                 unnest(attempts_allowed), unnest(visibilities), unnest(backoffs), unnest(retentions), unnest(boundaries),
                 unnest(payloads), unnest(serial_keys), unnest(serial_limits),
-                unnest(trace_contexts))
+                unnest(trace_contexts), unnest(job_options))
             AS j (id, queue, delay, run_at, priority, expires, attempts, visibility, backoff, retention, boundary,
-                payload, serial_key, serial_limit, trace_context),
+                payload, serial_key, serial_limit, trace_context, options),
             LATERAL (SELECT coalesce({schema}.after(now_s, j.delay), j.run_at, now_s) AS run_at) r;
     IF true = ANY (journals) THEN
         PERFORM {schema}.changed(j) FROM {schema}.jobs j WHERE j.id = ANY (ids) ORDER BY j.id;
@@ -113,6 +131,10 @@ BEGIN
         INSERT INTO {schema}.changed_keys (queue, serial_key, serial_limit)
             SELECT DISTINCT queue_names[k.queue], k.key, k.most
             FROM unnest(job_queues, serial_keys, serial_limits) AS k (queue, key, most) WHERE k.key IS NOT NULL;
+    END IF;
+    IF job_options IS NOT NULL THEN
+        PERFORM {schema}.note_tenant(t.queue, t.tenant) FROM (SELECT DISTINCT queue_names[k.queue] AS queue, {schema}.tenant(k.options) AS tenant
+            FROM unnest(job_queues, job_options) AS k (queue, options)) t;
     END IF;
     RETURN ids;
 END $$;
@@ -124,6 +146,15 @@ AS $$ BEGIN RETURN QUERY SELECT * FROM {schema}.jobs j WHERE j.id = job; END $$;
 CREATE OR REPLACE FUNCTION {schema}.dead_job(job bigint) RETURNS SETOF {schema}.dead_jobs LANGUAGE plpgsql STABLE
 SET enable_seqscan = off
 AS $$ BEGIN RETURN QUERY SELECT * FROM {schema}.dead_jobs d WHERE d.id = job; END $$;
+
+-- The queue of a live, dead or done job.
+CREATE OR REPLACE FUNCTION {schema}.queue_of(job bigint) RETURNS text LANGUAGE plpgsql STABLE
+SET enable_seqscan = off
+AS $$
+BEGIN
+    RETURN coalesce((SELECT j.queue FROM {schema}.jobs j WHERE j.id = job), (SELECT d.queue FROM {schema}.dead_jobs d WHERE d.id = job),
+        (SELECT d.queue FROM {schema}.done_jobs d WHERE d.id = job));
+END $$;
 
 -- Deletes a live job. Returns whether a worker has claimed it, and null if there is none.
 CREATE OR REPLACE FUNCTION {schema}.cancel(queue_name text, job bigint) RETURNS boolean LANGUAGE plpgsql
@@ -149,12 +180,12 @@ BEGIN
         RETURNING j.*, {schema}.ended(j, 'dead', coalesce(reason, j.last_error, 'max attempts exceeded')))
     INSERT INTO {schema}.dead_jobs (id, queue, priority, run_at, attempts, max_attempts, visibility_timeout_s,
             backoff_base_s, dead_letter_retention_s, created_at, expires_at, boundary, died_at, delete_at, last_error,
-            payload, serial_key, serial_limit, in_journal, unique_key, key_until_done)
+            payload, serial_key, serial_limit, in_journal, unique_key, key_until_done, options)
         SELECT d.id, d.queue, d.priority, d.run_at, d.attempts, d.max_attempts, d.visibility_timeout_s,
             d.backoff_base_s, d.dead_letter_retention_s, d.created_at, d.expires_at, d.boundary, now_s,
             {schema}.after(now_s, d.dead_letter_retention_s),
             coalesce(reason, d.last_error, 'max attempts exceeded'), d.payload, d.serial_key, d.serial_limit, d.in_journal,
-            coalesce(d.unique_key, d.former_key), d.key_until_done
+            coalesce(d.unique_key, d.former_key), d.key_until_done, d.options
         FROM dead d;
     GET DIAGNOSTICS moved = ROW_COUNT;
     RETURN moved;
@@ -276,16 +307,18 @@ BEGIN
         WHERE d.queue = queue_name AND d.id BETWEEN lowest AND highest AND d.unique_key IS NOT NULL;
     WITH pending AS (INSERT INTO {schema}.jobs AS j (id, queue, state, run_at, priority, max_attempts, visibility_timeout_s,
                 backoff_base_s, dead_letter_retention_s, created_at, boundary, last_error, payload, serial_key, serial_limit,
-                in_journal, unique_key, key_until_done, notes_end)
-            SELECT r.id, r.queue, CASE WHEN r.serial_key IS NULL THEN 'pending' ELSE 'waiting' END, now_s, r.priority,
+                in_journal, unique_key, key_until_done, options, tenant, tenant_limit, notes_end)
+            SELECT r.id, r.queue, {schema}.first_state(r.serial_key, r.options), now_s, r.priority,
                 r.max_attempts, r.visibility_timeout_s, r.backoff_base_s, r.dead_letter_retention_s, r.created_at, r.boundary,
                 r.last_error, r.payload, r.serial_key, r.serial_limit, r.in_journal, r.unique_key, r.key_until_done,
+                r.options, {schema}.tenant(r.options), {schema}.tenant_limit(r.options),
                 coalesce((SELECT true FROM {schema}.job_steps s WHERE s.job_id = r.id LIMIT 1),
                     (SELECT true FROM {schema}.job_children c WHERE c.child_id = r.id))
             FROM {schema}.dead_jobs r WHERE r.queue = queue_name AND r.id BETWEEN lowest AND highest ORDER BY r.id FOR UPDATE OF r
-            ON CONFLICT DO NOTHING RETURNING {schema}.changed(j) AS id, j.serial_key, j.serial_limit),
+            ON CONFLICT DO NOTHING RETURNING {schema}.changed(j) AS id, j.serial_key, j.serial_limit, j.tenant),
         keys AS (INSERT INTO {schema}.changed_keys (queue, serial_key, serial_limit)
-            SELECT DISTINCT queue_name, p.serial_key, p.serial_limit FROM pending p WHERE p.serial_key IS NOT NULL)
+            SELECT DISTINCT queue_name, p.serial_key, p.serial_limit FROM pending p WHERE p.serial_key IS NOT NULL
+            UNION SELECT queue_name, p.tenant, 0 FROM pending p WHERE p.tenant IS NOT NULL)
     SELECT array_agg(p.id) INTO ids FROM pending p;
     DELETE FROM {schema}.dead_jobs d WHERE d.id = ANY (ids);
     UPDATE {schema}.job_children c SET ended = NULL WHERE c.child_id = ANY (ids);
@@ -318,7 +351,9 @@ BEGIN
         LEFT JOIN (SELECT j.queue, count(*) FILTER (WHERE j.run_at <= now_s) AS ready,
                 count(*) FILTER (WHERE j.run_at > now_s) AS scheduled,
                 min(j.run_at) FILTER (WHERE j.run_at <= now_s) AS oldest
-            FROM {schema}.jobs j WHERE j.state = 'waiting' GROUP BY j.queue) w
+            FROM (SELECT k.queue, k.run_at FROM {schema}.jobs k WHERE k.state = 'waiting'
+                UNION ALL SELECT t.queue, t.run_at FROM {schema}.jobs t WHERE t.state = 'tenant_waiting' AND t.tenant IS NOT NULL) j
+            GROUP BY j.queue) w
             ON w.queue = q.name
         LEFT JOIN (SELECT j.queue, count(*) AS claimed FROM {schema}.jobs j WHERE j.state = 'processing'
             GROUP BY j.queue) c ON c.queue = q.name

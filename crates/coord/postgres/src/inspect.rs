@@ -13,6 +13,8 @@ use crate::{Error, text::unescape};
 const QUEUES: &str =
     "SELECT queue, ready, scheduled, running, dead, oldest, now_s FROM {schema}.counts($1) ORDER BY queue";
 
+const NAMES: &str = "SELECT DISTINCT name, 0::bigint, 0::bigint, 0::bigint, 0::bigint, NULL::bigint, $1 FROM {schema}.queues ORDER BY name";
+
 const STREAMS: &str = "SELECT s.name, (SELECT min(e.event_offset) FROM {schema}.stream_events e WHERE e.stream = s.name), \
     s.last_offset FROM {schema}.streams s ORDER BY s.name";
 
@@ -31,11 +33,13 @@ const SCHEDULES: &str = "SELECT name, spec, queue, next_at FROM {schema}.schedul
 const SIZE: &str = "SELECT coalesce(sum(pg_total_relation_size(c.oid)), 0)::bigint FROM pg_class c \
     JOIN pg_namespace n ON n.oid = c.relnamespace WHERE n.nspname = $1 AND c.relkind = 'r'";
 
-/// Inspects one snapshot of the store.
-pub(crate) async fn inspect(database: &Database) -> Result<Inspection, Error> {
+/// Inspects one snapshot of the store. Unless it `counts_jobs`, their numbers are 0.
+pub(crate) async fn inspect(database: &Database, counts_jobs: bool) -> Result<Inspection, Error> {
     let mut snapshot = database.snapshot().await?;
     let now = database.now();
-    let queues = snapshot.query(QUEUES, &[(&now, Type::INT8)]).await?;
+    let queues = snapshot
+        .query(if counts_jobs { QUEUES } else { NAMES }, &[(&now, Type::INT8)])
+        .await?;
     let streams = snapshot.query(STREAMS, &[]).await?;
     let mut consumers: BTreeMap<String, Vec<(String, i64, i64)>> = BTreeMap::new();
     for row in snapshot.query(CONSUMERS, &[]).await? {

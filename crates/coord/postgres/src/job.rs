@@ -1,6 +1,8 @@
 //! Jobs as rows of the database.
 
-use esker_coord_api::{CheckedJob, Claim, Job, JobState, LocalName, Name, Payload, QueueOptions, Start};
+use esker_coord_api::{
+    Claim, Job, JobState, LocalName, Name, Payload, QueueOptions, Start, internal::FullJob,
+};
 use esker_db_postgres::{Database, Error, Parameter};
 use tokio_postgres::{
     Row,
@@ -33,7 +35,7 @@ macro_rules! dead_columns {
 /// The call that stores jobs, with the parameters of [`NewJobs`].
 macro_rules! enqueue {
     () => {
-        "{schema}.enqueue($1, $2, $3, $4, $5, $6, $7, $8, $9, $10, $11, $12, $13, $14, $15, $16, $17, $18)"
+        "{schema}.enqueue($1, $2, $3, $4, $5, $6, $7, $8, $9, $10, $11, $12, $13, $14, $15, $16, $17, $18, $19)"
     };
 }
 
@@ -42,7 +44,7 @@ pub(crate) use {dead_columns, live_columns};
 /// The contract's state for a state in SQL, which `tables.sql` explains.
 pub(crate) fn state(name: &str) -> JobState {
     match name {
-        "pending" | "waiting" => JobState::Pending,
+        "pending" | "waiting" | "tenant_waiting" => JobState::Pending,
         "dead" => JobState::Dead,
         // "processing", "final_attempt" or "expired_claim".
         _ => JobState::Processing,
@@ -99,6 +101,7 @@ pub(crate) struct NewJobs<'a> {
     serial_keys: Option<Vec<Option<&'a str>>>,
     serial_limits: Option<Vec<Option<i64>>>,
     trace_contexts: Option<Vec<Option<&'a str>>>,
+    options: Option<Vec<Option<String>>>,
 }
 
 impl<'a> NewJobs<'a> {
@@ -119,7 +122,7 @@ impl<'a> NewJobs<'a> {
         }
     }
 
-    pub(crate) fn push(&mut self, queue: &'a Name, job: &'a CheckedJob) {
+    pub(crate) fn push(&mut self, queue: &'a Name, job: &'a FullJob) {
         let name = queue.as_str();
         let index = self
             .names
@@ -141,6 +144,7 @@ impl<'a> NewJobs<'a> {
         add_optional(&mut self.serial_keys, before, serial.map(|(key, _)| key));
         add_optional(&mut self.serial_limits, before, serial.map(|(_, limit)| limit));
         add_optional(&mut self.trace_contexts, before, job.trace_context.as_deref());
+        add_optional(&mut self.options, before, job.extras.to_json());
         self.queues
             .push(i32::try_from(index + 1).expect("a batch is bounded"));
         let (delay, run_at) = match job.start {
@@ -160,7 +164,7 @@ impl<'a> NewJobs<'a> {
         self.payloads.push(job.payload.as_bytes());
     }
 
-    pub(crate) fn parameters(&self) -> [Parameter<'_>; 18] {
+    pub(crate) fn parameters(&self) -> [Parameter<'_>; 19] {
         [
             (&self.now, Type::INT8),
             (&self.names, Type::TEXT_ARRAY),
@@ -180,6 +184,7 @@ impl<'a> NewJobs<'a> {
             (&self.serial_keys, Type::TEXT_ARRAY),
             (&self.serial_limits, Type::INT8_ARRAY),
             (&self.trace_contexts, Type::TEXT_ARRAY),
+            (&self.options, Type::TEXT_ARRAY),
         ]
     }
 }

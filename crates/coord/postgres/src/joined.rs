@@ -9,8 +9,9 @@ use esker_coord_api::{
     LocalName, Name, NewEvent, Payload, ReadFrom, Result, SavedOffset, StepCall, StepReply, Store,
     StreamEvent, channels,
     foreign::{
-        StoredEvent, StoredJob, StoredOffset, claims_to_json, events_to_json, from_json, jobs_to_json,
+        StoredEvent, StoredJob, StoredOffset, claims_to_json, events_to_json, from_json, full_jobs_to_json,
     },
+    internal::FullJob,
 };
 use esker_db_postgres::Database;
 use tokio_postgres::{Transaction, types::Type};
@@ -140,6 +141,10 @@ impl<'t> Joined<'t> {
 
 impl EngineEffects for Joined<'_> {
     fn enqueue(&mut self, queue: Name, jobs: Vec<CheckedJob>) -> BoxFuture<'_, Result<Vec<i64>>> {
+        self.enqueue_full(queue, FullJob::plain(jobs))
+    }
+
+    fn enqueue_full(&mut self, queue: Name, jobs: Vec<FullJob>) -> BoxFuture<'_, Result<Vec<i64>>> {
         Box::pin(async move {
             let notifies = self.database.should_notify();
             let mut stored = match &jobs[..] {
@@ -147,7 +152,7 @@ impl EngineEffects for Joined<'_> {
                 _ => None,
             };
             if stored.is_none() {
-                let (now, jobs, notifies) = (self.now(), jobs_to_json(&jobs), notifies.to_string());
+                let (now, jobs, notifies) = (self.now(), full_jobs_to_json(&jobs), notifies.to_string());
                 stored = self
                     .ask(
                         ENQUEUE,

@@ -27,14 +27,25 @@ BEGIN
     RETURN job.id;
 END $$;
 
-CREATE OR REPLACE FUNCTION {schema}.note_end(job {schema}.jobs, state text, error text) RETURNS bigint LANGUAGE plpgsql
+CREATE OR REPLACE FUNCTION {schema}.note_end(job {schema}.jobs, state text, error text, now_s bigint) RETURNS bigint LANGUAGE plpgsql
 AS $$
 BEGIN
-    IF job.serial_key IS NOT NULL THEN
+    IF job.serial_key IS NOT NULL OR job.tenant IS NOT NULL THEN
         PERFORM {schema}.leave_key(job);
     END IF;
     IF job.notes_end THEN
-        PERFORM {schema}.end_steps(job.id, state), {schema}.leave_gate(job.queue);
+        INSERT INTO {schema}.done_jobs (id, queue, done_at, priority, run_at, attempts, max_attempts, visibility_timeout_s, backoff_base_s,
+                created_at, last_error, unique_key, serial_key, serial_limit, options, payload)
+            SELECT job.id, job.queue, now_s, job.priority, job.run_at, job.attempts, job.max_attempts, job.visibility_timeout_s,
+                job.backoff_base_s, job.created_at, job.last_error, coalesce(job.unique_key, job.former_key), job.serial_key,
+                job.serial_limit, job.options, job.payload
+            FROM {schema}.queue_settings s WHERE state = 'done' AND s.queue = job.queue AND {schema}.keeps_done(s.options)
+            ON CONFLICT DO NOTHING;
+        IF FOUND THEN
+            PERFORM {schema}.tell_parent(job.id, state), {schema}.leave_gate(job.queue);
+        ELSE
+            PERFORM {schema}.end_steps(job.id, state), {schema}.leave_gate(job.queue);
+        END IF;
     END IF;
     IF job.in_journal THEN
         PERFORM {schema}.add_change(job.queue, job.id, json_build_object('job', job.id, 'state', state,
@@ -47,9 +58,10 @@ END $$;
 -- Both return the job's id. The planner puts their text into the statement, so that other jobs cause no call.
 CREATE OR REPLACE FUNCTION {schema}.changed(job {schema}.jobs) RETURNS bigint LANGUAGE sql
 AS $$ SELECT CASE WHEN job.in_journal THEN {schema}.note_change(job) ELSE job.id END $$;
-CREATE OR REPLACE FUNCTION {schema}.ended(job {schema}.jobs, state text, error text DEFAULT NULL) RETURNS bigint LANGUAGE sql
-AS $$ SELECT CASE WHEN job.in_journal OR job.serial_key IS NOT NULL OR job.notes_end THEN {schema}.note_end(job, state, error)
-    ELSE job.id END $$;
+CREATE OR REPLACE FUNCTION {schema}.ended(job {schema}.jobs, state text, error text DEFAULT NULL, now_s bigint DEFAULT NULL)
+RETURNS bigint LANGUAGE sql
+AS $$ SELECT CASE WHEN job.in_journal OR job.serial_key IS NOT NULL OR job.tenant IS NOT NULL OR job.notes_end
+    THEN {schema}.note_end(job, state, error, now_s) ELSE job.id END $$;
 
 -- Lets new jobs of a queue be in its journal, or not.
 CREATE OR REPLACE FUNCTION {schema}.keep_journal(queue_name text, keep boolean) RETURNS void LANGUAGE plpgsql
@@ -63,7 +75,7 @@ BEGIN
         WHERE q.name = queue_name AND coalesce(q.keeps_journal, false) <> keep;
 END $$;
 
--- Adds a report of a worker to the journal, if its job is in one. Returns whether the claim is valid.
+-- Adds a report of a worker to the journal, if its job is in one, and keeps it for the job's parent. Returns whether the claim is valid.
 CREATE OR REPLACE FUNCTION {schema}.report(
     given_now bigint, queue_name text, job bigint, claim bigint, claimed_by text, report json
 ) RETURNS boolean LANGUAGE plpgsql
@@ -79,6 +91,9 @@ BEGIN
         PERFORM {schema}.add_change(queue_name, job, json_build_object('job', job, 'state', 'processing',
             'attempts', found_job.attempts, 'worker', {schema}.unescaped_json(claimed_by),
             'error', {schema}.unescaped_json(found_job.last_error), 'report', report));
+    END IF;
+    IF found_job.notes_end THEN
+        UPDATE {schema}.job_children c SET result = convert_to(report::text, 'UTF8') WHERE c.child_id = job;
     END IF;
     RETURN found_job.id IS NOT NULL;
 END $$;

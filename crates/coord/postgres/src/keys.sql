@@ -62,22 +62,47 @@ BEGIN
         UPDATE {schema}.jobs j SET run_at = new_start, expires_at = new_expiry, turn = 0 WHERE j.id = standing;
     END IF;
     INSERT INTO {schema}.changed_keys (queue, serial_key, serial_limit)
-        SELECT j.queue, j.serial_key, j.serial_limit FROM {schema}.jobs j
-        WHERE j.id = standing AND j.serial_key IS NOT NULL;
+        SELECT j.queue, k.* FROM {schema}.jobs j, LATERAL (VALUES (j.serial_key, j.serial_limit), (j.tenant, 0)) AS k (key, most)
+        WHERE j.id = standing AND k.key IS NOT NULL;
     RETURN standing;
 END $$;
 
--- The end of a job lets the next one with its serial key go.
+-- Lets the commit settle a tenant, unless that is null.
+CREATE OR REPLACE FUNCTION {schema}.note_tenant(queue_name text, tenant text) RETURNS void LANGUAGE plpgsql
+AS $$
+BEGIN
+    INSERT INTO {schema}.changed_keys (queue, serial_key, serial_limit) SELECT queue_name, tenant, 0 WHERE tenant IS NOT NULL;
+END $$;
+
+-- The end or the move of a job lets the next one with its serial key or its tenant go.
 CREATE OR REPLACE FUNCTION {schema}.leave_key(job {schema}.jobs) RETURNS void LANGUAGE plpgsql
 AS $$
 BEGIN
     INSERT INTO {schema}.changed_keys (queue, serial_key, serial_limit)
-        VALUES (job.queue, job.serial_key, job.serial_limit);
+        SELECT job.queue, k.* FROM (VALUES (job.serial_key, job.serial_limit), (job.tenant, 0)) AS k (key, most) WHERE k.key IS NOT NULL;
     PERFORM {schema}.wake_own('queue:' || job.queue);
 END $$;
 
+-- The jobs of a tenant that must gain or lose a place (CQ-16). Those that are claimed or have their turn come first, and the others by their
+-- start. A job has a place if the jobs up to it are no more than each of their limits.
+CREATE OR REPLACE FUNCTION {schema}.misplaced_in_tenant(queue_name text, key text) RETURNS bigint[] LANGUAGE plpgsql
+AS $$
+BEGIN
+    RETURN ARRAY(SELECT r.id FROM (
+        SELECT k.*, row_number() OVER places <= min(k.tenant_limit) OVER places AS fits FROM (
+            SELECT j.id, j.run_at, j.tenant_limit, j.token IS NULL AND j.turn = 0 AS is_free, false AS waits
+                FROM unnest('{pending,processing,final_attempt,expired_claim}'::text[]) placed, LATERAL (SELECT * FROM {schema}.jobs p
+                    WHERE p.queue = queue_name AND p.state = placed AND p.tenant = key OFFSET 0) j
+            UNION ALL (SELECT j.id, j.run_at, j.tenant_limit, true, true FROM {schema}.jobs j
+                WHERE j.queue = queue_name AND j.state = 'tenant_waiting' AND j.tenant = key ORDER BY j.run_at, j.id
+                LIMIT coalesce((SELECT f.tenant_limit FROM {schema}.jobs f
+                    WHERE f.queue = queue_name AND f.state = 'tenant_waiting' AND f.tenant = key ORDER BY f.run_at, f.id LIMIT 1), 0))) k
+        WINDOW places AS (ORDER BY k.is_free, k.run_at, k.id)) r
+        WHERE r.is_free AND r.waits = r.fits);
+END $$;
+
 -- Decides which jobs with a serial key can be claimed: the first ones, as many as may run at the same time. A job that was started,
--- or has got its turn, keeps its place until it ends.
+-- or has got its turn, keeps its place until it ends. If `most` is 0, the key is a tenant.
 --
 -- It waits for nobody: if the key is locked, or a job that must gain or lose its place, the key stays unsettled. The keys of a queue
 -- share 256 locks, because the server has room for some thousand only.
@@ -87,30 +112,43 @@ AS $$
 DECLARE
     misplaced bigint[];
     locked bigint;
+    moved_tenant text;
 BEGIN
     IF current_setting('transaction_isolation') = 'read committed'
         AND pg_try_advisory_xact_lock(hashtextextended('{schema}' || E'\n' || queue_name, 2) # (hashtext(key) & 255))
     THEN
-        misplaced := ARRAY(SELECT r.id FROM (
-            SELECT k.*, row_number() OVER (ORDER BY k.is_new, k.run_at, k.id) AS place FROM (
-                SELECT j.id, j.run_at, j.attempts = 0 AND j.turn = 0 AND j.sleeps_on IS NULL AS is_new, false AS waits FROM {schema}.jobs j
-                    WHERE j.queue = queue_name AND j.serial_key = key AND j.serial_limit = most AND j.state <> 'waiting'
-                UNION ALL (SELECT j.id, j.run_at, true, true FROM {schema}.jobs j
-                    WHERE j.queue = queue_name AND j.serial_key = key AND j.serial_limit = most AND j.state = 'waiting'
-                    ORDER BY j.run_at, j.id LIMIT most)) k) r
-            WHERE r.is_new AND r.waits = (r.place <= most));
+        IF most = 0 THEN
+            misplaced := {schema}.misplaced_in_tenant(queue_name, key);
+        ELSE
+            misplaced := ARRAY(SELECT r.id FROM (
+                SELECT k.*, row_number() OVER (ORDER BY k.is_new, k.run_at, k.id) AS place FROM (
+                    SELECT j.id, j.run_at, j.attempts = 0 AND j.turn = 0 AND j.sleeps_on IS NULL AS is_new, false AS waits FROM {schema}.jobs j
+                        WHERE j.queue = queue_name AND j.serial_key = key AND j.serial_limit = most AND j.state <> 'waiting'
+                    UNION ALL (SELECT j.id, j.run_at, true, true FROM {schema}.jobs j
+                        WHERE j.queue = queue_name AND j.serial_key = key AND j.serial_limit = most AND j.state = 'waiting'
+                        ORDER BY j.run_at, j.id LIMIT most)) k) r
+                WHERE r.is_new AND r.waits = (r.place <= most));
+        END IF;
         IF misplaced = '{}' THEN
             RETURN;
         END IF;
-        PERFORM FROM {schema}.jobs j WHERE j.id = ANY (misplaced) AND j.attempts = 0 AND j.turn = 0 AND j.sleeps_on IS NULL
+        PERFORM FROM {schema}.jobs j WHERE j.id = ANY (misplaced) AND j.turn = 0
+            AND CASE WHEN most = 0 THEN j.token IS NULL AND j.state <> 'waiting' ELSE j.attempts = 0 AND j.sleeps_on IS NULL END
             FOR UPDATE SKIP LOCKED;
         GET DIAGNOSTICS locked = ROW_COUNT;
     END IF;
-    IF locked = cardinality(misplaced) THEN
-        UPDATE {schema}.jobs j SET state = CASE j.state WHEN 'waiting' THEN 'pending' ELSE 'waiting' END
-            WHERE j.id = ANY (misplaced);
-    ELSE
+    IF (locked = cardinality(misplaced)) IS NOT TRUE THEN
         INSERT INTO {schema}.unsettled_keys (queue, serial_key, serial_limit) VALUES (queue_name, key, most);
+    ELSIF most = 0 THEN
+        UPDATE {schema}.jobs j SET state = CASE j.state WHEN 'pending' THEN 'tenant_waiting' ELSE 'pending' END WHERE j.id = ANY (misplaced);
+    ELSE
+        FOR moved_tenant IN UPDATE {schema}.jobs j
+            SET state = CASE WHEN j.state <> 'waiting' THEN 'waiting' WHEN j.tenant IS NULL THEN 'pending' ELSE 'tenant_waiting' END
+            WHERE j.id = ANY (misplaced) RETURNING j.tenant
+        LOOP
+            CONTINUE WHEN moved_tenant IS NULL;
+            PERFORM {schema}.settle_key(queue_name, moved_tenant, 0);
+        END LOOP;
     END IF;
 END $$;
 

@@ -35,6 +35,7 @@
 
 mod alone;
 mod deprecated;
+mod details;
 mod engine;
 mod error;
 mod inspect;
@@ -53,6 +54,7 @@ mod streams;
 mod tables;
 mod text;
 mod transaction;
+mod upkeep;
 
 pub use engine::PostgresEngine;
 pub use error::Error;

@@ -59,21 +59,21 @@ BEGIN
             array_agg(j.visibility_timeout_s), array_agg(j.backoff_base_s), array_agg(j.dead_letter_retention_s),
             array_agg(NULL::bigint), array_agg(decode(j.payload, 'hex')),
             CASE WHEN count(j.unique_key) > 0 THEN array_agg(j.unique_key) END, array_agg(j.on_repeat),
-            CASE WHEN count(j.serial_key) > 0 THEN array_agg(j.serial_key) END, array_agg(j.serial_limit), array_agg(j.trace_context))
+            CASE WHEN count(j.serial_key) > 0 THEN array_agg(j.serial_key) END, array_agg(j.serial_limit), array_agg(j.trace_context),
+            CASE WHEN count(j.options) > 0 THEN array_agg(j.options) END)
         INTO ids
         FROM json_to_recordset(jobs) AS j (payload text, priority bigint, delay bigint, run_at bigint, expires_after bigint,
             max_attempts bigint, visibility_timeout_s bigint, backoff_base_s bigint, dead_letter_retention_s bigint,
-            unique_key text, on_repeat text, serial_key text, serial_limit bigint, trace_context text);
+            unique_key text, on_repeat text, serial_key text, serial_limit bigint, trace_context text, options text);
     PERFORM {schema}.wake_own('queue:' || queue_name) WHERE wakes;
     RETURN ids;
 END $$;
 
--- Stores a job and returns its id. Times and durations are in seconds.
-CREATE OR REPLACE FUNCTION {schema}.enqueue_job(
-    queue text, payload bytea, priority bigint DEFAULT 0, delay bigint DEFAULT NULL, run_at bigint DEFAULT NULL,
-    expires_after bigint DEFAULT NULL, max_attempts bigint DEFAULT 3, visibility_timeout_s bigint DEFAULT 300,
-    backoff_base_s bigint DEFAULT 5, dead_letter_retention_s bigint DEFAULT NULL, unique_key text DEFAULT NULL,
-    on_repeat text DEFAULT 'skip', serial_key text DEFAULT NULL, serial_limit bigint DEFAULT 1, given_now bigint DEFAULT NULL
+-- Checks and stores a job, and returns its id. `options` is the text of that column.
+CREATE OR REPLACE FUNCTION {schema}.add_job(
+    queue text, payload bytea, priority bigint, delay bigint, run_at bigint, expires_after bigint, max_attempts bigint,
+    visibility_timeout_s bigint, backoff_base_s bigint, dead_letter_retention_s bigint, unique_key text, on_repeat text, serial_key text,
+    serial_limit bigint, given_now bigint, options text
 ) RETURNS bigint LANGUAGE plpgsql VOLATILE
 AS $$
 DECLARE
@@ -96,10 +96,55 @@ BEGIN
         ARRAY[expires_after], ARRAY[max_attempts], ARRAY[visibility_timeout_s], ARRAY[backoff_base_s],
         ARRAY[dead_letter_retention_s], ARRAY[NULL::bigint], ARRAY[payload],
         CASE WHEN unique_key IS NOT NULL THEN ARRAY[unique_key] END, ARRAY[on_repeat],
-        CASE WHEN serial_key IS NOT NULL THEN ARRAY[serial_key] END, ARRAY[coalesce(serial_limit, 1)], NULL);
+        CASE WHEN serial_key IS NOT NULL THEN ARRAY[serial_key] END, ARRAY[coalesce(serial_limit, 1)], NULL,
+        CASE WHEN options IS NOT NULL THEN ARRAY[options] END);
     PERFORM {schema}.wake_own('queue:' || queue);
     RETURN ids[1];
 END $$;
+
+-- Stores a job whose options are the members of a JSON object. Unlike the arguments of `enqueue_job`, they can grow.
+CREATE OR REPLACE FUNCTION {schema}.enqueue_job_with(queue text, payload bytea, options jsonb, given_now bigint DEFAULT NULL)
+RETURNS bigint LANGUAGE plpgsql VOLATILE
+AS $$
+DECLARE
+    extras text[] := '{tenant,tenant_limit,attempts_per_step}';
+    unknown text;
+    o record;
+BEGIN
+    options := jsonb_strip_nulls(coalesce(options, '{}'));
+    SELECT min(k) INTO unknown FROM jsonb_object_keys(options - extras - '{priority,delay,run_at,expires_after,max_attempts,
+        visibility_timeout_s,backoff_base_s,dead_letter_retention_s,unique_key,on_repeat,serial_key,serial_limit}'::text[]) k;
+    IF unknown IS NOT NULL THEN
+        RAISE EXCEPTION 'a job has no option "%"', unknown USING ERRCODE = 'invalid_parameter_value';
+    END IF;
+    SELECT * INTO o FROM jsonb_to_record('{"priority":0,"max_attempts":3,"visibility_timeout_s":300,"backoff_base_s":5,"on_repeat":"skip"}' || options)
+        AS (priority bigint, delay float8, run_at float8, expires_after float8, max_attempts bigint, visibility_timeout_s float8,
+            backoff_base_s float8, dead_letter_retention_s float8, unique_key text, on_repeat text, serial_key text, serial_limit bigint,
+            tenant text, tenant_limit bigint, attempts_per_step boolean);
+    IF (o.tenant IS NULL) <> (o.tenant_limit IS NULL) THEN
+        RAISE EXCEPTION 'tenant and tenant_limit must be given together' USING ERRCODE = 'invalid_parameter_value';
+    END IF;
+    PERFORM {schema}.check_name('tenant key', coalesce(o.tenant, 'none')), {schema}.check_positive('tenant_limit', o.tenant_limit);
+    RETURN {schema}.add_job(queue, payload, o.priority, {schema}.whole_seconds(o.delay), {schema}.whole_seconds(o.run_at),
+        {schema}.whole_seconds(o.expires_after), o.max_attempts, {schema}.whole_seconds(o.visibility_timeout_s),
+        {schema}.whole_seconds(o.backoff_base_s), {schema}.whole_seconds(o.dead_letter_retention_s), o.unique_key, o.on_repeat, o.serial_key,
+        o.serial_limit, given_now, nullif(json_strip_nulls(json_build_object('tenant', o.tenant, 'tenant_limit', o.tenant_limit,
+            'attempts_per_step', nullif(o.attempts_per_step, false)))::text, '{}'));
+END $$;
+
+CREATE OR REPLACE FUNCTION {schema}.enqueue_job_with(queue text, payload text, options jsonb, given_now bigint DEFAULT NULL)
+RETURNS bigint LANGUAGE sql VOLATILE
+AS $$ SELECT {schema}.enqueue_job_with(queue, convert_to(payload, 'UTF8'), options, given_now) $$;
+
+-- Stores a job and returns its id. Times and durations are in seconds.
+CREATE OR REPLACE FUNCTION {schema}.enqueue_job(
+    queue text, payload bytea, priority bigint DEFAULT 0, delay bigint DEFAULT NULL, run_at bigint DEFAULT NULL,
+    expires_after bigint DEFAULT NULL, max_attempts bigint DEFAULT 3, visibility_timeout_s bigint DEFAULT 300,
+    backoff_base_s bigint DEFAULT 5, dead_letter_retention_s bigint DEFAULT NULL, unique_key text DEFAULT NULL,
+    on_repeat text DEFAULT 'skip', serial_key text DEFAULT NULL, serial_limit bigint DEFAULT 1, given_now bigint DEFAULT NULL
+) RETURNS bigint LANGUAGE sql VOLATILE
+AS $$ SELECT {schema}.add_job(queue, payload, priority, delay, run_at, expires_after, max_attempts, visibility_timeout_s,
+    backoff_base_s, dead_letter_retention_s, unique_key, on_repeat, serial_key, serial_limit, given_now, NULL) $$;
 
 CREATE OR REPLACE FUNCTION {schema}.enqueue_job(
     queue text, payload text, priority bigint DEFAULT 0, delay bigint DEFAULT NULL, run_at bigint DEFAULT NULL,

@@ -3,8 +3,8 @@
 use std::{borrow::Cow, collections::BTreeSet, time::Duration};
 
 use esker_coord_api::{
-    CheckedJob, Claim, Claimed, DeadPage, Job, JobPage, LocalName, MAX_EXPIRED_PER_CLAIM, Name, NextTime,
-    Phase, channels,
+    Claim, Claimed, DeadPage, Job, JobPage, LocalName, MAX_EXPIRED_PER_CLAIM, Name, NextTime, Phase,
+    channels, internal::FullJob,
 };
 use esker_db_postgres::{Call, Database, Error as DatabaseError, Parameter};
 use tokio_postgres::{Row, types::Type};
@@ -19,7 +19,7 @@ use crate::{
 /// The jobs that one caller enqueues.
 pub(crate) struct Enqueue {
     pub(crate) queue: Name,
-    pub(crate) jobs: Vec<CheckedJob>,
+    pub(crate) jobs: Vec<FullJob>,
 }
 
 impl Call for Enqueue {

@@ -1,4 +1,4 @@
-//! Cuts the claims, rates and schedules that lie in the future because the clock was set back (CX-14).
+//! Cuts the claims and schedules that lie in the future because the clock was set back (CX-14).
 
 use esker_coord_api::{
     Name, channels,
@@ -16,10 +16,8 @@ const CUT_LEASES: &str = "WITH c AS MATERIALIZED (SELECT {schema}.clock($1) AS n
         FROM c WHERE j.id IN (SELECT id FROM {schema}.jobs WHERE queue = $2 AND state = 'processing' \
                 AND claimed_at - $3 > now_s \
             UNION ALL SELECT id FROM {schema}.jobs WHERE queue = $2 AND state = 'final_attempt' \
-                AND claimed_at - $3 > now_s) AND j.claimed_at - $3 > now_s RETURNING 1), \
-    rates AS (UPDATE {schema}.queue_settings s SET slot_second = now_s + s.rate_seconds \
-        FROM c WHERE s.queue = $2 AND s.slot_second - s.rate_seconds - $3 > now_s RETURNING 1) \
-    SELECT FROM claims UNION ALL SELECT FROM rates";
+                AND claimed_at - $3 > now_s) AND j.claimed_at - $3 > now_s RETURNING 1) \
+    SELECT FROM claims";
 
 const SCHEDULES: &str = "SELECT name, spec, next_at, {schema}.clock($1) FROM {schema}.schedules";
 const MOVE_SCHEDULE: &str = "UPDATE {schema}.schedules SET next_at = $3 WHERE name = $1 AND next_at = $2";

@@ -3,6 +3,7 @@
 use esker_coord_api::{
     Budget, CheckedJob, CheckedSchedule, Firing, JobKeys, MAX_FIRED, Name, Payload, QueueOptions, Spec,
     Start, channels,
+    internal::{FullJob, JobExtras},
 };
 use esker_db_postgres::Database;
 use tokio_postgres::{Row, types::Type};
@@ -17,17 +18,21 @@ use crate::{
 const NOW: &str = "SELECT {schema}.clock($1)";
 
 const SET: &str = "INSERT INTO {schema}.schedules AS s (name, spec, next_at, queue, priority, expires_s, \
-    max_attempts, visibility_timeout_s, backoff_base_s, dead_letter_retention_s, payload, keys) \
-    VALUES ($1, $2, $3, $4, $5, $6, $7, $8, $9, $10, $11, $12) ON CONFLICT (name) DO UPDATE SET \
+    max_attempts, visibility_timeout_s, backoff_base_s, dead_letter_retention_s, payload, keys, options) \
+    VALUES ($1, $2, $3, $4, $5, $6, $7, $8, $9, $10, $11, $12, $13) ON CONFLICT (name) DO UPDATE SET \
     spec = excluded.spec, \
     next_at = CASE WHEN s.spec = excluded.spec THEN s.next_at ELSE excluded.next_at END, \
     queue = excluded.queue, priority = excluded.priority, expires_s = excluded.expires_s, \
     max_attempts = excluded.max_attempts, visibility_timeout_s = excluded.visibility_timeout_s, \
     backoff_base_s = excluded.backoff_base_s, dead_letter_retention_s = excluded.dead_letter_retention_s, \
-    payload = excluded.payload, keys = excluded.keys RETURNING next_at";
+    payload = excluded.payload, keys = excluded.keys, options = excluded.options RETURNING next_at";
 
 /// Adds or changes a schedule, and returns its next boundary. That stays the same if the specification does.
-pub(crate) async fn set(database: &Database, schedule: &CheckedSchedule) -> Result<i64, Error> {
+pub(crate) async fn set(
+    database: &Database,
+    schedule: &CheckedSchedule,
+    extras: &JobExtras,
+) -> Result<i64, Error> {
     let now: i64 = match database.now() {
         Some(now) => now,
         None => one(&database.read(NOW, &[(&None::<i64>, Type::INT8)]).await?)?,
@@ -49,6 +54,7 @@ pub(crate) async fn set(database: &Database, schedule: &CheckedSchedule) -> Resu
                 (&job.options.dead_letter_retention_s, Type::INT8),
                 (&job.payload.as_bytes(), Type::BYTEA),
                 (&job.keys.to_json(), Type::TEXT),
+                (&extras.to_json(), Type::TEXT),
             ],
         )
         .await?;
@@ -100,7 +106,7 @@ const LEADS: &str = "SELECT c.now_s FROM {schema}.locks l, (SELECT {schema}.cloc
 
 /// The schedules that have been due longest, as many as one transaction may fire, without the unknown ones.
 const DUE: &str = "SELECT s.name, s.spec, s.next_at, s.queue, s.priority, s.expires_s, s.max_attempts, \
-    s.visibility_timeout_s, s.backoff_base_s, s.dead_letter_retention_s, s.payload, s.keys FROM {schema}.schedules s \
+    s.visibility_timeout_s, s.backoff_base_s, s.dead_letter_retention_s, s.payload, s.keys, s.options FROM {schema}.schedules s \
     WHERE s.next_at <= $1 AND NOT s.paused AND s.name IN (SELECT d.name FROM (SELECT name, octet_length(payload) AS bytes, \
             sum(octet_length(payload)) OVER (ORDER BY next_at, name) AS total FROM {schema}.schedules \
             WHERE next_at <= $1 AND NOT paused AND name <> ALL ($4) ORDER BY next_at, name LIMIT $2) d WHERE d.total - d.bytes < $3) \
@@ -151,18 +157,18 @@ pub(crate) async fn fire(database: &Database, lock: &Name, fence: i64) -> Result
     let (mut budget, mut due) = (Budget::new(MAX_FIRED), due.into_iter());
     let mut parts = Vec::new();
     while budget.is_left()
-        && let Some((schedule, next)) = due.next()
+        && let Some((schedule, extras, next)) = due.next()
     {
         let elapsed = schedule.fire(next, now, &mut budget);
-        parts.push((schedule, elapsed));
+        parts.push((schedule, extras, elapsed));
     }
     // By name, and the oldest boundary of each schedule first.
-    parts.sort_unstable_by(|(one, _), (other, _)| one.name.cmp(&other.name));
-    let fired: Vec<(&Name, CheckedJob)> = parts
+    parts.sort_unstable_by(|(one, ..), (other, ..)| one.name.cmp(&other.name));
+    let fired: Vec<(&Name, FullJob)> = parts
         .iter()
-        .flat_map(|(schedule, elapsed)| {
+        .flat_map(|(schedule, extras, elapsed)| {
             let jobs = elapsed.fire.iter().map(|boundary| schedule.job_at(*boundary));
-            jobs.map(|job| (&schedule.queue, job))
+            jobs.map(|job| (&schedule.queue, FullJob::new(job, extras.clone())))
         })
         .collect();
     // The jobs of one schedule may be larger than the largest message to the server.
@@ -173,8 +179,11 @@ pub(crate) async fn fire(database: &Database, lock: &Name, fence: i64) -> Result
         }
         transaction.query(NewJobs::SQL, &jobs.parameters()).await?;
     }
-    let names: Vec<&str> = parts.iter().map(|(schedule, _)| schedule.name.as_str()).collect();
-    let nexts: Vec<i64> = parts.iter().map(|(_, elapsed)| elapsed.next).collect();
+    let names: Vec<&str> = parts
+        .iter()
+        .map(|(schedule, ..)| schedule.name.as_str())
+        .collect();
+    let nexts: Vec<i64> = parts.iter().map(|(.., elapsed)| elapsed.next).collect();
     let advance = [
         (&given as _, Type::INT8),
         (&names as _, Type::TEXT_ARRAY),
@@ -192,9 +201,7 @@ pub(crate) async fn fire(database: &Database, lock: &Name, fence: i64) -> Result
 }
 
 /// Splits the jobs into parts with at most [`Budget::BYTES`] of payload, or a single larger job.
-fn in_messages<'j, 'q>(
-    jobs: &'j [(&'q Name, CheckedJob)],
-) -> impl Iterator<Item = &'j [(&'q Name, CheckedJob)]> {
+fn in_messages<'j, 'q>(jobs: &'j [(&'q Name, FullJob)]) -> impl Iterator<Item = &'j [(&'q Name, FullJob)]> {
     let mut bytes = 0;
     jobs.chunk_by(move |(_, job), (_, next)| {
         bytes += job.payload.as_bytes().len();
@@ -206,10 +213,11 @@ fn in_messages<'j, 'q>(
     })
 }
 
-/// The schedule and its next boundary, or its name if this host cannot read its specification.
-fn read(row: &Row) -> Result<(CheckedSchedule, i64), String> {
+/// The schedule, its other options and its next boundary, or its name if this host cannot read its specification.
+fn read(row: &Row) -> Result<(CheckedSchedule, JobExtras, i64), String> {
     let name: String = row.get(0);
-    let (Ok(spec), Some(keys)) = (row.get::<_, &str>(1).parse(), JobKeys::from_json(row.get(11))) else {
+    let (keys, extras) = (JobKeys::from_json(row.get(11)), JobExtras::from_json(row.get(12)));
+    let (Ok(spec), Some(keys), Some(extras)) = (row.get::<_, &str>(1).parse(), keys, extras) else {
         return Err(name);
     };
     let schedule = CheckedSchedule {
@@ -232,5 +240,5 @@ fn read(row: &Row) -> Result<(CheckedSchedule, i64), String> {
             trace_context: None,
         },
     };
-    Ok((schedule, row.get(2)))
+    Ok((schedule, extras, row.get(2)))
 }

@@ -10,7 +10,8 @@ pub const SCHEMA: Schema = Schema {
         include_str!("upgrades/9_to_10.sql"),
         include_str!("upgrades/10_to_11.sql"),
         include_str!("upgrades/11_to_12.sql"),
-        include_str!("upgrades/12_to_13.sql")
+        include_str!("upgrades/12_to_13.sql"),
+        include_str!("upgrades/14_to_15.sql")
     ),
     upgrades: &[
         include_str!("upgrades/1_to_2.sql"),
@@ -26,6 +27,7 @@ pub const SCHEMA: Schema = Schema {
         include_str!("upgrades/11_to_12.sql"),
         include_str!("upgrades/12_to_13.sql"),
         include_str!("upgrades/13_to_14.sql"),
+        include_str!("upgrades/14_to_15.sql"),
     ],
     functions: concat!(
         include_str!("functions.sql"),
@@ -37,6 +39,8 @@ pub const SCHEMA: Schema = Schema {
         include_str!("settings.sql"),
         include_str!("steps.sql"),
         include_str!("workers.sql"),
+        include_str!("upkeep.sql"),
+        include_str!("details.sql"),
         include_str!("reals.sql")
     ),
     indexes: &[
@@ -47,6 +51,10 @@ pub const SCHEMA: Schema = Schema {
         DeferredIndex {
             name: "dead_jobs_retention",
             on: "dead_jobs (queue, delete_at) WHERE delete_at IS NOT NULL",
+        },
+        DeferredIndex {
+            name: "dead_jobs_age",
+            on: "dead_jobs (queue, died_at) WHERE delete_at IS NULL",
         },
         DeferredIndex {
             name: "stream_events_of_job",
@@ -84,7 +92,7 @@ mod tests {
             });
         assert_eq!(
             (SCHEMA.upgrades.len(), sum),
-            (13, 1_537_471_456_157_334_667),
+            (14, 10_804_501_106_047_143_515),
             "functions.sql has changed: add an upgrade, which drops the functions whose arguments or results changed"
         );
     }

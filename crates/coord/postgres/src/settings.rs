@@ -1,15 +1,18 @@
 //! The settings of queues (CQ-11). The functions of `settings.sql` obey them.
 
-use esker_coord_api::{Controls, Gate, Name, QueueSettings, Rate, SettingsChange, channels};
+use esker_coord_api::{
+    Controls, Gate, Name, QueueSettings, Rate, SettingsChange, channels,
+    internal::{settings_from_options, settings_to_options},
+};
 use esker_db_postgres::Database;
 use tokio_postgres::{Row, types::Type};
 
 use crate::Error;
 
 const LOCK: &str = "SELECT pg_advisory_xact_lock({schema}.gate_lock($1))";
-const GATES: &str = "SELECT queue, paused, concurrency, rate_jobs, rate_seconds, fair, isolate, slot_second, slot_part, round \
+const GATES: &str = "SELECT queue, paused, concurrency, rate_jobs, rate_seconds, fair, isolate, slot_second, slot_part, round, options \
     FROM {schema}.queue_settings WHERE queue = $1 OR $1 IS NULL";
-const STORE: &str = "SELECT {schema}.configure(ROW($1, $2, $3, $4, $5, $6, $7, $8, $9, $10))";
+const STORE: &str = "SELECT {schema}.configure(ROW($1, $2, $3, $4, $5, $6, $7, $8, $9, $10, $11))";
 const PAUSED_SCHEDULES: &str = "SELECT name FROM {schema}.schedules WHERE paused";
 
 pub(crate) async fn configure(
@@ -20,12 +23,8 @@ pub(crate) async fn configure(
     let mut transaction = database.begin().await?;
     let name = (&queue.as_str() as _, Type::TEXT);
     transaction.query(LOCK, std::slice::from_ref(&name)).await?;
-    let mut gate = transaction
-        .query(GATES, std::slice::from_ref(&name))
-        .await?
-        .first()
-        .map(read)
-        .unwrap_or_default();
+    let rows = transaction.query(GATES, std::slice::from_ref(&name)).await?;
+    let mut gate = rows.first().map(read).unwrap_or_default();
     gate.change(change);
     let settings = gate.settings;
     let row = [
@@ -39,8 +38,13 @@ pub(crate) async fn configure(
         (&gate.slot_second, Type::INT8),
         (&gate.slot_part, Type::INT8),
         (&gate.round, Type::INT8),
+        (
+            &settings_to_options(&settings, rows.first().and_then(|row| row.get(10))),
+            Type::TEXT,
+        ),
     ];
     transaction.wake(channels::queue(queue));
+    transaction.wake(channels::taken(queue));
     transaction.commit_with(STORE, &row).await?;
     Ok(settings)
 }
@@ -60,6 +64,7 @@ pub(crate) async fn controls(database: &Database) -> Result<Controls, Error> {
 
 fn read(row: &Row) -> Gate {
     let mut gate = Gate::default();
+    gate.settings = settings_from_options(row.get(10));
     let settings = &mut gate.settings;
     (
         settings.paused,

@@ -43,6 +43,20 @@ AS $$ SELECT j.claim_expires_at FROM {schema}.jobs j WHERE j.queue = queue_name 
 CREATE OR REPLACE FUNCTION {schema}.first_place(now_s bigint, gate {schema}.queue_settings) RETURNS bigint LANGUAGE sql IMMUTABLE
 AS $$ SELECT CASE WHEN gate.slot_second < now_s THEN 0 ELSE gate.slot_part END $$;
 
+-- True if the last claim of a queue with a rate or with turns was made in the future (CX-14).
+CREATE OR REPLACE FUNCTION {schema}.is_ahead(now_s bigint, gate {schema}.queue_settings) RETURNS boolean LANGUAGE sql IMMUTABLE
+AS $$ SELECT NOT gate.paused AND (gate.fair OR gate.rate_jobs IS NOT NULL) AND gate.slot_second - coalesce(gate.rate_seconds, 0) - 2 > now_s $$;
+
+-- Undoes what that claim has done to the rate and the turns. Any other job with a turn may have got its start from a retry or a sleep since.
+CREATE OR REPLACE FUNCTION {schema}.rewind_gate(now_s bigint, gate {schema}.queue_settings) RETURNS {schema}.queue_settings LANGUAGE plpgsql
+AS $$
+BEGIN
+    UPDATE {schema}.jobs j SET run_at = now_s WHERE j.queue = gate.queue AND j.state = 'pending' AND j.run_at > now_s AND j.turn <> 0
+        AND (j.tenant IS NOT NULL OR j.attempts = 0 AND j.sleeps_on IS NULL);
+    UPDATE {schema}.queue_settings s SET slot_second = 0, slot_part = 0 WHERE s.queue = gate.queue RETURNING * INTO gate;
+    RETURN gate;
+END $$;
+
 -- Returns the number of jobs that a claim may get. In a fair queue, jobs that have gained the place of their serial key get in line.
 CREATE OR REPLACE FUNCTION {schema}.open_gate(now_s bigint, gate {schema}.queue_settings, wanted bigint) RETURNS bigint LANGUAGE plpgsql
 SET jit = off SET enable_seqscan = off SET enable_bitmapscan = off SET plan_cache_mode = force_generic_plan
@@ -57,8 +71,8 @@ BEGIN
     END IF;
     IF gate.fair AND wanted > 0 THEN
         UPDATE {schema}.jobs j SET run_at = now_s, turn = gate.round + 1 WHERE j.id = ANY (ARRAY(SELECT n.id FROM {schema}.jobs n
-            WHERE n.queue = gate.queue AND n.state = 'pending' AND n.serial_key IS NOT NULL AND n.turn = 0 AND n.run_at <= now_s
-            ORDER BY n.run_at, n.id LIMIT 1000 FOR UPDATE SKIP LOCKED));
+            WHERE n.queue = gate.queue AND n.state = 'pending' AND (n.serial_key IS NOT NULL OR n.tenant IS NOT NULL) AND n.turn = 0
+                AND n.run_at <= now_s ORDER BY n.run_at, n.id LIMIT 1000 FOR UPDATE SKIP LOCKED));
     END IF;
     RETURN wanted;
 END $$;
@@ -70,7 +84,7 @@ AS $$
 DECLARE
     place bigint := {schema}.first_place(now_s, gate) + claimed * gate.rate_seconds;
 BEGIN
-    UPDATE {schema}.queue_settings s SET round = s.round + 1, slot_second = coalesce({schema}.after(now_s, place / gate.rate_jobs), 0),
+    UPDATE {schema}.queue_settings s SET round = s.round + 1, slot_second = coalesce({schema}.after(now_s, place / gate.rate_jobs), now_s),
         slot_part = coalesce(place % gate.rate_jobs, 0) WHERE s.queue = gate.queue;
 END $$;
 
@@ -90,7 +104,9 @@ DECLARE
     gate {schema}.queue_settings;
 BEGIN
     SELECT * INTO gate FROM {schema}.queue_settings s WHERE s.queue = queue_name;
-    IF gate.paused THEN
+    IF {schema}.is_ahead(now_s, gate) THEN
+        RETURN now_s;
+    ELSIF gate.paused OR ready_at IS NULL THEN
         RETURN NULL;
     ELSIF gate.concurrency IS NOT NULL THEN
         ready_at := greatest(ready_at, (SELECT {schema}.after(min(deadline), 1) FROM {schema}.held_claims(queue_name) deadline
@@ -107,8 +123,8 @@ BEGIN
     INSERT INTO {schema}.queues (name) SELECT gate.queue WHERE NOT EXISTS (SELECT FROM {schema}.queues q WHERE q.name = gate.queue);
     DELETE FROM {schema}.queue_settings s WHERE s.queue = gate.queue;
     INSERT INTO {schema}.queue_settings SELECT gate.*;
-    -- Jobs that run already take places too.
-    UPDATE {schema}.jobs j SET notes_end = true WHERE gate.concurrency IS NOT NULL AND j.id = ANY (
+    -- Jobs that run already take places too, and are kept when they are done.
+    UPDATE {schema}.jobs j SET notes_end = true WHERE (gate.concurrency IS NOT NULL OR {schema}.keeps_done(gate.options)) AND j.id = ANY (
         ARRAY(SELECT c.id FROM {schema}.jobs c WHERE c.queue = gate.queue AND c.state = 'processing' AND c.notes_end IS NOT TRUE
             FOR UPDATE SKIP LOCKED)
         || ARRAY(SELECT c.id FROM {schema}.jobs c WHERE c.queue = gate.queue AND c.state = 'final_attempt' AND c.notes_end IS NOT TRUE

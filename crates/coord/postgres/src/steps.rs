@@ -1,17 +1,16 @@
 //! The steps of jobs (CP-*). The function `step` of `steps.sql` does the work.
 
-use esker_coord_api::{Joined, Name, Payload, Step, StepAction, StepCall};
+use esker_coord_api::{Child, Joined, Name, Payload, Step, StepAction, StepCall, internal::Timer};
 use esker_db_postgres::{Database, Parameter};
 use tokio_postgres::{Row, types::Type};
 
 use crate::{Error, job::one, streams::MAX_BYTES, text::escape};
 
 /// A call as the parameters of its statement. They are text, so that they suit joined transactions too.
-pub(crate) struct Act(pub(crate) [Option<String>; 8]);
+pub(crate) struct Act(pub(crate) [Option<String>; 11]);
 
 impl Act {
-    pub(crate) const SQL: &'static str =
-        "SELECT {schema}.step($1::bigint, $2, $3, $4::bigint, $5, $6::bigint, $7, $8)";
+    pub(crate) const SQL: &'static str = "SELECT {schema}.step($1::bigint, $2, $3, $4::bigint, $5, $6::bigint, $7, $8, $9::bigint, $10::boolean, $11)";
 
     pub(crate) fn new(now: Option<i64>, call: &StepCall) -> esker_coord_api::Result<Self> {
         let (verb, argument) = match &call.action {
@@ -27,7 +26,10 @@ impl Act {
             ),
             StepAction::Signal(value) => ("signal", Some(const_hex::encode(value.as_bytes()))),
             StepAction::Wait(_, seconds) => ("wait", Some(seconds.to_string())),
-            StepAction::Sleep(_) => ("sleep", None),
+            StepAction::Sleep(_) => ("sleep", Some(call.sleeps_on())),
+            StepAction::Send(value) => ("send", Some(const_hex::encode(value.as_bytes()))),
+            StepAction::Reopen(_) => ("reopen", None),
+            StepAction::MarkUnreadable(_) => ("mark_unreadable", None),
             _ => return Err(call.unknown()),
         };
         Ok(Self([
@@ -40,10 +42,13 @@ impl Act {
             call.claim()
                 .map(|claim| escape(claim.worker.as_str()).into_owned()),
             argument,
+            call.order.map(|order| order.to_string()),
+            Some(call.is_answer.to_string()),
+            call.timer.map(|timer| timer.as_str().to_owned()),
         ]))
     }
 
-    pub(crate) fn parameters(&self) -> [Parameter<'_>; 8] {
+    pub(crate) fn parameters(&self) -> [Parameter<'_>; 11] {
         self.0.each_ref().map(|text| (text as _, Type::TEXT))
     }
 
@@ -58,7 +63,8 @@ impl Act {
     }
 }
 
-const PAGE: &str = "SELECT s.name, s.created_at, s.value, s.deadline, s.has_children, c.* FROM (SELECT *, \
+const PAGE: &str = "SELECT s.name, s.created_at, s.value, s.deadline, s.has_children, c.*, s.answered_at, \
+    s.begin_order, s.answer_order, s.signal_order, s.timer, s.is_unreadable FROM (SELECT *, \
         sum(coalesce(octet_length(value), 0)) OVER (ORDER BY name ROWS BETWEEN UNBOUNDED PRECEDING AND 1 PRECEDING) AS before \
         FROM {schema}.job_steps WHERE job_id = $2 AND name > $3 AND {schema}.is_in_queue($2, $1)) s, \
     {schema}.children($2, s.name) c WHERE coalesce(s.before, 0) < $4 ORDER BY s.name";
@@ -87,5 +93,36 @@ fn read(row: &Row) -> Step {
     step.children = row
         .get::<_, bool>(4)
         .then(|| (Joined::new(count(5), count(6), count(7)), count(8)));
+    (step.answered_at, step.begin_order, step.answer_order) = (row.get(9), row.get(10), row.get(11));
+    (step.signal_order, step.timer, step.is_unreadable) =
+        (row.get(12), Timer::named(row.get(13)), row.get(14));
     step
+}
+
+const CHILDREN: &str = "SELECT c.child_id, {schema}.queue_of(c.child_id), c.ended, c.result FROM (SELECT *, \
+        sum(coalesce(octet_length(result), 0)) OVER (ORDER BY child_id ROWS BETWEEN UNBOUNDED PRECEDING AND 1 PRECEDING) AS before \
+        FROM (SELECT * FROM {schema}.job_children WHERE job_id = $2 AND name = $3 AND child_id > $4 AND {schema}.is_in_queue($2, $1) \
+            ORDER BY child_id + 0 LIMIT $5) page) c WHERE coalesce(c.before, 0) < $6 ORDER BY c.child_id";
+
+/// [`Engine::children`](esker_coord_api::Engine::children).
+pub(crate) async fn children(
+    database: &Database,
+    queue: &Name,
+    (job, step): (i64, &Name),
+    after: i64,
+    limit: usize,
+) -> Result<Vec<Child>, Error> {
+    let parameters = [
+        (&queue.as_str() as _, Type::TEXT),
+        (&job as _, Type::INT8),
+        (&step.as_str() as _, Type::TEXT),
+        (&after as _, Type::INT8),
+        (&i64::try_from(limit).unwrap_or(i64::MAX) as _, Type::INT8),
+        (&MAX_BYTES as _, Type::INT8),
+    ];
+    let rows = database.read(CHILDREN, &parameters).await?;
+    Ok(rows
+        .iter()
+        .map(|row| Child::stored(row.get(0), row.get(1), row.get(2), row.get(3)))
+        .collect())
 }

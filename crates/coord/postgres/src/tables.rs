@@ -17,10 +17,11 @@ use crate::{
 };
 
 const IN_QUEUE: &str = "(EXISTS (SELECT FROM {schema}.jobs j WHERE j.id = job_id AND j.queue = $1) \
-    OR EXISTS (SELECT FROM {schema}.dead_jobs d WHERE d.id = job_id AND d.queue = $1))";
+    OR EXISTS (SELECT FROM {schema}.dead_jobs d WHERE d.id = job_id AND d.queue = $1) \
+    OR EXISTS (SELECT FROM {schema}.done_jobs d WHERE d.id = job_id AND d.queue = $1))";
 
 /// The columns of type `boolean`.
-const FLAGS: [&str; 7] = [
+const FLAGS: [&str; 8] = [
     "keeps_journal",
     "paused",
     "fair",
@@ -28,6 +29,7 @@ const FLAGS: [&str; 7] = [
     "key_until_done",
     "in_journal",
     "has_children",
+    "is_unreadable",
 ];
 
 /// The rows after the cursor, in order.
@@ -39,6 +41,7 @@ fn source(table: Table) -> &'static str {
         }
         Table::Jobs => "{schema}.jobs WHERE queue = $1 AND id > $2 ORDER BY id",
         Table::DeadJobs => "{schema}.dead_jobs WHERE queue = $1 AND id > $2 ORDER BY id",
+        Table::DoneJobs => "{schema}.done_jobs WHERE queue = $1 AND id > $2 ORDER BY id",
         Table::Steps => {
             "{schema}.job_steps WHERE (job_id, name) > ($2, $3) AND {in_queue} ORDER BY job_id, name"
         }
@@ -64,10 +67,14 @@ fn insert(table: Table) -> &'static str {
             ", old AS (DELETE FROM {schema}.queues WHERE name = $1), \
              new AS (INSERT INTO {schema}.queues SELECT $1, nullif(keeps_journal, false) FROM r) \
              INSERT INTO {schema}.queue_settings SELECT $1, paused, concurrency, rate_jobs, rate_seconds, fair, isolate, \
-                slot_second, slot_part, round FROM r WHERE isolate IS NOT NULL"
+                slot_second, slot_part, round, options FROM r WHERE isolate IS NOT NULL"
         }
         // Whether the end of a job matters to others depends on rows that come later.
-        Table::Jobs => "INSERT INTO {schema}.jobs (queue, notes_end, {columns}) SELECT $1, true, * FROM r",
+        Table::Jobs => {
+            "INSERT INTO {schema}.jobs (queue, notes_end, tenant, tenant_limit, {columns}) \
+             SELECT $1, true, {schema}.tenant(options), {schema}.tenant_limit(options), * FROM r"
+        }
+        Table::DoneJobs => "INSERT INTO {schema}.done_jobs (queue, {columns}) SELECT $1, * FROM r",
         Table::DeadJobs => "INSERT INTO {schema}.dead_jobs (queue, {columns}) SELECT $1, * FROM r",
         Table::Steps => "INSERT INTO {schema}.job_steps ({columns}) SELECT * FROM r",
         Table::Children => "INSERT INTO {schema}.job_children ({columns}) SELECT * FROM r",
@@ -101,7 +108,8 @@ fn delete(kind: ObjectKind) -> &'static str {
         ObjectKind::Queue => {
             "WITH steps AS (DELETE FROM {schema}.job_steps WHERE {in_queue}), \
              children AS (DELETE FROM {schema}.job_children WHERE {in_queue}), \
-             live AS (DELETE FROM {schema}.jobs WHERE queue = $1), dead AS (DELETE FROM {schema}.dead_jobs WHERE queue = $1) \
+             live AS (DELETE FROM {schema}.jobs WHERE queue = $1), dead AS (DELETE FROM {schema}.dead_jobs WHERE queue = $1), \
+             done AS (DELETE FROM {schema}.done_jobs WHERE queue = $1) \
              DELETE FROM {schema}.queue_settings WHERE queue = $1"
         }
         ObjectKind::Stream => {
@@ -114,6 +122,7 @@ fn delete(kind: ObjectKind) -> &'static str {
 
 const SETTLE: &str = "INSERT INTO {schema}.unsettled_keys (queue, serial_key, serial_limit, job_id) \
     SELECT DISTINCT queue, serial_key, serial_limit, NULL::bigint FROM {schema}.jobs WHERE queue = $1 AND serial_key IS NOT NULL \
+    UNION SELECT queue, tenant, 0, NULL FROM {schema}.jobs WHERE queue = $1 AND tenant IS NOT NULL \
     UNION ALL SELECT queue, '', 0, id FROM {schema}.jobs WHERE queue = $1 AND sleeps_on <> ''";
 
 const JUMP: &str =
@@ -123,7 +132,8 @@ const REPLACE_SECRET: &str = "INSERT INTO {schema}.secrets (name, secret) VALUES
     ON CONFLICT (name) DO UPDATE SET secret = excluded.secret";
 
 const TAKEN_ID: &str = "SELECT id FROM {schema}.jobs WHERE id = ANY ($2) AND queue <> $1 \
-    UNION ALL SELECT id FROM {schema}.dead_jobs WHERE id = ANY ($2) AND queue <> $1 LIMIT 1";
+    UNION ALL SELECT id FROM {schema}.dead_jobs WHERE id = ANY ($2) AND queue <> $1 \
+    UNION ALL SELECT id FROM {schema}.done_jobs WHERE id = ANY ($2) AND queue <> $1 LIMIT 1";
 
 /// Joins a text for each column.
 fn each_column(table: Table, text: impl Fn(usize, &str) -> String) -> String {
@@ -141,7 +151,8 @@ fn select_sql(table: Table) -> String {
         } else {
             ""
         };
-        let is_optional = ["concurrency", "rate_jobs", "rate_seconds", "isolate"].contains(&column);
+        let is_optional =
+            ["concurrency", "rate_jobs", "rate_seconds", "isolate", "options"].contains(&column);
         if table == Table::Queue && !is_optional {
             format!("coalesce({column}{cast}, 0) AS {column}")
         } else {

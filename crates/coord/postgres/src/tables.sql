@@ -59,6 +59,7 @@ CREATE SEQUENCE {schema}.job_id;
 --   expired_claim  expired, and found   now; the job counts as processing until then
 --                  so by a later claim
 --   waiting        none                 after others with its serial key; the job counts as pending
+--   tenant_waiting none                 after others of its tenant; the job counts as pending
 CREATE TABLE {schema}.jobs (
     id bigint PRIMARY KEY,
     queue text COLLATE "C" NOT NULL,

@@ -122,10 +122,19 @@ AS $$ SELECT convert_from(nullif(s.value, ''), 'UTF8')::json FROM {schema}.job_s
 -- Sends a value to a job. Returns false if it comes too late (CP-04).
 CREATE OR REPLACE FUNCTION {schema}.signal_job(id bigint, name text, value text, given_now bigint DEFAULT NULL)
 RETURNS boolean LANGUAGE sql VOLATILE
-AS $$ SELECT {schema}.step(given_now, 'signal', (SELECT j.queue FROM {schema}.live_job(id) j), id, name, NULL, NULL,
+AS $$ SELECT {schema}.step(given_now, 'signal', {schema}.queue_of(id), id, name, NULL, NULL,
     {schema}.step_value(name, value)) = 'stored' $$;
 
+-- Sends a value that may be repeated, also to a dead job. Returns false if the job is done or was cancelled (CP-09).
+CREATE OR REPLACE FUNCTION {schema}.send_to_job(id bigint, name text, value text, given_now bigint DEFAULT NULL)
+RETURNS boolean LANGUAGE sql VOLATILE
+AS $$ SELECT {schema}.step(given_now, 'send', {schema}.queue_of(id), id, name, NULL, NULL, {schema}.step_value(name, value)) = 'stored' $$;
+
 -- The same for values of the types for JSON.
+CREATE OR REPLACE FUNCTION {schema}.send_to_job(id bigint, name text, value json, given_now bigint DEFAULT NULL)
+RETURNS boolean LANGUAGE sql VOLATILE AS $$ SELECT {schema}.send_to_job(id, name, value::text, given_now) $$;
+CREATE OR REPLACE FUNCTION {schema}.send_to_job(id bigint, name text, value jsonb, given_now bigint DEFAULT NULL)
+RETURNS boolean LANGUAGE sql VOLATILE AS $$ SELECT {schema}.send_to_job(id, name, value::text, given_now) $$;
 CREATE OR REPLACE FUNCTION {schema}.save_step(id bigint, token bigint, name text, value json, given_now bigint DEFAULT NULL)
 RETURNS void LANGUAGE sql VOLATILE AS $$ SELECT {schema}.save_step(id, token, name, value::text, given_now) $$;
 CREATE OR REPLACE FUNCTION {schema}.signal_job(id bigint, name text, value json, given_now bigint DEFAULT NULL)

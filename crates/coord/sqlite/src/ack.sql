@@ -1,4 +1,4 @@
--- The view that ends a claimed job (CJ-04, CJ-11). What plain.sql says of its views holds for this one too.
+-- The views that end a claimed job (CJ-04, CJ-11). What plain.sql says of its views holds for these too.
 
 CREATE VIEW esker_ack_job (id, token, acked_at) AS SELECT NULL, NULL, NULL WHERE false;
 CREATE TRIGGER esker_ack_job_insert INSTEAD OF INSERT ON esker_ack_job
@@ -11,6 +11,9 @@ BEGIN
     INSERT INTO esker_wakes (origin, channel) SELECT 0, '__alkstore_queue:' || q.name
         FROM esker_jobs j JOIN esker_queue_settings s USING (queue_id) JOIN esker_queues q ON q.id = j.queue_id
         WHERE j.id = NEW.id AND json_extract(s.gate, '$.settings.concurrency') IS NOT NULL;
+    INSERT INTO esker_keep_done SELECT NEW.id, ifnull(NEW.acked_at, CAST(strftime('%s', 'now') AS INTEGER))
+        FROM esker_jobs JOIN esker_queue_settings USING (queue_id)
+        WHERE id = NEW.id AND json_extract(gate, '$.settings.keep_done_s') IS NOT NULL;
     INSERT INTO esker_end_steps
         SELECT NEW.id, 'done', ifnull(NEW.acked_at, CAST(strftime('%s', 'now') AS INTEGER))
         WHERE EXISTS (SELECT 1 FROM esker_job_steps);
@@ -19,8 +22,21 @@ BEGIN
     UPDATE esker_job_keys SET waits = 2 WHERE job_id = NEW.id;
     INSERT INTO esker_settle_key SELECT queue_id, serial_key, serial_limit FROM esker_job_keys
         WHERE job_id = NEW.id AND serial_key IS NOT NULL;
-    -- Workers may wait for the next job with the serial key.
+    -- Workers may wait for the next job with the serial key or the tenant.
     INSERT INTO esker_wakes (origin, channel) SELECT 0, '__alkstore_queue:' || q.name
-        FROM esker_job_keys k JOIN esker_queues q ON q.id = k.queue_id WHERE k.job_id = NEW.id AND k.serial_key IS NOT NULL;
+        FROM esker_job_keys k JOIN esker_queues q ON q.id = k.queue_id
+        WHERE k.job_id = NEW.id AND ifnull(k.serial_key, k.tenant) IS NOT NULL;
     DELETE FROM esker_job_keys WHERE job_id = NEW.id;
+END;
+
+-- Copies a job that is about to be acknowledged to the done ones (CQ-17).
+CREATE VIEW esker_keep_done (id, done_at) AS SELECT NULL, NULL WHERE false;
+CREATE TRIGGER esker_keep_done_insert INSTEAD OF INSERT ON esker_keep_done
+BEGIN
+    INSERT INTO esker_done_jobs (id, queue_id, done_at, priority, run_at, attempts, max_attempts, visibility_timeout_s, backoff_base_s,
+            created_at, last_error, unique_key, serial_key, serial_limit, options, payload)
+        SELECT id, j.queue_id, NEW.done_at, priority, j.run_at, attempts, max_attempts, visibility_timeout_s, backoff_base_s,
+            created_at, last_error, ifnull(unique_key, former_key), serial_key, serial_limit, options,
+            ifnull(payload, (SELECT payload FROM esker_job_payloads WHERE job_id = NEW.id))
+        FROM esker_jobs j LEFT JOIN esker_job_keys ON job_id = id WHERE id = NEW.id;
 END;

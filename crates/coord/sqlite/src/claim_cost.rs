@@ -1,9 +1,7 @@
 //! Tests of the cost of a claim, in steps of SQLite's virtual machine. It depends on the jobs that the claim returns,
 //! not on those in the queue (CQ-08).
 
-use esker_coord_api::{
-    CheckedJob, Claimed, LocalName, MAX_EXPIRED_PER_CLAIM, Name, NewJob, QueueOptions, Start,
-};
+use esker_coord_api::{Claimed, LocalName, MAX_EXPIRED_PER_CLAIM, Name, NewJob, QueueOptions, Start};
 use esker_testing::thorough::scaled;
 use rusqlite::{Connection, StatementStatus};
 
@@ -29,7 +27,9 @@ impl Backlog {
     }
 
     fn enqueue(&self, count: usize, job: impl Into<NewJob>) {
-        let job = CheckedJob::new(job, QueueOptions::default()).unwrap();
+        let job = esker_coord_api::internal::FullJob::batch([job], QueueOptions::default())
+            .unwrap()
+            .remove(0);
         jobs::insert(&self.conn, &self.queue, &vec![job; count], NOW).unwrap();
     }
 

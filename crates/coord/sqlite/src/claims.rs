@@ -2,20 +2,22 @@
 
 use std::{cmp::Reverse, collections::BinaryHeap};
 
-use esker_coord_api::{Budget, Claimed, Job, JobState, LocalName, MAX_EXPIRED_PER_CLAIM, Name, is_suspect};
+use esker_coord_api::{
+    Budget, Claimed, Job, JobState, LocalName, MAX_EXPIRED_PER_CLAIM, Name, internal::is_ahead, is_suspect,
+};
 use rusqlite::{Connection, OptionalExtension, params};
 
 use crate::{
     Error,
     jobs::{self, find_queue, live_jobs, live_jobs_without_payload, payload_bytes, read_live},
-    settings,
+    rewind, settings,
     state::{State, claimable, state, unclaimed},
 };
 
-/// The condition for jobs with a serial key.
-macro_rules! has_serial_key {
+/// The condition for jobs with a serial key or a tenant.
+macro_rules! has_place {
     () => {
-        "EXISTS (SELECT 1 FROM esker_job_keys WHERE job_id = esker_jobs.id AND serial_key IS NOT NULL)"
+        "EXISTS (SELECT 1 FROM esker_job_keys WHERE job_id = esker_jobs.id AND ifnull(serial_key, tenant) IS NOT NULL)"
     };
 }
 
@@ -78,7 +80,7 @@ pub(crate) const FIRST_READY: &str = concat!(
      WHERE queue_id = ?1 AND ",
     claimable!(),
     " AND priority = ?2 AND (expires_at IS NULL OR expires_at > max(run_at, ?3) OR ",
-    has_serial_key!(),
+    has_place!(),
     ") \
      ORDER BY run_at LIMIT 1"
 );
@@ -88,7 +90,7 @@ pub(crate) const FIRST_DEADLINE: &str = concat!(
     state!(Processing),
     " AND claim_expires_at IS NOT NULL AND (expires_at IS NULL OR expires_at > max(claim_expires_at + 1, ?2) \
      OR ",
-    has_serial_key!(),
+    has_place!(),
     ") ORDER BY claim_expires_at LIMIT 1"
 );
 /// The first deadline after which a job with a serial key is dead, so that the next one can be claimed.
@@ -96,7 +98,7 @@ pub(crate) const FIRST_LAST_DEADLINE: &str = concat!(
     "SELECT claim_expires_at FROM esker_jobs INDEXED BY esker_jobs_claimed WHERE queue_id = ?1 AND state = ",
     state!(FinalAttempt),
     " AND claim_expires_at IS NOT NULL AND ",
-    has_serial_key!(),
+    has_place!(),
     " ORDER BY claim_expires_at LIMIT 1"
 );
 /// True if the queue has expired jobs or claims that [`expire`] has not handled.
@@ -147,6 +149,9 @@ pub(crate) fn claim(
     };
     expire(conn, id, queue, n, now)?;
     let mut gate = settings::gate(conn, id)?;
+    if is_ahead(&gate, now) {
+        rewind::rewind_gate(conn, id, &mut gate, now)?;
+    }
     let n = gate.room(n, settings::held(conn, id, &gate, now)?.0, now);
     if n > 0 && gate.settings.fair {
         settings::give_turns(conn, id, &gate, now)?;
@@ -326,8 +331,11 @@ pub(crate) fn next_work(conn: &Connection, queue: &Name, now: i64) -> Result<Opt
 
 /// The time from which the queue's settings let a job be claimed that is ready at a time.
 fn allowed(conn: &Connection, queue: i64, ready: Option<i64>, now: i64) -> rusqlite::Result<Option<i64>> {
-    let Some(ready) = ready else { return Ok(None) };
     let gate = settings::gate(conn, queue)?;
+    if is_ahead(&gate, now) {
+        return Ok(Some(now));
+    }
+    let Some(ready) = ready else { return Ok(None) };
     let (held, deadline) = settings::held(conn, queue, &gate, now)?;
     Ok(gate.allows_from(ready.max(now), held, deadline))
 }

@@ -28,22 +28,25 @@ pub(crate) const DELETE_OLD: &str = "DELETE FROM esker_dead_jobs WHERE queue_id 
 pub(crate) const PAGE: &str = dead_jobs!("WHERE queue_id = ?1 AND id > ?2 ORDER BY id");
 pub(crate) const REDRIVE: &str = concat!(
     "INSERT INTO esker_jobs (id, queue_id, state, priority, run_at, attempts, max_attempts, visibility_timeout_s, \
-     backoff_base_s, dead_letter_retention_s, created_at, boundary, last_error, in_journal, payload) \
-     SELECT id, queue_id, iif(serial_key IS NULL, ",
+     backoff_base_s, dead_letter_retention_s, created_at, boundary, last_error, in_journal, options, payload) \
+     SELECT id, queue_id, iif(ifnull(serial_key, options ->> 'tenant') IS NULL, ",
     state!(Pending),
     ", ",
     state!(Waiting),
     "), priority, ?4, 0, max_attempts, visibility_timeout_s, backoff_base_s, dead_letter_retention_s, created_at, \
-     boundary, last_error, in_journal, iif(length(payload) > ?5, NULL, payload) FROM esker_dead_jobs \
+     boundary, last_error, in_journal, options, iif(length(payload) > ?5, NULL, payload) FROM esker_dead_jobs \
      WHERE queue_id = ?1 AND id BETWEEN ?2 AND ?3"
 );
 /// Large payloads have a table of their own.
 pub(crate) const REDRIVE_PAYLOADS: &str = "INSERT INTO esker_job_payloads (job_id, payload) \
      SELECT id, payload FROM esker_dead_jobs WHERE queue_id = ?1 AND id BETWEEN ?2 AND ?3 AND length(payload) > ?4";
 pub(crate) const REDRIVE_KEYS: &str = "INSERT INTO esker_job_keys (job_id, queue_id, unique_key, key_until_done, serial_key, \
-     serial_limit, run_at, waits) SELECT id, queue_id, unique_key, key_until_done, serial_key, serial_limit, ?4, \
-     serial_key IS NOT NULL FROM esker_dead_jobs \
-     WHERE queue_id = ?1 AND id BETWEEN ?2 AND ?3 AND ifnull(serial_key, unique_key) IS NOT NULL";
+     serial_limit, run_at, waits, tenant, tenant_limit, tenant_waits) \
+     SELECT id, queue_id, unique_key, key_until_done, serial_key, serial_limit, ?4, serial_key IS NOT NULL, options ->> 'tenant', \
+     options ->> 'tenant_limit', iif(options ->> 'tenant' IS NOT NULL AND serial_key IS NULL, 1, NULL) FROM esker_dead_jobs \
+     WHERE queue_id = ?1 AND id BETWEEN ?2 AND ?3 AND coalesce(serial_key, unique_key, options ->> 'tenant') IS NOT NULL";
+const SETTLE_TENANTS: &str = "INSERT INTO esker_settle_tenant SELECT DISTINCT queue_id, options ->> 'tenant' FROM esker_dead_jobs \
+     WHERE queue_id = ?1 AND id BETWEEN ?2 AND ?3 AND options ->> 'tenant' IS NOT NULL";
 const NEXT_WITH_KEY: &str = "SELECT id, unique_key FROM esker_dead_jobs \
      WHERE queue_id = ?1 AND id BETWEEN ?2 AND ?3 AND unique_key IS NOT NULL ORDER BY id LIMIT 1";
 pub(crate) const SETTLE: &str = "INSERT INTO esker_settle_key (queue_id, serial_key, serial_limit) \
@@ -133,7 +136,9 @@ fn revive(conn: &Connection, id: i64, ids: &RangeInclusive<i64>, now: i64) -> ru
         .execute(params![id, first, last, now, MOST_INLINE])?;
     conn.prepare_cached(REDRIVE_KEYS)?
         .execute([id, *first, *last, now])?;
-    conn.prepare_cached(SETTLE)?.execute([id, *first, *last])?;
+    for settle in [SETTLE, SETTLE_TENANTS] {
+        conn.prepare_cached(settle)?.execute([id, *first, *last])?;
+    }
     delete(conn, id, ids)
 }
 

@@ -1,8 +1,8 @@
 //! Jobs, events and wakes that commit together with the caller's own rows (CT-02).
 
 use esker_coord_api::{
-    CheckedJob, Job, LocalName, Name, NewEvent, NewJob, Outbox, Payload, QueueOptions, ReadFrom, Result,
-    SavedOffset, StreamEvent, channels, clamp_limit,
+    Job, LocalName, Name, NewEvent, NewJob, Outbox, Payload, QueueOptions, ReadFrom, Result, SavedOffset,
+    StreamEvent, channels, clamp_limit, internal::FullJob,
 };
 use esker_db_sqlite::Savepoint;
 
@@ -156,7 +156,7 @@ impl<'t, 'c> Effects<'t, 'c> {
         options: QueueOptions,
         jobs: impl IntoIterator<Item = impl Into<NewJob>>,
     ) -> Result<Vec<i64>> {
-        let jobs = CheckedJob::batch(jobs, options)?;
+        let jobs = FullJob::batch(jobs, options)?;
         Ok(queues::enqueue(self.savepoint, queue, &jobs, self.now)?)
     }
 

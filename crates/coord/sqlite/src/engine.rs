@@ -10,21 +10,22 @@ use std::{
 };
 
 use esker_coord_api::{
-    BoxFuture, Channel, CheckedJob, CheckedSchedule, Claim, Claimed, Clock, Controls, DeadPage, Engine,
-    EngineEffects, EngineTransaction, Firing, ForeignTransaction, Inspection, Job, JobPage, LocalName,
-    LockAttempt, Name, NewEvent, NextTime, Payload, QueueSettings, ReadFrom, Result, SavedOffset,
+    BoxFuture, Channel, CheckedJob, CheckedSchedule, Child, Claim, Claimed, Clock, Controls, DeadPage,
+    Engine, EngineEffects, EngineTransaction, Firing, ForeignTransaction, Inspection, Job, JobPage,
+    LocalName, LockAttempt, Name, NewEvent, NextTime, Payload, QueueSettings, ReadFrom, Result, SavedOffset,
     SettingsChange, Step, StepAction, StepCall, StepReply, StreamEvent, WakeReceiver, channels,
+    internal::{Activity, FoundJobs, FullJob, JobDetails, JobExtras, JobList, JobScan, StepReset},
 };
 use esker_db_sqlite::{
     Database, HeldTransaction, Options, Savepoint, Snapshot, check_duration, internal::SeenWake,
 };
 
 use crate::{
-    Effects, Error, SCHEMA, SqliteTransaction, claims, dead,
+    Effects, Error, SCHEMA, SqliteTransaction, claims, dead, details,
     effects::{CallerError, with_caller_error},
     inspect,
     joined::Joined,
-    journal, locks, queues, rewind, schedules, secrets, settings, steps, streams,
+    journal, locks, queues, repair, rewind, schedules, secrets, settings, steps, streams, upkeep,
 };
 
 /// The settings of a store that has a file of its own.
@@ -64,6 +65,13 @@ impl SqliteEngine {
         check_duration("read_budget", settings.read_budget).map_err(Error::from)?;
         let database = Database::open(path, settings.database, &[SCHEMA]).map_err(Error::from)?;
         Ok(Self::on(database, settings.clock, settings.read_budget))
+    }
+
+    /// Like [`open`](Self::open), but obeys `migrate=false` among the options of a URL.
+    #[doc(hidden)]
+    pub fn open_url(path: &Path, of_url: &str, settings: Settings) -> Result<Self, Error> {
+        esker_db_sqlite::internal::ensure_migrated(path, of_url, &[SCHEMA])?;
+        Self::open(path, settings)
     }
 
     /// Uses a handle that other components share. It must have been opened with [`SCHEMA`] among its schemas.
@@ -269,6 +277,10 @@ impl Engine for SqliteEngine {
     }
 
     fn enqueue(&self, queue: Name, jobs: Vec<CheckedJob>) -> BoxFuture<'_, Result<Vec<i64>>> {
+        self.enqueue_full(queue, FullJob::plain(jobs))
+    }
+
+    fn enqueue_full(&self, queue: Name, jobs: Vec<FullJob>) -> BoxFuture<'_, Result<Vec<i64>>> {
         self.write_at(move |tx, now| queues::enqueue(tx, &queue, &jobs, now))
     }
 
@@ -419,6 +431,71 @@ impl Engine for SqliteEngine {
         self.write_at(move |tx, _| dead::delete_one(tx.connection(), &queue, id))
     }
 
+    fn children(
+        &self,
+        queue: Name,
+        job: i64,
+        step: Name,
+        after: i64,
+        limit: usize,
+    ) -> BoxFuture<'_, Result<Vec<Child>>> {
+        self.read_at(move |snapshot, _| {
+            steps::children(snapshot.connection(), &queue, (job, &step), after, limit)
+        })
+    }
+
+    fn redrive_from(&self, queue: Name, id: i64, reset: StepReset) -> BoxFuture<'_, Result<bool>> {
+        self.write_at(move |tx, now| repair::redrive_from(tx, &queue, id, &reset, now))
+    }
+
+    fn run_now(&self, queue: Name, id: i64) -> BoxFuture<'_, Result<bool>> {
+        self.write_at(move |tx, now| repair::run_now(tx, &queue, id, now))
+    }
+
+    fn cancel_with_children(&self, queue: Name, id: i64) -> BoxFuture<'_, Result<u64>> {
+        self.write_at(move |tx, now| repair::cancel_with_children(tx, queue, id, now))
+    }
+
+    fn prune(&self, queue: Name) -> BoxFuture<'_, Result<NextTime>> {
+        Box::pin(async move {
+            let of = queue.clone();
+            match self
+                .read_at(move |snapshot, now| upkeep::next_if_tidy(snapshot.connection(), &of, now))
+                .await?
+            {
+                Some(next) => Ok(next),
+                None => {
+                    self.write_at(move |tx, now| upkeep::prune(tx.connection(), &queue, now))
+                        .await
+                }
+            }
+        })
+    }
+
+    fn add_activity(&self, queue: Name, activity: Activity) -> BoxFuture<'_, Result<()>> {
+        self.write_at(move |tx, now| upkeep::add_activity(tx.connection(), &queue, activity, now))
+    }
+
+    fn activity(&self, queue: Name) -> BoxFuture<'_, Result<Vec<(i64, Activity)>>> {
+        self.read_at(move |snapshot, now| upkeep::activity(snapshot.connection(), &queue, now))
+    }
+
+    fn job_details(&self, queue: Name, id: i64) -> BoxFuture<'_, Result<Option<JobDetails>>> {
+        self.read_at(move |snapshot, now| details::details(snapshot.connection(), &queue, id, now))
+    }
+
+    fn scan_jobs(&self, queue: Name, list: JobList) -> BoxFuture<'_, Result<JobScan>> {
+        self.read_at(move |snapshot, now| details::scan(snapshot.connection(), &queue, list, now))
+    }
+
+    fn search_jobs(&self, text: String, is_thorough: bool) -> BoxFuture<'_, Result<FoundJobs>> {
+        self.read_at(move |snapshot, _| details::search(snapshot.connection(), &text, is_thorough))
+    }
+
+    fn outline(&self) -> BoxFuture<'_, Result<Inspection>> {
+        self.read_at(|snapshot, now| inspect::outline(snapshot.connection(), now))
+    }
+
     fn cut_leases(&self, queue: Name) -> BoxFuture<'_, Result<()>> {
         Box::pin(async move {
             let of = queue.clone();
@@ -462,7 +539,11 @@ impl Engine for SqliteEngine {
     }
 
     fn schedule(&self, schedule: CheckedSchedule) -> BoxFuture<'_, Result<i64>> {
-        self.write_at(move |tx, now| schedules::schedule(tx, &schedule, now))
+        self.schedule_full(schedule, JobExtras::default())
+    }
+
+    fn schedule_full(&self, schedule: CheckedSchedule, extras: JobExtras) -> BoxFuture<'_, Result<i64>> {
+        self.write_at(move |tx, now| schedules::schedule(tx, &schedule, &extras, now))
     }
 
     fn unschedule(&self, name: Name) -> BoxFuture<'_, Result<bool>> {

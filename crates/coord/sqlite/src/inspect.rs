@@ -33,6 +33,9 @@ pub(crate) const OLDEST: &str = concat!(
 pub(crate) const WAITING: &str = "SELECT count(*) FILTER (WHERE run_at <= ?2), count(*) FILTER (WHERE run_at > ?2), \
      min(run_at) FROM esker_job_keys INDEXED BY esker_job_keys_serial \
      WHERE queue_id = ?1 AND serial_key IS NOT NULL AND waits = 1";
+/// The same for a place of their tenant.
+pub(crate) const BEHIND_TENANT: &str = "SELECT count(*) FILTER (WHERE run_at <= ?2), count(*) FILTER (WHERE run_at > ?2), \
+     min(run_at) FROM esker_job_keys INDEXED BY esker_job_keys_tenant WHERE queue_id = ?1 AND tenant_waits = 1";
 pub(crate) const RUNNING: &str = "SELECT count(*) FROM esker_jobs INDEXED BY esker_jobs_claimed \
      WHERE queue_id = ?1 AND claim_expires_at IS NOT NULL";
 /// The jobs with an expired claim that [`READY`] counts, and those that [`SCHEDULED`] counts after the clock was set
@@ -60,6 +63,21 @@ pub(crate) const SCHEDULES: &str = "SELECT name, spec, queue, next_at FROM esker
 pub(crate) fn inspect(conn: &Connection, now: i64) -> Result<Inspection, Error> {
     Ok(Inspection {
         queues: queues(conn, now)?,
+        ..outline(conn, now)?
+    })
+}
+
+/// The same without the numbers of jobs.
+pub(crate) fn outline(conn: &Connection, now: i64) -> Result<Inspection, Error> {
+    let mut all = conn.prepare_cached(QUEUES)?;
+    let queues = all.query_map([], |row| {
+        Ok(QueueInspection {
+            name: row.get(1)?,
+            ..QueueInspection::default()
+        })
+    })?;
+    Ok(Inspection {
+        queues: queues.collect::<Result<_, _>>()?,
         streams: streams(conn)?,
         locks: locks(conn, now)?,
         schedules: schedules(conn)?,
@@ -95,15 +113,17 @@ fn queues(conn: &Connection, now: i64) -> Result<Vec<QueueInspection>, Error> {
             .query_one([id, now], |row| Ok((row.get(0)?, row.get(1)?)))?;
         queue.ready -= ready;
         queue.scheduled -= scheduled;
-        let (ready, scheduled, since): (u64, u64, Option<i64>) = conn
-            .prepare_cached(WAITING)?
-            .query_one([id, now], |row| Ok((row.get(0)?, row.get(1)?, row.get(2)?)))?;
-        queue.ready += ready;
-        queue.scheduled += scheduled;
-        oldest = oldest
-            .into_iter()
-            .chain(since.filter(|since| *since <= now))
-            .min();
+        for waiting in [WAITING, BEHIND_TENANT] {
+            let (ready, scheduled, since): (u64, u64, Option<i64>) = conn
+                .prepare_cached(waiting)?
+                .query_one([id, now], |row| Ok((row.get(0)?, row.get(1)?, row.get(2)?)))?;
+            queue.ready += ready;
+            queue.scheduled += scheduled;
+            oldest = oldest
+                .into_iter()
+                .chain(since.filter(|since| *since <= now))
+                .min();
+        }
         queue.oldest_ready_s = oldest.map(|since| now.saturating_sub(since));
         queue.running = count(conn, RUNNING, [id])?;
         queue.dead = count(conn, DEAD, [id])?;

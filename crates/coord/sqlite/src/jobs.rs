@@ -3,8 +3,8 @@
 use std::collections::BTreeSet;
 
 use esker_coord_api::{
-    CheckedJob, Claim, Job, JobState, LocalName, Name, Payload, QueueOptions, death_reason, is_claimable,
-    last_attempt_error, last_error,
+    CheckedJob, Claim, Job, JobState, LocalName, Name, Payload, QueueOptions, death_reason,
+    internal::FullJob, is_claimable, last_attempt_error, last_error,
 };
 use rusqlite::{Connection, OptionalExtension, Row, params};
 
@@ -64,26 +64,46 @@ macro_rules! dead_jobs {
 }
 pub(crate) use dead_jobs;
 
+/// The id of the queue of a live, dead or done job. The argument is the job's id.
+macro_rules! queue_id_of {
+    ($id:literal) => {
+        concat!(
+            "coalesce((SELECT queue_id FROM esker_jobs WHERE id = ",
+            $id,
+            "), (SELECT queue_id FROM esker_dead_jobs WHERE id = ",
+            $id,
+            "), (SELECT queue_id FROM esker_done_jobs WHERE id = ",
+            $id,
+            "))"
+        )
+    };
+}
+pub(crate) use queue_id_of;
+
 pub(crate) const FIND_QUEUE: &str = "SELECT id FROM esker_queues WHERE name = ?1";
 const QUEUE_OF_NEW: &str = "SELECT id, keeps_journal FROM esker_queues WHERE name = ?1";
 const ADD_QUEUE: &str = "INSERT INTO esker_queues (name) VALUES (?1)";
 pub(crate) const NEXT_IDS: &str = "UPDATE esker_job_ids SET last_id = last_id + ?1 RETURNING last_id";
 pub(crate) const INSERT: &str = concat!(
     "INSERT INTO esker_jobs (id, queue_id, state, priority, run_at, attempts, max_attempts, visibility_timeout_s, \
-     backoff_base_s, dead_letter_retention_s, created_at, expires_at, boundary, payload, in_journal, trace_context) \
+     backoff_base_s, dead_letter_retention_s, created_at, expires_at, boundary, payload, in_journal, trace_context, options) \
      VALUES (?1, ?2, iif(?13, ",
     state!(Waiting),
     ", ",
     state!(Pending),
-    "), ?3, ?4, 0, ?5, ?6, ?7, ?8, ?9, ?10, ?11, ?12, ?14, ?15)"
+    "), ?3, ?4, 0, ?5, ?6, ?7, ?8, ?9, ?10, ?11, ?12, ?14, ?15, ?16)"
 );
 const INSERT_KEYS: &str = "INSERT INTO esker_job_keys (job_id, queue_id, unique_key, key_until_done, serial_key, \
-     serial_limit, run_at, waits) VALUES (?1, ?2, ?3, ?4, ?5, ?6, ?7, ?5 IS NOT NULL)";
+     serial_limit, run_at, waits, tenant, tenant_limit, tenant_waits) \
+     VALUES (?1, ?2, ?3, ?4, ?5, ?6, ?7, ?5 IS NOT NULL, ?8, ?9, iif(?8 IS NOT NULL AND ?5 IS NULL, 1, NULL))";
+const SETTLE_TENANT: &str = "INSERT INTO esker_settle_tenant VALUES (?1, ?2)";
+const REJOIN_TENANT: &str = "INSERT INTO esker_rejoin_tenant VALUES (?1)";
 const DELETE_KEYS: &str = "DELETE FROM esker_job_keys WHERE job_id = ?1";
 const TAKE_KEY: &str = "INSERT INTO esker_take_key (queue_id, unique_key, on_repeat, run_at, expires_at, taken_at) \
      VALUES (?1, ?2, ?3, ?4, ?5, ?6)";
 const STANDING: &str = "SELECT standing_id FROM esker_job_ids";
-const SERIAL: &str = "SELECT serial_key, serial_limit FROM esker_job_keys WHERE job_id = ?1";
+const SERIAL: &str =
+    "SELECT serial_key, serial_limit, tenant IS NOT NULL FROM esker_job_keys WHERE job_id = ?1";
 const SETTLE_JOB: &str = "INSERT INTO esker_settle_key (queue_id, serial_key, serial_limit) \
      SELECT queue_id, serial_key, serial_limit FROM esker_job_keys WHERE job_id = ?1 AND serial_key IS NOT NULL";
 pub(crate) const SETTLE: &str =
@@ -102,10 +122,10 @@ pub(crate) const DEAD: &str = dead_jobs!("WHERE id = ?1 AND queue_id = ?2");
 pub(crate) const INSERT_DEAD: &str = concat!(
     "INSERT INTO esker_dead_jobs (id, queue_id, priority, run_at, attempts, max_attempts, visibility_timeout_s, \
      backoff_base_s, dead_letter_retention_s, created_at, expires_at, boundary, last_error, died_at, delete_at, \
-     serial_key, serial_limit, unique_key, key_until_done, in_journal, payload) \
+     serial_key, serial_limit, unique_key, key_until_done, in_journal, options, payload) \
      SELECT id, esker_jobs.queue_id, priority, esker_jobs.run_at, attempts, max_attempts, visibility_timeout_s, backoff_base_s, \
      dead_letter_retention_s, created_at, expires_at, boundary, ?2, ?3, ?4, \
-     serial_key, serial_limit, ifnull(unique_key, former_key), key_until_done, in_journal, ",
+     serial_key, serial_limit, ifnull(unique_key, former_key), key_until_done, in_journal, options, ",
     live_payload!(),
     " FROM esker_jobs LEFT JOIN esker_job_keys ON job_id = id WHERE id = ?1"
 );
@@ -128,12 +148,7 @@ pub(crate) fn find_or_add_queue(conn: &Connection, queue: &Name) -> rusqlite::Re
 
 /// Stores jobs with new ids. Returns the ids in order. For a job whose unique key is taken, it is that of the job that has the
 /// key (CJ-12).
-pub(crate) fn insert(
-    conn: &Connection,
-    queue: &Name,
-    jobs: &[CheckedJob],
-    now: i64,
-) -> Result<Vec<i64>, Error> {
+pub(crate) fn insert(conn: &Connection, queue: &Name, jobs: &[FullJob], now: i64) -> Result<Vec<i64>, Error> {
     let count = i64::try_from(jobs.len()).unwrap_or(i64::MAX);
     let found = conn
         .prepare_cached(QUEUE_OF_NEW)?
@@ -150,12 +165,12 @@ pub(crate) fn insert(
     for (job, id) in jobs.iter().zip(&mut ids) {
         let unique = job.keys.unique();
         if let Some((key, _)) = unique
-            && let Some(standing) = take_key(conn, queue, key, Some(job), now)?
+            && let Some(standing) = take_key(conn, queue, key, Some(&job.job), now)?
         {
             *id = standing;
             continue;
         }
-        let serial = job.keys.serial();
+        let (serial, tenant) = (job.keys.serial(), &job.extras.tenant);
         insert.execute(params![
             *id,
             queue,
@@ -169,11 +184,12 @@ pub(crate) fn insert(
             job.expires_at(now),
             job.boundary,
             inline(conn, *id, &job.payload)?,
-            serial.is_some(),
+            serial.is_some() || tenant.is_some(),
             in_journal,
             job.trace_context,
+            job.extras.to_json(),
         ])?;
-        if unique.is_some() || serial.is_some() {
+        if unique.is_some() || serial.is_some() || tenant.is_some() {
             conn.prepare_cached(INSERT_KEYS)?.execute(params![
                 *id,
                 queue,
@@ -182,12 +198,19 @@ pub(crate) fn insert(
                 serial.map(|(key, _)| key),
                 serial.map(|(_, limit)| limit),
                 job.run_at(now),
+                tenant,
+                job.extras.tenant_limit,
             ])?;
         }
     }
     let serials: BTreeSet<(&str, i64)> = jobs.iter().filter_map(|job| job.keys.serial()).collect();
     for (key, limit) in serials {
         settle(conn, queue, key, limit)?;
+    }
+    let tenants: BTreeSet<&String> = jobs.iter().filter_map(|job| job.extras.tenant.as_ref()).collect();
+    for tenant in tenants {
+        conn.prepare_cached(SETTLE_TENANT)?
+            .execute(params![queue, tenant])?;
     }
     Ok(ids)
 }
@@ -216,20 +239,26 @@ pub(crate) fn has_more(conn: &Connection) -> rusqlite::Result<HasMore> {
     })
 }
 
-/// Forgets the keys of a job that has ended, and lets the next one with its serial key go. Returns whether it had one.
+/// Forgets the keys of a job that has ended, and lets the next one with its serial key or its tenant go. Returns whether it
+/// had either.
 pub(crate) fn leave_keys(conn: &Connection, queue: i64, id: i64) -> rusqlite::Result<bool> {
-    let keys: Option<(Option<String>, Option<i64>)> = conn
+    let keys: Option<(Option<String>, Option<i64>, bool)> = conn
         .prepare_cached(SERIAL)?
-        .query_one([id], |row| Ok((row.get(0)?, row.get(1)?)))
+        .query_one([id], |row| row.try_into())
         .optional()?;
-    let Some((key, limit)) = keys else {
+    let Some((key, limit, has_tenant)) = keys else {
         return Ok(false);
     };
     conn.prepare_cached(DELETE_KEYS)?.execute([id])?;
     if let (Some(key), Some(limit)) = (&key, limit) {
         settle(conn, queue, key, limit)?;
     }
-    Ok(key.is_some())
+    Ok(key.is_some() || has_tenant)
+}
+
+/// Lets a pending job get in line again, if it has a tenant (CQ-16).
+pub(crate) fn rejoin_tenant(conn: &Connection, id: i64) -> rusqlite::Result<()> {
+    conn.prepare_cached(REJOIN_TENANT)?.execute([id]).map(drop)
 }
 
 /// Settles the serial key of a job, if it has one.

@@ -8,7 +8,8 @@ use esker_coord_api::{
     BoxFuture, Budget, CheckedJob, Claim, Clock, Effects, EngineEffects, Error, ForeignError,
     ForeignTransaction, Job, JobState, LocalName, Name, NewEvent, Payload, ReadFrom, Result, SavedOffset,
     StepCall, StepReply, Store, StreamEvent,
-    foreign::{StoredEvent, StoredJob, events_to_json, from_json, jobs_to_json, text_from_hex},
+    foreign::{StoredEvent, StoredJob, events_to_json, from_json, full_jobs_to_json, text_from_hex},
+    internal::FullJob,
 };
 use esker_db_sqlite::Database;
 use rusqlite::{Connection, OptionalExtension, params_from_iter};
@@ -25,10 +26,12 @@ const LOCK: &str = "DELETE FROM esker_wakes WHERE id = 0";
 
 const ENQUEUE: &str = "INSERT INTO esker_enqueue_job (queue, payload, priority, delay, run_at, expires_after, max_attempts, \
      visibility_timeout_s, backoff_base_s, dead_letter_retention_s, created_at, unique_key, on_repeat, serial_key, \
-     serial_limit, trace_context) SELECT ?1, unhex(value ->> 'payload'), value ->> 'priority', value ->> 'delay', value ->> 'run_at', \
+     serial_limit, trace_context, tenant, tenant_limit, options) \
+     SELECT ?1, unhex(value ->> 'payload'), value ->> 'priority', value ->> 'delay', value ->> 'run_at', \
      value ->> 'expires_after', value ->> 'max_attempts', value ->> 'visibility_timeout_s', value ->> 'backoff_base_s', \
      value ->> 'dead_letter_retention_s', CAST(?3 AS INTEGER), value ->> 'unique_key', value ->> 'on_repeat', \
-     value ->> 'serial_key', iif(value ->> 'serial_key' IS NULL, NULL, value ->> 'serial_limit'), value ->> 'trace_context' \
+     value ->> 'serial_key', iif(value ->> 'serial_key' IS NULL, NULL, value ->> 'serial_limit'), value ->> 'trace_context', \
+     value ->> 'options' ->> 'tenant', value ->> 'options' ->> 'tenant_limit', value ->> 'options' \
      FROM json_each(?2) ORDER BY key";
 const NEWEST_JOB: &str = "SELECT CAST(id AS TEXT) FROM esker_newest_job";
 const ACK: &str = "INSERT INTO esker_ack_job (id, token, acked_at) SELECT id, token, CAST(?5 AS INTEGER) FROM esker_jobs \
@@ -136,12 +139,16 @@ async fn newest(count: usize, last: impl Future<Output = Result<i64>>) -> Result
 
 impl EngineEffects for Joined<'_> {
     fn enqueue(&mut self, queue: Name, jobs: Vec<CheckedJob>) -> BoxFuture<'_, Result<Vec<i64>>> {
+        self.enqueue_full(queue, FullJob::plain(jobs))
+    }
+
+    fn enqueue_full(&mut self, queue: Name, jobs: Vec<FullJob>) -> BoxFuture<'_, Result<Vec<i64>>> {
         Box::pin(async move {
             // A job whose unique key is taken gets the id of another, so each of them asks for its own.
             let parts = jobs.chunk_by(|one, next| one.keys.unique().or(next.keys.unique()).is_none());
             let mut ids = Vec::with_capacity(jobs.len());
             for part in parts {
-                let json = jobs_to_json(part);
+                let json = full_jobs_to_json(part);
                 self.ask_now(ENQUEUE, queue.as_str(), &json).await?;
                 let last = async { from_json(self.ask(NEWEST_JOB, &[]).await?) };
                 ids.extend(newest(part.len(), last).await?);

@@ -15,6 +15,7 @@ pub(crate) const CHANGES: &str = "SELECT stream_and_offset, created_at, payload 
 const REPORT: &str = "INSERT INTO esker_add_change (queue_id, job_id, change) SELECT queue_id, id, json_object('job', id, \
      'state', 'processing', 'attempts', attempts, 'worker', worker, 'error', last_error, 'report', json(?2)) \
      FROM esker_jobs WHERE id = ?1 AND in_journal";
+const SET_RESULT: &str = "UPDATE esker_job_children SET result = ?2 WHERE child_id = ?1";
 
 /// Lets new jobs be in the queue's journal, or not.
 pub(crate) fn keep(conn: &Connection, queue: &Name, keep: bool) -> Result<(), Error> {
@@ -61,7 +62,7 @@ pub(crate) fn changes(
     Ok(budget.take(events, bytes).collect::<rusqlite::Result<_>>()?)
 }
 
-/// Adds a report to the journal, if the job is in one. Returns whether the claim is valid.
+/// Adds a report to the journal, if the job is in one, and keeps it for the job's parent. Returns whether the claim is valid.
 pub(crate) fn report(
     tx: &mut Savepoint<'_>,
     queue: &Name,
@@ -71,6 +72,8 @@ pub(crate) fn report(
 ) -> Result<bool, Error> {
     with_claimed(tx, queue, claim, now, |tx, _, job| {
         let conn = tx.connection();
+        conn.prepare_cached(SET_RESULT)?
+            .execute(params![job.id, report.as_bytes()])?;
         if has_triggers(conn)? {
             conn.prepare_cached(REPORT)?.execute(params![job.id, report])?;
         }

@@ -21,6 +21,8 @@ BEGIN
     INSERT INTO esker_settle_key SELECT queue_id, serial_key, serial_limit FROM esker_job_keys
         WHERE NEW.on_repeat IN ('replace', 'postpone') AND queue_id = NEW.queue_id AND unique_key = NEW.unique_key
             AND serial_key IS NOT NULL;
+    INSERT INTO esker_settle_tenant SELECT queue_id, tenant FROM esker_job_keys
+        WHERE NEW.on_repeat = 'postpone' AND queue_id = NEW.queue_id AND unique_key = NEW.unique_key AND tenant IS NOT NULL;
     DELETE FROM esker_job_payloads WHERE job_id = (SELECT job_id FROM esker_job_keys
         WHERE queue_id = NEW.queue_id AND unique_key = NEW.unique_key AND waits = 2);
     -- The state tells the journal why the job is deleted.
@@ -41,20 +43,22 @@ CREATE VIEW esker_settle_key (queue_id, serial_key, serial_limit) AS SELECT NULL
 CREATE TRIGGER esker_settle_key_insert INSTEAD OF INSERT ON esker_settle_key
 BEGIN
     -- A job that has not begun makes room for one that comes before it.
-    UPDATE esker_jobs SET state = 'waiting' WHERE state = 'pending' AND attempts = 0 AND turn = 0 AND sleeps_on IS NULL
-        AND id IN (SELECT job_id FROM esker_job_keys
+    UPDATE esker_job_keys SET waits = 1
         WHERE queue_id = NEW.queue_id AND serial_key = NEW.serial_key AND serial_limit = NEW.serial_limit AND waits = 0
             AND (run_at, job_id) > (SELECT run_at, job_id FROM esker_job_keys WHERE queue_id = NEW.queue_id
                 AND serial_key = NEW.serial_key AND serial_limit = NEW.serial_limit AND waits = 1
-                ORDER BY run_at, job_id LIMIT 1));
-    UPDATE esker_job_keys SET waits = 1 WHERE queue_id = NEW.queue_id AND serial_key = NEW.serial_key
-        AND serial_limit = NEW.serial_limit AND waits = 0 AND (SELECT state = 'waiting' FROM esker_jobs WHERE id = job_id);
-    UPDATE esker_jobs SET state = 'pending' WHERE id IN (SELECT job_id FROM esker_job_keys WHERE queue_id = NEW.queue_id
-        AND serial_key = NEW.serial_key AND serial_limit = NEW.serial_limit AND waits = 1 ORDER BY run_at, job_id
-        LIMIT max(0, NEW.serial_limit - (SELECT count(*) FROM esker_job_keys WHERE queue_id = NEW.queue_id
-            AND serial_key = NEW.serial_key AND serial_limit = NEW.serial_limit AND waits = 0)));
+                ORDER BY run_at, job_id LIMIT 1)
+            AND (SELECT attempts = 0 AND turn = 0 AND sleeps_on IS NULL FROM esker_jobs WHERE id = job_id);
     UPDATE esker_job_keys SET waits = 0 WHERE job_id IN (SELECT job_id FROM esker_job_keys WHERE queue_id = NEW.queue_id
         AND serial_key = NEW.serial_key AND serial_limit = NEW.serial_limit AND waits = 1 ORDER BY run_at, job_id
         LIMIT max(0, NEW.serial_limit - (SELECT count(*) FROM esker_job_keys WHERE queue_id = NEW.queue_id
             AND serial_key = NEW.serial_key AND serial_limit = NEW.serial_limit AND waits = 0)));
+END;
+
+-- A job gains or loses the place of its serial key. Only with that place does it ask for one of its tenant.
+CREATE TRIGGER esker_job_keys_move AFTER UPDATE OF waits ON esker_job_keys WHEN NEW.waits <> OLD.waits AND NEW.waits < 2
+BEGIN
+    UPDATE esker_jobs SET state = iif(NEW.waits OR NEW.tenant IS NOT NULL, 'waiting', 'pending') WHERE id = NEW.job_id;
+    UPDATE esker_job_keys SET tenant_waits = iif(NEW.waits, NULL, 1) WHERE NEW.tenant IS NOT NULL AND job_id = NEW.job_id;
+    INSERT INTO esker_settle_tenant SELECT NEW.queue_id, NEW.tenant WHERE NEW.tenant IS NOT NULL;
 END;

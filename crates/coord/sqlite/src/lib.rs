@@ -46,6 +46,7 @@ mod claim_cost;
 mod claims;
 mod dead;
 mod deprecated;
+mod details;
 mod effects;
 mod engine;
 mod error;
@@ -57,6 +58,7 @@ mod locks;
 #[cfg(test)]
 mod query_plans;
 mod queues;
+mod repair;
 mod rewind;
 mod schedules;
 mod schema;
@@ -67,6 +69,7 @@ mod steps;
 mod streams;
 mod tables;
 mod transaction;
+mod upkeep;
 
 #[expect(deprecated, reason = "older programs import it")]
 pub use deprecated::Transaction;

@@ -22,8 +22,10 @@ END;
 CREATE VIEW esker_newest_job (id) AS SELECT ifnull(standing_id, last_id) FROM esker_job_ids;
 
 CREATE VIEW esker_enqueue_job (queue, payload, priority, delay, run_at, expires_after, max_attempts, visibility_timeout_s,
-    backoff_base_s, dead_letter_retention_s, created_at, unique_key, on_repeat, serial_key, serial_limit, trace_context)
-    AS SELECT NULL, NULL, NULL, NULL, NULL, NULL, NULL, NULL, NULL, NULL, NULL, NULL, NULL, NULL, NULL, NULL WHERE false;
+    backoff_base_s, dead_letter_retention_s, created_at, unique_key, on_repeat, serial_key, serial_limit, trace_context,
+    tenant, tenant_limit, attempts_per_step, options)
+    AS SELECT NULL, NULL, NULL, NULL, NULL, NULL, NULL, NULL, NULL, NULL, NULL, NULL, NULL, NULL, NULL, NULL, NULL, NULL, NULL, NULL
+    WHERE false;
 CREATE TRIGGER esker_enqueue_job_insert INSTEAD OF INSERT ON esker_enqueue_job
 BEGIN
     -- Outboxes are queues with a reserved name.
@@ -43,6 +45,10 @@ BEGIN
             ifnull(NEW.dead_letter_retention_s, 1), ifnull(NEW.serial_limit, 1)) <= 0;
     INSERT INTO esker_check_name SELECT NEW.unique_key, true WHERE NEW.unique_key IS NOT NULL;
     INSERT INTO esker_check_name SELECT NEW.serial_key, true WHERE NEW.serial_key IS NOT NULL;
+    INSERT INTO esker_check_name SELECT NEW.tenant, true WHERE NEW.tenant IS NOT NULL;
+    SELECT RAISE(ABORT, 'tenant and tenant_limit must be given together, and the limit must be a positive whole number')
+        WHERE (NEW.tenant IS NULL) <> (NEW.tenant_limit IS NULL) OR NEW.tenant_limit <> NEW.tenant_limit | 0 OR NEW.tenant_limit <= 0;
+    SELECT RAISE(ABORT, 'attempts_per_step must be true or false') WHERE NEW.attempts_per_step NOT IN (0, 1);
     SELECT RAISE(ABORT, 'on_repeat must be "skip", "skip_until_done", "replace" or "postpone"')
         WHERE ifnull(NEW.on_repeat, 'skip') NOT IN ('skip', 'skip_until_done', 'replace', 'postpone');
     -- Fractions of a second are rounded up. `ceil` is missing from many builds of SQLite.
@@ -55,14 +61,18 @@ BEGIN
         ((NEW.dead_letter_retention_s | 0)
             + (NEW.dead_letter_retention_s > NEW.dead_letter_retention_s | 0)) | 0,
         ifnull(NEW.created_at | 0, CAST(strftime('%s', 'now') AS INTEGER)),
-        NEW.unique_key, NEW.on_repeat, NEW.serial_key, NEW.serial_limit | 0, NEW.trace_context);
+        NEW.unique_key, NEW.on_repeat, NEW.serial_key, NEW.serial_limit | 0, NEW.trace_context, NEW.tenant, NEW.tenant_limit | 0,
+        -- Joined transactions give the options as JSON. A key has no control characters, so these are all its escapes.
+        ifnull(NEW.options, nullif('{' || substr(
+            ifnull(',"tenant":"' || replace(replace(NEW.tenant, '\', '\\'), '"', '\"') || '","tenant_limit":' || (NEW.tenant_limit | 0), '')
+            || iif(NEW.attempts_per_step, ',"attempts_per_step":true', ''), 2) || '}', '{}')));
 END;
 
 -- Stores a job that was checked, and whose numbers are integers.
 CREATE VIEW esker_add_job (queue, payload, priority, max_attempts, delay, run_at, expires_after,
     visibility_timeout_s, backoff_base_s, dead_letter_retention_s, created_at, unique_key, on_repeat,
-    serial_key, serial_limit, trace_context)
-    AS SELECT NULL, NULL, NULL, NULL, NULL, NULL, NULL, NULL, NULL, NULL, NULL, NULL, NULL, NULL, NULL, NULL
+    serial_key, serial_limit, trace_context, tenant, tenant_limit, options)
+    AS SELECT NULL, NULL, NULL, NULL, NULL, NULL, NULL, NULL, NULL, NULL, NULL, NULL, NULL, NULL, NULL, NULL, NULL, NULL, NULL
     WHERE false;
 CREATE TRIGGER esker_add_job_insert INSTEAD OF INSERT ON esker_add_job
 BEGIN
@@ -81,19 +91,23 @@ BEGIN
         SELECT last_id, CAST(NEW.payload AS BLOB) FROM esker_job_ids
         WHERE standing_id IS NULL AND length(CAST(NEW.payload AS BLOB)) > 1024;
     INSERT INTO esker_jobs (id, queue_id, state, priority, run_at, attempts, max_attempts, visibility_timeout_s,
-            backoff_base_s, dead_letter_retention_s, created_at, expires_at, payload, in_journal, trace_context)
-        SELECT last_id, q.id, iif(NEW.serial_key IS NULL, 'pending', 'waiting'), ifnull(NEW.priority, 0), run_at, 0,
+            backoff_base_s, dead_letter_retention_s, created_at, expires_at, payload, in_journal, trace_context, options)
+        SELECT last_id, q.id, iif(ifnull(NEW.serial_key, NEW.tenant) IS NULL, 'pending', 'waiting'), ifnull(NEW.priority, 0), run_at, 0,
             ifnull(NEW.max_attempts, 3), ifnull(NEW.visibility_timeout_s, 300), ifnull(NEW.backoff_base_s, 5),
             NEW.dead_letter_retention_s, NEW.created_at, CAST(run_at + NEW.expires_after AS INTEGER),
-            iif(length(CAST(NEW.payload AS BLOB)) > 1024, NULL, CAST(NEW.payload AS BLOB)), q.keeps_journal, NEW.trace_context
+            iif(length(CAST(NEW.payload AS BLOB)) > 1024, NULL, CAST(NEW.payload AS BLOB)), q.keeps_journal, NEW.trace_context,
+            NEW.options
         FROM esker_job_ids, esker_queues q,
             (SELECT ifnull(NEW.run_at, CAST(NEW.created_at + ifnull(NEW.delay, 0) AS INTEGER)) AS run_at)
         WHERE q.name = NEW.queue AND standing_id IS NULL;
-    INSERT INTO esker_job_keys (job_id, queue_id, unique_key, key_until_done, serial_key, serial_limit, run_at, waits)
+    INSERT INTO esker_job_keys (job_id, queue_id, unique_key, key_until_done, serial_key, serial_limit, run_at, waits,
+            tenant, tenant_limit, tenant_waits)
         SELECT id, queue_id, NEW.unique_key, ifnull(NEW.on_repeat, 'skip') = 'skip_until_done', NEW.serial_key,
-            ifnull(NEW.serial_limit, 1), run_at, NEW.serial_key IS NOT NULL
+            ifnull(NEW.serial_limit, 1), run_at, NEW.serial_key IS NOT NULL,
+            NEW.tenant, NEW.tenant_limit, iif(NEW.tenant IS NOT NULL AND NEW.serial_key IS NULL, 1, NULL)
         FROM esker_jobs WHERE id = (SELECT last_id FROM esker_job_ids WHERE standing_id IS NULL)
-            AND (NEW.unique_key IS NOT NULL OR NEW.serial_key IS NOT NULL);
+            AND coalesce(NEW.unique_key, NEW.serial_key, NEW.tenant) IS NOT NULL;
+    INSERT INTO esker_settle_tenant SELECT id, NEW.tenant FROM esker_queues WHERE NEW.tenant IS NOT NULL AND name = NEW.queue;
     INSERT INTO esker_settle_key SELECT id, NEW.serial_key, ifnull(NEW.serial_limit, 1) FROM esker_queues
         WHERE name = NEW.queue AND NEW.serial_key IS NOT NULL;
     INSERT INTO esker_wakes (origin, channel) VALUES (0, '__alkstore_queue:' || NEW.queue);

@@ -2,7 +2,10 @@
 
 use rusqlite::{Connection, params_from_iter};
 
-use crate::{claims, dead, inspect, jobs, locks, queues, schedules, schema::in_memory, settings, streams};
+use crate::{
+    claims, dead, details, inspect, jobs, locks, queues, schedules, schema::in_memory, settings, streams,
+    upkeep,
+};
 
 fn database() -> Connection {
     let conn = in_memory();
@@ -162,6 +165,18 @@ fn cq_08_no_other_statement_scans_or_sorts_a_table_that_grows() {
         dead::REDRIVE,
         dead::REDRIVE_PAYLOADS,
         dead::DELETE,
+        details::DUE,
+        details::NOT_DUE,
+        details::BEHIND_KEY,
+        details::BEHIND_TENANT,
+        details::RUNNING,
+        details::ALL_DEAD,
+        details::ALL_DONE,
+        upkeep::OLD_DONE,
+        upkeep::OLD_DEAD,
+        upkeep::PAST_OWN_RETENTION,
+        upkeep::OLD_CHANGES,
+        inspect::BEHIND_TENANT,
         inspect::QUEUES,
         inspect::READY,
         inspect::SCHEDULED,

@@ -1,7 +1,7 @@
 //! Queues: new jobs, and the operations on claimed ones (CQ-*).
 
 use esker_coord_api::{
-    Budget, CheckedJob, Claim, Job, JobPage, Name, Phase, channels, clamp_limit, last_attempt_error,
+    Budget, Claim, Job, JobPage, Name, Phase, channels, clamp_limit, internal::FullJob, last_attempt_error,
     last_error,
 };
 use rusqlite::{Connection, OptionalExtension, params};
@@ -10,7 +10,8 @@ use crate::{
     Error, Savepoint,
     jobs::{
         DELETE_PAYLOAD, HasMore, claimed_state, delete, find_claimed, find_dead, find_live, find_queue,
-        has_more, insert, leave_keys, live_jobs, move_to_dead, payload_bytes, read_live, settle_job,
+        has_more, insert, leave_keys, live_jobs, move_to_dead, payload_bytes, read_live, rejoin_tenant,
+        settle_job,
     },
     settings,
     state::state,
@@ -29,6 +30,10 @@ pub(crate) const MAKE_PENDING: &str = concat!(
     ", run_at = ?2, attempts = ?3, last_error = ?4, sleeps_on = iif(?5 OR sleeps_on IS NOT NULL, '', NULL), \
      claim_expires_at = NULL, claimed_at = NULL, token = NULL, worker = NULL WHERE id = ?1"
 );
+/// True if a handler has written a step of a job.
+const HAS_BEGUN: &str = "SELECT EXISTS (SELECT 1 FROM esker_job_steps WHERE job_id = ?1 AND (begin_order IS NOT NULL OR signal_order IS NULL))";
+const KEEP_DONE: &str = "INSERT INTO esker_keep_done SELECT id, ?5 FROM esker_jobs \
+     WHERE id = ?1 AND queue_id = ?2 AND token = ?3 AND worker = ?4 AND claim_expires_at >= ?5";
 /// A job that is given back before it has done anything has its unique key again, unless another has taken it.
 const RESTORE_KEY: &str = "UPDATE OR IGNORE esker_job_keys SET unique_key = former_key \
      WHERE job_id = ?1 AND unique_key IS NULL AND NOT key_until_done AND (SELECT sleeps_on IS NULL FROM esker_jobs WHERE id = ?1)";
@@ -42,7 +47,7 @@ pub(crate) const EXTEND: &str = "UPDATE esker_jobs SET claim_expires_at = ?2, st
 pub(crate) fn enqueue(
     tx: &mut Savepoint<'_>,
     queue: &Name,
-    jobs: &[CheckedJob],
+    jobs: &[FullJob],
     now: i64,
 ) -> Result<Vec<i64>, Error> {
     if jobs.is_empty() {
@@ -84,13 +89,21 @@ pub(crate) fn delete_claimed(
         steps,
         settings,
     } = has_more(conn)?;
-    let is_limited = settings && settings::gate(conn, id)?.settings.concurrency.is_some();
+    let settings = settings
+        .then(|| settings::gate(conn, id))
+        .transpose()?
+        .unwrap_or_default()
+        .settings;
     let mut lets_go = false;
     let mut ack = conn.prepare_cached(ACK)?;
     let mut delete_payload = conn.prepare_cached(DELETE_PAYLOAD)?;
     let mut acked = Vec::with_capacity(claims.len());
     for claim in claims {
-        let deleted = ack.execute(params![claim.id, id, claim.token, claim.worker.as_str(), now])? > 0;
+        let values = params![claim.id, id, claim.token, claim.worker.as_str(), now];
+        if settings.keep_done_s.is_some() {
+            conn.prepare_cached(KEEP_DONE)?.execute(values)?;
+        }
+        let deleted = ack.execute(values)? > 0;
         if deleted && payloads {
             delete_payload.execute([claim.id])?;
         }
@@ -100,7 +113,7 @@ pub(crate) fn delete_claimed(
         if deleted && steps {
             steps::end(conn, claim.id, "done", now)?;
         }
-        lets_go |= deleted && is_limited;
+        lets_go |= deleted && settings.concurrency.is_some();
         acked.push(deleted);
     }
     Ok((acked, lets_go))
@@ -284,13 +297,18 @@ pub(crate) fn with_claimed(
 /// Makes a job pending and wakes the workers, because it may be ready before the job that they wait for.
 fn make_pending(tx: &mut Savepoint<'_>, job: &Job, snoozes: bool) -> Result<(), Error> {
     let conn = tx.connection();
+    let has_begun = snoozes
+        || conn
+            .prepare_cached(HAS_BEGUN)?
+            .query_one([job.id], |row| row.get(0))?;
     conn.prepare_cached(MAKE_PENDING)?.execute(params![
         job.id,
         job.run_at,
         job.attempts,
         job.last_error,
-        snoozes
+        has_begun
     ])?;
+    rejoin_tenant(conn, job.id)?;
     if job.attempts == 0 {
         conn.prepare_cached(RESTORE_KEY)?.execute([job.id])?;
         settle_job(conn, job.id)?;

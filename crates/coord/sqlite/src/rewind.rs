@@ -1,12 +1,12 @@
 //! Cuts the claims, rates and schedules that lie in the future because the clock was set back (CX-14).
 
 use esker_coord_api::{
-    Name, channels,
-    internal::{CLOCK_TOLERANCE, cut_rate, rewind_schedule},
+    Gate, Name, channels,
+    internal::{CLOCK_TOLERANCE, rewind_schedule},
 };
 use rusqlite::{Connection, params};
 
-use crate::{Error, Savepoint, jobs::find_queue, settings};
+use crate::{Error, Savepoint, jobs::find_queue, settings, state::claimable};
 
 macro_rules! future_claims {
     () => {
@@ -23,6 +23,13 @@ const CUT_CLAIMS: &str = concat!(
      SET claimed_at = ?2, claim_expires_at = min(claim_expires_at, ?2 + visibility_timeout_s) WHERE ",
     future_claims!()
 );
+/// Any other job with a turn may have got its start from a retry or a sleep since.
+const REWIND_TURNS: &str = concat!(
+    "UPDATE esker_jobs SET run_at = ?2 WHERE queue_id = ?1 AND ",
+    claimable!(),
+    " AND run_at > ?2 AND turn <> 0 AND token IS NULL \
+     AND (attempts = 0 AND sleeps_on IS NULL OR options ->> 'tenant' IS NOT NULL)"
+);
 const SCHEDULES: &str = "SELECT id, spec, next_at FROM esker_schedules";
 const MOVE_SCHEDULE: &str = "UPDATE esker_schedules SET next_at = ?2 WHERE id = ?1";
 
@@ -31,8 +38,7 @@ pub(crate) fn has_future_leases(conn: &Connection, queue: &Name, now: i64) -> Re
     let Some(id) = find_queue(conn, queue)? else {
         return Ok(false);
     };
-    let has_claims = conn.query_row(HAS_FUTURE_CLAIMS, [id, now, CLOCK_TOLERANCE], |row| row.get(0))?;
-    Ok(has_claims || cut_rate(settings::gate(conn, id)?, now).is_some())
+    Ok(conn.query_row(HAS_FUTURE_CLAIMS, [id, now, CLOCK_TOLERANCE], |row| row.get(0))?)
 }
 
 pub(crate) fn cut_leases(tx: &mut Savepoint<'_>, queue: &Name, now: i64) -> Result<(), Error> {
@@ -41,11 +47,15 @@ pub(crate) fn cut_leases(tx: &mut Savepoint<'_>, queue: &Name, now: i64) -> Resu
         return Ok(());
     };
     conn.execute(CUT_CLAIMS, [id, now, CLOCK_TOLERANCE])?;
-    if let Some(gate) = cut_rate(settings::gate(conn, id)?, now) {
-        settings::store(conn, id, &gate)?;
-    }
     tx.wake(&channels::queue(queue));
     Ok(())
+}
+
+/// Undoes what a claim in the future has done to the rate and the turns.
+pub(crate) fn rewind_gate(conn: &Connection, queue: i64, gate: &mut Gate, now: i64) -> rusqlite::Result<()> {
+    (gate.slot_second, gate.slot_part) = (0, 0);
+    conn.execute(REWIND_TURNS, [queue, now])?;
+    settings::store(conn, queue, gate)
 }
 
 pub(crate) fn rewind_schedules(conn: &Connection, now: i64) -> Result<(), Error> {

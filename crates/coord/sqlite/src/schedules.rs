@@ -3,6 +3,7 @@
 use esker_coord_api::{
     Budget, CatchUp, CheckedJob, CheckedSchedule, Firing, JobKeys, MAX_FIRED, Name, NextTime, Payload,
     QueueOptions, Spec, Start, channels,
+    internal::{FullJob, JobExtras},
 };
 use rusqlite::{Connection, OptionalExtension, Row, params};
 
@@ -10,16 +11,16 @@ use crate::{Error, Savepoint, locks, queues};
 
 /// A schedule keeps its next boundary unless its specification changes (CD-03).
 pub(crate) const UPSERT: &str = "INSERT INTO esker_schedules (name, spec, next_at, queue, priority, expires_s, \
-     max_attempts, visibility_timeout_s, backoff_base_s, dead_letter_retention_s, payload, keys) \
-     VALUES (?1, ?2, ?3, ?4, ?5, ?6, ?7, ?8, ?9, ?10, ?11, ?12) \
+     max_attempts, visibility_timeout_s, backoff_base_s, dead_letter_retention_s, payload, keys, options) \
+     VALUES (?1, ?2, ?3, ?4, ?5, ?6, ?7, ?8, ?9, ?10, ?11, ?12, ?13) \
      ON CONFLICT (name) DO UPDATE SET next_at = iif(spec = excluded.spec, next_at, excluded.next_at), \
      spec = excluded.spec, queue = excluded.queue, priority = excluded.priority, expires_s = excluded.expires_s, \
      max_attempts = excluded.max_attempts, visibility_timeout_s = excluded.visibility_timeout_s, \
      backoff_base_s = excluded.backoff_base_s, dead_letter_retention_s = excluded.dead_letter_retention_s, \
-     payload = excluded.payload, keys = excluded.keys RETURNING next_at";
+     payload = excluded.payload, keys = excluded.keys, options = excluded.options RETURNING next_at";
 pub(crate) const REMOVE: &str = "DELETE FROM esker_schedules WHERE name = ?1";
 pub(crate) const DUE: &str = "SELECT id, next_at, name, spec, queue, priority, expires_s, max_attempts, \
-     visibility_timeout_s, backoff_base_s, dead_letter_retention_s, payload, keys FROM esker_schedules \
+     visibility_timeout_s, backoff_base_s, dead_letter_retention_s, payload, keys, options FROM esker_schedules \
      WHERE next_at <= ?1 AND NOT paused ORDER BY next_at, id";
 pub(crate) const ADVANCE: &str = "UPDATE esker_schedules SET next_at = ?2 WHERE id = ?1";
 pub(crate) const NEXT: &str = "SELECT name, next_at FROM esker_schedules WHERE NOT paused ORDER BY next_at";
@@ -27,7 +28,12 @@ const FIND: &str = "SELECT spec, next_at, paused FROM esker_schedules WHERE name
 const PAUSE: &str = "UPDATE esker_schedules SET paused = ?2, next_at = ?3 WHERE name = ?1";
 
 /// Adds or changes a schedule, and returns its next boundary.
-pub(crate) fn schedule(tx: &mut Savepoint<'_>, schedule: &CheckedSchedule, now: i64) -> Result<i64, Error> {
+pub(crate) fn schedule(
+    tx: &mut Savepoint<'_>,
+    schedule: &CheckedSchedule,
+    extras: &JobExtras,
+    now: i64,
+) -> Result<i64, Error> {
     let CheckedSchedule {
         name,
         spec,
@@ -47,6 +53,7 @@ pub(crate) fn schedule(tx: &mut Savepoint<'_>, schedule: &CheckedSchedule, now: 
         job.options.dead_letter_retention_s,
         job.payload.as_bytes(),
         job.keys.to_json(),
+        extras.to_json(),
     ];
     let mut upsert = tx.connection().prepare_cached(UPSERT)?;
     let next = upsert.query_one(values, |row| row.get(0))?;
@@ -88,11 +95,11 @@ pub(crate) fn fire(tx: &mut Savepoint<'_>, lock: &Name, fence: i64, now: i64) ->
     }
     let mut fired = 0;
     let (due, unknown) = longest_due(tx.connection(), now)?;
-    for (id, schedule, elapsed) in due {
-        let jobs: Vec<CheckedJob> = elapsed
+    for (id, schedule, extras, elapsed) in due {
+        let jobs: Vec<FullJob> = elapsed
             .fire
             .iter()
-            .map(|boundary| schedule.job_at(*boundary))
+            .map(|boundary| FullJob::new(schedule.job_at(*boundary), extras.clone()))
             .collect();
         queues::enqueue(tx, &schedule.queue, &jobs, now)?;
         tx.connection()
@@ -108,8 +115,8 @@ pub(crate) fn fire(tx: &mut Savepoint<'_>, lock: &Name, fence: i64, now: i64) ->
     })
 }
 
-/// The row of a schedule that fires, the schedule, and its boundaries.
-type Due = (i64, CheckedSchedule, CatchUp);
+/// The row of a schedule that fires, the schedule, its other options, and its boundaries.
+type Due = (i64, CheckedSchedule, JobExtras, CatchUp);
 
 /// The schedules that are due, the longest overdue first, with the boundaries to fire. Limited to the work of one
 /// transaction. The names are those of schedules whose specifications this host cannot read.
@@ -121,13 +128,14 @@ fn longest_due(conn: &Connection, now: i64) -> Result<(Vec<Due>, Vec<String>), E
         && let Some(row) = rows.next()?
     {
         let keys = JobKeys::from_json(row.get::<_, Option<String>>(12)?.as_deref());
-        let (Ok(spec), Some(keys)) = (row.get::<_, String>(3)?.parse(), keys) else {
+        let extras = JobExtras::from_json(row.get::<_, Option<String>>(13)?.as_deref());
+        let (Ok(spec), Some(keys), Some(extras)) = (row.get::<_, String>(3)?.parse(), keys, extras) else {
             unknown.push(row.get(2)?);
             continue;
         };
         let schedule = read(row, spec, keys)?;
         let elapsed = schedule.fire(row.get(1)?, now, &mut budget);
-        found.push((row.get(0)?, schedule, elapsed));
+        found.push((row.get(0)?, schedule, extras, elapsed));
     }
     Ok((found, unknown))
 }

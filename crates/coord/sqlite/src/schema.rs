@@ -3,11 +3,12 @@
 use esker_db_sqlite::Schema;
 
 /// The last upgrade with the views. Those of earlier versions are not kept, so the next upgrade that changes a view takes them over.
-macro_rules! to_version_9 {
+macro_rules! to_version_12 {
     () => {
         concat!(
-            include_str!("upgrades/8_to_9.sql"),
+            include_str!("upgrades/11_to_12.sql"),
             include_str!("keys.sql"),
+            include_str!("tenants.sql"),
             include_str!("plain.sql"),
             include_str!("ack.sql"),
             include_str!("steps.sql"),
@@ -29,9 +30,11 @@ pub const SCHEMA: Schema = Schema {
         "",
         concat!(include_str!("secrets.sql"), include_str!("upgrades/6_to_7.sql")),
         include_str!("upgrades/7_to_8.sql"),
-        to_version_9!(),
+        // So had version 9.
+        "",
         include_str!("upgrades/9_to_10.sql"),
         include_str!("upgrades/10_to_11.sql"),
+        to_version_12!(),
     ],
 };
 
@@ -102,7 +105,7 @@ const TABLES: &str = concat!(
         expires_at INTEGER,
         boundary INTEGER,
         last_error TEXT,
-        -- pending, processing, final_attempt, expired_claim, or waiting for others with the serial key.
+        -- pending, processing, final_attempt, expired_claim, or waiting for others with the serial key or the tenant.
         state TEXT NOT NULL DEFAULT 'pending',
         -- Null if the payload is in esker_job_payloads.
         payload BLOB,
@@ -171,9 +174,9 @@ const TABLES: &str = concat!(
     include_str!("key_table.sql"),
     include_str!("secrets.sql"),
     include_str!("upgrades/7_to_8.sql"),
-    to_version_9!(),
     include_str!("upgrades/9_to_10.sql"),
-    include_str!("upgrades/10_to_11.sql")
+    include_str!("upgrades/10_to_11.sql"),
+    to_version_12!()
 );
 
 /// The tables in memory, with those of the database handle.

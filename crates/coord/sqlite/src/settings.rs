@@ -6,8 +6,8 @@ use rusqlite::{Connection, OptionalExtension, Row, params, types::Type};
 use crate::{Error, Savepoint, jobs::find_or_add_queue, state::state};
 
 pub(crate) const FIND: &str = "SELECT gate FROM esker_queue_settings WHERE queue_id = ?1";
-const STORE: &str =
-    "INSERT INTO esker_queue_settings VALUES (?1, ?2) ON CONFLICT DO UPDATE SET gate = excluded.gate";
+/// Settings that only a newer version knows stay.
+const STORE: &str = "INSERT INTO esker_queue_settings VALUES (?1, json_patch('{}', ?2)) ON CONFLICT DO UPDATE SET gate = json_patch(gate, ?2)";
 const ALL: &str = "SELECT gate, name FROM esker_queue_settings JOIN esker_queues ON id = queue_id";
 const PAUSED_SCHEDULES: &str = "SELECT name FROM esker_schedules WHERE paused";
 pub(crate) const VALID_CLAIMS: &str = concat!(
@@ -19,10 +19,10 @@ pub(crate) const VALID_CLAIMS: &str = concat!(
     state!(ExpiredClaim),
     ") AND claim_expires_at >= ?2"
 );
-/// Due jobs that have the place of their serial key, but no turn.
+/// Due jobs that have the places of their serial key and tenant, but no turn.
 pub(crate) const WITHOUT_TURN: &str = "SELECT id FROM esker_job_keys k INDEXED BY esker_job_keys_without_turn \
-     CROSS JOIN esker_jobs j ON id = job_id WHERE k.queue_id = ?1 AND serial_key IS NOT NULL AND waits = 0 AND has_turn = 0 \
-     AND k.run_at <= ?2 AND j.run_at <= ?2 AND token IS NULL ORDER BY k.run_at, job_id";
+     CROSS JOIN esker_jobs j ON id = job_id WHERE k.queue_id = ?1 AND ifnull(serial_key, tenant) IS NOT NULL AND waits = 0 \
+     AND has_turn = 0 AND tenant_waits IS NOT 1 AND k.run_at <= ?2 AND j.run_at <= ?2 AND token IS NULL ORDER BY k.run_at, job_id";
 const GIVE_TURN: &str = "UPDATE esker_jobs SET run_at = ?2, turn = ?3 WHERE id = ?1";
 const NOTE_TURN: &str = "UPDATE esker_job_keys SET has_turn = 1 WHERE job_id = ?1";
 
@@ -50,6 +50,7 @@ pub(crate) fn configure(
     gate.change(change);
     store(tx.connection(), id, &gate)?;
     tx.wake(&channels::queue(queue));
+    tx.wake(&channels::taken(queue));
     Ok(gate.settings)
 }
 

@@ -1,9 +1,15 @@
 //! The steps of jobs (CP-*). The store's own transactions and joined ones run the same statements.
 
-use esker_coord_api::{Budget, Joined, Name, Payload, Step, StepAction, StepCall};
+use esker_coord_api::{
+    Budget, Child, Joined, Name, Payload, Step, StepAction, StepCall,
+    internal::{StepReset, Timer},
+};
 use rusqlite::{Connection, OptionalExtension, params};
 
-use crate::{Error, jobs::find_queue};
+use crate::{
+    Error,
+    jobs::{find_queue, queue_id_of},
+};
 
 // The one parameter of these statements is `StepCall::to_json`.
 
@@ -18,6 +24,24 @@ macro_rules! the_step {
     };
 }
 
+macro_rules! order {
+    () => {
+        "ifnull(?1 ->> 'order', (SELECT ifnull(max(ifnull(answer_order, begin_order)), 0) + 1 FROM esker_job_steps WHERE job_id = ?1 ->> 'job'))"
+    };
+}
+/// The steps that end a sleep.
+macro_rules! awaited_steps {
+    () => {
+        "esker_job_steps WHERE job_id = ?1 ->> 'job' AND name IN (SELECT value FROM json_each(?1, '$.awaited'))"
+    };
+}
+macro_rules! reopen {
+    () => {
+        "UPDATE esker_job_steps SET answer_order = NULL, is_unreadable = 0, value = iif(has_children, NULL, value), \
+         answered_at = iif(has_children, NULL, answered_at), begin_order = iif(has_children, begin_order, NULL) WHERE"
+    };
+}
+
 /// Takes the write lock, which a joined transaction may lack.
 const LOCK: &str = "DELETE FROM esker_wakes WHERE id = 0 AND ?1 IS NULL";
 const NEEDS_CLAIM: &str = concat!(
@@ -28,14 +52,12 @@ const NEEDS_CLAIM: &str = concat!(
 const READ: &str = concat!(
     "SELECT iif(value IS NULL, 'open', 'value:' || hex(value)) FROM esker_job_steps WHERE",
     the_step!(),
-    " AND EXISTS (SELECT 1 FROM esker_jobs WHERE ",
-    job_in_queue!(),
-    " UNION ALL SELECT 1 FROM esker_dead_jobs WHERE ",
-    job_in_queue!(),
-    ")"
+    " AND ",
+    queue_id_of!("job_id"),
+    " = (SELECT id FROM esker_queues WHERE name = ?1 ->> 'queue')"
 );
-const INSERT: &str = "INSERT INTO esker_job_steps (job_id, name, created_at, has_children, value) \
-     VALUES (?1 ->> 'job', ?1 ->> 'name', ?1 ->> 'now', ?1 ->> 'value' IS NULL, unhex(?1 ->> 'value'))";
+const INSERT: &str = "INSERT INTO esker_add_step \
+     VALUES (?1 ->> 'job', ?1 ->> 'name', unhex(?1 ->> 'value'), ?1 ->> 'now', ?1 ->> 'order', ?1 ->> 'is_answer')";
 const SERIAL_KEY: &str = "SELECT 'stored:' || hex(serial_key) FROM esker_job_keys WHERE job_id = ?1 ->> 'job' AND serial_key IS NOT NULL";
 const STORED: &str = "SELECT 'stored' WHERE ?1 IS NOT NULL";
 const ADOPT: &str = "INSERT INTO esker_job_children (child_id, job_id, name) \
@@ -43,17 +65,33 @@ const ADOPT: &str = "INSERT INTO esker_job_children (child_id, job_id, name) \
 const IS_TOO_LATE: &str = concat!(
     "SELECT 'refused' WHERE NOT EXISTS (SELECT 1 FROM esker_jobs WHERE ",
     job_in_queue!(),
-    ") OR (SELECT value IS NOT NULL OR has_children OR deadline <= ?1 ->> 'now' FROM esker_job_steps WHERE",
+    " UNION ALL SELECT 1 FROM esker_dead_jobs WHERE ",
+    job_in_queue!(),
+    " AND (SELECT is_unreadable FROM esker_job_steps WHERE",
+    the_step!(),
+    ")) OR (SELECT closed_at <= ?1 ->> 'now' FROM esker_closing_steps WHERE",
     the_step!(),
     ")"
 );
-const SIGNAL: &str =
-    "INSERT INTO esker_signal_job VALUES (?1 ->> 'job', ?1 ->> 'name', unhex(?1 ->> 'value'), ?1 ->> 'now')";
-const SET_DEADLINE: &str = "INSERT INTO esker_job_steps (job_id, name, created_at, deadline) \
-     VALUES (?1 ->> 'job', ?1 ->> 'name', ?1 ->> 'now', CAST((?1 ->> 'now') + (?1 ->> 'seconds') AS INTEGER)) \
-     ON CONFLICT DO UPDATE SET deadline = excluded.deadline WHERE deadline IS NULL AND value IS NULL";
+const SIGNAL: &str = "INSERT INTO esker_store_signal VALUES (?1 ->> 'job', ?1 ->> 'name', unhex(?1 ->> 'value'), ?1 ->> 'now')";
+const IS_GONE: &str = concat!(
+    "SELECT 'refused' WHERE NOT EXISTS (SELECT 1 FROM esker_jobs WHERE ",
+    job_in_queue!(),
+    " UNION ALL SELECT 1 FROM esker_dead_jobs WHERE ",
+    job_in_queue!(),
+    ")"
+);
+const SEND: &str =
+    "INSERT INTO esker_send_to_job VALUES (?1 ->> 'job', ?1 ->> 'name', unhex(?1 ->> 'value'), ?1 ->> 'now')";
+const SET_DEADLINE: &str = concat!(
+    "INSERT INTO esker_job_steps (job_id, name, created_at, deadline, timer, begin_order) \
+     VALUES (?1 ->> 'job', ?1 ->> 'name', ?1 ->> 'now', CAST((?1 ->> 'now') + (?1 ->> 'seconds') AS INTEGER), ?1 ->> 'timer', ",
+    order!(),
+    ") ON CONFLICT DO UPDATE SET deadline = excluded.deadline WHERE deadline IS NULL AND value IS NULL"
+);
 const STORE_ANSWER: &str = concat!(
-    "UPDATE esker_job_steps SET value = iif(has_children, (SELECT CAST(json_object('done', count(*) FILTER (WHERE ended = 'done'), \
+    "UPDATE esker_job_steps SET answered_at = iif(has_children, ?1 ->> 'now', deadline), \
+     value = iif(has_children, (SELECT CAST(json_object('done', count(*) FILTER (WHERE ended = 'done'), \
      'dead', count(*) FILTER (WHERE ended = 'dead'), 'cancelled', count(*) FILTER (WHERE ended = 'cancelled')) AS BLOB) \
      FROM esker_job_children WHERE",
     the_step!(),
@@ -63,22 +101,50 @@ const STORE_ANSWER: &str = concat!(
     the_step!(),
     " AND ended IS NULL), deadline <= ?1 ->> 'now')"
 );
+const NUMBER_ANSWER: &str = concat!(
+    "UPDATE esker_job_steps SET begin_order = ifnull(begin_order, ?1 ->> 'order'), answer_order = ifnull(answer_order, ?1 ->> 'order'), \
+     is_unreadable = 0 WHERE",
+    the_step!(),
+    " AND value IS NOT NULL AND ?1 ->> 'is_answer'"
+);
+const REOPEN: &str = concat!(reopen!(), the_step!());
+const MARK_UNREADABLE: &str = concat!("UPDATE esker_job_steps SET is_unreadable = 1 WHERE", the_step!());
 const SLEEP: &str = concat!(
     "UPDATE esker_jobs SET state = ",
     crate::state::state!(Pending),
-    ", attempts = attempts - 1, sleeps_on = ?1 ->> 'name', claim_expires_at = NULL, \
-     claimed_at = NULL, token = NULL, worker = NULL, run_at = max(?1 ->> 'now', ifnull((SELECT deadline FROM esker_job_steps WHERE",
-    the_step!(),
+    ", attempts = attempts - 1, sleeps_on = ?1 ->> 'sleeps_on', claim_expires_at = NULL, \
+     claimed_at = NULL, token = NULL, worker = NULL, run_at = max(?1 ->> 'now', ifnull((SELECT min(deadline) FROM ",
+    awaited_steps!(),
     "), ?1 ->> 'now')) WHERE id = ?1 ->> 'job'"
 );
-const WAKE_JOB: &str = "INSERT INTO esker_wake_job VALUES (?1 ->> 'job', ?1 ->> 'name', ?1 ->> 'now')";
+const REJOIN_TENANT: &str = "INSERT INTO esker_rejoin_tenant VALUES (?1 ->> 'job')";
+const WAKE_JOB: &str = concat!(
+    "INSERT INTO esker_wake_job SELECT job_id, name, ?1 ->> 'now' FROM ",
+    awaited_steps!()
+);
 const WAKE_QUEUE: &str =
     "INSERT INTO esker_wakes (origin, channel) VALUES (0, '__alkstore_queue:' || (?1 ->> 'queue'))";
 
 const END: &str = "INSERT INTO esker_end_steps VALUES (?1, ?2, ?3)";
-const PAGE: &str = "SELECT name, created_at, value, deadline, has_children FROM esker_job_steps WHERE job_id = ?1 AND name > ?3 \
-     AND EXISTS (SELECT 1 FROM esker_jobs WHERE id = ?1 AND queue_id = ?2 \
-         UNION ALL SELECT 1 FROM esker_dead_jobs WHERE id = ?1 AND queue_id = ?2) ORDER BY name";
+const PAGE: &str = concat!(
+    "SELECT name, created_at, value, deadline, has_children, answered_at, begin_order, answer_order, signal_order, timer, is_unreadable \
+     FROM esker_job_steps WHERE job_id = ?1 AND name > ?3 AND ",
+    queue_id_of!("?1"),
+    " = ?2 ORDER BY name"
+);
+const CHILD_PAGE: &str = concat!(
+    "SELECT child_id, (SELECT name FROM esker_queues WHERE id = ",
+    queue_id_of!("child_id"),
+    "), ended, result FROM esker_job_children WHERE ",
+    queue_id_of!("?1"),
+    " = ?2 AND child_id IN (SELECT child_id FROM esker_job_children WHERE job_id = ?1 AND name = ?3 AND child_id > ?4 \
+     ORDER BY +child_id LIMIT ?5) ORDER BY child_id"
+);
+const RESET: [&str; 3] = [
+    "DELETE FROM esker_job_steps WHERE job_id = ?1 AND name = ?2",
+    "DELETE FROM esker_job_children WHERE job_id = ?1 AND name = ?2",
+    concat!(reopen!(), " job_id = ?1 AND name = ?2"),
+];
 const CHILDREN: &str = "SELECT count(*) FILTER (WHERE ended = 'done'), count(*) FILTER (WHERE ended = 'dead'), \
      count(*) FILTER (WHERE ended = 'cancelled'), count(*) - count(ended) FROM esker_job_children WHERE job_id = ?1 AND name = ?2";
 
@@ -90,8 +156,19 @@ pub(crate) fn statements(call: &StepCall) -> esker_coord_api::Result<&'static [&
         StepAction::Spawn(_) => &[LOCK, NEEDS_CLAIM, READ, INSERT, SERIAL_KEY, STORED],
         StepAction::Adopt(_) => &[ADOPT, STORED],
         StepAction::Signal(_) => &[LOCK, IS_TOO_LATE, SIGNAL, STORED],
-        StepAction::Wait(..) => &[LOCK, NEEDS_CLAIM, SET_DEADLINE, STORE_ANSWER, READ],
-        StepAction::Sleep(_) => &[LOCK, NEEDS_CLAIM, SLEEP, WAKE_JOB, WAKE_QUEUE, STORED],
+        StepAction::Wait(..) => &[LOCK, NEEDS_CLAIM, SET_DEADLINE, STORE_ANSWER, NUMBER_ANSWER, READ],
+        StepAction::Sleep(_) => &[
+            LOCK,
+            NEEDS_CLAIM,
+            SLEEP,
+            REJOIN_TENANT,
+            WAKE_JOB,
+            WAKE_QUEUE,
+            STORED,
+        ],
+        StepAction::Send(_) => &[LOCK, IS_GONE, SEND, STORED],
+        StepAction::Reopen(_) => &[LOCK, NEEDS_CLAIM, REOPEN, STORED],
+        StepAction::MarkUnreadable(_) => &[LOCK, NEEDS_CLAIM, MARK_UNREADABLE, STORED],
         _ => return Err(call.unknown()),
     })
 }
@@ -130,6 +207,9 @@ pub(crate) fn page(conn: &Connection, queue: &Name, job: i64, after: &str) -> Re
         let mut step = Step::default();
         (step.name, step.created_at, step.deadline) = (row.get(0)?, row.get(1)?, row.get(3)?);
         step.value = row.get::<_, Option<Vec<u8>>>(2)?.map(Payload::new);
+        (step.answered_at, step.begin_order, step.answer_order) = (row.get(5)?, row.get(6)?, row.get(7)?);
+        (step.signal_order, step.is_unreadable) = (row.get(8)?, row.get(10)?);
+        step.timer = Timer::named(row.get_ref(9)?.as_str_or_null()?);
         if row.get(4)? {
             let counts = conn
                 .prepare_cached(CHILDREN)?
@@ -150,4 +230,54 @@ pub(crate) fn page(conn: &Connection, queue: &Name, job: i64, after: &str) -> Re
     Ok(Budget::new(usize::MAX)
         .take(steps, bytes)
         .collect::<rusqlite::Result<_>>()?)
+}
+
+/// [`Engine::children`](esker_coord_api::Engine::children).
+pub(crate) fn children(
+    conn: &Connection,
+    queue: &Name,
+    (job, step): (i64, &Name),
+    after: i64,
+    limit: usize,
+) -> Result<Vec<Child>, Error> {
+    let mut find = conn.prepare_cached(CHILD_PAGE)?;
+    let asked = params![
+        job,
+        find_queue(conn, queue)?,
+        step.as_str(),
+        after,
+        i64::try_from(limit).unwrap_or(i64::MAX)
+    ];
+    let children = find.query_map(asked, |row| {
+        Ok(Child::stored(
+            row.get(0)?,
+            row.get(1)?,
+            row.get_ref(2)?.as_str_or_null()?,
+            row.get(3)?,
+        ))
+    })?;
+    let bytes = |child: &rusqlite::Result<Child>| {
+        child
+            .iter()
+            .flat_map(|child| &child.result)
+            .map(|result| result.as_bytes().len())
+            .sum()
+    };
+    Ok(Budget::new(limit)
+        .take(children, bytes)
+        .collect::<rusqlite::Result<_>>()?)
+}
+
+/// Changes the steps of a job that was redriven from one of them (CP-10).
+pub(crate) fn reset(conn: &Connection, job: i64, reset: &StepReset) -> rusqlite::Result<()> {
+    for (sql, names) in RESET
+        .into_iter()
+        .zip([&reset.forget, &reset.forget, &reset.reopen])
+    {
+        let mut statement = conn.prepare(sql)?;
+        for name in names {
+            statement.execute(params![job, name])?;
+        }
+    }
+    Ok(())
 }

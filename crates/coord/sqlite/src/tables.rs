@@ -17,7 +17,8 @@ use crate::{Error, SqliteEngine, jobs::MOST_INLINE, journal, streams::MOST_OFFSE
 const QUEUE: &str = "(SELECT id FROM esker_queues WHERE name = :object)";
 const STREAM: &str = "(SELECT id FROM esker_streams WHERE name = :object)";
 const IN_QUEUE: &str = "(EXISTS (SELECT 1 FROM esker_jobs WHERE id = job_id AND queue_id = {queue}) \
-    OR EXISTS (SELECT 1 FROM esker_dead_jobs WHERE id = job_id AND queue_id = {queue}))";
+    OR EXISTS (SELECT 1 FROM esker_dead_jobs WHERE id = job_id AND queue_id = {queue}) \
+    OR EXISTS (SELECT 1 FROM esker_done_jobs WHERE id = job_id AND queue_id = {queue}))";
 
 /// The columns that live and dead jobs have in the same place.
 const JOB: &str = "id, priority, run_at, attempts, max_attempts, visibility_timeout_s, backoff_base_s, \
@@ -29,18 +30,23 @@ fn select(table: Table) -> &'static str {
             "SELECT ifnull(keeps_journal, 0), ifnull(gate ->> '$.settings.paused', 0), gate ->> '$.settings.concurrency', \
                 gate ->> '$.settings.rate.jobs', gate ->> '$.settings.rate.seconds', ifnull(gate ->> '$.settings.fair', 0), \
                 iif(gate IS NULL, NULL, ifnull(gate ->> '$.settings.isolate', 1)), ifnull(gate ->> '$.slot_second', 0), \
-                ifnull(gate ->> '$.slot_part', 0), ifnull(gate ->> '$.round', 0) \
+                ifnull(gate ->> '$.slot_part', 0), ifnull(gate ->> '$.round', 0), nullif(json_remove(json_patch('{}', \
+                gate -> '$.settings'), '$.paused', '$.concurrency', '$.rate', '$.fair', '$.isolate'), '{}') \
              FROM esker_queues LEFT JOIN esker_queue_settings ON queue_id = id WHERE name = :object"
         }
         Table::Jobs => {
-            "SELECT j.*, unique_key, key_until_done, serial_key, serial_limit, in_journal, state, token, claimed_at, \
-                claim_expires_at, worker, trace_context, turn, sleeps_on, former_key \
+            "SELECT j.*, unique_key, key_until_done, serial_key, serial_limit, in_journal, \
+                iif(tenant_waits, 'tenant_waiting', state), token, claimed_at, \
+                claim_expires_at, worker, trace_context, turn, sleeps_on, former_key, options \
              FROM (SELECT {job}, last_error, ifnull(payload, (SELECT payload FROM esker_job_payloads WHERE job_id = id)) \
                 FROM esker_jobs WHERE id > :first AND +queue_id = {queue}) j \
              CROSS JOIN esker_jobs USING (id) LEFT JOIN esker_job_keys ON job_id = id ORDER BY j.id"
         }
         Table::DeadJobs => {
             "SELECT {columns} FROM esker_dead_jobs WHERE queue_id = {queue} AND id > :first ORDER BY id"
+        }
+        Table::DoneJobs => {
+            "SELECT {columns} FROM esker_done_jobs WHERE +queue_id = {queue} AND id > :first ORDER BY id"
         }
         Table::Steps => {
             "SELECT {columns} FROM esker_job_steps WHERE (job_id, name) > (:first, :second) AND {in_queue} \
@@ -71,27 +77,33 @@ fn inserts(table: Table) -> &'static [&'static str] {
         Table::Queue => &[
             "INSERT INTO esker_queues (name, keeps_journal) VALUES (:object, nullif(:keeps_journal, 0)) \
              ON CONFLICT DO UPDATE SET keeps_journal = excluded.keeps_journal",
-            "INSERT OR REPLACE INTO esker_queue_settings SELECT {queue}, json_object('settings', json_object( \
+            "INSERT OR REPLACE INTO esker_queue_settings SELECT {queue}, json_object('settings', json_patch(json_object( \
                 'paused', json(iif(:paused, 'true', 'false')), 'concurrency', :concurrency, \
                 'rate', json(iif(:rate_jobs IS NULL, NULL, json_object('jobs', :rate_jobs, 'seconds', :rate_seconds))), \
-                'fair', json(iif(:fair, 'true', 'false')), 'isolate', json(iif(:isolate, 'true', 'false'))), \
+                'fair', json(iif(:fair, 'true', 'false')), 'isolate', json(iif(:isolate, 'true', 'false'))), ifnull(:options, '{}')), \
                 'slot_second', :slot_second, 'slot_part', :slot_part, 'round', :round) WHERE :isolate IS NOT NULL",
         ],
         // The job enters its journal afterwards, so that the trigger for new jobs stays silent.
         Table::Jobs => &[
             "INSERT INTO esker_jobs (queue_id, {job}, last_error, payload, state, token, claimed_at, claim_expires_at, worker, \
-                trace_context, turn, sleeps_on) \
-             VALUES ({queue}, {:job}, :last_error, iif(length(:payload) <= {inline}, :payload, NULL), :state, :token, \
-                :claimed_at, :claim_expires_at, :worker, :trace_context, :turn, :sleeps_on)",
+                trace_context, turn, sleeps_on, options) \
+             VALUES ({queue}, {:job}, :last_error, iif(length(:payload) <= {inline}, :payload, NULL), \
+                iif(:state = 'tenant_waiting', 'waiting', :state), :token, \
+                :claimed_at, :claim_expires_at, :worker, :trace_context, :turn, :sleeps_on, :options)",
             "UPDATE esker_jobs SET in_journal = :in_journal WHERE id = :id AND :in_journal",
             "INSERT INTO esker_job_payloads SELECT :id, :payload WHERE length(:payload) > {inline}",
             "INSERT INTO esker_job_keys (job_id, queue_id, unique_key, key_until_done, serial_key, serial_limit, run_at, waits, \
-                former_key, has_turn) \
+                former_key, has_turn, tenant, tenant_limit, tenant_waits) \
              SELECT :id, {queue}, :unique_key, :key_until_done, :serial_key, :serial_limit, :run_at, :state = 'waiting', \
-                :former_key, :turn <> 0 WHERE coalesce(:unique_key, :serial_key, :former_key) IS NOT NULL",
+                :former_key, :turn <> 0, :options ->> 'tenant', :options ->> 'tenant_limit', \
+                iif(:options ->> 'tenant' IS NULL OR :state = 'waiting', NULL, :state = 'tenant_waiting') \
+             WHERE coalesce(:unique_key, :serial_key, :former_key, :options ->> 'tenant') IS NOT NULL",
         ],
         Table::DeadJobs => {
             &["INSERT INTO esker_dead_jobs (queue_id, {columns}) VALUES ({queue}, {:columns})"]
+        }
+        Table::DoneJobs => {
+            &["INSERT INTO esker_done_jobs (queue_id, {columns}) VALUES ({queue}, {:columns})"]
         }
         Table::Steps => &["INSERT INTO esker_job_steps ({columns}) VALUES ({:columns})"],
         Table::Children => &["INSERT INTO esker_job_children ({columns}) VALUES ({:columns})"],
@@ -119,10 +131,12 @@ fn deletes(kind: ObjectKind) -> &'static [&'static str] {
             "DELETE FROM esker_job_steps WHERE {in_queue}",
             "DELETE FROM esker_job_children WHERE {in_queue}",
             "DELETE FROM esker_job_payloads WHERE {in_queue}",
+            "UPDATE esker_job_keys SET tenant_waits = NULL WHERE queue_id = {queue} AND tenant_waits IS NOT NULL",
             "DELETE FROM esker_job_keys WHERE queue_id = {queue}",
             "UPDATE esker_jobs SET in_journal = NULL WHERE in_journal AND queue_id = {queue}",
             "DELETE FROM esker_jobs WHERE queue_id = {queue}",
             "DELETE FROM esker_dead_jobs WHERE queue_id = {queue}",
+            "DELETE FROM esker_done_jobs WHERE queue_id = {queue}",
             "DELETE FROM esker_queue_settings WHERE queue_id = {queue}",
         ],
         ObjectKind::Stream => &[
@@ -133,14 +147,18 @@ fn deletes(kind: ObjectKind) -> &'static [&'static str] {
     }
 }
 
-const SETTLE: [&str; 2] = [
+const SETTLE: [&str; 3] = [
     "INSERT INTO esker_settle_key SELECT DISTINCT queue_id, serial_key, serial_limit FROM esker_job_keys \
      WHERE queue_id = {queue} AND serial_key IS NOT NULL",
-    "INSERT INTO esker_wake_job SELECT id, sleeps_on, :now FROM esker_jobs WHERE queue_id = {queue} AND sleeps_on <> ''",
+    "INSERT INTO esker_settle_tenant SELECT DISTINCT queue_id, tenant FROM esker_job_keys \
+     WHERE queue_id = {queue} AND tenant_waits IS NOT NULL",
+    "INSERT INTO esker_wake_job SELECT id, name, :now FROM esker_jobs JOIN esker_job_steps ON job_id = id \
+     WHERE queue_id = {queue} AND sleeps_on <> ''",
 ];
 
 const TAKEN_ID: &str = "SELECT id FROM esker_jobs WHERE id = :id AND queue_id IS NOT {queue} \
-    UNION ALL SELECT id FROM esker_dead_jobs WHERE id = :id AND queue_id IS NOT {queue}";
+    UNION ALL SELECT id FROM esker_dead_jobs WHERE id = :id AND queue_id IS NOT {queue} \
+    UNION ALL SELECT id FROM esker_done_jobs WHERE id = :id AND queue_id IS NOT {queue}";
 
 /// Fills in the parts in braces.
 fn expand(template: &str, columns: &str) -> String {

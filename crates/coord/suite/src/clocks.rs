@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use esker_coord_api::{
-    Attempt, CancellationToken, Clock, Firing, LockAttempt, SettingsChange, WorkOptions, last_error,
+    Attempt, CancellationToken, Clock, Firing, LockAttempt, NewJob, SettingsChange, WorkOptions, last_error,
 };
 
 use crate::{
@@ -269,6 +269,35 @@ pub async fn cx_14_claims_and_rates_from_the_future_are_cut_to_their_lengths(wor
     }
     assert_eq!(job(&claimed, near).await.claim_expires_at, Some(NOW + 9002));
     assert_eq!(job(&claimed, far).await.claim_expires_at, Some(NOW + 30));
+    claim(&limited, "w").await;
+}
+
+pub async fn cx_14_one_claim_with_the_clock_ahead_stalls_neither_a_rate_nor_the_turns(world: World) {
+    let (limited, fair) = (world.queue("limited"), world.queue("fair"));
+    limited
+        .configure(SettingsChange::new().rate(1, 10))
+        .await
+        .unwrap();
+    limited.enqueue_batch(batch(3)).await.unwrap();
+    fair.configure(SettingsChange::new().fair(true)).await.unwrap();
+    let keyed = [
+        NewJob::new("a").serial("a", 1),
+        NewJob::new("b").serial("b", 1),
+        NewJob::new("c").tenant("c", 1),
+    ];
+    fair.enqueue_batch(keyed).await.unwrap();
+    world.set(NOW + 86_400).await;
+    for queue in [&limited, &fair] {
+        assert!(claim(queue, "w").await.ack().await.unwrap());
+    }
+    // A step back within the tolerance changes nothing.
+    world.advance(-2).await;
+    assert!(limited.claim_one("w").await.unwrap().is_none());
+    world.set(NOW).await;
+    for (queue, claimed) in [(&limited, 1), (&fair, 2)] {
+        assert_eq!(queue.next_ready_at().await.unwrap(), Some(NOW));
+        assert_eq!(queue.claim_batch("w", 9).await.unwrap().len(), claimed);
+    }
     assert_eq!(limited.next_ready_at().await.unwrap(), Some(NOW + 10));
 }
 

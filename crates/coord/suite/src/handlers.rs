@@ -241,3 +241,105 @@ pub async fn cj_15_the_journal_has_any_error_and_worker_byte_for_byte(world: Wor
         (Some(ODD), Some(ODD))
     );
 }
+
+pub async fn cj_21_a_job_that_kills_its_process_takes_no_last_attempt_of_another_queue(world: World) {
+    let (killers, others) = (
+        world.queue_with("killers", options(1000, 2)),
+        world.queue_with("others", options(1000, 2)),
+    );
+    for jobs in [&killers, &others] {
+        jobs.enqueue("x").await.unwrap();
+        claim(jobs, "dies").await;
+    }
+    world.advance(1001).await;
+    let (stop, running, done) = (
+        CancellationToken::new(),
+        AtomicBool::new(false),
+        AtomicBool::new(false),
+    );
+    let handler = async |_: &Attempt| {
+        assert!(!running.swap(true, SeqCst));
+        // Both are claimed before the first one ends.
+        for jobs in [&killers, &others] {
+            while jobs
+                .jobs(esker_coord_api::JobPage::default())
+                .await?
+                .iter()
+                .any(|job| job.attempts < 2)
+            {
+                tokio::task::yield_now().await;
+            }
+        }
+        for _ in 0..20 {
+            killers.settings().await?;
+            tokio::task::yield_now().await;
+        }
+        running.store(false, SeqCst);
+        if done.swap(true, SeqCst) {
+            stop.cancel();
+        }
+        Ok(())
+    };
+    let handler = async |job: &Attempt| {
+        let stop_at_panic = stop.clone().drop_guard();
+        let result: Result<(), JobError> = handler(job).await;
+        stop_at_panic.disarm();
+        result
+    };
+    let (one, other) = tokio::join!(
+        killers.work(WorkOptions::default(), handler, stop.clone()),
+        others.work(WorkOptions::default(), handler, stop.clone())
+    );
+    assert_eq!((one.unwrap().acked, other.unwrap().acked), (1, 1));
+}
+
+pub async fn cj_18_a_rate_binds_the_starts_of_a_worker_that_prefetches(world: World) {
+    let (jobs, stop, open) = (
+        world.queue("q"),
+        CancellationToken::new(),
+        CancellationToken::new(),
+    );
+    jobs.enqueue_batch(batch(30)).await.unwrap();
+    let starts = Mutex::new(Vec::new());
+    let handler = async |_: &Attempt| {
+        starts.lock().unwrap().push(world.now());
+        open.cancelled().await;
+        Ok(())
+    };
+    let until = async |running: u64, ready: u64| {
+        while world
+            .store()
+            .inspect()
+            .await
+            .unwrap()
+            .queues
+            .iter()
+            .all(|queue| (queue.running, queue.ready) != (running, ready))
+        {
+            tokio::task::yield_now().await;
+        }
+    };
+    let operate = async {
+        until(22, 8).await;
+        // The prefetched jobs go back, and none gather while the handlers are busy.
+        jobs.configure(SettingsChange::new().rate(5, 1)).await.unwrap();
+        until(2, 28).await;
+        for _ in 0..3 {
+            world.advance(1).await;
+            until(2, 28).await;
+        }
+        open.cancel();
+        until(0, 23).await;
+        stop.cancel();
+    };
+    let options = WorkOptions {
+        concurrency: 2,
+        prefetch: 20,
+        ..WorkOptions::default()
+    };
+    let (report, ()) = tokio::join!(jobs.work(options, handler, stop.clone()), operate);
+    assert_eq!(
+        (report.unwrap().released, &starts.into_inner().unwrap()[2..]),
+        (20, &[NOW + 3; 5][..])
+    );
+}

@@ -4,11 +4,12 @@
 use std::{ops::RangeInclusive, sync::Arc, time::Duration};
 
 use esker_coord_api::{
-    BoxFuture, Channel, CheckedJob, CheckedSchedule, Claim, Claimed, Controls, DeadPage, Effects, Engine,
-    EngineEffects, EngineTransaction, Error, Firing, ForeignError, ForeignTransaction, Inspection, Job,
-    JobHandle, JobPage, LocalName, LockAttempt, Name, NewEvent, NextTime, Payload, QueueOptions,
+    BoxFuture, Channel, CheckedJob, CheckedSchedule, Child, Claim, Claimed, Controls, DeadPage, Effects,
+    Engine, EngineEffects, EngineTransaction, Error, Firing, ForeignError, ForeignTransaction, Inspection,
+    Job, JobHandle, JobPage, LocalName, LockAttempt, Name, NewEvent, NextTime, Payload, QueueOptions,
     QueueSettings, ReadFrom, Result, SavedOffset, SettingsChange, Step, StepCall, StepReply, Store,
     StreamEvent, WakeReceiver,
+    internal::{Activity, FoundJobs, FullJob, JobDetails, JobExtras, JobList, JobScan, StepReset},
 };
 use tokio::sync::{Mutex, RwLock, Semaphore};
 
@@ -171,6 +172,7 @@ impl EngineEffects for Joined {
         get_job(queue: Name, id: i64) -> Option<Job>;
         read(stream: Name, from: ReadFrom, limit: usize) -> Vec<StreamEvent>;
         step(call: StepCall) -> StepReply;
+        enqueue_full(queue: Name, jobs: Vec<FullJob>) -> Vec<i64>;
     }
 }
 
@@ -200,6 +202,10 @@ impl<E: Engine> Engine for Joining<E> {
 
     fn enqueue(&self, queue: Name, jobs: Vec<CheckedJob>) -> BoxFuture<'_, Result<Vec<i64>>> {
         self.within(move |transaction| transaction.enqueue(queue, jobs))
+    }
+
+    fn enqueue_full(&self, queue: Name, jobs: Vec<FullJob>) -> BoxFuture<'_, Result<Vec<i64>>> {
+        self.within(move |transaction| transaction.enqueue_full(queue, jobs))
     }
 
     fn ack(&self, queue: Name, claims: Vec<Claim>) -> BoxFuture<'_, Result<Vec<bool>>> {
@@ -275,6 +281,17 @@ impl<E: Engine> Engine for Joining<E> {
         delete_dead(queue: Name, id: i64) -> bool;
         cut_leases(queue: Name) -> ();
         rewind_schedules() -> ();
+        schedule_full(schedule: CheckedSchedule, extras: JobExtras) -> i64;
+        children(queue: Name, job: i64, step: Name, after: i64, limit: usize) -> Vec<Child>;
+        redrive_from(queue: Name, id: i64, reset: StepReset) -> bool;
+        run_now(queue: Name, id: i64) -> bool;
+        cancel_with_children(queue: Name, id: i64) -> u64;
+        prune(queue: Name) -> NextTime;
+        add_activity(queue: Name, activity: Activity) -> ();
+        activity(queue: Name) -> Vec<(i64, Activity)>;
+        job_details(queue: Name, id: i64) -> Option<JobDetails>;
+        scan_jobs(queue: Name, list: JobList) -> JobScan;
+        search_jobs(text: String, is_thorough: bool) -> FoundJobs;
     }
 
     fn wake_here(&self, channel: &Channel) {

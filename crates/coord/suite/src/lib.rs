@@ -49,6 +49,7 @@
 pub mod basics;
 pub mod claims;
 pub mod clocks;
+pub mod combining;
 pub mod crowd;
 pub mod documented;
 pub mod dying;
@@ -64,6 +65,7 @@ pub mod model;
 pub mod naming;
 pub mod ordering;
 pub mod queues;
+pub mod repairing;
 pub mod reviving;
 pub mod schedules;
 pub mod settings;
@@ -71,9 +73,12 @@ pub mod steps;
 pub mod streams;
 pub mod subscribing;
 pub mod takeover;
+pub mod tenants;
 pub mod transactions;
+pub mod upkeep;
 pub mod waiting;
 pub mod wakes;
+mod workflows;
 pub mod working;
 pub mod world;
 
@@ -82,6 +87,7 @@ pub use engine::{Engine, run};
 pub use esker_testing;
 pub use esker_testing::rules::{block_on, skip};
 pub use model::{check_controls, check_model, run_model};
+pub use workflows::check_workflows;
 pub use world::World;
 
 /// The list of all rules. The macro that comes first gets it, after the tokens that follow.
@@ -105,6 +111,7 @@ macro_rules! all_rules {
                 cx_10_a_dropped_begin_holds_nothing,
             ],
             clocks: [
+                cx_14_one_claim_with_the_clock_ahead_stalls_neither_a_rate_nor_the_turns,
                 cx_04_all_operations_use_one_clock,
                 cx_04_an_operation_reads_the_clock_once,
                 cx_04_a_clock_that_is_set_back_breaks_nothing,
@@ -161,6 +168,7 @@ macro_rules! all_rules {
                 cw_06_listeners_come_and_go_and_the_others_are_woken,
             ],
             streams: [
+                cs_08_a_trim_sends_no_wake,
                 cs_01_a_key_is_carried_and_orders_nothing,
                 cs_01_streams_and_transactions_publish_with_a_key,
                 cs_01_an_empty_key_is_refused,
@@ -310,6 +318,8 @@ macro_rules! all_rules {
                 cj_12_a_key_may_be_as_long_as_a_url,
             ],
             handlers: [
+                cj_21_a_job_that_kills_its_process_takes_no_last_attempt_of_another_queue,
+                cj_18_a_rate_binds_the_starts_of_a_worker_that_prefetches,
                 cq_15_a_snooze_uses_no_attempt_and_keeps_the_error_and_the_place,
                 cj_19_a_handler_is_ended_at_its_timeout_and_its_job_is_retried,
                 cj_10_a_type_may_leave_a_payload_that_it_cannot_decode_to_a_newer_worker,
@@ -330,6 +340,43 @@ macro_rules! all_rules {
                 cp_05_children_that_could_never_be_joined_are_refused,
                 cp_05_a_child_may_share_its_parents_queue_or_its_serial_key,
                 cp_06_a_dead_job_keeps_its_steps_and_a_cancelled_one_its_children,
+            ],
+            combining: [
+                cp_07_any_branch_of_a_select_wakes_the_job_and_each_replay_takes_it,
+                cp_07_a_job_sleeps_or_fails_only_when_its_other_steps_have_ended,
+                cp_07_a_signal_ends_a_running_step_that_then_never_starts_again,
+                cp_07_reminders_run_beside_a_wait_that_is_pinned_or_made_anew,
+                cp_07_other_futures_get_time_but_keep_no_job_awake,
+                cp_07_a_replay_waits_for_the_branch_that_is_slow_to_reach_its_step,
+                cp_09_each_receive_gets_the_next_signal_or_times_out,
+                cp_09_a_dead_job_keeps_what_is_sent_until_its_redrive,
+            ],
+            repairing: [
+                cp_01_floats_come_back_as_they_were,
+                cp_05_any_clash_of_names_fails_the_job_but_a_retried_transaction_is_none,
+                cj_20_a_job_that_is_stopped_between_steps_has_begun,
+                cp_10_a_signal_corrects_the_value_that_a_job_has_died_of,
+                cj_10_a_type_may_leave_a_step_that_it_cannot_decode_to_a_newer_worker,
+                cp_10_a_parent_sees_its_repaired_child_unless_it_has_acted_on_the_failure,
+                cp_10_a_redrive_from_a_step_repeats_it_and_the_later_ones_and_keeps_later_signals,
+                cp_11_attempts_count_for_each_step_only_if_the_job_says_so,
+                cp_12_a_join_can_time_out_and_children_have_ids_and_results,
+                cp_12_a_job_is_cancelled_with_all_of_its_descendants,
+                ci_05_running_a_job_now_ends_a_delay_or_a_sleep_but_no_wait,
+            ],
+            tenants: [
+                cq_16_jobs_that_sleep_or_back_off_hold_no_place_of_their_tenant,
+                cq_16_a_lower_limit_binds_each_job_that_has_it,
+                cq_16_a_job_needs_the_places_of_both_its_serial_key_and_its_tenant,
+                cq_16_tenants_take_turns_in_a_fair_queue_also_from_a_schedule,
+            ],
+            upkeep: [
+                cq_17_done_jobs_are_kept_with_their_steps_for_the_retention,
+                cq_17_dead_jobs_go_only_with_the_setting_and_by_their_own_retention,
+                cq_17_a_running_worker_trims_the_journal_and_an_outcome_outlasts_that,
+                ci_04_workers_note_their_activity_for_a_day,
+                ci_06_each_job_that_waits_has_its_reasons,
+                ci_04_a_search_finds_live_dead_and_done_jobs,
             ],
             journals: [
                 cj_15_a_journal_has_each_change_of_a_job,
@@ -399,6 +446,11 @@ macro_rules! suite {
         #[test]
         fn cx_04_generated_histories_with_settings_and_steps_agree_with_memory() {
             $crate::check_controls::<$engine>();
+        }
+
+        #[test]
+        fn cp_07_generated_handlers_end_as_an_undisturbed_run_could() {
+            $crate::check_workflows::<$engine>();
         }
     };
 }

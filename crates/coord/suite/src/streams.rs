@@ -268,3 +268,24 @@ pub async fn cs_08_trimming_keeps_offsets(world: World) {
     assert_eq!(events(&world.stream("t")).await.len(), 1);
     assert_eq!(world.stream("unknown").trim_to(9).await.unwrap(), 0);
 }
+
+pub async fn cs_08_a_trim_sends_no_wake(world: World) {
+    let (stream, channel) = (
+        world.stream("s"),
+        esker_coord_api::channels::stream(&crate::world::name("s")),
+    );
+    let mut published = world.inner().listen(channel.clone()).await.unwrap();
+    stream.publish_batch(["1", "2"]).await.unwrap();
+    published.recv().await.unwrap();
+    // Wakes come in the order of their commits, so this one shows that all earlier ones have come.
+    let mut marks = world.store().listen("mark").await.unwrap();
+    let mut settle = async || {
+        world.store().notify("mark", "").await.unwrap();
+        marks.recv().await.unwrap();
+    };
+    settle().await;
+    let mut wakes = world.inner().listen(channel).await.unwrap();
+    assert_eq!(stream.trim_to(1).await.unwrap(), 1);
+    settle().await;
+    assert!(wakes.try_recv().unwrap().is_none());
+}

@@ -75,7 +75,12 @@ pub fn search_folder(store: impl AsRef<Path>) -> PathBuf {
 
 #[cfg(feature = "sqlite")]
 async fn open_sqlite(path: PathBuf, of_url: &str, preset: &Preset) -> Result<Arc<dyn EventStore>, Error> {
-    let open = move |options, settings| esker_events_sqlite::SqliteStore::open(&path, options, settings);
+    let url = of_url.to_owned();
+    let open = move |options, settings| {
+        esker_db_sqlite::internal::ensure_migrated(&path, &url, &[esker_events_sqlite::SCHEMA])
+            .map_err(|error| StoreError::Engine(Box::new(error)))?;
+        esker_events_sqlite::SqliteStore::open(&path, options, settings)
+    };
     Ok(Arc::new(on_sqlite(of_url, preset, open).await?))
 }
 

@@ -70,7 +70,9 @@ async fn open_sqlite(path: std::path::PathBuf, of_url: &str, preset: &Preset) ->
     use esker_coord::sqlite::{Database, SCHEMA, Settings as Usual, SqliteEngine};
     use esker_events_sqlite::{SCHEMA as EVENTS, Settings, SqliteStore};
 
+    let url = of_url.to_owned();
     let open = move |options, settings: Settings| {
+        esker_db_sqlite::internal::ensure_migrated(&path, &url, &[SCHEMA, EVENTS]).map_err(failed)?;
         let database = Database::open(&path, settings.database.clone(), &[SCHEMA, EVENTS]).map_err(failed)?;
         let events: Arc<dyn EventStore> = Arc::new(SqliteStore::on(database.clone(), options, &settings)?);
         let Usual {

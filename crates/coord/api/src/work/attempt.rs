@@ -1,10 +1,9 @@
 //! A claimed job as its handler sees it.
 
 use std::{
-    collections::BTreeSet,
-    future::pending,
+    future::{pending, poll_fn},
     ops::Deref,
-    pin::pin,
+    pin::{Pin, pin},
     sync::{
         Mutex, OnceLock, PoisonError,
         atomic::{AtomicBool, Ordering::Relaxed},
@@ -18,7 +17,11 @@ use serde::Serialize;
 use tokio::sync::Notify;
 use tokio_util::sync::CancellationToken;
 
-use crate::{Effects, Job, JobError, JobHandle, Result, StepCall};
+use super::{
+    replay::Replay,
+    sequencer::{Driver, Sequencer},
+};
+use crate::{Effects, Job, JobError, JobHandle, Name, Result, StepAction, StepCall};
 
 /// One attempt at running a job. It dereferences to the job, and provides the token that tells the handler to stop.
 pub struct Attempt {
@@ -31,8 +34,10 @@ pub struct Attempt {
     pub(super) stopping: CancellationToken,
     /// A child of it, so that a handler cannot stop the worker.
     stopping_child: OnceLock<CancellationToken>,
-    /// The names of the steps of this run.
-    pub(super) names: Mutex<BTreeSet<String>>,
+    pub(super) replay: Mutex<Replay>,
+    pub(super) sequencer: Sequencer,
+    /// True if a value that cannot be decoded is left to another worker.
+    pub(crate) retries_undecodable: AtomicBool,
     timeout_at: Mutex<Option<Instant>>,
     /// The call that puts the job to sleep.
     sleep: OnceLock<Box<StepCall>>,
@@ -54,7 +59,9 @@ impl Attempt {
             in_transaction: AtomicBool::new(false),
             stopping,
             stopping_child: OnceLock::new(),
-            names: Mutex::default(),
+            replay: Mutex::default(),
+            sequencer: Sequencer::default(),
+            retries_undecodable: AtomicBool::new(false),
             timeout_at: Mutex::default(),
             sleep: OnceLock::new(),
             changed: Notify::new(),
@@ -127,6 +134,7 @@ impl Attempt {
 
     /// Returns the [token](JobHandle::token) of the claim, with which another program saves steps in SQL (CP-02).
     pub fn token(&self) -> i64 {
+        self.replay().is_shared = true;
         self.handle.token()
     }
 
@@ -149,19 +157,44 @@ impl Attempt {
     /// ```
     pub fn leave_ack_to_sql(&self) -> i64 {
         self.in_transaction.store(true, Relaxed);
-        self.handle.token()
+        self.token()
     }
 
     /// Appends a value to the queue's journal (CJ-15). Use it for progress, or for the job's result, which
-    /// [`Queue::outcome`](crate::Queue::outcome) returns. If the queue has no journal, nothing is written.
+    /// [`Queue::outcome`](crate::Queue::outcome) returns. If the queue has no journal, nothing is appended. A parent
+    /// gets the last value as the [result](Self::children) of its child, with or without a journal.
     ///
     /// Returns `false` if the claim has ended, so report a result before the job is acknowledged.
     pub async fn report<T: Serialize + ?Sized>(&self, value: &T) -> Result<bool> {
         self.handle.report(value).await
     }
 
-    /// Asks the worker to drop the handler, and then to make this call. The first one counts.
-    pub(super) fn fall_asleep(&self, call: StepCall) {
+    /// The error for a payload or a step that cannot be decoded (CJ-10).
+    pub(crate) fn undecodable(&self, text: String) -> JobError {
+        if self.retries_undecodable.load(Relaxed) {
+            JobError::retry(text)
+        } else {
+            JobError::fail(text)
+        }
+    }
+
+    /// Runs the handler. This does not resolve if the job falls asleep.
+    pub(super) async fn drive<F: Future>(&self, mut handler: Pin<&mut F>) -> F::Output {
+        let mut driver = Driver::new(&self.sequencer);
+        match poll_fn(|cx| driver.poll(handler.as_mut(), cx)).await {
+            Ok(result) => result,
+            Err(steps) => {
+                self.fall_asleep(steps);
+                pending().await
+            }
+        }
+    }
+
+    /// Asks the worker to drop the handler, and to let the job sleep until one of these steps has an answer.
+    fn fall_asleep(&self, mut steps: Vec<Name>) {
+        let last = steps.pop().expect("the job waits for something");
+        let mut call = self.step_call(&last, StepAction::Sleep(self.handle.claim.clone()));
+        call.also_awaited = steps;
         self.sleep.get_or_init(|| Box::new(call));
         self.changed.notify_one();
     }

@@ -2,7 +2,7 @@
 
 use std::{error::Error as StdError, fmt::Display};
 
-use crate::{Error, error::with_sources};
+use crate::{Error, Name, error::with_sources};
 
 /// An error from a handler. It says why the job was not done, and what happens to the job next.
 ///
@@ -12,6 +12,10 @@ use crate::{Error, error::with_sources};
 pub struct JobError {
     pub(super) text: Option<String>,
     pub(super) fate: Fate,
+    /// The step whose value could not be decoded.
+    pub(super) unreadable: Option<Name>,
+    /// True while a step returns it that has waited for its turn already.
+    pub(super) has_had_turn: bool,
 }
 
 /// The next state of a job that was not done.
@@ -57,24 +61,48 @@ impl JobError {
     /// The job can be claimed again immediately, even by the same worker. To wait for something, use
     /// [`snooze`](Self::snooze).
     pub fn release() -> Self {
-        Self {
-            text: None,
-            fate: Fate::Release,
-        }
+        Self::with(None, Fate::Release)
     }
 
     /// Runs the job again after `delay` seconds, at least one, without counting the attempt (CQ-15).
     pub fn snooze(delay: i64) -> Self {
-        Self {
-            text: None,
-            fate: Fate::Snooze(delay),
-        }
+        Self::with(None, Fate::Snooze(delay))
     }
 
     fn new(error: impl Display, fate: Fate) -> Self {
+        Self::with(Some(error.to_string()), fate)
+    }
+
+    fn with(text: Option<String>, fate: Fate) -> Self {
         Self {
-            text: Some(error.to_string()),
+            text,
             fate,
+            unreadable: None,
+            has_had_turn: false,
+        }
+    }
+
+    /// The label in `esker_jobs_total` for a run that ends with this error.
+    #[doc(hidden)]
+    pub fn result(&self, job: &crate::Job) -> &'static str {
+        match self.fate {
+            Fate::Retry(_) if job.attempts < job.options.max_attempts => "retried",
+            Fate::Retry(_) | Fate::Fail => "dead",
+            Fate::Release | Fate::Snooze(_) => "released",
+        }
+    }
+
+    pub(super) fn about(self, step: Name) -> Self {
+        Self {
+            unreadable: Some(step),
+            ..self
+        }
+    }
+
+    pub(super) fn in_turn(self) -> Self {
+        Self {
+            has_had_turn: true,
+            ..self
         }
     }
 }

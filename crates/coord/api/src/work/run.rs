@@ -2,6 +2,7 @@
 
 use std::{
     any::Any,
+    future::pending,
     panic::{AssertUnwindSafe, catch_unwind},
     pin::pin,
     sync::atomic::Ordering::Relaxed,
@@ -13,10 +14,13 @@ use tokio::sync::{Semaphore, SemaphorePermit, watch};
 use tokio_util::sync::CancellationToken;
 use tracing::Instrument as _;
 
-use super::{Attempt, JobError, attempt::Interruption, error::Fate};
+use super::{Attempt, JobError, attempt::Interruption, error::Fate, isolation};
 use esker_db_api::{Backoff, panic_message, sleep};
 
-use crate::{Error, Job, JobHandle, Outcome, Result, StepCall, StepReply, last_error, lease::Lease};
+use crate::{
+    Error, JobHandle, Name, Outcome, QueueSettings, Result, StepAction, StepCall, StepReply, backoff,
+    last_error, lease::Lease,
+};
 
 /// The settings that all jobs of a worker share.
 #[derive(Clone, Copy)]
@@ -33,6 +37,10 @@ pub(crate) struct Pace<'w> {
     pub(crate) grace: Duration,
     /// For a job that must run alone: cancelled when the worker's other jobs have ended (CJ-21).
     pub(crate) alone: Option<&'w CancellationToken>,
+    /// False if the handler takes no part in the isolation of suspects.
+    pub(crate) isolates: bool,
+    /// For a job that may be prefetched: changes with the queue's settings.
+    pub(crate) settings: Option<&'w watch::Receiver<Option<QueueSettings>>>,
 }
 
 /// The result of a claimed job.
@@ -101,18 +109,27 @@ async fn attempt(
     crate::telemetry::follow(&span, job.trace_context.as_deref());
     let work = async {
         let _permit = turn(handle, taken, pace).await.ok_or_else(JobError::release)?;
+        let _isolation = isolation::enter(job, pace).await?;
         #[cfg(feature = "metrics")]
         let _timer = super::measured::Timer {
             queue: job.queue.as_str(),
             begun: std::time::Instant::now(),
         };
-        async { handler(&attempt).await }.instrument(span).await
+        attempt
+            .drive(pin!(async { handler(&attempt).await }.instrument(span)))
+            .await
     };
     let mut work = Box::pin(AssertUnwindSafe(work).catch_unwind());
     let mut over = pin!(pace.over.cancelled().fuse());
     let (mut kept, mut has_timed_out) = (pin!(keep(&attempt, &lease).fuse()), false);
+    let mut unreadable = None;
     let verdict = select_biased! {
-        done = pin!(lease.during(work.as_mut()).fuse()) => done.map(Verdict::of).ok_or(None),
+        done = pin!(lease.during(work.as_mut()).fuse()) => {
+            if let Some(Ok(Err(error))) = &done {
+                unreadable.clone_from(&error.unreadable);
+            }
+            done.map(Verdict::of).ok_or(None)
+        }
         lost = kept => Err(lost.err()),
         () = over => Ok(Verdict::Release),
         why = pin!(attempt.interrupted().fuse()) => {
@@ -153,11 +170,41 @@ async fn attempt(
             return Ok(Ending::Lost);
         }
     };
-    let held = finish(handle, &verdict, &lease, pace.over).await?;
-    Ok(verdict.ending(handle.job(), held))
+    conclude(&attempt, verdict, unreadable, &lease, pace.over).await
 }
 
-/// Waits until a handler is free (CJ-18). `None` if the job should not start: the worker stops, or the job was cancelled meanwhile.
+/// Stores the result of a handler. `unreadable` is the step that has caused its error.
+async fn conclude(
+    attempt: &Attempt,
+    verdict: Verdict,
+    unreadable: Option<Name>,
+    lease: &Lease,
+    over: &CancellationToken,
+) -> Result<Ending> {
+    let (handle, mut attempts) = (&attempt.handle, attempt.attempts);
+    let may_retry = matches!(verdict, Verdict::Retry { .. } | Verdict::InTransaction);
+    // A step may have given the job its attempts back (CP-11).
+    if may_retry && attempts > 1 && attempt.replay().has_progressed {
+        let stored = handle.engine.get_job(handle.queue(), attempt.id).await;
+        attempts = stored.ok().flatten().map_or(attempts, |job| job.attempts);
+    }
+    let is_last = attempts >= attempt.options.max_attempts;
+    if let Some(step) = unreadable.filter(|_| is_last || !may_retry) {
+        let mark = attempt.step_call(&step, StepAction::MarkUnreadable(handle.claim.clone()));
+        if let Err(error) = handle.engine.step(mark).await {
+            tracing::warn!(
+                job = attempt.id,
+                error = error.report(),
+                "could not mark a step as unreadable; redrive the job from it"
+            );
+        }
+    }
+    let held = finish(handle, &verdict, attempts, lease, over).await?;
+    Ok(verdict.ending(is_last, held))
+}
+
+/// Waits until a handler is free (CJ-18). `None` if the job should not start: the worker stops, or meanwhile the job was cancelled or the
+/// queue's settings have changed.
 async fn turn<'w>(
     handle: &JobHandle,
     taken: Option<watch::Receiver<()>>,
@@ -168,11 +215,17 @@ async fn turn<'w>(
         if let Some(alone) = pace.alone {
             pace.stopping.run_until_cancelled(alone.cancelled()).await?;
         }
-        permit = pace
-            .stopping
-            .run_until_cancelled(pace.handlers.acquire())
-            .await?
-            .ok();
+        let outdated = async {
+            match pace.settings.filter(|_| pace.alone.is_none()) {
+                Some(settings) => drop(settings.clone().changed().await),
+                None => pending().await,
+            }
+        };
+        permit = select_biased! {
+            () = pin!(pace.stopping.cancelled().fuse()) => return None,
+            () = pin!(outdated.fuse()) => return None,
+            permit = pin!(pace.handlers.acquire().fuse()) => permit.ok(),
+        };
         let is_doubted = taken.is_some_and(|taken| taken.has_changed().unwrap_or(false));
         if is_doubted
             && !handle
@@ -208,6 +261,7 @@ async fn keep(attempt: &Attempt, lease: &Lease) -> Result<()> {
 async fn finish(
     handle: &JobHandle,
     verdict: &Verdict,
+    attempts: i64,
     lease: &Lease,
     over: &CancellationToken,
 ) -> Result<bool> {
@@ -215,7 +269,7 @@ async fn finish(
     let mut backoff = Backoff::default();
     let mut unknown = false;
     loop {
-        let error = match verdict.store(handle).await {
+        let error = match verdict.store(handle, attempts).await {
             // If an earlier call lost its answer and the claim is gone now, that call did the work.
             Ok(held) => return Ok(held || unknown),
             Err(error) => error,
@@ -239,7 +293,9 @@ impl Verdict {
     fn of(done: Result<Result<(), JobError>, Box<dyn Any + Send>>) -> Self {
         match done {
             Ok(Ok(())) => Self::Ack,
-            Ok(Err(JobError { text: error, fate })) => match fate {
+            Ok(Err(JobError {
+                text: error, fate, ..
+            })) => match fate {
                 Fate::Retry(delay) => Self::Retry {
                     error,
                     delay,
@@ -268,15 +324,16 @@ impl Verdict {
         }
     }
 
-    async fn store(&self, handle: &JobHandle) -> Result<bool> {
+    async fn store(&self, handle: &JobHandle, attempts: i64) -> Result<bool> {
+        let pause = || Some(backoff(attempts, handle.job().options.backoff_base_s));
         match self {
             Self::Ack => handle.ack().await,
             Self::InTransaction => {
                 handle
-                    .retry(Some("the handler's transaction was not committed"), None)
+                    .retry(Some("the handler's transaction was not committed"), pause())
                     .await
             }
-            Self::Retry { error, delay, .. } => handle.retry(error.as_deref(), *delay).await,
+            Self::Retry { error, delay, .. } => handle.retry(error.as_deref(), delay.or_else(pause)).await,
             Self::Fail(error) => handle.fail(error.as_deref()).await,
             Self::Release => handle.release().await,
             Self::Snooze(delay) => handle.snooze(*delay).await,
@@ -285,9 +342,9 @@ impl Verdict {
     }
 
     /// The result of the job, if its claim was `held` until the verdict was stored.
-    fn ending(&self, job: &Job, held: bool) -> Ending {
+    fn ending(&self, is_last_attempt: bool, held: bool) -> Ending {
         let retried = |panicked| {
-            if job.attempts >= job.options.max_attempts {
+            if is_last_attempt {
                 Ending::Failed { panicked }
             } else {
                 Ending::Retried { panicked }

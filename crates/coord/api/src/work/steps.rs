@@ -1,13 +1,17 @@
-//! The steps of a job, as its handler uses them (CP-*).
+//! The steps of a job that save results, and what all calls of a handler share (CP-*).
 
-use std::{future::pending, sync::PoisonError};
+use std::sync::{MutexGuard, PoisonError};
 
 use serde::{Serialize, de::DeserializeOwned};
 
-use super::{Attempt, JobError};
+use super::{
+    Attempt, JobError,
+    replay::Replay,
+    sequencer::{Call, Rank},
+};
 use crate::{
-    CheckedJob, Effects, Error, Joined, Name, NewJob, Payload, Queue, StepAction, StepCall, StepReply,
-    Transaction, steps::encode,
+    Effects, Error, Name, Payload, Step, StepAction, StepCall, StepReply,
+    steps::{encode, read_all},
 };
 
 impl Attempt {
@@ -16,6 +20,8 @@ impl Attempt {
     /// Each run starts the handler from the top, and saved steps return at once. `work` runs again if it fails, or if the process dies
     /// before its result is saved. For writes to your own database that must happen once, use [`save_in`](Self::save_in). A result has
     /// at most 1 MiB of JSON. In a loop, number the names.
+    ///
+    /// Steps, sleeps and waits can be combined with `join!` and `select!`, and each run takes the same branch (CP-07).
     ///
     /// ```
     /// # use esker_coord_api::{Attempt, JobError};
@@ -34,33 +40,68 @@ impl Attempt {
         T: Serialize + DeserializeOwned,
         F: Future<Output = Result<T, JobError>>,
     {
-        let used = self.use_name(name)?;
-        let value = match self.call(name, StepAction::Read).await? {
-            StepReply::Value(value) => value,
-            StepReply::Missing if self.stopping.is_cancelled() => return Err(JobError::release()),
-            StepReply::Missing => {
-                let value = encode(&work().await?).map_err(lasting)?;
-                match self
-                    .call(name, StepAction::Save(self.handle.claim.clone(), value.clone()))
-                    .await?
-                {
-                    StepReply::Stored(_) => value,
-                    StepReply::Value(earlier) => earlier,
-                    _ => return Err(other_use(name)),
+        let (call, name) = (self.sequencer.enter(), step_name(name)?);
+        let reserved = self.reserve(&name)?;
+        let body = async {
+            let value = match self.find(&call, &name).await? {
+                Some(step) if step.value.is_none() || step.children.is_some() => {
+                    return Err(other_use(&name));
                 }
-            }
-            _ => return Err(other_use(name)),
+                Some(step) => self.answer(&call, step, 0, None).await?,
+                None => {
+                    call.turn(Rank::Start).await;
+                    if self.stopping.is_cancelled() {
+                        return Err(JobError::release());
+                    }
+                    let value = encode(&call.work(Box::pin(work())).await?).map_err(lasting)?;
+                    self.save(&call, &name, value).await?
+                }
+            };
+            reserved.keep();
+            self.decode(&name, &value)
         };
-        used.keep();
-        Ok(value.decode()?)
+        finish(&call, body).await
+    }
+
+    /// Saves the result of a step, and returns the value that counts.
+    async fn save(&self, call: &Call<'_>, name: &Name, value: Payload) -> Result<Payload, JobError> {
+        let order = self.replay().next_order();
+        let mut save = self.step_call(name, StepAction::Save(self.handle.claim.clone(), value.clone()));
+        (save.order, save.is_answer) = (Some(order), true);
+        let mut step = Step {
+            name: name.to_string(),
+            ..Step::default()
+        };
+        match self.write(save).await {
+            Ok(StepReply::Stored(_)) => {
+                (step.value, step.begin_order, step.answer_order) = (Some(value), Some(order), Some(order));
+                self.replay().remember(name, step.clone());
+            }
+            // The work has saved it with `save_in`.
+            Ok(StepReply::Value(earlier)) => (step.value, step.begin_order) = (Some(earlier), Some(order)),
+            Ok(_) => return Err(other_use(name)),
+            Err(error) => {
+                // It may be saved, and a replay would then return it before all later answers.
+                call.turn_to_fail(Rank::Recorded(order)).await;
+                return Err(error.in_turn());
+            }
+        }
+        self.answer(call, step, 0, None).await
     }
 
     /// Returns the value that is saved under a name, if there is one.
     pub async fn saved<T: DeserializeOwned>(&self, name: &str) -> Result<Option<T>, JobError> {
-        match self.call(name, StepAction::Read).await? {
-            StepReply::Value(value) => decode(&value),
-            _ => Ok(None),
-        }
+        let (call, name) = (self.sequencer.enter(), step_name(name)?);
+        let body = async {
+            let was_loaded = self.replay().is_loaded();
+            match self.find(&call, &name).await?.and_then(|step| step.value) {
+                // A signal may have come since.
+                None if was_loaded => self.read(&name).await,
+                found => Ok(found),
+            }
+        };
+        let value = call.run(body).await?;
+        value.map_or(Ok(None), |value| self.decode_unless_empty(&name, &value))
     }
 
     /// Saves a step inside the handler's transaction, which therefore commits at most once for this job (CP-02). Call it right before
@@ -84,191 +125,172 @@ impl Attempt {
         name: &str,
         value: &T,
     ) -> Result<(), JobError> {
+        let (call, name) = (self.sequencer.enter(), step_name(name)?);
         let save = StepAction::Save(self.handle.claim.clone(), encode(value).map_err(lasting)?);
-        match held(effects.engine().step(self.step_call(name, save)?).await?)? {
+        match call.run(self.write_in(effects, &name, save)).await? {
             StepReply::Stored(_) => Ok(()),
-            _ => Err(JobError::retry(format!("the step {name:?} was saved already"))),
+            _ => Err(JobError::retry(format!(
+                "the step {:?} was saved already",
+                name.as_str()
+            ))),
         }
     }
 
-    /// Continues after so many seconds, counted from the first call (CP-03). Until then the handler is dropped, and the job holds no
-    /// worker and uses no attempt. Later it runs again from the top.
-    pub async fn sleep(&self, name: &str, seconds: i64) -> Result<(), JobError> {
-        self.awaited(name, seconds).await.map(drop)
-    }
-
-    /// Returns the value of the [signal](Queue::signal) with this name, or `None` if none has come within so many seconds of the
-    /// first call (CP-04). Meanwhile the job [sleeps](Self::sleep).
-    pub async fn wait<T: DeserializeOwned>(&self, name: &str, seconds: i64) -> Result<Option<T>, JobError> {
-        decode(&self.awaited(name, seconds).await?)
-    }
-
-    /// Enqueues jobs as children of this one, unless an earlier run has done so under this name (CP-05). [`join`](Self::join) waits
-    /// for them. They can be in any queue, but have neither a unique key nor this job's serial key.
-    pub async fn spawn(
-        &self,
-        name: &str,
-        queue: &Queue,
-        jobs: impl IntoIterator<Item = impl Into<NewJob>>,
-    ) -> Result<(), JobError> {
-        let (used, jobs) = (self.use_name(name)?, children(queue, jobs)?);
-        if self.call(name, StepAction::Read).await? == StepReply::Missing {
-            let mut transaction = Transaction::new(self.handle.engine.begin().await?);
-            self.spawn_checked(&mut transaction, name, queue, jobs).await?;
-            transaction.commit().await?;
+    /// Returns a step as this run knows it. The first call reads all steps.
+    pub(super) async fn find(&self, call: &Call<'_>, name: &Name) -> Result<Option<Step>, JobError> {
+        if !self.replay().is_loaded() {
+            call.turn(Rank::Load).await;
         }
-        used.keep();
-        Ok(())
-    }
-
-    /// Like [`spawn`](Self::spawn), inside the handler's transaction.
-    pub async fn spawn_in(
-        &self,
-        effects: &mut Effects<'_>,
-        name: &str,
-        queue: &Queue,
-        jobs: impl IntoIterator<Item = impl Into<NewJob>>,
-    ) -> Result<(), JobError> {
-        let jobs = children(queue, jobs)?;
-        self.spawn_checked(effects, name, queue, jobs).await
-    }
-
-    async fn spawn_checked(
-        &self,
-        effects: &mut Effects<'_>,
-        name: &str,
-        queue: &Queue,
-        jobs: Vec<CheckedJob>,
-    ) -> Result<(), JobError> {
-        let spawn = self.step_call(name, StepAction::Spawn(self.handle.claim.clone()))?;
-        let StepReply::Stored(own_key) = held(effects.engine().step(spawn).await?)? else {
-            return Ok(());
+        let (is_loaded, is_doubtful) = {
+            let replay = self.replay();
+            (replay.is_loaded(), replay.is_doubtful(name))
         };
-        if own_key.is_some()
-            && queue.name == self.queue
-            && jobs.iter().any(|job| job.keys.serial_key == own_key)
+        if !is_loaded
+            || is_doubtful && self.act(self.step_call(name, StepAction::Read)).await? != StepReply::Missing
         {
-            return Err(JobError::fail(
-                "a child must not have its parent's serial key, because each would wait for the other",
-            ));
-        }
-        if !jobs.is_empty() {
-            let ids = effects.engine().enqueue(queue.name.clone(), jobs).await?;
-            effects
-                .engine()
-                .step(self.step_call(name, StepAction::Adopt(ids))?)
-                .await?;
-        }
-        Ok(())
-    }
-
-    /// Returns how the children with this name have ended, once each is done, dead or cancelled (CP-05). Meanwhile the job
-    /// [sleeps](Self::sleep).
-    pub async fn join(&self, name: &str) -> Result<Joined, JobError> {
-        let value = match self.call(name, StepAction::Read).await? {
-            StepReply::Value(value) => value,
-            StepReply::Open => self.value_or_sleep(name, i64::MAX).await?,
-            _ => {
-                return Err(JobError::fail(format!(
-                    "no children were spawned under the name {name:?}"
-                )));
+            let steps = read_all(&*self.handle.engine, &self.queue, self.id).await?;
+            if !is_loaded {
+                self.sequencer
+                    .expect(steps.iter().filter_map(|step| step.answer_order));
             }
-        };
-        Ok(value.decode()?)
-    }
-
-    async fn awaited(&self, name: &str, seconds: i64) -> Result<Payload, JobError> {
-        let used = self.use_name(name)?;
-        let value = match self.call(name, StepAction::Read).await? {
-            StepReply::Value(value) => value,
-            _ => self.value_or_sleep(name, seconds).await?,
-        };
-        used.keep();
-        Ok(value)
-    }
-
-    /// Returns the value of a step, or lets the worker drop the handler.
-    async fn value_or_sleep(&self, name: &str, seconds: i64) -> Result<Payload, JobError> {
-        if let StepReply::Value(value) = self
-            .call(name, StepAction::Wait(self.handle.claim.clone(), seconds))
-            .await?
-        {
-            return Ok(value);
+            self.replay().load(steps, name);
         }
-        self.fall_asleep(self.step_call(name, StepAction::Sleep(self.handle.claim.clone()))?);
-        pending().await
+        Ok(self.replay().get(name))
     }
 
-    async fn call(&self, name: &str, action: StepAction) -> Result<StepReply, JobError> {
-        held(self.handle.engine.step(self.step_call(name, action)?).await?)
+    async fn read(&self, name: &Name) -> Result<Option<Payload>, JobError> {
+        Ok(match self.act(self.step_call(name, StepAction::Read)).await? {
+            StepReply::Value(value) => Some(value),
+            _ => None,
+        })
     }
 
-    fn step_call(&self, name: &str, action: StepAction) -> Result<StepCall, JobError> {
-        Ok(StepCall::new(
-            self.queue.clone(),
-            self.id,
-            Name::new(name).map_err(lasting)?,
-            action,
-        ))
+    pub(super) async fn act(&self, call: StepCall) -> Result<StepReply, JobError> {
+        held(self.handle.engine.step(call).await?)
     }
 
-    /// A second step with one name would silently get the result of the first.
-    fn use_name<'a>(&'a self, name: &'a str) -> Result<Used<'a>, JobError> {
-        if self
-            .names
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
-            .insert(name.to_owned())
-        {
-            return Ok(Used(self, Some(name)));
-        }
-        Err(JobError::fail(format!(
-            "two steps have the name {name:?}; in a loop, number them"
-        )))
+    /// Like [`act`](Self::act). The step is in doubt until the caller remembers it.
+    pub(super) async fn write(&self, call: StepCall) -> Result<StepReply, JobError> {
+        self.note_write(&call);
+        self.act(call).await
+    }
+
+    /// Saves or spawns inside a transaction. Reading the steps first could wait for that transaction.
+    pub(super) async fn write_in(
+        &self,
+        effects: &mut Effects<'_>,
+        name: &Name,
+        action: StepAction,
+    ) -> Result<StepReply, JobError> {
+        let mut call = self.step_call(name, action);
+        call.order = {
+            let mut replay = self.replay();
+            replay.is_loaded().then(|| replay.next_order())
+        };
+        self.note_write(&call);
+        held(effects.engine().step(call).await?)
+    }
+
+    fn note_write(&self, call: &StepCall) {
+        let mut replay = self.replay();
+        replay.doubt(&call.name);
+        replay.has_progressed |= matches!(call.action, StepAction::Save(..) | StepAction::Spawn(_));
+    }
+
+    pub(super) fn step_call(&self, name: &Name, action: StepAction) -> StepCall {
+        StepCall::new(self.queue.clone(), self.id, name.clone(), action)
+    }
+
+    /// Decodes the value of a step. If the job dies of the error, a signal can correct the value (CP-10).
+    pub(super) fn decode<T: DeserializeOwned>(&self, name: &Name, value: &Payload) -> Result<T, JobError> {
+        value.decode().map_err(|error| {
+            let text = format!(
+                "the value of the step {:?} cannot be read: {}",
+                name.as_str(),
+                error.report()
+            );
+            self.undecodable(text).about(name.clone())
+        })
+    }
+
+    /// The same for a wait, whose value is empty after a timeout.
+    pub(super) fn decode_unless_empty<T: DeserializeOwned>(
+        &self,
+        name: &Name,
+        value: &Payload,
+    ) -> Result<Option<T>, JobError> {
+        (!value.as_bytes().is_empty())
+            .then(|| self.decode(name, value))
+            .transpose()
+    }
+
+    pub(super) fn reserve(&self, name: &Name) -> Result<Reserved<'_>, JobError> {
+        self.replay().reserve(name)?;
+        Ok(Reserved {
+            attempt: self,
+            name: Some(name.clone()),
+        })
+    }
+
+    /// Reserves the first of the names `name`, `name#2`, … that is free, and returns it.
+    pub(super) fn reserve_next(&self, name: &str) -> (Name, Reserved<'_>) {
+        let name = self.replay().reserve_next(name);
+        (
+            name.clone(),
+            Reserved {
+                attempt: self,
+                name: Some(name),
+            },
+        )
+    }
+
+    pub(super) fn replay(&self) -> MutexGuard<'_, Replay> {
+        self.replay.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-/// The name of a running step. It is free again if the step fails, so that the handler can try once more.
-struct Used<'a>(&'a Attempt, Option<&'a str>);
+/// The name of a running call. It is free again if the call fails or is dropped, so that the handler can try once more.
+pub(super) struct Reserved<'a> {
+    attempt: &'a Attempt,
+    name: Option<Name>,
+}
 
-impl Used<'_> {
-    fn keep(mut self) {
-        self.1 = None;
+impl Reserved<'_> {
+    pub(super) fn keep(mut self) {
+        self.name = None;
     }
 }
 
-impl Drop for Used<'_> {
+impl Drop for Reserved<'_> {
     fn drop(&mut self) {
-        if let Some(name) = self.1 {
-            self.0
-                .names
-                .lock()
-                .unwrap_or_else(PoisonError::into_inner)
-                .remove(name);
+        if let Some(name) = &self.name {
+            self.attempt.replay().free(name);
         }
     }
 }
 
-fn children(
-    queue: &Queue,
-    jobs: impl IntoIterator<Item = impl Into<NewJob>>,
-) -> Result<Vec<CheckedJob>, JobError> {
-    let jobs = CheckedJob::batch(jobs, queue.options()).map_err(lasting)?;
-    if jobs.iter().any(|job| job.keys.unique_key.is_some()) {
-        return Err(JobError::fail(
-            "a child must not have a unique key, because another job could take its place",
-        ));
-    }
-    Ok(jobs)
+/// Runs the body of a call, and holds back its error while other steps run.
+pub(super) fn finish<T>(
+    call: &Call<'_>,
+    body: impl Future<Output = Result<T, JobError>>,
+) -> impl Future<Output = Result<T, JobError>> {
+    let body = Box::pin(body);
+    call.run(async move {
+        let mut result = body.await;
+        if let Err(error) = &mut result
+            && !std::mem::take(&mut error.has_had_turn)
+        {
+            call.turn_to_fail(Rank::Failure).await;
+        }
+        result
+    })
 }
 
-fn decode<T: DeserializeOwned>(value: &Payload) -> Result<Option<T>, JobError> {
-    Ok((!value.as_bytes().is_empty())
-        .then(|| value.decode())
-        .transpose()?)
+pub(super) fn step_name(name: &str) -> Result<Name, JobError> {
+    Name::new(name).map_err(lasting)
 }
 
-fn held(reply: StepReply) -> Result<StepReply, JobError> {
+pub(super) fn held(reply: StepReply) -> Result<StepReply, JobError> {
     match reply {
         StepReply::Refused => Err(JobError::retry("the claim was lost before the step was saved")),
         reply => Ok(reply),
@@ -277,10 +299,13 @@ fn held(reply: StepReply) -> Result<StepReply, JobError> {
 
 /// An error that another attempt would have too.
 #[expect(clippy::needless_pass_by_value, reason = "it is an argument of `map_err`")]
-fn lasting(error: Error) -> JobError {
+pub(super) fn lasting(error: Error) -> JobError {
     JobError::fail(error.report())
 }
 
-fn other_use(name: &str) -> JobError {
-    JobError::fail(format!("the name {name:?} belongs to a wait or to children"))
+pub(super) fn other_use(name: &Name) -> JobError {
+    JobError::fail(format!(
+        "the name {:?} belongs to another kind of step",
+        name.as_str()
+    ))
 }

@@ -7,6 +7,7 @@ mod heartbeats;
 mod locking;
 mod scheduling;
 mod scripted;
+mod stepping;
 mod stopping;
 mod storage;
 mod working;

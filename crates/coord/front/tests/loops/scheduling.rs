@@ -299,3 +299,28 @@ fn cx_05_a_ttl_that_is_not_positive_is_refused() {
         assert_eq!(queue.next_ready_at().await.unwrap(), None);
     });
 }
+
+#[test]
+fn cd_02_a_runner_can_return_when_it_loses_the_lead_or_the_database_fails() {
+    run(async {
+        let (world, stop) = (World::new(), CancellationToken::new());
+        schedule(&world.store, "tick", "@every 10s").await;
+        let runner = || {
+            world
+                .store
+                .run_schedules_until_lost(SchedulerOptions::default(), stop.clone())
+        };
+        let outlast = async {
+            world.script.called("fire_schedules", 1).await;
+            world.clock.advance(40);
+        };
+        assert!(matches!(
+            tokio::join!(runner(), outlast).0,
+            Err(esker_coord::Error::LeadershipLost)
+        ));
+        world.script.fail("try_lock", [Fault::Aborted]);
+        assert!(matches!(runner().await, Err(esker_coord::Error::Database { .. })));
+        stop.cancel();
+        runner().await.unwrap();
+    });
+}

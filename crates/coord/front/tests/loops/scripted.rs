@@ -12,7 +12,7 @@ use esker_coord::{
     StreamEvent, WakeReceiver,
     engine::{
         BoxFuture, Channel, CheckedJob, CheckedSchedule, Claim, Claimed, Engine, EngineTransaction, Firing,
-        LockAttempt, NextTime, ReadFrom, SavedOffset,
+        LockAttempt, NextTime, ReadFrom, SavedOffset, StepCall, StepReply,
     },
 };
 use tokio::sync::watch;
@@ -149,6 +149,8 @@ impl<E: Engine> Engine for Scripted<E> {
         fn unschedule(name: Name) -> bool;
         fn fire_schedules(lock: Name, fence: i64) -> Firing;
         fn inspect() -> Inspection;
+        fn step(call: StepCall) -> StepReply;
+        fn steps(queue: Name, job: i64, after: String) -> Vec<esker_coord::Step>;
         fn begin() -> Box<dyn EngineTransaction>;
     }
 

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use esker_coord_api::{
     Budget, Claimed, Gate, Job, JobState, LocalName, MAX_EXPIRED_PER_CLAIM, MAX_TURNS_PER_CLAIM, Name,
-    QueueSettings, SettingsChange, claim_sort_key, is_claimable, is_suspect,
+    QueueSettings, SettingsChange, claim_sort_key, internal::is_ahead, is_claimable, is_suspect,
 };
 
 use super::{Jobs, Row};
@@ -21,6 +21,7 @@ impl Jobs {
     ) -> (Vec<Claimed>, bool) {
         self.move_to_dead(queue, now, false, MAX_EXPIRED_PER_CLAIM);
         self.settle_steps(now);
+        self.rewind(queue, now);
         let gate = self.gate(queue);
         let (n, waiting) = (
             gate.room(n, self.valid_claims(queue, now).0, now),
@@ -36,7 +37,7 @@ impl Jobs {
             claimable.sort_by_key(|row| row.job.run_at);
             let new = claimable
                 .iter_mut()
-                .filter(|row| row.serial.is_some() && row.turn == 0 && row.job.state == JobState::Pending);
+                .filter(|row| row.has_place() && row.turn == 0 && row.job.state == JobState::Pending);
             new.take(MAX_TURNS_PER_CLAIM)
                 .for_each(|row| (row.job.run_at, row.turn) = (now, gate.round + 1));
         }
@@ -79,7 +80,23 @@ impl Jobs {
         (claimed, is_alone)
     }
 
-    pub(super) fn gate(&self, queue: &Name) -> Gate {
+    /// Undoes what a claim in the future has done to the rate and the turns (CX-14).
+    fn rewind(&mut self, queue: &Name, now: i64) {
+        let Some(gate) = self.gates.get_mut(queue).filter(|gate| is_ahead(gate, now)) else {
+            return;
+        };
+        (gate.slot_second, gate.slot_part) = (0, 0);
+        for row in self
+            .of(queue)
+            .filter(|row| row.turn != 0 && row.job.state == JobState::Pending)
+        {
+            if row.extras.tenant.is_some() || row.job.attempts == 0 && row.sleeps_on.is_none() {
+                row.job.run_at = row.job.run_at.min(now);
+            }
+        }
+    }
+
+    pub(crate) fn gate(&self, queue: &Name) -> Gate {
         self.gates.get(queue).copied().unwrap_or_default()
     }
 
@@ -104,16 +121,20 @@ impl Jobs {
 
     /// The time of the next claimable job.
     pub(crate) fn next_ready(&self, queue: &Name, now: i64) -> Option<i64> {
+        if is_ahead(&self.gate(queue), now) {
+            return Some(now);
+        }
         let waiting = self.waiting_for_others(queue);
-        let claimable_from = |Row { job, serial, .. }: &Row| {
+        let claimable_from = |row: &Row| {
+            let job = &row.job;
             let time = match job.state {
                 JobState::Pending => job.run_at,
                 JobState::Processing => job.claim_expires_at?.saturating_add(1),
                 JobState::Dead => return None,
             };
             let time = time.max(now);
-            // The claim that moves a job with a serial key to dead finds the next with that key.
-            (is_claimable(job, time) || serial.is_some()).then_some(time)
+            // The claim that moves a job with a serial key or a tenant to dead finds the next one.
+            (is_claimable(job, time) || row.has_place()).then_some(time)
         };
         let rows = self.rows.values().filter(|row| row.job.queue == *queue);
         let ready = rows
@@ -143,8 +164,44 @@ impl Jobs {
             .min()
     }
 
-    /// The jobs that cannot be claimed before others with their serial key have ended (CJ-12).
+    /// The jobs that lack the place of their serial key or of their tenant.
     fn waiting_for_others(&self, queue: &Name) -> BTreeSet<i64> {
+        let behind_key = self.behind_serial_key(queue);
+        &self.behind_tenant(queue, &behind_key) | &behind_key
+    }
+
+    /// The other jobs that lack a place of their tenant (CQ-16).
+    pub(super) fn behind_tenant(&self, queue: &Name, behind_key: &BTreeSet<i64>) -> BTreeSet<i64> {
+        let is_free = |row: &Row| row.job.state == JobState::Pending && row.turn == 0;
+        let mut tenants: BTreeMap<&String, Vec<&Row>> = BTreeMap::new();
+        for row in self
+            .rows
+            .values()
+            .filter(|row| row.job.queue == *queue && row.job.state != JobState::Dead)
+        {
+            if let Some(tenant) = row
+                .extras
+                .tenant
+                .as_ref()
+                .filter(|_| !behind_key.contains(&row.job.id))
+            {
+                tenants.entry(tenant).or_default().push(row);
+            }
+        }
+        let mut waiting = BTreeSet::new();
+        for mut rows in tenants.into_values() {
+            rows.sort_by_key(|row| (is_free(row), row.job.run_at, row.job.id));
+            let mut most = i64::MAX;
+            for (place, row) in (1..).zip(rows) {
+                most = most.min(row.extras.tenant_limit.unwrap_or(1));
+                waiting.extend((place > most && is_free(row)).then_some(row.job.id));
+            }
+        }
+        waiting
+    }
+
+    /// The jobs that cannot be claimed before others with their serial key have ended (CJ-12).
+    pub(super) fn behind_serial_key(&self, queue: &Name) -> BTreeSet<i64> {
         let mut keys: BTreeMap<&(String, i64), (usize, Vec<&Job>)> = BTreeMap::new();
         for row in self.rows.values().filter(|row| row.job.queue == *queue) {
             let Some(key) = &row.serial else { continue };

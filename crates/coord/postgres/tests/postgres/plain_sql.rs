@@ -424,3 +424,54 @@ esker_coord_suite::esker_testing::rules! { esker_coord_suite, PlainSql,
         cq_09_a_batch_is_stored_whole_and_its_ids_are_in_order,
     ],
 }
+
+#[tokio::test]
+async fn cj_04_another_program_gives_jobs_a_tenant_and_repeats_a_signal() {
+    let database = Database::new();
+    let (store, client) = (database.open().await, database.client().await);
+    let jobs = store.queue("q", QueueOptions::default()).unwrap();
+    let enqueue = async |options: &str| {
+        let sql = format!(
+            r#"SELECT esker.enqueue_job_with('q', 'x', '{{"priority":5,"attempts_per_step":true,{options}}}')"#
+        );
+        client.query_one(&sql, &[]).await.map(|row| row.get::<_, i64>(0))
+    };
+    let send = async |id: i64, value: &str| {
+        first(
+            &client,
+            &format!("SELECT esker.send_to_job({id}, 'paid', '{value}')"),
+        )
+        .await
+        .unwrap()
+    };
+    let tenant = r#""tenant":"a","tenant_limit":1"#;
+    for refused in [
+        r#""tenant":"a""#,
+        r#""tenant_limit":1"#,
+        r#""tenant":"a","tenant_limit":0"#,
+        r#""tenant":" ","tenant_limit":1"#,
+        r#""tenat":"a""#,
+    ] {
+        assert!(
+            enqueue(refused)
+                .await
+                .is_err_and(|error| error.code().unwrap().code() == "22023"),
+            "{refused}"
+        );
+    }
+    let ids = [enqueue(tenant).await.unwrap(), enqueue(tenant).await.unwrap()];
+    assert_eq!([send(ids[0], "1").await, send(ids[0], "2").await], ["t", "t"]);
+    let running = jobs.claim_batch("w", 9).await.unwrap();
+    assert_eq!(running.len(), 1);
+    assert_eq!((running[0].job().id, running[0].job().priority), (ids[0], 5));
+    running[0].release().await.unwrap();
+    let handler = async |job: &esker_coord_api::Attempt| {
+        for number in [1, 2] {
+            assert_eq!(job.receive("paid", 9000).await?, Some(number));
+        }
+        Ok(())
+    };
+    let report = jobs.work_ready(handler).await.unwrap();
+    assert_eq!((report.claimed, report.acked), (2, 1));
+    assert_eq!(send(ids[0], "3").await, "f");
+}

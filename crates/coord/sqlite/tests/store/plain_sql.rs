@@ -323,3 +323,49 @@ async fn cj_04_real_numbers_are_accepted_and_seconds_are_rounded_up() {
     save("1.0").unwrap();
     assert_eq!(stream.get_offset("c").await.unwrap(), 1);
 }
+
+#[tokio::test]
+async fn cj_04_another_program_gives_jobs_a_tenant_and_repeats_a_signal() {
+    let fixture = Fixture::new();
+    let (conn, jobs) = (
+        connect(&fixture),
+        fixture.store.queue("q", QueueOptions::default()).unwrap(),
+    );
+    let enqueue = |values: &str| {
+        let columns = "queue, payload, priority, created_at, attempts_per_step, tenant, tenant_limit";
+        conn.execute(
+            &format!("INSERT INTO esker_enqueue_job ({columns}) VALUES ('q', 'x', 5, 0, true, {values})"),
+            [],
+        )
+        .map(|_| {
+            first(&conn, "SELECT id FROM esker_newest_job")
+                .unwrap()
+                .parse::<i64>()
+                .unwrap()
+        })
+    };
+    let send = |id: i64, value: &str| {
+        conn.execute(
+            "INSERT INTO esker_send_to_job VALUES (?, 'paid', ?, 0)",
+            (id, value),
+        )
+    };
+    for refused in ["'a', NULL", "NULL, 1", "'a', 0", "' ', 1"] {
+        assert!(enqueue(refused).is_err(), "{refused}");
+    }
+    let ids = [enqueue("'a', 1").unwrap(), enqueue("'a', 1").unwrap()];
+    assert!(send(ids[0], "1").is_ok() && send(ids[0], "2").is_ok() && send(ids[0], "no JSON").is_err());
+    let running = jobs.claim_batch("w", 9).await.unwrap();
+    assert_eq!(running.len(), 1);
+    assert_eq!((running[0].job().id, running[0].job().priority), (ids[0], 5));
+    running[0].release().await.unwrap();
+    let handler = async |job: &esker_coord_api::Attempt| {
+        for number in [1, 2] {
+            assert_eq!(job.receive("paid", 9000).await?, Some(number));
+        }
+        Ok(())
+    };
+    let report = jobs.work_ready(handler).await.unwrap();
+    assert_eq!((report.claimed, report.acked), (2, 1));
+    assert!(send(ids[0], "3").is_err());
+}

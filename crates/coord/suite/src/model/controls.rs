@@ -1,7 +1,8 @@
 //! The steps of a history that use queue settings, snoozes, and the steps of jobs.
 
 use esker_coord_api::{
-    CheckedJob, Claim, Engine, JobPage, Name, Phase, Result, SettingsChange, StepAction, StepCall, StepReply,
+    Claim, Engine, JobPage, Name, Phase, Result, SettingsChange, StepAction, StepCall, StepReply,
+    internal::Timer,
 };
 use esker_testing::random::Random;
 
@@ -27,6 +28,12 @@ pub(crate) enum Act {
     Read,
     Save(u8),
     Signal(u8),
+    Send(u8),
+    Reopen,
+    MarkUnreadable,
+    RunNow,
+    CancelWithChildren,
+    Prune,
     /// Waits, and sleeps unless there is a value, as a handler does.
     Wait(i64),
     Spawn(&'static str, Vec<NewJobStep>),
@@ -35,7 +42,7 @@ pub(crate) enum Act {
 impl Control {
     pub(crate) fn generate(random: &mut Random) -> Self {
         let (queue, change) = (random.pick(&QUEUES), SettingsChange::new());
-        let act = match random.below(20) {
+        let act = match random.below(25) {
             0..5 => {
                 let limits = [
                     change.concurrency(2),
@@ -43,12 +50,14 @@ impl Control {
                     change.rate(3, 2),
                     change.rate(1, 7),
                     change.no_rate(),
+                    change.keep_done_for(10).keep_dead_for(10),
                 ];
                 let flags = [
                     change.fair(true),
                     change.fair(true),
                     change.fair(false),
                     change.isolate(false),
+                    change.keep_done_for(None),
                     change.paused(random.once_in(2)),
                 ];
                 return Self::Configure(queue, random.pick(&[limits, flags].concat()));
@@ -70,6 +79,11 @@ impl Control {
             10 => Act::Save(random.pick(&[1, 2])),
             11..13 => Act::Signal(random.pick(&[3, 4])),
             13..17 => Act::Wait(random.pick(&[-1, 0, 10, 50, i64::MAX])),
+            17 => Act::Send(5),
+            18 => random.pick(&[Act::Reopen, Act::MarkUnreadable, Act::MarkUnreadable]),
+            19 => Act::RunNow,
+            20 => Act::CancelWithChildren,
+            21 => Act::Prune,
             _ => {
                 let mut children: Vec<_> = (0..random.below(3))
                     .map(|_| NewJobStep::generate(random))
@@ -143,6 +157,11 @@ impl Run {
     }
 }
 
+/// Any other answer, in the form of a reply.
+fn told(answer: impl std::fmt::Display) -> StepReply {
+    StepReply::Stored(Some(answer.to_string()))
+}
+
 /// Returns the reply, and the ids of new jobs.
 async fn run(
     engine: &dyn Engine,
@@ -169,19 +188,37 @@ async fn run(
                 .step(call(StepAction::Signal(value.to_string().into())))
                 .await?
         }
-        Act::Wait(seconds) => match engine
-            .step(call(StepAction::Wait(claim.clone(), *seconds)))
-            .await?
-        {
-            StepReply::Open => engine.step(call(StepAction::Sleep(claim.clone()))).await?,
-            reply => reply,
-        },
+        Act::Send(value) => {
+            engine
+                .step(call(StepAction::Send(value.to_string().into())))
+                .await?
+        }
+        Act::Reopen => engine.step(call(StepAction::Reopen(claim.clone()))).await?,
+        Act::MarkUnreadable => {
+            engine
+                .step(call(StepAction::MarkUnreadable(claim.clone())))
+                .await?
+        }
+        Act::RunNow => told(engine.run_now(queue.clone(), claim.id).await?),
+        Act::CancelWithChildren => told(engine.cancel_with_children(queue.clone(), claim.id).await?),
+        Act::Prune => told(engine.prune(queue.clone()).await?.at),
+        Act::Wait(seconds) => {
+            let mut wait = call(StepAction::Wait(claim.clone(), *seconds));
+            (wait.order, wait.is_answer) = (Some(*seconds % 100), *seconds != 0);
+            wait.timer = (*seconds == 50).then_some(Timer::Sleep);
+            let mut sleep = call(StepAction::Sleep(claim.clone()));
+            sleep.also_awaited.push(name("B"));
+            match engine.step(wait).await? {
+                StepReply::Open => engine.step(sleep).await?,
+                reply => reply,
+            }
+        }
         Act::Spawn(of, children) => {
             let mut transaction = engine.begin().await?;
             let reply = transaction.step(call(StepAction::Spawn(claim.clone()))).await?;
             if matches!(reply, StepReply::Stored(_)) && !children.is_empty() {
-                let children: Vec<CheckedJob> = children.iter().map(NewJobStep::new_job).collect();
-                ids = transaction.enqueue(name(of), children).await?;
+                let children = children.iter().map(|child| child.full_job(true)).collect();
+                ids = transaction.enqueue_full(name(of), children).await?;
                 transaction.step(call(StepAction::Adopt(ids.clone()))).await?;
             }
             transaction.commit().await?;

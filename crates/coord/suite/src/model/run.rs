@@ -6,7 +6,7 @@ use esker_coord_memory::{MemoryEngine, Options};
 use super::{
     Open,
     same::{Ids, Verdict, answered, same},
-    step::{End, History, NewEventStep, NewJobStep, QUEUES, Step, WORKERS, Wrong, new_schedule},
+    step::{End, History, NewEventStep, QUEUES, Step, WORKERS, Wrong, new_schedule},
 };
 use crate::{
     World,
@@ -26,7 +26,7 @@ pub(crate) struct Run {
     pub(crate) handles: Vec<Store>,
     pub(crate) memory: MemoryEngine,
     two_handles: bool,
-    is_controlled: bool,
+    pub(crate) is_controlled: bool,
     pub(crate) ids: Ids,
     claims: Vec<Held>,
     /// Every lock that was taken, with its name and fence.
@@ -212,8 +212,9 @@ impl Run {
     async fn of_a_queue(&mut self, step: &Step) -> Verdict {
         match step {
             Step::Enqueue { handle, queue, jobs } => {
-                let jobs: Vec<_> = jobs.iter().map(NewJobStep::new_job).collect();
-                let (engine, memory) = both!(self, *handle, |side| side.enqueue(name(queue), jobs.clone()));
+                let jobs: Vec<_> = jobs.iter().map(|job| job.full_job(self.is_controlled)).collect();
+                let (engine, memory) =
+                    both!(self, *handle, |side| side.enqueue_full(name(queue), jobs.clone()));
                 self.ids.given(&engine, &memory)
             }
             Step::Cancel { handle, queue, job } => {

@@ -2,7 +2,10 @@
 
 use std::{fmt, ops::RangeInclusive};
 
-use esker_coord_api::{CheckedJob, CheckedSchedule, JobKeys, Name, NewEvent, Payload, QueueOptions, Start};
+use esker_coord_api::{
+    CheckedJob, CheckedSchedule, JobKeys, Name, NewEvent, Payload, QueueOptions, Start,
+    internal::{FullJob, JobExtras},
+};
 use esker_testing::histories;
 
 use super::controls::Control;
@@ -311,7 +314,28 @@ fn without<T>(parts: &mut Vec<T>, part: usize) -> Option<()> {
 }
 
 impl NewJobStep {
-    pub(crate) fn new_job(&self) -> CheckedJob {
+    /// With `has_extras`, the payload also chooses a tenant and attempts per step.
+    pub(crate) fn full_job(&self, has_extras: bool) -> FullJob {
+        let mut extras = JobExtras::default();
+        if has_extras {
+            let tenant = [
+                Some(("t", 1)),
+                Some(("t", 2)),
+                Some(("t", 3)),
+                Some(("T", 1)),
+                None,
+                None,
+                None,
+                None,
+            ];
+            let (tenant, limit) = tenant[usize::from(self.payload.to_le_bytes()[0] % 8)].unzip();
+            (extras.tenant, extras.tenant_limit) = (tenant.map(str::to_owned), limit);
+            extras.attempts_per_step = self.payload & 256 != 0;
+        }
+        FullJob::new(self.new_job(), extras)
+    }
+
+    fn new_job(&self) -> CheckedJob {
         CheckedJob {
             payload: Payload::new(self.payload.to_le_bytes().to_vec()),
             priority: self.priority,

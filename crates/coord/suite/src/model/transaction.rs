@@ -5,7 +5,7 @@ use esker_coord_api::{Engine, EngineTransaction, Payload, ReadFrom};
 use super::{
     run::{Run, both},
     same::{Verdict, answered, same},
-    step::{NewEventStep, NewJobStep, Part, QUEUES},
+    step::{NewEventStep, Part, QUEUES},
 };
 use crate::world::{local, name};
 
@@ -50,8 +50,9 @@ impl Run {
         }
         match part {
             Part::Enqueue { queue, jobs } => {
-                let new = || jobs.iter().map(NewJobStep::new_job).collect();
-                let (engine, memory) = inside!(|side| side.enqueue(name(queue), new()));
+                let has_extras = self.is_controlled;
+                let new = || jobs.iter().map(|job| job.full_job(has_extras)).collect();
+                let (engine, memory) = inside!(|side| side.enqueue_full(name(queue), new()));
                 self.ids.given(&engine, &memory)
             }
             Part::Publish {

@@ -1,0 +1,185 @@
+//! The children of a job, as its handler uses them (CP-05, CP-12).
+
+use std::{
+    hash::{DefaultHasher, Hash as _, Hasher as _},
+    pin::pin,
+};
+
+use futures_util::future::{Either, select};
+
+use super::{
+    Attempt, JobError,
+    sequencer::Rank,
+    steps::{finish, held, lasting, other_use, step_name},
+};
+use crate::{
+    Child, Effects, Joined, Name, NewJob, Queue, Step, StepAction, StepReply, Timer, Transaction,
+    extras::FullJob, steps::read_children,
+};
+
+impl Attempt {
+    /// Enqueues jobs as children of this one, unless an earlier run has done so under this name (CP-05). [`join`](Self::join) waits
+    /// for them. They can be in any queue, but have neither a unique key nor this job's serial key.
+    pub async fn spawn(
+        &self,
+        name: &str,
+        queue: &Queue,
+        jobs: impl IntoIterator<Item = impl Into<NewJob>>,
+    ) -> Result<(), JobError> {
+        let (call, name) = (self.sequencer.enter(), step_name(name)?);
+        let (reserved, jobs) = (self.reserve(&name)?, checked(queue, jobs)?);
+        let body = async {
+            match self.find(&call, &name).await? {
+                Some(step) if step.children.is_none() => return Err(other_use(&name)),
+                Some(step) => call.turn(Rank::Recorded(step.begin_order.unwrap_or(0))).await,
+                None => {
+                    call.turn(Rank::Start).await;
+                    let live = jobs.len() as u64;
+                    let mut transaction = Transaction::new(self.handle.engine.begin().await?);
+                    if !self.spawn_checked(&mut transaction, &name, queue, jobs).await? {
+                        return Err(other_use(&name));
+                    }
+                    transaction.commit().await?;
+                    let mut replay = self.replay();
+                    let step = Step {
+                        name: name.to_string(),
+                        children: Some((Joined::default(), live)),
+                        begin_order: Some(replay.next_order()),
+                        ..Step::default()
+                    };
+                    replay.remember(&name, step);
+                }
+            }
+            reserved.keep();
+            Ok(())
+        };
+        finish(&call, body).await
+    }
+
+    /// Like [`spawn`](Self::spawn), inside the handler's transaction. If that is rolled back, the handler may call this again.
+    pub async fn spawn_in(
+        &self,
+        effects: &mut Effects<'_>,
+        name: &str,
+        queue: &Queue,
+        jobs: impl IntoIterator<Item = impl Into<NewJob>>,
+    ) -> Result<(), JobError> {
+        let (call, name) = (self.sequencer.enter(), step_name(name)?);
+        let jobs = checked(queue, jobs)?;
+        let mut hash = DefaultHasher::new();
+        for job in &jobs {
+            (&queue.name, &job.payload).hash(&mut hash);
+        }
+        let body = async {
+            let is_new = self.spawn_checked(effects, &name, queue, jobs).await?;
+            if !is_new
+                && self
+                    .find(&call, &name)
+                    .await?
+                    .is_some_and(|step| step.children.is_none())
+            {
+                return Err(other_use(&name));
+            }
+            self.replay()
+                .reserve_for_children(&name, (!is_new).then(|| hash.finish()))
+        };
+        call.run(body).await
+    }
+
+    /// Returns `false` if the step exists.
+    async fn spawn_checked(
+        &self,
+        effects: &mut Effects<'_>,
+        name: &Name,
+        queue: &Queue,
+        jobs: Vec<FullJob>,
+    ) -> Result<bool, JobError> {
+        let spawn = StepAction::Spawn(self.handle.claim.clone());
+        let StepReply::Stored(own_key) = self.write_in(effects, name, spawn).await? else {
+            return Ok(false);
+        };
+        if own_key.is_some()
+            && queue.name == self.queue
+            && jobs.iter().any(|job| job.keys.serial_key == own_key)
+        {
+            return Err(JobError::fail(
+                "a child must not have its parent's serial key, because each would wait for the other",
+            ));
+        }
+        if !jobs.is_empty() {
+            let ids = effects.engine().enqueue_full(queue.name.clone(), jobs).await?;
+            held(
+                effects
+                    .engine()
+                    .step(self.step_call(name, StepAction::Adopt(ids)))
+                    .await?,
+            )?;
+        }
+        Ok(true)
+    }
+
+    /// Returns how the children with this name have ended, once each is done, dead or cancelled (CP-05). Meanwhile the job
+    /// [sleeps](Self::sleep).
+    ///
+    /// The counts are saved. If a dead child is redriven before this job has begun another step, its next run joins again.
+    pub async fn join(&self, name: &str) -> Result<Joined, JobError> {
+        let (call, name) = (self.sequencer.enter(), step_name(name)?);
+        let body = async {
+            let found = self
+                .find(&call, &name)
+                .await?
+                .filter(|step| step.children.is_some());
+            let mut step = found.ok_or_else(|| {
+                JobError::fail(format!(
+                    "no children were spawned under the name {:?}",
+                    name.as_str()
+                ))
+            })?;
+            if step.has_revived_children()
+                && step
+                    .answer_order
+                    .is_some_and(|order| self.replay().ends_with(order))
+            {
+                self.write(self.step_call(&name, StepAction::Reopen(self.handle.claim.clone())))
+                    .await?;
+                (step.value, step.answer_order) = (None, None);
+            }
+            Ok(self.answer(&call, step, i64::MAX, None).await?.decode()?)
+        };
+        finish(&call, body).await
+    }
+
+    /// Like [`join`](Self::join), but returns `None` if the children have not ended within so many seconds of the first call (CP-12).
+    /// They go on, and the job may cancel them or join them again.
+    pub async fn join_within(&self, name: &str, seconds: i64) -> Result<Option<Joined>, JobError> {
+        let (timer, reserved) = self.reserve_next(&format!("{} (timeout)", step_name(name)?));
+        let timeout = self.awaited(&timer, reserved, seconds, Some(Timer::Timeout), |_| Ok(()));
+        match select(pin!(self.join(name)), pin!(timeout)).await {
+            Either::Left((joined, _)) => joined.map(Some),
+            Either::Right((over, _)) => over.map(|()| None),
+        }
+    }
+
+    /// Returns the children with this name in the order of their spawn, with their results (CP-12).
+    ///
+    /// The list shows them as they are now. If a later run must see the same, call this inside a [`step`](Self::step).
+    pub async fn children(&self, name: &str) -> Result<Vec<Child>, JobError> {
+        let (call, name) = (self.sequencer.enter(), step_name(name)?);
+        Ok(call
+            .run(read_children(&*self.handle.engine, &self.queue, self.id, name))
+            .await?)
+    }
+}
+
+fn checked(
+    queue: &Queue,
+    jobs: impl IntoIterator<Item = impl Into<NewJob>>,
+) -> Result<Vec<FullJob>, JobError> {
+    let jobs = FullJob::batch(jobs, queue.options()).map_err(lasting)?;
+    if jobs.iter().any(|job| job.keys.unique_key.is_some()) {
+        return Err(JobError::fail(
+            "a child must not have a unique key, because another job could take its place",
+        ));
+    }
+    Ok(jobs)
+}

@@ -1,0 +1,134 @@
+//! What one run knows about the steps of its job, which it reads once (CP-08).
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::JobError;
+use crate::{Name, Step, signals::numbered};
+
+#[derive(Default)]
+pub(super) struct Replay {
+    /// `None` until they are read.
+    steps: Option<BTreeMap<String, Step>>,
+    /// The names under which something may have been written that `steps` lacks.
+    doubtful: BTreeSet<Name>,
+    /// True if another program has the claim's token, and may save any step.
+    pub(super) is_shared: bool,
+    /// True if the run may have saved a step or spawned children.
+    pub(super) has_progressed: bool,
+    last_order: i64,
+    /// The names that calls of this run have reserved.
+    used: BTreeMap<Name, User>,
+}
+
+/// The call that has reserved a name.
+#[derive(PartialEq)]
+enum User {
+    Step,
+    /// `spawn_in`, whose transaction may have been rolled back since.
+    Spawned,
+    /// `spawn_in`, which has found the children of an earlier run. This is the hash of those that it was given.
+    Replayed(u64),
+}
+
+impl Replay {
+    pub(super) fn is_loaded(&self) -> bool {
+        self.steps.is_some()
+    }
+
+    /// Takes the steps of the store: all at first, and later the one with this name.
+    pub(super) fn load(&mut self, steps: Vec<Step>, name: &Name) {
+        let orders = steps
+            .iter()
+            .filter_map(|step| step.begin_order.max(step.answer_order));
+        self.last_order = orders.fold(self.last_order, i64::max);
+        let is_first = !self.is_loaded();
+        let wanted = steps
+            .into_iter()
+            .filter(|step| is_first || step.name == name.as_str());
+        self.steps
+            .get_or_insert_default()
+            .extend(wanted.map(|step| (step.name.clone(), step)));
+    }
+
+    pub(super) fn get(&self, name: &Name) -> Option<Step> {
+        self.steps.as_ref()?.get(name.as_str()).cloned()
+    }
+
+    /// Notes a step as it is stored now.
+    pub(super) fn remember(&mut self, name: &Name, step: Step) {
+        self.doubtful.remove(name);
+        self.steps.get_or_insert_default().insert(name.to_string(), step);
+    }
+
+    /// Notes a write whose result is not known yet.
+    pub(super) fn doubt(&mut self, name: &Name) {
+        self.doubtful.insert(name.clone());
+    }
+
+    /// True if the store may know more about a step.
+    pub(super) fn is_doubtful(&self, name: &Name) -> bool {
+        let is_missing = || {
+            self.steps
+                .as_ref()
+                .is_none_or(|steps| !steps.contains_key(name.as_str()))
+        };
+        self.doubtful.contains(name) || self.is_shared && is_missing()
+    }
+
+    /// The number for the next thing that the handler begins or gets.
+    pub(super) fn next_order(&mut self) -> i64 {
+        self.last_order += 1;
+        self.last_order
+    }
+
+    /// True if the handler has begun no step since it got the answer with this number.
+    pub(super) fn ends_with(&self, order: i64) -> bool {
+        let mut steps = self.steps.iter().flat_map(BTreeMap::values);
+        self.doubtful.is_empty() && steps.all(|step| step.begin_order <= Some(order))
+    }
+
+    /// Reserves a name, because a second step with it would silently get the result of the first.
+    pub(super) fn reserve(&mut self, name: &Name) -> Result<(), JobError> {
+        if self.used.contains_key(name) {
+            return Err(clash(name));
+        }
+        self.used.insert(name.clone(), User::Step);
+        Ok(())
+    }
+
+    /// Reserves the first [numbered] name that is free.
+    pub(super) fn reserve_next(&mut self, name: &str) -> Name {
+        let free = numbered(name)
+            .map(Name::trusted)
+            .find(|name| !self.used.contains_key(name));
+        let free = free.expect("the numbers do not end");
+        self.used.insert(free.clone(), User::Step);
+        free
+    }
+
+    /// Reserves a name for `spawn_in`, which repeats it when its transaction is retried. `replayed` is the hash of its children, if the
+    /// step was there already.
+    pub(super) fn reserve_for_children(
+        &mut self,
+        name: &Name,
+        replayed: Option<u64>,
+    ) -> Result<(), JobError> {
+        let user = replayed.map_or(User::Spawned, User::Replayed);
+        if self.used.get(name).is_some_and(|earlier| *earlier != user) {
+            return Err(clash(name));
+        }
+        self.used.insert(name.clone(), user);
+        Ok(())
+    }
+
+    pub(super) fn free(&mut self, name: &Name) {
+        self.used.remove(name);
+    }
+}
+
+fn clash(name: &Name) -> JobError {
+    JobError::fail(format!(
+        "two steps have the name {:?}; in a loop, number them",
+        name.as_str()
+    ))
+}

@@ -1,0 +1,452 @@
+//! Decides in which order the concurrent steps of a handler go on, and when its job falls asleep (CP-07).
+//!
+//! A handler may combine steps with `select!` and `join!`. Each step is a [`Call`], which takes a [turn](Call::turn) before it returns an
+//! answer or starts work. The [`Driver`] polls the handler until it is idle, and then gives one turn, by [`Rank`]. Answers are numbered
+//! when the handler first gets them, so a replay gets them in the same order, and takes the same branches.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    future::poll_fn,
+    pin::Pin,
+    sync::{
+        Arc, Mutex, MutexGuard, PoisonError,
+        atomic::{AtomicBool, Ordering::SeqCst},
+    },
+    task::{Context, Poll, Wake, Waker},
+    time::{Duration, Instant},
+};
+
+use esker_db_api::sleep;
+use futures_util::{FutureExt as _, task::AtomicWaker};
+use tokio::sync::Semaphore;
+
+use crate::{BoxFuture, Name};
+
+/// How long a decision waits for a handler that awaits something other than steps.
+const PATIENCE: Duration = Duration::from_secs(1);
+
+/// How often waits look for their answers while a step runs.
+const LOOK_INTERVAL: Duration = Duration::from_secs(1);
+
+/// The polls of a handler after which other futures of its task get a chance.
+const POLLS_IN_A_ROW: usize = 64;
+
+/// The polls of a call, within one poll of its handler, which show that the handler blocks on it with an executor of its own.
+const POLLS_WHEN_BLOCKING: u32 = 100;
+
+/// What a call wants its turn for. The lowest goes first.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Rank {
+    /// Reading the job's steps, which only the first call has to do.
+    Load,
+    /// Returning the answer with this number.
+    Recorded(i64),
+    /// Returning an answer that the handler has not had yet: its time, and its place among the job's signals.
+    Arrived(i64, i64),
+    /// Returning an error, which would make `try_join!` drop the other steps.
+    Failure,
+    /// Starting work. A step that has lost a `select!` is dropped before it gets this turn again.
+    Start,
+}
+
+#[derive(Debug, PartialEq)]
+enum State {
+    /// It talks to the store.
+    Busy,
+    /// Its work runs.
+    Running,
+    /// It wants a turn. If it then `fails`, the turn comes only when no work runs.
+    Ready { rank: Rank, fails: bool },
+    /// The step with this name has no answer.
+    Waiting(Name),
+}
+
+#[derive(Debug)]
+struct Entry {
+    state: State,
+    /// The step whose work has made this call.
+    parent: Option<u64>,
+    waker: Option<Waker>,
+    /// True if it was woken and not polled, as happens to a pinned future outside of its `select!`. It then holds up nothing.
+    is_stalled: bool,
+}
+
+impl Entry {
+    fn wake(&self) {
+        self.waker.iter().for_each(Waker::wake_by_ref);
+    }
+}
+
+#[derive(Debug, Default)]
+struct Calls {
+    entries: BTreeMap<u64, Entry>,
+    last_id: u64,
+    /// The call that is being polled.
+    current: Option<u64>,
+    /// The number of polls of the handler.
+    polls: u64,
+    /// The number of changes to `entries`.
+    changes: u64,
+    /// The numbers of the answers that earlier runs have had, and this one has not.
+    expected: BTreeSet<i64>,
+}
+
+/// The calls of one run.
+#[derive(Debug, Default)]
+pub(super) struct Sequencer {
+    calls: Mutex<Calls>,
+    is_used: AtomicBool,
+}
+
+impl Sequencer {
+    /// Begins a call, which is busy.
+    pub(super) fn enter(&self) -> Call<'_> {
+        self.is_used.store(true, SeqCst);
+        let mut calls = self.calls();
+        calls.last_id += 1;
+        calls.changes += 1;
+        let (id, parent) = (calls.last_id, calls.current);
+        calls.entries.insert(
+            id,
+            Entry {
+                state: State::Busy,
+                parent,
+                waker: None,
+                is_stalled: false,
+            },
+        );
+        Call { sequencer: self, id }
+    }
+
+    /// Notes the numbers of the answers that earlier runs have had.
+    pub(super) fn expect(&self, orders: impl Iterator<Item = i64>) {
+        self.calls().expected = orders.collect();
+    }
+
+    fn calls(&self) -> MutexGuard<'_, Calls> {
+        self.calls.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+/// One call of a step, a wait or the like.
+pub(super) struct Call<'s> {
+    sequencer: &'s Sequencer,
+    id: u64,
+}
+
+impl Call<'_> {
+    /// Runs the body of the call. It is boxed, or each level of nested steps would multiply the size of the handler.
+    pub(super) fn run<T>(&self, body: impl Future<Output = T>) -> impl Future<Output = T> {
+        let mut body = Box::pin(body);
+        poll_fn(move |cx| {
+            let _current = self.become_current(cx.waker());
+            body.as_mut().poll(cx)
+        })
+    }
+
+    /// Runs the work of a step.
+    pub(super) async fn work<T>(&self, work: impl Future<Output = T>) -> T {
+        self.set(State::Running);
+        let result = work.await;
+        self.set(State::Busy);
+        result
+    }
+
+    /// Waits until all calls with a lower rank have had their turns.
+    pub(super) async fn turn(&self, rank: Rank) {
+        self.park(State::Ready { rank, fails: false }).await;
+    }
+
+    /// The same, and until no other step runs.
+    pub(super) async fn turn_to_fail(&self, rank: Rank) {
+        self.park(State::Ready { rank, fails: true }).await;
+    }
+
+    /// Lets the job fall asleep on a step. Returns if the job stays awake, so that the caller can look for the answer again.
+    pub(super) async fn wait_for(&self, step: Name) {
+        self.park(State::Waiting(step)).await;
+    }
+
+    async fn park(&self, state: State) {
+        let needs_turn = matches!(state, State::Ready { .. });
+        let (parked_in, mut polls) = (self.set(state), 0);
+        poll_fn(|cx| {
+            let calls = self.sequencer.calls();
+            let is_busy = calls
+                .entries
+                .get(&self.id)
+                .is_none_or(|entry| entry.state == State::Busy);
+            if is_busy || polls == POLLS_WHEN_BLOCKING {
+                return Poll::Ready(());
+            }
+            if needs_turn && calls.polls == parked_in {
+                polls += 1;
+                cx.waker().wake_by_ref();
+            }
+            Poll::Pending
+        })
+        .await;
+        self.set(State::Busy);
+    }
+
+    /// Returns the number of the handler's current poll.
+    fn set(&self, state: State) -> u64 {
+        let mut calls = self.sequencer.calls();
+        calls.changes += 1;
+        calls
+            .entries
+            .entry(self.id)
+            .and_modify(|entry| entry.state = state);
+        calls.polls
+    }
+
+    fn become_current(&self, waker: &Waker) -> Current<'_> {
+        let mut calls = self.sequencer.calls();
+        calls.entries.entry(self.id).and_modify(|entry| {
+            entry.waker = Some(waker.clone());
+            entry.is_stalled = false;
+        });
+        Current {
+            sequencer: self.sequencer,
+            outer: calls.current.replace(self.id),
+        }
+    }
+}
+
+impl Drop for Call<'_> {
+    fn drop(&mut self) {
+        let mut calls = self.sequencer.calls();
+        calls.changes += 1;
+        calls.entries.remove(&self.id);
+    }
+}
+
+/// Restores the current call, also after a panic.
+struct Current<'s> {
+    sequencer: &'s Sequencer,
+    outer: Option<u64>,
+}
+
+impl Drop for Current<'_> {
+    fn drop(&mut self) {
+        self.sequencer.calls().current = self.outer;
+    }
+}
+
+/// The waker of a handler. Its clones show whether the handler awaits anything besides its calls.
+#[derive(Default)]
+struct HandlerWaker {
+    task: AtomicWaker,
+    is_woken: AtomicBool,
+}
+
+impl Wake for HandlerWaker {
+    fn wake(self: Arc<Self>) {
+        self.is_woken.store(true, SeqCst);
+        self.task.wake();
+    }
+}
+
+/// What the driver does about an idle handler.
+enum Decision {
+    PollAgain,
+    /// Waits for a wake, or for so long.
+    Wait(Option<Duration>),
+    /// Waits for a step that runs while others have no answer.
+    Watch,
+    Sleep(Vec<Name>),
+}
+
+/// Polls a handler, and gives its calls their turns.
+pub(super) struct Driver<'s> {
+    sequencer: &'s Sequencer,
+    /// Made at the first call, so that a handler without steps pays nothing.
+    waker: Option<Arc<HandlerWaker>>,
+    /// The call that was last tested for a stall, and the number of changes then.
+    probed: Option<(u64, u64)>,
+    /// The number of changes at which the wait for other futures began, and the time.
+    patient_since: Option<(u64, Instant)>,
+    pause: Option<BoxFuture<'static, ()>>,
+    next_look: Option<BoxFuture<'static, ()>>,
+}
+
+impl<'s> Driver<'s> {
+    pub(super) fn new(sequencer: &'s Sequencer) -> Self {
+        Self {
+            sequencer,
+            waker: None,
+            probed: None,
+            patient_since: None,
+            pause: None,
+            next_look: None,
+        }
+    }
+
+    /// Resolves to the handler's result, or to the steps on which its job must sleep.
+    pub(super) fn poll<F: Future>(
+        &mut self,
+        mut handler: Pin<&mut F>,
+        cx: &mut Context<'_>,
+    ) -> Poll<Result<F::Output, Vec<Name>>> {
+        if !self.sequencer.is_used.load(SeqCst) {
+            let polled = handler.as_mut().poll(cx);
+            if polled.is_ready() || !self.sequencer.is_used.load(SeqCst) {
+                return polled.map(Ok);
+            }
+        }
+        let own = Arc::clone(self.waker.get_or_insert_default());
+        let waker = Waker::from(Arc::clone(&own));
+        for _ in 0..POLLS_IN_A_ROW {
+            // The task is woken only while it is not here.
+            own.task.take();
+            own.is_woken.store(false, SeqCst);
+            self.sequencer.calls().polls += 1;
+            if let Poll::Ready(result) = handler.as_mut().poll(&mut Context::from_waker(&waker)) {
+                return Poll::Ready(Ok(result));
+            }
+            if !has_budget() {
+                break;
+            }
+            // The driver has three references itself.
+            let clones = Arc::strong_count(&own) - 3;
+            if own.is_woken.load(SeqCst) {
+                continue;
+            }
+            let is_due = match self.decide(&waker, clones) {
+                Decision::PollAgain => true,
+                Decision::Sleep(steps) => return Poll::Ready(Err(steps)),
+                Decision::Wait(pause) => {
+                    self.pause = pause.map(|pause| sleep(pause).boxed());
+                    self.pause
+                        .as_mut()
+                        .is_some_and(|pause| pause.poll_unpin(cx).is_ready())
+                }
+                Decision::Watch => self.look_in_time(cx),
+            };
+            own.task.register(cx.waker());
+            if !is_due && !own.is_woken.load(SeqCst) {
+                return Poll::Pending;
+            }
+        }
+        cx.waker().wake_by_ref();
+        Poll::Pending
+    }
+
+    fn decide(&mut self, waker: &Waker, clones: usize) -> Decision {
+        let mut calls = self.sequencer.calls();
+        let Calls {
+            entries,
+            changes,
+            expected,
+            ..
+        } = &mut *calls;
+        let ready = entries.iter().filter_map(|(id, entry)| match entry.state {
+            State::Ready { rank, fails } => Some((rank, *id, fails)),
+            _ => None,
+        });
+        let next = ready.min();
+        let is_waiting = entries
+            .values()
+            .any(|entry| matches!(entry.state, State::Waiting(_)));
+        if next.is_none() && !is_waiting {
+            return Decision::Wait(None);
+        }
+
+        let running = first_active(entries, &State::Running);
+        let must_be_alone = next.is_none_or(|(.., fails)| fails);
+        if let Some(id) = first_active(entries, &State::Busy).or(running.filter(|_| must_be_alone)) {
+            if self.probed.replace((id, *changes)) == Some((id, *changes)) {
+                return if is_waiting {
+                    Decision::Watch
+                } else {
+                    Decision::Wait(None)
+                };
+            }
+            entries.entry(id).and_modify(|entry| {
+                entry.is_stalled = true;
+                entry.wake();
+            });
+            return Decision::PollAgain;
+        }
+
+        // Another branch may be on its way to a step: to any before the job sleeps, or to one that an earlier run had first.
+        let is_early = next.is_none_or(|(rank, ..)| {
+            expected
+                .first()
+                .is_some_and(|first| Rank::Recorded(*first) < rank)
+        });
+        let of_calls = entries
+            .values()
+            .flat_map(|entry| &entry.waker)
+            .filter(|own| own.data() == waker.data());
+        if is_early && running.is_none() && clones > of_calls.count() {
+            let since = self.patient_since.filter(|(seen, _)| seen == changes);
+            let waited = self
+                .patient_since
+                .insert(since.unwrap_or_else(|| (*changes, Instant::now())))
+                .1
+                .elapsed();
+            if let Some(left) = PATIENCE.checked_sub(waited) {
+                // Nothing tells when a clone is dropped.
+                return Decision::Wait(Some(waited.min(left).max(Duration::from_millis(1))));
+            }
+            expected.clear();
+        }
+
+        let Some((rank, id, _)) = next else {
+            let steps = entries.values().filter_map(|entry| match &entry.state {
+                State::Waiting(step) => Some(step.clone()),
+                _ => None,
+            });
+            return Decision::Sleep(steps.collect());
+        };
+        while expected
+            .first()
+            .is_some_and(|first| Rank::Recorded(*first) <= rank)
+        {
+            expected.pop_first();
+        }
+        let starts = State::Ready {
+            rank: Rank::Start,
+            fails: false,
+        };
+        for (_, entry) in entries
+            .iter_mut()
+            .filter(|(own, entry)| **own == id || rank == Rank::Start && entry.state == starts)
+        {
+            entry.state = State::Busy;
+            entry.wake();
+        }
+        Decision::PollAgain
+    }
+
+    /// Lets the waits look for their answers, if it is time for that. Returns whether it was.
+    fn look_in_time(&mut self, cx: &mut Context<'_>) -> bool {
+        let timer = self.next_look.get_or_insert_with(|| sleep(LOOK_INTERVAL).boxed());
+        if timer.poll_unpin(cx).is_pending() {
+            return false;
+        }
+        self.next_look = None;
+        for entry in self.sequencer.calls().entries.values_mut() {
+            if matches!(entry.state, State::Waiting(_)) {
+                entry.state = State::Busy;
+                entry.wake();
+            }
+        }
+        true
+    }
+}
+
+/// The first call in a state that is polled, and that does not wait for a call of its own.
+fn first_active(entries: &BTreeMap<u64, Entry>, state: &State) -> Option<u64> {
+    let polled = || entries.iter().filter(|(_, entry)| !entry.is_stalled);
+    let parents: BTreeSet<u64> = polled().filter_map(|(_, entry)| entry.parent).collect();
+    polled()
+        .find(|(id, entry)| entry.state == *state && !parents.contains(id))
+        .map(|(id, _)| *id)
+}
+
+/// False if tokio makes the task yield. Its `select!` then skips branches that are ready, so the handler only seems idle.
+fn has_budget() -> bool {
+    Semaphore::new(1).acquire().now_or_never().is_some()
+}

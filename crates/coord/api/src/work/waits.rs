@@ -1,0 +1,142 @@
+//! Sleeps, and waits for signals (CP-03, CP-04, CP-09).
+
+use serde::de::DeserializeOwned;
+
+use super::{
+    Attempt, JobError,
+    sequencer::{Call, Rank},
+    steps::{Reserved, finish, other_use, step_name},
+};
+use crate::{Name, Payload, Step, StepAction, StepReply, Timer};
+
+impl Attempt {
+    /// Continues after so many seconds, counted from the first call (CP-03). Once no other step runs, the handler is dropped, and the job
+    /// holds no worker and uses no attempt. Later it runs again from the top.
+    pub async fn sleep(&self, name: &str, seconds: i64) -> Result<(), JobError> {
+        let name = step_name(name)?;
+        let reserved = self.reserve(&name)?;
+        self.awaited(&name, reserved, seconds, Some(Timer::Sleep), |_| Ok(()))
+            .await
+    }
+
+    /// Returns the value of the [signal](crate::Queue::signal) with this name, or `None` if none has come within so many seconds of the
+    /// first call (CP-04). Meanwhile the job [sleeps](Self::sleep).
+    pub async fn wait<T: DeserializeOwned>(&self, name: &str, seconds: i64) -> Result<Option<T>, JobError> {
+        let name = step_name(name)?;
+        let reserved = self.reserve(&name)?;
+        self.awaited(&name, reserved, seconds, None, |value| {
+            self.decode_unless_empty(&name, value)
+        })
+        .await
+    }
+
+    /// Like [`wait`](Self::wait), but may be called again with the same name. Each call returns the next value that was
+    /// [sent](crate::Queue::send), and has its own timeout (CP-09).
+    ///
+    /// ```
+    /// # use esker_coord_api::{Attempt, JobError};
+    /// # async fn remind() -> std::io::Result<()> { Ok(()) }
+    /// async fn collect(job: &Attempt) -> Result<(), JobError> {
+    ///     for day in 1..=7 {
+    ///         if job.receive::<bool>("paid", 86_400).await? == Some(true) {
+    ///             return Ok(());
+    ///         }
+    ///         job.step(&format!("remind {day}"), async || Ok(remind().await?)).await?;
+    ///     }
+    ///     Err(JobError::fail("not paid"))
+    /// }
+    /// ```
+    pub async fn receive<T: DeserializeOwned>(
+        &self,
+        name: &str,
+        seconds: i64,
+    ) -> Result<Option<T>, JobError> {
+        let (name, reserved) = self.reserve_next(step_name(name)?.as_str());
+        self.awaited(&name, reserved, seconds, None, |value| {
+            self.decode_unless_empty(&name, value)
+        })
+        .await
+    }
+
+    pub(super) async fn awaited<T>(
+        &self,
+        name: &Name,
+        reserved: Reserved<'_>,
+        seconds: i64,
+        timer: Option<Timer>,
+        decode: impl FnOnce(&Payload) -> Result<T, JobError>,
+    ) -> Result<T, JobError> {
+        let call = self.sequencer.enter();
+        let body = async {
+            let step = self.find(&call, name).await?;
+            let step = step.unwrap_or_else(|| Step {
+                name: name.to_string(),
+                ..Step::default()
+            });
+            if step.children.is_some() {
+                return Err(other_use(name));
+            }
+            let value = self.answer(&call, step, seconds, timer).await?;
+            reserved.keep();
+            decode(&value)
+        };
+        finish(&call, body).await
+    }
+
+    /// Returns the value of a step in its turn. The job sleeps until there is one.
+    pub(super) async fn answer(
+        &self,
+        call: &Call<'_>,
+        mut step: Step,
+        seconds: i64,
+        timer: Option<Timer>,
+    ) -> Result<Payload, JobError> {
+        let name = Name::trusted(step.name.as_str());
+        if let (Some(order), Some(value), false) = (step.recorded_as(), &step.value, step.is_unreadable) {
+            call.turn(Rank::Recorded(order)).await;
+            return Ok(value.clone());
+        }
+        loop {
+            let rank = self.rank_of_answer(&step);
+            match rank {
+                Some(rank) => call.turn(rank).await,
+                None if step.deadline.is_some() => call.wait_for(name.clone()).await,
+                None => {}
+            }
+            let order = self.replay().next_order();
+            let mut wait = self.step_call(&name, StepAction::Wait(self.handle.claim.clone(), seconds));
+            (wait.order, wait.is_answer, wait.timer) = (Some(order), rank.is_some(), timer);
+            step.begin_order.get_or_insert(order);
+            step.is_unreadable = false;
+            if let StepReply::Value(value) = self.write(wait).await? {
+                step.value = Some(value.clone());
+                step.children = step.children.map(|_| (value.decode().unwrap_or_default(), 0));
+                if rank.is_some() {
+                    step.answer_order.get_or_insert(order);
+                    self.replay().remember(&name, step);
+                    return Ok(value);
+                }
+            } else {
+                // The store has the real figures. These only say that the step is not due.
+                step.deadline = Some(i64::MAX);
+                step.children = step.children.map(|(ended, live)| (ended, live.max(1)));
+                self.replay().remember(&name, step.clone());
+            }
+        }
+    }
+
+    /// `None` if the step has no answer, as far as this run knows.
+    fn rank_of_answer(&self, step: &Step) -> Option<Rank> {
+        if let Some(order) = step.recorded_as() {
+            return Some(Rank::Recorded(order));
+        }
+        let time = match (&step.value, step.children) {
+            (_, Some((_, live))) => (live == 0 || step.value.is_some()).then_some(i64::MIN)?,
+            (Some(_), None) => step.answered_at.unwrap_or(i64::MAX),
+            (None, None) => step
+                .deadline
+                .filter(|deadline| Some(*deadline) <= self.claimed_at)?,
+        };
+        Some(Rank::Arrived(time, step.signal_order.unwrap_or(0)))
+    }
+}

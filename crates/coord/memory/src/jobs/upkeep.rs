@@ -1,0 +1,170 @@
+//! What operators see of jobs and do to them, and what workers delete.
+
+use std::cmp::Reverse;
+
+use esker_coord_api::{
+    JobState, Name, Phase,
+    internal::{
+        ACTIVITY_MINUTES, Activity, FoundJobs, JobDetails, JobFacts, JobList, JobScan, MAX_FOUND, MAX_PRUNED,
+        Parent,
+    },
+};
+
+use super::{Jobs, Row};
+
+impl Jobs {
+    /// A live, dead or done job.
+    fn stored(&self, id: i64) -> Option<&Row> {
+        self.rows.get(&id).or_else(|| Some(&self.done.get(&id)?.0))
+    }
+
+    pub(crate) fn queue_of(&self, id: i64) -> Option<&Name> {
+        Some(&self.stored(id)?.job.queue)
+    }
+
+    /// True if the queue has a job that can have steps.
+    pub(crate) fn has_steps(&self, queue: &Name, id: i64) -> bool {
+        self.queue_of(id) == Some(queue)
+    }
+
+    /// [`Engine::run_now`](esker_coord_api::Engine::run_now).
+    pub(crate) fn run_now(&mut self, queue: &Name, id: i64, now: i64) -> bool {
+        if self
+            .get(queue, id)
+            .is_none_or(|job| Phase::of(job, now) != Phase::Scheduled)
+        {
+            return false;
+        }
+        let names = self.sleeps_on(id, now).cloned().unwrap_or_default();
+        self.steps.end_sleeps(id, &names, now);
+        self.wake(id, now);
+        true
+    }
+
+    /// A job and its descendants, each with its queue.
+    pub(crate) fn family(&self, queue: &Name, id: i64) -> Vec<(Name, i64)> {
+        let (mut left, mut family) = (
+            Vec::from_iter(self.has_steps(queue, id).then_some(id)),
+            Vec::new(),
+        );
+        while let Some(id) = left.pop() {
+            left.extend(self.steps.children_of(id));
+            family.extend(self.queue_of(id).map(|queue| (queue.clone(), id)));
+        }
+        family
+    }
+
+    /// Deletes old done and dead jobs, and returns the greater number.
+    pub(crate) fn prune(&mut self, queue: &Name, now: i64) -> usize {
+        let settings = self.gate(queue).settings;
+        let is_over = |ended: i64, kept: i64| ended.saturating_add(kept) <= now;
+        let is_old_done = |_: &i64, (row, done_at): &mut (Row, i64)| {
+            row.job.queue == *queue && settings.keep_done_s.is_none_or(|kept| is_over(*done_at, kept))
+        };
+        let is_old_dead = |_: &i64, Row { job, .. }: &mut Row| {
+            let kept = settings
+                .keep_dead_s
+                .map(|kept| job.options.dead_letter_retention_s.unwrap_or(kept));
+            job.queue == *queue
+                && job
+                    .died_at
+                    .zip(kept)
+                    .is_some_and(|(died_at, kept)| is_over(died_at, kept))
+        };
+        let done = self.done.extract_if(.., is_old_done).take(MAX_PRUNED).count();
+        done.max(self.rows.extract_if(.., is_old_dead).take(MAX_PRUNED).count())
+    }
+
+    pub(crate) fn add_activity(&mut self, queue: Name, activity: Activity, now: i64) {
+        let minute = now.div_euclid(60);
+        self.activity.retain(|key, _| minute - key.1 < ACTIVITY_MINUTES);
+        self.activity.entry((queue, minute)).or_default().add(activity);
+    }
+
+    pub(crate) fn activity(&self, queue: &Name, now: i64) -> Vec<(i64, Activity)> {
+        let of_queue = self.activity.iter().filter(|(key, _)| key.0 == *queue);
+        let minutes = of_queue.map(|(key, activity)| (now.div_euclid(60) - key.1, *activity));
+        minutes
+            .filter(|(ago, _)| (0..ACTIVITY_MINUTES).contains(ago))
+            .collect()
+    }
+
+    pub(crate) fn details(&self, queue: &Name, id: i64, now: i64) -> Option<JobDetails> {
+        let row = self.stored(id).filter(|row| row.job.queue == *queue)?;
+        let mut facts = JobFacts::default();
+        facts.now = now;
+        facts.done_at = self.done.get(&id).map(|(_, done_at)| *done_at);
+        facts.unique_key = row.unique.clone().or(row.former.clone()).map(|(key, _)| key);
+        (facts.serial_key, facts.serial_limit) = row.serial.clone().unzip();
+        facts.options = Some(row.extras.clone());
+        facts.in_journal = row.in_journal && facts.done_at.is_none();
+        facts.sleeps_on.clone_from(&row.sleeps_on);
+        let behind_key = self.behind_serial_key(queue);
+        let behind_tenant = self.behind_tenant(queue, &behind_key);
+        let holders = |is_holder: &dyn Fn(&Row) -> bool| {
+            let live = self
+                .rows
+                .values()
+                .filter(|other| other.job.queue == *queue && other.job.state != JobState::Dead);
+            let holders = live.filter(|other| !behind_key.contains(&other.job.id) && is_holder(other));
+            holders.map(|other| other.job.id).take(10).collect()
+        };
+        facts.serial_holders = behind_key
+            .contains(&id)
+            .then(|| holders(&|other| other.serial == row.serial));
+        let of_tenant =
+            |other: &Row| other.extras.tenant == row.extras.tenant && !behind_tenant.contains(&other.job.id);
+        facts.tenant_holders = behind_tenant.contains(&id).then(|| holders(&of_tenant));
+        facts.parent = self.steps.parent(id).and_then(|(job, step)| {
+            let mut parent = Parent::default();
+            (parent.queue, parent.id, parent.step) = (self.queue_of(*job)?.to_string(), *job, step.clone());
+            Some(parent)
+        });
+        Some(JobDetails::new(row.job.clone(), facts))
+    }
+
+    pub(crate) fn scan(&self, queue: &Name, list: JobList, now: i64) -> JobScan {
+        let JobList::In(phase) = list else {
+            let done = self.done.values().filter(|(row, _)| row.job.queue == *queue);
+            let mut done: Vec<_> = done.map(|(row, done_at)| (row.job.id, *done_at)).collect();
+            done.sort_by_key(|(id, done_at)| Reverse((*done_at, *id)));
+            return JobScan::of(list, done, now);
+        };
+        let jobs = self
+            .all()
+            .filter(|job| job.queue == *queue && Phase::of(job, now) == phase);
+        JobScan::of(list, jobs.map(|job| (job.id, job.run_at)), now)
+    }
+
+    pub(crate) fn search(&self, text: &str) -> FoundJobs {
+        let is_found = |row: &&Row| {
+            let unique = [&row.unique, &row.former]
+                .into_iter()
+                .flatten()
+                .map(|(key, _)| key);
+            let mut keys = unique
+                .chain(row.serial.iter().map(|(key, _)| key))
+                .chain(&row.extras.tenant);
+            text.parse() == Ok(row.job.id)
+                || keys.any(|key| key == text)
+                || String::from_utf8_lossy(row.job.payload.as_bytes()).contains(text)
+                || row
+                    .job
+                    .last_error
+                    .as_ref()
+                    .is_some_and(|error| error.contains(text))
+        };
+        let rows = self
+            .rows
+            .values()
+            .rev()
+            .chain(self.done.values().rev().map(|(row, _)| row));
+        let mut found = FoundJobs::default();
+        found.jobs = rows
+            .filter(is_found)
+            .take(MAX_FOUND)
+            .map(|row| (row.job.queue.to_string(), row.job.id))
+            .collect();
+        found
+    }
+}

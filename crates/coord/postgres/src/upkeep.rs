@@ -1,0 +1,98 @@
+//! What workers do besides their jobs, and what an operator does about a job that is stuck. The functions of `upkeep.sql` do most of it.
+
+use esker_coord_api::{
+    Name, NextTime,
+    internal::{ACTIVITY_MINUTES, Activity, MAX_PRUNED, StepReset, next_pruning},
+};
+use esker_db_postgres::Database;
+use tokio_postgres::types::Type;
+
+use crate::{Error, job::one};
+
+const PRUNE: &str = "SELECT pruned, now_s FROM {schema}.prune($1, $2, $3)";
+
+pub(crate) async fn prune(database: &Database, queue: &Name) -> Result<NextTime, Error> {
+    let most = i64::try_from(MAX_PRUNED).expect("the limit is small");
+    let parameters = [
+        (&database.now() as _, Type::INT8),
+        (&queue.as_str() as _, Type::TEXT),
+        (&most as _, Type::INT8),
+    ];
+    let rows = database.write(PRUNE, &parameters).await?;
+    let pruned = usize::try_from(one::<i64>(&rows)?).unwrap_or(0);
+    Ok(next_pruning(pruned, rows[0].get(1)))
+}
+
+const ADD_ACTIVITY: &str = "INSERT INTO {schema}.queue_activity AS a SELECT $2, c.minute % $3, c.minute, $4, $5, $6 \
+    FROM (SELECT {schema}.clock($1) / 60 AS minute) c ON CONFLICT (queue, slot) DO UPDATE SET minute = excluded.minute, \
+    done = (a.minute = excluded.minute)::int * a.done + $4, failed = (a.minute = excluded.minute)::int * a.failed + $5, \
+    longest_wait_s = greatest((a.minute = excluded.minute)::int * a.longest_wait_s, $6)";
+
+pub(crate) async fn add_activity(database: &Database, queue: &Name, activity: Activity) -> Result<(), Error> {
+    let parameters = [
+        (&database.now() as _, Type::INT8),
+        (&queue.as_str() as _, Type::TEXT),
+        (&ACTIVITY_MINUTES as _, Type::INT8),
+        (&activity.done as _, Type::INT8),
+        (&activity.failed as _, Type::INT8),
+        (&activity.longest_wait_s as _, Type::INT8),
+    ];
+    database.write(ADD_ACTIVITY, &parameters).await?;
+    Ok(())
+}
+
+const ACTIVITY: &str = "SELECT c.minute - a.minute, a.done, a.failed, a.longest_wait_s \
+    FROM {schema}.queue_activity a, (SELECT {schema}.clock($1) / 60 AS minute) c \
+    WHERE a.queue = $2 AND a.minute <= c.minute AND a.minute > c.minute - $3 ORDER BY a.minute";
+
+pub(crate) async fn activity(database: &Database, queue: &Name) -> Result<Vec<(i64, Activity)>, Error> {
+    let parameters = [
+        (&database.now() as _, Type::INT8),
+        (&queue.as_str() as _, Type::TEXT),
+        (&ACTIVITY_MINUTES as _, Type::INT8),
+    ];
+    let rows = database.read(ACTIVITY, &parameters).await?;
+    Ok(rows
+        .iter()
+        .map(|row| (row.get(0), Activity::new(row.get(1), row.get(2), row.get(3))))
+        .collect())
+}
+
+const REDRIVE_FROM: &str = "SELECT {schema}.redrive_from($1, $2, $3, $4, $5)";
+
+pub(crate) async fn redrive_from(
+    database: &Database,
+    queue: &Name,
+    id: i64,
+    reset: &StepReset,
+) -> Result<bool, Error> {
+    let parameters = [
+        (&database.now() as _, Type::INT8),
+        (&queue.as_str() as _, Type::TEXT),
+        (&id as _, Type::INT8),
+        (&reset.forget as _, Type::TEXT_ARRAY),
+        (&reset.reopen as _, Type::TEXT_ARRAY),
+    ];
+    Ok(one(&database.write_waiting(REDRIVE_FROM, &parameters).await?)?)
+}
+
+const RUN_NOW: &str = "SELECT {schema}.run_now($1, $2, $3)";
+
+pub(crate) async fn run_now(database: &Database, queue: &Name, id: i64) -> Result<bool, Error> {
+    let parameters = [
+        (&database.now() as _, Type::INT8),
+        (&queue.as_str() as _, Type::TEXT),
+        (&id as _, Type::INT8),
+    ];
+    Ok(one(&database.write_waiting(RUN_NOW, &parameters).await?)?)
+}
+
+const CANCEL_WITH_CHILDREN: &str = "SELECT {schema}.cancel_with_children($1, $2)";
+
+pub(crate) async fn cancel_with_children(database: &Database, queue: &Name, id: i64) -> Result<u64, Error> {
+    let parameters = [(&queue.as_str() as _, Type::TEXT), (&id as _, Type::INT8)];
+    let cancelled =
+        one::<i64>(&database.write_waiting(CANCEL_WITH_CHILDREN, &parameters).await?)?.unsigned_abs();
+    database.note_dead_rows("jobs", cancelled);
+    Ok(cancelled)
+}
