@@ -1,4 +1,4 @@
-//! The handler for form submissions: pause, resume, retry, cancel and delete.
+//! The handler for form submissions: all that an operator does.
 
 use axum::{
     body::Bytes,
@@ -6,9 +6,12 @@ use axum::{
     http::{HeaderMap, StatusCode, Uri},
     response::Redirect,
 };
-use esker_coord_api::Store;
+use esker_coord_api::{Queue, Store};
 
-use crate::page::{Problem, Query, link};
+use crate::{
+    page::{Problem, Query, link},
+    settings,
+};
 
 /// Does the action of a form, and sends the browser back to its page.
 pub(crate) async fn post(
@@ -40,7 +43,8 @@ pub async fn act(store: &Store, form: &[u8], page: &str) -> Result<String, Probl
             .then_some(())
             .ok_or_else(|| Problem(StatusCode::CONFLICT, reason.to_owned()))
     };
-    match (action, form.number("job")?) {
+    let (job, step) = (form.number("job")?, form.get("step").unwrap_or_default());
+    match (action, job) {
         ("pause", None) => store.inspected_queue(name)?.pause().await?,
         ("resume", None) => store.inspected_queue(name)?.resume().await?,
         ("pause_schedule", None) => unless(store.pause_schedule(name).await?, "The schedule was removed.")?,
@@ -57,17 +61,63 @@ pub async fn act(store: &Store, form: &[u8], page: &str) -> Result<String, Probl
             store.inspected_queue(name)?.cancel(job).await?,
             "The job has already ended.",
         )?,
+        ("cancel_with_children", Some(job)) => unless(
+            store.inspected_queue(name)?.cancel_with_children(job).await? > 0,
+            "The job has already ended.",
+        )?,
+        ("retry_from", Some(job)) => unless(
+            store.inspected_queue(name)?.redrive_from(job, step).await?,
+            "The job is not dead, or another has its unique key.",
+        )?,
+        ("run_now", Some(job)) => unless(
+            store.inspected_queue(name)?.run_now(job).await?,
+            "The job is no longer scheduled.",
+        )?,
+        ("signal", Some(job)) => unless(
+            signal(
+                &store.inspected_queue(name)?,
+                job,
+                step,
+                form.get("value").unwrap_or_default(),
+            )
+            .await?,
+            "The signal comes too late: the job has ended, has this signal already, or no longer waits.",
+        )?,
+        ("configure", None) => drop(
+            store
+                .inspected_queue(name)?
+                .configure(settings::read(&form)?)
+                .await?,
+        ),
         ("delete", None) => drop(store.inspected_queue(name)?.purge_dead().await?),
         _ => return Err(Problem::bad(format!("There is no action {action:?}."))),
     }
     // A cancelled job has no page any more.
-    let query = Query::new(page.as_bytes());
-    let is_gone = action == "cancel" && query.get("job").is_some() || query.get("ask").is_some();
-    Ok(if is_gone {
-        link(name, &[])
-    } else {
-        format!("?{page}")
+    let is_asked = Query::new(page.as_bytes()).get("ask").is_some();
+    Ok(match job {
+        Some(job) if action == "retry_from" => link(name, &[("job", &job)]),
+        _ if is_asked || action.starts_with("cancel") && Query::new(page.as_bytes()).get("job").is_some() => {
+            link(name, &[])
+        }
+        _ => format!("?{page}"),
     })
+}
+
+/// Sends a signal, which a dead job keeps for its redrive.
+async fn signal(queue: &Queue, job: i64, step: &str, value: &str) -> Result<bool, Problem> {
+    let value: serde_json::Value = serde_json::from_str(value)
+        .map_err(|_| Problem::bad("The value must be JSON. A text needs quotes, as in \"yes\"."))?;
+    if queue.signal(job, step, &value).await? {
+        return Ok(true);
+    }
+    // `send` would put a second value beside the first.
+    let is_open = queue
+        .steps(job)
+        .await?
+        .iter()
+        .any(|found| found.name == step && found.value.is_none());
+    let is_dead = queue.get_job(job).await?.is_some_and(|job| job.died_at.is_some());
+    Ok(is_open && is_dead && queue.send(job, step, &value).await?)
 }
 
 /// Browsers say where a form was. Older ones, and all without HTTPS or loopback, only name its origin.

@@ -1,14 +1,26 @@
 #![doc = include_str!("../README.md")]
 
 mod actions;
-mod jobs;
+mod chart;
+mod job;
+mod metrics;
 mod overview;
 mod page;
+mod queue;
+mod settings;
 mod sign_in;
+mod timeline;
 
-use axum::{Router, extract::State, http::Uri, routing::get};
-use esker_coord_api::Store;
+use axum::{
+    Router,
+    extract::State,
+    http::{Uri, header::CONTENT_TYPE},
+    response::{IntoResponse as _, Response},
+    routing::get,
+};
+use esker_coord_api::{Store, internal::engine};
 
+pub use metrics::metrics;
 use page::{Problem, Query, View};
 pub use sign_in::SignIn;
 
@@ -26,8 +38,10 @@ pub fn pages<S: Clone + Send + Sync + 'static>(store: Store) -> Router<S> {
 pub mod internal {
     pub use crate::{
         actions::act,
+        chart::{Bar, bar_chart},
+        metrics::Metrics,
         overview::show as overview,
-        page::{Problem, View},
+        page::{Problem, SCRIPT, STYLE, View},
     };
 
     /// The page that a URL's query names.
@@ -36,16 +50,24 @@ pub mod internal {
     }
 }
 
-async fn page(State(store): State<Store>, uri: Uri) -> Result<View, Problem> {
-    show(&store, uri.query().unwrap_or_default()).await
+async fn page(State(store): State<Store>, uri: Uri) -> Response {
+    match uri.query().unwrap_or_default() {
+        "script" => ([(CONTENT_TYPE, "text/javascript; charset=utf-8")], page::SCRIPT).into_response(),
+        query => show(&store, query).await.into_response(),
+    }
 }
 
 async fn show(store: &Store, query: &str) -> Result<View, Problem> {
     let query = Query::new(query.as_bytes());
+    if let Some(text) = query.get("search").filter(|text| !text.trim().is_empty()) {
+        return queue::search(store, text, query.get("all").is_some()).await;
+    }
     match (query.get("queue"), query.number("job")?) {
-        (Some(queue), job) if query.get("ask").is_some() => jobs::ask(store, queue, job).await,
-        (Some(queue), Some(job)) => jobs::one(&store.inspected_queue(queue)?, job).await,
-        (Some(queue), None) => jobs::list(store, queue, &query).await,
-        (None, _) => overview::show(store, &store.inspect().await?).await,
+        (Some(queue), job) if query.get("ask").is_some() => {
+            job::ask(&store.inspected_queue(queue)?, job, &query).await
+        }
+        (Some(queue), Some(job)) => job::show(&store.inspected_queue(queue)?, job).await,
+        (Some(queue), None) => queue::show(store, queue, &query).await,
+        (None, _) => overview::show(store, &engine(store).outline().await?).await,
     }
 }

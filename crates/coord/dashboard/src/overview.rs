@@ -1,30 +1,23 @@
 //! The first page: queues, schedules, streams and locks.
 
-use esker_coord_api::{Controls, Inspection, Phase, QueueInspection, QueueSettings, Store};
+use esker_coord_api::{Controls, Inspection, Phase, QueueSettings, Store, internal::JobList};
 use maud::{Markup, html};
 
-use crate::page::{Problem, View, button, duration, link, queue_name, table, time};
+use crate::{
+    page::{Problem, View, button, duration, link, queue_name, search_form, table, time},
+    queue::{count, scan_all},
+};
 
-/// The first page.
+/// The first page. The numbers of jobs in `found` are not used.
 pub async fn show(store: &Store, found: &Inspection) -> Result<View, Problem> {
     let controls = store.controls().await?;
     let body = html! {
-        h2 { "Queues" } (queues(found, &controls))
+        h2 { "Queues" } (queues(store, found, &controls).await?) (search_form(""))
         h2 { "Schedules" } (schedules(found, &controls))
         h2 { "Streams" } (streams(found))
         h2 { "Locks" } (locks(found))
     };
-    Ok(View::new("Overview", body))
-}
-
-/// The number of a queue's jobs in each phase.
-pub(crate) fn counts(queue: &QueueInspection) -> [(Phase, u64); 4] {
-    [
-        (Phase::Ready, queue.ready),
-        (Phase::Scheduled, queue.scheduled),
-        (Phase::Running, queue.running),
-        (Phase::Dead, queue.dead),
-    ]
+    Ok(View::refreshing("Overview", &body))
 }
 
 pub(crate) fn pause_button(queue: &str, settings: QueueSettings) -> Markup {
@@ -35,35 +28,39 @@ pub(crate) fn pause_button(queue: &str, settings: QueueSettings) -> Markup {
     }
 }
 
-fn queues(found: &Inspection, controls: &Controls) -> Markup {
+async fn queues(store: &Store, found: &Inspection, controls: &Controls) -> Result<Markup, Problem> {
     let rows = html! {
         @for queue in &found.queues {
             @let settings = controls.of_queue(&queue.name);
+            @let scans = scan_all(&store.inspected_queue(&queue.name)?).await?;
             tr {
                 td { a href=(link(&queue.name, &[])) { (queue_name(&queue.name)) } }
-                @for (phase, count) in counts(queue) {
-                    td.number.alarm[phase == Phase::Dead && count > 0] { a href=(link(&queue.name, &[("state", &phase.as_str())])) { (count) } }
+                @for (list, scan) in &scans {
+                    td.number.alarm[*list == JobList::In(Phase::Dead) && !scan.ids.is_empty()] {
+                        @if *list != JobList::Done || settings.keep_done_s.is_some() { a href=(link(&queue.name, &[("state", &list.as_str())])) { (count(scan)) } }
+                    }
                 }
-                td.number { (queue.oldest_ready_s.map(duration).unwrap_or_default()) }
+                td.number { (scans[0].1.oldest_ready_s.map(duration).unwrap_or_default()) }
                 td.alarm[settings.paused] { (settings) }
                 td { (pause_button(&queue.name, settings)) }
             }
         }
     };
-    table(
+    Ok(table(
         &[
             "Queue",
             "#Ready",
             "#Scheduled",
             "#Running",
             "#Dead",
+            "#Done",
             "#Oldest ready",
             "Settings",
             "",
         ],
         &rows,
         "No queues.",
-    )
+    ))
 }
 
 fn schedules(found: &Inspection, controls: &Controls) -> Markup {

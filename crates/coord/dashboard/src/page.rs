@@ -9,7 +9,18 @@ use axum::{
 use esker_coord_api::{Error, Outbox};
 use maud::{DOCTYPE, Markup, PreEscaped, html};
 
-const POLICY: &str = "default-src 'none'; style-src 'unsafe-inline'; form-action 'self'; frame-ancestors 'none'; base-uri 'none'";
+const POLICY: &str = "default-src 'none'; style-src 'unsafe-inline'; script-src 'self'; connect-src 'self'; img-src data:; \
+    form-action 'self'; frame-ancestors 'none'; base-uri 'none'";
+
+/// The style of all pages, which the relay's console shares.
+pub const STYLE: &str = include_str!("style.css");
+
+/// The script that refreshes them.
+pub const SCRIPT: &str = include_str!("refresh.js");
+
+/// The bytes of a text that a table shows, and those of a payload on its job's page.
+pub(crate) const SHORT: usize = 120;
+pub(crate) const LONG: usize = 64 << 10;
 
 /// The fields of a URL's query or of a form.
 pub(crate) struct Query(Vec<(String, String)>);
@@ -67,7 +78,7 @@ impl IntoResponse for Problem {
             self.0,
             page(
                 self.0.canonical_reason().unwrap_or_default(),
-                &html! { p { (self.1) } },
+                &html! { p.notice.problem role="alert" { (self.1) } p { a href="?" { "To the overview" } } },
             ),
         )
             .into_response()
@@ -91,6 +102,14 @@ impl View {
             body,
         }
     }
+
+    /// A page that keeps itself up to date.
+    pub(crate) fn refreshing(title: impl Into<String>, body: &Markup) -> Self {
+        Self::new(
+            title,
+            html! { div data-refresh { p.notice.problem role="status" data-stale hidden {} (body) } },
+        )
+    }
 }
 
 impl IntoResponse for View {
@@ -107,11 +126,13 @@ fn page(title: &str, body: &Markup) -> Response {
                 meta charset="utf-8";
                 meta name="viewport" content="width=device-width, initial-scale=1";
                 title { (title) " · Esker" }
-                style { (PreEscaped(include_str!("style.css"))) }
+                style { (PreEscaped(STYLE)) }
+                link rel="icon" href="data:,";
+                script src="?script" defer {}
             }
             body {
-                header { a href="?" { "Esker" } }
-                main { h1 { (title) } (body) }
+                header.top { a.brand href="?" { span.mark aria-hidden="true" { "E" } "Esker" } }
+                main.dashboard { h1 { (title) } (body) }
             }
         }
     };
@@ -134,12 +155,38 @@ pub(crate) fn link(queue: &str, more: &[(&str, &dyn Display)]) -> String {
 
 /// A button that does an action, and then shows the same page.
 pub(crate) fn button(label: &str, action: &str, name: &str, job: Option<i64>) -> Markup {
+    action_form(
+        name,
+        job,
+        &html! { button name="action" value=(action) { (label) } },
+    )
+}
+
+/// A form about a queue or a schedule, or about a job.
+pub(crate) fn action_form(name: &str, job: Option<i64>, fields: &Markup) -> Markup {
     html! {
         form method="post" {
             input type="hidden" name="name" value=(name);
             @if let Some(job) = job { input type="hidden" name="job" value=(job); }
-            button name="action" value=(action) { (label) }
+            (fields)
         }
+    }
+}
+
+pub(crate) fn search_form(text: &str) -> Markup {
+    html! {
+        form.line role="search" aria-label="Jobs" {
+            label { span { "Find a job by its id, key, tenant, payload or error" } input type="search" name="search" value=(text) required; }
+            button { "Search" }
+        }
+    }
+}
+
+/// A number with separators for thousands.
+pub(crate) fn number(count: u64) -> String {
+    match count {
+        ..1000 => count.to_string(),
+        _ => format!("{},{:03}", number(count / 1000), count % 1000),
     }
 }
 

@@ -36,7 +36,7 @@ pub(crate) fn page(title: &str, color: &str, body: &Markup) -> Response {
             meta charset="utf-8";
             meta name="viewport" content="width=device-width,initial-scale=1";
             title { (title.replace(is_direction_mark, "")) }
-            style { (PreEscaped(STYLE)) @if !color.is_empty() { ":root{--brand:" (color) "}" } }
+            style { (PreEscaped(esker_dashboard::internal::STYLE)) (PreEscaped(STYLE)) @if !color.is_empty() { ":root{--brand:" (color) "}" } }
             link rel="icon" href="data:,";
             script src="/page.js" defer {}
             body { (body) }
@@ -58,7 +58,10 @@ pub(crate) fn part(body: Markup) -> Response {
 
 /// The script of the pages.
 pub(crate) async fn script() -> Response {
-    with_type(SCRIPT.into(), "text/javascript; charset=utf-8")
+    with_type(
+        [SCRIPT, esker_dashboard::internal::SCRIPT].concat().into(),
+        "text/javascript; charset=utf-8",
+    )
 }
 
 /// A page for everybody, below the relay's name and description.

@@ -280,7 +280,7 @@ impl Transfer {
     /// The reason why the destination cannot hold an object.
     async fn obstacle(&self, kind: ObjectKind, name: &str) -> Result<Option<String>> {
         let target = tables(&self.target)?;
-        let numbered = [Table::Jobs, Table::DeadJobs, Table::Stream];
+        let numbered = [Table::Jobs, Table::DeadJobs, Table::DoneJobs, Table::Stream];
         for &table in kind.tables().iter().filter(|table| numbered.contains(table)) {
             let mut pages = Pages::new(&self.source, table, name);
             while let Some(rows) = pages.next().await? {

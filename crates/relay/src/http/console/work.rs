@@ -24,7 +24,10 @@ const FOR_ADMINS: &str = "Only relay admins may do this.";
 
 pub(super) async fn page(console: Console) -> Page {
     let store = &console.site.node.coordination;
-    if !console.parameter("queue").is_empty() {
+    if ["queue", "search"]
+        .iter()
+        .any(|name| !console.parameter(name).is_empty())
+    {
         if !console.is_admin() {
             return console.problem(StatusCode::FORBIDDEN, FOR_ADMINS).await;
         }

@@ -1,0 +1,141 @@
+//! Bar charts, and those of a queue's activity.
+
+use esker_coord_api::internal::Activity;
+use maud::{Markup, html};
+
+use crate::page::{duration, number};
+
+/// One bar of a chart.
+#[derive(Debug)]
+pub struct Bar {
+    value: u64,
+    /// A further part on top, in the colour of errors.
+    failed: u64,
+    title: String,
+}
+
+impl Bar {
+    /// A bar with the text that a pointer shows.
+    pub fn new(value: u64, failed: u64, title: String) -> Self {
+        Self { value, failed, title }
+    }
+}
+
+/// A chart with a scale, and with times below it. The summary is for those who cannot see it.
+pub fn bar_chart(caption: &str, summary: &str, bars: &[Bar], times: &[&str]) -> Markup {
+    let (width, height) = (8, 100);
+    let top = round_up(
+        bars.iter()
+            .map(|bar| bar.value + bar.failed)
+            .max()
+            .unwrap_or_default(),
+    );
+    // A bar that stands for something can be seen.
+    let scaled = |value: u64| (value * height).div_ceil(top);
+    html! {
+        figure.card {
+            figcaption { (caption) }
+            div.chart role="img" aria-label=(summary) {
+                div.scale { span { (number(top)) } span { (number(top / 2)) } span { "0" } }
+                svg viewBox={ "0 0 " (width * bars.len()) " " (height) } preserveAspectRatio="none" {
+                    @for (index, bar) in bars.iter().enumerate() {
+                        @let (low, all) = (scaled(bar.value), scaled(bar.value) + scaled(bar.failed));
+                        rect x=(width * index) y=(height - low) width=(width - 1) height=(low) { title { (bar.title) } }
+                        @if bar.failed > 0 {
+                            rect.failed x=(width * index) y=(height.saturating_sub(all)) width=(width - 1) height=(all - low) { title { (bar.title) } }
+                        }
+                    }
+                }
+                div.times { @for time in times { span { (time) } } }
+            }
+        }
+    }
+}
+
+/// The next round number whose half is round too.
+fn round_up(most: u64) -> u64 {
+    let step = 2 * 10_u64.pow(most.max(1).ilog10());
+    most.max(1).next_multiple_of(step)
+}
+
+/// The throughput and the waits of the last hour by minute, or of the last day by hour.
+pub(crate) fn activity(minutes: &[(i64, Activity)], is_day: bool) -> Markup {
+    let (count, length, unit, times) = if is_day {
+        (24, 60, "hour", ["24 h ago", "12 h", "now"])
+    } else {
+        (60, 1, "minute", ["60 min ago", "30 min", "now"])
+    };
+    let sum = |back: i64| {
+        let mut sum = Activity::default();
+        minutes
+            .iter()
+            .filter(|(ago, _)| ago / length == back)
+            .for_each(|(_, activity)| sum.add(*activity));
+        (
+            if back == 0 {
+                format!("this {unit}")
+            } else {
+                format!("{} ago", duration(back * length * 60))
+            },
+            sum,
+        )
+    };
+    let periods: Vec<_> = (0..count).rev().map(sum).collect();
+    let mut all = Activity::default();
+    for (_, activity) in &periods {
+        all.add(*activity);
+    }
+    let jobs = |of: &Activity| {
+        format!(
+            "{} done, {} failed",
+            number(of.done.unsigned_abs()),
+            number(of.failed.unsigned_abs())
+        )
+    };
+    let ends = periods.iter().map(|(when, of)| {
+        Bar::new(
+            of.done.unsigned_abs(),
+            of.failed.unsigned_abs(),
+            format!("{}, {when}", jobs(of)),
+        )
+    });
+    let waits = periods.iter().map(|(when, of)| {
+        Bar::new(
+            of.longest_wait_s.unsigned_abs(),
+            0,
+            format!("{}, {when}", duration(of.longest_wait_s)),
+        )
+    });
+    html! {
+        div.pair {
+            (bar_chart(&format!("Done and failed per {unit}"), &jobs(&all), &ends.collect::<Vec<_>>(), &times))
+            (bar_chart("Longest wait for a worker, in seconds", &format!("at most {}", duration(all.longest_wait_s)), &waits.collect::<Vec<_>>(), &times))
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn ci_04_the_charts_sum_the_minutes_of_each_bar() {
+        assert_eq!([0, 3, 10, 151, 999].map(round_up), [2, 4, 20, 200, 1000]);
+        let minutes = [
+            (0, Activity::new(1000, 0, 1)),
+            (59, Activity::new(5, 2, 90)),
+            (60, Activity::new(1, 0, 0)),
+        ];
+        let (hour, day) = (activity(&minutes, false).0, activity(&minutes, true).0);
+        assert!(
+            hour.contains("5 done, 2 failed, 59m ago")
+                && hour.contains("at most 1m 30s")
+                && !hour.contains(">1 done"),
+            "{hour}"
+        );
+        assert!(
+            day.contains("1,005 done, 2 failed, this hour") && day.contains("1 done, 0 failed, 1h ago"),
+            "{day}"
+        );
+    }
+}

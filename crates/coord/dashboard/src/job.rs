@@ -1,0 +1,197 @@
+//! The page of a job, and the questions before something is lost.
+
+use axum::http::StatusCode;
+use esker_coord_api::{
+    JobChange, Phase, Queue,
+    internal::{JobDetails, JobList, Reason, engine_of, queue_reasons},
+};
+use maud::{Markup, html};
+
+use crate::{
+    page::{LONG, Problem, Query, SHORT, View, action_form, button, excerpt, link, queue_name, table, time},
+    queue::count,
+    timeline::timeline,
+};
+
+/// A job with its steps and history. Of one that is gone, only the history is left.
+pub(crate) async fn show(queue: &Queue, id: i64) -> Result<View, Problem> {
+    let (engine, name) = engine_of(queue);
+    let (details, changes) = (engine.job_details(name, id).await?, queue.history(id).await?);
+    if details.is_none() && changes.is_empty() {
+        return Err(Problem(
+            StatusCode::NOT_FOUND,
+            format!("The queue has no job {id}. It may be done or cancelled."),
+        ));
+    }
+    let body = html! {
+        div.bar {
+            a href=(link(queue.name(), &[])) { "Queue " (queue_name(queue.name())) }
+            @if let Some(details) = &details { (badge(details.list())) (job_button(details)) }
+        }
+        @if let Some(details) = &details {
+            @let steps = queue.steps(id).await?;
+            @let reasons = details.reasons(&steps, &queue_reasons(queue).await?);
+            @if !reasons.is_empty() {
+                div.notice {
+                    h2.unseen { "Why it waits" }
+                    @for why in &reasons { div { (reason(queue.name(), why)) } }
+                    @if details.list() == JobList::In(Phase::Scheduled) && reasons.iter().any(|why| ["start", "retry", "sleep"].contains(&why.kind)) {
+                        div.bar { (button("Run now", "run_now", queue.name(), Some(id))) }
+                    }
+                }
+            }
+            @if let (Some(error), Some(_)) = (&details.job.last_error, details.job.died_at) { pre.notice.problem { (excerpt(error.as_bytes(), LONG)) } }
+            h2 { "Steps" } (timeline(queue, details, steps).await?)
+            h2 { "Payload" } pre { (excerpt(details.job.payload.as_bytes(), LONG)) }
+            h2 { "Details" } div.card { (fields(details)) }
+        }
+        h2 { "History" } (history(&changes))
+    };
+    Ok(View::refreshing(format!("Job {id}"), &body))
+}
+
+/// The question before a job is cancelled or loses steps, or before all dead jobs are deleted.
+pub(crate) async fn ask(queue: &Queue, job: Option<i64>, query: &Query) -> Result<View, Problem> {
+    let name = queue.name();
+    let Some(id) = job else {
+        let (engine, of) = engine_of(queue);
+        let dead = count(&engine.scan_jobs(of, JobList::In(Phase::Dead)).await?);
+        let what = html! { p { "Dead jobs in " (queue_name(name)) ": " b { (dead) } } };
+        return Ok(question(
+            "Delete all dead jobs?",
+            &what,
+            &button("Delete them", "delete", name, None),
+            &link(name, &[]),
+        ));
+    };
+    let found = queue
+        .get_job(id)
+        .await?
+        .ok_or_else(|| Problem(StatusCode::NOT_FOUND, "The job has already ended.".to_owned()))?;
+    let (payload, back) = (
+        html! { pre { (excerpt(found.payload.as_bytes(), 10 * SHORT)) } },
+        link(name, &[("job", &id)]),
+    );
+    if let Some(step) = query.get("step") {
+        let what = html! { (payload) p { "The job does this step again, and all that came after it. Their saved results are deleted. Later signals are kept." } };
+        let form = action_form(
+            name,
+            Some(id),
+            &html! { input type="hidden" name="step" value=(step); button.main.danger name="action" value="retry_from" { "Retry from this step" } },
+        );
+        return Ok(question(
+            &format!("Retry job {id} from {step:?}?"),
+            &what,
+            &form,
+            &back,
+        ));
+    }
+    let has_children = queue
+        .steps(id)
+        .await?
+        .iter()
+        .any(|step| step.children.is_some_and(|(ended, live)| live + ended.dead > 0));
+    let buttons = html! {
+        (button("Cancel the job", "cancel", name, Some(id)))
+        @if has_children { (button("Cancel it with its children", "cancel_with_children", name, Some(id))) }
+    };
+    Ok(question(&format!("Cancel job {id}?"), &payload, &buttons, &back))
+}
+
+fn question(title: &str, what: &Markup, buttons: &Markup, back: &str) -> View {
+    View::new(
+        title,
+        html! { (what) p { "This cannot be undone." } div.bar { (buttons) a href=(back) { "Back" } } },
+    )
+}
+
+/// A reason why a job of a queue waits, with links to the jobs that it names.
+pub(crate) fn reason(queue: &str, reason: &Reason) -> Markup {
+    html! {
+        (reason.text)
+        @for (number, id) in (1..).zip(&reason.jobs) {
+            " " a href=(link(queue, &[("job", id)])) { (id) } @if number < reason.jobs.len() { "," } @else { "." }
+        }
+    }
+}
+
+pub(crate) fn job_button(details: &JobDetails) -> Markup {
+    let (queue, id) = (details.job.queue.as_str(), details.job.id);
+    match details.list() {
+        JobList::Done => html! {},
+        JobList::In(Phase::Dead) => button("Retry", "retry", queue, Some(id)),
+        _ => html! { a href=(link(queue, &[("job", &id), ("ask", &"cancel")])) { "Cancel…" } },
+    }
+}
+
+fn badge(list: JobList) -> Markup {
+    html! { span.badge.good[list == JobList::Done].bad[list == JobList::In(Phase::Dead)] { (list.as_str()) } }
+}
+
+fn fields(JobDetails { job, facts, .. }: &JobDetails) -> Markup {
+    let options = facts.options.clone().unwrap_or_default();
+    let limited = |(key, limit): (String, i64)| format!("{key}, {limit} at a time");
+    let per_step = if options.attempts_per_step {
+        " for each step"
+    } else {
+        ""
+    };
+    let fields = [
+        ("Priority", Some(job.priority.to_string())),
+        (
+            "Attempts",
+            Some(format!(
+                "{} of {}{per_step}",
+                job.attempts, job.options.max_attempts
+            )),
+        ),
+        ("Unique key", facts.unique_key.clone()),
+        (
+            "Serial key",
+            facts.serial_key.clone().zip(facts.serial_limit).map(limited),
+        ),
+        ("Tenant", options.tenant.zip(options.tenant_limit).map(limited)),
+        ("Created", Some(time(job.created_at))),
+        ("Runs from", Some(time(job.run_at))),
+        ("Expires", job.expires_at.map(time)),
+        ("Worker", job.worker.as_ref().map(ToString::to_string)),
+        ("Claimed until", job.claim_expires_at.map(time)),
+        ("Died", job.died_at.map(time)),
+        ("Done", facts.done_at.map(time)),
+        (
+            "Last error",
+            job.last_error
+                .as_ref()
+                .filter(|_| job.died_at.is_none())
+                .map(|error| excerpt(error.as_bytes(), LONG)),
+        ),
+    ];
+    html! {
+        dl {
+            @if let Some(parent) = &facts.parent {
+                dt { "Parent" }
+                dd { a href=(link(&parent.queue, &[("job", &parent.id)])) { "Job " (parent.id) " in " (queue_name(&parent.queue)) } ", step " (parent.step) }
+            }
+            @for (name, value) in fields { @if let Some(value) = value { dt { (name) } dd { (value) } } }
+        }
+    }
+}
+
+fn history(changes: &[JobChange]) -> Markup {
+    let rows = html! {
+        @for change in changes {
+            tr {
+                td { (format!("{:?}", change.state).to_lowercase()) }
+                td.number { (change.attempts) }
+                td { (change.worker.as_deref().unwrap_or_default()) }
+                td.alarm { (excerpt(change.error.as_deref().unwrap_or_default().as_bytes(), 10 * SHORT)) }
+                td { @if let Some(report) = &change.report { code { (excerpt(report.to_string().as_bytes(), 10 * SHORT)) } } }
+            }
+        }
+    };
+    table(
+        &["State", "#Attempts", "Worker", "Error", "Report"],
+        &rows,
+        "Jobs have a history if their queue keeps a journal.",
+    )
+}

@@ -1,0 +1,186 @@
+//! The page of a queue, and the results of a search.
+
+use axum::http::StatusCode;
+use esker_coord_api::{
+    DeadPage, Phase, Queue, Store,
+    internal::{
+        JobDetails, JobList, JobScan, MAX_FOUND, MAX_SCANNED, Reason, engine, engine_of, queue_reasons,
+    },
+};
+use maud::{Markup, html};
+
+use crate::{
+    chart,
+    job::{job_button, reason},
+    overview::pause_button,
+    page::{
+        Problem, Query, SHORT, View, button, duration, excerpt, link, number, queue_name, search_form, table,
+        time,
+    },
+    settings,
+};
+
+const PER_PAGE: usize = 50;
+
+/// The start of each of a queue's lists, in the order of [`JobList::ALL`].
+pub(crate) async fn scan_all(queue: &Queue) -> Result<Vec<(JobList, JobScan)>, Problem> {
+    let ((engine, name), mut scans) = (engine_of(queue), Vec::new());
+    for list in JobList::ALL {
+        scans.push((list, engine.scan_jobs(name.clone(), list).await?));
+    }
+    Ok(scans)
+}
+
+/// The number of jobs in a list, with a plus if there may be more.
+pub(crate) fn count(scan: &JobScan) -> String {
+    number(scan.ids.len() as u64) + if scan.is_cut { "+" } else { "" }
+}
+
+/// A page of a queue's jobs in one state, by default the first that has any.
+pub(crate) async fn show(store: &Store, name: &str, query: &Query) -> Result<View, Problem> {
+    let queue = store.inspected_queue(name)?;
+    if engine(store)
+        .outline()
+        .await?
+        .queues
+        .iter()
+        .all(|queue| queue.name != name)
+    {
+        return Err(Problem(
+            StatusCode::NOT_FOUND,
+            format!("There is no queue {name:?}."),
+        ));
+    }
+    let (scans, settings, held_back) = (
+        scan_all(&queue).await?,
+        queue.settings().await?,
+        queue_reasons(&queue).await?,
+    );
+    let (shown, scan) = match query.get("state") {
+        Some(state) => scans
+            .iter()
+            .find(|(list, _)| list.as_str() == state)
+            .ok_or_else(|| Problem::bad(format!("There is no state {state:?}.")))?,
+        None => scans
+            .iter()
+            .find(|(_, scan)| !scan.ids.is_empty())
+            .unwrap_or(&scans[0]),
+    };
+    let (after, is_dead) = (
+        query.number("after")?.unwrap_or(0),
+        *shown == JobList::In(Phase::Dead),
+    );
+    let mut ids = scan.after(*shown, after);
+    if is_dead && scan.is_cut && ids.len() <= PER_PAGE {
+        ids = queue
+            .dead_jobs(DeadPage {
+                after,
+                ..DeadPage::default()
+            })
+            .await?
+            .iter()
+            .map(|job| job.id)
+            .collect();
+    }
+    let mut rows = Vec::new();
+    for id in ids.iter().take(PER_PAGE) {
+        rows.push(row(&queue, *id, &held_back, false).await?);
+    }
+    let is_day = query.get("span") == Some("day");
+    let page = |list: JobList, span: &str| link(name, &[("state", &list.as_str()), ("span", &span)]);
+    let (charted, (engine, of)) = (if is_day { "day" } else { "hour" }, engine_of(&queue));
+    let none = match (shown, settings.keep_done_s) {
+        (JobList::Done, None) => "This queue keeps no done jobs. Give them a retention above.",
+        _ => "No jobs.",
+    };
+    let body = html! {
+        div.row {
+            div.bar {
+                (pause_button(name, settings)) span.alarm[settings.paused] { (settings) }
+                @if let Some(age) = scans[0].1.oldest_ready_s { span.small { "The oldest ready job has waited " (duration(age)) "." } }
+            }
+            nav.switch aria-label="Time span" {
+                @for (own, label) in [("hour", "Hour"), ("day", "Day")] { a href=(page(*shown, own)) aria-current=[(own == charted).then_some("page")] { (label) } }
+            }
+        }
+        (chart::activity(&engine.activity(of).await?, is_day))
+        (settings::form(name, settings))
+        nav.bar aria-label="States" {
+            @for (list, scan) in &scans { a href=(page(*list, charted)) aria-current=[(list == shown).then_some("page")] { (count(scan)) " " (list.as_str()) } }
+            @if is_dead && !ids.is_empty() { (button("Retry all", "retry", name, None)) a href=(link(name, &[("ask", &"delete")])) { "Delete all…" } }
+        }
+        (jobs_table(&rows, none))
+        @if ids.len() > PER_PAGE { div.bar { a href={ (page(*shown, charted)) "&after=" (ids[PER_PAGE - 1]) } { "Next page" } } }
+        @else if scan.is_cut && !is_dead { p.small { "A list ends after " (number(MAX_SCANNED as u64)) " jobs. A search finds the others." } }
+        (search_form(""))
+    };
+    Ok(View::refreshing(queue_name(name), &body))
+}
+
+/// The jobs of all queues that have a text.
+pub(crate) async fn search(store: &Store, text: &str, is_thorough: bool) -> Result<View, Problem> {
+    let found = engine(store)
+        .search_jobs(text.trim().to_owned(), is_thorough)
+        .await?;
+    let mut rows = Vec::new();
+    for (name, id) in &found.jobs {
+        let queue = store.inspected_queue(name)?;
+        rows.push(row(&queue, *id, &queue_reasons(&queue).await?, true).await?);
+    }
+    let all = form_urlencoded::Serializer::new(String::new())
+        .extend_pairs([("search", text), ("all", "1")])
+        .finish();
+    let body = html! {
+        (search_form(text))
+        (jobs_table(&rows, "No job has this as its id, key or tenant, or in its payload or error."))
+        @if found.jobs.len() >= MAX_FOUND { p.small { "These are the newest matches. There may be more." } }
+        @if found.is_cut { p { "Only the newest jobs were searched. " a href={ "?" (all) } { "Search all jobs" } } }
+    };
+    Ok(View::new("Search", body))
+}
+
+fn jobs_table(rows: &[Markup], none: &str) -> Markup {
+    table(
+        &["Job", "Status", "Payload", "Since", "#Attempts", ""],
+        &html! { @for row in rows { (row) } },
+        none,
+    )
+}
+
+/// The row of a job, unless it is gone by now.
+async fn row(queue: &Queue, id: i64, held_back: &[Reason], names_queue: bool) -> Result<Markup, Problem> {
+    let (engine, name) = engine_of(queue);
+    let Some(details) = engine.job_details(name, id).await? else {
+        return Ok(html! {});
+    };
+    let JobDetails { job, facts, .. } = &details;
+    let is_asleep = facts.sleeps_on.as_ref().is_some_and(|names| !names.is_empty());
+    let steps = if is_asleep {
+        queue.steps(id).await?
+    } else {
+        Vec::new()
+    };
+    let since = facts
+        .done_at
+        .or(job.died_at)
+        .or(job.claimed_at)
+        .unwrap_or(if job.run_at > facts.now {
+            job.created_at
+        } else {
+            job.run_at
+        });
+    Ok(html! {
+        tr {
+            td { a href=(link(queue.name(), &[("job", &id)])) { (id) } @if names_queue { div.small { (queue_name(queue.name())) ", " (details.list().as_str()) } } }
+            td.wide {
+                @for why in details.reasons(&steps, held_back).iter().take(3) { div { (reason(queue.name(), why)) } }
+                @if let Some(worker) = &job.worker { div.small { "Worker " (worker) } }
+                @if let (Some(error), None) = (&job.last_error, facts.done_at) { div.alarm { (excerpt(error.as_bytes(), SHORT)) } }
+            }
+            td { code { (excerpt(job.payload.as_bytes(), SHORT)) } }
+            td.time { (time(since)) }
+            td.number { (job.attempts) "/" (job.options.max_attempts) }
+            td.time { (job_button(&details)) }
+        }
+    })
+}

@@ -1,0 +1,113 @@
+//! The steps of a job in the order in which they began, with its children and with what an operator can do.
+
+use esker_coord_api::{
+    ChangedTo, Child, Name, Queue, Step,
+    internal::{JobDetails, Timer, engine_of},
+};
+use maud::{Markup, html};
+
+use crate::page::{Problem, SHORT, action_form, duration, excerpt, link, number, queue_name, time};
+
+/// The newest steps that are shown.
+const SHOWN_STEPS: usize = 200;
+
+/// The children of a step among which the dead and the live ones are looked for, and those that are shown.
+const READ_CHILDREN: usize = 10_000;
+const SHOWN_CHILDREN: usize = 20;
+
+pub(crate) async fn timeline(
+    queue: &Queue,
+    details: &JobDetails,
+    mut steps: Vec<Step>,
+) -> Result<Markup, Problem> {
+    // A signal that the handler has not asked for yet comes last.
+    steps.sort_by_key(|step| {
+        (
+            step.begin_order.is_none() && step.signal_order.is_some(),
+            step.begin_order,
+            step.created_at,
+        )
+    });
+    let hidden = steps.len().saturating_sub(SHOWN_STEPS);
+    Ok(html! {
+        @if steps.is_empty() { p.none { "No steps." } } @else {
+            div.card {
+                @if hidden > 0 { p.small { (number(hidden as u64)) " earlier steps are left out. `esker queue show` lists all." } }
+                ol.timeline { @for step in &steps[hidden..] { (entry(details, step, &children(queue, details.job.id, step).await?)) } }
+            }
+        }
+    })
+}
+
+fn entry(details: &JobDetails, step: &Step, children: &Markup) -> Markup {
+    let (job, is_awaited) = (&details.job, details.sleeps_on(&step.name));
+    let (is_dead, is_open) = (job.died_at.is_some(), step.value.is_none());
+    let has_failed = step.is_unreadable || step.children.is_some_and(|(ended, _)| ended.dead > 0);
+    let is_past = is_open
+        && !is_awaited
+        && (details.facts.done_at.is_some() || job.run_at > details.facts.now && !is_dead);
+    let is_in_time = step.deadline.is_none_or(|deadline| deadline > details.facts.now);
+    let takes_signal = step.is_unreadable
+        || is_open && !is_past && is_in_time && step.children.is_none() && step.timer.is_none();
+    let signal = html! {
+        input type="hidden" name="step" value=(step.name);
+        div.line {
+            label { span { "Value for " (step.name) ", as JSON" } input name="value" required placeholder="true, 7 or \"text\""; }
+            button.main name="action" value="signal" { @if step.is_unreadable { "Correct" } @else { "Signal" } }
+        }
+    };
+    html! {
+        li.bad[has_failed].warn[is_open && !is_past && !has_failed].good[!is_open && !has_failed] {
+            div.row {
+                div.grow {
+                    strong { (step.name) } " "
+                    span.small {
+                        @if is_past && step.children.is_none() { "no longer awaited" }
+                        @else if is_open && step.timer == Some(Timer::Sleep) { "sleeping" }
+                        @else if step.is_signal() && !step.is_unreadable { "signalled" }
+                        @else { (step.state()) }
+                    }
+                }
+                span.small {
+                    (time(step.created_at))
+                    @if let Some(took @ 1..) = step.answered_at.map(|at| at - step.created_at) { ", took " (duration(took)) }
+                    @if let (true, None, Some(until)) = (is_open && !is_past, step.children, step.deadline) { ", until " (time(until)) }
+                }
+                @if is_dead { a href=(link(job.queue.as_str(), &[("job", &job.id), ("ask", &"retry"), ("step", &step.name)])) { "Retry from here…" } }
+            }
+            @if let Some(value) = step.value.as_ref().filter(|value| step.children.is_none() && !value.as_bytes().is_empty()) {
+                code { (excerpt(value.as_bytes(), 10 * SHORT)) }
+            }
+            (children)
+            @if is_dead && step.has_revived_children() { p.small { "The job has seen a child dead that was retried since. Retry it from here to join the children again." } }
+            @if takes_signal { (action_form(job.queue.as_str(), Some(job.id), &signal)) }
+        }
+    }
+}
+
+/// Some children of a step: first the dead ones, and then the live ones.
+async fn children(queue: &Queue, job: i64, step: &Step) -> Result<Markup, Problem> {
+    let Some((ended, live)) = step.children else {
+        return Ok(html! {});
+    };
+    let (engine, name) = engine_of(queue);
+    let mut children = engine
+        .children(name, job, Name::trusted(step.name.as_str()), 0, READ_CHILDREN)
+        .await?;
+    children.sort_by_key(|child| (child.ended != Some(ChangedTo::Dead), child.ended.is_some()));
+    children.truncate(SHOWN_CHILDREN);
+    let more = (ended.done + ended.dead + ended.cancelled + live).saturating_sub(children.len() as u64);
+    let item = |child: &Child| {
+        html! {
+            @match &child.queue {
+                Some(queue) => a href=(link(queue, &[("job", &child.id)])) { "Job " (child.id) " in " (queue_name(queue)) },
+                None => { "Job " (child.id) },
+            }
+            " " span.small.alarm[child.ended == Some(ChangedTo::Dead)] { (child.state()) }
+            @if let Some(result) = &child.result { " " code { (excerpt(result.as_bytes(), SHORT)) } }
+        }
+    };
+    Ok(
+        html! { @for child in &children { div { (item(child)) } } @if more > 0 { div.small { "and " (number(more)) " more" } } },
+    )
+}
