@@ -11,8 +11,8 @@ use clap::{ArgMatches, Args, CommandFactory as _, FromArgMatches as _, Parser, S
 use crate::{
     commands::{
         admin, backup, bench, changes, check, compact, completions, config, copy, count, dashboard, decide,
-        delete, doctor, export, follow, import, import_config, init, invite, lock, prune, query, queue,
-        reindex, restore, role, room, rotate, schedule, serve, stats, stream, sync,
+        delete, doctor, export, follow, import, import_config, init, invite, lock, migrate, prune, query,
+        queue, reindex, restore, role, room, rotate, schedule, serve, stats, stream, sync,
     },
     config::{Config, Sources},
     context::Context,
@@ -98,6 +98,8 @@ enum Command {
     Rotate(rotate::Rotate),
     /// Verify the store's indexes, and optionally repair them
     Check(check::CheckArgs),
+    /// Create or upgrade the tables, or print the SQL that does
+    Migrate(migrate::Migrate),
     /// Reclaim the disk space of deleted events
     Compact(compact::Compact),
     /// Copy all events to another store, even while both are in use
@@ -225,6 +227,7 @@ impl Command {
             Self::Restore(args) => Box::pin(restore::run(context, args)),
             Self::Rotate(args) => Box::pin(rotate::run(context, args)),
             Self::Check(args) => Box::pin(check::run(context, args)),
+            Self::Migrate(args) => Box::pin(migrate::run(context, args)),
             Self::Compact(args) => Box::pin(compact::run(context, args)),
             Self::Copy(args) => Box::pin(copy::run(context, args)),
             Self::Query(args) => Box::pin(query::run(context, args)),

@@ -22,6 +22,7 @@ pub(crate) mod import_config;
 pub(crate) mod init;
 pub(crate) mod invite;
 pub(crate) mod lock;
+pub(crate) mod migrate;
 pub(crate) mod prune;
 pub(crate) mod query;
 pub(crate) mod queue;

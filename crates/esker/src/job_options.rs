@@ -15,6 +15,15 @@ pub(crate) struct JobOptions {
     /// The time until a ready job expires if no worker claims it
     #[arg(long, value_name = "DURATION", value_parser = parse_seconds::<i64>)]
     expires: Option<i64>,
+    /// Count the attempts for each step that the job saves
+    #[arg(long)]
+    attempts_per_step: bool,
+    /// The customer whose share of the queue the job uses
+    #[arg(long, value_name = "NAME", requires = "tenant_limit")]
+    tenant: Option<String>,
+    /// The number of the tenant's jobs that may run at the same time
+    #[arg(long, value_name = "N", requires = "tenant")]
+    tenant_limit: Option<i64>,
 }
 
 impl JobOptions {
@@ -26,6 +35,12 @@ impl JobOptions {
         }
         if let Some(seconds) = self.expires {
             job = job.expires_after(seconds);
+        }
+        if self.attempts_per_step {
+            job = job.attempts_per_step();
+        }
+        if let Some((tenant, limit)) = self.tenant.as_ref().zip(self.tenant_limit) {
+            job = job.tenant(tenant, limit);
         }
         job
     }

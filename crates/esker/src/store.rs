@@ -179,7 +179,8 @@ pub(crate) async fn open_at(
     Ok(store)
 }
 
-async fn open_engine(
+/// Opens the tables alone, without the search index.
+pub(crate) async fn open_engine(
     config: &Config,
     location: &Location,
     purpose: Purpose,
@@ -341,6 +342,7 @@ fn open_file(
     };
     let mut options = options::database(config, purpose, read_only);
     let read_budget = options.set_from_url(of_url).map_err(Usage)?;
+    esker_db_sqlite::internal::ensure_migrated(path, of_url, schemas)?;
     let database = Database::open(path, options, schemas)?;
     let mut store = OpenStore {
         events: None,

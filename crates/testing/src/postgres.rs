@@ -86,7 +86,8 @@ impl Drop for Database {
     }
 }
 
-async fn connect(url: &str) -> Result<Client, Error> {
+/// Opens a connection, which runs on the current runtime.
+pub async fn connect(url: &str) -> Result<Client, Error> {
     let (client, connection) = tokio_postgres::connect(url, NoTls).await?;
     tokio::spawn(connection);
     Ok(client)

@@ -12,7 +12,7 @@ const GROUPS: [(&str, &str); 6] = [
         "admin ban allow role invite room changes undo purge",
     ),
     ("Event", "import export sync query count follow delete prune"),
-    ("Store", "stats backup restore copy check compact reindex"),
+    ("Store", "stats backup restore copy migrate check compact reindex"),
     ("Coordination", "queue stream lock schedule dashboard"),
     ("Other", "bench completions"),
 ];

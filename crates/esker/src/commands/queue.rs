@@ -1,13 +1,15 @@
 //! `esker queue`: enqueues, shows and works on jobs, and controls their queues.
 
 mod jobs;
+mod repair;
 mod settings;
+mod show;
 mod work;
 
-use anyhow::Context as _;
 use esker_coord::{NewJob, Payload, Phase, Queue, Repeat, SettingsChange, Start, Store};
+use esker_coord_api::internal::JobList;
 use esker_db_api::internal::parse_seconds;
-use serde_json::{Value, json};
+use serde_json::json;
 
 use crate::{
     context::Context,
@@ -38,6 +40,7 @@ Examples:
   esker queue dead __alkstore_outbox:hooks           dead jobs of an outbox
   esker queue show mails 42
   esker queue redrive mails 42                       or --all
+  esker queue redrive mails 42 --from charge         repeat from that step
   esker queue list --store postgres://app@db/app --json | jq '.[].dead'")]
 pub(crate) struct QueueArgs {
     #[command(subcommand)]
@@ -62,30 +65,32 @@ enum Command {
     Jobs {
         #[command(flatten)]
         page: jobs::Page,
-        /// ready, scheduled, running or dead
-        #[arg(long, value_parser = jobs::phase)]
-        state: Option<Phase>,
+        /// ready, scheduled, running, dead, or done if the queue keeps those
+        #[arg(long, value_parser = jobs::list_named)]
+        state: Option<JobList>,
     },
-    /// Show one job and its steps
+    /// Show one job, its steps, and why it waits
     Show(OneJob),
-    /// Send a value to a job that waits for it
-    Signal {
-        #[command(flatten)]
-        job: OneJob,
-        /// The name of the signal
-        name: String,
-        /// The value, as JSON
-        #[arg(default_value = "null", allow_negative_numbers = true)]
-        value: String,
-    },
+    /// Send a value to a job that waits for it, or correct one
+    Signal(repair::Signal),
+    /// Send a signal that may be repeated, and that a dead job keeps
+    Send(repair::Signal),
+    /// Start scheduled jobs now, which also ends a sleep
+    RunNow(Jobs),
     /// List the dead jobs
     Dead(jobs::Page),
     /// Make dead jobs pending again and reset their attempts
-    Redrive(Redrive),
+    Redrive(repair::Redrive),
     /// Delete all dead jobs
     Purge(Name),
     /// Delete jobs that are not dead, even if a worker has claimed them
-    Cancel(Jobs),
+    Cancel {
+        #[command(flatten)]
+        jobs: Jobs,
+        /// Also cancel their children, and the children of those
+        #[arg(long)]
+        children: bool,
+    },
     /// Mark expired jobs as dead, and delete dead jobs past their retention
     Sweep(Name),
 }
@@ -129,7 +134,7 @@ struct Enqueue {
     /// Skip the job if another with this key waits for a worker, and print that job's id
     #[arg(long, value_name = "KEY", conflicts_with = "lines")]
     unique: Option<String>,
-    /// Run jobs with this key in order; in a fair queue, the key is the tenant
+    /// Run jobs with this key in order
     #[arg(long, value_name = "KEY")]
     serial: Option<String>,
     /// The number of jobs with the serial key that may run at the same time [default: 1]
@@ -137,26 +142,6 @@ struct Enqueue {
     serial_limit: Option<i64>,
     #[command(flatten)]
     options: JobOptions,
-}
-
-#[derive(Debug, clap::Args)]
-#[command(override_usage = "esker queue redrive [OPTIONS] <QUEUE> <ID...|--all>")]
-struct Redrive {
-    /// The queue
-    queue: String,
-    #[command(flatten)]
-    which: Which,
-}
-
-#[derive(Debug, clap::Args)]
-#[group(required = true, multiple = false)]
-struct Which {
-    /// The jobs' ids
-    #[arg(value_name = "ID")]
-    ids: Vec<i64>,
-    /// All dead jobs in the queue
-    #[arg(long)]
-    all: bool,
 }
 
 /// Runs the command.
@@ -192,7 +177,15 @@ async fn execute(store: &Store, command: Command, context: &Context) -> anyhow::
             settings::change(store, &args.queue, SettingsChange::new().paused(false), context).await?;
         }
         Command::Jobs { page, state } => jobs::list(store, page, state, json).await?,
-        Command::Signal { job, name, value } => signal(store, job, &name, &value, json).await?,
+        Command::Signal(args) => repair::signal(store, args, false, json).await?,
+        Command::Send(args) => repair::signal(store, args, true, json).await?,
+        Command::RunNow(args) => {
+            let queue = queue(&args.queue)?;
+            let changed = Changed::each(&args.ids, async |id| queue.run_now(id).await).await?;
+            changed
+                .report(store, &args.queue, ("started", "scheduled"), json)
+                .await?;
+        }
         Command::Enqueue(args) => {
             let start = match (args.delay, args.run_at) {
                 (Some(delay), _) => Start::After(delay),
@@ -211,22 +204,20 @@ async fn execute(store: &Store, command: Command, context: &Context) -> anyhow::
             };
             enqueue(&queue(&args.queue)?, args.payloads, job).await?;
         }
-        Command::Show(args) => match queue(&args.queue)?.get_job(args.id).await? {
-            Some(job) => jobs::show(&job, &queue(&args.queue)?.steps(job.id).await?, json)?,
-            None => {
-                ensure_queue_exists(store, &args.queue).await?;
-                anyhow::bail!("no job {} in `{}`", args.id, printable(&args.queue));
-            }
-        },
-        Command::Dead(args) => jobs::list(store, args, Some(Phase::Dead), json).await?,
-        Command::Redrive(args) => redrive(store, args, json).await?,
+        Command::Show(args) => show::show(store, &args.queue, args.id, json).await?,
+        Command::Dead(args) => jobs::list(store, args, Some(JobList::In(Phase::Dead)), json).await?,
+        Command::Redrive(args) => repair::redrive(store, args, json).await?,
         Command::Purge(args) => {
             let deleted = queue(&args.queue)?.purge_dead().await?;
             report(store, &args.queue, "deleted", deleted, json).await?;
         }
-        Command::Cancel(args) => {
+        Command::Cancel { jobs: args, children } => {
             let queue = queue(&args.queue)?;
-            let changed = Changed::each(&args.ids, async |id| queue.cancel(id).await).await?;
+            let changed = if children {
+                Changed::each(&args.ids, async |id| queue.cancel_with_children(id).await).await?
+            } else {
+                Changed::each(&args.ids, async |id| queue.cancel(id).await).await?
+            };
             let words = ("cancelled", "pending or processing");
             changed.report(store, &args.queue, words, json).await?;
         }
@@ -236,59 +227,6 @@ async fn execute(store: &Store, command: Command, context: &Context) -> anyhow::
         }
     }
     Ok(Exit::Done)
-}
-
-async fn redrive(store: &Store, Redrive { queue: name, which }: Redrive, json: bool) -> anyhow::Result<()> {
-    let queue = store.inspected_queue(&name)?;
-    let changed = if which.all {
-        Changed {
-            count: queue.redrive_all().await?,
-            missing: Vec::new(),
-        }
-    } else {
-        Changed::each(&which.ids, async |id| queue.redrive(id).await).await?
-    };
-    let left = if which.all {
-        queue
-            .jobs(esker_coord::JobPage::default().phase(Phase::Dead).limit(1))
-            .await?
-    } else {
-        Vec::new()
-    };
-    if !left.is_empty() {
-        report(store, &name, "redriven", changed.count, json).await?;
-        anyhow::bail!("some jobs are still dead; a job stays dead while another has its unique key");
-    }
-    for &id in &changed.missing {
-        if queue.get_job(id).await?.is_some_and(|job| job.died_at.is_some()) {
-            report(store, &name, "redriven", changed.count, json).await?;
-            anyhow::bail!(
-                "not redriven: {}; job {id} stays dead, because another job has its unique key",
-                changed.missing_ids()
-            );
-        }
-    }
-    changed.report(store, &name, ("redriven", "dead"), json).await
-}
-
-async fn signal(
-    store: &Store,
-    OneJob { queue, id }: OneJob,
-    name: &str,
-    value: &str,
-    json: bool,
-) -> anyhow::Result<()> {
-    let value: Value = serde_json::from_str(value)
-        .context("the value must be JSON; a text needs quotes, as in '\"yes\"'")?;
-    if !store.inspected_queue(&queue)?.signal(id, name, &value).await? {
-        ensure_queue_exists(store, &queue).await?;
-        let found = store.inspected_queue(&queue)?.get_job(id).await?;
-        anyhow::ensure!(found.is_some(), "no job {id} in `{}`", printable(&queue));
-        anyhow::bail!(
-            "the signal comes too late: job {id} has ended, has a step with this name already, or no longer waits"
-        );
-    }
-    report(store, &queue, "signalled", 1, json).await
 }
 
 async fn enqueue(queue: &Queue, payloads: Payloads, job: impl Fn(Payload) -> NewJob) -> anyhow::Result<()> {
@@ -331,17 +269,16 @@ struct Changed {
 }
 
 impl Changed {
-    /// Applies `change` to each job. It returns `false` for a job that is missing.
-    async fn each(
+    /// Applies `change` to each job. It returns how many jobs it has changed, which is none if the job is missing.
+    async fn each<T: Into<u64>>(
         ids: &[i64],
-        change: impl AsyncFn(i64) -> esker_coord::Result<bool>,
+        change: impl AsyncFn(i64) -> esker_coord::Result<T>,
     ) -> esker_coord::Result<Self> {
         let mut changed = Self::default();
         for &id in ids {
-            if change(id).await? {
-                changed.count += 1;
-            } else {
-                changed.missing.push(id);
+            match change(id).await?.into() {
+                0 => changed.missing.push(id),
+                count => changed.count += count,
             }
         }
         Ok(changed)

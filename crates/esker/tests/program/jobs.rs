@@ -11,11 +11,7 @@ use esker_testing::poll_while;
 use rustix::process::Signal;
 use serde_json::json;
 
-use crate::support::{Folder, Running, signal, wait_for_line, with_store};
-
-fn words(line: &str) -> Vec<&str> {
-    line.split(' ').collect()
-}
+use crate::support::{Folder, Running, signal, wait_for_line, with_store, words};
 
 /// Starts a worker with a shell script, and returns its standard error too.
 fn work(folder: &Folder, options: &str, script: &str) -> (Running, BufReader<std::process::ChildStderr>) {
@@ -148,6 +144,62 @@ fn cj_23_a_stop_ends_the_program_and_its_children_and_gives_the_job_back() {
 }
 
 #[cfg(target_os = "linux")]
+#[test]
+fn cj_23_with_drain_a_stop_lets_programs_finish_in_time() {
+    for (drain, end, left) in [
+        ("1000", "exit 0", json!([])),
+        ("1000", "exit 3", json!([1])),
+        ("1", "sleep 1000", json!([0])),
+    ] {
+        let folder = Folder::new();
+        folder.ok(&words("queue enqueue q x"));
+        let script = format!("touch began; until test -e go; do sleep 0.01; done; {end}");
+        let (mut worker, mut errors) = work(&folder, &format!("--drain {drain}"), &script);
+        poll_while!(!folder.path("began").exists(), std::thread::yield_now());
+        signal(&worker.0, Signal::TERM);
+        wait_for_line(&mut errors, "stopping");
+        folder.write("go", "");
+        assert!(worker.0.wait().unwrap().success());
+        let jobs = folder.json(&words("queue jobs q"));
+        let attempts: Vec<_> = jobs
+            .as_array()
+            .unwrap()
+            .iter()
+            .map(|job| &job["attempts"])
+            .collect();
+        assert_eq!(json!(attempts), left, "{end}");
+    }
+}
+
+#[test]
+fn ci_07_a_worker_serves_the_depth_and_age_of_queues_and_its_own_runs() {
+    let folder = Folder::new();
+    for line in [
+        "queue enqueue q x",
+        "queue enqueue a\"b\\ x",
+        "queue pause a\"b\\",
+    ] {
+        folder.ok(&words(line));
+    }
+    let (_worker, mut errors) = work(&folder, "--metrics 127.0.0.1:0", "exit 65");
+    let mut line = String::new();
+    errors.read_line(&mut line).unwrap();
+    let address = line.split('/').nth(2).unwrap();
+    let has = |sample: &str| {
+        let (mut socket, mut answer) = (TcpStream::connect(address).unwrap(), String::new());
+        write!(socket, "GET /metrics HTTP/1.0\r\n\r\n").unwrap();
+        socket.read_to_string(&mut answer).unwrap();
+        answer.lines().any(|line| line == sample)
+    };
+    let age = r#"esker_queue_oldest_ready_seconds{queue="a\"b\\"}"#;
+    poll_while!(
+        !has(r#"esker_queue_jobs{queue="q",state="dead"} 1"#) || has(&format!("{age} 0")),
+        std::thread::yield_now()
+    );
+    assert!(has(r#"esker_jobs_total{queue="q",result="dead"} 1"#));
+    assert!(has(r#"esker_queue_paused{queue="a\"b\\"} 1"#) && has(r#"esker_queue_paused{queue="q"} 0"#));
+}
+
 #[test]
 fn cj_23_a_closed_terminal_stops_the_worker_and_its_program() {
     let folder = Folder::new();
@@ -292,5 +344,6 @@ fn ci_04_the_dashboard_serves_those_who_have_its_link() {
         .unwrap()
         .0;
     assert!(get("", cookie).contains(">mails</a>"));
+    assert!(get("metrics", "").contains("esker_queue_jobs{queue=\"mails\",state=\"ready\"} 1\n"));
     assert_eq!(dashboard.stop(), Some(0));
 }

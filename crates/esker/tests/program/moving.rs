@@ -197,6 +197,14 @@ async fn describe(store: &Store) -> String {
             }
         }
     }
+    let tenants = store.inspected_queue("tenants").unwrap();
+    let (engine, name) = esker_coord_api::internal::engine_of(&tenants);
+    for id in 1..20 {
+        if let Some(mut details) = engine.job_details(name.clone(), id).await.unwrap() {
+            details.facts.now = 0;
+            parts.push(format!("{details:?} {:?}", tenants.steps(id).await.unwrap()));
+        }
+    }
     for after in [0, 2490] {
         parts.push(format!(
             "{:?}",
@@ -241,6 +249,20 @@ async fn fill(store: &Store) {
         .unwrap();
     flows.enqueue("sleeps").await.unwrap();
     assert_eq!(flows.work_ready(flow).await.unwrap().acked, 0);
+    let tenants = queue("tenants");
+    tenants
+        .configure(SettingsChange::new().keep_done_for(9000).keep_dead_for(9000))
+        .await
+        .unwrap();
+    let of_tenant = |payload| NewJob::new(payload).tenant("a", 1).attempts_per_step();
+    let done = tenants.enqueue(of_tenant("is done")).await.unwrap();
+    tenants.send(done, "go", &1).await.unwrap();
+    assert_eq!(tenants.work_ready(flow).await.unwrap().acked, 1);
+    tenants
+        .enqueue_batch(["runs", "waits"].map(of_tenant))
+        .await
+        .unwrap();
+    tenants.claim_one("w").await.unwrap().unwrap();
     store.outbox("posts").unwrap().queue().enqueue("x").await.unwrap();
     let orders = store.stream("orders").unwrap();
     orders

@@ -9,7 +9,7 @@ use esker_testing::{postgres::Database, thorough::scaled};
 use crate::support::{Folder, Relay, tests_folder};
 
 /// Runs a script, which must end well.
-fn run(script: &str, arguments: &[&str]) -> String {
+pub(crate) fn run(script: &str, arguments: &[&str]) -> String {
     let script = tests_folder().join("nostr-tools").join(script);
     assert!(
         script.with_file_name("node_modules").exists(),

@@ -19,6 +19,14 @@ fn fixture(name: &str) -> Vec<u8> {
     zstd::decode_all(&bytes[..]).unwrap_or(bytes)
 }
 
+/// A database with the store that a release has written.
+pub(crate) async fn database_of(release: &str) -> Database {
+    let database = Database::new();
+    let dump = String::from_utf8(fixture(&format!("{release}/postgres.sql.zst"))).unwrap();
+    database.client().await.batch_execute(&dump).await.unwrap();
+    database
+}
+
 /// A copy of a released store.
 struct Released {
     folder: Folder,
@@ -34,9 +42,7 @@ impl Released {
     }
 
     async fn on_postgres(release: &str) -> Self {
-        let database = Database::new();
-        let dump = String::from_utf8(fixture(&format!("{release}/postgres.sql.zst"))).unwrap();
-        database.client().await.batch_execute(&dump).await.unwrap();
+        let database = database_of(release).await;
         Self::with(database.url(), Folder::new(), Some(database))
     }
 

@@ -120,6 +120,11 @@ pub(crate) fn with_store<T>(folder: &Folder, work: impl AsyncFnOnce(&Store) -> T
     })
 }
 
+/// The arguments of a command line without quotes.
+pub(crate) fn words(line: &str) -> Vec<&str> {
+    line.split(' ').collect()
+}
+
 /// Sends a signal to a process.
 pub(crate) fn signal(child: &Child, signal: Signal) {
     kill_process(Pid::from_child(child), signal).unwrap();

@@ -1,6 +1,7 @@
-//! Shows jobs: one, or a list.
+//! `esker queue jobs` and `dead`: lists of jobs.
 
-use esker_coord::{Clock, Job, JobPage, JobState, Phase, Step, Store};
+use esker_coord::{Clock, Job, JobPage, JobState, Phase, Store};
+use esker_coord_api::internal::{JobList, engine_of};
 use serde_json::{Value, json};
 
 use super::ensure_queue_exists;
@@ -22,12 +23,62 @@ pub(super) struct Page {
     limit: i64,
 }
 
-pub(super) fn phase(name: &str) -> Result<Phase, &'static str> {
-    Phase::named(name).ok_or("use ready, scheduled, running or dead")
+pub(super) fn list_named(name: &str) -> Result<JobList, &'static str> {
+    JobList::named(name).ok_or("use ready, scheduled, running, dead or done")
+}
+
+/// Lists the newest done jobs. `--after` continues with older ones.
+async fn list_done(store: &Store, args: Page, json: bool) -> anyhow::Result<()> {
+    let queue = store.inspected_queue(&args.queue)?;
+    let (engine, name) = engine_of(&queue);
+    let scan = engine.scan_jobs(name.clone(), JobList::Done).await?;
+    let (mut all, mut rows) = (Vec::new(), table::new(["id", "done", "attempts"]));
+    let (ids, limit) = (
+        scan.after(JobList::Done, args.after),
+        usize::try_from(args.limit).unwrap_or(0),
+    );
+    for id in ids.iter().take(limit) {
+        let Some(details) = engine.job_details(name.clone(), *id).await? else {
+            continue;
+        };
+        let attempts = format!("{}/{}", details.job.attempts, details.job.options.max_attempts);
+        rows.add_row([
+            id.to_string(),
+            table::time(details.facts.done_at.unwrap_or(0)),
+            attempts,
+        ]);
+        all.extend(json.then(|| super::show::details_to_json(&details)));
+    }
+    if scan.ids.is_empty() {
+        ensure_queue_exists(store, &args.queue).await?;
+        if queue.settings().await?.keep_done_s.is_none() {
+            eprintln!("the queue keeps no done jobs; see `esker queue configure --keep-done`");
+        }
+    } else if scan.is_cut && limit >= ids.len() {
+        eprintln!(
+            "only the newest {} done jobs are listed",
+            table::number(scan.ids.len() as u64)
+        );
+    }
+    Ok(if json {
+        output::line(format_args!("{:#}", json!(all)))
+    } else {
+        output::line(rows.trim_fmt())
+    }?)
 }
 
 /// Lists jobs page by page, because their payloads can be large.
-pub(super) async fn list(store: &Store, args: Page, phase: Option<Phase>, json: bool) -> anyhow::Result<()> {
+pub(super) async fn list(
+    store: &Store,
+    args: Page,
+    wanted: Option<JobList>,
+    json: bool,
+) -> anyhow::Result<()> {
+    let phase = match wanted {
+        Some(JobList::In(phase)) => Some(phase),
+        Some(_) => return list_done(store, args, json).await,
+        None => None,
+    };
     let queue = store.inspected_queue(&args.queue)?;
     let mut page = JobPage::default()
         .phase(phase)
@@ -89,68 +140,7 @@ fn shortened(error: &str) -> String {
     printable(&kept.collect::<String>())
 }
 
-pub(super) fn show(job: &Job, steps: &[Step], json: bool) -> anyhow::Result<()> {
-    if json {
-        let mut all = to_json(job);
-        all["steps"] = steps.iter().map(step_to_json).collect();
-        output::line(format_args!("{all:#}"))?;
-        return Ok(());
-    }
-    let time = |time: Option<i64>| time.map(table::time);
-    let lines = [
-        ("id", Some(job.id.to_string())),
-        ("queue", Some(job.queue.to_string())),
-        ("state", Some(state(job).to_owned())),
-        ("priority", Some(job.priority.to_string())),
-        (
-            "attempts",
-            Some(format!("{} of {}", job.attempts, job.options.max_attempts)),
-        ),
-        ("created", time(Some(job.created_at))),
-        ("run at", time(Some(job.run_at))),
-        ("boundary", time(job.boundary)),
-        ("expires", time(job.expires_at)),
-        ("worker", job.worker.as_ref().map(ToString::to_string)),
-        ("claimed", time(job.claimed_at)),
-        ("claimed until", time(job.claim_expires_at)),
-        ("last error", job.last_error.clone()),
-        ("died", time(job.died_at)),
-        ("payload", Some(payloads::text(&job.payload))),
-    ];
-    for (name, value) in lines {
-        let Some(value) = value else { continue };
-        let parts = if name == "last error" { usize::MAX } else { 1 };
-        for (number, line) in value.splitn(parts, '\n').enumerate() {
-            let name = if number == 0 { name } else { "" };
-            output::line(format_args!("{name:<14}{}", printable(line)))?;
-        }
-    }
-    for step in steps {
-        let detail = match (&step.value, step.deadline) {
-            _ if step.children.is_some() => String::new(),
-            (Some(value), _) => payloads::text(value),
-            (None, deadline) => deadline
-                .map(|until| format!("until {}", table::time(until)))
-                .unwrap_or_default(),
-        };
-        let line = format!("{}: {} {detail}", step.name, step.state());
-        output::line(format_args!("{:<14}{}", "step", printable(line.trim_end())))?;
-    }
-    Ok(())
-}
-
-fn step_to_json(step: &Step) -> Value {
-    json!({
-        "name": step.name,
-        "created_at": step.created_at,
-        "waiting": step.value.is_none(),
-        "value": step.value.as_ref().and_then(|value| value.decode::<Value>().ok()),
-        "deadline": step.deadline.filter(|_| step.children.is_none()),
-        "children": step.children.map(|(ended, live)| json!({ "live": live, "done": ended.done, "dead": ended.dead, "cancelled": ended.cancelled })),
-    })
-}
-
-fn state(job: &Job) -> &'static str {
+pub(super) fn state(job: &Job) -> &'static str {
     match job.state {
         JobState::Pending => "pending",
         JobState::Processing => "processing",
@@ -158,7 +148,7 @@ fn state(job: &Job) -> &'static str {
     }
 }
 
-fn to_json(job: &Job) -> Value {
+pub(super) fn to_json(job: &Job) -> Value {
     json!({
         "id": job.id,
         "queue": job.queue.as_str(),

@@ -1,7 +1,7 @@
 //! `esker queue configure`, `pause` and `resume`.
 
 use esker_coord::{QueueSettings, Rate, SettingsChange, Store};
-use esker_db_api::internal::parse_duration;
+use esker_db_api::internal::{parse_duration, parse_seconds};
 use serde_json::json;
 
 use super::ensure_queue_exists;
@@ -21,7 +21,8 @@ Settings that you do not name stay as they are. The queue need not exist yet.
 Examples:
   esker queue configure mails
   esker queue configure mails --concurrency 20 --rate 100/1m
-  esker queue configure mails --rate none")]
+  esker queue configure mails --rate none
+  esker queue configure mails --keep-done 7d --keep-dead 30d")]
 pub(super) struct Configure {
     /// The queue
     queue: Option<String>,
@@ -31,12 +32,21 @@ pub(super) struct Configure {
     /// The most jobs that start in a period, such as 100/1m, or `none`
     #[arg(long, value_name = "N/PERIOD", value_parser = rate)]
     rate: Option<Limit<Rate>>,
-    /// Let serial keys take turns, so that one tenant's backlog does not hold up another [possible values: true, false]
+    /// Let tenants and serial keys take turns, so that one's backlog does not hold up another [possible values: true, false]
     #[arg(long, value_name = "BOOL", num_args = 0..=1, default_missing_value = "true")]
     fair: Option<String>,
     /// Let a job that may have killed its worker have its last attempt alone [possible values: true, false]
     #[arg(long, value_name = "BOOL", num_args = 0..=1, default_missing_value = "true")]
     isolate: Option<String>,
+    /// How long to keep done jobs for the dashboard, or `none`
+    #[arg(long, value_name = "DURATION", value_parser = retention("none"))]
+    keep_done: Option<Limit<i64>>,
+    /// The time after which workers delete dead jobs, or `forever`
+    #[arg(long, value_name = "DURATION", value_parser = retention("forever"))]
+    keep_dead: Option<Limit<i64>>,
+    /// The time after which workers trim the journal, or `forever`
+    #[arg(long, value_name = "DURATION", value_parser = retention("forever"))]
+    keep_journal: Option<Limit<i64>>,
 }
 
 /// A limit, or none.
@@ -46,6 +56,16 @@ struct Limit<T>(Option<T>);
 fn concurrency(text: &str) -> Result<Limit<i64>, &'static str> {
     let jobs = (text != "none").then(|| text.parse()).transpose();
     jobs.map(Limit).map_err(|_| "use a number, or `none`")
+}
+
+/// Parses a duration, or the word for the default.
+fn retention(default: &'static str) -> impl Fn(&str) -> Result<Limit<i64>, String> + Clone {
+    move |text| {
+        let seconds = (text != default).then(|| parse_seconds(text)).transpose();
+        seconds
+            .map(Limit)
+            .map_err(|_| format!("use a duration such as 7d, or `{default}`"))
+    }
 }
 
 fn rate(text: &str) -> Result<Limit<Rate>, &'static str> {
@@ -87,6 +107,15 @@ impl Configure {
         change = self.rate.map_or(change, |Limit(rate)| {
             rate.map_or(change.no_rate(), |rate| change.rate(rate.jobs, rate.seconds))
         });
+        change = self
+            .keep_done
+            .map_or(change, |Limit(seconds)| change.keep_done_for(seconds));
+        change = self
+            .keep_dead
+            .map_or(change, |Limit(seconds)| change.keep_dead_for(seconds));
+        change = self
+            .keep_journal
+            .map_or(change, |Limit(seconds)| change.keep_journal_for(seconds));
         if let Some(word) = self.fair {
             change = change.fair(switch("--fair", word)?);
         }

@@ -3,12 +3,15 @@
 use std::{
     ffi::OsString,
     io::{self, Write as _},
+    net::SocketAddr,
     process::{ExitStatus, Stdio},
     time::Duration,
 };
 
 use anyhow::Context as _;
 use esker_coord::{Attempt, CancellationToken, JobError, Store, WorkOptions};
+use esker_coord_api::internal::without_isolation;
+use esker_dashboard::internal::Metrics;
 use esker_db_api::internal::parse_seconds;
 use esker_external::internal::{EXIT_FAIL, EXIT_SNOOZE, Exchange, Program, Scope};
 use parking_lot::Mutex;
@@ -16,7 +19,8 @@ use serde_json::json;
 use tokio::{process::Command, time::sleep};
 
 use crate::{
-    config::OF_JOB, context::Context, coordination, exit::Exit, output, store::Access, system::Hangups,
+    commands::dashboard::serve_metrics, config::OF_JOB, context::Context, coordination, exit::Exit, output,
+    store::Access, system::Hangups,
 };
 
 /// Arguments of `queue work`.
@@ -32,7 +36,7 @@ Its exit code decides about the job:
   other  retried, with the end of standard error as the job's error
 
 On a stop, a cancellation or a timeout, the program and its children get SIGTERM, and SIGKILL after the grace \
-period. A job that a stop interrupts is given back.
+period. A job that a stop interrupts is given back. With --drain, a stop first lets the programs finish.
 
 Examples:
   esker queue work mails --concurrency 4 --timeout 5m --exec ./send.py
@@ -49,6 +53,12 @@ pub(super) struct Work {
     /// The time from SIGTERM to SIGKILL
     #[arg(long, value_name = "DURATION", value_parser = parse_seconds::<u64>, default_value_t = WorkOptions::default().grace.as_secs())]
     grace: u64,
+    /// At a stop, give running programs this long to finish before SIGTERM
+    #[arg(long, value_name = "DURATION", value_parser = parse_seconds::<u64>)]
+    drain: Option<u64>,
+    /// Serve Prometheus metrics at /metrics on this address and port
+    #[arg(long, value_name = "ADDRESS")]
+    metrics: Option<SocketAddr>,
     /// The program acknowledges the job in its own transaction, with `ack_job` in SQL
     #[arg(long)]
     ack_in_sql: bool,
@@ -108,16 +118,21 @@ impl Worker {
         } = &self.args;
         let options = WorkOptions {
             concurrency: *concurrency,
-            grace: Duration::from_secs(*grace),
+            grace: Duration::from_secs(grace.saturating_add(self.args.drain.unwrap_or(0))),
             ..WorkOptions::default()
         };
-        let queue = store.inspected_queue(queue)?;
+        let queue = without_isolation(store.inspected_queue(queue)?);
+        let metrics = Metrics::new(store.clone());
+        let _serving = serve_metrics(self.args.metrics, &metrics).await?;
+        let handler = async |job: &Attempt| {
+            let result = self.handle(job).await;
+            metrics.count(job, &result);
+            result
+        };
         if !json {
             eprintln!("working on `{}`", output::printable(queue.name()));
         }
-        let report = queue
-            .work(options, async |job| self.handle(job).await, self.stop.clone())
-            .await?;
+        let report = queue.work(options, handler, self.stop.clone()).await?;
         if let Some(error) = self.cannot_start.lock().take() {
             return Err(error).with_context(|| format!("cannot start `{}`", exec[0].display()));
         }
@@ -151,9 +166,15 @@ impl Worker {
         }
         // The worker's own timeout would replace the job's error, and lose the program's standard error.
         let limit = self.args.timeout.map_or(Duration::MAX, Duration::from_secs);
+        let stopped = async {
+            job.stopping().cancelled().await;
+            if let Some(seconds) = self.args.drain {
+                sleep(Duration::from_secs(seconds)).await;
+            }
+        };
         let has_timed_out = async {
             tokio::select! {
-                () = job.stopping().cancelled() => false,
+                () = stopped => false,
                 () = job.cancellation().cancelled() => false,
                 () = sleep(limit) => true,
             }
@@ -170,7 +191,15 @@ impl Worker {
             let colon = if errors.is_empty() { "" } else { ": " };
             return Err(JobError::retry(format!("timed out{colon}{errors}")));
         }
-        verdict(job, finished.status, &errors)
+        // While programs may finish, one that exits by itself has failed.
+        let has_finished =
+            self.args.drain.is_some() && finished.stopped.is_none() && finished.status.code().is_some();
+        verdict(
+            job,
+            finished.status,
+            &errors,
+            job.stopping().is_cancelled() && !has_finished,
+        )
     }
 
     fn start(&self, job: &Attempt) -> io::Result<Program> {
@@ -185,7 +214,7 @@ impl Worker {
     }
 }
 
-fn verdict(job: &Attempt, status: ExitStatus, errors: &str) -> Result<(), JobError> {
+fn verdict(job: &Attempt, status: ExitStatus, errors: &str, is_interrupted: bool) -> Result<(), JobError> {
     let error = if errors.is_empty() {
         status.to_string()
     } else {
@@ -195,7 +224,7 @@ fn verdict(job: &Attempt, status: ExitStatus, errors: &str) -> Result<(), JobErr
         Some(0) => Ok(()),
         Some(EXIT_FAIL) => Err(JobError::fail(error)),
         Some(EXIT_SNOOZE) => Err(JobError::snooze(job.options.backoff_base_s)),
-        _ if job.stopping().is_cancelled() => Err(JobError::release()),
+        _ if is_interrupted => Err(JobError::release()),
         _ => Err(JobError::retry(error)),
     }
 }

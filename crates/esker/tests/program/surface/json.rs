@@ -17,6 +17,8 @@ export out.jsonl
 backup backup.db
 check
 compact
+migrate
+migrate --sql
 reindex
 copy copy.db
 sync URL --dry-run
@@ -49,6 +51,8 @@ queue list
 queue show mails 1
 queue show mails 2
 queue show mails 4
+queue send mails 4 paid 1
+queue run-now mails 4
 queue dead mails
 queue redrive mails 1
 queue redrive mails --all

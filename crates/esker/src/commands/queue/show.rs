@@ -1,0 +1,195 @@
+//! `esker queue show`: one job, its steps, and why it waits (CI-06).
+
+use std::collections::BTreeMap;
+
+use esker_coord::{ChangedTo, Child, Step, Store};
+use esker_coord_api::internal::{JobDetails, Reason, engine_of, queue_reasons};
+use serde_json::{Value, json};
+
+use super::{
+    ensure_queue_exists,
+    jobs::{state, to_json},
+};
+use crate::{
+    output::{self, printable},
+    payloads, table,
+};
+
+/// The most live or dead children that are printed for a step.
+const SHOWN_CHILDREN: usize = 10;
+
+pub(super) async fn show(store: &Store, name: &str, id: i64, json: bool) -> anyhow::Result<()> {
+    let queue = store.inspected_queue(name)?;
+    let (engine, of) = engine_of(&queue);
+    let Some(details) = engine.job_details(of, id).await? else {
+        ensure_queue_exists(store, name).await?;
+        anyhow::bail!("no job {id} in `{}`", printable(name));
+    };
+    let mut steps = queue.steps(id).await?;
+    let reasons = details.reasons(&steps, &queue_reasons(&queue).await?);
+    let mut children = BTreeMap::new();
+    for step in steps.iter().filter(|step| step.children.is_some()) {
+        children.insert(step.name.clone(), queue.children(id, &step.name).await?);
+    }
+    if json {
+        let mut all = details_to_json(&details);
+        all["steps"] = steps
+            .iter()
+            .map(|step| step_to_json(step, children.get(&step.name)))
+            .collect();
+        all["waits_for"] = json!(reasons);
+        return Ok(output::line(format_args!("{all:#}"))?);
+    }
+    print_fields(&details, &reasons)?;
+    steps.sort_by_key(|step| (step.created_at, step.begin_order));
+    for step in &steps {
+        print_step(step, children.get(&step.name).map_or(&[], Vec::as_slice))?;
+    }
+    Ok(())
+}
+
+fn print_fields(details: &JobDetails, reasons: &[Reason]) -> anyhow::Result<()> {
+    let (job, facts) = (&details.job, &details.facts);
+    let options = facts.options.clone().unwrap_or_default();
+    let limited = |(key, limit): (String, i64)| format!("{key}, {limit} at a time");
+    let why: Vec<_> = reasons.iter().map(Reason::sentence).collect();
+    let per_step = if options.attempts_per_step {
+        " for each step"
+    } else {
+        ""
+    };
+    let time = |time: Option<i64>| time.map(table::time);
+    let lines = [
+        ("id", Some(job.id.to_string())),
+        ("queue", Some(job.queue.to_string())),
+        ("state", Some(state_of(details).to_owned())),
+        ("why", (!why.is_empty()).then(|| why.join("\n"))),
+        (
+            "parent",
+            facts
+                .parent
+                .as_ref()
+                .map(|parent| format!("job {} in {}, step {}", parent.id, parent.queue, parent.step)),
+        ),
+        ("unique key", facts.unique_key.clone()),
+        (
+            "serial key",
+            facts.serial_key.clone().zip(facts.serial_limit).map(limited),
+        ),
+        ("tenant", options.tenant.zip(options.tenant_limit).map(limited)),
+        ("priority", Some(job.priority.to_string())),
+        (
+            "attempts",
+            Some(format!(
+                "{} of {}{per_step}",
+                job.attempts, job.options.max_attempts
+            )),
+        ),
+        ("created", time(Some(job.created_at))),
+        ("run at", time(Some(job.run_at))),
+        ("boundary", time(job.boundary)),
+        ("expires", time(job.expires_at)),
+        ("worker", job.worker.as_ref().map(ToString::to_string)),
+        ("claimed", time(job.claimed_at)),
+        ("claimed until", time(job.claim_expires_at)),
+        ("last error", job.last_error.clone()),
+        ("died", time(job.died_at)),
+        ("done", time(facts.done_at)),
+        ("payload", Some(payloads::text(&job.payload))),
+    ];
+    for (name, value) in lines {
+        let Some(value) = value else { continue };
+        let parts = if ["why", "last error"].contains(&name) {
+            usize::MAX
+        } else {
+            1
+        };
+        for (number, line) in value.splitn(parts, '\n').enumerate() {
+            let name = if number == 0 { name } else { "" };
+            output::line(format_args!("{name:<14}{}", printable(line)))?;
+        }
+    }
+    Ok(())
+}
+
+fn print_step(step: &Step, children: &[Child]) -> anyhow::Result<()> {
+    let detail = match (&step.value, step.deadline) {
+        _ if step.children.is_some() => String::new(),
+        (Some(value), _) => payloads::text(value),
+        (None, deadline) => deadline
+            .map(|until| format!("until {}", table::time(until)))
+            .unwrap_or_default(),
+    };
+    let line = format!("{}: {} {detail}", step.name, step.state());
+    output::line(format_args!("{:<14}{}", "step", printable(line.trim_end())))?;
+    let unfinished: Vec<_> = children
+        .iter()
+        .filter(|child| matches!(child.ended, None | Some(ChangedTo::Dead)))
+        .collect();
+    for child in unfinished.iter().take(SHOWN_CHILDREN) {
+        let queue = child
+            .queue
+            .as_deref()
+            .map(|queue| format!(" in {}", printable(queue)))
+            .unwrap_or_default();
+        output::line(format_args!(
+            "{:<16}job {}{queue}: {}",
+            "",
+            child.id,
+            child.state()
+        ))?;
+    }
+    if unfinished.len() > SHOWN_CHILDREN {
+        output::line(format_args!(
+            "{:<16}and {} more; --json lists all",
+            "",
+            unfinished.len() - SHOWN_CHILDREN
+        ))?;
+    }
+    Ok(())
+}
+
+fn state_of(details: &JobDetails) -> &'static str {
+    if details.facts.done_at.is_some() {
+        "done"
+    } else {
+        state(&details.job)
+    }
+}
+
+pub(super) fn details_to_json(details: &JobDetails) -> Value {
+    let (mut all, facts) = (to_json(&details.job), &details.facts);
+    let options = facts.options.clone().unwrap_or_default();
+    for (name, value) in [
+        ("state", json!(state_of(details))),
+        ("done_at", json!(facts.done_at)),
+        ("unique_key", json!(facts.unique_key)),
+        ("serial_key", json!(facts.serial_key)),
+        (
+            "serial_limit",
+            json!(facts.serial_key.as_ref().and(facts.serial_limit)),
+        ),
+        ("tenant", json!(options.tenant)),
+        ("tenant_limit", json!(options.tenant_limit)),
+        ("attempts_per_step", json!(options.attempts_per_step)),
+        ("parent", json!(facts.parent)),
+    ] {
+        all[name] = value;
+    }
+    all
+}
+
+fn step_to_json(step: &Step, children: Option<&Vec<Child>>) -> Value {
+    let child = |child: &Child| json!({ "id": child.id, "queue": child.queue, "state": child.state(), "result": child.result_as::<Value>().ok().flatten() });
+    json!({
+        "name": step.name,
+        "created_at": step.created_at,
+        "answered_at": step.answered_at,
+        "unreadable": step.is_unreadable,
+        "child_jobs": children.map(|children| children.iter().map(child).collect::<Value>()),
+        "waiting": step.value.is_none(),
+        "value": step.value.as_ref().and_then(|value| value.decode::<Value>().ok()),
+        "deadline": step.deadline.filter(|_| step.children.is_none()),
+        "children": step.children.map(|(ended, live)| json!({ "live": live, "done": ended.done, "dead": ended.dead, "cancelled": ended.cancelled })),
+    })
+}
