@@ -101,6 +101,7 @@ const HONKER: (&str, &str) = ("target/peers/release", "contender-honker");
 
 const RIVER: (&str, &str) = ("target/jobs/release", "contender-river");
 const APALIS: (&str, &str) = ("target/jobs/release", "contender-apalis");
+const AWA: (&str, &str) = ("target/jobs/release", "contender-awa");
 const GRAPHILE: (&str, &str) = ("target/jobs/release", "contender-graphile");
 const UNDERWAY: (&str, &str) = ("target/jobs/release", "contender-underway");
 
@@ -179,6 +180,7 @@ pub(crate) const TABLES: &[Table] = &[
             column("Esker", ESKER_JOBS, "default"),
             column("River", RIVER, "default"),
             column("apalis", APALIS, "default"),
+            column("awa", AWA, "default"),
             column("graphile_worker", GRAPHILE, "default"),
             column("underway", UNDERWAY, "default"),
         ],
