@@ -58,7 +58,11 @@ pub fn bytes(value: u64) -> String {
 pub fn time(seconds: i64) -> String {
     let days = seconds.div_euclid(86_400);
     if !(-719_162..=2_932_896).contains(&days) {
-        return seconds.to_string();
+        return if seconds == i64::MAX {
+            "never".to_owned()
+        } else {
+            seconds.to_string()
+        };
     }
     // Years begin in March here, so that the leap day is the last day of a year.
     let shifted = days + 719_468;
@@ -106,6 +110,7 @@ mod tests {
         assert_eq!(time(951_782_400), "2000-02-29 00:00:00");
         assert_eq!(time(1_690_301_795), "2023-07-25 16:16:35");
         assert_eq!(time(-1), "1969-12-31 23:59:59");
-        assert_eq!(time(i64::MAX), i64::MAX.to_string());
+        assert_eq!(time(i64::MAX), "never");
+        assert_eq!(time(i64::MAX - 1), "9223372036854775806");
     }
 }

@@ -201,7 +201,7 @@ pub struct JobDetails {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 #[non_exhaustive]
 pub struct Reason {
-    /// A word for programs: `signal`, `sleep`, `children`, `retry`, `start`, `serial_key`, `tenant`, `paused`, `concurrency`, `rate`,
+    /// A word for programs: `signal`, `sleep`, `children`, `timeout`, `expired`, `retry`, `start`, `serial_key`, `tenant`, `paused`, `concurrency`, `rate`,
     /// `claim` or `worker`.
     pub kind: &'static str,
     /// A sentence for people. The jobs follow it.
@@ -241,7 +241,7 @@ impl Reason {
             (_, Some((_, 1)), _) => ("children", format!("Waits for 1 child of {name:?}.")),
             (_, Some((_, live)), _) => ("children", format!("Waits for {live} children of {name:?}.")),
             (.., Some(Timer::Sleep)) => ("sleep", format!("Sleeps in {name:?}{until}.")),
-            (.., Some(Timer::Timeout)) => ("sleep", format!("Waits for the timeout of its join{until}.")),
+            (.., Some(Timer::Timeout)) => ("timeout", format!("Waits at most{until}.")),
             (.., None) => ("signal", format!("Waits for the signal {name:?}{until}.")),
         };
         Some(Self {
@@ -285,6 +285,12 @@ impl JobDetails {
                 .into_iter()
                 .chain(of_queue.iter().filter(|_| is_lost).cloned())
                 .collect();
+        }
+        if job.expires_at.is_some_and(|at| at <= facts.now) {
+            return vec![Reason::new(
+                "expired",
+                "Has expired, so the next claim makes it dead.",
+            )];
         }
         let mut reasons = self.own_reasons(steps);
         let tenant = facts.options.as_ref().and_then(|options| options.tenant.as_ref());

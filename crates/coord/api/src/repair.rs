@@ -1,6 +1,6 @@
 //! What an operator does about a job that is stuck: redrive it from a step, run it now, or cancel it with its children.
 
-use crate::{Error, Queue, Result, Step};
+use crate::{Error, Queue, Result, Step, Timer};
 
 /// What a redrive from a step does to a job's steps (CP-10).
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
@@ -15,9 +15,23 @@ pub struct StepReset {
 impl StepReset {
     /// Undoes `first`, and all that the handler did after it had its answer.
     fn from(first: &Step, steps: &[Step]) -> Self {
-        let pivot = first
+        let own = first
             .answer_order
             .or(first.begin_order.filter(|_| first.value.is_some()));
+        // A call without an answer may have had its timeout instead.
+        let call = first
+            .name
+            .rsplit_once('#')
+            .filter(|(_, number)| number.parse::<u64>().is_ok())
+            .map_or(&*first.name, |(call, _)| call);
+        let timeouts = steps
+            .iter()
+            .filter(|step| step.is_timeout_of(call) || step.is_timeout_of(&first.name));
+        let passed = timeouts
+            .filter_map(|step| step.answer_order)
+            .max()
+            .filter(|_| first.answer_order.is_none());
+        let pivot = passed.or(own);
         // Steps of earlier releases have only a time, and come before all others.
         let is_old = |step: &Step| step.begin_order.is_none() && step.signal_order.is_none();
         let is_later = |step: &Step, order: Option<i64>| match (pivot, order) {
@@ -34,6 +48,12 @@ impl StepReset {
                 } else {
                     &mut reset.forget
                 }
+            } else if step.timer == Some(Timer::Timeout)
+                && step
+                    .answer_order
+                    .is_none_or(|order| pivot.is_some_and(|pivot| order >= pivot))
+            {
+                &mut reset.forget
             } else if is_later(step, step.begin_order) {
                 // Nobody would send a signal again.
                 if step.is_signal() {

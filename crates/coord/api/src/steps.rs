@@ -39,13 +39,18 @@ pub struct Step {
     pub timer: Option<Timer>,
 }
 
+/// The name of the first timeout of the calls with this name. Later ones are numbered.
+pub(crate) fn timeout_of(name: &str) -> String {
+    format!("{name} (timeout)")
+}
+
 /// The purpose of a step that waits only for its deadline.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Timer {
     /// A sleep, which an operator can end.
     Sleep,
-    /// The timeout of a join.
+    /// The timeout of a `receive` or a join.
     Timeout,
 }
 
@@ -125,6 +130,11 @@ impl Step {
         self.answer_order.or(is_old.then_some(0))
     }
 
+    /// True if it is a timeout of the calls with this name.
+    pub(crate) fn is_timeout_of(&self, name: &str) -> bool {
+        self.timer == Some(Timer::Timeout) && self.name.starts_with(&timeout_of(name))
+    }
+
     /// True if somebody has sent its value. In earlier releases, only a signal that was awaited shows that.
     #[doc(hidden)]
     pub fn is_signal(&self) -> bool {
@@ -192,7 +202,7 @@ impl Joined {
     }
 }
 
-/// An operation on a step, for [`Engine::step`](crate::Engine::step). One that carries an invalid claim is
+/// An operation on a step, for [`Engine::step`]. One that carries an invalid claim is
 /// [`Refused`](StepReply::Refused).
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
@@ -215,7 +225,8 @@ pub enum StepAction {
     Sleep(Claim),
     /// As `Signal`, under the first of the names `name`, `name#2`, … that takes it. `Refused` only if the job is neither live nor dead.
     Send(Payload),
-    /// Forgets that the handler has had the step's value. If the step has children, it forgets the value too. Gives `Stored`.
+    /// Forgets that the handler has had the step's value. If the step has children, it forgets the value too, and a timeout
+    /// starts anew. Gives `Stored`.
     Reopen(Claim),
     /// Lets a signal replace the step's value, also in a dead job. Gives `Stored`.
     MarkUnreadable(Claim),

@@ -71,7 +71,7 @@ fn entry(details: &JobDetails, step: &Step, children: &Markup) -> Markup {
                 span.small {
                     (time(step.created_at))
                     @if let Some(took @ 1..) = step.answered_at.map(|at| at - step.created_at) { ", took " (duration(took)) }
-                    @if let (true, None, Some(until)) = (is_open && !is_past, step.children, step.deadline) { ", until " (time(until)) }
+                    @if let (true, None, Some(until)) = (is_open && !is_past, step.children, step.deadline.filter(|at| *at < i64::MAX)) { ", until " (time(until)) }
                 }
                 @if is_dead { a href=(link(job.queue.as_str(), &[("job", &job.id), ("ask", &"retry"), ("step", &step.name)])) { "Retry from here…" } }
             }

@@ -111,6 +111,8 @@ fn reopen(step: &mut Step) {
     (step.answer_order, step.is_unreadable) = (None, false);
     if step.children.is_some() {
         (step.value, step.answered_at) = (None, None);
+    } else if step.timer == Some(esker_coord_api::internal::Timer::Timeout) {
+        (step.value, step.answered_at, step.deadline) = (None, None, None);
     } else {
         step.begin_order = None;
     }
@@ -213,7 +215,7 @@ impl Jobs {
             let is_open = step.value.is_none()
                 && step.children.is_none()
                 && step.deadline.is_none_or(|deadline| deadline > now);
-            step.is_unreadable || is_open && (repeats || job.state != JobState::Dead)
+            step.is_unreadable && !repeats || is_open && (repeats || job.state != JobState::Dead)
         };
         let names = numbered(call.name.as_str()).take(if repeats { usize::MAX } else { 1 });
         let mut steps = names.map(|name| {

@@ -33,8 +33,27 @@ const SCHEDULES: &str = "SELECT name, spec, queue, next_at FROM {schema}.schedul
 const SIZE: &str = "SELECT coalesce(sum(pg_total_relation_size(c.oid)), 0)::bigint FROM pg_class c \
     JOIN pg_namespace n ON n.oid = c.relnamespace WHERE n.nspname = $1 AND c.relkind = 'r'";
 
+/// The queues with jobs that may have their answers, as far as this session can write.
+const ANSWERED: &str = "SELECT DISTINCT queue FROM {schema}.unsettled_keys WHERE job_id IS NOT NULL \
+    AND current_setting('transaction_read_only') = 'off' AND has_table_privilege('{schema}.unsettled_keys', 'DELETE')";
+
+/// Wakes the jobs that have their answers, as a claim would. Without a free worker, they would otherwise look asleep.
+pub(crate) async fn wake_answered(database: &Database) -> Result<(), Error> {
+    let now = database.now();
+    for row in database.read(ANSWERED, &[]).await? {
+        let (settle, queue): (_, String) =
+            ("SELECT {schema}.settle_keys({schema}.clock($1), $2)", row.get(0));
+        // The figures are of use without this, too.
+        let _woken = database
+            .write(settle, &[(&now, Type::INT8), (&queue, Type::TEXT)])
+            .await;
+    }
+    Ok(())
+}
+
 /// Inspects one snapshot of the store. Unless it `counts_jobs`, their numbers are 0.
 pub(crate) async fn inspect(database: &Database, counts_jobs: bool) -> Result<Inspection, Error> {
+    wake_answered(database).await?;
     let mut snapshot = database.snapshot().await?;
     let now = database.now();
     let queues = snapshot

@@ -136,6 +136,11 @@ CREATE OR REPLACE FUNCTION {schema}.enqueue_job_with(queue text, payload text, o
 RETURNS bigint LANGUAGE sql VOLATILE
 AS $$ SELECT {schema}.enqueue_job_with(queue, convert_to(payload, 'UTF8'), options, given_now) $$;
 
+CREATE OR REPLACE FUNCTION {schema}.enqueue_job_with(queue text, payload jsonb, options jsonb, given_now bigint DEFAULT NULL)
+RETURNS bigint LANGUAGE sql VOLATILE AS $$ SELECT {schema}.enqueue_job_with(queue, payload::text, options, given_now) $$;
+CREATE OR REPLACE FUNCTION {schema}.enqueue_job_with(queue text, payload json, options jsonb, given_now bigint DEFAULT NULL)
+RETURNS bigint LANGUAGE sql VOLATILE AS $$ SELECT {schema}.enqueue_job_with(queue, payload::text, options, given_now) $$;
+
 -- Stores a job and returns its id. Times and durations are in seconds.
 CREATE OR REPLACE FUNCTION {schema}.enqueue_job(
     queue text, payload bytea, priority bigint DEFAULT 0, delay bigint DEFAULT NULL, run_at bigint DEFAULT NULL,

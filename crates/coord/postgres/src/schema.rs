@@ -92,7 +92,7 @@ mod tests {
             });
         assert_eq!(
             (SCHEMA.upgrades.len(), sum),
-            (14, 10_804_501_106_047_143_515),
+            (14, 4_589_724_297_166_096_036),
             "functions.sql has changed: add an upgrade, which drops the functions whose arguments or results changed"
         );
     }

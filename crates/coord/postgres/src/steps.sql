@@ -108,7 +108,7 @@ BEGIN
         RETURN false;
     END IF;
     -- A refused insert would lock the step, so those that have a value are only read.
-    WHILE EXISTS (SELECT FROM {schema}.job_steps s WHERE s.job_id = job AND s.name = slot AND s.value IS NOT NULL AND NOT s.is_unreadable)
+    WHILE EXISTS (SELECT FROM {schema}.job_steps s WHERE s.job_id = job AND s.name = slot AND s.value IS NOT NULL AND (repeats OR NOT s.is_unreadable))
         OR NOT {schema}.store_signal(now_s, job, slot, signal, is_dead AND NOT repeats)
     LOOP
         IF NOT repeats THEN
@@ -125,8 +125,11 @@ END $$;
 CREATE OR REPLACE FUNCTION {schema}.reopen_steps(job bigint, names text[]) RETURNS void LANGUAGE plpgsql
 AS $$
 BEGIN
-    UPDATE {schema}.job_steps s SET answer_order = NULL, is_unreadable = false, value = CASE WHEN NOT s.has_children THEN s.value END,
-            answered_at = CASE WHEN NOT s.has_children THEN s.answered_at END, begin_order = CASE WHEN s.has_children THEN s.begin_order END
+    UPDATE {schema}.job_steps s SET answer_order = NULL, is_unreadable = false,
+            value = CASE WHEN s.has_children OR s.timer = 'timeout' THEN NULL ELSE s.value END,
+            answered_at = CASE WHEN s.has_children OR s.timer = 'timeout' THEN NULL ELSE s.answered_at END,
+            deadline = CASE WHEN s.timer = 'timeout' THEN NULL ELSE s.deadline END,
+            begin_order = CASE WHEN s.has_children OR s.timer = 'timeout' THEN s.begin_order END
         WHERE s.job_id = job AND s.name = ANY (names);
 END $$;
 

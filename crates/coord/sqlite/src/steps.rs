@@ -37,8 +37,10 @@ macro_rules! awaited_steps {
 }
 macro_rules! reopen {
     () => {
-        "UPDATE esker_job_steps SET answer_order = NULL, is_unreadable = 0, value = iif(has_children, NULL, value), \
-         answered_at = iif(has_children, NULL, answered_at), begin_order = iif(has_children, begin_order, NULL) WHERE"
+        "UPDATE esker_job_steps SET answer_order = NULL, is_unreadable = 0, \
+         value = iif(has_children OR timer IS 'timeout', NULL, value), deadline = iif(timer IS 'timeout', NULL, deadline), \
+         answered_at = iif(has_children OR timer IS 'timeout', NULL, answered_at), \
+         begin_order = iif(has_children OR timer IS 'timeout', begin_order, NULL) WHERE"
     };
 }
 

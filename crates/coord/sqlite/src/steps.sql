@@ -102,7 +102,7 @@ BEGIN
     INSERT INTO esker_store_signal SELECT NEW.id, slot, NEW.value, sent_at FROM (
         WITH RECURSIVE slots (number, slot, sent_at) AS (SELECT 1, NEW.name, ifnull(NEW.sent_at, CAST(strftime('%s', 'now') AS INTEGER))
             UNION ALL SELECT number + 1, NEW.name || '#' || (number + 1), sent_at FROM slots
-                WHERE (SELECT closed_at <= sent_at FROM esker_closing_steps WHERE job_id = NEW.id AND name = slot))
+                WHERE (SELECT value IS NOT NULL OR has_children OR deadline <= sent_at FROM esker_job_steps WHERE job_id = NEW.id AND name = slot))
         SELECT * FROM slots ORDER BY number DESC LIMIT 1);
 END;
 

@@ -253,3 +253,58 @@ pub async fn cp_09_a_dead_job_keeps_what_is_sent_until_its_redrive(world: World)
     let handler = async |job: &Attempt| job.wait("paid", 100).await.map(|paid| assert_eq!(paid, Some(2)));
     assert_eq!(work(&jobs, handler).await, (0, 1));
 }
+
+pub async fn cp_09_a_receive_that_was_dropped_leaves_the_next_its_value_but_not_its_timeout(world: World) {
+    for (first, second, is_sent) in [(20, 600, true), (600, 20, false)] {
+        let (jobs, got) = (world.queue("q"), Mutex::new(None));
+        let id = jobs.enqueue("x").await.unwrap();
+        let handler = async |job: &Attempt| {
+            tokio::select! {
+                _ = job.receive::<i64>("news", first) => unreachable!(),
+                slept = job.sleep("short", 10) => slept?,
+            }
+            job.sleep("long", 30).await?;
+            let value = job.receive::<i64>("news", second).await?;
+            *got.lock().unwrap() = value;
+            Ok(())
+        };
+        for seconds in [10, 30, 19] {
+            assert_eq!(work(&jobs, handler).await, (1, 0));
+            world.advance(seconds).await;
+        }
+        assert_eq!(work(&jobs, handler).await, (0, 0));
+        world.advance(1).await;
+        assert!(!is_sent || jobs.send(id, "news", &7).await.unwrap());
+        assert_eq!(
+            (work(&jobs, handler).await, *got.lock().unwrap()),
+            ((0, 1), is_sent.then_some(7))
+        );
+    }
+}
+
+pub async fn cp_07_a_job_stays_awake_for_a_step_that_has_begun_and_is_not_polled(world: World) {
+    let (jobs, starts, release) = (world.queue("q"), AtomicUsize::new(0), Notify::new());
+    let id = jobs.enqueue("x").await.unwrap();
+    let handler = async |job: &Attempt| {
+        let mut slow = pin!(job.step("slow", async || {
+            starts.fetch_add(1, SeqCst);
+            release.notified().await;
+            Ok(())
+        }));
+        tokio::select! {
+            _ = &mut slow => unreachable!(),
+            quick = job.step("quick", async || Ok(())) => quick?,
+        }
+        job.wait::<()>("go", 100).await?;
+        release.notify_one();
+        slow.await
+    };
+    let signal = async {
+        while !jobs.steps(id).await.unwrap().iter().any(|step| step.name == "go") {
+            yield_now().await;
+        }
+        assert!(jobs.signal(id, "go", &()).await.unwrap());
+    };
+    assert_eq!(tokio::join!(work(&jobs, handler), signal).0, (0, 1));
+    assert_eq!(starts.load(SeqCst), 1);
+}

@@ -349,6 +349,8 @@ macro_rules! all_rules {
                 cp_07_other_futures_get_time_but_keep_no_job_awake,
                 cp_07_a_replay_waits_for_the_branch_that_is_slow_to_reach_its_step,
                 cp_09_each_receive_gets_the_next_signal_or_times_out,
+                cp_09_a_receive_that_was_dropped_leaves_the_next_its_value_but_not_its_timeout,
+                cp_07_a_job_stays_awake_for_a_step_that_has_begun_and_is_not_polled,
                 cp_09_a_dead_job_keeps_what_is_sent_until_its_redrive,
             ],
             repairing: [
@@ -356,6 +358,8 @@ macro_rules! all_rules {
                 cp_05_any_clash_of_names_fails_the_job_but_a_retried_transaction_is_none,
                 cj_20_a_job_that_is_stopped_between_steps_has_begun,
                 cp_10_a_signal_corrects_the_value_that_a_job_has_died_of,
+                cp_10_a_value_that_is_sent_replaces_none_that_cannot_be_read,
+                cp_10_a_join_that_is_repeated_has_a_new_timeout,
                 cj_10_a_type_may_leave_a_step_that_it_cannot_decode_to_a_newer_worker,
                 cp_10_a_parent_sees_its_repaired_child_unless_it_has_acted_on_the_failure,
                 cp_10_a_redrive_from_a_step_repeats_it_and_the_later_ones_and_keeps_later_signals,
@@ -376,6 +380,7 @@ macro_rules! all_rules {
                 cq_17_a_running_worker_trims_the_journal_and_an_outcome_outlasts_that,
                 ci_04_workers_note_their_activity_for_a_day,
                 ci_06_each_job_that_waits_has_its_reasons,
+                ci_01_a_job_that_has_its_answer_counts_as_ready_without_a_worker,
                 ci_04_a_search_finds_live_dead_and_done_jobs,
             ],
             journals: [

@@ -382,3 +382,56 @@ pub async fn ci_05_running_a_job_now_ends_a_delay_or_a_sleep_but_no_wait(world: 
         );
     }
 }
+
+pub async fn cp_10_a_value_that_is_sent_replaces_none_that_cannot_be_read(world: World) {
+    let jobs = world.queue("q");
+    let id = jobs.enqueue("x").await.unwrap();
+    let handler = async |job: &Attempt| {
+        for expected in 1..=3 {
+            assert_eq!(job.receive::<i64>("news", 100).await?, Some(expected));
+        }
+        Ok(())
+    };
+    assert!(jobs.send(id, "news", &1).await.unwrap() && jobs.send(id, "news", "two").await.unwrap());
+    assert_eq!(jobs.work_ready(handler).await.unwrap().failed, 1);
+    assert!(jobs.send(id, "news", &3).await.unwrap() && jobs.signal(id, "news#2", &2).await.unwrap());
+    assert!(jobs.redrive(id).await.unwrap());
+    assert_eq!(work(&jobs, handler).await, (0, 1));
+}
+
+pub async fn cp_10_a_join_that_is_repeated_has_a_new_timeout(world: World) {
+    let (jobs, parts) = (world.queue("q"), world.queue("parts"));
+    let handler = async |job: &Attempt| {
+        job.spawn("parts", &parts, ["a"]).await?;
+        let joined = job.join_within("parts", 100).await?;
+        joined
+            .filter(|joined| joined.dead == 0)
+            .map(drop)
+            .ok_or_else(|| JobError::fail("no part"))
+    };
+    for (dies, is_from_step) in [(true, false), (true, true), (false, true)] {
+        let id = jobs.enqueue("x").await.unwrap();
+        assert_eq!(work(&jobs, handler).await, (1, 0));
+        if dies {
+            parts
+                .work_ready(async |_| Err(JobError::fail("down")))
+                .await
+                .unwrap();
+        } else {
+            world.advance(100).await;
+        }
+        assert_eq!(jobs.work_ready(handler).await.unwrap().failed, 1);
+        world.advance(200).await;
+        parts.redrive_all().await.unwrap();
+        let redriven = if is_from_step {
+            jobs.redrive_from(id, "parts").await
+        } else {
+            jobs.redrive(id).await
+        };
+        assert!(redriven.unwrap());
+        assert_eq!(work(&jobs, handler).await, (1, 0));
+        world.advance(99).await;
+        parts.work_ready(async |_| Ok(())).await.unwrap();
+        assert_eq!(work(&jobs, handler).await, (0, 1));
+    }
+}

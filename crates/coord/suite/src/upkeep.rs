@@ -320,3 +320,18 @@ pub async fn ci_04_a_search_finds_live_dead_and_done_jobs(world: World) {
         assert_eq!((found.jobs, found.is_cut), (expected, false), "{text}");
     }
 }
+
+pub async fn ci_01_a_job_that_has_its_answer_counts_as_ready_without_a_worker(world: World) {
+    let jobs = world.queue("q");
+    let id = jobs.enqueue("x").await.unwrap();
+    work(&jobs, async |job| job.wait::<()>("go", 1000).await.map(drop)).await;
+    assert!(jobs.signal(id, "go", &()).await.unwrap());
+    for age in [0, 60] {
+        world.advance(age).await;
+        let queue = world.store().inspect().await.unwrap().queues.remove(0);
+        assert_eq!(
+            (queue.ready, queue.scheduled, queue.oldest_ready_s),
+            (1, 0, Some(age))
+        );
+    }
+}

@@ -39,10 +39,10 @@ pub(crate) async fn build(
 ) {
     match stop.run_until_cancelled(build_all(&connections, &indexes)).await {
         Some(Ok(())) => stats.indexes_ready.store(true, Relaxed),
+        Some(Err(Error::Closed)) | None => {}
         Some(Err(error)) => {
             tracing::warn!(%error, "cannot build an index; the next process that opens the database will retry");
         }
-        None => {}
     }
 }
 

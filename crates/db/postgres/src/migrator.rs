@@ -66,6 +66,18 @@ impl Migrator {
             .into()
     }
 
+    /// The first of some roles that does not exist.
+    pub async fn unknown_role(&self, roles: &[String]) -> Result<Option<String>, Error> {
+        let sql =
+            "SELECT min(r) FROM unnest($1) r WHERE r <> 'public' AND r NOT IN (SELECT rolname FROM pg_roles)";
+        let rows = self
+            .connect()
+            .await
+            .read(sql, &[(&roles, tokio_postgres::types::Type::TEXT_ARRAY)])
+            .await?;
+        Ok(rows.first().and_then(|row| row.get(0)))
+    }
+
     /// Builds the indexes that an upgrade has left for later, and runs the [`grants`](Self::grants) of some roles.
     pub async fn finish(&self, schemas: &[Schema], roles: &[String]) -> Result<(), Error> {
         let connections = self.connect().await;

@@ -249,7 +249,7 @@ pub enum Error {
     },
     /// The tables are missing or old, and the URL forbids migrating them (DB-29).
     #[error(
-        "the store's tables are missing or out of date, and its URL has `migrate=false`; run `esker migrate` first"
+        "the store or its tables are missing or out of date, and its URL has `migrate=false`; run `esker migrate` first"
     )]
     NotMigrated,
     /// A newer version of Esker has written the file (CX-09).

@@ -68,13 +68,31 @@ pub(crate) async fn run(context: Context, args: Migrate) -> anyhow::Result<Exit>
         } else if script.is_empty() {
             output::line("-- Esker's tables are up to date.")?;
         } else {
+            let is_file = matches!(location, Location::Sqlite { .. });
+            let before = if is_file {
+                ", after `PRAGMA journal_mode = WAL`"
+            } else {
+                ""
+            };
             output::line(format_args!(
-                "-- Creates or upgrades Esker's tables. Run it in one transaction.\n{script}"
+                "-- Creates or upgrades Esker's tables. Run it in one transaction{before}.\n{script}"
             ))?;
         }
         return Ok(Exit::Done);
     }
 
+    #[cfg(feature = "postgres")]
+    if let Location::Postgres(url) = &location
+        && let Some(role) = esker_db_postgres::internal::Migrator::new(url)?
+            .unknown_role(&args.grant)
+            .await?
+    {
+        return Err(Usage(format!(
+            "there is no role `{}`; nothing was changed",
+            output::printable(&role)
+        ))
+        .into());
+    }
     let has_events = args.events || before.of("events") > 0;
     let purpose = if has_events {
         Purpose::Administration

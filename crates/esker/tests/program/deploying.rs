@@ -57,8 +57,10 @@ fn db_29_an_app_installs_the_tables_in_its_file_with_the_script() {
         script,
         folder.ok(&["migrate", "--sql", "--fresh", "--store", url])
     );
-    app().execute_batch(&format!("BEGIN; {script} COMMIT")).unwrap();
-    folder.ok(&["queue", "enqueue", "q", "x", "--store", url]);
+    app()
+        .execute_batch(&format!("PRAGMA journal_mode = WAL; BEGIN; {script} COMMIT"))
+        .unwrap();
+    assert_eq!(folder.ok(&["queue", "enqueue", "q", "x", "--store", url]), "1\n");
     assert_eq!(folder.json(&["migrate", "--sql", "--store", url])["sql"], "");
 }
 
@@ -94,6 +96,10 @@ async fn db_29_a_role_works_with_the_grants_of_the_command_or_of_the_script() {
         server.admin().replacen("postgres@", "my-app@", 1)
     );
     let migrate = ["migrate", "--grant", "my-app", "--store", &server.admin()];
+    assert_eq!(
+        folder.run(&[&migrate[..], &["--grant", "nobody"]].concat()).code,
+        Some(2)
+    );
     for has_script in [true, false] {
         assert_not_migrated(&folder, &app);
         if has_script {

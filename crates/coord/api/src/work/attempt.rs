@@ -180,7 +180,10 @@ impl Attempt {
 
     /// Runs the handler. This does not resolve if the job falls asleep.
     pub(super) async fn drive<F: Future>(&self, mut handler: Pin<&mut F>) -> F::Output {
-        let mut driver = Driver::new(&self.sequencer);
+        let mut driver = Driver::new(
+            &self.sequencer,
+            Duration::from_secs(self.options.visibility_timeout_s.unsigned_abs()),
+        );
         match poll_fn(|cx| driver.poll(handler.as_mut(), cx)).await {
             Ok(result) => result,
             Err(steps) => {

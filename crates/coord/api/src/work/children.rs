@@ -1,11 +1,6 @@
 //! The children of a job, as its handler uses them (CP-05, CP-12).
 
-use std::{
-    hash::{DefaultHasher, Hash as _, Hasher as _},
-    pin::pin,
-};
-
-use futures_util::future::{Either, select};
+use std::hash::{DefaultHasher, Hash as _, Hasher as _};
 
 use super::{
     Attempt, JobError,
@@ -13,8 +8,8 @@ use super::{
     steps::{finish, held, lasting, other_use, step_name},
 };
 use crate::{
-    Child, Effects, Joined, Name, NewJob, Queue, Step, StepAction, StepReply, Timer, Transaction,
-    extras::FullJob, steps::read_children,
+    Child, Effects, Joined, Name, NewJob, Queue, Step, StepAction, StepReply, Transaction, extras::FullJob,
+    steps::read_children,
 };
 
 impl Attempt {
@@ -140,8 +135,11 @@ impl Attempt {
                     .answer_order
                     .is_some_and(|order| self.replay().ends_with(order))
             {
-                self.write(self.step_call(&name, StepAction::Reopen(self.handle.claim.clone())))
-                    .await?;
+                let timeouts = self.replay().open_timeouts(&name);
+                for name in timeouts.iter().chain([&name]) {
+                    self.write(self.step_call(name, StepAction::Reopen(self.handle.claim.clone())))
+                        .await?;
+                }
                 (step.value, step.answer_order) = (None, None);
             }
             Ok(self.answer(&call, step, i64::MAX, None).await?.decode()?)
@@ -152,12 +150,8 @@ impl Attempt {
     /// Like [`join`](Self::join), but returns `None` if the children have not ended within so many seconds of the first call (CP-12).
     /// They go on, and the job may cancel them or join them again.
     pub async fn join_within(&self, name: &str, seconds: i64) -> Result<Option<Joined>, JobError> {
-        let (timer, reserved) = self.reserve_next(&format!("{} (timeout)", step_name(name)?));
-        let timeout = self.awaited(&timer, reserved, seconds, Some(Timer::Timeout), |_| Ok(()));
-        match select(pin!(self.join(name)), pin!(timeout)).await {
-            Either::Left((joined, _)) => joined.map(Some),
-            Either::Right((over, _)) => over.map(|()| None),
-        }
+        let timer = self.next_timeout(step_name(name)?.as_str());
+        self.within(&timer, seconds, self.join(name)).await
     }
 
     /// Returns the children with this name in the order of their spawn, with their results (CP-12).

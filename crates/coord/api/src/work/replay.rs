@@ -87,6 +87,13 @@ impl Replay {
         self.doubtful.is_empty() && steps.all(|step| step.begin_order <= Some(order))
     }
 
+    /// The timeouts of the calls with this name that the handler has not seen pass.
+    pub(super) fn open_timeouts(&self, name: &Name) -> Vec<Name> {
+        let steps = self.steps.iter().flat_map(BTreeMap::values);
+        let open = steps.filter(|step| step.is_timeout_of(name.as_str()) && step.answer_order.is_none());
+        open.map(|step| Name::trusted(step.name.as_str())).collect()
+    }
+
     /// Reserves a name, because a second step with it would silently get the result of the first.
     pub(super) fn reserve(&mut self, name: &Name) -> Result<(), JobError> {
         if self.used.contains_key(name) {

@@ -69,6 +69,8 @@ struct Entry {
     waker: Option<Waker>,
     /// True if it was woken and not polled, as happens to a pinned future outside of its `select!`. It then holds up nothing.
     is_stalled: bool,
+    /// True from the start of its work on. Dropping it would repeat that work.
+    has_begun: bool,
 }
 
 impl Entry {
@@ -113,6 +115,7 @@ impl Sequencer {
                 parent,
                 waker: None,
                 is_stalled: false,
+                has_begun: false,
             },
         );
         Call { sequencer: self, id }
@@ -147,6 +150,11 @@ impl Call<'_> {
     /// Runs the work of a step.
     pub(super) async fn work<T>(&self, work: impl Future<Output = T>) -> T {
         self.set(State::Running);
+        self.sequencer
+            .calls()
+            .entries
+            .entry(self.id)
+            .and_modify(|entry| entry.has_begun = true);
         let result = work.await;
         self.set(State::Busy);
         result
@@ -266,17 +274,22 @@ pub(super) struct Driver<'s> {
     probed: Option<(u64, u64)>,
     /// The number of changes at which the wait for other futures began, and the time.
     patient_since: Option<(u64, Instant)>,
+    /// How long the job stays awake for a step that has begun and is not polled, and since when it has.
+    longest_stall: Duration,
+    stalled_since: Option<Instant>,
     pause: Option<BoxFuture<'static, ()>>,
     next_look: Option<BoxFuture<'static, ()>>,
 }
 
 impl<'s> Driver<'s> {
-    pub(super) fn new(sequencer: &'s Sequencer) -> Self {
+    pub(super) fn new(sequencer: &'s Sequencer, longest_stall: Duration) -> Self {
         Self {
             sequencer,
             waker: None,
             probed: None,
             patient_since: None,
+            longest_stall,
+            stalled_since: None,
             pause: None,
             next_look: None,
         }
@@ -394,12 +407,19 @@ impl<'s> Driver<'s> {
         }
 
         let Some((rank, id, _)) = next else {
+            let is_half_done = entries.values().any(|entry| entry.has_begun && entry.is_stalled);
+            if is_half_done
+                && self.stalled_since.get_or_insert_with(Instant::now).elapsed() < self.longest_stall
+            {
+                return Decision::Watch;
+            }
             let steps = entries.values().filter_map(|entry| match &entry.state {
                 State::Waiting(step) => Some(step.clone()),
                 _ => None,
             });
             return Decision::Sleep(steps.collect());
         };
+        self.stalled_since = None;
         while expected
             .first()
             .is_some_and(|first| Rank::Recorded(*first) <= rank)

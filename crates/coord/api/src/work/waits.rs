@@ -1,5 +1,8 @@
 //! Sleeps, and waits for signals (CP-03, CP-04, CP-09).
 
+use std::pin::pin;
+
+use futures_util::future::{Either, select};
 use serde::de::DeserializeOwned;
 
 use super::{
@@ -7,7 +10,7 @@ use super::{
     sequencer::{Call, Rank},
     steps::{Reserved, finish, other_use, step_name},
 };
-use crate::{Name, Payload, Step, StepAction, StepReply, Timer};
+use crate::{Name, Payload, Step, StepAction, StepReply, Timer, steps::timeout_of};
 
 impl Attempt {
     /// Continues after so many seconds, counted from the first call (CP-03). Once no other step runs, the handler is dropped, and the job
@@ -15,7 +18,7 @@ impl Attempt {
     pub async fn sleep(&self, name: &str, seconds: i64) -> Result<(), JobError> {
         let name = step_name(name)?;
         let reserved = self.reserve(&name)?;
-        self.awaited(&name, reserved, seconds, Some(Timer::Sleep), |_| Ok(()))
+        self.awaited(&name, Some(reserved), seconds, Some(Timer::Sleep), |_| Ok(()))
             .await
     }
 
@@ -24,7 +27,7 @@ impl Attempt {
     pub async fn wait<T: DeserializeOwned>(&self, name: &str, seconds: i64) -> Result<Option<T>, JobError> {
         let name = step_name(name)?;
         let reserved = self.reserve(&name)?;
-        self.awaited(&name, reserved, seconds, None, |value| {
+        self.awaited(&name, Some(reserved), seconds, None, |value| {
             self.decode_unless_empty(&name, value)
         })
         .await
@@ -51,17 +54,47 @@ impl Attempt {
         name: &str,
         seconds: i64,
     ) -> Result<Option<T>, JobError> {
-        let (name, reserved) = self.reserve_next(step_name(name)?.as_str());
-        self.awaited(&name, reserved, seconds, None, |value| {
-            self.decode_unless_empty(&name, value)
-        })
-        .await
+        let (slot, reserved) = self.reserve_next(step_name(name)?.as_str());
+        let timer = self.next_timeout(name);
+        let call = self.sequencer.enter();
+        let found = call.run(self.find(&call, &slot)).await?;
+        drop(call);
+        let needs_timer =
+            found.is_none_or(|step| step.value.is_none()) || self.replay().get(&timer).is_some();
+        // The slot has no deadline, so that it is still there for the next call.
+        let value = self.awaited(&slot, Some(reserved), i64::MAX, None, |value| {
+            self.decode_unless_empty(&slot, value)
+        });
+        if needs_timer {
+            Ok(self.within(&timer, seconds, value).await?.flatten())
+        } else {
+            value.await
+        }
     }
 
-    pub(super) async fn awaited<T>(
+    /// Each call has a timeout of its own, even if it is dropped.
+    pub(super) fn next_timeout(&self, name: &str) -> Name {
+        self.replay().reserve_next(&timeout_of(name))
+    }
+
+    /// Returns `None` if the answer has not come within so many seconds.
+    pub(super) async fn within<T>(
+        &self,
+        timer: &Name,
+        seconds: i64,
+        answer: impl Future<Output = Result<T, JobError>>,
+    ) -> Result<Option<T>, JobError> {
+        let timeout = self.awaited(timer, None, seconds, Some(Timer::Timeout), |_| Ok(()));
+        match select(pin!(answer), pin!(timeout)).await {
+            Either::Left((answer, _)) => answer.map(Some),
+            Either::Right((over, _)) => over.map(|()| None),
+        }
+    }
+
+    async fn awaited<T>(
         &self,
         name: &Name,
-        reserved: Reserved<'_>,
+        reserved: Option<Reserved<'_>>,
         seconds: i64,
         timer: Option<Timer>,
         decode: impl FnOnce(&Payload) -> Result<T, JobError>,
@@ -77,7 +110,9 @@ impl Attempt {
                 return Err(other_use(name));
             }
             let value = self.answer(&call, step, seconds, timer).await?;
-            reserved.keep();
+            if let Some(reserved) = reserved {
+                reserved.keep();
+            }
             decode(&value)
         };
         finish(&call, body).await
@@ -118,7 +153,7 @@ impl Attempt {
                 }
             } else {
                 // The store has the real figures. These only say that the step is not due.
-                step.deadline = Some(i64::MAX);
+                (step.value, step.deadline) = (None, Some(i64::MAX));
                 step.children = step.children.map(|(ended, live)| (ended, live.max(1)));
                 self.replay().remember(&name, step.clone());
             }

@@ -110,6 +110,17 @@ pub(super) async fn signal(store: &Store, args: Signal, repeats: bool, json: boo
             ensure_queue_exists(store, &name).await?;
             anyhow::bail!("no job {id} in `{}`", printable(&name));
         }
+        (false, Some(true))
+            if queue
+                .steps(id)
+                .await?
+                .iter()
+                .any(|found| found.name == step && found.value.is_some()) =>
+        {
+            anyhow::bail!(
+                "the signal comes too late: this step of job {id} has a value or has timed out; `esker queue redrive --from` makes it wait again"
+            )
+        }
         (false, Some(true)) => anyhow::bail!(
             "the signal comes too late: job {id} is dead; `esker queue send` keeps a signal for its redrive"
         ),

@@ -117,6 +117,7 @@ fn print_step(step: &Step, children: &[Child]) -> anyhow::Result<()> {
         _ if step.children.is_some() => String::new(),
         (Some(value), _) => payloads::text(value),
         (None, deadline) => deadline
+            .filter(|until| *until < i64::MAX)
             .map(|until| format!("until {}", table::time(until)))
             .unwrap_or_default(),
     };
