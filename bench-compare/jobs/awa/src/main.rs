@@ -9,7 +9,7 @@ use awa::{
 use harness::{INSERT_ORDER, JobLibrary, ORDERS, Result, Target, Value};
 use serde::{Deserialize, Serialize};
 use sqlx::{PgPool, postgres::PgPoolOptions};
-use tokio::sync::Semaphore;
+use tokio::{runtime::Handle, sync::Semaphore, task::block_in_place};
 
 const QUEUE: &str = "default";
 /// Stands for awa's own count, which is cheaper than its view of all jobs.
@@ -33,7 +33,8 @@ impl JobLibrary for Awa {
             .connect(&target.store)
             .await?;
         sqlx::query(ORDERS).execute(&pool).await?;
-        awa::migrations::run(&pool).await?;
+        // The compiler cannot prove that this future is `Send`.
+        block_in_place(|| Handle::current().block_on(awa::migrations::run(&pool)))?;
         // Its first worker would do this.
         sqlx::query("SELECT awa.storage_auto_finalize_if_fresh('awa')")
             .execute(&pool)
