@@ -10,9 +10,9 @@ use clap::{ArgMatches, Args, CommandFactory as _, FromArgMatches as _, Parser, S
 
 use crate::{
     commands::{
-        admin, backup, bench, changes, check, compact, completions, config, copy, count, dashboard, decide,
-        delete, doctor, export, follow, import, import_config, init, invite, lock, migrate, prune, query,
-        queue, reindex, restore, role, room, rotate, schedule, serve, stats, stream, sync,
+        admin, backup, bench, changes, check, compact, completions, config, connect, copy, count, dashboard,
+        decide, delete, doctor, export, follow, import, import_config, init, invite, lock, migrate, prune,
+        query, queue, reindex, restore, role, room, rotate, schedule, serve, stats, stream, sync, worker,
     },
     config::{Config, Sources},
     context::Context,
@@ -133,6 +133,10 @@ enum Command {
     Schedule(schedule::ScheduleArgs),
     /// Serve web pages for queues, jobs, streams, locks and schedules
     Dashboard(dashboard::Dashboard),
+    /// Run jobs in long-lived processes of any language
+    Worker(worker::Worker),
+    /// Let a program use the store over standard input and output
+    Connect(connect::Connect),
     /// Show the effective configuration, including its passwords, and where each value comes from
     Config(config::ConfigArgs),
     /// Convert a strfry or nostr-rs-relay configuration
@@ -242,6 +246,8 @@ impl Command {
             Self::Lock(args) => Box::pin(lock::run(context, args)),
             Self::Schedule(args) => Box::pin(schedule::run(context, args)),
             Self::Dashboard(args) => Box::pin(dashboard::run(context, args)),
+            Self::Worker(args) => Box::pin(worker::run(context, args)),
+            Self::Connect(args) => Box::pin(connect::run(context, args)),
             Self::Config(args) => Box::pin(async move { config::run(&context, &args) }),
             Self::ImportConfig(args) => Box::pin(async move { import_config::run(&args, context.json) }),
             Self::Bench(args) => Box::pin(bench::run(context, args)),

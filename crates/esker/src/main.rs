@@ -39,6 +39,7 @@ mod logging;
 mod outbound;
 mod package;
 mod payloads;
+mod protocol;
 mod public_url;
 mod quarantine;
 mod secrets;

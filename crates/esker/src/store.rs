@@ -373,6 +373,32 @@ fn open_file(
 }
 
 impl OpenStore {
+    /// Another handle of the coordination store, with a clock of its own.
+    pub(crate) async fn coordination_with(
+        &self,
+        config: &Config,
+        clock: esker_coord::Clock,
+    ) -> anyhow::Result<Store> {
+        match (&self.database, configured(config)?) {
+            (Some(database), _) => Ok(Store::new(SqliteEngine::on(
+                database.clone(),
+                clock,
+                Settings::default().read_budget,
+            ))),
+            #[cfg(feature = "postgres")]
+            (_, Location::Postgres(url)) => {
+                let options = esker_coord::postgres::Options {
+                    clock: Some(clock),
+                    ..Default::default()
+                };
+                Ok(Store::new(
+                    esker_coord::postgres::PostgresEngine::open(&url, options).await?,
+                ))
+            }
+            _ => Err(Usage(NOT_IN_MEMORY.into()).into()),
+        }
+    }
+
     /// The events, if the store was opened for them.
     pub(crate) fn events(&self) -> &Arc<dyn EventStore> {
         self.events

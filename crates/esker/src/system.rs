@@ -48,3 +48,15 @@ pub(crate) enum ServiceState<'a> {
     Ready,
     Stopping,
 }
+
+/// A closed terminal does not reach the programs, which have groups of their own. Under `nohup`, the worker goes on.
+pub(crate) fn stop_at_hangup(stop: esker_coord::CancellationToken) -> std::io::Result<()> {
+    if !Hangups::are_ignored() {
+        let mut hangups = Hangups::listen()?;
+        tokio::spawn(async move {
+            hangups.recv().await;
+            stop.cancel();
+        });
+    }
+    Ok(())
+}

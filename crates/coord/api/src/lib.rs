@@ -126,10 +126,14 @@ pub mod internal {
         extras::{FullJob, JobExtras, settings_from_options, settings_to_options},
         repair::StepReset,
         rewind::{CLOCK_TOLERANCE, cut_lease, is_ahead, rewind_schedule},
+        scheduler::fire_due_schedules,
         signals::numbered,
         steps::Timer,
         tables::{Cell, ColumnType, ObjectKind, PAGE_BYTES, PAGE_ROWS, Row, Table, Tables},
-        work::upkeep::{MAX_PRUNED, next_pruning},
+        work::{
+            remote::{RESULT_STEP, Remote},
+            upkeep::{MAX_PRUNED, next_pruning},
+        },
     };
 
     /// Returns the engine behind a store.

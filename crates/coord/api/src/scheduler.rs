@@ -40,6 +40,23 @@ fn new_owner(options: SchedulerOptions) -> Result<LocalName> {
     LocalName::new(&format!("scheduler-{}-{:016x}", process::id(), fastrand::u64(..)))
 }
 
+/// Fires the schedules that are due, unless a runner leads. This is for tests that move the clock.
+pub async fn fire_due_schedules(store: &Store) -> Result<()> {
+    let (name, options) = (Name::scheduler(), SchedulerOptions::default());
+    let asked = Instant::now();
+    if let LockAttempt::Held { fence, until } = store
+        .0
+        .try_lock(name.clone(), new_owner(options)?, options.ttl_s)
+        .await?
+    {
+        while let Firing::Fired { jobs: 1.., .. } = store.0.fire_schedules(name.clone(), fence).await? {}
+        Lock::new(store.0.clone(), name, fence, asked, until.wait)
+            .release()
+            .await?;
+    }
+    Ok(())
+}
+
 impl Store {
     /// Fires the schedules with the default options until `stop` is cancelled. See
     /// [`run_schedules_with`](Self::run_schedules_with).

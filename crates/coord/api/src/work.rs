@@ -6,6 +6,7 @@ mod error;
 mod isolation;
 #[cfg(feature = "metrics")]
 mod measured;
+pub(crate) mod remote;
 mod replay;
 mod run;
 mod sequencer;

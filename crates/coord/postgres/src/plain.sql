@@ -438,3 +438,17 @@ BEGIN
     RETURN QUERY SELECT * FROM {schema}.read_own(stream, 0, {schema}.escaped(consumer), {schema}.consumer_key(consumer),
         max_events, 4194304);
 END $$;
+
+-- The state of a job and its result (CJ-24).
+CREATE OR REPLACE FUNCTION {schema}.job_status(id bigint)
+RETURNS TABLE (queue text, state text, payload bytea, attempts bigint, created_at bigint, ended_at bigint, last_error text, result text)
+LANGUAGE sql STABLE
+AS $$
+    SELECT j.queue, CASE WHEN j.state IN ('processing', 'final_attempt', 'expired_claim') THEN 'running' ELSE 'pending' END, j.payload,
+        j.attempts, j.created_at, NULL::bigint, j.last_error, NULL::text FROM {schema}.jobs j WHERE j.id = job_status.id
+    UNION ALL SELECT d.queue, 'dead', d.payload, d.attempts, d.created_at, d.died_at, d.last_error, NULL
+        FROM {schema}.dead_jobs d WHERE d.id = job_status.id
+    UNION ALL SELECT d.queue, 'done', d.payload, d.attempts, d.created_at, d.done_at, d.last_error,
+        (SELECT convert_from(s.value, 'UTF8') FROM {schema}.job_steps s WHERE s.job_id = d.id AND s.name = '(result)')
+        FROM {schema}.done_jobs d WHERE d.id = job_status.id
+$$;

@@ -28,6 +28,7 @@ pub const SCHEMA: Schema = Schema {
         include_str!("upgrades/12_to_13.sql"),
         include_str!("upgrades/13_to_14.sql"),
         include_str!("upgrades/14_to_15.sql"),
+        include_str!("upgrades/15_to_16.sql"),
     ],
     functions: concat!(
         include_str!("functions.sql"),
@@ -92,7 +93,7 @@ mod tests {
             });
         assert_eq!(
             (SCHEMA.upgrades.len(), sum),
-            (14, 4_589_724_297_166_096_036),
+            (15, 6_238_971_873_883_425_187),
             "functions.sql has changed: add an upgrade, which drops the functions whose arguments or results changed"
         );
     }

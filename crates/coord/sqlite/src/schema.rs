@@ -35,6 +35,7 @@ pub const SCHEMA: Schema = Schema {
         include_str!("upgrades/9_to_10.sql"),
         include_str!("upgrades/10_to_11.sql"),
         to_version_12!(),
+        include_str!("upgrades/12_to_13.sql"),
     ],
 };
 
@@ -176,7 +177,8 @@ const TABLES: &str = concat!(
     include_str!("upgrades/7_to_8.sql"),
     include_str!("upgrades/9_to_10.sql"),
     include_str!("upgrades/10_to_11.sql"),
-    to_version_12!()
+    to_version_12!(),
+    include_str!("upgrades/12_to_13.sql")
 );
 
 /// The tables in memory, with those of the database handle.

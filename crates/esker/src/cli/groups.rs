@@ -13,7 +13,10 @@ const GROUPS: [(&str, &str); 6] = [
     ),
     ("Event", "import export sync query count follow delete prune"),
     ("Store", "stats backup restore copy migrate check compact reindex"),
-    ("Coordination", "queue stream lock schedule dashboard"),
+    (
+        "Coordination",
+        "queue stream lock schedule dashboard worker connect",
+    ),
     ("Other", "bench completions"),
 ];
 

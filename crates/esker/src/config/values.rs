@@ -4,7 +4,7 @@ use esker_nostr::PublicKey;
 use serde_json::json;
 
 use super::{
-    FENCE, OF_JOB, Origin, Problems, Value, checks,
+    FENCE, OF_JOB, Origin, Problems, Value, WORKER, checks,
     keys::{Default, KEYS, Key, Kind, TABLES},
 };
 use crate::{
@@ -140,7 +140,7 @@ impl Values {
         problems: &mut Problems,
     ) {
         let set = variables.filter(|(name, _)| {
-            name.starts_with("ESKER_") && name != FENCE && !OF_JOB.contains(&name.as_str())
+            name.starts_with("ESKER_") && name != FENCE && name != WORKER && !OF_JOB.contains(&name.as_str())
         });
         for (name, value) in set {
             let Some(key) = KEYS.iter().find(|key| key.variable() == name) else {

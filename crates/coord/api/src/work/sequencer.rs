@@ -91,6 +91,8 @@ struct Calls {
     changes: u64,
     /// The numbers of the answers that earlier runs have had, and this one has not.
     expected: BTreeSet<i64>,
+    /// The waker of the task that runs the handler, once the handler has its own.
+    task: Option<Waker>,
 }
 
 /// The calls of one run.
@@ -126,6 +128,11 @@ impl Sequencer {
         self.calls().expected = orders.collect();
     }
 
+    /// A waker that polls the handler, and whose clones do not count as work that keeps the job awake.
+    pub(super) fn task(&self) -> Option<Waker> {
+        self.calls().task.clone()
+    }
+
     fn calls(&self) -> MutexGuard<'_, Calls> {
         self.calls.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -145,6 +152,11 @@ impl Call<'_> {
             let _current = self.become_current(cx.waker());
             body.as_mut().poll(cx)
         })
+    }
+
+    /// Counts as a poll of a call that has no body.
+    pub(super) fn note_poll(&self, waker: &Waker) {
+        drop(self.become_current(waker));
     }
 
     /// Runs the work of a step.
@@ -308,6 +320,7 @@ impl<'s> Driver<'s> {
             }
         }
         let own = Arc::clone(self.waker.get_or_insert_default());
+        self.sequencer.calls().task = Some(cx.waker().clone());
         let waker = Waker::from(Arc::clone(&own));
         for _ in 0..POLLS_IN_A_ROW {
             // The task is woken only while it is not here.

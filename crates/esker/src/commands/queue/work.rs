@@ -20,7 +20,7 @@ use tokio::{process::Command, time::sleep};
 
 use crate::{
     commands::dashboard::serve_metrics, config::OF_JOB, context::Context, coordination, exit::Exit, output,
-    store::Access, system::Hangups,
+    store::Access, system::stop_at_hangup,
 };
 
 /// Arguments of `queue work`.
@@ -87,18 +87,6 @@ pub(super) async fn run(context: &Context, args: Work) -> anyhow::Result<Exit> {
     })
     .await?;
     Ok(Exit::Done)
-}
-
-/// A closed terminal does not reach the programs, which have groups of their own. Under `nohup`, the worker goes on.
-fn stop_at_hangup(stop: CancellationToken) -> io::Result<()> {
-    if !Hangups::are_ignored() {
-        let mut hangups = Hangups::listen()?;
-        tokio::spawn(async move {
-            hangups.recv().await;
-            stop.cancel();
-        });
-    }
-    Ok(())
 }
 
 struct Worker {

@@ -1,0 +1,70 @@
+//! What a handler needs that forwards its job to another process (WORK-03).
+
+use std::{
+    sync::atomic::Ordering::Relaxed,
+    task::{Context, Waker},
+};
+
+use serde::Serialize;
+
+use super::{
+    Attempt, JobError,
+    sequencer::Call,
+    steps::{lasting, step_name},
+};
+use crate::{Name, StepAction, steps::encode};
+
+/// The step in which a done job keeps its result. The SQL of `job_status` has this name too.
+pub const RESULT_STEP: &str = "(result)";
+
+/// Stands for the other process among the calls of a run.
+pub struct Remote<'a> {
+    attempt: &'a Attempt,
+    busy: Option<Call<'a>>,
+}
+
+impl<'a> Remote<'a> {
+    /// The process is idle at first.
+    pub fn new(attempt: &'a Attempt) -> Self {
+        Self { attempt, busy: None }
+    }
+
+    /// While the process is busy, no step gets its answer, and the job does not fall asleep. Call this at the end of each poll.
+    pub fn set_busy(&mut self, is_busy: bool, cx: &Context<'_>) {
+        if is_busy {
+            let call = self.busy.get_or_insert_with(|| self.attempt.sequencer.enter());
+            call.note_poll(cx.waker());
+        } else {
+            self.busy = None;
+        }
+    }
+
+    /// A waker for the process's messages. Waiting with it does not keep the job awake.
+    pub fn waker(&self, cx: &Context<'_>) -> Waker {
+        self.attempt
+            .sequencer
+            .task()
+            .unwrap_or_else(|| cx.waker().clone())
+    }
+
+    /// The claim's token. Unlike [`Attempt::token`], it does not make each step look for a value that was saved in SQL.
+    pub fn token(&self) -> i64 {
+        self.attempt.handle.token()
+    }
+
+    /// An error about the value of a step, which a signal may then correct (CP-10).
+    pub fn about(error: JobError, step: &str) -> JobError {
+        step_name(step).map_or_else(|invalid| invalid, |step| error.about(step))
+    }
+
+    /// Saves the job's result, even if the worker is stopping. That of an earlier attempt stays. A job that its own transaction has
+    /// acknowledged takes none.
+    pub async fn save_result(&self, value: &impl Serialize) -> Result<(), JobError> {
+        if self.attempt.in_transaction.load(Relaxed) {
+            return Ok(());
+        }
+        let save = StepAction::Save(self.attempt.handle.claim.clone(), encode(value).map_err(lasting)?);
+        let call = self.attempt.step_call(&Name::trusted(RESULT_STEP), save);
+        self.attempt.act(call).await.map(drop)
+    }
+}

@@ -1,0 +1,3 @@
+-- additive
+
+-- There is a new function, `job_status`.

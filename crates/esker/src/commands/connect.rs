@@ -1,0 +1,45 @@
+//! `esker connect`: lets a program use the store through the worker protocol, on standard input and output.
+
+use std::sync::Arc;
+
+use esker_coord::Clock;
+
+use crate::{
+    context::Context,
+    exit::Exit,
+    protocol::{Link, Session},
+    store::{self, Access, Purpose},
+};
+
+/// Arguments of `connect`.
+#[derive(Debug, clap::Args)]
+#[command(after_help = "\
+The packages for Python and Node start this command when they need it. It answers requests until its standard input \
+ends; docs/protocol.md has the messages.
+
+Example:
+  echo 'r1 {\"enqueue\":{\"queue\":\"mails\",\"payload\":{\"to\":\"ada\"}}}' | esker connect --store app.db")]
+pub(crate) struct Connect {
+    /// For tests: the store's clock stands still until the program moves it
+    #[arg(long)]
+    manual_clock: bool,
+}
+
+/// Runs the command.
+pub(crate) async fn run(context: Context, args: Connect) -> anyhow::Result<Exit> {
+    let opened = store::open(&context.config, Purpose::Coordination, Access::Create).await?;
+    let clock = args.manual_clock.then(|| Clock::manual(Clock::system().now()));
+    let store = match &clock {
+        Some(clock) => opened.coordination_with(&context.config, clock.clone()).await?,
+        None => opened.coordination()?.clone(),
+    };
+    let session = Session {
+        store: &store,
+        link: &Arc::new(Link::default()),
+        clock: clock.as_ref(),
+    };
+    Box::pin(session.serve(tokio::io::stdin(), tokio::io::stdout())).await;
+    store.close().await;
+    opened.close().await;
+    Ok(Exit::Done)
+}

@@ -1,0 +1,248 @@
+//! The lines between Esker and one program. Each has a tag, which names the run or the request that it belongs to (WORK-02).
+
+use std::{
+    collections::HashMap,
+    io,
+    sync::{Arc, OnceLock},
+    time::Duration,
+};
+
+use parking_lot::Mutex;
+use tokio::{
+    io::{
+        AsyncBufRead, AsyncBufReadExt as _, AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _,
+        BufReader,
+    },
+    sync::{Notify, SetOnce, mpsc},
+};
+use tokio_util::sync::CancellationToken;
+
+use super::messages::{OfRun, Outgoing, Request};
+use crate::output::printable;
+
+/// The longest line from a program, without its end.
+const MAX_LINE: usize = 16 << 20;
+
+/// The time in which a program must end a run that was cancelled.
+const CLEAN_UP: Duration = Duration::from_secs(5);
+
+/// The first letter of the tag of a run, and that of a request.
+const RUN: char = 'j';
+const REQUEST: char = 'r';
+
+/// A message, or what is wrong with it.
+pub(super) type Parsed<T> = Result<T, String>;
+
+type Inbox = mpsc::UnboundedSender<Parsed<OfRun>>;
+
+/// The connection to a program.
+#[derive(Default)]
+pub(crate) struct Link {
+    /// The lines that are not written yet.
+    unsent: Mutex<Vec<u8>>,
+    has_unsent: Notify,
+    runs: Mutex<Runs>,
+    /// Cancelled when the program has not ended a cancelled run in time.
+    pub(super) is_stuck: CancellationToken,
+    /// How the program has ended.
+    ending: SetOnce<String>,
+    is_closed: CancellationToken,
+}
+
+#[derive(Default)]
+struct Runs {
+    last: u64,
+    /// The runs that the program has not ended, each with the place that it takes there.
+    open: HashMap<u64, (Inbox, Box<dyn Send>)>,
+}
+
+impl Link {
+    /// Begins a run. `place` is dropped when the program has ended it.
+    pub(super) fn open(
+        self: &Arc<Self>,
+        place: impl Send + 'static,
+    ) -> (Line, mpsc::UnboundedReceiver<Parsed<OfRun>>) {
+        let ((sender, inbox), mut runs) = (mpsc::unbounded_channel(), self.runs.lock());
+        runs.last += 1;
+        let run = runs.last;
+        if self.ending().is_none() {
+            runs.open.insert(run, (sender, Box::new(place)));
+        }
+        (
+            Line {
+                link: Arc::clone(self),
+                run,
+                is_cancelled: OnceLock::new(),
+            },
+            inbox,
+        )
+    }
+
+    pub(super) fn answer(&self, request: u64, message: &Outgoing<'_>) {
+        self.send(REQUEST, request, message);
+    }
+
+    /// Tells all runs that the program has ended.
+    pub(super) fn end(&self, how: String) -> &str {
+        let _has_ended = self.ending.set(how);
+        self.runs.lock().open.clear();
+        self.ending().unwrap_or_default()
+    }
+
+    /// Closes Esker's side, which tells the program to exit.
+    pub(super) fn close(&self) {
+        self.is_closed.cancel();
+    }
+
+    #[cfg(unix)]
+    pub(super) async fn ended(&self) -> &str {
+        self.ending.wait().await
+    }
+
+    pub(super) fn ending(&self) -> Option<&str> {
+        self.ending.get().map(String::as_str)
+    }
+
+    /// Reads until the program closes its side. Messages go to their runs, and requests to `requests`.
+    pub(super) async fn read(
+        &self,
+        input: impl AsyncRead + Unpin,
+        requests: mpsc::Sender<(u64, Parsed<Request>)>,
+    ) {
+        let (mut input, mut line) = (BufReader::with_capacity(1 << 16, input), Vec::new());
+        while let Ok(true) = read_line(&mut input, &mut line).await {
+            match split(&line) {
+                Some((RUN, run, body)) => self.deliver(run, parse(&line, body)),
+                Some((REQUEST, request, body)) => {
+                    let _ended = requests.send((request, parse(&line, body))).await;
+                }
+                _ => self.blame(&line),
+            }
+            line.clear();
+            line.shrink_to(1 << 16);
+        }
+    }
+
+    /// Writes until the link is closed, or the program has gone.
+    pub(super) async fn write(&self, mut output: impl AsyncWrite + Unpin) -> io::Result<()> {
+        loop {
+            let is_open = self
+                .is_closed
+                .run_until_cancelled(self.has_unsent.notified())
+                .await
+                .is_some();
+            let lines = std::mem::take(&mut *self.unsent.lock());
+            output.write_all(&lines).await?;
+            output.flush().await?;
+            if !is_open {
+                return output.shutdown().await;
+            }
+        }
+    }
+
+    fn deliver(&self, run: u64, message: Parsed<OfRun>) {
+        let (is_end, mut runs) = (message.as_ref().is_ok_and(OfRun::is_end), self.runs.lock());
+        if let Some((inbox, _)) = runs.open.get(&run) {
+            let _cancelled = inbox.send(message);
+        }
+        if is_end {
+            runs.open.remove(&run);
+        }
+    }
+
+    /// A line without a tag fails a job only if no other can be meant.
+    fn blame(&self, line: &[u8]) {
+        let start = printable(String::from_utf8_lossy(&line[..line.len().min(80)]).trim_end());
+        let only = Some(self.runs.lock())
+            .filter(|runs| runs.open.len() == 1)
+            .and_then(|runs| runs.open.keys().next().copied());
+        match only {
+            Some(run) => self.deliver(run, Err(format!("the line has no tag: {start}"))),
+            None => tracing::warn!(start, "a program has sent a line without a tag"),
+        }
+    }
+
+    fn send(&self, letter: char, number: u64, message: &Outgoing<'_>) {
+        let mut json = serde_json::to_vec(message).expect("messages are JSON");
+        // A payload may have line breaks between its tokens.
+        for byte in json.iter_mut().filter(|byte| matches!(byte, b'\n' | b'\r')) {
+            *byte = b' ';
+        }
+        let mut unsent = self.unsent.lock();
+        unsent.extend_from_slice(format!("{letter}{number} ").as_bytes());
+        unsent.extend_from_slice(&json);
+        unsent.push(b'\n');
+        self.has_unsent.notify_one();
+    }
+}
+
+/// One run on a link. Dropping it cancels the run, unless the program has ended it.
+pub(super) struct Line {
+    pub(super) link: Arc<Link>,
+    run: u64,
+    is_cancelled: OnceLock<()>,
+}
+
+impl Line {
+    pub(super) fn send(&self, message: &Outgoing<'_>) {
+        self.link.send(RUN, self.run, message);
+    }
+
+    pub(super) fn cancel(&self) {
+        let (link, run) = (Arc::clone(&self.link), self.run);
+        let is_open = move |link: &Link| link.runs.lock().open.contains_key(&run);
+        if is_open(&link) && self.is_cancelled.set(()).is_ok() {
+            self.send(&Outgoing::Cancel {});
+            tokio::spawn(async move {
+                tokio::time::sleep(CLEAN_UP).await;
+                if is_open(&link) {
+                    link.is_stuck.cancel();
+                }
+            });
+        }
+    }
+}
+
+impl Drop for Line {
+    fn drop(&mut self) {
+        self.cancel();
+    }
+}
+
+/// Reads a line, of which at most one byte beyond the limit is kept. Returns `false` at the end, where half a line is dropped.
+async fn read_line(input: &mut (impl AsyncBufRead + Unpin), line: &mut Vec<u8>) -> io::Result<bool> {
+    loop {
+        let kept = line.len();
+        if input.take(MAX_LINE as u64 + 1).read_until(b'\n', line).await? == 0 {
+            return Ok(false);
+        }
+        let is_whole = line.pop_if(|last| *last == b'\n').is_some();
+        if kept > MAX_LINE {
+            line.truncate(kept);
+        }
+        if is_whole {
+            return Ok(true);
+        }
+    }
+}
+
+/// The letter and the number of a line's tag, and the rest.
+fn split(line: &[u8]) -> Option<(char, u64, &[u8])> {
+    let space = line.iter().take(32).position(|byte| *byte == b' ')?;
+    let (letter, number) = line[..space].split_first()?;
+    Some((
+        char::from(*letter),
+        str::from_utf8(number).ok()?.parse().ok()?,
+        &line[space + 1..],
+    ))
+}
+
+fn parse<T: serde::de::DeserializeOwned>(line: &[u8], body: &[u8]) -> Parsed<T> {
+    if line.len() > MAX_LINE {
+        return Err(format!("the message is larger than {} MiB", MAX_LINE >> 20));
+    }
+    serde_json::from_slice(body).map_err(|error| {
+        let reason: String = error.to_string().chars().take(500).collect();
+        format!("the message is malformed: {reason}")
+    })
+}

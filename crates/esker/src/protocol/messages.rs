@@ -1,0 +1,259 @@
+//! The messages of the protocol. Values pass through as text, so that large numbers stay exact.
+
+use esker_coord::Payload;
+use serde::{Deserialize, Serialize};
+use serde_json::value::{RawValue, to_raw_value};
+
+use super::options::{JobOptions, QueueSpec};
+
+/// The version of the protocol.
+pub(super) const VERSION: u32 = 1;
+
+/// A JSON value.
+pub(super) type Json = Box<RawValue>;
+
+pub(super) fn to_json(value: &impl Serialize) -> Json {
+    to_raw_value(value).expect("Esker's own values are JSON")
+}
+
+/// `None` if the payload is not JSON.
+pub(super) fn json_of(payload: &Payload) -> Option<Json> {
+    payload.decode().ok()
+}
+
+/// A message of the program about one of its runs.
+#[derive(Deserialize)]
+#[serde(rename_all = "snake_case", deny_unknown_fields)]
+pub(super) enum OfRun {
+    Step {
+        call: u64,
+        name: String,
+    },
+    Save {
+        call: u64,
+        value: Json,
+    },
+    Abandon {
+        call: u64,
+    },
+    Saved {
+        call: u64,
+        name: String,
+    },
+    Sleep {
+        call: u64,
+        name: String,
+        seconds: f64,
+    },
+    Wait {
+        call: u64,
+        name: String,
+        seconds: f64,
+    },
+    Receive {
+        call: u64,
+        name: String,
+        seconds: f64,
+    },
+    Spawn {
+        call: u64,
+        name: String,
+        queue: String,
+        payloads: Vec<Json>,
+        #[serde(default)]
+        options: Box<JobOptions>,
+    },
+    Join {
+        call: u64,
+        name: String,
+        seconds: Option<f64>,
+    },
+    Children {
+        call: u64,
+        name: String,
+    },
+    Report {
+        call: u64,
+        value: Json,
+    },
+    Drop {
+        call: u64,
+    },
+    Idle {
+        seen: u64,
+    },
+    Timeout {
+        seconds: f64,
+    },
+    AckInSql {},
+    Done {
+        result: Option<Json>,
+    },
+    Retry {
+        error: String,
+        delay: Option<f64>,
+        step: Option<String>,
+    },
+    Fail {
+        error: String,
+        step: Option<String>,
+    },
+    Snooze {
+        delay: f64,
+    },
+    Release {},
+}
+
+impl OfRun {
+    /// True if it is the last message of its run.
+    pub(super) fn is_end(&self) -> bool {
+        matches!(
+            self,
+            Self::Done { .. }
+                | Self::Retry { .. }
+                | Self::Fail { .. }
+                | Self::Snooze { .. }
+                | Self::Release {}
+        )
+    }
+}
+
+/// A request of the program.
+#[derive(Deserialize)]
+#[serde(rename_all = "snake_case", deny_unknown_fields)]
+pub(super) enum Request {
+    Hello(Json),
+    Enqueue {
+        queue: String,
+        payload: Json,
+        #[serde(default)]
+        options: Box<JobOptions>,
+    },
+    Status {
+        queue: String,
+        id: i64,
+    },
+    Cancel {
+        queue: String,
+        id: i64,
+        #[serde(default)]
+        children: bool,
+    },
+    Signal {
+        queue: String,
+        id: i64,
+        name: String,
+        value: Json,
+    },
+    Send {
+        queue: String,
+        id: i64,
+        name: String,
+        value: Json,
+    },
+    Clear {
+        queue: String,
+    },
+    Publish {
+        stream: String,
+        payload: Json,
+        key: Option<String>,
+    },
+    Read {
+        stream: String,
+        consumer: Option<String>,
+        after: Option<i64>,
+        limit: i64,
+        #[serde(default)]
+        seconds: f64,
+    },
+    SaveOffset {
+        stream: String,
+        consumer: String,
+        offset: i64,
+    },
+    Notify {
+        channel: String,
+    },
+    Listen {
+        channel: String,
+    },
+    Lock {
+        name: String,
+        ttl: f64,
+        seconds: Option<f64>,
+    },
+    Close {},
+    RunReady {
+        queues: Vec<QueueSpec>,
+    },
+    Advance {
+        seconds: f64,
+    },
+}
+
+/// The first request of a worker's process.
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(super) struct Hello {
+    #[serde(rename = "version")]
+    _version: u32,
+    /// The jobs that are not blocking which it takes at a time.
+    pub(super) capacity: u16,
+    pub(super) queues: Vec<QueueSpec>,
+}
+
+impl Hello {
+    /// Reads the version first, because the other fields may differ between versions.
+    pub(super) fn parse(body: &RawValue) -> Result<Self, String> {
+        #[derive(Deserialize)]
+        struct Versioned {
+            version: u32,
+        }
+        let malformed = |error| format!("its `hello` is malformed: {error}");
+        let Versioned { version } = serde_json::from_str(body.get()).map_err(malformed)?;
+        if version != VERSION {
+            return Err(format!(
+                "it speaks version {version} of the protocol, and this Esker speaks version {VERSION}"
+            ));
+        }
+        let hello: Self = serde_json::from_str(body.get()).map_err(malformed)?;
+        if hello.queues.is_empty() || hello.capacity == 0 {
+            return Err("its `hello` has no queues, or no capacity".to_owned());
+        }
+        Ok(hello)
+    }
+}
+
+/// A message to the program.
+#[derive(Serialize)]
+#[serde(rename_all = "snake_case")]
+pub(super) enum Outgoing<'a> {
+    Job {
+        id: i64,
+        queue: &'a str,
+        token: String,
+        attempt: i64,
+        max_attempts: i64,
+        created_at: i64,
+        boundary: Option<i64>,
+        trace_context: Option<&'a str>,
+        payload: Json,
+    },
+    Run {
+        call: u64,
+    },
+    Answer {
+        call: u64,
+        #[serde(skip_serializing_if = "Option::is_none")]
+        value: Option<Json>,
+    },
+    Cancel {},
+    Stopping {},
+    Ok {
+        value: Json,
+    },
+    Error {
+        text: String,
+    },
+}

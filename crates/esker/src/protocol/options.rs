@@ -1,0 +1,181 @@
+//! The options of jobs and queues in the protocol. Those of jobs have the names that they have in SQL.
+
+use std::time::Duration;
+
+use esker_coord::{Error, NewJob, Queue, QueueOptions, Repeat, SettingsChange, Start, Store};
+use serde::Deserialize;
+
+use super::messages::Json;
+
+/// Rounds up, as the SQL interface does.
+#[expect(clippy::cast_possible_truncation, reason = "the cast saturates")]
+pub(super) fn whole(seconds: f64) -> i64 {
+    seconds.ceil() as i64
+}
+
+/// Negative times count as none, and huge ones as forever.
+pub(super) fn duration(seconds: f64) -> Duration {
+    Duration::try_from_secs_f64(seconds.max(0.0)).unwrap_or(Duration::MAX)
+}
+
+#[derive(Default, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(super) struct JobOptions {
+    priority: Option<i64>,
+    delay: Option<f64>,
+    run_at: Option<f64>,
+    expires_after: Option<f64>,
+    max_attempts: Option<i64>,
+    visibility_timeout_s: Option<f64>,
+    backoff_base_s: Option<f64>,
+    dead_letter_retention_s: Option<f64>,
+    unique_key: Option<String>,
+    on_repeat: Option<String>,
+    serial_key: Option<String>,
+    serial_limit: Option<i64>,
+    tenant: Option<String>,
+    tenant_limit: Option<i64>,
+    attempts_per_step: Option<bool>,
+}
+
+impl JobOptions {
+    /// The queue with this name, whose jobs get these options.
+    pub(super) fn queue(&self, store: &Store, name: &str) -> Result<Queue, Error> {
+        let usual = QueueOptions::default();
+        let options = QueueOptions {
+            visibility_timeout_s: self
+                .visibility_timeout_s
+                .map_or(usual.visibility_timeout_s, whole),
+            max_attempts: self.max_attempts.unwrap_or(usual.max_attempts),
+            backoff_base_s: self.backoff_base_s.map_or(usual.backoff_base_s, whole),
+            dead_letter_retention_s: self.dead_letter_retention_s.map(whole),
+        };
+        store.queue(name, options)
+    }
+
+    pub(super) fn job(&self, payload: &Json) -> anyhow::Result<NewJob> {
+        let start = match (self.delay, self.run_at) {
+            (Some(_), Some(_)) => anyhow::bail!("give delay or run_at, not both"),
+            (Some(delay), None) => Start::After(whole(delay)),
+            (None, Some(at)) => Start::At(whole(at)),
+            (None, None) => Start::Now,
+        };
+        let mut job = NewJob::new(payload.get().to_owned())
+            .start(start)
+            .priority(self.priority.unwrap_or(0));
+        if let Some(seconds) = self.expires_after {
+            job = job.expires_after(whole(seconds));
+        }
+        if let Some(key) = &self.unique_key {
+            job = job.unique(key, self.repeat()?);
+        }
+        if let Some(key) = &self.serial_key {
+            job = job.serial(key, self.serial_limit.unwrap_or(1));
+        }
+        match (&self.tenant, self.tenant_limit) {
+            (Some(tenant), Some(limit)) => job = job.tenant(tenant, limit),
+            (None, None) => {}
+            _ => anyhow::bail!("tenant and tenant_limit must be given together"),
+        }
+        Ok(if self.attempts_per_step == Some(true) {
+            job.attempts_per_step()
+        } else {
+            job
+        })
+    }
+
+    fn repeat(&self) -> anyhow::Result<Repeat> {
+        let word = self.on_repeat.as_deref().unwrap_or(Repeat::Skip.as_str());
+        [
+            Repeat::Skip,
+            Repeat::SkipUntilDone,
+            Repeat::Replace,
+            Repeat::Postpone,
+        ]
+        .into_iter()
+        .find(|repeat| repeat.as_str() == word)
+        .ok_or_else(|| anyhow::anyhow!("on_repeat must be skip, skip_until_done, replace or postpone"))
+    }
+}
+
+/// A queue whose jobs the program handles.
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+#[cfg_attr(not(unix), expect(dead_code, reason = "only a worker needs all of it"))]
+pub(super) struct QueueSpec {
+    pub(super) name: String,
+    /// True if each of its jobs needs a process for itself.
+    #[serde(default)]
+    pub(super) blocking: bool,
+    #[serde(default)]
+    pub(super) prefetch: usize,
+    pub(super) timeout: Option<f64>,
+    concurrency: Option<i64>,
+    /// Starts, and their period.
+    rate: Option<(i64, f64)>,
+    fair: Option<bool>,
+    keep_done: Option<f64>,
+    keep_dead: Option<f64>,
+    schedule: Option<Schedule>,
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct Schedule {
+    spec: String,
+    payload: Json,
+    #[serde(default)]
+    options: JobOptions,
+}
+
+/// A queue that is ready for work.
+pub(super) struct Served {
+    pub(super) queue: Queue,
+    pub(super) keeps_results: bool,
+}
+
+impl QueueSpec {
+    /// Stores the settings that it names, and its schedule, which gets the queue's name.
+    pub(super) async fn apply(&self, store: &Store) -> anyhow::Result<Served> {
+        let (queue, mut change) = (
+            store.queue(&self.name, QueueOptions::default())?,
+            SettingsChange::new(),
+        );
+        change = self.concurrency.map_or(change, |jobs| change.concurrency(jobs));
+        change = self
+            .rate
+            .map_or(change, |(jobs, period)| change.rate(jobs, whole(period)));
+        change = self.fair.map_or(change, |fair| change.fair(fair));
+        change = self
+            .keep_done
+            .map_or(change, |seconds| change.keep_done_for(whole(seconds)));
+        change = self
+            .keep_dead
+            .map_or(change, |seconds| change.keep_dead_for(whole(seconds)));
+        let settings = if change == SettingsChange::new() {
+            queue.settings().await?
+        } else {
+            queue.configure(change).await?
+        };
+        if let Some(Schedule {
+            spec,
+            payload,
+            options,
+        }) = &self.schedule
+        {
+            options
+                .queue(store, &self.name)?
+                .schedule(&self.name, spec, options.job(payload)?)
+                .await?;
+        }
+        Ok(Served {
+            queue,
+            keeps_results: settings.keep_done_s.is_some(),
+        })
+    }
+
+    #[cfg(unix)]
+    pub(super) fn has_schedule(&self) -> bool {
+        self.schedule.is_some()
+    }
+}

@@ -1,0 +1,356 @@
+//! The processes of `esker worker`: starting and replacing them, and finding a place for each job (WORK-01, WORK-04).
+
+use std::{
+    ffi::OsString,
+    future::pending,
+    os::{fd::OwnedFd, unix::net::UnixStream},
+    pin::pin,
+    sync::Arc,
+    time::Duration,
+};
+
+use anyhow::{Context as _, anyhow};
+use esker_coord::{Attempt, JobError, Store, WorkOptions};
+use esker_coord_api::internal::without_isolation;
+use esker_dashboard::internal::Metrics;
+use esker_external::internal::{Program, Scope, Signal};
+use futures_util::{
+    FutureExt as _,
+    future::{join_all, maybe_done, try_join_all},
+};
+use tokio::{
+    process::Command,
+    sync::{Mutex, mpsc, oneshot},
+    time::{sleep, timeout},
+};
+use tokio_util::sync::CancellationToken;
+
+use super::{
+    Link, Session,
+    messages::Hello,
+    options::{QueueSpec, duration},
+    run::{PROCESS_ENDED, forward},
+};
+use crate::{config::WORKER, output::printable};
+
+/// The time in which a process must say `hello`.
+const START: Duration = Duration::from_mins(2);
+
+/// The time in which a process must exit once its socket is closed.
+const EXIT: Duration = Duration::from_secs(3);
+
+/// The starts in a row that may fail before the worker gives up.
+const STARTS: u32 = 5;
+
+/// The default numbers of processes for blocking queues, and for the others.
+const BLOCKING_PROCESSES: usize = 4;
+const SHARED_PROCESSES: usize = 1;
+
+/// The processes of a worker.
+pub(crate) struct Pools<'a> {
+    pub(crate) store: &'a Store,
+    pub(crate) metrics: &'a Metrics,
+    pub(crate) exec: &'a [OsString],
+    pub(crate) processes: Option<usize>,
+    pub(crate) grace: Duration,
+    /// Cancelled when no more jobs are to be claimed.
+    pub(crate) stop: &'a CancellationToken,
+}
+
+/// The places for jobs in some processes.
+struct Pool {
+    processes: usize,
+    /// The places in each of them.
+    capacity: usize,
+    give: mpsc::UnboundedSender<Arc<Link>>,
+    free: Mutex<mpsc::UnboundedReceiver<Arc<Link>>>,
+}
+
+/// Returns to its pool when it is dropped.
+struct Place(Arc<Link>, mpsc::UnboundedSender<Arc<Link>>);
+
+impl Drop for Place {
+    fn drop(&mut self) {
+        let _stopped = self.1.send(Arc::clone(&self.0));
+    }
+}
+
+impl Pool {
+    fn new(processes: usize, capacity: usize) -> Self {
+        let (give, free) = mpsc::unbounded_channel();
+        Self {
+            processes,
+            capacity,
+            give,
+            free: Mutex::new(free),
+        }
+    }
+
+    fn add(&self, link: &Arc<Link>) {
+        for _ in 0..self.capacity {
+            drop(Place(Arc::clone(link), self.give.clone()));
+        }
+    }
+
+    async fn take(&self) -> Place {
+        let mut free = self.free.lock().await;
+        loop {
+            let link = free.recv().await.expect("the pool has a sender");
+            if link.ending().is_none() && !link.is_stuck.is_cancelled() {
+                return Place(link, self.give.clone());
+            }
+        }
+    }
+}
+
+impl Pools<'_> {
+    /// Works on the queues that the program names, until the stop.
+    pub(crate) async fn work(&self) -> anyhow::Result<()> {
+        // Cancelled when the jobs have ended, and the processes are to exit.
+        let over = CancellationToken::new();
+        let (first, started) = self.start(&over);
+        let mut first = pin!(maybe_done(first));
+        // If the process ends first, `started` has the reason.
+        let starting = async {
+            tokio::select! {
+                started = started => started,
+                () = first.as_mut().then(|()| pending()) => unreachable!(),
+            }
+        };
+        let Some((link, hello)) = self.stop.run_until_cancelled(starting).await.transpose()? else {
+            return Ok(());
+        };
+        let pool = |blocking, processes, capacity| {
+            let is_needed = hello.queues.iter().any(|queue| queue.blocking == blocking);
+            Pool::new(
+                if is_needed {
+                    self.processes.unwrap_or(processes)
+                } else {
+                    0
+                },
+                capacity,
+            )
+        };
+        let pools = [
+            pool(false, SHARED_PROCESSES, hello.capacity.into()),
+            pool(true, BLOCKING_PROCESSES, 1),
+        ];
+        let mut slots = pools
+            .iter()
+            .flat_map(|pool| std::iter::repeat_n(pool, pool.processes));
+        let of_first = slots.next().expect("there is a queue");
+        of_first.add(&link);
+        let keeping = async {
+            let replacing_first = async {
+                first.as_mut().await;
+                self.note(&first.take_output().unwrap_or_default(), &over);
+                self.keep(of_first, &over).await
+            };
+            let (first, others) = tokio::join!(
+                replacing_first,
+                join_all(slots.map(|pool| self.keep(pool, &over)))
+            );
+            others.into_iter().fold(first, Result::and)
+        };
+        let working = async {
+            let _over = over.drop_guard_ref();
+            self.work_on(&hello.queues, &pools).await
+        };
+        let (kept, worked) = tokio::join!(keeping, working);
+        kept.and(worked)
+    }
+
+    async fn work_on(&self, specs: &[QueueSpec], pools: &[Pool; 2]) -> anyhow::Result<()> {
+        let mut queues = Vec::new();
+        for spec in specs {
+            let served = spec.apply(self.store).await;
+            queues.push((
+                spec,
+                served.with_context(|| format!("cannot set up the queue `{}`", printable(&spec.name)))?,
+            ));
+        }
+        let names: Vec<_> = specs
+            .iter()
+            .map(|spec| format!("`{}`", printable(&spec.name)))
+            .collect();
+        eprintln!("working on {}", names.join(", "));
+        let workers = queues.iter().map(async |(spec, served)| {
+            let pool = &pools[usize::from(spec.blocking)];
+            let concurrency = (pool.processes * pool.capacity).min(usize::from(u16::MAX));
+            let options = WorkOptions {
+                concurrency,
+                prefetch: spec.prefetch,
+                grace: self.grace,
+                ..WorkOptions::default()
+            };
+            let forward = async |job: &Attempt, link: &Arc<Link>, place: Option<Place>| {
+                if let Some(seconds) = spec.timeout {
+                    job.set_timeout(duration(seconds));
+                }
+                forward(self.store, served, job, link, place).await
+            };
+            let handler = async |job: &Attempt| {
+                let place = job
+                    .stopping()
+                    .run_until_cancelled(pool.take())
+                    .await
+                    .ok_or_else(JobError::release)?;
+                let result = if !spec.blocking && may_have_killed(job) {
+                    self.alone(async |link| forward(job, link, None).await).await
+                } else {
+                    forward(job, &Arc::clone(&place.0), Some(place)).await
+                };
+                self.metrics.count(job, &result);
+                result
+            };
+            let _stop = self.stop.drop_guard_ref();
+            without_isolation(served.queue.clone())
+                .work(options, handler, self.stop.clone())
+                .await
+                .map(drop)
+        });
+        let scheduling = async {
+            if specs.iter().any(QueueSpec::has_schedule) {
+                self.store.run_schedules(self.stop.clone()).await?;
+            }
+            Ok(())
+        };
+        tokio::try_join!(try_join_all(workers), scheduling)?;
+        Ok(())
+    }
+
+    /// Runs a job in a process of its own.
+    async fn alone(&self, run: impl AsyncFnOnce(&Arc<Link>) -> Result<(), JobError>) -> Result<(), JobError> {
+        let over = CancellationToken::new();
+        let (process, started) = self.start(&over);
+        let running = async {
+            let _over = over.drop_guard_ref();
+            let (link, _) = started.await.map_err(|_| JobError::snooze(1))?;
+            run(&link).await
+        };
+        tokio::join!(process, running).1
+    }
+
+    /// Keeps one process of a pool running.
+    async fn keep(&self, pool: &Pool, over: &CancellationToken) -> anyhow::Result<()> {
+        let mut failures = 0;
+        while !self.stop.is_cancelled() && !over.is_cancelled() {
+            let (process, started) = self.start(over);
+            let (ended, started) =
+                tokio::join!(process, async { started.await.map(|(link, _)| pool.add(&link)) });
+            failures = if started.is_ok() { 0 } else { failures + 1 };
+            if failures == STARTS {
+                self.stop.cancel();
+                return started;
+            }
+            self.note(&ended, over);
+            over.run_until_cancelled(sleep(Duration::from_millis(200) * failures * failures))
+                .await;
+        }
+        Ok(())
+    }
+
+    fn note(&self, how: &str, over: &CancellationToken) {
+        if !over.is_cancelled() {
+            tracing::warn!(program = %self.exec[0].display(), how, "a process has ended");
+        }
+    }
+
+    /// The first future runs a process, and says how it has ended. The second resolves once that is ready for jobs.
+    fn start<'s>(
+        &'s self,
+        over: &'s CancellationToken,
+    ) -> (
+        impl Future<Output = String> + 's,
+        impl Future<Output = anyhow::Result<(Arc<Link>, Hello)>> + 's,
+    ) {
+        let (link, (greeted, hello)) = (Arc::new(Link::default()), oneshot::channel());
+        let process = self.run(Arc::clone(&link), greeted, over);
+        let started = async move {
+            let reason = match timeout(START, hello).await {
+                Ok(Ok(Ok(hello))) => return Ok((link, hello)),
+                Ok(Ok(Err(reason))) => reason,
+                Ok(Err(_)) => format!("it has ended before its `hello`, with {}", link.ended().await),
+                Err(_) => format!("it has sent no `hello` within {} s", START.as_secs()),
+            };
+            link.is_stuck.cancel();
+            Err(anyhow!(reason).context(format!("cannot start `{}`", self.exec[0].display())))
+        };
+        (process, started)
+    }
+
+    async fn run(
+        &self,
+        link: Arc<Link>,
+        greeted: oneshot::Sender<Result<Hello, String>>,
+        over: &CancellationToken,
+    ) -> String {
+        let (mut program, mut socket) = match self.spawn() {
+            Ok(spawned) => spawned,
+            Err(error) => return link.end(error.to_string()).to_owned(),
+        };
+        let session = Session {
+            store: self.store,
+            link: &link,
+            clock: None,
+        };
+        let (input, output) = socket.split();
+        let mut serving = Box::pin(async {
+            // The last lines of a program that has gone are still to be read.
+            tokio::select! {
+                rest = session.take_requests(input, Some(greeted)) => rest,
+                rest = link.write(output).then(|_| pending()) => rest,
+            }
+        });
+        let mut rest = tokio::select! {
+            rest = &mut serving => Some(rest),
+            _ = program.wait() => None,
+            () = over.cancelled() => None,
+            () = link.is_stuck.cancelled() => None,
+        };
+        if link.is_stuck.is_cancelled() {
+            program.signal(Signal::Kill);
+        }
+        link.close();
+        if rest.is_none() {
+            rest = timeout(EXIT, &mut serving).await.ok();
+        }
+        let status = match timeout(EXIT, program.wait()).await {
+            Ok(status) => status,
+            Err(_) => program.stop(Duration::ZERO).await,
+        };
+        let how = link
+            .end(status.map_or_else(|error| error.to_string(), |status| status.to_string()))
+            .to_owned();
+        if let Some(rest) = rest {
+            rest.await;
+        }
+        how
+    }
+
+    /// The socket is the program's standard input, so that its output stays free for `print`.
+    fn spawn(&self) -> std::io::Result<(Program, tokio::net::UnixStream)> {
+        let (ours, theirs) = UnixStream::pair()?;
+        ours.set_nonblocking(true)?;
+        let mut command = Command::new(&self.exec[0]);
+        command
+            .args(&self.exec[1..])
+            .env(WORKER, "1")
+            .stdin(OwnedFd::from(theirs));
+        Ok((
+            Program::start(&mut command, Scope::Contained)?,
+            tokio::net::UnixStream::from_std(ours)?,
+        ))
+    }
+}
+
+/// True for a last attempt that follows the death of a process, or that of a worker, which leaves no error (CJ-21).
+fn may_have_killed(job: &Attempt) -> bool {
+    let has_lost_process = job
+        .last_error
+        .as_deref()
+        .is_some_and(|error| error.starts_with(PROCESS_ENDED));
+    job.attempts >= job.options.max_attempts
+        && job.attempts > 1
+        && (has_lost_process || job.last_error.is_none())
+}

@@ -1,0 +1,333 @@
+//! What a program asks of the store: jobs, streams, notifications and locks (WORK-05), and the test clock (WORK-06).
+
+use std::{collections::HashMap, pin::pin, sync::Arc, time::Duration};
+
+use anyhow::Context as _;
+use esker_coord::{Attempt, Clock, JobPage, Queue, QueueOptions, Store, StreamEvent};
+use esker_coord_api::internal::{JobList, RESULT_STEP, engine_of, fire_due_schedules};
+use futures_util::{StreamExt as _, stream::FuturesUnordered};
+use serde::Serialize;
+use tokio::{
+    io::{AsyncRead, AsyncWrite},
+    sync::{mpsc, oneshot},
+    time::timeout,
+};
+use tokio_util::sync::CancellationToken;
+
+use super::{
+    link::{Link, Parsed},
+    messages::{Hello, Json, Outgoing, Request, json_of, to_json},
+    options::{QueueSpec, duration, whole},
+    run::forward,
+};
+
+/// The most requests that a program may have open.
+const MAX_REQUESTS: usize = 10_000;
+
+/// The longest time for which the requests of a program that has ended may go on.
+const LAST_REQUESTS: Duration = Duration::from_secs(5);
+
+/// One program, and the store that it uses.
+pub(crate) struct Session<'a> {
+    pub(crate) store: &'a Store,
+    pub(crate) link: &'a Arc<Link>,
+    /// The store's clock, if a test moves it.
+    pub(crate) clock: Option<&'a Clock>,
+}
+
+impl Session<'_> {
+    /// Serves the program until it closes its side.
+    pub(crate) async fn serve(&self, input: impl AsyncRead + Unpin, output: impl AsyncWrite + Unpin) {
+        let answering = async {
+            let rest = self.take_requests(input, None).await;
+            self.link.end("it has closed its connection".to_owned());
+            rest.await;
+            self.link.close();
+        };
+        let ((), _gone) = tokio::join!(answering, self.link.write(output));
+    }
+
+    /// Reads until the program closes its side. A `hello` goes to `greeted`. Returns a future that ends the open requests, and so
+    /// releases the program's locks.
+    pub(super) async fn take_requests(
+        &self,
+        input: impl AsyncRead + Unpin,
+        mut greeted: Option<oneshot::Sender<Parsed<Hello>>>,
+    ) -> impl Future<Output = ()> {
+        let (sender, mut requests) = mpsc::channel(64);
+        let (mut open, mut closers) = (FuturesUnordered::new(), HashMap::<u64, CancellationToken>::new());
+        let (mut lines, mut is_reading) = (pin!(self.link.read(input, sender)), true);
+        loop {
+            let (tag, request) = tokio::select! {
+                () = &mut lines, if is_reading => {
+                    is_reading = false;
+                    requests.close();
+                    continue;
+                }
+                Some(tag) = open.next() => {
+                    closers.remove(&tag);
+                    continue;
+                }
+                request = requests.recv() => match request {
+                    Some(request) => request,
+                    None => break,
+                },
+            };
+            if let Some(greeted) = greeted.take() {
+                let _stopped = greeted.send(request.and_then(|request| match request {
+                    Request::Hello(body) => Hello::parse(&body),
+                    _ => Err("its first request is not `hello`".to_owned()),
+                }));
+                self.reply(tag, Ok(to_json(&())));
+                continue;
+            }
+            match request {
+                Ok(Request::Close {}) => closers.get(&tag).map_or((), CancellationToken::cancel),
+                Ok(_) if closers.contains_key(&tag) => {
+                    self.reply(tag, Err(anyhow::anyhow!("this request is open already")));
+                }
+                Ok(_) if closers.len() == MAX_REQUESTS => {
+                    self.reply(tag, Err(anyhow::anyhow!("{MAX_REQUESTS} requests are open")));
+                }
+                Ok(request) => {
+                    let closed = closers.entry(tag).or_default().clone();
+                    open.push(async move {
+                        self.reply(tag, self.handle(tag, request, &closed).await);
+                        tag
+                    });
+                }
+                Err(reason) => self.reply(tag, Err(anyhow::anyhow!(reason))),
+            }
+        }
+        closers.values().for_each(CancellationToken::cancel);
+        async move { drop(timeout(LAST_REQUESTS, open.count()).await) }
+    }
+
+    fn reply(&self, tag: u64, result: anyhow::Result<Json>) {
+        let message = result.map_or_else(
+            |error| Outgoing::Error {
+                text: format!("{error:#}"),
+            },
+            |value| Outgoing::Ok { value },
+        );
+        self.link.answer(tag, &message);
+    }
+
+    fn queue(&self, name: &str) -> Result<Queue, esker_coord::Error> {
+        self.store.queue(name, QueueOptions::default())
+    }
+
+    async fn handle(&self, tag: u64, request: Request, closed: &CancellationToken) -> anyhow::Result<Json> {
+        let store = self.store;
+        Ok(match request {
+            Request::Enqueue {
+                queue,
+                payload,
+                options,
+            } => to_json(
+                &options
+                    .queue(store, &queue)?
+                    .enqueue(options.job(&payload)?)
+                    .await?,
+            ),
+            Request::Status { queue, id } => to_json(&status(&self.queue(&queue)?, id).await?),
+            Request::Cancel {
+                queue,
+                id,
+                children: true,
+            } => to_json(&(self.queue(&queue)?.cancel_with_children(id).await? > 0)),
+            Request::Cancel { queue, id, .. } => to_json(&self.queue(&queue)?.cancel(id).await?),
+            Request::Signal {
+                queue,
+                id,
+                name,
+                value,
+            } => to_json(&self.queue(&queue)?.signal(id, &name, &value).await?),
+            Request::Send {
+                queue,
+                id,
+                name,
+                value,
+            } => to_json(&self.queue(&queue)?.send(id, &name, &value).await?),
+            Request::Clear { queue } => to_json(&clear(&self.queue(&queue)?).await?),
+            Request::Publish { stream, payload, key } => to_json(
+                &store
+                    .stream(&stream)?
+                    .publish_with_key(key.as_deref(), payload.get().to_owned())
+                    .await?,
+            ),
+            Request::Read {
+                stream,
+                consumer,
+                after,
+                limit,
+                seconds,
+            } => {
+                let stream = store.stream(&stream)?;
+                let after = match consumer {
+                    Some(consumer) => stream.get_offset(&consumer).await?.max(after.unwrap_or(0)),
+                    None => after.unwrap_or(0),
+                };
+                let mut events = stream.read_since(after, limit).await?;
+                if events.is_empty() && seconds > 0.0 {
+                    let mut later = stream.subscribe_after(after).await?;
+                    closed
+                        .run_until_cancelled(timeout(duration(seconds), later.recv()))
+                        .await;
+                    events = stream.read_since(after, limit).await?;
+                }
+                to_json(&events.iter().map(Event::of).collect::<Vec<_>>())
+            }
+            Request::SaveOffset {
+                stream,
+                consumer,
+                offset,
+            } => to_json(&store.stream(&stream)?.save_offset(&consumer, offset).await?),
+            Request::Notify { channel } => to_json(&store.notify(&channel, "").await?),
+            Request::Listen { channel } => {
+                let mut wakes = store.listen(&channel).await?;
+                self.reply(tag, Ok(to_json(&true)));
+                while let Some(wake) = closed.run_until_cancelled(wakes.recv()).await {
+                    wake.context("the store was closed")?;
+                    self.reply(tag, Ok(to_json(&true)));
+                }
+                to_json(&())
+            }
+            Request::Lock { name, ttl, seconds } => {
+                self.hold(tag, &name, whole(ttl), seconds, closed).await?
+            }
+            Request::RunReady { queues } => self.run_ready(&queues).await?,
+            Request::Advance { seconds } => {
+                let clock = self
+                    .clock
+                    .context("the clock moves only with `esker connect --manual-clock`")?;
+                clock.advance(whole(seconds));
+                to_json(&clock.now())
+            }
+            Request::Hello(_) | Request::Close {} => {
+                anyhow::bail!("`hello` is the first request of a process of `esker worker`")
+            }
+        })
+    }
+
+    /// Answers with the fence, and keeps the lock until the request is closed. The last answer says whether it was held until then.
+    async fn hold(
+        &self,
+        tag: u64,
+        name: &str,
+        ttl: i64,
+        seconds: Option<f64>,
+        closed: &CancellationToken,
+    ) -> anyhow::Result<Json> {
+        let owner = format!("process-{}-{:08x}", std::process::id(), fastrand::u32(..));
+        let mut lock = self.store.try_lock(name, &owner, ttl).await?;
+        if lock.is_none() && seconds.is_none_or(|seconds| seconds > 0.0) {
+            let waiting = timeout(
+                seconds.map_or(Duration::MAX, duration),
+                self.store.wait_for_lock(name, &owner, ttl),
+            );
+            lock = closed
+                .run_until_cancelled(waiting)
+                .await
+                .and_then(Result::ok)
+                .transpose()?;
+        }
+        let Some(lock) = lock else { return Ok(to_json(&())) };
+        self.reply(tag, Ok(to_json(&lock.fence())));
+        let is_lost = closed.run_until_cancelled(lock.keep(ttl)).await.is_some();
+        Ok(to_json(&(!is_lost && lock.release().await?)))
+    }
+
+    /// Fires the schedules that are due, and sends the program one job at a time until none is ready. Returns the number of runs.
+    async fn run_ready(&self, specs: &[QueueSpec]) -> anyhow::Result<Json> {
+        let (mut queues, mut runs) = (Vec::new(), 0);
+        for spec in specs {
+            queues.push(spec.apply(self.store).await?);
+        }
+        fire_due_schedules(self.store).await?;
+        loop {
+            let before = runs;
+            for served in &queues {
+                let handler = async |job: &Attempt| forward(self.store, served, job, self.link, ()).await;
+                runs += served.queue.work_ready(handler).await?.claimed;
+            }
+            if runs == before {
+                return Ok(to_json(&runs));
+            }
+        }
+    }
+}
+
+/// Some columns of `job_status` in SQL.
+#[derive(Serialize)]
+struct Status {
+    state: &'static str,
+    attempts: i64,
+    last_error: Option<String>,
+    result: Option<Json>,
+}
+
+async fn status(queue: &Queue, id: i64) -> anyhow::Result<Option<Status>> {
+    let (engine, name) = engine_of(queue);
+    let Some(details) = engine.job_details(name, id).await? else {
+        return Ok(None);
+    };
+    let steps = if details.list() == JobList::Done {
+        queue.steps(id).await?
+    } else {
+        Vec::new()
+    };
+    Ok(Some(Status {
+        state: match details.list().as_str() {
+            "ready" | "scheduled" => "pending",
+            other => other,
+        },
+        attempts: details.job.attempts,
+        last_error: details.job.last_error,
+        result: steps
+            .iter()
+            .find(|step| step.name == RESULT_STEP)
+            .and_then(|step| json_of(step.value.as_ref()?)),
+    }))
+}
+
+/// Deletes the live and the dead jobs, and returns their number.
+async fn clear(queue: &Queue) -> anyhow::Result<u64> {
+    let (mut page, mut deleted) = (JobPage::default(), 0);
+    loop {
+        let jobs = queue.jobs(page).await?;
+        let Some(last) = jobs.last() else {
+            return Ok(deleted + queue.purge_dead().await?);
+        };
+        page = page.after(last.id);
+        for job in &jobs {
+            deleted += u64::from(queue.cancel(job.id).await?);
+        }
+    }
+}
+
+#[derive(Serialize)]
+struct Event<'a> {
+    offset: i64,
+    key: Option<&'a str>,
+    created_at: i64,
+    payload: Option<Json>,
+    /// The payload if it is not JSON.
+    hex: Option<String>,
+}
+
+impl<'a> Event<'a> {
+    fn of(event: &'a StreamEvent) -> Self {
+        let payload = json_of(&event.payload);
+        let hex = payload
+            .is_none()
+            .then(|| const_hex::encode(event.payload.as_bytes()));
+        Self {
+            offset: event.offset,
+            key: event.key.as_deref(),
+            created_at: event.created_at,
+            payload,
+            hex,
+        }
+    }
+}

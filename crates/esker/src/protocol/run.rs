@@ -1,0 +1,298 @@
+//! The handler that forwards a job to a program, and makes the program's calls for it (WORK-03).
+
+use std::{
+    cell::{Cell, RefCell},
+    collections::{BTreeMap, HashMap},
+    future::{pending, poll_fn},
+    sync::Arc,
+    task::{Context, Poll},
+};
+
+use esker_coord::{Attempt, JobError, Store};
+use esker_coord_api::internal::Remote;
+use futures_util::{FutureExt as _, future::LocalBoxFuture};
+use serde::Serialize;
+use tokio::sync::{mpsc, oneshot};
+
+use super::{
+    link::{Line, Link, Parsed},
+    messages::{Json, OfRun, Outgoing, json_of, to_json},
+    options::{Served, duration, whole},
+};
+
+/// The most calls that one run may have open. Each poll goes through all of them.
+const MAX_CALLS: usize = 1000;
+
+/// How the error of a job begins whose process has died.
+pub(super) const PROCESS_ENDED: &str = "the worker's process ended";
+
+/// Lets a program handle a job. `place` is dropped when the program is done with it.
+pub(super) async fn forward(
+    store: &Store,
+    served: &Served,
+    job: &Attempt,
+    program: &Arc<Link>,
+    place: impl Send + 'static,
+) -> Result<(), JobError> {
+    let payload = json_of(&job.payload).ok_or_else(|| JobError::fail("the payload is not JSON"))?;
+    let ((line, mut inbox), mut remote) = (program.open(place), Remote::new(job));
+    line.send(&Outgoing::Job {
+        id: job.id,
+        queue: job.queue.as_str(),
+        token: remote.token().to_string(),
+        attempt: job.attempts,
+        max_attempts: job.options.max_attempts,
+        created_at: job.created_at,
+        boundary: job.boundary,
+        trace_context: job.trace_context.as_deref(),
+        payload,
+    });
+    let run = Run {
+        store,
+        job,
+        line,
+        answers: Cell::new(0),
+        is_busy: Cell::new(false),
+        works: RefCell::default(),
+    };
+    let ended = {
+        let mut calls = Calls::new();
+        let mut events = Box::pin(async {
+            let stopping = async {
+                job.stopping().cancelled().await;
+                run.line.send(&Outgoing::Stopping {});
+                pending::<()>().await;
+            };
+            job.cancellation().run_until_cancelled(stopping).await;
+        });
+        poll_fn(|cx| {
+            let waker = remote.waker(cx);
+            let mut passive = Context::from_waker(&waker);
+            if events.poll_unpin(&mut passive).is_ready() {
+                return Poll::Ready(Err(JobError::release()));
+            }
+            let polled = run.poll(&mut calls, &mut inbox, &mut passive, cx);
+            remote.set_busy(run.is_busy.get() && polled.is_pending(), cx);
+            polled
+        })
+        .await
+    };
+    // The job must not run again while the program still works on it.
+    run.line.cancel();
+    while inbox.recv().await.is_some() {}
+    if let Some(result) = ended? {
+        if served.keeps_results {
+            remote.save_result(&result).await?;
+        }
+        job.report(&result).await?;
+    }
+    Ok(())
+}
+
+/// The open calls of a run. A `FuturesUnordered` would look like other work to the sequencer, and delay each sleep.
+type Calls<'r> = BTreeMap<u64, LocalBoxFuture<'r, Result<(), JobError>>>;
+
+struct Run<'a> {
+    store: &'a Store,
+    job: &'a Attempt,
+    line: Line,
+    /// The number of answers that were sent.
+    answers: Cell<u64>,
+    /// True from a call or an answer until the program has dealt with it.
+    is_busy: Cell<bool>,
+    /// The steps whose work runs in the program. `None` says that it has failed.
+    works: RefCell<HashMap<u64, oneshot::Sender<Option<Json>>>>,
+}
+
+impl Run<'_> {
+    /// Resolves to the job's result.
+    fn poll<'r>(
+        &'r self,
+        calls: &mut Calls<'r>,
+        inbox: &mut mpsc::UnboundedReceiver<Parsed<OfRun>>,
+        passive: &mut Context<'_>,
+        cx: &mut Context<'_>,
+    ) -> Poll<Result<Option<Json>, JobError>> {
+        while let Poll::Ready(message) = inbox.poll_recv(passive) {
+            let message = message.ok_or_else(|| self.lost_process())?;
+            if let Some(end) = self.take(message.map_err(broken)?, calls)? {
+                return Poll::Ready(self::end(end));
+            }
+        }
+        let mut failure = None;
+        calls.retain(|_, call| match call.poll_unpin(cx) {
+            Poll::Pending => true,
+            Poll::Ready(result) => {
+                failure = failure.take().or(result.err());
+                false
+            }
+        });
+        failure.map_or(Poll::Pending, |error| Poll::Ready(Err(error)))
+    }
+
+    fn lost_process(&self) -> JobError {
+        let link = &self.line.link;
+        // Esker has killed it for the sake of another job.
+        if link.is_stuck.is_cancelled() {
+            return JobError::release();
+        }
+        JobError::retry(format!("{PROCESS_ENDED}: {}", link.ending().unwrap_or_default()))
+    }
+
+    /// Deals with a message, or gives it back if it ends the run.
+    fn take<'r>(&'r self, message: OfRun, calls: &mut Calls<'r>) -> Result<Option<OfRun>, JobError> {
+        match message {
+            OfRun::Idle { seen } => self.is_busy.set(seen != self.answers.get()),
+            OfRun::Timeout { seconds } => self.job.set_timeout(duration(seconds)),
+            OfRun::AckInSql {} => drop(self.job.leave_ack_to_sql()),
+            OfRun::Save { call, value } => self.end_work(call, Some(value))?,
+            OfRun::Abandon { call } => self.end_work(call, None)?,
+            OfRun::Drop { call } => {
+                self.works.borrow_mut().remove(&call);
+                calls.remove(&call);
+                self.is_busy.set(true);
+            }
+            OfRun::Step { call, .. }
+            | OfRun::Saved { call, .. }
+            | OfRun::Sleep { call, .. }
+            | OfRun::Wait { call, .. }
+            | OfRun::Receive { call, .. }
+            | OfRun::Spawn { call, .. }
+            | OfRun::Join { call, .. }
+            | OfRun::Children { call, .. }
+            | OfRun::Report { call, .. } => {
+                if calls.len() == MAX_CALLS {
+                    return Err(JobError::fail(format!(
+                        "more than {MAX_CALLS} steps are open at once; spawn children instead"
+                    )));
+                }
+                let answered = async move {
+                    let value = self.call(message).await?;
+                    self.answer(&Outgoing::Answer { call, value });
+                    Ok(())
+                };
+                if calls.insert(call, answered.boxed_local()).is_some() {
+                    return Err(broken(format!("the call {call} is open already")));
+                }
+                self.is_busy.set(true);
+            }
+            end => return Ok(Some(end)),
+        }
+        Ok(None)
+    }
+
+    async fn call(&self, message: OfRun) -> Result<Option<Json>, JobError> {
+        let job = self.job;
+        Ok(match message {
+            OfRun::Step { call, name } => self.step(call, &name).await?,
+            OfRun::Saved { name, .. } => job.saved(&name).await?,
+            OfRun::Sleep { name, seconds, .. } => job.sleep(&name, whole(seconds)).await.map(|()| None)?,
+            OfRun::Wait { name, seconds, .. } => job.wait(&name, whole(seconds)).await?,
+            OfRun::Receive { name, seconds, .. } => job.receive(&name, whole(seconds)).await?,
+            OfRun::Spawn {
+                name,
+                queue,
+                payloads,
+                options,
+                ..
+            } => {
+                let queue = options
+                    .queue(self.store, &queue)
+                    .map_err(|error| JobError::fail(error.report()))?;
+                let jobs: anyhow::Result<Vec<_>> =
+                    payloads.iter().map(|payload| options.job(payload)).collect();
+                job.spawn(&name, &queue, jobs.map_err(JobError::fail)?)
+                    .await
+                    .map(|()| None)?
+            }
+            OfRun::Join {
+                name, seconds: None, ..
+            } => Some(to_json(&job.join(&name).await?)),
+            OfRun::Join {
+                name,
+                seconds: Some(seconds),
+                ..
+            } => job
+                .join_within(&name, whole(seconds))
+                .await?
+                .as_ref()
+                .map(to_json),
+            OfRun::Children { name, .. } => Some(children(&job.children(&name).await?)),
+            OfRun::Report { value, .. } => Some(to_json(&job.report(&value).await?)),
+            _ => unreachable!("only calls come here"),
+        })
+    }
+
+    /// `None` if the work has failed. The program then raises its own error.
+    async fn step(&self, call: u64, name: &str) -> Result<Option<Json>, JobError> {
+        let has_failed = Cell::new(false);
+        let work = async || {
+            let (sender, result) = oneshot::channel();
+            self.works.borrow_mut().insert(call, sender);
+            self.answer(&Outgoing::Run { call });
+            let value = result.await.ok().flatten();
+            has_failed.set(value.is_none());
+            value.ok_or_else(|| JobError::retry("the step has failed"))
+        };
+        match self.job.step(name, work).await {
+            Err(_) if has_failed.get() => Ok(None),
+            result => result.map(Some),
+        }
+    }
+
+    fn end_work(&self, call: u64, value: Option<Json>) -> Result<(), JobError> {
+        let work = self.works.borrow_mut().remove(&call);
+        let _dropped = work
+            .ok_or_else(|| broken(format!("the call {call} is no step that runs")))?
+            .send(value);
+        Ok(())
+    }
+
+    fn answer(&self, message: &Outgoing<'_>) {
+        self.answers.update(|answers| answers + 1);
+        self.is_busy.set(true);
+        self.line.send(message);
+    }
+}
+
+fn end(message: OfRun) -> Result<Option<Json>, JobError> {
+    let (error, step) = match message {
+        OfRun::Done { result } => return Ok(result),
+        OfRun::Retry {
+            error,
+            delay: None,
+            step,
+        } => (JobError::retry(error), step),
+        OfRun::Retry {
+            error,
+            delay: Some(delay),
+            step,
+        } => (JobError::retry_after(error, whole(delay)), step),
+        OfRun::Fail { error, step } => (JobError::fail(error), step),
+        OfRun::Snooze { delay } => (JobError::snooze(whole(delay)), None),
+        _ => (JobError::release(), None),
+    };
+    Err(match step {
+        Some(step) => Remote::about(error, &step),
+        None => error,
+    })
+}
+
+fn broken(reason: impl std::fmt::Display) -> JobError {
+    JobError::fail(format!("the worker's process broke the protocol: {reason}"))
+}
+
+fn children(all: &[esker_coord::Child]) -> Json {
+    #[derive(Serialize)]
+    struct Child {
+        id: i64,
+        state: &'static str,
+        result: Option<Json>,
+    }
+    let child = |child: &esker_coord::Child| Child {
+        id: child.id,
+        state: child.state(),
+        result: child.result_as().ok().flatten(),
+    };
+    to_json(&all.iter().map(child).collect::<Vec<_>>())
+}
