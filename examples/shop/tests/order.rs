@@ -78,25 +78,3 @@ async fn order(url: &str, database: &str) -> Result<(), Box<dyn Error>> {
     assert_eq!(payments.fetch_one(&sqlx::AnyPool::connect(url).await?).await?, 1);
     Ok(())
 }
-
-#[tokio::test]
-async fn cj_22_the_worker_in_python_sends_retries_and_fails_mails() -> Result<(), Box<dyn Error>> {
-    use esker_coord::{JobOutcome, QueueOptions};
-
-    let database = Database::new();
-    let options = QueueOptions { backoff_base_s: 1, ..QueueOptions::default() };
-    let mails = esker_coord::open(&database.url()).await?.queue("mails", options)?;
-    mails.keep_journal(true).await?;
-    let script = concat!(env!("CARGO_MANIFEST_DIR"), "/../python/worker.py");
-    let mut command = Command::new(std::env::var("ESKER_TEST_PYTHON")?);
-    let _worker = command.args([script, &database.url()]).kill_on_drop(true).spawn()?;
-    let dead = JobOutcome::Dead("nobody is no address".into());
-    for (to, outcome, attempts) in
-        [("ada@", JobOutcome::Done(None), 1), ("busy@", JobOutcome::Done(None), 2), ("nobody", dead, 1)]
-    {
-        let id = mails.enqueue(format!(r#"{{"to":"{to}","text":"hello"}}"#)).await?;
-        assert_eq!(mails.outcome(id).await?, outcome);
-        assert_eq!(mails.history(id).await?.last().map(|change| change.attempts), Some(attempts));
-    }
-    Ok(())
-}

@@ -1,0 +1,5 @@
+#!/usr/bin/env node
+// `npx esker …` runs the program of this package.
+import { runProgram } from './program.js';
+
+process.exitCode = await runProgram(process.argv.slice(2), { stdio: 'inherit' });

@@ -1,0 +1,88 @@
+/** Durations are in seconds. docs/sql.md explains each option. */
+export interface JobOptions {
+  priority?: number;
+  delay?: number;
+  runAt?: Date;
+  expiresAfter?: number;
+  maxAttempts?: number;
+  visibilityTimeout?: number;
+  backoffBase?: number;
+  deadLetterRetention?: number;
+  uniqueKey?: string;
+  onRepeat?: 'skip' | 'skip_until_done' | 'replace' | 'postpone';
+  serialKey?: string;
+  serialLimit?: number;
+  tenant?: string;
+  tenantLimit?: number;
+  attemptsPerStep?: boolean;
+}
+
+export interface TaskOptions extends JobOptions {
+  /** Each job gets a process for itself, as work that blocks the event loop needs. */
+  blocking?: boolean;
+  timeout?: number;
+  prefetch?: number;
+  concurrency?: number;
+  /** So many starts in so many seconds. */
+  rate?: [number, number];
+  fair?: boolean;
+  keepDone?: number;
+  keepDead?: number;
+  /** A cron expression with an optional time zone, or `@every 5m`. */
+  schedule?: string;
+}
+
+export type Fields = Record<string, unknown>;
+
+const OF_JOB: Record<keyof JobOptions, string> = {
+  priority: 'priority',
+  delay: 'delay',
+  runAt: 'run_at',
+  expiresAfter: 'expires_after',
+  maxAttempts: 'max_attempts',
+  visibilityTimeout: 'visibility_timeout_s',
+  backoffBase: 'backoff_base_s',
+  deadLetterRetention: 'dead_letter_retention_s',
+  uniqueKey: 'unique_key',
+  onRepeat: 'on_repeat',
+  serialKey: 'serial_key',
+  serialLimit: 'serial_limit',
+  tenant: 'tenant',
+  tenantLimit: 'tenant_limit',
+  attemptsPerStep: 'attempts_per_step',
+};
+
+const OF_QUEUE: Record<Exclude<keyof TaskOptions, keyof JobOptions>, string> = {
+  blocking: 'blocking',
+  timeout: 'timeout',
+  prefetch: 'prefetch',
+  concurrency: 'concurrency',
+  rate: 'rate',
+  fair: 'fair',
+  keepDone: 'keep_done',
+  keepDead: 'keep_dead',
+  schedule: 'schedule',
+};
+
+/** The options of jobs and those of their queue, with Esker's names. Unless `forQueue`, there must be none of the latter. */
+export function translate(options: TaskOptions, forQueue = false): { job: Fields; queue: Fields } {
+  const [job, queue]: [Fields, Fields] = [{}, {}];
+  for (const [name, given] of Object.entries(options) as [string, unknown][]) {
+    const value = given instanceof Date ? given.getTime() / 1000 : given;
+    if (value === undefined || value === null) continue;
+    if (Number.isNaN(value)) throw new TypeError(`the option ${name} is not a number`);
+    if (Object.hasOwn(OF_JOB, name)) job[OF_JOB[name as keyof typeof OF_JOB]] = value;
+    else if (forQueue && Object.hasOwn(OF_QUEUE, name)) queue[OF_QUEUE[name as keyof typeof OF_QUEUE]] = value;
+    else throw new TypeError(`there is no option ${name}`);
+  }
+  return { job, queue };
+}
+
+/** JSON has no `Infinity`. */
+export function finite(seconds: number): number {
+  return Math.min(seconds, Number.MAX_VALUE);
+}
+
+export function toJson(value: unknown): string {
+  return JSON.stringify(value ?? null);
+}

@@ -1,0 +1,150 @@
+"""The connection to the program `esker`. docs/protocol.md has its messages."""
+
+import contextlib
+import itertools
+import json
+import os
+import subprocess
+import threading
+from collections.abc import Callable
+from queue import Empty, SimpleQueue
+from typing import Any
+
+from . import _program
+from ._errors import Error
+from ._options import to_json
+
+Body = dict[str, Any]
+Message = tuple[str, Body]
+Receiver = Callable[[Message], object]
+
+ENDED: Message = ("error", {"text": "the connection to the program `esker` has ended; its log has the reason"})
+
+
+class Channel:
+    """A thread reads the lines, and passes each to the receiver of its tag."""
+
+    def __init__(self, source: int, sink: int, on_job: Callable[["Channel", str, Body], None]) -> None:
+        self.receivers: dict[str, Receiver] = {}
+        self.has_ended = threading.Event()
+        self.writer: int | None = None
+        """The thread that is in the middle of a line."""
+        self._source, self._sink, self._on_job = source, sink, on_job
+        self._numbers = itertools.count(1)
+        self._writing = threading.Lock()
+        threading.Thread(target=self._read, name="esker", daemon=True).start()
+
+    def send(self, tag: str, *messages: Message) -> None:
+        data = memoryview("".join(f"{tag} {to_json({kind: body})}\n" for kind, body in messages).encode())
+        with self._writing, contextlib.suppress(OSError):
+            self.writer = threading.get_ident()
+            try:
+                while data:
+                    data = data[os.write(self._sink, data) :]
+            finally:
+                self.writer = None
+
+    def open(self, kind: str, body: Body, receiver: Receiver | None = None) -> "Request":
+        request = Request(self, f"r{next(self._numbers)}")
+        self.receivers[request.tag] = receiver or request.answers.put
+        try:
+            self.send(request.tag, (kind, body))
+        except (TypeError, ValueError):
+            request.forget()
+            raise
+        if self.has_ended.is_set():
+            (receiver or request.answers.put)(ENDED)
+        return request
+
+    def ask(self, kind: str, body: Body) -> Any:
+        """Makes a request that has one answer."""
+        request = self.open(kind, body)
+        try:
+            return request.next()
+        except BaseException:
+            request.close()
+            raise
+        finally:
+            request.forget()
+
+    def _read(self) -> None:
+        rest = bytearray()
+        try:
+            while chunk := os.read(self._source, 1 << 16):
+                rest += chunk
+                if b"\n" in chunk:
+                    *lines, rest = rest.split(b"\n")
+                    for line in lines:
+                        self._route(*line.decode().split(" ", 1))
+        except ConnectionError:
+            pass
+        finally:
+            self.has_ended.set()
+            for receiver in list(self.receivers.values()):
+                receiver(ENDED)
+
+    def _route(self, tag: str, text: str) -> None:
+        try:
+            [(kind, body)] = json.loads(text).items()
+        except (ValueError, RecursionError) as error:
+            kind, body = "error", {"text": f"Python cannot read the JSON: {error}"}
+        if kind == "job":
+            self._on_job(self, tag, body)
+        elif receiver := self.receivers.get(tag):
+            receiver((kind, body))
+        elif tag.startswith("j") and kind != "stopping":
+            self.send(tag, ("fail", {"error": body["text"]}) if kind == "error" else ("release", {}))
+
+
+class Request:
+    def __init__(self, channel: Channel, tag: str) -> None:
+        self.channel, self.tag = channel, tag
+        self.answers: SimpleQueue[Message] = SimpleQueue()
+
+    def next(self, timeout: float | None = None) -> Any:
+        try:
+            return value_of(self.answers.get(timeout=timeout))
+        except Empty:
+            raise TimeoutError from None
+
+    def close(self) -> None:
+        self.channel.send(self.tag, ("close", {}))
+
+    def forget(self) -> None:
+        self.channel.receivers.pop(self.tag, None)
+
+
+def value_of(answer: Message) -> Any:
+    kind, body = answer
+    if kind == "error":
+        raise Error(body["text"])
+    return body["value"]
+
+
+class Connection(Channel):
+    """A channel to a process of its own, which ends with this one."""
+
+    def __init__(self, url: str, on_job: Callable[[Channel, str, Body], None], *flags: str) -> None:
+        command, pipe = [_program.find(), "connect", *flags], subprocess.PIPE
+        # In a session of its own, it still releases locks after Ctrl-C.
+        self._process = subprocess.Popen(
+            command, stdin=pipe, stdout=pipe, bufsize=0, env=_program.environment(url), start_new_session=True
+        )
+        assert self._process.stdin and self._process.stdout
+        super().__init__(self._process.stdout.fileno(), self._process.stdin.fileno(), on_job)
+
+    def close(self) -> None:
+        assert self._process.stdin and self._process.stdout
+        with self._writing:
+            self._sink = -1
+            self._process.stdin.close()
+        self._process.wait()
+        self.has_ended.wait()
+        self._process.stdout.close()
+
+    def disown(self) -> None:
+        """For the child of a fork, whose copies of the pipes would keep the process alive."""
+        assert self._process.stdin and self._process.stdout
+        self._process.stdin.close()
+        self._process.stdout.close()
+        self._process.returncode = 0

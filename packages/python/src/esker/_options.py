@@ -1,0 +1,60 @@
+"""The options of jobs and tasks. Those of jobs have the names that they have in SQL."""
+
+import json
+from collections.abc import Mapping
+from datetime import datetime, timedelta
+from typing import Any, Literal, TypedDict
+
+Duration = float | timedelta
+"""Seconds, or a `timedelta`. Esker rounds both up to whole seconds."""
+
+
+class JobOptions(TypedDict, total=False):
+    priority: int
+    delay: Duration
+    run_at: float | datetime
+    expires_after: Duration
+    max_attempts: int
+    visibility_timeout_s: Duration
+    backoff_base_s: Duration
+    dead_letter_retention_s: Duration
+    unique_key: str
+    on_repeat: Literal["skip", "skip_until_done", "replace", "postpone"]
+    serial_key: str
+    serial_limit: int
+    tenant: str
+    tenant_limit: int
+    attempts_per_step: bool
+
+
+class TaskOptions(JobOptions, total=False):
+    name: str
+    timeout: Duration
+    prefetch: int
+    concurrency: int
+    rate: tuple[int, Duration]
+    fair: bool
+    keep_done: Duration
+    keep_dead: Duration
+    schedule: str
+
+
+def plain(value: Any) -> Any:
+    """Turns the durations and times in an option into seconds."""
+    if isinstance(value, timedelta):
+        return value.total_seconds()
+    if isinstance(value, datetime):
+        if value.utcoffset() is None:
+            raise ValueError("the time needs a time zone")
+        return value.timestamp()
+    return [plain(part) for part in value] if isinstance(value, tuple) else value
+
+
+def checked(options: Mapping[str, Any], known: Any) -> dict[str, Any]:
+    """The options that are set. `known` is one of the classes above."""
+    if unknown := options.keys() - known.__optional_keys__:
+        raise TypeError(f"there is no option {min(unknown)!r}")
+    return {name: plain(value) for name, value in options.items() if value is not None}
+
+
+to_json = json.JSONEncoder(allow_nan=False, ensure_ascii=False, separators=(",", ":")).encode

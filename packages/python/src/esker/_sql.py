@@ -1,0 +1,201 @@
+"""The statements of docs/sql.md, and running them on the app's own connection."""
+
+import contextlib
+import inspect
+import itertools
+import re
+import sqlite3
+from collections.abc import Callable, Iterator, Sequence
+from dataclasses import dataclass
+from typing import Any
+
+from ._errors import Error
+from ._options import to_json
+
+Row = Sequence[Any] | None
+Execute = Callable[[str, Sequence[Any]], Row]
+
+OLDEST_SQLITE = (3, 37)
+# Earlier versions can corrupt a file when they checkpoint while another program writes.
+SAFE_SQLITE = (3, 51, 3)
+
+
+@dataclass(frozen=True)
+class Operation:
+    """On SQLite, a row for a view, and a query. On PostgreSQL, a call. `?` stands for a parameter."""
+
+    view: str
+    row: dict[str, Any]
+    call: str
+    parameters: tuple[Any, ...]
+    query: str = "SELECT 1"
+    query_parameters: tuple[Any, ...] = ()
+
+
+TEXT, NUMBER = "CAST(? AS text)", "CAST(? AS bigint)"
+
+
+def enqueue(queue: str, payload: Any, options: dict[str, Any], now: int | None) -> Operation:
+    text = to_json(payload)
+    call = f"enqueue_job_with({TEXT}, {TEXT}, CAST({TEXT} AS jsonb), {NUMBER})"
+    row = {"queue": queue, "payload": text, "created_at": now, **options}
+    return Operation("enqueue_job", row, call, (queue, text, to_json(options), now), "SELECT id FROM esker_newest_job")
+
+
+def signal(function: str, job: int, name: str, value: Any, now: int | None) -> Operation:
+    row = {"id": job, "name": name, "value": to_json(value), "sent_at": now}
+    return Operation(function, row, f"{function}({NUMBER}, {TEXT}, {TEXT}, {NUMBER})", (*row.values(),))
+
+
+def save_step(job: int, token: int, name: str, value: Any, now: int | None) -> Operation:
+    row = {"id": job, "token": token, "name": name, "value": to_json(value)}
+    return Operation("save_step", row, f"save_step({NUMBER}, {NUMBER}, {TEXT}, {TEXT}, {NUMBER})", (*row.values(), now))
+
+
+def ack(job: int, token: int, now: int | None) -> Operation:
+    row = {"id": job, "token": token, "acked_at": now}
+    return Operation("ack_job", row, f"ack_job({NUMBER}, {NUMBER}, {NUMBER})", (*row.values(),))
+
+
+def publish(stream: str, payload: Any, key: str | None) -> Operation:
+    row = {"stream": stream, "payload": to_json(payload), "key": key}
+    query = "SELECT event_offset FROM esker_newest_event WHERE stream = ?"
+    return Operation("publish_event", row, f"publish_event({TEXT}, {TEXT}, {TEXT})", (*row.values(),), query, (stream,))
+
+
+def save_offset(stream: str, consumer: str, offset: int) -> Operation:
+    row = {"stream": stream, "consumer": consumer, "new_offset": offset}
+    return Operation("save_offset", row, f"save_offset({TEXT}, {TEXT}, {NUMBER})", (*row.values(),))
+
+
+def notify(channel: str) -> Operation:
+    return Operation("notify_listeners", {"channel": channel}, f"notify_listeners({TEXT})", (channel,))
+
+
+def prepare_sqlite(connection: sqlite3.Connection) -> None:
+    """Lets a connection share its file with Esker. Call this on each connection that writes, when you open it."""
+    if sqlite3.sqlite_version_info < SAFE_SQLITE:
+        connection.execute("PRAGMA wal_autocheckpoint = 0")
+
+
+def run(connection: Any, operation: Operation, schema: str) -> Any:
+    """Runs an operation on a connection of sqlite3, psycopg, SQLAlchemy or Django."""
+    execute, sqlite = _adapt(connection)
+    with _explained():
+        if sqlite is None:
+            return _first(execute(_select(operation, schema), operation.parameters))
+        if sqlite3.sqlite_version_info < SAFE_SQLITE:
+            execute("PRAGMA wal_autocheckpoint = 0", ())
+        insert = f"INSERT INTO esker_{operation.view} ({', '.join(operation.row)}) VALUES ({', '.join('?' * len(operation.row))})"
+        try:
+            with _one_transaction(sqlite, execute):
+                execute(insert, (*operation.row.values(),))
+                return _first(execute(operation.query, operation.query_parameters))
+        except Exception as error:
+            # As on PostgreSQL. Some drivers wrap the error, and add the statement's values to its text.
+            if str(getattr(error, "orig", error)).startswith("the signal comes too late"):
+                return False
+            raise
+
+
+async def arun(connection: Any, operation: Operation, schema: str) -> Any:
+    """Runs an operation on an asynchronous connection of asyncpg, psycopg or SQLAlchemy."""
+    if hasattr(connection, "run_sync"):
+        return await connection.run_sync(run, operation, schema)
+    sql = _select(operation, schema)
+    with _explained():
+        if hasattr(connection, "fetchval"):
+            return await connection.fetchval(_numbered(sql, "$"), *operation.parameters)
+        if _is_async_psycopg(connection):
+            cursor = await connection.execute(sql.replace("?", "%s"), operation.parameters)
+            return _first(await cursor.fetchone())
+    raise TypeError(f"{type(connection).__name__} is no asynchronous connection of asyncpg, psycopg or SQLAlchemy")
+
+
+def status(connection: Any, job: int, schema: str) -> Row:
+    """The row of `job_status`."""
+    execute, sqlite = _adapt(connection)
+    source = "esker_job_status WHERE id = ?" if sqlite else f'"{schema}".job_status({NUMBER})'
+    with _explained():
+        return execute(
+            f"SELECT queue, state, payload, attempts, created_at, ended_at, last_error, result FROM {source}", (job,)
+        )
+
+
+def _select(operation: Operation, schema: str) -> str:
+    return f'SELECT "{schema}".{operation.call}'
+
+
+def _first(row: Any) -> Any:
+    return next(iter(row.values())) if isinstance(row, dict) else row[0]
+
+
+def _numbered(sql: str, prefix: str) -> str:
+    numbers = itertools.count(1)
+    return re.sub(r"\?", lambda _: f"{prefix}{next(numbers)}", sql)
+
+
+def _is_async_psycopg(connection: Any) -> bool:
+    return hasattr(connection, "pgconn") and inspect.iscoroutinefunction(connection.execute)
+
+
+def _adapt(connection: Any) -> tuple[Execute, Any]:
+    """A function that runs a statement, and on SQLite the driver's own connection."""
+    if hasattr(connection, "run_sync") or hasattr(connection, "fetchval") or _is_async_psycopg(connection):
+        raise TypeError("the connection is asynchronous; await the method that begins with `a`")
+    if hasattr(connection, "get_bind"):
+        connection = connection.connection()
+    if hasattr(connection, "exec_driver_sql"):
+        from sqlalchemy import text
+
+        def with_sqlalchemy(sql: str, parameters: Sequence[Any]) -> Row:
+            values = {f"p{number}": value for number, value in enumerate(parameters, 1)}
+            result = connection.execute(text(_numbered(sql, ":p")), values)
+            return result.first() if result.returns_rows else None
+
+        return with_sqlalchemy, connection.connection.driver_connection if connection.dialect.name == "sqlite" else None
+    if not hasattr(connection, "cursor"):
+        raise TypeError(f"{type(connection).__name__} is no connection of sqlite3, psycopg, SQLAlchemy or Django")
+    is_plain_sqlite = isinstance(connection, sqlite3.Connection)
+
+    def with_cursor(sql: str, parameters: Sequence[Any]) -> Row:
+        with contextlib.closing(connection.cursor()) as cursor:
+            cursor.execute(sql if is_plain_sqlite else sql.replace("?", "%s"), parameters)
+            row: Row = cursor.fetchone() if cursor.description else None
+            return row
+
+    if getattr(connection, "vendor", None) == "sqlite":
+        connection.ensure_connection()
+        return with_cursor, connection.connection
+    return with_cursor, connection if is_plain_sqlite else None
+
+
+@contextlib.contextmanager
+def _one_transaction(sqlite: Any, execute: Execute) -> Iterator[None]:
+    """Under autocommit, another program could write between an insert and the query for its result."""
+    # From Python 3.12 on, `autocommit` comes before `isolation_level` unless it is -1.
+    autocommit = getattr(sqlite, "autocommit", -1)
+    if sqlite.in_transaction or not (sqlite.isolation_level is None if autocommit == -1 else autocommit):
+        yield
+        return
+    execute("BEGIN IMMEDIATE", ())
+    try:
+        yield
+        execute("COMMIT", ())
+    finally:
+        if sqlite.in_transaction:
+            execute("ROLLBACK", ())
+
+
+@contextlib.contextmanager
+def _explained() -> Iterator[None]:
+    try:
+        yield
+    except Exception as error:
+        cause = str(getattr(error, "orig", error))
+        if re.search(
+            r'^no such table: esker_|schema "[^"]*" does not exist|^function \S+\.\w+\(.*\) does not exist', cause
+        ):
+            advice = "call `app.migrate()` at each deploy, or run `manage.py migrate` with Django"
+            raise Error(f"Esker's tables are missing or out of date in this database; {advice}") from error
+        raise

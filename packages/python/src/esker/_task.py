@@ -1,0 +1,164 @@
+"""Tasks, and the handles of their jobs."""
+
+import asyncio
+import copy
+import functools
+import inspect
+import time
+from collections.abc import Callable, Iterator, Mapping
+from dataclasses import dataclass
+from typing import TYPE_CHECKING, Any, Generic, Literal, ParamSpec, Self, TypeVar, Unpack
+
+from . import _sql
+from ._channel import Body
+from ._errors import Error, Fail, JobFailed
+from ._options import Duration, JobOptions, TaskOptions, checked, plain
+
+if TYPE_CHECKING:
+    from ._app import App
+
+P = ParamSpec("P")
+R_co = TypeVar("R_co", covariant=True)
+
+
+class Task(Generic[P, R_co]):
+    """A function with a queue of the same name. A job's payload is a JSON object with its arguments by name."""
+
+    def __init__(self, app: "App", function: Callable[P, R_co] | None, options: Mapping[str, Any]) -> None:
+        given = checked(options, TaskOptions)
+        if function:
+            functools.update_wrapper(self, function)
+        self.name: str = given.pop("name", None) or getattr(function, "__name__", "")
+        self._app, self._function, self._connection = app, function, None
+        self._signature = function and inspect.signature(function)
+        self._is_async = inspect.iscoroutinefunction(function)
+        self._options = {name: given.pop(name) for name in given.keys() & JobOptions.__optional_keys__}
+        self._settings = given
+        kinds = {parameter.kind for parameter in self._signature.parameters.values()} if self._signature else set()
+        if kinds & {inspect.Parameter.POSITIONAL_ONLY, inspect.Parameter.VAR_POSITIONAL}:
+            raise TypeError(f"the arguments of the task {self.name} need names")
+        if "schedule" in given:
+            self._payload((), {})
+
+    def __call__(self, *args: P.args, **kwargs: P.kwargs) -> R_co:
+        """Calls the function here and now."""
+        if not self._function:
+            raise TypeError(f"another program runs the jobs of {self.name}")
+        return self._function(*args, **kwargs)
+
+    def using(self, connection: Any = None, **options: Unpack[JobOptions]) -> Self:
+        """The same task with more options. With a connection, its jobs commit with that connection's transaction."""
+        task = copy.copy(self)
+        task._options = self._options | checked(options, JobOptions)
+        task._connection = self._connection if connection is None else connection
+        return task
+
+    def enqueue(self, *args: P.args, **kwargs: P.kwargs) -> "JobHandle":
+        return self.job(self._app._do(self._connection, *self._enqueueing(args, kwargs)))
+
+    async def aenqueue(self, *args: P.args, **kwargs: P.kwargs) -> "JobHandle":
+        return self.job(await self._app._ado(self._connection, *self._enqueueing(args, kwargs)))
+
+    def job(self, id: int) -> "JobHandle":
+        """The handle of a job that was enqueued earlier."""
+        return JobHandle(self._app, self.name, id)
+
+    def _enqueueing(self, args: tuple[Any, ...], kwargs: dict[str, Any]) -> tuple[str, Body, _sql.Operation]:
+        payload = self._payload(args, kwargs)
+        body = {"queue": self.name, "payload": payload, "options": self._options}
+        return "enqueue", body, _sql.enqueue(self.name, payload, self._options, self._app._now)
+
+    def _payload(self, args: tuple[Any, ...], kwargs: dict[str, Any]) -> dict[str, Any]:
+        if self._signature:
+            self._signature.bind(*args, **kwargs)
+            return dict(zip(self._signature.parameters, args, strict=False)) | kwargs
+        if args:
+            raise TypeError(f"name the arguments of {self.name}")
+        return kwargs
+
+    def _spec(self) -> Body:
+        spec = {"name": self.name, "blocking": not self._is_async, **self._settings}
+        if "schedule" in spec:
+            spec["schedule"] = {"spec": spec["schedule"], "payload": {}, "options": self._options}
+        return spec
+
+    def _handle(self, payload: Any) -> Any:
+        if not isinstance(payload, dict):
+            raise Fail("the payload must be a JSON object with the task's arguments")
+        assert self._function
+        return self._function(**payload)  # type: ignore[call-arg]
+
+
+@dataclass(frozen=True)
+class Status:
+    state: Literal["pending", "running", "done", "dead"]
+    attempts: int
+    last_error: str | None
+    result: Any
+
+
+class JobHandle:
+    """A job that was enqueued. Methods with a `connection` commit with its transaction."""
+
+    def __init__(self, app: "App", queue: str, id: int) -> None:
+        self._app, self._job, self.id = app, {"queue": queue, "id": id}, id
+
+    def __repr__(self) -> str:
+        return f"<job {self.id} of {self._job['queue']}>"
+
+    def status(self) -> Status | None:
+        """`None` if the job is not committed yet, was cancelled, or is done and its task has no `keep_done`."""
+        found = self._app._channel().ask("status", self._job)
+        return Status(**found) if found else None
+
+    def result(self, timeout: Duration | None = None) -> Any:
+        """Waits for the job, and returns its result. The task needs `keep_done`. Raises `JobFailed` or `TimeoutError`."""
+        pauses = _pauses(timeout)
+        while (status := self._unless_failed(self.status())).state != "done":
+            time.sleep(next(pauses))
+        return status.result
+
+    async def aresult(self, timeout: Duration | None = None) -> Any:
+        pauses = _pauses(timeout)
+        while (status := self._unless_failed(await asyncio.to_thread(self.status))).state != "done":
+            await asyncio.sleep(next(pauses))
+        return status.result
+
+    def cancel(self, *, children: bool = False) -> bool:
+        """Deletes the job, and interrupts it if it runs. Returns `False` if it has ended."""
+        return bool(self._app._channel().ask("cancel", self._job | {"children": children}))
+
+    def signal(self, name: str, value: Any = True, *, connection: Any = None) -> bool:
+        """Answers the job's `wait`, now or later. Returns `False` if that is too late."""
+        return bool(self._app._do(connection, *self._signalling("signal", "signal_job", name, value)))
+
+    def send(self, name: str, value: Any = True, *, connection: Any = None) -> bool:
+        """Answers the job's next `receive`. Returns `False` if the job is done or was cancelled."""
+        return bool(self._app._do(connection, *self._signalling("send", "send_to_job", name, value)))
+
+    async def asignal(self, name: str, value: Any = True, *, connection: Any = None) -> bool:
+        return bool(await self._app._ado(connection, *self._signalling("signal", "signal_job", name, value)))
+
+    async def asend(self, name: str, value: Any = True, *, connection: Any = None) -> bool:
+        return bool(await self._app._ado(connection, *self._signalling("send", "send_to_job", name, value)))
+
+    def _signalling(self, kind: str, function: str, name: str, value: Any) -> tuple[str, Body, _sql.Operation]:
+        body = self._job | {"name": name, "value": value}
+        return kind, body, _sql.signal(function, self.id, name, value, self._app._now)
+
+    def _unless_failed(self, status: Status | None) -> Status:
+        if status is None:
+            raise Error(
+                f"{self} is not stored: it is not committed, was cancelled, or its task needs `keep_done` to keep results"
+            )
+        if status.state == "dead":
+            raise JobFailed(status.last_error)
+        return status
+
+
+def _pauses(timeout: Duration | None) -> Iterator[float]:
+    pause, end = 0.005, time.monotonic() + (float("inf") if timeout is None else plain(timeout))
+    while (left := end - time.monotonic()) > 0:
+        yield min(pause, left)
+        pause = min(pause * 1.5, 0.5)
+    raise TimeoutError("the job has not ended in time")

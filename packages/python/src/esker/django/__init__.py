@@ -1,0 +1,1 @@
+"""A backend for `django.tasks`. Add `esker.django` to `INSTALLED_APPS`, and set the backend to `esker.django.backend.Backend`."""

@@ -1,0 +1,52 @@
+"""Esker's tables follow `migrate` and `flush`."""
+
+import contextlib
+import re
+from typing import Any
+
+from django.apps import AppConfig
+from django.db import connections
+from django.db.backends.signals import connection_created
+from django.db.models.signals import post_migrate
+
+from .. import _program, _sql
+
+
+class Config(AppConfig):
+    name, label = "esker.django", "esker"
+
+    def ready(self) -> None:
+        post_migrate.connect(_migrate, sender=self)
+        connection_created.connect(_prepare)
+
+
+def _prepare(connection: Any, **_: Any) -> None:
+    from .backend import backends
+
+    if connection.vendor == "sqlite" and any(backend.database == connection.alias for backend in backends()):
+        _sql.prepare_sqlite(connection.connection)
+
+
+def _migrate(using: str, **arguments: Any) -> None:
+    from .backend import backends
+
+    connection: Any = connections[using]
+    for backend in (backend for backend in backends() if backend.database == using):
+        if connection.vendor == "sqlite" and connection.is_in_memory_db():
+            _create_in_memory(connection)
+            continue
+        with contextlib.closing(backend.app()) as app:
+            app.migrate()
+            # Only `flush` has no plan.
+            for queue in backend.queues if "plan" not in arguments else ():
+                app._channel().ask("clear", {"queue": queue})
+
+
+def _create_in_memory(connection: Any) -> None:
+    """The program cannot open such a database, so it gets new tables by script."""
+    connection.ensure_connection()
+    found = connection.connection.execute(
+        "SELECT type, name FROM sqlite_master WHERE type IN ('view', 'table')"
+    ).fetchall()
+    drops = "".join(f"DROP {kind} {name};" for kind, name in found if re.fullmatch(r"esker_\w+", name))
+    connection.connection.executescript(drops + _program.run("sqlite:unused.db", "migrate", "--sql", "--fresh"))

@@ -1,0 +1,1 @@
+"""There are no models. Django sends `post_migrate` only to apps with this module."""

@@ -1,0 +1,62 @@
+"""Running an app's jobs inside a test, with a clock that the test moves."""
+
+import contextlib
+import os
+from collections.abc import Callable, Iterator
+from pathlib import Path
+from typing import Self
+
+from ._app import App
+from ._channel import Message, value_of
+from ._options import Duration, plain
+from ._worker import Runner
+
+
+class Jobs:
+    """While it is open, the app uses the store at `url` and a clock that stands still. Its tasks run in this process."""
+
+    def __init__(self, app: App, url: str | os.PathLike[str] | None = None) -> None:
+        self._app, self._url, self._runner = app, url or app._url, Runner(app)
+
+    def __enter__(self) -> Self:
+        app = self._app
+        app.close()
+        self._before = (app._url, app._schema)
+        app._use(self._url)
+        app._of_test = (self._runner.accept, "--manual-clock")
+        self.advance(0)
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        app = self._app
+        app.close()
+        self._runner.close()
+        app._url, app._schema = self._before
+        app._of_test, app._now = (None,), None
+
+    def run_ready(self) -> int:
+        """Fires the schedules that are due, and runs jobs until none is ready. Returns the number of runs."""
+        answers: list[Message] = []
+
+        def finish(answer: Message) -> None:
+            answers.append(answer)
+            self._runner.runs.put(None)
+
+        request = self._app._channel().open("run_ready", {"queues": self._runner.specs()}, finish)
+        self._runner.run()
+        request.forget()
+        return int(value_of(answers[0]))
+
+    def advance(self, duration: Duration) -> None:
+        """Moves the clock."""
+        self._app._now = self._app._channel().ask("advance", {"seconds": plain(duration)})
+
+
+with contextlib.suppress(ImportError):
+    import pytest
+
+    @pytest.fixture
+    def esker_jobs(tmp_path: Path) -> Iterator[Callable[..., Jobs]]:
+        """`esker_jobs(app)` gives the app a new SQLite file for this test. `esker_jobs(app, url)` names another store."""
+        with contextlib.ExitStack() as stack:
+            yield lambda app, url=None: stack.enter_context(Jobs(app, url or tmp_path / "esker.db"))

@@ -1,0 +1,14 @@
+import os
+from urllib.parse import urlsplit
+
+url = urlsplit(os.environ["DATABASE_URL"])
+if url.scheme:
+    server = {"HOST": url.hostname, "PORT": url.port, "USER": url.username}
+    DATABASES = {"default": {"ENGINE": "django.db.backends.postgresql", "NAME": url.path[1:], **server}}
+else:
+    options = {} if os.environ.get("DEFERRED") else {"transaction_mode": "IMMEDIATE"}
+    DATABASES = {"default": {"ENGINE": "django.db.backends.sqlite3", "NAME": url.path, "OPTIONS": options}}
+
+INSTALLED_APPS = ["django.contrib.contenttypes", "django.contrib.auth", "django_tasks", "esker.django", "shop"]
+TASKS = {"default": {"BACKEND": "esker.django.backend.Backend", "OPTIONS": {"max_attempts": 1}}}
+SECRET_KEY = "for tests"

@@ -1,0 +1,25 @@
+import esker
+from django.contrib.auth.models import Group
+from django.db import connection, transaction
+from django_tasks import task
+
+
+@task(takes_context=True)
+def found(context, name):
+    job = esker.job()
+    if not job.saved("group"):
+        with transaction.atomic():
+            Group.objects.create(name=name)
+            job.save_in(connection, "group")
+    job.sleep("rest", 1)
+    return [context.attempt, Group.objects.count()]
+
+
+@task
+async def count():
+    return await esker.async_job().step("count", Group.objects.acount)
+
+
+@task
+def divide():
+    return 1 / 0

@@ -1,0 +1,29 @@
+from datetime import timedelta
+
+from django.db import connection, transaction
+from django.test import TestCase, TransactionTestCase
+from django.utils import timezone
+from django_tasks.exceptions import TaskResultDoesNotExist
+
+from shop.tasks import count, found
+
+
+class InTransaction(TestCase):
+    def test_a_task_rolls_back_with_its_transaction(self):
+        kept = found.using(priority=5, run_after=timezone.now() + timedelta(hours=1)).enqueue("a")
+        with transaction.atomic():
+            gone = count.enqueue()
+            transaction.set_rollback(True)
+        self.assertEqual((found.get_result(kept.id).status, found.get_result(kept.id).args), ("READY", ["a"]))
+        for unknown in (gone.id, "x"):
+            self.assertRaises(TaskResultDoesNotExist, count.get_result, unknown)
+
+
+class Flushed(TransactionTestCase):
+    def test_no_job_is_left_from_another_test(self):
+        with connection.cursor() as cursor:
+            cursor.execute(f"SELECT count(*) FROM esker{'_' if connection.vendor == 'sqlite' else '.'}jobs")
+            self.assertEqual(cursor.fetchone(), (0,))
+        count.enqueue()
+
+    test_nor_from_that_one = test_no_job_is_left_from_another_test

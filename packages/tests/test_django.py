@@ -1,0 +1,53 @@
+"""The backend for Django's tasks, through `manage.py`."""
+
+import json
+import sys
+from pathlib import Path
+
+from conftest import until
+
+MANAGE = [sys.executable, Path(__file__).parent / "site/manage.py"]
+
+
+def shell(world, code):
+    done = world.run(
+        *MANAGE,
+        "shell",
+        "--verbosity=0",
+        "--command",
+        f"from shop.tasks import *; import json; print(json.dumps({code}))",
+    )
+    assert done.returncode == 0, done.stderr
+    return json.loads(done.stdout)
+
+
+def test_work_09_migrate_and_a_worker_are_all_that_a_task_needs(world):
+    assert (
+        "manage.py migrate"
+        in world.run(*MANAGE, "shell", "--command", "from shop.tasks import *; count.enqueue()").stderr
+    )
+    world.run(*MANAGE, "migrate", check=True)
+    ids = shell(world, "[found.using(priority=1).enqueue('a').id, count.enqueue().id, divide.enqueue().id]")
+    no_task = world.enqueue("default", task="os.getcwd", args=[], kwargs={})
+    worker = world.start(*MANAGE, "esker_worker", "--processes=1")
+    until(lambda: json.loads(world.esker("queue", "jobs", "default", "--json")) == [])
+    results = f"[found.get_result('{ids[0]}').return_value, count.get_result('{ids[1]}').return_value"
+    assert shell(world, f"{results}, divide.get_result('{ids[2]}').errors[0].exception_class.__name__]") == [
+        [1, 1],
+        1,
+        "ZeroDivisionError",
+    ]
+    assert no_task.status().last_error == "os.getcwd is not a task"
+    worker.terminate()
+    assert worker.wait() == 0
+
+
+def test_work_09_the_tests_of_a_site_pass(world):
+    done = world.run(*MANAGE, "test", "shop")
+    assert (done.returncode, "Ran 3 tests" in done.stderr) == (0, True), done.stderr
+
+
+def test_work_09_a_check_asks_for_immediate_transactions(on_sqlite):
+    assert "esker.W001" not in on_sqlite.run(*MANAGE, "check", check=True).stderr
+    on_sqlite.environment["DEFERRED"] = "1"
+    assert "esker.W001" in on_sqlite.run(*MANAGE, "check", check=True).stderr

@@ -1,0 +1,87 @@
+"""The worker protocol without a package."""
+
+import json
+import sys
+
+import esker
+import pytest
+from conftest import APPS, PATIENCE, PROGRAM, until
+
+
+def work(world, **variables):
+    return world.start(PROGRAM, "worker", "--store", world.url, "--exec", sys.executable, APPS / "raw.py", **variables)
+
+
+def test_work_02_a_bad_message_fails_its_job_and_no_other(on_sqlite):
+    work(on_sqlite)
+    alone = on_sqlite.enqueue("raw", lines=["hello?"])
+    with pytest.raises(esker.JobFailed, match="the line has no tag: hello?"):
+        alone.result(PATIENCE)
+    other = on_sqlite.enqueue("raw", lines=[])
+    until(lambda: on_sqlite.read().count("job") == 2)
+    step = 'TAG {"wait":{"call":%d,"name":"w%d","seconds":9}}'
+    largest = 'TAG {"done":{"result":7}}'.ljust(16 << 20)
+    for lines, error in [
+        (["TAG {"], "malformed"),
+        (['TAG {"dance":{}}'], "unknown variant `dance`"),
+        (['TAG {"done":{"reslut":1}}'], "unknown field `reslut`"),
+        (['TAG {"save":{"call":1,"value":1}}'], "no step that runs"),
+        ([step % (1, 1), step % (1, 2)], "open already"),
+        ([step % (call, call) for call in range(1001)], "more than 1000 steps"),
+        (['TAG {"step":{"call":1,"name":" "}}', 'TAG {"idle":{"seen":0}}'], "name"),
+    ]:
+        with pytest.raises(esker.JobFailed, match=error):
+            on_sqlite.enqueue("raw", lines=lines).result(PATIENCE)
+    # The tags of these two have three characters, too.
+    for padding, state in [("", "done"), (" ", "dead")]:
+        with on_sqlite.connect() as connection:
+            job = on_sqlite.app.queue("raw").using(connection).enqueue(lines=["nonsense", largest + padding])
+            connection.commit()
+        until(lambda job=job: job.status().state in ("done", "dead"))
+        assert job.status().state == state
+    assert other.status().state == "running"
+
+
+def test_work_02_another_version_is_refused(on_sqlite):
+    assert work(on_sqlite, VERSION="2").wait() == 1
+    assert "speaks version 2 of the protocol" in "".join(on_sqlite.read("stderr"))
+
+
+def test_work_05_each_request_gets_its_answer_or_a_clear_error(world):
+    requests = {
+        '{"publish":{"stream":"s","payload":[123456789012345678901234567890]}}': '{"ok":{"value":1}}',
+        '{"enqueue":{"queue":"q","payload":1,"options":{"delay":1,"run_at":2}}}': "not both",
+        '{"enqueue":{"queue":"q","payload":1,"options":{"tenant":"a"}}}': "given together",
+        '{"enqueue":{"queue":"q","payload":1,"options":{"unique_key":"a","on_repeat":"x"}}}': "on_repeat must be",
+        '{"enqueue":{"queue":"q","payload":1,"options":{"dealy":1}}}': "unknown field `dealy`",
+        '{"advance":{"seconds":1}}': "--manual-clock",
+        '{"hello":{}}': "esker worker",
+        "[": "malformed",
+    }
+    lines = "".join(f"r{number} {request}\n" for number, request in enumerate(requests))
+    answers = dict(
+        line.split(" ", 1)
+        for line in world.run(PROGRAM, "connect", "--store", world.url, input=lines).stdout.splitlines()
+    )
+    for number, expected in enumerate(requests.values()):
+        assert expected in answers[f"r{number}"]
+    assert world.app.read("s")[0].payload == [123456789012345678901234567890]
+    assert json.loads(world.esker("queue", "list", "--json")) == []
+
+
+def test_cj_24_sql_has_the_state_and_the_result_of_a_job(world):
+    def status(job):
+        source = f"esker.job_status({job.id})" if world.is_postgres else f"esker_job_status WHERE id = {job.id}"
+        return world.sql(
+            f"SELECT queue, state, attempts, ended_at >= created_at, last_error, result, length(payload) > 5000 FROM {source}"
+        )
+
+    ends = [['TAG {"done":{"result":[7]}}'], ['TAG {"fail":{"error":"no"}}'], []]
+    done, dead, running = jobs = [world.enqueue("raw", lines=lines, padding=" " * 5000) for lines in ends]
+    assert status(done) == [("raw", "pending", 0, None, None, None, True)]
+    work(world)
+    until(lambda: [job.status().state for job in jobs] == ["done", "dead", "running"])
+    assert status(done) == [("raw", "done", 1, True, None, "[7]", True)]
+    assert status(dead) == [("raw", "dead", 1, True, "no", None, True)]
+    assert status(running) == [("raw", "running", 1, None, None, None, True)]
+    assert running.cancel() and status(running) == []
