@@ -1,13 +1,13 @@
 #!/usr/bin/env python3
 """Measures the dashboard's pages on a store with 10,000 jobs, and on one with a million."""
 
-import http.cookiejar
+import http.client
 import statistics
 import subprocess
 import time
-import urllib.request
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
+from urllib.parse import urlsplit
 
 import harness
 import pages
@@ -40,14 +40,17 @@ def dashboard(store: harness.Store) -> Iterator[Callable[[str], float]]:
     with subprocess.Popen(command, cwd=store.folder, stdout=subprocess.PIPE, text=True) as process:
         try:
             assert process.stdout
-            link = process.stdout.readline().strip()
-            cookies = urllib.request.HTTPCookieProcessor(http.cookiejar.CookieJar())
-            browser = urllib.request.build_opener(cookies, urllib.request.ProxyHandler({}))
-            browser.open(link).read()
+            link = urlsplit(process.stdout.readline().strip())
+            browser = http.client.HTTPConnection(link.netloc)
+            browser.request("GET", f"/?{link.query}")
+            with browser.getresponse() as answer:
+                cookie = answer.headers["set-cookie"].partition(";")[0]
 
             def load(query: str) -> float:
                 start = time.perf_counter()
-                browser.open(link.partition("?")[0] + query).read()
+                browser.request("GET", f"/{query}", headers={"Cookie": cookie})
+                with browser.getresponse() as answer:
+                    assert answer.status == 200 and answer.read()
                 return (time.perf_counter() - start) * 1000
 
             yield load
