@@ -44,7 +44,7 @@ def test_work_09_migrate_and_a_worker_are_all_that_a_task_needs(world):
 
 def test_work_09_the_tests_of_a_site_pass(world):
     done = world.run(*MANAGE, "test", "shop")
-    assert (done.returncode, "Ran 3 tests" in done.stderr) == (0, True), done.stderr
+    assert (done.returncode, "Ran 4 tests" in done.stderr) == (0, True), done.stderr
 
 
 def test_work_09_a_check_asks_for_immediate_transactions(on_sqlite):

@@ -15,7 +15,7 @@ import pytest
 import sqlalchemy
 from alembic.autogenerate import compare_metadata
 from alembic.migration import MigrationContext
-from conftest import PATIENCE, until
+from conftest import APPS, PATIENCE, until
 from esker.alembic import include_name
 from sqlalchemy.ext.asyncio import AsyncSession, create_async_engine
 from sqlalchemy.orm import Session
@@ -128,6 +128,9 @@ def test_work_07_mistakes_get_clear_errors(world):
         (lambda: task.enqueue("a").result(0.05), TimeoutError),
         (lambda: task.job(99).result(), esker.Error),
         (esker.job, esker.Error),
+        (lambda: task.using(delay="5m"), TypeError),
+        (lambda: esker.Snooze("5m"), TypeError),
+        (lambda: esker.App("host=db password=secret"), ValueError),
     ]:
         with pytest.raises(error):
             mistake()
@@ -198,18 +201,26 @@ def test_work_06_a_test_runs_all_ready_jobs_and_moves_the_clock(world, esker_job
     assert (jobs.run_ready(), job.result(), later.result()) == (1, "paid", "paid")
 
 
-def test_work_07_a_step_in_an_open_transaction_fails_at_once_on_sqlite(on_sqlite):
+def test_work_04_an_odd_task_fails_its_job_and_holds_up_nothing(on_sqlite):
     on_sqlite.sql("CREATE TABLE rows (n)")
-    (on_sqlite.folder / "jobs.py").write_text(
-        "import esker, sqlite3\napp = esker.App('app.db')\n@app.task\ndef write(has_step):\n"
-        "    global db\n    db = sqlite3.connect('app.db')\n    insert = lambda: db.execute('INSERT INTO rows VALUES (1)') and None\n"
-        "    esker.job().step('write', insert) if has_step else insert()\n"
-    )
-    on_sqlite.start(sys.executable, "-m", "esker", "worker", "jobs", "--processes=1")
-    for has_step, error in [(True, "has a transaction open"), (False, "has left a transaction open")]:
+    on_sqlite.start(sys.executable, "-m", "esker", "worker", APPS / "odd/jobs.py", "--processes=1")
+    errors = {
+        "step_in_transaction": "has a transaction open",
+        "async_step_in_transaction": "has a transaction open",
+        "leaves_transaction": "has left a transaction open",
+        "raises_in_transaction": "oops",
+        "exits_in_subtask": "SystemExit",
+        "interrupts": "KeyboardInterrupt",
+        "unprintable": "Unprintable",
+        "steps_in_threads": "another thread",
+        "leaves_pool": "TimeoutError",
+        "wrapped": "the body has run",
+    }
+    for task, error in errors.items():
         with pytest.raises(esker.JobFailed, match=error):
-            on_sqlite.enqueue("write", has_step=has_step).result(PATIENCE)
+            on_sqlite.enqueue(task, {"max_attempts": 1}).result(PATIENCE)
     assert on_sqlite.sql("SELECT * FROM rows") == []
+    assert not any("a process has ended" in line for line in on_sqlite.read("stderr"))
 
 
 def test_work_07_enqueueing_works_after_the_forks_of_gunicorn(world):

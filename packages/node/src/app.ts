@@ -4,7 +4,7 @@ import { Socket } from 'node:net';
 import { resolve } from 'node:path';
 import { promisify } from 'node:util';
 import { Channel, Helper, type OnJob } from './channel.js';
-import { EskerError, Retry } from './errors.js';
+import { EskerError, Interrupted, Retry } from './errors.js';
 import { Job } from './job.js';
 import { type Fields, type JobOptions, type TaskOptions, finite, translate } from './options.js';
 import { environment, findProgram, runProgram } from './program.js';
@@ -220,6 +220,7 @@ export class App {
     const channel = (this.#opened = new Channel(socket, socket, this.#accept));
     // Service managers signal all processes, and Esker decides how long jobs may go on.
     for (const signal of ['SIGTERM', 'SIGINT']) process.on(signal, () => undefined);
+    process.on('unhandledRejection', unlessInterrupted);
     // If Esker was killed, nobody else would end this process and its children.
     channel.onEnd = () => {
       process.on('exit', () => process.kill(-process.pid, 'SIGKILL'));
@@ -246,11 +247,16 @@ export class TestJobs {
   }
 }
 
+/** A promise that follows from a wait may have no handler when its job falls asleep. */
+function unlessInterrupted(reason: unknown): void {
+  if (!(reason instanceof Interrupted)) throw reason;
+}
+
 function locate(url: string): { url: string; schema: string } {
   const [place = '', options = ''] = url.split(/\?(.*)/s);
   if (/^postgres(ql)?:\/\//.test(url)) return { url, schema: (new URLSearchParams(options).get('schema') ?? 'esker').replaceAll('"', '""') };
-  if (url.includes('://') || ['', ':memory:'].includes(url)) {
-    throw new TypeError('give the path of a SQLite file, or a URL that begins with `sqlite:` and a path, or with `postgres://`');
+  if (/:\/\/|\b(host|dbname)=|^(:memory:)?$/.test(url)) {
+    throw new TypeError('give a SQLite file as `app.db` or `sqlite:app.db`, or a URL like `postgres://user@host/name`');
   }
   const isUrl = url.startsWith('sqlite:');
   // Workers may change their folder.

@@ -1,3 +1,5 @@
+import { finite } from './options.js';
+
 /** Esker has refused a call, or could not be reached. */
 export class EskerError extends Error {
   override name = 'EskerError';
@@ -26,7 +28,7 @@ export class Retry extends Error {
 
   constructor(message: string, options: { delay?: number } = {}) {
     super(message);
-    this.delay = options.delay;
+    this.delay = options.delay === undefined ? undefined : finite(options.delay);
   }
 }
 
@@ -35,7 +37,7 @@ export class Snooze extends Error {
   override name = 'Snooze';
 
   constructor(readonly delay: number) {
-    super(`snoozed for ${delay} s`);
+    super(`snoozed for ${finite(delay)} s`);
   }
 }
 

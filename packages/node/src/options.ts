@@ -64,22 +64,31 @@ const OF_QUEUE: Record<Exclude<keyof TaskOptions, keyof JobOptions>, string> = {
   schedule: 'schedule',
 };
 
+/** All other options are numbers. */
+const TYPES: Record<string, string> = {
+  ...Object.fromEntries(['uniqueKey', 'onRepeat', 'serialKey', 'tenant', 'schedule'].map((name) => [name, 'string'])),
+  ...Object.fromEntries(['attemptsPerStep', 'blocking', 'fair'].map((name) => [name, 'boolean'])),
+  rate: 'pair',
+};
+
 /** The options of jobs and those of their queue, with Esker's names. Unless `forQueue`, there must be none of the latter. */
 export function translate(options: TaskOptions, forQueue = false): { job: Fields; queue: Fields } {
   const [job, queue]: [Fields, Fields] = [{}, {}];
   for (const [name, given] of Object.entries(options) as [string, unknown][]) {
     const value = given instanceof Date ? given.getTime() / 1000 : given;
     if (value === undefined || value === null) continue;
-    if (Number.isNaN(value)) throw new TypeError(`the option ${name} is not a number`);
     if (Object.hasOwn(OF_JOB, name)) job[OF_JOB[name as keyof typeof OF_JOB]] = value;
     else if (forQueue && Object.hasOwn(OF_QUEUE, name)) queue[OF_QUEUE[name as keyof typeof OF_QUEUE]] = value;
     else throw new TypeError(`there is no option ${name}`);
+    const type = TYPES[name] ?? 'number';
+    if ((Array.isArray(value) ? 'pair' : typeof value) !== type || Number.isNaN(value)) throw new TypeError(`the option ${name} is not a ${type}`);
   }
   return { job, queue };
 }
 
 /** JSON has no `Infinity`. */
 export function finite(seconds: number): number {
+  if (typeof seconds !== 'number' || Number.isNaN(seconds)) throw new TypeError(`a duration is a number of seconds, not ${String(seconds)}`);
   return Math.min(seconds, Number.MAX_VALUE);
 }
 

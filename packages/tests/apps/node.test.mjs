@@ -19,6 +19,8 @@ test('missing tables and wrong options get clear errors', async () => {
   await app.migrate();
   await assert.rejects(app.queue('q').enqueue({}, { dealy: 1 }), /no option dealy/);
   await assert.rejects(app.queue('q').enqueue({}, { runAt: new Date('x') }), /not a number/);
+  await assert.rejects(app.queue('q').enqueue({}, { uniqueKey: 7 }), /uniqueKey is not a string/);
+  assert.throws(() => new Snooze('5m'), /number of seconds/);
   await assert.rejects(app.queue('q').enqueue({}, { maxAttempts: 0 }), EskerError);
   assert.throws(() => app.queue('q').enqueueIn({}, {}), /Driver/);
 });

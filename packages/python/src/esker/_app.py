@@ -3,6 +3,7 @@
 import asyncio
 import contextlib
 import os
+import re
 import sqlite3
 import threading
 import weakref
@@ -187,9 +188,9 @@ class App:
         if self._url.startswith(("postgres://", "postgresql://")):
             self._schema = parse_qs(self._url.partition("?")[2]).get("schema", ["esker"])[-1].replace('"', '""')
             return
-        if "://" in self._url or self._url in ("", ":memory:"):
+        if re.search(r"://|\b(host|dbname)=|^(:memory:)?$", self._url):
             raise ValueError(
-                "give the path of a SQLite file, or a URL that begins with `sqlite:` and a path, or with `postgres://`"
+                "give a SQLite file as `app.db` or `sqlite:app.db`, or a URL like `postgres://user@host/name`"
             )
         if sqlite3.sqlite_version_info < _sql.OLDEST_SQLITE:
             raise Error(

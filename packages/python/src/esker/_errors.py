@@ -1,6 +1,6 @@
 """Errors, and the exceptions with which a task decides about its job."""
 
-from ._options import Duration
+from ._options import Duration, seconds
 
 
 class Error(Exception):
@@ -24,7 +24,7 @@ class Retry(Exception):
 
     def __init__(self, message: str, *, delay: Duration | None = None) -> None:
         super().__init__(message)
-        self.delay = delay
+        self.delay = None if delay is None else seconds(delay)
 
 
 class Snooze(Exception):
@@ -32,7 +32,7 @@ class Snooze(Exception):
 
     def __init__(self, delay: Duration) -> None:
         super().__init__(delay)
-        self.delay = delay
+        self.delay = seconds(delay)
 
 
 class Interrupted(BaseException):

@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Any, Literal, ParamSpec, TypeVar, cast, overlo
 from . import _sql
 from ._channel import Body, Message
 from ._errors import Error, Fail, Interrupted
-from ._options import Duration, plain, to_json
+from ._options import Duration, seconds, to_json
 from ._run import CANCEL, Run, current
 
 if TYPE_CHECKING:
@@ -46,7 +46,7 @@ class Child:
 
 class _Base:
     def __init__(self, run: Run) -> None:
-        self._run = run
+        self._run, self._thread = run, threading.get_ident()
         self.id: int = run.job["id"]
         self.attempt: int = run.job["attempt"]
         self.max_attempts: int = run.job["max_attempts"]
@@ -58,7 +58,7 @@ class _Base:
 
     def set_timeout(self, timeout: Duration) -> None:
         """Interrupts this run after so long, and retries the job."""
-        self._run.send(("timeout", {"seconds": plain(timeout)}))
+        self._run.send(("timeout", {"seconds": seconds(timeout)}))
 
     def _saving(self, name: str, value: Any) -> _sql.Operation:
         return _sql.save_step(self.id, int(self._run.job["token"]), name, value, self._run.app._now)
@@ -70,8 +70,13 @@ class _Base:
     @contextlib.contextmanager
     def _call(self, kind: str) -> Iterator[int]:
         run, outer = self._run, _outer_step.get()
-        if outer is not None and kind not in ("saved", "children", "report"):
-            raise Fail(f"the step {outer!r} calls `{kind}`, but steps cannot be nested")
+        if kind not in ("saved", "children", "report"):
+            if outer is not None:
+                raise Fail(f"the step {outer!r} calls `{kind}`, but steps cannot be nested")
+            if threading.get_ident() != self._thread:
+                raise Fail(f"another thread calls `{kind}`; use threads inside one step, or an asynchronous task")
+        if kind not in ("saved", "children"):
+            run.before_write()
         call = next(run.numbers)
         try:
             yield call
@@ -105,6 +110,8 @@ def _inside(step: str) -> Iterator[None]:
 
 
 def _spawning(name: str, task: "Task[..., Any]", arguments: Iterable[Mapping[str, Any]]) -> Body:
+    if not hasattr(task, "_payload"):
+        raise Fail("`spawn` takes a task of an `esker.App`; enqueue a task of Django inside a step instead")
     payloads = [task._payload((), dict(each)) for each in arguments]
     return {"name": name, "queue": task.name, "payloads": payloads, "options": task._options}
 
@@ -135,15 +142,15 @@ class Job(_Base):
 
     def sleep(self, name: str, duration: Duration) -> None:
         """Goes on after so long. The job holds no worker meanwhile."""
-        self._ask("sleep", name=name, seconds=plain(duration))
+        self._ask("sleep", name=name, seconds=seconds(duration))
 
     def wait(self, name: str, timeout: Duration, default: Any = None) -> Any:
         """Returns the value of the signal with this name, or `default` if none comes in time."""
-        return self._ask("wait", name=name, seconds=plain(timeout)).get("value", default)
+        return self._ask("wait", name=name, seconds=seconds(timeout)).get("value", default)
 
     def receive(self, name: str, timeout: Duration, default: Any = None) -> Any:
         """Like `wait`, but each call returns the next value that was sent."""
-        return self._ask("receive", name=name, seconds=plain(timeout)).get("value", default)
+        return self._ask("receive", name=name, seconds=seconds(timeout)).get("value", default)
 
     def spawn(self, name: str, task: "Task[..., Any]", arguments: Iterable[Mapping[str, Any]]) -> None:
         """Enqueues a child for each mapping of arguments, once."""
@@ -155,7 +162,7 @@ class Job(_Base):
     def join(self, name: str, timeout: Duration) -> Joined | None: ...
     def join(self, name: str, timeout: Duration | None = None) -> Any:
         """Waits for the children with this name. Returns `None` at the timeout."""
-        return _joined(self._ask("join", name=name, seconds=plain(timeout)))
+        return _joined(self._ask("join", name=name, seconds=None if timeout is None else seconds(timeout)))
 
     def children(self, name: str) -> list[Child]:
         """The children as they are now, with what their tasks have returned."""
@@ -178,8 +185,6 @@ class Job(_Base):
         _sql.run(connection, self._acknowledging(), self._run.app._schema)
 
     def _ask(self, kind: str, **body: Any) -> Body:
-        if kind not in ("saved", "children"):
-            self._run.before_write()
         with self._call(kind) as call:
             return self._exchange(call, (kind, {"call": call, **body}))[1]
 
@@ -222,13 +227,13 @@ class AsyncJob(_Base):
         return cast(T, answer["value"])
 
     async def sleep(self, name: str, duration: Duration) -> None:
-        await self._ask("sleep", name=name, seconds=plain(duration))
+        await self._ask("sleep", name=name, seconds=seconds(duration))
 
     async def wait(self, name: str, timeout: Duration, default: Any = None) -> Any:
-        return (await self._ask("wait", name=name, seconds=plain(timeout))).get("value", default)
+        return (await self._ask("wait", name=name, seconds=seconds(timeout))).get("value", default)
 
     async def receive(self, name: str, timeout: Duration, default: Any = None) -> Any:
-        return (await self._ask("receive", name=name, seconds=plain(timeout))).get("value", default)
+        return (await self._ask("receive", name=name, seconds=seconds(timeout))).get("value", default)
 
     async def spawn(self, name: str, task: "Task[..., Any]", arguments: Iterable[Mapping[str, Any]]) -> None:
         await self._ask("spawn", **_spawning(name, task, arguments))
@@ -238,7 +243,7 @@ class AsyncJob(_Base):
     @overload
     async def join(self, name: str, timeout: Duration) -> Joined | None: ...
     async def join(self, name: str, timeout: Duration | None = None) -> Any:
-        return _joined(await self._ask("join", name=name, seconds=plain(timeout)))
+        return _joined(await self._ask("join", name=name, seconds=None if timeout is None else seconds(timeout)))
 
     async def children(self, name: str) -> list[Child]:
         return [Child(**child) for child in (await self._ask("children", name=name))["value"]]

@@ -39,6 +39,15 @@ class TaskOptions(JobOptions, total=False):
     schedule: str
 
 
+TEXTS = {"unique_key", "on_repeat", "serial_key", "tenant", "name", "schedule"}
+
+
+def seconds(duration: Duration) -> float:
+    if not isinstance(duration, int | float | timedelta):
+        raise TypeError(f"a duration is a number of seconds or a timedelta, not {duration!r}")
+    return duration.total_seconds() if isinstance(duration, timedelta) else duration
+
+
 def plain(value: Any) -> Any:
     """Turns the durations and times in an option into seconds."""
     if isinstance(value, timedelta):
@@ -54,7 +63,12 @@ def checked(options: Mapping[str, Any], known: Any) -> dict[str, Any]:
     """The options that are set. `known` is one of the classes above."""
     if unknown := options.keys() - known.__optional_keys__:
         raise TypeError(f"there is no option {min(unknown)!r}")
-    return {name: plain(value) for name, value in options.items() if value is not None}
+    given = {name: plain(value) for name, value in options.items() if value is not None}
+    for name, value in given.items():
+        if not isinstance(value, str if name in TEXTS else list if name == "rate" else int | float):
+            expected = "a text" if name in TEXTS else "(starts, seconds)" if name == "rate" else "a number"
+            raise TypeError(f"the option {name} must be {expected}, not {options[name]!r}")
+    return given
 
 
 to_json = json.JSONEncoder(allow_nan=False, ensure_ascii=False, separators=(",", ":")).encode

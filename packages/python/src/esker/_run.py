@@ -10,7 +10,6 @@ from typing import TYPE_CHECKING, Any
 
 from ._channel import Body, Channel, Message, Receiver
 from ._errors import Fail, Retry, Snooze
-from ._options import plain
 
 if TYPE_CHECKING:
     from ._app import App
@@ -58,7 +57,7 @@ class Run:
         if self.is_cancelled:
             return ("release", {})
         if isinstance(error, Snooze):
-            return ("snooze", {"delay": plain(error.delay)})
+            return ("snooze", {"delay": error.delay})
         is_meant = isinstance(error, Fail | Retry)
         attempt = f"{self.job['attempt']} of {self.job['max_attempts']}"
         log.warning("job %s of %s has failed in attempt %s", self.job["id"], self.job["queue"], attempt, exc_info=error)
@@ -66,7 +65,7 @@ class Run:
         text = text.encode(errors="backslashreplace").decode()[:LONGEST_ERROR]
         if isinstance(error, Fail):
             return ("fail", {"error": text, "step": error.step})
-        return ("retry", {"error": text, "delay": plain(error.delay) if isinstance(error, Retry) else None})
+        return ("retry", {"error": text, "delay": error.delay if isinstance(error, Retry) else None})
 
     def _receive(self, message: Message) -> None:
         if message[0] == "stopping":
@@ -96,4 +95,6 @@ def _describe(error: BaseException) -> str:
     """The exception comes first, because lists show only the start of an error."""
     kind = type(error)
     frames = "".join(traceback.format_exception(error)).rstrip()
-    return f"{kind.__module__}.{kind.__qualname__}: {str(error)[:1000]}\n{frames[-(LONGEST_ERROR - 1500) :]}"
+    # Unlike `str`, this cannot fail.
+    message = traceback.format_exception_only(error)[0].partition(": ")[2].rstrip()
+    return f"{kind.__module__}.{kind.__qualname__}: {message[:1000]}\n{frames[-(LONGEST_ERROR - 1500) :]}"

@@ -35,6 +35,13 @@ EXIT = 2
 _is_orphan = threading.Event()
 
 
+class Tracked(sqlite3.Connection):
+    """Unlike its base, this class takes weak references."""
+
+    run_tag: str | None = None
+    """The run that has opened it."""
+
+
 class Runner:
     """Runs synchronous jobs in the thread that calls `run`, and asynchronous ones on an event loop beside it."""
 
@@ -42,7 +49,7 @@ class Runner:
         self.app = app
         self.runs: SimpleQueue[Run | None] = SimpleQueue()
         self.running: Run | None = None
-        self.connections: weakref.WeakSet[sqlite3.Connection] = weakref.WeakSet()
+        self.connections: weakref.WeakSet[Tracked] = weakref.WeakSet()
         self._loop: asyncio.AbstractEventLoop | None = None
         self._tasks: set[asyncio.Task[None]] = set()
 
@@ -51,6 +58,7 @@ class Runner:
 
     def accept(self, channel: Channel, tag: str, job: Body) -> None:
         run, task = Run(self.app, channel, tag, job), self.app._tasks.get(job["queue"])
+        run.before_write = lambda: self._refuse_open_transaction(run)
         if not task:
             run.end(error=Retry(f"this process has no task {job['queue']!r}"))
         elif task._is_async:
@@ -61,7 +69,6 @@ class Runner:
     def run(self) -> None:
         """Runs jobs until `runs` has `None`."""
         while run := self.runs.get():
-            run.before_write = self._refuse_open_transaction
             run.interrupt = self.interrupt
             token, result, error = current.set(run), None, None
             try:
@@ -70,43 +77,44 @@ class Runner:
                     if run.is_cancelled:
                         raise Interrupted
                     result = self.app._tasks[run.job["queue"]]._handle(run.job["payload"])
+                    # A plain decorator hides that a function is asynchronous.
+                    result = asyncio.run(result) if asyncio.iscoroutine(result) else result
                 finally:
                     self.running = None
             except BaseException as raised:  # noqa: BLE001 - each one ends the job
                 error = raised
             current.reset(token)
             self.running = None
-            if self.roll_back() and error is None:
-                error = Fail("the task has left a transaction open on the SQLite file, which was rolled back")
-            run.end(result, error)
-            if isinstance(error, KeyboardInterrupt):
+            self._end(run, result, error)
+            if isinstance(error, KeyboardInterrupt) and not isinstance(self, Worker):
                 raise error
 
     def interrupt(self) -> None:
         """Only a worker can interrupt a handler."""
 
-    def roll_back(self) -> bool:
-        """A transaction that a task has left open would keep Esker from ending its job. Returns whether there was one."""
-        connections = self._open_transactions()
-        for connection in connections:
-            with contextlib.suppress(sqlite3.ProgrammingError):
-                connection.execute("ROLLBACK")
-        return bool(connections)
-
     def close(self) -> None:
         if self._loop:
             self._loop.call_soon_threadsafe(self._loop.stop)
 
-    def _refuse_open_transaction(self) -> None:
-        if self._open_transactions():
+    def _end(self, run: Run, result: Any, error: BaseException | None) -> None:
+        # A transaction that the task has left open would keep Esker from ending the job.
+        for connection in self._open_transactions(run):
+            error = error or Fail("the task has left a transaction open on the SQLite file, which was rolled back")
+            with contextlib.suppress(sqlite3.ProgrammingError):
+                connection.execute("ROLLBACK")
+        run.end(result, error)
+
+    def _refuse_open_transaction(self, run: Run) -> None:
+        if self._open_transactions(run):
             raise Fail(
                 "the task has a transaction open on the SQLite file, and Esker would wait for it; "
                 "commit first, or pass the connection, as to `job.save_in`"
             )
 
-    def _open_transactions(self) -> list[sqlite3.Connection]:
-        found = []
-        for connection in list(self.connections):
+    def _open_transactions(self, run: Run) -> list[Tracked]:
+        """A synchronous job is alone in its process. An asynchronous one answers for the connections that it has opened."""
+        found, is_alone = [], not self.app._tasks[run.job["queue"]]._is_async
+        for connection in [each for each in self.connections if is_alone or each.run_tag == run.tag]:
             # It may be closed.
             with contextlib.suppress(sqlite3.ProgrammingError):
                 # With `autocommit=False`, there is always a transaction, which holds no lock until it is used.
@@ -117,7 +125,7 @@ class Runner:
     def _event_loop(self) -> asyncio.AbstractEventLoop:
         if not self._loop:
             loop = self._loop = asyncio.new_event_loop()
-            threading.Thread(target=lambda: (loop.run_forever(), loop.close()), name="esker-loop", daemon=True).start()
+            threading.Thread(target=_run_loop, args=(loop,), name="esker-loop", daemon=True).start()
         return self._loop
 
     def _start(self, run: Run) -> None:
@@ -135,9 +143,9 @@ class Runner:
                 raise Interrupted
             result = await self.app._tasks[run.job["queue"]]._handle(run.job["payload"])
         except BaseException as error:  # noqa: BLE001 - each one ends the job
-            run.end(error=error)
+            self._end(run, None, error)
         else:
-            run.end(result)
+            self._end(run, result, None)
 
 
 class Worker(Runner):
@@ -154,6 +162,14 @@ class Worker(Runner):
         if run and run.is_cancelled and run.channel.writer != threading.get_ident() and not is_unwinding:
             self.running = None
             raise Interrupted
+
+
+def _run_loop(loop: asyncio.AbstractEventLoop) -> None:
+    while not loop.is_closed():
+        # The task that has raised one of these passes it on to its job.
+        with contextlib.suppress(SystemExit, KeyboardInterrupt):
+            loop.run_forever()
+            loop.close()
 
 
 def become_worker(app: "App", target: str, flags: Sequence[str]) -> NoReturn:
@@ -187,6 +203,11 @@ def load(target: str) -> "App":
         folder, file = os.path.split(os.path.abspath(place))
         sys.path.insert(0, folder)
         place = file.removesuffix(".py")
+        # The other modules of a package import it under its full name.
+        while os.path.exists(os.path.join(folder, "__init__.py")):
+            folder, package = os.path.split(folder)
+            place = f"{package}.{place}"
+        sys.path.append(folder)
     app = getattr(importlib.import_module(place), name, None)
     if callable(app):
         app = app()
@@ -201,8 +222,8 @@ def serve(target: str) -> None:
     os.dup2(os.open(os.devnull, os.O_RDONLY), 0)
     sys.stdout.reconfigure(line_buffering=True)  # type: ignore[union-attr]
     # Service managers signal all processes, and Esker decides how long jobs may go on.
-    for number in (signal.SIGTERM, signal.SIGINT):
-        signal.signal(number, lambda *_: None)
+    usual = {number: signal.signal(number, lambda *_: None) for number in (signal.SIGTERM, signal.SIGINT)}
+    os.register_at_fork(after_in_child=lambda: [signal.signal(*each) for each in usual.items()])
     # It comes after the app's own handlers.
     atexit.register(_end_group)
     connections = _track_sqlite_connections()
@@ -232,14 +253,11 @@ def _end_group() -> None:
         os.killpg(0, signal.SIGKILL)
 
 
-def _track_sqlite_connections() -> weakref.WeakSet[sqlite3.Connection]:
+def _track_sqlite_connections() -> weakref.WeakSet[Tracked]:
     """Prepares the app's connections to the store's file, and notes them, to find a task that would wait for itself."""
-    tracked, connect = weakref.WeakSet[sqlite3.Connection](), sqlite3.connect
+    tracked, connect = weakref.WeakSet[Tracked](), sqlite3.connect
     url = os.environ.get("ESKER_STORE", "")
     store = unquote(url.removeprefix("sqlite:").partition("?")[0])
-
-    class Tracked(sqlite3.Connection):
-        """Unlike its base, this class takes weak references."""
 
     def connect_and_track(database: Any, *args: Any, **kwargs: Any) -> sqlite3.Connection:
         is_store = os.path.realpath(os.fsdecode(database)) == store
@@ -248,6 +266,7 @@ def _track_sqlite_connections() -> weakref.WeakSet[sqlite3.Connection]:
         connection: sqlite3.Connection = connect(database, *args, **defaults | kwargs)
         if isinstance(connection, Tracked):
             _sql.prepare_sqlite(connection)
+            connection.run_tag = getattr(current.get(None), "tag", None)
             tracked.add(connection)
         return connection
 

@@ -1,9 +1,12 @@
 from datetime import timedelta
 
+import esker
 from django.db import connection, transaction
 from django.test import TestCase, TransactionTestCase
 from django.utils import timezone
+from django_tasks import default_task_backend
 from django_tasks.exceptions import TaskResultDoesNotExist
+from esker.testing import Jobs
 
 from shop.tasks import count, found
 
@@ -27,3 +30,12 @@ class Flushed(TransactionTestCase):
         count.enqueue()
 
     test_nor_from_that_one = test_no_job_is_left_from_another_test
+
+    def test_tasks_run_by_the_clock_of_the_test(self):
+        if connection.vendor == "sqlite":
+            self.assertRaisesRegex(esker.Error, "in memory", default_task_backend.app)
+            return
+        with Jobs(default_task_backend.app()) as jobs:
+            jobs.advance(-3600)
+            count.enqueue()
+            self.assertEqual(jobs.run_ready(), 1)

@@ -46,6 +46,7 @@ class Backend(part("backends.base").BaseTaskBackend):  # type: ignore[misc]
         super().__init__(alias, params)
         options = {"keep_done": 86_400, **self.options}
         self.database: str = options.pop("database", "default")
+        self._app: App | None = None
         self._options: Any = checked(options, TaskOptions)
 
     def url(self) -> str:
@@ -64,7 +65,7 @@ class Backend(part("backends.base").BaseTaskBackend):  # type: ignore[misc]
 
     def app(self) -> App:
         """An app with a task for each of the backend's queues."""
-        app = App(self.url())
+        app = self._app = App(self.url())
         for queue in sorted(self.queues):
             app.task(**self._options | {"name": queue})(self._handle)
         return app
@@ -75,7 +76,9 @@ class Backend(part("backends.base").BaseTaskBackend):  # type: ignore[misc]
         options = {name: value for name, value in self._options.items() if name in JobOptions.__optional_keys__}
         options |= {"priority": task.priority} | ({"run_at": task.run_after.timestamp()} if task.run_after else {})
         payload = {"task": task.module_path, "args": result.args, "kwargs": result.kwargs}
-        job = _sql.run(connections[self.database], _sql.enqueue(task.queue_name, payload, options, None), "esker")
+        # A test may have stopped the clock of the app.
+        now = self._app._now if self._app else None
+        job = _sql.run(connections[self.database], _sql.enqueue(task.queue_name, payload, options, now), "esker")
         object.__setattr__(result, "id", str(job))
         signals.task_enqueued.send(type(self), task_result=result)
         return result
