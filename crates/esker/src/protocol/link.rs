@@ -94,7 +94,6 @@ impl Link {
         self.is_closed.cancel();
     }
 
-    #[cfg(unix)]
     pub(super) async fn ended(&self) -> &str {
         self.ending.wait().await
     }

@@ -101,7 +101,6 @@ impl JobOptions {
 /// A queue whose jobs the program handles.
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
-#[cfg_attr(not(unix), expect(dead_code, reason = "only a worker needs all of it"))]
 pub(super) struct QueueSpec {
     pub(super) name: String,
     /// True if each of its jobs needs a process for itself.
@@ -174,7 +173,6 @@ impl QueueSpec {
         })
     }
 
-    #[cfg(unix)]
     pub(super) fn has_schedule(&self) -> bool {
         self.schedule.is_some()
     }

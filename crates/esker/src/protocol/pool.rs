@@ -298,12 +298,12 @@ impl Pools<'_> {
         let mut serving = Box::pin(async {
             // The last lines of a program that has gone are still to be read.
             tokio::select! {
-                rest = session.take_requests(input, Some(greeted)) => rest,
+                rest = session.take_requests(input, Some(greeted)) => Some(rest),
                 rest = link.write(output).then(|_| pending()) => rest,
             }
         });
         let mut rest = tokio::select! {
-            rest = &mut serving => Some(rest),
+            rest = &mut serving => rest,
             _ = program.wait() => None,
             () = over.cancelled() => None,
             () = link.is_stuck.cancelled() => None,
@@ -313,7 +313,7 @@ impl Pools<'_> {
         }
         link.close();
         if rest.is_none() {
-            rest = timeout(EXIT, &mut serving).await.ok();
+            rest = timeout(EXIT, &mut serving).await.ok().flatten();
         }
         let status = match timeout(EXIT, program.wait()).await {
             Ok(status) => status,

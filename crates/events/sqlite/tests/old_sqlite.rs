@@ -11,8 +11,8 @@ use esker_db_sqlite::{Database, Options, rusqlite::Connection};
 const MANUAL: &str = include_str!("../../../../docs/sql.md");
 
 /// The functions that the schema may call. Before you add one, check that SQLite 3.37 has it.
-const FUNCTIONS: &str = "cast char count ifnull iif instr json_extract json_object json_valid length max min \
-    raise strftime substr trim typeof";
+const FUNCTIONS: &str = "cast char coalesce count ifnull iif instr json_extract json_object json_valid length max min \
+    nullif raise replace row_number strftime substr trim typeof";
 
 /// Creates or upgrades all tables. The queue uses the optional triggers.
 async fn open(path: &Path) -> Queue {
@@ -104,8 +104,8 @@ async fn db_17_sqlite_3_37_works_with_new_and_upgraded_stores() {
 
         let id = shell(
             path,
-            "INSERT INTO esker_enqueue_job (queue, payload, unique_key, serial_key, visibility_timeout_s)
-            VALUES ('old', 'x', 'u', 's', 599.5); SELECT id FROM esker_newest_job",
+            "INSERT INTO esker_enqueue_job (queue, payload, unique_key, serial_key, visibility_timeout_s, tenant, tenant_limit)
+            VALUES ('old', 'x', 'u', 's', 599.5, 't', 1); SELECT id FROM esker_newest_job",
         );
         let claimed = queue.claim_one("w").await.unwrap().unwrap();
         assert_eq!(claimed.job().options.visibility_timeout_s, 600);
@@ -113,11 +113,12 @@ async fn db_17_sqlite_3_37_works_with_new_and_upgraded_stores() {
         let work = format!(
             "INSERT INTO esker_save_step (id, token, name, value) VALUES ({id}.0, '{token}', 'paid', '[7]');
             INSERT INTO esker_signal_job (id, name, value) VALUES ({id}.0, 'approved', 'true');
-            SELECT count(*) FROM esker_saved_step WHERE id = {id};
+            INSERT INTO esker_send_to_job (id, name, value) VALUES ({id}.0, 'approved', 'true');
+            SELECT count(*), (SELECT state FROM esker_job_status WHERE id = {id}) FROM esker_saved_step WHERE id = {id};
             INSERT INTO esker_ack_job (id, token) VALUES ({id}.0, '{token}');
             SELECT count(*) FROM esker_stream_events WHERE job_id = {id}"
         );
-        assert_eq!(shell(path, &work), "2\n3");
+        assert_eq!(shell(path, &work), "3|running\n3");
         assert_eq!(queue.get_job(claimed.job().id).await.unwrap(), None);
         assert_eq!(shell(path, "PRAGMA integrity_check"), "ok");
     }

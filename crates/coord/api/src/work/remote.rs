@@ -1,4 +1,4 @@
-//! What a handler needs that forwards its job to another process (WORK-03).
+//! Support for handlers that forward their jobs to another process (WORK-03).
 
 use std::{
     sync::atomic::Ordering::Relaxed,
