@@ -374,6 +374,10 @@ fn open_file(
 
 impl OpenStore {
     /// Another handle of the coordination store, with a clock of its own.
+    #[cfg_attr(
+        not(feature = "postgres"),
+        expect(clippy::unused_async, reason = "only PostgreSQL opens anew")
+    )]
     pub(crate) async fn coordination_with(
         &self,
         config: &Config,
