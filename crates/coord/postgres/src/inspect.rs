@@ -38,8 +38,7 @@ const ANSWERED: &str = "SELECT DISTINCT queue FROM {schema}.unsettled_keys WHERE
     AND current_setting('transaction_read_only') = 'off' AND has_table_privilege('{schema}.unsettled_keys', 'DELETE')";
 
 /// Wakes the jobs that have their answers, as a claim would. Without a free worker, they would otherwise look asleep.
-pub(crate) async fn wake_answered(database: &Database) -> Result<(), Error> {
-    let now = database.now();
+async fn wake_answered(database: &Database, now: Option<i64>) -> Result<(), Error> {
     for row in database.read(ANSWERED, &[]).await? {
         let (settle, queue): (_, String) =
             ("SELECT {schema}.settle_keys({schema}.clock($1), $2)", row.get(0));
@@ -53,9 +52,9 @@ pub(crate) async fn wake_answered(database: &Database) -> Result<(), Error> {
 
 /// Inspects one snapshot of the store. Unless it `counts_jobs`, their numbers are 0.
 pub(crate) async fn inspect(database: &Database, counts_jobs: bool) -> Result<Inspection, Error> {
-    wake_answered(database).await?;
-    let mut snapshot = database.snapshot().await?;
     let now = database.now();
+    wake_answered(database, now).await?;
+    let mut snapshot = database.snapshot().await?;
     let queues = snapshot
         .query(if counts_jobs { QUEUES } else { NAMES }, &[(&now, Type::INT8)])
         .await?;

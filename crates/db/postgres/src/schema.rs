@@ -276,6 +276,10 @@ impl Migration<'_> {
 
     /// See [`pending`].
     async fn outdated(&self) -> Result<Vec<(&Schema, i64)>, Error> {
+        // A handle without components, such as the doctor's, needs no rights.
+        if self.schemas.is_empty() {
+            return Ok(Vec::new());
+        }
         let rows = self
             .client
             .query_typed(&self.connections.sql(ALL_VERSIONS), &[])

@@ -18,7 +18,7 @@ The packages for Python and Node start this command when they need it. It answer
 ends; docs/protocol.md has the messages.
 
 Example:
-  echo 'r1 {\"enqueue\":{\"queue\":\"mails\",\"payload\":{\"to\":\"ada\"}}}' | esker connect --store app.db")]
+  echo 'r1 {\"notify\":{\"channel\":\"news\"}}' | esker connect --store app.db")]
 pub(crate) struct Connect {
     /// For tests: the store's clock stands still until the program moves it
     #[arg(long)]

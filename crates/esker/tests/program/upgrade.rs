@@ -118,5 +118,5 @@ fn store_k04_a_command_creates_only_the_tables_that_it_uses() {
             .unwrap()
     };
     assert_eq!(tables("events.db"), "epoch,events,history,wakes");
-    assert_eq!(tables("queues.db"), "coord,epoch,history,wakes");
+    assert_eq!(tables("queues.db"), "coord,coord newest,epoch,history,wakes");
 }
