@@ -19,6 +19,7 @@ use crate::{
     locks,
     queues::{self, Ack, ClaimRequest, Ending, Enqueue},
     rewind, schedules, secrets, settings,
+    step_batches::{Load, Save},
     steps::{self, Act},
     streams::{self, Consumer, GET_OFFSET, Publish, Reading, SAVE_OFFSET, save_answer, saved},
     transaction::PostgresTransaction,
@@ -32,6 +33,8 @@ pub struct PostgresEngine {
     enqueues: Batcher<Enqueue>,
     claims: Batcher<ClaimRequest>,
     acks: Batcher<Ack>,
+    saves: Batcher<Save>,
+    loads: Batcher<Load>,
 }
 
 impl PostgresEngine {
@@ -48,6 +51,8 @@ impl PostgresEngine {
             enqueues: Batcher::new(&database),
             claims: Batcher::new(&database),
             acks: Batcher::new(&database),
+            saves: Batcher::new(&database),
+            loads: Batcher::new(&database),
             database,
         }
     }
@@ -277,20 +282,20 @@ impl Engine for PostgresEngine {
 
     fn step(&self, call: StepCall) -> BoxFuture<'_, Result<StepReply>> {
         Box::pin(async move {
-            let (act, reads) = (
-                Act::new(self.database.now(), &call)?,
-                call.action == StepAction::Read,
-            );
-            StepReply::parse(
-                self.run(move |database| act.run(database, reads))
-                    .await?
-                    .as_deref(),
-            )
+            let now = self.database.now();
+            let reply = match Save::of(now, &call) {
+                Some(save) => share(&self.saves, save),
+                None => {
+                    let (act, reads) = (Act::new(now, &call)?, call.action == StepAction::Read);
+                    self.run(move |database| act.run(database, reads))
+                }
+            };
+            StepReply::parse(reply.await?.as_deref())
         })
     }
 
     fn steps(&self, queue: Name, job: i64, after: String) -> BoxFuture<'_, Result<Vec<Step>>> {
-        self.run(move |database| async move { steps::page(&database, &queue, job, &after).await })
+        share(&self.loads, Load { queue, job, after })
     }
 
     fn dead_jobs(&self, queue: Name, page: DeadPage) -> BoxFuture<'_, Result<Vec<Job>>> {

@@ -49,6 +49,7 @@ mod schedules;
 mod schema;
 mod secrets;
 mod settings;
+mod step_batches;
 mod steps;
 mod streams;
 mod tables;

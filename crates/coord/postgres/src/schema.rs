@@ -93,7 +93,7 @@ mod tests {
             });
         assert_eq!(
             (SCHEMA.upgrades.len(), sum),
-            (15, 6_238_971_873_883_425_187),
+            (15, 2_512_387_948_341_747_227),
             "functions.sql has changed: add an upgrade, which drops the functions whose arguments or results changed"
         );
     }

@@ -75,7 +75,7 @@ pub(crate) async fn page(
     queue: &Name,
     job: i64,
     after: &str,
-) -> Result<Vec<Step>, Error> {
+) -> Result<Vec<Step>, esker_db_postgres::Error> {
     let parameters = [
         (&queue.as_str() as _, Type::TEXT),
         (&job as _, Type::INT8),

@@ -205,6 +205,41 @@ BEGIN
         WHERE s.job_id = job AND s.name = step_name AND {schema}.is_in_queue(job, queue_name));
 END $$;
 
+-- Saves the steps of many jobs as `step` would, and returns the ranks of those that it has stored. It covers the usual case only, and waits
+-- for no transaction. `step` then deals with the others.
+CREATE OR REPLACE FUNCTION {schema}.save_steps(
+    given_now bigint, queues text[], ids bigint[], tokens bigint[], workers text[], names text[], results bytea[], numbers bigint[]
+) RETURNS bigint[] LANGUAGE plpgsql
+SET jit = off SET enable_seqscan = off SET enable_bitmapscan = off SET plan_cache_mode = force_generic_plan SET lock_timeout = '20ms'
+AS $$
+DECLARE
+    now_s bigint := {schema}.clock(given_now);
+    ranks bigint[];
+    unnoted bigint[];
+BEGIN
+    WITH held AS (SELECT DISTINCT ON (c.id) c.*, j.notes_end
+        FROM unnest(queues, ids, tokens, workers, names, results, numbers) WITH ORDINALITY AS c (queue, id, token, worker, name, result, number, rank),
+        LATERAL (SELECT j.notes_end FROM {schema}.jobs j WHERE j.id = c.id AND j.queue = c.queue AND j.token = c.token AND j.worker = c.worker
+            AND j.claim_expires_at >= now_s AND (j.attempts = 1 OR j.options IS NULL) FOR UPDATE SKIP LOCKED) j ORDER BY c.id, c.rank),
+    stored AS (INSERT INTO {schema}.job_steps (job_id, name, created_at, has_children, value, answered_at, begin_order, answer_order)
+        SELECT h.id, h.name, now_s, false, h.result, now_s, h.number, h.number FROM held h ON CONFLICT DO NOTHING RETURNING job_id)
+    SELECT array_agg(h.rank), array_agg(h.id) FILTER (WHERE h.notes_end IS NOT TRUE) INTO ranks, unnoted
+        FROM held h WHERE h.id = ANY (ARRAY(SELECT s.job_id FROM stored s));
+    IF unnoted IS NOT NULL THEN
+        UPDATE {schema}.jobs j SET notes_end = true WHERE j.id = ANY (unnoted);
+    END IF;
+    RETURN ranks;
+EXCEPTION WHEN lock_not_available THEN
+    RETURN NULL;
+END $$;
+
+CREATE OR REPLACE FUNCTION {schema}.jobs_with_steps(ids bigint[]) RETURNS bigint[] LANGUAGE plpgsql STABLE
+SET jit = off SET enable_seqscan = off SET enable_bitmapscan = off SET plan_cache_mode = force_generic_plan
+AS $$
+BEGIN
+    RETURN ARRAY(SELECT DISTINCT s.job_id FROM {schema}.job_steps s WHERE s.job_id = ANY (ids));
+END $$;
+
 CREATE OR REPLACE FUNCTION {schema}.is_in_queue(job bigint, queue_name text) RETURNS boolean LANGUAGE sql STABLE
 AS $$ SELECT {schema}.queue_of(job) IS NOT DISTINCT FROM queue_name $$;
 

@@ -1,3 +1,3 @@
 -- additive
 
--- There is a new function, `job_status`.
+-- The functions `job_status`, `jobs_with_steps` and `save_steps` are new.

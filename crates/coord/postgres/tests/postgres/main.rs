@@ -19,6 +19,7 @@ mod plain_sql;
 mod processes;
 mod queues;
 mod schedules;
+mod steps;
 mod streams;
 mod support;
 mod upgrade;
