@@ -1,6 +1,6 @@
 //! Filters on the command line, as JSON objects like those of a REQ.
 
-use esker_events_api::search::Search;
+use esker_events_api::search::Expression;
 use esker_nostr::{
     EventId, Filter, FilterError, PublicKey,
     nip19::{self, Entity},
@@ -17,7 +17,7 @@ use crate::{
 pub(crate) fn parse<S: AsRef<str>>(texts: &[S]) -> Result<Vec<Filter>, Usage> {
     let filters = parse_each(texts)?;
     for search in filters.iter().filter_map(|filter| filter.search.as_deref()) {
-        let search = Search::parse(search).map_err(|error| Usage(error.to_string()))?;
+        let search = Expression::parse(search).map_err(|error| Usage(error.to_string()))?;
         if search.is_some() && !esker_events::HAS_SEARCH {
             eprintln!(
                 "warning: a filter with `search` matches nothing because this build has no search; rebuild \

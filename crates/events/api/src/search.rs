@@ -1,13 +1,22 @@
 //! The meaning of a search (NIP-50, STORE-S01 to S07): one grammar, one way to divide a text into words, and one table of the
 //! kinds that can be searched. An index and the live subscriptions share them.
 
+mod deprecated;
+mod expression;
 mod grammar;
 mod kinds;
 mod matcher;
+mod pattern;
 mod text;
 mod words;
 
+#[expect(deprecated, reason = "it was released")]
+pub use deprecated::Search;
+#[doc(hidden)]
+pub use expression::Expression;
 pub use matcher::{Candidate, Matcher};
+#[doc(hidden)]
+pub use pattern::{Pattern, Word};
 pub use text::{name, text};
 pub use words::{Words, list as words};
 
@@ -16,59 +25,10 @@ use esker_nostr::Filter;
 /// The most words of a search.
 pub const WORDS_MAX: usize = 64;
 
-/// A search that was understood. Any text is one.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Search {
-    /// These words, one after the other.
-    Phrase(Vec<String>),
-    /// A word that begins with this.
-    Prefix(String),
-    /// All of these.
-    All(Vec<Search>),
-    /// At least one of these. An empty list matches nothing.
-    Any(Vec<Search>),
-    /// Anything but this.
-    Not(Box<Search>),
-}
-
 /// A search with more words than [`WORDS_MAX`].
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("a search may have at most {WORDS_MAX} words, and this one has {0}")]
 pub struct TooManyWords(usize);
-
-impl Search {
-    /// Understands the text of a search. It is `None` if the text has nothing but extensions.
-    pub fn parse(text: &str) -> Result<Option<Self>, TooManyWords> {
-        if !constrains(text) {
-            return Ok(None);
-        }
-        let search = grammar::parse(text);
-        match search.words() {
-            words if words > WORDS_MAX => Err(TooManyWords(words)),
-            _ => Ok(Some(search)),
-        }
-    }
-
-    /// True if a text with these words matches.
-    pub fn matches(&self, words: &Words) -> bool {
-        match self {
-            Self::Phrase(phrase) => words.has(phrase),
-            Self::Prefix(prefix) => words.has_prefix(prefix),
-            Self::All(parts) => parts.iter().all(|part| part.matches(words)),
-            Self::Any(parts) => parts.iter().any(|part| part.matches(words)),
-            Self::Not(part) => !part.matches(words),
-        }
-    }
-
-    fn words(&self) -> usize {
-        match self {
-            Self::Phrase(phrase) => phrase.len(),
-            Self::Prefix(_) => 1,
-            Self::All(parts) | Self::Any(parts) => parts.iter().map(Self::words).sum(),
-            Self::Not(part) => part.words(),
-        }
-    }
-}
 
 /// True if a filter has a search that constrains it (STORE-S01).
 pub fn searches(filter: &Filter) -> bool {
@@ -145,13 +105,13 @@ mod tests {
         );
         assert!(constrains("NASA:cool"));
         assert!(constrains("key:"));
-        assert_eq!(Search::parse("include:spam"), Ok(None));
+        assert_eq!(Expression::parse("include:spam"), Ok(None));
     }
 
     #[test]
     fn store_s04_a_search_matches_the_words_of_a_text() {
         let matches = |search: &str, text: &str| {
-            let search = Search::parse(search).expect("few words").expect("a word");
+            let search = Expression::parse(search).expect("few words").expect("a word");
             search.matches(&Words::of(text))
         };
         let text = "Pizza with pineapple, said Bob. 東京都に行く";
@@ -186,13 +146,13 @@ mod tests {
 
     #[test]
     fn store_s04_a_search_has_a_limited_number_of_words() {
-        assert!(Search::parse(&"a ".repeat(WORDS_MAX)).is_ok());
+        assert!(Expression::parse(&"a ".repeat(WORDS_MAX)).is_ok());
         for search in [
             "a ".repeat(65),
             "-a*".repeat(65),
             format!("\"{}\"", "a ".repeat(65)),
         ] {
-            let error = Search::parse(&search).expect_err("too many").to_string();
+            let error = Expression::parse(&search).expect_err("too many").to_string();
             assert_eq!(error, "a search may have at most 64 words, and this one has 65");
         }
     }

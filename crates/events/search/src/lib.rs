@@ -21,6 +21,7 @@
 mod checking;
 mod index;
 mod merging;
+mod patterns;
 mod query;
 mod ranking;
 mod reading;

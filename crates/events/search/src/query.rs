@@ -4,7 +4,7 @@ use std::ops::Bound;
 
 use esker_events_api::{
     audience::Half,
-    search::{Search, Words},
+    search::{Expression, Word, Words},
 };
 use esker_nostr::Filter;
 use tantivy::{
@@ -16,10 +16,10 @@ use tantivy::{
     schema::{Field, IndexRecordOption},
 };
 
-use crate::schema::{Fields, OF_ROOM};
-
-/// The last character, which no word has.
-const LAST: char = char::MAX;
+use crate::{
+    patterns::PatternQuery,
+    schema::{Fields, OF_ROOM},
+};
 
 /// The questions for one filter.
 pub(crate) struct Question {
@@ -33,7 +33,7 @@ impl Question {
     /// Takes the halves of the index to search, each with the filter for it.
     pub(crate) fn new(
         fields: &Fields,
-        search: &Search,
+        search: &Expression,
         halves: &[(Half, Filter)],
         by_relevance: bool,
     ) -> Self {
@@ -56,7 +56,7 @@ impl Question {
         }
         let both = |half, filter: &Filter| {
             one_or_all(vec![
-                (Occur::Must, text((fields.names, half), search)),
+                (Occur::Must, text((fields.names, half), search, false)),
                 (Occur::Must, unscored(of(fields, search, filter, half))),
             ])
         };
@@ -67,8 +67,8 @@ impl Question {
 }
 
 /// Asks for the events of a half that match a search and, apart from a few more, the filter's other conditions.
-fn of(fields: &Fields, search: &Search, filter: &Filter, half: Half) -> Box<dyn Query> {
-    let mut parts = vec![(Occur::Must, text((fields.words, half), search))];
+fn of(fields: &Fields, search: &Expression, filter: &Filter, half: Half) -> Box<dyn Query> {
+    let mut parts = vec![(Occur::Must, text((fields.words, half), search, false))];
     if half != Half::Whole && search.matches(&Words::default()) {
         // The other half has none of the words that it excludes.
         let occur = if half == Half::Rooms {
@@ -122,32 +122,40 @@ fn any_of(terms: impl IntoIterator<Item = Term>) -> Box<dyn Query> {
     }
 }
 
-fn text(field: (Field, Half), search: &Search) -> Box<dyn Query> {
+fn text(field: (Field, Half), search: &Expression, is_excluded: bool) -> Box<dyn Query> {
     let mark = if field.1 == Half::Rooms { OF_ROOM } else { "" };
-    let word = |word: &String| Term::from_field_text(field.0, &format!("{mark}{word}"));
+    let term = |word: &Word| Term::from_field_text(field.0, &format!("{mark}{}", word.text));
     match search {
-        Search::Phrase(words) => match &words[..] {
-            [one] => Box::new(TermQuery::new(word(one), IndexRecordOption::WithFreqs)),
-            several => Box::new(PhraseQuery::new(several.iter().map(word).collect())),
+        Expression::Pattern(pattern) => match pattern
+            .as_phrase()
+            .filter(|words| !words.iter().any(|word| word.is_prefix))
+        {
+            Some([one]) => Box::new(TermQuery::new(term(one), IndexRecordOption::WithFreqs)),
+            // In a debug build, tantivy's phrase fails an assertion when it is asked about an earlier document, as exclusions do.
+            Some(several) if !is_excluded => Box::new(PhraseQuery::new(several.iter().map(term).collect())),
+            _ => Box::new(PatternQuery::new(pattern, field.0, mark)),
         },
-        Search::Prefix(beginning) => unscored(Box::new(RangeQuery::new(
-            Bound::Included(word(beginning)),
-            Bound::Excluded(word(&format!("{beginning}{LAST}"))),
-        ))),
-        Search::All(parts) => one_or_all(parts.iter().map(|part| required(field, part)).collect()),
-        Search::Any(parts) if parts.is_empty() => Box::new(EmptyQuery),
-        Search::Any(parts) => {
-            let parts = parts.iter().map(|part| (Occur::Should, text(field, part)));
+        Expression::All(parts) => one_or_all(
+            parts
+                .iter()
+                .map(|part| required(field, part, is_excluded))
+                .collect(),
+        ),
+        Expression::Any(parts) if parts.is_empty() => Box::new(EmptyQuery),
+        Expression::Any(parts) => {
+            let parts = parts
+                .iter()
+                .map(|part| (Occur::Should, text(field, part, is_excluded)));
             Box::new(BooleanQuery::new(parts.collect()))
         }
-        Search::Not(_) => one_or_all(vec![required(field, search)]),
+        Expression::Not(_) => one_or_all(vec![required(field, search, is_excluded)]),
     }
 }
 
-fn required(field: (Field, Half), search: &Search) -> (Occur, Box<dyn Query>) {
+fn required(field: (Field, Half), search: &Expression, is_excluded: bool) -> (Occur, Box<dyn Query>) {
     match search {
-        Search::Not(part) => (Occur::MustNot, text(field, part)),
-        part => (Occur::Must, text(field, part)),
+        Expression::Not(part) => (Occur::MustNot, text(field, part, true)),
+        part => (Occur::Must, text(field, part, is_excluded)),
     }
 }
 

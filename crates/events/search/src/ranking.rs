@@ -9,7 +9,7 @@ use tantivy::{
     schema::Field,
 };
 
-use crate::{query::Question, schema::Positions};
+use crate::{patterns, query::Question, schema::Positions};
 
 /// The place of an event in a result. The first is the least.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -147,6 +147,7 @@ impl Bm25StatisticsProvider for Together<'_> {
     }
 
     fn doc_freq(&self, term: &Term) -> tantivy::Result<u64> {
-        self.sum(|searcher| searcher.doc_freq(term))
+        let documents = self.sum(|searcher| patterns::documents_with(searcher, term))?;
+        Ok(documents.min(self.total_num_docs()?))
     }
 }

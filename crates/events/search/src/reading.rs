@@ -15,7 +15,7 @@ use esker_events_api::{
     Cursor, Error, EventStore, Filters, Page, PageLimits, Query,
     admission::position,
     audience::Reach,
-    search::{Search, searches},
+    search::{Expression, searches},
 };
 use esker_nostr::{Canonical, EventId, Filter};
 
@@ -100,7 +100,7 @@ impl Reading {
         // An event that has just got its audience may be in both halves.
         let (mut sources, mut has_both_halves) = (Vec::new(), false);
         for filter in filters.iter().filter(|filter| searches(filter)) {
-            let search = Search::parse(filter.search.as_deref().unwrap_or_default())?;
+            let search = Expression::parse(filter.search.as_deref().unwrap_or_default())?;
             let Some(search) = search.filter(|_| !filter.matches_nothing()) else {
                 continue;
             };

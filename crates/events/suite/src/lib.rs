@@ -280,6 +280,7 @@ macro_rules! search_rules {
         $to! { $($first)*
             searching: [
                 store_s02_the_most_relevant_come_first,
+                store_s02_prefixes_and_patterns_have_a_relevance,
                 store_s02_a_name_ranks_above_any_mention,
                 store_s02_beside_other_filters_the_order_is_by_time,
                 store_s02_several_searches_give_each_event_once,

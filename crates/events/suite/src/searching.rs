@@ -53,6 +53,31 @@ pub async fn store_s02_the_most_relevant_come_first(world: World) {
     world.ranks(&[r#"{"search":"cat -dog"}"#], &all).await;
 }
 
+pub async fn store_s02_prefixes_and_patterns_have_a_relevance(world: World) {
+    let mut all = vec![
+        note(ALICE, 1, "big cat, big cats, big catalog"),
+        note(ALICE, 2, "big cats"),
+    ];
+    all.extend(
+        (3..22)
+            .rev()
+            .map(|time| note(BOB, time, "big cats are hardly to be seen in all of these words")),
+    );
+    world.put(&all).await;
+    for search in ["cat*", "big + ca*", "NEAR(cat* big, 0)"] {
+        world.ranks(&[&format!(r#"{{"search":"{search}"}}"#)], &all).await;
+        world
+            .ranks(&[&format!(r#"{{"search":"{search}","limit":1}}"#)], &all[..1])
+            .await;
+    }
+    // A rarer prefix counts for more.
+    let rare = note(ALICE, 0, "a zebra is hardly to be seen in all of these words");
+    world.put([&rare]).await;
+    world
+        .ranks(&[r#"{"search":"cat* OR zeb*","limit":1}"#], [&rare])
+        .await;
+}
+
 pub async fn store_s02_a_name_ranks_above_any_mention(world: World) {
     let all = [
         untagged(
@@ -373,7 +398,8 @@ pub async fn store_a05_a_search_finds_the_events_of_the_rooms_that_it_reaches(mu
 
     world.store = crate::audiences::as_member_of_x(&world.store);
     world.ranks(&[r#"{"search":"cat"}"#], [&public[0], &own]).await;
-    world.ranks(&[r#"{"search":"ca*"}"#], [&own, &public[0]]).await;
+    world.ranks(&[r#"{"search":"ca*"}"#], [&public[0], &own]).await;
+    world.ranks(&[r#"{"search":"^a + ca*"}"#], [&own]).await;
     world.ranks(&[r#"{"search":"\"and more\""}"#], [&own]).await;
     world.ranks(&[r#"{"search":"-dog"}"#], [&own, &public[0]]).await;
     world.ranks(&[r#"{"search":"-cat"}"#], [&public[1]]).await;

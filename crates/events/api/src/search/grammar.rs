@@ -1,12 +1,15 @@
-//! The grammar of a search: words that must all occur, `"phrases"`, `OR`, `AND`, `NOT`, `-word`, `beginning*` and parentheses.
+//! The grammar of a search, which is that of SQLite's FTS5 and `-word` (STORE-S04).
 //! Every text is a search. An operator without operands is an ordinary word, and a lone quote or parenthesis means nothing.
 
-use super::{Search, is_extension, words};
+use super::{Expression, Pattern, Word, is_extension, words};
+
+/// The distance of a `NEAR` that names none.
+const NEAR: u32 = 10;
 
 /// The most parentheses within each other. Inner ones mean nothing.
 const DEPTH_MAX: usize = 32;
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, PartialEq, Eq)]
 enum Token<'s> {
     Open,
     Close,
@@ -17,13 +20,40 @@ enum Token<'s> {
     Minus,
     /// Characters without white space.
     Text(&'s str),
-    /// The inside of quotes.
-    Quoted(&'s str),
+    /// A `+` between the parts of a phrase.
+    Plus,
+    /// A `^` before a phrase.
+    Caret,
+    /// A phrase in quotes or of several parts.
+    Phrase(Pattern),
+    Near(Pattern),
     /// The text that is still being typed, with the extension `autocomplete:true`.
     Unfinished(&'s str),
 }
 
-pub(super) fn parse(text: &str) -> Search {
+impl Token<'_> {
+    fn is_operand(&self) -> bool {
+        matches!(
+            self,
+            Self::Text(_) | Self::Unfinished(_) | Self::Phrase(_) | Self::Near(_)
+        )
+    }
+
+    /// The token as one phrase, if it has words.
+    fn to_phrase(&self) -> Option<Pattern> {
+        match self {
+            Self::Text(text) => Pattern::phrase(
+                text.split('+')
+                    .flat_map(|part| words_of(part, part.ends_with('*')))
+                    .collect(),
+            ),
+            Self::Phrase(phrase) => Some(phrase.clone()),
+            _ => None,
+        }
+    }
+}
+
+pub(super) fn parse(text: &str) -> Expression {
     let mut tokens = tokens(text);
     keep_pairs(&mut tokens);
     keep_operators(&mut tokens);
@@ -35,7 +65,7 @@ pub(super) fn parse(text: &str) -> Search {
     }
     let mut rest = &tokens[..];
     // A search without a word matches nothing.
-    alternatives(&mut rest).unwrap_or(Search::Any(Vec::new()))
+    alternatives(&mut rest).unwrap_or(Expression::Any(Vec::new()))
 }
 
 fn tokens(text: &str) -> Vec<Token<'_>> {
@@ -49,13 +79,46 @@ fn tokens(text: &str) -> Vec<Token<'_>> {
             extension.len()
         } else {
             let (token, length) = token(rest, begins);
-            tokens.extend(token);
+            if let Some(token) = token {
+                push(&mut tokens, token);
+            }
             length
         };
         begins = first.is_whitespace();
         rest = &rest[length..];
     }
+    for token in tokens
+        .iter_mut()
+        .filter(|token| matches!(token, Token::Plus | Token::Caret))
+    {
+        *token = Token::Text("");
+    }
     tokens
+}
+
+/// Appends a token, or joins it with a `^` or a `+` before it.
+fn push<'s>(tokens: &mut Vec<Token<'s>>, token: Token<'s>) {
+    match &mut tokens[..] {
+        [.., last @ Token::Caret] if let Some(phrase) = token.to_phrase() => {
+            *last = Token::Phrase(Pattern {
+                is_first: true,
+                ..phrase
+            });
+        }
+        [.., before, Token::Plus] if let Some(more) = token.to_phrase() => {
+            if matches!(before, Token::Text(_))
+                && let Some(phrase) = before.to_phrase()
+            {
+                *before = Token::Phrase(phrase);
+            }
+            let Token::Phrase(phrase) = before else {
+                return tokens.push(token);
+            };
+            phrase.phrases[0].extend(more.phrases.into_iter().flatten());
+            tokens.pop();
+        }
+        _ => tokens.push(token),
+    }
 }
 
 /// The extension with which a text begins.
@@ -72,9 +135,20 @@ fn token(text: &str, begins: bool) -> (Option<Token<'_>>, usize) {
         b'(' => (Some(Token::Open), 1),
         b')' => (Some(Token::Close), 1),
         b'"' => match text[1..].split_once('"') {
-            Some((inside, _)) => (Some(Token::Quoted(inside)), inside.len() + 2),
+            Some((inside, after)) => {
+                let has_star = after.starts_with('*');
+                let token =
+                    Pattern::phrase(words_of(inside, has_star)).map_or(Token::Text(""), Token::Phrase);
+                (Some(token), inside.len() + 2 + usize::from(has_star))
+            }
             None => (None, 1),
         },
+        b'^' if text[1..].starts_with(|next: char| next.is_alphanumeric() || next == '"') => {
+            (Some(Token::Caret), 1)
+        }
+        // A `+` that touches only the next word is ordinary text.
+        b'+' if !begins || text[1..].starts_with(char::is_whitespace) => (Some(Token::Plus), 1),
+        b'N' if let Some((pattern, length)) = near(text) => (Some(Token::Near(pattern)), length),
         b'-' if begins => {
             let after = text.trim_start_matches('-');
             let excludes = after.starts_with(|character: char| !character.is_whitespace());
@@ -82,7 +156,11 @@ fn token(text: &str, begins: bool) -> (Option<Token<'_>>, usize) {
         }
         _ => {
             let ends = |character: char| character.is_whitespace() || matches!(character, '"' | '(' | ')');
-            let text = &text[..text.find(ends).unwrap_or(text.len())];
+            let (text, after) = text.split_at(text.find(ends).unwrap_or(text.len()));
+            let before_plus = text
+                .strip_suffix('+')
+                .filter(|text| !text.is_empty() && after.starts_with('"'));
+            let text = before_plus.unwrap_or(text);
             let token = match text {
                 "AND" => Token::And,
                 "OR" => Token::Or,
@@ -92,6 +170,37 @@ fn token(text: &str, begins: bool) -> (Option<Token<'_>>, usize) {
             (Some(token), text.len())
         }
     }
+}
+
+/// Reads `NEAR(phrase phrase …, distance)`, and returns its length in bytes too.
+fn near(text: &str) -> Option<(Pattern, usize)> {
+    let (rest, mut is_quoted) = (text.strip_prefix("NEAR(")?, false);
+    let end = rest.find(|character| {
+        is_quoted ^= character == '"';
+        !is_quoted && matches!(character, '(' | ')')
+    })?;
+    let length = text.len() - rest[end..].strip_prefix(')')?.len();
+    let is_number = |text: &str| !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_digit());
+    let (inside, distance) = match rest[..end].rsplit_once(',') {
+        Some((inside, number)) if is_number(number.trim()) => {
+            (inside, number.trim().parse().unwrap_or(u32::MAX))
+        }
+        _ => (&rest[..end], NEAR),
+    };
+    let mut phrases = Vec::new();
+    for token in tokens(inside) {
+        match token.to_phrase() {
+            Some(phrase) if !phrase.is_first => phrases.extend(phrase.phrases),
+            None if token.is_operand() => {}
+            _ => return None,
+        }
+    }
+    let pattern = Pattern {
+        phrases,
+        distance,
+        is_first: false,
+    };
+    (!pattern.phrases.is_empty()).then_some((pattern, length))
 }
 
 /// Removes parentheses that have no partner, that are too deep, or that have nothing inside.
@@ -132,98 +241,115 @@ fn keep_pairs(tokens: &mut Vec<Token<'_>>) {
 /// Makes words of the operators that have no operand.
 fn keep_operators(tokens: &mut [Token<'_>]) {
     for at in 0..tokens.len() {
-        let follows = matches!(
-            tokens.get(at + 1),
-            Some(Token::Open | Token::Not | Token::Minus | Token::Text(_) | Token::Quoted(_))
-        );
-        let precedes = at > 0 && matches!(tokens[at - 1], Token::Close | Token::Text(_) | Token::Quoted(_));
-        tokens[at] = match tokens[at] {
-            Token::And if !(precedes && follows) => Token::Text("and"),
-            Token::Or if !(precedes && follows) => Token::Text("or"),
-            Token::Not if !follows => Token::Text("not"),
-            Token::Minus if !follows => Token::Text(""),
-            token => token,
-        };
+        let follows = tokens
+            .get(at + 1)
+            .is_some_and(|next| next.is_operand() || matches!(next, Token::Open | Token::Not | Token::Minus));
+        let precedes = at > 0 && (tokens[at - 1].is_operand() || tokens[at - 1] == Token::Close);
+        tokens[at] = Token::Text(match tokens[at] {
+            Token::And if !(precedes && follows) => "and",
+            Token::Or if !(precedes && follows) => "or",
+            Token::Not if !follows => "not",
+            Token::Minus if !follows => "",
+            _ => continue,
+        });
     }
 }
 
 /// Reads parts with `OR` between them. Gives `None` if there is no word.
-fn alternatives(rest: &mut &[Token<'_>]) -> Option<Search> {
+fn alternatives(rest: &mut &[Token<'_>]) -> Option<Expression> {
     let mut found = Vec::new();
     loop {
         found.extend(conjunction(rest));
         match rest.split_first() {
             Some((Token::Or, after)) => *rest = after,
-            _ => return one_or(found, Search::Any),
+            _ => return one_or(found, Expression::Any),
         }
     }
 }
 
 /// Reads parts that must all match.
-fn conjunction(rest: &mut &[Token<'_>]) -> Option<Search> {
+fn conjunction(rest: &mut &[Token<'_>]) -> Option<Expression> {
     let mut found = Vec::new();
-    let mut is_excluded = false;
-    while let Some((token, after)) = rest.split_first() {
+    let (mut is_excluded, mut follows_part) = (false, false);
+    while let Some((token, after)) = rest
+        .split_first()
+        .filter(|(token, _)| !matches!(token, Token::Or | Token::Close))
+    {
+        *rest = after;
         let part = match token {
-            Token::Or | Token::Close => break,
-            Token::And => {
-                *rest = after;
+            // Operands that only white space joins bind more tightly than a `NOT` between two parts.
+            Token::Not if follows_part && after.first().is_some_and(Token::is_operand) => {
+                let operands;
+                (operands, *rest) =
+                    after.split_at(after.iter().take_while(|token| token.is_operand()).count());
+                is_excluded = true;
+                one_or(operands.iter().filter_map(operand).collect(), Expression::All)
+            }
+            Token::And | Token::Not | Token::Minus => {
+                (is_excluded, follows_part) = (is_excluded ^ (*token != Token::And), false);
                 continue;
-            }
-            Token::Not | Token::Minus => {
-                *rest = after;
-                is_excluded = !is_excluded;
-                continue;
-            }
-            Token::Text(text) => {
-                *rest = after;
-                plain(text)
-            }
-            Token::Unfinished(text) => {
-                *rest = after;
-                // Only the whole word has a relevance, which puts it first.
-                let forms = [plain(text), plain(&format!("{text}*"))];
-                one_or(forms.into_iter().flatten().collect(), Search::Any)
-            }
-            Token::Quoted(text) => {
-                *rest = after;
-                phrase(words::list(text))
             }
             Token::Open => {
-                *rest = after;
                 let inside = alternatives(rest);
                 // Every parenthesis has its partner.
                 *rest = rest.get(1..).unwrap_or_default();
                 inside
             }
+            token => operand(token),
         };
-        let is_excluded = std::mem::take(&mut is_excluded);
         found.extend(part.map(|part| {
             if is_excluded {
-                Search::Not(Box::new(part))
+                Expression::Not(Box::new(part))
             } else {
                 part
             }
         }));
+        (is_excluded, follows_part) = (false, true);
     }
-    one_or(found, Search::All)
+    one_or(found, Expression::All)
 }
 
-/// A text without white space: its words follow each other, as in `e-mail`. A star makes the last one a beginning.
-fn plain(text: &str) -> Option<Search> {
-    let mut words = words::list(text);
-    // Where words are not separated, a character is found at any place.
-    let has_beginning = text.ends_with('*') && !words.last().is_some_and(|word| words::is_alone(word));
-    let beginning = if has_beginning { words.pop() } else { None };
-    let parts = phrase(words).into_iter().chain(beginning.map(Search::Prefix));
-    one_or(parts.collect(), Search::All)
+fn operand(token: &Token<'_>) -> Option<Expression> {
+    match token {
+        Token::Text(text) => plain(text),
+        Token::Unfinished(text) => {
+            // The whole word counts twice, which puts it first.
+            let forms = [plain(text), plain(&format!("{text}*"))];
+            one_or(forms.into_iter().flatten().collect(), Expression::Any)
+        }
+        Token::Phrase(pattern) | Token::Near(pattern) => Some(Expression::Pattern(pattern.clone())),
+        _ => None,
+    }
 }
 
-fn phrase(words: Vec<String>) -> Option<Search> {
-    (!words.is_empty()).then_some(Search::Phrase(words))
+/// A text without white space: its words follow each other, as in `e-mail`. A star makes the last one a prefix, which may stand
+/// anywhere unless a `+` joins the words.
+fn plain(text: &str) -> Option<Expression> {
+    if text.contains('+') && !text.ends_with("+*") {
+        return Token::Text(text).to_phrase().map(Expression::Pattern);
+    }
+    let mut words = words_of(text, text.ends_with('*'));
+    let prefix = Vec::from_iter(words.pop_if(|last| last.is_prefix));
+    let parts = [words, prefix].into_iter().filter_map(Pattern::phrase);
+    one_or(parts.map(Expression::Pattern).collect(), Expression::All)
 }
 
-fn one_or(mut parts: Vec<Search>, joined: fn(Vec<Search>) -> Search) -> Option<Search> {
+fn words_of(text: &str, has_star: bool) -> Vec<Word> {
+    let mut words: Vec<_> = words::list(text)
+        .into_iter()
+        .map(|text| Word {
+            text,
+            is_prefix: false,
+        })
+        .collect();
+    if let Some(last) = words.last_mut() {
+        // Where words are not separated, a character is found at any place.
+        last.is_prefix = has_star && !words::is_alone(&last.text);
+    }
+    words
+}
+
+fn one_or(mut parts: Vec<Expression>, joined: fn(Vec<Expression>) -> Expression) -> Option<Expression> {
     match parts.len() {
         0 | 1 => parts.pop(),
         _ => Some(joined(parts)),
@@ -237,14 +363,26 @@ mod tests {
     use super::*;
 
     /// The structure of a search in one spelling.
-    fn shown(search: &Search) -> String {
-        let all = |parts: &[Search], between: &str| parts.iter().map(shown).collect::<Vec<_>>().join(between);
+    fn shown(search: &Expression) -> String {
+        let all =
+            |parts: &[Expression], between: &str| parts.iter().map(shown).collect::<Vec<_>>().join(between);
         match search {
-            Search::Phrase(words) => words.join("_"),
-            Search::Prefix(word) => format!("{word}*"),
-            Search::All(parts) => format!("({})", all(parts, " & ")),
-            Search::Any(parts) => format!("({})", all(parts, " | ")),
-            Search::Not(part) => format!("!{}", shown(part)),
+            Expression::Pattern(pattern) => {
+                let word = |word: &Word| format!("{}{}", word.text, if word.is_prefix { "*" } else { "" });
+                let phrases = pattern
+                    .phrases
+                    .iter()
+                    .map(|words| words.iter().map(word).collect::<Vec<_>>().join("_"));
+                let between = format!(" ~{} ", pattern.distance);
+                format!(
+                    "{}{}",
+                    if pattern.is_first { "^" } else { "" },
+                    phrases.collect::<Vec<_>>().join(&between)
+                )
+            }
+            Expression::All(parts) => format!("({})", all(parts, " & ")),
+            Expression::Any(parts) => format!("({})", all(parts, " | ")),
+            Expression::Not(part) => format!("!{}", shown(part)),
         }
     }
 
@@ -267,6 +405,20 @@ mod tests {
             ("key:value a other:b", "a"),
             ("a @b autocomplete:true", "(a & (b | b*))"),
             ("a autocomplete:false", "a"),
+            ("a NOT b c AND d", "(a & !(b & c) & d)"),
+            ("a NOT b NOT c OR d", "((a & !b & !c) | d)"),
+            ("a AND NOT b c", "(a & !b & c)"),
+            ("NOT a b", "(!a & b)"),
+            ("a -b c", "(a & !b & c)"),
+            ("a NOT b -c", "(a & !b & !c)"),
+            ("\"a b\"* c* + d", "(a_b* & c*_d)"),
+            ("a+\"b c\"+d* e*+f", "(a_b_c_d* & e*_f)"),
+            ("^a + b -^\"c d\"", "(^a_b & !^c_d)"),
+            (
+                "NEAR(a \"b) c\" d*) NEAR(a b + c,3)",
+                "(a ~10 b_c ~10 d* & a ~3 b_c)",
+            ),
+            ("NEAR(a b, 99999999999)", "a ~4294967295 b"),
         ] {
             assert_eq!(shown(&parse(text)), structure, "{text}");
         }
@@ -294,6 +446,14 @@ mod tests {
             ("a OR !!!", "a"),
             ("-!!!", "()"),
             ("() \"\"", "()"),
+            ("c++", "c"),
+            ("c++ rust c++*", "(c & rust & c*)"),
+            ("18+ only +1 1+1=2", "(18 & only & 1 & 1_1_2)"),
+            ("+ a + + b +", "(a & b)"),
+            ("x^2 ^ y ^^z ^_^", "(x_2 & y & z)"),
+            ("5 * 3", "(5 & 3)"),
+            ("NEAR (the protocol)", "(near & (the & protocol))"),
+            ("NEAR(a OR b) NEAR() NEAR(c", "(near & (a | b) & near & near & c)"),
         ] {
             assert_eq!(shown(&parse(text)), structure, "{text}");
         }
@@ -303,14 +463,16 @@ mod tests {
     fn store_s04_any_text_is_a_search() {
         let pieces = [
             "(", ")", "\"", "-", "*", " ", "AND", "OR", "NOT", "a", "b", "é", "東", "x:y", "\u{301}",
-            "\u{0}", ":", "//",
+            "\u{0}", ":", "//", "+", "^", "NEAR(", ",", "3",
         ];
         let mut random = Random::new(1);
         for _ in 0..50_000 {
             let text: String = (0..random.below(24)).map(|_| random.pick(&pieces)).collect();
             let _ = parse(&text);
         }
-        for piece in ["(", "NOT ", "-", "((a) ", "\"", "OR "] {
+        for piece in [
+            "(", "NOT ", "-", "((a) ", "\"", "OR ", "NEAR(", "NEAR(\"", "a + ", "^a",
+        ] {
             let _ = parse(&piece.repeat(100_000));
         }
         let _ = parse(&("(".repeat(50_000) + "a" + &")".repeat(50_000)));

@@ -4,14 +4,14 @@ use std::cell::OnceCell;
 
 use esker_nostr::{Event, Filter};
 
-use super::{Search, Words, searches, text};
+use super::{Expression, Words, searches, text};
 use crate::Filters;
 
 /// Filters with their searches understood.
 pub struct Matcher {
     filters: Filters,
     /// The search of each filter. Empty if none has any.
-    searches: Box<[Option<Search>]>,
+    searches: Box<[Option<Expression>]>,
 }
 
 /// An event that is compared with filters. Its words are found when the first search needs them.
@@ -30,7 +30,7 @@ impl Matcher {
             };
         }
         let understood = filters.iter().filter_map(|filter| {
-            let parsed = Search::parse(filter.search.as_deref().unwrap_or_default()).ok()?;
+            let parsed = Expression::parse(filter.search.as_deref().unwrap_or_default()).ok()?;
             (search || parsed.is_none()).then(|| (filter.clone(), parsed))
         });
         let (filters, searches): (Vec<_>, Vec<_>) = understood.unzip();
@@ -63,7 +63,7 @@ impl<'e> Candidate<'e> {
         }
     }
 
-    fn has(&self, search: &Search) -> bool {
+    fn has(&self, search: &Expression) -> bool {
         let words = self
             .words
             .get_or_init(|| text(self.event).as_deref().map(Words::of));

@@ -6,6 +6,8 @@ use std::{collections::BTreeMap, ops::Bound};
 use unicode_normalization::{UnicodeNormalization as _, char::is_combining_mark};
 use unicode_properties::{GeneralCategory, UnicodeGeneralCategory as _};
 
+use super::Word;
+
 /// The longest word, in characters. The rest of a longer one is ignored.
 const WORD_MAX: usize = 100;
 
@@ -178,10 +180,10 @@ impl Words {
     }
 
     /// True if the text has these words, one after the other.
-    pub(super) fn has(&self, phrase: &[String]) -> bool {
+    pub(super) fn has(&self, phrase: &[impl AsRef<str>]) -> bool {
         let letters: Option<String> = phrase
             .iter()
-            .map(|word| self.letters.get(&**word).copied())
+            .map(|word| self.letters.get(word.as_ref()).copied())
             .collect();
         letters.is_some_and(|letters| self.text.contains(&letters))
     }
@@ -191,6 +193,26 @@ impl Words {
         let from = (Bound::Included(prefix), Bound::Unbounded);
         let mut following = self.letters.range::<str, _>(from);
         following.next().is_some_and(|(word, _)| word.starts_with(prefix))
+    }
+
+    /// The places at which the text has a word, counted from 0.
+    pub(super) fn places(&self, word: &Word) -> Vec<u32> {
+        let following = self
+            .letters
+            .range::<str, _>((Bound::Included(&*word.text), Bound::Unbounded));
+        let matching = following.take_while(|(text, _)| {
+            if word.is_prefix {
+                text.starts_with(&word.text)
+            } else {
+                ***text == word.text
+            }
+        });
+        let mut letters: Vec<char> = matching.map(|(_, letter)| *letter).collect();
+        letters.sort_unstable();
+        let places = (0..).zip(self.text.chars());
+        places
+            .filter_map(|(place, letter)| letters.binary_search(&letter).is_ok().then_some(place))
+            .collect()
     }
 }
 

@@ -1,6 +1,6 @@
 //! The limits on the filters of one message.
 
-use esker_events_api::search::Search;
+use esker_events_api::search::Expression;
 use esker_nostr::Filter;
 
 use crate::{
@@ -21,7 +21,7 @@ pub(super) fn check(filters: &[Filter], limits: &Limits) -> Result<(), String> {
         ));
     }
     for search in filters.iter().filter_map(|filter| filter.search.as_deref()) {
-        Search::parse(search).map_err(|error| format!("invalid: {error}"))?;
+        Expression::parse(search).map_err(|error| format!("invalid: {error}"))?;
     }
     Ok(())
 }
