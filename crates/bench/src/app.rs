@@ -52,6 +52,12 @@ pub(crate) struct AppArgs {
     /// Notes that are written each second meanwhile
     #[arg(long, value_name = "N", default_value_t = 100)]
     notes: u16,
+    /// Open each screen as a browser does: on a new connection with compression, and for a user who has not asked before
+    #[arg(long)]
+    browser: bool,
+    /// Authenticate each connection first (NIP-42)
+    #[arg(long)]
+    auth: bool,
     /// The process of the relay of --url on this machine, to measure its CPU time
     #[arg(long, value_name = "N", requires = "url")]
     pid: Option<u32>,
@@ -74,11 +80,37 @@ struct Tally {
     latencies: Latencies,
     screens: u64,
     events: u64,
+    bytes: u64,
+}
+
+/// How a user connects.
+#[derive(Clone)]
+struct Visit {
+    url: Arc<str>,
+    is_browser: bool,
+    authenticates: bool,
+}
+
+impl Visit {
+    async fn connect(&self) -> anyhow::Result<Socket> {
+        let mut socket = if self.is_browser {
+            Socket::connect_as_browser(&self.url).await?
+        } else {
+            Socket::connect(&self.url).await?
+        };
+        if self.authenticates {
+            // The challenge comes before any answer.
+            socket.send(&[br#"["REQ","first",{"ids":[]}]"#]).await?;
+            socket.answer("answer").await?;
+            socket.authenticate(&self.url, &Keys::from_seed(WRITERS)).await?;
+        }
+        Ok(socket)
+    }
 }
 
 /// What all measurements of a run share.
 struct Run {
-    url: String,
+    visit: Visit,
     pid: Option<u32>,
     time: Duration,
     users: Arc<[User]>,
@@ -107,7 +139,11 @@ pub(crate) async fn run(program: &dyn Program, args: AppArgs) -> anyhow::Result<
     let peer = args.peer.clone().map(|url| (url, args.peer_pid));
     for ((url, pid), whose) in [own].into_iter().chain(peer).zip(["", "peer: "]) {
         let run = Run {
-            url,
+            visit: Visit {
+                url: url.into(),
+                is_browser: args.browser,
+                authenticates: args.auth,
+            },
             pid,
             time,
             users: Arc::clone(&users),
@@ -129,6 +165,7 @@ pub(crate) async fn run(program: &dyn Program, args: AppArgs) -> anyhow::Result<
         ("p50, ms", "p50_ms"),
         ("p99, ms", "p99_ms"),
         ("events per screen", "events"),
+        ("bytes received per screen", "bytes"),
         ("relay CPU per screen, ms", "relay_cpu_ms"),
         ("client CPU per screen, ms", "client_cpu_ms"),
         ("notes written/s", "notes_per_second"),
@@ -161,19 +198,30 @@ impl Run {
     async fn measure(&self, connections: u16) -> anyhow::Result<Value> {
         let mut sockets = Vec::new();
         for _ in 0..connections {
-            sockets.push(Socket::connect(&self.url).await?);
+            sockets.push(self.visit.connect().await?);
         }
+        // Each of the two measurements has half of the users.
+        let end = if self.visit.is_browser {
+            self.next.load(Ordering::Relaxed) + USERS / 2
+        } else {
+            usize::MAX
+        };
         let (began, cpu, written) = (Instant::now(), self.cpu(), self.written.load(Ordering::Relaxed));
         let mut tasks = JoinSet::new();
         for mut socket in sockets {
             let (users, next, time) = (Arc::clone(&self.users), Arc::clone(&self.next), self.time);
+            let visit = self.visit.clone();
             tasks.spawn(async move {
                 let mut tally = Tally::default();
-                while tally.screens == 0 || began.elapsed() < time {
+                while tally.screens == 0 || began.elapsed() < time && next.load(Ordering::Relaxed) < end {
                     let (number, opened) = (next.fetch_add(1, Ordering::Relaxed), Instant::now());
+                    if visit.is_browser {
+                        socket = visit.connect().await?;
+                    }
                     tally.events += users[number % USERS].open_app(&mut socket, number).await?;
                     tally.latencies.push(opened.elapsed());
                     tally.screens += 1;
+                    tally.bytes += std::mem::take(&mut socket.received);
                 }
                 anyhow::Ok(tally)
             });
@@ -184,6 +232,7 @@ impl Run {
             all.latencies.extend(tally.latencies);
             all.screens += tally.screens;
             all.events += tally.events;
+            all.bytes += tally.bytes;
         }
         ensure!(
             all.events > 0,
@@ -201,6 +250,7 @@ impl Run {
             "p50_ms": all.latencies.percentile(50.0),
             "p99_ms": all.latencies.percentile(99.0),
             "events": measure::per(all.events, all.screens),
+            "bytes": all.bytes / all.screens,
             "relay_cpu_ms": spent(0),
             "client_cpu_ms": spent(1),
             "notes_per_second": measure::rate(self.written.load(Ordering::Relaxed) - written, took),
@@ -212,7 +262,7 @@ impl Run {
         let Some(pause) = Duration::from_secs(1).checked_div(per_second.into()) else {
             return std::future::pending().await;
         };
-        let mut socket = Socket::connect(&self.url).await?;
+        let mut socket = Socket::connect(&self.visit.url).await?;
         let mut ticks = tokio::time::interval(pause);
         loop {
             tokio::select! {

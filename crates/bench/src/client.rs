@@ -4,10 +4,15 @@
 use std::time::Duration;
 
 use anyhow::{Context as _, bail, ensure};
+use esker_events_api::Clock;
+use esker_nostr::{Keys, kind};
+use serde_json::Value;
 use tokio::{
     io::{AsyncReadExt as _, AsyncWriteExt as _},
     net::TcpStream,
 };
+
+use crate::zlib::Zlib;
 
 /// One connection.
 pub(crate) struct Socket {
@@ -20,6 +25,10 @@ pub(crate) struct Socket {
     partial: Vec<u8>,
     /// The relay's latest `AUTH`.
     pub(crate) challenge: Vec<u8>,
+    /// The bytes that the relay has sent.
+    pub(crate) received: u64,
+    /// Set if messages are deflated and inflated.
+    zlib: Option<Zlib>,
 }
 
 /// The first byte of a message in one frame.
@@ -51,6 +60,30 @@ impl Socket {
         Ok(response.contains("permessage-deflate").then_some(socket))
     }
 
+    /// Connects with the offer of a browser, and compresses both directions if the relay accepts it.
+    pub(crate) async fn connect_as_browser(url: &str) -> anyhow::Result<Self> {
+        let offer = "Sec-WebSocket-Extensions: permessage-deflate; client_max_window_bits\r\n";
+        let (mut socket, response) = Self::handshake(url, offer).await?;
+        socket.zlib = response.contains("permessage-deflate").then(Zlib::new);
+        Ok(socket)
+    }
+
+    /// Answers the relay's challenge, which must have arrived.
+    pub(crate) async fn authenticate(&mut self, url: &str, keys: &Keys) -> anyhow::Result<()> {
+        let challenge: Value = serde_json::from_slice(&self.challenge).unwrap_or_default();
+        let challenge = challenge[1].as_str().context("the relay sent no challenge")?;
+        let tags = [vec!["relay", url], vec!["challenge", challenge]];
+        let proof = keys.sign(kind::AUTH, Clock::system().now(), &tags, "");
+        self.send(&[b"[\"AUTH\",", proof.json(), b"]"]).await?;
+        let answer = self.answer("OK").await?;
+        ensure!(
+            matches!(Reply::of(answer), Reply::Ok { accepted: true, .. }),
+            "the relay answered an AUTH with {}",
+            String::from_utf8_lossy(answer)
+        );
+        Ok(())
+    }
+
     /// Connects with additional headers, and returns the response in lower case.
     async fn handshake(url: &str, headers: &str) -> anyhow::Result<(Self, String)> {
         let Address { host, path, .. } = Address::of(url)?;
@@ -79,6 +112,8 @@ impl Socket {
         let socket = Self {
             stream,
             outgoing: Vec::new(),
+            received: incoming.len() as u64,
+            zlib: None,
             incoming,
             read: end,
             partial: Vec::new(),
@@ -94,7 +129,14 @@ impl Socket {
 
     /// Queues a text message for the next [`Socket::flush`].
     pub(crate) fn queue(&mut self, parts: &[&[u8]]) {
-        write_frame(&mut self.outgoing, MESSAGE_FRAME, parts);
+        match &mut self.zlib {
+            Some(zlib) => write_frame(
+                &mut self.outgoing,
+                COMPRESSED_FRAME,
+                &[&zlib.deflate(&parts.concat())],
+            ),
+            None => write_frame(&mut self.outgoing, MESSAGE_FRAME, parts),
+        }
     }
 
     /// Sends all queued messages.
@@ -123,10 +165,9 @@ impl Socket {
             self.incoming.drain(..self.read);
             self.read = 0;
             self.incoming.reserve(READ);
-            ensure!(
-                self.stream.read_buf(&mut self.incoming).await? > 0,
-                "the relay closed the connection"
-            );
+            let read = self.stream.read_buf(&mut self.incoming).await?;
+            ensure!(read > 0, "the relay closed the connection");
+            self.received += read as u64;
         }
     }
 
@@ -192,6 +233,16 @@ impl Socket {
             self.read = to;
             let (last, opcode) = (first & 0x80 != 0, first & 0x0F);
             match opcode {
+                TEXT if first & 0x40 != 0
+                    && let Some(zlib) = &mut self.zlib =>
+                {
+                    ensure!(last, "the relay sent a compressed message in several frames");
+                    zlib.inflate(&self.incoming[from..to], &mut self.partial, MESSAGE)?;
+                    if !self.partial.starts_with(b"[\"AUTH\"") {
+                        return Ok(Some(Found::Parts));
+                    }
+                    self.challenge.clone_from(&self.partial);
+                }
                 // The relay may ask for a key at any time, so this is nobody's answer.
                 TEXT if last && self.incoming[from..to].starts_with(b"[\"AUTH\"") => {
                     self.challenge = self.incoming[from..to].to_vec();
@@ -300,7 +351,7 @@ impl<'a> Address<'a> {
 enum Found {
     /// A message in one frame, as a range of `incoming`.
     Whole(usize, usize),
-    /// A message of several frames, in `partial`.
+    /// A message that was compressed or has several frames, in `partial`.
     Parts,
 }
 

@@ -24,6 +24,7 @@ mod soak;
 mod stream;
 mod system;
 mod wake;
+mod zlib;
 
 use clap::{Args, Subcommand};
 

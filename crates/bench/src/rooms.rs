@@ -5,12 +5,12 @@ use std::{
     time::{Duration, Instant},
 };
 
-use anyhow::{Context as _, ensure};
+use anyhow::ensure;
 use esker_events_api::Clock;
 use esker_nostr::{Event, Keys, kind};
 use esker_terminal::table;
 use futures_util::future::try_join_all;
-use serde_json::{Value, json};
+use serde_json::json;
 use tokio::sync::{Mutex, mpsc};
 
 use crate::{
@@ -101,19 +101,7 @@ impl Community {
             let stranger = json!(["REQ", "room", { "#h": [self.id(0)] }]);
             socket.send(&[stranger.to_string().as_bytes()]).await?;
             socket.answer("answer").await?;
-            let challenge: Value = serde_json::from_slice(&socket.challenge).unwrap_or_default();
-            let tags = [
-                vec!["relay", url],
-                vec![
-                    "challenge",
-                    challenge[1].as_str().context("the relay sent no challenge")?,
-                ],
-            ];
-            let proof = self
-                .member(0, number)
-                .sign(kind::AUTH, Clock::system().now(), &tags, "");
-            socket.send(&[b"[\"AUTH\",", proof.json(), b"]"]).await?;
-            socket.answer("OK").await?;
+            socket.authenticate(url, self.member(0, number)).await?;
             let request = json!(["REQ", "room", { "#h": [self.id(0)], "limit": 0 }, { "#t": [self.id(0)], "limit": 0 }]);
             socket.send(&[request.to_string().as_bytes()]).await?;
             socket.eose().await?;

@@ -65,6 +65,10 @@ impl Client {
         self.keys.read().clone()
     }
 
+    pub(crate) fn has_key(&self) -> bool {
+        !self.keys.read().is_empty()
+    }
+
     /// Adds a key that the client has proven to hold. False if it has too many.
     pub(crate) fn add_key(&self, key: PublicKey) -> bool {
         let mut keys = self.keys.write();

@@ -94,7 +94,7 @@ pub struct Limits {
     pub drain_timeout_ms: u64,
     /// Maximum size of the head of an HTTP request, in bytes. Must be at least 8 KiB. Default 16 KiB.
     pub request_head_bytes: usize,
-    /// Minimum size, in bytes, at which a message is compressed for clients that support compression. Default 512.
+    /// Minimum size, in bytes, at which a message is compressed for clients that support compression. Default 256.
     pub deflate_from_bytes: usize,
     /// The interval between sweeps for expired events, in seconds (NIP-40). Default 60.
     pub expiry_sweep_secs: u64,
@@ -134,7 +134,7 @@ impl Default for Limits {
             close_timeout_ms: 2_000,
             drain_timeout_ms: 9_000,
             request_head_bytes: 16 << 10,
-            deflate_from_bytes: 512,
+            deflate_from_bytes: 256,
             expiry_sweep_secs: 60,
         }
     }

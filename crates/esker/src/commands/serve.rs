@@ -165,6 +165,7 @@ fn relay(builder: Builder, config: &Config, limits: Limits, first: &Config, stor
         .config(fixed)
         .rules(|rules| *rules = configured)
         .indexes(config.indexes())
+        .smallest_messages(config.relay.compression == "smallest")
         .private_app_data(config.events.private_app_data)
 }
 

@@ -146,6 +146,12 @@ const RELAY: &[Key] = &[
         "The URL of the privacy policy.",
     )
     .reloaded(),
+    choice(
+        "relay.compression",
+        "fast",
+        &["fast", "smallest"],
+        "`smallest` spends more CPU time on compressing answers, to send the fewest bytes.",
+    ),
     bool(
         "events.hide_expired",
         true,

@@ -33,6 +33,7 @@ pub(crate) struct Relay {
     pub(crate) terms_of_service: Option<String>,
     #[serde(deserialize_with = "fields::optional")]
     pub(crate) privacy_policy: Option<String>,
+    pub(crate) compression: String,
 }
 
 /// `[events]`

@@ -211,6 +211,21 @@ fn app_gets_more_than_the_feed_and_says_when_the_relay_has_nothing() {
     for part in ["alone", "together"] {
         assert!(figures[part]["events"].as_f64() > Some(104.0), "{figures}");
     }
+    let bytes_per_event = |figures: &serde_json::Value| {
+        let [bytes, events] = ["bytes", "events"].map(|name| figures["alone"][name].as_f64().unwrap());
+        bytes / events
+    };
+    for flags in [&["--browser"][..], &["--browser", "--auth"]] {
+        let compressed = folder.json(&[&small[..], flags].concat());
+        assert!(
+            compressed["alone"]["events"].as_f64() > Some(104.0),
+            "{compressed}"
+        );
+        assert!(
+            bytes_per_event(&compressed) < bytes_per_event(&figures),
+            "{compressed} {figures}"
+        );
+    }
     let relay = Relay::start(&folder, &["--store", "memory:"]);
     let empty = folder.run(&[&small[..], &["--url", &relay.url]].concat());
     assert!(

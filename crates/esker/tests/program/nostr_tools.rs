@@ -37,6 +37,15 @@ fn nostr_tools_publishes_queries_subscribes_counts_deletes_and_replaces() {
     assert!(text.ends_with("all steps passed\n"), "{text}");
 }
 
+#[test]
+fn relay_120_chromium_inflates_stored_and_live_events() {
+    for compression in ["fast", "smallest"] {
+        let folder = Folder::new();
+        folder.write("esker.toml", format!("relay.compression = '{compression}'"));
+        run("compression.mjs", &[&Relay::start(&folder, &[]).url]);
+    }
+}
+
 /// The operator's browser is on one node, and the clients are on another. `ESKER_TEST_PICTURES` names a folder for screenshots.
 fn operator_works_in_a_browser(store: &str, checks: &str) {
     let secret = [7; 32];

@@ -66,6 +66,7 @@ impl Site {
         activity: Arc<Activity>,
         proxies: Proxies,
         surface: Surface,
+        deflate: DeflatePool,
     ) -> Arc<Self> {
         Arc::new(Self {
             node: Arc::clone(&relay.node),
@@ -74,7 +75,7 @@ impl Site {
             proxies,
             activity,
             surface,
-            deflate: Arc::default(),
+            deflate: Arc::new(deflate),
             health: Health::default(),
             epoch: Cached::default(),
             session_key: Mutex::default(),

@@ -25,7 +25,7 @@ use super::{
 };
 use crate::{
     net::transport::websocket::{
-        self, Settings,
+        self, Deflating, Settings,
         handshake::{Handshake, HandshakeError},
     },
     protocol::connection,
@@ -43,7 +43,9 @@ pub(super) async fn websocket(
         Some(_) if let Some(response) = off_endpoint(&site.node, request.uri()) => response,
         Some(Ok(handshake)) => {
             let upgrade = hyper::upgrade::on(&mut request);
-            tokio::spawn(serve(site, peer, upgrade, handshake.deflate.is_some()));
+            let agreed = handshake.deflate.as_ref();
+            let deflate = agreed.map(|(agreement, _)| Deflating::new(Arc::clone(&site.deflate), *agreement));
+            tokio::spawn(serve(site, peer, upgrade, deflate));
             switching(handshake)
         }
         Some(Err(HandshakeError::Version)) => {
@@ -63,7 +65,7 @@ pub(super) async fn websocket(
 
 /// Takes the socket back from hyper once the response is sent, and serves the WebSocket until it ends. Nothing of
 /// the HTTP connection is left then.
-async fn serve(site: Arc<Site>, peer: Peer, upgrade: OnUpgrade, deflate: bool) {
+async fn serve(site: Arc<Site>, peer: Peer, upgrade: OnUpgrade, deflate: Option<Deflating>) {
     let Ok(upgraded) = upgrade.await else { return };
     let Ok(parts) = upgraded.downcast::<TokioIo<TcpStream>>() else {
         unreachable!("the socket is what this server gave to hyper");
@@ -71,8 +73,7 @@ async fn serve(site: Arc<Site>, peer: Peer, upgrade: OnUpgrade, deflate: bool) {
     let relay = Arc::clone(&site.relay);
     let settings = Settings {
         message_max: relay.limits.message_bytes,
-        deflate: deflate.then(|| Arc::clone(&site.deflate)),
-        deflate_from: relay.limits.deflate_from_bytes,
+        deflate,
         stall: relay.limits.stall_timeout(),
         message: relay.limits.message_timeout(),
         account: Arc::clone(peer.permit.account()),
@@ -90,7 +91,7 @@ fn switching(handshake: Handshake) -> Response {
     headers.insert(CONNECTION, HeaderValue::from_static("upgrade"));
     let accept = HeaderValue::from_str(&handshake.accept).expect("base64 is a header value");
     headers.insert(SEC_WEBSOCKET_ACCEPT, accept);
-    if let Some(deflate) = handshake.deflate {
+    if let Some((_, deflate)) = handshake.deflate {
         headers.insert(SEC_WEBSOCKET_EXTENSIONS, deflate);
     }
     response

@@ -41,8 +41,13 @@ pub(crate) trait Source: Send {
 
 /// The sending direction. A call fails if the peer reads nothing for the stall timeout.
 pub(crate) trait Sink: Send {
-    /// Sends these frames in order, in as few writes as possible, and empties the list.
-    fn send(&mut self, frames: &mut Vec<Frame>) -> impl Future<Output = io::Result<()>> + Send;
+    /// Sends these frames in order, in as few writes as possible, and empties the list. `is_private` says that strangers must not
+    /// read some of them (RELAY-121).
+    fn send(
+        &mut self,
+        frames: &mut Vec<Frame>,
+        is_private: bool,
+    ) -> impl Future<Output = io::Result<()>> + Send;
     /// Sends a close frame and ends the sending direction.
     fn close(&mut self, code: u16, reason: &str) -> impl Future<Output = io::Result<()>> + Send;
 }

@@ -77,7 +77,7 @@ async fn follow_settings(relay: &Relay, session: &Session, address: IpAddr) {
 
 /// Reads, writes and answers queries. `true` after the relay's close frame was sent, `false` if the peer is gone.
 async fn exchange(relay: &Relay, session: &Session, source: &mut impl Source, sink: &mut impl Sink) -> bool {
-    let writing = write(relay, session.outbound(), sink);
+    let writing = write(relay, session, sink);
     let mut writing = pin!(writing);
     tokio::select! {
         ended = read(relay, session, source) => match ended {
@@ -165,7 +165,8 @@ fn count_sent(counters: &Counters, batch: &[Frame]) {
 }
 
 /// Sends frames until the close frame is sent (`true`) or the peer takes no more data (`false`).
-async fn write(relay: &Relay, outbound: &Outbound, sink: &mut impl Sink) -> bool {
+async fn write(relay: &Relay, session: &Session, sink: &mut impl Sink) -> bool {
+    let outbound = session.outbound();
     let closing = loop {
         let mut batch = Vec::new();
         match outbound.next(&mut batch, BATCH_BYTES).await {
@@ -173,7 +174,7 @@ async fn write(relay: &Relay, outbound: &Outbound, sink: &mut impl Sink) -> bool
             Err(closing) => break closing,
         }
         count_sent(&relay.node.counters, &batch);
-        let sending = sink.send(&mut batch);
+        let sending = sink.send(&mut batch, session.may_read_private());
         let mut sending = pin!(sending);
         let sent = tokio::select! {
             sent = &mut sending => sent,

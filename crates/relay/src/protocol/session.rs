@@ -108,6 +108,11 @@ impl Session {
         &self.outbound
     }
 
+    /// True if the client may get events that a stranger would not. A read policy can tell clients apart without their keys.
+    pub(crate) fn may_read_private(&self) -> bool {
+        self.client.has_key() || !self.relay.read_policies.is_empty()
+    }
+
     /// Handles one text message.
     pub(crate) async fn handle(&self, text: &[u8]) {
         self.relay.node.counters.messages.increment();

@@ -26,6 +26,7 @@ use crate::{
     http::{Site, Surface},
     mirrors::{self, Mirror},
     net::listen::listen,
+    net::transport::websocket::DeflatePool,
     node::Node,
     policy::{Policies, Policy, ReadPolicy},
     protocol::Relay,
@@ -45,6 +46,7 @@ pub struct Builder {
     listener: Option<net::TcpListener>,
     edits: Vec<Edit>,
     has_private_app_data: bool,
+    compresses_thoroughly: bool,
     indexes: Indexes,
     write_policies: Vec<Arc<dyn Policy>>,
     read_policies: Vec<Arc<dyn ReadPolicy>>,
@@ -90,6 +92,12 @@ impl Builder {
     /// Accepts and serves the kinds 78 and 30078 only for their authenticated author (NIP-78, RELAY-39).
     pub fn private_app_data(mut self, is_private: bool) -> Self {
         self.has_private_app_data = is_private;
+        self
+    }
+
+    /// Spends more time on compressing messages, to send the fewest bytes (RELAY-120).
+    pub fn smallest_messages(mut self, is_on: bool) -> Self {
+        self.compresses_thoroughly = is_on;
         self
     }
 
@@ -284,6 +292,14 @@ impl Builder {
             probes: self.probes,
             mounted: self.routes,
         };
-        Ok(Site::new(relay, services, activity, config.proxies, surface))
+        let deflate = DeflatePool::new(relay.limits.deflate_from_bytes, self.compresses_thoroughly);
+        Ok(Site::new(
+            relay,
+            services,
+            activity,
+            config.proxies,
+            surface,
+            deflate,
+        ))
     }
 }

@@ -1,14 +1,17 @@
 //! The WebSocket transport: fragments, pings, compression, sizes and close codes, with raw frames and third-party
 //! clients.
 
-use esker_relay::Limits;
+use esker_relay::{
+    Limits, Server,
+    policy::{ReadRequest, ReadVerdict},
+};
 use flate2::{Compress, Compression, Decompress, FlushCompress, FlushDecompress};
 use futures_util::{SinkExt, StreamExt};
 use serde_json::{Value, json};
 use tokio::net::TcpStream;
 use yawc::{Frame, Options, WebSocket};
 
-use crate::support::{Raw, TestRelay, id, note, patiently, text, until, value};
+use crate::support::{Raw, TestRelay, config, id, key, note, patiently, sign, text, until, value};
 
 const TEXT: u8 = 0x81;
 const PING: u8 = 0x89;
@@ -169,7 +172,8 @@ fn deflated(message: &[u8]) -> Vec<u8> {
     wire
 }
 
-async fn deflating(relay: &TestRelay) -> Raw {
+/// A connection that has offered what browsers offer, and its challenge.
+async fn deflating(relay: &TestRelay) -> (Raw, String) {
     let mut raw = Raw::open(relay).await;
     let response = raw
         .request(
@@ -180,17 +184,17 @@ async fn deflating(relay: &TestRelay) -> Raw {
         .await
         .to_lowercase();
     assert!(
-        response.contains("permessage-deflate; server_no_context_takeover; client_no_context_takeover"),
+        response.contains("permessage-deflate; client_no_context_takeover"),
         "{response}"
     );
-    assert_eq!(raw.hear().await[0], "AUTH");
-    raw
+    let challenge = raw.hear().await[1].as_str().unwrap().to_owned();
+    (raw, challenge)
 }
 
 #[tokio::test]
 async fn relay_12_deflate_works_in_both_directions() {
     let relay = TestRelay::start();
-    let mut raw = deflating(&relay).await;
+    let (mut raw, _) = deflating(&relay).await;
     let event = note(1, 0, &"all work and no play ".repeat(100));
     raw.frame(
         0xC1,
@@ -199,6 +203,7 @@ async fn relay_12_deflate_works_in_both_directions() {
     .await;
     // Short messages are not deflated.
     assert_eq!(raw.hear().await, json!(["OK", id(&event), true, ""]));
+    let mut zlib = Decompress::new(false);
     for round in 0..2 {
         raw.frame(0xC1, &deflated(format!("[\"REQ\",\"s{round}\",{{}}]").as_bytes()))
             .await;
@@ -207,14 +212,46 @@ async fn relay_12_deflate_works_in_both_directions() {
         assert!(payload.len() < 800, "{}", payload.len());
         payload.extend_from_slice(&[0, 0, 0xFF, 0xFF]);
         let mut message = Vec::with_capacity(10_000);
-        // A fresh state can read each message, since no context is taken over.
-        Decompress::new(false)
-            .decompress_vec(&payload, &mut message, FlushDecompress::Sync)
+        zlib.decompress_vec(&payload, &mut message, FlushDecompress::Sync)
             .unwrap();
         let message: Value = serde_json::from_slice(&message).unwrap();
         assert_eq!(message, json!(["EVENT", format!("s{round}"), value(&event)]));
         assert_eq!(raw.hear().await[0], "EOSE");
     }
+}
+
+/// The bytes of the second of two events with the same text.
+async fn size_of_repeat(relay: &TestRelay, signs_in: bool) -> usize {
+    let text = (0..10).map(key).collect::<String>();
+    relay.store(&[note(1, 0, &text), note(2, 1, &text)]).await;
+    let (mut raw, challenge) = deflating(relay).await;
+    if signs_in {
+        let url = format!("ws://{}", relay.address);
+        let proof = sign(
+            3,
+            22_242,
+            &[vec!["relay", &url], vec!["challenge", &challenge]],
+            "",
+        );
+        raw.frame(TEXT, json!(["AUTH", value(&proof)]).to_string().as_bytes())
+            .await;
+        assert_eq!(raw.hear().await[2], true);
+    }
+    raw.frame(TEXT, b"[\"REQ\",\"s\",{}]").await;
+    raw.next().await.unwrap();
+    raw.next().await.unwrap().1.len()
+}
+
+#[tokio::test]
+async fn relay_121_text_is_shared_only_while_all_events_are_public() {
+    assert!(size_of_repeat(&TestRelay::start(), false).await < 300);
+    assert!(size_of_repeat(&TestRelay::start(), true).await > 480);
+    let guarded = TestRelay::built(
+        Server::builder()
+            .config(config())
+            .read_policy(|_: ReadRequest<'_>| ReadVerdict::Accept),
+    );
+    assert!(size_of_repeat(&guarded, false).await > 480);
 }
 
 #[tokio::test]
@@ -223,14 +260,14 @@ async fn relay_12_a_deflate_bomb_is_refused_at_the_limit() {
         message_bytes: 100_000,
         ..Limits::default()
     });
-    let mut raw = deflating(&relay).await;
+    let (mut raw, _) = deflating(&relay).await;
     let bomb = deflated(&vec![b' '; 50_000_000]);
     assert!(bomb.len() < 100_000);
     raw.frame(0xC1, &bomb).await;
     assert_eq!(raw.hear().await[0], "NOTICE");
     assert_eq!(raw.closed().await.0, 1009);
     // A payload that is not a deflate stream has its own close code.
-    let mut raw = deflating(&relay).await;
+    let (mut raw, _) = deflating(&relay).await;
     raw.frame(0xC1, b"\xFF\xFF\xFF").await;
     assert_eq!(raw.closed().await.0, 1007);
 }

@@ -206,7 +206,7 @@ pub(super) const KEYS: &[Key] = &[
     ),
     integer(
         "limits.deflate_from_bytes",
-        512,
+        256,
         (0, 1 << 30),
         "Minimum size of a message to compress, in bytes, for clients that support compression.",
     ),

@@ -118,7 +118,7 @@ pub(crate) struct StreamSink {
 }
 
 impl Sink for StreamSink {
-    async fn send(&mut self, frames: &mut Vec<Frame>) -> io::Result<()> {
+    async fn send(&mut self, frames: &mut Vec<Frame>, _is_private: bool) -> io::Result<()> {
         let mut part = Vec::new();
         let mut is_end = false;
         for frame in frames.drain(..) {

@@ -20,12 +20,16 @@ use tokio::{
     time::{Instant, timeout_at},
 };
 
-pub(crate) use self::{deflate::DeflatePool, pace::UNSENT_MAX};
 use self::{
+    deflate::Sent,
     frame::{CONTROL_MAX, HEADER_MAX, Opcode, write_header},
     message::Decoder,
     pace::Pace,
     violation::Violation,
+};
+pub(crate) use self::{
+    deflate::{DeflatePool, Deflating},
+    pace::UNSENT_MAX,
 };
 use super::{Incoming, Sink, Source, SourceError};
 use crate::net::turn::Turn;
@@ -57,10 +61,8 @@ impl From<Violation> for SourceError {
 pub(crate) struct Settings {
     /// The longest message in bytes, on the wire and inflated.
     pub(crate) message_max: usize,
-    /// The pool for permessage-deflate, if the client offered it.
-    pub(crate) deflate: Option<Arc<DeflatePool>>,
-    /// The smallest message that is deflated, in bytes.
-    pub(crate) deflate_from: usize,
+    /// Set if the client offered permessage-deflate.
+    pub(crate) deflate: Option<Deflating>,
     /// The time in which a peer must read 32 KiB while data waits for it.
     pub(crate) stall: Duration,
     /// The time in which a peer must complete a message that it has begun.
@@ -79,7 +81,10 @@ pub(crate) fn split(
     let source = WebSocketSource {
         stream: read,
         input: BytesMut::from(already),
-        decoder: Decoder::new(settings.message_max, settings.deflate.clone()),
+        decoder: Decoder::new(
+            settings.message_max,
+            settings.deflate.as_ref().map(Deflating::pool).cloned(),
+        ),
         time: settings.message,
         begun: None,
         memory: Charge::new(&settings.account),
@@ -91,7 +96,6 @@ pub(crate) fn split(
         sent: 0,
         memory: Charge::new(&settings.account),
         deflate: settings.deflate,
-        deflate_from: settings.deflate_from,
         stall: settings.stall,
         turn: Turn::default(),
     };
@@ -193,19 +197,18 @@ pub(crate) struct WebSocketSink {
     sent: usize,
     /// The memory of `out` while it waits for the socket.
     memory: Charge,
-    deflate: Option<Arc<DeflatePool>>,
-    deflate_from: usize,
+    deflate: Option<Deflating>,
     stall: Duration,
     turn: Turn,
 }
 
 impl Sink for WebSocketSink {
-    async fn send(&mut self, frames: &mut Vec<Frame>) -> io::Result<()> {
+    async fn send(&mut self, frames: &mut Vec<Frame>, is_private: bool) -> io::Result<()> {
         let bytes: usize = frames.iter().map(|frame| frame.len() + HEADER_MAX).sum();
         self.out.reserve(bytes.min(WRITE_CHUNK));
         for frame in frames.drain(..) {
             self.turn.pause().await;
-            self.encode(&frame);
+            self.encode(&frame, is_private);
             if self.out.len() >= WRITE_CHUNK {
                 self.flush().await?;
             }
@@ -231,46 +234,26 @@ impl WebSocketSink {
     }
 
     /// Appends a frame to the write buffer. This is the only copy of a shared event body on its way to a socket.
-    fn encode(&mut self, frame: &Frame) {
+    fn encode(&mut self, frame: &Frame, is_private: bool) {
         match frame {
             Frame::Ping(payload) => return self.control(Opcode::Ping, payload),
             Frame::Pong(payload) => return self.control(Opcode::Pong, payload),
             Frame::Event { .. } | Frame::Text(_) => {}
         }
-        let parts = frame.parts();
-        let len = parts.iter().map(|part| part.len()).sum();
-        let pool = self.deflate.as_deref().filter(|_| len >= self.deflate_from);
-        if let (
-            Some(pool),
-            Frame::Event {
-                head,
-                body,
-                live: true,
-            },
-        ) = (pool, frame)
-            && let Some(deflated) = pool.deflate_shared(head.as_bytes(), body, parts[2])
-            && deflated.len() < len
-        {
-            self.turn.add(len / COPIES);
-            write_header(&mut self.out, Opcode::Text, true, deflated.len());
-            return self.out.extend_from_slice(&deflated);
-        }
-        self.turn.add(if pool.is_some() { len } else { len / COPIES });
-        let out = &mut self.out;
-        if let Some(pool) = pool
-            && pool.deflate(&parts, |deflated| {
-                let smaller = deflated.len() < len;
-                if smaller {
-                    write_header(out, Opcode::Text, true, deflated.len());
-                    out.extend_from_slice(deflated);
-                }
-                smaller
-            })
-        {
+        let (out, len) = (&mut self.out, frame.len());
+        let append = |deflated: &[u8]| {
+            write_header(out, Opcode::Text, true, deflated.len());
+            out.extend_from_slice(deflated);
+        };
+        let sent = self.deflate.as_mut().map_or(Sent::Nothing, |deflate| {
+            deflate.deflate(frame, is_private, append)
+        });
+        self.turn.add(if sent == Sent::Own { len } else { len / COPIES });
+        if sent != Sent::Nothing {
             return;
         }
         write_header(out, Opcode::Text, false, len);
-        for part in parts {
+        for part in frame.parts() {
             out.extend_from_slice(part);
         }
     }

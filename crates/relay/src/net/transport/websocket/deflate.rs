@@ -1,24 +1,30 @@
-//! permessage-deflate (RFC 7692) without context takeover.
+//! permessage-deflate (RFC 7692).
 //!
-//! Each message borrows a state from a pool. So an idle connection has no deflate state, and memory grows only with
-//! the messages that are handled at the same time.
+//! A connection borrows a context from a pool for each message, and gets the same one again unless others have needed it since. So the
+//! answers of a burst repeat each other, and an idle connection keeps nothing. Clients keep no context for what they send.
 //!
 //! The body of a live event is deflated once for all its receivers. What stands before and after it differs, and goes into blocks that
 //! are not compressed.
 
+mod block;
+mod context;
+
 use std::{
     collections::{HashMap, VecDeque},
+    num::NonZeroU64,
     sync::{Arc, OnceLock},
 };
 
 use bytes::Bytes;
-use flate2::{Compress, Compression, Decompress, FlushCompress, FlushDecompress, Status};
+use esker_live::Frame;
+use flate2::{Decompress, FlushDecompress, Status};
 use parking_lot::{Mutex, MutexGuard};
 
+use self::context::{Context, Manner, WINDOW_MAX};
 use super::Violation;
 
-/// The number of idle states that are kept for each direction, about as many as messages are handled at once.
-const KEPT: usize = 16;
+/// The number of idle states that are kept for each direction. So many connections can be in a burst at once.
+const KEPT: usize = 32;
 
 /// The empty stored block at the end of each flush. RFC 7692 leaves it out of the message.
 const TAIL: [u8; 4] = [0x00, 0x00, 0xFF, 0xFF];
@@ -26,10 +32,22 @@ const TAIL: [u8; 4] = [0x00, 0x00, 0xFF, 0xFF];
 /// The most bytes of live events that are kept together with their deflated form. The last one may have more.
 const SHARED_BYTES: usize = 8 << 20;
 
+/// What a client has asked for in its handshake.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct Agreement {
+    /// The binary logarithm of the longest distance that it can look back, from 8 to 15.
+    pub(crate) window_bits: u8,
+    /// False if each message must stand alone.
+    pub(crate) keeps_context: bool,
+}
+
 /// Deflate states that the connections of a relay share.
 #[derive(Default)]
 pub(crate) struct DeflatePool {
-    deflaters: Mutex<Vec<Deflater>>,
+    /// The smallest message that is deflated, in bytes.
+    from: usize,
+    is_thorough: bool,
+    deflaters: Mutex<Deflaters>,
     inflaters: Mutex<Vec<Decompress>>,
     shared: Mutex<Shared>,
 }
@@ -59,40 +77,158 @@ fn store(out: &mut Vec<u8>, bytes: &[u8]) {
     out.extend_from_slice(bytes);
 }
 
-/// A compressor and the buffer that it fills.
+/// The idle deflaters, the one that is to be reused first in front.
+#[derive(Default)]
+struct Deflaters {
+    idle: VecDeque<Deflater>,
+    tickets: u64,
+}
+
+/// A context and the buffer that it fills.
 struct Deflater {
-    state: Compress,
+    /// The number for which a connection gets it back as it has left it.
+    ticket: Option<NonZeroU64>,
+    context: Context,
     out: Vec<u8>,
 }
 
+/// The deflated messages to one client.
+pub(crate) struct Deflating {
+    pool: Arc<DeflatePool>,
+    agreement: Agreement,
+    /// Set while the client's window ends with what a context has.
+    ticket: Option<NonZeroU64>,
+}
+
+impl Deflating {
+    pub(crate) fn new(pool: Arc<DeflatePool>, agreement: Agreement) -> Self {
+        Self {
+            pool,
+            agreement,
+            ticket: None,
+        }
+    }
+
+    pub(super) fn pool(&self) -> &Arc<DeflatePool> {
+        &self.pool
+    }
+
+    /// Passes a text frame to `send` if deflating makes it smaller. `is_private` says that the client may get what others must not read.
+    pub(super) fn deflate(&mut self, frame: &Frame, is_private: bool, send: impl FnOnce(&[u8])) -> Sent {
+        let (len, window) = (frame.len(), 1 << self.agreement.window_bits);
+        if len < self.pool.from {
+            return Sent::Nothing;
+        }
+        let ticket = self.ticket.take();
+        if let Frame::Event {
+            head,
+            body,
+            live: true,
+        } = frame
+            && body.len().min(WINDOW_MAX) <= window
+            && let Some(deflated) = self.pool.deflate_shared(head.as_bytes(), body, frame.parts()[2])
+            && deflated.len() < len
+        {
+            send(&deflated);
+            return Sent::Shared;
+        }
+        let deflater = self.pool.deflate_after(ticket, frame.parts(), window, is_private);
+        let is_smaller = deflater.out.len() < len;
+        if is_smaller {
+            send(&deflater.out);
+        }
+        self.ticket = self
+            .pool
+            .give_back(deflater, is_smaller && self.agreement.keeps_context);
+        if is_smaller { Sent::Own } else { Sent::Nothing }
+    }
+}
+
+/// What [`Deflating::deflate`] has sent.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Sent {
+    Nothing,
+    /// A message whose body was deflated for all receivers.
+    Shared,
+    Own,
+}
+
 impl DeflatePool {
-    /// Deflates a message in parts and passes the result to `take`.
-    pub(super) fn deflate<R>(&self, parts: &[&[u8]], take: impl FnOnce(&[u8]) -> R) -> R {
-        let pooled = lock(&self.deflaters).pop();
+    /// Messages from `from` bytes are deflated. A thorough pool takes more time for fewer bytes.
+    pub(crate) fn new(from: usize, is_thorough: bool) -> Self {
+        Self {
+            from,
+            is_thorough,
+            ..Self::default()
+        }
+    }
+
+    /// Deflates a message in the context of a ticket, or else in an empty one.
+    fn deflate_after(
+        &self,
+        ticket: Option<NonZeroU64>,
+        parts: [&[u8]; 3],
+        window: usize,
+        is_private: bool,
+    ) -> Deflater {
+        let pooled = {
+            let idle = &mut lock(&self.deflaters).idle;
+            let own = ticket.and_then(|_| idle.iter().rposition(|deflater| deflater.ticket == ticket));
+            let is_spare = idle.len() == KEPT || idle.front().is_some_and(|first| first.ticket.is_none());
+            own.or(is_spare.then_some(0)).and_then(|index| idle.remove(index))
+        };
         let mut deflater = pooled.unwrap_or_else(|| Deflater {
-            state: Compress::new(Compression::fast(), false),
+            ticket: None,
+            context: Context::new(),
             out: Vec::new(),
         });
-        for part in parts {
-            deflater.feed(part);
+        if ticket.is_none() || deflater.ticket != ticket {
+            deflater.context.clear();
         }
-        deflater.flush();
-        let result = take(&deflater.out);
-        deflater.state.reset();
+        let manner = Manner {
+            window,
+            is_thorough: self.is_thorough,
+            is_private,
+        };
+        deflater.context.deflate(parts, manner, &mut deflater.out);
+        deflater
+    }
+
+    /// Returns a ticket if the context is wanted again.
+    fn give_back(&self, mut deflater: Deflater, is_wanted: bool) -> Option<NonZeroU64> {
         deflater.out.clear();
-        deflater.out.shrink_to(1 << 16);
-        put_back(&self.deflaters, deflater);
+        deflater.out.shrink_to(WINDOW_MAX);
+        let Deflaters { idle, tickets } = &mut *lock(&self.deflaters);
+        *tickets += 1;
+        let ticket = NonZeroU64::new(*tickets).filter(|_| is_wanted);
+        deflater.ticket = ticket;
+        if idle.len() == KEPT {
+            idle.pop_front();
+        }
+        if is_wanted {
+            idle.push_back(deflater);
+        } else {
+            idle.push_front(deflater);
+        }
+        ticket
+    }
+
+    /// Deflates a message that stands alone, and passes the result to `take`.
+    pub(super) fn deflate<R>(&self, message: &[u8], take: impl FnOnce(&[u8]) -> R) -> R {
+        let deflater = self.deflate_after(None, [b"", message, b""], WINDOW_MAX, false);
+        let result = take(&deflater.out);
+        self.give_back(deflater, false);
         result
     }
 
     /// Deflates the message of a live event, whose body other connections get too. `None` if the beginning is too long.
-    pub(super) fn deflate_shared(&self, head: &[u8], body: &Bytes, tail: &[u8]) -> Option<Vec<u8>> {
+    fn deflate_shared(&self, head: &[u8], body: &Bytes, tail: &[u8]) -> Option<Vec<u8>> {
         if head.len() > STORED_MAX {
             return None;
         }
         let shared = self.shared(body);
         // Others that need it wait for the first one.
-        let body = shared.get_or_init(|| self.deflate(&[body], |deflated| [deflated, &TAIL].concat().into()));
+        let body = shared.get_or_init(|| self.deflate(body, |deflated| [deflated, &TAIL].concat().into()));
         let mut out = Vec::with_capacity(head.len() + body.len() + tail.len() + 16);
         store(&mut out, head);
         out.extend_from_slice(body);
@@ -133,37 +269,6 @@ impl DeflatePool {
         state.reset(false);
         put_back(&self.inflaters, state);
         Ok(out)
-    }
-}
-
-impl Deflater {
-    fn feed(&mut self, mut input: &[u8]) {
-        while !input.is_empty() {
-            self.out.reserve(input.len() / 2 + 64);
-            input = &input[self.step(input, FlushCompress::None)..];
-        }
-    }
-
-    fn flush(&mut self) {
-        loop {
-            self.out.reserve(64);
-            self.step(&[], FlushCompress::Sync);
-            // The flush is complete when it leaves room.
-            if self.out.len() < self.out.capacity() {
-                break;
-            }
-        }
-        debug_assert!(self.out.ends_with(&TAIL));
-        self.out.truncate(self.out.len() - TAIL.len());
-    }
-
-    /// Calls the compressor once, and returns the number of input bytes that it took.
-    fn step(&mut self, input: &[u8], flush: FlushCompress) -> usize {
-        let before = self.state.total_in();
-        self.state
-            .compress_vec(input, &mut self.out, flush)
-            .expect("a compressor that is given room and not finished cannot fail");
-        usize::try_from(self.state.total_in() - before).expect("no more was taken than the slice holds")
     }
 }
 
@@ -220,112 +325,4 @@ fn lock<T>(pool: &Mutex<T>) -> MutexGuard<'_, T> {
 }
 
 #[cfg(test)]
-mod tests {
-    use std::sync::Arc;
-
-    use bytes::Bytes;
-
-    use super::{DeflatePool, KEPT, SHARED_BYTES, lock};
-    use crate::net::transport::websocket::Violation;
-
-    fn deflate(pool: &DeflatePool, parts: &[&[u8]]) -> Vec<u8> {
-        pool.deflate(parts, <[u8]>::to_vec)
-    }
-
-    #[test]
-    fn relay_12_a_message_in_parts_comes_back_whole() {
-        let pool = DeflatePool::default();
-        let body: Vec<u8> = (0_u32..40_000)
-            .flat_map(|n| (n.wrapping_mul(2_654_435_761)).to_le_bytes())
-            .collect();
-        for parts in [&[&b""[..]][..], &[b"a"], &[b"[\"EVENT\",\"s\",", &body, b"]"]] {
-            let wire = deflate(&pool, parts);
-            assert_eq!(pool.inflate(&wire, 1 << 20).unwrap(), parts.concat());
-        }
-    }
-
-    #[test]
-    fn relay_12_the_body_of_a_live_event_is_deflated_once() {
-        let pool = DeflatePool::default();
-        let event = "{\"content\":\"the same words, the same words\"}".repeat(100);
-        let body = Bytes::from(event.clone());
-        for subscription in ["a", "another one"] {
-            let head = format!("[\"EVENT\",\"{subscription}\",");
-            let wire = pool.deflate_shared(head.as_bytes(), &body.clone(), b"]").unwrap();
-            assert!(wire.len() < 200, "{}", wire.len());
-            assert_eq!(
-                pool.inflate(&wire, 1 << 20).unwrap(),
-                format!("{head}{event}]").into_bytes()
-            );
-        }
-        assert!(Arc::ptr_eq(&pool.shared(&body), &pool.shared(&body)));
-        assert_eq!(lock(&pool.shared).bodies.len(), 1);
-        for _ in 0..200 {
-            pool.shared(&Bytes::from(vec![b'x'; 100_000]));
-        }
-        assert_eq!(lock(&pool.shared).bodies.len(), SHARED_BYTES / 100_000);
-    }
-
-    #[test]
-    fn relay_12_nothing_carries_over_between_messages() {
-        let pool = DeflatePool::default();
-        let first = deflate(&pool, &[b"the same words, the same words"]);
-        assert_eq!(deflate(&pool, &[b"the same words, the same words"]), first);
-        assert_eq!(lock(&pool.deflaters).len(), 1);
-    }
-
-    #[test]
-    fn relay_12_a_bomb_ends_at_the_limit() {
-        let pool = DeflatePool::default();
-        let bomb = deflate(&pool, &[&vec![b'a'; 50_000_000]]);
-        assert!(bomb.len() < 1_000_000);
-        assert!(matches!(pool.inflate(&bomb, 1 << 16), Err(Violation::TooBig)));
-        // Exactly the limit is allowed.
-        let fits = deflate(&pool, &[&vec![b'a'; 1 << 16]]);
-        assert_eq!(pool.inflate(&fits, 1 << 16).unwrap().len(), 1 << 16);
-        assert!(matches!(
-            pool.inflate(&fits, (1 << 16) - 1),
-            Err(Violation::TooBig)
-        ));
-    }
-
-    #[test]
-    fn relay_12_memory_stays_at_the_limit_while_a_message_is_inflated() {
-        let pool = DeflatePool::default();
-        let wire = deflate(&pool, &[&vec![b'a'; 100_000]]);
-        assert!(pool.inflate(&wire, 1 << 20).unwrap().capacity() <= 1 << 18);
-        assert!(pool.inflate(&wire, 100_000).unwrap().capacity() <= 100_001);
-    }
-
-    #[test]
-    fn relay_12_garbage_is_refused_and_its_state_not_kept() {
-        let pool = DeflatePool::default();
-        for garbage in [
-            &b"\xFF\xFF\xFF\xFF"[..],
-            b"\x07",
-            b"hello, this is no deflate stream at all",
-        ] {
-            assert!(pool.inflate(garbage, 1 << 16).is_err(), "{garbage:x?}");
-        }
-        assert_eq!(lock(&pool.inflaters).len(), 0);
-    }
-
-    #[test]
-    fn relay_12_a_final_block_may_end_a_message() {
-        let pool = DeflatePool::default();
-        // RFC 7692 section 7.2.3.4: "Hello" in a block with BFINAL set, then an empty block.
-        let wire = [0xf3, 0x48, 0xcd, 0xc9, 0xc9, 0x07, 0x00, 0x00];
-        assert_eq!(pool.inflate(&wire, 100).unwrap(), b"Hello");
-    }
-
-    #[test]
-    fn relay_12_the_pool_keeps_a_bounded_number_of_states() {
-        let pool = DeflatePool::default();
-        std::thread::scope(|scope| {
-            for _ in 0..KEPT * 2 {
-                scope.spawn(|| deflate(&pool, &[b"x"]));
-            }
-        });
-        assert!(lock(&pool.deflaters).len() <= KEPT);
-    }
-}
+mod tests;

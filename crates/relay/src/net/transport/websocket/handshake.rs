@@ -11,25 +11,18 @@ use hyper::{
 };
 use sha1::{Digest, Sha1};
 
+use super::deflate::Agreement;
+
 /// The text that every server appends to a client's key (RFC 6455, 1.3).
 const GUID: &str = "258EAFA5-E914-47DA-95CA-C5AB0DC85B11";
-
-/// The accepted form of compression: neither direction keeps its context from one message to the next.
-const DEFLATE: &str = "permessage-deflate; server_no_context_takeover; client_no_context_takeover";
-
-/// The same for a client that limits the relay's window. The answer must repeat the limit (RFC 7692, 7.1.2.1), and the
-/// relay has only the largest window.
-const DEFLATE_LIMITED: &str = "permessage-deflate; server_no_context_takeover; client_no_context_takeover; \
-                               server_max_window_bits=15";
 
 /// A valid request for a WebSocket.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct Handshake {
     /// The value of `Sec-WebSocket-Accept`.
     pub(crate) accept: String,
-    /// The value of `Sec-WebSocket-Extensions`, if the client offered permessage-deflate in a form that the relay
-    /// supports.
-    pub(crate) deflate: Option<HeaderValue>,
+    /// What was agreed on, and the value of `Sec-WebSocket-Extensions`, if the client offered permessage-deflate in a valid form.
+    pub(crate) deflate: Option<(Agreement, HeaderValue)>,
 }
 
 /// The reason for which an upgrade is refused.
@@ -78,7 +71,7 @@ impl Handshake {
                 .finalize();
             Ok(Self {
                 accept: STANDARD.encode(accept),
-                deflate: accept_deflate(headers).map(HeaderValue::from_static),
+                deflate: accept_deflate(headers),
             })
         })
     }
@@ -98,15 +91,14 @@ fn items(headers: &HeaderMap, name: HeaderName) -> impl Iterator<Item = &str> {
         .map(str::trim)
 }
 
-/// Accepts the first offer of permessage-deflate with parameters that the relay supports, and returns the answer.
+/// Accepts the first valid offer of permessage-deflate, and returns the answer too.
 ///
-/// The client may choose a smaller window for itself, but the relay has only one size. An offer with an unknown,
-/// repeated or invalid parameter is declined (RFC 7692, 7.1).
-fn accept_deflate(headers: &HeaderMap) -> Option<&'static str> {
+/// An offer with an unknown, repeated or invalid parameter is declined (RFC 7692, 7.1). The answer repeats what the client asks of the relay.
+fn accept_deflate(headers: &HeaderMap) -> Option<(Agreement, HeaderValue)> {
     items(headers, SEC_WEBSOCKET_EXTENSIONS).find_map(|offer| {
         let mut parts = offer.split(';').map(str::trim);
         parts.next().filter(|name| *name == "permessage-deflate")?;
-        let mut seen = Vec::new();
+        let (mut seen, mut window_bits) = (Vec::new(), None);
         for parameter in parts {
             let (name, value) = match parameter.split_once('=') {
                 Some((name, value)) => (name.trim(), Some(unquoted(value.trim()))),
@@ -114,7 +106,10 @@ fn accept_deflate(headers: &HeaderMap) -> Option<&'static str> {
             };
             let supported = match name {
                 "client_max_window_bits" => value.is_none_or(is_window),
-                "server_max_window_bits" => value == Some("15"),
+                "server_max_window_bits" => {
+                    window_bits = value.and_then(|bits| bits.parse().ok());
+                    value.is_some_and(is_window)
+                }
                 "server_no_context_takeover" | "client_no_context_takeover" => value.is_none(),
                 _ => false,
             };
@@ -123,11 +118,20 @@ fn accept_deflate(headers: &HeaderMap) -> Option<&'static str> {
             }
             seen.push(name);
         }
-        Some(if seen.contains(&"server_max_window_bits") {
-            DEFLATE_LIMITED
+        let agreement = Agreement {
+            window_bits: window_bits.unwrap_or(15),
+            keeps_context: !seen.contains(&"server_no_context_takeover"),
+        };
+        let alone = if agreement.keeps_context {
+            ""
         } else {
-            DEFLATE
-        })
+            "; server_no_context_takeover"
+        };
+        let window = window_bits
+            .map(|bits| format!("; server_max_window_bits={bits}"))
+            .unwrap_or_default();
+        let answer = format!("permessage-deflate{alone}; client_no_context_takeover{window}");
+        Some((agreement, answer.try_into().ok()?))
     })
 }
 
@@ -148,7 +152,12 @@ fn is_window(bits: &str) -> bool {
 mod tests {
     use hyper::{HeaderMap, Method, Version, header::HeaderName};
 
-    use super::{DEFLATE, DEFLATE_LIMITED, Handshake, HandshakeError};
+    use super::{Handshake, HandshakeError};
+
+    const DEFLATE: &str = "permessage-deflate; client_no_context_takeover";
+    const DEFLATE_ALONE: &str = "permessage-deflate; server_no_context_takeover; client_no_context_takeover";
+    const DEFLATE_LIMITED: &str = "permessage-deflate; client_no_context_takeover; server_max_window_bits=15";
+    const DEFLATE_SMALL: &str = "permessage-deflate; client_no_context_takeover; server_max_window_bits=10";
 
     fn headers(lines: &[(&str, &str)]) -> HeaderMap {
         lines
@@ -211,7 +220,7 @@ mod tests {
             ("permessage-deflate; client_max_window_bits=\"15\"", Some(DEFLATE)),
             (
                 "permessage-deflate; client_max_window_bits=10; server_no_context_takeover",
-                Some(DEFLATE),
+                Some(DEFLATE_ALONE),
             ),
             ("permessage-deflate; client_no_context_takeover", Some(DEFLATE)),
             ("x, permessage-deflate", Some(DEFLATE)),
@@ -226,7 +235,7 @@ mod tests {
             ),
             // The first offer that is supported decides about the answer.
             (
-                "permessage-deflate; server_max_window_bits=10, permessage-deflate",
+                "permessage-deflate; server_max_window_bits=7, permessage-deflate",
                 Some(DEFLATE),
             ),
             (
@@ -241,7 +250,11 @@ mod tests {
                 "permessage-deflate; client_max_window_bits=7, permessage-deflate",
                 Some(DEFLATE),
             ),
-            ("permessage-deflate; server_max_window_bits=10", None),
+            (
+                "permessage-deflate; server_max_window_bits=10",
+                Some(DEFLATE_SMALL),
+            ),
+            ("permessage-deflate; server_max_window_bits=16", None),
             ("permessage-deflate; server_max_window_bits", None),
             ("permessage-deflate; server_max_window_bits=\"15", None),
             ("permessage-deflate; server_no_context_takeover=1", None),
@@ -264,10 +277,17 @@ mod tests {
             let lines = [&GOOD[..], &[("sec-websocket-extensions", offer)]].concat();
             let deflate = read(&lines).unwrap().unwrap().deflate;
             assert_eq!(
-                deflate.as_ref().map(|value| value.to_str().unwrap()),
+                deflate.as_ref().map(|(_, value)| value.to_str().unwrap()),
                 answer,
                 "{offer}"
             );
+            if let Some((agreement, _)) = deflate {
+                assert_eq!(agreement.keeps_context, answer != Some(DEFLATE_ALONE));
+                assert_eq!(
+                    agreement.window_bits,
+                    if answer == Some(DEFLATE_SMALL) { 10 } else { 15 }
+                );
+            }
         }
     }
 }

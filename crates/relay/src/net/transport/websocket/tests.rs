@@ -14,7 +14,7 @@ use tokio::{
     net::{TcpListener, TcpStream},
 };
 
-use super::{DeflatePool, Settings, WebSocketSink, WebSocketSource, split};
+use super::{DeflatePool, Deflating, Settings, WebSocketSink, WebSocketSource, deflate::Agreement, split};
 use crate::net::{
     transport::{Incoming, Sink, Source},
     turn::TURN,
@@ -31,8 +31,13 @@ async fn connection(already: Vec<u8>) -> (WebSocketSource, WebSocketSink, TcpStr
     let (client, server) = tokio::join!(TcpStream::connect(address), listener.accept());
     let settings = Settings {
         message_max: 1 << 20,
-        deflate: Some(Arc::default()),
-        deflate_from: 0,
+        deflate: Some(Deflating::new(
+            Arc::default(),
+            Agreement {
+                window_bits: 15,
+                keeps_context: true,
+            },
+        )),
         stall: Duration::from_mins(1),
         message: Duration::from_mins(1),
         account: Budget::new(usize::MAX).open(),
@@ -79,7 +84,7 @@ async fn relay_20_a_connection_gives_up_its_turn_after_so_many_messages() {
 async fn relay_20_a_connection_gives_up_its_turn_after_so_many_inflated_bytes() {
     let deflated = |len: usize| {
         let space = vec![b' '; len];
-        DeflatePool::default().deflate(&[&space], |deflated| frame(0xC1, deflated))
+        DeflatePool::default().deflate(&space, |deflated| frame(0xC1, deflated))
     };
     let quarters: [_; 5] = turns(deflated(TURN / 4)).await;
     assert!(
@@ -138,7 +143,7 @@ async fn relay_20_a_client_that_reads_without_pause_gets_its_frames_in_turns() {
     let mut frames = vec![Frame::Text(text); 16];
     let mut turns = 1;
     {
-        let mut sending = pin!(sink.send(&mut frames));
+        let mut sending = pin!(sink.send(&mut frames, false));
         while poll(sending.as_mut()).is_pending() {
             turns += 1;
             tokio::task::yield_now().await;

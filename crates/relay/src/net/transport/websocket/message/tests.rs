@@ -111,7 +111,7 @@ fn relay_12_a_message_over_the_limit_is_refused_at_its_header() {
 #[test]
 fn relay_12_the_limit_holds_for_the_inflated_message() {
     let pool = DeflatePool::default();
-    let bomb = pool.deflate(&[&[b'a'; 5000]], <[u8]>::to_vec);
+    let bomb = pool.deflate(&[b' '; 5000], <[u8]>::to_vec);
     assert!(bomb.len() < 100);
     let bytes = frame(FIN | RSV1 | TEXT, &bomb);
     assert!(matches!(
@@ -124,7 +124,7 @@ fn relay_12_the_limit_holds_for_the_inflated_message() {
 #[test]
 fn relay_12_a_fragmented_deflated_message_is_inflated_as_one() {
     let pool = DeflatePool::default();
-    let wire = pool.deflate(&[b"[\"REQ\",\"s\",{}]"], <[u8]>::to_vec);
+    let wire = pool.deflate(b"[\"REQ\",\"s\",{}]", <[u8]>::to_vec);
     let (left, right) = wire.split_at(wire.len() / 2);
     let bytes = [frame(RSV1 | TEXT, left), frame(FIN | CONTINUATION, right)].concat();
     let found = all(deflating(100), &bytes, 1).unwrap();
@@ -221,7 +221,7 @@ fn relay_12_any_bytes_end_in_a_message_or_a_violation() {
                 }
             }
             if random() % 4 == 0 {
-                payload = pool.deflate(&[&payload], <[u8]>::to_vec);
+                payload = pool.deflate(&payload, <[u8]>::to_vec);
             }
             bytes.extend(frame(first, &payload));
         }

@@ -1,0 +1,392 @@
+//! Writes a message as one deflate block with Huffman codes (RFC 1951, 3.2.7).
+//!
+//! An event is short, and half of it is hexadecimal. Deflate's fixed codes save nothing on that, and building codes for each event
+//! would take longer than the rest. So a short message gets the best of a few prepared tables.
+
+use std::{ops::RangeInclusive, sync::LazyLock};
+
+/// The longest repeat.
+pub(super) const REPEAT_MAX: usize = 258;
+
+/// The bytes, the end of the block, and the lengths of repeats.
+const SYMBOLS: usize = 286;
+const END: usize = 256;
+
+/// The longest code, so that four fit into one write.
+const CODE_MAX: u8 = 14;
+
+/// The lengths of the codes for distances. Most repeats are from an earlier event.
+const DISTANCE_LENGTHS: [u8; 30] = [
+    7, 7, 7, 7, 7, 7, 7, 7, 7, 7, 7, 7, 7, 7, 7, 7, 4, 4, 4, 4, 4, 4, 4, 4, 4, 4, 4, 4, 4, 4,
+];
+
+/// The order in which a header has the codes for its own symbols.
+const HEADER_ORDER: [usize; 19] = [16, 17, 18, 0, 8, 7, 9, 6, 10, 5, 11, 4, 12, 3, 13, 2, 14, 1, 15];
+
+/// The weight of each symbol of a prepared table: hexadecimal digits, other lower-case letters, upper-case letters, and bytes outside
+/// ASCII. The last table can write any message.
+const MIXES: [[u32; 4]; 8] = [
+    [4000, 8, 8, 0],
+    [1500, 60, 8, 0],
+    [600, 120, 12, 0],
+    [300, 200, 20, 0],
+    [400, 200, 200, 0],
+    [1200, 60, 8, 8],
+    [500, 150, 15, 15],
+    [500, 30, 15, 120],
+];
+
+/// Bytes that are written as they are, and then a repeat of earlier ones.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Token {
+    pub(super) literals: usize,
+    /// From 3 to [`REPEAT_MAX`], or 0 in the last token.
+    pub(super) length: usize,
+    pub(super) distance: usize,
+}
+
+/// Appends a message without the last four bytes of its flush (RFC 7692, 7.2.1). With at least `own_table_from` literals, a table of
+/// its own is tried too.
+pub(super) fn write(message: &[u8], tokens: &[Token], own_table_from: usize, out: &mut Vec<u8>) {
+    let prepared = &*PREPARED;
+    if tokens.iter().map(|token| token.literals).sum::<usize>() < own_table_from {
+        return prepared.best(message, tokens).write(message, tokens, out);
+    }
+    let mut counts = [0; SYMBOLS];
+    for (literals, token) in pieces(message, tokens) {
+        for &byte in literals {
+            counts[usize::from(byte)] += 1;
+        }
+        counts[token.symbol().0] += 1;
+    }
+    let own = Table::new(&counts);
+    let best = prepared
+        .tables
+        .iter()
+        .chain([&own])
+        .min_by_key(|table| table.size(&counts));
+    best.unwrap_or(&own).write(message, tokens, out);
+}
+
+fn pieces<'m>(mut message: &'m [u8], tokens: &'m [Token]) -> impl Iterator<Item = (&'m [u8], Token)> {
+    tokens.iter().map(move |&token| {
+        let (literals, rest) = message.split_at(token.literals);
+        message = &rest[token.length..];
+        (literals, token)
+    })
+}
+
+impl Token {
+    /// The symbol after the literals, and its extra bits.
+    fn symbol(self) -> (usize, Code) {
+        match self.length {
+            0 => (END, Code::NONE),
+            REPEAT_MAX => (SYMBOLS - 1, Code::NONE),
+            length => {
+                let (class, extra) = class_of(length - 3, 2);
+                (END + 1 + class, extra)
+            }
+        }
+    }
+}
+
+/// Splits a length or a distance into its class and its extra bits. Each power of two has `1 << precision` classes.
+fn class_of(value: usize, precision: u32) -> (usize, Code) {
+    let extra = (value | 1).ilog2().saturating_sub(precision);
+    let class = ((extra as usize) << precision) + (value >> extra);
+    (class, Code::new(value & ((1 << extra) - 1), extra))
+}
+
+/// Bits in the order in which they are written, the lowest first.
+#[derive(Debug, Clone, Copy)]
+struct Code {
+    bits: u64,
+    length: u32,
+}
+
+impl Code {
+    const NONE: Self = Self::new(0, 0);
+
+    const fn new(bits: usize, length: u32) -> Self {
+        Self {
+            bits: bits as u64,
+            length,
+        }
+    }
+
+    fn then(self, next: Self) -> Self {
+        Self {
+            bits: self.bits | next.bits << self.length,
+            length: self.length + next.length,
+        }
+    }
+}
+
+struct Writer<'o> {
+    out: &'o mut Vec<u8>,
+    /// Less than a byte.
+    rest: Code,
+}
+
+impl Writer<'_> {
+    /// Writes at most 56 bits.
+    fn put(&mut self, code: Code) {
+        let Code { bits, length } = self.rest.then(code);
+        // Writing all eight bytes and taking some back needs no branch.
+        let end = self.out.len() + length as usize / 8;
+        self.out.extend_from_slice(&bits.to_le_bytes());
+        self.out.truncate(end);
+        self.rest = Code {
+            bits: bits >> (length & !7),
+            length: length & 7,
+        };
+    }
+}
+
+/// The codes of a block, and the header that tells them.
+struct Table {
+    codes: [Code; SYMBOLS],
+    header: Vec<u8>,
+    header_rest: Code,
+}
+
+impl Table {
+    fn new(weights: &[u32; SYMBOLS]) -> Self {
+        let lengths = code_lengths(weights, CODE_MAX);
+        let told = lengths
+            .iter()
+            .rposition(|length| *length > 0)
+            .map_or(0, |last| last + 1);
+        let runs = runs(&[&lengths[..told], &DISTANCE_LENGTHS].concat());
+        let mut counts = [0; HEADER_ORDER.len()];
+        for (symbol, _) in &runs {
+            counts[*symbol] += 1;
+        }
+        let own = codes(&code_lengths(&counts, 7));
+        let own_told = HEADER_ORDER
+            .iter()
+            .rposition(|symbol| counts[*symbol] > 0)
+            .map_or(4, |last| last + 1);
+
+        let mut header = Vec::with_capacity(64);
+        // The block is not the last, and has codes of its own.
+        let mut writer = Writer {
+            out: &mut header,
+            rest: Code::new(0b100, 3),
+        };
+        writer.put(Code::new(told - 257, 5));
+        writer.put(Code::new(DISTANCE_LENGTHS.len() - 1, 5));
+        writer.put(Code::new(own_told - 4, 4));
+        for symbol in &HEADER_ORDER[..own_told] {
+            writer.put(Code::new(own[*symbol].length as usize, 3));
+        }
+        for (symbol, extra) in runs {
+            writer.put(own[symbol].then(extra));
+        }
+        Self {
+            codes: codes(&lengths),
+            header_rest: writer.rest,
+            header,
+        }
+    }
+
+    /// The bits of a symbol. One without a code costs more than any message has.
+    fn cost(&self, symbol: usize) -> u32 {
+        match self.codes[symbol].length {
+            0 => u32::from(u16::MAX),
+            length => length,
+        }
+    }
+
+    /// The bits of a block with so many of each symbol, apart from those that are the same in all tables.
+    fn size(&self, counts: &[u32; SYMBOLS]) -> u64 {
+        let mut size = self.header.len() as u64 * 8;
+        for (code, &count) in self.codes.iter().zip(counts) {
+            if count > 0 && code.length == 0 {
+                return u64::MAX;
+            }
+            size += u64::from(count) * u64::from(code.length);
+        }
+        size
+    }
+
+    fn write(&self, message: &[u8], tokens: &[Token], out: &mut Vec<u8>) {
+        let distances = &PREPARED.distances;
+        out.extend_from_slice(&self.header);
+        let mut writer = Writer {
+            out,
+            rest: self.header_rest,
+        };
+        let of_all = |bytes: &[u8]| {
+            bytes
+                .iter()
+                .fold(Code::NONE, |code, &byte| code.then(self.codes[usize::from(byte)]))
+        };
+        for (literals, token) in pieces(message, tokens) {
+            let (fours, rest) = literals.as_chunks::<4>();
+            for four in fours {
+                writer.put(of_all(four));
+            }
+            writer.put(of_all(rest));
+            let (symbol, extra) = token.symbol();
+            let mut code = self.codes[symbol].then(extra);
+            if token.length > 0 {
+                let (class, extra) = class_of(token.distance - 1, 1);
+                code = code.then(distances[class]).then(extra);
+            }
+            writer.put(code);
+        }
+        // The flush is an empty stored block: three bits, and zeros up to a whole byte.
+        writer.put(Code::new(0, 3 + 7));
+    }
+}
+
+struct Prepared {
+    tables: [Table; MIXES.len()],
+    /// The cost of each symbol in each table, so that one pass finds the size in all.
+    costs: [[u32; MIXES.len()]; SYMBOLS],
+    distances: [Code; DISTANCE_LENGTHS.len()],
+}
+
+static PREPARED: LazyLock<Prepared> = LazyLock::new(|| {
+    let tables = MIXES.map(|mix| Table::new(&weights(mix)));
+    Prepared {
+        costs: std::array::from_fn(|symbol| tables.each_ref().map(|table| table.cost(symbol))),
+        tables,
+        distances: codes(&DISTANCE_LENGTHS),
+    }
+});
+
+impl Prepared {
+    fn best(&self, message: &[u8], tokens: &[Token]) -> &Table {
+        let mut sizes = self
+            .tables
+            .each_ref()
+            .map(|table| u32::try_from(table.header.len() * 8).unwrap_or(u32::MAX));
+        let mut add = |symbol: usize| {
+            for (size, cost) in sizes.iter_mut().zip(self.costs[symbol]) {
+                *size += cost;
+            }
+        };
+        for (literals, token) in pieces(message, tokens) {
+            for &byte in literals {
+                add(byte.into());
+            }
+            add(token.symbol().0);
+        }
+        let best = (0..sizes.len()).min_by_key(|table| sizes[*table]);
+        &self.tables[best.unwrap_or_default()]
+    }
+}
+
+/// Neighbours have the same weight, which keeps the header short.
+fn weights([hex, lower, upper, beyond]: [u32; 4]) -> [u32; SYMBOLS] {
+    let (mut weights, text) = ([0; SYMBOLS], lower.max(40));
+    let mut set = |symbols: RangeInclusive<usize>, weight: u32| weights[symbols].fill(weight);
+    set(0x00..=0x7F, u32::from(beyond > 15));
+    set(0x20..=0x7E, 6);
+    set(0x20..=0x22, text);
+    set(0x2C..=0x2F, text / 2);
+    set(0x30..=0x39, hex);
+    set(0x41..=0x5A, upper);
+    set(0x61..=0x66, hex + lower);
+    set(0x67..=0x7A, lower);
+    set(0x80..=0xBF, beyond);
+    set(0xC0..=0xFF, beyond / 4);
+    set(END..=SYMBOLS - 1, text / 2);
+    weights
+}
+
+/// The lengths of Huffman's codes for these weights, but of at most `max` bits. A weight of 0 gets none.
+fn code_lengths<const N: usize>(weights: &[u32; N], max: u8) -> [u8; N] {
+    let mut leaves: Vec<(u32, usize)> = weights
+        .iter()
+        .copied()
+        .zip(0..)
+        .filter(|(weight, _)| *weight > 0)
+        .collect();
+    if let [(_, only)] = leaves[..] {
+        // A set of codes must be complete.
+        leaves.push((0, usize::from(only == 0)));
+    }
+    leaves.sort_unstable();
+    let mut lengths = [0; N];
+    // Raising the least weights makes the tree flatter.
+    for least in (0..u32::BITS).map(|power| 1 << power) {
+        let depths = depths(
+            leaves
+                .iter()
+                .map(|(weight, _)| u64::from(*weight).max(least))
+                .collect(),
+        );
+        if depths.iter().all(|depth| *depth <= max) {
+            for ((_, symbol), depth) in leaves.iter().zip(depths) {
+                lengths[*symbol] = depth;
+            }
+            break;
+        }
+    }
+    lengths
+}
+
+/// The depth of each node in Huffman's tree over ascending weights. The leaves come first.
+fn depths(mut weights: Vec<u64>) -> Vec<u8> {
+    let leaves = weights.len();
+    let mut parents = vec![0; 2 * leaves - 1];
+    // Inner nodes arise in ascending order too, so the lightest node is the first free one of either kind.
+    let (mut leaf, mut inner) = (0, leaves);
+    for parent in leaves..parents.len() {
+        let mut sum = 0;
+        for _ in 0..2 {
+            let is_leaf = leaf < leaves && (inner == parent || weights[leaf] <= weights[inner]);
+            let child = if is_leaf { &mut leaf } else { &mut inner };
+            (parents[*child], sum) = (parent, sum + weights[*child]);
+            *child += 1;
+        }
+        weights.push(sum);
+    }
+    let mut depths = vec![0; parents.len()];
+    for node in (0..parents.len() - 1).rev() {
+        depths[node] = depths[parents[node]] + 1;
+    }
+    depths
+}
+
+/// The codes that follow from their lengths (RFC 1951, 3.2.2).
+fn codes<const N: usize>(lengths: &[u8; N]) -> [Code; N] {
+    let mut next = [0_u16; 16];
+    for &length in lengths.iter().filter(|length| **length > 0) {
+        next[usize::from(length)] += 1;
+    }
+    let mut first = 0;
+    for count in &mut next[1..] {
+        (*count, first) = (first, (first + *count) << 1);
+    }
+    lengths.map(|length| match length {
+        0 => Code::NONE,
+        length => {
+            let code = next[usize::from(length)];
+            next[usize::from(length)] += 1;
+            Code::new((code.reverse_bits() >> (16 - length)).into(), length.into())
+        }
+    })
+}
+
+/// The lengths of codes as the header tells them: each symbol with its extra bits.
+fn runs(lengths: &[u8]) -> Vec<(usize, Code)> {
+    let mut runs = Vec::with_capacity(128);
+    for run in lengths.chunk_by(|one, next| one == next) {
+        let (length, mut told) = (usize::from(run[0]), 0);
+        while told < run.len() {
+            let (count, symbol, extra) = match run.len() - told {
+                left @ 11.. if length == 0 => (left.min(138), 18, Code::new(left.min(138) - 11, 7)),
+                left @ 3.. if length == 0 => (left, 17, Code::new(left - 3, 3)),
+                left @ 3.. if told > 0 => (left.min(6), 16, Code::new(left.min(6) - 3, 2)),
+                _ => (1, length, Code::NONE),
+            };
+            runs.push((symbol, extra));
+            told += count;
+        }
+    }
+    runs
+}
