@@ -46,3 +46,11 @@ def test_work_08_the_example_fulfils_an_order(on_sqlite, language):
     on_sqlite.run(*shop, "deliver", job, check=True)
     assert worker.stdout.readline() == "mail: order 1 has arrived\n"
     stop(worker)
+
+
+def test_work_08_a_worker_s_processes_have_the_arguments_of_its_script(on_sqlite):
+    code = re.search(r"```python\n(.*?)```", (ROOT / "docs/python.md").read_text(), re.DOTALL)[1]
+    (on_sqlite.folder / "jobs.py").write_text("import sys\n" + code.replace("Hello", "{sys.argv}"))
+    worker = start(on_sqlite, sys.executable, "jobs.py", "--help", "a b")
+    assert worker.stdout.readline() == "['jobs.py', '--help', 'a b'], Ada\n"
+    stop(worker)

@@ -39,9 +39,6 @@ pub(crate) const FENCE: &str = "ESKER_FENCE";
 /// The same for the program of `queue work`: its job's id, attempt and token.
 pub(crate) const OF_JOB: [&str; 3] = ["ESKER_JOB_ID", "ESKER_ATTEMPT", "ESKER_TOKEN"];
 
-/// The same for the processes of `esker worker`.
-pub(crate) const WORKER: &str = "ESKER_WORKER";
-
 /// The value of a key.
 #[derive(Debug, Clone, PartialEq, Eq, serde::Serialize)]
 #[serde(untagged)]

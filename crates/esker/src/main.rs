@@ -39,11 +39,6 @@ mod logging;
 mod outbound;
 mod package;
 mod payloads;
-#[cfg_attr(
-    not(unix),
-    expect(dead_code, reason = "most of it serves `esker worker`, which needs Unix")
-)]
-mod protocol;
 mod public_url;
 mod quarantine;
 mod secrets;

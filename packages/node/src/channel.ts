@@ -16,6 +16,8 @@ export class Channel {
   readonly receivers = new Map<string, Receiver>();
   hasEnded = false;
   #requests = 0;
+  #unsent = '';
+  #afterTurn?: (() => void)[];
 
   constructor(source: Readable, private readonly sink: Writable, private readonly onJob?: OnJob) {
     let rest = '';
@@ -37,7 +39,27 @@ export class Channel {
   onEnd = (): void => undefined;
 
   send(tag: string, kind: string, body: Fields = {}): void {
-    this.sink.write(`${tag} ${JSON.stringify({ [kind]: body })}\n`);
+    this.#append(tag, kind, body);
+    this.#flush();
+  }
+
+  /** Sends a message together with all others of this turn of the event loop. */
+  post(tag: string, kind: string, body: Fields = {}): void {
+    this.#append(tag, kind, body);
+    this.afterTurn();
+  }
+
+  /** Calls a function when this turn of the event loop is over, and then sends what was posted. */
+  afterTurn(callback?: () => void): void {
+    if (!this.#afterTurn) {
+      const callbacks: (() => void)[] = (this.#afterTurn = []);
+      setImmediate(() => {
+        for (const each of callbacks) each();
+        this.#afterTurn = undefined;
+        this.#flush();
+      });
+    }
+    if (callback) this.#afterTurn.push(callback);
   }
 
   /** Makes a request, and returns its tag. */
@@ -67,6 +89,15 @@ export class Channel {
   }
 
   protected keepAlive: (isNeeded: boolean) => void = () => undefined;
+
+  #append(tag: string, kind: string, body: Fields): void {
+    this.#unsent += `${tag} {"${kind}":${JSON.stringify(body)}}\n`;
+  }
+
+  #flush(): void {
+    if (this.#unsent) this.sink.write(this.#unsent);
+    this.#unsent = '';
+  }
 
   #route(line: string): void {
     const space = line.indexOf(' ');

@@ -40,6 +40,8 @@ export class Job {
   readonly traceContext: string | null;
   readonly #cancelling = new AbortController();
   readonly #stopping = new AbortController();
+  /** Asking the signal would create it, which takes longer than an empty job. */
+  #isCancelled = false;
   readonly #calls = new Map<number, { resolve: (answer: Answer) => void; reject: (error: Error) => void }>();
   #numbers = 0;
   #seen = 0;
@@ -152,11 +154,11 @@ export class Job {
     }
     this.#hasEnded = true;
     this.channel.forget(this.tag);
-    this.channel.send(this.tag, ...end);
+    this.channel.post(this.tag, ...end);
   }
 
   #verdict(error: unknown): [string, Fields?] {
-    if (this.signal.aborted) return ['release'];
+    if (this.#isCancelled) return ['release'];
     if (error instanceof Snooze) return ['snooze', { delay: finite(error.delay) }];
     console.error(`job ${this.id} of ${String(this.fields.queue)} has failed in attempt ${this.attempt} of ${this.maxAttempts}:`, error);
     const whole = error instanceof Fail || error instanceof Retry ? error.message : inspect(error);
@@ -181,8 +183,8 @@ export class Job {
 
   #exchange(call: number, kind: string, body: Fields): Promise<Answer> {
     return new Promise((resolve, reject) => {
-      if (this.signal.aborted || this.#hasEnded) throw new Interrupted('the run has ended');
-      this.channel.send(this.tag, kind, { call, ...body });
+      if (this.#isCancelled || this.#hasEnded) throw new Interrupted('the run has ended');
+      this.channel.post(this.tag, kind, { call, ...body });
       this.#calls.set(call, { resolve, reject });
       this.#settle();
     });
@@ -198,6 +200,7 @@ export class Job {
       this.#settle();
     } else {
       const reason = new Interrupted('the job sleeps, was cancelled or has timed out');
+      this.#isCancelled = true;
       this.#cancelling.abort(reason);
       for (const { reject } of this.#calls.values()) reject(reason);
     }
@@ -207,9 +210,9 @@ export class Job {
   #settle(): void {
     if (this.#isSettling) return;
     this.#isSettling = true;
-    setImmediate(() => {
+    this.channel.afterTurn(() => {
       this.#isSettling = false;
-      if (this.#calls.size > 0 && !this.#hasEnded) this.channel.send(this.tag, 'idle', { seen: this.#seen });
+      if (this.#calls.size > 0 && !this.#hasEnded) this.channel.post(this.tag, 'idle', { seen: this.#seen });
     });
   }
 }

@@ -1,13 +1,10 @@
 //! `esker connect`: lets a program use the store through the worker protocol, on standard input and output.
 
-use std::sync::Arc;
-
 use esker_coord::Clock;
 
 use crate::{
     context::Context,
     exit::Exit,
-    protocol::{Link, Session},
     store::{self, Access, Purpose},
 };
 
@@ -33,12 +30,7 @@ pub(crate) async fn run(context: Context, args: Connect) -> anyhow::Result<Exit>
         Some(clock) => opened.coordination_with(&context.config, clock.clone()).await?,
         None => opened.coordination()?.clone(),
     };
-    let session = Session {
-        store: &store,
-        link: &Arc::new(Link::default()),
-        clock: clock.as_ref(),
-    };
-    Box::pin(session.serve(tokio::io::stdin(), tokio::io::stdout())).await;
+    esker_protocol::internal::serve(&store, clock.as_ref()).await;
     store.close().await;
     opened.close().await;
     Ok(Exit::Done)

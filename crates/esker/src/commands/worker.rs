@@ -41,11 +41,9 @@ pub(crate) async fn run(context: Context, args: Worker) -> anyhow::Result<Exit> 
     use std::{io, time::Duration};
 
     use esker_dashboard::internal::Metrics;
+    use esker_protocol::internal::Pools;
 
-    use crate::{
-        commands::dashboard::serve_metrics, coordination, protocol::Pools, store::Access,
-        system::stop_at_hangup,
-    };
+    use crate::{commands::dashboard::serve_metrics, coordination, store::Access, system::stop_at_hangup};
 
     let stop = context.interrupt.token();
     stop_at_hangup(stop.clone())?;
@@ -64,7 +62,7 @@ pub(crate) async fn run(context: Context, args: Worker) -> anyhow::Result<Exit> 
             grace: Duration::from_secs(args.grace),
             stop: &stop,
         };
-        Box::pin(pools.work()).await.map(|()| Exit::Done)
+        pools.work().await.map(|()| Exit::Done)
     })
     .await?;
     Ok(Exit::Done)

@@ -3,8 +3,10 @@
 use esker_nostr::PublicKey;
 use serde_json::json;
 
+use esker_protocol::internal::WORKER;
+
 use super::{
-    FENCE, OF_JOB, Origin, Problems, Value, WORKER, checks,
+    FENCE, OF_JOB, Origin, Problems, Value, checks,
     keys::{Default, KEYS, Key, Kind, TABLES},
 };
 use crate::{

@@ -14,7 +14,8 @@ Other commands, such as `dashboard`, are those of the program `esker`."""
 
 def main(arguments: list[str]) -> None:
     match arguments:
-        case ["process", target]:
+        case ["process", target, *command_line]:
+            sys.argv = command_line or sys.argv
             _worker.serve(target)
         case ["worker", target, *flags] if not target.startswith("-"):
             _worker.become_worker(_worker.load(target), target, flags)

@@ -68,9 +68,11 @@ class App:
     """`url` is the path of a SQLite file, or a URL such as `postgres://app@db/app`.
 
     Methods with a `connection` run SQL in its transaction. Without one, they use a process of the program `esker`.
+    `capacity` is the number of asynchronous jobs that a worker's process runs at a time.
     """
 
-    def __init__(self, url: str | os.PathLike[str]) -> None:
+    def __init__(self, url: str | os.PathLike[str], *, capacity: int = 100) -> None:
+        self._capacity = capacity
         self._tasks: dict[str, Task[..., Any]] = {}
         self._opened: Channel | None = None
         self._opening = threading.Lock()

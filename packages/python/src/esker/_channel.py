@@ -6,6 +6,7 @@ import json
 import os
 import subprocess
 import threading
+from collections import deque
 from collections.abc import Callable
 from queue import Empty, SimpleQueue
 from typing import Any
@@ -16,7 +17,11 @@ from ._options import to_json
 
 Body = dict[str, Any]
 Message = tuple[str, Body]
+Outgoing = tuple[str, Body | str]
+"""The body may be JSON already, which is faster for frequent messages."""
 Receiver = Callable[[Message], object]
+
+_decode = json.JSONDecoder().raw_decode
 
 ENDED: Message = ("error", {"text": "the connection to the program `esker` has ended; its log has the reason"})
 
@@ -31,14 +36,26 @@ class Channel:
         """The thread that is in the middle of a line."""
         self._source, self._sink, self._on_job = source, sink, on_job
         self._numbers = itertools.count(1)
-        self._writing = threading.Lock()
+        self._writing, self._unsent = threading.Lock(), deque[bytes]()
         threading.Thread(target=self._read, name="esker", daemon=True).start()
 
-    def send(self, tag: str, *messages: Message) -> None:
-        data = memoryview("".join(f"{tag} {to_json({kind: body})}\n" for kind, body in messages).encode())
+    def send(self, tag: str, *messages: Outgoing) -> None:
+        for message in messages:
+            self.post(tag, message)
+        self.flush()
+
+    def post(self, tag: str, message: Outgoing) -> None:
+        """Queues a message for the next `flush`."""
+        kind, body = message
+        self._unsent.append(f'{tag} {{"{kind}":{body if isinstance(body, str) else to_json(body)}}}\n'.encode())
+
+    def flush(self) -> None:
+        if not self._unsent:
+            return
         with self._writing, contextlib.suppress(OSError):
             self.writer = threading.get_ident()
             try:
+                data = memoryview(b"".join([self._unsent.popleft() for _ in range(len(self._unsent))]))
                 while data:
                     data = data[os.write(self._sink, data) :]
             finally:
@@ -85,7 +102,7 @@ class Channel:
 
     def _route(self, tag: str, text: str) -> None:
         try:
-            [(kind, body)] = json.loads(text).items()
+            [(kind, body)] = _decode(text)[0].items()
         except (ValueError, RecursionError) as error:
             kind, body = "error", {"text": f"Python cannot read the JSON: {error}"}
         if kind == "job":

@@ -4,15 +4,16 @@ import asyncio
 import contextlib
 import inspect
 import threading
-from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping
+from collections.abc import Awaitable, Callable, Iterable, Mapping
 from contextvars import ContextVar
 from dataclasses import dataclass
 from queue import SimpleQueue
 from typing import TYPE_CHECKING, Any, Literal, ParamSpec, TypeVar, cast, overload
 
 from . import _sql
-from ._channel import Body, Message
+from ._channel import Body, Message, Outgoing
 from ._errors import Error, Fail, Interrupted
+from ._loop import Courier
 from ._options import Duration, seconds, to_json
 from ._run import CANCEL, Run, current
 
@@ -21,9 +22,6 @@ if TYPE_CHECKING:
 
 P = ParamSpec("P")
 T = TypeVar("T")
-
-# The turns of the event loop in which a handler can react to an answer, through tasks, groups and `asyncio.wait`.
-SETTLING_TURNS = 12
 
 _outer_step: ContextVar[str | None] = ContextVar("esker.step", default=None)
 
@@ -67,8 +65,7 @@ class _Base:
         self._run.send(("ack_in_sql", {}))
         return _sql.ack(self.id, int(self._run.job["token"]), self._run.app._now)
 
-    @contextlib.contextmanager
-    def _call(self, kind: str) -> Iterator[int]:
+    def _call(self, kind: str) -> "_Call":
         run, outer = self._run, _outer_step.get()
         if kind not in ("saved", "children", "report"):
             if outer is not None:
@@ -77,22 +74,19 @@ class _Base:
                 raise Fail(f"another thread calls `{kind}`; use threads inside one step, or an asynchronous task")
         if kind not in ("saved", "children"):
             run.before_write()
-        call = next(run.numbers)
-        try:
-            yield call
-        except BaseException:
-            run.send(("drop", {"call": call}))
-            raise
-        finally:
-            run.calls.pop(call, None)
+        return _Call(self, next(run.numbers))
 
-    def _outcome(self, call: int, name: str, value: Any, error: Exception | None) -> tuple[Message, Exception | None]:
+    def _end_call(self) -> None:
+        """A synchronous job says that it is idle together with its next call."""
+
+    def _outcome(self, call: int, name: str, value: Any, error: Exception | None) -> tuple[Outgoing, Exception | None]:
         """The message that ends the work of a step, and the error to raise after its answer."""
         try:
             if error is None:
                 self._run.before_write()
-                to_json(value).encode()
-                return ("save", {"call": call, "value": value}), None
+                body = f'{{"call":{call},"value":{to_json(value)}}}'
+                body.encode()
+                return ("save", body), None
         except (TypeError, ValueError, RecursionError) as cause:
             error = Fail(f"the result of the step {name!r} is not JSON: {cause}")
         except Fail as cause:
@@ -100,13 +94,26 @@ class _Base:
         return ("abandon", {"call": call}), error
 
 
-@contextlib.contextmanager
-def _inside(step: str) -> Iterator[None]:
-    token = _outer_step.set(step)
-    try:
-        yield
-    finally:
-        _outer_step.reset(token)
+@dataclass(slots=True)
+class _Call:
+    """The time in which a call is open. Its value is the call's number."""
+
+    job: _Base
+    number: int
+
+    def __enter__(self) -> int:
+        return self.number
+
+    def __exit__(self, error: type[BaseException] | None, *_: object) -> None:
+        run = self.job._run
+        run.calls.pop(self.number, None)
+        if error:
+            run.send(("drop", {"call": self.number}))
+        self.job._end_call()
+
+
+def _beginning(call: int, name: str) -> Outgoing:
+    return ("step", f'{{"call":{call},"name":{to_json(name)}}}')
 
 
 def _spawning(name: str, task: "Task[..., Any]", arguments: Iterable[Mapping[str, Any]]) -> Body:
@@ -126,14 +133,16 @@ class Job(_Base):
     def step(self, name: str, work: Callable[P, T], /, *args: P.args, **kwargs: P.kwargs) -> T:
         """Runs `work` unless an earlier run has saved its result. The result comes back as JSON has it."""
         with self._call("step") as call:
-            kind, answer = self._exchange(call, ("step", {"call": call, "name": name}))
+            kind, answer = self._exchange(call, _beginning(call, name))
             value, error = None, None
             if kind == "run":
+                outer = _outer_step.set(name)
                 try:
-                    with _inside(name):
-                        value = work(*args, **kwargs)
+                    value = work(*args, **kwargs)
                 except Exception as raised:  # noqa: BLE001 - it is raised again in its turn
                     error = raised
+                finally:
+                    _outer_step.reset(outer)
                 outcome, error = self._outcome(call, name, value, error)
                 _, answer = self._exchange(call, outcome)
         if error:
@@ -188,7 +197,7 @@ class Job(_Base):
         with self._call(kind) as call:
             return self._exchange(call, (kind, {"call": call, **body}))[1]
 
-    def _exchange(self, call: int, message: Message) -> Message:
+    def _exchange(self, call: int, message: Outgoing) -> Message:
         run, answers = self._run, SimpleQueue[Message]()
         run.calls[call] = answers.put
         if not run.is_cancelled:
@@ -203,23 +212,27 @@ class AsyncJob(_Base):
 
     def __init__(self, run: Run) -> None:
         super().__init__(run)
-        self._loop, self._turns_left = asyncio.get_running_loop(), 0
-        run.dispatch, run.after_answer = self._loop.call_soon_threadsafe, self._settle
+        self._loop = asyncio.get_running_loop()
+        if not run.courier or run.courier.loop is not self._loop:
+            run.courier = Courier(self._loop, run.channel)
+        self._courier, run.async_job = run.courier, self
 
     async def step(
         self, name: str, work: Callable[P, Awaitable[T]] | Callable[P, T], /, *args: P.args, **kwargs: P.kwargs
     ) -> T:
         with self._call("step") as call:
-            kind, answer = await self._exchange(call, ("step", {"call": call, "name": name}))
+            kind, answer = await self._exchange(call, _beginning(call, name))
             value: Any = None
             error = None
             if kind == "run":
+                outer = _outer_step.set(name)
                 try:
-                    with _inside(name):
-                        value = work(*args, **kwargs)
-                        value = await value if inspect.isawaitable(value) else value
+                    value = work(*args, **kwargs)
+                    value = await value if inspect.isawaitable(value) else value
                 except Exception as raised:  # noqa: BLE001 - it is raised again in its turn
                     error = raised
+                finally:
+                    _outer_step.reset(outer)
                 outcome, error = self._outcome(call, name, value, error)
                 _, answer = await self._exchange(call, outcome)
         if error:
@@ -260,19 +273,14 @@ class AsyncJob(_Base):
     async def ack_in(self, connection: Any) -> None:
         await _sql.arun(connection, self._acknowledging(), self._run.app._schema)
 
-    @contextlib.contextmanager
-    def _call(self, kind: str) -> Iterator[int]:
-        try:
-            with super()._call(kind) as call:
-                yield call
-        finally:
-            self._settle()
+    def _end_call(self) -> None:
+        self._courier.settle(self._run)
 
     async def _ask(self, kind: str, **body: Any) -> Body:
         with self._call(kind) as call:
             return (await self._exchange(call, (kind, {"call": call, **body})))[1]
 
-    async def _exchange(self, call: int, message: Message) -> Message:
+    async def _exchange(self, call: int, message: Outgoing) -> Message:
         answer: asyncio.Future[Message] = self._loop.create_future()
 
         def receive(got: Message) -> None:
@@ -284,22 +292,9 @@ class AsyncJob(_Base):
         self._run.calls[call] = receive
         if self._run.is_cancelled:
             raise asyncio.CancelledError
-        self._run.send(message)
-        self._settle()
+        self._run.channel.post(self._run.tag, message)
+        self._courier.settle(self._run)
         return await answer
-
-    def _settle(self) -> None:
-        """Tells Esker once the handler has had time to react. Until then it gets no other answer, and does not sleep."""
-        if not self._turns_left and not self._loop.is_closed():
-            self._loop.call_soon(self._turn)
-        self._turns_left = SETTLING_TURNS
-
-    def _turn(self) -> None:
-        self._turns_left -= 1
-        if self._turns_left:
-            self._loop.call_soon(self._turn)
-        elif self._run.calls:
-            self._run.send(self._run.idle())
 
 
 def _current() -> Run:
@@ -320,5 +315,5 @@ def job() -> Job:
 def async_job() -> AsyncJob:
     """The job that the calling asynchronous task runs."""
     run = _current()
-    known = getattr(run.after_answer, "__self__", None)
-    return known if isinstance(known, AsyncJob) and known._loop is asyncio.get_running_loop() else AsyncJob(run)
+    known = run.async_job
+    return known if known and known._loop is asyncio.get_running_loop() else AsyncJob(run)

@@ -8,11 +8,13 @@ from collections.abc import Callable
 from contextvars import ContextVar
 from typing import TYPE_CHECKING, Any
 
-from ._channel import Body, Channel, Message, Receiver
+from ._channel import Body, Channel, Message, Outgoing, Receiver
 from ._errors import Fail, Retry, Snooze
+from ._loop import Courier
 
 if TYPE_CHECKING:
     from ._app import App
+    from ._job import AsyncJob
 
 log = logging.getLogger("esker")
 
@@ -32,26 +34,28 @@ class Run:
         self.numbers = itertools.count(1)
         self.seen = 0
         """The answers that the handler has got."""
-        self.dispatch: Callable[..., object] = lambda deliver, message: deliver(message)
-        """Brings a message to the thread of an event loop, if the handler has one."""
-        self.after_answer: Callable[[], object] = lambda: None
+        self.courier: Courier | None = None
+        """Brings messages to the thread of an event loop, if the handler has one."""
+        self.async_job: AsyncJob | None = None
         self.interrupt: Callable[[], object] = lambda: None
         """Ends a handler that does not wait for an answer."""
         self.before_write: Callable[[], object] = lambda: None
         channel.receivers[tag] = self._receive
 
-    def send(self, *messages: Message) -> None:
+    def send(self, *messages: Outgoing) -> None:
         self.channel.send(self.tag, *messages)
 
-    def idle(self) -> Message:
-        return ("idle", {"seen": self.seen})
+    def idle(self) -> Outgoing:
+        return ("idle", f'{{"seen":{self.seen}}}')
 
     def end(self, result: Any = None, error: BaseException | None = None) -> None:
+        """The caller flushes the channel."""
         del self.channel.receivers[self.tag]
+        self.async_job = None
         try:
-            self.send(("done", {"result": result}) if error is None else self._verdict(error))
+            self.channel.post(self.tag, ("done", {"result": result}) if error is None else self._verdict(error))
         except (TypeError, ValueError, RecursionError) as cause:
-            self.send(self._verdict(Fail(f"the task's result is not JSON: {cause}")))
+            self.channel.post(self.tag, self._verdict(Fail(f"the task's result is not JSON: {cause}")))
 
     def _verdict(self, error: BaseException) -> Message:
         if self.is_cancelled:
@@ -73,10 +77,7 @@ class Run:
             return
         if message[0] not in ("answer", "run"):
             self.is_cancelled, message = True, CANCEL
-        try:
-            self.dispatch(self._deliver, message)
-        except RuntimeError:
-            # The handler has closed its event loop.
+        if not (self.courier and self.courier.deliver(self._deliver, message)):
             self._deliver(message)
 
     def _deliver(self, message: Message) -> None:
@@ -88,7 +89,8 @@ class Run:
         self.seen += 1
         if waiter := self.calls.get(message[1]["call"]):
             waiter(message)
-        self.after_answer()
+        if self.courier:
+            self.courier.settle(self)
 
 
 def _describe(error: BaseException) -> str:

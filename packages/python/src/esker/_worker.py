@@ -3,6 +3,7 @@
 import asyncio
 import atexit
 import contextlib
+import gc
 import importlib
 import os
 import signal
@@ -19,15 +20,13 @@ from urllib.parse import unquote
 from . import _program, _sql
 from ._channel import Body, Channel
 from ._errors import Error, Fail, Interrupted, Retry
+from ._loop import Courier
 from ._run import Run, current
 
 if TYPE_CHECKING:
     from ._app import App
 
 PROTOCOL = 1
-
-# The asynchronous jobs that one process runs at a time.
-CAPACITY = 100
 
 # The seconds in which a process must exit once Esker has gone.
 EXIT = 2
@@ -50,7 +49,7 @@ class Runner:
         self.runs: SimpleQueue[Run | None] = SimpleQueue()
         self.running: Run | None = None
         self.connections: weakref.WeakSet[Tracked] = weakref.WeakSet()
-        self._loop: asyncio.AbstractEventLoop | None = None
+        self._courier: Courier | None = None
         self._tasks: set[asyncio.Task[None]] = set()
 
     def specs(self) -> list[Body]:
@@ -61,8 +60,10 @@ class Runner:
         run.before_write = lambda: self._refuse_open_transaction(run)
         if not task:
             run.end(error=Retry(f"this process has no task {job['queue']!r}"))
+            channel.flush()
         elif task._is_async:
-            self._event_loop().call_soon_threadsafe(self._start, run)
+            run.courier = self._courier_for(channel)
+            run.courier.deliver(self._start, run)
         else:
             self.runs.put(run)
 
@@ -86,6 +87,7 @@ class Runner:
             current.reset(token)
             self.running = None
             self._end(run, result, error)
+            run.channel.flush()
             if isinstance(error, KeyboardInterrupt) and not isinstance(self, Worker):
                 raise error
 
@@ -93,8 +95,8 @@ class Runner:
         """Only a worker can interrupt a handler."""
 
     def close(self) -> None:
-        if self._loop:
-            self._loop.call_soon_threadsafe(self._loop.stop)
+        if self._courier:
+            self._courier.loop.call_soon_threadsafe(self._courier.loop.stop)
 
     def _end(self, run: Run, result: Any, error: BaseException | None) -> None:
         # A transaction that the task has left open would keep Esker from ending the job.
@@ -113,6 +115,8 @@ class Runner:
 
     def _open_transactions(self, run: Run) -> list[Tracked]:
         """A synchronous job is alone in its process. An asynchronous one answers for the connections that it has opened."""
+        if not self.connections:
+            return []
         found, is_alone = [], not self.app._tasks[run.job["queue"]]._is_async
         for connection in [each for each in self.connections if is_alone or each.run_tag == run.tag]:
             # It may be closed.
@@ -122,11 +126,13 @@ class Runner:
                     found.append(connection)
         return found
 
-    def _event_loop(self) -> asyncio.AbstractEventLoop:
-        if not self._loop:
-            loop = self._loop = asyncio.new_event_loop()
-            threading.Thread(target=_run_loop, args=(loop,), name="esker-loop", daemon=True).start()
-        return self._loop
+    def _courier_for(self, channel: Channel) -> Courier:
+        if not self._courier:
+            self._courier = Courier(asyncio.new_event_loop(), channel)
+            threading.Thread(target=_run_loop, args=(self._courier.loop,), name="esker-loop", daemon=True).start()
+        elif self._courier.channel is not channel:
+            self._courier = Courier(self._courier.loop, channel)
+        return self._courier
 
     def _start(self, run: Run) -> None:
         task = asyncio.create_task(self._run_async(run))
@@ -134,8 +140,8 @@ class Runner:
         task.add_done_callback(self._tasks.discard)
 
     async def _run_async(self, run: Run) -> None:
-        loop, task = asyncio.get_running_loop(), asyncio.current_task()
-        assert task
+        loop, task, courier = asyncio.get_running_loop(), asyncio.current_task(), run.courier
+        assert task and courier
         current.set(run)
         run.interrupt = lambda: loop.call_soon_threadsafe(task.cancel)
         try:
@@ -146,6 +152,7 @@ class Runner:
             self._end(run, None, error)
         else:
             self._end(run, result, None)
+        courier.flush_soon()
 
 
 class Worker(Runner):
@@ -182,7 +189,9 @@ def become_worker(app: "App", target: str, flags: Sequence[str]) -> NoReturn:
     app.close()
     sys.stdout.flush()
     sys.stderr.flush()
-    command = [_program.find(), "worker", *flags, "--exec", sys.executable, "-m", "esker", "process", target]
+    # A script may read its arguments while it is loaded.
+    process = [sys.executable, "-m", "esker", "process", target, *sys.argv]
+    command = [_program.find(), "worker", *flags, "--exec", *process]
     os.execve(command[0], command, _program.environment(app._url))
 
 
@@ -235,7 +244,9 @@ def serve(target: str) -> None:
     app.close()
     channel = app._opened = Channel(socket, socket, worker.accept)
     threading.Thread(target=_end_with, args=(channel, worker), name="esker-end", daemon=True).start()
-    channel.open("hello", {"version": PROTOCOL, "capacity": CAPACITY, "queues": worker.specs()}).forget()
+    channel.open("hello", {"version": PROTOCOL, "capacity": app._capacity, "queues": worker.specs()}).forget()
+    # The collector would walk through all modules again and again.
+    gc.freeze()
     worker.run()
 
 

@@ -10,13 +10,13 @@ use std::{
 };
 
 use anyhow::{Context as _, anyhow};
-use esker_coord::{Attempt, JobError, Store, WorkOptions};
 use esker_coord_api::internal::without_isolation;
+use esker_coord_api::{Attempt, JobError, Store, WorkOptions};
 use esker_dashboard::internal::Metrics;
 use esker_external::internal::{Program, Scope, Signal};
 use futures_util::{
     FutureExt as _,
-    future::{join_all, maybe_done, try_join_all},
+    future::{LocalBoxFuture, join_all, maybe_done, try_join_all},
 };
 use tokio::{
     process::Command,
@@ -31,7 +31,8 @@ use super::{
     options::{QueueSpec, duration},
     run::{PROCESS_ENDED, forward},
 };
-use crate::{config::WORKER, output::printable};
+use crate::internal::WORKER;
+use esker_nostr::text::printable;
 
 /// The time in which a process must say `hello`.
 const START: Duration = Duration::from_mins(2);
@@ -47,14 +48,19 @@ const BLOCKING_PROCESSES: usize = 4;
 const SHARED_PROCESSES: usize = 1;
 
 /// The processes of a worker.
-pub(crate) struct Pools<'a> {
-    pub(crate) store: &'a Store,
-    pub(crate) metrics: &'a Metrics,
-    pub(crate) exec: &'a [OsString],
-    pub(crate) processes: Option<usize>,
-    pub(crate) grace: Duration,
+pub struct Pools<'a> {
+    /// The store of the queues.
+    pub store: &'a Store,
+    /// Counts the runs.
+    pub metrics: &'a Metrics,
+    /// The program and its arguments.
+    pub exec: &'a [OsString],
+    /// The number of processes for each kind of queue, unless it is the default.
+    pub processes: Option<usize>,
+    /// The time in which running jobs may finish at a stop.
+    pub grace: Duration,
     /// Cancelled when no more jobs are to be claimed.
-    pub(crate) stop: &'a CancellationToken,
+    pub stop: &'a CancellationToken,
 }
 
 /// The places for jobs in some processes.
@@ -104,8 +110,13 @@ impl Pool {
 }
 
 impl Pools<'_> {
-    /// Works on the queues that the program names, until the stop.
-    pub(crate) async fn work(&self) -> anyhow::Result<()> {
+    /// Works on the queues that the program names, until the stop. The box lets this crate's optimisation apply to the future.
+    #[inline(never)]
+    pub fn work(&self) -> LocalBoxFuture<'_, anyhow::Result<()>> {
+        Box::pin(self.keep_working())
+    }
+
+    async fn keep_working(&self) -> anyhow::Result<()> {
         // Cancelled when the jobs have ended, and the processes are to exit.
         let over = CancellationToken::new();
         let (first, started) = self.start(&over);

@@ -3,12 +3,12 @@
 use std::{collections::HashMap, pin::pin, sync::Arc, time::Duration};
 
 use anyhow::Context as _;
-use esker_coord::{Attempt, Clock, JobPage, Queue, QueueOptions, Store, StreamEvent};
 use esker_coord_api::internal::{JobList, RESULT_STEP, engine_of, fire_due_schedules};
-use futures_util::{StreamExt as _, stream::FuturesUnordered};
+use esker_coord_api::{Attempt, Clock, JobPage, Queue, QueueOptions, Store, StreamEvent};
+use futures_util::{StreamExt as _, future::LocalBoxFuture, stream::FuturesUnordered};
 use serde::Serialize;
 use tokio::{
-    io::{AsyncRead, AsyncWrite},
+    io::AsyncRead,
     sync::{mpsc, oneshot},
     time::timeout,
 };
@@ -35,18 +35,23 @@ pub(crate) struct Session<'a> {
     pub(crate) clock: Option<&'a Clock>,
 }
 
-impl Session<'_> {
-    /// Serves the program until it closes its side.
-    pub(crate) async fn serve(&self, input: impl AsyncRead + Unpin, output: impl AsyncWrite + Unpin) {
+/// Serves a program on standard input and output until it closes its side. `clock` is the store's, if a test moves it.
+#[inline(never)]
+pub fn serve<'a>(store: &'a Store, clock: Option<&'a Clock>) -> LocalBoxFuture<'a, ()> {
+    Box::pin(async move {
+        let link = &Arc::new(Link::default());
+        let session = Session { store, link, clock };
         let answering = async {
-            let rest = self.take_requests(input, None).await;
-            self.link.end("it has closed its connection".to_owned());
+            let rest = session.take_requests(tokio::io::stdin(), None).await;
+            link.end("it has closed its connection".to_owned());
             rest.await;
-            self.link.close();
+            link.close();
         };
-        let ((), _gone) = tokio::join!(answering, self.link.write(output));
-    }
+        let ((), _gone) = tokio::join!(answering, link.write(tokio::io::stdout()));
+    })
+}
 
+impl Session<'_> {
     /// Reads until the program closes its side. A `hello` goes to `greeted`. Returns a future that ends the open requests, and so
     /// releases the program's locks.
     pub(super) async fn take_requests(
@@ -113,7 +118,7 @@ impl Session<'_> {
         self.link.answer(tag, &message);
     }
 
-    fn queue(&self, name: &str) -> Result<Queue, esker_coord::Error> {
+    fn queue(&self, name: &str) -> Result<Queue, esker_coord_api::Error> {
         self.store.queue(name, QueueOptions::default())
     }
 

@@ -2,7 +2,7 @@
 
 use std::{
     collections::HashMap,
-    io,
+    io::{self, Write as _},
     sync::{Arc, OnceLock},
     time::Duration,
 };
@@ -18,7 +18,7 @@ use tokio::{
 use tokio_util::sync::CancellationToken;
 
 use super::messages::{OfRun, Outgoing, Request};
-use crate::output::printable;
+use esker_nostr::text::printable;
 
 /// The longest line from a program, without its end.
 const MAX_LINE: usize = 16 << 20;
@@ -162,14 +162,18 @@ impl Link {
     }
 
     fn send(&self, letter: char, number: u64, message: &Outgoing<'_>) {
-        let mut json = serde_json::to_vec(message).expect("messages are JSON");
-        // A payload may have line breaks between its tokens.
-        for byte in json.iter_mut().filter(|byte| matches!(byte, b'\n' | b'\r')) {
-            *byte = b' ';
-        }
         let mut unsent = self.unsent.lock();
-        unsent.extend_from_slice(format!("{letter}{number} ").as_bytes());
-        unsent.extend_from_slice(&json);
+        let start = unsent.len();
+        write!(unsent, "{letter}{number} ").expect("a vector takes all bytes");
+        serde_json::to_writer(&mut *unsent, message).expect("messages are JSON");
+        // A payload may have line breaks between its tokens.
+        for byte in &mut unsent[start..] {
+            *byte = if matches!(byte, b'\n' | b'\r') {
+                b' '
+            } else {
+                *byte
+            };
+        }
         unsent.push(b'\n');
         self.has_unsent.notify_one();
     }

@@ -1,6 +1,6 @@
 //! The messages of the protocol. Values pass through as text, so that large numbers stay exact.
 
-use esker_coord::Payload;
+use esker_coord_api::Payload;
 use serde::{Deserialize, Serialize};
 use serde_json::value::{RawValue, to_raw_value};
 

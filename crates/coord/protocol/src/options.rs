@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use esker_coord::{Error, NewJob, Queue, QueueOptions, Repeat, SettingsChange, Start, Store};
+use esker_coord_api::{Error, NewJob, Queue, QueueOptions, Repeat, SettingsChange, Start, Store};
 use serde::Deserialize;
 
 use super::messages::Json;

@@ -8,8 +8,8 @@ use std::{
     task::{Context, Poll},
 };
 
-use esker_coord::{Attempt, JobError, Store};
 use esker_coord_api::internal::Remote;
+use esker_coord_api::{Attempt, JobError, Store};
 use futures_util::{FutureExt as _, future::LocalBoxFuture};
 use serde::Serialize;
 use tokio::sync::{mpsc, oneshot};
@@ -282,14 +282,14 @@ fn broken(reason: impl std::fmt::Display) -> JobError {
     JobError::fail(format!("the worker's process broke the protocol: {reason}"))
 }
 
-fn children(all: &[esker_coord::Child]) -> Json {
+fn children(all: &[esker_coord_api::Child]) -> Json {
     #[derive(Serialize)]
     struct Child {
         id: i64,
         state: &'static str,
         result: Option<Json>,
     }
-    let child = |child: &esker_coord::Child| Child {
+    let child = |child: &esker_coord_api::Child| Child {
         id: child.id,
         state: child.state(),
         result: child.result_as().ok().flatten(),

@@ -1,0 +1,29 @@
+//! Internal to Esker.
+//!
+//! The worker protocol, through which programs in other languages run jobs and use a store (WORK-*). `docs/protocol.md` specifies it.
+
+#![cfg_attr(
+    not(unix),
+    expect(dead_code, reason = "most of it serves `esker worker`, which needs Unix")
+)]
+
+mod link;
+mod messages;
+mod options;
+#[cfg(unix)]
+mod pool;
+mod requests;
+mod run;
+
+use self::{link::Link, requests::Session};
+
+/// For the program `esker` only. It can change in any release.
+#[doc(hidden)]
+pub mod internal {
+    #[cfg(unix)]
+    pub use crate::pool::Pools;
+    pub use crate::requests::serve;
+
+    /// The variable that the processes of a worker have.
+    pub const WORKER: &str = "ESKER_WORKER";
+}
