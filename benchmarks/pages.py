@@ -53,18 +53,18 @@ def replace_block(page: str, name: str, text: str) -> str:
     """Replaces what stands between `<!-- name -->` and the next `<!-- end -->`."""
     block = re.search(f"<!-- {name} -->(.*?)<!-- end -->", page, re.DOTALL)
     if not block or "<!--" in block[1]:
-        sys.exit(f"{text}\n{PAGE} has no block from `<!-- {name} -->` to `<!-- end -->` for the text above")
+        sys.exit(f"{text}\nthe page has no block from `<!-- {name} -->` to `<!-- end -->` for the text above")
     return f"{page[: block.start(1)]}\n\n{text}\n\n{page[block.end(1) :]}"
 
 
-def write_blocks(root: Path, blocks: dict[str, str]) -> None:
-    page = (root / PAGE).read_text()
+def write_blocks(root: Path, blocks: dict[str, str], path: Path = PAGE) -> None:
+    page = (root / path).read_text()
     for name, text in blocks.items():
         page = replace_block(page, name, text)
-    (root / PAGE).write_text(page)
+    (root / path).write_text(page)
     if len(page.encode()) >= MAX_PAGE_BYTES:
-        sys.exit(f"{PAGE} was written, but is too long; shorten it to under {MAX_PAGE_BYTES:,} bytes")
-    print(f"wrote {PAGE}", file=sys.stderr)
+        sys.exit(f"{path} was written, but is too long; shorten it to under {MAX_PAGE_BYTES:,} bytes")
+    print(f"wrote {path}", file=sys.stderr)
 
 
 def chart(panels: dict[str, dict[str, float]]) -> str:

@@ -1,0 +1,42 @@
+"""DBOS for Python."""
+
+import asyncio
+import os
+import threading
+
+from contender import COMMAND, CONCURRENCY, STEPS, URL, marks, ping, report
+from dbos import DBOS, DBOSClient, DBOSConfig, EnqueueOptions
+
+OPTIONS: EnqueueOptions = {"queue_name": "work", "workflow_name": "work"}
+CONFIG: DBOSConfig = {"name": "bench", "system_database_url": URL, "log_level": "ERROR", "application_version": "1"}
+# A worker would otherwise take over the other one's workflows when it starts.
+CONFIG["executor_id"] = str(os.getpid())
+DBOS(config=CONFIG)
+
+
+@DBOS.step()
+def nothing() -> int:
+    return 1
+
+
+@DBOS.workflow(name="work")
+def work(mark: bool) -> None:
+    if mark:
+        report()
+    for _ in range(STEPS):
+        nothing()
+
+
+if COMMAND == "work":
+    DBOS.launch()
+    DBOS.register_queue("work", worker_concurrency=CONCURRENCY, polling_interval_sec=0.01)
+    threading.Event().wait()
+elif COMMAND == "fill":
+    DBOS.launch()
+    DBOS.destroy()
+    client = DBOSClient(system_database_url=URL)
+    for mark in marks():
+        client.enqueue(OPTIONS, mark)
+else:
+    client = DBOSClient(system_database_url=URL)
+    asyncio.run(ping(lambda: client.enqueue_async(OPTIONS, True)))
