@@ -1,4 +1,4 @@
-//! The WebSocket decoder keeps its size limit, and its result does not depend on how the bytes are split.
+//! The WebSocket decoder keeps its size limit, and its result does not depend on how the bytes are split. What is deflated inflates again.
 #![no_main]
 #![expect(dead_code, reason = "the included files also write frames")]
 
@@ -48,6 +48,8 @@ fn decode(bytes: &[u8], step: usize, deflates: bool) -> (Vec<Incoming>, Option<V
 
 libfuzzer_sys::fuzz_target!(|input: (u8, bool, &[u8])| {
     let (step, deflates, bytes) = input;
+    let back = POOL.deflate(bytes, |deflated| POOL.inflate(deflated, bytes.len()));
+    assert_eq!(back.as_deref(), Ok(bytes));
     let whole = decode(bytes, usize::MAX, deflates);
     assert_eq!(decode(bytes, usize::from(step) + 1, deflates), whole);
     for incoming in whole.0 {

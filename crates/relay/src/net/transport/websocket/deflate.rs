@@ -6,7 +6,10 @@
 //! The body of a live event is deflated once for all its receivers. What stands before and after it differs, and goes into blocks that
 //! are not compressed.
 
+// The fuzzer includes this file by its path, which changes where modules are looked for.
+#[path = "deflate/block.rs"]
 mod block;
+#[path = "deflate/context.rs"]
 mod context;
 
 use std::{
