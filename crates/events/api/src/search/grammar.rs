@@ -143,7 +143,7 @@ fn token(text: &str, begins: bool) -> (Option<Token<'_>>, usize) {
             }
             None => (None, 1),
         },
-        b'^' if text[1..].starts_with(|next: char| next.is_alphanumeric() || next == '"') => {
+        b'^' if text[1..].starts_with(|next: char| !next.is_whitespace() && !"^_-.".contains(next)) => {
             (Some(Token::Caret), 1)
         }
         // A `+` that touches only the next word is ordinary text.
@@ -413,6 +413,7 @@ mod tests {
             ("a NOT b -c", "(a & !b & !c)"),
             ("\"a b\"* c* + d", "(a_b* & c*_d)"),
             ("a+\"b c\"+d* e*+f", "(a_b_c_d* & e*_f)"),
+            ("^🔥 ^#tag", "(^🔥 & ^tag)"),
             ("^a + b -^\"c d\"", "(^a_b & !^c_d)"),
             (
                 "NEAR(a \"b) c\" d*) NEAR(a b + c,3)",
@@ -450,7 +451,7 @@ mod tests {
             ("c++ rust c++*", "(c & rust & c*)"),
             ("18+ only +1 1+1=2", "(18 & only & 1 & 1_1_2)"),
             ("+ a + + b +", "(a & b)"),
-            ("x^2 ^ y ^^z ^_^", "(x_2 & y & z)"),
+            ("x^2 ^ y ^^z ^_^ ^(^)", "(x_2 & y & z)"),
             ("5 * 3", "(5 & 3)"),
             ("NEAR (the protocol)", "(near & (the & protocol))"),
             ("NEAR(a OR b) NEAR() NEAR(c", "(near & (a | b) & near & near & c)"),
