@@ -5,6 +5,7 @@ import logging
 
 import procrastinate
 from contender import COMMAND, CONCURRENCY, STEPS, URL, marks, nothing, ping, report
+from procrastinate.types import JSONDict
 from psycopg_pool import AsyncConnectionPool
 
 logging.disable(logging.WARNING)
@@ -27,7 +28,8 @@ async def main() -> None:
             await app.run_worker_async(concurrency=CONCURRENCY, delete_jobs="always")
         elif COMMAND == "fill":
             await app.schema_manager.apply_schema_async()
-            await work.batch_defer_async(*({"mark": mark} for mark in marks()))
+            payloads: list[JSONDict] = [{"mark": mark} for mark in marks()]
+            await work.batch_defer_async(*payloads)
         else:
             await ping(lambda: work.defer_async(mark=True))
 

@@ -131,6 +131,14 @@ def test_work_04_only_the_job_that_kills_its_process_dies(world, language):
     other.result(PATIENCE)
 
 
+def test_work_04_a_job_that_has_returned_is_done_before_another_kills_its_process(on_sqlite, language):
+    on_sqlite.work(language)
+    first = on_sqlite.enqueue("meet", {"max_attempts": 1}, kills=False)
+    until(on_sqlite.read)
+    assert "process ended" in dead(on_sqlite.enqueue("meet", {"max_attempts": 1}, kills=True))
+    assert first.result(PATIENCE) is True
+
+
 def test_work_04_a_handler_that_blocks_its_interpreter_keeps_its_claim(world, language):
     world.work(language, "--processes=2")
     world.enqueue("busy", {"visibility_timeout_s": 2}).result(PATIENCE)

@@ -154,7 +154,8 @@ export class Job {
     }
     this.#hasEnded = true;
     this.channel.forget(this.tag);
-    this.channel.post(this.tag, ...end);
+    // At once, before another job can block or kill this process.
+    this.channel.send(this.tag, ...end);
   }
 
   #verdict(error: unknown): [string, Fields?] {

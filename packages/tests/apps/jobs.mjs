@@ -17,6 +17,15 @@ if (app.isWorker && existsSync('bad-deploy')) throw new Error('a bad deploy');
 
 const add = kept('add', ({ a, b }) => (console.log('output is no message'), a + b), blocking);
 
+let meet;
+kept('meet', async ({ kills }) => {
+  if (!kills) return new Promise((resolve) => ((meet = resolve), log('waits')));
+  meet(true);
+  // This comes after all promises that are ready.
+  await Promise.resolve().then(() => new Promise((resolve) => process.nextTick(resolve)));
+  process.kill(process.pid, 'SIGKILL');
+});
+
 kept('flaky', (_, job) => {
   if (!existsSync('fixed')) throw new RangeError(log(`attempt ${job.attempt}`));
   return 'fixed';

@@ -40,6 +40,19 @@ def add(a, b):
     return a + b
 
 
+met = asyncio.Event()
+
+
+@kept
+async def meet(kills):
+    if not kills:
+        log("waits")
+        return await met.wait()
+    met.set()
+    await asyncio.sleep(0)
+    os.kill(os.getpid(), signal.SIGKILL)
+
+
 @kept
 def flaky():
     if not os.path.exists("fixed"):

@@ -217,9 +217,11 @@ class AsyncJob(_Base):
             run.courier = Courier(self._loop, run.channel)
         self._courier, run.async_job = run.courier, self
 
-    async def step(
-        self, name: str, work: Callable[P, Awaitable[T]] | Callable[P, T], /, *args: P.args, **kwargs: P.kwargs
-    ) -> T:
+    @overload
+    async def step(self, name: str, work: Callable[P, Awaitable[T]], /, *args: P.args, **kwargs: P.kwargs) -> T: ...
+    @overload
+    async def step(self, name: str, work: Callable[P, T], /, *args: P.args, **kwargs: P.kwargs) -> T: ...
+    async def step(self, name: str, work: Callable[..., Any], /, *args: Any, **kwargs: Any) -> Any:
         with self._call("step") as call:
             kind, answer = await self._exchange(call, _beginning(call, name))
             value: Any = None
@@ -237,7 +239,7 @@ class AsyncJob(_Base):
                 _, answer = await self._exchange(call, outcome)
         if error:
             raise error
-        return cast(T, answer["value"])
+        return answer["value"]
 
     async def sleep(self, name: str, duration: Duration) -> None:
         await self._ask("sleep", name=name, seconds=seconds(duration))

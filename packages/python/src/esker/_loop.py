@@ -40,9 +40,9 @@ class Courier:
         """Tells Esker once the handler has had time to react. Until then it gets no other answer, and does not sleep."""
         self._settling.pop(run, None)
         self._settling[run] = self._turn + SETTLING_TURNS
-        self.flush_soon()
+        self._keep_turning()
 
-    def flush_soon(self) -> None:
+    def _keep_turning(self) -> None:
         if not self._is_turning and not self.loop.is_closed():
             self._is_turning = True
             self.loop.call_soon(self._take_turn)
@@ -67,4 +67,4 @@ class Courier:
         self.channel.flush()
         self._is_turning = False
         if self._settling:
-            self.flush_soon()
+            self._keep_turning()

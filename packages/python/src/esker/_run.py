@@ -49,13 +49,13 @@ class Run:
         return ("idle", f'{{"seen":{self.seen}}}')
 
     def end(self, result: Any = None, error: BaseException | None = None) -> None:
-        """The caller flushes the channel."""
+        """Sends the end at once, before another job can block or kill this process."""
         del self.channel.receivers[self.tag]
         self.async_job = None
         try:
-            self.channel.post(self.tag, ("done", {"result": result}) if error is None else self._verdict(error))
+            self.send(("done", {"result": result}) if error is None else self._verdict(error))
         except (TypeError, ValueError, RecursionError) as cause:
-            self.channel.post(self.tag, self._verdict(Fail(f"the task's result is not JSON: {cause}")))
+            self.send(self._verdict(Fail(f"the task's result is not JSON: {cause}")))
 
     def _verdict(self, error: BaseException) -> Message:
         if self.is_cancelled:

@@ -60,7 +60,6 @@ class Runner:
         run.before_write = lambda: self._refuse_open_transaction(run)
         if not task:
             run.end(error=Retry(f"this process has no task {job['queue']!r}"))
-            channel.flush()
         elif task._is_async:
             run.courier = self._courier_for(channel)
             run.courier.deliver(self._start, run)
@@ -87,7 +86,6 @@ class Runner:
             current.reset(token)
             self.running = None
             self._end(run, result, error)
-            run.channel.flush()
             if isinstance(error, KeyboardInterrupt) and not isinstance(self, Worker):
                 raise error
 
@@ -140,8 +138,8 @@ class Runner:
         task.add_done_callback(self._tasks.discard)
 
     async def _run_async(self, run: Run) -> None:
-        loop, task, courier = asyncio.get_running_loop(), asyncio.current_task(), run.courier
-        assert task and courier
+        loop, task = asyncio.get_running_loop(), asyncio.current_task()
+        assert task
         current.set(run)
         run.interrupt = lambda: loop.call_soon_threadsafe(task.cancel)
         try:
@@ -152,7 +150,6 @@ class Runner:
             self._end(run, None, error)
         else:
             self._end(run, result, None)
-        courier.flush_soon()
 
 
 class Worker(Runner):
