@@ -15,8 +15,6 @@ mod pool;
 mod requests;
 mod run;
 
-use self::{link::Link, requests::Session};
-
 /// For the program `esker` only. It can change in any release.
 #[doc(hidden)]
 pub mod internal {

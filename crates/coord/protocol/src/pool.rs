@@ -26,9 +26,10 @@ use tokio::{
 use tokio_util::sync::CancellationToken;
 
 use super::{
-    Link, Session,
+    link::Link,
     messages::Hello,
     options::{QueueSpec, duration},
+    requests::Session,
     run::{PROCESS_ENDED, forward},
 };
 use crate::internal::WORKER;

@@ -16,7 +16,6 @@ schedules, and replaces processes that die or hang.
 
 Example:
   esker worker --store app.db --processes 8 --exec ruby jobs.rb")]
-#[cfg_attr(not(unix), expect(dead_code, reason = "the command needs Unix"))]
 pub(crate) struct Worker {
     /// The number of processes for each kind of queue [default: 4 for blocking queues, 1 for others]
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u16).range(1..=1024))]
