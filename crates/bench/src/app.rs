@@ -83,7 +83,7 @@ struct Tally {
     bytes: u64,
 }
 
-/// How a user connects.
+/// The connection settings of a simulated user.
 #[derive(Clone)]
 struct Visit {
     url: Arc<str>,

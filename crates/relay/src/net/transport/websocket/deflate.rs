@@ -35,7 +35,7 @@ const TAIL: [u8; 4] = [0x00, 0x00, 0xFF, 0xFF];
 /// The most bytes of live events that are kept together with their deflated form. The last one may have more.
 const SHARED_BYTES: usize = 8 << 20;
 
-/// What a client has asked for in its handshake.
+/// The compression parameters negotiated in the handshake.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Agreement {
     /// The binary logarithm of the longest distance that it can look back, from 8 to 15.

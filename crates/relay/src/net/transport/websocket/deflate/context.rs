@@ -21,7 +21,7 @@ const BEFORE_AUTHOR: &[u8] = b"\",\"pubkey\":\"";
 const BEFORE_TIME: &[u8] = b"\",\"created_at\":";
 const BEFORE_SIGNATURE: &[u8] = b"\",\"sig\":\"";
 
-/// How a message is deflated.
+/// The compression settings for one message.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Manner {
     /// The longest distance that the client can look back.
