@@ -31,6 +31,8 @@ pub(crate) struct Jobs {
     journals: BTreeSet<Name>,
     /// The jobs that were cancelled since the journals were written.
     pub(crate) cancelled: Vec<i64>,
+    /// Those of them that were replaced and are in a journal. They may be newer than its last entry.
+    replaced: Vec<(i64, Noted)>,
     pub(crate) gates: BTreeMap<Name, Gate>,
     pub(crate) steps: Steps,
     /// The queues of the jobs that were woken since the listeners were.
@@ -140,7 +142,11 @@ impl Jobs {
         match place {
             Place::New(replaced) => {
                 self.cancelled.extend(replaced);
-                replaced.map(|id| self.rows.remove(&id));
+                let old = replaced.and_then(|id| self.rows.remove(&id));
+                self.replaced.extend(
+                    old.filter(|row| row.in_journal)
+                        .map(|row| (row.job.id, row.noted())),
+                );
                 if let Some((key, _)) = &new.unique {
                     self.free_key(&new.job.queue, key);
                 }
@@ -325,7 +331,7 @@ impl Jobs {
     /// The changes of jobs in journals since they were [`noted`](Self::noted), each with its queue (CJ-15).
     pub(crate) fn changes_since(&mut self, before: &BTreeMap<i64, Noted>) -> Vec<(Name, JobChange)> {
         let after = self.noted();
-        let cancelled = take(&mut self.cancelled);
+        let (cancelled, replaced) = (take(&mut self.cancelled), take(&mut self.replaced));
         let rows = &self.rows;
         let change = |id: i64, noted: &Noted, state| {
             let job = rows.get(&id).map(|row| &row.job);
@@ -339,6 +345,12 @@ impl Jobs {
             };
             (noted.queue.clone(), change)
         };
+        let fleeting = replaced
+            .iter()
+            .filter(|(id, _)| !before.contains_key(id))
+            .flat_map(|(id, noted)| {
+                [ChangedTo::Pending, ChangedTo::Cancelled].map(|state| change(*id, noted, state))
+            });
         let ended = before
             .iter()
             .filter(|(id, _)| !after.contains_key(id))
@@ -367,23 +379,13 @@ impl Jobs {
                 };
                 change(*id, noted, state)
             });
-        ended.chain(changed).collect()
+        ended.chain(fleeting).chain(changed).collect()
     }
 
     /// The jobs in journals.
     pub(crate) fn noted(&self) -> BTreeMap<i64, Noted> {
         let rows = self.rows.iter().filter(|(_, row)| row.in_journal);
-        let noted = |(id, row): (&i64, &Row)| {
-            let noted = Noted {
-                queue: row.job.queue.clone(),
-                state: row.job.state,
-                token: row.token,
-                attempts: row.job.attempts,
-                error: row.job.last_error.clone(),
-            };
-            (*id, noted)
-        };
-        rows.map(noted).collect()
+        rows.map(|(id, row)| (*id, row.noted())).collect()
     }
 
     /// Returns `true` if other jobs may wait for the end of this one.
@@ -539,6 +541,16 @@ impl Row {
             in_journal: false,
             turn: 0,
             sleeps_on: None,
+        }
+    }
+
+    fn noted(&self) -> Noted {
+        Noted {
+            queue: self.job.queue.clone(),
+            state: self.job.state,
+            token: self.token,
+            attempts: self.job.attempts,
+            error: self.job.last_error.clone(),
         }
     }
 

@@ -73,6 +73,14 @@ pub async fn cj_15_a_journal_has_each_change_of_a_job(world: World) {
     assert!(queue.history(job).await.unwrap().is_empty());
 }
 
+pub async fn cj_15_a_job_that_is_replaced_in_its_own_commit_is_in_the_journal(world: World) {
+    let queue = with_journal(&world).await;
+    let jobs = [Repeat::Postpone, Repeat::Replace].map(|repeat| NewJob::new("x").unique("k", repeat));
+    let ids = queue.enqueue_batch(jobs).await.unwrap();
+    assert_eq!(states(&queue, ids[0]).await, [(Pending, 0), (Cancelled, 0)]);
+    assert_eq!(states(&queue, ids[1]).await, [(Pending, 0)]);
+}
+
 pub async fn cj_15_the_journal_tells_how_a_job_ended(world: World) {
     let queue = with_journal(&world).await;
     let failed = queue.enqueue("x").await.unwrap();

@@ -385,6 +385,7 @@ macro_rules! all_rules {
             ],
             journals: [
                 cj_15_a_journal_has_each_change_of_a_job,
+                cj_15_a_job_that_is_replaced_in_its_own_commit_is_in_the_journal,
                 cj_15_the_journal_tells_how_a_job_ended,
                 cj_15_changes_commit_with_their_transaction,
                 cj_15_the_result_of_a_job_is_awaited_from_any_handle,

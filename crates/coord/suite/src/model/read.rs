@@ -1,6 +1,6 @@
 //! Reading and comparing the stored data of both sides.
 
-use esker_coord_api::{ChangedTo, DeadPage, Engine, JobChange, NextTime, ReadFrom, Result, StreamEvent};
+use esker_coord_api::{DeadPage, Engine, JobChange, NextTime, ReadFrom, Result, StreamEvent};
 
 use super::{
     run::{Run, both, equal},
@@ -90,11 +90,7 @@ impl Run {
             };
             let engine = answered("the engine", changes(self.engine(0), ids.0).await)?;
             let memory = answered("memory", changes(&self.memory, ids.1).await)?;
-            let states: Vec<ChangedTo> = engine.iter().map(|change| change.state).collect();
-            // Memory does not see a job that begins and is replaced in one transaction.
-            if !memory.is_empty() || states != [ChangedTo::Pending, ChangedTo::Cancelled] {
-                same("journal", &engine, &memory)?;
-            }
+            same("journal", &engine, &memory)?;
         }
         Ok(())
     }
