@@ -199,3 +199,9 @@ def test_work_07_writes_in_the_apps_transaction_happen_once_through_kills(world,
     until(lambda: json.loads(world.esker("queue", "jobs", "book", "--json")) == [])
     assert entries() == [(job.id, step) for job in jobs for step in range(4)]
     assert world.is_postgres or world.sql("PRAGMA integrity_check") == [("ok",)]
+
+
+def test_cp_02_a_step_that_waits_for_its_own_transaction_fails_with_the_reason(on_postgres, language):
+    on_postgres.work(language)
+    assert "commit that before the job's next call" in dead(on_postgres.enqueue("hasty", {"max_attempts": 1}))
+    assert on_postgres.enqueue("add", a=1, b=1).result(PATIENCE) == 2

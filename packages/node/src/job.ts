@@ -133,6 +133,7 @@ export class Job {
 
   /** Saves a step in the connection's transaction, which therefore commits at most once for this job. */
   saveIn<C extends sql.Connection>(connection: C, name: string, value: unknown = true): sql.In<C, void> {
+    this.channel.send(this.tag, 'save_in_sql');
     const operation = sql.saveStep(this.id, BigInt(this.fields.token as string), name, value, this.store.now);
     return sql.run(connection, operation, this.store.schema, (): void => undefined);
   }

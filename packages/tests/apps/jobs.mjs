@@ -97,6 +97,8 @@ kept('book', async (_, job) => {
   }
 }, blocking);
 
+kept('hasty', (_, job) => transaction(async (connection) => (await job.saveIn(connection, 'first'), job.step('second', () => 2))));
+
 if (process.env.TICK) app.task('tick', (_, job) => void log(`tick ${job.boundary > 0}`), { schedule: '@every 1s', rate: [5, 1] });
 
 await app.work(Object.fromEntries(process.argv.slice(2).map((flag) => flag.slice(2).split('='))));

@@ -148,6 +148,14 @@ def book():
                 time.sleep(0.02)
 
 
+@kept
+def hasty():
+    job = esker.job()
+    with closing(connect()) as connection:
+        job.save_in(connection, "first")
+        job.step("second", lambda: 2)
+
+
 if os.environ.get("TICK"):
 
     @app.task(schedule="@every 1s", rate=(5, 1))

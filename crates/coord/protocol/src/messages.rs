@@ -86,6 +86,7 @@ pub(super) enum OfRun {
         seconds: f64,
     },
     AckInSql {},
+    SaveInSql {},
     Done {
         result: Option<Json>,
     },

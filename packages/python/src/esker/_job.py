@@ -59,6 +59,7 @@ class _Base:
         self._run.send(("timeout", {"seconds": seconds(timeout)}))
 
     def _saving(self, name: str, value: Any) -> _sql.Operation:
+        self._run.send(("save_in_sql", {}))
         return _sql.save_step(self.id, int(self._run.job["token"]), name, value, self._run.app._now)
 
     def _acknowledging(self) -> _sql.Operation:

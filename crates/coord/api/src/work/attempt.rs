@@ -11,8 +11,8 @@ use std::{
     time::{Duration, Instant},
 };
 
-use esker_db_api::sleep;
-use futures_util::future::select;
+use esker_db_api::{Outcome, sleep};
+use futures_util::future::{Either, select};
 use serde::Serialize;
 use tokio::sync::Notify;
 use tokio_util::sync::CancellationToken;
@@ -21,7 +21,12 @@ use super::{
     replay::Replay,
     sequencer::{Driver, Sequencer},
 };
-use crate::{Effects, Job, JobError, JobHandle, Name, Result, StepAction, StepCall};
+use crate::{Effects, Error, Job, JobError, JobHandle, Name, Result, StepAction, StepCall};
+
+/// How long a call waits for a transaction that may be its handler's own.
+const OWN_LOCK_WAIT: Duration = Duration::from_secs(10);
+
+const OWN_LOCK: &str = "the job is locked by the transaction that has saved its step or acknowledged it; commit that before the job's next call";
 
 /// One attempt at running a job. It dereferences to the job, and provides the token that tells the handler to stop.
 pub struct Attempt {
@@ -30,6 +35,8 @@ pub struct Attempt {
     cancellation: OnceLock<CancellationToken>,
     /// True if the job ends with a transaction of the handler.
     pub(super) in_transaction: AtomicBool,
+    /// True once a transaction of the handler has saved a step, which locks the job until that transaction ends.
+    pub(super) has_saved_in: AtomicBool,
     /// The worker's own token.
     pub(super) stopping: CancellationToken,
     /// A child of it, so that a handler cannot stop the worker.
@@ -57,6 +64,7 @@ impl Attempt {
             handle,
             cancellation: OnceLock::new(),
             in_transaction: AtomicBool::new(false),
+            has_saved_in: AtomicBool::new(false),
             stopping,
             stopping_child: OnceLock::new(),
             replay: Mutex::default(),
@@ -166,7 +174,18 @@ impl Attempt {
     ///
     /// Returns `false` if the claim has ended, so report a result before the job is acknowledged.
     pub async fn report<T: Serialize + ?Sized>(&self, value: &T) -> Result<bool> {
-        self.handle.report(value).await
+        self.unless_locked(self.handle.report(value)).await
+    }
+
+    /// Makes a call that writes the job. It fails if it may be waiting for the handler's own transaction, which waits for it (CP-02).
+    pub(super) async fn unless_locked<T>(&self, call: impl Future<Output = Result<T>>) -> Result<T> {
+        if !self.has_saved_in.load(Relaxed) && !self.in_transaction.load(Relaxed) {
+            return call.await;
+        }
+        match select(pin!(call), Box::pin(sleep(OWN_LOCK_WAIT))).await {
+            Either::Left((result, _)) => result,
+            Either::Right(_) => Err(Error::database(OWN_LOCK, Outcome::Unknown)),
+        }
     }
 
     /// The error for a payload or a step that cannot be decoded (CJ-10).

@@ -1,6 +1,9 @@
 //! The children of a job, as its handler uses them (CP-05, CP-12).
 
-use std::hash::{DefaultHasher, Hash as _, Hasher as _};
+use std::{
+    hash::{DefaultHasher, Hash as _, Hasher as _},
+    sync::atomic::Ordering::Relaxed,
+};
 
 use super::{
     Attempt, JobError,
@@ -30,7 +33,8 @@ impl Attempt {
                 None => {
                     call.turn(Rank::Start).await;
                     let live = jobs.len() as u64;
-                    let mut transaction = Transaction::new(self.handle.engine.begin().await?);
+                    let mut transaction =
+                        Transaction::new(self.unless_locked(self.handle.engine.begin()).await?);
                     if !self.spawn_checked(&mut transaction, &name, queue, jobs).await? {
                         return Err(other_use(&name));
                     }
@@ -67,6 +71,7 @@ impl Attempt {
         }
         let body = async {
             let is_new = self.spawn_checked(effects, &name, queue, jobs).await?;
+            self.has_saved_in.fetch_or(is_new, Relaxed);
             if !is_new
                 && self
                     .find(&call, &name)

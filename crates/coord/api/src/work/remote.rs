@@ -52,6 +52,11 @@ impl<'a> Remote<'a> {
         self.attempt.handle.token()
     }
 
+    /// Notes that the process saves a step in a transaction of its own (CP-02).
+    pub fn note_save_in(attempt: &Attempt) {
+        attempt.has_saved_in.store(true, Relaxed);
+    }
+
     /// An error about the value of a step, which a signal may then correct (CP-10).
     pub fn about(error: JobError, step: &str) -> JobError {
         step_name(step).map_or_else(|invalid| invalid, |step| error.about(step))

@@ -1,6 +1,6 @@
 //! The steps of a job that save results, and what all calls of a handler share (CP-*).
 
-use std::sync::{MutexGuard, PoisonError};
+use std::sync::{MutexGuard, PoisonError, atomic::Ordering::Relaxed};
 
 use serde::{Serialize, de::DeserializeOwned};
 
@@ -128,7 +128,10 @@ impl Attempt {
         let (call, name) = (self.sequencer.enter(), step_name(name)?);
         let save = StepAction::Save(self.handle.claim.clone(), encode(value).map_err(lasting)?);
         match call.run(self.write_in(effects, &name, save)).await? {
-            StepReply::Stored(_) => Ok(()),
+            StepReply::Stored(_) => {
+                self.has_saved_in.store(true, Relaxed);
+                Ok(())
+            }
             _ => Err(JobError::retry(format!(
                 "the step {:?} was saved already",
                 name.as_str()
@@ -166,7 +169,7 @@ impl Attempt {
     }
 
     pub(super) async fn act(&self, call: StepCall) -> Result<StepReply, JobError> {
-        held(self.handle.engine.step(call).await?)
+        held(self.unless_locked(self.handle.engine.step(call)).await?)
     }
 
     /// Like [`act`](Self::act). The step is in doubt until the caller remembers it.
@@ -188,7 +191,7 @@ impl Attempt {
             replay.is_loaded().then(|| replay.next_order())
         };
         self.note_write(&call);
-        held(effects.engine().step(call).await?)
+        held(self.unless_locked(effects.engine().step(call)).await?)
     }
 
     fn note_write(&self, call: &StepCall) {
