@@ -31,7 +31,7 @@ pub(crate) struct Jobs {
     journals: BTreeSet<Name>,
     /// The jobs that were cancelled since the journals were written.
     pub(crate) cancelled: Vec<i64>,
-    /// Those of them that were replaced and are in a journal. They may be newer than its last entry.
+    /// The replaced jobs among them that have a journal. One that was enqueued in the same commit has no entry yet.
     replaced: Vec<(i64, Noted)>,
     pub(crate) gates: BTreeMap<Name, Gate>,
     pub(crate) steps: Steps,

@@ -23,7 +23,7 @@ use super::{
 };
 use crate::{Effects, Error, Job, JobError, JobHandle, Name, Result, StepAction, StepCall};
 
-/// How long a call waits for a transaction that may be its handler's own.
+/// The timeout for a call that may be blocked by the handler's own open transaction.
 const OWN_LOCK_WAIT: Duration = Duration::from_secs(10);
 
 const OWN_LOCK: &str = "the job is locked by the transaction that has saved its step or acknowledged it; commit that before the job's next call";
@@ -177,7 +177,7 @@ impl Attempt {
         self.unless_locked(self.handle.report(value)).await
     }
 
-    /// Makes a call that writes the job. It fails if it may be waiting for the handler's own transaction, which waits for it (CP-02).
+    /// Runs a call that writes the job. Times out rather than deadlock with the handler's own transaction (CP-02).
     pub(super) async fn unless_locked<T>(&self, call: impl Future<Output = Result<T>>) -> Result<T> {
         if !self.has_saved_in.load(Relaxed) && !self.in_transaction.load(Relaxed) {
             return call.await;
