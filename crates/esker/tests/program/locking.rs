@@ -57,7 +57,8 @@ fn hold(folder: &Folder, name: &str) {
     });
 }
 
-/// Starts `lock run` with a shell script, and waits until the script runs.
+/// Starts `lock run` with a shell script, and waits until the script runs. On a busy machine, a lock with a ttl of two seconds
+/// can be lost before that.
 fn start(folder: &Folder, options: &[&str], script: &str) -> (Running, BufReader<ChildStdout>) {
     let script = format!("echo started; {script}");
     let args = [&["lock", "run", "l"], options, &["--", "sh", "-c", &script]].concat();
@@ -193,7 +194,7 @@ fn the_lock_is_renewed_while_the_command_runs() {
 fn when_the_lock_is_lost_the_command_and_its_processes_are_stopped() {
     let folder = Folder::new();
     for script in ["sleep 1000; true", "trap '' TERM; sleep 1000; sleep 1000"] {
-        let (mut running, out) = start(&folder, &["--ttl", "2"], script);
+        let (mut running, out) = start(&folder, &["--ttl", "9"], script);
         folder.ok(&["lock", "release", "l"]);
         let errors = stderr(&mut running);
         assert!(
@@ -256,7 +257,7 @@ fn the_wait_for_the_lock_is_limited_while_the_store_fails_too() {
 fn the_command_is_stopped_if_the_lock_cannot_be_renewed() {
     let (database, folder) = (Database::new(), Folder::new());
     let wire = Wire::to(&database.url());
-    let options = ["--ttl", "2", "--store", wire.url()];
+    let options = ["--ttl", "9", "--store", wire.url()];
     let (mut running, out) = start(&folder, &options, "exec sleep 600");
     // Each renewal now fails at once, so there are many before the lock expires.
     wire.cut();
