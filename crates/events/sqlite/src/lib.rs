@@ -23,9 +23,9 @@
 //! The tag index, in `tag_index/`, finds events by tag value, author and id. It is a log-structured merge
 //! tree (LSM tree), stored in tables of the same file and split into shards (slices) by key range:
 //!
-//! - `waiting.rs`: the memtable, which holds the newest rows. `flush.rs` writes it.
+//! - `memtable.rs`: the memtable, which holds the newest rows. `flush.rs` writes it.
 //! - `part.rs` and `block.rs`: the format of the sorted, immutable runs. `cursor.rs` reads them.
-//! - `merging.rs`: compaction. `policy.rs` decides when it is due, and `step.rs` divides it into steps that a
+//! - `compaction.rs`: merges of runs. `policy.rs` decides when it is due, and `step.rs` divides it into steps that a
 //!   reader can prepare.
 //! - `heads.rs` caches the first rows of scans.
 

@@ -1,8 +1,9 @@
-//! The tag index. Its newest rows wait in memory, are read from there, and are written in slices.
+//! The tag index, which is a log-structured merge tree (LSM tree). Its newest rows wait in a memtable for each slice, are read from
+//! there, and are flushed slice by slice.
 //!
 //! An event has a row for each of its tags, for its author and for its id. Their keys are random, so in a B-tree each would change a page of
 //! its own. The rows of a slice of the key range are therefore written together, as a packed run that never changes (`part.rs`), and runs
-//! are merged as they add up (`merging.rs`). The rows are a set: no run overrides another, and a removal only sets a bit (`removed.rs`).
+//! are merged as they add up (`compaction.rs`). The rows are a set: no run overrides another, and a removal only sets a bit (`removed.rs`).
 //!
 //! The file records for each slice up to which `seq` it has all rows (`slices.rs`). Later rows are derived from the events themselves,
 //! which every process can do. [`TagCache`] keeps the derived rows, and nothing is lost with it.
@@ -12,10 +13,11 @@
 //! slice was flushed or their event was removed.
 
 mod block;
+pub(crate) mod compaction;
 mod cursor;
 mod flush;
 pub(crate) mod heads;
-pub(crate) mod merging;
+mod memtable;
 pub(crate) mod part;
 mod policy;
 pub(crate) mod removed;
@@ -28,11 +30,10 @@ mod step;
 mod tests;
 pub(crate) mod unpacked;
 pub(crate) mod upkeep;
-mod waiting;
 
+pub(crate) use memtable::Newest;
+pub use memtable::WAITING_ROW_BYTES;
 pub(crate) use rows::Row;
-pub(crate) use waiting::Newest;
-pub use waiting::WAITING_ROW_BYTES;
 
 use std::{
     ops::ControlFlow,
@@ -51,11 +52,11 @@ use crate::{
     keys::Secret,
     tag_index::{
         heads::Heads,
+        memtable::{DIRECTORY_BYTES, Events, Kinds, Memtable},
         policy::BulkLoad,
         rows::TagRows,
         runs::RunCache,
         slices::{SLICES, Slices, slice_of},
-        waiting::{DIRECTORY_BYTES, Events, Kinds, Waiting},
     },
 };
 
@@ -88,7 +89,7 @@ struct Rows {
     /// Older snapshots may need rows of events that were removed before their rows were derived.
     oldest_snapshot: i64,
     events: Events,
-    slices: Vec<Waiting>,
+    slices: Vec<Memtable>,
 }
 
 impl TagCache {
@@ -107,7 +108,7 @@ impl TagCache {
 
     /// The number of waiting rows that this process knows.
     pub(crate) fn len(&self) -> usize {
-        self.read().slices.iter().map(Waiting::len).sum()
+        self.read().slices.iter().map(Memtable::len).sum()
     }
 
     /// Gathers the waiting rows with these tags and kinds, for a snapshot whose newest `seq` is `last`. Returns `false` if the
@@ -145,7 +146,7 @@ impl TagCache {
         let derived = self.derive_rows(sql, from, last)?;
         let complete = i64::try_from(derived.len()).unwrap_or(i64::MAX) >= last - from;
         let mut rows = self.write();
-        rows.slices.resize_with(SLICES, Waiting::default);
+        rows.slices.resize_with(SLICES, Memtable::default);
         rows.give_up(slices.complete_to.iter().copied().enumerate());
         if !complete {
             rows.oldest_snapshot = rows.oldest_snapshot.max(last);

@@ -22,7 +22,7 @@ use crate::{
     damage, indexes, rows, sums,
     tag_index::{
         Row,
-        merging::Merger,
+        compaction::Compactor,
         removed::Removed,
         rows::TagRows,
         runs::{RunCache, Runs},
@@ -301,8 +301,8 @@ impl Rules {
         slices.try_for_each(|rows| merger.rewrite(slice_of(rows[0].tag), rows))
     }
 
-    fn merger<'c>(&'c self, sql: &'c Connection) -> Result<Merger<'c>, DatabaseError> {
-        Merger::new(sql, &self.runs, self.writer.options.clock.now())
+    fn merger<'c>(&'c self, sql: &'c Connection) -> Result<Compactor<'c>, DatabaseError> {
+        Compactor::new(sql, &self.runs, self.writer.options.clock.now())
     }
 }
 

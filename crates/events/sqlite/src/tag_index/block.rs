@@ -60,6 +60,11 @@ pub(super) fn pack(rows: &[Row], block: &mut Vec<u8>) -> usize {
         let flags = if has_ids { HAS_MARKS | HAS_IDS } else { HAS_MARKS };
         block[start - 2..start].copy_from_slice(&(length | flags).to_be_bytes());
     }
+    debug_assert!(
+        rows[..packed].is_sorted_by(|a, b| *a > b.at_most()),
+        "a block has each row once, in descending order"
+    );
+    debug_assert!(packed <= MOST_ROWS);
     packed
 }
 
@@ -79,7 +84,7 @@ pub(super) struct Malformed;
 
 /// Reads the rows of a block.
 #[derive(Debug)]
-pub(super) struct Reader {
+pub(super) struct BlockDecoder {
     bytes: Vec<u8>,
     at: usize,
     group_end: usize,
@@ -88,7 +93,7 @@ pub(super) struct Reader {
     row: Row,
 }
 
-impl Reader {
+impl BlockDecoder {
     pub(super) fn new(bytes: Vec<u8>) -> Self {
         Self {
             bytes,
@@ -227,7 +232,7 @@ mod tests {
     }
 
     fn read(block: &[u8], most: &Row) -> Result<Vec<Row>, Malformed> {
-        let mut reader = Reader::new(block.to_vec());
+        let mut reader = BlockDecoder::new(block.to_vec());
         std::iter::from_fn(|| reader.next(most).transpose()).collect()
     }
 

@@ -8,14 +8,14 @@ use crate::{
     keys::Key,
     tag_index::{
         Row, block, damaged,
-        part::{self, Directory, Fence},
+        part::{self, BlockIndex, FencePointer},
         runs::{Parts, RunCache},
         unpacked::Pages,
     },
 };
 
 /// A place among the rows of some runs. It only moves down, and gives a row once even if several runs have it.
-pub(crate) struct Cursor<'c> {
+pub(crate) struct MergeIterator<'c> {
     sql: &'c Connection,
     cache: &'c RunCache,
     sources: Vec<Source>,
@@ -37,12 +37,12 @@ struct Run {
     parts: Parts,
     /// The next block to read is at least this one: a part, and a block within it.
     next: (usize, usize),
-    directory: Option<(usize, Arc<Directory>)>,
+    directory: Option<(usize, Arc<BlockIndex>)>,
     /// The block at hand, with its fence.
-    block: Option<(Fence, block::Reader)>,
+    block: Option<(FencePointer, block::BlockDecoder)>,
 }
 
-impl<'c> Cursor<'c> {
+impl<'c> MergeIterator<'c> {
     pub(super) fn new<'r>(
         sql: &'c Connection,
         cache: &'c RunCache,
@@ -54,7 +54,8 @@ impl<'c> Cursor<'c> {
         let mut sources = Vec::new();
         for parts in runs {
             // The rows of a tag begin in this part, if there are any.
-            let number = parts.partition_point(|part| part.last > Fence::of(&Row::first_of(first.tag)));
+            let number =
+                parts.partition_point(|part| part.last > FencePointer::of(&Row::first_of(first.tag)));
             let Some(part) = parts.get(number) else { continue };
             let directory = cache.directory(sql, part)?;
             if first.tag != last_tag || directory.may_have(last_tag) {
@@ -123,7 +124,7 @@ impl<'c> Cursor<'c> {
     /// returns the last row that it has read.
     fn streak(
         &mut self,
-        read: impl FnOnce(&mut block::Reader, Option<&Row>) -> Result<Row, block::Malformed>,
+        read: impl FnOnce(&mut block::BlockDecoder, Option<&Row>) -> Result<Row, block::Malformed>,
     ) -> Result<Option<Row>, Error> {
         let Some((&(_, number), others)) = self.heads.split_last() else {
             return Ok(None);
@@ -191,7 +192,7 @@ impl<'c> Cursor<'c> {
 impl Run {
     /// The next row that is not above `most`.
     fn next(&mut self, sql: &Connection, cache: &RunCache, most: &Row) -> Result<Option<Row>, Error> {
-        let wanted = Fence::of(most);
+        let wanted = FencePointer::of(most);
         loop {
             if let Some((_, block)) = self.block.as_mut().filter(|(fence, _)| *fence <= wanted)
                 && let Some(row) = block.next(most).map_err(|_| damaged())?
@@ -205,7 +206,12 @@ impl Run {
     }
 
     /// Reads the next block that reaches down to a fence. Returns `false` if there is none.
-    fn read_block(&mut self, sql: &Connection, cache: &RunCache, wanted: Fence) -> Result<bool, Error> {
+    fn read_block(
+        &mut self,
+        sql: &Connection,
+        cache: &RunCache,
+        wanted: FencePointer,
+    ) -> Result<bool, Error> {
         self.next = self
             .next
             .max((self.parts.partition_point(|part| part.last > wanted), 0));

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use esker_db_sqlite::{Error, Savepoint, rusqlite::Connection};
 
 use crate::{
-    tag_index::{merging::Merger, slices::Slices},
+    tag_index::{compaction::Compactor, slices::Slices},
     writing::{EventWriter, added::Added},
 };
 
@@ -20,6 +20,11 @@ impl EventWriter {
         while flushed.len() < most && done < due {
             let slice = slices.next();
             let (derived_to, mut rows) = self.tag_cache.waiting(slice, slices.complete_to[slice]);
+            debug_assert!(
+                rows.iter()
+                    .all(|row| (slices.complete_to[slice] + 1..=derived_to).contains(&row.key.seq)),
+                "a flush writes only rows that the file lacks, and all are within the new bound"
+            );
             rows.sort_unstable_by(|a, b| b.cmp(a));
             merger.add(slice, &rows)?;
             (slices.complete_to[slice], slices.flushes) = (derived_to, slices.flushes + 1);
@@ -33,7 +38,7 @@ impl EventWriter {
         Ok(())
     }
 
-    pub(crate) fn merger<'c>(&'c self, sql: &'c Connection) -> Result<Merger<'c>, Error> {
-        Merger::new(sql, &self.tag_cache.runs, self.options.clock.now())
+    pub(crate) fn merger<'c>(&'c self, sql: &'c Connection) -> Result<Compactor<'c>, Error> {
+        Compactor::new(sql, &self.tag_cache.runs, self.options.clock.now())
     }
 }

@@ -24,14 +24,14 @@ const PROBES: u32 = 5;
 
 /// The leading fields of a block's last row. Several blocks in a row may have the same.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) struct Fence {
+pub(super) struct FencePointer {
     tag: i64,
     kind: u16,
     is_public: bool,
     time: u32,
 }
 
-impl Fence {
+impl FencePointer {
     /// The bytes of a fence in a part without rows of rooms. In another part, each has one more for its half.
     const NARROW: usize = 14;
 
@@ -70,7 +70,7 @@ pub(super) struct Part {
     /// A random number. Unlike the numbers of blocks, it is not used again after a rollback or a merge.
     pub(super) stamp: i64,
     /// The fence of its last block.
-    pub(super) last: Fence,
+    pub(super) last: FencePointer,
 }
 
 impl Part {
@@ -82,23 +82,23 @@ impl Part {
 
 /// The fence of each block of a part, and a Bloom filter of its tags.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) struct Directory {
-    pub(super) fences: Box<[Fence]>,
+pub(super) struct BlockIndex {
+    pub(super) fences: Box<[FencePointer]>,
     /// Empty if there is no filter.
     filter: Box<[u64]>,
 }
 
-impl Directory {
+impl BlockIndex {
     pub(super) fn read(sql: &Connection, part: &Part, with_filter: bool) -> Result<Self, Error> {
         let mut statement = sql.prepare_cached(
             "SELECT fences, iif(?2, filter, x''), length(last) FROM esker_tag_parts WHERE first_block = ?1",
         )?;
         let mut rows = statement.query(params![part.blocks.start, with_filter])?;
         let row = rows.next()?.ok_or_else(damaged)?;
-        let fences = blob(row, 0)?.chunks_exact(Fence::NARROW.max(row.get(2)?));
+        let fences = blob(row, 0)?.chunks_exact(FencePointer::NARROW.max(row.get(2)?));
         let (words, _) = blob(row, 1)?.as_chunks();
         Ok(Self {
-            fences: fences.filter_map(Fence::from_bytes).collect(),
+            fences: fences.filter_map(FencePointer::from_bytes).collect(),
             filter: words.iter().copied().map(u64::from_be_bytes).collect(),
         })
     }
@@ -134,19 +134,19 @@ pub(super) fn list(sql: &Connection, run: i64) -> Result<Vec<Part>, Error> {
         Ok(Part {
             blocks: row.get(0)?..row.get(1)?,
             stamp: row.get(2)?,
-            last: Fence::from_bytes(blob(row, 3)?).ok_or_else(damaged)?,
+            last: FencePointer::from_bytes(blob(row, 3)?).ok_or_else(damaged)?,
         })
     };
     statement.query_and_then([run], part)?.collect()
 }
 
 /// A block of the file, if it is there.
-pub(super) fn read_block(sql: &Connection, number: i64) -> Result<Option<block::Reader>, Error> {
+pub(super) fn read_block(sql: &Connection, number: i64) -> Result<Option<block::BlockDecoder>, Error> {
     let mut statement = sql.prepare_cached(BLOCK)?;
     Ok(statement
         .query_row([number], |row| row.get(0))
         .optional()?
-        .map(block::Reader::new))
+        .map(block::BlockDecoder::new))
 }
 
 /// The rows of a block, which are none if it is missing or malformed.
@@ -165,7 +165,7 @@ const NEXT_BLOCK: &str = "SELECT 1 + max(coalesce((SELECT max(block) FROM esker_
 pub(super) struct Packed {
     pub(super) blocks: Vec<Vec<u8>>,
     pub(super) rows: usize,
-    fences: Vec<Fence>,
+    fences: Vec<FencePointer>,
     tags: Vec<i64>,
     newest: Option<i64>,
 }
@@ -178,7 +178,7 @@ impl Packed {
             let mut block = Vec::with_capacity(4 << 10);
             done += block::pack(&rows[done..], &mut block);
             self.blocks.push(block);
-            self.fences.push(Fence::of(&rows[done - 1]));
+            self.fences.push(FencePointer::of(&rows[done - 1]));
         }
         for row in &rows[..done] {
             self.newest = self.newest.max(Some(row.key.time));
@@ -199,7 +199,7 @@ impl Packed {
             newest,
             ..
         } = self;
-        let width = Fence::NARROW + usize::from(fences.iter().any(|fence| !fence.is_public));
+        let width = FencePointer::NARROW + usize::from(fences.iter().any(|fence| !fence.is_public));
         let fences: Vec<u8> = fences.iter().flat_map(|fence| fence.bytes(width)).collect();
         let Some(last) = fences.rchunks_exact(width).next() else {
             return Ok(());
@@ -298,7 +298,7 @@ mod tests {
         let (own, others) = (tags(5_000), tags(10_000));
         let bytes = filter(&own);
         let words = bytes.as_chunks().0.iter().copied().map(u64::from_be_bytes);
-        let directory = Directory {
+        let directory = BlockIndex {
             fences: Box::default(),
             filter: words.collect(),
         };

@@ -8,14 +8,14 @@ const WIDE: usize = 16;
 /// How soon a run is merged with the smaller ones. The ratio differs between slices, so that their large merges do not all come at the
 /// same time.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Policy {
+pub(super) enum CompactionStrategy {
     /// Once it has at most 0.6 to 1.4 times their rows. That rewrites less, so it is for the writes that somebody waits for.
     Lazy,
     /// Once it has at most 1.5 to 3.4 times their rows. That leaves fewer runs to read, so it is for sweeps.
     Eager,
 }
 
-impl Policy {
+impl CompactionStrategy {
     /// The number of a slice's smallest runs that should be merged, from the rows of each in ascending order.
     pub(super) fn due(self, slice: usize, sizes: impl Iterator<Item = usize>) -> usize {
         let divisor = match self {

@@ -13,8 +13,8 @@ use crate::{
     keys::Key,
     tag_index::{
         Row,
-        cursor::Cursor,
-        part::{self, Directory, Part},
+        cursor::MergeIterator,
+        part::{self, BlockIndex, Part},
         slices::{SLICES, Slices, slice_of},
     },
 };
@@ -33,8 +33,8 @@ struct Listing {
 #[derive(Clone)]
 struct Size;
 
-impl Weighter<i64, Arc<Directory>> for Size {
-    fn weight(&self, _: &i64, directory: &Arc<Directory>) -> u64 {
+impl Weighter<i64, Arc<BlockIndex>> for Size {
+    fn weight(&self, _: &i64, directory: &Arc<BlockIndex>) -> u64 {
         directory.bytes()
     }
 }
@@ -43,7 +43,7 @@ impl Weighter<i64, Arc<Directory>> for Size {
 #[derive(Debug)]
 pub(crate) struct RunCache {
     listings: Box<[Mutex<Option<Arc<Listing>>>]>,
-    directories: Cache<i64, Arc<Directory>, Size>,
+    directories: Cache<i64, Arc<BlockIndex>, Size>,
     /// The cache that shrinks by the size of the directories.
     lender: Option<cache::Cache>,
 }
@@ -71,14 +71,14 @@ impl RunCache {
         }
     }
 
-    pub(super) fn directory(&self, sql: &Connection, part: &Part) -> Result<Arc<Directory>, Error> {
+    pub(super) fn directory(&self, sql: &Connection, part: &Part) -> Result<Arc<BlockIndex>, Error> {
         if let Some(directory) = self.directories.get(&part.stamp) {
             return Ok(directory);
         }
         // Fences must fit, and filters only save reads. So the filters of a large store get what room there is, those of ids first.
         let eighths = if part.has_ids() { 7 } else { 5 };
         let has_room = self.directories.weight() < self.directories.capacity() / 8 * eighths;
-        let directory = Arc::new(Directory::read(sql, part, has_room)?);
+        let directory = Arc::new(BlockIndex::read(sql, part, has_room)?);
         self.directories.insert(part.stamp, Arc::clone(&directory));
         if let Some(lender) = &self.lender {
             lender.set_aside(self.directories.weight());
@@ -109,15 +109,15 @@ impl<'c> Runs<'c> {
     }
 
     /// The rows of a tag, from `first` down.
-    pub(crate) fn of_tag(&self, first: Row) -> Result<Cursor<'c>, Error> {
+    pub(crate) fn of_tag(&self, first: Row) -> Result<MergeIterator<'c>, Error> {
         self.cursor(first, first.tag, i64::MIN)
     }
 
     /// The rows from `first` down to those of `last_tag`, which is in the same slice. It skips the runs that end before `since`.
-    pub(crate) fn cursor(&self, first: Row, last_tag: i64, since: i64) -> Result<Cursor<'c>, Error> {
+    pub(crate) fn cursor(&self, first: Row, last_tag: i64, since: i64) -> Result<MergeIterator<'c>, Error> {
         let listing = self.of_slice(slice_of(first.tag))?;
         let runs = listing.runs.iter().take_while(|(newest, _)| *newest >= since);
-        Cursor::new(
+        MergeIterator::new(
             self.sql,
             self.cache,
             runs.map(|(_, parts)| parts),

@@ -7,7 +7,7 @@ use esker_db_sqlite::{
 
 use crate::tag_index::{
     Row,
-    part::{self, Directory, Fence, Part},
+    part::{self, BlockIndex, FencePointer, Part},
     removed,
     slices::slice_of,
 };
@@ -53,12 +53,12 @@ pub(crate) fn is_sound(sql: &Connection, slice: usize) -> Result<bool, Error> {
 
 /// The rows of a part, if its directory leads to them.
 fn sound_rows(sql: &Connection, part: &Part) -> Result<Option<Vec<Row>>, Error> {
-    let directory = Directory::read(sql, part, true)?;
+    let directory = BlockIndex::read(sql, part, true)?;
     let (mut rows, mut fences) = (Vec::new(), Vec::new());
     for block in part.blocks.clone() {
         let own = part::readable_rows(sql, block)?;
         let Some(last) = own.last() else { return Ok(None) };
-        fences.push(Fence::of(last));
+        fences.push(FencePointer::of(last));
         rows.extend(own);
     }
     let leads = *fences == *directory.fences && fences.last() == Some(&part.last);

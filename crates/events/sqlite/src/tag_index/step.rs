@@ -4,7 +4,7 @@ use esker_db_sqlite::{Error, rusqlite::Connection};
 
 use crate::tag_index::{
     Row,
-    cursor::Cursor,
+    cursor::MergeIterator,
     part::Packed,
     removed::Removed,
     runs::{Parts, RunCache},
@@ -15,7 +15,7 @@ use crate::tag_index::{
 const CHUNK: usize = 2_048;
 
 /// A merge that has begun, as one snapshot has it.
-pub(super) struct Merge {
+pub(super) struct Compaction {
     pub(super) slice: usize,
     pub(super) output: i64,
     /// The rows of the output so far.
@@ -28,8 +28,8 @@ pub(super) struct Merge {
 }
 
 /// The next part of a merge's output, which is not in the file yet.
-pub(super) struct Step {
-    pub(super) merge: Merge,
+pub(super) struct CompactionStep {
+    pub(super) merge: Compaction,
     pub(super) packed: Packed,
     /// The rows that were read, with those of removed events.
     pub(super) read: usize,
@@ -37,7 +37,7 @@ pub(super) struct Step {
     pub(super) rest: Option<Row>,
 }
 
-impl Merge {
+impl Compaction {
     /// True if both are the same merge at the same row.
     pub(super) fn is_level_with(&self, other: &Self) -> bool {
         self.first == other.first && self.identity() == other.identity()
@@ -56,8 +56,8 @@ impl Merge {
         cache: &RunCache,
         removed: &mut Removed<'_>,
         most: usize,
-    ) -> Result<Step, Error> {
-        let mut cursor = Cursor::new(
+    ) -> Result<CompactionStep, Error> {
+        let mut cursor = MergeIterator::new(
             sql,
             cache,
             &self.inputs,
@@ -72,7 +72,7 @@ impl Merge {
             rows.drain(..packed.add(&rows, false));
         }
         packed.add(&rows, true);
-        Ok(Step {
+        Ok(CompactionStep {
             merge: self,
             packed,
             read,

@@ -8,8 +8,8 @@ use esker_testing::{random::Random, thorough::scaled};
 
 use super::{
     Row,
-    merging::{Merger, Task},
-    policy::Policy,
+    compaction::{Compactor, Task},
+    policy::CompactionStrategy,
     removed::{self, Known, Removed},
     rows::{NO_REST, UNMARKED},
     runs::{RunCache, Runs},
@@ -81,7 +81,7 @@ impl File {
     fn add(&mut self, count: i64) {
         let rows: BTreeSet<Row> = (0..count).map(|_| self.row()).collect();
         let descending: Vec<Row> = rows.iter().rev().copied().collect();
-        Merger::new(&self.sql, &self.cache, 0)
+        Compactor::new(&self.sql, &self.cache, 0)
             .unwrap()
             .add(SLICE, &descending)
             .unwrap();
@@ -89,7 +89,7 @@ impl File {
     }
 
     fn rewrite(&self, without: &[Row]) {
-        Merger::new(&self.sql, &self.cache, 0)
+        Compactor::new(&self.sql, &self.cache, 0)
             .unwrap()
             .rewrite(SLICE, without)
             .unwrap();
@@ -99,7 +99,7 @@ impl File {
     /// Takes a step of a large purge, as a sweep does.
     fn purge_step(&self, known: &mut Known) {
         let (mut merger, purge) = (
-            Merger::new(&self.sql, &self.cache, 0).unwrap(),
+            Compactor::new(&self.sql, &self.cache, 0).unwrap(),
             Task::Purge { slice: SLICE },
         );
         merger.perform(purge).unwrap();
@@ -226,7 +226,7 @@ fn store_k09_runs_stay_few_and_no_write_rewrites_the_index() {
 fn store_k09_a_reader_prepares_a_large_merge_and_only_a_current_step_is_written() {
     let (mut file, purge) = (File::new(1), Task::Purge { slice: SLICE });
     file.add(70_000);
-    let merger = || Merger::new(&file.sql, &file.cache, 0).unwrap();
+    let merger = || Compactor::new(&file.sql, &file.cache, 0).unwrap();
     let mut first = merger();
     first.perform(purge).unwrap();
     assert_eq!((first.spent, first.has_time()), (0, false));
@@ -297,12 +297,15 @@ fn store_k09_a_new_block_takes_the_page_of_an_obsolete_one() {
 
 #[test]
 fn store_k09_slices_of_one_size_are_not_merged_at_the_same_time() {
-    let merged = |policy: Policy, rows| {
+    let merged = |policy: CompactionStrategy, rows| {
         (0..SLICES)
             .filter(|slice| policy.due(*slice, [100, rows].into_iter()) > 0)
             .count()
     };
-    for (policy, sizes) in [(Policy::Lazy, [60, 100, 140]), (Policy::Eager, [150, 250, 340])] {
+    for (policy, sizes) in [
+        (CompactionStrategy::Lazy, [60, 100, 140]),
+        (CompactionStrategy::Eager, [150, 250, 340]),
+    ] {
         assert_eq!(sizes.map(|rows| merged(policy, rows)), [SLICES, SLICES / 2, 0]);
     }
 }
@@ -334,22 +337,22 @@ fn store_k10_merges_never_delay_a_purge() {
         (5, Task::Purge { slice: 5 }),
         (
             3,
-            Task::Merge {
+            Task::Compaction {
                 slice: 3,
-                policy: Policy::Eager,
+                policy: CompactionStrategy::Eager,
             },
         ),
         (
             2,
-            Task::Merge {
+            Task::Compaction {
                 slice: 2,
-                policy: Policy::Eager,
+                policy: CompactionStrategy::Eager,
             },
         ),
         (1, Task::Delete { run: 1 }),
     ] {
         assert_eq!(
-            next_task(&sql, |_| true, Policy::Eager, 20, 1).unwrap(),
+            next_task(&sql, |_| true, CompactionStrategy::Eager, 20, 1).unwrap(),
             Some(task)
         );
         sql.execute("DELETE FROM esker_tag_runs WHERE slice = ?1", [slice])

@@ -12,9 +12,9 @@ use crate::{
     SqliteStore,
     store::error,
     tag_index::{
-        merging::{EFFORT, Merger, Task},
+        compaction::{Compactor, EFFORT, Task},
         part::PART_ROWS,
-        policy::Policy,
+        policy::CompactionStrategy,
         removed::Known,
     },
 };
@@ -34,7 +34,7 @@ const LAST_REMOVAL: &str = "SELECT max(forgotten_to, coalesce((SELECT max(seq) F
 pub(super) fn next_task(
     sql: &Connection,
     share: impl Fn(usize) -> bool,
-    policy: Policy,
+    policy: CompactionStrategy,
     began: i64,
     removed_to: i64,
 ) -> Result<Option<Task>, Error> {
@@ -49,7 +49,7 @@ pub(super) fn next_task(
         match state.as_str() {
             _ if !share(slice) => {}
             "building" | "live" if is_old => return Ok(Some(Task::Purge { slice })),
-            "building" => building = Some(Task::Merge { slice, policy }),
+            "building" => building = Some(Task::Compaction { slice, policy }),
             "live" => sizes.push((slice, rows)),
             _ if is_old => return Ok(Some(Task::Delete { run })),
             _ => delete = Some(Task::Delete { run }),
@@ -58,7 +58,8 @@ pub(super) fn next_task(
     sizes.sort_unstable();
     let merge = sizes.chunk_by(|a, b| a.0 == b.0).find_map(|runs| {
         let slice = runs[0].0;
-        (policy.due(slice, runs.iter().map(|(_, rows)| *rows)) > 0).then_some(Task::Merge { slice, policy })
+        (policy.due(slice, runs.iter().map(|(_, rows)| *rows)) > 0)
+            .then_some(Task::Compaction { slice, policy })
     });
     // A merge uses the pages of obsolete runs, which is cheaper than to delete them first.
     Ok(building.or(merge).or(delete))
@@ -81,11 +82,11 @@ impl SqliteStore {
                 let task = next_task(
                     sql,
                     |slice| slice % WORKERS == number,
-                    Policy::Lazy,
+                    CompactionStrategy::Lazy,
                     i64::MIN,
                     i64::MIN,
                 )?;
-                Ok(task.filter(|task| matches!(task, Task::Merge { .. })))
+                Ok(task.filter(|task| matches!(task, Task::Compaction { .. })))
             };
             self.work_on(due, &left)
         };
@@ -105,7 +106,8 @@ impl SqliteStore {
             )
         };
         let removed_to = self.database.read(Duration::MAX, last_removal).await?;
-        let due = move |sql: &Connection| next_task(sql, |_| true, Policy::Eager, began, removed_to);
+        let due =
+            move |sql: &Connection| next_task(sql, |_| true, CompactionStrategy::Eager, began, removed_to);
         self.work_on(due, &AtomicUsize::new(rows)).await
     }
 
@@ -146,7 +148,7 @@ impl SqliteStore {
     /// Changes the runs in a write of its own.
     pub(crate) async fn merge<T: Send + 'static>(
         &self,
-        work: impl FnOnce(&mut Merger<'_>, &Connection) -> Result<T, Error> + Send + 'static,
+        work: impl FnOnce(&mut Compactor<'_>, &Connection) -> Result<T, Error> + Send + 'static,
     ) -> Result<T, Error> {
         let writer = self.writer.clone();
         let write = move |savepoint: &mut Savepoint<'_>| {

@@ -14,11 +14,11 @@ use crate::{
     tag_index::{
         Row,
         part::{self, PART_ROWS, Packed},
-        policy::Policy,
+        policy::CompactionStrategy,
         removed::{Known, Removed},
         runs::RunCache,
         slices::{self, slice_of},
-        step::{Merge, Step},
+        step::{Compaction, CompactionStep},
     },
     view::newest_offset,
 };
@@ -55,7 +55,10 @@ enum State {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Task {
     /// A merge has begun, or is due.
-    Merge { slice: usize, policy: Policy },
+    Compaction {
+        slice: usize,
+        policy: CompactionStrategy,
+    },
     /// All runs are to be merged into one, after any merge that has begun.
     Purge { slice: usize },
     /// The run is obsolete.
@@ -63,7 +66,7 @@ pub(super) enum Task {
 }
 
 /// Changes the runs within one write, or prepares that in a snapshot.
-pub(crate) struct Merger<'c> {
+pub(crate) struct Compactor<'c> {
     sql: &'c Connection,
     cache: &'c RunCache,
     removed: Removed<'c>,
@@ -77,7 +80,7 @@ pub(crate) struct Merger<'c> {
     pub(super) least_inputs: usize,
 }
 
-impl<'c> Merger<'c> {
+impl<'c> Compactor<'c> {
     pub(crate) fn new(sql: &'c Connection, cache: &'c RunCache, now: i64) -> Result<Self, Error> {
         let newest = newest_offset(sql)?;
         Ok(Self {
@@ -94,6 +97,14 @@ impl<'c> Merger<'c> {
 
     /// Adds rows of a slice, which are in descending order, and merges in proportion to their number.
     pub(crate) fn add(&mut self, slice: usize, rows: &[Row]) -> Result<(), Error> {
+        debug_assert!(
+            rows.is_sorted_by(|a, b| a > b),
+            "a run has each row once, in descending order"
+        );
+        debug_assert!(
+            rows.iter().all(|row| slice_of(row.tag) == slice),
+            "a run has the rows of one slice"
+        );
         let mut live = rows.to_vec();
         self.removed.drop_from(&mut live)?;
         if live.is_empty() {
@@ -106,7 +117,7 @@ impl<'c> Merger<'c> {
             self.append(run, packed)?;
         }
         self.publish(slice, run, live.len())?;
-        self.work(slice, Policy::Lazy, EFFORT * live.len(), usize::MAX)
+        self.work(slice, CompactionStrategy::Lazy, EFFORT * live.len(), usize::MAX)
     }
 
     /// Adds rows of any slices, in any order.
@@ -156,8 +167,8 @@ impl<'c> Merger<'c> {
     }
 
     /// Reads the next step of a task's merge, if one has begun. It changes nothing.
-    pub(super) fn prepare(&self, task: Task, known: &mut Known) -> Result<Option<Step>, Error> {
-        let (Task::Merge { slice, .. } | Task::Purge { slice }) = task else {
+    pub(super) fn prepare(&self, task: Task, known: &mut Known) -> Result<Option<CompactionStep>, Error> {
+        let (Task::Compaction { slice, .. } | Task::Purge { slice }) = task else {
             return Ok(None);
         };
         let Some(merge) = self.newest_merge(slice, &self.list(slice)?)? else {
@@ -171,7 +182,7 @@ impl<'c> Merger<'c> {
     }
 
     /// Writes a step that was prepared in an earlier snapshot, unless another write has come first.
-    pub(super) fn apply(&mut self, step: Step) -> Result<(), Error> {
+    pub(super) fn apply(&mut self, step: CompactionStep) -> Result<(), Error> {
         let slice = step.merge.slice;
         match self.newest_merge(slice, &self.list(slice)?)? {
             Some(merge) if merge.is_level_with(&step.merge) => self.write(step),
@@ -182,14 +193,14 @@ impl<'c> Merger<'c> {
     /// Takes a step of a task.
     pub(super) fn perform(&mut self, task: Task) -> Result<(), Error> {
         match task {
-            Task::Merge { slice, policy } => self.work(slice, policy, PART_ROWS, LARGE),
+            Task::Compaction { slice, policy } => self.work(slice, policy, PART_ROWS, LARGE),
             Task::Purge { slice } => {
                 let mut runs = self.list(slice)?;
                 runs.retain(|run| run.state != State::Obsolete);
                 if runs.iter().all(|run| run.state == State::Live) {
                     self.begin(slice, &runs)?;
                 }
-                self.work(slice, Policy::Eager, PART_ROWS, LARGE)
+                self.work(slice, CompactionStrategy::Eager, PART_ROWS, LARGE)
             }
             Task::Delete { run } => {
                 self.spent += self.shorten(run, usize::MAX)?.saturating_sub(1) * DELETION;
@@ -199,7 +210,13 @@ impl<'c> Merger<'c> {
     }
 
     /// Merges about `budget` rows, but stops at a merge of more than `largest`. Small merges come first, because they keep the runs few.
-    fn work(&mut self, slice: usize, policy: Policy, mut budget: usize, largest: usize) -> Result<(), Error> {
+    fn work(
+        &mut self,
+        slice: usize,
+        policy: CompactionStrategy,
+        mut budget: usize,
+        largest: usize,
+    ) -> Result<(), Error> {
         while budget > 0 {
             let runs = self.list(slice)?;
             let is_free = |run: &&Run| run.state == State::Live && run.output.is_none();
@@ -228,14 +245,14 @@ impl<'c> Merger<'c> {
     }
 
     /// The unfinished merge that began last among a slice's runs.
-    fn newest_merge(&self, slice: usize, runs: &[Run]) -> Result<Option<Merge>, Error> {
+    fn newest_merge(&self, slice: usize, runs: &[Run]) -> Result<Option<Compaction>, Error> {
         let in_state = |state| runs.iter().filter(move |run| run.state == state);
         let Some(output) = in_state(State::Building).max_by_key(|run| run.number) else {
             return Ok(None);
         };
         let inputs = in_state(State::Live).filter(|run| run.output == Some(output.number));
         let parts = |run: &Run| part::list(self.sql, run.number).map(Into::into);
-        Ok(Some(Merge {
+        Ok(Some(Compaction {
             slice,
             output: output.number,
             written: output.rows,
@@ -288,7 +305,7 @@ impl<'c> Merger<'c> {
     }
 
     /// Writes the next part of a merge.
-    fn write(&mut self, step: Step) -> Result<(), Error> {
+    fn write(&mut self, step: CompactionStep) -> Result<(), Error> {
         let (merge, rows) = (&step.merge, step.merge.written + step.packed.rows);
         self.spent += step.read;
         self.append(merge.output, step.packed)?;

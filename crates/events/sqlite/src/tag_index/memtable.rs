@@ -32,6 +32,12 @@ impl Events {
     /// Adds the newest event, and gives its number.
     pub(crate) fn push(&mut self, event: Shared) -> u32 {
         let place = u32::try_from(self.events.len()).expect("few events wait");
+        debug_assert!(
+            self.events
+                .back()
+                .is_none_or(|(last, _)| last.key.seq < event.key.seq),
+            "events come in the order of the log"
+        );
         let latest = self.events.back().map_or(i64::MIN, |(_, latest)| *latest);
         self.events.push_back((event, latest.max(event.key.time)));
         self.first.wrapping_add(place)
@@ -129,14 +135,14 @@ impl<'k> Kinds<'k> {
 
 /// The rows of one slice.
 #[derive(Debug, Default)]
-pub(crate) struct Waiting {
+pub(crate) struct Memtable {
     /// Rows up to this `seq` were dropped, because the file has them.
     pub(crate) given_up_to: i64,
     tags: HashMap<i64, SmallVec<[Posting; 1]>, DefaultHashBuilder>,
     len: usize,
 }
 
-impl Waiting {
+impl Memtable {
     pub(crate) fn len(&self) -> usize {
         self.len
     }
