@@ -12,7 +12,7 @@ use esker_events_api::{
     Accepted, Change,
     keys::{self, Key, Secret, id_order},
 };
-use esker_nostr::{Event, EventFields as _};
+use esker_nostr::{Event, EventFields as _, kind};
 use quick_cache::{Weighter, sync::Cache};
 
 use crate::rows;
@@ -23,14 +23,16 @@ pub(crate) enum Index {
     Ids,
     Authors,
     Tags,
+    /// The tags of replaceable events.
+    Lists,
 }
 
-/// The rows of an index with one value and one kind. Ids have the kind 0.
+/// The rows of an index with one value, and with one kind or any.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub(crate) struct Path {
     pub(crate) index: Index,
     pub(crate) value: i64,
-    pub(crate) kind: u16,
+    pub(crate) kind: Option<u16>,
 }
 
 impl Path {
@@ -40,17 +42,21 @@ impl Path {
             .into_iter()
             // Any of these may have an index by the time that a query asks for it.
             .chain(secret.long_tags(event, |_| true))
-            .map(move |tag| (Index::Tags, tag, kind));
-        let others = [
-            (Index::Ids, id_order(event.id()), 0),
-            (Index::Authors, keys::author(event.pubkey()), kind),
-        ];
-        tags.chain(others)
+            .map(|tag| (Index::Tags, tag));
+        let with_kinds = tags.chain([(Index::Authors, keys::author(event.pubkey()))]);
+        let lists = kind::is_replaceable(kind)
+            .then(|| secret.tags(event))
+            .into_iter()
+            .flatten();
+        with_kinds
+            .flat_map(move |(index, value)| [(index, value, Some(kind)), (index, value, None)])
+            .chain(lists.map(|tag| (Index::Lists, tag, None)))
+            .chain([(Index::Ids, id_order(event.id()), None)])
             .map(|(index, value, kind)| Self { index, value, kind })
     }
 
     fn number(self) -> i64 {
-        self.value ^ i64::from(self.kind)
+        self.value ^ self.kind.map_or(0, |kind| i64::from(kind) + 1)
     }
 }
 
@@ -95,7 +101,7 @@ pub(crate) struct Merge {
     pub(crate) index: Index,
     pub(crate) values: Vec<i64>,
     /// In ascending order.
-    pub(crate) kinds: Vec<u16>,
+    pub(crate) kinds: Vec<Option<u16>>,
     pub(crate) from: SortKey,
     pub(crate) since: i64,
     pub(crate) limit: usize,
@@ -155,7 +161,7 @@ impl Changes {
 struct Followed {
     to: Moment,
     /// The new events of paths, for each index.
-    added: [Changes; 3],
+    added: [Changes; 4],
     /// The removals, by id.
     removed: Changes,
 }
@@ -166,7 +172,7 @@ impl Followed {
         let changes = || Changes(vec![to.offset; places].into());
         Self {
             to,
-            added: [changes(), changes(), changes()],
+            added: std::array::from_fn(|_| changes()),
             removed: changes(),
         }
     }
@@ -247,7 +253,7 @@ const ENTRY: u64 = 140;
 const MOST_KINDS: usize = 64;
 
 /// The heads of one value, in the order of their kinds. A feed finds those of an author with one look-up.
-type OfValue = Arc<[(u16, Head)]>;
+type OfValue = Arc<[(Option<u16>, Head)]>;
 
 #[derive(Clone)]
 struct Size;
@@ -273,13 +279,13 @@ pub(crate) struct Heads {
 }
 
 impl Heads {
-    /// Keeps heads up to a number of bytes. An eighth of them is for the four tables of changes.
+    /// Keeps heads up to a number of bytes. An eighth of them is for the five tables of changes.
     pub(crate) fn new(bytes: u64, secret: Secret) -> Self {
         let count = |size: u64| usize::try_from(bytes / size).unwrap_or(usize::MAX).max(1);
         Self {
             known: Cache::with_weighter(count(2 * ENTRY), bytes - bytes / 8, Size),
             log: RwLock::default(),
-            places: count(8 * 4 * size_of::<i64>() as u64),
+            places: count(8 * 5 * size_of::<i64>() as u64),
             secret,
         }
     }
@@ -308,7 +314,7 @@ impl Heads {
     }
 
     /// Keeps heads of one value, beside those of its other kinds.
-    pub(crate) fn keep(&self, index: Index, value: i64, mut heads: Vec<(u16, Head)>) {
+    pub(crate) fn keep(&self, index: Index, value: i64, mut heads: Vec<(Option<u16>, Head)>) {
         let known = self.known.peek(&(index, value));
         if let Some(known) = known.filter(|known| known.len() <= MOST_KINDS) {
             heads.extend(known.iter().cloned());
@@ -353,8 +359,9 @@ impl Heads {
         let mut known = Vec::with_capacity(merge.values.len());
         for &value in &merge.values {
             let heads = self.known.get(&(merge.index, value)).unwrap_or_default();
-            let ends_above =
-                |(kind, head): &(u16, Head)| head.end > merge.from && merge.kinds.binary_search(kind).is_ok();
+            let ends_above = |(kind, head): &(Option<u16>, Head)| {
+                head.end > merge.from && merge.kinds.binary_search(kind).is_ok()
+            };
             if heads.iter().any(ends_above) {
                 return Err(Lack::Unsuited);
             }
@@ -425,7 +432,7 @@ mod tests {
         let merges = [Merge {
             index: Index::Authors,
             values: vec![keys::author(own.pubkey())],
-            kinds: vec![1],
+            kinds: vec![Some(1)],
             from: (i64::MAX, i64::MAX),
             since: 0,
             limit: 10,
@@ -443,7 +450,7 @@ mod tests {
                 Index::Authors,
                 merges[0].values[0],
                 vec![(
-                    1,
+                    Some(1),
                     Head {
                         read,
                         keys,
@@ -480,12 +487,12 @@ mod tests {
             end: WHOLE,
         };
         for value in 0..30 {
-            heads.keep(Index::Tags, value, vec![(1, head.clone())]);
+            heads.keep(Index::Tags, value, vec![(Some(1), head.clone())]);
         }
         let merge = || Merge {
             index: Index::Tags,
             values: (0..30).collect(),
-            kinds: vec![1],
+            kinds: vec![Some(1)],
             from: (500, 0),
             since: 0,
             limit: 500,

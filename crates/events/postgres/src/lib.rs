@@ -23,8 +23,8 @@
 //!
 //! - `plan.rs` chooses the index scans (walks) of a filter, and `walk.rs` writes them in SQL.
 //! - `moment.rs` asks for the newest offset, which validates the caches.
-//! - `remembered.rs` reads missing heads, and `texts.rs` missing texts.
-//! - `outline.rs` counts from index rows.
+//! - `remembered.rs` reads missing heads with the statements of `head_rows.rs`, and `texts.rs` missing texts.
+//! - `counting.rs` and `outline.rs` answer from index rows alone.
 
 mod audiences;
 mod change_log;

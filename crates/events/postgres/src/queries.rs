@@ -1,6 +1,8 @@
 //! Answers queries in rounds. The keys of the newest candidates of every filter come from remembered heads and from one statement, as of
 //! the earlier of the two moments. Their texts come from memory, or from a further statement; each candidate is then compared with the filters.
 
+mod counting;
+mod head_rows;
 mod moment;
 mod outline;
 mod plan;

@@ -246,6 +246,15 @@ impl PostgresStore {
             }
         }
         let reach = if with_rooms { Reach::ALL } else { Reach::PUBLIC }.for_each(&filters);
+        let mut left = self.writer.options.query_budget;
+        let selection = self.selection(
+            Progress::of(&Query::new(Filters::clone(&filters)))?,
+            Reaches::clone(&reach),
+        );
+        let counted = selection.count(&mut Source::pool(&self.writer, &mut left)).await;
+        if let Some(counted) = self.within_budget(counted, left, &filters)? {
+            return Ok(counted);
+        }
         let (mut count, mut as_of) = (0, 0);
         self.outline_all((filters, reach), Detail::Offsets, |part| {
             (count, as_of) = (count + part.offsets.len() as u64, part.as_of);

@@ -39,7 +39,7 @@ fn of_authors(authors: u64, kind: u16) -> Filter {
         .kinds([kind])
 }
 
-fn shapes(notes: &[Arc<Event>]) -> [Filters; 6] {
+fn shapes(notes: &[Arc<Event>]) -> [Filters; 9] {
     [
         of_authors(25, 1).limit(40),
         Filter {
@@ -51,6 +51,12 @@ fn shapes(notes: &[Arc<Event>]) -> [Filters; 6] {
             ..of_authors(30, 1)
         },
         of_authors(30, 0),
+        Filter {
+            kinds: None,
+            ..of_authors(25, 1).limit(40)
+        },
+        Filter::parse(br##"{"#t":["0","1","4"],"limit":30}"##).unwrap(),
+        Filter::parse(br##"{"#t":["4"],"until":590,"limit":5}"##).unwrap(),
         Filter::parse(br##"{"#t":["0","1","2"],"kinds":[1,7],"limit":30}"##).unwrap(),
         Filter::default().ids(notes[560..].iter().map(|note| note.id())),
     ]
@@ -95,7 +101,9 @@ async fn store_f17_a_query_shows_each_write_of_another_relay_at_once() {
     writer.insert_batch(notes[..570].to_vec()).await;
     for (at, pair) in (0..).zip(notes[570..].chunks(2)) {
         compare().await;
-        writer.insert_batch([pair, &[event(3, 0, at)]].concat()).await;
+        writer
+            .insert_batch([pair, &[event(3, 0, at), event(4, 3, 570 + 2 * at)]].concat())
+            .await;
         compare().await;
         let removed = Filter::default().ids([pair[usize::from(at % 2 == 0)].id()]);
         assert_eq!(writer.delete([removed].into()).await.unwrap(), 1);

@@ -17,7 +17,7 @@ use super::{
 use crate::{parameters::Parameters, rows};
 
 /// While more expired events than this wait for the sweep, only an event tells whether it is hidden.
-const MOST_EXPIRED: usize = 10_000;
+pub(super) const MOST_EXPIRED: usize = 10_000;
 
 /// A part reads the texts of events with at most this many statements.
 const MOST_READS: usize = 16;
@@ -91,36 +91,52 @@ impl Selection<'_> {
         Ok(Some(more))
     }
 
-    /// Reads the next rows, unless the filter or the place in its result needs whole events.
+    /// The one filter that is open, with its half, its range and its walk, unless it or the place in its result needs whole events.
+    pub(super) fn only_walk(&self) -> Option<(&Filter, Half, Range, Walk)> {
+        let mut open = (0..self.progress.filters.len()).filter(|index| self.progress.is_open(*index));
+        let (Some(0), None) = (open.next(), open.next()) else {
+            return None;
+        };
+        let (filter, &[half]) = (&self.progress.filters[0], self.halves(0)) else {
+            return None;
+        };
+        if Reach::at(&self.reach, 0).narrowed(filter, half).is_some() {
+            return None;
+        }
+        // Only whole ids tell which events with the last sort key were given already.
+        let after = self.progress.after;
+        let is_between = after.is_none_or(|after| Key::after(after).position() == after);
+        let range = Range::after(after, filter.since, filter.until).filter(|_| is_between)?;
+        Some((
+            filter,
+            half,
+            range.within(half)?,
+            only_walk(filter, self.writer.secret)?,
+        ))
+    }
+
+    /// A query for the offsets of expired events, with one more than [`MOST_EXPIRED`] at most.
+    pub(super) fn expired(&self, parameters: &mut Parameters<'_>) -> String {
+        let now = self
+            .expired_by
+            .map_or_else(|| "NULL".to_owned(), |now| parameters.bigint(now));
+        format!("SELECT seq FROM {{schema}}.events WHERE expires <= {now} LIMIT {MOST_EXPIRED} + 1")
+    }
+
+    /// Reads the next rows of the [only walk](Self::only_walk).
     async fn leads(
         &mut self,
         source: &mut Source<'_>,
         outline: &Outline,
         most: usize,
     ) -> Result<Option<Leads>, Error> {
-        let mut open = (0..self.progress.filters.len()).filter(|index| self.progress.is_open(*index));
-        let (Some(0), None) = (open.next(), open.next()) else {
-            return Ok(None);
-        };
-        let (filter, &[half]) = (&self.progress.filters[0], self.halves(0)) else {
-            return Ok(None);
-        };
-        if Reach::at(&self.reach, 0).narrowed(filter, half).is_some() {
-            return Ok(None);
-        }
-        // Only whole ids tell which events with the last sort key were given already.
-        let after = self.progress.after;
-        let is_between = after.is_none_or(|after| Key::after(after).position() == after);
-        let range = Range::after(after, filter.since, filter.until).filter(|_| is_between);
-        let range = range.and_then(|range| range.within(half));
-        let Some((range, walk)) = range.zip(only_walk(filter, self.writer.secret)) else {
+        let Some((filter, half, range, walk)) = self.only_walk() else {
             return Ok(None);
         };
         let remaining = usize::try_from(self.progress.remaining[0]).unwrap_or(usize::MAX);
         let limit = most.min(remaining).clamp(1, 1 << 20) + 1;
         let mut parameters = Parameters::default();
-        let stranger = filter.reader.as_ref().filter(|reader| reader.keys.is_empty());
-        let unseen = stranger.map_or(&[][..], |reader| &reader.private_kinds);
+        let (private, unseen) = private_kinds(filter);
         let Some(proofs) = walk.proofs(
             range,
             limit,
@@ -130,16 +146,10 @@ impl Selection<'_> {
         ) else {
             return Ok(None);
         };
-        let private = filter
-            .reader
-            .iter()
-            .flat_map(|reader| reader.private_kinds.iter().copied());
-        let (private, needed) = (parameters.kinds(private), needed(outline));
-        let expired = self
-            .expired_by
-            .map_or_else(|| "NULL".to_owned(), |now| parameters.bigint(now));
+        let (private, needed) = (parameters.kinds(private.iter().copied()), needed(outline));
+        let expired = self.expired(&mut parameters);
         let sql = format!(
-            "l.last_offset, ARRAY (SELECT seq FROM {{schema}}.events WHERE expires <= {expired} LIMIT {MOST_EXPIRED} + 1), k.*, l.has_audiences \
+            "l.last_offset, ARRAY ({expired}), k.*, l.has_audiences \
              FROM {{schema}}.event_log l CROSS JOIN (SELECT array_agg(time), array_agg(id_order), array_agg(seq), \
              array_agg(CASE WHEN is_match AND kind <> ALL ({private}) THEN {needed} END), bool_or(ends_early) IS TRUE FROM ({proofs}) w) k"
         );
@@ -180,7 +190,16 @@ fn only_walk(filter: &Filter, secret: Secret) -> Option<Walk> {
     (filter.limit.is_none() || !matches!(walk, Walk::Lists(..))).then_some(walk)
 }
 
-fn marks(filter: &Filter, secret: Secret) -> Vec<i64> {
+/// The kinds whose rows prove nothing about this reader's right, and those of which the reader sees no event.
+pub(super) fn private_kinds(filter: &Filter) -> (&[u16], &[u16]) {
+    match &filter.reader {
+        Some(reader) if reader.keys.is_empty() => (&reader.private_kinds, &reader.private_kinds),
+        Some(reader) => (&reader.private_kinds, &[]),
+        None => (&[], &[]),
+    }
+}
+
+pub(super) fn marks(filter: &Filter, secret: Secret) -> Vec<i64> {
     let authors = filter.authors.iter().flat_map(|authors| authors.iter());
     authors
         .map(|author| keys::author(*author) ^ i64::from(rows::mark(*author, secret)))

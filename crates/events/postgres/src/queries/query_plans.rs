@@ -6,9 +6,10 @@ use esker_nostr::{Filter, Keys};
 use esker_testing::postgres;
 
 use super::{
+    head_rows::{of_paths, of_tags},
     plan::ways,
     texts::TEXTS,
-    walk::{Range, Walk, heads, of_all_kinds},
+    walk::{Range, Walk},
 };
 use crate::{BY_INDEX, SCHEMA, parameters::Parameters};
 
@@ -114,13 +115,13 @@ async fn check_walks(events: &str) {
             let mut parameters = Parameters::default();
             if let Some(merge) = walk.merge(range, limit) {
                 statements.push((
-                    heads(&merge.paths(), limit, (100, 0), &mut parameters),
+                    of_paths(&merge.paths(), limit, (100, 0), &mut parameters),
                     parameters,
                 ));
             }
             if let Walk::Tags(tags, _) = &walk {
                 let mut parameters = Parameters::default();
-                statements.push((of_all_kinds(tags.clone(), limit, &mut parameters), parameters));
+                statements.push((of_tags(tags.clone(), limit, &mut parameters), parameters));
             }
             let mut parameters = Parameters::default();
             if let Some(proofs) = walk.proofs(range, limit, vec![0], &[4], &mut parameters) {

@@ -1,15 +1,14 @@
 //! Finds keys in the [heads](crate::heads), and reads those heads from the server that are unknown or too short.
 
-use std::sync::Arc;
+use std::{collections::BTreeSet, sync::Arc};
 
 use esker_db_postgres::Error;
 use esker_events_api::keys::Key;
 use tokio_postgres::Row;
 
 use super::{
-    Now,
+    Now, head_rows,
     source::{ERA, Source, read_keys},
-    walk,
 };
 use crate::{
     heads::{Head, Heads, Index, Lack, Merge, Moment, Path, SortKey, WHOLE, sort_key},
@@ -101,10 +100,17 @@ impl<'p> Read<'p> {
     fn plan(merges: &[Merge], found: &'p [Result<Vec<Key>, Lack>], is_first: bool) -> Option<Vec<Self>> {
         let mut reads = Vec::new();
         for (merge, found) in merges.iter().zip(found) {
-            let has_kinds_of_tags = merge.index == Index::Tags && merge.kinds.len() > 2;
+            let has_kinds_of_tags =
+                merge.index == Index::Tags && (merge.kinds.len() > 2 || merge.kinds == [None]);
             reads.push(match found {
                 Ok(_) => continue,
                 Err(Lack::Unsuited) => return None,
+                Err(Lack::Unknown(paths)) if merge.index == Index::Lists => Self {
+                    paths,
+                    depth: merge.limit,
+                    end: WHOLE,
+                    is_by_tag: false,
+                },
                 Err(Lack::Unknown(paths)) => {
                     // The tags that are left are the frequent ones.
                     let sharing = if has_kinds_of_tags && !is_first {
@@ -138,15 +144,21 @@ impl<'p> Read<'p> {
         self.paths.chunk_by(|a, b| a.value == b.value)
     }
 
+    fn is_of_lists(&self) -> bool {
+        self.paths.first().is_some_and(|path| path.index == Index::Lists)
+    }
+
     fn statement(&self, parameters: &mut Parameters<'_>) -> String {
         if self.is_by_tag {
-            walk::of_all_kinds(
+            head_rows::of_tags(
                 self.by_value().map(|paths| paths[0].value).collect(),
                 RARE,
                 parameters,
             )
+        } else if self.is_of_lists() {
+            head_rows::of_lists(self.paths, self.depth, self.end, parameters)
         } else {
-            walk::heads(self.paths, self.depth, self.end, parameters)
+            head_rows::of_paths(self.paths, self.depth, self.end, parameters)
         }
     }
 
@@ -159,14 +171,22 @@ impl<'p> Read<'p> {
         for (key, number) in read_keys(row, 4).zip(numbers) {
             found[usize::try_from(number - 1).unwrap_or_default()].push((key, kinds.next()));
         }
+        // All tags of lists share their search, and so its end.
+        let shared_end = self.is_of_lists().then(|| {
+            let all: BTreeSet<Key> = read_keys(row, 4).collect();
+            all.first()
+                .filter(|_| all.len() >= self.depth)
+                .map_or(self.end, |key| sort_key(*key).max(self.end))
+        });
         let head = |path: &Path, found: &[(Key, Option<i32>)]| {
-            let own = found
-                .iter()
-                .filter(|(_, kind)| kind.is_none_or(|kind| kind == i32::from(path.kind)));
+            let own = found.iter().filter(|(_, kind)| {
+                kind.zip(path.kind)
+                    .is_none_or(|(kind, own)| kind == i32::from(own))
+            });
             let mut keys: Vec<Key> = own.map(|(key, _)| *key).collect();
             keys.sort_unstable_by(|a, b| b.cmp(a));
             let last = keys.get(self.depth - 1).filter(|_| !self.is_by_tag);
-            let end = last.map_or(self.end, |key| sort_key(*key));
+            let end = shared_end.or(last.copied().map(sort_key)).unwrap_or(self.end);
             let keys = if keys.is_empty() {
                 Arc::default()
             } else {

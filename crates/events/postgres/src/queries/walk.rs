@@ -11,7 +11,7 @@ use esker_events_api::{
 };
 
 use crate::{
-    heads::{Index, Merge, Path, SortKey},
+    heads::{Index, Merge, SortKey},
     parameters::Parameters,
     rows::{AT_ADDRESS, WITH_ID, list_entry, list_rest},
 };
@@ -35,6 +35,12 @@ pub(crate) enum Walk {
     Tags(Vec<i64>, Option<Vec<u16>>),
     /// The replaceable events with one of these tags in their lists, of all kinds or of some.
     Lists(Vec<i64>, Option<Vec<u16>>),
+}
+
+/// A query for the paths `p` of a walk, and one for the rows of such a path.
+pub(crate) struct DistinctRows {
+    pub(crate) paths: String,
+    pub(crate) of_path: String,
 }
 
 /// The part of an index that a walk reads, from the newest event to the oldest.
@@ -96,15 +102,15 @@ const SAMPLE: usize = 48;
 const HALVED: usize = 256;
 
 /// The conditions that a row `x` is on the path `p`.
-const BY_AUTHOR: &str = "x.author = p.value AND x.kind = p.kind";
-const BY_TAG: &str = "x.tag = p.value AND x.kind = p.kind";
+pub(super) const BY_AUTHOR: &str = "x.author = p.value AND x.kind = p.kind";
+pub(super) const BY_TAG: &str = "x.tag = p.value AND x.kind = p.kind";
 
-const EVENTS: &str = "{schema}.events";
-const TAGS: &str = "{schema}.event_tags";
+pub(super) const EVENTS: &str = "{schema}.events";
+pub(super) const TAGS: &str = "{schema}.event_tags";
 
 /// The kinds under a leading value and their newest times, with one search for each. The order includes the time, which only the leading
 /// value's index has. In a store of mostly one author, Postgres would otherwise look for another among all events by kind.
-const KINDS_PRESENT: &str = "
+pub(super) const KINDS_PRESENT: &str = "
     WITH RECURSIVE present AS (
         (SELECT kind, time FROM TABLE x WHERE x.LEADING = l.value ORDER BY kind DESC, time DESC LIMIT 1)
         UNION ALL
@@ -113,7 +119,7 @@ const KINDS_PRESENT: &str = "
     ) SELECT kind, time AS newest FROM present";
 
 /// The kinds below 20,000 without regular ones (NIP-01).
-const REPLACEABLE: &str = "SELECT kind FROM {schema}.event_kinds WHERE events > 0 \
+pub(super) const REPLACEABLE: &str = "SELECT kind FROM {schema}.event_kinds WHERE events > 0 \
     AND (kind IN (0, 3) OR kind BETWEEN 10000 AND 19999)";
 
 impl Walk {
@@ -188,10 +194,7 @@ impl Walk {
                 return Some(whole_list(tags[0], kinds[0], range, parameters));
             }
             _ if self.count_paths() >= TWO_PASSES => return None,
-            Self::Authors(..) => (
-                format!("x.author # x.mark = ANY ({})", parameters.bigints(marks)),
-                "x.id_rest",
-            ),
+            Self::Authors(..) => (is_marked(marks, parameters), "x.id_rest"),
             Self::Tags(..) | Self::Kinds(_) => ("true".to_owned(), "NULL::bytea"),
             _ => return None,
         };
@@ -217,6 +220,28 @@ impl Walk {
              SELECT w.*, f.time IS NOT NULL AS ends_early FROM floor f CROSS JOIN paths p CROSS JOIN LATERAL ({recent} LIMIT {most}) w \
              ORDER BY w.time DESC, w.id_order DESC LIMIT {most}"
         ))
+    }
+
+    /// The queries for all rows of the range, if no event has two of them. The arguments are those of [`proofs`](Self::proofs).
+    pub(crate) fn distinct_rows(
+        &self,
+        range: Range,
+        marks: Vec<i64>,
+        unseen: &[u16],
+        parameters: &mut Parameters<'_>,
+    ) -> Option<DistinctRows> {
+        let is_match = match self {
+            Self::Authors(..) => is_marked(marks, parameters),
+            Self::Tags(tags, _) if tags.len() == 1 => "true".to_owned(),
+            Self::Kinds(_) => "true".to_owned(),
+            _ => return None,
+        };
+        let (paths, condition) = self.paths(parameters)?;
+        let unseen = parameters.kinds(unseen.iter().copied());
+        Some(DistinctRows {
+            paths: format!("SELECT * FROM ({paths}) p WHERE p.kind <> ALL ({unseen})"),
+            of_path: self.rows_with(&format!(", {is_match} AS is_match"), condition, range, parameters),
+        })
     }
 
     /// A query for the rows `x` of the range that meet a condition, newest first. The order names the index: no other has the
@@ -293,22 +318,25 @@ impl Walk {
     pub(crate) fn has_heads(&self) -> bool {
         matches!(
             self,
-            Self::Ids(_) | Self::Authors(_, Some(_)) | Self::Tags(_, Some(_))
+            Self::Ids(_) | Self::Authors(..) | Self::Tags(..) | Self::Lists(_, None)
         )
     }
 
     /// The walk as a request to the heads, if it [has some](Self::has_heads).
     pub(crate) fn merge(&self, Range { from, since }: Range, limit: usize) -> Option<Merge> {
         let (index, values, kinds) = match self {
-            Self::Ids(ids) => (Index::Ids, ids, &[0][..]),
-            Self::Authors(authors, Some(kinds)) => (Index::Authors, authors, &kinds[..]),
-            Self::Tags(tags, Some(kinds)) => (Index::Tags, tags, &kinds[..]),
+            Self::Ids(ids) => (Index::Ids, ids, &None),
+            Self::Authors(authors, kinds) => (Index::Authors, authors, kinds),
+            Self::Tags(tags, kinds) => (Index::Tags, tags, kinds),
+            Self::Lists(tags, None) => (Index::Lists, tags, &None),
             _ => return None,
         };
         Some(Merge {
             index,
             values: values.clone(),
-            kinds: kinds.to_vec(),
+            kinds: kinds
+                .as_ref()
+                .map_or_else(|| vec![None], |kinds| kinds.iter().copied().map(Some).collect()),
             from,
             since,
             limit,
@@ -400,38 +428,14 @@ fn promising(paths: &str, range: Range, limit: &str, parameters: &mut Parameters
     )
 }
 
+/// The condition that a row `x` has the mark of one of the authors.
+fn is_marked(marks: Vec<i64>, parameters: &mut Parameters<'_>) -> String {
+    format!("x.author # x.mark = ANY ({})", parameters.bigints(marks))
+}
+
 /// Stands in for the [paths](Walk::paths) of a walk through all events.
 fn one_path() -> (String, &'static str) {
     ("SELECT".to_owned(), "true")
-}
-
-/// A query for the newest keys of some paths of one index, each with the number of its path, as one row of arrays.
-pub(crate) fn heads(paths: &[Path], depth: usize, end: SortKey, parameters: &mut Parameters<'_>) -> String {
-    let (table, condition) = match paths.first().map(|path| path.index) {
-        Some(Index::Authors) => (EVENTS, BY_AUTHOR),
-        Some(Index::Tags) => (TAGS, BY_TAG),
-        Some(Index::Ids) | None => (WITH_ID, "true"),
-    };
-    let values = parameters.bigints(paths.iter().map(|path| path.value).collect());
-    let kinds = parameters.kinds(paths.iter().map(|path| path.kind));
-    let [time, id_order] = [end.0, end.1].map(|number| parameters.bigint(number));
-    let depth = parameters.size(depth);
-    format!(
-        "SELECT array_agg(w.time), array_agg(w.id_order), array_agg(w.seq), array_agg(p.number), NULL::int[] \
-         FROM unnest({values}, {kinds}) WITH ORDINALITY p (value, kind, number) CROSS JOIN LATERAL (\
-         SELECT x.time, x.id_order, x.seq FROM {table} x WHERE {condition} \
-         AND (x.time, x.id_order) >= ({time}, {id_order}) ORDER BY x.time DESC, x.id_order DESC LIMIT {depth}) w"
-    )
-}
-
-/// A query for at most `depth` rows of each tag, of any kind, as the same arrays and one more with the kinds.
-pub(crate) fn of_all_kinds(tags: Vec<i64>, depth: usize, parameters: &mut Parameters<'_>) -> String {
-    format!(
-        "SELECT array_agg(w.time), array_agg(w.id_order), array_agg(w.seq), array_agg(p.number), array_agg(w.kind) \
-         FROM unnest({}) WITH ORDINALITY p (value, number) CROSS JOIN LATERAL (\
-         SELECT x.time, x.id_order, x.seq, x.kind FROM {{schema}}.event_tags x WHERE x.tag = p.value ORDER BY x.kind LIMIT {depth}) w",
-        parameters.bigints(tags)
-    )
 }
 
 /// A query for the newest events of each kind with one of the tags in their lists.

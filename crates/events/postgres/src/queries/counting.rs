@@ -1,0 +1,44 @@
+//! Lets the server count the index rows of one filter, so that none has to travel (STORE-C03).
+
+use esker_db_postgres::Error;
+use esker_events_api::audience::Half;
+
+use super::{
+    Selection, Source,
+    outline::{MOST_EXPIRED, marks, private_kinds},
+};
+use crate::{log::only_row, parameters::Parameters};
+
+impl Selection<'_> {
+    /// The number of matches, and the newest offset that it includes. `None` unless each row proves a match of its own.
+    pub(crate) async fn count(&self, source: &mut Source<'_>) -> Result<Option<(u64, i64)>, Error> {
+        // With a limit, an outline ends early.
+        let Some((filter, half, range, walk)) =
+            self.only_walk().filter(|(filter, ..)| filter.limit.is_none())
+        else {
+            return Ok(None);
+        };
+        let mut parameters = Parameters::default();
+        let (private, unseen) = private_kinds(filter);
+        let Some(rows) =
+            walk.distinct_rows(range, marks(filter, self.writer.secret), unseen, &mut parameters)
+        else {
+            return Ok(None);
+        };
+        let private = parameters.kinds(private.iter().copied());
+        let expired = self.expired(&mut parameters);
+        let sql = format!(
+            "l.last_offset, l.has_audiences, (SELECT count(*) FROM ({expired}) e) <= {MOST_EXPIRED} AND bool_and(n.is_proven) IS NOT FALSE, \
+             coalesce(sum(n.rows), 0)::bigint FROM {{schema}}.event_log l LEFT JOIN (\
+             SELECT c.rows, c.is_proven AND (c.rows = 0 OR p.kind <> ALL ({private})) AS is_proven FROM ({}) p CROSS JOIN LATERAL (\
+             SELECT count(*) AS rows, bool_and(is_match IS TRUE) IS NOT FALSE AS is_proven FROM ({}) w WHERE seq NOT IN ({expired})) c\
+             ) n ON true GROUP BY 2, 3",
+            rows.paths, rows.of_path
+        );
+        let found = source.select(&sql, &parameters).await?;
+        let found = only_row(&found)?;
+        self.writer.note_audiences(found.get(2));
+        let is_proven = found.get(3) && !(half == Half::Whole && found.get(2));
+        Ok(is_proven.then(|| (found.get::<_, i64>(4).unsigned_abs(), found.get(1))))
+    }
+}

@@ -1,0 +1,73 @@
+//! The statements that read [heads](crate::heads). Each gives one row of arrays: the three parts of the keys, the number of each key's
+//! search, and its kind if a search has several.
+
+use super::walk::{BY_AUTHOR, BY_TAG, EVENTS, KINDS_PRESENT, REPLACEABLE, TAGS};
+use crate::{
+    heads::{Index, Path, SortKey},
+    parameters::Parameters,
+    rows::{WITH_ID, list_entry},
+};
+
+const KEYS: &str = "array_agg(w.time), array_agg(w.id_order), array_agg(w.seq), array_agg(p.number)";
+const NEWEST_FIRST: &str = "ORDER BY time DESC, id_order DESC";
+
+/// At most `depth` keys of each path, and none below `end`. The paths are of one index, and either all or none of them have a kind.
+pub(super) fn of_paths(
+    paths: &[Path],
+    depth: usize,
+    end: SortKey,
+    parameters: &mut Parameters<'_>,
+) -> String {
+    let (table, leading, condition) = match paths.first().map(|path| path.index) {
+        Some(Index::Authors) => (EVENTS, "author", BY_AUTHOR),
+        Some(Index::Tags) => (TAGS, "tag", BY_TAG),
+        _ => (WITH_ID, "", "true"),
+    };
+    let values = parameters.bigints(paths.iter().map(|path| path.value).collect());
+    let [time, id_order] = [end.0, end.1].map(|number| parameters.bigint(number));
+    let depth = parameters.size(depth);
+    let rows = format!(
+        "SELECT x.time, x.id_order, x.seq FROM {table} x WHERE {condition} \
+         AND (x.time, x.id_order) >= ({time}, {id_order}) ORDER BY x.time DESC, x.id_order DESC LIMIT {depth}"
+    );
+    if leading.is_empty() || paths.iter().any(|path| path.kind.is_some()) {
+        let kinds = parameters.kinds(paths.iter().map(|path| path.kind.unwrap_or_default()));
+        return format!(
+            "SELECT {KEYS}, NULL::int[] FROM unnest({values}, {kinds}) WITH ORDINALITY p (value, kind, number) CROSS JOIN LATERAL ({rows}) w"
+        );
+    }
+    let kinds = KINDS_PRESENT.replace("TABLE", table).replace("LEADING", leading);
+    format!(
+        "SELECT {KEYS}, NULL::int[] FROM unnest({values}) WITH ORDINALITY p (value, number) CROSS JOIN LATERAL (\
+         SELECT w.* FROM (SELECT p.value) l CROSS JOIN LATERAL (SELECT l.value, k.kind FROM ({kinds}) k WHERE k.newest >= {time} \
+         ORDER BY k.newest DESC FETCH FIRST ({depth}) ROWS WITH TIES) p CROSS JOIN LATERAL ({rows}) w {NEWEST_FIRST} LIMIT {depth}) w"
+    )
+}
+
+/// At most `depth` rows of each tag, of any kind and in no order.
+pub(super) fn of_tags(tags: Vec<i64>, depth: usize, parameters: &mut Parameters<'_>) -> String {
+    format!(
+        "SELECT {KEYS}, array_agg(w.kind) FROM unnest({}) WITH ORDINALITY p (value, number) CROSS JOIN LATERAL (\
+         SELECT x.time, x.id_order, x.seq, x.kind FROM {TAGS} x WHERE x.tag = p.value ORDER BY x.kind LIMIT {depth}) w",
+        parameters.bigints(tags)
+    )
+}
+
+/// The newest `depth` events with any of the tags in their lists, each for every tag that it has. A search of that index costs much
+/// even if it finds nothing, so all tags share one. The `||` makes the server fetch a long list once, and not for each tag.
+pub(super) fn of_lists(
+    paths: &[Path],
+    depth: usize,
+    end: SortKey,
+    parameters: &mut Parameters<'_>,
+) -> String {
+    let tags = parameters.ints(paths.iter().map(|path| list_entry(path.value)).collect());
+    let [top, since] = [i64::MAX, end.0].map(|number| parameters.bigint(number));
+    let depth = parameters.size(depth);
+    format!(
+        "SELECT {KEYS}, NULL::int[] FROM (SELECT k.kind, w.* FROM ({REPLACEABLE}) k CROSS JOIN LATERAL \
+         {{schema}}.events_with_list(k.kind, {tags}, {top}, {top}, {since}, {depth}) AS w (time, id_order, seq) {NEWEST_FIRST} LIMIT {depth}) w \
+         CROSS JOIN LATERAL (SELECT e.lists || '{{}}' AS entries FROM {EVENTS} e WHERE e.seq = w.seq OFFSET 0) e \
+         JOIN unnest({tags}) WITH ORDINALITY p (tag, number) ON p.tag # w.kind = ANY (e.entries)"
+    )
+}
