@@ -58,6 +58,9 @@ pub(crate) struct AppArgs {
     /// Authenticate each connection first (NIP-42)
     #[arg(long)]
     auth: bool,
+    /// Start the relay as `esker init community` configures it, and connect as a member. Implies --auth
+    #[arg(long, conflicts_with_all = ["url", "peer"])]
+    community: bool,
     /// The process of the relay of --url on this machine, to measure its CPU time
     #[arg(long, value_name = "N", requires = "url")]
     pid: Option<u32>,
@@ -115,8 +118,23 @@ struct Run {
     time: Duration,
     users: Arc<[User]>,
     next: Arc<AtomicUsize>,
+    /// The number of authors of new notes.
+    writers: u64,
     /// The notes that the relay has accepted.
     written: AtomicU64,
+}
+
+/// The settings of a community whose only member is the first author of new notes.
+fn community() -> Vec<String> {
+    let member = format!("policy.allowed_authors={}", Keys::from_seed(WRITERS).public());
+    let recipe = [
+        "policy.writers=allowed",
+        "policy.readers=allowed",
+        "members.enabled=true",
+        "rooms.enabled=true",
+        &member,
+    ];
+    recipe.map(str::to_owned).into()
 }
 
 /// Runs the command.
@@ -131,7 +149,8 @@ pub(crate) async fn run(program: &dyn Program, args: AppArgs) -> anyhow::Result<
     let (corpus, _folder) = corpus::provide(program, &args.source)?;
     let (holdings, mut random) = (Holdings::read(&corpus)?, Random::at(3, 3));
     let users: Arc<[User]> = (0..USERS).map(|_| User::new(&holdings, &mut random)).collect();
-    let relay = Relay::start(program, &args.target, &[], Some(&corpus)).await?;
+    let settings = if args.community { community() } else { Vec::new() };
+    let relay = Relay::start(program, &args.target, &settings, Some(&corpus)).await?;
     let bar = progress::count(None, program.json());
     bar.set_message("opening the app");
     let own = (relay.url.clone(), args.pid.or(relay.process()));
@@ -142,8 +161,9 @@ pub(crate) async fn run(program: &dyn Program, args: AppArgs) -> anyhow::Result<
             visit: Visit {
                 url: url.into(),
                 is_browser: args.browser,
-                authenticates: args.auth,
+                authenticates: args.auth || args.community,
             },
+            writers: if args.community { 1 } else { 1_000 },
             pid,
             time,
             users: Arc::clone(&users),
@@ -198,7 +218,11 @@ impl Run {
     async fn measure(&self, connections: u16) -> anyhow::Result<Value> {
         let mut sockets = Vec::new();
         for _ in 0..connections {
-            sockets.push(self.visit.connect().await?);
+            sockets.push(if self.visit.is_browser {
+                None
+            } else {
+                Some(self.visit.connect().await?)
+            });
         }
         // Each of the two measurements has half of the users.
         let end = if self.visit.is_browser {
@@ -208,17 +232,18 @@ impl Run {
         };
         let (began, cpu, written) = (Instant::now(), self.cpu(), self.written.load(Ordering::Relaxed));
         let mut tasks = JoinSet::new();
-        for mut socket in sockets {
+        for mut kept in sockets {
             let (users, next, time) = (Arc::clone(&self.users), Arc::clone(&self.next), self.time);
             let visit = self.visit.clone();
             tasks.spawn(async move {
                 let mut tally = Tally::default();
                 while tally.screens == 0 || began.elapsed() < time && next.load(Ordering::Relaxed) < end {
                     let (number, opened) = (next.fetch_add(1, Ordering::Relaxed), Instant::now());
-                    if visit.is_browser {
-                        socket = visit.connect().await?;
-                    }
-                    tally.events += users[number % USERS].open_app(&mut socket, number).await?;
+                    let socket = match &mut kept {
+                        Some(socket) => socket,
+                        None => &mut visit.connect().await?,
+                    };
+                    tally.events += users[number % USERS].open_app(socket, number).await?;
                     tally.latencies.push(opened.elapsed());
                     tally.screens += 1;
                     tally.bytes += std::mem::take(&mut socket.received);
@@ -257,7 +282,7 @@ impl Run {
         }))
     }
 
-    /// Publishes notes of strangers at a steady rate, whether or not the relay has answered the earlier ones.
+    /// Publishes notes at a steady rate, whether or not the relay has answered the earlier ones.
     async fn write(&self, per_second: u16) -> anyhow::Result<Infallible> {
         let Some(pause) = Duration::from_secs(1).checked_div(per_second.into()) else {
             return std::future::pending().await;
@@ -267,7 +292,7 @@ impl Run {
         loop {
             tokio::select! {
                 _ = ticks.tick() => {
-                    let (author, text) = (Keys::from_seed(WRITERS + fastrand::u64(..1_000)), fastrand::u64(..));
+                    let (author, text) = (Keys::from_seed(WRITERS + fastrand::u64(..self.writers)), fastrand::u64(..));
                     let note = author.sign::<&str>(1, Clock::system().now(), &[], &format!("note {text}"));
                     socket.send(&[b"[\"EVENT\",", note.json(), b"]"]).await?;
                 }

@@ -39,6 +39,9 @@ pub(crate) struct QueryArgs {
     /// Measure only the kinds of query that have this text in their name
     #[arg(long, value_name = "TEXT")]
     only: Option<String>,
+    /// Offer compression, as a browser does
+    #[arg(long)]
+    browser: bool,
     /// Another relay with the same events. The two take turns at each kind of query
     #[arg(long, value_name = "ws://…")]
     peer: Option<String>,
@@ -49,6 +52,7 @@ pub(crate) struct QueryArgs {
 struct Figures {
     events: f64,
     kib: f64,
+    wire_kib: f64,
     first_p50_ms: f64,
     p50_ms: f64,
     p99_ms: f64,
@@ -99,10 +103,7 @@ pub(crate) async fn run(program: &dyn Program, args: QueryArgs) -> anyhow::Resul
         // Few relays have a change log.
         let peer = args.peer.iter().filter(|_| shape.request != Request::Changes);
         let urls: Vec<_> = [&relay.url].into_iter().chain(peer).collect();
-        for (url, result) in urls
-            .iter()
-            .zip(asking::measure(&urls, &shape, args.connections, time).await)
-        {
+        for (url, result) in urls.iter().zip(asking::measure(&urls, &shape, &args, time).await) {
             match result {
                 Ok(figures) => measured.push(figures),
                 // Many relays do not count, and a large store may take too long.
@@ -140,12 +141,13 @@ fn headings(args: &QueryArgs) -> Vec<String> {
         "",
         "events",
         "KiB",
+        "on the wire",
         "first time, p50 ms",
         "p50 ms",
         "p99 ms",
         &rate,
     ];
-    let peer = ["peer: events", "first time", "p50 ms", "queries/s"];
+    let peer = ["peer: events", "on the wire", "first time", "p50 ms", "queries/s"];
     let peer = peer.into_iter().filter(|_| args.peer.is_some());
     own.into_iter().chain(peer).map(str::to_owned).collect()
 }
@@ -156,6 +158,7 @@ impl Figures {
         let own = [
             self.events,
             self.kib,
+            self.wire_kib,
             self.first_p50_ms,
             self.p50_ms,
             self.p99_ms,
@@ -164,6 +167,7 @@ impl Figures {
         let peer = peer.map(|peer| {
             [
                 peer.events,
+                peer.wire_kib,
                 peer.first_p50_ms,
                 peer.p50_ms,
                 peer.queries_per_second,

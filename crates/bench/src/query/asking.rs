@@ -12,7 +12,7 @@ use anyhow::{Context as _, bail, ensure};
 use serde_json::Value;
 use tokio::task::JoinSet;
 
-use super::Figures;
+use super::{Figures, QueryArgs};
 use crate::{
     client::{Reply, Socket},
     measure::{self, Latencies},
@@ -26,10 +26,13 @@ const TURNS: u32 = 8;
 pub(super) async fn measure(
     urls: &[&String],
     shape: &Arc<Shape>,
-    connections: usize,
+    args: &QueryArgs,
     time: Duration,
 ) -> Vec<anyhow::Result<Figures>> {
-    let mut relays: Vec<_> = urls.iter().map(|url| Ok(Asking::new(url, shape))).collect();
+    let mut relays: Vec<_> = urls
+        .iter()
+        .map(|url| Ok(Asking::new(url, shape, args.browser)))
+        .collect();
     // Each filter comes once at first, so that both other measurements find the same caches.
     let firsts = shape
         .filters
@@ -38,7 +41,7 @@ pub(super) async fn measure(
     for turn in firsts
         .map(Turn::First)
         .chain(ends.clone().map(Turn::Alone))
-        .chain(ends.map(|end| Turn::Together(end, connections)))
+        .chain(ends.map(|end| Turn::Together(end, args.connections)))
     {
         for relay in &mut relays {
             if let Ok(asking) = relay
@@ -66,6 +69,9 @@ enum Turn<'s> {
 struct Asking {
     url: String,
     shape: Arc<Shape>,
+    is_browser: bool,
+    /// The bytes on the wire of each filter's first answer.
+    received: u64,
     sockets: Vec<Socket>,
     next: Arc<AtomicUsize>,
     first: Tally,
@@ -74,10 +80,12 @@ struct Asking {
 }
 
 impl Asking {
-    fn new(url: &str, shape: &Arc<Shape>) -> Self {
+    fn new(url: &str, shape: &Arc<Shape>, is_browser: bool) -> Self {
         Self {
             url: url.to_owned(),
             shape: Arc::clone(shape),
+            is_browser,
+            received: 0,
             sockets: Vec::new(),
             next: Arc::default(),
             first: Tally::default(),
@@ -93,13 +101,18 @@ impl Asking {
             1
         };
         while self.sockets.len() < connections {
-            self.sockets.push(Socket::connect(&self.url).await?);
+            self.sockets.push(if self.is_browser {
+                Socket::connect_as_browser(&self.url).await?
+            } else {
+                Socket::connect(&self.url).await?
+            });
         }
         let (all, end) = match turn {
             Turn::First(filters) => {
                 for filter in filters {
                     self.first.ask(&mut self.sockets[0], &self.shape, filter).await?;
                 }
+                self.received = self.sockets[0].received;
                 return Ok(());
             }
             Turn::Alone(end) => (&mut self.alone, end),
@@ -137,11 +150,13 @@ impl Asking {
             mut first,
             mut alone,
             together,
+            received,
             ..
         } = self;
         Figures {
             events: measure::per(alone.events, alone.queries),
             kib: measure::per(alone.bytes / 1024, alone.queries),
+            wire_kib: measure::per(received, first.queries * 1024),
             first_p50_ms: first.latencies.percentile(50.0),
             p50_ms: alone.latencies.percentile(50.0),
             p99_ms: alone.latencies.percentile(99.0),
