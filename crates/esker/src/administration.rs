@@ -7,7 +7,7 @@ use esker_events_api::{EventStore, Options};
 use esker_events_memory::MemoryStore;
 use esker_nostr::{Filter, nip19};
 use esker_relay::internal::{
-    Administration, Effect, Listed, Operator, ROOM_RECORD, Relay, Subject, author, event,
+    Administration, Change, Effect, Listed, Operator, ROOM_RECORD, Relay, Subject, author, event,
 };
 use serde_json::json;
 
@@ -23,6 +23,8 @@ use crate::{
 
 /// The time after which a command says what it waits for.
 const PATIENCE: Duration = Duration::from_secs(10);
+
+const UNLISTED: &str = "the change is no longer listed";
 
 /// The settings of the configured store.
 pub(crate) struct Settings {
@@ -137,8 +139,20 @@ impl Settings {
 
     /// The same for several changes, the oldest first.
     pub(crate) async fn report_all(&self, numbers: &[i64]) -> anyhow::Result<()> {
-        const UNLISTED: &str = "the change is no longer listed";
-        let last = *numbers.last().context(UNLISTED)?;
+        self.carry_out(*numbers.last().context(UNLISTED)?).await?;
+        for number in numbers {
+            let made = self.relay.change_at(*number).context(UNLISTED)?;
+            let files = match made.effect {
+                Some(_) => self.relay.count_files(&made.change).await?,
+                None => 0,
+            };
+            self.print(*number, files)?;
+        }
+        Ok(())
+    }
+
+    /// Waits until the events of all changes up to this one are moved.
+    pub(crate) async fn carry_out(&self, last: i64) -> anyhow::Result<()> {
         let remark = async {
             tokio::time::sleep(PATIENCE).await;
             eprintln!(
@@ -152,16 +166,19 @@ impl Settings {
         };
         carried_out
             .map_err(|error| anyhow!(error))
-            .with_context(|| format!("change {last} is in force, but not all of its events are moved yet"))?;
-        for number in numbers {
-            let made = &self.relay.change_at(*number).context(UNLISTED)?;
-            if self.json {
-                output::line(to_json(made))?;
-            } else {
-                output::line(format_args!("change {number}: {}", sentence(made)))?;
-            }
+            .with_context(|| format!("change {last} is in force, but not all of its events are moved yet"))
+    }
+
+    /// Prints a change that has reached so many files.
+    pub(crate) fn print(&self, number: i64, files: u64) -> anyhow::Result<()> {
+        let made = &self.relay.change_at(number).context(UNLISTED)?;
+        if self.json {
+            return Ok(output::line(with_files(to_json(made), files))?);
         }
-        Ok(())
+        Ok(output::line(format_args!(
+            "change {number}: {}",
+            sentence(made, files)
+        ))?)
     }
 }
 
@@ -191,6 +208,36 @@ pub(crate) fn events(count: u64) -> String {
     )
 }
 
+/// The events and the uploaded files that a change reaches.
+pub(crate) fn contents(count: u64, files: u64) -> String {
+    let uploads = format!(
+        "{} file{}",
+        table::number(files),
+        if files == 1 { "" } else { "s" }
+    );
+    match (count, files) {
+        (_, 0) => events(count),
+        (0, _) => uploads,
+        _ => format!("{} and {uploads}", events(count)),
+    }
+}
+
+/// The entry of a change that reaches so many files. A file is banned like an event, by its hash.
+pub(crate) fn entry_of(change: &Change, files: u64) -> String {
+    match change.subject {
+        Subject::Event if files > 0 => format!("the file {}", change.entry),
+        subject => shown(subject, &change.entry),
+    }
+}
+
+/// Adds the number of files to an object, if there are any.
+pub(crate) fn with_files(mut object: serde_json::Value, files: u64) -> serde_json::Value {
+    if files > 0 {
+        object["files"] = files.into();
+    }
+    object
+}
+
 /// The word for what a change does to events.
 fn effect(made: &Listed) -> Option<&'static str> {
     made.effect.map(|effect| match effect {
@@ -200,9 +247,9 @@ fn effect(made: &Listed) -> Option<&'static str> {
     })
 }
 
-/// What a change did.
-pub(crate) fn sentence(made: &Listed) -> String {
-    let mut sentence = format!("{} {}", made.verb, shown(made.change.subject, &made.change.entry));
+/// What a change did, which has reached so many files.
+pub(crate) fn sentence(made: &Listed, files: u64) -> String {
+    let mut sentence = format!("{} {}", made.verb, entry_of(&made.change, files));
     if made.change.subject == Subject::Right && made.change.value.is_none() {
         sentence = sentence.replacen(" to ", " from ", 1);
     }
@@ -224,10 +271,10 @@ pub(crate) fn sentence(made: &Listed) -> String {
         (Some(effect), Some(count)) if made.is_deferred => write!(
             sentence,
             "; {} {effect}; the store is full, and `esker purge {}` frees their space",
-            events(count),
+            contents(count, files),
             made.number
         ),
-        (Some(effect), Some(count)) => write!(sentence, "; {} {effect}", events(count)),
+        (Some(effect), Some(count)) => write!(sentence, "; {} {effect}", contents(count, files)),
         (Some(effect), None) => write!(sentence, "; events are still being {effect}"),
         (None, _) => Ok(()),
     };

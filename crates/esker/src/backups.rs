@@ -25,7 +25,7 @@ use esker_terminal::whole::flush_name;
 use parking_lot::Mutex;
 use tokio::time::sleep;
 
-use crate::{config::Config, system, table};
+use crate::{config::Config, media, store::media_folder, system, table};
 
 const CHECK: &str = "backup";
 
@@ -48,6 +48,8 @@ struct Backups {
     id: OnceLock<String>,
     interval: Duration,
     keep: usize,
+    /// The folder of the store's uploaded files.
+    media: Option<PathBuf>,
     /// The reason why the last attempt has failed.
     failure: Mutex<Option<String>>,
 }
@@ -94,12 +96,20 @@ pub(crate) fn add(builder: Builder, config: &Config, database: Option<&Database>
     with_probe(builder, move || finding.clone())
 }
 
+/// Removes a file or a folder, if it exists.
+fn remove(path: &Path) -> io::Result<()> {
+    match path.symlink_metadata() {
+        Ok(found) if found.is_dir() => fs::remove_dir_all(path),
+        Ok(_) => fs::remove_file(path),
+        Err(_) => Ok(()),
+    }
+}
+
 fn has_room(free: u64, size: u64) -> bool {
     free.saturating_sub(size) >= ROOM.max(size / 2)
 }
 
-/// Returns `true` if every event of a backup has its bytes.
-pub(crate) async fn is_intact(file: &Path) -> anyhow::Result<bool> {
+async fn open(file: &Path) -> anyhow::Result<SqliteStore> {
     let (file, mut settings) = (file.to_owned(), Settings::small());
     settings.database = Options {
         read_only: true,
@@ -109,7 +119,23 @@ pub(crate) async fn is_intact(file: &Path) -> anyhow::Result<bool> {
         cached_bytes: 0,
         ..Default::default()
     };
-    let store = tokio::task::spawn_blocking(move || SqliteStore::open(&file, options, settings)).await??;
+    Ok(tokio::task::spawn_blocking(move || SqliteStore::open(&file, options, settings)).await??)
+}
+
+/// Gives a backup's uploaded files a folder, and returns the numbers of those that it has and lacks.
+pub(crate) async fn add_media(backup: &Path, sources: &[PathBuf], folder: &Path) -> anyhow::Result<[u64; 2]> {
+    if !sources.iter().any(|source| source.is_dir()) {
+        return Ok([0, 0]);
+    }
+    let store = open(backup).await?;
+    let mirrored = media::mirror(&store, sources, folder).await;
+    store.close().await;
+    mirrored
+}
+
+/// Returns `true` if every event of a backup has its bytes.
+pub(crate) async fn is_intact(file: &Path) -> anyhow::Result<bool> {
+    let store = open(file).await?;
     let mut tail = LogTail::new(&store as &dyn esker_events_api::EventStore, None);
     while !tail.is_at_end() {
         tail.read().await?;
@@ -133,6 +159,7 @@ impl Backups {
             id: OnceLock::new(),
             interval: Duration::from_secs(config.backup.interval_secs),
             keep: config.backup.keep,
+            media: config.media_folder(),
             failure: Mutex::default(),
         }
     }
@@ -235,6 +262,22 @@ impl Backups {
         } else {
             DAMAGED
         });
+        // On another disk, the files that the last backup has need no room again.
+        let earlier = newest.map(|newest| media_folder(&newest.path));
+        let (sources, unverified) = (
+            self.media.iter().cloned().chain(earlier).collect::<Vec<_>>(),
+            media_folder(&named(UNVERIFIED)),
+        );
+        if let [_, missing @ (1..)] = add_media(&named(UNVERIFIED), &sources, &unverified).await? {
+            tracing::warn!(
+                missing,
+                "the backup lacks some uploaded files; unless they were deleted just now, run `esker check`"
+            );
+        }
+        if unverified.exists() {
+            remove(&media_folder(&file))?;
+            fs::rename(unverified, media_folder(&file))?;
+        }
         fs::rename(named(UNVERIFIED), &file)?;
         flush_name(&file)?;
         tracing::info!(file = %file.display(), "made a backup");
@@ -246,7 +289,7 @@ impl Backups {
     fn drop_old(&self) -> io::Result<Option<Backup>> {
         for file in self.files()? {
             if file.end.starts_with(UNVERIFIED) {
-                fs::remove_file(file.path)?;
+                remove(&file.path)?;
             }
         }
         let (mut backups, mut intact) = (self.list()?, 0);
@@ -254,7 +297,8 @@ impl Backups {
         for (index, backup) in backups.iter().enumerate() {
             intact += usize::from(!backup.is_damaged);
             if intact > self.keep || backup.is_damaged && index > 0 {
-                fs::remove_file(&backup.path)?;
+                remove(&media_folder(&backup.path))?;
+                remove(&backup.path)?;
             }
         }
         Ok(backups.into_iter().next())

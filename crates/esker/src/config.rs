@@ -30,6 +30,8 @@ use values::Values;
 
 use crate::{
     exit::Usage,
+    public_url::PublicUrl,
+    store,
     suggestion::{did_you_mean, nearest},
 };
 
@@ -101,6 +103,7 @@ pub(crate) struct Origins {
     pub(crate) proxy_header: Origin,
     pub(crate) search_folder: Origin,
     pub(crate) backup_folder: Origin,
+    pub(crate) media_folder: Origin,
     pub(crate) sqlite_wal_bytes: Origin,
     pub(crate) log_level: Origin,
 }
@@ -118,6 +121,8 @@ pub(crate) struct Config {
     pub(crate) moderation: sections::Moderation,
     pub(crate) members: sections::Members,
     pub(crate) rooms: sections::Rooms,
+    pub(crate) media: sections::Media,
+    pub(crate) tls: sections::Tls,
     pub(crate) proxy: sections::Proxy,
     pub(crate) outbound: sections::Outbound,
     pub(crate) postgres: sections::Postgres,
@@ -202,14 +207,9 @@ impl Config {
             ..Self::new(values)
         };
         // A refused value has left its default in place, which nobody chose.
-        if problems.0.is_empty() {
-            config.check_conflicts(&mut problems);
-        }
-        if problems.0.is_empty() {
-            Ok(config)
-        } else {
-            Err(Usage(problems.0.join("\n       ")))
-        }
+        problems.into_result()?;
+        config.check_together()?;
+        Ok(config)
     }
 
     /// The valid values in the text of a file.
@@ -217,6 +217,13 @@ impl Config {
         let mut values = Values::defaults();
         file::read(text, path, &mut values, &mut Problems::default());
         Self::new(values)
+    }
+
+    /// Fails if values contradict each other.
+    pub(crate) fn check_together(&self) -> Result<(), Usage> {
+        let mut problems = Problems::default();
+        self.check_conflicts(&mut problems);
+        problems.into_result()
     }
 
     /// The names of the keys and tables whose values differ from those of another configuration.
@@ -241,6 +248,33 @@ impl Config {
             terms_of_service: relay.terms_of_service.unwrap_or_default(),
             privacy_policy: relay.privacy_policy.unwrap_or_default(),
         }
+    }
+
+    /// `relay.url` if it is set, or the reason why it cannot be used.
+    pub(crate) fn parsed_url(&self) -> Option<Result<PublicUrl, &'static str>> {
+        // The relay ignores a query and a fragment.
+        self.relay
+            .url
+            .as_ref()?
+            .split(['?', '#'])
+            .next()
+            .map(PublicUrl::parse)
+    }
+
+    /// `relay.url`, unless it is unset or unusual.
+    pub(crate) fn public_url(&self) -> Option<PublicUrl> {
+        self.parsed_url()?.ok()
+    }
+
+    /// The folder of the uploaded files, unless they are in a bucket or the store has no place for them.
+    pub(crate) fn media_folder(&self) -> Option<PathBuf> {
+        let chosen = self
+            .media
+            .folder
+            .as_ref()
+            .map(|folder| self.locate(&self.origins.media_folder, folder.into()));
+        let folder = chosen.or_else(|| Some(store::media_folder(&store::file(self)?)));
+        folder.filter(|_| self.media.s3_url.is_none())
     }
 
     /// The optional indexes.
@@ -299,6 +333,14 @@ impl Config {
 }
 
 impl Problems {
+    fn into_result(self) -> Result<(), Usage> {
+        if self.0.is_empty() {
+            Ok(())
+        } else {
+            Err(Usage(self.0.join("\n       ")))
+        }
+    }
+
     /// Adds the error for an unknown key.
     fn unknown(&mut self, keys: &[Key], origin: &Origin, name: &str) {
         // The name may be right, but without its section or in a wrong one.
@@ -331,6 +373,7 @@ impl Origins {
             proxy_header: of("proxy.header"),
             search_folder: of("search.folder"),
             backup_folder: of("backup.folder"),
+            media_folder: of("media.folder"),
             sqlite_wal_bytes: of("sqlite.wal_bytes"),
             log_level: of("log.level"),
         }

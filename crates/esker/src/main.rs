@@ -36,6 +36,8 @@ mod job_options;
 mod key_file;
 mod location;
 mod logging;
+#[cfg_attr(not(feature = "media"), path = "no_media.rs")]
+mod media;
 mod outbound;
 mod package;
 mod payloads;

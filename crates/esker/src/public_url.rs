@@ -80,6 +80,17 @@ impl PublicUrl {
                 .is_ok_and(|address: IpAddr| address.is_loopback())
     }
 
+    /// True if a public authority could issue its certificate.
+    pub(crate) fn suits_authority(&self) -> bool {
+        let is_public = self.host.contains('.') && self.host.rsplit('.').next() != Some("onion");
+        self.can_be_ordered() && self.port == 443 && is_public
+    }
+
+    /// True if any authority, such as a private one, could issue a certificate for it.
+    pub(crate) fn can_be_ordered(&self) -> bool {
+        self.is_encrypted && self.name().parse::<IpAddr>().is_err()
+    }
+
     /// The address of a `ws://` URL on this machine, if a relay can listen there without privileges.
     pub(crate) fn local_address(&self) -> Option<SocketAddr> {
         let address = self.name().parse().unwrap_or(IpAddr::V4(Ipv4Addr::LOCALHOST));

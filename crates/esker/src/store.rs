@@ -23,7 +23,7 @@ use esker_events_memory::MemoryStore;
 use esker_events_sqlite::{SCHEMA as EVENTS, SqliteStore};
 
 pub(crate) use self::{
-    owner::{note as note_owner, restore_owners},
+    owner::{give_media, note as note_owner, restore_owners},
     waiting::{is_unavailable, when_available},
 };
 use crate::{config::Config, exit::Usage, location, package, service, system};
@@ -92,6 +92,13 @@ pub(crate) fn file(config: &Config) -> Option<PathBuf> {
         Ok(Location::Sqlite { path, .. }) => Some(path),
         _ => None,
     }
+}
+
+/// The usual folder for the uploaded files of a SQLite file, which may be a backup.
+pub(crate) fn media_folder(file: &Path) -> PathBuf {
+    let mut folder = file.as_os_str().to_owned();
+    folder.push("-media");
+    folder.into()
 }
 
 /// False if the configured store is a SQLite file that has only ever had events.

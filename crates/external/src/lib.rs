@@ -17,7 +17,7 @@ mod tls;
 pub mod internal {
     pub use crate::{
         connector::{ConnectError, Connection, Connector, Stream},
-        http::send,
+        http::{exchange, send},
         program::{EXIT_FAIL, EXIT_SNOOZE, Exchange, Finished, Program, Scope},
         system::{Signal, exit_code, script, shell},
     };

@@ -107,6 +107,11 @@ impl Administration {
         }
     }
 
+    /// The number of uploaded files that a ban hides, that its end brings back, or that its purge deletes.
+    pub async fn count_files(&self, change: &Change) -> Result<u64, ChangeError> {
+        Ok(self.0.count_files(change).await?)
+    }
+
     /// Makes a change, and returns its number.
     pub async fn change(&self, change: Change) -> Result<i64, ChangeError> {
         self.0.change(Operator::Local, change).await
@@ -230,6 +235,16 @@ impl Administration {
         Ok(problems)
     }
 
+    /// Checks the uploaded files. Without a storage, it checks only their records.
+    #[cfg(feature = "media")]
+    pub async fn check_files(
+        &self,
+        storage: Option<&crate::media::Storage>,
+        how: crate::media::FileCheck,
+    ) -> Result<Vec<Problem>, ServiceError> {
+        crate::media::check(&self.0, storage, how).await
+    }
+
     /// True if an item belongs to a part of the relay's state.
     pub fn owns(&self, item: Item<'_>) -> bool {
         self.0.owns(item)
@@ -251,9 +266,12 @@ impl Administration {
         roles.map(|(id, text)| (id.to_owned(), text.to_owned())).collect()
     }
 
-    /// True if an event with this id is stored or in the quarantine, or if an operator has decided about one.
+    /// True if an event with this id is stored or in the quarantine, if a file has it as its hash, or if an operator has decided about one.
     pub async fn knows_event(&self, id: EventId) -> Result<bool, ChangeError> {
         let is_decided = self.0.settings().stored.allows(Target::Event(id)).is_some();
-        Ok(is_decided || self.0.find(id).await?.is_some())
+        let files = self
+            .count_files(&Change::new(Subject::Event, id.to_string(), None))
+            .await?;
+        Ok(is_decided || files > 0 || self.0.find(id).await?.is_some())
     }
 }

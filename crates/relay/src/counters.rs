@@ -185,6 +185,8 @@ pub struct Counters {
     pub queries_failed: Counter,
     /// The warning about them.
     pub(crate) query_warning: Warning,
+    /// The warning about clients that speak TLS to the plain port.
+    pub(crate) tls_warning: Warning,
     /// Events removed because they had expired.
     pub expired: Counter,
     refused: [Counter; Refusal::ALL.len()],

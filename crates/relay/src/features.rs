@@ -26,6 +26,10 @@ pub(crate) fn extensions(hooks: &[Hook]) -> Extensions {
             Arc::new(LeaderState),
             Arc::new(HookState::new(hooks)),
             Arc::new(Checkpoints),
+            #[cfg(feature = "media")]
+            Arc::new(crate::media::Files),
+            #[cfg(feature = "serve-tls")]
+            Arc::new(crate::tls::CertificateState),
         ],
     }
 }

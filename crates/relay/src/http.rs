@@ -24,12 +24,13 @@ use std::{
         Arc,
         atomic::{AtomicBool, Ordering},
     },
-    time::Duration,
+    time::{Duration, Instant},
 };
 
 use hyper::{
-    Request,
+    Method, Request,
     body::Incoming,
+    header::HeaderValue,
     server::conn::http1,
     service::{Service, service_fn},
 };
@@ -37,41 +38,57 @@ use hyper_util::{
     rt::{TokioIo, TokioTimer},
     service::TowerToHyperService,
 };
-use tokio::{net::TcpStream, sync::watch, time::timeout};
+use tokio::{
+    io::{copy, sink},
+    sync::watch,
+    time::timeout,
+};
 
 pub use self::console::{sign_in_path, sign_in_path_of};
-use self::site::Peer;
+use self::site::FORWARDED_PROTO;
 pub(crate) use self::{
     routes::Hosts,
-    site::{Panel, Site, Surface},
+    site::{Front, Panel, Peer, Site, Surface},
 };
 use crate::{
     client::Client,
-    net::connection_limit::ConnectionPermit,
+    net::{connection_limit::ConnectionPermit, socket::Socket},
     protocol::{Phase, Relay},
 };
 
-/// Answers one request for the relay of its host, or makes the connection a WebSocket, which runs in a task of its own. Both
+/// The first bytes that a client of TLS sends.
+const TLS_HANDSHAKE: &[u8] = &[0x16, 0x03];
+
+/// Answers a request for the relay of its host, or makes the connection a WebSocket, which runs in a task of its own. Both
 /// the request and the answer have a time limit, so that no client can keep a connection that it does not use.
 pub(crate) async fn serve(
     relay: Arc<Relay>,
     hosts: Arc<Hosts>,
-    stream: TcpStream,
+    stream: Socket,
     client: Client,
     permit: ConnectionPermit,
 ) {
     let account = Arc::clone(permit.account());
     let streams = Arc::new(watch::Sender::new(false));
+    let is_encrypted = matches!(stream, Socket::Right(_));
     let peer = Peer {
+        is_encrypted,
         client: Arc::new(client),
         permit: Arc::new(permit),
         is_inside: false,
         streams: Arc::clone(&streams),
     };
     let has_request = Arc::new(AtomicBool::new(false));
-    let began = Arc::clone(&has_request);
+    let has_upload = Arc::new(AtomicBool::new(false));
+    let (began, uploads) = (Arc::clone(&has_request), Arc::clone(&has_upload));
     let service = service_fn(move |mut request: Request<Incoming>| {
         began.store(true, Ordering::Relaxed);
+        uploads.store(request.method() == Method::PUT, Ordering::Relaxed);
+        if is_encrypted {
+            request
+                .headers_mut()
+                .insert(FORWARDED_PROTO, HeaderValue::from_static("https"));
+        }
         request.extensions_mut().insert(peer.clone());
         TowerToHyperService::new(hosts.routes(request.headers())).call(request)
     });
@@ -80,11 +97,10 @@ pub(crate) async fn serve(
     http.timer(TokioTimer::new())
         .header_read_timeout(limits.request_timeout())
         .max_buf_size(limits.request_head_bytes);
-    let connection = http
+    let mut connection = http
         .serve_connection(TokioIo::new(stream), service)
         .with_upgrades();
     let exchange = async {
-        let mut connection = std::pin::pin!(connection);
         tokio::select! {
             ended = &mut connection => ended,
             () = relay.reached(Phase::Draining) => {
@@ -92,9 +108,9 @@ pub(crate) async fn serve(
                 if !has_request.load(Ordering::Relaxed) {
                     return Ok(());
                 }
-                connection.as_mut().graceful_shutdown();
+                Pin::new(&mut connection).graceful_shutdown();
                 tokio::select! {
-                    ended = connection => ended,
+                    ended = &mut connection => ended,
                     () = relay.reached(Phase::Ended) => Ok(()),
                 }
             }
@@ -109,11 +125,27 @@ pub(crate) async fn serve(
         () = overdue(2 * limits.request_timeout(), streams.subscribe()) => relay.node.counters.stalled.increment(),
         () = account.revoked() => relay.node.counters.over_memory.increment(),
     }
+    let Some(rest) = connection.into_parts() else {
+        return;
+    };
+    if has_upload.load(Ordering::Relaxed) {
+        // Closing a socket with unread bytes resets it, and the client would never see why its upload was refused.
+        let _ = timeout(
+            limits.close_timeout(),
+            Box::pin(copy(&mut rest.io.into_inner(), &mut sink())),
+        )
+        .await;
+    }
+    if rest.read_buf.starts_with(TLS_HANDSHAKE) && relay.node.counters.tls_warning.is_due(Instant::now()) {
+        tracing::warn!(
+            "a client speaks TLS to the plain port; for wss://, configure `[tls]` or a reverse proxy, and connect to its port"
+        );
+    }
 }
 
 /// Returns when the exchange has taken too long. The time of a stream does not count.
 async fn overdue(limit: Duration, mut streams: watch::Receiver<bool>) {
-    while timeout(limit, streams.wait_for(|streams| *streams)).await.is_ok() {
+    while let Ok(Ok(())) = timeout(limit, streams.changed()).await {
         let _ = streams.wait_for(|streams| !streams).await;
     }
 }

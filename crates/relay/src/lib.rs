@@ -17,7 +17,7 @@
 //! - `services` run in the background: moderation, retention and others.
 //! - `state` has the core's parts of the relay's state, and the work on all parts: a copy, a restore, a merge and a new key.
 //! - `http` has the routes, the information document and the console.
-//! - `community`, `hooks` and `mirrors` are the optional features, each with its state, decisions, services and pages.
+//! - `community`, `hooks`, `mirrors`, `tls` and `media` are the optional features, each with its state, decisions, services and pages.
 //! - `features` lists them and all parts of the state.
 //! - `server` puts them together.
 
@@ -36,6 +36,8 @@ mod http;
 mod identity;
 mod kinds;
 mod limits;
+#[cfg(feature = "media")]
+mod media;
 mod mirrors;
 mod net;
 mod node;
@@ -49,6 +51,8 @@ mod state;
 mod system;
 mod tags;
 mod text;
+#[cfg(feature = "serve-tls")]
+mod tls;
 mod url;
 mod warning;
 
@@ -102,5 +106,15 @@ pub mod internal {
         state::{LeftBehind, Merged, StoreCopy, rotate_sessions},
         text::duration,
         url::Url,
+    };
+    #[cfg(feature = "media")]
+    pub use crate::{
+        media::{Bucket, ByLink, FileCheck, Folder, MediaOptions, MirroredFiles, Storage, mirror_files},
+        server::with_media,
+    };
+    #[cfg(feature = "serve-tls")]
+    pub use crate::{
+        server::with_tls,
+        tls::{Authority, CertificateSource, Identity, Ports},
     };
 }

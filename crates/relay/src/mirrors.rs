@@ -272,7 +272,7 @@ fn down(node: &Arc<Node>, policies: &Arc<Policies>, mirrored: &Mirrored) -> Scre
         let shared = Arc::clone(&shared);
         Box::pin(async move {
             let (node, policies, plugin, source) = &*shared;
-            let verdict = match (policies.decide_mirrored(&event).await, plugin) {
+            let verdict = match (policies.decide(None, &event).await, plugin) {
                 (Verdict::Accept, Some(plugin)) => plugin.ask(&event, source).await,
                 (verdict, _) => verdict,
             };

@@ -4,5 +4,6 @@ pub(crate) mod accept;
 pub(crate) mod connection_limit;
 pub(crate) mod listen;
 pub(crate) mod proxies;
+pub(crate) mod socket;
 pub(crate) mod transport;
 pub(crate) mod turn;

@@ -199,10 +199,10 @@ impl Policies {
         self.check_from(stage, 0, offered)
     }
 
-    /// Asks the policies of both stages about an event from another relay, whose signature is valid.
-    pub(crate) async fn decide_mirrored(&self, event: &Event) -> Verdict {
+    /// Asks the policies of both stages about an event whose signature is valid. One from another relay has no client.
+    pub(crate) async fn decide(&self, client: Option<&Arc<Client>>, event: &Event) -> Verdict {
         let offered = OfferedEvent {
-            client: None,
+            client,
             event,
             size: event.json().len(),
             now: self.node.clock.now(),

@@ -42,6 +42,8 @@ pub(crate) struct Relay {
     pub(crate) limits: Limits,
     pub(crate) dispatcher: Dispatcher,
     ingest: Ingest,
+    #[cfg(feature = "media")]
+    pub(crate) policies: Arc<Policies>,
     pub(crate) query_turns: Arc<QueryTurns>,
     read_policies: Vec<Arc<dyn ReadPolicy>>,
     pub(crate) slow_queries: SlowQueries,
@@ -69,6 +71,8 @@ impl Relay {
         let observer = dispatcher.observer();
         Ok(Arc::new(Self {
             _observing: Observing::new(&node.store, move |changes| observer(changes)),
+            #[cfg(feature = "media")]
+            policies: Arc::clone(&policies),
             ingest: Ingest::start(&limits, policies, handlers)?,
             // Twice as many as the readers, so that each finds its next query when it has answered one.
             query_turns: QueryTurns::new(2 * node.store.readers()),

@@ -14,13 +14,19 @@ use tokio::{
 };
 use tracing::{Instrument as _, Span};
 
+#[cfg(feature = "media")]
+pub use self::builder::with_media;
 pub use self::builder::{Builder, with_connector, with_probe};
 use crate::{
     config::{Config, Reloaded},
     counters::Counters,
     error::Error,
     http::{self, Hosts, Site},
-    net::{accept::accept, connection_limit::ConnectionLimit},
+    net::{
+        accept::{Protocol, accept},
+        connection_limit::ConnectionLimit,
+        socket::Socket,
+    },
     node::Node,
     protocol::Phase,
     settings::Rules,
@@ -38,6 +44,8 @@ pub struct Server {
     sites: Vec<Arc<Site>>,
     listener: TcpListener,
     address: SocketAddr,
+    #[cfg(feature = "serve-tls")]
+    tls: Option<crate::tls::Ports>,
     /// The memory that all connections may hold.
     memory: Arc<Budget>,
 }
@@ -158,6 +166,8 @@ impl Server {
             site.services.leadership.resign().await;
         }
         drop(self.listener);
+        #[cfg(feature = "serve-tls")]
+        drop(self.tls);
         for site in &self.sites {
             site.relay.phase.send_replace(Phase::Draining);
         }
@@ -188,6 +198,7 @@ impl Server {
         let (first, hosts) = (&self.sites[0], Arc::new(Hosts::new(&self.sites)));
         let accepting = accept(
             &self.listener,
+            Protocol::Http,
             limit,
             &first.proxies,
             &first.node.counters,
@@ -195,15 +206,27 @@ impl Server {
                 let serving = http::serve(
                     Arc::clone(&first.relay),
                     Arc::clone(&hosts),
-                    stream,
+                    Socket::Left(stream),
                     client,
                     permit,
                 );
                 tokio::spawn(serving);
             },
         );
-        tokio::join!(join_all(services), accepting);
+        let encrypted = async {
+            #[cfg(feature = "serve-tls")]
+            if let Some(ports) = &self.tls {
+                ports.accept(limit, &first.relay, &hosts).await;
+            }
+        };
+        tokio::join!(join_all(services), accepting, encrypted);
     }
+}
+
+/// Lets a server accept connections over TLS too.
+#[cfg(feature = "serve-tls")]
+pub fn with_tls(server: &mut Server, ports: crate::tls::Ports) {
+    server.tls = Some(ports);
 }
 
 /// Returns when a relay has its key and its settings.

@@ -28,9 +28,15 @@ impl Authority {
 
     /// Issues a server's certificate for these host names, and returns it with its key.
     pub fn issue(&self, hosts: &[&str]) -> (Certificate, KeyPair) {
+        self.issue_until(hosts, 4000)
+    }
+
+    /// The same for one that expires at the beginning of a year.
+    pub fn issue_until(&self, hosts: &[&str], year: i32) -> (Certificate, KeyPair) {
         let hosts: Vec<String> = hosts.iter().map(ToString::to_string).collect();
         let key = KeyPair::generate().unwrap();
-        let params = CertificateParams::new(hosts).unwrap();
+        let mut params = CertificateParams::new(hosts).unwrap();
+        params.not_after = rcgen::date_time_ymd(year, 1, 1);
         (params.signed_by(&key, &self.issuer).unwrap(), key)
     }
 }

@@ -11,7 +11,8 @@ use crate::{backups, context::Context, exit::Exit, output, progress, store, tabl
 #[command(after_help = "\
 Copies everything in the file: events, queues, streams, locks, schedules and your own tables. Relays and \
 other programs can keep reading and writing; the backup is a snapshot taken at the start. It is verified, \
-and gets its final name only once it is complete. Only your user can read it.
+and gets its final name only once it is complete. Only your user can read it. Uploaded files go into the folder FILE-media, \
+unless they are in S3.
 
 A backup is an ordinary store, and `esker restore` brings it back. It has the relay's secrets, so keep it private. With \
 `backup.enabled`, the running relay makes backups by itself.
@@ -50,14 +51,31 @@ pub(crate) async fn run(context: Context, args: BackupArgs) -> anyhow::Result<Ex
         eprintln!("warning: the store has damaged events; keep your older backups, and run `esker check`");
     }
     let bytes = std::fs::metadata(&args.file)?.len();
+    let (folder, sources) = (
+        store::media_folder(&args.file),
+        Vec::from_iter(context.config.media_folder()),
+    );
+    let [files, missing] = backups::add_media(&args.file, &sources, &folder).await?;
     if context.json {
-        output::line(json!({ "backup": args.file, "bytes": bytes }))?;
+        output::line(json!({ "backup": args.file, "bytes": bytes, "files": files }))?;
     } else {
         output::line(format_args!(
             "copied {} to {}",
             table::bytes(bytes),
             args.file.display()
         ))?;
+        if files > 0 {
+            output::line(format_args!(
+                "the uploaded files ({files}) are in {}; keep it beside the backup",
+                folder.display()
+            ))?;
+        }
+    }
+    if missing > 0 {
+        eprintln!(
+            "warning: the backup lacks {missing} of the uploaded files; unless they were deleted just now, run `esker check`"
+        );
+        return Ok(Exit::Partly);
     }
     Ok(Exit::Done)
 }

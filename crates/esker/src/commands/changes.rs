@@ -7,7 +7,7 @@ use esker_nostr::nip19;
 use esker_relay::internal::{Change, Operator, Subject, Value};
 
 use crate::{
-    administration::{self, Settings, events, sentence, to_json},
+    administration::{self, Settings, contents, sentence, to_json},
     context::Context,
     exit::{Exit, Usage},
     output,
@@ -54,7 +54,7 @@ pub(crate) struct Undo {
 /// Arguments of `purge`.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
-Without this command, hidden events are deleted after moderation.undo_days. A ban stays in force.
+Without this command, hidden events and files are deleted after moderation.undo_days. A ban stays in force.
 
 Examples:
   esker purge 12
@@ -87,7 +87,7 @@ pub(crate) async fn list(context: Context, Changes { limit }: Changes) -> anyhow
                 "{}\t{}\t{by}\t{}",
                 made.number,
                 table::time(made.at),
-                sentence(made)
+                sentence(made, 0)
             ))?;
         }
         Ok(())
@@ -127,7 +127,7 @@ pub(crate) async fn undo(context: Context, args: Undo) -> anyhow::Result<Exit> {
             eprintln!(
                 "change {} was not undone, because its entry was changed since: {}",
                 made.number,
-                sentence(made)
+                sentence(made, 0)
             );
             is_partial = true;
         }
@@ -148,10 +148,14 @@ pub(crate) async fn purge(context: Context, args: Purge) -> anyhow::Result<Exit>
             Some(Value::Denied(String::new())),
         );
         let held = settings.relay.preview(change.clone()).await?;
+        // Afterwards, the relay may have deleted them already.
+        let files = settings.relay.count_files(&change).await?;
         if !args.yes {
-            confirm(&events(held)).await?;
+            confirm(&contents(held, files)).await?;
         }
-        settings.report(settings.relay.change(change).await?).await
+        let number = settings.relay.change(change).await?;
+        settings.carry_out(number).await?;
+        settings.print(number, files)
     };
     administration::run(&context, Access::Change, work).await
 }

@@ -10,7 +10,7 @@ use crate::{
     administration,
     context::Context,
     exit::Exit,
-    output, progress,
+    media, output, progress,
     store::{self, Access, Purpose},
     table,
 };
@@ -19,7 +19,7 @@ use crate::{
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Checks all derived data against the stored events: index tables, reconciliation sums, statistics, the \
-change log, the search index, and the signed lists of members and rooms. It also validates each event, each record of the settings and the rooms, and the structure of a SQLite file. The relay \
+change log, the search index, and the signed lists of members and rooms. It also validates each event, each uploaded file, each record of the settings and the rooms, and the structure of a SQLite file. The relay \
 can keep running.
 
 --repair fixes everything that can be rebuilt from the events. It never removes a user's event; the output shows \
@@ -30,7 +30,7 @@ to delete or to vanish still blocks what it named. `esker restore --merge` then 
 
 Examples:
   esker check
-  esker check --no-verify          skips signatures, which is faster
+  esker check --no-verify          skips signatures and the hashes of files, which is faster
   esker check --repair
   esker check --set-aside
   esker check --json | jq .findings")]
@@ -38,7 +38,7 @@ pub(crate) struct CheckArgs {
     /// Repair everything that can be rebuilt from the events
     #[arg(long)]
     repair: bool,
-    /// Repair, and move damaged events to a table of their own
+    /// Repair, move damaged events to a table of their own, and give up lost files
     #[arg(long)]
     set_aside: bool,
     /// Do not check signatures
@@ -121,7 +121,10 @@ async fn work(
     }
     let damaged = damaged(store).await?;
     // The rooms must see a damaged record before it is gone.
-    check_relay(context, store, check, &mut |report| findings.note(report)).await?;
+    check_relay(context, store, check, sets_aside, &mut |report| {
+        findings.note(report);
+    })
+    .await?;
     if let Some(quarantine) = store.quarantine().filter(|_| check.repair && !damaged.is_empty()) {
         if sets_aside {
             quarantine.set_aside(damaged.clone()).await?;
@@ -169,6 +172,7 @@ async fn check_relay(
     context: &Context,
     store: &dyn EventStore,
     check: Check,
+    sets_aside: bool,
     report: Reporter<'_>,
 ) -> anyhow::Result<()> {
     // Lists are compared in a write turn.
@@ -182,8 +186,13 @@ async fn check_relay(
         };
         let (store, relay) = administration::open_for(&context.config, access).await?;
         let problems = relay.check(check.repair).await;
+        let of_files = media::check(&context.config, &relay, check, sets_aside).await;
         store.close().await;
-        for problem in problems.map_err(|error| anyhow::anyhow!(error))? {
+        for problem in problems
+            .map_err(|error| anyhow::anyhow!(error))?
+            .into_iter()
+            .chain(of_files?)
+        {
             report(CheckReport::Found(Finding {
                 part: if problem.is_derived {
                     Part::Index

@@ -3,15 +3,17 @@
 use std::{sync::Arc, time::Duration};
 
 use anyhow::{Context as _, anyhow};
+use esker_coord::Location;
 use esker_relay::internal::{StoreCopy, copy_store};
 use serde_json::json;
 use tokio::time::{Instant, sleep_until};
 
 use crate::{
-    administration::events,
+    administration::{contents, events},
+    config::Config,
     context::Context,
     exit::{Exit, Usage},
-    location,
+    location, media,
     output::{self, printable},
     progress,
     store::{self, Access, OpenStore, Purpose},
@@ -21,7 +23,7 @@ use crate::{
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Copies all events from the configured store (or --store) to a destination store, which is created if it \
-does not exist. It also copies the relay's state: its key, the operators' settings, the rooms, the quarantine, and the keys, \
+does not exist. It also copies the relay's state: its key, the operators' settings, the rooms, the quarantine, the uploaded files, and the keys, \
 positions and jobs of hooks. Later runs copy only what has changed, including removals, and an interrupted run is resumed.
 
 The destination keeps any state that it has changed itself, and the command then exits with 3. It is refused if its rooms \
@@ -60,7 +62,10 @@ pub(crate) async fn run(context: Context, args: Copy) -> anyhow::Result<Exit> {
     let to = location::parse(&args.to).map_err(Usage)?;
     let source = store::open(&context.config, Purpose::Administration, Access::Change).await?;
     let target = store::open_at(&context.config, &to, Purpose::Administration, Access::Announce).await?;
-    let exit = copy(&context, &args, &source, &target).await;
+    let exit = match copy(&context, &args, &source, &target).await {
+        Ok(exit @ (Exit::Done | Exit::Partly)) => copy_media(&context.config, &to, &target, exit).await,
+        other => other,
+    };
     source.close().await;
     target.close().await;
     exit
@@ -151,6 +156,34 @@ async fn copy(
     } else {
         Exit::Partly
     })
+}
+
+/// Files in the usual folder of a SQLite file go to that of the new one. Both stores share a configured folder or bucket.
+async fn copy_media(config: &Config, to: &Location, target: &OpenStore, exit: Exit) -> anyhow::Result<Exit> {
+    let Some(folder) = config
+        .media_folder()
+        .filter(|folder| config.media.folder.is_none() && folder.is_dir())
+    else {
+        return Ok(exit);
+    };
+    let Location::Sqlite { path, .. } = to else {
+        eprintln!(
+            "the uploaded files stay in {}; name it in `media.folder`, or copy its content to a bucket",
+            folder.display()
+        );
+        return Ok(exit);
+    };
+    let new = store::media_folder(path);
+    let [present, missing] = media::mirror(&**target.events(), &[folder], &new).await?;
+    store::give_media(&new, path);
+    if present > 0 {
+        eprintln!("{} has {}", new.display(), contents(0, present));
+    }
+    if missing > 0 {
+        eprintln!("{missing} of the uploaded files are missing; `esker check` names them");
+        return Ok(Exit::Partly);
+    }
+    Ok(exit)
 }
 
 fn left_behind(kind: &str, names: &[String]) -> String {

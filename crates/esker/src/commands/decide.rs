@@ -5,7 +5,7 @@ use esker_relay::internal::{Change, Effect, Subject, Value, author, event};
 use serde_json::json;
 
 use crate::{
-    administration::{self, Settings, events, shown},
+    administration::{self, Settings, contents, entry_of, shown, with_files},
     context::Context,
     exit::{Exit, Usage},
     output::{self, printable},
@@ -76,7 +76,7 @@ enum Who {
 
 #[derive(Debug, clap::Args)]
 struct Decision {
-    /// Authors (npub1… or hexadecimal), events (note1…), or IP addresses and networks
+    /// Authors (npub1… or hexadecimal), events (note1…), the hashes of files, or IP addresses and networks
     #[arg(value_name = "TARGET")]
     targets: Vec<String>,
     /// An event, by its id; may be repeated
@@ -162,7 +162,8 @@ impl Decision {
             for change in &changes {
                 let hidden = settings.relay.preview(change.clone()).await?;
                 if self.dry_run {
-                    print_preview(change, hidden, settings.json)?;
+                    let files = settings.relay.count_files(change).await?;
+                    print_preview(change, [hidden, files], settings.json)?;
                 }
             }
             for change in changes.into_iter().filter(|_| !self.dry_run) {
@@ -224,17 +225,17 @@ async fn subject_of(settings: &Settings, target: &str) -> anyhow::Result<Subject
     })
 }
 
-fn print_preview(change: &Change, hidden: u64, json: bool) -> std::io::Result<()> {
+fn print_preview(change: &Change, [hidden, files]: [u64; 2], json: bool) -> std::io::Result<()> {
     if json {
-        return output::line(
-            json!({ "subject": change.subject, "entry": change.entry, "would_hide": hidden }),
-        );
+        let object = json!({ "subject": change.subject, "entry": change.entry, "would_hide": hidden });
+        return output::line(with_files(object, files));
     }
-    let entry = shown(change.subject, &change.entry);
+    let entry = entry_of(change, files);
     match &change.value {
-        Some(Value::Denied(_)) => {
-            output::line(format_args!("would ban {entry}, which hides {}", events(hidden)))
-        }
+        Some(Value::Denied(_)) => output::line(format_args!(
+            "would ban {entry}, which hides {}",
+            contents(hidden, files)
+        )),
         Some(Value::Allowed(_)) => output::line(format_args!("would allow {entry}")),
         Some(Value::Text(text)) => output::line(format_args!("would set {entry} to `{text}`")),
         None => output::line(format_args!("would leave {entry} to the configuration")),

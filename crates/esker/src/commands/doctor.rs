@@ -18,14 +18,13 @@ use esker_relay::internal::retention_warnings;
 use serde_json::json;
 
 use self::finding::{Check, Finding, Status};
+pub(crate) use self::local::health_report;
 use crate::{
     config::Config,
     context::Context,
     exit::Exit,
     free_space::FreeSpace,
-    hosts, output, package,
-    public_url::PublicUrl,
-    store,
+    hosts, output, package, store,
     system::process::{Process, READ},
 };
 
@@ -67,9 +66,7 @@ pub(crate) async fn run(context: Context) -> anyhow::Result<Exit> {
 async fn examine(config: &Config) -> anyhow::Result<Vec<Finding>> {
     let (listen, store) = (config.listen_address()?, store::configured(config)?);
 
-    let url = config.relay.url.as_ref();
-    // The relay ignores a query and a fragment.
-    let url = url.map(|url| PublicUrl::parse(url.split(['?', '#']).next().unwrap_or_default()));
+    let url = config.parsed_url();
 
     let (relay, document) = local::check(config, listen, url.clone().and_then(Result::ok)).await;
     let process = document.as_ref().and_then(|_| Process::listening_on(listen));

@@ -5,17 +5,19 @@ mod losses;
 mod proxy;
 mod questions;
 mod recipe;
+mod starting;
 mod steps;
 
 use std::path::{Path, PathBuf};
 
+use anyhow::Context as _;
 use esker_nostr::{PublicKey, text::has_secret_key};
 use serde_json::json;
 
 use self::{
     losses::Losses,
     proxy::Proxy,
-    recipe::{KEPT, Purpose, Recipe},
+    recipe::{Purpose, Recipe, is_kept},
 };
 use crate::{
     config::{Config, Sources},
@@ -35,7 +37,7 @@ root, it writes the package's /etc/esker.toml if that exists and ./esker.toml do
 absolute path of the store, so it works from any folder.
 
 An existing file is replaced only with your consent, and a copy stays beside it. The new file keeps its store, listen, \
-[proxy], and the relay's name and description.
+[proxy], [tls], [media], and the relay's name and description.
 
 Purposes:
   public      anyone reads and writes, within rate limits
@@ -47,6 +49,7 @@ Purposes:
 Examples:
   sudo esker init
   esker init personal --url wss://relay.example.com --operator npub1…
+  sudo esker init community --url relay.example.com --operator npub1… --acme --replace --start
   esker init family --member npub1… --member npub1… --replace")]
 pub(crate) struct Init {
     /// The relay's purpose
@@ -66,6 +69,12 @@ pub(crate) struct Init {
     /// The address and port to listen on
     #[arg(long, value_name = "ADDR:PORT")]
     listen: Option<String>,
+    /// Serve wss:// without a proxy, with a certificate from Let's Encrypt, and accept its terms
+    #[arg(long)]
+    acme: bool,
+    /// Start the package's service, and print a link to sign in
+    #[arg(long)]
+    start: bool,
     /// Replace an existing file without asking, and keep a copy of it
     #[arg(long)]
     replace: bool,
@@ -81,6 +90,9 @@ pub(crate) fn run(args: &Init, mut sources: Sources, in_json: bool) -> anyhow::R
         _ if package::is_configuration(&path) => Some(package::FOLDER.into()),
         _ => Some(std::env::current_dir()?),
     };
+    if args.start && !starting::is_possible(&path) {
+        return Err(Usage("--start needs root, systemd, and the package's /etc/esker.toml".into()).into());
+    }
     let before = load(args, exists.then_some(&*path), sources)?;
     let recipe = recipe(args, &before)?;
     let local = recipe
@@ -93,7 +105,11 @@ pub(crate) fn run(args: &Init, mut sources: Sources, in_json: bool) -> anyhow::R
     if has_secret_key(&text) {
         return Err(Usage("an argument contains a secret key, which you should never share".into()).into());
     }
-    let losses = Losses::between(&before, &Config::of_text(&text, &path));
+    let after = Config::of_text(&text, &path);
+    after
+        .check_together()
+        .context("nothing was written, because the new file would not be valid")?;
+    let losses = Losses::between(&before, &after);
     if exists && !args.replace {
         questions::confirm_replacing(&path, &losses)?;
     }
@@ -108,7 +124,8 @@ pub(crate) fn run(args: &Init, mut sources: Sources, in_json: bool) -> anyhow::R
             "warning: all users can read the file, and `store` has a password; pass it in PGPASSWORD instead"
         );
     }
-    let proxy = Proxy::new(&recipe.url, listen, &before.proxy.header);
+    let proxy = Proxy::new(&recipe.url, listen, &before.proxy.header).filter(|_| !after.tls.is_on());
+    let start = || starting::start(&path, listen, &recipe.url);
     if in_json {
         output::line(json!({
             "file": path.to_string_lossy(),
@@ -118,6 +135,7 @@ pub(crate) fn run(args: &Init, mut sources: Sources, in_json: bool) -> anyhow::R
             "url": recipe.url.to_string(),
             "caddy": proxy.as_ref().map(Proxy::caddy),
             "nginx": proxy.as_ref().map(Proxy::nginx),
+            "sign_in": args.start.then(start).transpose()?,
         }))?;
         return Ok(Exit::Done);
     }
@@ -133,14 +151,25 @@ pub(crate) fn run(args: &Init, mut sources: Sources, in_json: bool) -> anyhow::R
         output::line(format_args!("The previous file is now {}.", shown(&backup)))?;
     }
     losses.sentences().try_for_each(output::line)?;
-    output::line(steps::text(&recipe, &path, listen, proxy.as_ref()))?;
+    let starts = args.start || starting::is_possible(&path) && recipe.is_asked && questions::start()?;
+    let link = starts.then(start).transpose()?;
+    let state = steps::State {
+        has_tls: after.tls.is_on(),
+        is_running: link.is_some(),
+    };
+    output::line(steps::text(&recipe, &path, listen, proxy.as_ref(), state))?;
+    if let Some(link) = link {
+        output::line(format_args!(
+            "\nThe relay is running. This link signs you in to its console, once and within ten minutes:\n\n{link}"
+        ))?;
+    }
     Ok(Exit::Done)
 }
 
 /// The values of the existing file, with those of the flags. Variables do not count, as they may hold passwords.
 fn load(args: &Init, existing: Option<&Path>, mut sources: Sources) -> Result<Config, Usage> {
     let mut names = sources.sets.iter().filter_map(|set| set.split('=').next());
-    if let Some(name) = names.find(|name| !KEPT.contains(&name.trim())) {
+    if let Some(name) = names.find(|name| !is_kept(name.trim())) {
         return Err(Usage(format!(
             "`init` does not take `--set {}`; add the key to the file afterwards",
             printable(name)
@@ -176,8 +205,11 @@ fn recipe(args: &Init, before: &Config) -> anyhow::Result<Recipe> {
         return Err(invalid("--member", why.into()).into());
     }
     let is_asked = url.is_none() || operator.is_none();
-    Ok(Recipe {
+    let mut recipe = Recipe {
         purpose,
+        name: before.relay.name.clone(),
+        acme: args.acme,
+        is_asked: is_asked && questions::has_terminal(),
         url: url.map_or_else(
             || questions::url(before.relay.url.as_deref().unwrap_or_default()),
             Ok,
@@ -187,7 +219,22 @@ fn recipe(args: &Init, before: &Config) -> anyhow::Result<Recipe> {
             Purpose::Family if is_asked && members.is_empty() => questions::members()?,
             _ => members,
         },
-    })
+    };
+    if recipe.acme && !recipe.url.can_be_ordered() {
+        return Err(invalid("--acme", "it needs a `wss://` URL with a host name".into()).into());
+    }
+    if recipe.is_asked && args.name.is_none() {
+        recipe.name = questions::name(&recipe.name)?;
+    }
+    if recipe.is_asked
+        && !recipe.acme
+        && !before.tls.is_on()
+        && recipe.url.suits_authority()
+        && cfg!(feature = "serve-tls")
+    {
+        recipe.acme = questions::acme(&recipe.url, &before.tls.acme_directory)?;
+    }
+    Ok(recipe)
 }
 
 fn url(text: &str) -> Result<PublicUrl, String> {

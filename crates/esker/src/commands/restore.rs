@@ -18,7 +18,7 @@ use crate::{
     config::Config,
     context::Context,
     exit::{Exit, Usage},
-    location, output,
+    location, media, output,
     store::{self, Access, OpenStore, Purpose},
 };
 
@@ -174,6 +174,10 @@ async fn carry(config: &Config, previous: Location, restored: &OpenStore) -> any
 async fn replace(config: &Config, backup: Location, path: &Path) -> anyhow::Result<Report> {
     let path = &path.canonicalize().unwrap_or_else(|_| path.to_owned());
     ensure_unused(path)?;
+    let media = match &backup {
+        Location::Sqlite { path, .. } => vec![store::media_folder(path)],
+        _ => Vec::new(),
+    };
     let staged = Staged::copy(config, backup, path)
         .await
         .context("nothing was changed")?;
@@ -192,6 +196,13 @@ async fn replace(config: &Config, backup: Location, path: &Path) -> anyhow::Resu
             if path.exists() {
                 report.note(carry(config, store::configured(config)?, &restored).await);
             }
+            if let Some(folder) = config.media_folder()
+                && let [_, missing @ (1..)] = media::mirror(&**restored.events(), &media, &folder).await?
+            {
+                report.problems.push(format!(
+                    "{missing} of the uploaded files are missing; `esker check` names them"
+                ));
+            }
             restored.events().check_writable().await?;
             report.events = Some(restored.events().stats().await?.events);
         }
@@ -203,6 +214,9 @@ async fn replace(config: &Config, backup: Location, path: &Path) -> anyhow::Resu
     let mut report = report.context("nothing was changed")?;
     ensure_unused(path)?;
     report.aside = staged.swap(path)?;
+    config
+        .media_folder()
+        .inspect(|folder| store::give_media(folder, path));
     Ok(report)
 }
 

@@ -5,6 +5,8 @@ pub(crate) mod hooks;
 pub(crate) mod policies;
 mod port;
 mod reload;
+#[cfg_attr(not(feature = "serve-tls"), path = "serve/no_tls.rs")]
+mod tls;
 
 use std::{hint::black_box, io, sync::Arc, thread, time::Duration};
 
@@ -15,13 +17,14 @@ use esker_relay::{
 use futures_util::future::select_all;
 use serde_json::json;
 
+use self::tls::Tls;
 use crate::{
     backups,
     config::Config,
     context::Context,
     exit::{Exit, Usage},
     free_space::FreeSpace,
-    hosts, outbound, output,
+    hosts, media, outbound, output,
     secrets::without_password,
     service::{self, Start},
     store::{self, Access, OpenStore, Purpose},
@@ -81,19 +84,25 @@ pub(crate) async fn run(context: Context) -> anyhow::Result<Exit> {
     let listen = config.listen_address()?;
     let others = hosts::load(config)?;
     // A key file that cannot be read must leave no store behind.
-    let first = workers(config)?;
-    let builders = others.iter().map(|(other, _)| workers(other));
+    let first = workers(config, config)?;
+    let builders = others.iter().map(|(other, _)| workers(other, config));
     let builders = builders.collect::<Result<Vec<_>, _>>()?;
     // The port comes first, so that a failed start creates no store. It is closed again while the database is waited for, so
     // that clients go elsewhere.
     let open = async || {
-        let port = port::listen(listen, &store::configured(config)?).await?;
-        Ok((port, store::open(config, Purpose::Serving, Access::Create).await?))
+        let port = port::listen(listen, &store::configured(config)?, "--listen").await?;
+        let tls = Tls::open(config, &others.iter().map(|(other, _)| other).collect::<Vec<_>>()).await?;
+        Ok((
+            port,
+            tls,
+            store::open(config, Purpose::Serving, Access::Create).await?,
+        ))
     };
-    let Some((port, store)) = context.unless_interrupted(store::when_available(open)).await? else {
+    let Some((port, tls, store)) = context.unless_interrupted(store::when_available(open)).await? else {
         return Ok(Exit::Done);
     };
-    let first = relay(first, config, limits(config), config, &store).listener(port.listener);
+    let (listener, _mark) = (port.listener, port.mark);
+    let first = relay(tls.add(first, config), config, limits(config), config, &store).listener(listener);
     let mut server = first.build(Arc::clone(store.events()))?;
     tracing::info!(store = without_password(&config.store), listen = %server.local_addr(), "serving");
     reload::on_hangup(config.clone(), context.sources.clone(), server.reloader())?;
@@ -103,7 +112,13 @@ pub(crate) async fn run(context: Context) -> anyhow::Result<Exit> {
         let Some(store) = context.unless_interrupted(store::when_available(open)).await? else {
             return Ok(Exit::Done);
         };
-        let relay = relay(builder, &other, other.limits.clone(), config, &store);
+        let relay = relay(
+            tls.add(builder, &other),
+            &other,
+            other.limits.clone(),
+            config,
+            &store,
+        );
         let reloader = relay.add_to(&mut server, Arc::clone(store.events()))?;
         tracing::info!(
             store = without_password(&other.store),
@@ -113,6 +128,7 @@ pub(crate) async fn run(context: Context) -> anyhow::Result<Exit> {
         reload::on_hangup(other, sources, reloader)?;
         stores.push(store);
     }
+    let _marks = tls.serve(&mut server)?;
     let url = server.local_url();
     if context.json {
         output::line(json!({ "listening": url }))?;
@@ -169,11 +185,11 @@ fn relay(builder: Builder, config: &Config, limits: Limits, first: &Config, stor
         .private_app_data(config.events.private_app_data)
 }
 
-/// A builder with the configured hooks and mirrors.
-fn workers(config: &Config) -> Result<Builder, Usage> {
+/// A builder with the configured hooks, mirrors and files.
+fn workers(config: &Config, first: &Config) -> Result<Builder, Usage> {
     let builder = hooks::configured(config)?
         .into_iter()
-        .fold(Server::builder(), Builder::hook);
+        .fold(media::add(Server::builder(), config, first)?, Builder::hook);
     Ok(policies::mirrors(config)?
         .into_iter()
         .fold(builder, Builder::mirror))

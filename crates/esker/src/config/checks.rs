@@ -66,6 +66,33 @@ pub(super) fn address(value: &str) -> Result<(), String> {
         .map_err(|_| "expected an address and port, such as `127.0.0.1:7447`".into())
 }
 
+pub(super) fn optional_address(value: &str) -> Result<(), String> {
+    if value.is_empty() { Ok(()) } else { address(value) }
+}
+
+pub(super) fn address_or_none(value: &str) -> Result<(), String> {
+    if value == "none" {
+        Ok(())
+    } else {
+        optional_address(value)
+    }
+}
+
+pub(super) fn https_url(value: &str) -> Result<(), String> {
+    let url = value.parse::<hyper::Uri>().ok();
+    let is_valid = url.is_some_and(|url| url.scheme_str() == Some("https"));
+    is_valid
+        .then_some(())
+        .ok_or_else(|| "expected a URL that starts with `https://`".into())
+}
+
+pub(super) fn email(value: &str) -> Result<(), String> {
+    let is_valid = value.is_empty() || value.contains('@') && !value.contains([':', ' ', ',']);
+    is_valid
+        .then_some(())
+        .ok_or_else(|| "expected one address, such as `admin@example.com`".into())
+}
+
 pub(super) fn websocket_url(value: &str) -> Result<(), String> {
     if value.is_empty() || Url::websocket(value).is_some() {
         return Ok(());

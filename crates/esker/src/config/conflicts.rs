@@ -1,5 +1,7 @@
 //! Values that are valid alone, but contradict each other.
 
+use std::net::SocketAddr;
+
 use super::{
     Config, Problems,
     values::{Setting, Values},
@@ -58,8 +60,60 @@ impl Config {
                 refuse(table, ["auth", "key_file"], "the key would never be used");
             }
         }
+        self.check_tls(|keys, why| refuse(values, keys, why));
+        if self.media.folder.is_some() && self.media.s3_url.is_some() {
+            refuse(
+                values,
+                ["media.folder", "media.s3_url"],
+                "the files are either in a folder or in a bucket",
+            );
+        }
         self.check_groups(problems);
         self.check_hooks(problems);
+    }
+
+    fn check_tls(&self, mut refuse: impl FnMut([&str; 2], &str)) {
+        let (tls, url) = (&self.tls, self.public_url());
+        let source = if tls.acme {
+            "tls.acme"
+        } else {
+            "tls.certificate_file"
+        };
+        if tls.acme && tls.certificate_file.is_some() {
+            refuse(
+                [source, "tls.certificate_file"],
+                "the certificate comes either from an authority or from a file",
+            );
+        } else if tls.certificate_file.is_some() != tls.key_file.is_some() {
+            refuse(["tls.certificate_file", "tls.key_file"], "each needs the other");
+        } else if tls.is_on() && !url.as_ref().is_some_and(|url| url.is_encrypted) {
+            refuse([source, "relay.url"], "TLS needs a URL that starts with `wss://`");
+        } else if tls.acme && url.as_ref().is_some_and(|url| !url.can_be_ordered()) {
+            refuse(
+                [source, "relay.url"],
+                "the authority needs a host name, not an address",
+            );
+        } else if !tls.is_on() && tls.listen.is_some() {
+            refuse(
+                ["tls.listen", "tls.acme"],
+                "there is no certificate; set `tls.acme` or `tls.certificate_file`",
+            );
+        }
+        let encrypted = match &tls.listen {
+            Some(address) => address.parse().ok(),
+            None => url.map(|url| SocketAddr::from(([0; 4], url.port))),
+        };
+        if let (true, Some(encrypted), Ok(plain)) =
+            (tls.is_on(), encrypted, self.listen.parse::<SocketAddr>())
+            && encrypted.port() == plain.port()
+            && plain.port() != 0
+            && (encrypted.ip() == plain.ip()
+                || encrypted.ip().is_unspecified()
+                || plain.ip().is_unspecified())
+        {
+            let key = tls.listen.as_ref().map_or("relay.url", |_| "tls.listen");
+            refuse([key, "listen"], "TLS needs a port of its own");
+        }
     }
 
     /// Checks that each hook has one target, and only the keys that go with it.

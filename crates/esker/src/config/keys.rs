@@ -3,8 +3,10 @@
 mod community;
 mod key;
 mod limits;
+mod media;
 mod policy;
 mod tables;
+mod tls;
 
 use std::sync::LazyLock;
 
@@ -23,6 +25,8 @@ pub(crate) static KEYS: LazyLock<Vec<Key>> = LazyLock::new(|| {
         RELAY,
         policy::KEYS,
         community::KEYS,
+        media::KEYS,
+        tls::KEYS,
         STORE,
         BACKUP,
         limits::KEYS,

@@ -136,6 +136,69 @@ pub(crate) enum Creators {
     Operators,
 }
 
+/// `[media]`
+#[derive(Debug, Clone, Deserialize)]
+#[serde(deny_unknown_fields)]
+#[cfg_attr(
+    not(feature = "media"),
+    expect(dead_code, reason = "every build reads the same configuration")
+)]
+pub(crate) struct Media {
+    pub(crate) enabled: bool,
+    pub(crate) file_bytes: u64,
+    #[serde(deserialize_with = "fields::optional")]
+    pub(crate) author_bytes: Option<u64>,
+    #[serde(deserialize_with = "fields::optional")]
+    pub(crate) total_bytes: Option<u64>,
+    pub(crate) by_link: Linked,
+    #[serde(deserialize_with = "fields::optional")]
+    pub(crate) folder: Option<String>,
+    pub(crate) folder_is_shared: bool,
+    #[serde(deserialize_with = "fields::optional")]
+    pub(crate) s3_url: Option<String>,
+    pub(crate) s3_region: String,
+    pub(crate) s3_key_id: String,
+    pub(crate) s3_secret: String,
+}
+
+/// The files that anybody with the link can read.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub(crate) enum Linked {
+    None,
+    Encrypted,
+    All,
+}
+
+/// `[tls]`
+#[derive(Debug, Clone, Deserialize)]
+#[serde(deny_unknown_fields)]
+#[cfg_attr(
+    not(feature = "serve-tls"),
+    expect(dead_code, reason = "every build reads the same configuration")
+)]
+pub(crate) struct Tls {
+    pub(crate) acme: bool,
+    pub(crate) acme_directory: String,
+    #[serde(deserialize_with = "fields::optional")]
+    pub(crate) acme_email: Option<String>,
+    #[serde(deserialize_with = "fields::optional")]
+    pub(crate) certificate_file: Option<String>,
+    #[serde(deserialize_with = "fields::optional")]
+    pub(crate) key_file: Option<String>,
+    #[serde(deserialize_with = "fields::optional")]
+    pub(crate) listen: Option<String>,
+    /// An address, or the word `none`.
+    #[serde(deserialize_with = "fields::optional")]
+    pub(crate) http_listen: Option<String>,
+}
+
+impl Tls {
+    pub(crate) fn is_on(&self) -> bool {
+        self.acme || self.certificate_file.is_some()
+    }
+}
+
 /// `[proxy]`
 #[derive(Debug, Clone, Deserialize)]
 #[serde(deny_unknown_fields)]

@@ -73,6 +73,17 @@ impl Files {
     }
 }
 
+/// Gives a folder of uploaded files that root has filled to the owner of its store.
+pub(crate) fn give_media(folder: &Path, database: &Path) {
+    if let Some(owner) = owner_of(database).filter(|_| system::is_root()) {
+        give(folder, owner);
+        let files = fs::read_dir(folder).into_iter().flatten().flatten();
+        files
+            .filter(|file| file.file_name().len() == 32)
+            .for_each(|file| give(&file.path(), owner));
+    }
+}
+
 /// The service's user, if the path is in the service's folder.
 fn service_owner(path: &Path) -> Option<Owner> {
     let folder = Path::new(package::FOLDER);

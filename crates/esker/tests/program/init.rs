@@ -383,7 +383,7 @@ fn relay_72_on_a_terminal_it_asks_until_each_answer_is_valid() {
     let folder = Folder::new();
     folder.write("esker.toml", PACKAGED);
     let (operator, member) = (key(OPERATOR), key(MEMBER));
-    let answers = format!("pubic\nFamily\n\nlocalhost\n{NSEC}\n{operator}\n{member}\n");
+    let answers = format!("pubic\nFamily\n\nlocalhost\n{NSEC}\n{operator}\n{member}\nOurs\n");
     for typed in [format!("{answers}\n"), "family\n".to_owned()] {
         let done = answer(&folder, &typed);
         assert!(
@@ -399,9 +399,32 @@ fn relay_72_on_a_terminal_it_asks_until_each_answer_is_valid() {
     );
     assert!(!format!("{done:?}").contains(&NSEC[5..15]));
     assert_eq!(
-        ["relay.url", "relay.pubkey", "policy.allowed_authors"].map(|key| value(&folder, key)),
-        ["wss://localhost", &operator, &member]
+        [
+            "relay.url",
+            "relay.pubkey",
+            "policy.allowed_authors",
+            "relay.name"
+        ]
+        .map(|key| value(&folder, key)),
+        ["wss://localhost", &operator, &member, "Ours"]
     );
+}
+
+#[test]
+fn relay_136_on_a_terminal_it_offers_tls_and_names_the_terms() {
+    for (typed, consents) in [("y", true), ("n", false)] {
+        let folder = Folder::new();
+        folder.write("esker.toml", "");
+        let done = answer(
+            &folder,
+            &format!("public\nrelay.test\n{}\n\n{typed}\ny\n", key(OPERATOR)),
+        );
+        assert!(
+            done.stderr.contains("https://letsencrypt.org/repository/"),
+            "{done:?}"
+        );
+        assert_eq!(value(&folder, "tls.acme"), consents);
+    }
 }
 
 #[test]

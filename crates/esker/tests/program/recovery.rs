@@ -3,7 +3,7 @@
 mod backups;
 mod damage;
 #[cfg(target_os = "linux")]
-mod disk;
+pub(crate) mod disk;
 mod health;
 mod manual;
 #[cfg(target_os = "linux")]

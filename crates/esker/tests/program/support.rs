@@ -120,6 +120,19 @@ pub(crate) fn with_store<T>(folder: &Folder, work: impl AsyncFnOnce(&Store) -> T
     })
 }
 
+/// A port that is free, and that the system gives to nobody who asks for any. It stays this test's until the process ends.
+pub(crate) fn free_port() -> u16 {
+    loop {
+        let port = fastrand::u16(10_000..15_000);
+        // Other tests see the mark before anybody listens.
+        let mark = std::net::UdpSocket::bind(("127.0.0.1", port + 5000));
+        if mark.is_ok() && std::net::TcpListener::bind(("127.0.0.1", port)).is_ok() {
+            std::mem::forget(mark);
+            return port;
+        }
+    }
+}
+
 /// The arguments of a command line without quotes.
 pub(crate) fn words(line: &str) -> Vec<&str> {
     line.split(' ').collect()

@@ -65,7 +65,7 @@ pub use esker_db_api::{Backoff, Clock};
 pub use facts::{BatchFacts, Facts, FactsRequest};
 pub use guard::{Guard, Guarded};
 pub use indexes::Indexes;
-pub use log::{ChangeLog, Gap, LogPage, LogPosition};
+pub use log::{ChangeLog, Gap, LogPage, LogPosition, States};
 pub use observing::Observing;
 pub use outcome::{Outcome, Refused, Rejection};
 pub use outline::{Detail, Outline};

@@ -238,7 +238,17 @@ pub trait ChangeLog: Send + Sync {
     fn save_state(&self, _name: String, _state: Option<Vec<u8>>) -> BoxFuture<'_, Result<(), Error>> {
         Box::pin(async { Ok(()) })
     }
+
+    /// The next states whose names have a prefix, in the engine's order of names. There are none only at the end (STORE-L06).
+    #[doc(hidden)]
+    fn states_after(&self, _prefix: String, _after: String) -> BoxFuture<'_, Result<States, Error>> {
+        Box::pin(async { Ok(Vec::new()) })
+    }
 }
+
+/// Saved states with their names.
+#[doc(hidden)]
+pub type States = Vec<(String, Vec<u8>)>;
 
 #[cfg(test)]
 mod tests {

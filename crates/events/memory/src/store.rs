@@ -381,6 +381,22 @@ impl ChangeLog for MemoryStore {
         done(self.read(|rows| rows.reader_states.get(&name).cloned()))
     }
 
+    fn states_after(
+        &self,
+        prefix: String,
+        after: String,
+    ) -> BoxFuture<'_, Result<esker_events_api::States, Error>> {
+        done(self.read(|rows| {
+            let next = rows
+                .reader_states
+                .iter()
+                .filter(|(name, _)| name.starts_with(&prefix) && **name > after);
+            let mut states: Vec<_> = next.map(|(name, state)| (name.clone(), state.clone())).collect();
+            states.sort_unstable();
+            states
+        }))
+    }
+
     fn save_state(&self, name: String, state: Option<Vec<u8>>) -> BoxFuture<'_, Result<(), Error>> {
         done(self.read(|rows| rows.save_state(name, state)))
     }

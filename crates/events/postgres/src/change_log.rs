@@ -86,6 +86,18 @@ impl ChangeLog for PostgresStore {
         Box::pin(async move { log::state_of(self.database(), &name).await.map_err(error) })
     }
 
+    fn states_after(
+        &self,
+        prefix: String,
+        after: String,
+    ) -> BoxFuture<'_, Result<esker_events_api::States, Error>> {
+        Box::pin(async move {
+            log::states_after(self.database(), &prefix, &after)
+                .await
+                .map_err(error)
+        })
+    }
+
     fn save_state(&self, name: String, state: Option<Vec<u8>>) -> BoxFuture<'_, Result<(), Error>> {
         Box::pin(async move {
             log::save_state(self.database(), &name, state.as_deref())

@@ -312,6 +312,19 @@ pub(crate) async fn state_of(database: &Database, name: &str) -> Result<Option<V
     Ok(rows.first().map(|row| row.get(0)))
 }
 
+/// The next states whose names have a prefix. The database's collation may put others between them.
+pub(crate) async fn states_after(
+    database: &Database,
+    prefix: &str,
+    after: &str,
+) -> Result<esker_events_api::States, Error> {
+    let next = "SELECT name, state FROM {schema}.event_reader_states WHERE starts_with(name, $1) AND name > $2 ORDER BY name LIMIT 100";
+    let rows = database
+        .read(next, &[(&prefix, Type::TEXT), (&after, Type::TEXT)])
+        .await?;
+    Ok(rows.iter().map(|row| (row.get(0), row.get(1))).collect())
+}
+
 /// Saves or removes the state of a reader.
 pub(crate) async fn save_state(database: &Database, name: &str, state: Option<&[u8]>) -> Result<(), Error> {
     let name = (&name as _, Type::TEXT);

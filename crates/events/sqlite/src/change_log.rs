@@ -129,6 +129,16 @@ impl ChangeLog for SqliteStore {
         Box::pin(async move { self.database.read(Duration::MAX, read).await.map_err(error) })
     }
 
+    fn states_after(
+        &self,
+        prefix: String,
+        after: String,
+    ) -> BoxFuture<'_, Result<esker_events_api::States, Error>> {
+        let read =
+            move |snapshot: &mut Snapshot<'_>| log::states_after(snapshot.connection(), &prefix, &after);
+        Box::pin(async move { self.database.read(Duration::MAX, read).await.map_err(error) })
+    }
+
     fn save_state(&self, name: String, state: Option<Vec<u8>>) -> BoxFuture<'_, Result<(), Error>> {
         let save = move |savepoint: &mut Savepoint<'_>| {
             log::save_state(savepoint.connection(), &name, state.as_deref())

@@ -255,6 +255,20 @@ pub(crate) fn state_of(sql: &Connection, name: &str) -> Result<Option<Vec<u8>>, 
     Ok(select.query_one([name], |row| row.get(0)).optional()?)
 }
 
+/// The next states whose names have a prefix.
+pub(crate) fn states_after(
+    sql: &Connection,
+    prefix: &str,
+    after: &str,
+) -> Result<esker_events_api::States, Error> {
+    let mut select = sql.prepare_cached(
+        "SELECT name, state FROM esker_event_reader_states \
+         WHERE name >= max(?1, ?2) AND name <> ?2 AND name < ?1 || x'ff' ORDER BY name LIMIT 100",
+    )?;
+    let states = select.query_map([prefix, after], |row| Ok((row.get(0)?, row.get(1)?)))?;
+    Ok(states.collect::<Result<_, _>>()?)
+}
+
 /// Saves or removes the state of a reader.
 pub(crate) fn save_state(sql: &Connection, name: &str, state: Option<&[u8]>) -> Result<(), Error> {
     match state {

@@ -278,6 +278,33 @@ pub async fn store_l02_a_position_of_another_store_is_refused(world: World) {
     );
 }
 
+pub async fn store_l06_states_are_listed_by_their_prefix(world: World) {
+    let log = world.store.log();
+    let wanted: Vec<_> = (0..120)
+        .map(|number| (format!("a.{number}"), vec![number]))
+        .collect();
+    for (name, state) in ["a", "a-1", "a1", "A.1", "b.1"]
+        .map(|other| (other.to_owned(), Vec::new()))
+        .iter()
+        .chain(&wanted)
+    {
+        log.save_state(name.clone(), Some(state.clone()))
+            .await
+            .expect("the state is saved");
+    }
+    let (mut listed, mut after) = (Vec::new(), String::new());
+    while let page @ [.., (last, _)] = &*log
+        .states_after("a.".into(), after.clone())
+        .await
+        .expect("the states are listed")
+    {
+        after.clone_from(last);
+        listed.extend_from_slice(page);
+    }
+    listed.sort_by_key(|(_, state)| state.clone());
+    assert_eq!(listed, wanted);
+}
+
 pub async fn store_l06_a_readers_state_is_kept_until_it_is_removed(world: World) {
     for (name, state) in [
         ("a", Some(&b"old"[..])),

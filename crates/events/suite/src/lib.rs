@@ -220,6 +220,7 @@ macro_rules! all_rules {
                 store_l02_a_reader_learns_that_it_comes_too_late,
                 store_l02_a_position_of_another_store_is_refused,
                 store_l03_a_consumer_continues_where_it_was,
+                store_l06_states_are_listed_by_their_prefix,
                 store_l06_a_readers_state_is_kept_until_it_is_removed,
                 store_l07_a_reader_with_filters_gets_their_events_in_few_pages,
                 live_13_each_process_tells_of_everything_once_and_in_order,

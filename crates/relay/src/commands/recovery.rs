@@ -107,6 +107,8 @@ pub async fn rotate_key(relay: &Relay) -> Result<[PublicKey; 2], ServiceError> {
         .settings()
         .own_key
         .ok_or("the relay has no key yet; it makes one at its first start")?;
+    #[cfg(feature = "serve-tls")]
+    crate::tls::CertificateState::forget(&node).await?;
     let node = relay.change_key(&node, new_secret().into()).await?;
     Ok([former, node.signer().await?.public_key()])
 }

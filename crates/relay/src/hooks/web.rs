@@ -2,7 +2,7 @@
 
 use std::{
     sync::{Arc, Mutex, PoisonError},
-    time::{Duration, UNIX_EPOCH},
+    time::Duration,
 };
 
 use base64::{Engine as _, engine::general_purpose::STANDARD};
@@ -10,12 +10,17 @@ use esker_coord_api::{Attempt, JobError};
 use esker_external::internal::{Connector, send};
 use esker_nostr::{Canonical, EventFields};
 use hmac::{Hmac, KeyInit as _, Mac as _};
-use hyper::{HeaderMap, Request, StatusCode, Uri, header::RETRY_AFTER};
+use hyper::{HeaderMap, Request, StatusCode, Uri};
 use sha2::Sha256;
 use tokio::time::{Instant, timeout};
 
 use super::Hook;
-use crate::{services::ServiceError, settings::DAY, text::duration};
+use crate::{http::response, services::ServiceError, settings::DAY, text::duration};
+
+/// The pause that a web hook's server asks for, up to a day.
+fn retry_after(headers: &HeaderMap, now: i64) -> Option<i64> {
+    response::retry_after(headers, now, DAY)
+}
 
 /// The URL of a web hook, and its secret.
 #[derive(Clone)]
@@ -24,20 +29,6 @@ pub(super) struct Endpoint {
     secret: Vec<u8>,
     /// The server has asked for no requests before then.
     paused_until: Arc<Mutex<Option<Instant>>>,
-}
-
-/// The seconds that a `Retry-After` header asks for, up to a day. It has a number or a date.
-fn retry_after(headers: &HeaderMap, now: i64) -> Option<i64> {
-    let text = headers.get(RETRY_AFTER)?.to_str().ok()?.trim();
-    let until_date = || {
-        let date = httpdate::parse_http_date(text)
-            .ok()?
-            .duration_since(UNIX_EPOCH)
-            .ok()?;
-        Some(date.as_secs().saturating_sub(now.unsigned_abs()))
-    };
-    let seconds = text.parse().ok().or_else(until_date)?;
-    Some(seconds.min(DAY.cast_unsigned()).cast_signed()).filter(|seconds| *seconds > 0)
 }
 
 impl Endpoint {
@@ -129,6 +120,8 @@ impl Endpoint {
 
 #[cfg(test)]
 mod tests {
+    use hyper::header::RETRY_AFTER;
+
     use super::*;
 
     #[test]

@@ -60,8 +60,15 @@ async fn begin(
     tokio::spawn(async move {
         peer.streams.send_replace(true);
         let account = peer.permit.account();
-        connection::run(relay, peer.client, account, stream.source, stream.sink).await;
-        peer.streams.send_replace(false);
+        connection::run(
+            relay,
+            Arc::clone(&peer.client),
+            account,
+            stream.source,
+            stream.sink,
+        )
+        .await;
+        peer.note_progress();
     });
     let begun = stream.begun.await;
     begun.map_err(|_| "error: the relay is shutting down")??;

@@ -11,7 +11,7 @@ pub(crate) mod frame;
 mod history;
 pub(crate) mod members;
 mod overview;
-mod reports;
+pub(crate) mod reports;
 mod session;
 mod settings;
 pub(crate) mod work;

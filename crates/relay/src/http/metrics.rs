@@ -23,6 +23,12 @@ use crate::{
 };
 
 pub(super) async fn page(State(site): State<Arc<Site>>, Extension(peer): Extension<Peer>) -> Response {
+    if peer.is_encrypted {
+        return plain(
+            StatusCode::NOT_FOUND,
+            "the metrics are served only on the relay's plain port\n",
+        );
+    }
     if site.node.settings().limits_readers() && !peer.is_inside {
         return plain(
             StatusCode::FORBIDDEN,

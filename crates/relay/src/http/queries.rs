@@ -53,7 +53,7 @@ impl<'r> ConsoleQueries<'r> {
     }
 
     /// Looks at each event that a filter finds. Only one page of them is in memory.
-    async fn each(&self, mut filter: Filter, mut look: impl FnMut(Event)) -> Result<(), Error> {
+    pub(crate) async fn each(&self, mut filter: Filter, mut look: impl FnMut(Event)) -> Result<(), Error> {
         let share = Share::default();
         self.access.restrict(&mut filter);
         let mut next = (!filter.matches_nothing()).then(|| Query::new([filter]));

@@ -1,15 +1,19 @@
 //! Plain responses and refusals, which all routes share.
 
-use axum::{body::Body, response::Response};
+use std::time::UNIX_EPOCH;
+
+use axum::{body::Body, extract::Extension, response::Response};
 use bytes::Bytes;
 use hyper::{
-    Method, StatusCode, Uri,
+    HeaderMap, Method, StatusCode, Uri,
     header::{
         ACCESS_CONTROL_ALLOW_HEADERS, ACCESS_CONTROL_ALLOW_METHODS, ACCESS_CONTROL_ALLOW_ORIGIN,
-        ACCESS_CONTROL_MAX_AGE, ALLOW, CONNECTION, CONTENT_TYPE, HeaderValue, VARY, X_CONTENT_TYPE_OPTIONS,
+        ACCESS_CONTROL_MAX_AGE, ALLOW, CONNECTION, CONTENT_TYPE, HeaderValue, RETRY_AFTER, VARY,
+        X_CONTENT_TYPE_OPTIONS,
     },
 };
 
+use super::site::Peer;
 use crate::node::Node;
 
 /// The answer to a client that looks for the relay at another path than its own, if it does.
@@ -40,9 +44,15 @@ pub(super) async fn not_served(method: Method) -> Response {
     response
 }
 
-/// Ends the connection after a response, unless it becomes a WebSocket.
-pub(super) async fn last(mut response: Response) -> Response {
-    if response.status() != StatusCode::SWITCHING_PROTOCOLS {
+/// Marks a response after which the client may well ask again, so that a new handshake of TLS would be a waste.
+#[derive(Clone)]
+pub(crate) struct KeepAlive;
+
+/// Ends the connection after a response, unless it becomes a WebSocket or is [kept alive](KeepAlive).
+pub(super) async fn last(Extension(peer): Extension<Peer>, mut response: Response) -> Response {
+    if peer.is_encrypted && response.extensions().get::<KeepAlive>().is_some() {
+        peer.note_progress();
+    } else if response.status() != StatusCode::SWITCHING_PROTOCOLS {
         let headers = response.headers_mut();
         headers.append(CONNECTION, HeaderValue::from_static("close"));
     }
@@ -76,16 +86,30 @@ pub(super) fn allow_all_origins(response: &mut Response) {
 }
 
 /// A response in plain text.
-pub(super) fn plain(status: StatusCode, text: impl Into<Bytes>) -> Response {
+pub(crate) fn plain(status: StatusCode, text: impl Into<Bytes>) -> Response {
     let mut response = with_type(text.into(), "text/plain; charset=utf-8");
     *response.status_mut() = status;
     response
 }
 
-pub(super) fn with_type(body: Bytes, media: &'static str) -> Response {
+pub(crate) fn with_type(body: Bytes, media: &'static str) -> Response {
     let mut response = Response::new(Body::from(body));
     let headers = response.headers_mut();
     headers.insert(CONTENT_TYPE, HeaderValue::from_static(media));
     headers.insert(X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"));
     response
+}
+
+/// The seconds that a `Retry-After` header asks for, up to `most`. It has a number or a date.
+pub(crate) fn retry_after(headers: &HeaderMap, now: i64, most: i64) -> Option<i64> {
+    let text = headers.get(RETRY_AFTER)?.to_str().ok()?.trim();
+    let until_date = || {
+        let date = httpdate::parse_http_date(text)
+            .ok()?
+            .duration_since(UNIX_EPOCH)
+            .ok()?;
+        Some(date.as_secs().saturating_sub(now.unsigned_abs()))
+    };
+    let seconds = text.parse().ok().or_else(until_date)?;
+    Some(seconds.min(most.cast_unsigned()).cast_signed()).filter(|seconds| *seconds > 0)
 }

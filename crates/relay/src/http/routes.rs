@@ -14,7 +14,7 @@ use hyper::{HeaderMap, Method, StatusCode};
 use super::{
     changes, console, html, management, metrics, pages,
     response::{self, plain},
-    site::{Peer, Site},
+    site::{Front, Peer, Site},
     upgrade,
 };
 use crate::{client::Client, net::proxies::is_forwarded, url::Url};
@@ -58,7 +58,7 @@ impl Hosts {
 /// contain anything.
 fn routes(site: &Arc<Site>) -> Router {
     let mounted = site.surface.mounted.clone().fallback(response::not_served);
-    Router::new()
+    let mut routes = Router::new()
         .route("/", get(pages::landing))
         .route("/healthz", get(pages::health))
         .route("/readyz", get(pages::ready))
@@ -74,12 +74,30 @@ fn routes(site: &Arc<Site>) -> Router {
                 .layer(from_fn_with_state(Arc::clone(site), endpoint)),
         )
         .layer(from_fn_with_state(Arc::clone(site), pages::document))
-        .layer(from_fn_with_state(Arc::clone(site), management::calls))
+        .layer(from_fn_with_state(Arc::clone(site), management::calls));
+    if let Some(front) = &site.surface.front {
+        routes = routes.layer(from_fn_with_state(
+            (Arc::clone(site), Arc::clone(front)),
+            ask_front,
+        ));
+    }
+    routes
         .layer(from_fn_with_state(Arc::clone(site), upgrade::websocket))
         .layer(from_fn_with_state(Arc::clone(site), name_client))
         .route("/proxyz", super::proxy_check::route())
         .layer(map_response(response::last))
         .with_state(Arc::clone(site))
+}
+
+async fn ask_front(
+    State((site, front)): State<(Arc<Site>, Arc<dyn Front>)>,
+    request: Request,
+    next: Next,
+) -> Response {
+    match front.answer(&site, request) {
+        Ok(answer) => answer.await,
+        Err(request) => next.run(*request).await,
+    }
 }
 
 /// Serves the landing page at the relay's own path, and `/changes` under it.
@@ -108,7 +126,8 @@ async fn name_client(
 ) -> Response {
     let behind = site
         .proxies
-        .client_behind(peer.client.address(), request.headers());
+        .client_behind(peer.client.address(), request.headers())
+        .filter(|_| !peer.is_encrypted);
     if behind.is_some_and(|address| peer.permit.count_for(address).is_err()) {
         return plain(
             StatusCode::TOO_MANY_REQUESTS,
@@ -120,7 +139,8 @@ async fn name_client(
         Client::new(behind.unwrap_or(peer.client.address())),
     );
     let address = client.address();
-    let is_inside = !is_forwarded(&site.proxies, request.headers()) && is_private(address);
+    let is_inside =
+        !peer.is_encrypted && !is_forwarded(&site.proxies, request.headers()) && is_private(address);
     // A relay in a container sees the clients of its own machine at a private address.
     client.is_local = is_inside && (address.is_loopback() || settings.fixed.urls.is_empty());
     // An operator who has blocked their own address could not take it back.

@@ -2,8 +2,9 @@
 
 use std::{fmt, sync::Arc};
 
-use axum::Router;
+use axum::{Router, extract::Request, response::Response};
 use esker_coord_api::{Controls, Inspection};
+use esker_db_api::BoxFuture;
 use hyper::HeaderMap;
 use maud::Markup;
 use tokio::sync::{Mutex, watch};
@@ -20,6 +21,9 @@ use crate::{
     url::Url,
 };
 
+/// The header in which a proxy says that a request came over TLS. The port for TLS sets it too.
+pub(super) const FORWARDED_PROTO: &str = "x-forwarded-proto";
+
 /// A feature's share of the console's page about work, and of the metrics.
 pub(crate) trait Panel: Send + Sync {
     /// Returns its card, and takes the statuses that it shows there out of the list.
@@ -34,9 +38,20 @@ pub(crate) trait Panel: Send + Sync {
     }
 }
 
+/// A feature that answers some requests before the relay's routes see them.
+pub(crate) trait Front: Send + Sync {
+    /// Gives a request back that is not its own.
+    fn answer(
+        self: Arc<Self>,
+        site: &Arc<Site>,
+        request: Request,
+    ) -> Result<BoxFuture<'static, Response>, Box<Request>>;
+}
+
 /// The features' additions to the pages.
 pub(crate) struct Surface {
     pub(crate) routes: Router<Arc<Site>>,
+    pub(crate) front: Option<Arc<dyn Front>>,
     pub(crate) panels: Vec<Box<dyn Panel>>,
     pub(crate) probes: Vec<Probe>,
     /// The routes of the embedding program.
@@ -85,7 +100,7 @@ impl Site {
     /// The relay's URL. If none is configured, it is taken from a request.
     pub(crate) fn url(&self, headers: &HeaderMap) -> Option<Url> {
         let text = |name| headers.get(name).and_then(|value| value.to_str().ok());
-        let scheme = text("x-forwarded-proto")
+        let scheme = text(FORWARDED_PROTO)
             .filter(|scheme| *scheme == "https")
             .unwrap_or("http");
         Url::parse(&self.node.settings().rules.info.url)
@@ -96,11 +111,20 @@ impl Site {
 /// The client of a connection and the connection's permit. Each request carries them as an extension, and a
 /// WebSocket keeps them.
 #[derive(Clone)]
-pub(super) struct Peer {
-    pub(super) client: Arc<Client>,
-    pub(super) permit: Arc<ConnectionPermit>,
+pub(crate) struct Peer {
+    pub(crate) client: Arc<Client>,
+    pub(crate) permit: Arc<ConnectionPermit>,
     /// True if it is on the relay's machine or its private network, and not behind a proxy.
     pub(super) is_inside: bool,
-    /// True while the response is a stream, which has time limits of its own.
-    pub(super) streams: Arc<watch::Sender<bool>>,
+    /// True if it connected to the TLS port, which is never behind a proxy.
+    pub(super) is_encrypted: bool,
+    /// True while the response is a stream, which has time limits of its own. Each change starts the time of the exchange anew.
+    pub(crate) streams: Arc<watch::Sender<bool>>,
+}
+
+impl Peer {
+    /// Gives a long transfer that has moved on the time of a whole exchange again.
+    pub(crate) fn note_progress(&self) {
+        self.streams.send_replace(false);
+    }
 }

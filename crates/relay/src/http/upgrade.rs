@@ -17,13 +17,13 @@ use hyper::{
     upgrade::OnUpgrade,
 };
 use hyper_util::rt::TokioIo;
-use tokio::net::TcpStream;
 
 use super::{
     response::{off_endpoint, plain},
     site::{Peer, Site},
 };
 use crate::{
+    net::socket::Socket,
     net::transport::websocket::{
         self, Deflating, Settings,
         handshake::{Handshake, HandshakeError},
@@ -67,7 +67,7 @@ pub(super) async fn websocket(
 /// the HTTP connection is left then.
 async fn serve(site: Arc<Site>, peer: Peer, upgrade: OnUpgrade, deflate: Option<Deflating>) {
     let Ok(upgraded) = upgrade.await else { return };
-    let Ok(parts) = upgraded.downcast::<TokioIo<TcpStream>>() else {
+    let Ok(parts) = upgraded.downcast::<TokioIo<Socket>>() else {
         unreachable!("the socket is what this server gave to hyper");
     };
     let relay = Arc::clone(&site.relay);

@@ -25,9 +25,18 @@ const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
 /// The bytes that the system buffers of a client until the relay reads them. Linux doubles this number.
 const UNREAD_MAX: usize = 256 << 10;
 
+/// The protocol that a port expects.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Protocol {
+    Http,
+    #[cfg(feature = "serve-tls")]
+    Tls,
+}
+
 /// Accepts connections and hands them to `serve`, without end.
 pub(crate) async fn accept(
     listener: &TcpListener,
+    protocol: Protocol,
     limit: &Arc<ConnectionLimit>,
     proxies: &Proxies,
     counters: &Counters,
@@ -41,7 +50,7 @@ pub(crate) async fn accept(
             Err(error) if error.kind() == io::ErrorKind::ConnectionAborted => None,
             Err(error) => {
                 counters.accept_errors.increment();
-                reserve.accept(listener, &error).await
+                reserve.accept(listener, protocol, &error).await
             }
         };
         let Some((stream, peer)) = accepted else {
@@ -55,7 +64,7 @@ pub(crate) async fn accept(
                 prepare(&stream);
                 serve(stream, client, permit);
             }
-            Err(reached) => turn_away(&stream, reached),
+            Err(reached) => turn_away(&stream, protocol, reached),
         }
     }
 }
@@ -87,7 +96,12 @@ impl Reserve {
 
     /// Accepts a connection with the reserved descriptor after accepting failed. Returns it if descriptors are free again, and
     /// otherwise turns it away. The system reports too many open files even if no connection waits.
-    async fn accept(&mut self, listener: &TcpListener, error: &io::Error) -> Option<(TcpStream, SocketAddr)> {
+    async fn accept(
+        &mut self,
+        listener: &TcpListener,
+        protocol: Protocol,
+        error: &io::Error,
+    ) -> Option<(TcpStream, SocketAddr)> {
         if self.warning.is_due(Instant::now()) {
             tracing::warn!(%error, "cannot accept connections; is the open file limit too low?");
         }
@@ -97,7 +111,7 @@ impl Reserve {
         match accepted {
             Ok(Ok(accepted)) if self.socket.is_some() => return Some(accepted),
             Ok(Ok((stream, _))) => {
-                turn_away(&stream, LimitReached::Total);
+                turn_away(&stream, protocol, LimitReached::Total);
                 drop(stream);
                 self.socket = TcpSocket::new_v4().ok();
             }
@@ -110,8 +124,11 @@ impl Reserve {
     }
 }
 
-/// Answers that a limit is reached. The socket is new, so it takes these few bytes at once.
-fn turn_away(stream: &TcpStream, reached: LimitReached) {
+/// Answers that a limit is reached. The socket is new, so it takes these few bytes at once. TLS would need a handshake first.
+fn turn_away(stream: &TcpStream, protocol: Protocol, reached: LimitReached) {
+    if protocol != Protocol::Http {
+        return;
+    }
     let status = reached.status();
     let response = format!("HTTP/1.1 {status}\r\nConnection: close\r\nContent-Length: 0\r\n\r\n");
     let _ = stream.try_write(response.as_bytes());

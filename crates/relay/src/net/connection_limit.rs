@@ -135,6 +135,12 @@ impl ConnectionPermit {
         self.memory.account()
     }
 
+    /// Charges further memory that the connection takes until its end.
+    #[cfg(feature = "serve-tls")]
+    pub(crate) fn add_memory(&mut self, bytes: usize) {
+        self.memory.set(self.memory.bytes() + bytes);
+    }
+
     /// Counts the connection for its client's address.
     pub(crate) fn count_for(&self, address: IpAddr) -> Result<(), LimitReached> {
         if let Some(place) = self.limit.place(address)? {

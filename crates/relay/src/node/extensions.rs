@@ -10,7 +10,7 @@ use esker_nostr::{Event, EventFields as _, EventId, Filter, PublicKey};
 use super::{ChangeError, Node, Restore, Transfer, VisibilityRule};
 use crate::{
     error::Error,
-    settings::{Annex, Call, Change, Operator, Record, Settings},
+    settings::{Annex, Call, Change, Operator, Record, Settings, Subject, Target},
 };
 
 /// The features of a node.
@@ -96,6 +96,15 @@ pub(crate) trait Part: Any + Send + Sync {
     /// Removes what it has about keys that have vanished. A second call does nothing.
     fn forget<'n>(&'n self, _node: &'n Node, _vanished: &'n Vanished) -> Work<'n> {
         nothing()
+    }
+
+    /// The number of its files that a ban would reach.
+    fn count_files<'n>(
+        &'n self,
+        _node: &'n Node,
+        _target: Target,
+    ) -> BoxFuture<'n, Result<u64, esker_events_api::Error>> {
+        Box::pin(async { Ok(0) })
     }
 
     /// True while it keeps something closed, because a record cannot be read.
@@ -199,6 +208,24 @@ impl Node {
     pub(crate) fn owns(&self, item: Item<'_>) -> bool {
         matches!(item, Item::Blob(name) if name.starts_with(Transfer::BLOBS))
             || self.extensions.parts.iter().any(|part| part.owns(item))
+    }
+
+    /// The number of uploaded files that a ban hides, that its end brings back, or that its purge deletes.
+    pub(crate) async fn count_files(&self, change: &Change) -> Result<u64, esker_events_api::Error> {
+        let purged = change
+            .entry
+            .parse()
+            .ok()
+            .filter(|_| change.subject == Subject::Quarantine);
+        let purged = purged.and_then(|case| Some(self.settings().stored.bans.get(&case)?.target));
+        let Some(target) = Target::of(change).or(purged) else {
+            return Ok(0);
+        };
+        let mut files = 0;
+        for part in &self.extensions.parts {
+            files += part.count_files(self, target).await?;
+        }
+        Ok(files)
     }
 
     /// The keys that have vanished from this relay through some requests.

@@ -23,7 +23,7 @@ use crate::{
     finding::{Finding, Probe},
     handlers::{Handler, Handlers},
     hooks::{self, Hook, HookPanel},
-    http::{Site, Surface},
+    http::{Front, Site, Surface},
     mirrors::{self, Mirror},
     net::listen::listen,
     net::transport::websocket::DeflatePool,
@@ -57,6 +57,23 @@ pub struct Builder {
     connector: Connector,
     probes: Vec<Probe>,
     routes: Router<Arc<Node>>,
+    /// The pages and the requests of a feature that is off by default.
+    pages: Router<Arc<Site>>,
+    front: Option<Arc<dyn Front>>,
+}
+
+/// Lets a relay store pictures and files.
+#[cfg(feature = "media")]
+pub fn with_media(
+    mut builder: Builder,
+    options: crate::media::MediaOptions,
+    storage: crate::media::Storage,
+) -> Builder {
+    let media = crate::media::Media::new(options, storage);
+    builder.services.extend(media.services());
+    builder.pages = media.pages();
+    builder.front = Some(Arc::clone(&media) as _);
+    with_probe(builder, move || media.check())
 }
 
 /// Sets the connector of a relay's mirrors and web hooks.
@@ -170,6 +187,8 @@ impl Builder {
             sites: vec![self.start(store, &memory, address)?],
             listener,
             address,
+            #[cfg(feature = "serve-tls")]
+            tls: None,
             memory,
         })
     }
@@ -256,12 +275,8 @@ impl Builder {
         let hook_services = hooks::services(&handlers, self.hooks, &self.connector)?;
         let own_policies = [vec![handlers.policy()], community::policies(&node)].concat();
         let policies = Arc::new(Policies::new(&node, [write_policies, own_policies].concat()));
-        let mirrors = config
-            .mirrors
-            .into_iter()
-            .map(Mirror::new)
-            .chain(self.mirrors)
-            .collect();
+        let mirrors = config.mirrors.into_iter().map(Mirror::new);
+        let mirrors = mirrors.chain(self.mirrors).collect();
         let (mirror_services, mirror_panel) = mirrors::services(&node, &policies, mirrors, &self.connector);
         let relay = Relay::start(&handlers, policies, read_policies, Arc::clone(memory))?;
         let activity = Arc::new(Activity::default());
@@ -287,7 +302,8 @@ impl Builder {
             .collect();
         let services = Services { list, leadership };
         let surface = Surface {
-            routes: community::routes(),
+            routes: community::routes().merge(self.pages),
+            front: self.front,
             panels: vec![Box::new(mirror_panel), Box::new(hook_panel)],
             probes: self.probes,
             mounted: self.routes,

@@ -50,7 +50,7 @@ impl Settings {
 
     /// Fails while a record of the settings cannot be read, unless one of these keys is an operator by the configuration. The record
     /// may have taken any right away (RELAY-101).
-    pub(super) fn check_readable(&self, keys: &[PublicKey]) -> Result<(), &'static str> {
+    pub(crate) fn check_readable(&self, keys: &[PublicKey]) -> Result<(), &'static str> {
         if self.stored.unreadable.is_empty() || keys.iter().any(|key| self.is_configured_operator(key)) {
             return Ok(());
         }

@@ -41,9 +41,15 @@ impl Settings {
     }
 
     /// The case of an operator's ban of this key. No ban reaches a key that the configuration makes an operator.
-    pub(super) fn ban_of(&self, key: &PublicKey) -> Option<i64> {
+    pub(crate) fn ban_of(&self, key: &PublicKey) -> Option<i64> {
         let case = self.stored.case_of(Target::Author(*key));
         case.filter(|_| !self.is_configured_operator(key))
+    }
+
+    /// True for a key that may write whatever is demanded of others.
+    #[cfg(feature = "media")]
+    pub(crate) fn is_allowed_author(&self, key: &PublicKey) -> bool {
+        self.standing(key) == Standing::Member
     }
 
     pub(crate) fn is_banned(&self, key: &PublicKey) -> bool {

@@ -3,7 +3,7 @@
 use std::{fs, path::Path};
 
 /// Each module may use only those before it, so the core, which ends with `http`, uses no feature.
-const LAYERS: [&str; 30] = [
+const LAYERS: [&str; 32] = [
     "system",
     "identity",
     "client",
@@ -29,6 +29,8 @@ const LAYERS: [&str; 30] = [
     "community",
     "hooks",
     "mirrors",
+    "tls",
+    "media",
     "features",
     "config",
     "commands",

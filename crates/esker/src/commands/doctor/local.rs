@@ -24,13 +24,15 @@ fn server(address: SocketAddr, url: Option<PublicUrl>) -> Server {
     }
 }
 
+/// The health report of the relay on this machine.
+pub(crate) async fn health_report(listen: SocketAddr, url: Option<PublicUrl>) -> Option<Vec<Reported>> {
+    let answer = server(reachable(listen), url).get("/admin/health").await.ok()?;
+    serde_json::from_value(answer.json()["checks"].take()).ok()
+}
+
 /// Adds the relay's own health report. Of two checks with one name, the one that needs attention stays.
 pub(super) async fn add_report(findings: &mut Vec<Finding>, listen: SocketAddr, url: Option<PublicUrl>) {
-    let answer = server(reachable(listen), url).get("/admin/health").await;
-    let report = answer
-        .ok()
-        .and_then(|answer| serde_json::from_value::<Vec<Reported>>(answer.json()["checks"].take()).ok());
-    let Some(report) = report else {
+    let Some(report) = health_report(listen, url).await else {
         return findings
             .push(Check("health").skipped("the relay gives its report only to a private address"));
     };

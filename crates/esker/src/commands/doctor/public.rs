@@ -37,7 +37,8 @@ pub(super) async fn check(
                 .ok()
                 .and_then(|answer| answer.date)
                 .map(clock::skew);
-            identify(&server, reachable(listen), answer, own).map(|finding| (server, finding))
+            identify(&server, reachable(listen), config.tls.is_on(), answer, own)
+                .map(|finding| (server, finding))
         }
         Err(finding) => Err(finding),
     };
@@ -45,7 +46,7 @@ pub(super) async fn check(
         Ok((server, finding)) => {
             let is_direct = server.url.is_direct(listen.port());
             findings.extend([finding, websocket(&server).await]);
-            findings.extend(if is_direct {
+            findings.extend(if is_direct || config.tls.is_on() {
                 [HOST, ADDRESS].map(|check| {
                     check.skipped("`relay.url` names the relay's own port, so there is no proxy")
                 })
@@ -96,13 +97,17 @@ fn usable(config: &Config, url: Option<Result<PublicUrl, &str>>) -> Result<Serve
 fn identify(
     server: &Server,
     relay: SocketAddr,
+    has_tls: bool,
     answer: anyhow::Result<Answer>,
     own: Option<&Value>,
 ) -> Result<Finding, Finding> {
     let url = &server.url;
     let host = &url.host;
     let answer = answer.map_err(|error| {
-        let remedy = if matches!(error.downcast_ref(), Some(ConnectError::Tls(_))) {
+        let is_of_tls = matches!(error.downcast_ref(), Some(ConnectError::Tls(_)));
+        let remedy = if is_of_tls && has_tls {
+            "give the relay a valid certificate from a public authority, or name a private one's file in SSL_CERT_FILE".to_owned()
+        } else if is_of_tls {
             format!(
                 "give the proxy a valid certificate for {host}; its log says why it has none. Name a private \
                  authority's file in SSL_CERT_FILE"
@@ -111,7 +116,8 @@ fn identify(
             format!("check `outbound.proxy`, or add {host} to `outbound.no_proxy` to connect directly")
         } else {
             format!(
-                "point {host} at this machine, start the proxy, and open port {} in the firewall",
+                "point {host} at this machine, start the {}, and open port {} in the firewall",
+                if has_tls { "relay" } else { "proxy" },
                 url.port
             )
         };

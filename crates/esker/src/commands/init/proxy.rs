@@ -71,6 +71,8 @@ impl<'a> Proxy<'a> {
         proxy_set_header Host $host;
         proxy_set_header {header} $remote_addr;
         proxy_read_timeout 10m;
+        client_max_body_size 0;
+        proxy_request_buffering off;
     }}
 }}
 "#

@@ -2,6 +2,7 @@
 
 use std::{
     io::{self, IsTerminal as _, Write as _},
+    net::{Ipv4Addr, TcpListener},
     path::Path,
 };
 
@@ -21,8 +22,7 @@ pub(super) fn confirm_replacing(path: &Path, losses: &Losses) -> anyhow::Result<
         return Err(Usage(format!("{path} exists; pass --replace to replace it. {effect}")).into());
     }
     eprintln!("{path} exists. {effect}");
-    let agrees = |answer: &str| Ok(["y", "yes"].contains(&answer.to_lowercase().as_str()));
-    if ask("Replace it? (y/n)", "n", agrees)? {
+    if agrees("Replace it? (y/n)", "n")? {
         Ok(())
     } else {
         Err(Usage("nothing was written; choose another file with --config".into()).into())
@@ -67,6 +67,42 @@ pub(super) fn members() -> anyhow::Result<Vec<PublicKey>> {
     )
 }
 
+pub(super) fn name(known: &str) -> anyhow::Result<String> {
+    ask("The relay's name", known, |answer| Ok(answer.to_owned()))
+}
+
+/// Asks for consent to the authority's terms. A server that has the port already is probably the relay's proxy.
+pub(super) fn acme(url: &PublicUrl, directory: &str) -> anyhow::Result<bool> {
+    let authority = if directory.contains(".letsencrypt.org/") {
+        "Let's Encrypt (terms: https://letsencrypt.org/repository/)".to_owned()
+    } else {
+        printable(directory)
+    };
+    eprintln!("The relay can serve {url} without a reverse proxy, with a certificate from {authority}.");
+    let is_taken = TcpListener::bind((Ipv4Addr::LOCALHOST, url.port))
+        .is_err_and(|error| error.kind() == io::ErrorKind::AddrInUse);
+    if is_taken {
+        eprintln!(
+            "Another program has port {} now, and would have to stop.",
+            url.port
+        );
+    }
+    agrees(
+        "Do that, and accept the authority's terms? (y/n)",
+        if is_taken { "n" } else { "y" },
+    )
+}
+
+pub(super) fn start() -> anyhow::Result<bool> {
+    agrees("Start the relay with it now? (y/n)", "y")
+}
+
+fn agrees(question: &str, default: &str) -> anyhow::Result<bool> {
+    ask(question, default, |answer| {
+        Ok(["y", "yes"].contains(&answer.to_lowercase().as_str()))
+    })
+}
+
 fn required<T>(
     question: &str,
     known: &str,
@@ -103,6 +139,6 @@ fn ask<T>(question: &str, default: &str, parse: impl Fn(&str) -> Result<T, Strin
     }
 }
 
-fn has_terminal() -> bool {
+pub(super) fn has_terminal() -> bool {
     io::stdin().is_terminal()
 }

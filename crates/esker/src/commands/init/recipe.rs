@@ -8,7 +8,7 @@ use esker_nostr::{PublicKey, nip19::npub, text::printable_json};
 use crate::{commands::admin::reachable, config::Config, location, public_url::PublicUrl};
 
 /// The keys that a new file takes over from the one that it replaces.
-pub(super) const KEPT: [&str; 6] = [
+const KEPT: [&str; 6] = [
     "store",
     "listen",
     "relay.name",
@@ -16,6 +16,11 @@ pub(super) const KEPT: [&str; 6] = [
     "proxy.trusted",
     "proxy.header",
 ];
+
+/// True for one of those, and for the keys of `[tls]` and `[media]`, without which clients would lose the relay or its files.
+pub(super) fn is_kept(key: &str) -> bool {
+    KEPT.contains(&key) || key.starts_with("tls.") || key.starts_with("media.")
+}
 
 /// The purpose of a relay.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
@@ -33,6 +38,11 @@ pub(super) struct Recipe {
     pub(super) url: PublicUrl,
     pub(super) operator: PublicKey,
     pub(super) members: Vec<PublicKey>,
+    pub(super) name: String,
+    /// True if the operator has accepted the terms of the certificate authority.
+    pub(super) acme: bool,
+    /// True if the operator answers questions.
+    pub(super) is_asked: bool,
 }
 
 impl Purpose {
@@ -134,24 +144,47 @@ impl Recipe {
         };
 
         text += "\n[relay]\n";
-        text += &assignment("name", &before.relay.name);
+        text += &assignment("name", &self.name);
         text += &assignment("description", &before.relay.description);
         text += "# The public URL. Clients name it when they authenticate.\n";
         text += &assignment("url", &self.url.to_string());
         text += "# Your public key, which may always write, read and sign in at /admin.\n";
         text += &assignment("pubkey", &npub(self.operator));
 
-        text += "\n[proxy]\n# Trust the reverse proxy at this address to report each client's IP address.\n";
-        text += &if before.origins.proxy_trusted.is_chosen() {
-            assignment("trusted", &before.proxy.trusted.text)
+        let fits = if before.tls.acme {
+            self.url.can_be_ordered()
         } else {
-            assignment("trusted", &reachable(listen).ip().to_string())
+            self.url.is_encrypted
         };
-        if before.origins.proxy_header.is_chosen() {
-            text += &assignment("header", &before.proxy.header);
+        let has_tls = self.acme || before.tls.is_on() && fits;
+        let origins = &before.origins;
+        if !has_tls || origins.proxy_trusted.is_chosen() || origins.proxy_header.is_chosen() {
+            text +=
+                "\n[proxy]\n# Trust the reverse proxy at this address to report each client's IP address.\n";
+            text += &if origins.proxy_trusted.is_chosen() {
+                assignment("trusted", &before.proxy.trusted.text)
+            } else {
+                assignment("trusted", &reachable(listen).ip().to_string())
+            };
+            if origins.proxy_header.is_chosen() {
+                text += &assignment("header", &before.proxy.header);
+            }
+        }
+        if self.acme {
+            let acme = "# Get a certificate, and accept the terms of its authority.\nacme = true\n";
+            text += &section(before, "tls", acme, &["acme", "certificate_file", "key_file"]);
+        } else if has_tls || !before.tls.is_on() {
+            text += &section(before, "tls", "", &[]);
         }
 
-        if matches!(location::parse(store), Ok(Location::Sqlite { .. })) {
+        let is_file = matches!(location::parse(store), Ok(Location::Sqlite { .. }));
+        let has_members = matches!(self.purpose, Purpose::Family | Purpose::Community);
+        let is_new = !before.chosen().any(|key| key == "media.enabled");
+        let media = "# Members upload pictures and files (Blossom).\nenabled = true\n";
+        let turns_on = has_members && is_file && is_new && cfg!(feature = "media");
+        text += &section(before, "media", if turns_on { media } else { "" }, &[]);
+
+        if is_file {
             text += "\n[backup]\n# Keep three daily backups beside the store. Copy them to another machine too.\nenabled = true\n";
         }
 
@@ -166,6 +199,24 @@ impl Recipe {
             text += "]\n";
         }
         text + self.purpose.rules()
+    }
+}
+
+/// A section with some new lines, and the keys that were set before and are not replaced. It is empty without any.
+fn section(before: &Config, name: &str, lines: &str, replaced: &[&str]) -> String {
+    let mut text = lines.to_owned();
+    for (key, value, origin) in before.listed() {
+        if let Some(key) = key
+            .strip_prefix(&format!("{name}."))
+            .filter(|key| origin.is_some() && !replaced.contains(key))
+        {
+            text.extend([key, " = ", &value, "\n"]);
+        }
+    }
+    if text.is_empty() {
+        text
+    } else {
+        format!("\n[{name}]\n{text}")
     }
 }
 

@@ -5,12 +5,31 @@ use std::{fmt::Write as _, net::SocketAddr, path::Path};
 use super::{Proxy, Purpose, Recipe};
 use crate::package;
 
+/// The parts of the set-up that are already done.
+#[derive(Clone, Copy)]
+pub(super) struct State {
+    pub(super) has_tls: bool,
+    pub(super) is_running: bool,
+}
+
 /// The numbered steps.
-pub(super) fn text(recipe: &Recipe, file: &Path, listen: SocketAddr, proxy: Option<&Proxy<'_>>) -> String {
+pub(super) fn text(
+    recipe: &Recipe,
+    file: &Path,
+    listen: SocketAddr,
+    proxy: Option<&Proxy<'_>>,
+    state: State,
+) -> String {
     let command = |command| indented(&package::command(Some(file), command));
     let url = &recipe.url;
     let mut steps = Vec::new();
-    if proxy.is_none() && listen.ip().is_loopback() && !url.is_loopback() {
+    if state.has_tls && !state.is_running {
+        steps.push(format!(
+            "Point {} at this machine, and open port {} in the firewall.\n",
+            url.host, url.port
+        ));
+    }
+    if !state.has_tls && proxy.is_none() && listen.ip().is_loopback() && !url.is_loopback() {
         steps.push(format!(
             "Let other machines connect: set `listen = \"0.0.0.0:{}\"` in the file.\n",
             url.port
@@ -19,10 +38,12 @@ pub(super) fn text(recipe: &Recipe, file: &Path, listen: SocketAddr, proxy: Opti
     if let (Some(local), Some(_)) = (url.local_address(), proxy) {
         steps.push(format!("The relay listens on {listen}. To do without the proxy below, set `listen = \"{local}\"` in the file.\n"));
     }
-    steps.push(format!(
-        "Start the relay:\n\n{}",
-        indented(&package::start(Some(file)))
-    ));
+    if !state.is_running {
+        steps.push(format!(
+            "Start the relay:\n\n{}",
+            indented(&package::start(Some(file)))
+        ));
+    }
     if let Some(proxy) = proxy {
         let certificate = if url.is_encrypted {
             "get a certificate, for example with certbot,\n   "

@@ -39,7 +39,7 @@ pub(super) fn values(started: &Config, latest: &Config) -> Vec<Configured> {
 fn without_secrets(key: &str, value: &str) -> String {
     let (value, name) = (secrets::hide(value), key.rsplit('.').next().unwrap_or(key));
     let end = match name {
-        "secret" => Some(1),
+        "secret" | "s3_secret" => Some(1),
         "url" if key.contains('[') => {
             return format!("\"{}\"", secrets::redact_url(value.trim_matches(['"', '\''])));
         }

@@ -20,32 +20,29 @@ use crate::system::{IS_LINUX, PortMark, file_status};
 /// A listening socket, and the mark that lets other processes with the same store join.
 pub(super) struct Port {
     pub(super) listener: TcpListener,
-    _mark: Option<PortMark>,
+    pub(super) mark: Option<PortMark>,
 }
 
 /// The number of times that another process on the port is asked for, as it may have just begun to listen.
 const ATTEMPTS: u32 = 10;
 const PAUSE: Duration = Duration::from_millis(50);
 
-/// Listens on the address: alone, or beside processes with the same store.
-pub(super) async fn listen(address: SocketAddr, store: &Location) -> anyhow::Result<Port> {
+/// Listens on the address: alone, or beside processes with the same store. `setting` is where the user chooses another.
+pub(super) async fn listen(address: SocketAddr, store: &Location, setting: &str) -> anyhow::Result<Port> {
     let listener = match esker_relay::listen(address) {
         Err(Error::Listen { source, .. }) if source.kind() == io::ErrorKind::AddrInUse => {
-            join(address, store).await?
+            join(address, store, setting).await?
         }
         listener => listener?,
     };
     let mark = prefix(listener.local_addr()?, store).and_then(|prefix| PortMark::new(&prefix));
-    Ok(Port {
-        listener,
-        _mark: mark,
-    })
+    Ok(Port { listener, mark })
 }
 
-async fn join(address: SocketAddr, store: &Location) -> anyhow::Result<TcpListener> {
+async fn join(address: SocketAddr, store: &Location, setting: &str) -> anyhow::Result<TcpListener> {
     anyhow::ensure!(
         IS_LINUX,
-        "port {} is in use by another process, and only Linux lets relays share one; choose another port with --listen",
+        "port {} is in use by another process, and only Linux lets relays share one; choose another port with {setting}",
         address.port()
     );
     let prefix = prefix(address, store);
@@ -56,7 +53,7 @@ async fn join(address: SocketAddr, store: &Location) -> anyhow::Result<TcpListen
         sleep(PAUSE).await;
     }
     Err(anyhow!(
-        "port {} is in use by another process, which does not serve this store at this address; choose another port with --listen",
+        "port {} is in use by another process, which does not serve this store at this address; choose another port with {setting}",
         address.port()
     ))
 }

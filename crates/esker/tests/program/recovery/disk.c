@@ -1,6 +1,8 @@
 // A disk for tests, preloaded into the program. It records each write and flush of the store in the file $DISK_JOURNAL.
+// Of other files it records only the flushes, as lines of $DISK_FLUSHES: a size and a path, or `named` and a path in a flushed folder.
 // $DISK_FAULT is `cut` or `fail`, then `db` or `wal`, then the number of that file's flush at which the power goes or the flush fails.
 #define _GNU_SOURCE
+#include <dirent.h>
 #include <errno.h>
 #include <fcntl.h>
 #include <pthread.h>
@@ -9,6 +11,7 @@
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
+#include <sys/stat.h>
 #include <sys/syscall.h>
 #include <sys/uio.h>
 #include <unistd.h>
@@ -55,10 +58,23 @@ int unlink(const char *path) {
     return syscall(SYS_unlinkat, AT_FDCWD, path, 0);
 }
 
+static int record_flush(int descriptor) {
+    char link[64], path[4096] = {0};
+    struct stat status;
+    snprintf(link, sizeof link, "/proc/self/fd/%d", descriptor);
+    if (readlink(link, path, sizeof path - 1) < 0 || fstat(descriptor, &status) < 0) return 0;
+    int lines = open(getenv("DISK_FLUSHES"), O_WRONLY | O_APPEND | O_CREAT | O_CLOEXEC, 0600);
+    DIR *folder = opendir(path);
+    if (!folder) dprintf(lines, "%lld %s\n", (long long)status.st_size, path);
+    for (struct dirent *entry; folder && (entry = readdir(folder));) dprintf(lines, "named %s/%s\n", path, entry->d_name);
+    if (folder) closedir(folder);
+    return close(lines);
+}
+
 int fsync(int descriptor) {
     static int flushes[2];
     int file = file_of(descriptor), number = 0;
-    if (file < 0) return 0;
+    if (file < 0) return record_flush(descriptor);
     char fault[8] = "", kind[8] = "";
     sscanf(getenv("DISK_FAULT") ? getenv("DISK_FAULT") : "", "%7s %7s %d", fault, kind, &number);
     pthread_mutex_lock(&order);

@@ -1,19 +1,20 @@
 //! A disk that loses unflushed writes. `disk.c` records what the program does, and this replays it.
 
-use std::{collections::HashMap, process::Command};
+use std::{collections::HashMap, fs, process::Command};
 
 use esker_testing::random::Random;
 
 use crate::support::{Folder, tests_folder};
 
 const FILES: [&str; 2] = ["esker.db", "esker.db-wal"];
+const MEDIA: &str = "esker.db-media";
 const SECTOR: usize = 512;
 
 /// The compiled `disk.c`.
-pub(super) struct Library(Folder);
+pub(crate) struct Library(Folder);
 
 impl Library {
-    pub(super) fn new() -> Self {
+    pub(crate) fn new() -> Self {
         let folder = Folder::new();
         let mut compile = Command::new("cc");
         compile
@@ -30,9 +31,9 @@ impl Library {
     }
 }
 
-pub(super) struct Disk<'d> {
+pub(crate) struct Disk<'d> {
     library: &'d Library,
-    pub(super) folder: Folder,
+    pub(crate) folder: Folder,
     before: Vec<u8>,
 }
 
@@ -46,7 +47,7 @@ struct Record<'j> {
 
 impl<'d> Disk<'d> {
     /// Begins with the configuration and the closed store of another folder.
-    pub(super) fn new(library: &'d Library, template: &Folder) -> Self {
+    pub(crate) fn new(library: &'d Library, template: &Folder) -> Self {
         let (folder, before) = (Folder::new(), template.read(FILES[0]));
         folder.write("esker.toml", template.read("esker.toml"));
         folder.write(FILES[0], &before);
@@ -57,21 +58,22 @@ impl<'d> Disk<'d> {
         }
     }
 
-    pub(super) fn esker(&self, args: &[&str], fault: &str) -> Command {
+    pub(crate) fn esker(&self, args: &[&str], fault: &str) -> Command {
         let mut command = self.folder.esker(args);
         command
             .env("LD_PRELOAD", self.library.0.path("disk.so"))
             .env("DISK_JOURNAL", self.folder.path("journal"))
+            .env("DISK_FLUSHES", self.folder.path("flushes"))
             .env("DISK_FAULT", fault);
         command
     }
 
-    pub(super) fn has_met_fault(&self) -> bool {
+    pub(crate) fn has_met_fault(&self) -> bool {
         records(&self.folder.read("journal")).any(|record| record.kind == 5)
     }
 
     /// The files after a power cut. Unflushed sectors are lost, or with a seed some of them.
-    pub(super) fn after_power_cut(&self, seed: Option<u64>) -> Folder {
+    pub(crate) fn after_power_cut(&self, seed: Option<u64>) -> Folder {
         let journal = self.folder.read("journal");
         let (mut files, mut begun) = ([self.before.clone(), Vec::new()], HashMap::new());
         let mut dirty: [Vec<(usize, Record<'_>)>; 2] = Default::default();
@@ -107,7 +109,25 @@ impl<'d> Disk<'d> {
             folder.write(name, file);
         }
         folder.write("esker.toml", self.folder.read("esker.toml"));
+        self.keep_flushed_uploads(&folder);
         folder
+    }
+
+    /// A file outlasts the cut if its folders have its name, and has the bytes that were flushed.
+    fn keep_flushed_uploads(&self, after: &Folder) {
+        let flushes = fs::read_to_string(self.folder.path("flushes")).unwrap_or_default();
+        let noted = |name: &str| -> Vec<&str> {
+            let lines = flushes.lines().filter(|line| line.ends_with(&format!("/{name}")));
+            lines.filter_map(|line| line.split(' ').next()).collect()
+        };
+        for file in self.folder.path(MEDIA).read_dir().into_iter().flatten().flatten() {
+            let name = format!("{MEDIA}/{}", file.file_name().display());
+            if noted(MEDIA).contains(&"named") && noted(&name).contains(&"named") {
+                let size = noted(&name).iter().filter_map(|size| size.parse().ok()).max();
+                fs::create_dir_all(after.path(MEDIA)).unwrap();
+                after.write(&name, &self.folder.read(&name)[..size.unwrap_or(0)]);
+            }
+        }
     }
 }
 

@@ -244,6 +244,10 @@ impl ChangeLog for Guarded {
         self.store.log().state_of(name)
     }
 
+    fn states_after(&self, prefix: String, after: String) -> BoxFuture<'_, Result<crate::States, Error>> {
+        self.store.log().states_after(prefix, after)
+    }
+
     fn save_state(&self, name: String, state: Option<Vec<u8>>) -> BoxFuture<'_, Result<(), Error>> {
         self.store.log().save_state(name, state)
     }

@@ -172,9 +172,18 @@ async fn question(console: &Console, asked: &Asked) -> Result<Question, Failed> 
         _ => counted(count, asked.subject.name()),
     };
     let undo = html! { p { "Undoing this within " (counted(console.settings.rules.undo_days.into(), "day")) " brings them back." } };
+    let mut files = 0;
+    for change in asked.changes.iter().filter(|change| change.denies()) {
+        files += node.count_files(change).await?;
+    }
+    let with_files = |events: String| match files {
+        0 => events,
+        _ if events == counted(0, "event") => counted(files, "file"),
+        _ => format!("{events} and {}", counted(files, "file")),
+    };
     Ok(match (asked.subject, &*asked.decision) {
         (Subject::Author, "deny") => {
-            let (_, events) = events::affected(console, &targets).await?;
+            let events = with_files(events::affected(console, &targets).await?.1);
             let keys: Vec<PublicKey> = targets.iter().filter_map(|target| target.author()).collect();
             let members = keys.iter().filter(|key| console.settings.is_member(key)).count() as u64;
             let text = html! {
@@ -185,7 +194,12 @@ async fn question(console: &Console, asked: &Asked) -> Result<Question, Failed> 
             (format!("Ban {what}?"), text, format!("Ban and hide {events}"))
         }
         (Subject::Event, "deny") => {
-            let (_, events) = events::affected(console, &targets).await?;
+            let what = if files == 1 && count == 1 {
+                "this file"
+            } else {
+                &what
+            };
+            let events = with_files(events::affected(console, &targets).await?.1);
             let examples = console
                 .queries()
                 .events(
@@ -205,7 +219,7 @@ async fn question(console: &Console, asked: &Asked) -> Result<Question, Failed> 
                 .iter()
                 .map(|change| change.entry.parse().unwrap_or_default())
                 .collect();
-            let events = counted(moderation::count_held(node, &cases).await?, "event");
+            let events = with_files(counted(moderation::count_held(node, &cases).await?, "event"));
             let text = html! { p { "This deletes the " b { (events) } " that the " @if count == 1 { "ban has" } @else { "bans have" } " hidden. It cannot be undone." } };
             ("Delete forever?".into(), text, format!("Delete {events} forever"))
         }

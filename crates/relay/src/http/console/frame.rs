@@ -26,12 +26,13 @@ pub(crate) const DONE: &str = "done";
 pub(crate) const SPARED: &str = "spared";
 
 /// The names of the sections, with their paths.
-const TABS: [(&str, &str); 8] = [
+const TABS: [(&str, &str); 9] = [
     ("Overview", "/admin"),
     ("Reports", "/admin/reports"),
     ("Members", "/admin/members"),
     ("Invites", "/admin/invites"),
     ("Rooms", "/admin/rooms"),
+    ("Files", "/admin/files"),
     ("Changes", "/admin/changes"),
     ("Settings", "/admin/settings"),
     ("Work", "/admin/work"),
@@ -157,7 +158,7 @@ impl Console {
             }
             div.console {
                 nav.tabs aria-label="Sections" {
-                    @for (name, path) in TABS { a href=(path) aria-current=[(name == section).then_some("page")] { (name) } }
+                    @for (name, path) in TABS.into_iter().filter(|(name, _)| *name != "Files" || self.site.surface.front.is_some()) { a href=(path) aria-current=[(name == section).then_some("page")] { (name) } }
                 }
                 main #main data-sent-from=[sent_from] { (done) h1 { (foreign(title)) } (body) }
             }

@@ -21,7 +21,7 @@ use crate::{
 };
 
 /// The reason with which a report is allowed when an operator dismisses it.
-pub(super) const DISMISSED: &str = "dismissed report";
+pub(crate) const DISMISSED: &str = "dismissed report";
 
 /// The targets on a page, the reports of each that are open to view, and those that are listed at all.
 const TARGETS: usize = 20;

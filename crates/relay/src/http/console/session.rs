@@ -24,7 +24,7 @@ use crate::{
         authorization::{HTTP_AUTH, REPLAYED, Signed},
         html::{self, field},
         response::plain,
-        site::Site,
+        site::{FORWARDED_PROTO, Site},
     },
     identity::{SESSION_KEY, Signer, random},
     settings::{Action, Operator},
@@ -243,15 +243,18 @@ async fn begin(site: &Site, operator: Operator, headers: &HeaderMap) -> Page {
         .get(ORIGIN)
         .and_then(|origin| Url::parse(origin.to_str().ok()?));
     let is_asked = |url: &&Url| Url::of_request(headers).is_some_and(|host| url.has_server_of(&host));
-    let is_encrypted = site
-        .node
-        .settings()
-        .fixed
-        .urls
-        .all()
-        .filter(is_asked)
-        .chain(&origin)
-        .any(Url::is_encrypted);
+    let is_encrypted = headers
+        .get(FORWARDED_PROTO)
+        .is_some_and(|scheme| scheme == "https")
+        || site
+            .node
+            .settings()
+            .fixed
+            .urls
+            .all()
+            .filter(is_asked)
+            .chain(&origin)
+            .any(Url::is_encrypted);
     Ok(with_cookie(
         &token,
         LASTS,

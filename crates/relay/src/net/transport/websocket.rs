@@ -11,14 +11,7 @@ use std::{io, sync::Arc, time::Duration};
 
 use bytes::{Bytes, BytesMut};
 use esker_live::{Account, Charge, Frame};
-use tokio::{
-    io::AsyncWriteExt,
-    net::{
-        TcpStream,
-        tcp::{OwnedReadHalf, OwnedWriteHalf},
-    },
-    time::{Instant, timeout_at},
-};
+use tokio::time::{Instant, timeout_at};
 
 use self::{
     deflate::Sent,
@@ -32,10 +25,10 @@ pub(crate) use self::{
     pace::UNSENT_MAX,
 };
 use super::{Incoming, Sink, Source, SourceError};
-use crate::net::turn::Turn;
-
-/// The bytes that are read at once. The buffer exists only while it holds data.
-const READ_CHUNK: usize = 16 << 10;
+use crate::net::{
+    socket::{self, READ_CHUNK, Reader, Socket, Writer},
+    turn::Turn,
+};
 
 /// The work of a message or a write beside that for its bytes. So a turn has at most 32 of them.
 const STEP_WORK: usize = 2 << 10;
@@ -72,12 +65,8 @@ pub(crate) struct Settings {
 }
 
 /// Splits an upgraded connection into its two directions. `already` was read together with the upgrade request.
-pub(crate) fn split(
-    stream: TcpStream,
-    already: Bytes,
-    settings: Settings,
-) -> (WebSocketSource, WebSocketSink) {
-    let (read, write) = stream.into_split();
+pub(crate) fn split(stream: Socket, already: Bytes, settings: Settings) -> (WebSocketSource, WebSocketSink) {
+    let (read, write) = socket::split(stream);
     let source = WebSocketSource {
         stream: read,
         input: BytesMut::from(already),
@@ -104,7 +93,7 @@ pub(crate) fn split(
 
 /// The reading direction.
 pub(crate) struct WebSocketSource {
-    stream: OwnedReadHalf,
+    stream: Reader,
     input: BytesMut,
     decoder: Decoder,
     /// The time in which a message must be complete.
@@ -129,14 +118,7 @@ impl Source for WebSocketSource {
             // An idle connection has no read buffer. The beginning of a header or of a control frame gets a small one.
             self.input = BytesMut::from(&self.input[..]);
             self.memory.set(self.decoder.memory());
-            self.readable().await?;
-            self.input.reserve(READ_CHUNK);
-            match self.stream.try_read_buf(&mut self.input) {
-                Ok(0) => return Err(SourceError::Gone),
-                Ok(read) => self.turn.add(read),
-                Err(error) if error.kind() == io::ErrorKind::WouldBlock => {}
-                Err(_) => return Err(SourceError::Gone),
-            }
+            self.read().await?;
         }
     }
 
@@ -144,36 +126,34 @@ impl Source for WebSocketSource {
         self.input = BytesMut::new();
         self.decoder = Decoder::new(0, None);
         self.memory.set(0);
-        // An array would be part of every connection's task all the time.
-        let mut dropped = vec![0; 4096];
-        while self.stream.readable().await.is_ok() {
+        while let Ok(read @ 1..) = self.stream.read(&mut self.input).await {
+            self.input.clear();
+            self.turn.add(read);
             self.turn.pause().await;
-            match self.stream.try_read(&mut dropped) {
-                Ok(read @ 1..) => self.turn.add(read),
-                Err(error) if error.kind() == io::ErrorKind::WouldBlock => {}
-                Ok(0) | Err(_) => break,
-            }
         }
     }
 }
 
 impl WebSocketSource {
-    /// Waits for data. If a message is incomplete, its time runs.
-    async fn readable(&mut self) -> Result<(), SourceError> {
-        let readable = self.stream.readable();
-        let result = if self.input.is_empty() && self.decoder.is_idle() {
+    /// Waits for data, and appends it to the input. If a message is incomplete, its time runs.
+    async fn read(&mut self) -> Result<(), SourceError> {
+        let is_idle = self.input.is_empty() && self.decoder.is_idle();
+        let read = self.stream.read(&mut self.input);
+        let result = if is_idle {
             self.begun = None;
-            readable.await
+            read.await
         } else {
             let begun = *self.begun.get_or_insert_with(Instant::now);
-            timeout_at(begun + self.time, readable)
+            timeout_at(begun + self.time, read)
                 .await
                 .map_err(|_| SourceError::Violation {
                     code: 1008,
                     reason: "timed out waiting for the rest of a message",
                 })?
         };
-        result.map_err(|_| SourceError::Gone)
+        let read = result.ok().filter(|read| *read > 0).ok_or(SourceError::Gone)?;
+        self.turn.add(read);
+        Ok(())
     }
 
     /// Charges the memory of a message while the session handles it, and ends its time. The handling counts for the turn.
@@ -191,7 +171,7 @@ impl WebSocketSource {
 
 /// The writing direction.
 pub(crate) struct WebSocketSink {
-    stream: OwnedWriteHalf,
+    stream: Writer,
     out: Vec<u8>,
     /// The bytes of `out` that the socket has taken. A write that was cancelled continues there.
     sent: usize,
@@ -268,19 +248,24 @@ impl WebSocketSink {
                     self.sent += written;
                     pace.read(written, Instant::now());
                 }
-                Err(error) if error.kind() == io::ErrorKind::WouldBlock => {
-                    self.memory.set(self.out.capacity());
-                    timeout_at(pace.deadline(), self.stream.writable())
-                        .await
-                        .map_err(|_| io::ErrorKind::TimedOut)??;
-                }
+                Err(error) if error.kind() == io::ErrorKind::WouldBlock => self.wait(&pace).await?,
                 Err(error) => return Err(error),
             }
+        }
+        if self.stream.buffer_max() > 0 {
+            self.wait(&pace).await?;
         }
         self.out.clear();
         self.sent = 0;
         self.memory.set(0);
         Ok(())
+    }
+
+    /// Waits until the peer has made room, or has been too slow.
+    async fn wait(&mut self, pace: &Pace) -> io::Result<()> {
+        self.memory.set(self.out.capacity() + self.stream.buffer_max());
+        let waited = timeout_at(pace.deadline(), self.stream.writable()).await;
+        waited.map_err(|_| io::ErrorKind::TimedOut)?
     }
 }
 

@@ -42,7 +42,11 @@ async fn connection(already: Vec<u8>) -> (WebSocketSource, WebSocketSink, TcpStr
         message: Duration::from_mins(1),
         account: Budget::new(usize::MAX).open(),
     };
-    let (source, sink) = split(server.unwrap().0, Bytes::from(already), settings);
+    let (source, sink) = split(
+        crate::net::socket::Socket::Left(server.unwrap().0),
+        Bytes::from(already),
+        settings,
+    );
     (source, sink, client.unwrap())
 }
 

@@ -1,0 +1,34 @@
+//! Stands in for `tls.rs` in a build without it.
+
+use std::future::ready;
+
+use esker_relay::{Builder, Server};
+
+use crate::{config::Config, exit::Usage};
+
+pub(super) struct Tls;
+
+#[expect(
+    clippy::unused_self,
+    clippy::unnecessary_wraps,
+    reason = "the signatures are those of `tls.rs`"
+)]
+impl Tls {
+    pub(super) fn open(
+        first: &Config,
+        others: &[&Config],
+    ) -> impl Future<Output = anyhow::Result<Self>> + use<> {
+        let is_wanted = first.tls.is_on() || others.iter().any(|other| other.tls.is_on());
+        let refusal =
+            || Usage("this build cannot serve TLS; rebuild with `--features serve-tls`".into()).into();
+        ready((!is_wanted).then_some(Self).ok_or_else(refusal))
+    }
+
+    pub(super) fn add(&self, builder: Builder, _config: &Config) -> Builder {
+        builder
+    }
+
+    pub(super) fn serve(self, _server: &mut Server) -> anyhow::Result<Self> {
+        Ok(self)
+    }
+}

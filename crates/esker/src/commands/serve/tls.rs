@@ -1,0 +1,166 @@
+//! `[tls]`: the certificates of the relays, and their ports (RELAY-130).
+
+use std::{
+    io,
+    net::{Ipv4Addr, Ipv6Addr, SocketAddr, ToSocketAddrs as _, UdpSocket},
+    sync::Arc,
+};
+
+use anyhow::Context as _;
+use esker_relay::{
+    Builder, Server,
+    internal::{Authority, CertificateSource, Identity, Ports, Url, with_probe, with_tls},
+};
+
+use super::port::{self, Port};
+use crate::{config::Config, exit::Usage, outbound, store, system::Hangups};
+
+/// The TLS of a process. It has no ports if none is configured.
+#[derive(Default)]
+pub(super) struct Tls {
+    encrypted: Option<Port>,
+    plain: Option<Port>,
+    /// One for each relay, in their order.
+    identities: Vec<Arc<Identity>>,
+}
+
+impl Tls {
+    /// Reads the certificates' files, and listens. A `[[host]]` without `[tls]` takes that of the first relay.
+    pub(super) async fn open(first: &Config, others: &[&Config]) -> anyhow::Result<Self> {
+        if !first.tls.is_on() {
+            if let Some(file) = others
+                .iter()
+                .find(|other| other.tls.is_on())
+                .and_then(|other| other.file())
+            {
+                return Err(Usage(format!(
+                    "{}: `[tls]` needs `[tls]` in the main configuration file too",
+                    file.display()
+                ))
+                .into());
+            }
+            return Ok(Self::default());
+        }
+        let (store, url) = (
+            store::configured(first)?,
+            first.public_url().context("`[tls]` needs `relay.url`")?,
+        );
+        let listen = async |address: &str| {
+            let resolved = address.to_socket_addrs()?.next().context("it does not resolve")?;
+            port::listen(resolved, &store, "`[tls]`").await.map_err(explain)
+        };
+        let encrypted = listen(
+            &first
+                .tls
+                .listen
+                .clone()
+                .unwrap_or_else(|| everywhere(url.port).to_string()),
+        )
+        .await?;
+        let address = encrypted.listener.local_addr()?;
+        let plain = match first.tls.http_listen.as_deref() {
+            Some("none") => None,
+            Some(chosen) => Some(listen(chosen).await?),
+            None if address.port() != 443 => None,
+            None => listen(&SocketAddr::new(address.ip(), 80).to_string())
+                .await
+                .inspect_err(|error| tracing::warn!("browsers are not redirected to https://: {error:#}"))
+                .ok(),
+        };
+        let identity = |config: &Config| {
+            let own = if config.tls.is_on() { config } else { first };
+            let source = match (&own.tls.certificate_file, &own.tls.key_file) {
+                (Some(certificate), Some(key)) => CertificateSource::Files {
+                    certificate: certificate.into(),
+                    key: key.into(),
+                },
+                _ => CertificateSource::Authority(Authority {
+                    directory: own.tls.acme_directory.clone(),
+                    email: own.tls.acme_email.clone(),
+                    connector: outbound::of_relay(config, first),
+                    has_http_port: plain.is_some(),
+                }),
+            };
+            let url = config.relay.url.as_deref().and_then(Url::parse);
+            Identity::new(url.ok_or("`[tls]` needs `relay.url`")?, source)
+        };
+        // An onion address, for example, has no certificate.
+        let served = [first]
+            .into_iter()
+            .chain(others.iter().copied().filter(|other| Self::serves(other)));
+        let identities = served
+            .map(identity)
+            .collect::<Result<_, String>>()
+            .map_err(Usage)?;
+        tracing::info!(listen = %address, "serving TLS");
+        Ok(Self {
+            encrypted: Some(encrypted),
+            plain,
+            identities,
+        })
+    }
+
+    fn serves(config: &Config) -> bool {
+        config.public_url().is_some_and(|url| url.is_encrypted)
+    }
+
+    /// Lets a relay keep its certificate up to date.
+    pub(super) fn add(&self, builder: Builder, config: &Config) -> Builder {
+        let url = config.relay.url.as_deref().and_then(Url::parse);
+        let Some(identity) = self
+            .identities
+            .iter()
+            .find(|identity| Some(identity.url()) == url.as_ref())
+            .cloned()
+        else {
+            return builder;
+        };
+        with_probe(
+            identity.services().into_iter().fold(builder, Builder::service),
+            move || identity.check(),
+        )
+    }
+
+    /// Hands the ports to the server. Keep the result while it runs.
+    pub(super) fn serve(self, server: &mut Server) -> anyhow::Result<impl Sized + use<>> {
+        let Some(encrypted) = self.encrypted else {
+            return Ok(None);
+        };
+        let (plain, plain_mark) = self.plain.map(|port| (port.listener, port.mark)).unzip();
+        with_tls(
+            server,
+            Ports::new(encrypted.listener, plain, self.identities.clone())?,
+        );
+        let mut hangups = Hangups::listen()?;
+        tokio::spawn(async move {
+            while hangups.recv().await.is_some() {
+                for identity in &self.identities {
+                    identity.reload().await;
+                }
+            }
+        });
+        Ok(Some((encrypted.mark, plain_mark)))
+    }
+}
+
+/// A port on all addresses. On Windows, a socket for IPv6 would not take IPv4.
+fn everywhere(port: u16) -> SocketAddr {
+    if cfg!(unix) && UdpSocket::bind((Ipv6Addr::LOCALHOST, 0)).is_ok() {
+        (Ipv6Addr::UNSPECIFIED, port).into()
+    } else {
+        (Ipv4Addr::UNSPECIFIED, port).into()
+    }
+}
+
+fn explain(error: anyhow::Error) -> anyhow::Error {
+    match error.downcast_ref() {
+        Some(esker_relay::Error::Listen { address, source })
+            if source.kind() == io::ErrorKind::PermissionDenied =>
+        {
+            anyhow::anyhow!(
+                "only a privileged program may listen on {address}; use the package's service, or run `sudo setcap cap_net_bind_service=+ep` on the program"
+            )
+        }
+        _ => error,
+    }
+}

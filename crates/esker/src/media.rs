@@ -1,0 +1,104 @@
+//! `[media]`: the place of a relay's files, and how they follow its store through backups, restores and copies (RELAY-147).
+
+use std::path::{Path, PathBuf};
+
+use anyhow::{Context as _, anyhow};
+use esker_events_api::{Check, EventStore};
+use esker_relay::{
+    Builder,
+    internal::{
+        Administration, Bucket, ByLink, FileCheck, Folder, MediaOptions, Problem, Storage, mirror_files,
+        with_media,
+    },
+};
+
+use crate::{
+    config::{Config, sections::Linked},
+    exit::Usage,
+    outbound, store,
+};
+
+/// The configured storage. `None` if the store has no place for files.
+fn storage(config: &Config, first: &Config) -> Result<Option<Storage>, Usage> {
+    let media = &config.media;
+    if let Some(url) = &media.s3_url {
+        let bucket = Bucket::new(
+            url,
+            &media.s3_region,
+            [&media.s3_key_id, &media.s3_secret],
+            outbound::of_relay(config, first),
+        );
+        return Ok(Some(Storage::Bucket(
+            bucket
+                .map_err(|why| Usage(format!("`media.s3_url` is not valid: {why}")))?
+                .into(),
+        )));
+    }
+    let free_space = |path: &Path| Some(esker_db_sqlite::internal::disk(path).ok()?.free);
+    Ok(config
+        .media_folder()
+        .map(|path| Storage::Folder(Folder { path, free_space })))
+}
+
+/// Lets a relay store files, if it is configured to.
+pub(crate) fn add(builder: Builder, config: &Config, first: &Config) -> Result<Builder, Usage> {
+    let media = &config.media;
+    if !media.enabled {
+        return Ok(builder);
+    }
+    let is_shared = media.s3_url.is_some() || media.folder_is_shared && media.folder.is_some();
+    if matches!(store::configured(config)?, esker_coord::Location::Postgres(_)) && !is_shared {
+        return Err(Usage(
+            "all nodes must see the same files; set `media.s3_url`, or else `media.folder` and `media.folder_is_shared = true`".into(),
+        ));
+    }
+    if media.s3_url.is_some() && (media.s3_key_id.is_empty() || media.s3_secret.is_empty()) {
+        return Err(Usage(
+            "`media.s3_url` needs `media.s3_key_id` and `media.s3_secret`".into(),
+        ));
+    }
+    let storage = storage(config, first)?
+        .ok_or_else(|| Usage("a store in memory needs `media.folder` for its files".into()))?;
+    let options = MediaOptions {
+        file_bytes: media.file_bytes,
+        author_bytes: media.author_bytes,
+        total_bytes: media.total_bytes,
+        by_link: match media.by_link {
+            Linked::None => ByLink::None,
+            Linked::Encrypted => ByLink::Encrypted,
+            Linked::All => ByLink::All,
+        },
+    };
+    Ok(with_media(builder, options, storage))
+}
+
+/// Gives a folder the files of a store, and returns the numbers of those that it has and lacks.
+pub(crate) async fn mirror(
+    store: &dyn EventStore,
+    sources: &[PathBuf],
+    folder: &Path,
+) -> anyhow::Result<[u64; 2]> {
+    let mirrored = mirror_files(store, sources, folder)
+        .await
+        .map_err(|error| anyhow!(error));
+    let mirrored =
+        mirrored.with_context(|| format!("cannot copy the uploaded files to {}", folder.display()))?;
+    Ok([mirrored.present, mirrored.missing])
+}
+
+/// Another configuration than the relay's would find no file, so the bytes are checked only with `media.enabled`.
+pub(crate) async fn check(
+    config: &Config,
+    relay: &Administration,
+    check: Check,
+    sets_aside: bool,
+) -> anyhow::Result<Vec<Problem>> {
+    let how = FileCheck {
+        reads: check.signatures,
+        repairs: check.repair,
+        sets_aside,
+    };
+    let storage = storage(config, config)?.filter(|_| config.media.enabled);
+    let problems = relay.check_files(storage.as_ref(), how).await;
+    problems.map_err(|error| anyhow!(error).context("cannot check the uploaded files"))
+}

@@ -1,0 +1,44 @@
+//! Stands in for `media.rs` in a build without it.
+
+use std::{
+    future::ready,
+    path::{Path, PathBuf},
+};
+
+use esker_events_api::{Check, EventStore};
+use esker_relay::{
+    Builder,
+    internal::{Administration, Problem},
+};
+
+use crate::{config::Config, exit::Usage};
+
+const LACKING: &str = "this build cannot store files; rebuild with `--features media`";
+
+pub(crate) fn add(builder: Builder, config: &Config, _first: &Config) -> Result<Builder, Usage> {
+    (!config.media.enabled)
+        .then_some(builder)
+        .ok_or_else(|| Usage(LACKING.into()))
+}
+
+pub(crate) async fn mirror(
+    store: &dyn EventStore,
+    _sources: &[PathBuf],
+    _folder: &Path,
+) -> anyhow::Result<[u64; 2]> {
+    let files = store
+        .log()
+        .states_after("media.file.".into(), String::new())
+        .await?;
+    anyhow::ensure!(files.is_empty(), "the store has uploaded files, but {LACKING}");
+    Ok([0, 0])
+}
+
+pub(crate) fn check(
+    _: &Config,
+    _: &Administration,
+    _: Check,
+    _: bool,
+) -> impl Future<Output = anyhow::Result<Vec<Problem>>> + use<> {
+    ready(Ok(Vec::new()))
+}

@@ -1,0 +1,128 @@
+//! Pictures and files (Blossom, RELAY-140 to 149).
+//!
+//! - `catalog.rs` has what the store knows of them, and `storage.rs` their bytes.
+//! - `routes.rs` finds the request; `upload.rs` and `download.rs` answer the two large ones. `token.rs` tells who asks, and
+//!   `types.rs` what a browser may show.
+//! - `upkeep.rs` removes bytes that nothing refers to, and the files of bans that can no longer be undone.
+//! - `part.rs`, `check.rs` and `mirror.rs` take them through copies, restores, checks and backups.
+//! - `page.rs` is their page of the console.
+
+mod catalog;
+mod check;
+mod download;
+mod mirror;
+mod page;
+mod part;
+mod refusal;
+mod routes;
+mod storage;
+mod token;
+mod types;
+mod upkeep;
+mod upload;
+
+use std::{sync::Arc, time::Duration};
+
+use parking_lot::Mutex;
+use tokio::time::Instant;
+
+use self::{catalog::Usage, refusal::Refusal};
+pub use self::{
+    check::FileCheck,
+    mirror::{MirroredFiles, mirror_files},
+    storage::{Bucket, Folder, Storage},
+};
+pub(crate) use self::{check::check, part::Files};
+use crate::{
+    finding::{Finding, Level},
+    http::html::{bytes, counted},
+};
+
+const CHECK: &str = "files";
+
+/// The time for which the health report names a failure of the storage.
+const FAILURE_SHOWN: Duration = Duration::from_mins(5);
+
+/// The files that need no token on a relay that limits its readers.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum ByLink {
+    /// All need one.
+    None,
+    /// Those that look encrypted.
+    Encrypted,
+    /// None needs one.
+    All,
+}
+
+/// The limits and rights for files. Sizes are in bytes.
+#[derive(Debug, Clone)]
+pub struct MediaOptions {
+    /// The size of one file.
+    pub file_bytes: u64,
+    /// The size of one author's files.
+    pub author_bytes: Option<u64>,
+    /// The size of all files.
+    pub total_bytes: Option<u64>,
+    /// The files that anybody with the link can read.
+    pub by_link: ByLink,
+}
+
+/// The files of one relay.
+pub(crate) struct Media {
+    options: MediaOptions,
+    storage: Storage,
+    /// The usage at the last look.
+    usage: Mutex<Usage>,
+    failure: Mutex<Option<(Instant, String)>>,
+}
+
+impl Media {
+    pub(crate) fn new(options: MediaOptions, storage: Storage) -> Arc<Self> {
+        Arc::new(Self {
+            options,
+            storage,
+            usage: Mutex::default(),
+            failure: Mutex::default(),
+        })
+    }
+
+    /// Notes a failure of the storage. Clients do not learn its cause.
+    fn failed(&self, action: &str, error: &std::io::Error) -> Refusal {
+        let text = format!("cannot {action} a file in {}: {error}", self.storage);
+        let before = self.failure.lock().replace((Instant::now(), text.clone()));
+        if before.is_none_or(|(at, _)| at.elapsed() > Duration::from_secs(1)) {
+            tracing::error!("{text}");
+        }
+        Refusal::of_storage(error)
+    }
+
+    /// Its line of the health report. It may block.
+    pub(crate) fn check(&self) -> Finding {
+        let (usage, failure) = (self.usage.lock().clone(), self.failure.lock().clone());
+        let found = format!("{} in {}", bytes(usage.bytes), counted(usage.files, "file"));
+        let is_nearly_full = self
+            .options
+            .total_bytes
+            .is_some_and(|most| usage.bytes > most - most / 10);
+        let finding = match failure.filter(|(at, _)| at.elapsed() < FAILURE_SHOWN) {
+            Some((_, failure)) => Level::Problem
+                .of(CHECK, failure)
+                .remedy("check `[media]` and the place that it names, and run `esker check`"),
+            None if self.storage.room() == Some(0) => Level::Problem
+                .of(
+                    CHECK,
+                    format!("{found}; uploads have stopped, because the disk is nearly full"),
+                )
+                .remedy("enlarge the disk, or move the files and set `media.folder`"),
+            None if is_nearly_full => Level::Warning
+                .of(CHECK, format!("{found}, which is near the limit"))
+                .remedy("raise `media.total_bytes`"),
+            None => Level::Ok.of(CHECK, found),
+        };
+        finding.gauge(
+            "esker_media_bytes",
+            "The size of all uploaded files.",
+            usage.bytes,
+        )
+    }
+}

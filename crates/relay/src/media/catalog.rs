@@ -1,0 +1,286 @@
+//! What the store knows about files (RELAY-143). Each change is one write turn. The records are blobs with JSON:
+//!
+//! | name | content |
+//! |---|---|
+//! | `media.file.HASH` | a [`File`] |
+//! | `media.owner.KEY` | the [`Owned`] files of an author, oldest first |
+//! | `media.usage` | the [`Usage`] |
+//! | `media.loose` | the [`Loose`] bytes |
+//!
+//! Bytes get their entry as loose before they are written, and keep it until a file has them or they are gone. So no crash leaves any
+//! behind, and nobody has to list the storage.
+
+use std::collections::BTreeMap;
+
+use esker_events_api::{Error, EventStore};
+use esker_events_turn::{Turn, TurnError};
+use serde::{Deserialize, Serialize, de::DeserializeOwned};
+
+use crate::{node::Node, settings::Target};
+
+pub(super) const ALL: &str = "media.";
+pub(super) const FILES: &str = "media.file.";
+pub(super) const OWNERS: &str = "media.owner.";
+pub(super) const USAGE: &str = "media.usage";
+pub(super) const LOOSE: &str = "media.loose";
+
+/// The uploads that the console lists.
+const LATEST: usize = 30;
+
+/// The files that one turn removes.
+const SLICE: usize = 100;
+
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+pub(super) struct File {
+    /// The name of its bytes. It is random, so removing one copy never touches a later upload of the same file.
+    pub(super) name: String,
+    pub(super) size: u64,
+    #[serde(rename = "type")]
+    pub(super) media_type: String,
+    /// True if a browser may show it.
+    pub(super) is_inline: bool,
+    /// True if it has no known type, and its bytes look random.
+    pub(super) is_encrypted: bool,
+    /// The keys of those who have uploaded it, each with the time.
+    pub(super) owners: BTreeMap<String, i64>,
+}
+
+/// The hash of a file, its size, and the time of the upload.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub(super) struct Owned(pub(super) String, pub(super) u64, pub(super) i64);
+
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
+pub(super) struct Usage {
+    pub(super) files: u64,
+    pub(super) bytes: u64,
+    /// The hashes of the latest uploads, oldest first.
+    pub(super) latest: Vec<String>,
+    /// A random number that changes with any file or owner.
+    pub(super) version: u64,
+}
+
+/// Bytes that no file has, by their names. They are those of a running upload, or else are to be removed.
+pub(super) type Loose = BTreeMap<String, Option<Reservation>>;
+
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+pub(super) struct Reservation {
+    pub(super) owner: String,
+    pub(super) size: u64,
+    pub(super) began: i64,
+}
+
+/// Reads a record. One that is damaged is an error, since its absence would mean something else.
+async fn read<T: DeserializeOwned>(store: &dyn EventStore, name: String) -> Result<Option<T>, Error> {
+    let blob = store.log().state_of(name.clone()).await?;
+    blob.map(|blob| parse(&name, &blob)).transpose()
+}
+
+fn parse<T: DeserializeOwned>(name: &str, blob: &[u8]) -> Result<T, Error> {
+    serde_json::from_slice(blob)
+        .map_err(|_| Error::Engine(format!("the record `{name}` is damaged; run `esker check`").into()))
+}
+
+pub(super) async fn file(node: &Node, hash: &str) -> Result<Option<File>, Error> {
+    read(&*node.store, format!("{FILES}{hash}")).await
+}
+
+/// The number of an author's files, or of those whose hash is this id.
+pub(super) async fn count(node: &Node, target: Target) -> Result<u64, Error> {
+    Ok(match target {
+        Target::Author(key) => owned(node, &key.to_string()).await?.len() as u64,
+        Target::Event(id) => file(node, &id.to_string()).await?.is_some().into(),
+    })
+}
+
+pub(super) async fn usage(node: &Node) -> Result<Usage, Error> {
+    Ok(read(&*node.store, USAGE.to_owned()).await?.unwrap_or_default())
+}
+
+pub(super) async fn loose(node: &Node) -> Result<Loose, Error> {
+    Ok(read(&*node.store, LOOSE.to_owned()).await?.unwrap_or_default())
+}
+
+pub(super) async fn owned(node: &Node, owner: &str) -> Result<Vec<Owned>, Error> {
+    Ok(read(&*node.store, format!("{OWNERS}{owner}"))
+        .await?
+        .unwrap_or_default())
+}
+
+/// Reads the records whose names begin alike, page by page.
+pub(super) struct Records<'s> {
+    store: &'s dyn EventStore,
+    prefix: &'static str,
+    after: String,
+}
+
+impl<'s> Records<'s> {
+    pub(super) fn new(store: &'s dyn EventStore, prefix: &'static str) -> Self {
+        Self {
+            store,
+            prefix,
+            after: String::new(),
+        }
+    }
+
+    /// The whole names and the contents of the next ones.
+    pub(super) async fn next(&mut self) -> Result<Option<Vec<(String, Vec<u8>)>>, Error> {
+        let page = self
+            .store
+            .log()
+            .states_after(self.prefix.to_owned(), self.after.clone())
+            .await?;
+        let Some((last, _)) = page.last() else {
+            return Ok(None);
+        };
+        self.after.clone_from(last);
+        Ok(Some(page))
+    }
+}
+
+/// A change of the records. Dropping it changes nothing.
+pub(super) struct Edit<'n> {
+    turn: Turn<'n>,
+    pub(super) usage: Usage,
+    pub(super) loose: Loose,
+    /// The lists that it has read.
+    owners: BTreeMap<String, Vec<Owned>>,
+    changes_files: bool,
+}
+
+impl<'n> Edit<'n> {
+    pub(super) async fn begin(node: &'n Node) -> Result<Self, TurnError> {
+        Ok(Self {
+            turn: node.begin().await?,
+            usage: usage(node).await?,
+            loose: loose(node).await?,
+            owners: BTreeMap::new(),
+            changes_files: false,
+        })
+    }
+
+    async fn get<T: DeserializeOwned>(&mut self, name: &str) -> Result<Option<T>, TurnError> {
+        Ok(self
+            .turn
+            .state(name)
+            .await?
+            .map(|blob| parse(name, &blob))
+            .transpose()?)
+    }
+
+    pub(super) async fn file(&mut self, hash: &str) -> Result<Option<File>, TurnError> {
+        self.get(&format!("{FILES}{hash}")).await
+    }
+
+    pub(super) async fn owned(&mut self, owner: &str) -> Result<&mut Vec<Owned>, TurnError> {
+        let mut stored = None;
+        if !self.owners.contains_key(owner) {
+            stored = self.get(&format!("{OWNERS}{owner}")).await?;
+        }
+        Ok(self
+            .owners
+            .entry(owner.to_owned())
+            .or_insert_with(|| stored.unwrap_or_default()))
+    }
+
+    /// Stores a file as it is given, and brings the other records in line. One without owners is removed.
+    pub(super) async fn set(&mut self, hash: &str, file: &File) -> Result<(), TurnError> {
+        let before = self.file(hash).await?;
+        if let Some(before) = &before {
+            self.loose.insert(before.name.clone(), None);
+            self.usage.files = self.usage.files.saturating_sub(1);
+            self.usage.bytes = self.usage.bytes.saturating_sub(before.size);
+        }
+        let earlier = before.map(|before| before.owners).unwrap_or_default();
+        for owner in earlier.keys().filter(|owner| !file.owners.contains_key(*owner)) {
+            self.owned(owner).await?.retain(|owned| owned.0 != hash);
+        }
+        for (owner, at) in file
+            .owners
+            .iter()
+            .filter(|(owner, _)| !earlier.contains_key(*owner))
+        {
+            self.owned(owner)
+                .await?
+                .push(Owned(hash.to_owned(), file.size, *at));
+        }
+        let kept = Some(file).filter(|file| !file.owners.is_empty());
+        if kept.is_some() {
+            self.loose.remove(&file.name);
+            self.usage.files += 1;
+            self.usage.bytes += file.size;
+        } else {
+            self.usage.latest.retain(|latest| latest != hash);
+        }
+        if earlier.is_empty() {
+            self.usage.latest.push(hash.to_owned());
+            self.usage
+                .latest
+                .drain(..self.usage.latest.len().saturating_sub(LATEST));
+        }
+        self.changes_files = true;
+        save(&mut self.turn, &format!("{FILES}{hash}"), kept).await
+    }
+
+    /// Takes a file from the owners that pass a test, and returns it if there were any.
+    pub(super) async fn disown(
+        &mut self,
+        hash: &str,
+        test: impl Fn(&str) -> bool,
+    ) -> Result<Option<File>, TurnError> {
+        let Some(mut file) = self
+            .file(hash)
+            .await?
+            .filter(|file| file.owners.keys().any(|owner| test(owner)))
+        else {
+            return Ok(None);
+        };
+        file.owners.retain(|owner, _| !test(owner));
+        self.set(hash, &file).await?;
+        Ok(Some(file))
+    }
+
+    pub(super) async fn commit(mut self) -> Result<(), TurnError> {
+        if self.changes_files {
+            self.usage.version = fastrand::u64(..);
+            save(&mut self.turn, USAGE, Some(&self.usage)).await?;
+            for (owner, owned) in &self.owners {
+                save(
+                    &mut self.turn,
+                    &format!("{OWNERS}{owner}"),
+                    Some(owned).filter(|owned| !owned.is_empty()),
+                )
+                .await?;
+            }
+        }
+        save(
+            &mut self.turn,
+            LOOSE,
+            Some(&self.loose).filter(|loose| !loose.is_empty()),
+        )
+        .await?;
+        self.turn.commit().await
+    }
+}
+
+pub(super) async fn save<T: Serialize>(
+    turn: &mut Turn<'_>,
+    name: &str,
+    record: Option<&T>,
+) -> Result<(), TurnError> {
+    let blob = record.map(|record| serde_json::to_vec(record).expect("the records are JSON"));
+    turn.save_state(name, blob).await
+}
+
+/// Takes from an author the files that they have uploaded up to a time.
+pub(super) async fn disown_all(node: &Node, owner: &str, until: i64) -> Result<(), TurnError> {
+    let mut files = owned(node, owner).await?;
+    files.retain(|Owned(_, _, at)| *at <= until);
+    for slice in files.chunks(SLICE) {
+        let mut edit = Edit::begin(node).await?;
+        for Owned(hash, ..) in slice {
+            edit.disown(hash, |key| key == owner).await?;
+        }
+        edit.commit().await?;
+    }
+    Ok(())
+}

@@ -1,0 +1,241 @@
+//! Compares the files' records with each other, and with the storage (RELAY-148).
+
+use std::{
+    collections::{BTreeMap, HashSet},
+    fs, io,
+    path::Path,
+};
+
+use esker_nostr::hex;
+use futures_util::TryStreamExt as _;
+use sha2::{Digest as _, Sha256};
+
+use super::{
+    Storage,
+    catalog::{self, Edit, FILES, File, LOOSE, Loose, OWNERS, Owned, Records, USAGE, Usage},
+    storage::is_name,
+};
+use crate::{
+    http::html::counted,
+    node::{Node, Problem},
+    services::ServiceError,
+};
+
+/// The folder for bytes that no file has.
+const UNLISTED: &str = "unlisted";
+
+/// What a check of the files does.
+#[derive(Debug, Clone, Copy)]
+pub struct FileCheck {
+    /// Reads each file, instead of only its size.
+    pub reads: bool,
+    /// Rebuilds what follows from the files' records.
+    pub repairs: bool,
+    /// Gives up the files whose bytes or records are lost.
+    pub sets_aside: bool,
+}
+
+/// What follows from the files' records.
+#[derive(Default)]
+struct Expected {
+    usage: Usage,
+    owners: BTreeMap<String, Vec<Owned>>,
+    names: HashSet<String>,
+    /// The records that cannot be read.
+    damaged: Vec<String>,
+}
+
+type Result<T> = std::result::Result<T, ServiceError>;
+
+/// Without a storage, it checks only the records.
+pub(crate) async fn check(node: &Node, storage: Option<&Storage>, how: FileCheck) -> Result<Vec<Problem>> {
+    let blob = async |name: &str| node.store.log().state_of(name.to_owned()).await;
+    let folder = match storage {
+        Some(Storage::Folder(folder)) => Some(&*folder.path),
+        _ => None,
+    };
+    // In this order, the bytes of an upload that ends meanwhile are found as loose or in its file.
+    let mut stray = folder.map(names_in).transpose()?.unwrap_or_default();
+    let (loose, usage) = (blob(LOOSE).await?, blob(USAGE).await?);
+    let (mut problems, mut expected, mut lost) = (Vec::new(), Expected::default(), Vec::new());
+    let mut records = Records::new(&*node.store, FILES);
+    while let Some(page) = records.next().await? {
+        for (name, record) in page {
+            let (hash, Ok(file)) = (&name[FILES.len()..], serde_json::from_slice::<File>(&record)) else {
+                expected.damaged.push(name);
+                continue;
+            };
+            if let Some(storage) = storage
+                && let Some(fault) = fault_of(storage, hash, &file, how.reads).await?
+                && catalog::file(node, hash)
+                    .await?
+                    .is_some_and(|now| now.name == file.name)
+            {
+                problems.push(Problem {
+                    text: format!("the file {hash} {fault} {storage}; copy `{}` there from a backup, or give it up with --set-aside", file.name),
+                    is_repaired: how.sets_aside,
+                    is_derived: false,
+                });
+                lost.push(hash.to_owned());
+            }
+            expected.add(hash, file);
+        }
+    }
+    problems.extend(check_records(node, &expected, usage, how).await?);
+    for loose in [loose, blob(LOOSE).await?].into_iter().flatten() {
+        let loose: Loose = serde_json::from_slice(&loose).unwrap_or_default();
+        stray.retain(|name| !loose.contains_key(name));
+    }
+    stray.retain(|name| !expected.names.contains(name));
+    problems.extend(
+        folder
+            .map(|folder| check_stray(folder, stray, how.sets_aside))
+            .transpose()?
+            .flatten(),
+    );
+    for hash in lost.iter().filter(|_| how.sets_aside) {
+        let mut edit = Edit::begin(node).await?;
+        edit.disown(hash, |_| true).await?;
+        edit.commit().await?;
+    }
+    Ok(problems)
+}
+
+impl Expected {
+    fn add(&mut self, hash: &str, file: File) {
+        (self.usage.files, self.usage.bytes) = (self.usage.files + 1, self.usage.bytes + file.size);
+        for (owner, at) in file.owners {
+            self.owners
+                .entry(format!("{OWNERS}{owner}"))
+                .or_default()
+                .push(Owned(hash.to_owned(), file.size, at));
+        }
+        self.names.insert(file.name);
+    }
+}
+
+async fn fault_of(
+    storage: &Storage,
+    hash: &str,
+    file: &File,
+    reads: bool,
+) -> io::Result<Option<&'static str>> {
+    let Some(size) = storage.size(&file.name).await? else {
+        return Ok(Some("is missing from"));
+    };
+    let mut is_intact = size == file.size;
+    if is_intact && reads {
+        let chunks = storage.read(&file.name, 0..size).await?;
+        let found = chunks
+            .try_fold(Sha256::new(), async |found, chunk| Ok(found.chain_update(chunk)))
+            .await?;
+        is_intact = hex::encode(&found.finalize()) == hash;
+    }
+    Ok((!is_intact).then_some("is damaged in"))
+}
+
+/// `usage` is the record from before the files were read. If it has changed, differences mean nothing.
+async fn check_records(
+    node: &Node,
+    expected: &Expected,
+    usage: Option<Vec<u8>>,
+    how: FileCheck,
+) -> Result<Vec<Problem>> {
+    let sorted = |mut owned: Vec<Owned>| {
+        owned.sort_by(|a, b| (a.2, &a.0).cmp(&(b.2, &b.0)));
+        owned
+    };
+    let mut wrong: BTreeMap<_, _> = expected
+        .owners
+        .iter()
+        .map(|(name, owned)| (name.clone(), Some(sorted(owned.clone()))))
+        .collect();
+    let mut records = Records::new(&*node.store, OWNERS);
+    while let Some(page) = records.next().await? {
+        for (name, record) in page {
+            let right = wrong.remove(&name).flatten();
+            if right.is_none() || serde_json::from_slice(&record).ok().map(sorted) != right {
+                wrong.insert(name, right);
+            }
+        }
+    }
+    let counted = usage
+        .as_ref()
+        .map_or(Some(Usage::default()), |usage| serde_json::from_slice(usage).ok());
+    let is_counted =
+        counted.is_some_and(|own| (own.files, own.bytes) == (expected.usage.files, expected.usage.bytes));
+    let is_loose_damaged = catalog::loose(node).await.is_err();
+    let damaged = expected.damaged.iter().map(|name| Problem {
+        text: format!(
+            "the record `{name}` is damaged; restore a backup, or give the file up with --set-aside"
+        ),
+        is_repaired: how.sets_aside,
+        is_derived: false,
+    });
+    let mut problems: Vec<_> = damaged.collect();
+    for name in expected.damaged.iter().filter(|_| how.sets_aside) {
+        node.store.log().save_state(name.clone(), None).await?;
+    }
+    if wrong.is_empty() && is_counted && !is_loose_damaged {
+        return Ok(problems);
+    }
+    let mut turn = if how.repairs {
+        Some(node.begin().await?)
+    } else {
+        None
+    };
+    if node.store.log().state_of(USAGE.to_owned()).await? != usage {
+        return Ok(problems);
+    }
+    if let Some(mut turn) = turn.take() {
+        for (name, owned) in &wrong {
+            catalog::save(&mut turn, name, owned.as_ref()).await?;
+        }
+        if is_loose_damaged {
+            turn.save_state(LOOSE, None).await?;
+        }
+        let usage = Usage {
+            version: fastrand::u64(..),
+            ..expected.usage.clone()
+        };
+        catalog::save(&mut turn, USAGE, Some(&usage)).await?;
+        turn.commit().await?;
+    }
+    problems.push(Problem {
+        text: "the lists and sums of uploaded files differ from the files".into(),
+        is_repaired: how.repairs,
+        is_derived: true,
+    });
+    Ok(problems)
+}
+
+fn names_in(folder: &Path) -> io::Result<Vec<String>> {
+    let entries = match fs::read_dir(folder) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
+        entries => entries?.collect::<io::Result<Vec<_>>>()?,
+    };
+    let names = entries
+        .iter()
+        .filter_map(|entry| entry.file_name().into_string().ok());
+    Ok(names.filter(|name| is_name(name)).collect())
+}
+
+/// Such bytes were uploaded after the backup that was restored, or belong to another store. So they are never deleted.
+fn check_stray(folder: &Path, mut names: Vec<String>, sets_aside: bool) -> io::Result<Option<Problem>> {
+    names.retain(|name| folder.join(name).metadata().is_ok_and(|found| found.len() > 0));
+    let aside = folder.join(UNLISTED);
+    for name in names.iter().filter(|_| sets_aside) {
+        fs::create_dir_all(&aside)?;
+        fs::rename(folder.join(name), aside.join(name))?;
+    }
+    Ok((!names.is_empty()).then(|| Problem {
+        text: format!(
+            "{} has {} that the store does not know; --set-aside moves them to {}",
+            folder.display(),
+            counted(names.len() as u64, "file"),
+            aside.display()
+        ),
+        is_repaired: sets_aside,
+        is_derived: false,
+    }))
+}

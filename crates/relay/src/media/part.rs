@@ -1,0 +1,129 @@
+//! The files' records as a part of the relay's state (RELAY-146, 147).
+
+use std::collections::HashSet;
+
+use esker_db_api::BoxFuture;
+use esker_events_api::Error;
+
+use super::catalog::{self, ALL, File, LOOSE, Records, USAGE};
+use crate::{
+    node::{Copier, Item, Node, Part, Restore, Transfer, Vanished, Work},
+    services::ServiceError,
+    settings::Target,
+};
+
+/// The blob in which a destination remembers the usage that was copied last. It is empty during a copy.
+const COPIED: &str = "copy.media";
+
+/// The seconds by which a client's clock may be behind, so that its request to vanish seems older than its last upload.
+const SKEW: i64 = 300;
+
+pub(crate) struct Files;
+
+async fn blob(node: &Node, name: &str) -> Result<Option<Vec<u8>>, Error> {
+    node.store.log().state_of(name.to_owned()).await
+}
+
+impl Part for Files {
+    fn owns(&self, item: Item<'_>) -> bool {
+        matches!(item, Item::Blob(name) if name.starts_with(ALL))
+    }
+
+    fn copier(&self) -> Option<Box<dyn Copier>> {
+        Some(Box::new(Self))
+    }
+
+    fn count_files<'n>(&'n self, node: &'n Node, target: Target) -> BoxFuture<'n, Result<u64, Error>> {
+        Box::pin(catalog::count(node, target))
+    }
+
+    fn forget<'n>(&'n self, node: &'n Node, vanished: &'n Vanished) -> Work<'n> {
+        Box::pin(async move {
+            for (key, until) in vanished {
+                catalog::disown_all(node, &key.to_string(), until.saturating_add(SKEW)).await?;
+            }
+            Ok(())
+        })
+    }
+
+    /// The previous store describes the storage as it is now, with all later uploads and deletions.
+    fn carry_over<'n>(&'n self, restore: &'n Restore) -> Work<'n> {
+        Box::pin(async move {
+            if blob(&restore.previous, USAGE).await?.is_some() {
+                restore.keep(
+                    "uploads and deletions of files",
+                    make_equal(&restore.previous, &restore.node).await?,
+                );
+            }
+            Ok(())
+        })
+    }
+}
+
+impl Copier for Files {
+    fn after_events<'t>(&'t mut self, transfer: &'t Transfer) -> Work<'t> {
+        Box::pin(async move {
+            let Transfer { source, target, .. } = transfer;
+            let (usage, copied) = (blob(source, USAGE).await?, blob(target, COPIED).await?);
+            if usage.is_none() {
+                return Ok(());
+            }
+            if copied.as_ref().is_none_or(|copied| !copied.is_empty()) && blob(target, USAGE).await? != copied
+            {
+                if usage != copied {
+                    transfer.omit("the uploaded files were not copied because the destination has changed its own; copy to a new store");
+                }
+                return Ok(());
+            }
+            if usage == copied {
+                return take_loose(source, target, Vec::new()).await;
+            }
+            let log = target.store.log();
+            log.save_state(COPIED.to_owned(), Some(Vec::new())).await?;
+            make_equal(source, target).await?;
+            // The source may have changed meanwhile. With the earlier usage, the next run sees that.
+            log.save_state(USAGE.to_owned(), usage.clone()).await?;
+            Ok(log.save_state(COPIED.to_owned(), usage).await?)
+        })
+    }
+}
+
+/// Gives a store the records of another in place of its own, and returns the number of files that differed.
+async fn make_equal(source: &Node, target: &Node) -> Result<usize, ServiceError> {
+    let (mut names, mut changed, mut dropped) = (HashSet::from([LOOSE.to_owned()]), 0, Vec::new());
+    let bytes_of = |record: &[u8]| serde_json::from_slice(record).ok().map(|file: File| file.name);
+    let mut records = Records::new(&*source.store, ALL);
+    while let Some(page) = records.next().await? {
+        let mut turn = target.begin().await?;
+        for (name, record) in page.into_iter().filter(|(name, _)| name != LOOSE) {
+            let own = turn.state(&name).await?;
+            if own.as_ref() != Some(&record) {
+                let bytes = own.as_deref().and_then(bytes_of);
+                dropped.extend(bytes.filter(|own| bytes_of(&record).is_some_and(|new| new != *own)));
+                changed += usize::from(name.starts_with(catalog::FILES));
+                turn.save_state(&name, Some(record)).await?;
+            }
+            names.insert(name);
+        }
+        turn.commit().await?;
+    }
+    let mut records = Records::new(&*target.store, ALL);
+    while let Some(page) = records.next().await? {
+        for (name, record) in page.into_iter().filter(|(name, _)| !names.contains(name)) {
+            dropped.extend(bytes_of(&record));
+            changed += usize::from(name.starts_with(catalog::FILES));
+            target.store.log().save_state(name, None).await?;
+        }
+    }
+    take_loose(source, target, dropped).await?;
+    Ok(changed)
+}
+
+/// Gives a store the loose bytes of another, and those of the files that it has `dropped`. It still removes those that it meant to.
+async fn take_loose(source: &Node, target: &Node, dropped: Vec<String>) -> Result<(), ServiceError> {
+    let mut loose = catalog::loose(target).await.unwrap_or_default();
+    loose.retain(|_, upload| upload.is_none());
+    loose.extend(catalog::loose(source).await?);
+    loose.extend(dropped.into_iter().map(|name| (name, None)));
+    Ok(target.save_blob(LOOSE, &loose).await?)
+}

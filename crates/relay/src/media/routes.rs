@@ -1,0 +1,272 @@
+//! The requests of Blossom, which are at the root of the relay's host (RELAY-140).
+
+use std::sync::Arc;
+
+use axum::{
+    body::{Body, to_bytes},
+    extract::Request,
+    response::{IntoResponse as _, Response},
+};
+use esker_db_api::BoxFuture;
+use esker_events_api::Outcome;
+use esker_nostr::{Event, EventFields as _, EventId, PublicKey};
+use hyper::{
+    HeaderMap, Method, StatusCode,
+    header::{
+        ACCESS_CONTROL_ALLOW_HEADERS, ACCESS_CONTROL_ALLOW_METHODS, ACCESS_CONTROL_ALLOW_ORIGIN,
+        ACCESS_CONTROL_EXPOSE_HEADERS, ACCESS_CONTROL_MAX_AGE, HeaderValue,
+    },
+    http::request::Parts,
+};
+use serde_json::{Value, json};
+
+use super::{
+    Media, Refusal,
+    catalog::{self, Edit, File, Owned},
+    download::is_hidden,
+    token::Token,
+    types,
+};
+use crate::{
+    http::{Front, Peer, Site, html::field, response::with_type},
+    kinds::REPORT,
+    policy::Verdict,
+    settings::{Action, Operator},
+    url::Url,
+};
+
+/// The most files in one answer to a list.
+const LISTED: usize = 1000;
+
+/// The most bytes of a report.
+const REPORT_MAX: usize = 16 << 10;
+
+enum Route {
+    Upload,
+    Report,
+    List(PublicKey),
+    /// The hash, in lower case.
+    File(String),
+}
+
+impl Route {
+    fn of(path: &str) -> Option<Self> {
+        let path = path.strip_prefix('/')?;
+        match (path, path.strip_prefix("list/")) {
+            ("upload", _) => Some(Self::Upload),
+            ("report", _) => Some(Self::Report),
+            (_, Some(key)) => PublicKey::from_hex(key).map(Self::List),
+            _ => {
+                let (hash, extension) = path.split_once('.').unwrap_or((path, ""));
+                parse_hash(hash)
+                    .filter(|_| !extension.contains('/'))
+                    .map(Self::File)
+            }
+        }
+    }
+}
+
+pub(super) fn parse_hash(text: &str) -> Option<String> {
+    let hash = text.to_ascii_lowercase();
+    EventId::from_hex(&hash).map(|_| hash)
+}
+
+impl Front for Media {
+    fn answer(
+        self: Arc<Self>,
+        site: &Arc<Site>,
+        request: Request,
+    ) -> Result<BoxFuture<'static, Response>, Box<Request>> {
+        let path = request.uri().path();
+        let Some(route) = Route::of(path).filter(|_| {
+            *request.method() == Method::PUT || !site.node.settings().fixed.urls.is_endpoint(path)
+        }) else {
+            return Err(request.into());
+        };
+        let site = Arc::clone(site);
+        Ok(Box::pin(async move {
+            let (request, body) = request.into_parts();
+            let answer = self.route(site, route, request, body).await;
+            let mut response = answer.unwrap_or_else(Refusal::into_response);
+            let headers = response.headers_mut();
+            headers.insert(ACCESS_CONTROL_ALLOW_ORIGIN, HeaderValue::from_static("*"));
+            headers.insert(
+                ACCESS_CONTROL_EXPOSE_HEADERS,
+                HeaderValue::from_static("*, x-reason"),
+            );
+            response
+        }))
+    }
+}
+
+impl Media {
+    async fn route(
+        self: Arc<Self>,
+        site: Arc<Site>,
+        route: Route,
+        request: Parts,
+        body: Body,
+    ) -> Result<Response, Refusal> {
+        match (route, request.method.clone()) {
+            (_, Method::OPTIONS) => Ok(preflight()),
+            (Route::File(hash), Method::GET | Method::HEAD) => {
+                self.download(&site.node, &request, &hash).await
+            }
+            (Route::File(hash), Method::DELETE) => self.delete(&site, &request, &hash).await,
+            (Route::Upload, Method::HEAD) => self.try_upload(&site.node, &request).await,
+            (Route::Upload, Method::PUT) => self.upload(site, request, body).await,
+            (Route::List(owner), Method::GET) => list(&site, &request, owner).await,
+            (Route::Report, Method::PUT) => report(&site, &request, body).await,
+            _ => Err(Refusal::new(
+                StatusCode::METHOD_NOT_ALLOWED,
+                "this path does not take this method",
+            )),
+        }
+    }
+
+    /// Anybody may delete their own files, also after a ban or the end of a membership.
+    async fn delete(&self, site: &Site, request: &Parts, hash: &str) -> Result<Response, Refusal> {
+        let token = Token::of(&site.node, request, "delete")?;
+        token.check_names(hash)?;
+        let owner = token.key.to_string();
+        // A stranger must not make others wait for a turn.
+        let file = catalog::file(&site.node, hash).await?;
+        if !file.ok_or(Refusal::NOT_FOUND)?.owners.contains_key(&owner) {
+            let may_know = site.node.settings().may(Operator::Key(token.key), Action::Look);
+            may_know.map_err(|_| Refusal::NOT_FOUND)?;
+            return Err(Refusal::new(
+                StatusCode::FORBIDDEN,
+                "only its owner may delete a file; remove it in the console, or with `esker ban HASH`",
+            ));
+        }
+        let mut edit = Edit::begin(&site.node).await?;
+        let file = edit
+            .disown(hash, |key| key == owner)
+            .await?
+            .ok_or(Refusal::NOT_FOUND)?;
+        edit.commit().await?;
+        if file.owners.is_empty() {
+            self.remove_soon(&site.node, &file.name).await;
+        }
+        Ok(StatusCode::NO_CONTENT.into_response())
+    }
+}
+
+fn preflight() -> Response {
+    let headers = [
+        (ACCESS_CONTROL_ALLOW_HEADERS, "Authorization, *"),
+        (ACCESS_CONTROL_ALLOW_METHODS, "GET, HEAD, PUT, DELETE"),
+        (ACCESS_CONTROL_MAX_AGE, "86400"),
+    ];
+    (StatusCode::NO_CONTENT, headers).into_response()
+}
+
+/// The description of a file (BUD-02). Its URL has the host at which the client has asked, if that is one of the relay's.
+pub(super) fn descriptor(site: &Site, headers: &HeaderMap, hash: &str, file: &File, uploaded: i64) -> Value {
+    let (settings, asked) = (site.node.settings(), Url::of_request(headers));
+    let own = settings
+        .fixed
+        .urls
+        .all()
+        .find(|url| asked.as_ref().is_some_and(|asked| asked.host() == url.host()));
+    let root = own
+        .cloned()
+        .or_else(|| site.url(headers))
+        .map(|url| url.pages().to_string());
+    let url = format!(
+        "{}/{hash}.{}",
+        root.unwrap_or_default(),
+        types::extension(&file.media_type)
+    );
+    json!({ "url": url, "sha256": hash, "size": file.size, "type": file.media_type, "uploaded": uploaded })
+}
+
+pub(super) fn json_response(value: &Value) -> Response {
+    with_type(value.to_string().into(), "application/json")
+}
+
+async fn list(site: &Site, request: &Parts, owner: PublicKey) -> Result<Response, Refusal> {
+    let (token, settings) = (Token::of(&site.node, request, "list")?, site.node.snapshot());
+    if token.key != owner && settings.may(Operator::Key(token.key), Action::Look).is_err() {
+        return Err(Refusal::new(
+            StatusCode::FORBIDDEN,
+            "only their owner and the relay's operators may list files",
+        ));
+    }
+    let parameter = |name| field(request.uri.query().unwrap_or_default().as_bytes(), name);
+    let number = |name, default: i64| match &*parameter(name) {
+        "" => Ok(default),
+        text => text.parse().ok().filter(|number| *number >= 0).ok_or_else(|| {
+            Refusal::new(
+                StatusCode::BAD_REQUEST,
+                format!("`{name}` must be a whole number"),
+            )
+        }),
+    };
+    let times = number("since", i64::MIN)?..=number("until", i64::MAX)?;
+    let limit = usize::try_from(number("limit", i64::MAX)?).map_or(LISTED, |limit| limit.min(LISTED));
+    let (mut files, cursor) = (
+        catalog::owned(&site.node, &owner.to_string()).await?,
+        parameter("cursor"),
+    );
+    if !cursor.is_empty() {
+        let place = files.iter().position(|file| file.0 == cursor);
+        files.truncate(
+            place.ok_or_else(|| {
+                Refusal::new(StatusCode::BAD_REQUEST, "`cursor` is not a file of this list")
+            })?,
+        );
+    }
+    let mut found = Vec::new();
+    for Owned(hash, _, at) in files.iter().rev().filter(|file| times.contains(&file.2)) {
+        if found.len() == limit {
+            break;
+        }
+        let file = catalog::file(&site.node, hash)
+            .await?
+            .filter(|file| !is_hidden(&settings, hash, file));
+        found.extend(file.map(|file| descriptor(site, &request.headers, hash, &file, *at)));
+    }
+    Ok(json_response(&found.into()))
+}
+
+/// Stores a report as if its author had published it (BUD-09).
+async fn report(site: &Site, request: &Parts, body: Body) -> Result<Response, Refusal> {
+    let wrong = |reason: String| Refusal::new(StatusCode::BAD_REQUEST, reason);
+    let json = to_bytes(body, REPORT_MAX)
+        .await
+        .map_err(|_| wrong(format!("a report has at most {REPORT_MAX} bytes")))?;
+    let event = Event::parse(&json).map_err(|error| wrong(format!("the report is invalid: {error}")))?;
+    if event.kind() != REPORT || super::page::reported_files(&event).is_empty() {
+        return Err(wrong(format!(
+            "a report is an event of kind {REPORT} with the files' hashes in `x` tags"
+        )));
+    }
+    event
+        .verify()
+        .map_err(|error| wrong(format!("the report is invalid: {error}")))?;
+    // Only the relay's port for clients knows the rules of rooms.
+    if event.tags().any(|tag| tag.name() == "h") {
+        return Err(wrong("publish a report for a room to the relay itself".into()));
+    }
+    let client = request.extensions.get::<Peer>().map(|peer| &peer.client);
+    if let Verdict::Refuse { message, .. } = site.relay.policies.decide(client, &event).await {
+        let status = if message.starts_with("rate-limited:") {
+            StatusCode::TOO_MANY_REQUESTS
+        } else {
+            StatusCode::FORBIDDEN
+        };
+        return Err(Refusal::new(status, message));
+    }
+    match site
+        .node
+        .store
+        .insert_batch(vec![Arc::new(event)])
+        .await
+        .remove(0)
+    {
+        Outcome::Stored | Outcome::Duplicate => Ok(StatusCode::OK.into_response()),
+        Outcome::Failed(reason) => Err(esker_events_api::Error::Engine(reason.into()).into()),
+        _ => Err(wrong("the report has expired, or was withdrawn".into())),
+    }
+}

@@ -1,0 +1,189 @@
+//! The signed event with which a client asks for something about files (BUD-11, RELAY-141).
+
+use base64::{Engine as _, engine::general_purpose::URL_SAFE_NO_PAD};
+use esker_nostr::{Event, EventFields as _, PublicKey};
+use hyper::{StatusCode, header::AUTHORIZATION, http::request::Parts};
+
+use super::Refusal;
+use crate::{http::Peer, node::Node, url::Url};
+
+const KIND: u16 = 24242;
+
+/// The seconds by which a client's clock may be ahead, and behind.
+const AHEAD: i64 = 300;
+const BEHIND: i64 = 60;
+
+/// A valid token. It may be used any number of times.
+pub(super) struct Token {
+    pub(super) key: PublicKey,
+    /// The files that it names.
+    pub(super) hashes: Vec<String>,
+    /// True if it names this server.
+    names_server: bool,
+}
+
+pub(super) fn invalid(reason: impl Into<String>) -> Refusal {
+    Refusal::new(StatusCode::UNAUTHORIZED, reason.into())
+}
+
+impl Token {
+    /// Checks the token of a request.
+    pub(super) fn of(node: &Node, request: &Parts, verb: &str) -> Result<Self, Refusal> {
+        let urls = &node.settings().fixed.urls;
+        let is_local = request
+            .extensions
+            .get::<Peer>()
+            .is_some_and(|peer| peer.client.is_local);
+        let asked = Url::of_request(&request.headers).filter(|_| is_local || urls.is_empty());
+        let hosts: Vec<_> = urls.all().chain(&asked).map(Url::host).collect();
+        let header = request
+            .headers
+            .get(AUTHORIZATION)
+            .and_then(|value| value.to_str().ok());
+        Self::parse(header.unwrap_or_default(), verb, &hosts, node.clock.now())
+    }
+
+    fn parse(header: &str, verb: &str, hosts: &[String], now: i64) -> Result<Self, Refusal> {
+        let (_, encoded) = header
+            .split_once(' ')
+            .filter(|(scheme, _)| scheme.eq_ignore_ascii_case("nostr"))
+            .ok_or_else(|| invalid("the request needs an `Authorization: Nostr` header (BUD-11)"))?;
+        // Clients use both alphabets, with or without padding.
+        let encoded = encoded
+            .trim()
+            .trim_end_matches('=')
+            .replace('+', "-")
+            .replace('/', "_");
+        let json = URL_SAFE_NO_PAD
+            .decode(encoded)
+            .map_err(|_| invalid("the token is not valid base64"))?;
+        let event = Event::parse(&json).map_err(|error| invalid(format!("the token is invalid: {error}")))?;
+        let values = |name| {
+            let tags = event.tags().filter(move |tag| tag.name() == name);
+            tags.filter_map(|tag| tag.value())
+        };
+        if event.kind() != KIND || !values("t").any(|own| own == verb) {
+            return Err(invalid(format!(
+                "the token must be of kind {KIND}, with `{verb}` in its `t` tag"
+            )));
+        }
+        let expires = event
+            .expiration()
+            .ok_or_else(|| invalid("the token needs an `expiration` tag"))?;
+        if expires < now - BEHIND || event.created_at() > now + AHEAD {
+            return Err(invalid(
+                "the token has expired, or is from the future; check your clock",
+            ));
+        }
+        // Some clients name the server in `u`, and sign for any that asks.
+        let is_own = |named: &str| {
+            Url::parse(named)
+                .or_else(|| Url::of_host(named))
+                .is_some_and(|url| hosts.contains(&url.host()))
+        };
+        let servers: Vec<_> = values("server").chain(values("u")).map(is_own).collect();
+        if !servers.is_empty() && !servers.contains(&true) {
+            return Err(invalid("the token is for another server"));
+        }
+        event
+            .verify()
+            .map_err(|error| invalid(format!("the token is invalid: {error}")))?;
+        Ok(Self {
+            key: event.pubkey(),
+            hashes: values("x").map(str::to_ascii_lowercase).collect(),
+            names_server: !servers.is_empty(),
+        })
+    }
+
+    pub(super) fn check_names(&self, hash: &str) -> Result<(), Refusal> {
+        let is_named = self.hashes.iter().any(|own| own == hash);
+        is_named
+            .then_some(())
+            .ok_or_else(|| invalid("the token's `x` tag must be the SHA-256 of the file"))
+    }
+
+    /// A token for this server reads any file, since some clients use their first one for all.
+    pub(super) fn check_reads(&self, hash: &str) -> Result<(), Refusal> {
+        if self.names_server || self.hashes.is_empty() {
+            return Ok(());
+        }
+        self.check_names(hash)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use base64::engine::general_purpose::{STANDARD, STANDARD_NO_PAD, URL_SAFE};
+    use esker_nostr::Keys;
+
+    use super::*;
+
+    const NOW: i64 = 1_000_000;
+
+    fn json(kind: u16, created_at: i64, expires: i64, more: &[[&str; 2]]) -> Vec<u8> {
+        let expires = expires.to_string();
+        let tags = [&[["t", "get"], ["expiration", &expires]], more].concat();
+        let tags: Vec<_> = tags.iter().map(|tag| tag.to_vec()).collect();
+        Keys::from_seed(1)
+            .sign(kind, created_at, &tags, "???>>>~~~?")
+            .json()
+            .to_vec()
+    }
+
+    fn parse(encoded: &str, verb: &str) -> Result<Token, Refusal> {
+        Token::parse(&format!("Nostr {encoded}"), verb, &["relay.example".into()], NOW)
+    }
+
+    #[test]
+    fn relay_141_a_token_counts_in_either_alphabet_within_its_time() {
+        let valid = json(KIND, NOW, NOW, &[]);
+        for engine in [STANDARD, STANDARD_NO_PAD, URL_SAFE, URL_SAFE_NO_PAD] {
+            assert_eq!(
+                parse(&engine.encode(&valid), "get").unwrap().key,
+                Keys::from_seed(1).public()
+            );
+        }
+        assert!(parse(&STANDARD.encode(&valid), "delete").is_err());
+        let mut forged: serde_json::Value = serde_json::from_slice(&valid).unwrap();
+        forged["sig"] = "1".repeat(128).into();
+        assert!(parse(&STANDARD.encode(forged.to_string()), "get").is_err());
+        for (kind, created_at, expires, counts) in [
+            (27235, NOW, NOW, false),
+            (KIND, 0, NOW - 60, true),
+            (KIND, 0, NOW - 61, false),
+            (KIND, NOW + 300, NOW + 999, true),
+            (KIND, NOW + 301, NOW + 999, false),
+        ] {
+            assert_eq!(
+                parse(&STANDARD.encode(json(kind, created_at, expires, &[])), "get").is_ok(),
+                counts
+            );
+        }
+    }
+
+    #[test]
+    fn relay_141_a_token_reads_only_on_its_server_or_else_only_its_files() {
+        for (tags, reads) in [
+            (&[][..], true),
+            (&[["x", "a"]], true),
+            (&[["x", "b"]], false),
+            (&[["x", "b"], ["server", "Relay.example"]], true),
+            (
+                &[
+                    ["server", "other.example"],
+                    ["server", "https://relay.example:8443/"],
+                ],
+                true,
+            ),
+            (&[["x", "a"], ["server", "other.example"]], false),
+            (&[["u", "https://other.example"]], false),
+        ] {
+            let token = parse(&STANDARD.encode(json(KIND, NOW, NOW, tags)), "get");
+            assert_eq!(
+                token.and_then(|token| token.check_reads("a")).is_ok(),
+                reads,
+                "{tags:?}"
+            );
+        }
+    }
+}

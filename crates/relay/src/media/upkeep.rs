@@ -1,0 +1,153 @@
+//! Removes the bytes that no file has, and the files of bans that can no longer be undone (RELAY-143, 146).
+
+use std::{collections::HashSet, sync::Arc, time::Duration};
+
+use esker_events_turn::TurnError;
+use tokio::time::{Instant, sleep, timeout};
+
+use super::{
+    Media,
+    catalog::{self, Edit, Reservation},
+    storage::new_name,
+    upload::LONGEST,
+};
+use crate::{
+    node::Node,
+    services::{Service, ServiceError, retention::Timeline},
+    settings::{Hold, Target},
+};
+
+/// The time between two looks at the loose bytes, and at the age of bans.
+const LOOK: Duration = Duration::from_secs(2);
+const LOOK_AT_BANS: Duration = Duration::from_mins(10);
+
+/// The time between two looks at the usage, and between two trials of a storage that fails.
+const WATCH: Duration = Duration::from_secs(30);
+
+/// The loose bytes that are removed for one commit.
+const SLICE: usize = 100;
+
+impl Media {
+    pub(crate) fn services(self: &Arc<Self>) -> [Service; 2] {
+        let (watching, tidying) = (Arc::clone(self), Arc::clone(self));
+        [
+            Service::on_every_node("files", move |node| Arc::clone(&watching).watch(node)),
+            Service::on_leader("removal of files", move |node| Arc::clone(&tidying).tidy(node)),
+        ]
+    }
+
+    /// Keeps the health report up to date, so that it names wrong keys or rights before a client meets them.
+    async fn watch(self: Arc<Self>, node: Arc<Node>) -> Result<(), ServiceError> {
+        let mut works = false;
+        loop {
+            *self.usage.lock() = catalog::usage(&node).await?;
+            if !works {
+                let name = new_name();
+                let trial = async { self.storage.create(&name, 0).await?.finish().await };
+                let tried = trial.await.and(self.storage.remove(&name).await);
+                works = tried.map_err(|error| self.failed("write", &error)).is_ok();
+            }
+            sleep(WATCH).await;
+        }
+    }
+
+    async fn tidy(self: Arc<Self>, node: Arc<Node>) -> Result<(), ServiceError> {
+        let (mut swaps, mut settled, mut bans_due) = (node.swaps(), HashSet::new(), Instant::now());
+        loop {
+            if bans_due <= Instant::now() {
+                carry_out_bans(&node, &mut settled).await?;
+                bans_due = Instant::now() + LOOK_AT_BANS;
+            }
+            while self.remove_slice(&node).await? {}
+            if timeout(LOOK, swaps.changed()).await.is_ok() {
+                sleep(LOOK / 10).await;
+                bans_due = Instant::now();
+            }
+        }
+    }
+
+    /// Removes some of the loose bytes that no running upload has, and returns whether there were any.
+    async fn remove_slice(&self, node: &Node) -> Result<bool, ServiceError> {
+        let (loose, now) = (catalog::loose(node).await?, node.clock.now());
+        let is_over = |upload: &Option<Reservation>| {
+            upload
+                .as_ref()
+                .is_none_or(|upload| (now - upload.began).abs() > LONGEST)
+        };
+        let names: Vec<_> = loose
+            .into_iter()
+            .filter(|(_, upload)| is_over(upload))
+            .map(|(name, _)| name)
+            .take(SLICE)
+            .collect();
+        if names.is_empty() {
+            return Ok(false);
+        }
+        self.remove(node, give_up(node, names).await?).await?;
+        Ok(true)
+    }
+
+    async fn remove(&self, node: &Node, names: Vec<String>) -> Result<(), ServiceError> {
+        for name in &names {
+            self.storage
+                .remove(name)
+                .await
+                .inspect_err(|error| drop(self.failed("remove", error)))?;
+        }
+        let mut edit = Edit::begin(node).await?;
+        edit.loose.retain(|name, _| !names.contains(name));
+        Ok(edit.commit().await?)
+    }
+
+    /// Removes bytes that are known to be loose. If that fails, the leader does it later.
+    pub(super) async fn remove_soon(&self, node: &Node, name: &str) {
+        let _left = self.remove(node, vec![name.to_owned()]).await;
+    }
+
+    /// Ends an upload, unless a commit whose answer was lost has stored its file.
+    pub(super) async fn abandon(&self, node: &Node, name: &str) {
+        if give_up(node, vec![name.to_owned()])
+            .await
+            .is_ok_and(|names| !names.is_empty())
+        {
+            self.remove_soon(node, name).await;
+        }
+    }
+}
+
+/// Makes sure that no upload can store these bytes any more, and returns those that none has stored.
+async fn give_up(node: &Node, mut names: Vec<String>) -> Result<Vec<String>, TurnError> {
+    let mut edit = Edit::begin(node).await?;
+    names.retain(|name| edit.loose.get_mut(name).map(Option::take).is_some());
+    edit.commit().await?;
+    Ok(names)
+}
+
+/// Deletes files when the quarantine deletes the events of their ban. `settled` has the cases that need no further look.
+async fn carry_out_bans(node: &Node, settled: &mut HashSet<i64>) -> Result<(), ServiceError> {
+    node.read_changes().await?;
+    let timeline = Timeline::read(node).await?;
+    let bans = node.snapshot();
+    for (&case, ban) in &bans.stored.bans {
+        let settings = node.snapshot();
+        let is_final = match settings.hold(case) {
+            Hold::Purged => settings.stored.bans.contains_key(&case),
+            Hold::Since(since) => timeline.elapsed(since) >= settings.undo_seconds(),
+            Hold::Unknown | Hold::Lifted => false,
+        };
+        if !is_final || settled.contains(&case) {
+            continue;
+        }
+        match ban.target {
+            Target::Author(key) => catalog::disown_all(node, &key.to_string(), i64::MAX).await?,
+            Target::Event(id) if catalog::count(node, ban.target).await? > 0 => {
+                let mut edit = Edit::begin(node).await?;
+                edit.disown(&id.to_string(), |_| true).await?;
+                edit.commit().await?;
+            }
+            Target::Event(_) => {}
+        }
+        settled.insert(case);
+    }
+    Ok(())
+}

@@ -1,0 +1,275 @@
+//! TLS without a proxy (RELAY-130 to 135).
+//!
+//! - `certificate.rs` reads a certificate, and makes the one that answers a challenge.
+//! - `ports.rs` has the handshakes, and the port for plain HTTP.
+//! - `ordering.rs` gets certificates from an authority (ACME). `state.rs` has what the nodes share about that, and decides when.
+
+mod certificate;
+mod ordering;
+mod ports;
+mod state;
+
+use std::{
+    path::PathBuf,
+    sync::{Arc, OnceLock},
+    time::Duration,
+};
+
+use arc_swap::ArcSwapOption;
+use esker_events_api::Clock;
+use esker_external::internal::Connector;
+use parking_lot::Mutex;
+use tokio::{task::spawn_blocking, time::sleep};
+
+pub use self::ports::Ports;
+pub(crate) use self::state::CertificateState;
+use self::{
+    certificate::Certificate,
+    state::{Challenge, Entry},
+};
+use crate::{
+    finding::{Finding, Level},
+    node::Node,
+    services::{Service, ServiceError},
+    text::duration,
+    url::Url,
+};
+
+const CHECK: &str = "certificate";
+
+/// The most seconds between two looks for a new certificate.
+const LOOK: i64 = 60;
+
+/// Where a relay's certificate comes from.
+#[derive(Debug, Clone)]
+pub enum CertificateSource {
+    /// Files in the PEM format.
+    Files {
+        /// The certificate, followed by those of its issuers.
+        certificate: PathBuf,
+        /// Its private key.
+        key: PathBuf,
+    },
+    /// An authority, whose terms the operator has accepted.
+    Authority(Authority),
+}
+
+/// A certificate authority that speaks ACME.
+#[derive(Debug, Clone)]
+pub struct Authority {
+    /// The URL of its directory.
+    pub directory: String,
+    /// The operator's address, for a new account.
+    pub email: Option<String>,
+    /// The way to reach it.
+    pub connector: Connector,
+    /// True if the relay has a port for plain HTTP, where it can answer a challenge too.
+    pub has_http_port: bool,
+}
+
+/// The certificate of one relay, which is kept up to date.
+pub struct Identity {
+    url: Url,
+    source: CertificateSource,
+    current: ArcSwapOption<Certificate>,
+    /// The reason why the last attempt to get a new one has failed.
+    failure: Mutex<Option<String>>,
+    node: OnceLock<Arc<Node>>,
+}
+
+impl Identity {
+    /// Reads the files, if it has any. The error says what is wrong with them.
+    pub fn new(url: Url, source: CertificateSource) -> Result<Arc<Self>, String> {
+        let identity = Self {
+            url,
+            source,
+            current: ArcSwapOption::empty(),
+            failure: Mutex::default(),
+            node: OnceLock::new(),
+        };
+        identity.read_files()?;
+        Ok(Arc::new(identity))
+    }
+
+    /// The URL of its relay.
+    pub fn url(&self) -> &Url {
+        &self.url
+    }
+
+    /// The services that its relay must run.
+    pub fn services(self: &Arc<Self>) -> Vec<Service> {
+        let [first, following, shown] = [(); 3].map(|()| Arc::clone(self));
+        let follow = Service::on_every_node(CHECK, move |node| Arc::clone(&following).follow(node))
+            .prepared(move |node| {
+                let identity = Arc::clone(&first);
+                async move { identity.update(identity.node.get_or_init(|| node)).await }
+            })
+            .status(move || shown.check().found);
+        let mut services = vec![follow];
+        if let CertificateSource::Authority(authority) = self.source.clone() {
+            let identity = Arc::clone(self);
+            services.push(Service::on_leader("certificate orders", move |node| {
+                ordering::run(node, Arc::clone(&identity), authority.clone())
+            }));
+        }
+        services
+    }
+
+    /// Reads the files again. If they are unusable, the present certificate stays.
+    pub async fn reload(self: &Arc<Self>) {
+        if matches!(self.source, CertificateSource::Authority(_)) {
+            return;
+        }
+        let identity = Arc::clone(self);
+        let failure = spawn_blocking(move || identity.read_files().err()).await;
+        let failure = failure.unwrap_or_default();
+        let before = std::mem::replace(&mut *self.failure.lock(), failure.clone());
+        if let Some(error) = failure.filter(|error| before.as_ref() != Some(error)) {
+            tracing::error!(
+                error,
+                "cannot use the certificate's files; keeping the current one"
+            );
+        }
+    }
+
+    fn read_files(&self) -> Result<(), String> {
+        let CertificateSource::Files { certificate, key } = &self.source else {
+            return Ok(());
+        };
+        let read = |path: &PathBuf| {
+            std::fs::read(path).map_err(|error| format!("cannot read {}: {error}", path.display()))
+        };
+        let pem = [read(certificate)?, b"\n".to_vec(), read(key)?].concat();
+        self.take(&String::from_utf8_lossy(&pem)).map_err(|why| {
+            format!(
+                "cannot use {} with {}: {why}",
+                certificate.display(),
+                key.display()
+            )
+        })
+    }
+
+    /// Serves this certificate from now on, unless clients would refuse it and accept the present one. Open connections are not affected.
+    fn take(&self, pem: &str) -> Result<(), String> {
+        let (current, host) = (self.current.load_full(), self.url.host());
+        if current.as_ref().is_some_and(|current| current.pem == pem) {
+            return Ok(());
+        }
+        let (new, now) = (Certificate::parse(pem)?, self.now());
+        match new.fault(&host, now) {
+            Some(fault) if current.is_some_and(|current| current.fault(&host, now).is_none()) => {
+                return Err(fault);
+            }
+            Some(fault) => tracing::warn!(host, "clients will refuse the certificate: {fault}"),
+            None => tracing::info!(host, "serving a new certificate"),
+        }
+        self.current.store(Some(Arc::new(new)));
+        Ok(())
+    }
+
+    fn now(&self) -> i64 {
+        let clock = self.node.get().map(|node| node.clock.clone());
+        clock.unwrap_or_else(Clock::system).now()
+    }
+
+    async fn update(self: &Arc<Self>, node: &Node) -> Result<(), ServiceError> {
+        let CertificateSource::Authority(authority) = &self.source else {
+            self.reload().await;
+            return Ok(());
+        };
+        let entry = Entry::load(node, &self.key(authority)).await?;
+        let unusable = entry.pem.as_ref().and_then(|pem| self.take(pem).err());
+        *self.failure.lock() = entry.error.or(unusable);
+        Ok(())
+    }
+
+    async fn follow(self: Arc<Self>, node: Arc<Node>) -> Result<(), ServiceError> {
+        loop {
+            let left = self
+                .current
+                .load_full()
+                .map_or(0, |current| current.not_after - node.clock.now());
+            sleep(Duration::from_secs((left / 20).clamp(1, LOOK).unsigned_abs())).await;
+            self.update(&node).await?;
+        }
+    }
+
+    /// The name of its state. A certificate from one authority is never served for another.
+    fn key(&self, authority: &Authority) -> String {
+        format!("{} {}", authority.directory, self.url.host())
+    }
+
+    /// The open challenge, which the leader may have stored a moment ago.
+    async fn challenge(&self) -> Option<Challenge> {
+        let CertificateSource::Authority(authority) = &self.source else {
+            return None;
+        };
+        Entry::load(self.node.get()?, &self.key(authority))
+            .await
+            .ok()?
+            .challenge
+    }
+
+    /// Its line of the health report.
+    pub fn check(&self) -> Finding {
+        let (current, failure) = (self.current.load_full(), self.failure.lock().clone());
+        let (host, now) = (self.url.host(), self.now());
+        let (level, found) = match &current {
+            None if failure.is_none() => (Level::Warning, "the first one is being ordered".to_owned()),
+            None => (Level::Problem, "there is none".to_owned()),
+            Some(current) => match current.fault(&host, now) {
+                Some(fault) => (Level::Problem, fault),
+                None => judge(current.not_before, current.not_after, now, failure.is_some()),
+            },
+        };
+        let failure = failure.map_or_else(String::new, |error| {
+            format!("; the last attempt to get one failed: {error}")
+        });
+        let mut finding = level.of(CHECK, found + &failure);
+        if finding.needs_attention() {
+            finding = finding.remedy(match self.source {
+                CertificateSource::Files { .. } => "replace `tls.certificate_file` and `tls.key_file`; the relay reads them within a minute".to_owned(),
+                CertificateSource::Authority(_) => format!(
+                    "point {host} at this machine, and open the ports 443 and 80; the relay tries again by itself"
+                ),
+            });
+        }
+        finding.gauge(
+            "esker_certificate_expiry_timestamp_seconds",
+            "The time at which the relay's certificate expires, or 0.",
+            current.map_or(0, |current| current.not_after.unsigned_abs()),
+        )
+    }
+}
+
+/// A renewal is overdue in the last sixth of a certificate's life, but not earlier than two weeks before its end.
+fn judge(not_before: i64, not_after: i64, now: i64, has_failed: bool) -> (Level, String) {
+    let left = not_after - now;
+    let is_overdue = left < ((not_after - not_before) / 6).min(14 * 86_400);
+    let level = if is_overdue || has_failed {
+        Level::Warning
+    } else {
+        Level::Ok
+    };
+    (level, format!("it expires in {}", duration(left)))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{Level, judge};
+
+    #[test]
+    fn relay_135_a_certificate_needs_attention_when_its_renewal_is_overdue() {
+        let level =
+            |days: i64, left: i64, has_failed| judge(0, days * 86_400, days * 86_400 - left, has_failed).0;
+        assert_eq!(
+            [86_400, 86_399, 0].map(|left| level(6, left, false)),
+            [Level::Ok, Level::Warning, Level::Warning]
+        );
+        assert_eq!(
+            [0, 1].map(|less| level(365, 14 * 86_400 - less, false)),
+            [Level::Ok, Level::Warning]
+        );
+        assert_eq!(level(90, 80 * 86_400, true), Level::Warning);
+    }
+}

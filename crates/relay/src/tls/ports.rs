@@ -1,0 +1,202 @@
+//! The port for TLS, and the one for plain HTTP, which only redirects and answers challenges.
+
+use std::{convert::Infallible, future::pending, io, net, sync::Arc, time::Duration};
+
+use axum::response::{IntoResponse as _, Redirect, Response};
+use esker_live::Charge;
+use hyper::{Request, StatusCode, body::Incoming, server::conn::http1, service::service_fn};
+use hyper_util::rt::TokioIo;
+use rustls::server::Acceptor;
+use tokio::{
+    io::AsyncWriteExt as _,
+    net::{TcpListener, TcpStream},
+    time::timeout,
+};
+use tokio_rustls::{LazyConfigAcceptor, server::TlsStream};
+
+use super::{
+    Identity,
+    certificate::{CHALLENGE_PROTOCOL, for_challenge},
+};
+use crate::{
+    http::{self, Hosts},
+    net::{
+        accept::{Protocol, accept},
+        connection_limit::ConnectionLimit,
+        proxies::Proxies,
+        socket::{Socket, TLS_BUFFER},
+    },
+    protocol::{Phase, Relay},
+    services::ServiceError,
+    url::Url,
+};
+
+/// The memory that TLS adds to an idle connection, and the most that a handshake takes.
+const IDLE_MEMORY: usize = 8 << 10;
+const HANDSHAKE_MEMORY: usize = 80 << 10;
+
+/// The path under which an authority asks for the answer to a challenge (RFC 8555).
+const CHALLENGE_PATH: &str = "/.well-known/acme-challenge/";
+
+/// The further ports of a server.
+pub struct Ports {
+    encrypted: TcpListener,
+    plain: Option<TcpListener>,
+    identities: Arc<Identities>,
+}
+
+/// Those of the server's relays. The first one is for all other names, and for none.
+struct Identities(Vec<Arc<Identity>>);
+
+impl Ports {
+    /// Takes sockets that are listening, and at least one identity. Must be called from a tokio runtime.
+    pub fn new(
+        encrypted: net::TcpListener,
+        plain: Option<net::TcpListener>,
+        identities: Vec<Arc<Identity>>,
+    ) -> io::Result<Self> {
+        assert!(!identities.is_empty());
+        Ok(Self {
+            encrypted: TcpListener::from_std(encrypted)?,
+            plain: plain.map(TcpListener::from_std).transpose()?,
+            identities: Arc::new(Identities(identities)),
+        })
+    }
+
+    /// Accepts connections, without end.
+    pub(crate) async fn accept(&self, limit: &Arc<ConnectionLimit>, relay: &Arc<Relay>, hosts: &Arc<Hosts>) {
+        let (counters, nobody) = (&relay.node.counters, Proxies::default());
+        let encrypted = accept(
+            &self.encrypted,
+            Protocol::Tls,
+            limit,
+            &nobody,
+            counters,
+            |stream, client, mut permit| {
+                let (identities, relay, hosts) =
+                    (Arc::clone(&self.identities), Arc::clone(relay), Arc::clone(hosts));
+                tokio::spawn(async move {
+                    let mut memory = Charge::new(permit.account());
+                    memory.set(HANDSHAKE_MEMORY);
+                    let shaken = tokio::select! {
+                        shaken = timeout(relay.limits.request_timeout(), Box::pin(identities.shake_hands(stream))) => shaken,
+                        () = relay.reached(Phase::Draining) => return,
+                        () = permit.account().revoked() => return,
+                    };
+                    drop(memory);
+                    match shaken.unwrap_or_else(|late| Err(late.into())) {
+                        Ok(Some(stream)) => {
+                            permit.add_memory(IDLE_MEMORY);
+                            http::serve(relay, hosts, Socket::Right(Box::new(stream)), client, permit).await;
+                        }
+                        Ok(None) => {}
+                        Err(error) => {
+                            tracing::debug!(client = %client.address(), %error, "a TLS handshake failed");
+                        }
+                    }
+                });
+            },
+        );
+        let plain = async {
+            let Some(listener) = &self.plain else {
+                return pending().await;
+            };
+            accept(
+                listener,
+                Protocol::Http,
+                limit,
+                &nobody,
+                counters,
+                |stream, _, permit| {
+                    let (identities, relay) = (Arc::clone(&self.identities), Arc::clone(relay));
+                    tokio::spawn(async move {
+                        tokio::select! {
+                            () = identities.redirect(stream, relay.limits.request_timeout()) => {}
+                            () = relay.reached(Phase::Draining) => {}
+                        }
+                        drop(permit);
+                    });
+                },
+            )
+            .await;
+        };
+        tokio::join!(encrypted, plain);
+    }
+}
+
+impl Identities {
+    fn of(&self, host: Option<&str>) -> &Identity {
+        let is_named = |identity: &&Arc<Identity>| host.is_some_and(|host| identity.has_host(host));
+        self.0.iter().find(is_named).unwrap_or(&self.0[0])
+    }
+
+    /// `None` after the answer to a challenge.
+    async fn shake_hands(&self, stream: TcpStream) -> Result<Option<TlsStream<TcpStream>>, ServiceError> {
+        let begun = LazyConfigAcceptor::new(Acceptor::default(), stream).await?;
+        let hello = begun.client_hello();
+        let identity = self.of(hello.server_name());
+        if hello
+            .alpn()
+            .is_some_and(|mut offered| offered.any(|name| name == CHALLENGE_PROTOCOL))
+        {
+            let challenge = identity.challenge().await.ok_or("no challenge is open")?;
+            let config = for_challenge(&identity.url.host(), &challenge.answer)?;
+            begun.into_stream(config).await?.shutdown().await?;
+            return Ok(None);
+        }
+        let certificate = identity
+            .current
+            .load_full()
+            .ok_or("the relay has no certificate yet")?;
+        let mut stream = begun.into_stream(Arc::clone(&certificate.config)).await?;
+        stream.get_mut().1.set_buffer_limit(Some(TLS_BUFFER));
+        Ok(Some(stream))
+    }
+
+    /// Answers one request in plain HTTP.
+    async fn redirect(&self, stream: TcpStream, patience: Duration) {
+        let service = service_fn(async |request| Ok::<_, Infallible>(self.answer(request).await));
+        let mut http = http1::Builder::new();
+        let connection = http
+            .keep_alive(false)
+            .max_buf_size(8 << 10)
+            .serve_connection(TokioIo::new(stream), service);
+        let _failed = timeout(patience, connection).await;
+    }
+
+    async fn answer(&self, request: Request<Incoming>) -> Response {
+        let host = Url::of_request(request.headers()).map(|url| url.host());
+        let (identity, uri) = (self.of(host.as_deref()), request.uri().clone());
+        let Some(token) = uri.path().strip_prefix(CHALLENGE_PATH) else {
+            // Anything else would become a part of the host.
+            let path = uri
+                .path_and_query()
+                .map(hyper::http::uri::PathAndQuery::as_str)
+                .filter(|path| path.starts_with('/') && path.is_ascii());
+            return Redirect::permanent(&format!("{}{}", identity.url.pages(), path.unwrap_or("/")))
+                .into_response();
+        };
+        match identity
+            .challenge()
+            .await
+            .filter(|challenge| challenge.token == token)
+        {
+            Some(challenge) => challenge.answer.into_response(),
+            None => StatusCode::NOT_FOUND.into_response(),
+        }
+    }
+}
+
+impl Identity {
+    /// True for the host of any of its relay's URLs.
+    fn has_host(&self, host: &str) -> bool {
+        let has = |node: &Arc<crate::node::Node>| {
+            node.settings()
+                .fixed
+                .urls
+                .all()
+                .any(|url| url.host().eq_ignore_ascii_case(host))
+        };
+        self.node.get().is_some_and(has)
+    }
+}
