@@ -6,12 +6,6 @@
 //! The body of a live event is deflated once for all its receivers. What stands before and after it differs, and goes into blocks that
 //! are not compressed.
 
-// The fuzzer includes this file by its path, which changes where modules are looked for.
-#[path = "deflate/block.rs"]
-mod block;
-#[path = "deflate/context.rs"]
-mod context;
-
 use std::{
     collections::{HashMap, VecDeque},
     num::NonZeroU64,
@@ -19,11 +13,11 @@ use std::{
 };
 
 use bytes::Bytes;
+use esker_deflate::{Context, Manner, WINDOW_MAX};
 use esker_live::Frame;
 use flate2::{Decompress, FlushDecompress, Status};
 use parking_lot::{Mutex, MutexGuard};
 
-use self::context::{Context, Manner, WINDOW_MAX};
 use super::Violation;
 
 /// The number of idle states that are kept for each direction. So many connections can be in a burst at once.
@@ -182,7 +176,7 @@ impl DeflatePool {
         };
         let mut deflater = pooled.unwrap_or_else(|| Deflater {
             ticket: None,
-            context: Context::new(),
+            context: Context::default(),
             out: Vec::new(),
         });
         if ticket.is_none() || deflater.ticket != ticket {

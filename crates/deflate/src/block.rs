@@ -6,7 +6,7 @@
 use std::{ops::RangeInclusive, sync::LazyLock};
 
 /// The longest repeat.
-pub(super) const REPEAT_MAX: usize = 258;
+pub(crate) const REPEAT_MAX: usize = 258;
 
 /// The bytes, the end of the block, and the lengths of repeats.
 const SYMBOLS: usize = 286;
@@ -38,18 +38,18 @@ const MIXES: [[u32; 4]; 8] = [
 
 /// Bytes that are written as they are, and then a repeat of earlier ones.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct Token {
-    pub(super) literals: usize,
+pub(crate) struct Token {
+    pub(crate) literals: usize,
     /// From 3 to [`REPEAT_MAX`], or 0 in the last token.
-    pub(super) length: usize,
-    pub(super) distance: usize,
+    pub(crate) length: usize,
+    pub(crate) distance: usize,
 }
 
 /// Appends a message without the last four bytes of its flush (RFC 7692, 7.2.1). With at least `own_table_from` literals, a table of
 /// its own is tried too.
-pub(super) fn write(message: &[u8], tokens: &[Token], own_table_from: usize, out: &mut Vec<u8>) {
+pub(crate) fn write(message: &[u8], tokens: &[Token], own_table_from: usize, out: &mut Vec<u8>) {
     let prepared = &*PREPARED;
-    if tokens.iter().map(|token| token.literals).sum::<usize>() < own_table_from {
+    if tokens.iter().map(|token| token.literals + 1).sum::<usize>() < own_table_from {
         return prepared.best(message, tokens).write(message, tokens, out);
     }
     let mut counts = [0; SYMBOLS];
@@ -123,7 +123,9 @@ impl Code {
 }
 
 struct Writer<'o> {
-    out: &'o mut Vec<u8>,
+    /// It has eight bytes more than will be written.
+    out: &'o mut [u8],
+    written: usize,
     /// Less than a byte.
     rest: Code,
 }
@@ -132,10 +134,9 @@ impl Writer<'_> {
     /// Writes at most 56 bits.
     fn put(&mut self, code: Code) {
         let Code { bits, length } = self.rest.then(code);
-        // Writing all eight bytes and taking some back needs no branch.
-        let end = self.out.len() + length as usize / 8;
-        self.out.extend_from_slice(&bits.to_le_bytes());
-        self.out.truncate(end);
+        // Writing all eight bytes and keeping some needs no branch.
+        self.out[self.written..][..8].copy_from_slice(&bits.to_le_bytes());
+        self.written += length as usize / 8;
         self.rest = Code {
             bits: bits >> (length & !7),
             length: length & 7,
@@ -168,10 +169,11 @@ impl Table {
             .rposition(|symbol| counts[*symbol] > 0)
             .map_or(4, |last| last + 1);
 
-        let mut header = Vec::with_capacity(64);
+        let mut header = [0; 2 * SYMBOLS];
         // The block is not the last, and has codes of its own.
         let mut writer = Writer {
             out: &mut header,
+            written: 0,
             rest: Code::new(0b100, 3),
         };
         writer.put(Code::new(told - 257, 5));
@@ -186,15 +188,15 @@ impl Table {
         Self {
             codes: codes(&lengths),
             header_rest: writer.rest,
-            header,
+            header: writer.out[..writer.written].to_vec(),
         }
     }
 
     /// The bits of a symbol. One without a code costs more than any message has.
-    fn cost(&self, symbol: usize) -> u32 {
+    fn cost(&self, symbol: usize) -> u16 {
         match self.codes[symbol].length {
-            0 => u32::from(u16::MAX),
-            length => length,
+            0 => u16::MAX,
+            length => u16::try_from(length).unwrap_or(u16::MAX),
         }
     }
 
@@ -213,8 +215,15 @@ impl Table {
     fn write(&self, message: &[u8], tokens: &[Token], out: &mut Vec<u8>) {
         let distances = &PREPARED.distances;
         out.extend_from_slice(&self.header);
+        let written = out.len();
+        // A literal takes at most two bytes, and a repeat five.
+        out.resize(
+            written + tokens.iter().map(|token| 2 * token.literals + 5).sum::<usize>() + 16,
+            0,
+        );
         let mut writer = Writer {
             out,
+            written,
             rest: self.header_rest,
         };
         let of_all = |bytes: &[u8]| {
@@ -238,13 +247,15 @@ impl Table {
         }
         // The flush is an empty stored block: three bits, and zeros up to a whole byte.
         writer.put(Code::new(0, 3 + 7));
+        let end = writer.written;
+        out.truncate(end);
     }
 }
 
 struct Prepared {
     tables: [Table; MIXES.len()],
     /// The cost of each symbol in each table, so that one pass finds the size in all.
-    costs: [[u32; MIXES.len()]; SYMBOLS],
+    costs: [[u16; MIXES.len()]; SYMBOLS],
     distances: [Code; DISTANCE_LENGTHS.len()],
 }
 
@@ -262,10 +273,10 @@ impl Prepared {
         let mut sizes = self
             .tables
             .each_ref()
-            .map(|table| u32::try_from(table.header.len() * 8).unwrap_or(u32::MAX));
+            .map(|table| u16::try_from(table.header.len() * 8).unwrap_or(u16::MAX));
         let mut add = |symbol: usize| {
             for (size, cost) in sizes.iter_mut().zip(self.costs[symbol]) {
-                *size += cost;
+                *size = size.saturating_add(cost);
             }
         };
         for (literals, token) in pieces(message, tokens) {

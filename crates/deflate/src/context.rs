@@ -1,16 +1,19 @@
 //! Finds what a message repeats: of itself, and of the messages that its client got before.
 
-use std::{collections::VecDeque, ops::Range};
+use std::{collections::VecDeque, hint::select_unpredictable, ops::Range};
 
-use super::block::{self, REPEAT_MAX, Token};
+use crate::block::{self, REPEAT_MAX, Token};
 
 /// The largest window that a client can have.
-pub(super) const WINDOW_MAX: usize = 1 << 15;
+pub const WINDOW_MAX: usize = 1 << 15;
 
 /// The shortest repeat that is looked for. A shorter one would cost as much as its hexadecimal digits.
 const REPEAT_MIN: usize = 5;
 
 const SLOTS: usize = 1 << 13;
+
+/// The bytes in which the places for a look are listed at once.
+const STRETCH: usize = 256;
 
 /// The literals from which a message is worth a table of its own.
 const LONG: usize = 2048;
@@ -23,18 +26,18 @@ const BEFORE_SIGNATURE: &[u8] = b"\",\"sig\":\"";
 
 /// The compression settings for one message.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct Manner {
+pub struct Manner {
     /// The longest distance that the client can look back.
-    pub(super) window: usize,
+    pub window: usize,
     /// Take more time for fewer bytes.
-    pub(super) is_thorough: bool,
+    pub is_thorough: bool,
     /// The client may get what others must not read. Then no text that an author can choose is compared with another event, because
     /// the size would tell a stranger whether it had guessed right.
-    pub(super) is_private: bool,
+    pub is_private: bool,
 }
 
 /// The end of what one client has inflated.
-pub(super) struct Context {
+pub struct Context {
     history: Vec<u8>,
     /// The number of bytes before `history`, modulo 2^32. Places count from there, so what is forgotten needs no clearing.
     forgotten: u32,
@@ -47,8 +50,8 @@ pub(super) struct Context {
     parsed: usize,
 }
 
-impl Context {
-    pub(super) fn new() -> Self {
+impl Default for Context {
+    fn default() -> Self {
         Self {
             history: Vec::new(),
             forgotten: 0,
@@ -58,14 +61,16 @@ impl Context {
             parsed: 0,
         }
     }
+}
 
+impl Context {
     /// Forgets all messages.
-    pub(super) fn clear(&mut self) {
+    pub fn clear(&mut self) {
         self.keep_last(0);
     }
 
     /// Appends a deflated message. If it is an event, the parts are its head, its JSON and its tail.
-    pub(super) fn deflate(&mut self, parts: [&[u8]; 3], manner: Manner, out: &mut Vec<u8>) {
+    pub fn deflate(&mut self, parts: [&[u8]; 3], manner: Manner, out: &mut Vec<u8>) {
         let start = self.history.len();
         for part in parts {
             self.history.extend_from_slice(part);
@@ -143,48 +148,65 @@ impl Context {
 
     /// Finds the repeats in a range. What they repeat begins at `earliest` or later.
     fn find_repeats(&mut self, range: Range<usize>, earliest: usize, manner: Manner) {
-        let (history, mut at) = (std::mem::take(&mut self.history), range.start);
+        let history = std::mem::take(&mut self.history);
         let text = &history[..range.end];
-        while let Some(before) = self.note(text, at) {
-            let (here, reach) = (self.place(at), manner.window.min(at - earliest));
-            let (mut length, mut distance) = (0, 0);
-            for place in before {
-                let back = here.wrapping_sub(place) as usize;
-                if (1..=reach).contains(&back) {
-                    let common = common_length(&text[at - back..], &text[at..]);
-                    if common > length {
-                        (length, distance) = (common, back);
-                    }
+        // A look reads eight bytes.
+        let end = range.end.saturating_sub(7);
+        let mut starts = [0; STRETCH];
+        for first in (range.start..end).step_by(STRETCH) {
+            let stretch = &text[first..=end.min(first + STRETCH)];
+            let count = if manner.is_thorough {
+                list(stretch, &mut starts, |one, next| !(IS_HEX[one] & IS_HEX[next]))
+            } else {
+                list(stretch, &mut starts, |one, _| ENDS_WORD[one])
+            };
+            for at in starts[..count]
+                .iter()
+                .map(|start| first + 1 + usize::from(*start))
+            {
+                if at < end {
+                    self.look(text, at, [earliest, range.start], manner.window);
                 }
             }
-            if length < REPEAT_MIN {
-                at = next_start(text, at, manner.is_thorough);
-                continue;
-            }
-            while at > self.parsed.max(range.start)
-                && at > earliest + distance
-                && length < REPEAT_MAX
-                && text[at - 1] == text[at - 1 - distance]
-            {
-                (at, length) = (at - 1, length + 1);
-            }
-            self.push(at, length, distance);
-            // Later repeats can begin inside this one.
-            at = next_start(text, at, false);
-            while at < self.parsed && self.note(text, at).is_some() {
-                at = next_start(text, at, false);
-            }
-            at = self.parsed;
         }
         self.history = history;
     }
 
-    /// Notes a place, and returns the last two with the same hash. `None` near the end of the text.
-    fn note(&mut self, text: &[u8], at: usize) -> Option<[u32; 2]> {
-        let slot = slot_of(*text.get(at..)?.first_chunk()?);
-        let before = self.places[slot];
-        self.places[slot] = [self.place(at), before[0]];
-        Some(before)
+    /// Notes a place, and takes a repeat that it is in. That begins at `first` or later, and what it repeats at `earliest`.
+    #[inline]
+    fn look(&mut self, text: &[u8], mut at: usize, [earliest, first]: [usize; 2], window: usize) {
+        let (here, word) = (self.place(at), word_at(text, at));
+        let slot = &mut self.places[slot_of(word)];
+        let before = *slot;
+        *slot = [here, before[0]];
+        if at < self.parsed {
+            return;
+        }
+        // Branches here could not be predicted, and would take most of the time.
+        let reach = window.min(at - earliest);
+        let [near, far] = before.map(|place| {
+            let back = here.wrapping_sub(place) as usize;
+            let back = select_unpredictable(back <= reach, back, 0);
+            let common = (word ^ word_at(text, at - back)).trailing_zeros() as usize / 8;
+            (select_unpredictable(back > 0, common, 0), back)
+        });
+        let (mut length, mut distance) = select_unpredictable(far.0 > near.0, far, near);
+        if length < REPEAT_MIN {
+            return;
+        }
+        if length == 8 {
+            length = 0;
+            for (_, back) in [near, far].into_iter().filter(|(common, _)| *common == 8) {
+                let common = common_length(&text[at - back..], &text[at..]);
+                (length, distance) =
+                    select_unpredictable(common > length, (common, back), (length, distance));
+            }
+        }
+        let least = self.parsed.max(first).max(earliest + distance);
+        while at > least && length < REPEAT_MAX && text[at - 1] == text[at - 1 - distance] {
+            (at, length) = (at - 1, length + 1);
+        }
+        self.push(at, length, distance);
     }
 }
 
@@ -223,32 +245,43 @@ impl Layout {
     }
 }
 
-fn slot_of(bytes: [u8; 8]) -> usize {
-    let hash = (u64::from_le_bytes(bytes) << (64 - 8 * REPEAT_MIN)).wrapping_mul(0x9E37_79B9_7F4A_7C15);
+fn word_at(text: &[u8], at: usize) -> u64 {
+    text[at..]
+        .first_chunk()
+        .map_or(0, |word| u64::from_le_bytes(*word))
+}
+
+fn slot_of(word: u64) -> usize {
+    let hash = (word << (64 - 8 * REPEAT_MIN)).wrapping_mul(0x9E37_79B9_7F4A_7C15);
     (hash >> 48) as usize / ((1 << 16) / SLOTS)
 }
 
-/// The next place at which a repeat is looked for: the start of a word, or in a thorough search any that is not between hexadecimal
-/// digits.
-fn next_start(text: &[u8], at: usize, is_thorough: bool) -> usize {
-    let mut next = at + 1;
-    if is_thorough {
-        while next < text.len() && text[next - 1].is_ascii_hexdigit() && text[next].is_ascii_hexdigit() {
-            next += 1;
-        }
-    } else {
-        while next <= text.len() && IN_WORD[usize::from(text[next - 1])] {
-            next += 1;
-        }
+/// Lists the pairs of neighbouring bytes that pass a test, without a branch, and returns their number.
+#[expect(clippy::cast_possible_truncation, reason = "a stretch has 256 pairs")]
+fn list(stretch: &[u8], found: &mut [u8; STRETCH], test: impl Fn(usize, usize) -> bool) -> usize {
+    let mut count = 0;
+    for (index, (&one, &next)) in stretch.iter().zip(&stretch[1..]).enumerate() {
+        found[count % STRETCH] = index as u8;
+        count += usize::from(test(one.into(), next.into()));
     }
-    next
+    count
 }
 
-/// The bytes after which no word begins: letters, digits, and the first of a longer character.
-const IN_WORD: [bool; 256] = {
+/// The bytes after which a repeat is looked for: all but letters, digits, and the first of a longer character.
+const ENDS_WORD: [bool; 256] = {
     let (mut table, mut byte) = ([false; 256], 0_u8);
-    while byte < u8::MAX {
-        table[byte as usize] = byte.is_ascii_alphanumeric() || byte >= 0xC0;
+    while byte < 0xC0 {
+        table[byte as usize] = !byte.is_ascii_alphanumeric();
+        byte += 1;
+    }
+    table
+};
+
+/// A thorough search looks everywhere but between two of these.
+const IS_HEX: [bool; 256] = {
+    let (mut table, mut byte) = ([false; 256], 0_u8);
+    while byte < 0x80 {
+        table[byte as usize] = byte.is_ascii_hexdigit();
         byte += 1;
     }
     table

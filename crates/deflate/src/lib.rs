@@ -1,0 +1,8 @@
+//! Internal to Esker. Applications use `esker-relay`.
+//!
+//! A deflate encoder (RFC 1951) that knows the layout of an event. It is a crate of its own, so that its loops are compiled as one unit.
+
+mod block;
+mod context;
+
+pub use self::context::{Context, Manner, WINDOW_MAX};
