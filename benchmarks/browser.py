@@ -36,7 +36,7 @@ def measure(table: Table, store: Store, seconds: float, peer: tuple[str, str, in
         app = ["bench", "app", *common, "--notes=0", f"--seconds={seconds}", "--url", peer[1], "--pid", str(peer[2])]
         add_screens(table, peer[0], json.loads(harness.run(store.program, *app, "--json", cwd=store.folder)))
     beside = ["--peer", peer[1]] if peer else []
-    shapes = store.run("bench", "query", *common, "--seconds=0.01", *beside)["shapes"]
+    shapes = store.run("bench", "query", *common, "--seconds=0.01", "--connections=1", *beside)["shapes"]
     for name, title in TITLES.items():
         shape = next(shape for shape in shapes if shape["shape"] == name)
         for column, figures in [("default", shape), *([(peer[0], shape["peer"])] if peer else [])]:
