@@ -1,5 +1,7 @@
 //! A private certificate authority, for tests of TLS.
 
+use std::ops::Range;
+
 use rcgen::{BasicConstraints, Certificate, CertificateParams, DnType, IsCa, Issuer, KeyPair};
 
 /// An authority with a new key.
@@ -28,15 +30,16 @@ impl Authority {
 
     /// Issues a server's certificate for these host names, and returns it with its key.
     pub fn issue(&self, hosts: &[&str]) -> (Certificate, KeyPair) {
-        self.issue_until(hosts, 4000)
+        self.issue_for(hosts, 2000..4000)
     }
 
-    /// The same for one that expires at the beginning of a year.
-    pub fn issue_until(&self, hosts: &[&str], year: i32) -> (Certificate, KeyPair) {
+    /// The same for one that is valid only in some years.
+    pub fn issue_for(&self, hosts: &[&str], years: Range<i32>) -> (Certificate, KeyPair) {
         let hosts: Vec<String> = hosts.iter().map(ToString::to_string).collect();
         let key = KeyPair::generate().unwrap();
         let mut params = CertificateParams::new(hosts).unwrap();
-        params.not_after = rcgen::date_time_ymd(year, 1, 1);
+        params.not_before = rcgen::date_time_ymd(years.start, 1, 1);
+        params.not_after = rcgen::date_time_ymd(years.end, 1, 1);
         (params.signed_by(&key, &self.issuer).unwrap(), key)
     }
 }

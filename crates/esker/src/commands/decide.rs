@@ -149,7 +149,7 @@ impl Decision {
         };
         let work = async |settings: &Settings| {
             if lists {
-                return list(settings, allows);
+                return list(settings, allows).await;
             }
             let changes = [self.changes(settings, allows).await?, further].concat();
             if self.lift {
@@ -272,7 +272,7 @@ async fn lift(settings: &Settings, changes: Vec<Change>, allowed: bool) -> anyho
     Ok(())
 }
 
-fn list(settings: &Settings, allowed: bool) -> anyhow::Result<()> {
+async fn list(settings: &Settings, allowed: bool) -> anyhow::Result<()> {
     let mut found = Vec::new();
     for subject in SUBJECTS {
         let entries = settings.relay.entries(subject).into_iter();
@@ -310,7 +310,19 @@ fn list(settings: &Settings, allowed: bool) -> anyhow::Result<()> {
         let until = until(subject, &entry)
             .map(|at| format!("until {}", crate::table::time(at)))
             .unwrap_or_default();
-        output::line(format!("{}\t{}\t{until}", shown(subject, &entry), printable(value.text())).trim_end())?;
+        let change = Change::new(subject, entry, None);
+        let files = match subject {
+            Subject::Event => settings.relay.count_files(&change).await?,
+            _ => 0,
+        };
+        output::line(
+            format!(
+                "{}\t{}\t{until}",
+                entry_of(&change, files),
+                printable(value.text())
+            )
+            .trim_end(),
+        )?;
     }
     Ok(())
 }

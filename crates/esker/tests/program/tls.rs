@@ -2,7 +2,7 @@
 
 mod ordering;
 
-use std::{io::Write as _, net::TcpListener, sync::Arc};
+use std::{io::Write as _, net::TcpListener, ops::Range, sync::Arc};
 
 use esker_nostr::{Keys, nip19::npub};
 use esker_testing::authority::Authority;
@@ -115,18 +115,18 @@ fn health(relay: &Relay) -> Value {
 }
 
 fn write_certificate(folder: &Folder, authority: &Authority, host: &str) -> CertificateDer<'static> {
-    write_files(folder, host, authority, host, 4000)
+    write_files(folder, host, authority, host, 2000..4000)
 }
 
-/// Writes a certificate that expires in a year, and its key.
+/// Writes a certificate for some years, and its key.
 fn write_files(
     folder: &Folder,
     name: &str,
     authority: &Authority,
     host: &str,
-    year: i32,
+    years: Range<i32>,
 ) -> CertificateDer<'static> {
-    let (certificate, key) = authority.issue_until(&[host], year);
+    let (certificate, key) = authority.issue_for(&[host], years);
     folder.write(&format!("{name}.pem"), certificate.pem());
     folder.write(&format!("{name}.key"), key.serialize_pem());
     certificate.der().clone()
@@ -174,11 +174,12 @@ async fn relay_130_new_files_are_served_without_ending_a_connection_and_bad_ones
     let new = write_certificate(&folder, &authority, HOST);
     signal(&relay.process, Signal::HUP);
     until(async || visitor.certificate(HOST).await.as_ref() == Some(&new)).await;
-    for (host, year, reason) in [
-        ("other.test", 4000, "not valid for relay.test"),
-        (HOST, 2020, "it expired"),
+    for (host, years, reason) in [
+        ("other.test", 2000..4000, "not valid for relay.test"),
+        (HOST, 2000..2020, "it expired"),
+        (HOST, 3000..4000, "it becomes valid"),
     ] {
-        write_files(&folder, HOST, &authority, host, year);
+        write_files(&folder, HOST, &authority, host, years);
         signal(&relay.process, Signal::HUP);
         wait_for_line(&mut relay.stderr, reason);
         assert_eq!(visitor.certificate(HOST).await.as_ref(), Some(&new));
@@ -216,7 +217,7 @@ async fn relay_130_new_files_are_served_without_ending_a_connection_and_bad_ones
 async fn relay_135_an_expired_certificate_is_a_problem_until_it_is_replaced() {
     let (folder, authority, relay, visitor) = with_files("");
     drop(relay);
-    write_files(&folder, HOST, &authority, HOST, 2020);
+    write_files(&folder, HOST, &authority, HOST, 2000..2020);
     let relay = Relay::start(&folder, &[]);
     until(async || health(&relay)["status"] == "problem").await;
     let new = write_certificate(&folder, &authority, HOST);

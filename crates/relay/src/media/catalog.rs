@@ -84,10 +84,20 @@ pub(super) async fn file(node: &Node, hash: &str) -> Result<Option<File>, Error>
     read(&*node.store, format!("{FILES}{hash}")).await
 }
 
-/// The number of an author's files, or of those whose hash is this id.
+/// The number of files that only this author has, or of those whose hash is this id.
 pub(super) async fn count(node: &Node, target: Target) -> Result<u64, Error> {
     Ok(match target {
-        Target::Author(key) => owned(node, &key.to_string()).await?.len() as u64,
+        Target::Author(key) => {
+            let mut count = 0;
+            for Owned(hash, ..) in owned(node, &key.to_string()).await? {
+                count += u64::from(
+                    file(node, &hash)
+                        .await?
+                        .is_some_and(|file| file.owners.len() == 1),
+                );
+            }
+            count
+        }
         Target::Event(id) => file(node, &id.to_string()).await?.is_some().into(),
     })
 }

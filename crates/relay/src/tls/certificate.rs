@@ -17,6 +17,9 @@ use crate::{services::ServiceError, text::duration};
 /// The protocol with which an authority asks for the answer to a challenge (RFC 8737).
 pub(super) const CHALLENGE_PROTOCOL: &[u8] = b"acme-tls/1";
 
+/// The seconds by which this machine's clock may be behind an authority's.
+const SKEW: i64 = 300;
+
 pub(super) struct Certificate {
     /// The chain and the key.
     pub(super) pem: String,
@@ -62,6 +65,9 @@ impl Certificate {
     pub(super) fn fault(&self, host: &str, now: i64) -> Option<String> {
         if !self.covers(host) {
             return Some(format!("it is not valid for {host}"));
+        }
+        if self.not_before > now + SKEW {
+            return Some(format!("it becomes valid in {}", duration(self.not_before - now)));
         }
         (now > self.not_after).then(|| format!("it expired {} ago", duration(now - self.not_after)))
     }

@@ -68,7 +68,7 @@ async fn relay_143_a_kill_leaves_nothing_readable_and_the_bytes_go_later() {
 #[tokio::test]
 async fn relay_146_a_ban_hides_files_until_it_is_undone_and_a_purge_deletes_them() {
     let (folder, relay) = serve("");
-    for (person, bytes) in [(ANN, PICTURE), (ANN, b"shared"), (BEN, b"shared")] {
+    for (person, bytes) in [(ANN, PICTURE), (ANN, b"own"), (ANN, b"shared"), (BEN, b"shared")] {
         upload(&relay, person, bytes);
     }
     let says = |args: &[&str], end: &str| {
@@ -94,6 +94,9 @@ async fn relay_146_a_ban_hides_files_until_it_is_undone_and_a_purge_deletes_them
 
     let shared = hash(b"shared");
     says(&["ban", &shared], &format!("the file {shared}; 1 file hidden\n"));
+    for list in ["ban", "changes"] {
+        says(&[list], &format!("the file {shared}"));
+    }
     until(async || status(&relay, b"shared") == 404).await;
     assert_eq!(
         (upload(&relay, BEN, b"shared").status, stored(&folder)),
