@@ -54,7 +54,8 @@ def main() -> None:
         harness.new_store(program, args.folder, None) as store,
         harness.peer(args.folder, *args.peer[1:]) if args.peer else nullcontext(0) as pid,
     ):
-        harness.run(program, "bench", "corpus", f"--events={args.events}", "--end=now", "corpus.jsonl", cwd=store.folder)
+        corpus = ["bench", "corpus", f"--events={args.events}", "--end=now", "corpus.jsonl"]
+        harness.run(program, *corpus, cwd=store.folder)
         store.run("import", "corpus.jsonl")
         store.run("reindex")
         if args.peer:
