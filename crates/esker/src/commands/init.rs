@@ -49,7 +49,7 @@ Purposes:
 Examples:
   sudo esker init
   esker init personal --url wss://relay.example.com --operator npub1…
-  sudo esker init community --url relay.example.com --operator npub1… --acme --replace --start
+  sudo esker init community --acme --start
   esker init family --member npub1… --member npub1… --replace")]
 pub(crate) struct Init {
     /// The relay's purpose
