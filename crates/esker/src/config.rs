@@ -344,10 +344,19 @@ impl Problems {
     /// Adds the error for an unknown key.
     fn unknown(&mut self, keys: &[Key], origin: &Origin, name: &str) {
         // The name may be right, but without its section or in a wrong one.
-        let bare = name.rsplit('.').next().unwrap_or(name);
+        let (section, bare) = name.rsplit_once('.').unwrap_or(("", name));
         let same = keys.iter().filter(|key| key.section_and_name().1 == bare);
+        // A misspelt section is the likeliest mistake, and then a top-level key below a section's heading.
+        let rank = |key: &&Key| {
+            let is_misspelt = nearest(section, [key.section_and_name().0.to_owned()].into_iter()).is_some();
+            (
+                !is_misspelt,
+                key.name != bare,
+                strsim::damerau_levenshtein(name, key.name),
+            )
+        };
         let near = same
-            .min_by_key(|key| strsim::damerau_levenshtein(name, key.name))
+            .min_by_key(rank)
             .map(|key| key.name.to_owned())
             .or_else(|| nearest(name, keys.iter().map(|key| key.name.to_owned())));
         self.0

@@ -150,6 +150,10 @@ fn the_error_for_an_unknown_key_names_its_line_and_the_nearest_key() {
         "esker.toml:2: unknown key `relay.listen`; did you mean `listen`?"
     );
     assert_eq!(
+        problem("[tsl]\nlisten = '127.0.0.1:1'"),
+        "esker.toml:2: unknown key `tsl.listen`; did you mean `tls.listen`?"
+    );
+    assert_eq!(
         problem("completely_unheard_of = 3"),
         "esker.toml:1: unknown key `completely_unheard_of`"
     );
