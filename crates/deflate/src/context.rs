@@ -26,6 +26,7 @@ const BEFORE_SIGNATURE: &[u8] = b"\",\"sig\":\"";
 
 /// The compression settings for one message.
 #[derive(Debug, Clone, Copy)]
+#[non_exhaustive]
 pub struct Manner {
     /// The longest distance that the client can look back.
     pub window: usize,
@@ -34,6 +35,17 @@ pub struct Manner {
     /// The client may get what others must not read. Then no text that an author can choose is compared with another event, because
     /// the size would tell a stranger whether it had guessed right.
     pub is_private: bool,
+}
+
+impl Manner {
+    /// Fast compression of public text, for a client with this window.
+    pub fn new(window: usize) -> Self {
+        Self {
+            window,
+            is_thorough: false,
+            is_private: false,
+        }
+    }
 }
 
 /// The end of what one client has inflated.

@@ -182,11 +182,9 @@ impl DeflatePool {
         if ticket.is_none() || deflater.ticket != ticket {
             deflater.context.clear();
         }
-        let manner = Manner {
-            window,
-            is_thorough: self.is_thorough,
-            is_private,
-        };
+        let mut manner = Manner::new(window);
+        manner.is_thorough = self.is_thorough;
+        manner.is_private = is_private;
         deflater.context.deflate(parts, manner, &mut deflater.out);
         deflater
     }
