@@ -30,7 +30,7 @@ to delete or to vanish still blocks what it named. `esker restore --merge` then 
 
 Examples:
   esker check
-  esker check --no-verify          skips signatures and the hashes of files, which is faster
+  esker check --no-verify          skips signatures and file hashes
   esker check --repair
   esker check --set-aside
   esker check --json | jq .findings")]
