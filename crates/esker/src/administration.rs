@@ -169,6 +169,14 @@ impl Settings {
             .with_context(|| format!("change {last} is in force, but not all of its events are moved yet"))
     }
 
+    /// The number of files whose hash is the entry of a change. Lists leave out an author's files, which may have changed since.
+    pub(crate) async fn files_named(&self, change: &Change) -> anyhow::Result<u64> {
+        Ok(match change.subject {
+            Subject::Event => self.relay.count_files(change).await?,
+            _ => 0,
+        })
+    }
+
     /// Prints a change that has reached so many files.
     pub(crate) fn print(&self, number: i64, files: u64) -> anyhow::Result<()> {
         let made = &self.relay.change_at(number).context(UNLISTED)?;

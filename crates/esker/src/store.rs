@@ -96,9 +96,7 @@ pub(crate) fn file(config: &Config) -> Option<PathBuf> {
 
 /// The usual folder for the uploaded files of a SQLite file, which may be a backup.
 pub(crate) fn media_folder(file: &Path) -> PathBuf {
-    let mut folder = file.as_os_str().to_owned();
-    folder.push("-media");
-    folder.into()
+    esker_db_sqlite::internal::with_suffix(file, "-media")
 }
 
 /// False if the configured store is a SQLite file that has only ever had events.

@@ -40,7 +40,7 @@ const CHECK: &str = "certificate";
 /// The most seconds between two looks for a new certificate.
 const LOOK: i64 = 60;
 
-/// Where a relay's certificate comes from.
+/// The source of a relay's certificate.
 #[derive(Debug, Clone)]
 pub enum CertificateSource {
     /// Files in the PEM format.

@@ -88,7 +88,8 @@ pub(crate) fn index_path(database: &Path) -> PathBuf {
     with_suffix(database, "-shm")
 }
 
-pub(crate) fn with_suffix(database: &Path, suffix: &str) -> PathBuf {
+/// The path of a database file with a suffix appended.
+pub fn with_suffix(database: &Path, suffix: &str) -> PathBuf {
     let mut path = database.as_os_str().to_owned();
     path.push(suffix);
     path.into()

@@ -120,7 +120,7 @@ pub use stats::Stats;
 #[doc(hidden)]
 pub mod internal {
     pub use crate::{
-        files::store_files,
+        files::{store_files, with_suffix},
         history::{SCHEMA as HISTORY, jump, note_path, store_id},
         schema::{read_versions, script},
         space::{Headroom, Priority, check_room},

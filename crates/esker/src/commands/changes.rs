@@ -83,10 +83,9 @@ pub(crate) async fn list(context: Context, Changes { limit }: Changes) -> anyhow
                 Operator::Key(key) => nip19::npub(key),
                 Operator::Local => "local".to_owned(),
             };
-            // An author's files may have changed since.
-            let files = match (made.change.subject, made.effect) {
-                (Subject::Event, Some(_)) => settings.relay.count_files(&made.change).await?,
-                _ => 0,
+            let files = match made.effect {
+                Some(_) => settings.files_named(&made.change).await?,
+                None => 0,
             };
             output::line(format_args!(
                 "{}\t{}\t{by}\t{}",

@@ -311,10 +311,7 @@ async fn list(settings: &Settings, allowed: bool) -> anyhow::Result<()> {
             .map(|at| format!("until {}", crate::table::time(at)))
             .unwrap_or_default();
         let change = Change::new(subject, entry, None);
-        let files = match subject {
-            Subject::Event => settings.relay.count_files(&change).await?,
-            _ => 0,
-        };
+        let files = settings.files_named(&change).await?;
         output::line(
             format!(
                 "{}\t{}\t{until}",

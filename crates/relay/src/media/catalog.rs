@@ -1,4 +1,4 @@
-//! What the store knows about files (RELAY-143). Each change is one write turn. The records are blobs with JSON:
+//! The metadata of uploaded files (RELAY-143). Each change takes one write turn. The records are JSON blobs:
 //!
 //! | name | content |
 //! |---|---|

@@ -24,18 +24,18 @@ use crate::{
 /// The folder for bytes that no file has.
 const UNLISTED: &str = "unlisted";
 
-/// What a check of the files does.
+/// Options for checking files.
 #[derive(Debug, Clone, Copy)]
 pub struct FileCheck {
     /// Reads each file, instead of only its size.
     pub reads: bool,
-    /// Rebuilds what follows from the files' records.
+    /// Rebuilds the state derived from the file records.
     pub repairs: bool,
     /// Gives up the files whose bytes or records are lost.
     pub sets_aside: bool,
 }
 
-/// What follows from the files' records.
+/// The state derived from the file records.
 #[derive(Default)]
 struct Expected {
     usage: Usage,

@@ -87,11 +87,7 @@ impl Media {
                 .send(&request, &hash, &file, "no-store")
                 .await
                 .unwrap_or_else(Refusal::into_response)),
-            None => {
-                console
-                    .problem(StatusCode::NOT_FOUND, "There is no such file.")
-                    .await
-            }
+            None => console.problem(StatusCode::NOT_FOUND, "File not found.").await,
         }
     }
 

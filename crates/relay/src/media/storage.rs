@@ -46,7 +46,7 @@ impl Storage {
         }
     }
 
-    /// `None` if there are no such bytes.
+    /// The size of a file, or `None` if it does not exist.
     pub(super) async fn size(&self, name: &str) -> io::Result<Option<u64>> {
         let size = match self {
             Self::Folder(folder) => folder.size(name).await,

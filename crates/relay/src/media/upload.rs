@@ -43,7 +43,7 @@ const FILES_MAX: usize = 10_000;
 /// The bytes that give a client time for the next ones.
 const PROGRESS: usize = 32 << 10;
 
-/// What a client wants to upload.
+/// An upload request, before its body is read.
 struct Offer {
     token: Token,
     size: u64,
@@ -307,7 +307,7 @@ impl Media {
         new: File,
     ) -> Result<(Response, bool), Refusal> {
         let node = &site.node;
-        // Uploading a file again mends it.
+        // Uploading a lost file again restores it.
         let mut lost = None;
         if let Some(known) = catalog::file(node, hash).await? {
             let found = self
