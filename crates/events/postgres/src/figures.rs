@@ -32,7 +32,7 @@ const WHOLE: &str = "SELECT ARRAY[(SELECT min(time + 0) FROM {schema}.events), (
     (SELECT coalesce(sum(pg_total_relation_size(c.oid)), 0)::bigint FROM pg_class c \
     JOIN pg_namespace n ON n.oid = c.relnamespace \
     WHERE n.nspname = $1 AND c.relkind = 'r' AND c.relname IN \
-    ('events', 'event_tags', 'event_requests', 'event_kinds', 'event_log', 'event_removals', 'event_sums'))";
+    ('events', 'event_tags', 'event_lists', 'event_requests', 'event_kinds', 'event_log', 'event_removals', 'event_sums'))";
 
 /// The beginning of an event of each author who has one other than a gift wrap but no relay list. The authors are found one
 /// after the other, by the first 64 bits of the key. The beginning has the whole key.

@@ -17,6 +17,7 @@
 //!   one statement. It takes their texts from memory if it can.
 //! - `following.rs`: the events that other relays commit.
 //! - `fail_over.rs`: the jump of the offsets. `replicas.rs`: the standbys that take queries.
+//! - `rows.rs` and `lists.rs`: the tables that index tags and requests.
 //! - `sums.rs`: the sums of ids for reconciliations.
 //!
 //! In `queries/`:
@@ -34,6 +35,7 @@ mod figures;
 mod following;
 mod heads;
 mod indexes;
+mod lists;
 mod log;
 mod parameters;
 mod quarantine;

@@ -49,43 +49,6 @@ pub(crate) const TABLES: [Table; 2] = [
 
 pub(crate) const REQUESTS: usize = 1;
 
-/// The columns in which a replaceable event has its tags.
-#[derive(Default)]
-pub(crate) struct Lists {
-    pub(crate) entries: Vec<i32>,
-    /// The author, and the rest of each tag's key.
-    pub(crate) proof: Option<Vec<u8>>,
-}
-
-impl Lists {
-    pub(crate) fn of(event: &Event, secret: Secret) -> Self {
-        let tags = kind::is_replaceable(event.kind()).then(|| secret.tags(event));
-        let Some(tags) = tags.filter(|tags| !tags.is_empty()) else {
-            return Self::default();
-        };
-        let rests = tags.iter().copied().flat_map(list_rest);
-        Self {
-            entries: tags
-                .iter()
-                .map(|tag| list_entry(*tag) ^ i32::from(event.kind()))
-                .collect(),
-            proof: Some(event.pubkey().0.into_iter().chain(rests).collect()),
-        }
-    }
-}
-
-/// The part of a tag's key that lists have.
-#[expect(clippy::cast_possible_truncation, reason = "the last 32 bits are meant")]
-pub(crate) const fn list_entry(tag: i64) -> i32 {
-    tag as i32
-}
-
-/// The rest of a tag's key.
-pub(crate) fn list_rest(tag: i64) -> [u8; 4] {
-    let [first, second, third, fourth, ..] = tag.to_be_bytes();
-    [first, second, third, fourth]
-}
-
 /// The number that tells authors with the same key apart.
 pub(crate) fn mark(author: PublicKey, secret: Secret) -> i32 {
     secret.author_mark(author).into()
@@ -96,7 +59,7 @@ pub(crate) fn id_rest(event: &Event) -> Vec<u8> {
     event.id().0[8..].to_vec()
 }
 
-/// The keys of the tags that have rows. Those of a replaceable event are in its [`Lists`].
+/// The keys of the tags that have rows. Those of a replaceable event are in its [list](crate::lists).
 pub(crate) fn tags(event: &Event, secret: Secret) -> Vec<i64> {
     if kind::is_replaceable(event.kind()) {
         Vec::new()

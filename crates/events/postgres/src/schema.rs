@@ -14,7 +14,8 @@ pub const SCHEMA: Schema = Schema {
         include_str!("upgrades/9_to_10.sql"),
         include_str!("upgrades/10_to_11.sql"),
         include_str!("upgrades/11_to_12.sql"),
-        include_str!("upgrades/12_to_13.sql")
+        include_str!("upgrades/12_to_13.sql"),
+        include_str!("upgrades/13_to_14.sql")
     ),
     upgrades: &[
         // It deletes tags, so it needs their replica identity already.
@@ -33,6 +34,7 @@ pub const SCHEMA: Schema = Schema {
         include_str!("upgrades/10_to_11.sql"),
         include_str!("upgrades/11_to_12.sql"),
         include_str!("upgrades/12_to_13.sql"),
+        include_str!("upgrades/13_to_14.sql"),
     ],
     functions: include_str!("functions.sql"),
     indexes: &[],
@@ -85,10 +87,10 @@ mod tests {
             database.write(insert, &values).await.unwrap();
         }
         for statement in [
-            "ALTER TABLE {schema}.events DROP lists, DROP mark, DROP list_proof, DROP id_rest, DROP checksum",
+            "ALTER TABLE {schema}.events DROP mark, DROP id_rest, DROP checksum",
             "CREATE INDEX events_by_author ON {schema}.events (author, kind, time, id_order) INCLUDE (seq)",
             "DROP TABLE {schema}.event_era, {schema}.event_quarantine, {schema}.event_forks, {schema}.event_reader_states",
-            "DROP TABLE {schema}.damaged_events",
+            "DROP TABLE {schema}.damaged_events, {schema}.event_lists",
             "ALTER TABLE {schema}.event_log DROP timeline, DROP resumed_at, DROP indexes, DROP has_audiences",
             "ALTER TABLE {schema}.event_kinds DROP room_events",
             "ALTER TABLE {schema}.event_removals DROP room",
@@ -105,7 +107,7 @@ mod tests {
 
     #[tokio::test(flavor = "multi_thread")]
     async fn store_k04_a_store_of_version_1_is_brought_up_to_date() {
-        assert_eq!(SCHEMA.upgrades.len(), 12);
+        assert_eq!(SCHEMA.upgrades.len(), 13);
         let server = postgres::Database::new();
         let store = open(&server).await;
         assert_eq!(tables_with_early_vacuum(&store).await, ["event_tags", "events"]);
@@ -147,6 +149,61 @@ mod tests {
             .unwrap();
         problems.retain(|report| !report.starts_with("Progress"));
         assert!(problems.is_empty(), "{problems:?}");
+        store.close().await;
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn store_k04_lists_move_to_their_table_with_all_that_they_knew_and_with_their_rights() {
+        let server = postgres::Database::new();
+        let store = open(&server).await;
+        let list = |author: u64| {
+            let tags = (0..author.pow(4)).map(|tag| vec!["t".to_owned(), tag.to_string()]);
+            Arc::new(Keys::from_seed(author).sign(
+                kind::CONTACTS,
+                author.cast_signed(),
+                &tags.collect::<Vec<_>>(),
+                "",
+            ))
+        };
+        store.insert_batch((1..10).map(list).collect()).await;
+        let rows = "SELECT l::text FROM esker.event_lists l ORDER BY seq";
+        let client = server.client().await;
+        let read = async || -> Vec<String> {
+            let found = client.query(rows, &[]).await.unwrap();
+            found.iter().map(|row| row.get(0)).collect()
+        };
+        let older = "UPDATE esker.event_lists SET pubkey = NULL, entries = ARRAY (SELECT (e << 32) >> 32 FROM unnest(entries) e) WHERE time = 3";
+        client.batch_execute(older).await.unwrap();
+        let before = read().await;
+        store.close().await;
+        let version_13 = "ALTER TABLE esker.events ADD lists int[], ADD list_proof bytea;
+            UPDATE esker.events e SET lists = ARRAY (SELECT (n << 32) >> 32 FROM unnest(entries) n),
+                list_proof = pubkey || (SELECT string_agg(substring(int8send(n) FOR 4), '') FROM unnest(entries) n)
+            FROM esker.event_lists l WHERE l.seq = e.seq;
+            DROP TABLE esker.event_lists;
+            GRANT SELECT ON esker.events TO PUBLIC;
+            UPDATE esker.schema SET version = 13 WHERE component = 'events'";
+        client.batch_execute(version_13).await.unwrap();
+
+        let store = open(&server).await;
+        assert_eq!((before.len(), read().await), (9, before));
+        for (tag, count) in [(80, 7), (81, 6)] {
+            for kinds in [r#""kinds":[3],"#, ""] {
+                let filter = format!(r##"{{{kinds}"#t":["{tag}"],"until":9}}"##);
+                let filters: Arc<[Filter]> = Arc::from([Filter::parse(filter.as_bytes()).unwrap()]);
+                assert_eq!(store.query(Arc::clone(&filters)).await.unwrap().len(), count);
+                assert_eq!(store.count(filters).await.unwrap(), count as u64);
+            }
+        }
+        let rights = "SELECT ARRAY (SELECT has_table_privilege('public', 'esker.event_lists', r) FROM unnest(ARRAY['SELECT', 'INSERT']) r)";
+        assert_eq!(
+            client
+                .query_one(rights, &[])
+                .await
+                .unwrap()
+                .get::<_, Vec<bool>>(0),
+            [true, false]
+        );
         store.close().await;
     }
 }

@@ -35,12 +35,9 @@ CREATE TABLE {schema}.events (
     -- Of a replaceable or addressable event, which has one stored version.
     address bigint,
     json bytea NOT NULL,
-    -- The tags of a replaceable event: the last 32 bits of each key, combined with the kind. A list of contacts has hundreds, and a row
-    -- for each would take half of the time of all writes.
+    -- `event_lists` takes the place of this column (see `upgrades/13_to_14.sql`).
     lists int[]
 );
--- Hashes cannot be compressed.
-ALTER TABLE {schema}.events ALTER lists SET STORAGE EXTERNAL;
 CREATE INDEX events_by_id ON {schema}.events (id_order);
 -- No two of these have the same order for Postgres, so each query can name its own. Otherwise Postgres would look for the events
 -- of a busy author or kind among all events.
@@ -48,8 +45,6 @@ CREATE INDEX events_by_time ON {schema}.events ((time + 0), id_order);
 CREATE INDEX events_by_kind ON {schema}.events (kind, time NULLS FIRST, id_order) INCLUDE (seq, author);
 CREATE INDEX events_by_author ON {schema}.events (author, kind, time, id_order) INCLUDE (seq);
 CREATE INDEX events_by_address ON {schema}.events (address) WHERE address IS NOT NULL;
--- New entries wait in a part that each search reads, up to this number of KB.
-CREATE INDEX events_by_list ON {schema}.events USING gin (lists) WITH (gin_pending_list_limit = 1024);
 CREATE INDEX events_by_expiry ON {schema}.events (expires) WHERE expires IS NOT NULL;
 
 -- LZ4 takes a third of the time of Postgres's own compression. A server may have been built without it.
@@ -58,7 +53,7 @@ DO $$ BEGIN
 EXCEPTION WHEN feature_not_supported THEN NULL;
 END $$;
 
--- The tags of all other events.
+-- The tags of events that are not replaceable.
 CREATE TABLE {schema}.event_tags (
     tag bigint NOT NULL,
     kind int NOT NULL,

@@ -46,10 +46,16 @@ impl<const REMEMBERS: bool> Engine for Postgres<REMEMBERS> {
             Part::Index,
             "UPDATE esker.events SET address = NULL, kind = 7 WHERE kind = 0",
         ),
-        (Part::Index, "UPDATE esker.events SET lists = NULL"),
+        (Part::Index, "DELETE FROM esker.event_lists"),
+        (Part::Index, "UPDATE esker.event_lists SET time = time + 1"),
+        (Part::Index, "UPDATE esker.event_lists SET pubkey = NULL"),
+        (
+            Part::Index,
+            "UPDATE esker.event_lists SET entries[1] = entries[1] # (1::bigint << 40)",
+        ),
         (Part::Index, "UPDATE esker.events SET mark = mark + 1"),
         (Part::Index, "UPDATE esker.events SET id_rest = 'x'"),
-        (Part::Index, "UPDATE esker.events SET list_proof = 'x'"),
+        (Part::Index, "UPDATE esker.event_lists SET pubkey = 'x'"),
         (
             Part::Index,
             "UPDATE esker.events SET expires = 1 WHERE expires IS NULL",

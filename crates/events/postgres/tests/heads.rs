@@ -172,7 +172,7 @@ async fn store_f17_a_relay_forgets_its_heads_after_a_crash_recovery() {
     let client = database.client().await;
     // A recovery empties the unlogged tables, and the server keeps the time of its start.
     client
-        .batch_execute("TRUNCATE esker.events, esker.event_era")
+        .batch_execute("TRUNCATE esker.events, esker.event_lists, esker.event_era")
         .await
         .unwrap();
     assert_eq!([found().await, found().await], [0, 0]);
@@ -196,7 +196,8 @@ async fn store_c03_a_count_reads_only_the_events_of_an_older_version() {
     // A comparison with these texts finds no match, and the events without a mark need one.
     let spoil = "UPDATE esker.events SET json = (SELECT json FROM esker.events WHERE kind = 3 AND time = 1) WHERE mark IS NOT NULL";
     for change in [
-        "UPDATE esker.events SET mark = NULL, list_proof = NULL WHERE time % 4 = 0",
+        "UPDATE esker.events SET mark = NULL WHERE time % 4 = 0",
+        "UPDATE esker.event_lists SET pubkey = NULL, entries = ARRAY (SELECT (e << 32) >> 32 FROM unnest(entries) e) WHERE time % 4 = 0",
         spoil,
     ] {
         client.batch_execute(change).await.unwrap();

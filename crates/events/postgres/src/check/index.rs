@@ -17,8 +17,9 @@ use tokio_postgres::{Row, types::Type};
 
 use super::{begin, end};
 use crate::{
+    lists,
     parameters::{Parameters, with},
-    rows::{self, Lists},
+    rows,
     store::error,
     sums,
     writing::{Writer, facts, stored::intact},
@@ -29,22 +30,22 @@ const OWN: usize = rows::TABLES.len();
 
 const NEWEST: &str = "SELECT last_offset FROM {schema}.event_log";
 
+/// What [`own`] reads, of the events `e`.
+const COLUMNS: &str = "e.seq, e.time, e.id_order, author, e.kind::bigint, coalesce(expires, 0), coalesce(address, 0), \
+    entries, json, mark, pubkey, id_rest, checksum, ((l.time, l.id_order, l.kind) <> (e.time, e.id_order, e.kind)) IS TRUE";
+const WITH_LISTS: &str =
+    "LEFT JOIN LATERAL (SELECT * FROM {schema}.event_lists l WHERE l.seq = e.seq OFFSET 0) l ON true";
+
 /// The next events, at most 250 and about 4 MiB.
 const NEXT: &str = "SELECT * FROM (SELECT *, sum(octet_length(json)) OVER (ORDER BY seq ROWS UNBOUNDED PRECEDING) \
-    - octet_length(json) AS before FROM (SELECT seq, time, id_order, author, kind::bigint, coalesce(expires, 0), \
-    coalesce(address, 0), coalesce((SELECT sum(entry) FROM unnest(lists) entry), 0), json, mark, list_proof, id_rest, checksum \
-    FROM {schema}.events WHERE seq > $1 ORDER BY seq LIMIT 250) e) e \
-    WHERE before < 4194304 ORDER BY seq";
-
-const STORED: &str = "SELECT seq, time, id_order, author, kind::bigint, coalesce(expires, 0), coalesce(address, 0), \
-    coalesce((SELECT sum(entry) FROM unnest(lists) entry), 0), json, mark, list_proof, id_rest, checksum \
-    FROM {schema}.events WHERE seq = ANY ($1)";
+    - octet_length(json) AS before FROM (SELECT * FROM {schema}.events WHERE seq > $1 ORDER BY seq LIMIT 250) e) e \
+    WHERE before < 4194304";
 
 const ASIDE: &str = "SELECT seq FROM {schema}.damaged_events WHERE seq = ANY ($1)";
 
-const SET_OWN: &str = "UPDATE {schema}.events SET time = $2, id_order = $3, author = $4, kind = $5::bigint::int, \
-    expires = nullif($6, 0), address = nullif($7, 0), lists = nullif($8, '{}'), list_proof = $9, mark = $10, id_rest = $11 \
-    WHERE seq = $1";
+const SET_OWN: &str = "WITH lists AS (DELETE FROM {schema}.event_lists WHERE seq = $1) \
+    UPDATE {schema}.events SET time = $2, id_order = $3, author = $4, kind = $5::bigint::int, \
+    expires = nullif($6, 0), address = nullif($7, 0), mark = $8, id_rest = $9 WHERE seq = $1";
 
 /// The tables during one check.
 pub(super) struct Index<'w>(pub(super) &'w Writer);
@@ -106,7 +107,7 @@ impl Index<'_> {
             keys::author(event.pubkey()),
             event.expiration().unwrap_or_default(),
         );
-        let lists = Lists::of(event, secret).entries.into_iter().map(i64::from).sum();
+        let lists = lists::sum(&lists::entries(event, secret));
         let own = [
             time,
             id_order,
@@ -125,7 +126,8 @@ impl Index<'_> {
         let Writer { options, secret, .. } = self.0;
         let mut snapshot = begin(self.0, false).await?;
         let indexes = crate::indexes::read(&mut snapshot).await?;
-        let found = snapshot.query(NEXT, &[(&after, Type::INT8)]).await?;
+        let next = format!("SELECT {COLUMNS} FROM ({NEXT}) e {WITH_LISTS} ORDER BY e.seq");
+        let found = snapshot.query(&next, &[(&after, Type::INT8)]).await?;
         let mut examined: Vec<_> = found
             .iter()
             .map(|row| {
@@ -238,7 +240,8 @@ async fn stored(
     seqs: &[i64],
     Writer { secret, damage, .. }: &Writer,
 ) -> Result<HashMap<i64, (IndexRow, Event)>, DatabaseError> {
-    let rows = transaction.query(STORED, &[(&seqs, Type::INT8_ARRAY)]).await?;
+    let stored = format!("SELECT {COLUMNS} FROM {{schema}}.events e {WITH_LISTS} WHERE e.seq = ANY ($1)");
+    let rows = transaction.query(&stored, &[(&seqs, Type::INT8_ARRAY)]).await?;
     let event = |row: &Row| {
         Some((
             row.get(0),
@@ -290,29 +293,36 @@ async fn set_own(
     for value in [row.seq].iter().chain(&row.columns[..6]) {
         parameters.bigint(*value);
     }
-    let Lists { entries, proof } = Lists::of(event, secret);
-    parameters.ints(entries);
-    parameters.bytea(proof);
     parameters.bigint(rows::mark(event.pubkey(), secret).into());
     parameters.bytea(Some(rows::id_rest(event)));
-    transaction.query(SET_OWN, &parameters.list()).await.map(drop)
+    transaction.query(SET_OWN, &parameters.list()).await?;
+    let mut parameters = Parameters::default();
+    let list = lists::insert([(row.seq, event)], secret, &mut parameters);
+    run(transaction, list.as_slice(), &parameters).await
 }
 
-/// The columns of an event. A wrong mark, proof or rest of the id shows as a wrong sum of the lists. An older event may lack them.
+/// The columns of an event. A wrong mark, list or rest of the id shows as a wrong sum of the list. An older event may lack parts of them.
 fn own(row: &Row, secret: Secret) -> IndexRow {
-    let mut columns = [1, 2, 3, 4, 5, 6, 7].map(|column| row.get(column));
-    let (mark, proof): (Option<i32>, Option<Vec<u8>>) = (row.get(9), row.get(10));
+    let [time, id_order, author, kind, expires, address] = [1, 2, 3, 4, 5, 6].map(|column| row.get(column));
+    let entries = row.get::<_, Option<Vec<i64>>>(7).unwrap_or_default();
+    let (mark, pubkey, id_rest): (Option<i32>, Option<&[u8]>, Option<&[u8]>) =
+        (row.get(9), row.get(10), row.get(11));
     let is_wrong = |event: Event| {
         mark.is_some_and(|mark| mark != rows::mark(event.pubkey(), secret))
-            || proof.is_some() && proof != Lists::of(&event, secret).proof
-            || row
-                .get::<_, Option<&[u8]>>(11)
-                .is_some_and(|rest| rest != rows::id_rest(&event))
+            || pubkey.is_some_and(|key| key != event.pubkey().0 || entries != lists::entries(&event, secret))
+            || pubkey.is_none() && entries.iter().any(|entry| i32::try_from(*entry).is_err())
+            || id_rest.is_some_and(|rest| rest != rows::id_rest(&event))
     };
-    if Event::from_canonical(json(row)).is_ok_and(is_wrong) {
-        columns[6] = i64::MIN;
-    }
-    IndexRow::new(OWN, row.get(0), columns)
+    let sum = if row.get(13) || Event::from_canonical(json(row)).is_ok_and(is_wrong) {
+        i64::MIN
+    } else {
+        lists::sum(&entries)
+    };
+    IndexRow::new(
+        OWN,
+        row.get(0),
+        [time, id_order, author, kind, expires, address, sum],
+    )
 }
 
 fn json(row: &Row) -> Bytes {

@@ -5,7 +5,7 @@ use super::walk::{BY_AUTHOR, BY_TAG, EVENTS, KINDS_PRESENT, REPLACEABLE, TAGS};
 use crate::{
     heads::{Index, Path, SortKey},
     parameters::Parameters,
-    rows::{WITH_ID, list_entry},
+    rows::WITH_ID,
 };
 
 const KEYS: &str = "array_agg(w.time), array_agg(w.id_order), array_agg(w.seq), array_agg(p.number)";
@@ -61,13 +61,13 @@ pub(super) fn of_lists(
     end: SortKey,
     parameters: &mut Parameters<'_>,
 ) -> String {
-    let tags = parameters.ints(paths.iter().map(|path| list_entry(path.value)).collect());
+    let tags = parameters.bigints(paths.iter().map(|path| path.value).collect());
     let [top, since] = [i64::MAX, end.0].map(|number| parameters.bigint(number));
     let depth = parameters.size(depth);
     format!(
         "SELECT {KEYS}, NULL::int[] FROM (SELECT k.kind, w.* FROM ({REPLACEABLE}) k CROSS JOIN LATERAL \
          {{schema}}.events_with_list(k.kind, {tags}, {top}, {top}, {since}, {depth}) AS w (time, id_order, seq) {NEWEST_FIRST} LIMIT {depth}) w \
-         CROSS JOIN LATERAL (SELECT e.lists || '{{}}' AS entries FROM {EVENTS} e WHERE e.seq = w.seq OFFSET 0) e \
-         JOIN unnest({tags}) WITH ORDINALITY p (tag, number) ON p.tag # w.kind = ANY (e.entries)"
+         CROSS JOIN LATERAL (SELECT e.entries || '{{}}' AS entries FROM {{schema}}.event_lists e WHERE e.seq = w.seq OFFSET 0) e \
+         JOIN unnest({tags}) WITH ORDINALITY p (tag, number) ON e.entries && {{schema}}.list_entries(p.tag, w.kind)"
     )
 }

@@ -242,17 +242,17 @@ async fn store_f09_a_filter_without_kinds_searches_most_kinds_of_an_author_once(
     database.close().await;
 }
 
-/// The rows of events that the session has read.
+/// The rows of lists that the session has read.
 async fn rows_read(transaction: &mut HeldTransaction) -> i64 {
-    let read = "SELECT pg_stat_get_xact_tuples_fetched('{schema}.events'::regclass)";
+    let read = "SELECT pg_stat_get_xact_tuples_fetched('{schema}.event_lists'::regclass)";
     transaction.query(read, &[]).await.unwrap()[0].get(0)
 }
 
 /// 12,000 contact lists: all have the first tag, ten the second.
 const CONTACTS: &str = "
-    INSERT INTO {schema}.events SELECT s, s, hashint8extended(s, 0), s, 3, NULL, NULL, 'x',
-        CASE WHEN s % 1200 = 0 THEN ARRAY[100 # 3, 200 # 3] ELSE ARRAY[100 # 3] END
-    FROM generate_series(1, 12000) s";
+    WITH e AS (INSERT INTO {schema}.events SELECT s, s, hashint8extended(s, 0), s, 3, NULL, NULL, 'x' FROM generate_series(1, 12000) s RETURNING *)
+    INSERT INTO {schema}.event_lists SELECT seq, time, id_order, kind, 'x',
+        CASE WHEN seq % 1200 = 0 THEN ARRAY[100 # 3, 200 # 3] ELSE ARRAY[100 # 3] END FROM e";
 
 #[tokio::test]
 async fn store_f09_few_rows_are_read_for_a_tag_in_lists() {
@@ -261,7 +261,7 @@ async fn store_f09_few_rows_are_read_for_a_tag_in_lists() {
         .await
         .unwrap();
     database.write(CONTACTS, &[]).await.unwrap();
-    database.write("ANALYZE {schema}.events", &[]).await.unwrap();
+    database.write("ANALYZE {schema}.event_lists", &[]).await.unwrap();
     let range = Range::after(None, Some(100), Some(11_000)).unwrap();
     for (tag, expected, most_rows) in [
         (100, vec![11_000, 10_999, 10_998], 10_010),

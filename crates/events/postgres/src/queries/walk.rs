@@ -13,7 +13,7 @@ use esker_events_api::{
 use crate::{
     heads::{Index, Merge, SortKey},
     parameters::Parameters,
-    rows::{AT_ADDRESS, WITH_ID, list_entry, list_rest},
+    rows::{AT_ADDRESS, WITH_ID},
 };
 
 /// The index and the values that a walk begins at.
@@ -450,7 +450,7 @@ fn lists(
         Some(kinds) => format!("unnest({}) k (kind)", parameters.kinds(kinds.iter().copied())),
         None => format!("({REPLACEABLE}) k"),
     };
-    let tags = parameters.ints(tags.iter().map(|tag| list_entry(*tag)).collect());
+    let tags = parameters.bigints(tags.to_vec());
     let (from, id_order) = range.from;
     let bounds = [from, id_order, range.since].map(|bound| parameters.bigint(bound));
     let bounds = bounds.join(", ");
@@ -461,18 +461,11 @@ fn lists(
 
 /// A query for the [proofs](Walk::proofs) of a tag in lists. Their index has no order, so it gives all of them at once.
 fn whole_list(tag: i64, kind: u16, Range { from, since }: Range, parameters: &mut Parameters<'_>) -> String {
-    let [entry, kind, from, id_order, since] = [
-        (list_entry(tag) ^ i32::from(kind)).into(),
-        kind.into(),
-        from.0,
-        from.1,
-        since,
-    ]
-    .map(|number| parameters.bigint(number));
-    let rest = parameters.bytea(Some(list_rest(tag).into()));
+    let [tag, kind, from, id_order, since] =
+        [tag, kind.into(), from.0, from.1, since].map(|number| parameters.bigint(number));
     format!(
         "SELECT at AS time, id_order, seq, kind, pubkey IS NOT NULL AS is_match, pubkey, NULL::bytea AS id_rest, false AS ends_early \
-         FROM {{schema}}.events_with_entry({entry}::int, {rest}) \
+         FROM {{schema}}.events_with_entry({tag}, {kind}::int) \
          WHERE kind = {kind} AND (at, id_order) <= ({from}, {id_order}) AND at >= {since}"
     )
 }

@@ -18,10 +18,9 @@ use esker_events_api::{
 use esker_nostr::{Event, EventFields, EventId, PublicKey, kind};
 
 use crate::{
-    figures,
+    figures, lists,
     parameters::{Parameters, rows_of, with},
-    rows::{self, Lists},
-    sums,
+    rows, sums,
 };
 
 /// The seconds for which an ephemeral event stays in its table. Other relays read it within milliseconds.
@@ -147,6 +146,8 @@ impl<'w> Batch<'w> {
         let mut parts = Vec::new();
         if !self.added.is_empty() {
             parts.push(self.insert_events(&mut parameters));
+            let events = self.added.iter().map(|(seq, event)| (*seq, &**event));
+            parts.extend(lists::insert(events, self.secret, &mut parameters));
             let relay_url = self.options.relay_url.as_deref();
             let rows = |(seq, event): (&i64, &Arc<Event>)| {
                 rows::of(
@@ -267,15 +268,6 @@ impl<'w> Batch<'w> {
         let events = || self.added.iter().map(|(seq, event)| (*seq, event));
         let keys = || events().map(|(seq, event)| Key::of(&**event, seq));
         let address = |event: &Event| Address::of(event).map(|address| self.secret.address(&address));
-        // Postgres takes no lists of different lengths at once. So each event gets its part of one long list.
-        let (mut lists, mut ends, mut proofs) = (Vec::new(), Vec::new(), Vec::new());
-        for event in self.added.values() {
-            let (start, Lists { entries, proof }) = (lists.len(), Lists::of(event, self.secret));
-            lists.extend(entries);
-            proofs.push(proof);
-            ends.push((start + 1, lists.len()));
-        }
-        let place = |place: usize| i64::try_from(place).unwrap_or(i64::MAX);
         let columns = [
             parameters.bigints(keys().map(|key| key.seq).collect()),
             parameters.bigints(keys().map(|key| key.time).collect()),
@@ -291,18 +283,12 @@ impl<'w> Batch<'w> {
                     .collect(),
             ),
             parameters.ints(events().map(|(_, event)| checksum(event.stored())).collect()),
-            parameters.optional_byteas(proofs),
             parameters.optional_byteas(events().map(|(_, event)| Some(rows::id_rest(event))).collect()),
-            parameters.bigints(ends.iter().map(|(first, _)| place(*first)).collect()),
-            parameters.bigints(ends.iter().map(|(_, last)| place(*last)).collect()),
         ];
-        let (columns, lists) = (rows_of(&columns), parameters.ints(lists));
-        let own =
-            "seq, time, id_order, author, kind, expires, address, json, mark, checksum, list_proof, id_rest";
         format!(
-            "INSERT INTO {{schema}}.events ({own}, lists) \
-             SELECT {own}, CASE WHEN first <= last THEN ({lists})[first:last] END \
-             FROM {columns} e ({own}, first, last)"
+            "INSERT INTO {{schema}}.events (seq, time, id_order, author, kind, expires, address, json, mark, checksum, id_rest) \
+             SELECT * FROM {} e",
+            rows_of(&columns)
         )
     }
 
