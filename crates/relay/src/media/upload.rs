@@ -1,12 +1,12 @@
 //! Uploads (RELAY-142, 143): room is reserved, the bytes are written and flushed, and then the file is stored.
 
-use std::{collections::BTreeMap, sync::Arc, time::Duration};
+use std::{collections::BTreeMap, io, sync::Arc, time::Duration};
 
 use axum::{
     body::Body,
     response::{IntoResponse as _, Response},
 };
-use bytes::BytesMut;
+use bytes::{Bytes, BytesMut};
 use esker_live::Charge;
 use esker_nostr::{PublicKey, hex};
 use futures_util::StreamExt as _;
@@ -16,7 +16,7 @@ use hyper::{
     http::request::Parts,
 };
 use sha2::{Digest as _, Sha256};
-use tokio::{task::spawn_blocking, time::timeout};
+use tokio::{sync::Semaphore, task::spawn_blocking, time::timeout};
 
 use super::{
     Media, Refusal,
@@ -42,6 +42,14 @@ const FILES_MAX: usize = 10_000;
 
 /// The bytes that give a client time for the next ones.
 const PROGRESS: usize = 32 << 10;
+
+/// The uploads of a process take turns to hash, so that they leave the other cores to its clients.
+static HASHING: Semaphore = Semaphore::const_new(1);
+
+async fn hashed(hash: Sha256, chunk: Bytes) -> io::Result<Sha256> {
+    let _turn = HASHING.acquire().await;
+    Ok(spawn_blocking(move || hash.chain_update(chunk)).await?)
+}
 
 /// An upload request, before its body is read.
 struct Offer {
@@ -259,18 +267,20 @@ impl Media {
         while let Some(part) = body.next().await {
             let part =
                 part.map_err(|_| Refusal::new(StatusCode::BAD_REQUEST, "the upload has ended early"))?;
-            hash.update(&part);
             head.extend_from_slice(&part[..part.len().min(types::HEAD - head.len())]);
             if chunk.len() / PROGRESS != (chunk.len() + part.len()) / PROGRESS {
                 peer.note_progress();
             }
             if chunk.len() + part.len() > CHUNK {
-                writer.write(chunk.split().freeze()).await.map_err(failed)?;
+                let full = chunk.split().freeze();
+                hash = hashed(hash, full.clone()).await.map_err(failed)?;
+                writer.write(full).await.map_err(failed)?;
                 chunk.reserve(CHUNK);
             }
             chunk.extend_from_slice(&part);
         }
-        let hash = hex::encode(&hash.finalize());
+        let chunk = chunk.freeze();
+        let hash = hex::encode(&hashed(hash, chunk.clone()).await.map_err(failed)?.finalize());
         if offer.hash.as_ref().is_some_and(|claimed| *claimed != hash)
             || offer.token.check_names(&hash).is_err()
         {
@@ -281,7 +291,7 @@ impl Media {
         }
         // The rest is the relay's own work, which has its own time limits.
         peer.streams.send_replace(true);
-        let finished = async { writer.write(chunk.freeze()).await.and(writer.finish().await) }.await;
+        let finished = async { writer.write(chunk).await.and(writer.finish().await) }.await;
         peer.note_progress();
         finished.map_err(failed)?;
         let (media_type, is_inline) =

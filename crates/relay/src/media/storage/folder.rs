@@ -10,6 +10,7 @@ use std::{
 
 use bytes::Bytes;
 use futures_util::{StreamExt as _, stream};
+use tokio::sync::Semaphore;
 
 use super::{CHUNK, Chunks, is_name};
 use crate::system;
@@ -18,7 +19,10 @@ use crate::system;
 const RESERVE: u64 = 512 << 20;
 
 /// The bytes after which an upload is flushed. A commit of the store may have to wait for all that is not.
-const FLUSHED_AFTER: usize = 2 << 20;
+const FLUSHED_AFTER: usize = 512 << 10;
+
+/// The uploads of a process take turns to flush, so that a commit waits for one of them at most.
+static FLUSHING: Semaphore = Semaphore::const_new(1);
 
 /// A folder for files, which is created with the first one.
 pub struct Folder {
@@ -106,16 +110,18 @@ fn next_chunk(mut rest: io::Take<File>) -> io::Result<(Bytes, io::Take<File>)> {
 impl Writer {
     pub(super) async fn write(&mut self, chunk: Bytes) -> io::Result<()> {
         self.unflushed += chunk.len();
-        let (file, is_due) = (Arc::clone(&self.file), self.unflushed >= FLUSHED_AFTER);
-        self.unflushed %= FLUSHED_AFTER;
-        blocking(move || {
-            (&*file).write_all(&chunk)?;
-            if is_due { file.sync_data() } else { Ok(()) }
-        })
-        .await
+        let file = Arc::clone(&self.file);
+        let file = blocking(move || (&*file).write_all(&chunk).map(|()| file)).await?;
+        if self.unflushed < FLUSHED_AFTER {
+            return Ok(());
+        }
+        self.unflushed = 0;
+        let _turn = FLUSHING.acquire().await;
+        blocking(move || file.sync_data()).await
     }
 
     pub(super) async fn finish(self) -> io::Result<()> {
+        let _turn = FLUSHING.acquire().await;
         blocking(move || {
             self.file
                 .sync_all()
