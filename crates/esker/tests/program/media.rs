@@ -340,6 +340,29 @@ async fn relay_141_a_token_that_expires_during_an_upload_still_counts() {
 }
 
 #[test]
+fn relay_142_a_newcomer_is_not_sent_to_a_public_server() {
+    for (more, status) in [
+        ("", 403),
+        ("policy.readers = 'allowed'", 200),
+        ("members.enabled = true", 200),
+    ] {
+        let (_folder, relay) = serve(more);
+        let head = |headers: &str| {
+            ask(
+                &relay,
+                "HEAD /upload",
+                &format!("{headers}\r\nX-Content-Length: 1"),
+                b"",
+            )
+            .status
+        };
+        assert_eq!(head(&token(STRANGER, "upload", &[])), status, "{more}");
+        assert_eq!(head(&token(STRANGER, "upload", &[&hash(PICTURE)])), 403);
+        assert_eq!(upload(&relay, STRANGER, PICTURE).status, 403);
+    }
+}
+
+#[test]
 fn relay_142_an_upload_is_refused_before_its_body_is_read() {
     let (folder, relay) = serve("media.file_bytes = 100\nmedia.author_bytes = 150\nmedia.total_bytes = 200");
     let own = hash(PICTURE);

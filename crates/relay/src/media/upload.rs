@@ -64,8 +64,7 @@ fn header<'r>(request: &'r Parts, name: &str) -> Option<&'r str> {
 }
 
 impl Offer {
-    fn of(node: &Node, request: &Parts, length: &str) -> Result<Self, Refusal> {
-        let token = Token::of(node, request, "upload")?;
+    fn of(node: &Node, token: Token, request: &Parts, length: &str) -> Result<Self, Refusal> {
         let wrong = |text| Refusal::new(StatusCode::BAD_REQUEST, text);
         let hash = header(request, "x-sha-256")
             .map(|hash| parse_hash(hash).ok_or_else(|| wrong("`X-SHA-256` must be 64 hexadecimal digits")));
@@ -119,9 +118,15 @@ impl Media {
         node: &Node,
         request: &Parts,
     ) -> Result<Response, Refusal> {
-        let offer = Offer::of(node, request, "x-content-length")?;
-        // Without a file, a client only asks whether there is a server. After a refusal, it would send files to a public one.
-        if !offer.token.hashes.is_empty() {
+        let token = Token::of(node, request, "upload")?;
+        if token.hashes.is_empty() {
+            // The client only asks whether there is a server. After a refusal it sends files to a public one, even once its user has joined.
+            let settings = node.settings();
+            if settings.may_read(&[], &[]).is_ok() && !settings.rules.has_members {
+                check_rights(&settings, &token.key, None)?;
+            }
+        } else {
+            let offer = Offer::of(node, token, request, "x-content-length")?;
             offer.check_token()?;
             self.check_unlocked(node, &offer).await?;
         }
@@ -212,7 +217,8 @@ impl Media {
         request: Parts,
         body: Body,
     ) -> Result<Response, Refusal> {
-        let offer = Offer::of(&site.node, &request, CONTENT_LENGTH.as_str())?;
+        let token = Token::of(&site.node, &request, "upload")?;
+        let offer = Offer::of(&site.node, token, &request, CONTENT_LENGTH.as_str())?;
         offer.check_token()?;
         let room = self.check_unlocked(&site.node, &offer).await?;
         // In a task of its own, it tidies up even if the client leaves.

@@ -50,8 +50,13 @@ pub(super) fn text(
         } else {
             ""
         };
+        let instead = if url.is_encrypted && cfg!(feature = "serve-tls") {
+            "\n   To do without one, pass --acme, or name a certificate's files under [tls]."
+        } else {
+            ""
+        };
         steps.push(format!(
-            "Point {} at this machine, and set up one reverse proxy.\n\n   \
+            "Point {} at this machine, and set up one reverse proxy.{instead}\n\n   \
              For Caddy, add this to /etc/caddy/Caddyfile, and run `sudo systemctl reload caddy`:\n\n{}\n   \
              For nginx, {certificate}write this to /etc/nginx/conf.d/esker.conf, and run `sudo systemctl reload nginx`:\n\n{}",
             url.host,
