@@ -126,7 +126,7 @@ impl ChangeLog for SqliteStore {
 
     fn state_of(&self, name: String) -> BoxFuture<'_, Result<Option<Vec<u8>>, Error>> {
         let read = move |snapshot: &mut Snapshot<'_>| log::state_of(snapshot.connection(), &name);
-        Box::pin(async move { self.database.read(Duration::MAX, read).await.map_err(error) })
+        Box::pin(async move { self.database.read_short(Duration::MAX, read).await.map_err(error) })
     }
 
     fn states_after(
