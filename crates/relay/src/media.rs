@@ -73,7 +73,15 @@ pub(crate) struct Media {
     storage: Storage,
     /// The usage at the last look.
     usage: Mutex<Usage>,
-    failure: Mutex<Option<(Instant, String)>>,
+    failure: Mutex<Option<Failure>>,
+}
+
+/// The storage's latest failure.
+#[derive(Clone)]
+struct Failure {
+    at: Instant,
+    is_of_reading: bool,
+    text: String,
 }
 
 impl Media {
@@ -89,11 +97,20 @@ impl Media {
     /// Notes a failure of the storage. Clients do not learn its cause.
     fn failed(&self, action: &str, error: &std::io::Error) -> Refusal {
         let text = format!("cannot {action} a file in {}: {error}", self.storage);
-        let before = self.failure.lock().replace((Instant::now(), text.clone()));
-        if before.is_none_or(|(at, _)| at.elapsed() > Duration::from_secs(1)) {
+        let before = self.failure.lock().replace(Failure {
+            at: Instant::now(),
+            is_of_reading: action == "read",
+            text: text.clone(),
+        });
+        if before.is_none_or(|before| before.at.elapsed() > Duration::from_secs(1)) {
             tracing::error!("{text}");
         }
         Refusal::of_storage(error)
+    }
+
+    /// Notes that an upload was written. Other files may still be lost.
+    fn note_success(&self) {
+        self.failure.lock().take_if(|failure| !failure.is_of_reading);
     }
 
     /// Its line of the health report. It may block.
@@ -104,9 +121,9 @@ impl Media {
             .options
             .total_bytes
             .is_some_and(|most| usage.bytes > most - most / 10);
-        let finding = match failure.filter(|(at, _)| at.elapsed() < FAILURE_SHOWN) {
-            Some((_, failure)) => Level::Problem
-                .of(CHECK, failure)
+        let finding = match failure.filter(|failure| failure.at.elapsed() < FAILURE_SHOWN) {
+            Some(failure) => Level::Problem
+                .of(CHECK, failure.text)
                 .remedy("check `[media]` and the place that it names, and run `esker check`"),
             None if self.storage.room() == Some(0) => Level::Problem
                 .of(

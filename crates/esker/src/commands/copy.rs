@@ -160,10 +160,13 @@ async fn copy(
 
 /// Files in the usual folder of a SQLite file go to that of the new one. Both stores share a configured folder or bucket.
 async fn copy_media(config: &Config, to: &Location, target: &OpenStore, exit: Exit) -> anyhow::Result<Exit> {
-    let Some(folder) = config
-        .media_folder()
-        .filter(|folder| config.media.folder.is_none() && folder.is_dir())
-    else {
+    if config.media.folder.is_some() || config.media.s3_url.is_some() {
+        eprintln!(
+            "the uploaded files stay where they are; give the copy the same `[media]` settings, or copy the files too"
+        );
+        return Ok(exit);
+    }
+    let Some(folder) = config.media_folder().filter(|folder| folder.is_dir()) else {
         return Ok(exit);
     };
     let Location::Sqlite { path, .. } = to else {

@@ -66,7 +66,12 @@ pub(crate) async fn run(context: Context, args: Migrate) -> anyhow::Result<Exit>
         if context.json {
             output::line(json!({ "sql": script }))?;
         } else if script.is_empty() {
-            output::line("-- Esker's tables are up to date.")?;
+            let which = if before.of("events") > 0 {
+                " of coordination"
+            } else {
+                ""
+            };
+            output::line(format_args!("-- Esker's tables{which} are up to date."))?;
         } else {
             let is_file = matches!(location, Location::Sqlite { .. });
             let before = if is_file {

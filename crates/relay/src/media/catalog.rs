@@ -281,8 +281,16 @@ pub(super) async fn save<T: Serialize>(
     turn.save_state(name, blob).await
 }
 
-/// Takes from an author the files that they have uploaded up to a time.
+/// Takes from an author the files that they have uploaded up to a time, and ends the uploads that had begun by then.
 pub(super) async fn disown_all(node: &Node, owner: &str, until: i64) -> Result<(), TurnError> {
+    let is_own = |upload: &Reservation| upload.owner == owner && upload.began <= until;
+    if loose(node).await?.values().flatten().any(is_own) {
+        let mut edit = Edit::begin(node).await?;
+        for upload in edit.loose.values_mut() {
+            upload.take_if(|upload| is_own(upload));
+        }
+        edit.commit().await?;
+    }
     let mut files = owned(node, owner).await?;
     files.retain(|Owned(_, _, at)| *at <= until);
     for slice in files.chunks(SLICE) {

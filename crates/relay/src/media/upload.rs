@@ -300,6 +300,7 @@ impl Media {
         let finished = async { writer.write(chunk).await.and(writer.finish().await) }.await;
         peer.note_progress();
         finished.map_err(failed)?;
+        self.note_success();
         let (media_type, is_inline) =
             types::judge(header(request, CONTENT_TYPE.as_str()).unwrap_or_default(), &head);
         let file = File {
@@ -363,6 +364,6 @@ impl Media {
 fn too_slow() -> Refusal {
     Refusal::new(
         StatusCode::REQUEST_TIMEOUT,
-        "the upload has taken more than an hour",
+        "the upload has taken more than an hour, or its author has asked to vanish",
     )
 }

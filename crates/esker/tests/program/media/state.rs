@@ -7,7 +7,9 @@ use esker_db_sqlite::rusqlite::Connection;
 use esker_nostr::{Keys, kind};
 use esker_testing::postgres::Database;
 
-use super::{ANN, BEN, PICTURE, begin, delete, get, hash, key, noise, serve, sizes, stored, token, upload};
+use super::{
+    ANN, Answer, BEN, PICTURE, begin, delete, get, hash, key, noise, serve, sizes, stored, token, upload,
+};
 use crate::support::{Client, Folder, Relay, until};
 
 fn status(relay: &Relay, bytes: &[u8]) -> u16 {
@@ -114,6 +116,12 @@ async fn relay_146_a_request_to_vanish_removes_its_authors_files() {
     for (person, bytes) in [(ANN, PICTURE), (ANN, b"shared"), (BEN, b"shared")] {
         upload(&relay, person, bytes);
     }
+    let running = [ANN, BEN].map(|person| {
+        let bytes = format!("late {person}").into_bytes();
+        let headers = token(person, "upload", &[&hash(&bytes)]);
+        (begin(&relay, "PUT /upload", &headers, bytes.len()), bytes)
+    });
+    until(async || folder.path("esker.db-media").read_dir().unwrap().count() == 4).await;
     let request = Keys::from_seed(ANN).sign(
         kind::VANISH,
         Clock::system().now(),
@@ -130,6 +138,11 @@ async fn relay_146_a_request_to_vanish_removes_its_authors_files() {
         ],
         [404, 200, 404]
     );
+    let finished = running.map(|(mut stream, bytes)| {
+        stream.write_all(&bytes).unwrap();
+        (Answer::read(stream).status, status(&relay, &bytes))
+    });
+    assert_eq!(finished, [(408, 404), (201, 200)]);
 }
 
 #[test]
@@ -210,6 +223,11 @@ async fn relay_147_files_move_with_a_copy() {
         "--set",
         "media.folder_is_shared=true",
     ];
+    let back = folder.run(&[&["copy", "back.db"], &shared[..]].concat());
+    assert!(
+        back.stderr.contains("the uploaded files stay where they are"),
+        "{back:?}"
+    );
     for args in [&shared[..], &["--store", "moved.db"]] {
         let moved = Relay::start(&folder, args);
         assert_eq!([status(&moved, b"deleted"), status(&moved, b"kept")], [404, 200]);
@@ -271,7 +289,11 @@ async fn relay_148_the_health_report_has_the_usage_and_names_a_storage_that_fail
     upload(&relay, ANN, PICTURE);
     until(async || relay.has_metric(&format!("esker_media_bytes {}", PICTURE.len()))).await;
     assert!(relay.stop().success());
-    let relay = Relay::start(&folder, &["--set", "media.folder=esker.toml/files"]);
+    folder.write("blocked", "");
+    let relay = Relay::start(&folder, &["--set", "media.folder=blocked/files"]);
     until(async || relay.has_metric("esker_health{check=\"files\"} 2")).await;
     assert_eq!(upload(&relay, ANN, b"new").status, 503);
+    fs::remove_file(folder.path("blocked")).unwrap();
+    assert_eq!(upload(&relay, ANN, b"new").status, 201);
+    until(async || relay.has_metric("esker_health{check=\"files\"} 0")).await;
 }
