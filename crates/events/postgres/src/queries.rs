@@ -237,7 +237,9 @@ impl<'w> Selection<'w> {
         parts.sort_by_key(|part| !part.has_heads);
         let (own, others) = parts.split_at(parts.partition_point(|part| part.has_heads));
         let paths: usize = own.iter().map(|part| part.walk.count_paths()).sum();
-        let pays = paths <= MOST_PATHS && (others.is_empty() || paths > FEW_PATHS);
+        // Lists take a search for each replaceable kind.
+        let has_lists = own.iter().any(|part| matches!(part.walk, Walk::Lists(..)));
+        let pays = paths <= MOST_PATHS && (others.is_empty() || paths > FEW_PATHS || has_lists);
         if !self.remembers || !pays || matches!(source, Source::Write(_)) {
             return Vec::new();
         }

@@ -4,7 +4,10 @@
 
 use std::sync::Arc;
 
-use esker_events_api::{Check, EventStore, Filters, Options};
+use esker_events_api::{
+    Check, EventStore, Filters, Options, Query,
+    audience::{Among, Lacking, Name, Reach},
+};
 use esker_events_postgres::{DatabaseOptions, PostgresStore};
 use esker_nostr::{Event, EventFields, Filter, Keys};
 use esker_testing::postgres::{Database, Server};
@@ -72,12 +75,33 @@ async fn store_f17_a_repeated_query_reads_no_event_and_no_index() {
     for filters in shapes(&notes) {
         answers.push(store.query(filters).await.unwrap());
     }
-    let hide =
-        "ALTER TABLE esker.events RENAME TO hidden; ALTER TABLE esker.event_tags RENAME TO hidden_tags";
+    let hide = "ALTER TABLE esker.events RENAME TO hidden; ALTER TABLE esker.event_tags RENAME TO hidden_tags; \
+        ALTER TABLE esker.event_lists RENAME TO hidden_lists";
     database.client().await.batch_execute(hide).await.unwrap();
     for (filters, answer) in shapes(&notes).into_iter().zip(answers) {
         assert_eq!(store.query(filters).await.unwrap(), answer);
     }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn store_f17_beside_rooms_a_repeated_query_searches_no_lists() {
+    let database = Database::new();
+    let store = relay(&database, MEMORY).await;
+    store
+        .insert_batch(vec![event(1, 1, 4), event(1, 3, 9), event(1, 1, 5)])
+        .await;
+    let audiences = store.audiences().unwrap();
+    audiences.assign(Lacking::default()).await.unwrap();
+    let outsider = Reach::new(true, Among::Named([Name::Metadata.into()].into_iter().collect()));
+    let filters: Filters = [Filter::parse(br##"{"#t":["4"],"limit":5}"##).unwrap()].into();
+    let found = async || {
+        let page = audiences.page_within(Query::new(filters.clone()), outsider.for_each(&filters));
+        page.await.unwrap().offsets
+    };
+    assert_eq!(found().await, [2, 1]);
+    let hide = "ALTER TABLE esker.event_lists RENAME TO hidden";
+    database.client().await.batch_execute(hide).await.unwrap();
+    assert_eq!(found().await, [2, 1]);
 }
 
 #[tokio::test(flavor = "multi_thread")]
