@@ -502,13 +502,17 @@ async fn relay_111_two_bots_stop_answering_each_other(engine: Engine) {
         assert!(dead(&nodes, "hook.pong", round).await[0].contains("a chain of 5 answers"));
         assert_eq!(ada.count(json!({})).await["count"], 6 * round);
     }
-    let depths = nodes
-        .node(0)
-        .store()
-        .log()
-        .state_of("relay.hooks.depths".into())
-        .await;
-    assert_eq!(depths.unwrap(), None);
+    // In memory, a turn's jobs are visible a moment before its blobs.
+    until(async || {
+        let depths = nodes
+            .node(0)
+            .store()
+            .log()
+            .state_of("relay.hooks.depths".into())
+            .await;
+        depths.unwrap().is_none()
+    })
+    .await;
 }
 
 async fn relay_112_retry_after_holds_back_the_retry_and_the_other_jobs(engine: Engine) {
