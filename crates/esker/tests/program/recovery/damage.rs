@@ -484,7 +484,8 @@ async fn flip(seeds: impl Iterator<Item = u64>) {
         let served = tokio::select! {
             served = tokio::time::timeout(Duration::from_mins(2), served) => served.expect(&context),
             log = &mut log => {
-                assert!(!log.unwrap().contains("panicked") && !checked.status.success(), "{context}");
+                let log = log.unwrap();
+                assert!(!log.contains("panicked") && !checked.status.success(), "{context}: {log}");
                 continue;
             }
         };
