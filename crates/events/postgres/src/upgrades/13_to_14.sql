@@ -6,7 +6,7 @@ CREATE TABLE {schema}.event_lists (
     time bigint NOT NULL,
     id_order bigint NOT NULL,
     kind int NOT NULL,
-    -- Events that were stored before version 9 have none, and only the last 32 bits of each entry.
+    -- Events that were stored before version 8 have none, and only the last 32 bits of each entry.
     pubkey bytea,
     -- The key of each tag, combined with the kind.
     entries bigint[] NOT NULL
