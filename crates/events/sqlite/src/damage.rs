@@ -34,7 +34,9 @@ pub(crate) fn intact<'r>(row: &'r Row<'_>, seq: i64, damage: &Damage) -> Option<
     is_intact.then_some(json)
 }
 
-/// Gives the intact events after an offset to `each`, in order, until it breaks. Returns `true` if it did.
+/// Gives the intact events after an offset to `each`, until it breaks. Returns `true` if it did.
+///
+/// They come in the order of the file. An offset that is out of order is noted, but its event is given: the damage may be in the row before.
 pub(crate) fn scan(
     sql: &Connection,
     damage: &Damage,
@@ -52,8 +54,10 @@ pub(crate) fn scan(
                 Err(error) => return Err(error),
             };
             let seq = row.get(2)?;
-            if seq <= start || seq > newest {
+            if seq <= after || seq > newest {
                 damage.note(seq, read(row).0);
+            }
+            if seq <= start || seq > newest {
                 continue;
             }
             after = after.max(seq);

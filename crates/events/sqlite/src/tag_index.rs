@@ -202,7 +202,7 @@ impl TagCache {
         self.write().give_up(complete_to);
     }
 
-    /// The rows of the stored events with `from < seq <= last`, one entry per event.
+    /// The rows of the stored events with `from < seq <= last`, in order and with one entry per `seq`, even in a damaged file.
     fn derive_rows(&self, sql: &Connection, from: i64, last: i64) -> Result<Vec<TagRows>, Error> {
         let (mut derived, indexes) = (Vec::new(), crate::indexes::read(sql)?);
         damage::scan(sql, &self.damage, from, |seq, json| {
@@ -212,6 +212,8 @@ impl TagCache {
             derived.push(TagRows::of(&Canonical::new(json), seq, self.secret, &indexes));
             Ok(ControlFlow::Continue(()))
         })?;
+        derived.sort_unstable_by_key(|event| event.shared.key.seq);
+        derived.dedup_by_key(|event| event.shared.key.seq);
         Ok(derived)
     }
 

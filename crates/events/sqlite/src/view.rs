@@ -115,9 +115,12 @@ impl<'c> View<'c> {
         let mut rows = statement.query([key.seq])?;
         let row = match rows.next().map_err(Error::from) {
             Ok(Some(row)) => row,
-            // An index row without an event belongs to a removed event, and is removed later.
+            // The index rows of a removed event are removed later. If it was not removed, its row is lost or out of place.
             Ok(None) => {
                 self.misses.set(self.misses.get().saturating_add(1));
+                if key.seq <= self.last && !self.is_removed(key)? {
+                    self.damage().note(key.seq, &[]);
+                }
                 return Ok(None);
             }
             Err(error) if error.is_damage() => {

@@ -374,6 +374,37 @@ async fn relay_101_no_misplaced_row_of_the_events_keeps_a_command_reading_the_ro
 }
 
 #[test]
+fn store_k12_an_event_with_the_offset_of_another_stops_no_query_and_no_export_hides_its_loss() {
+    let (folder, events) = (folder("search.enabled = false"), notes("intact", 7));
+    folder.pipe(&["import", "-"], &lines(&events));
+    let root = "SELECT rootpage FROM sqlite_schema WHERE name = 'esker_events'";
+    let root: u32 = Connection::open(folder.path("esker.db"))
+        .unwrap()
+        .query_one(root, [], |row| row.get(0))
+        .unwrap();
+    let (pristine, page) = (folder.read("esker.db"), (root as usize - 1) * 4096);
+    // The rows' places follow the page's header. Each row begins with two bytes for its size, and its offset.
+    let third = u16::from_be_bytes([pristine[page + 12], pristine[page + 13]]);
+    let place = page + usize::from(third) + 2;
+    assert_eq!(pristine[place], 3);
+    let filter = r##"{"#t":["esker"]}"##;
+    for offset in [1, 2, 4, 7] {
+        let (copy, mut bytes) = (Folder::new(), pristine.clone());
+        bytes[place] = offset;
+        copy.write("esker.toml", folder.read("esker.toml"));
+        copy.write("esker.db", bytes);
+        let found = ids_in(&copy.run(&["query", filter]).stdout);
+        assert!(found.len() >= 5 && found.is_subset(&ids(&events)), "{offset}");
+        assert_eq!(copy.run(&["check"]).code, Some(1), "{offset}");
+        for command in [&["export"][..], &["export", "--filter", filter]] {
+            let exported = copy.run(command);
+            assert!(ids_in(&exported.stdout).len() >= 5, "{offset}");
+            assert_eq!(exported.code, Some(3), "{offset}");
+        }
+    }
+}
+
+#[test]
 fn store_k12_check_finds_a_damaged_name_of_a_column() {
     let folder = folder("search.enabled = false");
     folder.pipe(&["import", "-"], &lines(&notes("first", 1)));
