@@ -4,7 +4,10 @@
 mod flow;
 mod ledger;
 
-use std::{collections::BTreeMap, sync::Mutex};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Mutex,
+};
 
 use esker_coord_api::{
     Attempt, CancellationToken, JobError, JobPage, JobState, NewJob, Queue, Repeat, SettingsChange,
@@ -95,6 +98,7 @@ impl Scene {
             if round < BAD_ROUNDS {
                 self.disturbed_run().await;
             }
+            println!("undisturbed in round {round}");
             self.send_signals().await;
             self.work_on_parts(round >= BAD_ROUNDS).await;
             self.work(&CancellationToken::new()).await;
@@ -139,16 +143,13 @@ impl Scene {
     async fn disturbed_run(&self) {
         let mishap =
             self.draw(|random| random.pick(&[Mishap::Crash, Mishap::Stop, Mishap::Timeout, Mishap::Signal]));
+        println!("disturbed by {mishap:?}");
         let trigger = self.ledger.plan(mishap, self.draw(|random| random.below(6)));
         if mishap != Mishap::Stop {
             self.work(&trigger).await;
-        } else if self
-            .orders
-            .next_ready_at()
-            .await
-            .unwrap()
-            .is_some_and(|at| at <= self.world.now())
-        {
+        } else if let Some(ready) = self.orders.claim_one("probe").await.unwrap() {
+            // Only a handler stops this worker. `next_ready_at` may announce a job that turns out not to be ready.
+            assert!(ready.release().await.unwrap());
             let handler = async |job: &Attempt| {
                 let _stop = trigger.clone().drop_guard();
                 self.handle(job).await
@@ -196,18 +197,25 @@ impl Scene {
         }
     }
 
-    /// No job sleeps on with its answer present.
+    async fn sleepers(&self) -> BTreeSet<i64> {
+        let jobs = self.orders.jobs(JobPage::default()).await.unwrap();
+        jobs.iter()
+            .filter(|job| job.state == JobState::Pending && job.run_at > self.world.now())
+            .map(|job| job.id)
+            .collect()
+    }
+
+    /// No job sleeps on with its answer present, once a worker would go idle.
     async fn check_sleepers(&self) {
-        for job in self.orders.jobs(JobPage::default()).await.unwrap() {
-            let Some(awaited) = self
-                .ledger
-                .awaited(job.id)
-                .filter(|_| job.state == JobState::Pending && job.run_at > self.world.now())
-            else {
-                continue;
-            };
-            let steps = self.orders.steps(job.id).await.unwrap();
-            for name in awaited {
+        // The call of a crashed worker may put a job to sleep at any time, also after the last claim.
+        let asleep = self.sleepers().await;
+        let ready_at = self.orders.next_ready_at().await.unwrap();
+        if ready_at.is_some_and(|at| at <= self.world.now()) {
+            return;
+        }
+        for &job in asleep.intersection(&self.sleepers().await) {
+            let steps = self.orders.steps(job).await.unwrap();
+            for name in self.ledger.awaited(job).unwrap_or_default() {
                 let step = steps
                     .iter()
                     .find(|step| step.name == name)
@@ -215,7 +223,7 @@ impl Scene {
                 let has_answer = step.value.is_some()
                     || step.children.is_some_and(|(_, live)| live == 0)
                     || step.deadline.is_some_and(|deadline| deadline <= self.world.now());
-                assert!(!has_answer, "job {} sleeps on {step:?}", job.id);
+                assert!(!has_answer, "job {job} sleeps on {step:?}");
             }
         }
     }
