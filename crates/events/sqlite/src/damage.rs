@@ -45,7 +45,7 @@ pub(crate) fn scan(
 ) -> Result<bool, Error> {
     let (mut statement, newest) = (sql.prepare_cached(SCAN)?, newest_offset(sql)?);
     while after < newest {
-        let (start, mut rows) = (after, statement.query([after])?);
+        let (start, mut previous, mut rows) = (after, after, statement.query([after])?);
         loop {
             let row = match rows.next().map_err(Error::from) {
                 Ok(Some(row)) => row,
@@ -54,13 +54,13 @@ pub(crate) fn scan(
                 Err(error) => return Err(error),
             };
             let seq = row.get(2)?;
-            if seq <= after || seq > newest {
+            if seq <= previous || seq > newest {
                 damage.note(seq, read(row).0);
             }
             if seq <= start || seq > newest {
                 continue;
             }
-            after = after.max(seq);
+            (previous, after) = (seq, after.max(seq));
             if let Some(json) = intact(row, seq, damage)
                 && each(seq, json)?.is_break()
             {

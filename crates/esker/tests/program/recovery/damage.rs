@@ -401,6 +401,9 @@ fn store_k12_an_event_with_the_offset_of_another_stops_no_query_and_no_export_hi
             assert!(ids_in(&exported.stdout).len() >= 5, "{offset}");
             assert_eq!(exported.code, Some(3), "{offset}");
         }
+        let copied = copy.run(&["copy", "rescued.db"]);
+        assert_eq!(copied.code, Some(3), "{offset}");
+        assert!(copied.stderr.contains("(1 or more)"), "{}", copied.stderr);
     }
 }
 
