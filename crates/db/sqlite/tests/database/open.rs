@@ -241,7 +241,7 @@ async fn cx_08_a_store_behind_links_flushes_the_log_of_the_real_file() {
     assert_eq!(fs::read(folder.path().join("link.db-wal")).unwrap(), b"");
 }
 
-/// Python has the file open, so a breaking upgrade is refused.
+/// Python has the file open, so a breaking upgrade is refused where the system shows that.
 #[cfg(target_os = "linux")]
 #[tokio::test]
 async fn db_28_the_program_before_an_additive_upgrade_keeps_running_and_can_start_again() {
@@ -266,6 +266,7 @@ async fn db_28_the_program_before_an_additive_upgrade_keeps_running_and_can_star
     upgrade(&[ADDS]).unwrap().close().await;
     write_note(&fx.db, 2).await.unwrap();
     write_note(&upgrade(&[]).unwrap(), 3).await.unwrap();
+    #[cfg(not(esker_portable))]
     assert!(matches!(upgrade(&[ADDS, "SELECT 1"]), Err(Error::InUse(_))));
     assert!(other.wait().unwrap().success());
     upgrade(&[ADDS, "DELETE FROM note"]).unwrap().close().await;
