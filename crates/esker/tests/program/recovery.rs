@@ -39,6 +39,13 @@ fn sign(seed: u64, kind: u16, tags: &[&str], content: &str) -> Event {
     Keys::from_seed(seed).sign(kind, Clock::system().now(), &tags, content)
 }
 
+/// The number of a table's first page in the folder's store.
+fn root_page(folder: &Folder, table: &str) -> usize {
+    let file = Connection::open(folder.path("esker.db")).unwrap();
+    let root = "SELECT rootpage FROM sqlite_schema WHERE name = ?1";
+    file.query_one(root, [table], |row| row.get::<_, u32>(0)).unwrap() as usize
+}
+
 fn notes(word: &str, count: i64) -> Vec<Event> {
     (0..count).map(|n| note(1, 1_700_000_000 + n, word)).collect()
 }

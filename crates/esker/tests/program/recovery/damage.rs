@@ -13,7 +13,7 @@ use esker_nostr::{Event, EventFields as _};
 use esker_testing::{postgres::Database, random::Random, thorough::scaled};
 use serde_json::json;
 
-use super::{COMMUNITY, ask, damage, folder, health, ids, ids_in, key, notes, offer, sign, sql};
+use super::{COMMUNITY, ask, damage, folder, health, ids, ids_in, key, notes, offer, root_page, sign, sql};
 use crate::support::{Client, Folder, Relay, lines, note, until};
 
 #[tokio::test]
@@ -346,15 +346,8 @@ async fn with_every_feature() -> (Folder, Vec<Event>) {
 #[tokio::test]
 async fn relay_101_no_misplaced_row_of_the_events_keeps_a_command_reading_the_rooms() {
     let (folder, _) = with_every_feature().await;
-    let (pristine, root) = (
-        folder.read("esker.db"),
-        "SELECT rootpage FROM sqlite_schema WHERE name = 'esker_events'",
-    );
-    let root: u32 = Connection::open(folder.path("esker.db"))
-        .unwrap()
-        .query_one(root, [], |row| row.get(0))
-        .unwrap();
-    let leaves = pages_of(&pristine, root as usize)
+    let pristine = folder.read("esker.db");
+    let leaves = pages_of(&pristine, root_page(&folder, "esker_events"))
         .into_iter()
         .filter(|(_, is_inner)| !is_inner);
     let mut errors = String::new();
@@ -377,12 +370,8 @@ async fn relay_101_no_misplaced_row_of_the_events_keeps_a_command_reading_the_ro
 fn store_k12_an_event_with_the_offset_of_another_stops_no_query_and_no_export_hides_its_loss() {
     let (folder, events) = (folder("search.enabled = false"), notes("intact", 7));
     folder.pipe(&["import", "-"], &lines(&events));
-    let root = "SELECT rootpage FROM sqlite_schema WHERE name = 'esker_events'";
-    let root: u32 = Connection::open(folder.path("esker.db"))
-        .unwrap()
-        .query_one(root, [], |row| row.get(0))
-        .unwrap();
-    let (pristine, page) = (folder.read("esker.db"), (root as usize - 1) * 4096);
+    let page = (root_page(&folder, "esker_events") - 1) * 4096;
+    let pristine = folder.read("esker.db");
     // The rows' places follow the page's header. Each row begins with two bytes for its size, and its offset.
     let third = u16::from_be_bytes([pristine[page + 12], pristine[page + 13]]);
     let place = page + usize::from(third) + 2;

@@ -7,7 +7,8 @@ use esker_testing::postgres::Database;
 use serde_json::{Value, json};
 
 use super::{
-    COMMUNITY, ask, damage, document, folder, has_text, ids, ids_in, key, names, notes, offer, sign, sql,
+    COMMUNITY, ask, damage, document, folder, has_text, ids, ids_in, key, names, notes, offer, root_page,
+    sign, sql,
 };
 use crate::support::{Client, Folder, Relay, lines, tests_folder, until};
 
@@ -261,10 +262,7 @@ async fn relay_104_a_new_store_that_has_taken_the_place_of_a_lost_one_has_no_dec
 async fn relay_104_requests_are_carried_over_from_a_store_whose_settings_are_unreadable() {
     let folder = folder(COMMUNITY);
     decide_after(&folder, || drop(folder.ok(&["backup", "saved.db"]))).await;
-    let root = "SELECT rootpage FROM sqlite_schema WHERE name = 'esker_stream_events'";
-    let file = esker_db_sqlite::rusqlite::Connection::open(folder.path("esker.db")).unwrap();
-    let root = file.query_one(root, [], |row| row.get::<_, u32>(0)).unwrap() as usize;
-    drop(file);
+    let root = root_page(&folder, "esker_stream_events");
     let mut bytes = folder.read("esker.db");
     bytes[(root - 1) * 4096..root * 4096].fill(0);
     folder.write("esker.db", bytes);
