@@ -3,6 +3,7 @@
 mod clients;
 #[cfg(target_os = "linux")]
 mod power_cuts;
+mod rights;
 mod state;
 
 use std::{
@@ -64,17 +65,18 @@ fn key(person: u64) -> String {
     Keys::from_seed(person).public().to_string()
 }
 
-fn token_until(expires: i64, person: u64, verb: &str, hashes: &[&str]) -> String {
+fn token_with(expires: i64, person: u64, verb: &str, more: &[[&str; 2]]) -> String {
     let expires = expires.to_string();
     let mut tags = vec![vec!["t", verb], vec!["expiration", &expires]];
-    tags.extend(hashes.iter().map(|hash| vec!["x", hash]));
+    tags.extend(more.iter().map(|tag| tag.to_vec()));
     let event = Keys::from_seed(person).sign(24242, Clock::system().now(), &tags, "");
     format!("\r\nAuthorization: Nostr {}", STANDARD.encode(event.json()))
 }
 
 /// The header with a token, after a line break.
 fn token(person: u64, verb: &str, hashes: &[&str]) -> String {
-    token_until(Clock::system().now() + 600, person, verb, hashes)
+    let tags: Vec<_> = hashes.iter().map(|hash| ["x", hash]).collect();
+    token_with(Clock::system().now() + 600, person, verb, &tags)
 }
 
 /// Sends the head of a request whose body has this length.
@@ -329,7 +331,7 @@ async fn relay_141_a_token_that_expires_during_an_upload_still_counts() {
     let mut stream = begin(
         &relay,
         "PUT /upload",
-        &token_until(expires, ANN, "upload", &[&hash(&bytes)]),
+        &token_with(expires, ANN, "upload", &[["x", &hash(&bytes)]]),
         bytes.len(),
     );
     stream.write_all(&bytes[..500_000]).unwrap();

@@ -1,0 +1,93 @@
+//! The edges of who may upload, read and list files (RELAY-141, 142, 146).
+
+use std::{io::Write as _, net::TcpStream};
+
+use esker_coord::Clock;
+use esker_nostr::{Keys, kind};
+
+use super::{
+    ANN, Answer, BEN, PICTURE, ask, begin, get, hash, key, serve, stored, token, token_with, upload,
+};
+use crate::support::{Client, Folder, Relay, until};
+
+/// Begins uploads of the picture, and returns when the relay waits for all their bodies.
+async fn running(folder: &Folder, relay: &Relay, person: u64, count: usize) -> Vec<TcpStream> {
+    let files = || folder.path("esker.db-media").read_dir().unwrap().count();
+    let (before, headers) = (stored(folder).len(), token(person, "upload", &[&hash(PICTURE)]));
+    let streams = (0..count).map(|_| begin(relay, "PUT /upload", &headers, PICTURE.len()));
+    let streams = streams.collect();
+    until(async || files() == before + count).await;
+    streams
+}
+
+fn finish(mut stream: TcpStream) -> u16 {
+    stream.write_all(PICTURE).unwrap();
+    Answer::read(stream).status
+}
+
+#[test]
+fn relay_141_a_token_for_another_server_or_another_file_reads_nothing() {
+    let (_folder, relay) = serve("policy.readers = 'allowed'\nrelay.url = 'wss://relay.example'");
+    upload(&relay, ANN, PICTURE);
+    let (own, other) = (hash(PICTURE), hash(b""));
+    for (tag, status) in [
+        (["x", &own], 200),
+        (["x", &other], 401),
+        (["server", "relay.example"], 200),
+        (["server", "other.example"], 401),
+    ] {
+        let headers = token_with(Clock::system().now() + 600, BEN, "get", &[tag]);
+        assert_eq!(
+            ask(&relay, &format!("GET /{own}"), &headers, b"").status,
+            status,
+            "{tag:?}"
+        );
+    }
+}
+
+#[tokio::test]
+async fn relay_142_an_author_has_at_most_32_uploads_at_once() {
+    let (folder, relay) = serve("");
+    assert_eq!(upload(&relay, ANN, b"first").status, 201);
+    let mut streams = running(&folder, &relay, ANN, 32).await;
+    assert_eq!(
+        [ANN, BEN].map(|person| upload(&relay, person, b"more").status),
+        [429, 201]
+    );
+    assert_eq!(finish(streams.remove(0)), 201);
+    assert_eq!(upload(&relay, ANN, b"last").status, 201);
+}
+
+#[tokio::test]
+async fn relay_146_a_ban_refuses_a_running_upload_and_takes_the_files_off_the_list() {
+    let (folder, relay) = serve("");
+    for (person, bytes) in [(ANN, &b"own"[..]), (ANN, b"shared"), (BEN, b"shared")] {
+        upload(&relay, person, bytes);
+    }
+    let mut streams = running(&folder, &relay, ANN, 1).await;
+    folder.ok(&["ban", &key(ANN)]);
+    until(async || get(&relay, None, b"own").status == 404).await;
+    assert_eq!((finish(streams.remove(0)), stored(&folder)), (403, vec![3, 6]));
+    let list = ask(
+        &relay,
+        &format!("GET /list/{}", key(ANN)),
+        &token(ANN, "list", &[]),
+        b"",
+    )
+    .json();
+    assert_eq!((&list[0]["size"], list.get(1)), (&6.into(), None));
+}
+
+#[tokio::test]
+async fn relay_146_a_request_to_vanish_spares_what_was_uploaded_over_five_minutes_after_its_date() {
+    let (folder, relay) = serve("relay.url = 'ws://localhost'");
+    let mut client = Client::connect(&relay).await;
+    for (person, bytes, age) in [(ANN, PICTURE, 301), (BEN, b"gone", 300)] {
+        let date = upload(&relay, person, bytes).json()["uploaded"].as_i64().unwrap() - age;
+        let request = Keys::from_seed(person).sign(kind::VANISH, date, &[vec!["relay", "ALL_RELAYS"]], "");
+        client.offer(&request).await.unwrap();
+    }
+    until(async || get(&relay, None, b"gone").status == 404).await;
+    assert!(get(&relay, None, PICTURE).body == PICTURE);
+    until(async || stored(&folder) == [PICTURE.len() as u64]).await;
+}
