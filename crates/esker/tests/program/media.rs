@@ -521,6 +521,7 @@ fn relay_144_reading_follows_the_relays_readers() {
         let png = [PICTURE, &secret].concat();
         for (declared, bytes) in [
             ("application/octet-stream", &*png),
+            ("video/mp2t", &noise(1000)),
             ("application/x-www-form-urlencoded", b"the minutes of our meeting"),
         ] {
             upload_as(&relay, ANN, declared, bytes);

@@ -151,3 +151,63 @@ async fn carry_out_bans(node: &Node, settled: &mut HashSet<i64>) -> Result<(), S
     }
     Ok(())
 }
+
+#[cfg(test)]
+mod tests {
+    use std::fs;
+
+    use esker_events_api::Options;
+    use esker_events_memory::MemoryStore;
+
+    use super::*;
+    use crate::{
+        media::{ByLink, Folder, MediaOptions, Storage},
+        settings::{Fixed, Rules, Settings},
+    };
+
+    #[tokio::test]
+    async fn relay_143_bytes_go_only_when_their_upload_is_over_and_has_not_stored_them() {
+        let folder = tempfile::tempdir().unwrap();
+        let options = MediaOptions {
+            file_bytes: 1,
+            author_bytes: None,
+            total_bytes: None,
+            by_link: ByLink::None,
+        };
+        let storage = Folder {
+            path: folder.path().to_owned(),
+            free_space: |_| None,
+        };
+        let media = Media::new(options, Storage::Folder(storage));
+        let store = Arc::new(MemoryStore::open(Options::default()));
+        let node = Node::in_memory(store, Settings::new(Fixed::default(), Rules::default()));
+
+        // An upload seems to begin in the future after the clock was set back. One without a reservation has stored its file.
+        let mut edit = Edit::begin(&node).await.unwrap();
+        let names = [Some(3600), Some(3601), Some(-3600), Some(-3601), None].map(|age| {
+            let name = new_name();
+            fs::write(folder.path().join(&name), "").unwrap();
+            if let Some(age) = age {
+                let (owner, began) = (String::new(), node.clock.now() - age);
+                edit.loose.insert(
+                    name.clone(),
+                    Some(Reservation {
+                        owner,
+                        size: 0,
+                        began,
+                    }),
+                );
+            }
+            name
+        });
+        edit.commit().await.unwrap();
+        let left = || names.each_ref().map(|name| folder.path().join(name).exists());
+
+        assert!(media.remove_slice(&node).await.unwrap());
+        assert_eq!(left(), [true, false, true, false, true]);
+        for name in &names {
+            media.abandon(&node, name).await;
+        }
+        assert_eq!(left(), [false, false, false, false, true]);
+    }
+}

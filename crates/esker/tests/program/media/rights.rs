@@ -1,12 +1,13 @@
-//! The edges of who may upload, read and list files (RELAY-141, 142, 146).
+//! The edges of who may upload, read, list and report files (RELAY-140 to 142, 146).
 
 use std::{io::Write as _, net::TcpStream};
 
 use esker_coord::Clock;
 use esker_nostr::{Keys, kind};
+use serde_json::Value;
 
 use super::{
-    ANN, Answer, BEN, PICTURE, ask, begin, get, hash, key, serve, stored, token, token_with, upload,
+    ANN, Answer, BEN, PICTURE, STRANGER, ask, begin, get, hash, key, serve, stored, token, token_with, upload,
 };
 use crate::support::{Client, Folder, Relay, until};
 
@@ -23,6 +24,50 @@ async fn running(folder: &Folder, relay: &Relay, person: u64, count: usize) -> V
 fn finish(mut stream: TcpStream) -> u16 {
     stream.write_all(PICTURE).unwrap();
     Answer::read(stream).status
+}
+
+#[test]
+fn relay_140_a_report_is_checked_like_any_event() {
+    let (_folder, relay) = serve("");
+    let own = hash(PICTURE);
+    let report = |person, more: &[Vec<&str>]| {
+        let tags = [&[vec!["x", &own, "spam"]], more].concat();
+        let event = Keys::from_seed(person).sign(1984, Clock::system().now(), &tags, "");
+        serde_json::from_slice::<Value>(event.json()).unwrap()
+    };
+    let mut forged = report(ANN, &[]);
+    forged["sig"] = "1".repeat(128).into();
+    let reports = [
+        forged,
+        report(ANN, &[vec!["h", "room"]]),
+        report(STRANGER, &[]),
+        report(BEN, &[]),
+    ];
+    assert_eq!(
+        reports.map(|report| ask(&relay, "PUT /report", "", report.to_string().as_bytes()).status),
+        [400, 400, 403, 200]
+    );
+}
+
+#[test]
+fn relay_141_only_a_local_client_may_name_the_server_by_its_address() {
+    let (_folder, relay) = serve("relay.url = 'wss://relay.example'\nproxy.trusted = ['127.0.0.1']");
+    let token = token_with(
+        Clock::system().now() + 600,
+        ANN,
+        "list",
+        &[["server", "127.0.0.1"]],
+    );
+    let list = |more| {
+        ask(
+            &relay,
+            &format!("GET /list/{}", key(ANN)),
+            &format!("{token}{more}"),
+            b"",
+        )
+        .status
+    };
+    assert_eq!(["", "\r\nX-Forwarded-For: 203.0.113.9"].map(list), [200, 401]);
 }
 
 #[test]
