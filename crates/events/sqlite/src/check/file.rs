@@ -11,7 +11,7 @@ use esker_events_api::{CheckReport, Part, Reporter, check::found};
 
 use crate::SCHEMA;
 
-const ADVICE: &str = "restore a backup, or save the events with `esker export`";
+const ADVICE: &str = "restore a backup, or save the rest with `esker copy` or, if that fails, `esker export`";
 
 /// The columns that the event store's tables should have, but lack. SQLite does not notice damage to a name.
 fn missing_columns(file: &Connection) -> Result<Vec<String>, Error> {
