@@ -1,19 +1,26 @@
 //! Plain responses and refusals, which all routes share.
 
-use std::time::UNIX_EPOCH;
+use std::{
+    sync::Arc,
+    time::{Duration, UNIX_EPOCH},
+};
 
-use axum::{body::Body, extract::Extension, response::Response};
+use axum::{
+    body::Body,
+    extract::{Extension, State},
+    response::Response,
+};
 use bytes::Bytes;
 use hyper::{
     HeaderMap, Method, StatusCode, Uri,
     header::{
         ACCESS_CONTROL_ALLOW_HEADERS, ACCESS_CONTROL_ALLOW_METHODS, ACCESS_CONTROL_ALLOW_ORIGIN,
-        ACCESS_CONTROL_MAX_AGE, ALLOW, CONNECTION, CONTENT_TYPE, HeaderValue, RETRY_AFTER, VARY,
+        ACCESS_CONTROL_MAX_AGE, ALLOW, CONNECTION, CONTENT_TYPE, DATE, HeaderValue, RETRY_AFTER, VARY,
         X_CONTENT_TYPE_OPTIONS,
     },
 };
 
-use super::site::Peer;
+use super::site::{Peer, Site};
 use crate::node::Node;
 
 /// The answer to a client that looks for the relay at another path than its own, if it does.
@@ -48,8 +55,23 @@ pub(super) async fn not_served(method: Method) -> Response {
 #[derive(Clone)]
 pub(crate) struct KeepAlive;
 
-/// Ends the connection after a response, unless it becomes a WebSocket or is [kept alive](KeepAlive).
-pub(super) async fn last(Extension(peer): Extension<Peer>, mut response: Response) -> Response {
+/// The last second that HTTP can name, in the year 9999.
+const LAST_DATE: i64 = 253_402_300_799;
+
+/// hyper's own date stands still after the clock is set back, until the clock has caught up.
+fn date(response: &mut Response, now: i64) {
+    let now = UNIX_EPOCH + Duration::from_secs(now.clamp(0, LAST_DATE).unsigned_abs());
+    let now = HeaderValue::try_from(httpdate::fmt_http_date(now)).expect("it is printable");
+    response.headers_mut().entry(DATE).or_insert(now);
+}
+
+/// Dates a response, and ends the connection after it, unless it becomes a WebSocket or is [kept alive](KeepAlive).
+pub(super) async fn last(
+    State(site): State<Arc<Site>>,
+    Extension(peer): Extension<Peer>,
+    mut response: Response,
+) -> Response {
+    date(&mut response, site.node.clock.now());
     if peer.is_encrypted && response.extensions().get::<KeepAlive>().is_some() {
         peer.note_progress();
     } else if response.status() != StatusCode::SWITCHING_PROTOCOLS {

@@ -5,7 +5,7 @@ use std::{collections::HashMap, net::IpAddr, sync::Arc};
 use axum::{
     Router,
     extract::{Extension, Request, State},
-    middleware::{Next, from_fn_with_state, map_response},
+    middleware::{Next, from_fn_with_state, map_response_with_state},
     response::Response,
     routing::get,
 };
@@ -85,7 +85,7 @@ fn routes(site: &Arc<Site>) -> Router {
         .layer(from_fn_with_state(Arc::clone(site), upgrade::websocket))
         .layer(from_fn_with_state(Arc::clone(site), name_client))
         .route("/proxyz", super::proxy_check::route())
-        .layer(map_response(response::last))
+        .layer(map_response_with_state(Arc::clone(site), response::last))
         .with_state(Arc::clone(site))
 }
 

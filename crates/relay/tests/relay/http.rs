@@ -26,6 +26,23 @@ async fn get(relay: &TestRelay, request: &str) -> (String, String) {
 }
 
 #[tokio::test]
+async fn relay_77_the_date_of_a_response_follows_a_clock_that_is_set_back() {
+    let config = config();
+    let clock = config.clock.clone();
+    let relay = TestRelay::with_config(config, Arc::new(memory()));
+    for (now, date) in [
+        (2_000_000_000, "wed, 18 may 2033 03:33:20"),
+        (1_700_000_000, "tue, 14 nov 2023 22:13:20"),
+        (300_000_000_000, "fri, 31 dec 9999 23:59:59"),
+        (-1, "thu, 01 jan 1970 00:00:00"),
+    ] {
+        clock.set(now);
+        let (head, _) = get(&relay, "GET /healthz HTTP/1.1").await;
+        assert!(head.contains(&format!("\r\ndate: {date} gmt")), "{head}");
+    }
+}
+
+#[tokio::test]
 async fn relay_09_the_document_is_true_and_open_to_every_page() {
     let limits = Limits {
         limit_max: 77,
