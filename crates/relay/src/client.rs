@@ -4,6 +4,7 @@ use std::{
     collections::HashMap,
     net::{IpAddr, Ipv6Addr},
     panic::RefUnwindSafe,
+    sync::OnceLock,
     time::Instant,
 };
 
@@ -20,7 +21,8 @@ pub(crate) const KEYS_MAX: usize = 64;
 #[derive(Debug)]
 pub struct Client {
     address: IpAddr,
-    challenge: [u8; 16],
+    /// It is drawn on first use, since a plain HTTP request needs none.
+    challenge: OnceLock<[u8; 16]>,
     keys: RwLock<SortedList<PublicKey>>,
     /// True if it may mean the relay by a loopback address, because it is on the relay's machine.
     pub(crate) is_local: bool,
@@ -48,7 +50,7 @@ impl Client {
     pub(crate) fn new(address: IpAddr) -> Self {
         Self {
             address: address.to_canonical(),
-            challenge: random(),
+            challenge: OnceLock::new(),
             keys: RwLock::default(),
             is_local: false,
             read_answers: Mutex::default(),
@@ -82,7 +84,7 @@ impl Client {
 
     /// The text that the client signs to prove that it holds a key.
     pub(crate) fn challenge(&self) -> String {
-        hex::encode(&self.challenge)
+        hex::encode(self.challenge.get_or_init(random))
     }
 
     /// Sends the challenge, as at the beginning of the connection.

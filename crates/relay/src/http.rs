@@ -12,6 +12,7 @@ mod management;
 mod metrics;
 pub(crate) mod pages;
 pub(crate) mod people;
+mod progress;
 mod proxy_check;
 pub(crate) mod queries;
 pub(crate) mod response;
@@ -24,7 +25,7 @@ use std::{
         Arc,
         atomic::{AtomicBool, Ordering},
     },
-    time::{Duration, Instant},
+    time::Instant,
 };
 
 use hyper::{
@@ -40,12 +41,11 @@ use hyper_util::{
 };
 use tokio::{
     io::{copy, sink},
-    sync::watch,
     time::timeout,
 };
 
 pub use self::console::{sign_in_path, sign_in_path_of};
-use self::site::FORWARDED_PROTO;
+use self::{progress::Progress, site::FORWARDED_PROTO};
 pub(crate) use self::{
     routes::Hosts,
     site::{Front, Panel, Peer, Site, Surface},
@@ -69,14 +69,14 @@ pub(crate) async fn serve(
     permit: ConnectionPermit,
 ) {
     let account = Arc::clone(permit.account());
-    let streams = Arc::new(watch::Sender::new(false));
+    let progress = Arc::new(Progress::new());
     let is_encrypted = matches!(stream, Socket::Right(_));
     let peer = Peer {
         is_encrypted,
         client: Arc::new(client),
         permit: Arc::new(permit),
         is_inside: false,
-        streams: Arc::clone(&streams),
+        progress: Arc::clone(&progress),
     };
     let has_request = Arc::new(AtomicBool::new(false));
     let has_upload = Arc::new(AtomicBool::new(false));
@@ -122,7 +122,7 @@ pub(crate) async fn serve(
                 tracing::debug!(%error, "an HTTP connection failed");
             }
         }
-        () = overdue(2 * limits.request_timeout(), streams.subscribe()) => relay.node.counters.stalled.increment(),
+        () = progress.stalled(2 * limits.request_timeout()) => relay.node.counters.stalled.increment(),
         () = account.revoked() => relay.node.counters.over_memory.increment(),
     }
     let Some(rest) = connection.into_parts() else {
@@ -140,12 +140,5 @@ pub(crate) async fn serve(
         tracing::warn!(
             "a client speaks TLS to the plain port; for wss://, configure `[tls]` or a reverse proxy, and connect to its port"
         );
-    }
-}
-
-/// Returns when the exchange has taken too long. The time of a stream does not count.
-async fn overdue(limit: Duration, mut streams: watch::Receiver<bool>) {
-    while let Ok(Ok(())) = timeout(limit, streams.changed()).await {
-        let _ = streams.wait_for(|streams| !streams).await;
     }
 }

@@ -1,12 +1,13 @@
 //! Pictures and files (Blossom, RELAY-140 to 149).
 //!
-//! - `catalog.rs` has what the store knows of them, and `storage.rs` their bytes.
+//! - `catalog.rs` has what the store knows of them, and `storage.rs` their bytes. `cache.rs` keeps the small ones in memory.
 //! - `routes.rs` finds the request; `upload.rs` and `download.rs` answer the two large ones. `token.rs` tells who asks, and
 //!   `types.rs` what a browser may show.
 //! - `upkeep.rs` removes bytes that nothing refers to, and the files of bans that can no longer be undone.
 //! - `part.rs`, `check.rs` and `mirror.rs` take them through copies, restores, checks and backups.
 //! - `page.rs` is their page of the console.
 
+mod cache;
 mod catalog;
 mod check;
 mod download;

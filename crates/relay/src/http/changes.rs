@@ -58,7 +58,7 @@ async fn begin(
     };
     let stream = EventStream::new(&question, settings, peer.permit.account());
     tokio::spawn(async move {
-        peer.streams.send_replace(true);
+        peer.progress.suspend();
         let account = peer.permit.account();
         connection::run(
             relay,
@@ -68,7 +68,7 @@ async fn begin(
             stream.sink,
         )
         .await;
-        peer.note_progress();
+        peer.progress.note();
     });
     let begun = stream.begun.await;
     begun.map_err(|_| "error: the relay is shutting down")??;

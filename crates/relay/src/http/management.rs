@@ -1,11 +1,10 @@
 //! The management of the relay by programs (NIP-86, RELAY-10).
 
-use std::{collections::BTreeMap, sync::Arc};
+use std::collections::BTreeMap;
 
 use axum::{
     body::{Body, to_bytes},
-    extract::{Request, State},
-    middleware::Next,
+    extract::Request,
     response::Response,
 };
 use hyper::{
@@ -44,15 +43,12 @@ pub(super) fn is_call(request: &Request) -> bool {
     request.method() == Method::POST && media.is_some_and(|media| media.starts_with(RPC.as_bytes()))
 }
 
-/// Answers a call at the relay's endpoint, and passes on every other request.
-pub(super) async fn calls(State(site): State<Arc<Site>>, request: Request, next: Next) -> Response {
-    if !is_call(&request) {
-        return next.run(request).await;
-    }
+/// Answers a call at the relay's endpoint.
+pub(super) async fn call(site: &Site, request: Request) -> Response {
     if let Some(response) = response::off_endpoint(&site.node, request.uri()) {
         return response;
     }
-    let (status, answer) = match answer(&site, request).await {
+    let (status, answer) = match answer(site, request).await {
         Ok(result) => (StatusCode::OK, json!({ "result": result })),
         Err((status, error)) => (status, json!({ "error": error })),
     };

@@ -22,14 +22,14 @@ const NOSTR_JSON: &str = "application/nostr+json";
 
 /// Answers a request for the NIP-11 document, and the preflight that a browser sends before it. Passes on every other
 /// request.
-pub(super) async fn document(State(site): State<Arc<Site>>, request: Request, next: Next) -> Response {
+pub(super) async fn document(site: &Site, request: Request, next: Next) -> Response {
     match *request.method() {
         Method::OPTIONS => preflight(),
         Method::GET | Method::HEAD if accepts_nostr_json(request.headers()) => {
             if let Some(response) = off_endpoint(&site.node, request.uri()) {
                 return response;
             }
-            let epoch = site.epoch.get(|known| epoch(&site, known.flatten())).await;
+            let epoch = site.epoch.get(|known| epoch(site, known.flatten())).await;
             let mut response = with_type(
                 site.node.settings().document(epoch).to_string().into(),
                 NOSTR_JSON,

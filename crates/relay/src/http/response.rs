@@ -73,7 +73,7 @@ pub(super) async fn last(
 ) -> Response {
     date(&mut response, site.node.clock.now());
     if peer.is_encrypted && response.extensions().get::<KeepAlive>().is_some() {
-        peer.note_progress();
+        peer.progress.note();
     } else if response.status() != StatusCode::SWITCHING_PROTOCOLS {
         let headers = response.headers_mut();
         headers.append(CONNECTION, HeaderValue::from_static("close"));

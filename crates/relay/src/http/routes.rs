@@ -14,7 +14,7 @@ use hyper::{HeaderMap, Method, StatusCode};
 use super::{
     changes, console, html, management, metrics, pages,
     response::{self, plain},
-    site::{Front, Peer, Site},
+    site::{Peer, Site},
     upgrade,
 };
 use crate::{client::Client, net::proxies::is_forwarded, url::Url};
@@ -48,6 +48,9 @@ impl Hosts {
 
     /// The routes of the relay that a request is for. The port does not matter, since a proxy has one of its own.
     pub(super) fn routes(&self, headers: &HeaderMap) -> Router {
+        if self.others.is_empty() {
+            return self.first.clone();
+        }
         let host = Url::of_request(headers);
         let other = host.and_then(|host| self.others.get(&host.host()));
         other.unwrap_or(&self.first).clone()
@@ -58,7 +61,7 @@ impl Hosts {
 /// contain anything.
 fn routes(site: &Arc<Site>) -> Router {
     let mounted = site.surface.mounted.clone().fallback(response::not_served);
-    let mut routes = Router::new()
+    Router::new()
         .route("/", get(pages::landing))
         .route("/healthz", get(pages::health))
         .route("/readyz", get(pages::ready))
@@ -73,31 +76,37 @@ fn routes(site: &Arc<Site>) -> Router {
                 .with_state(Arc::clone(&site.node))
                 .layer(from_fn_with_state(Arc::clone(site), endpoint)),
         )
-        .layer(from_fn_with_state(Arc::clone(site), pages::document))
-        .layer(from_fn_with_state(Arc::clone(site), management::calls));
-    if let Some(front) = &site.surface.front {
-        routes = routes.layer(from_fn_with_state(
-            (Arc::clone(site), Arc::clone(front)),
-            ask_front,
-        ));
-    }
-    routes
-        .layer(from_fn_with_state(Arc::clone(site), upgrade::websocket))
-        .layer(from_fn_with_state(Arc::clone(site), name_client))
+        .layer(from_fn_with_state(Arc::clone(site), intercept))
         .route("/proxyz", super::proxy_check::route())
         .layer(map_response_with_state(Arc::clone(site), response::last))
         .with_state(Arc::clone(site))
 }
 
-async fn ask_front(
-    State((site, front)): State<(Arc<Site>, Arc<dyn Front>)>,
-    request: Request,
+/// Answers the requests that no route describes. It is one layer, because each layer clones all inner ones for every request.
+async fn intercept(
+    State(site): State<Arc<Site>>,
+    Extension(peer): Extension<Peer>,
+    mut request: Request,
     next: Next,
 ) -> Response {
-    match front.answer(&site, request) {
-        Ok(answer) => answer.await,
-        Err(request) => next.run(*request).await,
+    let peer = match name_client(&site, peer, &request) {
+        Ok(peer) => peer,
+        Err((status, reason)) => return plain(status, reason),
+    };
+    if let Some(response) = upgrade::websocket(&site, &peer, &mut request) {
+        return response;
     }
+    request.extensions_mut().insert(peer);
+    if let Some(front) = &site.surface.front {
+        request = match Arc::clone(front).answer(&site, request) {
+            Ok(answer) => return answer.await,
+            Err(request) => *request,
+        };
+    }
+    if management::is_call(&request) {
+        return Box::pin(management::call(&site, request)).await;
+    }
+    pages::document(&site, request, next).await
 }
 
 /// Serves the landing page at the relay's own path, and `/changes` under it.
@@ -118,21 +127,16 @@ async fn endpoint(
 }
 
 /// Finds out where the client is, from the header of a proxy if there is one (RELAY-22), and refuses blocked addresses.
-async fn name_client(
-    State(site): State<Arc<Site>>,
-    Extension(peer): Extension<Peer>,
-    mut request: Request,
-    next: Next,
-) -> Response {
+fn name_client(site: &Site, peer: Peer, request: &Request) -> Result<Peer, (StatusCode, &'static str)> {
     let behind = site
         .proxies
         .client_behind(peer.client.address(), request.headers())
         .filter(|_| !peer.is_encrypted);
     if behind.is_some_and(|address| peer.permit.count_for(address).is_err()) {
-        return plain(
+        return Err((
             StatusCode::TOO_MANY_REQUESTS,
             "too many connections from your IP address\n",
-        );
+        ));
     }
     let (settings, mut client) = (
         site.node.snapshot(),
@@ -144,21 +148,18 @@ async fn name_client(
     // A relay in a container sees the clients of its own machine at a private address.
     client.is_local = is_inside && (address.is_loopback() || settings.fixed.urls.is_empty());
     // An operator who has blocked their own address could not take it back.
-    let is_for_operators = console::has_path(request.uri().path()) || management::is_call(&request);
+    let is_for_operators = console::has_path(request.uri().path()) || management::is_call(request);
     if !is_for_operators && settings.stored.blocks(address) {
-        return plain(
+        return Err((
             StatusCode::FORBIDDEN,
             "your IP address is blocked on this relay\n",
-        );
+        ));
     }
-    drop(settings);
-    let client = Arc::new(client);
-    request.extensions_mut().insert(Peer {
-        client,
+    Ok(Peer {
+        client: Arc::new(client),
         is_inside,
         ..peer
-    });
-    next.run(request).await
+    })
 }
 
 fn is_private(address: IpAddr) -> bool {

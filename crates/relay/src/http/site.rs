@@ -7,9 +7,9 @@ use esker_coord_api::{Controls, Inspection};
 use esker_db_api::BoxFuture;
 use hyper::HeaderMap;
 use maud::Markup;
-use tokio::sync::{Mutex, watch};
+use tokio::sync::Mutex;
 
-use super::{cached::Cached, health::Health};
+use super::{cached::Cached, health::Health, progress::Progress};
 use crate::{
     client::Client,
     finding::{Finding, Probe},
@@ -118,13 +118,5 @@ pub(crate) struct Peer {
     pub(super) is_inside: bool,
     /// True if it connected to the TLS port, which is never behind a proxy.
     pub(super) is_encrypted: bool,
-    /// True while the response is a stream, which has time limits of its own. Each change starts the time of the exchange anew.
-    pub(crate) streams: Arc<watch::Sender<bool>>,
-}
-
-impl Peer {
-    /// Gives a long transfer that has moved on the time of a whole exchange again.
-    pub(crate) fn note_progress(&self) {
-        self.streams.send_replace(false);
-    }
+    pub(crate) progress: Arc<Progress>,
 }

@@ -2,12 +2,7 @@
 
 use std::sync::Arc;
 
-use axum::{
-    body::Body,
-    extract::{Extension, Request, State},
-    middleware::Next,
-    response::Response,
-};
+use axum::{body::Body, extract::Request, response::Response};
 use hyper::{
     StatusCode,
     header::{
@@ -31,24 +26,19 @@ use crate::{
     protocol::connection,
 };
 
-/// Answers a request for a WebSocket, and passes on every other request.
-pub(super) async fn websocket(
-    State(site): State<Arc<Site>>,
-    Extension(peer): Extension<Peer>,
-    mut request: Request,
-    next: Next,
-) -> Response {
-    match Handshake::read(request.method(), request.version(), request.headers()) {
-        None => next.run(request).await,
-        Some(_) if let Some(response) = off_endpoint(&site.node, request.uri()) => response,
-        Some(Ok(handshake)) => {
-            let upgrade = hyper::upgrade::on(&mut request);
+/// Answers a request for a WebSocket. Returns `None` for any other request.
+pub(super) fn websocket(site: &Arc<Site>, peer: &Peer, request: &mut Request) -> Option<Response> {
+    let handshake = Handshake::read(request.method(), request.version(), request.headers())?;
+    Some(match handshake {
+        _ if let Some(response) = off_endpoint(&site.node, request.uri()) => response,
+        Ok(handshake) => {
+            let upgrade = hyper::upgrade::on(request);
             let agreed = handshake.deflate.as_ref();
             let deflate = agreed.map(|(agreement, _)| Deflating::new(Arc::clone(&site.deflate), *agreement));
-            tokio::spawn(serve(site, peer, upgrade, deflate));
+            tokio::spawn(serve(Arc::clone(site), peer.clone(), upgrade, deflate));
             switching(handshake)
         }
-        Some(Err(HandshakeError::Version)) => {
+        Err(HandshakeError::Version) => {
             let mut response = plain(
                 StatusCode::UPGRADE_REQUIRED,
                 "this relay supports only WebSocket version 13\n",
@@ -59,8 +49,8 @@ pub(super) async fn websocket(
             headers.insert(SEC_WEBSOCKET_VERSION, HeaderValue::from_static("13"));
             response
         }
-        Some(Err(HandshakeError::Malformed(reason))) => plain(StatusCode::BAD_REQUEST, reason),
-    }
+        Err(HandshakeError::Malformed(reason)) => plain(StatusCode::BAD_REQUEST, reason),
+    })
 }
 
 /// Takes the socket back from hyper once the response is sent, and serves the WebSocket until it ends. Nothing of

@@ -18,7 +18,7 @@ use hyper::{
 };
 
 use super::{
-    ByLink, Media, Refusal,
+    ByLink, Media, Refusal, cache,
     catalog::{self, File},
     storage::CHUNK,
     token::Token,
@@ -149,9 +149,7 @@ impl Media {
 
     /// Each chunk that the client takes gives it time for the next.
     async fn body(&self, request: &Parts, file: &File, range: Range<u64>) -> Result<Body, Refusal> {
-        let chunks = self
-            .storage
-            .read(&file.name, range)
+        let chunks = cache::read(&self.storage, file, range)
             .await
             .map_err(|error| self.failed("read", &error))?;
         let peer = request
@@ -162,7 +160,7 @@ impl Media {
         let mut memory = Charge::new(peer.permit.account());
         Ok(Body::from_stream(chunks.inspect(move |_| {
             memory.set(CHUNK);
-            peer.note_progress();
+            peer.progress.note();
         })))
     }
 }

@@ -275,7 +275,7 @@ impl Media {
                 part.map_err(|_| Refusal::new(StatusCode::BAD_REQUEST, "the upload has ended early"))?;
             head.extend_from_slice(&part[..part.len().min(types::HEAD - head.len())]);
             if chunk.len() / PROGRESS != (chunk.len() + part.len()) / PROGRESS {
-                peer.note_progress();
+                peer.progress.note();
             }
             if chunk.len() + part.len() > CHUNK {
                 let full = chunk.split().freeze();
@@ -296,9 +296,9 @@ impl Media {
             ));
         }
         // The rest is the relay's own work, which has its own time limits.
-        peer.streams.send_replace(true);
+        peer.progress.suspend();
         let finished = async { writer.write(chunk).await.and(writer.finish().await) }.await;
-        peer.note_progress();
+        peer.progress.note();
         finished.map_err(failed)?;
         self.note_success();
         let (media_type, is_inline) =
