@@ -10,6 +10,7 @@ mod ports;
 mod state;
 
 use std::{
+    io::ErrorKind,
     path::PathBuf,
     sync::{Arc, OnceLock},
     time::Duration,
@@ -36,6 +37,9 @@ use crate::{
 };
 
 const CHECK: &str = "certificate";
+
+const ACCESS_REMEDY: &str =
+    "; let a group read it, and add the relay to that group (under systemd, with `SupplementaryGroups`)";
 
 /// The most seconds between two looks for a new certificate.
 const LOOK: i64 = 60;
@@ -137,7 +141,14 @@ impl Identity {
             return Ok(());
         };
         let read = |path: &PathBuf| {
-            std::fs::read(path).map_err(|error| format!("cannot read {}: {error}", path.display()))
+            std::fs::read(path).map_err(|error| {
+                let remedy = if error.kind() == ErrorKind::PermissionDenied {
+                    ACCESS_REMEDY
+                } else {
+                    ""
+                };
+                format!("cannot read {}: {error}{remedy}", path.display())
+            })
         };
         let pem = [read(certificate)?, b"\n".to_vec(), read(key)?].concat();
         self.take(&String::from_utf8_lossy(&pem)).map_err(|why| {
@@ -161,7 +172,7 @@ impl Identity {
                 return Err(fault);
             }
             Some(fault) => tracing::warn!(host, "clients will refuse the certificate: {fault}"),
-            None => tracing::info!(host, "serving a new certificate"),
+            None => tracing::info!(host, "loaded a certificate"),
         }
         self.current.store(Some(Arc::new(new)));
         Ok(())
@@ -179,7 +190,11 @@ impl Identity {
         };
         let entry = Entry::load(node, &self.key(authority)).await?;
         let unusable = entry.pem.as_ref().and_then(|pem| self.take(pem).err());
-        *self.failure.lock() = entry.error.or(unusable);
+        let next = duration((entry.due_at() - node.clock.now()).max(0));
+        let failure = entry
+            .error
+            .map(|error| format!("{error}; the next attempt is in {next}"));
+        *self.failure.lock() = failure.or(unusable);
         Ok(())
     }
 

@@ -37,7 +37,7 @@ root, it writes the package's /etc/esker.toml if that exists and ./esker.toml do
 absolute path of the store, so it works from any folder.
 
 An existing file is replaced only with your consent, and a copy stays beside it. The new file keeps its store, listen, \
-[proxy], [tls], [media], and the relay's name and description.
+[proxy], [tls], [media], and the relay's name and description. `--set tls.acme=false` goes back to a reverse proxy.
 
 Purposes:
   public      anyone reads and writes, within rate limits
@@ -109,6 +109,14 @@ pub(crate) fn run(args: &Init, mut sources: Sources, in_json: bool) -> anyhow::R
     after
         .check_together()
         .context("nothing was written, because the new file would not be valid")?;
+    let needs_port = recipe.acme && !before.tls.is_on() && after.tls.listen.is_none();
+    if args.start && needs_port && starting::is_taken(recipe.url.port) {
+        return Err(Usage(format!(
+            "nothing was written, because another program has port {}; stop it, or leave out --acme and use it as a reverse proxy",
+            recipe.url.port
+        ))
+        .into());
+    }
     let losses = Losses::between(&before, &after);
     if exists && !args.replace {
         questions::confirm_replacing(&path, &losses)?;
@@ -160,7 +168,7 @@ pub(crate) fn run(args: &Init, mut sources: Sources, in_json: bool) -> anyhow::R
     output::line(steps::text(&recipe, &path, listen, proxy.as_ref(), state))?;
     if let Some(link) = link {
         output::line(format_args!(
-            "\nThe relay is running. This link signs you in to its console, once and within ten minutes:\n\n{link}"
+            "\nThe relay is running. This link signs you in to its console, once and within ten minutes;\n`sudo esker admin` prints another:\n\n{link}"
         ))?;
     }
     Ok(Exit::Done)

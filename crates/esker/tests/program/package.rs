@@ -3,19 +3,20 @@
 
 use std::{
     fs,
+    net::TcpListener,
     os::unix::fs::{MetadataExt as _, chown, symlink},
     process::Command,
 };
 
-use crate::support::{Done, Folder, lines, note};
+use crate::support::{Done, Folder, free_port, lines, note};
 
-const SERVICE: u32 = 61_234;
+pub(crate) const SERVICE: u32 = 61_234;
 
-struct Machine(Folder);
+pub(crate) struct Machine(pub(crate) Folder);
 
 impl Machine {
     /// The folders as systemd leaves them, if this user may mount them.
-    fn new() -> Option<Self> {
+    pub(crate) fn new() -> Option<Self> {
         let allowed = Command::new("unshare").args(["--mount", "true"]).output();
         if !allowed.is_ok_and(|done| done.status.success()) {
             eprintln!("skipped: this test needs root and `unshare --mount`");
@@ -33,7 +34,7 @@ impl Machine {
     }
 
     /// Runs a script, which must succeed.
-    fn sh(&self, script: &str) -> Done {
+    pub(crate) fn sh(&self, script: &str) -> Done {
         let start = "mount --bind lib /var/lib; mount --bind etc /etc; cd home; esker() { \"$0\" \"$@\"; }";
         let mut command = Command::new("unshare");
         command.args([
@@ -140,4 +141,27 @@ fn relay_82_only_the_files_of_an_index_change_their_owner() {
     for name in ["home/soft", "home/hard", "home/a.db-search/notes"] {
         assert_eq!(machine.owner(name), 0, "{name}");
     }
+}
+
+#[test]
+fn relay_136_init_does_not_restart_the_service_on_a_port_that_is_taken() {
+    let Some(machine) = Machine::new() else { return };
+    let port = free_port();
+    let taken = TcpListener::bind(("127.0.0.2", port)).unwrap();
+    let init = format!(
+        "mount -t tmpfs none /run; mkdir -p /run/systemd/system; ln -sf /bin/false systemctl; \
+         ! PATH=. esker init public --url wss://relay.test:{port} --operator {} --acme --replace --start",
+        esker_nostr::Keys::from_seed(1).public()
+    );
+    let before = machine.0.read("etc/esker.toml");
+    let done = machine.sh(&init);
+    assert!(
+        done.stderr.contains(&format!("another program has port {port}")),
+        "{done:?}"
+    );
+    assert_eq!(machine.0.read("etc/esker.toml"), before);
+    drop(taken);
+    let done = machine.sh(&init);
+    assert!(done.stderr.contains("Starting the relay"), "{done:?}");
+    machine.sh("esker init public --replace --set tls.acme=false | grep nginx");
 }

@@ -106,7 +106,7 @@ fn identify(
     let answer = answer.map_err(|error| {
         let is_of_tls = matches!(error.downcast_ref(), Some(ConnectError::Tls(_)));
         let remedy = if is_of_tls && has_tls {
-            "give the relay a valid certificate from a public authority, or name a private one's file in SSL_CERT_FILE".to_owned()
+            "see the check `certificate`; if that is ok and its authority is private, name the authority's file in SSL_CERT_FILE".to_owned()
         } else if is_of_tls {
             format!(
                 "give the proxy a valid certificate for {host}; its log says why it has none. Name a private \

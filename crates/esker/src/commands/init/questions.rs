@@ -2,20 +2,19 @@
 
 use std::{
     io::{self, IsTerminal as _, Write as _},
-    net::{Ipv4Addr, TcpListener},
     path::Path,
 };
 
 use clap::ValueEnum as _;
 use esker_nostr::PublicKey;
 
-use super::{Losses, Purpose, shown};
+use super::{Losses, Purpose, shown, starting};
 use crate::{exit::Usage, output::printable, public_url::PublicUrl, secrets::Stderr};
 
 /// Succeeds if the user agrees to replace the file.
 pub(super) fn confirm_replacing(path: &Path, losses: &Losses) -> anyhow::Result<()> {
     let mut effect =
-        "A new file keeps its `store` and `listen`, and a copy of the old one stays beside it.".to_owned();
+        "A new file keeps its `store`, `listen`, `[tls]` and `[media]`, and a copy of the old one stays beside it.".to_owned();
     effect.extend(losses.sentences().map(|sentence| format!(" {sentence}")));
     let path = shown(path);
     if !has_terminal() {
@@ -79,8 +78,7 @@ pub(super) fn acme(url: &PublicUrl, directory: &str) -> anyhow::Result<bool> {
         printable(directory)
     };
     eprintln!("The relay can serve {url} without a reverse proxy, with a certificate from {authority}.");
-    let is_taken = TcpListener::bind((Ipv4Addr::LOCALHOST, url.port))
-        .is_err_and(|error| error.kind() == io::ErrorKind::AddrInUse);
+    let is_taken = starting::is_taken(url.port);
     if is_taken {
         eprintln!(
             "Another program has port {} now, and would have to stop.",

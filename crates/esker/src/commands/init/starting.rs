@@ -1,7 +1,8 @@
 //! Starts the package's service with its new configuration, and gets a link to sign in (RELAY-136).
 
 use std::{
-    net::SocketAddr,
+    io::ErrorKind,
+    net::{Ipv4Addr, SocketAddr, TcpListener},
     path::Path,
     process::{Command, Stdio},
     time::Duration,
@@ -19,6 +20,16 @@ const PATIENCE: Duration = Duration::from_mins(1);
 /// True if this process can start the relay of a configuration file.
 pub(super) fn is_possible(file: &Path) -> bool {
     package::is_configuration(file) && system::is_root() && Path::new("/run/systemd/system").is_dir()
+}
+
+/// True if a program listens on this port.
+pub(super) fn is_taken(port: u16) -> bool {
+    // On Linux, the first address also finds a listener on any single one. Other systems need the second.
+    [Ipv4Addr::UNSPECIFIED, Ipv4Addr::LOCALHOST]
+        .into_iter()
+        .any(|address| {
+            TcpListener::bind((address, port)).is_err_and(|error| error.kind() == ErrorKind::AddrInUse)
+        })
 }
 
 /// Returns the link, once the relay runs and has its certificate, if it needs one.

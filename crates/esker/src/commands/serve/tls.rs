@@ -47,7 +47,8 @@ impl Tls {
         );
         let listen = async |address: &str| {
             let resolved = address.to_socket_addrs()?.next().context("it does not resolve")?;
-            port::listen(resolved, &store, "`[tls]`").await.map_err(explain)
+            let setting = "`[tls]`, or remove that table and use a reverse proxy";
+            port::listen(resolved, &store, setting).await.map_err(explain)
         };
         let encrypted = listen(
             &first

@@ -232,6 +232,7 @@ async fn relay_133_twenty_restarts_repeat_no_failed_validation_and_then_http_get
             found["status"] == "problem" && found["found"].as_str().unwrap().contains("onnect"),
             "{found}"
         );
+        assert!(found.to_string().contains("the next attempt is in"), "{found}");
         assert!(relay.stop().success());
     }
     let orders = pebble.log("pebble").matches("POST /order-plz").count();
