@@ -6,7 +6,10 @@
 use std::{
     fs, io,
     path::{Path, PathBuf},
-    sync::{Arc, OnceLock},
+    sync::{
+        Arc, OnceLock,
+        atomic::{AtomicBool, Ordering::Relaxed},
+    },
     time::{Duration, SystemTime},
 };
 
@@ -52,6 +55,8 @@ struct Backups {
     media: Option<PathBuf>,
     /// The reason why the last attempt has failed.
     failure: Mutex<Option<String>>,
+    /// True if the last backup of this process lacks uploaded files.
+    lacks_files: AtomicBool,
 }
 
 /// A file with the name of a backup.
@@ -122,13 +127,18 @@ async fn open(file: &Path) -> anyhow::Result<SqliteStore> {
     Ok(tokio::task::spawn_blocking(move || SqliteStore::open(&file, options, settings)).await??)
 }
 
-/// Gives a backup's uploaded files a folder, and returns the numbers of those that it has and lacks.
+/// Gives a backup's uploaded files a folder, and returns the numbers of those that it has and lacks. There are no sources if the
+/// files are in a bucket.
 pub(crate) async fn add_media(backup: &Path, sources: &[PathBuf], folder: &Path) -> anyhow::Result<[u64; 2]> {
-    if !sources.iter().any(|source| source.is_dir()) {
+    if sources.is_empty() {
         return Ok([0, 0]);
     }
-    let store = open(backup).await?;
-    let mirrored = media::mirror(&store, sources, folder).await;
+    let store = match open(backup).await {
+        // A store without events, or of an older version, does not open.
+        Err(_) if !sources.iter().any(|source| source.is_dir()) => return Ok([0, 0]),
+        store => store?,
+    };
+    let mirrored = media::mirror(&store, sources, folder, None).await;
     store.close().await;
     mirrored
 }
@@ -161,6 +171,7 @@ impl Backups {
             keep: config.backup.keep,
             media: config.media_folder(),
             failure: Mutex::default(),
+            lacks_files: AtomicBool::default(),
         }
     }
 
@@ -263,12 +274,16 @@ impl Backups {
             DAMAGED
         });
         // On another disk, the files that the last backup has need no room again.
-        let earlier = newest.map(|newest| media_folder(&newest.path));
+        let earlier = newest
+            .filter(|_| self.media.is_some())
+            .map(|newest| media_folder(&newest.path));
         let (sources, unverified) = (
             self.media.iter().cloned().chain(earlier).collect::<Vec<_>>(),
             media_folder(&named(UNVERIFIED)),
         );
-        if let [_, missing @ (1..)] = add_media(&named(UNVERIFIED), &sources, &unverified).await? {
+        let [_, missing] = add_media(&named(UNVERIFIED), &sources, &unverified).await?;
+        self.lacks_files.store(missing > 0, Relaxed);
+        if missing > 0 {
             tracing::warn!(
                 missing,
                 "the backup lacks some uploaded files; unless they were deleted just now, run `esker check`"
@@ -328,6 +343,9 @@ impl Backups {
             (None, _) if !others.is_empty() => Level::Warning
                 .of(CHECK, format!("{} is the backup of another store, which may have been lost", others[0].path.display()))
                 .remedy("bring it back with `esker restore`, or remove that store's backups"),
+            (None, Some(_)) if self.lacks_files.load(Relaxed) => Level::Warning
+                .of(CHECK, "the last one lacks some uploaded files")
+                .remedy("run `esker check`; if it finds nothing, they were deleted during the backup"),
             (None, Some(_)) if age > Some(self.interval + RETRY) => Level::Warning.of(CHECK, found).remedy("the relay's log names the cause"),
             (None, Some(_)) => Level::Ok.of(CHECK, found),
             (None, None) => Level::Ok.of(CHECK, "the first one is being made"),

@@ -15,7 +15,7 @@ use esker_relay::{
 use crate::{
     config::{Config, sections::Linked},
     exit::Usage,
-    outbound, store,
+    outbound, store, system,
 };
 
 /// The configured storage. `None` if the store has no place for files.
@@ -72,13 +72,21 @@ pub(crate) fn add(builder: Builder, config: &Config, first: &Config) -> Result<B
     Ok(with_media(builder, options, storage))
 }
 
-/// Gives a folder the files of a store, and returns the numbers of those that it has and lacks.
+/// Gives a folder the files of a store, and returns the numbers of those that it has and lacks. If the files must belong to a
+/// `user`, those of others are copied, since a hard link keeps its owner.
 pub(crate) async fn mirror(
     store: &dyn EventStore,
     sources: &[PathBuf],
     folder: &Path,
+    user: Option<u32>,
 ) -> anyhow::Result<[u64; 2]> {
-    let mirrored = mirror_files(store, sources, folder)
+    let may_link = move |file: &Path| {
+        user.is_none_or(|user| {
+            file.metadata()
+                .is_ok_and(|found| system::file_status(&found).user == user)
+        })
+    };
+    let mirrored = mirror_files(store, sources, folder, may_link)
         .await
         .map_err(|error| anyhow!(error));
     let mirrored =

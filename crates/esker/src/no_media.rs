@@ -25,6 +25,7 @@ pub(crate) async fn mirror(
     store: &dyn EventStore,
     _sources: &[PathBuf],
     _folder: &Path,
+    _user: Option<u32>,
 ) -> anyhow::Result<[u64; 2]> {
     let files = store
         .log()

@@ -41,6 +41,9 @@ use crate::{
 
 const CHECK: &str = "files";
 
+const FOLDER_REMEDY: &str = "run `esker check`. The folder must belong to the relay's user; \
+    under systemd, one outside /var/lib/esker must also be in the unit's `ReadWritePaths`";
+
 /// The time for which the health report names a failure of the storage.
 const FAILURE_SHOWN: Duration = Duration::from_mins(5);
 
@@ -123,9 +126,10 @@ impl Media {
             .total_bytes
             .is_some_and(|most| usage.bytes > most - most / 10);
         let finding = match failure.filter(|failure| failure.at.elapsed() < FAILURE_SHOWN) {
-            Some(failure) => Level::Problem
-                .of(CHECK, failure.text)
-                .remedy("check `[media]` and the place that it names, and run `esker check`"),
+            Some(failure) => Level::Problem.of(CHECK, failure.text).remedy(match self.storage {
+                Storage::Folder(_) => FOLDER_REMEDY,
+                Storage::Bucket(_) => "check the bucket and the keys in `[media]`, and run `esker check`",
+            }),
             None if self.storage.room() == Some(0) => Level::Problem
                 .of(
                     CHECK,

@@ -204,6 +204,15 @@ async fn check_relay(
             }));
         }
     }
+    if let Some((folder, database)) = context.config.media_folder().zip(store::file(&context.config))
+        && let Some(text) = store::unreadable_media(&folder, &database)
+    {
+        report(CheckReport::Found(Finding {
+            part: Part::Rules,
+            text,
+            is_mended: false,
+        }));
+    }
     Ok(())
 }
 

@@ -159,26 +159,36 @@ async fn copy(
 }
 
 /// Files in the usual folder of a SQLite file go to that of the new one. Both stores share a configured folder or bucket.
-async fn copy_media(config: &Config, to: &Location, target: &OpenStore, exit: Exit) -> anyhow::Result<Exit> {
+async fn copy_media(
+    config: &Config,
+    to: &Location,
+    target: &OpenStore,
+    mut exit: Exit,
+) -> anyhow::Result<Exit> {
     if config.media.folder.is_some() || config.media.s3_url.is_some() {
         eprintln!(
             "the uploaded files stay where they are; give the copy the same `[media]` settings, or copy the files too"
         );
         return Ok(exit);
     }
-    let Some(folder) = config.media_folder().filter(|folder| folder.is_dir()) else {
+    let Some(folder) = config.media_folder() else {
         return Ok(exit);
     };
     let Location::Sqlite { path, .. } = to else {
-        eprintln!(
-            "the uploaded files stay in {}; name it in `media.folder`, or copy its content to a bucket",
-            folder.display()
-        );
+        if folder.is_dir() {
+            eprintln!(
+                "the uploaded files stay in {}; name it in `media.folder`, or copy its content to a bucket",
+                folder.display()
+            );
+        }
         return Ok(exit);
     };
     let new = store::media_folder(path);
-    let [present, missing] = media::mirror(&**target.events(), &[folder], &new).await?;
-    store::give_media(&new, path);
+    let [present, missing] = media::mirror(&**target.events(), &[folder], &new, store::user_of(path)).await?;
+    if let Some(problem) = store::give_media(&new, path) {
+        eprintln!("{problem}");
+        exit = Exit::Partly;
+    }
     if present > 0 {
         eprintln!("{} has {}", new.display(), contents(0, present));
     }

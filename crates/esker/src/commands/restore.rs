@@ -197,7 +197,8 @@ async fn replace(config: &Config, backup: Location, path: &Path) -> anyhow::Resu
                 report.note(carry(config, store::configured(config)?, &restored).await);
             }
             if let Some(folder) = config.media_folder()
-                && let [_, missing @ (1..)] = media::mirror(&**restored.events(), &media, &folder).await?
+                && let [_, missing @ (1..)] =
+                    media::mirror(&**restored.events(), &media, &folder, store::user_of(path)).await?
             {
                 report.problems.push(format!(
                     "{missing} of the uploaded files are missing; `esker check` names them"
@@ -214,9 +215,9 @@ async fn replace(config: &Config, backup: Location, path: &Path) -> anyhow::Resu
     let mut report = report.context("nothing was changed")?;
     ensure_unused(path)?;
     report.aside = staged.swap(path)?;
-    config
-        .media_folder()
-        .inspect(|folder| store::give_media(folder, path));
+    if let Some(folder) = config.media_folder() {
+        report.problems.extend(store::give_media(&folder, path));
+    }
     Ok(report)
 }
 

@@ -5,6 +5,7 @@
 
 use std::{
     fs, io,
+    iter::once,
     path::{Path, PathBuf},
 };
 
@@ -22,6 +23,9 @@ struct Files {
     index: Option<PathBuf>,
     is_index_new: bool,
 }
+
+/// The bits of a mode that let a group or everybody read.
+const READ_BY_OTHERS: u32 = 0o044;
 
 /// A user other than root, and a group.
 type Owner = (u32, u32);
@@ -73,15 +77,38 @@ impl Files {
     }
 }
 
-/// Gives a folder of uploaded files that root has filled to the owner of its store.
-pub(crate) fn give_media(folder: &Path, database: &Path) {
-    if let Some(owner) = owner_of(database).filter(|_| system::is_root()) {
-        give(folder, owner);
-        let files = fs::read_dir(folder).into_iter().flatten().flatten();
-        files
-            .filter(|file| file.file_name().len() == 32)
-            .for_each(|file| give(&file.path(), owner));
+/// The user whose relay has this store, or will have it, unless that is root.
+pub(crate) fn user_of(database: &Path) -> Option<u32> {
+    Some(owner_of(database).or_else(|| service_owner(database))?.0)
+}
+
+/// Gives a folder of uploaded files that root has filled to the owner of its store. Returns the problem that remains, if any.
+pub(crate) fn give_media(folder: &Path, database: &Path) -> Option<String> {
+    let owner = owner_of(database).filter(|_| system::is_root())?;
+    for path in media_paths(folder) {
+        let _reported_below = system::chown(folder_of(&path), path.file_name().unwrap_or_default(), owner);
     }
+    unreadable_media(folder, database)
+}
+
+/// Describes the problem if a folder has uploaded files that the owner of their store cannot read.
+pub(crate) fn unreadable_media(folder: &Path, database: &Path) -> Option<String> {
+    let (user, group) = owner_of(database)?;
+    let mut all = media_paths(folder).filter_map(|path| Some(system::file_status(&path.metadata().ok()?)));
+    all.any(|found| found.user != user && found.mode & READ_BY_OTHERS == 0)
+        .then(|| {
+            format!(
+                "the store's user cannot read all uploaded files; run `sudo chown -R {user}:{group} {}/`",
+                package::quoted(&folder.to_string_lossy())
+            )
+        })
+}
+
+/// A folder, and the uploaded files in it.
+fn media_paths(folder: &Path) -> impl Iterator<Item = PathBuf> {
+    let files = fs::read_dir(folder).into_iter().flatten().flatten();
+    let uploads = files.filter(|file| file.file_name().len() == 32);
+    once(folder.to_owned()).chain(uploads.map(|file| file.path()))
 }
 
 /// The service's user, if the path is in the service's folder.

@@ -2,6 +2,8 @@
 
 mod clients;
 #[cfg(target_os = "linux")]
+mod owners;
+#[cfg(target_os = "linux")]
 mod power_cuts;
 mod rights;
 mod state;

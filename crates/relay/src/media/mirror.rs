@@ -24,11 +24,13 @@ pub struct MirroredFiles {
     pub missing: u64,
 }
 
-/// Gives a folder each file of the store that it lacks. Files never change, so a hard link serves wherever one can be made.
+/// Gives a folder each file of the store that it lacks. Files never change, so a hard link serves wherever one can be made and
+/// `may_link` accepts its source.
 pub async fn mirror_files(
     store: &dyn EventStore,
     sources: &[PathBuf],
     folder: &Path,
+    may_link: impl Fn(&Path) -> bool + Copy + Send + 'static,
 ) -> Result<MirroredFiles, ServiceError> {
     let (mut records, mut mirrored) = (Records::new(store, FILES), MirroredFiles::default());
     while let Some(page) = records.next().await? {
@@ -39,7 +41,10 @@ pub async fn mirror_files(
                 let file = serde_json::from_slice(&record)
                     .ok()
                     .filter(|file: &File| is_name(&file.name));
-                match file.map(|file| provide(&file, &sources, &folder)).transpose()? {
+                match file
+                    .map(|file| provide(&file, &sources, &folder, may_link))
+                    .transpose()?
+                {
                     Some(true) => mirrored.present += 1,
                     _ => mirrored.missing += 1,
                 }
@@ -51,8 +56,13 @@ pub async fn mirror_files(
     Ok(mirrored)
 }
 
-/// Returns `false` if nobody has the file.
-fn provide(file: &File, sources: &[PathBuf], folder: &Path) -> io::Result<bool> {
+/// Returns `false` if no source has the file in readable form.
+fn provide(
+    file: &File,
+    sources: &[PathBuf],
+    folder: &Path,
+    may_link: impl Fn(&Path) -> bool,
+) -> io::Result<bool> {
     let is_whole = |path: &PathBuf| fs::metadata(path).is_ok_and(|found| found.len() == file.size);
     let path = folder.join(&file.name);
     if is_whole(&path) {
@@ -61,14 +71,17 @@ fn provide(file: &File, sources: &[PathBuf], folder: &Path) -> io::Result<bool> 
     let copies: Vec<_> = sources
         .iter()
         .map(|source| source.join(&file.name))
-        .filter(is_whole)
+        .filter(|copy| is_whole(copy) && fs::File::open(copy).is_ok())
         .collect();
     let Some(first) = copies.first() else {
         return Ok(false);
     };
     let unfinished = path.with_extension("unfinished");
     let _missing = fs::remove_file(&unfinished);
-    if !copies.iter().any(|copy| fs::hard_link(copy, &unfinished).is_ok()) {
+    if !copies
+        .iter()
+        .any(|copy| may_link(copy) && fs::hard_link(copy, &unfinished).is_ok())
+    {
         match fs::copy(first, &unfinished) {
             Ok(_) => fs::File::options().write(true).open(&unfinished)?.sync_all()?,
             // Its owner has deleted it just now.

@@ -36,19 +36,36 @@ impl Media {
         ]
     }
 
-    /// Keeps the health report up to date, so that it names wrong keys or rights before a client meets them.
+    /// Keeps the health report up to date, so that it names wrong keys, rights or folders before a client meets them.
     async fn watch(self: Arc<Self>, node: Arc<Node>) -> Result<(), ServiceError> {
         let mut works = false;
         loop {
-            *self.usage.lock() = catalog::usage(&node).await?;
+            let usage = catalog::usage(&node).await?;
+            self.usage.lock().clone_from(&usage);
             if !works {
                 let name = new_name();
                 let trial = async { self.storage.create(&name, 0).await?.finish().await };
                 let tried = trial.await.and(self.storage.remove(&name).await);
                 works = tried.map_err(|error| self.failed("write", &error)).is_ok();
             }
+            if let Some(hash) = usage.latest.first().filter(|_| works) {
+                self.try_reading(&node, hash).await?;
+            }
             sleep(WATCH).await;
         }
+    }
+
+    /// Notes a failure if a file's first byte cannot be read, unless the file was deleted meanwhile.
+    async fn try_reading(&self, node: &Node, hash: &str) -> Result<(), ServiceError> {
+        if let Some(file) = catalog::file(node, hash).await?
+            && let Some(error) = self.storage.read(&file.name, 0..file.size.min(1)).await.err()
+            && catalog::file(node, hash)
+                .await?
+                .is_some_and(|now| now.name == file.name)
+        {
+            self.failed("read", &error);
+        }
+        Ok(())
     }
 
     async fn tidy(self: Arc<Self>, node: Arc<Node>) -> Result<(), ServiceError> {

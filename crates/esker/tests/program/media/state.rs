@@ -246,6 +246,30 @@ async fn relay_147_files_move_with_a_copy() {
 }
 
 #[tokio::test]
+async fn relay_147_a_lost_folder_is_reported_before_any_client_asks() {
+    let (folder, relay) = serve("");
+    upload(&relay, ANN, PICTURE);
+    assert!(relay.stop().success());
+    fs::remove_dir_all(folder.path("esker.db-media")).unwrap();
+    for args in [["backup", "backup.db"], ["copy", "copy.db"]] {
+        let done = folder.run(&args);
+        assert!(
+            done.code == Some(3) && done.stderr.contains("1 of the uploaded files"),
+            "{done:?}"
+        );
+    }
+    folder.ok(&[
+        "backup",
+        "other.db",
+        "--set",
+        "media.s3_url=http://127.0.0.1:1/bucket",
+    ]);
+    let relay = Relay::start(&folder, &["--set", "backup.enabled=true"]);
+    until(async || relay.has_metric("esker_health{check=\"files\"} 2")).await;
+    until(async || relay.has_metric("esker_health{check=\"backup\"} 1")).await;
+}
+
+#[tokio::test]
 async fn relay_148_a_check_finds_lost_damaged_and_unknown_bytes_and_deletes_none() {
     let (folder, relay) = serve("");
     let all: [&[u8]; 4] = [b"lost", b"spoilt", b"uploaded again", b"fine"];
@@ -288,6 +312,7 @@ async fn relay_148_the_health_report_has_the_usage_and_names_a_storage_that_fail
     let (folder, relay) = serve("");
     upload(&relay, ANN, PICTURE);
     until(async || relay.has_metric(&format!("esker_media_bytes {}", PICTURE.len()))).await;
+    assert_eq!(delete(&relay, ANN, PICTURE), 204);
     assert!(relay.stop().success());
     folder.write("blocked", "");
     let relay = Relay::start(&folder, &["--set", "media.folder=blocked/files"]);
