@@ -243,7 +243,7 @@ impl Identity {
         let mut finding = level.of(CHECK, found + &failure);
         if finding.needs_attention() {
             finding = finding.remedy(match self.source {
-                CertificateSource::Files { .. } => "replace `tls.certificate_file` and `tls.key_file`; the relay reads them within a minute".to_owned(),
+                CertificateSource::Files { .. } => "put valid, readable files at `tls.certificate_file` and `tls.key_file`; the relay reads them within a minute".to_owned(),
                 CertificateSource::Authority(_) => format!(
                     "point {host} at this machine, and open the ports 443 and 80; the relay tries again by itself"
                 ),

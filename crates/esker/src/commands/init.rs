@@ -110,7 +110,8 @@ pub(crate) fn run(args: &Init, mut sources: Sources, in_json: bool) -> anyhow::R
         .check_together()
         .context("nothing was written, because the new file would not be valid")?;
     let needs_port = recipe.acme && !before.tls.is_on() && after.tls.listen.is_none();
-    if args.start && needs_port && starting::is_taken(recipe.url.port) {
+    let can_start = starting::is_possible(&path) && !(needs_port && starting::is_taken(recipe.url.port));
+    if args.start && !can_start {
         return Err(Usage(format!(
             "nothing was written, because another program has port {}; stop it, or leave out --acme and use it as a reverse proxy",
             recipe.url.port
@@ -159,7 +160,7 @@ pub(crate) fn run(args: &Init, mut sources: Sources, in_json: bool) -> anyhow::R
         output::line(format_args!("The previous file is now {}.", shown(&backup)))?;
     }
     losses.sentences().try_for_each(output::line)?;
-    let starts = args.start || starting::is_possible(&path) && recipe.is_asked && questions::start()?;
+    let starts = args.start || can_start && recipe.is_asked && questions::start()?;
     let link = starts.then(start).transpose()?;
     let state = steps::State {
         has_tls: after.tls.is_on(),

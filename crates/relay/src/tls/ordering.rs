@@ -74,7 +74,8 @@ pub(super) async fn run(node: Arc<Node>, identity: Arc<Identity>, authority: Aut
         if present.is_none() {
             orders.entry.forget_certificate();
         }
-        if orders.entry.follow_clock(orders.node.clock.now()) {
+        let was_interrupted = orders.entry.note_interruption();
+        if orders.entry.follow_clock(orders.node.clock.now()) || was_interrupted {
             orders.save().await?;
         }
         let left = orders.entry.due_at() - orders.node.clock.now();

@@ -93,6 +93,15 @@ impl Entry {
         self.validations += 1;
     }
 
+    /// Explains the pause after a validation that has left no result, and returns whether there was one. No attempt may be running.
+    pub(super) fn note_interruption(&mut self) -> bool {
+        let is_interrupted = self.validations > 0 && self.error.is_none();
+        if is_interrupted {
+            self.error = Some("it was interrupted, for example by a restart".to_owned());
+        }
+        is_interrupted
+    }
+
     pub(super) fn postpone(&mut self, until: i64) {
         self.not_before = self.not_before.max(until);
     }
@@ -170,6 +179,18 @@ mod tests {
     use super::Entry;
 
     const DAY: i64 = 86_400;
+
+    #[test]
+    fn relay_135_an_interrupted_validation_is_reported_as_a_failure() {
+        let mut entry = Entry::default();
+        entry.begin_attempt(0);
+        assert!(!entry.note_interruption());
+        entry.begin_validation(0);
+        assert!(entry.note_interruption() && entry.error.is_some());
+        assert!(!entry.note_interruption());
+        entry.succeed(String::new(), 60, 0);
+        assert!(!entry.note_interruption() && entry.error.is_none());
+    }
 
     #[test]
     fn relay_133_fewer_than_five_validations_fail_in_any_hour() {
