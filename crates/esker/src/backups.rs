@@ -336,7 +336,7 @@ impl Backups {
         let finding = match (self.failure.lock().as_ref(), &newest) {
             (Some(failure), _) => Level::Problem
                 .of(CHECK, format!("none was made: {}", failure.replace('\n', " ")))
-                .remedy("make room or change `backup.folder`, or run `esker check` for damage; the relay tries again within an hour"),
+                .remedy("see that `backup.folder` has room and belongs to the relay's user, or run `esker check` for damage; the relay tries again within an hour"),
             (None, Some(Backup { is_damaged: true, .. })) => {
                 Level::Problem.of(CHECK, "the last one has damaged events, so the older ones are kept").remedy("run `esker check`")
             }

@@ -37,6 +37,7 @@ pub(crate) use self::{check::check, part::Files};
 use crate::{
     finding::{Finding, Level},
     http::html::{bytes, counted},
+    text::duration,
 };
 
 const CHECK: &str = "files";
@@ -126,10 +127,19 @@ impl Media {
             .total_bytes
             .is_some_and(|most| usage.bytes > most - most / 10);
         let finding = match failure.filter(|failure| failure.at.elapsed() < FAILURE_SHOWN) {
-            Some(failure) => Level::Problem.of(CHECK, failure.text).remedy(match self.storage {
-                Storage::Folder(_) => FOLDER_REMEDY,
-                Storage::Bucket(_) => "check the bucket and the keys in `[media]`, and run `esker check`",
-            }),
+            Some(failure) => Level::Problem
+                .of(
+                    CHECK,
+                    format!(
+                        "{} ago: {}",
+                        duration(failure.at.elapsed().as_secs().cast_signed()),
+                        failure.text
+                    ),
+                )
+                .remedy(match self.storage {
+                    Storage::Folder(_) => FOLDER_REMEDY,
+                    Storage::Bucket(_) => "check the bucket and the keys in `[media]`, and run `esker check`",
+                }),
             None if self.storage.room() == Some(0) => Level::Problem
                 .of(
                     CHECK,

@@ -10,6 +10,7 @@ use std::{
 };
 
 use esker_coord::Location;
+use esker_db_sqlite::internal::with_suffix;
 use parking_lot::Mutex;
 
 use crate::{package, system};
@@ -62,6 +63,7 @@ impl Files {
                 file.push(suffix);
                 give(Path::new(&file), service);
             }
+            give_backups(&with_suffix(database, "-backups"), service);
         }
         let Some(index) = &self.index else { return };
         let database = self.database.as_deref().filter(|_| self.is_index_new);
@@ -75,6 +77,15 @@ impl Files {
                 .for_each(|file| give(&file.path(), owner));
         }
     }
+}
+
+/// Lets the service add and remove backups in a folder that root has copied back. For that, it needs only the folders.
+fn give_backups(folder: &Path, service: Owner) {
+    give(folder, service);
+    let entries = fs::read_dir(folder).into_iter().flatten().flatten();
+    entries
+        .filter(|entry| entry.file_name().to_string_lossy().ends_with("-media"))
+        .for_each(|entry| give(&entry.path(), service));
 }
 
 /// The user whose relay has this store, or will have it, unless that is root.

@@ -131,6 +131,18 @@ fn relay_82_commands_get_the_variables_and_the_folder_of_the_service() {
 }
 
 #[test]
+fn relay_82_the_service_gets_the_folders_of_backups_that_root_has_copied_back() {
+    let Some(machine) = Machine::new() else { return };
+    machine.sh(
+        "esker import in.jsonl --store a.db; backups=/var/lib/esker/esker.db-backups; mkdir -p $backups/{a.db-media,notes}; \
+         ln -s $PWD $backups/b.db-media; esker backup $backups/a.db --store a.db; esker restore $backups/a.db",
+    );
+    let owners = ["", "a.db-media", "b.db-media", "notes"]
+        .map(|name| machine.owner(&format!("lib/esker/esker.db-backups/{name}")));
+    assert_eq!(owners, [SERVICE, SERVICE, 0, 0]);
+}
+
+#[test]
 fn relay_82_only_the_files_of_an_index_change_their_owner() {
     let Some(machine) = Machine::new() else { return };
     machine.sh("esker import in.jsonl --store a.db; chown 7 . a.db*; esker reindex --store a.db");
