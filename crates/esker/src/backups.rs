@@ -28,7 +28,12 @@ use esker_terminal::whole::flush_name;
 use parking_lot::Mutex;
 use tokio::time::sleep;
 
-use crate::{config::Config, media, store::media_folder, system, table};
+use crate::{
+    config::Config,
+    media,
+    store::{FileCounts, backup_folder, media_folder},
+    system, table,
+};
 
 const CHECK: &str = "backup";
 
@@ -127,15 +132,18 @@ async fn open(file: &Path) -> anyhow::Result<SqliteStore> {
     Ok(tokio::task::spawn_blocking(move || SqliteStore::open(&file, options, settings)).await??)
 }
 
-/// Gives a backup's uploaded files a folder, and returns the numbers of those that it has and lacks. There are no sources if the
-/// files are in a bucket.
-pub(crate) async fn add_media(backup: &Path, sources: &[PathBuf], folder: &Path) -> anyhow::Result<[u64; 2]> {
+/// Gives a backup's uploaded files a folder. There are no sources if the files are in a bucket.
+pub(crate) async fn add_media(
+    backup: &Path,
+    sources: &[PathBuf],
+    folder: &Path,
+) -> anyhow::Result<FileCounts> {
     if sources.is_empty() {
-        return Ok([0, 0]);
+        return Ok(FileCounts::default());
     }
     let store = match open(backup).await {
         // A store without events, or of an older version, does not open.
-        Err(_) if !sources.iter().any(|source| source.is_dir()) => return Ok([0, 0]),
+        Err(_) if !sources.iter().any(|source| source.is_dir()) => return Ok(FileCounts::default()),
         store => store?,
     };
     let mirrored = media::mirror(&store, sources, folder, None).await;
@@ -164,7 +172,7 @@ impl Backups {
             .as_ref()
             .map(|folder| config.locate(&config.origins.backup_folder, folder.into()));
         Self {
-            folder: chosen.unwrap_or_else(|| store.with_file_name(format!("{name}-backups"))),
+            folder: chosen.unwrap_or_else(|| backup_folder(store)),
             prefix: format!("{}-", name.strip_suffix(".db").unwrap_or(&name)),
             id: OnceLock::new(),
             interval: Duration::from_secs(config.backup.interval_secs),
@@ -281,7 +289,7 @@ impl Backups {
             self.media.iter().cloned().chain(earlier).collect::<Vec<_>>(),
             media_folder(&named(UNVERIFIED)),
         );
-        let [_, missing] = add_media(&named(UNVERIFIED), &sources, &unverified).await?;
+        let FileCounts { missing, .. } = add_media(&named(UNVERIFIED), &sources, &unverified).await?;
         self.lacks_files.store(missing > 0, Relaxed);
         if missing > 0 {
             tracing::warn!(

@@ -15,7 +15,9 @@ use esker_relay::{
 use crate::{
     config::{Config, sections::Linked},
     exit::Usage,
-    outbound, store, system,
+    outbound,
+    store::{self, FileCounts},
+    system,
 };
 
 /// The configured storage. `None` if the store has no place for files.
@@ -72,14 +74,14 @@ pub(crate) fn add(builder: Builder, config: &Config, first: &Config) -> Result<B
     Ok(with_media(builder, options, storage))
 }
 
-/// Gives a folder the files of a store, and returns the numbers of those that it has and lacks. If the files must belong to a
+/// Gives a folder the files of a store. Without sources, it only counts them. If the files must belong to a
 /// `user`, those of others are copied, since a hard link keeps its owner.
 pub(crate) async fn mirror(
     store: &dyn EventStore,
     sources: &[PathBuf],
     folder: &Path,
     user: Option<u32>,
-) -> anyhow::Result<[u64; 2]> {
+) -> anyhow::Result<FileCounts> {
     let may_link = move |file: &Path| {
         user.is_none_or(|user| {
             file.metadata()
@@ -91,7 +93,11 @@ pub(crate) async fn mirror(
         .map_err(|error| anyhow!(error));
     let mirrored =
         mirrored.with_context(|| format!("cannot copy the uploaded files to {}", folder.display()))?;
-    Ok([mirrored.present, mirrored.missing])
+    Ok(FileCounts {
+        present: mirrored.present,
+        added: mirrored.added,
+        missing: mirrored.missing,
+    })
 }
 
 /// Another configuration than the relay's would find no file, so the bytes are checked only with `media.enabled`.

@@ -11,7 +11,7 @@ use esker_relay::{
     internal::{Administration, Problem},
 };
 
-use crate::{config::Config, exit::Usage};
+use crate::{config::Config, exit::Usage, store::FileCounts};
 
 const LACKING: &str = "this build cannot store files; rebuild with `--features media`";
 
@@ -26,13 +26,13 @@ pub(crate) async fn mirror(
     _sources: &[PathBuf],
     _folder: &Path,
     _user: Option<u32>,
-) -> anyhow::Result<[u64; 2]> {
+) -> anyhow::Result<FileCounts> {
     let files = store
         .log()
         .states_after("media.file.".into(), String::new())
         .await?;
     anyhow::ensure!(files.is_empty(), "the store has uploaded files, but {LACKING}");
-    Ok([0, 0])
+    Ok(FileCounts::default())
 }
 
 pub(crate) fn check(

@@ -3,6 +3,7 @@
 mod memory;
 mod options;
 mod owner;
+mod uploads;
 mod waiting;
 
 use std::{
@@ -24,6 +25,7 @@ use esker_events_sqlite::{SCHEMA as EVENTS, SqliteStore};
 
 pub(crate) use self::{
     owner::{give_media, note as note_owner, restore_owners, unreadable_media, user_of},
+    uploads::{FileCounts, fill_media},
     waiting::{is_unavailable, when_available},
 };
 use crate::{config::Config, exit::Usage, location, package, service, system};
@@ -97,6 +99,11 @@ pub(crate) fn file(config: &Config) -> Option<PathBuf> {
 /// The usual folder for the uploaded files of a SQLite file, which may be a backup.
 pub(crate) fn media_folder(file: &Path) -> PathBuf {
     esker_db_sqlite::internal::with_suffix(file, "-media")
+}
+
+/// The usual folder for the backups of a SQLite file.
+pub(crate) fn backup_folder(file: &Path) -> PathBuf {
+    esker_db_sqlite::internal::with_suffix(file, "-backups")
 }
 
 /// False if the configured store is a SQLite file that has only ever had events.

@@ -55,7 +55,8 @@ pub(crate) async fn run(context: Context, args: BackupArgs) -> anyhow::Result<Ex
         store::media_folder(&args.file),
         Vec::from_iter(context.config.media_folder()),
     );
-    let [files, missing] = backups::add_media(&args.file, &sources, &folder).await?;
+    let counts = backups::add_media(&args.file, &sources, &folder).await?;
+    let (files, missing) = (counts.present, counts.missing);
     if context.json {
         output::line(json!({ "backup": args.file, "bytes": bytes, "files": files }))?;
     } else {

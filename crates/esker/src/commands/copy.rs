@@ -159,12 +159,7 @@ async fn copy(
 }
 
 /// Files in the usual folder of a SQLite file go to that of the new one. Both stores share a configured folder or bucket.
-async fn copy_media(
-    config: &Config,
-    to: &Location,
-    target: &OpenStore,
-    mut exit: Exit,
-) -> anyhow::Result<Exit> {
+async fn copy_media(config: &Config, to: &Location, target: &OpenStore, exit: Exit) -> anyhow::Result<Exit> {
     if config.media.folder.is_some() || config.media.s3_url.is_some() {
         eprintln!(
             "the uploaded files stay where they are; give the copy the same `[media]` settings, or copy the files too"
@@ -174,29 +169,27 @@ async fn copy_media(
     let Some(folder) = config.media_folder() else {
         return Ok(exit);
     };
-    let Location::Sqlite { path, .. } = to else {
+    let problems = if let Location::Sqlite { path, .. } = to {
+        let new = store::media_folder(path);
+        let (files, problems) = store::fill_media(target, folder, &new, path).await?;
+        if files.present > 0 {
+            eprintln!("{} has {}", new.display(), contents(0, files.present));
+        }
+        problems
+    } else {
+        let files = media::mirror(&**target.events(), &[], &folder, None).await?;
         if folder.is_dir() {
             eprintln!(
                 "the uploaded files stay in {}; name it in `media.folder`, or copy its content to a bucket",
                 folder.display()
             );
         }
-        return Ok(exit);
+        Vec::from_iter(files.problem())
     };
-    let new = store::media_folder(path);
-    let [present, missing] = media::mirror(&**target.events(), &[folder], &new, store::user_of(path)).await?;
-    if let Some(problem) = store::give_media(&new, path) {
+    for problem in &problems {
         eprintln!("{problem}");
-        exit = Exit::Partly;
     }
-    if present > 0 {
-        eprintln!("{} has {}", new.display(), contents(0, present));
-    }
-    if missing > 0 {
-        eprintln!("{missing} of the uploaded files are missing; `esker check` names them");
-        return Ok(Exit::Partly);
-    }
-    Ok(exit)
+    Ok(if problems.is_empty() { exit } else { Exit::Partly })
 }
 
 fn left_behind(kind: &str, names: &[String]) -> String {

@@ -90,7 +90,8 @@ pub(crate) fn run(args: &Init, mut sources: Sources, in_json: bool) -> anyhow::R
         _ if package::is_configuration(&path) => Some(package::FOLDER.into()),
         _ => Some(std::env::current_dir()?),
     };
-    if args.start && !starting::is_possible(&path) {
+    let has_service = starting::is_possible(&path);
+    if args.start && !has_service {
         return Err(Usage("--start needs root, systemd, and the package's /etc/esker.toml".into()).into());
     }
     let before = load(args, exists.then_some(&*path), sources)?;
@@ -110,7 +111,7 @@ pub(crate) fn run(args: &Init, mut sources: Sources, in_json: bool) -> anyhow::R
         .check_together()
         .context("nothing was written, because the new file would not be valid")?;
     let needs_port = recipe.acme && !before.tls.is_on() && after.tls.listen.is_none();
-    let can_start = starting::is_possible(&path) && !(needs_port && starting::is_taken(recipe.url.port));
+    let can_start = has_service && !(needs_port && starting::is_taken(recipe.url.port));
     if args.start && !can_start {
         return Err(Usage(format!(
             "nothing was written, because another program has port {}; stop it, or leave out --acme and use it as a reverse proxy",

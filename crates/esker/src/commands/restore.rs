@@ -14,12 +14,12 @@ use esker_relay::internal::{Carried, carry_over, jump, merge, rotate_sessions};
 
 use self::{files::Staged, report::Report, source::Source};
 use crate::{
-    administration::{self, events},
+    administration::{self, contents, events},
     config::Config,
     context::Context,
     exit::{Exit, Usage},
     location, media, output,
-    store::{self, Access, OpenStore, Purpose},
+    store::{self, Access, FileCounts, OpenStore, Purpose},
 };
 
 /// Arguments of `restore`.
@@ -30,7 +30,7 @@ beside it, and swaps them. It carries over what must not be undone: deletion req
 deletions, rooms made private, a new relay key, and withdrawn roles, memberships and invites. It lists these, and what is lost. \
 Offsets and fences jump ahead, and operators sign in again. The exit code is 3 if something could not be read.
 
---merge only adds the events that the store lacks, and none that is withdrawn or banned. The relay can keep running.
+--merge only adds the events and uploaded files that the store lacks, and none that is withdrawn or banned. The relay can keep running.
 
 On PostgreSQL, restore with its own tools, and then use --in-place before the relay starts.
 
@@ -43,7 +43,7 @@ pub(crate) struct Restore {
     /// The backup: a SQLite file, or with --merge any store
     #[arg(required_unless_present = "in_place", conflicts_with = "in_place")]
     backup: Option<String>,
-    /// Keep the store, and only bring back the backup's missing events
+    /// Keep the store, and only bring back the backup's missing events and files
     #[arg(long, conflicts_with = "in_place")]
     merge: bool,
     /// Finish a restore that another tool has made
@@ -111,15 +111,22 @@ fn parse(text: &str) -> Result<Location, Usage> {
 
 async fn merge_from(config: &Config, backup: Location, in_json: bool) -> anyhow::Result<Exit> {
     let store = store::open(config, Purpose::Administration, Access::Change).await?;
-    let source = Source::open(config, backup).await?;
+    let source = Source::open(config, backup.clone()).await?;
     let merged = merge(&source.relay, &administration::relay(config, &store)?).await;
     source.close().await;
+    let files = merge_files(config, &backup, &store).await;
     store.close().await;
     let merged = merged.map_err(|error| anyhow!(error))?;
+    let (files, problems) = files.with_context(|| format!("brought back only {}", events(merged.merged)))?;
     if in_json {
-        output::line(serde_json::to_value(merged)?)?;
+        let mut report = serde_json::to_value(merged)?;
+        report["files"] = files.added.into();
+        output::line(report)?;
     } else {
-        output::line(format_args!("brought back {}", events(merged.merged)))?;
+        output::line(format_args!(
+            "brought back {}",
+            contents(merged.merged, files.added)
+        ))?;
         if merged.left_out > 0 {
             output::line(format_args!(
                 "left out {}: withdrawn, banned, replaced, not kept, or part of the relay's state",
@@ -140,11 +147,28 @@ async fn merge_from(config: &Config, backup: Location, in_json: bool) -> anyhow:
             merged.damaged
         );
     }
-    Ok(if merged.withheld + merged.damaged == 0 {
+    for problem in &problems {
+        eprintln!("{problem}");
+    }
+    Ok(if merged.withheld + merged.damaged == 0 && problems.is_empty() {
         Exit::Done
     } else {
         Exit::Partly
     })
+}
+
+/// Brings back the lost bytes of the files that the store still has, so it undoes no deletion.
+async fn merge_files(
+    config: &Config,
+    backup: &Location,
+    store: &OpenStore,
+) -> anyhow::Result<(FileCounts, Vec<String>)> {
+    let (Location::Sqlite { path, .. }, Some(folder)) = (backup, config.media_folder()) else {
+        return Ok(Default::default());
+    };
+    // On PostgreSQL, only the folder shows who runs the relay.
+    let owned = store::file(config).unwrap_or_else(|| folder.clone());
+    store::fill_media(store, store::media_folder(path), &folder, &owned).await
 }
 
 async fn in_place(config: &Config, previous: Option<Location>) -> anyhow::Result<Report> {
@@ -196,13 +220,10 @@ async fn replace(config: &Config, backup: Location, path: &Path) -> anyhow::Resu
             if path.exists() {
                 report.note(carry(config, store::configured(config)?, &restored).await);
             }
-            if let Some(folder) = config.media_folder()
-                && let [_, missing @ (1..)] =
-                    media::mirror(&**restored.events(), &media, &folder, store::user_of(path)).await?
-            {
-                report.problems.push(format!(
-                    "{missing} of the uploaded files are missing; `esker check` names them"
-                ));
+            if let Some(folder) = config.media_folder() {
+                let files =
+                    media::mirror(&**restored.events(), &media, &folder, store::user_of(path)).await?;
+                report.problems.extend(files.problem());
             }
             restored.events().check_writable().await?;
             report.events = Some(restored.events().stats().await?.events);
@@ -224,7 +245,7 @@ async fn replace(config: &Config, backup: Location, path: &Path) -> anyhow::Resu
 fn ensure_unused(path: &Path) -> anyhow::Result<()> {
     match other_processes(path) {
         Some(others) => bail!(
-            "the store is in use by {others}; stop that first, or use --merge to bring back only events"
+            "the store is in use by {others}; stop that first, or use --merge to bring back only what is missing"
         ),
         None => Ok(()),
     }

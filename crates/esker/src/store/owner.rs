@@ -59,11 +59,9 @@ impl Files {
             && let Some(service) = service_owner(database)
         {
             for suffix in ["", "-wal", "-shm", "-seen"] {
-                let mut file = database.clone().into_os_string();
-                file.push(suffix);
-                give(Path::new(&file), service);
+                give(&with_suffix(database, suffix), service);
             }
-            give_backups(&with_suffix(database, "-backups"), service);
+            give_backups(&super::backup_folder(database), service);
         }
         let Some(index) = &self.index else { return };
         let database = self.database.as_deref().filter(|_| self.is_index_new);

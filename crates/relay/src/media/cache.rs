@@ -1,4 +1,4 @@
-//! A cache of small files (RELAY-140). Fetching one from the storage costs about as much as the rest of its download.
+//! A cache of small files (RELAY-140). Fetching one from the storage is about a third of the cost of its download.
 //!
 //! It has only bytes. Whether a file exists, and who may read it, is decided anew for each request.
 
@@ -53,6 +53,7 @@ pub(super) async fn read(storage: &Storage, file: &File, range: Range<u64>) -> i
         _ => {
             let chunks: Vec<Bytes> = storage.read(&file.name, range).await?.try_collect().await?;
             let entry = Entry {
+                // A copy, since a chunk from a bucket may keep a larger buffer alive.
                 content: chunks.concat().into(),
                 read_at: Instant::now(),
             };

@@ -84,6 +84,11 @@ pub(super) async fn file(node: &Node, hash: &str) -> Result<Option<File>, Error>
     read(&*node.store, format!("{FILES}{hash}")).await
 }
 
+/// Returns `false` if a file was deleted or uploaded anew since its record was read.
+pub(super) async fn is_current(node: &Node, hash: &str, read: &File) -> Result<bool, Error> {
+    Ok(file(node, hash).await?.is_some_and(|now| now.name == read.name))
+}
+
 /// The number of files that only this author has, or of those whose hash is this id.
 pub(super) async fn count(node: &Node, target: Target) -> Result<u64, Error> {
     Ok(match target {

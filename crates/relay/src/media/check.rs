@@ -67,9 +67,7 @@ pub(crate) async fn check(node: &Node, storage: Option<&Storage>, how: FileCheck
             };
             if let Some(storage) = storage
                 && let Some(fault) = fault_of(storage, hash, &file, how.reads).await?
-                && catalog::file(node, hash)
-                    .await?
-                    .is_some_and(|now| now.name == file.name)
+                && catalog::is_current(node, hash, &file).await?
             {
                 problems.push(Problem {
                     text: format!("the file {hash} {fault} {storage}; copy `{}` there from a backup, or give it up with --set-aside", file.name),

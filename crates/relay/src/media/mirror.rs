@@ -20,6 +20,8 @@ use crate::{services::ServiceError, system};
 pub struct MirroredFiles {
     /// Those that the folder has now.
     pub present: u64,
+    /// Those of the present files that it lacked before.
+    pub added: u64,
     /// Those that no source has.
     pub missing: u64,
 }
@@ -36,24 +38,32 @@ pub async fn mirror_files(
     while let Some(page) = records.next().await? {
         let (sources, folder) = (sources.to_vec(), folder.to_owned());
         let work = move || {
-            system::create_private_folder(&folder)?;
+            let before = mirrored.added;
             for (_, record) in page {
                 let file = serde_json::from_slice(&record)
                     .ok()
                     .filter(|file: &File| is_name(&file.name));
-                match file
-                    .map(|file| provide(&file, &sources, &folder, may_link))
-                    .transpose()?
-                {
-                    Some(true) => mirrored.present += 1,
+                match file {
+                    Some(file) if is_whole(&file, &folder.join(&file.name)) => mirrored.present += 1,
+                    Some(file) if provide(&file, &sources, &folder, may_link)? => {
+                        mirrored.present += 1;
+                        mirrored.added += 1;
+                    }
                     _ => mirrored.missing += 1,
                 }
             }
-            system::flush_folder(&folder).map(|()| mirrored)
+            if mirrored.added > before {
+                system::flush_folder(&folder)?;
+            }
+            io::Result::Ok(mirrored)
         };
         mirrored = spawn_blocking(work).await??;
     }
     Ok(mirrored)
+}
+
+fn is_whole(file: &File, path: &Path) -> bool {
+    fs::metadata(path).is_ok_and(|found| found.len() == file.size)
 }
 
 /// Returns `false` if no source has the file in readable form.
@@ -63,19 +73,16 @@ fn provide(
     folder: &Path,
     may_link: impl Fn(&Path) -> bool,
 ) -> io::Result<bool> {
-    let is_whole = |path: &PathBuf| fs::metadata(path).is_ok_and(|found| found.len() == file.size);
-    let path = folder.join(&file.name);
-    if is_whole(&path) {
-        return Ok(true);
-    }
     let copies: Vec<_> = sources
         .iter()
         .map(|source| source.join(&file.name))
-        .filter(|copy| is_whole(copy) && fs::File::open(copy).is_ok())
+        .filter(|copy| is_whole(file, copy) && fs::File::open(copy).is_ok())
         .collect();
     let Some(first) = copies.first() else {
         return Ok(false);
     };
+    system::create_private_folder(folder)?;
+    let path = folder.join(&file.name);
     let unfinished = path.with_extension("unfinished");
     let _missing = fs::remove_file(&unfinished);
     if !copies

@@ -1,6 +1,6 @@
 //! Removes the bytes that no file has, and the files of bans that can no longer be undone (RELAY-143, 146).
 
-use std::{collections::HashSet, sync::Arc, time::Duration};
+use std::{collections::HashSet, io, sync::Arc, time::Duration};
 
 use esker_events_turn::TurnError;
 use tokio::time::{Instant, sleep, timeout};
@@ -48,22 +48,22 @@ impl Media {
                 let tried = trial.await.and(self.storage.remove(&name).await);
                 works = tried.map_err(|error| self.failed("write", &error)).is_ok();
             }
-            if let Some(hash) = usage.latest.first().filter(|_| works) {
-                self.try_reading(&node, hash).await?;
+            if let Some(hash) = usage.latest.first().filter(|_| works)
+                && let Err(error) = self.try_reading(&node, hash).await
+            {
+                self.failed("read", &io::Error::other(error));
             }
             sleep(WATCH).await;
         }
     }
 
-    /// Notes a failure if a file's first byte cannot be read, unless the file was deleted meanwhile.
+    /// Fails if a file's record or first byte cannot be read, unless the file was deleted meanwhile.
     async fn try_reading(&self, node: &Node, hash: &str) -> Result<(), ServiceError> {
         if let Some(file) = catalog::file(node, hash).await?
             && let Some(error) = self.storage.read(&file.name, 0..file.size.min(1)).await.err()
-            && catalog::file(node, hash)
-                .await?
-                .is_some_and(|now| now.name == file.name)
+            && catalog::is_current(node, hash, &file).await?
         {
-            self.failed("read", &error);
+            return Err(error.into());
         }
         Ok(())
     }

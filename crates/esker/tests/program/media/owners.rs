@@ -20,7 +20,11 @@ fn relay_147_restored_and_copied_files_belong_to_the_service_whoever_has_the_bac
     // A hard link needs one mount.
     machine.sh("mv backup.db* /var/lib");
     for (user, links) in [(0, 1), (7, 1), (SERVICE, 2)] {
-        for command in ["restore backup.db", "copy esker/esker.db --store backup.db"] {
+        for command in [
+            "restore backup.db",
+            "copy esker/esker.db --store backup.db",
+            "restore backup.db >&2; rm -r esker/*-media; esker restore --merge backup.db",
+        ] {
             let done = machine.sh(&format!(
                 "cd /var/lib; rm -rf esker/*; chown -R {user} backup.db*; esker {command} >&2; \
                  stat -c '%u %h' esker/esker.db-media/* backup.db-media/*"

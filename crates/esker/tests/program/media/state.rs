@@ -170,6 +170,38 @@ fn relay_147_a_restore_brings_files_back_and_undoes_no_deletion() {
     assert_eq!(all.map(|bytes| status(&relay, bytes)), [200, 200, 404]);
 }
 
+#[test]
+fn relay_147_a_merge_brings_lost_files_back_to_a_running_relay_and_no_deleted_one() {
+    let (folder, relay) = serve("");
+    let all: [&[u8]; 4] = [b"lost", b"cut short", b"deleted", b"later"];
+    for bytes in &all[..3] {
+        upload(&relay, ANN, bytes);
+    }
+    folder.ok(&["backup", "backup.db"]);
+    delete(&relay, ANN, all[2]);
+    upload(&relay, ANN, all[3]);
+    let (merge, short) = (["restore", "--merge", "backup.db"], path_of(&folder, all[1]));
+    fs::remove_file(&short).unwrap();
+    fs::write(short, "cut").unwrap();
+    assert_eq!(
+        [&folder.json(&merge)["files"], &folder.json(&merge)["files"]],
+        [1, 0]
+    );
+
+    fs::rename(folder.path("esker.db-media"), folder.path("gone")).unwrap();
+    let done = folder.run(&merge);
+    assert!(
+        done.code == Some(3)
+            && done.stdout.contains("brought back 2 files")
+            && done.stderr.contains("1 of the uploaded files"),
+        "{done:?}"
+    );
+    assert_eq!(
+        (all.map(|bytes| status(&relay, bytes)), stored(&folder)),
+        ([200, 200, 404, 503], vec![4, 9])
+    );
+}
+
 #[tokio::test]
 async fn relay_147_the_relays_own_backups_have_the_files_and_lose_them_with_age() {
     let (folder, relay) = serve("backup.enabled = true\nbackup.interval_secs = 1\nbackup.keep = 1");
@@ -251,8 +283,14 @@ async fn relay_147_a_lost_folder_is_reported_before_any_client_asks() {
     upload(&relay, ANN, PICTURE);
     assert!(relay.stop().success());
     fs::remove_dir_all(folder.path("esker.db-media")).unwrap();
-    for args in [["backup", "backup.db"], ["copy", "copy.db"]] {
+    let database = Database::new();
+    for args in [
+        ["backup", "backup.db"],
+        ["copy", "copy.db"],
+        ["copy", &database.url()],
+    ] {
         let done = folder.run(&args);
+        assert!(!folder.path("esker.db-media").exists());
         assert!(
             done.code == Some(3) && done.stderr.contains("1 of the uploaded files"),
             "{done:?}"
@@ -305,6 +343,17 @@ async fn relay_148_a_check_finds_lost_damaged_and_unknown_bytes_and_deletes_none
         ([0; 4], vec![7])
     );
     assert_eq!(all.map(|bytes| status(&relay, bytes)), [404, 404, 200, 200]);
+}
+
+#[tokio::test]
+async fn relay_148_a_damaged_record_is_reported_as_a_file_that_cannot_be_read() {
+    let (folder, relay) = serve("");
+    upload(&relay, ANN, PICTURE);
+    assert!(relay.stop().success());
+    edit(&folder, &format!("media.file.{}", hash(PICTURE)), "'{'");
+    let relay = Relay::start(&folder, &[]);
+    until(async || relay.has_metric("esker_health{check=\"files\"} 2")).await;
+    assert_eq!(upload(&relay, BEN, b"new").status, 201);
 }
 
 #[tokio::test]
