@@ -31,7 +31,7 @@ use tokio::time::sleep;
 use crate::{
     config::Config,
     media,
-    store::{FileCounts, backup_folder, media_folder},
+    store::{FileCounts, Transfer, backup_folder, media_folder},
     system, table,
 };
 
@@ -146,7 +146,7 @@ pub(crate) async fn add_media(
         Err(_) if !sources.iter().any(|source| source.is_dir()) => return Ok(FileCounts::default()),
         store => store?,
     };
-    let mirrored = media::mirror(&store, sources, folder, None).await;
+    let mirrored = media::mirror(&store, sources, folder, None, Transfer::Copy).await;
     store.close().await;
     mirrored
 }

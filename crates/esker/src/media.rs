@@ -7,7 +7,7 @@ use esker_events_api::{Check, EventStore};
 use esker_relay::{
     Builder,
     internal::{
-        Administration, Bucket, ByLink, FileCheck, Folder, MediaOptions, Problem, Storage, mirror_files,
+        Administration, Bucket, ByLink, FileCheck, FileMirror, Folder, MediaOptions, Problem, Storage,
         with_media,
     },
 };
@@ -16,7 +16,7 @@ use crate::{
     config::{Config, sections::Linked},
     exit::Usage,
     outbound,
-    store::{self, FileCounts},
+    store::{self, FileCounts, Transfer},
     system,
 };
 
@@ -36,10 +36,13 @@ fn storage(config: &Config, first: &Config) -> Result<Option<Storage>, Usage> {
                 .into(),
         )));
     }
-    let free_space = |path: &Path| Some(esker_db_sqlite::internal::disk(path).ok()?.free);
     Ok(config
         .media_folder()
         .map(|path| Storage::Folder(Folder { path, free_space })))
+}
+
+fn free_space(path: &Path) -> Option<u64> {
+    Some(esker_db_sqlite::internal::disk(path).ok()?.free)
 }
 
 /// Lets a relay store files, if it is configured to.
@@ -81,6 +84,7 @@ pub(crate) async fn mirror(
     sources: &[PathBuf],
     folder: &Path,
     user: Option<u32>,
+    transfer: Transfer,
 ) -> anyhow::Result<FileCounts> {
     let may_link = move |file: &Path| {
         user.is_none_or(|user| {
@@ -88,9 +92,20 @@ pub(crate) async fn mirror(
                 .is_ok_and(|found| system::file_status(&found).user == user)
         })
     };
-    let mirrored = mirror_files(store, sources, folder, may_link)
-        .await
-        .map_err(|error| anyhow!(error));
+    let mirror = FileMirror {
+        folder: Folder {
+            path: folder.to_owned(),
+            free_space: if transfer == Transfer::Merge {
+                free_space
+            } else {
+                |_| None
+            },
+        },
+        sources: sources.to_vec(),
+        verifies: transfer != Transfer::Copy,
+        may_link: Box::new(may_link),
+    };
+    let mirrored = mirror.fill(store).await.map_err(|error| anyhow!(error));
     let mirrored =
         mirrored.with_context(|| format!("cannot copy the uploaded files to {}", folder.display()))?;
     Ok(FileCounts {
@@ -113,6 +128,11 @@ pub(crate) async fn check(
         sets_aside,
     };
     let storage = storage(config, config)?.filter(|_| config.media.enabled);
+    if config.media.enabled && storage.is_none() {
+        return Err(
+            Usage("cannot check the uploaded files; set `media.folder` or `media.s3_url`".into()).into(),
+        );
+    }
     let problems = relay.check_files(storage.as_ref(), how).await;
     problems.map_err(|error| anyhow!(error).context("cannot check the uploaded files"))
 }

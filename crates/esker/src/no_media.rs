@@ -11,7 +11,11 @@ use esker_relay::{
     internal::{Administration, Problem},
 };
 
-use crate::{config::Config, exit::Usage, store::FileCounts};
+use crate::{
+    config::Config,
+    exit::Usage,
+    store::{FileCounts, Transfer},
+};
 
 const LACKING: &str = "this build cannot store files; rebuild with `--features media`";
 
@@ -26,6 +30,7 @@ pub(crate) async fn mirror(
     _sources: &[PathBuf],
     _folder: &Path,
     _user: Option<u32>,
+    _transfer: Transfer,
 ) -> anyhow::Result<FileCounts> {
     let files = store
         .log()

@@ -25,7 +25,7 @@ use esker_events_sqlite::{SCHEMA as EVENTS, SqliteStore};
 
 pub(crate) use self::{
     owner::{give_media, note as note_owner, restore_owners, unreadable_media, user_of},
-    uploads::{FileCounts, fill_media},
+    uploads::{FileCounts, Transfer, fill_media},
     waiting::{is_unavailable, when_available},
 };
 use crate::{config::Config, exit::Usage, location, package, service, system};

@@ -109,7 +109,7 @@ pub mod internal {
     };
     #[cfg(feature = "media")]
     pub use crate::{
-        media::{Bucket, ByLink, FileCheck, Folder, MediaOptions, MirroredFiles, Storage, mirror_files},
+        media::{Bucket, ByLink, FileCheck, FileMirror, Folder, MediaOptions, MirroredFiles, Storage},
         server::with_media,
     };
     #[cfg(feature = "serve-tls")]

@@ -26,7 +26,8 @@ can keep running.
 the command that does. It gives up a record that cannot be read, so run the check without it first. The exit code is 1 if any problem remains.
 
 Readers skip an event whose bytes are damaged. --set-aside takes it out of the store and keeps its bytes. A damaged request \
-to delete or to vanish still blocks what it named. `esker restore --merge` then brings the event back from a backup.
+to delete or to vanish still blocks what it named. `esker restore --merge` then brings the event back from a backup. \
+For a lost file, merge first, because --set-aside gives it up for good.
 
 Examples:
   esker check

@@ -16,7 +16,7 @@ use crate::{
     location, media,
     output::{self, printable},
     progress,
-    store::{self, Access, OpenStore, Purpose},
+    store::{self, Access, OpenStore, Purpose, Transfer},
 };
 
 /// Arguments of `copy`.
@@ -171,13 +171,13 @@ async fn copy_media(config: &Config, to: &Location, target: &OpenStore, exit: Ex
     };
     let problems = if let Location::Sqlite { path, .. } = to {
         let new = store::media_folder(path);
-        let (files, problems) = store::fill_media(target, folder, &new, path).await?;
+        let (files, problems) = store::fill_media(target, folder, &new, path, Transfer::Copy).await?;
         if files.present > 0 {
             eprintln!("{} has {}", new.display(), contents(0, files.present));
         }
         problems
     } else {
-        let files = media::mirror(&**target.events(), &[], &folder, None).await?;
+        let files = media::mirror(&**target.events(), &[], &folder, None, Transfer::Copy).await?;
         if folder.is_dir() {
             eprintln!(
                 "the uploaded files stay in {}; name it in `media.folder`, or copy its content to a bucket",

@@ -19,7 +19,7 @@ use crate::{
     context::Context,
     exit::{Exit, Usage},
     location, media, output,
-    store::{self, Access, FileCounts, OpenStore, Purpose},
+    store::{self, Access, FileCounts, OpenStore, Purpose, Transfer},
 };
 
 /// Arguments of `restore`.
@@ -117,7 +117,8 @@ async fn merge_from(config: &Config, backup: Location, in_json: bool) -> anyhow:
     let files = merge_files(config, &backup, &store).await;
     store.close().await;
     let merged = merged.map_err(|error| anyhow!(error))?;
-    let (files, problems) = files.with_context(|| format!("brought back only {}", events(merged.merged)))?;
+    let (files, problems) =
+        files.with_context(|| format!("brought back {}, but not all files", events(merged.merged)))?;
     if in_json {
         let mut report = serde_json::to_value(merged)?;
         report["files"] = files.added.into();
@@ -166,9 +167,22 @@ async fn merge_files(
     let (Location::Sqlite { path, .. }, Some(folder)) = (backup, config.media_folder()) else {
         return Ok(Default::default());
     };
+    let (source, database) = (store::media_folder(path), store::file(config));
     // On PostgreSQL, only the folder shows who runs the relay.
-    let owned = store::file(config).unwrap_or_else(|| folder.clone());
-    store::fill_media(store, store::media_folder(path), &folder, &owned).await
+    if database.is_none() && source.is_dir() && !folder.is_dir() {
+        bail!(
+            "there is no folder {}; mount it, or create it for the relay's user",
+            folder.display()
+        );
+    }
+    store::fill_media(
+        store,
+        source,
+        &folder,
+        database.as_ref().unwrap_or(&folder),
+        Transfer::Merge,
+    )
+    .await
 }
 
 async fn in_place(config: &Config, previous: Option<Location>) -> anyhow::Result<Report> {
@@ -221,8 +235,14 @@ async fn replace(config: &Config, backup: Location, path: &Path) -> anyhow::Resu
                 report.note(carry(config, store::configured(config)?, &restored).await);
             }
             if let Some(folder) = config.media_folder() {
-                let files =
-                    media::mirror(&**restored.events(), &media, &folder, store::user_of(path)).await?;
+                let files = media::mirror(
+                    &**restored.events(),
+                    &media,
+                    &folder,
+                    store::user_of(path),
+                    Transfer::Restore,
+                )
+                .await?;
                 report.problems.extend(files.problem());
             }
             restored.events().check_writable().await?;

@@ -5,6 +5,17 @@ use std::path::{Path, PathBuf};
 use super::{OpenStore, give_media, user_of};
 use crate::media;
 
+/// The reason for which files go to another folder.
+#[derive(Clone, Copy, PartialEq)]
+pub(crate) enum Transfer {
+    /// Backups and copies are made often, so they compare only sizes.
+    Copy,
+    /// Compares hashes too.
+    Restore,
+    /// Also leaves room for the events of the running relay.
+    Merge,
+}
+
 /// The numbers of a store's files in a folder.
 #[derive(Default)]
 pub(crate) struct FileCounts {
@@ -18,8 +29,9 @@ impl FileCounts {
     /// Describes the problem if files are missing.
     pub(crate) fn problem(&self) -> Option<String> {
         let missing = self.missing;
-        (missing > 0)
-            .then(|| format!("{missing} of the uploaded files are missing; `esker check` names them"))
+        (missing > 0).then(|| {
+            format!("{missing} of the uploaded files are missing or damaged; `esker check` names them")
+        })
     }
 }
 
@@ -29,8 +41,9 @@ pub(crate) async fn fill_media(
     source: PathBuf,
     folder: &Path,
     database: &Path,
+    transfer: Transfer,
 ) -> anyhow::Result<(FileCounts, Vec<String>)> {
-    let counts = media::mirror(&**store.events(), &[source], folder, user_of(database)).await;
+    let counts = media::mirror(&**store.events(), &[source], folder, user_of(database), transfer).await;
     // The relay needs its folder even if the disk has filled up halfway.
     let unreadable = give_media(folder, database);
     let counts = counts?;

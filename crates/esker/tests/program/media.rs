@@ -5,6 +5,7 @@ mod clients;
 mod owners;
 #[cfg(target_os = "linux")]
 mod power_cuts;
+mod recovery;
 mod rights;
 mod state;
 

@@ -24,6 +24,8 @@ use crate::{
 /// The folder for bytes that no file has.
 const UNLISTED: &str = "unlisted";
 
+const MISSING: &str = "is missing from";
+
 /// Options for checking files.
 #[derive(Debug, Clone, Copy)]
 pub struct FileCheck {
@@ -43,6 +45,13 @@ struct Expected {
     names: HashSet<String>,
     /// The records that cannot be read.
     damaged: Vec<String>,
+}
+
+/// A file whose bytes are missing or damaged.
+struct Lost {
+    hash: String,
+    name: String,
+    fault: &'static str,
 }
 
 type Result<T> = std::result::Result<T, ServiceError>;
@@ -69,12 +78,11 @@ pub(crate) async fn check(node: &Node, storage: Option<&Storage>, how: FileCheck
                 && let Some(fault) = fault_of(storage, hash, &file, how.reads).await?
                 && catalog::is_current(node, hash, &file).await?
             {
-                problems.push(Problem {
-                    text: format!("the file {hash} {fault} {storage}; copy `{}` there from a backup, or give it up with --set-aside", file.name),
-                    is_repaired: how.sets_aside,
-                    is_derived: false,
+                lost.push(Lost {
+                    hash: hash.to_owned(),
+                    name: file.name.clone(),
+                    fault,
                 });
-                lost.push(hash.to_owned());
             }
             expected.add(hash, file);
         }
@@ -91,12 +99,65 @@ pub(crate) async fn check(node: &Node, storage: Option<&Storage>, how: FileCheck
             .transpose()?
             .flatten(),
     );
-    for hash in lost.iter().filter(|_| how.sets_aside) {
-        let mut edit = Edit::begin(node).await?;
-        edit.disown(hash, |_| true).await?;
-        edit.commit().await?;
+    if let Some(storage) = storage {
+        problems.extend(check_lost(node, storage, lost, expected.usage.files, how).await?);
     }
     Ok(problems)
+}
+
+/// Reports the lost ones among a number of `files`, and gives them up if asked to. Whatever is left of their bytes is kept.
+async fn check_lost(
+    node: &Node,
+    storage: &Storage,
+    lost: Vec<Lost>,
+    files: u64,
+    how: FileCheck,
+) -> Result<Vec<Problem>> {
+    let missing = lost.iter().filter(|lost| lost.fault == MISSING).count() as u64;
+    if how.sets_aside && missing > 0 && missing == files {
+        return Ok(vec![Problem::unrepaired(format!(
+            "no file was given up, because {storage} has none of them; check that it is mounted and configured. If all are lost for good, upload a new file first"
+        ))]);
+    }
+    let mut problems = Vec::new();
+    for Lost { hash, name, fault } in lost {
+        let remedy = match storage {
+            _ if how.sets_aside => "it was given up".into(),
+            Storage::Folder(_) => format!(
+                "bring `{name}` back with `esker restore --merge BACKUP`, or give it up with --set-aside"
+            ),
+            Storage::Bucket(_) => {
+                format!("copy `{name}` there from a backup, or give it up with --set-aside")
+            }
+        };
+        if how.sets_aside {
+            let mut edit = Edit::begin(node).await?;
+            // It may have been deleted or uploaded anew during the check.
+            if edit.file(&hash).await?.is_none_or(|now| now.name != name) {
+                continue;
+            }
+            edit.disown(&hash, |_| true).await?;
+            edit.loose.remove(&name);
+            edit.commit().await?;
+            if let Storage::Folder(folder) = storage
+                && fault != MISSING
+            {
+                set_aside(&folder.path, &name)?;
+            }
+        }
+        problems.push(Problem {
+            text: format!("the file {hash} {fault} {storage}; {remedy}"),
+            is_repaired: how.sets_aside,
+            is_derived: false,
+        });
+    }
+    Ok(problems)
+}
+
+fn set_aside(folder: &Path, name: &str) -> io::Result<()> {
+    let aside = folder.join(UNLISTED);
+    fs::create_dir_all(&aside)?;
+    fs::rename(folder.join(name), aside.join(name))
 }
 
 impl Expected {
@@ -119,7 +180,7 @@ async fn fault_of(
     reads: bool,
 ) -> io::Result<Option<&'static str>> {
     let Some(size) = storage.size(&file.name).await? else {
-        return Ok(Some("is missing from"));
+        return Ok(Some(MISSING));
     };
     let mut is_intact = size == file.size;
     if is_intact && reads {
@@ -223,8 +284,7 @@ fn check_stray(folder: &Path, mut names: Vec<String>, sets_aside: bool) -> io::R
     names.retain(|name| folder.join(name).metadata().is_ok_and(|found| found.len() > 0));
     let aside = folder.join(UNLISTED);
     for name in names.iter().filter(|_| sets_aside) {
-        fs::create_dir_all(&aside)?;
-        fs::rename(folder.join(name), aside.join(name))?;
+        set_aside(folder, name)?;
     }
     Ok((!names.is_empty()).then(|| Problem {
         text: format!(

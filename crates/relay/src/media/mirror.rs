@@ -1,20 +1,37 @@
 //! Gives another folder the bytes of a store's files, for a backup, a restore or a copy (RELAY-147).
 
 use std::{
-    fs, io,
+    fs,
+    io::{self, BufRead as _, BufReader},
     path::{Path, PathBuf},
+    sync::Arc,
 };
 
 use esker_events_api::EventStore;
+use esker_nostr::hex;
+use sha2::{Digest as _, Sha256};
 use tokio::task::spawn_blocking;
 
 use super::{
+    Folder,
     catalog::{FILES, File, Records},
-    storage::is_name,
+    storage::{CHUNK, is_name},
 };
 use crate::{services::ServiceError, system};
 
-/// The numbers of files after [`mirror_files`].
+/// A folder, and the sources of the files that it lacks.
+pub struct FileMirror {
+    /// The destination. Copies leave as much of its space free as uploads do.
+    pub folder: Folder,
+    /// The folders that may have the files.
+    pub sources: Vec<PathBuf>,
+    /// Compares each file's hash, instead of only its size.
+    pub verifies: bool,
+    /// Files never change, so a hard link serves wherever one can be made and this accepts its source.
+    pub may_link: Box<dyn Fn(&Path) -> bool + Send + Sync>,
+}
+
+/// The numbers of files after [`FileMirror::fill`].
 #[derive(Debug, Default, Clone, Copy)]
 #[non_exhaustive]
 pub struct MirroredFiles {
@@ -22,79 +39,94 @@ pub struct MirroredFiles {
     pub present: u64,
     /// Those of the present files that it lacked before.
     pub added: u64,
-    /// Those that no source has.
+    /// Those that no source has intact.
     pub missing: u64,
 }
 
-/// Gives a folder each file of the store that it lacks. Files never change, so a hard link serves wherever one can be made and
-/// `may_link` accepts its source.
-pub async fn mirror_files(
-    store: &dyn EventStore,
-    sources: &[PathBuf],
-    folder: &Path,
-    may_link: impl Fn(&Path) -> bool + Copy + Send + 'static,
-) -> Result<MirroredFiles, ServiceError> {
-    let (mut records, mut mirrored) = (Records::new(store, FILES), MirroredFiles::default());
-    while let Some(page) = records.next().await? {
-        let (sources, folder) = (sources.to_vec(), folder.to_owned());
-        let work = move || {
-            let before = mirrored.added;
-            for (_, record) in page {
-                let file = serde_json::from_slice(&record)
-                    .ok()
-                    .filter(|file: &File| is_name(&file.name));
-                match file {
-                    Some(file) if is_whole(&file, &folder.join(&file.name)) => mirrored.present += 1,
-                    Some(file) if provide(&file, &sources, &folder, may_link)? => {
-                        mirrored.present += 1;
-                        mirrored.added += 1;
-                    }
-                    _ => mirrored.missing += 1,
-                }
-            }
-            if mirrored.added > before {
-                system::flush_folder(&folder)?;
-            }
-            io::Result::Ok(mirrored)
-        };
-        mirrored = spawn_blocking(work).await??;
-    }
-    Ok(mirrored)
-}
-
-fn is_whole(file: &File, path: &Path) -> bool {
-    fs::metadata(path).is_ok_and(|found| found.len() == file.size)
-}
-
-/// Returns `false` if no source has the file in readable form.
-fn provide(
-    file: &File,
-    sources: &[PathBuf],
-    folder: &Path,
-    may_link: impl Fn(&Path) -> bool,
-) -> io::Result<bool> {
-    let copies: Vec<_> = sources
-        .iter()
-        .map(|source| source.join(&file.name))
-        .filter(|copy| is_whole(file, copy) && fs::File::open(copy).is_ok())
-        .collect();
-    let Some(first) = copies.first() else {
-        return Ok(false);
-    };
-    system::create_private_folder(folder)?;
-    let path = folder.join(&file.name);
-    let unfinished = path.with_extension("unfinished");
-    let _missing = fs::remove_file(&unfinished);
-    if !copies
-        .iter()
-        .any(|copy| may_link(copy) && fs::hard_link(copy, &unfinished).is_ok())
-    {
-        match fs::copy(first, &unfinished) {
-            Ok(_) => fs::File::options().write(true).open(&unfinished)?.sync_all()?,
-            // Its owner has deleted it just now.
-            Err(_) if !first.exists() => return Ok(false),
-            Err(error) => return Err(error),
+impl FileMirror {
+    /// Gives the folder each file of the store that it lacks.
+    pub async fn fill(self, store: &dyn EventStore) -> Result<MirroredFiles, ServiceError> {
+        let (mut records, mut counts) = (Records::new(store, FILES), MirroredFiles::default());
+        let mirror = Arc::new(self);
+        while let Some(page) = records.next().await? {
+            let mirror = Arc::clone(&mirror);
+            counts = spawn_blocking(move || mirror.fill_page(&page, counts)).await??;
         }
+        Ok(counts)
     }
-    fs::rename(unfinished, path).map(|()| true)
+
+    fn fill_page(&self, page: &[(String, Vec<u8>)], before: MirroredFiles) -> io::Result<MirroredFiles> {
+        let (folder, mut counts) = (&self.folder.path, before);
+        for (name, record) in page {
+            let hash = &name[FILES.len()..];
+            match serde_json::from_slice(record)
+                .ok()
+                .filter(|file: &File| is_name(&file.name))
+            {
+                Some(file) if self.is_intact(hash, &file, &folder.join(&file.name)) => counts.present += 1,
+                Some(file) if self.add(hash, &file)? => {
+                    counts.present += 1;
+                    counts.added += 1;
+                }
+                _ => counts.missing += 1,
+            }
+        }
+        if counts.added > before.added {
+            system::flush_folder(folder)?;
+        }
+        Ok(counts)
+    }
+
+    fn is_intact(&self, hash: &str, file: &File, path: &Path) -> bool {
+        fs::metadata(path).is_ok_and(|found| found.len() == file.size)
+            && (!self.verifies || hash_of(path).is_ok_and(|found| found == hash))
+    }
+
+    /// Returns `false` if no source has the file in readable form.
+    fn add(&self, hash: &str, file: &File) -> io::Result<bool> {
+        let copies: Vec<_> = self
+            .sources
+            .iter()
+            .map(|source| source.join(&file.name))
+            .filter(|copy| self.is_intact(hash, file, copy) && fs::File::open(copy).is_ok())
+            .collect();
+        let Some(first) = copies.first() else {
+            return Ok(false);
+        };
+        system::create_private_folder(&self.folder.path)?;
+        let path = self.folder.path.join(&file.name);
+        let unfinished = path.with_extension("unfinished");
+        let _missing = fs::remove_file(&unfinished);
+        let is_linked = copies
+            .iter()
+            .any(|copy| (self.may_link)(copy) && fs::hard_link(copy, &unfinished).is_ok());
+        if !is_linked && let Err(error) = self.copy(first, &unfinished, file.size) {
+            let _missing = fs::remove_file(&unfinished);
+            // Its owner may have deleted it just now.
+            return if first.exists() { Err(error) } else { Ok(false) };
+        }
+        fs::rename(unfinished, path).map(|()| true)
+    }
+
+    fn copy(&self, from: &Path, to: &Path, size: u64) -> io::Result<()> {
+        if self.folder.room().is_some_and(|room| room < size) {
+            return Err(io::Error::other(
+                "they would leave less than 512 MiB free; make room, and run this again",
+            ));
+        }
+        fs::copy(from, to)?;
+        fs::File::options().write(true).open(to)?.sync_all()
+    }
+}
+
+fn hash_of(path: &Path) -> io::Result<String> {
+    let (mut file, mut hash) = (
+        BufReader::with_capacity(CHUNK, fs::File::open(path)?),
+        Sha256::new(),
+    );
+    while !file.fill_buf()?.is_empty() {
+        hash.update(file.buffer());
+        file.consume(file.buffer().len());
+    }
+    Ok(hex::encode(&hash.finalize()))
 }

@@ -1,4 +1,4 @@
-//! The owners of files after root's commands for the package's service (RELAY-147, 148).
+//! Root's commands for the package's service: the owners of files, and full disks (RELAY-147, 148).
 
 use super::{ANN, PICTURE, serve, upload};
 use crate::package::{Machine, SERVICE};
@@ -32,6 +32,24 @@ fn relay_147_restored_and_copied_files_belong_to_the_service_whoever_has_the_bac
             let expected = [SERVICE, SERVICE, user, user].map(|owner| format!("{owner} {links}\n"));
             assert_eq!(done.stdout, expected.concat(), "{command}");
         }
+    }
+}
+
+#[test]
+fn relay_147_a_merge_leaves_512_mib_free_and_a_full_disk_keeps_no_partial_file() {
+    let Some(machine) = with_backup() else { return };
+    machine.sh("esker restore backup.db");
+    for (option, size, expected) in [
+        ("--merge", "512m", "1 0\n"),
+        ("--merge", "513m", "0 2\n"),
+        ("", "1m", "0 2\n"),
+        ("", "1", "1 1\n"),
+    ] {
+        let done = machine.sh(&format!(
+            "media=/var/lib/esker/esker.db-media; mount -t tmpfs -o size={size},uid={SERVICE} none $media; \
+             set +e; esker restore {option} backup.db >&2; echo $? $(ls $media | wc -l)"
+        ));
+        assert_eq!(done.stdout, expected, "{size}: {done:?}");
     }
 }
 

@@ -12,7 +12,7 @@ use super::{
 };
 use crate::support::{Client, Folder, Relay, until};
 
-fn status(relay: &Relay, bytes: &[u8]) -> u16 {
+pub(super) fn status(relay: &Relay, bytes: &[u8]) -> u16 {
     get(relay, None, bytes).status
 }
 
@@ -27,7 +27,7 @@ fn edit(folder: &Folder, name: &str, state: &str) {
     );
 }
 
-fn path_of(folder: &Folder, bytes: &[u8]) -> PathBuf {
+pub(super) fn path_of(folder: &Folder, bytes: &[u8]) -> PathBuf {
     let mut files = folder
         .path("esker.db-media")
         .read_dir()
@@ -170,38 +170,6 @@ fn relay_147_a_restore_brings_files_back_and_undoes_no_deletion() {
     assert_eq!(all.map(|bytes| status(&relay, bytes)), [200, 200, 404]);
 }
 
-#[test]
-fn relay_147_a_merge_brings_lost_files_back_to_a_running_relay_and_no_deleted_one() {
-    let (folder, relay) = serve("");
-    let all: [&[u8]; 4] = [b"lost", b"cut short", b"deleted", b"later"];
-    for bytes in &all[..3] {
-        upload(&relay, ANN, bytes);
-    }
-    folder.ok(&["backup", "backup.db"]);
-    delete(&relay, ANN, all[2]);
-    upload(&relay, ANN, all[3]);
-    let (merge, short) = (["restore", "--merge", "backup.db"], path_of(&folder, all[1]));
-    fs::remove_file(&short).unwrap();
-    fs::write(short, "cut").unwrap();
-    assert_eq!(
-        [&folder.json(&merge)["files"], &folder.json(&merge)["files"]],
-        [1, 0]
-    );
-
-    fs::rename(folder.path("esker.db-media"), folder.path("gone")).unwrap();
-    let done = folder.run(&merge);
-    assert!(
-        done.code == Some(3)
-            && done.stdout.contains("brought back 2 files")
-            && done.stderr.contains("1 of the uploaded files"),
-        "{done:?}"
-    );
-    assert_eq!(
-        (all.map(|bytes| status(&relay, bytes)), stored(&folder)),
-        ([200, 200, 404, 503], vec![4, 9])
-    );
-}
-
 #[tokio::test]
 async fn relay_147_the_relays_own_backups_have_the_files_and_lose_them_with_age() {
     let (folder, relay) = serve("backup.enabled = true\nbackup.interval_secs = 1\nbackup.keep = 1");
@@ -340,7 +308,7 @@ async fn relay_148_a_check_finds_lost_damaged_and_unknown_bytes_and_deletes_none
     folder.ok(&["check", "--set-aside"]);
     assert_eq!(
         (findings(&[]), sizes(&folder, "esker.db-media/unlisted")),
-        ([0; 4], vec![7])
+        ([0; 4], vec![6, 7])
     );
     assert_eq!(all.map(|bytes| status(&relay, bytes)), [404, 404, 200, 200]);
 }

@@ -90,7 +90,7 @@ impl Folder {
         blocking(move || fs::remove_file(path).and_then(|()| system::flush_folder(&folder))).await
     }
 
-    pub(super) fn room(&self) -> Option<u64> {
+    pub(in crate::media) fn room(&self) -> Option<u64> {
         // The nearest folder that exists is on the disk where the rest will be.
         let path = std::path::absolute(&self.path).ok()?;
         Some(
