@@ -116,7 +116,7 @@ async fn check_lost(
     let missing = lost.iter().filter(|lost| lost.fault == MISSING).count() as u64;
     if how.sets_aside && missing > 0 && missing == files {
         return Ok(vec![Problem::unrepaired(format!(
-            "no file was given up, because {storage} has none of them; check that it is mounted and configured. If all are lost for good, upload a new file first"
+            "no file was given up, because all are missing from {storage}; check the mount and the configuration. If they cannot be recovered, upload a new file and run this again"
         ))]);
     }
     let mut problems = Vec::new();
