@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""Measures the relay as a browser sees it, and rewrites that table of docs/performance.md."""
+"""Measures the relay as a browser sees it, and rewrites that table of docs/reference/performance.md."""
 
 import json
 from contextlib import nullcontext

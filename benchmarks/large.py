@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""Measures a large store, and rewrites its table in docs/performance.md."""
+"""Measures a large store, and rewrites its table in docs/reference/performance.md."""
 
 import subprocess
 import sys
@@ -17,7 +17,7 @@ from pages import Table
 
 PARTS = 10
 ENGINES = {"sqlite": SQLITE, "postgres": POSTGRES}
-# As docs/postgres.md advises for ten million events.
+# As docs/reference/postgres.md advises for ten million events.
 SERVER_SETTINGS = ("shared_buffers=7GB", "max_wal_size=16GB", "checkpoint_timeout=30min")
 
 

@@ -1,4 +1,4 @@
-"""Turns samples into the tables of docs/performance.md and the chart of the README."""
+"""Turns samples into the tables of docs/reference/performance.md and the chart of the README."""
 
 import math
 import re
@@ -7,7 +7,7 @@ import sys
 from html import escape
 from pathlib import Path
 
-PAGE = Path("docs/performance.md")
+PAGE = Path("docs/reference/performance.md")
 CHART = Path("docs/images/speed.svg")
 MAX_PAGE_BYTES = 12_000
 

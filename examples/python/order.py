@@ -5,7 +5,7 @@
     python3 order.py postgres://app@localhost/shop tea ada@example.com
 
 The order, its mail, its event and its webhook commit together. The shop, if it runs, sends the mail at once, and otherwise
-when it starts. docs/sql.md describes the SQL.
+when it starts. docs/reference/sql.md describes the SQL.
 """
 
 import json

@@ -24,7 +24,7 @@ def stop(worker):
     assert (worker.stdout.read(), worker.wait()) == ("", 0)
 
 
-@pytest.mark.parametrize("page", ["README.md", "docs/python.md", "docs/node.md"])
+@pytest.mark.parametrize("page", ["README.md", "docs/jobs/python.md", "docs/jobs/node.md"])
 def test_work_08_the_first_job_of_a_page_runs_in_seven_lines(world, page):
     kind, code = re.search(r"```(python|js)\n(.*?)```", (ROOT / page).read_text(), re.DOTALL).groups()
     assert len([line for line in code.splitlines() if line]) <= 7
@@ -49,7 +49,7 @@ def test_work_08_the_example_fulfils_an_order(on_sqlite, language):
 
 
 def test_work_08_a_worker_s_processes_have_the_arguments_of_its_script(on_sqlite):
-    code = re.search(r"```python\n(.*?)```", (ROOT / "docs/python.md").read_text(), re.DOTALL)[1]
+    code = re.search(r"```python\n(.*?)```", (ROOT / "docs/jobs/python.md").read_text(), re.DOTALL)[1]
     (on_sqlite.folder / "jobs.py").write_text("import sys\n" + code.replace("Hello", "{sys.argv}"))
     worker = start(on_sqlite, sys.executable, "jobs.py", "--help", "a b")
     assert worker.stdout.readline() == "['jobs.py', '--help', 'a b'], Ada\n"

@@ -1,4 +1,4 @@
-// The connection to the program `esker`. docs/protocol.md has its messages.
+// The connection to the program `esker`. docs/reference/protocol.md has its messages.
 import { type ChildProcess, spawn } from 'node:child_process';
 import type { Socket } from 'node:net';
 import type { Readable, Writable } from 'node:stream';

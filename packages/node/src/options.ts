@@ -1,4 +1,4 @@
-/** Durations are in seconds. docs/sql.md explains each option. */
+/** Durations are in seconds. docs/reference/sql.md explains each option. */
 export interface JobOptions {
   priority?: number;
   delay?: number;

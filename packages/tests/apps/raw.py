@@ -1,4 +1,4 @@
-"""A worker without any package, written from docs/protocol.md. Each payload has the lines with which to answer."""
+"""A worker without any package, written from docs/reference/protocol.md. Each payload has the lines with which to answer."""
 
 import json
 import os

@@ -189,7 +189,7 @@
 //! the delay.
 //!
 //! To support another library, implement [`engine::ForeignTransaction`]. Triggers and programs in other languages
-//! can do the same in SQL: see `docs/sql.md` in the repository.
+//! can do the same in SQL: see `docs/reference/sql.md` in the repository.
 //!
 //! # In your own database
 //!

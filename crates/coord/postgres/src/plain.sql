@@ -1,4 +1,4 @@
--- The functions for plain SQL, which docs/sql.md describes (CJ-04), and those behind them that joined transactions call (CJ-01).
+-- The functions for plain SQL, which docs/reference/sql.md describes (CJ-04), and those behind them that joined transactions call (CJ-01).
 -- All of them work within the caller's transaction and wake the listeners when it commits.
 
 -- Whether a text is empty or has only white space.

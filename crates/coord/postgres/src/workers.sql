@@ -1,4 +1,4 @@
--- The functions for workers in plain SQL, which docs/sql.md describes (CJ-22). They call those of the workers in Rust.
+-- The functions for workers in plain SQL, which docs/reference/sql.md describes (CJ-22). They call those of the workers in Rust.
 
 -- The channel that is notified when a queue may have a job.
 CREATE OR REPLACE FUNCTION {schema}.queue_channel(queue text) RETURNS text LANGUAGE sql STABLE

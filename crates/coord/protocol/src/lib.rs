@@ -1,6 +1,6 @@
 //! Internal to Esker.
 //!
-//! The worker protocol, through which programs in other languages run jobs and use a store (WORK-*). `docs/protocol.md` specifies it.
+//! The worker protocol, through which programs in other languages run jobs and use a store (WORK-*). `docs/reference/protocol.md` specifies it.
 
 #![cfg_attr(
     not(unix),

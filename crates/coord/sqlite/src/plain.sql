@@ -1,4 +1,4 @@
--- The views for plain SQL, which docs/sql.md describes (CJ-04). Joined transactions write through them too (CJ-01).
+-- The views for plain SQL, which docs/reference/sql.md describes (CJ-04). Joined transactions write through them too (CJ-01).
 --
 -- Any program that opens the file must be able to parse them, so they use nothing that is newer than SQLite 3.37, and their
 -- errors are fixed texts.

@@ -1,8 +1,8 @@
-//! The statements of `docs/sql.md`, so that engines' tests run them as a reader would (CJ-04).
+//! The statements of `docs/reference/sql.md`, so that engines' tests run them as a reader would (CJ-04).
 
 use esker_coord_api::{Attempt, NewJob, QueueOptions, Store};
 
-const PAGE: &str = include_str!("../../../../docs/sql.md");
+const PAGE: &str = include_str!("../../../../docs/reference/sql.md");
 
 /// A statement, and the first value of its answer if the page shows one.
 #[derive(Debug)]

@@ -12,7 +12,7 @@ use crate::{
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 The packages for Python and Node start this command when they need it. It answers requests until its standard input \
-ends; docs/protocol.md has the messages.
+ends; docs/reference/protocol.md has the messages.
 
 Example:
   echo 'r1 {\"notify\":{\"channel\":\"news\"}}' | esker connect --store app.db")]

@@ -11,7 +11,7 @@ use crate::{context::Context, exit::Exit};
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 The packages for Python and Node run this command for you. The program names its queues, and gets their jobs over a \
-socket on its standard input; docs/protocol.md has the messages. Esker claims and renews the jobs, runs the \
+socket on its standard input; docs/reference/protocol.md has the messages. Esker claims and renews the jobs, runs the \
 schedules, and replaces processes that die or hang.
 
 Example:

@@ -122,7 +122,7 @@ fn json<'c>(settings: impl Iterator<Item = (&'static Key, &'c Setting)>) -> serd
     entries.collect::<serde_json::Map<_, _>>().into()
 }
 
-/// The reference of all keys in Markdown. `docs/configuration.md` is a copy of this text.
+/// The reference of all keys in Markdown. `docs/reference/configuration.md` is a copy of this text.
 pub(crate) fn reference() -> String {
     let mut text = String::from(REFERENCE_HEAD);
     let mut section = "";

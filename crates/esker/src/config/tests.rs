@@ -322,12 +322,15 @@ fn the_printed_configuration_is_a_valid_file() {
 
 #[test]
 fn the_reference_in_the_docs_is_up_to_date() {
-    let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/configuration.md");
+    let path = concat!(
+        env!("CARGO_MANIFEST_DIR"),
+        "/../../docs/reference/configuration.md"
+    );
     let docs = std::fs::read_to_string(path).unwrap();
     assert_eq!(
         docs,
         super::reference(),
-        "run: cargo run -- config --reference > docs/configuration.md"
+        "run: cargo run -- config --reference > docs/reference/configuration.md"
     );
 }
 

@@ -190,7 +190,7 @@ async fn relay_70_a_community_is_for_those_who_join_with_an_invite() {
 
 #[test]
 fn relay_70_the_recipes_of_the_manual_are_what_init_writes() {
-    let manual = include_str!("../../../../docs/recipes.md");
+    let manual = include_str!("../../../../docs/relay/recipes.md");
     for purpose in ["public", "personal", "family", "inbox", "community"] {
         let folder = Folder::new();
         assert_eq!(init(&folder, &[purpose]).code, Some(0));
@@ -429,7 +429,7 @@ fn relay_136_on_a_terminal_it_offers_tls_and_names_the_terms() {
 
 #[test]
 fn relay_73_the_proxy_snippets_are_those_of_the_manual() {
-    let manual = include_str!("../../../../docs/install.md").replace("relay.example.com", "localhost");
+    let manual = include_str!("../../../../docs/relay/install.md").replace("relay.example.com", "localhost");
     let snippets = |args: &[&str]| {
         let done = init(&Folder::new(), &[&["public", "--json"], args].concat());
         let printed: Value = serde_json::from_str(&done.stdout).unwrap();

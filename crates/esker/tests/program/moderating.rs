@@ -191,7 +191,7 @@ fn relay_35_a_ban_can_be_undone_in_a_copy_and_in_a_backup() {
 
 #[tokio::test]
 async fn relay_36_the_retention_example_of_the_manual_keeps_lists_and_withdrawals() {
-    let manual = include_str!("../../../../docs/operate.md");
+    let manual = include_str!("../../../../docs/relay/operate.md");
     let example = manual
         .split("```toml\n")
         .find(|block| block.contains("[[retention]]"))

@@ -8,7 +8,7 @@ use esker_coord_api::{Clock, Queue, QueueOptions, SettingsChange, Store};
 use esker_coord_sqlite::SqliteEngine;
 use esker_db_sqlite::{Database, Options, rusqlite::Connection};
 
-const MANUAL: &str = include_str!("../../../../docs/sql.md");
+const MANUAL: &str = include_str!("../../../../docs/reference/sql.md");
 
 /// The functions that the schema may call. Before you add one, check that SQLite 3.37 has it.
 const FUNCTIONS: &str = "cast char coalesce count ifnull iif instr json_extract json_object json_valid length max min \

@@ -1,4 +1,4 @@
-"""The connection to the program `esker`. docs/protocol.md has its messages."""
+"""The connection to the program `esker`. docs/reference/protocol.md has its messages."""
 
 import contextlib
 import itertools

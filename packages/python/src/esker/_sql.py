@@ -1,4 +1,4 @@
-"""The statements of docs/sql.md, and running them on the app's own connection."""
+"""The statements of docs/reference/sql.md, and running them on the app's own connection."""
 
 import contextlib
 import inspect

@@ -1,4 +1,4 @@
-//! The configuration of a reverse proxy for the relay, as `docs/install.md` shows it (RELAY-73).
+//! The configuration of a reverse proxy for the relay, as `docs/relay/install.md` shows it (RELAY-73).
 
 use std::net::SocketAddr;
 

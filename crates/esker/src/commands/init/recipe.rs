@@ -1,4 +1,4 @@
-//! The purposes of a relay, and the configuration for each. `docs/recipes.md` shows the same.
+//! The purposes of a relay, and the configuration for each. `docs/relay/recipes.md` shows the same.
 
 use std::net::SocketAddr;
 

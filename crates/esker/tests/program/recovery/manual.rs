@@ -1,4 +1,4 @@
-//! Runs the commands of `docs/recovery.md`, in their order (RELAY-110).
+//! Runs the commands of `docs/relay/recovery.md`, in their order (RELAY-110).
 
 use std::{path::Path, process::Command};
 
@@ -7,7 +7,7 @@ use esker_testing::postgres::Server;
 use super::{COMMUNITY, damage, folder, names, notes, offer};
 use crate::support::{Relay, until};
 
-const PAGE: &str = include_str!("../../../../../docs/recovery.md");
+const PAGE: &str = include_str!("../../../../../docs/relay/recovery.md");
 
 #[tokio::test]
 async fn relay_110_the_commands_of_the_page_on_recovery_work() {

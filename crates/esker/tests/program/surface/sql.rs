@@ -1,4 +1,4 @@
-//! The functions and views that `docs/sql.md` offers to other programs. All others are internal.
+//! The functions and views that `docs/reference/sql.md` offers to other programs. All others are internal.
 
 use esker_coord::sqlite::rusqlite::Connection;
 use esker_testing::postgres::Database;
@@ -6,7 +6,7 @@ use esker_testing::postgres::Database;
 use super::Lines;
 use crate::support::Folder;
 
-const MANUAL: &str = include_str!("../../../../../docs/sql.md");
+const MANUAL: &str = include_str!("../../../../../docs/reference/sql.md");
 
 /// Each argument and result of each function. An argument may be passed by position or by name.
 const FUNCTIONS: &str = "
