@@ -33,7 +33,7 @@ RATES = {
     "publish, 64 callers": "publish, 64 callers, events/s",
     "read 1,000 at a time": "read in pages of 1,000, events/s",
 }
-# The same for bench-compare.
+# The same for benchmarks/compare.
 LIBRARY_RATES = {
     "enqueue-1": "enqueue, 1 caller",
     "enqueue-64": "enqueue, 64 callers",
@@ -151,7 +151,8 @@ class Run:
 
     def job_libraries(self, server: str, rounds: int) -> None:
         out = self.folder / "libraries.jsonl"
-        command = ["cargo", "run", "--release", "--locked", "--manifest-path", ROOT / "bench-compare/Cargo.toml", "--"]
+        manifest = ROOT / "benchmarks/compare/Cargo.toml"
+        command = ["cargo", "run", "--release", "--locked", "--manifest-path", manifest, "--"]
         chosen = ["--table=Job libraries on Postgres", *(f"--only={name}" for name in LIBRARY_RATES)]
         effort = [f"--rounds={rounds}", "--seconds=1"]
         harness.run(*command, *chosen, *effort, f"--postgres={server}/postgres", "--out", out)
@@ -160,7 +161,7 @@ class Run:
         for row in LIBRARY_RATES.values():
             for column in self.libraries.columns:
                 if len(self.libraries.rows.get(row, {}).get(column, [])) < rounds:
-                    sys.exit(f"{column} failed at `{row}`; run bench-compare to see why")
+                    sys.exit(f"{column} failed at `{row}`; run benchmarks/compare to see why")
 
     def write(self, root: Path, method: str) -> None:
         def relays(row: str) -> dict[str, float]:
