@@ -54,3 +54,18 @@ def test_work_08_a_worker_s_processes_have_the_arguments_of_its_script(on_sqlite
     worker = start(on_sqlite, sys.executable, "jobs.py", "--help", "a b")
     assert worker.stdout.readline() == "['jobs.py', '--help', 'a b'], Ada\n"
     stop(worker)
+
+
+@pytest.mark.parametrize("arguments", [["jobs.py"], ["-m", "jobs"], ["-m", "esker", "worker", "jobs"]])
+def test_work_08_a_script_without_a_main_guard_is_told_to_add_one(on_sqlite, arguments):
+    script = "import esker\napp = esker.App('app.db')\napp.task(name='greet')(lambda: None)\napp.work()\n"
+    (on_sqlite.folder / "jobs.py").write_text(script)
+    done = on_sqlite.run(sys.executable, *arguments)
+    assert done.returncode == 1
+    assert "belongs under `if __name__ == '__main__':`" in done.stderr
+    assert "must be a global" not in done.stderr
+
+
+def test_work_08_an_app_that_is_not_a_global_is_told_so(on_sqlite):
+    (on_sqlite.folder / "jobs.py").write_text("import esker\nesker.App('app.db').work()\n")
+    assert "must be a global" in on_sqlite.run(sys.executable, "jobs.py").stderr

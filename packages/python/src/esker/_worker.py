@@ -31,6 +31,10 @@ PROTOCOL = 1
 # The seconds in which a process must exit once Esker has gone.
 EXIT = 2
 
+MISSING_GUARD = (
+    "`app.work()` belongs under `if __name__ == '__main__':`, because each process of the worker loads the script"
+)
+
 _is_orphan = threading.Event()
 
 
@@ -178,9 +182,7 @@ def _run_loop(loop: asyncio.AbstractEventLoop) -> None:
 
 def become_worker(app: "App", target: str, flags: Sequence[str]) -> NoReturn:
     if _program.WORKER in os.environ:
-        raise Error(
-            "`app.work()` belongs under `if __name__ == '__main__':`, because each process of the worker loads the script"
-        )
+        raise Error(MISSING_GUARD)
     if not app._tasks:
         raise Error("the app has no tasks; import their modules where you create it")
     app.close()
@@ -195,6 +197,8 @@ def become_worker(app: "App", target: str, flags: Sequence[str]) -> NoReturn:
 def main_script(app: "App") -> str:
     """The target with which `load` finds an app of the main script."""
     main = sys.modules["__main__"]
+    if main.__spec__ and main.__spec__.name == "esker.__main__":
+        raise Error(MISSING_GUARD)
     names = [name for name, value in vars(main).items() if value is app]
     place = main.__spec__.name if main.__spec__ else getattr(main, "__file__", None)
     if not names or not place:
