@@ -1,9 +1,13 @@
 // Puts the program into the package, which then works on systems like this one. ESKER_PROGRAM names one that is built already.
+// With `--jobs`, the program is `esker-jobs`, and the tarball gets a folder of its own.
 import { execFileSync } from 'node:child_process';
 import { chmodSync, copyFileSync, mkdirSync } from 'node:fs';
 
+const jobsOnly = process.argv.includes('--jobs');
+const crate = jobsOnly ? 'esker-jobs' : 'esker';
+
 function build() {
-  const command = ['build', '--release', '--locked', '--package=esker', '--message-format=json-render-diagnostics'];
+  const command = ['build', '--release', '--locked', `--package=${crate}`, '--message-format=json-render-diagnostics'];
   const messages = execFileSync('cargo', command, { cwd: '../..', encoding: 'utf8', maxBuffer: 1 << 28, stdio: ['ignore', 'pipe', 'inherit'] });
   return messages.trim().split('\n').map((line) => JSON.parse(line).executable).find(Boolean);
 }
@@ -12,3 +16,4 @@ const target = `bin/esker-${process.platform}-${process.arch}${process.platform 
 mkdirSync('bin', { recursive: true });
 copyFileSync(process.env.ESKER_PROGRAM ?? build(), target);
 chmodSync(target, 0o755);
+if (jobsOnly) mkdirSync('jobs', { recursive: true });

@@ -1,4 +1,4 @@
-"""`python -m esker worker MODULE`. Other commands go to the program `esker`."""
+"""`python -m esker worker MODULE`. Other commands go to the package's program."""
 
 import os
 import sys
@@ -9,7 +9,7 @@ from ._errors import Error
 USAGE = """usage: python -m esker worker MODULE[:APP] [--processes N] [--grace DURATION] [--metrics ADDRESS]
 
 Runs the tasks of an app. MODULE may also be a file, and APP is `app` by default.
-Other commands, such as `dashboard`, are those of the program `esker`."""
+Other commands, such as `dashboard`, are those of the package's program."""
 
 
 def main(arguments: list[str]) -> None:
@@ -22,7 +22,8 @@ def main(arguments: list[str]) -> None:
         case [] | ["worker", *_]:
             sys.exit(USAGE)
         case _:
-            os.execv(_program.find(), ["esker", *arguments])
+            program = _program.find()
+            os.execv(program, [program, *arguments])
 
 
 if __name__ == "__main__":

@@ -1,4 +1,4 @@
-"""Finds and runs the program `esker`."""
+"""Finds and runs the package's program: `esker` or `esker-jobs`."""
 
 import os
 import subprocess
@@ -22,7 +22,7 @@ def find() -> str:
     except metadata.PackageNotFoundError:
         files = []
     for file in files:
-        if file.name in ("esker", "esker.exe") and os.path.isfile(path := str(file.locate())):
+        if file.name.removesuffix(".exe") in ("esker", "esker-jobs") and os.path.isfile(path := str(file.locate())):
             return os.path.normpath(path)
     raise Error("the program `esker` was not found: install the package, or name it in ESKER_PROGRAM")
 
