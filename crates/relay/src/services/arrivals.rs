@@ -1,6 +1,9 @@
 //! Keeps a node's arrivals up to date, and finds out which of their authors are new (RELAY-62).
 
-use std::{sync::Arc, time::Duration};
+use std::{
+    sync::{Arc, OnceLock, Weak},
+    time::Duration,
+};
 
 use esker_events_api::{
     Accepted, Change, Error, EventStore, Guard as _, LogPage, LogPosition, Observing, PageLimits, Query,
@@ -20,9 +23,11 @@ const PAUSE: Duration = Duration::from_secs(1);
 
 /// Call this after the rooms observe the store.
 pub(crate) fn service(node: &Arc<Node>) -> Service {
-    let observer = Arc::downgrade(node);
+    // Until the node has loaded its key and its rooms, it cannot tell which events count. `recall` reads those that arrive earlier.
+    let loaded_node = Arc::new(OnceLock::new());
+    let observer = Arc::clone(&loaded_node);
     let observing = Observing::new(&node.store, move |changes| {
-        if let Some(node) = observer.upgrade() {
+        if let Some(node) = observer.get().and_then(Weak::<Node>::upgrade) {
             let now = node.clock.now();
             note(&node, changes, |_| now);
         }
@@ -30,6 +35,10 @@ pub(crate) fn service(node: &Arc<Node>) -> Service {
     Service::on_every_node("arrivals", move |node| {
         let _ = &observing;
         run(node)
+    })
+    .prepared(move |node| {
+        loaded_node.get_or_init(|| Arc::downgrade(&node));
+        async { Ok(()) }
     })
 }
 

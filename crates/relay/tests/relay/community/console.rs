@@ -1,6 +1,9 @@
 //! The console's pages, on two nodes (RELAY-62 to 68).
 
-use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
+use std::sync::{
+    Arc,
+    atomic::{AtomicBool, Ordering::SeqCst},
+};
 
 use esker_nostr::Event;
 use esker_relay::{Configured, Direction, Mirror, Mirrored, Service};
@@ -18,6 +21,7 @@ use crate::{
 on_every_engine! {
     relay_61_an_authors_page_says_why_it_lists_fewer_events_than_it_counts,
     relay_62_a_backdated_wave_shows_on_every_node_and_after_a_restart,
+    relay_62_a_starting_node_counts_neither_its_own_key_nor_private_rooms,
     relay_62_private_events_are_not_counted,
     relay_63_reports_are_grouped_by_target_until_they_are_dismissed,
     relay_64_the_settings_show_each_value_with_its_origin,
@@ -116,6 +120,27 @@ async fn relay_62_a_backdated_wave_shows_on_every_node_and_after_a_restart(engin
             ],
         );
         nodes.restart(1).await;
+    }
+}
+
+async fn relay_62_a_starting_node_counts_neither_its_own_key_nor_private_rooms(engine: Engine) {
+    let mut nodes = Nodes::start(engine, community).await;
+    let browser = Browser::of(&nodes, OPERATOR).await;
+    let mut owner = nodes.person(0, 1).await;
+    owner.does(9007, &["h square"]).await;
+    owner.does(9007, &["h club", "private"]).await;
+    let signer = nodes.node(0).signer().await.unwrap();
+    let events = [
+        Arc::new(signer.sign::<&str>(1, &[], "by the relay")),
+        Arc::new(sign(2, 9, &[vec!["h", "club"]], "in the club")),
+        Arc::new(sign(3, 9, &[vec!["h", "square"]], "on the square")),
+        Arc::new(note(4, 0, "the last note")),
+    ];
+    nodes.restart_during(1, &events).await;
+    for node in [0, 1] {
+        let page = browser.sees(nodes.relay(node), "", "the last note").await;
+        let shown = ["by the relay", "in the club", "on the square"].map(|text| page.contains(text));
+        assert_eq!(shown, [false, false, true], "{page}");
     }
 }
 

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use esker_coord_api::Store;
 use esker_events::{Preset, Settings, internal::with_search};
 use esker_events_api::{Clock, EventStore};
-use esker_nostr::Keys;
+use esker_nostr::{Event, Keys};
 use esker_relay::{Builder, Config, Node, Reloader, Server, internal::Administration};
 use esker_testing::postgres::Database;
 use tempfile::TempDir;
@@ -58,13 +58,13 @@ impl Nodes {
             nodes.memory = Some(open("memory:").await);
         }
         for _ in 0..2 {
-            let running = nodes.start_node().await;
+            let running = nodes.start_node(&[]).await;
             nodes.all.push(running);
         }
         nodes
     }
 
-    async fn start_node(&self) -> Running {
+    async fn start_node(&self, early_events: &[Arc<Event>]) -> Running {
         let (events, coordination) = match (&self.memory, &self.database) {
             (Some(shared), _) => shared.clone(),
             (_, Some(database)) => open(&database.url()).await,
@@ -81,6 +81,9 @@ impl Nodes {
             .build(Arc::clone(&events))
             .unwrap();
         let (node, reloader) = (Arc::clone(server.node()), server.reloader());
+        for event in early_events {
+            events.insert(Arc::clone(event)).await;
+        }
         let relay = TestRelay::run(server, events);
         // It has loaded its settings when it answers.
         relay.connect().await;
@@ -101,12 +104,18 @@ impl Nodes {
     }
 
     pub(super) async fn resume(&mut self, index: usize) {
-        self.all[index] = self.start_node().await;
+        self.all[index] = self.start_node(&[]).await;
     }
 
     pub(super) async fn restart(&mut self, index: usize) {
         self.stop(index).await;
         self.resume(index).await;
+    }
+
+    /// Restarts a node, which hears of these events before it has loaded its state.
+    pub(super) async fn restart_during(&mut self, index: usize, events: &[Arc<Event>]) {
+        self.stop(index).await;
+        self.all[index] = self.start_node(events).await;
     }
 
     pub(super) fn relay(&self, index: usize) -> &TestRelay {
