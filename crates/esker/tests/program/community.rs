@@ -408,8 +408,8 @@ fn relay_116_a_moderator_signs_in_with_a_link_that_has_only_their_rights() {
 
 #[tokio::test]
 async fn relay_11_a_client_reconciles_a_hundred_favourite_rooms_by_default() {
-    // A sixteenth of the smallest default.
-    let folder = community("limits.memory_bytes = 4194304");
+    // An eighth of the smallest default. The sets take over 2 MB, and the answers up to 3.3 MB until the client has read them.
+    let folder = community("limits.memory_bytes = 8388608");
     let relay = Relay::start(&folder, &[]);
     let mut client = Client::connect_as(&relay, &keys(1)).await;
     let (mut messages, mut filters) = (Vec::new(), vec![json!({ "kinds": [9] }); 4]);
@@ -438,6 +438,17 @@ async fn relay_11_a_client_reconciles_a_hundred_favourite_rooms_by_default() {
     }
     assert_eq!(ids.iter().filter(|ids| **ids == 100).count(), 110);
     assert_eq!(ids.iter().filter(|ids| **ids == 1).count(), 100);
+    assert!(relay.has_metric("esker_clients_disconnected_memory_total 0"));
+
+    // If no answers pile up, half of that holds all the open reconciliations.
+    let relay = Relay::start(&folder, &["--set", "limits.memory_bytes=4194304"]);
+    let mut client = Client::connect_as(&relay, &keys(1)).await;
+    for (number, filter) in filters.iter().enumerate() {
+        client
+            .send(&json!(["NEG-OPEN", number.to_string(), filter, "6100000200"]))
+            .await;
+        assert_eq!(client.next().await.unwrap()[0], "NEG-MSG");
+    }
     assert!(relay.has_metric("esker_clients_disconnected_memory_total 0"));
 }
 
