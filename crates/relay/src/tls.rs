@@ -271,7 +271,80 @@ fn judge(not_before: i64, not_after: i64, now: i64, has_failed: bool) -> (Level,
 
 #[cfg(test)]
 mod tests {
-    use super::{Level, judge};
+    use esker_events_api::Options;
+    use esker_events_memory::MemoryStore;
+    use rcgen::{CertificateParams, KeyPair};
+
+    use super::*;
+    use crate::settings::tests::{DAY, NOW, settings};
+
+    /// Puts a new certificate where a source has it, as a renewal does.
+    async fn renew(node: &Node, source: &CertificateSource, not_after: i64) {
+        let mut params = CertificateParams::new(["relay.test".to_owned()]).unwrap();
+        params.not_after = rcgen::date_time_ymd(1970, 1, 1) + Duration::from_secs(not_after.unsigned_abs());
+        let key_pair = KeyPair::generate().unwrap();
+        let pem = params.self_signed(&key_pair).unwrap().pem();
+        match source {
+            CertificateSource::Files { certificate, key } => {
+                std::fs::write(certificate, pem).unwrap();
+                std::fs::write(key, key_pair.serialize_pem()).unwrap();
+            }
+            CertificateSource::Authority(authority) => {
+                let mut entry = Entry::default();
+                entry.pem = Some(pem + &key_pair.serialize_pem());
+                let name = format!("{} relay.test", authority.directory);
+                entry.save(node, &name).await.unwrap();
+            }
+        }
+    }
+
+    /// Checks on tokio's paused clock how soon a node serves each renewed certificate.
+    async fn assert_renewals_are_served(source: CertificateSource) {
+        for (seconds_left, interval) in [(90 * DAY, 60), (200, 10), (-10, 1)] {
+            let node = Node::in_memory(Arc::new(MemoryStore::open(Options::default())), settings(|_| {}));
+            let first_expiry = NOW + seconds_left;
+            renew(&node, &source, first_expiry).await;
+            let identity = Identity::new(Url::parse("wss://relay.test").unwrap(), source.clone()).unwrap();
+            let served_expiry = || identity.current.load_full().unwrap().not_after;
+            identity
+                .update(identity.node.get_or_init(|| Arc::clone(&node)))
+                .await
+                .unwrap();
+            let following = tokio::spawn(Arc::clone(&identity).follow(Arc::clone(&node)));
+            // Each renewal comes just after the node has looked for one.
+            sleep(Duration::from_millis(100)).await;
+            for expiry in [first_expiry + 1, first_expiry + 2] {
+                renew(&node, &source, expiry).await;
+                sleep(Duration::from_millis(interval * 1000 - 200)).await;
+                assert_eq!(served_expiry(), expiry - 1, "before {interval} s");
+                sleep(Duration::from_millis(200)).await;
+                assert_eq!(served_expiry(), expiry, "after {interval} s");
+            }
+            following.abort();
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn relay_130_renewed_files_are_served_within_a_minute_and_sooner_near_the_expiry() {
+        let folder = tempfile::tempdir().unwrap();
+        assert_renewals_are_served(CertificateSource::Files {
+            certificate: folder.path().join("relay.pem"),
+            key: folder.path().join("relay.key"),
+        })
+        .await;
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn relay_132_every_node_serves_the_leaders_new_certificate_within_a_minute() {
+        // Only the leader's service connects to the authority, and it does not run here.
+        assert_renewals_are_served(CertificateSource::Authority(Authority {
+            directory: "https://authority.test".to_owned(),
+            email: None,
+            connector: Connector::default(),
+            has_http_port: false,
+        }))
+        .await;
+    }
 
     #[test]
     fn relay_135_a_certificate_needs_attention_when_its_renewal_is_overdue() {

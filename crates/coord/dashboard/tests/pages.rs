@@ -5,7 +5,7 @@ use axum::{
     body::{Body, to_bytes},
     http::Request,
 };
-use esker_coord_api::{Clock, JobError, NewJob, Queue, QueueOptions, Start, Store};
+use esker_coord_api::{Clock, JobError, NewJob, Queue, QueueOptions, SettingsChange, Start, Store};
 use esker_coord_memory::{MemoryEngine, Options};
 use esker_dashboard::{SignIn, pages};
 use tower_service::Service as _;
@@ -254,4 +254,57 @@ async fn ci_04_cancelling_and_deleting_ask_first() {
             .is_empty()
     );
     assert_eq!(queue.purge_dead().await.unwrap(), 0);
+}
+
+/// The fields that a browser sends if the form for a queue's settings is saved as it is.
+fn settings_form(page: &str) -> String {
+    let (_, form) = page.split_once("Edit limits and retention").expect("the form");
+    let (form, _) = form.split_once("</form>").expect("the end of the form");
+    let fields = form.split("<input").skip(1).filter_map(|rest| {
+        let (input, _) = rest.split_once('>')?;
+        let attribute = |name: &str| input.split_once(&format!(" {name}=\""))?.1.split('"').next();
+        let is_sent = attribute("type") != Some("checkbox") || input.contains(" checked");
+        let value = attribute("value").unwrap_or_default().replace(' ', "+");
+        is_sent.then_some(format!("&{}={value}", attribute("name")?))
+    });
+    format!("action=configure{}", fields.collect::<String>())
+}
+
+#[tokio::test]
+async fn ci_04_saving_the_form_as_it_is_changes_no_setting() {
+    let (_store, queue, mut browser) = open("mails").await;
+    queue.enqueue("welcome").await.unwrap();
+    let durations = [
+        1,
+        59,
+        60,
+        61,
+        90,
+        3599,
+        3600,
+        5400,
+        86_399,
+        86_400,
+        86_401,
+        36 * 3600,
+        45 * 86_400,
+    ];
+    // Each field gets each duration, and no two fields have the same.
+    let changes = (0..durations.len()).map(|round| {
+        let duration = |field: usize| durations[(round + field) % durations.len()];
+        SettingsChange::new()
+            .concurrency(1234)
+            .fair(round % 2 == 0)
+            .rate(5678, duration(0))
+            .keep_done_for(duration(1))
+            .keep_dead_for(duration(2))
+            .keep_journal_for(duration(3))
+    });
+    for change in std::iter::once(SettingsChange::new()).chain(changes) {
+        queue.configure(change).await.unwrap();
+        let before = queue.settings().await.unwrap();
+        let form = settings_form(&browser.sees("?queue=mails", &[]).await);
+        assert_eq!(browser.presses(&form).await, 303, "{form}");
+        assert_eq!(queue.settings().await.unwrap(), before, "{form}");
+    }
 }

@@ -309,6 +309,37 @@ async fn relay_105_a_merge_withholds_the_messages_of_rooms_that_have_more_reader
 }
 
 #[test]
+fn relay_105_the_withdrawals_of_a_banned_author_are_restored_and_outlast_the_ban() {
+    let notes = [
+        sign(1, 1, &[], "deleted"),
+        sign(1, 1, &[], "kept"),
+        sign(2, 1, &[], "vanished"),
+    ];
+    let later = [
+        sign(1, 5, &[&format!("e {}", notes[0].id())], ""),
+        sign(2, 62, &["relay ALL_RELAYS"], ""),
+        sign(1, 1, &[], "banned"),
+        sign(3, 1, &[], "later"),
+    ];
+    let source = folder("");
+    assert_eq!(source.pipe(&["import", "-"], &lines(&later)).code, Some(0));
+    let source_path = source.path("esker.db");
+    for (flags, expected) in [
+        (&["--merge"][..], &["kept", "later"][..]),
+        (&["--in-place", "--previous"], &["kept"]),
+    ] {
+        let folder = folder("");
+        assert_eq!(folder.pipe(&["import", "-"], &lines(&notes)).code, Some(0));
+        folder.ok(&["ban", &key(1), &key(2)]);
+        folder.ok(&[&["restore"], flags, &[source_path.to_str().unwrap()]].concat());
+        folder.ok(&["ban", "--lift", &key(1), &key(2)]);
+        assert_eq!(contents(&folder), expected, "{flags:?}");
+        let requests = folder.ok(&["query", r#"{"kinds":[5,62]}"#]);
+        assert_eq!(ids_in(&requests), ids(&later[..2]), "{flags:?}");
+    }
+}
+
+#[test]
 fn db_23_two_restores_of_one_backup_differ_even_without_a_note_and_after_an_earlier_jump() {
     let first = Folder::new();
     first.ok(&["stream", "publish", "orders", "x"]);

@@ -493,6 +493,69 @@ async fn relay_99_the_events_of_strangers_push_out_none_of_members() {
     assert_eq!(kept(&node, &hers[8..]).await, [true, false]);
 }
 
+/// A size limit of so many events like this one.
+fn limit_to(events: u64, like: &Event, stranger_daily_bytes: u64) -> impl Fn(&mut Rules) + use<> {
+    let limit = events * like.json().len() as u64;
+    move |rules| {
+        rules.retention.max_bytes = Some(limit);
+        rules.stranger_daily_bytes = stranger_daily_bytes;
+    }
+}
+
+#[tokio::test]
+async fn relay_99_the_size_limit_covers_strangers_only_if_they_have_no_budget() {
+    // From the newest to the oldest.
+    let authors = [9, OWNER, 9, OWNER, 9];
+    let events: Vec<_> = (0..)
+        .zip(authors)
+        .map(|(age, author)| sized(author, age, 1000))
+        .collect();
+    for (budget, limit, expected) in [
+        (1, 2, [true, true, true, true, true]),
+        (1, 1, [true, true, true, false, true]),
+        (0, 5, [true, true, true, true, true]),
+        (0, 2, [true, true, false, false, false]),
+    ] {
+        let node = node_with(settings(limit_to(limit, &events[0], budget)), &events).await;
+        let removed = expected.iter().filter(|is_kept| !**is_kept).count() as u64;
+        for only_count in [true, false] {
+            assert_eq!(prune(&node, only_count).await, [removed], "{budget} {limit}");
+        }
+        assert_eq!(kept(&node, &events).await, expected, "{budget} {limit}");
+    }
+}
+
+#[tokio::test]
+async fn relay_99_strangers_take_no_room_from_events_that_come_back() {
+    let authors = [9, 9, OWNER, OWNER, OWNER, 9];
+    let events: Vec<_> = (0..)
+        .zip(authors)
+        .map(|(age, author)| sized(author, age, 1000))
+        .collect();
+    let node = node_with(settings(limit_to(1, &events[0], 0)), &events).await;
+    assert_eq!(prune(&node, false).await, [5]);
+    node.reconfigure(limit_to(2, &events[0], 1)).await.unwrap();
+    assert_eq!(prune(&node, false).await, [0]);
+    assert_eq!(kept(&node, &events).await, [true, true, true, true, false, true]);
+}
+
+#[tokio::test]
+async fn relay_99_outdated_events_of_strangers_free_no_room() {
+    let events = [
+        sized(OWNER, 0, 1000),
+        sized(OWNER, 1, 1000),
+        sized(9, 2 * DAY, 1000),
+    ];
+    let configure = |rules: &mut Rules| {
+        keep_days(1)(rules);
+        limit_to(1, &events[0], 1)(rules);
+    };
+    let node = node_with(settings(configure), &events).await;
+    for only_count in [true, false] {
+        assert_eq!(prune(&node, only_count).await, [1, 1]);
+    }
+}
+
 #[tokio::test]
 async fn relay_97_what_a_jump_of_the_clock_removes_comes_back() {
     let clock = Clock::manual(NOW);
