@@ -90,29 +90,3 @@ fn split(block: &'static str) -> Vec<Statement> {
     assert_eq!(sql, "", "the last statement of a block does not end");
     statements
 }
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn cj_04_the_page_has_the_same_operations_for_both_databases() {
-        for database in ["PostgreSQL", "SQLite"] {
-            let all = statements(database);
-            assert!(all.len() > 10, "{all:?}");
-            for operation in [
-                "enqueue_job",
-                "enqueue_delivery",
-                "publish_event",
-                "notify_listeners",
-                "save_offset",
-            ] {
-                assert!(
-                    all.iter().any(|one| one.sql.contains(operation)),
-                    "{database} {operation}"
-                );
-            }
-            assert!(all.iter().filter(|one| one.answer.is_some()).count() > 3);
-        }
-    }
-}

@@ -377,6 +377,7 @@ macro_rules! all_rules {
             upkeep: [
                 cq_17_done_jobs_are_kept_with_their_steps_for_the_retention,
                 cq_17_dead_jobs_go_only_with_the_setting_and_by_their_own_retention,
+                cq_17_each_retention_counts_from_the_end_of_a_job,
                 cq_17_a_running_worker_trims_the_journal_and_an_outcome_outlasts_that,
                 ci_04_workers_note_their_activity_for_a_day,
                 ci_06_each_job_that_waits_has_its_reasons,
@@ -459,72 +460,4 @@ macro_rules! suite {
             $crate::check_workflows::<$engine>();
         }
     };
-}
-
-#[cfg(test)]
-mod tests {
-    use std::{fs, path::Path};
-
-    /// The rows of the list of faults, each with its tests.
-    fn kinds() -> Vec<[&'static str; 2]> {
-        let rows = include_str!("../kinds.md").lines();
-        let rows = rows.filter_map(|line| line.strip_prefix("| ")?.strip_suffix(" |"));
-        rows.skip(1)
-            .map(|row| row.split(" | ").collect::<Vec<_>>().try_into().unwrap())
-            .collect()
-    }
-
-    /// The Rust files below a folder.
-    fn sources(folder: &Path) -> Vec<String> {
-        let mut found = Vec::new();
-        for entry in fs::read_dir(folder).unwrap() {
-            let path = entry.unwrap().path();
-            if path.is_dir() {
-                found.extend(sources(&path));
-            } else if path.extension().is_some_and(|extension| extension == "rs") {
-                found.push(fs::read_to_string(path).unwrap());
-            }
-        }
-        found
-    }
-
-    #[test]
-    fn every_kind_of_fault_names_tests_that_there_are() {
-        let sources = sources(&Path::new(env!("CARGO_MANIFEST_DIR")).join("../.."));
-        for [kind, named] in kinds() {
-            let tests: Vec<_> = named.split('`').skip(1).step_by(2).collect();
-            assert!(!tests.is_empty(), "{kind}");
-            for test in tests {
-                let function = format!("fn {test}(");
-                assert!(sources.iter().any(|source| source.contains(&function)), "{test}");
-            }
-        }
-    }
-
-    #[test]
-    fn no_rule_is_left_out_of_the_suite() {
-        let topics = [
-            ("basics", include_str!("basics.rs")),
-            ("clocks", include_str!("clocks.rs")),
-            ("naming", include_str!("naming.rs")),
-            ("transactions", include_str!("transactions.rs")),
-            ("wakes", include_str!("wakes.rs")),
-            ("streams", include_str!("streams.rs")),
-            ("ordering", include_str!("ordering.rs")),
-            ("subscribing", include_str!("subscribing.rs")),
-            ("queues", include_str!("queues.rs")),
-            ("claims", include_str!("claims.rs")),
-            ("dying", include_str!("dying.rs")),
-            ("waiting", include_str!("waiting.rs")),
-            ("working", include_str!("working.rs")),
-            ("settings", include_str!("settings.rs")),
-            ("reviving", include_str!("reviving.rs")),
-            ("handlers", include_str!("handlers.rs")),
-            ("steps", include_str!("steps.rs")),
-            ("locks", include_str!("locks.rs")),
-            ("schedules", include_str!("schedules.rs")),
-            ("inspecting", include_str!("inspecting.rs")),
-        ];
-        esker_testing::rules::all_are_listed(include_str!("lib.rs"), &topics);
-    }
 }

@@ -115,6 +115,43 @@ pub async fn cq_17_dead_jobs_go_only_with_the_setting_and_by_their_own_retention
     );
 }
 
+pub async fn cq_17_each_retention_counts_from_the_end_of_a_job(world: World) {
+    let jobs = world.queue("q");
+    let options = QueueOptions {
+        dead_letter_retention_s: Some(200),
+        ..QueueOptions::default()
+    };
+    jobs.configure(SettingsChange::new().keep_done_for(100).keep_dead_for(100))
+        .await
+        .unwrap();
+    jobs.enqueue_batch(["done", "dead"]).await.unwrap();
+    world
+        .queue_with("q", options)
+        .enqueue("dead, and kept longer")
+        .await
+        .unwrap();
+    // The jobs are created, claimed and ended at three different times.
+    world.advance(1000).await;
+    let succeeding = claim(&jobs, "w").await;
+    let failing = [claim(&jobs, "w").await, claim(&jobs, "w").await];
+    world.advance(10).await;
+    assert!(succeeding.ack().await.unwrap());
+    for job in failing {
+        assert!(job.fail(None).await.unwrap());
+    }
+    let ended_at = world.now();
+    for (age, done_jobs, dead_jobs) in [(99, 1, 2), (100, 0, 1), (199, 0, 1), (200, 0, 0)] {
+        world.set(ended_at + age).await;
+        world.inner().prune(name("q")).await.unwrap();
+        assert_eq!(
+            listed(&world, JobList::Done).await.len(),
+            done_jobs,
+            "after {age} s"
+        );
+        assert_eq!(dead(&jobs).await.len(), dead_jobs, "after {age} s");
+    }
+}
+
 pub async fn cq_17_a_running_worker_trims_the_journal_and_an_outcome_outlasts_that(world: World) {
     let (jobs, stop) = (world.queue("q"), CancellationToken::new());
     jobs.keep_journal(true).await.unwrap();

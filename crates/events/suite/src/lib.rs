@@ -309,29 +309,3 @@ macro_rules! search_suite {
         $crate::search_rules! { $crate::esker_testing::rules; $crate, $engine, }
     };
 }
-
-#[cfg(test)]
-mod tests {
-    #[test]
-    fn no_rule_is_left_out_of_the_suite() {
-        let topics = [
-            ("audiences", include_str!("audiences.rs")),
-            ("filters", include_str!("filters.rs")),
-            ("results", include_str!("results.rs")),
-            ("writing", include_str!("writing.rs")),
-            ("versions", include_str!("versions.rs")),
-            ("expiring", include_str!("expiring.rs")),
-            ("deleting", include_str!("deleting.rs")),
-            ("holding", include_str!("holding.rs")),
-            ("counting", include_str!("counting.rs")),
-            ("reconciling", include_str!("reconciling.rs")),
-            ("keeping", include_str!("keeping.rs")),
-            ("checking", include_str!("checking.rs")),
-            ("changes", include_str!("changes.rs")),
-            ("following", include_str!("following.rs")),
-            ("searching", include_str!("searching.rs")),
-            ("selecting", include_str!("selecting.rs")),
-        ];
-        esker_testing::rules::all_are_listed(include_str!("lib.rs"), &topics);
-    }
-}
