@@ -136,12 +136,18 @@ impl Node {
         self.signer.get_or_try_init(load).await
     }
 
-    /// Loads the whole state without a write. A store that has no key yet gets none.
+    /// Loads the whole state without a write.
     pub(crate) async fn inspect(&self) -> Result<(), Error> {
+        self.read_own_key().await?;
+        self.refresh().await
+    }
+
+    /// Loads the relay's public key. A store that has no key yet gets none.
+    async fn read_own_key(&self) -> Result<(), esker_coord_api::Error> {
         if let Some(keys) = stored_keys(&self.coordination).await? {
             self.swap(|settings| settings.own_key.replace(keys.public()).is_none());
         }
-        self.refresh().await
+        Ok(())
     }
 
     /// Returns when this node applies every change of the settings and the rooms, and every contact list, that any node has stored so

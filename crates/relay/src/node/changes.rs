@@ -232,6 +232,10 @@ impl Node {
             .find_all(changes.iter().flatten().filter_map(id).collect())
             .await?;
         self.read_changes().await?;
+        // Unlike a running relay, a command has not loaded the key that must not be banned (RELAY-54).
+        if self.snapshot().own_key.is_none() {
+            self.read_own_key().await?;
+        }
         let settings = self.snapshot();
         let check = |mut change: Change| {
             if change.subject == Subject::Quarantine
