@@ -1,6 +1,7 @@
 //! The core's parts of the relay's state, and the work that goes through all parts (RELAY-100).
 
 mod copy;
+mod honoured;
 mod quarantine;
 mod restore;
 mod restrictions;

@@ -64,6 +64,28 @@ pub trait Quarantine: Send + Sync {
         let _ = offsets;
         Box::pin(async { Ok(0) })
     }
+
+    /// Returns the offsets of the requests to vanish that are in force, whatever relay URL this handle has.
+    #[doc(hidden)]
+    fn honoured_requests(&self) -> BoxFuture<'_, Result<Vec<i64>, Error>> {
+        Box::pin(async { Ok(Vec::new()) })
+    }
+
+    /// Lets the request to vanish at this offset block its author's events, whichever relay it names. It deletes nothing.
+    #[doc(hidden)]
+    fn honour_request(
+        &self,
+        offset: i64,
+        author: PublicKey,
+        created_at: i64,
+    ) -> BoxFuture<'_, Result<(), Error>> {
+        let _ = (offset, author, created_at);
+        Box::pin(async {
+            Err(Error::Engine(
+                "this store cannot take over a request to vanish".into(),
+            ))
+        })
+    }
 }
 
 /// Where released events go.

@@ -5,7 +5,7 @@ use std::{sync::Arc, time::Duration};
 use bytes::Bytes;
 use esker_db_postgres::{Parameter, Planner};
 use esker_events_api::{
-    BoxFuture, Error, PageLimits, Targets,
+    BoxFuture, Error, PageLimits, Targets, keys,
     quarantine::{Case, Destination, Held, Quarantine, address_key},
 };
 use esker_nostr::{Canonical, Event, EventFields as _, EventId, PublicKey};
@@ -13,6 +13,7 @@ use tokio_postgres::{Row, types::Type};
 
 use crate::{
     PostgresStore, check,
+    rows::EVERYTHING,
     store::error,
     writing::{held::of_row, stored},
 };
@@ -23,6 +24,11 @@ const SIZE: &str = "SELECT count(*) FROM {schema}.event_quarantine WHERE case_nu
 
 const EXPIRED: &str = "SELECT seq, json, checksum FROM {schema}.events WHERE expires <= $1 AND kind NOT IN (5, 62) \
     ORDER BY expires, seq LIMIT $2";
+
+const HONOURED: &str = "SELECT seq FROM {schema}.event_requests WHERE target = $1";
+
+const HONOUR: &str = "INSERT INTO {schema}.event_requests (author, target, time, seq) \
+    SELECT $1, $2, $3, seq FROM {schema}.events WHERE seq = $4 ON CONFLICT DO NOTHING";
 
 const ASIDE: &str = "SELECT seq FROM {schema}.damaged_events WHERE seq = ANY ($1)";
 
@@ -127,6 +133,32 @@ impl Quarantine for PostgresStore {
                 damage.forget(&aside.iter().map(|row| row.get(0)).collect::<Vec<_>>());
             }
             Ok(damage.list())
+        })
+    }
+
+    fn honoured_requests(&self) -> BoxFuture<'_, Result<Vec<i64>, Error>> {
+        Box::pin(async move {
+            let rows = self.look(HONOURED, &[(&EVERYTHING, Type::INT8)]).await?;
+            Ok(rows.iter().map(|row| row.get(0)).collect())
+        })
+    }
+
+    fn honour_request(
+        &self,
+        offset: i64,
+        author: PublicKey,
+        created_at: i64,
+    ) -> BoxFuture<'_, Result<(), Error>> {
+        self.write(move |writer| async move {
+            let row = [keys::author(author), EVERYTHING, created_at, offset];
+            let parameters = row
+                .each_ref()
+                .map(|value| -> Parameter<'_> { (value, Type::INT8) });
+            check::begin(&writer, true)
+                .await?
+                .commit_with(HONOUR, &parameters)
+                .await?;
+            Ok(())
         })
     }
 

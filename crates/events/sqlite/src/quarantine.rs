@@ -9,7 +9,7 @@ use esker_db_sqlite::{
     rusqlite::{Connection, Row, params},
 };
 use esker_events_api::{
-    BoxFuture, Error, Outcome, PageLimits, Reason, Targets,
+    BoxFuture, Error, Outcome, PageLimits, Reason, Targets, keys,
     quarantine::{self, Case, Destination, Held, Quarantine, address_key},
 };
 use esker_nostr::{Canonical, Event, EventFields as _, EventId, PublicKey};
@@ -26,6 +26,9 @@ use crate::{
 
 const CASES: &str =
     "SELECT case_number, count(*) FROM esker_quarantine GROUP BY case_number ORDER BY case_number";
+const HONOURED: &str = "SELECT seq FROM esker_vanishes";
+const HONOUR: &str =
+    "INSERT OR IGNORE INTO esker_vanishes (author, seq) SELECT ?1, seq FROM esker_events WHERE seq = ?2";
 const SIZE: &str = "SELECT count(*) FROM esker_quarantine WHERE case_number = ?1";
 const EXPIRED: &str = "SELECT json, checksum, seq FROM esker_events_by_expiry x CROSS JOIN esker_events USING (seq) \
     WHERE x.expires <= ?1 AND kind NOT IN (5, 62) ORDER BY x.expires, seq";
@@ -223,6 +226,25 @@ impl Quarantine for SqliteStore {
             }
             Ok(damage.list())
         })
+    }
+
+    fn honoured_requests(&self) -> BoxFuture<'_, Result<Vec<i64>, Error>> {
+        self.look(|sql| {
+            let mut statement = sql.prepare(HONOURED)?;
+            Ok(statement
+                .query_map([], |row| row.get(0))?
+                .collect::<Result<_, _>>()?)
+        })
+    }
+
+    fn honour_request(&self, offset: i64, author: PublicKey, _: i64) -> BoxFuture<'_, Result<(), Error>> {
+        let write = move |savepoint: &mut Savepoint<'_>| {
+            savepoint
+                .connection()
+                .execute(HONOUR, [keys::author(author), offset])?;
+            Ok::<_, DatabaseError>(())
+        };
+        Box::pin(async move { self.database.write(write).await.map_err(error) })
     }
 
     fn set_aside(&self, offsets: Vec<i64>) -> BoxFuture<'_, Result<u64, Error>> {

@@ -5,7 +5,7 @@ use std::{collections::HashSet, sync::Arc};
 use esker_events_api::{Change, LogTail, Outcome, Tailed, Targets};
 use esker_nostr::{Event, EventFields as _, EventId};
 
-use super::settings;
+use super::{honoured, settings};
 use crate::{
     node::{Carried, Node, Restore},
     services::{ServiceError, moderation::Moderation},
@@ -119,11 +119,21 @@ pub(crate) async fn carry_over(previous: Arc<Node>, node: Arc<Node>, has_state: 
         restore.keep("requests to vanish", requests.len() - deletions);
         restore.lose("events", events.len());
     }
+    honour_requests(previous, node).await?;
     node.announce(&[]).await?;
     node.store.finish_removals().await?;
     Moderation(node).carry_out_pending().await?;
     restore.lose_to_damage("damaged events", previous.damaged().await?.len());
     Ok(restore.carried.into_inner())
+}
+
+/// Carries out the requests to vanish that name a URL which this command was not given.
+async fn honour_requests(source: &Node, node: &Node) -> Result {
+    let vanished = honoured::carry_over(source, node).await?;
+    for part in node.extensions.parts.iter().filter(|_| !vanished.is_empty()) {
+        part.forget(node, &vanished).await?;
+    }
+    Ok(())
 }
 
 /// The result of a merge.
@@ -172,6 +182,10 @@ pub(crate) async fn merge(source: &Node, node: &Node) -> Result<Merged> {
         merged.merged += stored as u64;
         merged.withheld += withheld as u64;
         merged.left_out += (found - withheld - stored) as u64;
+    }
+    // A request that was meant for another relay must delete nothing here.
+    if theirs.own_key.is_some() && theirs.own_key == node.snapshot().own_key {
+        honour_requests(source, node).await?;
     }
     node.announce(&[]).await?;
     merged.damaged = source.damaged().await?.len() as u64;

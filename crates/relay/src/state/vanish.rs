@@ -37,6 +37,7 @@ impl Part for VanishProgress {
 impl Copier for VanishProgress {
     fn after_events<'t>(&'t mut self, transfer: &'t Transfer) -> Work<'t> {
         Box::pin(async move {
+            super::honoured::carry_over(&transfer.source, &transfer.target).await?;
             if let Some(offset) = transfer.source.blob(PROGRESS).await? {
                 transfer
                     .target
@@ -90,7 +91,7 @@ async fn run(node: Arc<Node>) -> Result<(), ServiceError> {
     }
 }
 
-async fn stored_after(node: &Node, done: i64) -> Result<Requests, esker_events_api::Error> {
+pub(super) async fn stored_after(node: &Node, done: i64) -> Result<Requests, esker_events_api::Error> {
     let mut requests = Requests::new();
     let mut next = Some(Query::new([Filter::default().kinds([kind::VANISH])]));
     while let Some(query) = next {

@@ -7,8 +7,9 @@ use esker_events_api::{
     Address, FactsRequest,
     facts::Unreadable,
     keys::{self, Secret, id_order},
+    vanish,
 };
-use esker_nostr::{Event, EventFields};
+use esker_nostr::{Event, EventFields, kind};
 use tokio_postgres::{Row, types::Type};
 
 use super::{Writer, stored};
@@ -25,7 +26,8 @@ const UNREADABLE: &str =
     "SELECT author, target, time FROM {schema}.event_requests WHERE author = ANY ($1) AND seq = ANY ($2)";
 
 /// The stored events that a [`FactsRequest`] for the batch includes, with their `seq`, and perhaps a few others that share a
-/// key with them. The damaged requests among them come separately.
+/// key with them. The requests for which only their index row counts come separately: damaged ones, and requests to vanish
+/// that were honoured under another relay URL than this handle has.
 pub(crate) async fn fetch(
     transaction: &mut HeldTransaction,
     events: &[Arc<Event>],
@@ -56,11 +58,17 @@ pub(crate) async fn fetch(
     );
     let rows = transaction.query(&sql, &parameters.list()).await?;
     let stored = stored::events(&rows, &writer.damage)?;
-    if stored.len() == rows.len() {
+    let relay_url = options.relay_url.as_deref();
+    let names_other_url = |event: &Event| event.kind() == kind::VANISH && !vanish::honours(event, relay_url);
+    if stored.len() == rows.len() && !stored.iter().any(|(_, event)| names_other_url(event)) {
         return Ok((stored, Vec::new()));
     }
     let mut seqs: Vec<i64> = rows.iter().map(|row| row.get(0)).collect();
-    seqs.retain(|seq| stored.iter().all(|(other, _)| other != seq));
+    seqs.retain(|seq| {
+        stored
+            .iter()
+            .all(|(other, event)| other != seq || names_other_url(event))
+    });
     let owners: Vec<i64> = events.iter().map(|event| keys::author(event.owner())).collect();
     let parameters = [(&owners as _, Type::INT8_ARRAY), (&seqs as _, Type::INT8_ARRAY)];
     let request = |row: &Row| {
