@@ -12,7 +12,8 @@ use crate::{config, exit::Exit, output};
 #[command(after_help = "\
 Reads the configuration of strfry, of its router, or of nostr-rs-relay, and prints the Esker equivalent. Each \
 output line names its source. Every difference is listed on standard error. If Esker lacks a way in which the \
-old relay restricted writing, the result accepts only allowed authors.
+old relay restricted writing, the result accepts only allowed authors. For the file of any other relay, only allowed \
+authors may write and read.
 
 Examples:
   esker import-config /etc/strfry.conf > esker.toml

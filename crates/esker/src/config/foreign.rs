@@ -95,7 +95,9 @@ pub(crate) fn translate(text: &str, path: &Path) -> Result<Translation, String> 
             path.display()
         )
     };
-    let mut entries = match DeTable::parse(text) {
+    let parsed = DeTable::parse(text);
+    let is_toml = parsed.is_ok();
+    let mut entries = match parsed {
         Ok(table) => of_toml(text, "", table.get_ref()),
         Err(error) if text.lines().any(|line| line.starts_with('[')) => {
             return Err(unreadable(
@@ -127,13 +129,22 @@ pub(crate) fn translate(text: &str, path: &Path) -> Result<Translation, String> 
     if is_router {
         translator.translate_router(&entries);
     } else {
-        for (name, value) in relay.defaults {
-            if entries.iter().all(|entry| entry.name != *name) {
+        let unknown = sign_of_unknown_relay(relay, &entries, is_toml).cloned();
+        if let Some(sign) = &unknown {
+            translator.close_to_strangers(sign);
+        }
+        for &(name, value) in relay.defaults {
+            let value = if unknown.is_some() && name == relay.apart[0] {
+                "127.0.0.1"
+            } else {
+                value
+            };
+            if entries.iter().all(|entry| entry.name != name) {
                 entries.insert(
                     0,
                     Entry {
-                        name: (*name).to_owned(),
-                        value: value.parse().unwrap_or_else(|_| (*value).into()),
+                        name: name.to_owned(),
+                        value: value.parse().unwrap_or_else(|_| value.into()),
                         line: 0,
                     },
                 );
@@ -160,7 +171,31 @@ pub(crate) fn translate(text: &str, path: &Path) -> Result<Translation, String> 
     })
 }
 
+/// The entry that suggests that a file is of a third relay, which only shares some names with this one (RELAY-153).
+fn sign_of_unknown_relay<'e>(relay: &Relay, entries: &'e [Entry], is_toml: bool) -> Option<&'e Entry> {
+    let is_doubtful = if relay.name == STRFRY.name {
+        // strfry's sections are not valid TOML.
+        is_toml && entries.iter().any(|entry| entry.name.contains('.'))
+    } else {
+        // rnostr has this name too, and another default address.
+        entries.iter().all(|entry| entry.name == "network.port")
+    };
+    let foreign = entries.iter().find(|entry| !relay.has(&entry.name));
+    foreign.or(entries.first().filter(|_| is_doubtful))
+}
+
 impl Translator<'_> {
+    /// Any setting or default of an unknown relay may restrict access.
+    fn close_to_strangers(&mut self, sign: &Entry) {
+        self.set(sign, "policy.writers", "allowed");
+        self.set(sign, "policy.readers", "allowed");
+        self.differ(
+            sign,
+            "suggests a relay other than strfry and nostr-rs-relay, so only allowed authors may write and read, and the \
+             default address is 127.0.0.1; review `listen`, `policy.writers` and `policy.readers`",
+        );
+    }
+
     fn translate_relay(&mut self, entries: &[Entry]) {
         let find = |name: &str| entries.iter().rfind(|entry| entry.name == name);
         for entry in entries {

@@ -94,7 +94,7 @@ fn relay_83_a_configuration_opens_nothing_silently() {
         authorization.nip42_dms = false | events.private_kinds = "" | fetch messages of kind 4;
         relay { auth { restrictedReadKinds = "4" } } | events.private_kinds = "4" | messages of kind 1059;
         authorization.pubkey_whitelist = ["KEY"] | policy.readers = "all" | strangers may send gift wraps
-        network.port = 1 & network.host = "127.0.0.1" | listen = "0.0.0.0:1" | lets other machines connect
+        network.port = 1 & info.name = "a" | listen = "0.0.0.0:1" | lets other machines connect
         network.port = 1 & auth.req.pubkey_whitelist = ["KEY"] | policy.readers = "allowed" | may restrict
         network.port = 1 & auth.event.pubkey_whitelist = [] | policy.writers = "allowed" | may restrict
         relay { port = 1, readPolicy { plugin = "/a" } } | policy.readers = "allowed" | may restrict
@@ -104,6 +104,24 @@ fn relay_83_a_configuration_opens_nothing_silently() {
     );
     let (_, differences) = translated("authorization.nip42_dms = true\nnetwork.address = '0.0.0.0'");
     assert_eq!(differences, "");
+}
+
+#[test]
+fn relay_153_the_file_of_an_unknown_relay_opens_nothing() {
+    check(
+        r#"
+        [network] & host = "127.0.0.1" & port = 1 | listen = "127.0.0.1:1" | `network.host = "127.0.0.1"` suggests
+        [information] & name = "a" & [network] & port = 1 | listen = "127.0.0.1:1" | other than strfry
+        network.port = 1 | listen = "127.0.0.1:1" | other than strfry
+        info.name = "a" & info.private = true | policy.readers = "allowed" | `info.private = true` suggests
+        info.pubkey = "KEY" & members.only = true | relay.pubkey = "" | could write
+        [relay] & port = 1 & invite_only = true | policy.writers = "allowed" | other than strfry
+        relay { port = 1 } members { only = true } | policy.writers = "allowed" | other than strfry
+        network.address = "10.0.0.1" & members.only = true | listen = "10.0.0.1:8080" | other than strfry
+        info.name = "a" & info.favicon = "a.ico" | policy.writers = "all" | lets other machines connect
+        db = "./db" | policy.writers = "all" |
+    "#,
+    );
 }
 
 #[test]

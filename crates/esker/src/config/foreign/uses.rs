@@ -37,6 +37,8 @@ pub(super) struct Relay {
     pub(super) name: &'static str,
     /// A name that ends with a dot stands for a whole section.
     uses: &'static [(&'static str, Use)],
+    /// Its other settings and sections, which have no equivalent.
+    others: &'static [&'static str],
     /// Its address, its port and its operator's key, which depend on other values.
     pub(super) apart: [&'static str; 3],
     /// The defaults that differ from Esker's and restrict clients.
@@ -48,15 +50,21 @@ pub(super) struct Relay {
 }
 
 impl Relay {
+    /// Returns `true` if this relay has a setting of this name.
+    pub(super) fn has(&self, name: &str) -> bool {
+        self.use_of(name).is_some() || self.others.iter().any(|known| is_named(known, name))
+    }
+
     pub(super) fn use_of(&self, name: &str) -> Option<Use> {
-        let found = self
-            .uses
-            .iter()
-            .find(|(known, _)| *known == name || known.ends_with('.') && name.starts_with(known));
+        let found = self.uses.iter().find(|(known, _)| is_named(known, name));
         found
             .map(|(_, found)| *found)
             .or(self.apart.contains(&name).then_some(Use::Apart))
     }
+}
+
+fn is_named(known: &str, name: &str) -> bool {
+    known == name || known.ends_with('.') && name.starts_with(known)
 }
 
 pub(super) static STRFRY: Relay = Relay {
@@ -138,6 +146,7 @@ pub(super) static STRFRY: Relay = Relay {
         ("db", Remark),
         ("dbParams.", Nothing),
     ],
+    others: &["relay.", "events."],
     apart: ["relay.bind", "relay.port", "relay.info.pubkey"],
     defaults: &[
         ("relay.bind", "127.0.0.1"),
@@ -247,6 +256,15 @@ pub(super) static NOSTR_RS_RELAY: Relay = Relay {
         ("database.", Nothing),
         ("diagnostics.", Nothing),
         ("logging.", Nothing),
+    ],
+    others: &[
+        "info.favicon",
+        "info.relay_page",
+        "limits.subscriptions_per_min",
+        "grpc.",
+        "pay_to_relay.",
+        "retention.",
+        "verified_users.",
     ],
     apart: ["network.address", "network.port", "info.pubkey"],
     defaults: &[
