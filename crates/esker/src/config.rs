@@ -359,8 +359,13 @@ impl Problems {
             .min_by_key(rank)
             .map(|key| key.name.to_owned())
             .or_else(|| nearest(name, keys.iter().map(|key| key.name.to_owned())));
-        self.0
-            .push(format!("{origin}: unknown key `{name}`{}", did_you_mean(near)));
+        let is_misplaced = matches!(origin, Origin::File(..)) && near.as_deref() == Some(bare);
+        let hint = if is_misplaced {
+            format!("; `{bare}` belongs to no section, so move it above the first `[section]` of the file")
+        } else {
+            did_you_mean(near)
+        };
+        self.0.push(format!("{origin}: unknown key `{name}`{hint}"));
     }
 }
 

@@ -147,7 +147,7 @@ fn the_error_for_an_unknown_key_names_its_line_and_the_nearest_key() {
     );
     assert_eq!(
         problem("[relay]\nlisten = '127.0.0.1:1'"),
-        "esker.toml:2: unknown key `relay.listen`; did you mean `listen`?"
+        "esker.toml:2: unknown key `relay.listen`; `listen` belongs to no section, so move it above the first `[section]` of the file"
     );
     assert_eq!(
         problem("[tsl]\nlisten = '127.0.0.1:1'"),
