@@ -20,6 +20,7 @@ use self::{
     recipe::{Purpose, Recipe, is_kept},
 };
 use crate::{
+    commands::serve::peers,
     config::{Config, Sources},
     exit::{Exit, Usage},
     filters, location,
@@ -147,6 +148,7 @@ pub(crate) fn run(args: &Init, mut sources: Sources, in_json: bool) -> anyhow::R
             "nginx": proxy.as_ref().map(Proxy::nginx),
             "sign_in": args.start.then(start).transpose()?,
         }))?;
+        warn_of_peers(&after);
         return Ok(Exit::Done);
     }
     output::line(format_args!(
@@ -173,7 +175,15 @@ pub(crate) fn run(args: &Init, mut sources: Sources, in_json: bool) -> anyhow::R
             "\nThe relay is running. This link signs you in to its console, once and within ten minutes;\n`sudo esker admin` prints another:\n\n{link}"
         ))?;
     }
+    warn_of_peers(&after);
     Ok(Exit::Done)
+}
+
+/// A relay that is running does not know of the new file.
+fn warn_of_peers(config: &Config) {
+    for warning in peers::warnings(config) {
+        eprintln!("\nwarning: {warning}");
+    }
 }
 
 /// The values of the existing file, with those of the flags. Variables do not count, as they may hold passwords.

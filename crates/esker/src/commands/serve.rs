@@ -2,8 +2,9 @@
 
 mod effective;
 pub(crate) mod hooks;
+pub(crate) mod peers;
 pub(crate) mod policies;
-mod port;
+pub(crate) mod port;
 mod reload;
 #[cfg_attr(not(feature = "serve-tls"), path = "serve/no_tls.rs")]
 mod tls;
@@ -37,7 +38,8 @@ use crate::{
 Prints the relay's URL when it is ready; logs go to standard error. On SIGTERM or Ctrl-C, the relay stops \
 accepting connections, answers what it has received, and exits within ten seconds; a second signal stops it \
 immediately. On SIGHUP (not on Windows), it reloads its configuration and logs any changes that need a restart. On Linux, several \
-processes with the same store can listen on one address and share its connections.
+processes with the same store can listen on one address and share its connections, unless one is private and another \
+has no configuration.
 
 Examples:
   esker serve                              ./esker.db, ws://127.0.0.1:7447
@@ -87,6 +89,7 @@ pub(crate) async fn run(context: Context) -> anyhow::Result<Exit> {
     let first = workers(config, config)?;
     let builders = others.iter().map(|(other, _)| workers(other, config));
     let builders = builders.collect::<Result<Vec<_>, _>>()?;
+    let claim = peers::claim(config, listen)?;
     // The port comes first, so that a failed start creates no store. It is closed again while the database is waited for, so
     // that clients go elsewhere.
     let open = async || {
@@ -105,7 +108,13 @@ pub(crate) async fn run(context: Context) -> anyhow::Result<Exit> {
     let first = relay(tls.add(first, config), config, limits(config), config, &store).listener(listener);
     let mut server = first.build(Arc::clone(store.events()))?;
     tracing::info!(store = without_password(&config.store), listen = %server.local_addr(), "serving");
-    reload::on_hangup(config.clone(), context.sources.clone(), server.reloader())?;
+    reload::on_hangup(
+        config.clone(),
+        context.sources.clone(),
+        server.reloader(),
+        server.local_addr(),
+    )?;
+    drop(claim);
     let mut stores = vec![store];
     for ((other, sources), builder) in others.into_iter().zip(builders) {
         let open = async || store::open(&other, Purpose::Serving, Access::Create).await;
@@ -125,7 +134,7 @@ pub(crate) async fn run(context: Context) -> anyhow::Result<Exit> {
             url = other.relay.url.as_deref().unwrap_or_default(),
             "serving"
         );
-        reload::on_hangup(other, sources, reloader)?;
+        reload::on_hangup(other, sources, reloader, server.local_addr())?;
         stores.push(store);
     }
     let _marks = tls.serve(&mut server)?;

@@ -58,14 +58,18 @@ async fn join(address: SocketAddr, store: &Location, setting: &str) -> anyhow::R
     ))
 }
 
-/// The begin of the names for this address and store. A store in memory is shared with nobody.
+/// The begin of the names for this address and store.
 fn prefix(address: SocketAddr, store: &Location) -> Option<String> {
-    let store = match store {
-        Location::Memory => return None,
-        Location::Postgres(url) => esker_events::internal::postgres_name(url),
-        Location::Sqlite { path, .. } => file_name(path)?,
-    };
-    Some(format!("esker {address} {store} "))
+    Some(format!("esker {address} {} ", store_name(store)?))
+}
+
+/// The name by which processes recognise a store. A store in memory is shared with nobody.
+pub(crate) fn store_name(store: &Location) -> Option<String> {
+    match store {
+        Location::Memory => None,
+        Location::Postgres(url) => Some(esker_events::internal::postgres_name(url)),
+        Location::Sqlite { path, .. } => file_name(path),
+    }
 }
 
 /// A name that all paths of a file have in common. The file may not exist yet, so its folder identifies it.

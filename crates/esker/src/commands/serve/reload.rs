@@ -1,16 +1,25 @@
 //! SIGHUP: the relay loads its configuration again, as far as it can while it runs.
 
+use std::net::SocketAddr;
+
 use esker_relay::Reloader;
 
-use super::{effective, policies};
+use super::{effective, peers, policies};
 use crate::{
     config::{Config, Sources, is_reloaded},
     system::Hangups,
 };
 
-/// Begins to listen for the signal.
-pub(super) fn on_hangup(started: Config, sources: Sources, relay: Reloader) -> anyhow::Result<()> {
+/// Begins to listen for the signal, and shows the current configuration to the other relays of the store.
+pub(super) fn on_hangup(
+    started: Config,
+    sources: Sources,
+    relay: Reloader,
+    address: SocketAddr,
+) -> anyhow::Result<()> {
     let mut hangups = Hangups::listen()?;
+    let mut mark = peers::mark(&started, address);
+    warn_of_peers(&started);
     tokio::spawn(async move {
         let mut current = started.clone();
         while hangups.recv().await.is_some() {
@@ -28,11 +37,27 @@ pub(super) fn on_hangup(started: Config, sources: Sources, relay: Reloader) -> a
                 tracing::error!(%error, "cannot apply the new configuration; keeping the current one");
                 continue;
             }
+            // A new `store` needs a restart, but the new policy is in force.
+            let mut effective = started.clone();
+            effective.policy.readers = new.policy.readers;
+            effective.policy.writers = new.policy.writers;
+            effective
+                .policy
+                .allowed_authors
+                .clone_from(&new.policy.allowed_authors);
+            drop(std::mem::replace(&mut mark, peers::mark(&effective, address)));
+            warn_of_peers(&effective);
             report(&started, &current, &new);
             current = new;
         }
     });
     Ok(())
+}
+
+fn warn_of_peers(config: &Config) {
+    for warning in peers::warnings(config) {
+        tracing::warn!("{warning}");
+    }
 }
 
 /// Logs what a reload has changed, and what still differs from the configuration that the relay started with.

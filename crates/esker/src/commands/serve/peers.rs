@@ -1,0 +1,154 @@
+//! The other processes of this machine that serve a store, and how open each of them is (RELAY-151).
+//!
+//! Each relay holds a mark whose name has its store, its process id, its address and its openness. Only Linux has marks.
+
+use std::{
+    fs,
+    hash::{DefaultHasher, Hasher as _},
+    net::SocketAddr,
+    process,
+};
+
+use anyhow::bail;
+
+use super::port;
+use crate::{
+    config::{Config, sections::Audience},
+    store,
+    system::PortMark,
+};
+
+/// What a configuration lets strangers do, from the least to the most. Marks contain the numbers.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Openness {
+    Closed = 0,
+    Readable = 1,
+    Public = 2,
+    /// Public because nobody has decided otherwise.
+    Unconfigured = 3,
+}
+
+impl Openness {
+    const ALL: [Self; 4] = [Self::Closed, Self::Readable, Self::Public, Self::Unconfigured];
+
+    fn of(config: &Config) -> Self {
+        let policy = &config.policy;
+        if policy.readers == Audience::Allowed || policy.read_plugin.is_some() {
+            Self::Closed
+        } else if policy.writers == Audience::Allowed || !policy.allowed_authors.is_empty() {
+            Self::Readable
+        } else if config.file().is_some() || config.chosen().any(|key| key.starts_with("policy.")) {
+            Self::Public
+        } else {
+            Self::Unconfigured
+        }
+    }
+
+    fn is_private(self) -> bool {
+        self < Self::Public
+    }
+}
+
+/// A process that serves the store.
+struct Peer {
+    process: u32,
+    address: SocketAddr,
+    openness: Openness,
+}
+
+impl Peer {
+    fn parse(mark: &str) -> Option<Self> {
+        let mut words = mark.split(' ');
+        Some(Self {
+            process: words.next()?.parse().ok()?,
+            address: words.next()?.parse().ok()?,
+            openness: *Openness::ALL.get(words.next()?.parse::<usize>().ok()?)?,
+        })
+    }
+
+    /// Describes the problem if one of the two relays lets in the strangers that the other keeps out.
+    fn conflict(&self, own: Openness) -> Option<String> {
+        let Self {
+            process,
+            address,
+            openness,
+        } = *self;
+        if own.is_private() && openness > own {
+            let how = if openness == Openness::Unconfigured {
+                "without a configuration"
+            } else {
+                "with a more open configuration"
+            };
+            return Some(format!(
+                "process {process} serves this store at {address} {how}, so the store is public until that process stops; \
+                 stop it with `kill {process}`"
+            ));
+        }
+        (own == Openness::Unconfigured && openness.is_private()).then(|| {
+            format!(
+                "process {process} serves this store at {address} as a private relay, and a relay without a configuration \
+                 makes the store public; pass that relay's file with --config"
+            )
+        })
+    }
+}
+
+/// The start of the names of a store's marks. It has a hash, because a name is limited to 107 bytes.
+fn prefix(config: &Config) -> Option<String> {
+    let mut hasher = DefaultHasher::new();
+    hasher.write(port::store_name(&store::configured(config).ok()?)?.as_bytes());
+    Some(format!("esker-relay {:016x} ", hasher.finish()))
+}
+
+/// This process may be among them, but never conflicts with itself.
+fn peers(config: &Config) -> Vec<Peer> {
+    let Some(prefix) = prefix(config) else {
+        return Vec::new();
+    };
+    // Other programs' names need not be UTF-8.
+    let sockets = fs::read("/proc/net/unix").unwrap_or_default();
+    let start = format!(" @{prefix}");
+    String::from_utf8_lossy(&sockets)
+        .split(&start)
+        .skip(1)
+        .filter_map(Peer::parse)
+        .collect()
+}
+
+/// Shows this relay to other processes, until the mark is dropped.
+pub(super) fn mark(config: &Config, address: SocketAddr) -> Option<PortMark> {
+    PortMark::new(&format!(
+        "{}{} {address} {} ",
+        prefix(config)?,
+        process::id(),
+        Openness::of(config) as u8
+    ))
+}
+
+/// Fails if a private relay and an unconfigured one would share the address. The mark is made first, so that of two
+/// processes that start together at least one sees the other.
+pub(super) fn claim(config: &Config, address: SocketAddr) -> anyhow::Result<Option<PortMark>> {
+    if address.port() == 0 {
+        return Ok(None);
+    }
+    let mark = mark(config, address);
+    let own = Openness::of(config);
+    for peer in peers(config) {
+        if peer.address == address
+            && own.max(peer.openness) == Openness::Unconfigured
+            && let Some(conflict) = peer.conflict(own)
+        {
+            bail!("the relay did not start: {conflict}");
+        }
+    }
+    Ok(mark)
+}
+
+/// A warning for each process whose openness conflicts with this configuration.
+pub(crate) fn warnings(config: &Config) -> Vec<String> {
+    let own = Openness::of(config);
+    peers(config)
+        .iter()
+        .filter_map(|peer| peer.conflict(own))
+        .collect()
+}
