@@ -17,7 +17,7 @@ use crate::{
     context::Context,
     exit::Exit,
     output::{self, printable},
-    store::{self, Access, OpenStore, Purpose},
+    store::{self, Access, OpenStore, Purpose, jobs_only::JobDatabase},
     table,
 };
 
@@ -43,20 +43,14 @@ pub(crate) async fn has_records(events: &dyn EventStore) -> anyhow::Result<bool>
     Ok(!events.query([filter].into()).await?.is_empty())
 }
 
-/// Opens the store for changes, and reads its settings. The caller closes the store.
-pub(crate) async fn open(config: &Config) -> anyhow::Result<(OpenStore, Administration)> {
-    open_for(config, Access::Change).await
-}
-
-/// The same with any access. Reading adds no tables to a file that has only events.
+/// Opens the store, and reads its settings. The caller closes the store. Reading adds no tables to a file that has only events.
 pub(crate) async fn open_for(config: &Config, access: Access) -> anyhow::Result<(OpenStore, Administration)> {
     let has_settings = access != Access::Read || store::has_coordination(config);
-    let purpose = if has_settings {
-        Purpose::Administration
+    let store = if has_settings {
+        store::open_settings(config, access).await?
     } else {
-        Purpose::Events
+        store::open(config, Purpose::Events, access).await?
     };
-    let store = store::open(config, purpose, access).await?;
     let coordination = match store.coordination() {
         Ok(coordination) => coordination.clone(),
         Err(_) => esker_coord::open("memory:").await?,
@@ -82,10 +76,13 @@ pub(crate) async fn access_after(
     trial: impl AsyncFnOnce(&Administration) -> anyhow::Result<()>,
 ) -> anyhow::Result<Access> {
     let file = store::file(config);
-    if file.as_ref().is_some_and(|file| file.exists()) {
+    let is_jobs_only = JobDatabase::find(config, &store::configured(config)?)
+        .await?
+        .is_some();
+    if !is_jobs_only && file.as_ref().is_some_and(|file| file.exists()) {
         return Ok(Access::Announce);
     }
-    if store::another(config).is_some() {
+    if !is_jobs_only && store::another(config).is_some() {
         return Ok(Access::Change);
     }
     let events = Arc::new(MemoryStore::open(Options::default()));
@@ -93,6 +90,7 @@ pub(crate) async fn access_after(
     let empty = Administration::open(events, coordination, policies::rules(config)).await?;
     match (trial(&empty).await, file) {
         (Ok(()), _) => Ok(Access::Announce),
+        (Err(error), _) if is_jobs_only => Err(error),
         (Err(_), None) => Ok(Access::Change),
         (Err(error), Some(file)) => Err(error.context(format!(
             "{}. A new store would refuse the command, so none was created",
@@ -107,7 +105,30 @@ pub(crate) async fn run(
     access: Access,
     work: impl AsyncFnOnce(&Settings) -> anyhow::Result<()>,
 ) -> anyhow::Result<Exit> {
-    let store = store::open(&context.config, Purpose::Administration, access).await?;
+    let store = store::open_settings(&context.config, access).await?;
+    run_on(context, store, work).await
+}
+
+/// Like [`run`], for work on existing rooms or invites. A job database has none, and looking for them would give it a relay key.
+pub(crate) async fn run_on_community(
+    context: &Context,
+    access: Access,
+    work: impl AsyncFnOnce(&Settings) -> anyhow::Result<()>,
+) -> anyhow::Result<Exit> {
+    let config = &context.config;
+    let store = match JobDatabase::find(config, &store::configured(config)?).await? {
+        Some(_) => store::jobs_only::empty_relay(config).await?,
+        None => store::open(config, Purpose::Administration, access).await?,
+    };
+    run_on(context, store, work).await
+}
+
+/// Like [`run`], on a store that is open.
+pub(crate) async fn run_on(
+    context: &Context,
+    store: OpenStore,
+    work: impl AsyncFnOnce(&Settings) -> anyhow::Result<()>,
+) -> anyhow::Result<Exit> {
     let (events, rules) = (Arc::clone(store.events()), policies::rules(&context.config));
     let working = async {
         let relay = Administration::open(events, store.coordination()?.clone(), rules).await?;

@@ -1,5 +1,6 @@
 //! The store that a command works on: events, and queues, streams, locks and schedules.
 
+pub(crate) mod jobs_only;
 mod memory;
 mod options;
 mod owner;
@@ -17,12 +18,16 @@ use esker_coord::{
     Location, Store,
     sqlite::{SCHEMA as COORDINATION, Settings, SqliteEngine},
 };
-use esker_db_sqlite::{Database, Error, Schema, Snapshot};
+use esker_db_sqlite::{
+    Database, Error, Schema, Snapshot,
+    internal::{open_for_reading, open_sparing_backup},
+};
 use esker_events::internal;
 use esker_events_api::EventStore;
 use esker_events_memory::MemoryStore;
 use esker_events_sqlite::{SCHEMA as EVENTS, SqliteStore};
 
+use self::jobs_only::JobDatabase;
 pub(crate) use self::{
     owner::{give_media, note as note_owner, restore_owners, unreadable_media, user_of},
     uploads::{FileCounts, Transfer, fill_media},
@@ -48,6 +53,8 @@ pub(crate) enum Purpose {
 pub(crate) enum Access {
     /// Read a store that exists, also on a read-only file system. An empty answer from a mistyped path would mislead.
     Read,
+    /// Read a store that exists, with a handle that can take locks and save positions. A backup is opened as a temporary copy.
+    Inspect,
     /// Change a store that exists.
     Change,
     /// Change the store, or create it.
@@ -57,6 +64,7 @@ pub(crate) enum Access {
 }
 
 /// An open store.
+#[derive(Default)]
 pub(crate) struct OpenStore {
     events: Option<Arc<dyn EventStore>>,
     coordination: Option<Store>,
@@ -66,6 +74,10 @@ pub(crate) struct OpenStore {
     sqlite: Option<SqliteStore>,
     /// False if the user has chosen the size of its write-ahead log.
     may_lengthen_log: bool,
+    /// True for a job database, whose `events` are an empty store in memory.
+    pub(crate) is_jobs_only: bool,
+    /// The folder for the search index of a backup.
+    temporary_index: Option<tempfile::TempDir>,
 }
 
 const NOT_IN_MEMORY: &str =
@@ -77,6 +89,27 @@ const FILE_CHECK: Duration = Duration::from_secs(1);
 /// Opens the configured store.
 pub(crate) async fn open(config: &Config, purpose: Purpose, access: Access) -> anyhow::Result<OpenStore> {
     open_at(config, &configured(config)?, purpose, access).await
+}
+
+/// Opens the configured store for a command on the relay's settings. They need the tables of events only if the relay signs
+/// lists of members or rooms.
+pub(crate) async fn open_settings(config: &Config, access: Access) -> anyhow::Result<OpenStore> {
+    let location = configured(config)?;
+    if access == Access::Change
+        && !config.members.enabled
+        && !config.rooms.enabled
+        && let Some(jobs) = JobDatabase::find(config, &location).await?
+    {
+        return jobs
+            .open(config, &location, Purpose::Administration, access)
+            .await;
+    }
+    open_at(config, &location, Purpose::Administration, access).await
+}
+
+/// True for a SQLite file that no program has used as a live store (DB-30).
+pub(crate) fn is_backup(location: &Location) -> bool {
+    matches!(location, Location::Sqlite { path, .. } if esker_db_sqlite::internal::is_backup(path))
 }
 
 /// The location of the configured store.
@@ -111,7 +144,7 @@ pub(crate) fn has_coordination(config: &Config) -> bool {
     let Ok(Location::Sqlite { path, options }) = configured(config) else {
         return true;
     };
-    let opened = open_file(config, (&path, &options), Purpose::Coordination, true);
+    let opened = open_file(config, (&path, &options), Purpose::Coordination, open_read_only);
     !opened.is_err_and(|error| matches!(error.downcast_ref(), Some(Error::NoTables(_))))
 }
 
@@ -167,6 +200,14 @@ pub(crate) async fn open_at(
         _ => service::step("connecting to the database, or migrating it"),
     }
     owner::note(location, search_folder(config, location));
+    let only_reads = matches!(access, Access::Read | Access::Inspect);
+    let adds_no_events = only_reads || (purpose, access) == (Purpose::Events, Access::Change);
+    if purpose != Purpose::Coordination
+        && adds_no_events
+        && let Some(jobs) = JobDatabase::find(config, location).await?
+    {
+        return jobs.open(config, location, purpose, access).await;
+    }
     let mut store = open_engine(config, location, purpose, access).await?;
     // The service may start while this command fills a new store.
     restore_owners();
@@ -183,7 +224,15 @@ pub(crate) async fn open_at(
     }
     if let Some(events) = store.events.take_if(|_| config.search.enabled) {
         let budget = options::events(config, purpose).query_budget;
-        let folder = search_folder(config, location);
+        let mut folder = search_folder(config, location);
+        if only_reads && is_backup(location) {
+            // Without a temporary folder, the index is kept in memory.
+            store.temporary_index = tempfile::tempdir().ok();
+            folder = store
+                .temporary_index
+                .as_ref()
+                .map(|parent| parent.path().join("search"));
+        }
         service::step("verifying the search index");
         let serves = purpose == Purpose::Serving;
         store.events = Some(internal::with_search(events, folder, budget, serves).await?);
@@ -205,24 +254,22 @@ pub(crate) async fn open_engine(
         }
         Location::Memory => Ok(OpenStore {
             events: Some(Arc::new(MemoryStore::open(options::events(config, purpose)))),
-            coordination: None,
-            database: None,
-            sqlite: None,
-            may_lengthen_log: false,
+            ..OpenStore::default()
         }),
         Location::Postgres(url) => open_postgres(config, url, purpose, creates)
             .await
-            .context("cannot open the PostgreSQL store"),
+            .with_context(|| cannot_open_postgres(url)),
         Location::Sqlite { path, options } => {
             let exists = path.exists();
             if !creates {
                 ensure_exists(config, path)?;
             }
-            let opened = if access == Access::Read {
-                read_file(config, (path, options), purpose)
-            } else {
-                open_file(config, (path, options), purpose, false)
+            let opener: Opener = match access {
+                Access::Read => open_for_reading,
+                Access::Inspect => open_sparing_backup,
+                _ => Database::open,
             };
+            let opened = open_file(config, (path, options), purpose, opener);
             let store = opened.with_context(|| format!("cannot open the store at {}", path.display()))?;
             if let Some(database) = store.database.as_ref().filter(|_| purpose == Purpose::Serving) {
                 check_names(database).await?;
@@ -256,6 +303,19 @@ async fn check_names(database: &Database) -> Result<(), Error> {
     Err(Error::Damaged(database.path().to_owned()))
 }
 
+/// The start of an error message. It names the servers, which the driver's errors do not.
+#[cfg_attr(
+    not(feature = "postgres"),
+    expect(unused_variables, reason = "only the engine can read the URL")
+)]
+pub(crate) fn cannot_open_postgres(url: &str) -> String {
+    #[cfg(feature = "postgres")]
+    if let Ok(migrator) = esker_db_postgres::internal::Migrator::new(url) {
+        return format!("cannot open the PostgreSQL store at {}", migrator.server_names());
+    }
+    "cannot open the PostgreSQL store".to_owned()
+}
+
 /// Opens the components of a database that the purpose needs, on one handle.
 async fn open_postgres(
     config: &Config,
@@ -279,9 +339,7 @@ async fn open_postgres(
     Ok(OpenStore {
         events,
         coordination,
-        database: None,
-        sqlite: None,
-        may_lengthen_log: false,
+        ..OpenStore::default()
     })
 }
 
@@ -321,22 +379,21 @@ pub(crate) fn missing(config: &Config, path: &Path) -> String {
     format!("there is no store at {}{remedy}", path.display())
 }
 
-/// Opens a file for reading only. That neither creates nor upgrades tables, so it is repeated for writing if they are missing
-/// or old.
-fn read_file(config: &Config, file: (&Path, &str), purpose: Purpose) -> anyhow::Result<OpenStore> {
-    open_file(config, file, purpose, true).or_else(|outdated| match outdated.downcast_ref() {
-        Some(Error::NoTables(_) | Error::OldTables { .. }) => open_file(config, file, purpose, false)
-            .map_err(|error| match error.downcast_ref() {
-                Some(Error::NotWritable(_)) => outdated,
-                _ => error,
-            }),
-        _ => Err(outdated),
-    })
+/// A way to open a SQLite file.
+type Opener = fn(&Path, esker_db_sqlite::Options, &[Schema]) -> Result<Database, Error>;
+
+fn open_read_only(
+    path: &Path,
+    mut options: esker_db_sqlite::Options,
+    schemas: &[Schema],
+) -> Result<Database, Error> {
+    options.read_only = true;
+    Database::open(path, options, schemas)
 }
 
 /// Opens a file for reading, and never changes it.
 pub(crate) fn inspect_file(config: &Config, path: &Path, purpose: Purpose) -> anyhow::Result<OpenStore> {
-    open_file(config, (path, ""), purpose, true)
+    open_file(config, (path, ""), purpose, open_read_only)
 }
 
 /// Opens a file once, and puts the components that the purpose needs on that handle. The file gets no tables of others: an
@@ -345,26 +402,24 @@ fn open_file(
     config: &Config,
     (path, of_url): (&Path, &str),
     purpose: Purpose,
-    read_only: bool,
+    opener: Opener,
 ) -> anyhow::Result<OpenStore> {
     let schemas: &[Schema] = match purpose {
         Purpose::Events => &[EVENTS],
         Purpose::Serving | Purpose::Administration => &[COORDINATION, EVENTS],
         Purpose::Coordination => &[COORDINATION],
     };
-    let mut options = options::database(config, purpose, read_only);
+    let mut options = options::database(config, purpose, false);
     let read_budget = options.set_from_url(of_url).map_err(Usage)?;
     esker_db_sqlite::internal::ensure_migrated(path, of_url, schemas)?;
-    let database = Database::open(path, options, schemas)?;
+    let database = opener(path, options, schemas)?;
     let mut store = OpenStore {
-        events: None,
-        coordination: None,
         database: Some(database.clone()),
-        sqlite: None,
         may_lengthen_log: !config.origins.sqlite_wal_bytes.is_chosen()
             && !of_url
                 .split('&')
                 .any(|option| option.starts_with("wal_limit_bytes=")),
+        ..OpenStore::default()
     };
     if purpose != Purpose::Coordination {
         let mut events = options::events(config, purpose);
@@ -469,6 +524,9 @@ impl OpenStore {
         }
         if let Some(coordination) = &self.coordination {
             coordination.close().await;
+        }
+        if let Some(database) = &self.database {
+            database.close().await;
         }
     }
 }

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use esker_db_api::internal::versions::{self, Versions};
+use tokio_postgres::types::Type;
 
 use crate::{
     Error, Options, Schema,
@@ -26,6 +27,24 @@ impl Migrator {
         let target = Target::parse(url, &mut options, &process_environment)?;
         options.check()?;
         Ok(Self { target, options })
+    }
+
+    /// The host and port of each server, from the URL or the `PG*` variables.
+    pub fn server_names(&self) -> String {
+        self.target.server_names()
+    }
+
+    /// Returns `true` if the store has a component's tables from before versions were recorded.
+    pub async fn has_unrecorded(&self, schema: &Schema) -> Result<bool, Error> {
+        let Some(query) = schema.unrecorded else {
+            return Ok(false);
+        };
+        let rows = self
+            .connect()
+            .await
+            .read(query, &[(&self.options.schema, Type::TEXT)])
+            .await?;
+        Ok(rows.first().is_some_and(|row| row.get(0)))
     }
 
     /// Reads the versions of the tables.

@@ -167,6 +167,12 @@ impl Target {
         }
         Err(refusal.unwrap_or_else(|| Error::NoServer(reasons.join("; "))))
     }
+
+    /// The host and port of each server.
+    pub(crate) fn server_names(&self) -> String {
+        let names: Vec<_> = self.servers.iter().map(|server| server.name.as_str()).collect();
+        names.join(", ")
+    }
 }
 
 /// The driver's options that all servers share.

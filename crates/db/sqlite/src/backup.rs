@@ -35,6 +35,17 @@ pub(crate) fn back_up(
     to: &Path,
     mut progress: impl FnMut(u64) -> bool,
 ) -> Result<bool, Error> {
+    if to.is_dir() {
+        // The usual example, `esker.db`, may be the store itself.
+        return Err(Error::NotAFile {
+            path: to.to_owned(),
+            is: "is a folder",
+            instead: format!(
+                "specify a new file, for example {}",
+                to.join("backup.db").display()
+            ),
+        });
+    }
     path_check::check(to)?;
     if to.exists() {
         return Err(Error::Exists(to.to_owned()));

@@ -14,6 +14,7 @@ use crate::{
     flusher::Flusher,
     open::{self, Opened, open_reader},
     readers::Reader,
+    reading::TemporaryCopy,
     requests::Request,
     shared::Shared,
     stats::Counters,
@@ -28,6 +29,8 @@ pub(crate) struct Handle {
     /// Closed by the end of the writer, which ends after all other threads.
     ended: watch::Receiver<()>,
     writer: Mutex<Option<JoinHandle<()>>>,
+    /// Set if the file is the temporary copy of a backup.
+    copy: Mutex<Option<Arc<TemporaryCopy>>>,
 }
 
 impl Handle {
@@ -47,6 +50,7 @@ impl Handle {
             process: process::id(),
             ended,
             writer: Mutex::new(None),
+            copy: Mutex::new(None),
         };
 
         let mut readers = Vec::with_capacity(shared.options.readers);
@@ -97,6 +101,11 @@ impl Handle {
             // The writer's work is done, so its thread ends at once.
             drop(writer.join());
         }
+        self.set_copy(None);
+    }
+
+    pub(crate) fn set_copy(&self, copy: Option<Arc<TemporaryCopy>>) {
+        *self.copy.lock().unwrap_or_else(PoisonError::into_inner) = copy;
     }
 
     fn set_writer(&self, thread: Option<JoinHandle<()>>) -> Option<JoinHandle<()>> {

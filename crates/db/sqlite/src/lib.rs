@@ -58,6 +58,7 @@ mod database;
 mod deprecated;
 mod handle;
 mod held;
+mod reading;
 mod watermark;
 
 // Its threads.
@@ -122,6 +123,7 @@ pub mod internal {
     pub use crate::{
         files::{store_files, with_suffix},
         history::{SCHEMA as HISTORY, jump, note_path, store_id},
+        reading::{is_backup, open_for_reading, open_sparing_backup},
         schema::{read_versions, script},
         space::{Headroom, Priority, check_room},
         system::{Disk, disk, lock_holders::others as other_processes},

@@ -11,7 +11,7 @@ use crate::{
     context::Context,
     exit::Exit,
     media, output, progress,
-    store::{self, Access, Purpose},
+    store::{self, Access, OpenStore, Purpose, jobs_only},
     table,
 };
 
@@ -79,13 +79,7 @@ pub(crate) async fn run(context: Context, mut args: CheckArgs) -> anyhow::Result
         aside: 0,
     };
     let done = context
-        .unless_interrupted(work(
-            &context,
-            store.events().as_ref(),
-            check,
-            args.set_aside,
-            &mut findings,
-        ))
+        .unless_interrupted(work(&context, &store, check, args.set_aside, &mut findings))
         .await;
     findings.bar.finish_and_clear();
     if done?.is_none() {
@@ -99,6 +93,11 @@ pub(crate) async fn run(context: Context, mut args: CheckArgs) -> anyhow::Result
     let is_right = findings.parts.values().all(|(found, mended)| found == mended);
     if context.json {
         output::line(format_args!("{:#}", findings.to_json(events)))?;
+    } else if store.is_jobs_only {
+        output::line(format_args!(
+            "checked the job database: {}",
+            findings.summary(args.repair)
+        ))?;
     } else {
         let (events, seconds) = (table::number(events), began.elapsed().as_secs_f64());
         output::line(format_args!(
@@ -111,11 +110,15 @@ pub(crate) async fn run(context: Context, mut args: CheckArgs) -> anyhow::Result
 
 async fn work(
     context: &Context,
-    store: &dyn EventStore,
+    store: &OpenStore,
     check: Check,
     sets_aside: bool,
     findings: &mut Findings,
 ) -> anyhow::Result<()> {
+    if store.is_jobs_only {
+        return jobs_only::check(store, &mut |report| findings.note(report)).await;
+    }
+    let store = store.events().as_ref();
     store.check(check, &mut |report| findings.note(report)).await?;
     if findings.parts.contains_key(&Part::File) {
         return Ok(());
@@ -145,9 +148,11 @@ async fn work(
             findings.set_aside(moved);
         }
     }
-    let folder = store::search_folder(&context.config, &store::configured(&context.config)?);
+    let location = store::configured(&context.config)?;
+    // `search.folder` has the index of the live store.
     if context.config.search.enabled
-        && let Some(folder) = folder
+        && !store::is_backup(&location)
+        && let Some(folder) = store::search_folder(&context.config, &location)
     {
         esker_events::internal::check_search(store, &folder, check.repair, &mut |report| {
             findings.note(report);
@@ -180,8 +185,10 @@ async fn check_relay(
     let has_lists =
         context.config.members.enabled || administration::has_rooms(&context.config, store).await?;
     if has_lists || store::has_coordination(&context.config) {
-        let access = if has_lists || check.repair {
+        let access = if check.repair {
             Access::Change
+        } else if has_lists {
+            Access::Inspect
         } else {
             Access::Read
         };

@@ -6,7 +6,7 @@ use crate::{
     context::Context,
     exit::Exit,
     output, progress,
-    store::{self, Access, Purpose},
+    store::{self, Access, Purpose, jobs_only},
     table,
 };
 
@@ -37,9 +37,14 @@ pub(crate) async fn run(context: Context, Compact {}: Compact) -> anyhow::Result
         bar.set_length(total);
         bar.set_position(done);
     };
-    let done = context
-        .unless_interrupted(store.events().compact(&mut report))
-        .await;
+    let compacting = async {
+        if store.is_jobs_only {
+            store.close().await;
+            return jobs_only::compact(&context.config, &mut report).await;
+        }
+        Ok(store.events().compact(&mut report).await?)
+    };
+    let done = context.unless_interrupted(compacting).await;
     bar.finish_and_clear();
     let Some((before, after)) = done? else {
         return Ok(Exit::Interrupted);

@@ -10,13 +10,14 @@ use tokio::time::{Instant, sleep_until};
 
 use crate::{
     administration::{contents, events},
+    commands::serve::port::store_name,
     config::Config,
     context::Context,
     exit::{Exit, Usage},
     location, media,
     output::{self, printable},
     progress,
-    store::{self, Access, OpenStore, Purpose, Transfer},
+    store::{self, Access, OpenStore, Purpose, Transfer, jobs_only::JobDatabase},
 };
 
 /// Arguments of `copy`.
@@ -57,11 +58,28 @@ const STATE_PAUSE: Duration = Duration::from_secs(5);
 /// The names that are shown of the things that stay behind.
 const NAMED: usize = 3;
 
+const SAME_STORE: &str = "the source and destination are the same store, or one is a file copy of the other; choose a \
+    different destination";
+
 /// Runs the command.
 pub(crate) async fn run(context: Context, args: Copy) -> anyhow::Result<Exit> {
     let to = location::parse(&args.to).map_err(Usage)?;
-    let source = store::open(&context.config, Purpose::Administration, Access::Change).await?;
+    let from = store::configured(&context.config)?;
+    // The epochs cannot tell for a backup or a job database, and opening the destination would change those.
+    if store_name(&to).is_some_and(|name| Some(name) == store_name(&from)) {
+        return Err(Usage(SAME_STORE.into()).into());
+    }
+    let access = if args.follow {
+        Access::Change
+    } else {
+        Access::Inspect
+    };
+    let source = store::open(&context.config, Purpose::Administration, access).await?;
     let target = store::open_at(&context.config, &to, Purpose::Administration, Access::Announce).await?;
+    // Two URLs may lead to one database.
+    if source.is_jobs_only && JobDatabase::find(&context.config, &from).await?.is_none() {
+        return Err(Usage(SAME_STORE.into()).into());
+    }
     let exit = match copy(&context, &args, &source, &target).await {
         Ok(exit @ (Exit::Done | Exit::Partly)) => copy_media(&context.config, &to, &target, exit).await,
         other => other,
@@ -79,12 +97,7 @@ async fn copy(
 ) -> anyhow::Result<Exit> {
     let end = source.events().log().end().await?;
     if target.events().log().end().await?.epoch() == end.epoch() {
-        return Err(Usage(
-            "the source and destination are the same store, or one is a file copy of the other; choose a \
-             different destination"
-                .into(),
-        )
-        .into());
+        return Err(Usage(SAME_STORE.into()).into());
     }
     let both =
         |store: &OpenStore| Ok::<_, Usage>((Arc::clone(store.events()), store.coordination()?.clone()));

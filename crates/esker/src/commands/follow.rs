@@ -17,7 +17,7 @@ use crate::{
     exit::{Exit, Usage},
     output,
     output::printable,
-    store::{self, Access, Purpose},
+    store::{self, Access, Purpose, jobs_only},
 };
 
 /// Arguments of `follow`.
@@ -71,7 +71,7 @@ const BACKOFF: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_min
 const WENT_BACK: &str = "warning: the store has failed over or was restored, and may have lost the last events that were read from it";
 
 /// Runs the command.
-pub(crate) async fn run(context: Context, args: Follow) -> anyhow::Result<Exit> {
+pub(crate) async fn run(context: Context, mut args: Follow) -> anyhow::Result<Exit> {
     let filters = if args.filter.is_empty() {
         vec![Filter::default()]
     } else {
@@ -88,7 +88,18 @@ pub(crate) async fn run(context: Context, args: Follow) -> anyhow::Result<Exit> 
     if let Some(consumer) = &args.consumer {
         Name::new(consumer)?;
     }
-    let open = async || store::open(&context.config, Purpose::Events, Access::Change).await;
+    match context
+        .unless_interrupted(jobs_only::wait_for_relay(&context.config))
+        .await?
+    {
+        None => return Ok(Exit::Done),
+        // Every event has arrived since the command began.
+        Some(true) => args.from = Some(From::Start),
+        Some(false) => {}
+    }
+    let only_reads = args.consumer.is_none() && store::is_backup(&store::configured(&context.config)?);
+    let access = if only_reads { Access::Read } else { Access::Change };
+    let open = async || store::open(&context.config, Purpose::Events, access).await;
     let Some(store) = context.unless_interrupted(store::when_available(open)).await? else {
         return Ok(Exit::Done);
     };

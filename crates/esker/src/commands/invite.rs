@@ -97,7 +97,7 @@ pub(crate) async fn run(context: Context, args: InviteArgs) -> anyhow::Result<Ex
                 eprintln!("deleted the invite");
                 Ok(())
             };
-            administration::run(&context, Access::Change, work).await
+            administration::run_on_community(&context, Access::Change, work).await
         }
     }
 }

@@ -16,6 +16,13 @@ pub(crate) async fn run(context: Context) -> anyhow::Result<Exit> {
         return Err(Usage("an in-memory store has no search index on disk to rebuild".into()).into());
     };
     let store = store::open(&context.config, Purpose::Events, Access::Read).await?;
+    if store.is_jobs_only {
+        store.close().await;
+        if context.json {
+            output::line(json!({ "index": null }))?;
+        }
+        return Ok(Exit::Done);
+    }
     let bar = progress::count(Some(0), context.json);
     let report = |done: i64, total: i64| {
         bar.set_length(total.unsigned_abs());

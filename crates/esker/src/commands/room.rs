@@ -14,7 +14,7 @@ use crate::{
     exit::{Exit, Usage},
     filters,
     output::{self, printable},
-    store::Access,
+    store::{self, Access, Purpose},
     table,
 };
 
@@ -98,7 +98,16 @@ pub(crate) async fn run(context: Context, args: RoomArgs) -> anyhow::Result<Exit
         Command::Adopt(args) => adopt(settings, args).await,
         Command::MoveIn(_) => Ok(()),
     };
-    Box::pin(administration::run(&context, Access::Change, work)).await
+    let access = match args.command {
+        Command::List { .. } | Command::Codes { .. } => Access::Inspect,
+        // This makes a room even in a store that has no events yet.
+        Command::Adopt(Adopt { admin: Some(_), .. }) => {
+            let store = store::open(&context.config, Purpose::Administration, Access::Change).await?;
+            return Box::pin(administration::run_on(&context, store, work)).await;
+        }
+        _ => Access::Change,
+    };
+    Box::pin(administration::run_on_community(&context, access, work)).await
 }
 
 async fn list(settings: &Settings, deleted: bool) -> anyhow::Result<()> {

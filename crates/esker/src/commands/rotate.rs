@@ -51,7 +51,7 @@ pub(crate) async fn run(context: Context, Rotate { secret }: Rotate) -> anyhow::
             (text.to_owned(), json!({ "rotated": is_rotated }))
         }
         Secret::Key => {
-            let store = store::open(config, Purpose::Administration, Access::Change).await?;
+            let store = store::open_settings(config, Access::Change).await?;
             let keys = rotate_key(&administration::relay(config, &store)?).await;
             store.close().await;
             let [former, key] = keys.map_err(|error| anyhow!(error))?;

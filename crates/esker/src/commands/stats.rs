@@ -1,5 +1,7 @@
 //! `esker stats`: the number and size of the stored events.
 
+mod jobs;
+
 use std::fmt::Write as _;
 
 use esker_events_api::Stats;
@@ -17,6 +19,11 @@ use crate::{
 pub(crate) async fn run(context: Context) -> anyhow::Result<Exit> {
     let store = store::open(&context.config, Purpose::Events, Access::Read).await?;
     let stats = store.events().stats().await?;
+    if store.is_jobs_only {
+        let printed = jobs::print(&store, stats, context.json).await;
+        store.close().await;
+        return printed.map(|()| Exit::Done);
+    }
     let quarantined = quarantine::count(&**store.events()).await?;
     store.close().await;
     if context.json {

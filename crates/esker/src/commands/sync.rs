@@ -117,7 +117,7 @@ pub(crate) async fn run(context: Context, args: Sync) -> anyhow::Result<Exit> {
         Access::Announce
     };
     if args.auth {
-        keys = Some(relay_keys(&context, if only_reads { Access::Change } else { access }).await?);
+        keys = Some(relay_keys(&context, if only_reads { Access::Inspect } else { access }).await?);
     }
     let store = store::open(&context.config, Purpose::Events, access).await?;
     let source = keys

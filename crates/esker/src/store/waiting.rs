@@ -16,7 +16,7 @@ pub(crate) async fn when_available<T>(mut open: impl AsyncFnMut() -> anyhow::Res
     loop {
         match open().await {
             Err(error) if is_unavailable(&error) => {
-                let reason = error.root_cause().to_string();
+                let reason = format!("{error}: {}", error.root_cause());
                 tracing::warn!(reason, "waiting for the database");
                 let status = format!("waiting for the database: {reason}");
                 service::step(&status);

@@ -22,6 +22,7 @@ mod embedding;
 mod events_on_postgres;
 mod failing_over;
 mod files;
+mod fitting;
 mod following;
 mod formats;
 mod help;

@@ -72,7 +72,13 @@ impl Gates {
         if (sends || !args.dry_run) && administration::has_rooms(config, &*gates.events).await? {
             store.close().await;
             let relay;
-            (store, relay) = administration::open(config).await?;
+            let only_reads = args.dry_run || args.direction == Direction::Up;
+            let access = if only_reads {
+                Access::Inspect
+            } else {
+                Access::Change
+            };
+            (store, relay) = administration::open_for(config, access).await?;
             gates.events = Arc::clone(store.events());
             gates.down = relay.screen(source).await.map_err(|error| anyhow!(error))?;
             if sends {

@@ -1,0 +1,112 @@
+//! Opens a file for a command that only reads, so that a backup stays as it is (DB-30).
+
+use std::{
+    fs::{self, File},
+    io::{self, Read as _},
+    path::{Path, PathBuf},
+    sync::{Arc, Mutex, PoisonError, Weak},
+};
+
+use tracing::subscriber::{NoSubscriber, with_default};
+
+use crate::{Database, Error, Options, Schema, system};
+
+/// The latest copy. A command that opens a backup twice then needs the disk space only once.
+static LATEST_COPY: Mutex<Weak<TemporaryCopy>> = Mutex::new(Weak::new());
+
+/// Returns `true` for a SQLite file that is not in WAL mode: a backup, or the result of `VACUUM INTO`. The first open for
+/// writing turns such a file into a live store.
+pub fn is_backup(path: &Path) -> bool {
+    /// The byte of the header that is 2 in WAL mode, and 1 otherwise.
+    const WRITE_VERSION: usize = 18;
+    let mut header = [0; WRITE_VERSION + 1];
+    path.is_file()
+        && File::open(path).is_ok_and(|file| system::keep_open(file).read_exact(&mut header).is_ok())
+        && header.starts_with(b"SQLite format 3\0")
+        && header[WRITE_VERSION] == 1
+}
+
+/// Opens a file read-only. Tables that are missing or old are brought up to date as by [`open_sparing_backup`].
+pub fn open_for_reading(path: &Path, mut options: Options, schemas: &[Schema]) -> Result<Database, Error> {
+    options.read_only = true;
+    match Database::open(path, options.clone(), schemas) {
+        Err(outdated @ (Error::NoTables(_) | Error::OldTables { .. })) => {
+            open_sparing_backup(path, options, schemas).map_err(|error| match error {
+                Error::NotWritable(_) => outdated,
+                error => error,
+            })
+        }
+        opened => opened,
+    }
+}
+
+/// Opens a live store for writing. For a backup it opens a temporary copy, which is removed when the handle is closed or
+/// dropped.
+pub fn open_sparing_backup(path: &Path, mut options: Options, schemas: &[Schema]) -> Result<Database, Error> {
+    options.read_only = false;
+    if !is_backup(path) {
+        return Database::open(path, options, schemas);
+    }
+    // This refuses a foreign file, or a foreign log beside it, under its own name.
+    let read_only = Options {
+        read_only: true,
+        ..options.clone()
+    };
+    Database::open(path, read_only, &[])?;
+    let copy = TemporaryCopy::of(path)?;
+    // The log would say that the store was restored and upgraded.
+    let database = with_default(NoSubscriber::new(), || {
+        Database::open(&copy.file(), options, schemas)
+    })?;
+    database.handle.set_copy(Some(copy));
+    Ok(database)
+}
+
+/// A private copy of a backup in the system's temporary folder. Dropping it removes the copy.
+pub(crate) struct TemporaryCopy {
+    backup: PathBuf,
+    folder: PathBuf,
+}
+
+impl TemporaryCopy {
+    fn of(backup: &Path) -> Result<Arc<Self>, Error> {
+        let mut latest = LATEST_COPY.lock().unwrap_or_else(PoisonError::into_inner);
+        if let Some(copy) = latest.upgrade().filter(|copy| copy.backup == backup) {
+            return Ok(copy);
+        }
+        let parent = std::env::temp_dir();
+        let copy = Arc::new(Self::create(backup, &parent).map_err(|error| {
+            let advice = format!(
+                "cannot make a temporary copy of the backup here ({error}); set TMPDIR to another folder"
+            );
+            Error::io(&parent, io::Error::other(advice))
+        })?);
+        *latest = Arc::downgrade(&copy);
+        Ok(copy)
+    }
+
+    fn create(backup: &Path, parent: &Path) -> io::Result<Self> {
+        let folder = parent.join(format!("esker-read-{:016x}", fastrand::u64(..)));
+        fs::create_dir(&folder)?;
+        let copy = Self {
+            backup: backup.to_owned(),
+            folder,
+        };
+        // `fs::copy` would keep the permissions of the backup, which may be read-only or readable by all.
+        system::create_private(&copy.file())?;
+        io::copy(&mut File::open(backup)?, &mut File::create(copy.file())?)?;
+        Ok(copy)
+    }
+
+    fn file(&self) -> PathBuf {
+        self.folder.join("copy.db")
+    }
+}
+
+impl Drop for TemporaryCopy {
+    fn drop(&mut self) {
+        if let Err(error) = fs::remove_dir_all(&self.folder) {
+            tracing::warn!(%error, folder = %self.folder.display(), "cannot remove the temporary copy of a backup");
+        }
+    }
+}

@@ -1,0 +1,207 @@
+//! An app's job database: a store with the tables of coordination, but not those of events (RELAY-150).
+//!
+//! Commands see an empty event store in memory instead, so they add no tables.
+
+use std::{
+    sync::{Arc, Once},
+    time::Duration,
+};
+
+use esker_coord::Location;
+use esker_db_api::internal::versions::{Need, Versions};
+use esker_db_sqlite::{Database, Error, Snapshot, internal::read_versions};
+use esker_events_api::{Part, Reporter, check::found};
+use esker_events_memory::MemoryStore;
+use tracing::subscriber::{NoSubscriber, with_default};
+
+use super::{Access, OpenStore, Purpose, open_engine, open_whole, options};
+use crate::{config::Config, exit::Usage};
+
+/// A job database that was found.
+pub(crate) struct JobDatabase {
+    /// True if opening its tables would upgrade them, which may lock out the app's workers.
+    is_outdated: bool,
+}
+
+impl JobDatabase {
+    /// Returns `None` for any other store, and for one that cannot be read: the ordinary open then reports why.
+    pub(crate) async fn find(config: &Config, location: &Location) -> anyhow::Result<Option<Self>> {
+        match location {
+            Location::Sqlite { .. } => Ok(Self::find_in_file(config, location).await),
+            #[cfg(feature = "postgres")]
+            Location::Postgres(url) => match Self::find_on_postgres(url).await {
+                // A second attempt would double the wait.
+                Err(error) if error.is_unavailable() => {
+                    Err(anyhow::Error::new(error).context(super::cannot_open_postgres(url)))
+                }
+                found => Ok(found.ok().flatten()),
+            },
+            _ => Ok(None),
+        }
+    }
+
+    async fn find_in_file(config: &Config, location: &Location) -> Option<Self> {
+        // The next open repeats any warning.
+        let database = with_default(NoSubscriber::new(), || open_whole(config, location.clone())).ok()?;
+        let read = |snapshot: &mut Snapshot<'_>| {
+            let versions = read_versions(snapshot.connection())?;
+            // A relay whose list of versions is damaged must not look empty. The second name is of the first format.
+            let has_events = versions.of("events") > 0
+                || snapshot.connection().table_exists(None, "esker_events")?
+                || snapshot.connection().table_exists(None, "tag_graves")?;
+            Ok::<_, Error>((!has_events && versions.of("coord") > 0).then_some(versions))
+        };
+        let versions = database.read(Duration::MAX, read).await;
+        database.close().await;
+        Some(Self::new(&versions.ok()??, esker_coord::sqlite::SCHEMA.upgrades))
+    }
+
+    #[cfg(feature = "postgres")]
+    async fn find_on_postgres(url: &str) -> Result<Option<Self>, esker_db_postgres::Error> {
+        const HAS_EVENTS: &str =
+            "SELECT EXISTS (SELECT FROM pg_tables WHERE schemaname = $1 AND tablename = 'event_tags')";
+        let schema = esker_coord::postgres::SCHEMA;
+        let migrator = esker_db_postgres::internal::Migrator::new(url)?;
+        let versions = migrator.versions().await?;
+        // A relay whose version is missing must not look empty.
+        let events = esker_db_postgres::Schema {
+            unrecorded: Some(HAS_EVENTS),
+            ..esker_events_postgres::SCHEMA
+        };
+        let is_found = versions.of("events") == 0
+            && (versions.of("coord") > 0 || migrator.has_unrecorded(&schema).await?)
+            && !migrator.has_unrecorded(&events).await?;
+        Ok(is_found.then(|| Self::new(&versions, schema.upgrades)))
+    }
+
+    fn new(versions: &Versions, upgrades: &[&str]) -> Self {
+        Self {
+            is_outdated: matches!(versions.need("coord", upgrades), Need::Upgrade(_)),
+        }
+    }
+
+    /// Opens it as a relay's store that has no events. Old tables are upgraded only for a command that needs them.
+    pub(super) async fn open(
+        self,
+        config: &Config,
+        location: &Location,
+        purpose: Purpose,
+        access: Access,
+    ) -> anyhow::Result<OpenStore> {
+        print_note();
+        let access = if purpose == Purpose::Events {
+            Access::Read
+        } else {
+            access
+        };
+        let mut store = OpenStore::default();
+        if !self.is_outdated || access != Access::Read {
+            store = open_engine(config, location, Purpose::Coordination, access).await?;
+        } else if purpose == Purpose::Administration {
+            store.coordination = Some(esker_coord::open("memory:").await?);
+        } else if matches!(location, Location::Sqlite { .. }) {
+            store.database = Some(open_whole(config, location.clone())?);
+        }
+        store.events = Some(Arc::new(MemoryStore::open(options::events(config, purpose))));
+        store.is_jobs_only = true;
+        Ok(store)
+    }
+}
+
+fn print_note() {
+    static NOTE: Once = Once::new();
+    NOTE.call_once(|| eprintln!("note: this store is a job database, and has no relay's events"));
+}
+
+/// A relay in memory that answers in place of a job database.
+pub(crate) async fn empty_relay(config: &Config) -> anyhow::Result<OpenStore> {
+    print_note();
+    let mut store = open_engine(config, &Location::Memory, Purpose::Administration, Access::Create).await?;
+    store.coordination = Some(esker_coord::open("memory:").await?);
+    Ok(store)
+}
+
+/// Checks the structure of every table of a SQLite file. On PostgreSQL, it checks that the tables can be read.
+pub(crate) async fn check(store: &OpenStore, report: Reporter<'_>) -> anyhow::Result<()> {
+    const TABLES: &str = "SELECT name FROM sqlite_schema WHERE type = 'table' AND rootpage > 0 ORDER BY name";
+    let Some(database) = &store.database else {
+        match &store.coordination {
+            Some(coordination) => drop(coordination.inspect().await?),
+            None => eprintln!(
+                "note: its tables are of an older release, and were not read; `esker migrate` upgrades them"
+            ),
+        }
+        return Ok(());
+    };
+    let check = |snapshot: &mut Snapshot<'_>| {
+        let tables: Vec<String> = snapshot
+            .connection()
+            .prepare(TABLES)?
+            .query_map([], |row| row.get(0))?
+            .collect::<Result<_, _>>()?;
+        let mut problems = Vec::new();
+        for table in tables {
+            // Some damage prevents the check itself.
+            problems.extend(
+                snapshot
+                    .check_table(&table)
+                    .unwrap_or_else(|error| vec![format!("{table}: {error}")]),
+            );
+        }
+        Ok::<_, Error>(problems)
+    };
+    for problem in database.read(Duration::MAX, check).await? {
+        found(report, Part::File, format!("{problem}; restore a backup"), false);
+    }
+    Ok(())
+}
+
+/// Reclaims the space of removed jobs in the configured store. Returns its size before and after, in bytes.
+pub(crate) async fn compact(
+    config: &Config,
+    report: &mut (dyn FnMut(u64, u64) + Send),
+) -> anyhow::Result<(u64, u64)> {
+    match super::configured(config)? {
+        Location::Sqlite {
+            path,
+            options: of_url,
+        } => {
+            let mut options = options::database(config, Purpose::Coordination, false);
+            options.set_from_url(&of_url).map_err(Usage)?;
+            esker_db_sqlite::internal::ensure_migrated(&path, &of_url, &[])?;
+            let database = Database::open(&path, options, &[])?;
+            let sizes = database.compact(report).await;
+            database.close().await;
+            Ok(sizes?)
+        }
+        #[cfg(feature = "postgres")]
+        Location::Postgres(url) => {
+            let options = esker_db_postgres::Options {
+                create: false,
+                ..Default::default()
+            };
+            let database = esker_db_postgres::Database::open(&url, options, &[]).await?;
+            let sizes = database.compact(report).await;
+            database.close().await;
+            Ok(sizes?)
+        }
+        _ => Err(Usage(super::NOT_IN_MEMORY.into()).into()),
+    }
+}
+
+/// Waits for as long as the configured store is a job database. Returns `true` if it was one.
+pub(crate) async fn wait_for_relay(config: &Config) -> anyhow::Result<bool> {
+    const POLL_INTERVAL: Duration = Duration::from_secs(1);
+    let location = super::configured(config)?;
+    let mut has_waited = false;
+    while super::when_available(async || JobDatabase::find(config, &location).await)
+        .await?
+        .is_some()
+    {
+        if !std::mem::replace(&mut has_waited, true) {
+            eprintln!("note: this store is a job database; waiting until a relay uses it");
+        }
+        tokio::time::sleep(POLL_INTERVAL).await;
+    }
+    Ok(has_waited)
+}

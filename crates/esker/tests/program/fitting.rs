@@ -1,0 +1,74 @@
+//! Commands fit the store that they are given: a job database, a backup, or a store that others serve.
+
+mod backups;
+mod job_databases;
+mod peers;
+mod vanishing;
+
+use esker_testing::postgres::Database;
+
+use crate::support::{Folder, Relay, free_port, words};
+
+fn own_key_cannot_be_banned(store: &str) {
+    let folder = Folder::new();
+    folder.write("esker.toml", format!("store = '{store}'\nmembers.enabled = true"));
+    let relay = Relay::start(&folder, &[]);
+    let answer = relay.request("GET / HTTP/1.1\r\nAccept: application/nostr+json", "");
+    let document: serde_json::Value = serde_json::from_str(answer.split_once("\r\n\r\n").unwrap().1).unwrap();
+    let own = document["self"].as_str().unwrap();
+    assert!(relay.stop().success());
+    let other = esker_nostr::Keys::from_seed(1).public().to_string();
+    folder.ok(&["allow", &other]);
+    for rest in [
+        "--reason spam",
+        "--dry-run",
+        "--set members.enabled=false",
+        &other,
+    ] {
+        let refused = folder.run(&words(&format!("ban {rest} {own}")));
+        assert!(
+            refused.code == Some(2) && refused.stderr.contains("own key"),
+            "{rest}: {refused:?}"
+        );
+    }
+    assert_eq!(folder.ok(&["ban"]), "");
+    folder.ok(&["ban", &other]);
+    assert_eq!(folder.ok(&["count", r#"{"kinds":[13534]}"#]), "1\n");
+}
+
+#[test]
+fn relay_54_no_command_bans_the_relays_own_key() {
+    own_key_cannot_be_banned("esker.db");
+}
+
+#[test]
+fn relay_54_no_command_bans_the_relays_own_key_on_postgres() {
+    own_key_cannot_be_banned(&Database::new().url());
+}
+
+#[test]
+fn cx_09_a_refused_connection_names_the_server() {
+    let server = format!("127.0.0.1:{}", free_port());
+    for command in ["count", "import -", "queue list"] {
+        let failed = Folder::new().run(&words(&format!(
+            "{command} --store postgres://me:hush@{server}/app"
+        )));
+        assert_eq!(failed.code, Some(1));
+        assert!(
+            failed.stderr.contains(&server) && !failed.stderr.contains("hush"),
+            "{failed:?}"
+        );
+    }
+}
+
+#[test]
+fn db_06_a_backup_into_a_folder_suggests_a_file_that_works() {
+    let folder = Folder::new();
+    folder.ok(&["migrate"]);
+    let refused = folder.run(&["backup", "."]);
+    assert_eq!(refused.code, Some(1));
+    folder.ok(&[
+        "backup",
+        refused.stderr.split_once("for example ").unwrap().1.trim(),
+    ]);
+}

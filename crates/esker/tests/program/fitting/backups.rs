@@ -1,0 +1,100 @@
+//! Commands that only read, on backups.
+
+use std::fs;
+
+use crate::support::{Done, Folder, tests_folder, words};
+
+const COMMANDS: [&str; 12] = [
+    "count",
+    "export",
+    r#"query {"search":"a"}"#,
+    "changes",
+    "ban",
+    "room list",
+    "invite list",
+    "check --json",
+    "prune --dry-run",
+    "stats",
+    "queue list",
+    "copy copy.db",
+];
+
+/// The answers of so many of the commands depend neither on the time nor on the file's size.
+const COMPARED: usize = 8;
+
+fn released(release: &str) -> Folder {
+    let folder = Folder::new();
+    let fixtures = tests_folder().join("fixtures").join(release);
+    let packed = fs::File::open(fixtures.join("sqlite.db.zst")).unwrap();
+    folder.write("esker.db", zstd::decode_all(packed).unwrap());
+    folder.write(
+        "esker.toml",
+        fs::read(fixtures.join("esker.toml")).unwrap_or_default(),
+    );
+    folder
+}
+
+fn backup_stays_as_it_is(folder: &Folder) {
+    for name in ["backups", "temporary"] {
+        fs::create_dir(folder.path(name)).unwrap();
+    }
+    let files = |name| fs::read_dir(folder.path(name)).unwrap().count();
+    // This keeps the versions of the tables.
+    folder.ok(&["backup", "backups/monday.db"]);
+    let before = folder.read("backups/monday.db");
+    for (position, command) in COMMANDS.into_iter().enumerate() {
+        let mut program = folder.esker(words(&format!("{command} --store backups/monday.db")));
+        let done = Done::from(program.env("TMPDIR", folder.path("temporary")).output().unwrap());
+        assert!(folder.read("backups/monday.db") == before, "{command}");
+        assert_eq!((files("backups"), files("temporary")), (1, 0), "{command}");
+        assert!(
+            done.code == Some(0) && !done.stderr.contains("upgraded"),
+            "{command}: {done:?}"
+        );
+        if position < COMPARED {
+            assert_eq!(done.stdout, folder.ok(&words(command)), "{command}");
+        }
+    }
+    assert_eq!(
+        folder.ok(&words("export --store copy.db")),
+        folder.ok(&["export"])
+    );
+    folder.ok(&words("ban --kind 4321 --store backups/monday.db"));
+    assert!(
+        folder
+            .ok(&words("ban --store backups/monday.db"))
+            .contains("4321")
+    );
+}
+
+#[test]
+fn db_30_reading_never_changes_a_backup_of_an_older_release() {
+    for release in ["0cfab71", "084b191"] {
+        backup_stays_as_it_is(&released(release));
+    }
+}
+
+#[test]
+fn db_30_reading_never_changes_a_backup_of_this_release() {
+    let folder = released("084b191");
+    folder.ok(&["migrate"]);
+    backup_stays_as_it_is(&folder);
+}
+
+#[test]
+fn db_30_only_an_outdated_backup_needs_a_temporary_folder() {
+    let folder = released("0cfab71");
+    let count = |store| {
+        let mut program = folder.esker(["count", "--store", store]);
+        Done::from(program.env("TMPDIR", folder.path("missing")).output().unwrap())
+    };
+    folder.ok(&["backup", "old.db"]);
+    let failed = count("old.db");
+    assert!(
+        failed.code == Some(1) && failed.stderr.contains("TMPDIR"),
+        "{failed:?}"
+    );
+    assert_eq!(count("esker.db").code, Some(0));
+    folder.ok(&["backup", "new.db"]);
+    assert_eq!(count("new.db").code, Some(0));
+}

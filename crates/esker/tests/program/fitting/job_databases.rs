@@ -1,0 +1,135 @@
+//! The relay's commands on an app's job database.
+
+use std::io::BufReader;
+
+use esker_coord::sqlite::rusqlite::Connection;
+use esker_testing::postgres::Database;
+
+use crate::support::{Folder, Running, lines, note, wait_for_line, words};
+
+fn with_job(store: &str) -> Folder {
+    let folder = Folder::new();
+    folder.write("esker.toml", format!("store = '{store}'"));
+    folder.ok(&words("queue enqueue mails hello"));
+    folder
+}
+
+async fn commands_add_no_tables(folder: &Folder, store: &str, tables: impl AsyncFn() -> i64) {
+    let before = tables().await;
+    for (command, code) in [
+        ("check", 0),
+        ("check --repair --set rooms.enabled=true", 0),
+        ("stats", 0),
+        ("count", 0),
+        ("changes", 0),
+        ("compact", 0),
+        (r#"query {"search":"a"}"#, 0),
+        ("export", 0),
+        (r#"delete {"kinds":[1]}"#, 0),
+        ("prune", 0),
+        ("reindex", 0),
+        ("role list", 0),
+        ("room list", 0),
+        ("invite list", 0),
+        ("invite create --role none", 2),
+        ("invite delete none", 2),
+        ("room delete none", 1),
+        ("undo 9", 2),
+        // No command so far has made a relay key.
+        ("rotate key", 1),
+        ("ban --kind 7", 0),
+        (&format!("ban {}", "ab".repeat(32)), 0),
+        ("copy --all other.db", 0),
+        ("copy --all other.db", 0),
+        (&format!("copy --all {store}"), 2),
+    ] {
+        let done = folder.run(&words(command));
+        assert_eq!(
+            (done.code, tables().await),
+            (Some(code), before),
+            "{command}: {done:?}"
+        );
+    }
+    let stats = folder.json(&["stats"]);
+    assert!(
+        stats["events"] == 0 && stats["coordination"]["ready"] == 1 && stats["disk_bytes"] != 0,
+        "{stats}"
+    );
+    assert_ne!(folder.json(&["compact"])["after"], 0);
+    assert!(folder.ok(&words("queue list --store other.db")).contains("mails"));
+
+    let mut follower = Running::start(folder, &["follow"]);
+    wait_for_line(
+        &mut BufReader::new(follower.0.stderr.as_mut().unwrap()),
+        "waiting until a relay",
+    );
+    assert_eq!(tables().await, before);
+    folder.write("in.jsonl", lines([&note(1, 1_700_000_000, "the first")]));
+    folder.ok(&["import", "in.jsonl"]);
+    wait_for_line(
+        &mut BufReader::new(follower.0.stdout.as_mut().unwrap()),
+        "the first",
+    );
+    assert!(tables().await > before);
+    assert_eq!(folder.ok(&["ban"]).lines().count(), 2);
+}
+
+#[tokio::test]
+async fn relay_150_a_job_database_gets_no_tables() {
+    let folder = with_job("app.db");
+    let tables = async || {
+        let file = Connection::open(folder.path("app.db")).unwrap();
+        file.query_row("SELECT count(*) FROM sqlite_schema", [], |row| row.get(0))
+            .unwrap()
+    };
+    commands_add_no_tables(&folder, "app.db", tables).await;
+    assert!(!folder.path("app.db-search").exists());
+}
+
+#[tokio::test]
+async fn relay_150_a_job_database_gets_no_tables_on_postgres() {
+    let database = Database::new();
+    let client = database.client().await;
+    let tables = async || {
+        client
+            .query_one("SELECT count(*) FROM pg_tables", &[])
+            .await
+            .unwrap()
+            .get(0)
+    };
+    let folder = with_job(&database.url());
+    commands_add_no_tables(&folder, &database.url(), tables).await;
+    let damage = "DELETE FROM esker.schema WHERE component LIKE 'events%'";
+    client.batch_execute(damage).await.unwrap();
+    assert_eq!(folder.run(&["count"]).code, Some(1));
+}
+
+#[test]
+fn relay_150_a_job_database_is_compacted_and_checked() {
+    let folder = with_job("app.db");
+    let open = || Connection::open(folder.path("app.db")).unwrap();
+    open()
+        .execute_batch("CREATE TABLE orders AS SELECT zeroblob(1000000); DELETE FROM orders")
+        .unwrap();
+    let sizes = folder.json(&["compact"]);
+    assert!(
+        sizes["before"].as_u64().unwrap() > sizes["after"].as_u64().unwrap() + 900_000,
+        "{sizes}"
+    );
+
+    let page: usize = open()
+        .query_row(
+            "SELECT rootpage FROM sqlite_schema WHERE name = 'orders'",
+            [],
+            |row| row.get(0),
+        )
+        .unwrap();
+    let mut bytes = folder.read("app.db");
+    bytes[(page - 1) * 4096] = 0xff;
+    folder.write("app.db", bytes);
+    let checked = folder.run(&["check"]);
+    assert!(
+        checked.code == Some(1) && checked.stdout.contains("restore a backup"),
+        "{checked:?}"
+    );
+}
