@@ -1,10 +1,13 @@
 // The people in the stores that ../fixtures/write makes. Each secret key repeats one byte.
 //
 //   publish URL   sends their events to a relay
+//   upload URL    uploads their files
 //   spammer       prints the key to ban
 //   late          prints one more question
+import { BlossomClient } from 'nostr-tools/nipb7';
 import { finalizeEvent, getPublicKey } from 'nostr-tools/pure';
 import { Relay, useWebSocketImplementation } from 'nostr-tools/relay';
+import { PlainKeySigner } from 'nostr-tools/signer';
 import WebSocket from 'ws';
 
 const [admin, moderator, removed, spammer] = [1, 2, 3, 4].map((byte) => new Uint8Array(32).fill(byte));
@@ -16,12 +19,17 @@ async function publish(url) {
   const relay = await Relay.connect(url);
   const room = ['h', 'pond'];
   const deleted = sign(removed, 9, [room], 'deleted');
+  const kept = sign(moderator, 9, [room], 'kept');
+  // The reply and the reaction to it are private, although they have no `h` tag.
+  const reply = sign(admin, 1111, [['E', kept.id]], 'heron');
   for (const event of [
     sign(admin, 28934, [['claim', 'welcome']]),
     sign(admin, 9007, [room, ['name', 'Pond'], ['private'], ['restricted'], ['closed']]),
     sign(admin, 9000, [room, ['p', getPublicKey(moderator), 'moderator'], ['p', getPublicKey(removed)]]),
     sign(admin, 9009, [room, ['code', 'lily']]),
-    sign(moderator, 9, [room], 'kept'),
+    kept,
+    reply,
+    sign(moderator, 7, [['e', reply.id]], '+'),
     deleted,
     sign(moderator, 9005, [room, ['e', deleted.id]]),
     sign(moderator, 9001, [room, ['p', getPublicKey(removed)]]),
@@ -34,9 +42,16 @@ async function publish(url) {
   relay.close();
 }
 
+async function upload(url) {
+  const client = new BlossomClient(url, new PlainKeySigner(admin));
+  await client.uploadBlob(new Blob(['GIF89a of a heron'], { type: 'image/gif' }));
+  await client.uploadBlob(new Blob(['%PDF-1.7 '.repeat(30_000)], { type: 'application/pdf' }));
+}
+
 const [command, url] = process.argv.slice(2);
 await {
   publish: () => publish(url),
+  upload: () => upload(url),
   spammer: () => console.log(getPublicKey(spammer)),
   late: () => console.log(JSON.stringify(sign(admin, 1, [['t', 'question']], 'late'))),
 }[command]();

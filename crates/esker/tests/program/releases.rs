@@ -1,6 +1,7 @@
 //! The stores of each release open whole (REL-03). `tests/fixtures/write` wrote them with that release's own program.
 
 mod community;
+mod files;
 mod steps;
 
 use std::fs;
@@ -31,6 +32,8 @@ pub(crate) async fn database_of(release: &str) -> Database {
 struct Released {
     folder: Folder,
     url: String,
+    /// A dump from 0.1.1 on knows that it was restored, so its offsets jump (DB-12).
+    offsets_jump: bool,
     _database: Option<Database>,
 }
 
@@ -51,6 +54,7 @@ impl Released {
         Self {
             folder,
             url,
+            offsets_jump: false,
             _database: database,
         }
     }
@@ -75,7 +79,8 @@ impl Released {
             ]
         );
         assert_eq!(orders.get_offset("billing").await.unwrap(), 2);
-        assert_eq!(orders.publish("five").await.unwrap(), 5);
+        let next = orders.publish("five").await.unwrap();
+        assert!(if self.offsets_jump { next > 5 } else { next == 5 }, "{next}");
 
         let found = store.inspect().await.unwrap();
         let lock = found.locks.iter().find(|lock| lock.name == "report").unwrap();
@@ -145,6 +150,10 @@ impl Released {
 
     /// Checks all of a store that has steps and a community, with the configuration that wrote it.
     async fn check_all(&self, release: &str, engine: &str) {
+        let has_files_and_replies = release != "084b191";
+        if has_files_and_replies {
+            files::unpack(self, release, engine);
+        }
         self.configure_as(release);
         let store = self.check_coordination().await;
         steps::check(&store).await;
@@ -152,6 +161,12 @@ impl Released {
         self.check_events(&fixture(&format!("{release}/{engine}.jsonl.zst")))
             .await;
         self.check_relay(&format!("{release}/{engine}.nip11.json")).await;
+        if has_files_and_replies {
+            let relay = Relay::start(&self.folder, &[]);
+            files::check(&relay);
+            community::check_private_replies(&relay).await;
+            assert!(relay.stop().success());
+        }
         community::check(self).await;
     }
 
@@ -293,6 +308,19 @@ async fn rel_03_the_sqlite_store_of_084b191_opens_whole() {
 async fn rel_03_the_postgres_store_of_084b191_opens_whole() {
     let released = Released::on_postgres("084b191").await;
     released.check_all("084b191", "postgres").await;
+}
+
+#[tokio::test]
+async fn rel_03_the_sqlite_store_of_ed196c27_opens_whole() {
+    let released = Released::on_sqlite("ed196c27");
+    released.check_all("ed196c27", "sqlite").await;
+}
+
+#[tokio::test]
+async fn rel_03_the_postgres_store_of_ed196c27_opens_whole() {
+    let mut released = Released::on_postgres("ed196c27").await;
+    released.offsets_jump = true;
+    released.check_all("ed196c27", "postgres").await;
 }
 
 #[tokio::test]

@@ -7,13 +7,13 @@ use serde_json::{Value, json};
 use super::{CENTURY, Released};
 use crate::support::{Client, Folder, Relay, lines, until};
 
-const ADMIN: u8 = 1;
+pub(super) const ADMIN: u8 = 1;
 const MODERATOR: u8 = 2;
 const REMOVED: u8 = 3;
 const SPAMMER: u8 = 4;
 const NEWCOMER: u8 = 5;
 
-fn keys(person: u8) -> Keys {
+pub(super) fn keys(person: u8) -> Keys {
     Keys::from_secret([person; 32]).unwrap()
 }
 
@@ -135,4 +135,18 @@ pub(super) async fn check_audiences(released: &Released) {
     let after = folder.ok(&["export"]);
     assert!(before.lines().all(|line| after.contains(line)));
     folder.ok(&["check"]);
+}
+
+/// The stored reply and reaction have no `h` tag, and only the members of their room read them.
+pub(super) async fn check_private_replies(relay: &Relay) {
+    for (person, expected) in [(MODERATOR, 1), (REMOVED, 0), (NEWCOMER, 0)] {
+        let mut client = Client::connect_as(relay, &keys(person)).await;
+        for filter in [
+            json!({ "kinds": [1111], "authors": [key(ADMIN)] }),
+            json!({ "kinds": [7], "authors": [key(MODERATOR)] }),
+            json!({ "search": "heron" }),
+        ] {
+            assert_eq!(client.count(filter.clone()).await, expected, "{person}: {filter}");
+        }
+    }
 }

@@ -1,0 +1,156 @@
+"""The packages, the protocol and the stored jobs of each release keep working. `fixtures/write` recorded them."""
+
+import gzip
+import json
+import shutil
+import socket
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+from conftest import APPS, PATIENCE, PROGRAM, ROOT, until
+
+API = Path(__file__).parent / "api"
+FIXTURES = ROOT / "crates/esker/tests/fixtures"
+PACKAGES = ROOT / "packages"
+INTERPRETER = {"python": sys.executable, "node": "node"}
+SUFFIX = {"python": "py", "node": "mjs"}
+ORDER_RESULT = [{"item": "thé", "price": 0.1 + 0.2}, [2, 3], "early"]
+
+
+@pytest.fixture(params=["ed196c27"])
+def release(request):
+    return FIXTURES / request.param
+
+
+@pytest.fixture
+def released_packages(release, tmp_path):
+    subprocess.run(["tar", "-xzf", release / "packages.tar.gz", "-C", tmp_path], check=True)
+    return tmp_path / "packages"
+
+
+def install_app(world, language, packages):
+    """Installs the fixtures' app with these packages, and returns its command."""
+    (world.folder / "node_modules").mkdir()
+    (world.folder / "node_modules/esker").symlink_to(packages / "node")
+    world.environment["PYTHONPATH"] = str(packages / "python/src")
+    return [INTERPRETER[language], shutil.copy(FIXTURES / f"jobs.{SUFFIX[language]}", world.folder)]
+
+
+def api(language, packages):
+    command = [INTERPRETER[language], API / f"{language}.{SUFFIX[language]}", packages / language]
+    return set(subprocess.check_output(command, text=True).splitlines())
+
+
+def matches(found, expected):
+    if expected in ("<int>", "<str>"):
+        return expected == f"<{type(found).__name__}>"
+    if type(found) is not type(expected):
+        return False
+    if isinstance(expected, dict):
+        # An answer without `value` means a timeout or a missing step, so that field may not be added.
+        if ("value" in found) != ("value" in expected):
+            return False
+        return all(name in found and matches(found[name], value) for name, value in expected.items())
+    if isinstance(expected, list):
+        return len(found) == len(expected) and all(map(matches, found, expected))
+    return found == expected
+
+
+def test_rel_03_a_sleeping_job_of_a_release_finishes_without_repeating_a_step(world, language, release):
+    if world.is_postgres:
+        world.sql(gzip.decompress((release / "jobs.sql.gz").read_bytes()).decode())
+    else:
+        Path(world.url).write_bytes(gzip.decompress((release / "jobs.db.gz").read_bytes()))
+    queue = f"{language}_order"
+    [stored] = json.loads(world.esker("queue", "jobs", queue, "--state", "scheduled", "--json"))
+    job = world.app.queue(queue).job(stored["id"])
+    world.start(*install_app(world, language, PACKAGES), "work")
+    assert job.signal("rest")
+    assert job.result(PATIENCE) == ORDER_RESULT
+    assert world.read() == ["ship"]
+    assert job.status().attempts == 1
+
+
+def test_rel_04_a_package_keeps_the_api_of_a_release(language, released_packages):
+    lost = api(language, released_packages) - api(language, PACKAGES)
+    assert not lost, "these held in the release:\n" + "\n".join(sorted(lost))
+
+
+# A file, its released text, a change, and the item that the change breaks, if any.
+CHANGES = {
+    "python": [
+        ("src/esker/__init__.py", "App, Event, ", "App, ", "esker.Event"),
+        ("src/esker/_app.py", "def migrate(self)", "def migrate(self, *, force: bool)", "esker.App.migrate"),
+        ("src/esker/_app.py", "ttl: Duration = 30", "ttl: Duration = 60", "esker.App.lock"),
+        ("src/esker/_app.py", "async def anotify", "def anotify", "esker.App.anotify"),
+        ("src/esker/_task.py", "def job(self, id:", "def job(self, number:", "esker.Task.job"),
+        ("src/esker/_job.py", "self.boundary:", "self.due:", ("esker.Job.boundary", "esker.AsyncJob.boundary")),
+        ("src/esker/_options.py", "fair: bool", "fair: str", "esker.TaskOptions.fair"),
+        ("src/esker/testing.py", "def esker_jobs", "def jobs", "esker.testing.esker_jobs"),
+        ("src/esker/_app.py", "def close(self)", "def close(self, wait: bool = True)", None),
+        ("src/esker/_options.py", "priority: int", "priority: int | str", None),
+    ],
+    "node": [
+        ("dist/index.js", ", Snooze", "", "Snooze"),
+        ("dist/app.d.ts", "migrate()", "migrate(force: boolean)", "App.migrate"),
+        ("dist/task.d.ts", "children?:", "family?:", "JobHandle.cancel"),
+        ("dist/options.d.ts", "fair?: boolean", "fair?: string", "TaskOptions.fair"),
+        ("dist/sql.d.ts", "interface Driver {", "interface Driver { name: string;", "Driver"),
+        ("dist/app.d.ts", "close()", "close(wait?: boolean)", None),
+        ("dist/options.d.ts", "priority?: number", "colour?: string; priority?: number | string", None),
+    ],
+}
+
+
+@pytest.mark.parametrize("release", ["ed196c27"], indirect=True)
+def test_rel_04_the_comparison_finds_breaks_and_allows_additions(language, released_packages):
+    before = api(language, released_packages)
+    for name, old, new, _ in CHANGES[language]:
+        file = released_packages / language / name
+        assert old in file.read_text()
+        file.write_text(file.read_text().replace(old, new))
+    lost = before - api(language, released_packages)
+    for *_, item in CHANGES[language]:
+        if item:
+            explained = {fact for fact in lost if fact.startswith(item)}
+            assert explained, item
+            lost -= explained
+    assert lost == set()
+
+
+def test_rel_05_a_released_package_runs_a_job_with_this_program(on_sqlite, language, released_packages):
+    app = install_app(on_sqlite, language, released_packages)
+    job = on_sqlite.app.queue(f"{language}_order").job(int(on_sqlite.run(*app, "enqueue", check=True).stdout))
+    worker = on_sqlite.start(*app, "work")
+    assert job.signal("rest")
+    assert job.result(PATIENCE) == ORDER_RESULT
+    assert on_sqlite.read() == ["charge", "mail", "parcel", "parcel", "ship"]
+    worker.terminate()
+    assert worker.wait() == 0
+
+
+def test_rel_05_each_released_message_gets_its_released_answer(on_sqlite):
+    ours, theirs = socket.socketpair()
+    ours.settimeout(PATIENCE)
+    command = [PROGRAM, "connect", "--manual-clock", "--store", on_sqlite.url]
+    with theirs:
+        on_sqlite.workers.append(subprocess.Popen(command, stdin=theirs, stdout=theirs, env=on_sqlite.environment))
+    with ours, ours.makefile() as answers:
+        for line in (API / "protocol.txt").read_text().splitlines(keepends=True):
+            if line.startswith(">"):
+                ours.sendall(line[2:].encode())
+            elif line.startswith("<"):
+                _, expected_tag, expected = line.split(" ", 2)
+                tag, found = answers.readline().split(" ", 1)
+                assert tag == expected_tag and matches(json.loads(found), json.loads(expected)), (line, tag, found)
+
+
+def test_rel_05_a_run_is_told_when_its_worker_stops(on_sqlite):
+    worker = on_sqlite.start(PROGRAM, "worker", "--store", on_sqlite.url, "--exec", sys.executable, APPS / "raw.py")
+    on_sqlite.enqueue("raw", lines=[])
+    until(lambda: "job" in on_sqlite.read())
+    worker.terminate()
+    until(lambda: len(on_sqlite.read()) >= 3)
+    assert on_sqlite.read()[:3] == ["ok", "job", "stopping"]
