@@ -1,14 +1,17 @@
 """Finds the breaks of a Rust API that cargo-semver-checks does not look for (REL-01).
 
-Usage: signatures.py RELEASED CURRENT, two folders with the JSON that rustdoc writes for each crate.
+    signatures.py RELEASED CURRENT   compares two folders with the JSON that rustdoc writes for each crate
+    signatures.py RELEASED           prints a record of the folder, which can then stand in for it
 
 It reports a changed type in a signature, a lost re-export from another crate, and a new type that could never gain a field.
+A crate with `#![doc(hidden)]` is internal: only the items that other crates re-export from it are compared.
 """
 
+import hashlib
 import json
 import sys
 from collections.abc import Iterator
-from dataclasses import dataclass
+from dataclasses import asdict, dataclass
 from pathlib import Path
 from typing import Any
 
@@ -60,7 +63,7 @@ class Item:
         return [member for member in members if member.kind == "variant" or member.data["visibility"] == "public"]
 
     def signature(self) -> str:
-        """The types that callers depend on. The names of arguments and the paths of types do not matter."""
+        """A hash of the types that callers depend on. The names of arguments and the paths of types do not matter."""
         types: Any
         if self.kind == "function":
             inputs = [type_ for _, type_ in self.inner["sig"]["inputs"]]
@@ -69,7 +72,8 @@ class Item:
             types = self.inner["type"]
         else:
             types = self.inner if self.kind == "struct_field" else self.kind
-        return json.dumps(without_locations(types), sort_keys=True)
+        text = json.dumps(without_locations(types), sort_keys=True)
+        return hashlib.sha256(text.encode()).hexdigest()[:12]
 
     def is_exhaustive(self) -> bool:
         if self.kind not in ("struct", "enum") or "non_exhaustive" in self.data["attrs"]:
@@ -110,10 +114,12 @@ class Api:
     def paths(self, with_hidden: bool) -> dict[str, Item]:
         """Hidden items are not promised, unless they are hidden because they are deprecated."""
         roots = {name: Item(crate, crate["index"][str(crate["root"])]) for name, crate in self.crates.items()}
+        roots = {name: root for name, root in roots.items() if not root.is_hidden}
         return dict(found for name, root in roots.items() for found in self.walk(name, root, with_hidden))
 
     def walk(self, path: str, item: Item, with_hidden: bool) -> Iterator[tuple[str, Item]]:
-        if item.is_hidden and not (with_hidden or item.data["deprecation"]):
+        is_crate = item.kind == "module" and item.inner["is_crate"]
+        if item.is_hidden and not (with_hidden or is_crate or item.data["deprecation"]):
             return
         if item.kind == "use" and (target := self.resolve(item.crate, item.inner["id"])):
             yield from self.walk(path, target, with_hidden)
@@ -134,25 +140,45 @@ class Api:
                 yield from self.walk(f"{path}::{child.data['name'] or child.inner['name']}", child, with_hidden)
 
 
-def problems(released: Api, current: Api) -> Iterator[str]:
-    before, now = released.paths(with_hidden=False), current.paths(with_hidden=True)
-    for path, item in before.items():
+@dataclass(frozen=True)
+class Release:
+    """What a release promises: the signature of each public path, and the names of its exhaustive types."""
+
+    signatures: dict[str, str]
+    exhaustive: list[str]
+
+    @staticmethod
+    def load(source: Path) -> "Release":
+        if source.is_file():
+            return Release(**json.loads(source.read_text()))
+        items = Api(source).paths(with_hidden=False)
+        signatures = {path: item.signature() for path, item in items.items()}
+        return Release(signatures, sorted({item.data["name"] for item in items.values() if item.is_exhaustive()}))
+
+
+def problems(released: Release, current: Api) -> Iterator[str]:
+    now = current.paths(with_hidden=True)
+    for path, signature in released.signatures.items():
         if path not in now:
             yield f"{path} is gone: keep it, and deprecate it"
-        elif now[path].signature() != item.signature():
+        elif now[path].signature() != signature:
             yield f"{path} has other types: keep it, and add the new form under another name"
-    known = {item.data["name"] for item in before.values() if item.is_exhaustive()}
     for path, item in current.paths(with_hidden=False).items():
-        if item.is_exhaustive() and item.data["name"] not in known and not item.data["deprecation"]:
+        if item.is_exhaustive() and item.data["name"] not in released.exhaustive and not item.data["deprecation"]:
             yield f"{path} is new and can never grow: make it #[non_exhaustive], or give it a private field"
 
 
 def main() -> int:
-    released, current = (Api(Path(folder)) for folder in sys.argv[1:])
-    found = sorted(problems(released, current)) if released.crates else ["the release has no crates"]
+    released = Release.load(Path(sys.argv[1]))
+    if not released.signatures:
+        sys.exit("the release has no crates")
+    if len(sys.argv) == 2:
+        print(json.dumps(asdict(released), indent=0, sort_keys=True))
+        return 0
+    found = sorted(problems(released, Api(Path(sys.argv[2]))))
     for problem in found:
         print(problem, file=sys.stderr)
-    print(f"{len(released.paths(with_hidden=False))} public paths compared, {len(found)} problems")
+    print(f"{len(released.signatures)} public paths compared, {len(found)} problems")
     return 1 if found else 0
 
 
