@@ -123,8 +123,7 @@ pub(crate) async fn run_on_community(
     run_on(context, store, work).await
 }
 
-/// Like [`run`], on a store that is open.
-pub(crate) async fn run_on(
+async fn run_on(
     context: &Context,
     store: OpenStore,
     work: impl AsyncFnOnce(&Settings) -> anyhow::Result<()>,

@@ -14,7 +14,7 @@ use crate::{
     exit::{Exit, Usage},
     filters,
     output::{self, printable},
-    store::{self, Access, Purpose},
+    store::Access,
     table,
 };
 
@@ -101,9 +101,8 @@ pub(crate) async fn run(context: Context, args: RoomArgs) -> anyhow::Result<Exit
     let access = match args.command {
         Command::List { .. } | Command::Codes { .. } => Access::Inspect,
         // This makes a room even in a store that has no events yet.
-        Command::Adopt(Adopt { admin: Some(_), .. }) => {
-            let store = store::open(&context.config, Purpose::Administration, Access::Change).await?;
-            return Box::pin(administration::run_on(&context, store, work)).await;
+        Command::Adopt(Adopt { admin: Some(_), .. }) if context.config.rooms.enabled => {
+            return Box::pin(administration::run(&context, Access::Change, work)).await;
         }
         _ => Access::Change,
     };

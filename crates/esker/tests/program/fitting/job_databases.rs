@@ -34,6 +34,7 @@ async fn commands_add_no_tables(folder: &Folder, store: &str, tables: impl Async
         ("invite create --role none", 2),
         ("invite delete none", 2),
         ("room delete none", 1),
+        (&format!("room adopt none --admin {}", "cd".repeat(32)), 1),
         ("undo 9", 2),
         // No command so far has made a relay key.
         ("rotate key", 1),
