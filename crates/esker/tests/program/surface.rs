@@ -85,6 +85,11 @@ fn rel_02_the_json_fields_of_commands_stay() {
     compare("json", &json::find());
 }
 
+#[test]
+fn rel_02_the_json_fields_of_benchmarks_stay() {
+    compare("bench-json", &json::find_in_benchmarks());
+}
+
 #[tokio::test]
 async fn rel_02_routes_documents_and_metrics_stay() {
     compare("http", &http::find(&recorded("http")).await);

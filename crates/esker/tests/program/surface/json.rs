@@ -74,6 +74,9 @@ rotate sessions
 rotate key
 restore --merge backup.db
 restore backup.db
+"#;
+
+const BENCHMARKS: &str = "
 bench ingest --events 50 --connections 1
 bench query --events 3000 --seconds 0.01 --connections 1
 bench fanout --subscriptions 2 --connections 1 --messages 2
@@ -85,17 +88,36 @@ bench soak --minutes 0.02
 bench queue --seconds 0.01 --callers 1 --batch 2 --waiting 10 --workers 1 --depths 2
 bench stream --seconds 0.01 --callers 1 --batch 2 --events 10 --messages 2
 bench wake --messages 2 --seconds 0.05 --listeners 1
-"#;
+";
 
 pub(super) fn find() -> Lines {
     let folder = prepared();
+    let mut found = printed_fields(&folder, SCRIPT);
+    add_fields(&mut found, "config .listen", &folder.json(&["config"])["listen"]);
+    found
+}
+
+pub(super) fn find_in_benchmarks() -> Lines {
+    let mut found = printed_fields(&Folder::new(), BENCHMARKS);
+    // On a busy machine, a short benchmark can have null for a figure, or no samples.
+    let is_measured = |line: &str| {
+        line.ends_with("[]")
+            || [" is a ", "_ms.", ".refused."]
+                .iter()
+                .any(|part| line.contains(part))
+    };
+    found.retain(|line| !is_measured(line));
+    found
+}
+
+fn printed_fields(folder: &Folder, script: &str) -> Lines {
     let elsewhere = Folder::new();
     elsewhere.write("in.jsonl", lines(&[note(9, 1_700_000_000, "elsewhere")]));
     elsewhere.ok(&["import", "in.jsonl"]);
     let relay = Relay::start(&elsewhere, &[]);
 
     let mut found = Lines::new();
-    for line in SCRIPT.trim().lines() {
+    for line in script.trim().lines() {
         let key = |seed| Keys::from_seed(seed).public().to_string();
         let line = line
             .replace("URL", &relay.url)
@@ -119,15 +141,6 @@ pub(super) fn find() -> Lines {
             add_fields(&mut found, &format!("{name} "), &value.unwrap());
         }
     }
-    add_fields(&mut found, "config .listen", &folder.json(&["config"])["listen"]);
-    // On a busy machine, a short benchmark can have null for a figure, or no samples.
-    let is_measured = |line: &str| {
-        line.ends_with("[]")
-            || [" is a ", "_ms.", ".refused."]
-                .iter()
-                .any(|part| line.contains(part))
-    };
-    found.retain(|line| !(line.starts_with("bench ") && is_measured(line)));
     found
 }
 
