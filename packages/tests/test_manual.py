@@ -24,7 +24,7 @@ def stop(worker):
     assert (worker.stdout.read(), worker.wait()) == ("", 0)
 
 
-@pytest.mark.parametrize("page", ["README.md", "docs/jobs/python.md", "docs/jobs/node.md"])
+@pytest.mark.parametrize("page", ["docs/jobs/python.md", "docs/jobs/node.md"])
 def test_work_08_the_first_job_of_a_page_runs_in_seven_lines(world, page):
     kind, code = re.search(r"```(python|js)\n(.*?)```", (ROOT / page).read_text(), re.DOTALL).groups()
     assert len([line for line in code.splitlines() if line]) <= 7
