@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""Measures Esker on both engines, and rewrites the tables of docs/reference/performance.md and the chart of the README."""
+"""Measures Esker on both engines, and rewrites the tables of docs/reference/performance.md and its chart."""
 
 import json
 import sys

@@ -1,4 +1,4 @@
-"""Turns samples into the tables of docs/reference/performance.md and the chart of the README."""
+"""Turns samples into the tables of docs/reference/performance.md and its chart."""
 
 import math
 import re

@@ -1,12 +1,12 @@
 //! The entries that `import` finds in a text do not depend on how its bytes arrive, and each is on a line of the text.
 #![no_main]
 
-#[path = "../../crates/esker/src/commands/import"]
+#[path = "../../crates/events/import/src"]
 mod import {
     mod splitter;
 
     mod source {
-        /// The part of the program's trait that the splitter uses.
+        /// The part of the importer's trait that the splitter uses.
         pub trait Sink {
             fn add(&mut self, line: u64, entry: Result<&[u8], String>) -> std::io::Result<()>;
             fn flush(&mut self) -> std::io::Result<()>;

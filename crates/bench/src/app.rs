@@ -15,7 +15,8 @@ use std::{
 use anyhow::{Context as _, ensure};
 use esker_events_api::Clock;
 use esker_nostr::Keys;
-use esker_terminal::{progress, table};
+use esker_support::table;
+use esker_terminal::progress;
 use serde_json::{Value, json};
 use tokio::task::JoinSet;
 

@@ -8,7 +8,9 @@ use std::{
 use anyhow::{Context as _, ensure};
 use comfy_table::Table;
 use esker_coord_api::{Payload, Store};
-use esker_terminal::{progress, table};
+use esker_support::format::counted;
+use esker_support::table;
+use esker_terminal::progress;
 use indicatif::ProgressBar;
 use serde_json::{Value, json};
 use tokio::task::JoinSet;
@@ -210,7 +212,7 @@ impl Figures {
         for (name, callers, count) in [
             (format!("{verb}, 1 caller"), 1, 1),
             (
-                format!("{verb}, {}", plural(effort.callers, "caller")),
+                format!("{verb}, {}", counted(effort.callers as u64, "caller")),
                 effort.callers,
                 1,
             ),
@@ -239,10 +241,4 @@ impl Figures {
         let figures = json!({"bench": bench, "engine": measured.store.kind(), "figures": self.values});
         measure::report(program, effort.out.as_deref(), &figures, &self.rows)
     }
-}
-
-/// `1 worker`, `4 workers`.
-pub(crate) fn plural(number: usize, noun: &str) -> String {
-    let ending = if number == 1 { "" } else { "s" };
-    format!("{number} {noun}{ending}")
 }

@@ -11,9 +11,11 @@ use std::{
 use anyhow::Context as _;
 use esker_events_api::Clock;
 use esker_nostr::{Event, EventFields as _, EventId, Keys, PublicKey, kind};
+use esker_support::table;
+use esker_support::time::parse_time;
 use esker_terminal::{
     lines::{self, Output},
-    progress, table,
+    progress,
 };
 
 use crate::{Program, random::Random};
@@ -40,7 +42,7 @@ struct Recipe {
     /// Number of their authors [default: one for 25 events, from 400 to 50,000]
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=10_000_000))]
     authors: Option<u32>,
-    /// Time of the last event: `now`, or Unix seconds [default: the first is from November 2023]
+    /// Time of the last event: `now`, Unix seconds or a date [default: the first is from November 2023]
     #[arg(long, value_name = "TIME", value_parser = parse_end)]
     end: Option<i64>,
     /// Write zeros in place of signatures. That is several times as fast, and enough for `import --no-verify`
@@ -48,12 +50,14 @@ struct Recipe {
     unsigned: bool,
 }
 
-fn parse_end(text: &str) -> Result<i64, &'static str> {
-    match text.parse::<u32>() {
-        Ok(seconds) => Ok(seconds.into()),
-        Err(_) if text == "now" => Ok(Clock::system().now()),
-        Err(_) => Err("write `now`, or Unix seconds"),
-    }
+fn parse_end(text: &str) -> anyhow::Result<i64> {
+    let seconds = if text == "now" {
+        Clock::system().now()
+    } else {
+        parse_time(text)?
+    };
+    anyhow::ensure!(u32::try_from(seconds).is_ok(), "it must be between 1970 and 2106");
+    Ok(seconds)
 }
 
 impl Recipe {

@@ -13,7 +13,8 @@ use anyhow::{Context as _, ensure};
 use bytes::Bytes;
 use esker_events_api::Clock;
 use esker_nostr::Keys;
-use esker_terminal::{progress, table};
+use esker_support::table;
+use esker_terminal::progress;
 use serde_json::{Value, json};
 use tokio::{
     sync::{mpsc, oneshot},
@@ -173,15 +174,7 @@ async fn publish(url: &str, author: &Keys, events: usize) -> anyhow::Result<()> 
         }
     })?;
     let lines: Lines = Arc::new(tokio::sync::Mutex::new(receiver));
-    let mut tasks = JoinSet::new();
-    for _ in 0..CONNECTIONS {
-        let socket = Socket::connect(url).await?;
-        tasks.spawn(ingest::publish(socket, Arc::clone(&lines), 100));
-    }
-    let mut accepted = 0;
-    while let Some(tally) = tasks.join_next().await {
-        accepted += tally??.accepted;
-    }
+    let accepted = ingest::over_sockets(url, CONNECTIONS, 100, lines).await?.accepted;
     ensure!(
         accepted == events as u64,
         "the relay accepted {accepted} of the {events} events that the attacks need"

@@ -12,7 +12,8 @@ use std::{
 use anyhow::{Context as _, ensure};
 use bytes::Bytes;
 use esker_nostr::Event;
-use esker_terminal::{lines, progress, table};
+use esker_support::table;
+use esker_terminal::{lines, progress};
 use parking_lot::Mutex;
 use serde_json::json;
 use tokio::{sync::mpsc, task::JoinSet};
@@ -72,7 +73,7 @@ pub(crate) async fn run(program: &dyn Program, args: IngestArgs) -> anyhow::Resu
         let relay = Relay::start(program, &args.target, &[], None).await?;
         let before = relay.usage();
         let began = Instant::now();
-        let tally = over_sockets(&relay.url, &args, lines).await?;
+        let tally = over_sockets(&relay.url, args.connections, args.window, lines).await?;
         let time = began.elapsed();
         let after = relay.usage();
         relay.stop().await?;
@@ -178,11 +179,17 @@ fn read(corpus: &Path, json: bool) -> anyhow::Result<(Lines, indicatif::Progress
     Ok((Arc::new(tokio::sync::Mutex::new(receiver)), bar))
 }
 
-async fn over_sockets(url: &str, args: &IngestArgs, lines: Lines) -> anyhow::Result<Tally> {
+/// Publishes lines on several connections, and adds up the replies.
+pub(crate) async fn over_sockets(
+    url: &str,
+    connections: usize,
+    window: usize,
+    lines: Lines,
+) -> anyhow::Result<Tally> {
     let mut tasks = JoinSet::new();
-    for _ in 0..args.connections {
+    for _ in 0..connections {
         let socket = Socket::connect(url).await?;
-        tasks.spawn(publish(socket, Arc::clone(&lines), args.window));
+        tasks.spawn(publish(socket, Arc::clone(&lines), window));
     }
     let mut all = Tally::default();
     while let Some(tally) = tasks.join_next().await {

@@ -4,7 +4,8 @@ use std::{io::Write as _, path::Path, time::Duration};
 
 use anyhow::Context as _;
 use comfy_table::Table;
-use esker_terminal::{output, whole::WholeFile};
+use esker_support::output;
+use esker_terminal::whole::WholeFile;
 
 use crate::Program;
 
@@ -69,10 +70,6 @@ pub(crate) fn report(
             .and_then(|(whole, mut file)| writeln!(file, "{figures:#}").and_then(|()| whole.finish()))
             .with_context(|| format!("cannot write {}", path.display()))?;
     }
-    if program.json() {
-        output::line(format_args!("{figures:#}"))?;
-    } else {
-        output::line(table.trim_fmt())?;
-    }
+    output::result(program.json(), format_args!("{figures:#}"), table.trim_fmt())?;
     Ok(())
 }

@@ -5,7 +5,8 @@ mod asking;
 use std::{sync::Arc, time::Duration};
 
 use anyhow::{Context as _, ensure};
-use esker_terminal::{output, progress, table};
+use esker_support::{output, table};
+use esker_terminal::progress;
 use serde_json::json;
 
 use crate::{

@@ -9,7 +9,8 @@ use anyhow::ensure;
 use esker_coord_api::{
     Attempt, CancellationToken, NewJob, Queue, QueueOptions, SettingsChange, Start, WorkOptions,
 };
-use esker_terminal::table;
+use esker_support::format::counted;
+use esker_support::table;
 
 use crate::{
     Program,
@@ -129,7 +130,7 @@ async fn rates(
 
     for workers in [1, args.workers] {
         for n in CLAIMS {
-            let name = format!("claim {n} and acknowledge, {}", coord::plural(workers, "worker"));
+            let name = format!("claim {n} and acknowledge, {}", counted(workers as u64, "worker"));
             figures.begin(&name);
             let queue = queue(measured)?;
             fill(&queue, args.waiting, |job| job).await?;

@@ -8,7 +8,7 @@ use std::{
 use anyhow::ensure;
 use esker_events_api::Clock;
 use esker_nostr::{Event, Keys, kind};
-use esker_terminal::table;
+use esker_support::table;
 use futures_util::future::try_join_all;
 use serde_json::json;
 use tokio::sync::{Mutex, mpsc};

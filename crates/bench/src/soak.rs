@@ -13,8 +13,9 @@ use anyhow::{Context as _, bail};
 use esker_db_api::internal::parse_seconds;
 use esker_events_api::Clock;
 use esker_nostr::Keys;
-use esker_terminal::{progress, table};
-use parking_lot::{Mutex, MutexGuard};
+use esker_support::table;
+use esker_terminal::progress;
+use parking_lot::Mutex;
 use serde_json::{Value, json};
 use tokio::{sync::watch, task::JoinSet, time::sleep};
 
@@ -88,16 +89,12 @@ struct Book {
     stops: AtomicBool,
 }
 
-fn lock<T>(shared: &Mutex<T>) -> MutexGuard<'_, T> {
-    shared.lock()
-}
-
 impl Book {
     /// The events that a follower has not got yet.
     fn missing(&self) -> usize {
-        let accepted = lock(&self.accepted);
+        let accepted = self.accepted.lock();
         let missing = |received: &Mutex<HashMap<u64, u32>>| {
-            let received = lock(received);
+            let received = received.lock();
             accepted
                 .iter()
                 .filter(|event| !received.contains_key(event))
@@ -108,14 +105,15 @@ impl Book {
 
     /// The events that a follower got more than once.
     fn doubled(&self) -> usize {
-        let doubled =
-            |received: &Mutex<HashMap<u64, u32>>| lock(received).values().filter(|times| **times > 1).count();
+        let doubled = |received: &Mutex<HashMap<u64, u32>>| {
+            received.lock().values().filter(|times| **times > 1).count()
+        };
         self.received.iter().map(doubled).sum()
     }
 
     fn note(&self, follower: usize, event: &Value) -> anyhow::Result<()> {
         let key = event_key(event.to_string().as_bytes()).context("an event without an id")?;
-        *lock(&self.received[follower]).entry(key).or_default() += 1;
+        *self.received[follower].lock().entry(key).or_default() += 1;
         Ok(())
     }
 }
@@ -205,7 +203,7 @@ fn report(
     };
     let (first, last) = (peak(&samples[..third]), peak(&samples[samples.len() - third..]));
     let (missing, doubled) = (book.missing(), book.doubled());
-    let accepted = lock(&book.accepted).len();
+    let accepted = book.accepted.lock().len();
     let queries = book.queries.load(Ordering::Relaxed);
     let grows = last.0 > first.0 + MEMORY_NOISE || last.1 > first.1 + FILES_NOISE;
     let figures: Value = json!({
@@ -262,7 +260,7 @@ async fn write(url: watch::Receiver<String>, book: Arc<Book>, pause: Duration) {
         while publish(&url, event.json(), pause).await.is_err() {
             sleep(Duration::from_millis(50)).await;
         }
-        lock(&book.accepted).insert(key);
+        book.accepted.lock().insert(key);
     }
 }
 

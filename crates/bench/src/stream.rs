@@ -10,7 +10,7 @@ use std::{
 
 use anyhow::{Context as _, ensure};
 use esker_coord_api::{Payload, Stream};
-use esker_terminal::table;
+use esker_support::table;
 use tokio::sync::mpsc;
 
 use crate::{

@@ -4,7 +4,8 @@ use std::{io::Write as _, path::PathBuf, process::Stdio, time::Duration};
 
 use anyhow::{Context as _, ensure};
 use esker_coord_api::{Payload, Store};
-use esker_terminal::{progress, table};
+use esker_support::table;
+use esker_terminal::progress;
 use serde_json::{Map, Value, json};
 use tokio::{
     io::{AsyncBufReadExt as _, BufReader, Lines},

@@ -9,6 +9,7 @@ use esker_nostr::{Filter, nip19};
 use esker_relay::internal::{
     Administration, Change, Effect, Listed, Operator, ROOM_RECORD, Relay, Subject, author, event,
 };
+use esker_support::format::counted;
 use serde_json::json;
 
 use crate::{
@@ -93,8 +94,9 @@ pub(crate) async fn access_after(
         (Err(error), _) if is_jobs_only => Err(error),
         (Err(_), None) => Ok(Access::Change),
         (Err(error), Some(file)) => Err(error.context(format!(
-            "{}. A new store would refuse the command, so none was created",
-            store::missing(config, &file)
+            "there is no store at {}{}. A new store would refuse the command, so none was created",
+            file.display(),
+            store::missing_hint(config)
         ))),
     }
 }
@@ -229,20 +231,12 @@ pub(crate) fn shown(subject: Subject, entry: &str) -> String {
 
 /// A number of events.
 pub(crate) fn events(count: u64) -> String {
-    format!(
-        "{} event{}",
-        table::number(count),
-        if count == 1 { "" } else { "s" }
-    )
+    counted(count, "event")
 }
 
 /// The events and the uploaded files that a change reaches.
 pub(crate) fn contents(count: u64, files: u64) -> String {
-    let uploads = format!(
-        "{} file{}",
-        table::number(files),
-        if files == 1 { "" } else { "s" }
-    );
+    let uploads = counted(files, "file");
     match (count, files) {
         (_, 0) => events(count),
         (0, _) => uploads,

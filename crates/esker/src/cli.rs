@@ -1,29 +1,31 @@
 //! The command line: global options, the commands, and the start of the chosen one.
 
 mod groups;
-mod trial;
+pub(crate) mod jobs;
 
-use std::{path::PathBuf, pin::Pin};
+use std::path::PathBuf;
 
-use anyhow::Context as _;
 use clap::{ArgMatches, Args, CommandFactory as _, FromArgMatches as _, Parser, Subcommand};
+use esker_jobs::commands::{JobCommand, completions};
+use futures_util::future::LocalBoxFuture;
 
 use crate::{
     commands::{
-        admin, backup, bench, changes, check, compact, completions, config, connect, copy, count, dashboard,
-        decide, delete, doctor, export, follow, import, import_config, init, invite, lock, migrate, prune,
-        query, queue, reindex, restore, role, room, rotate, schedule, serve, stats, stream, sync, worker,
+        admin, backup, bench, changes, check, compact, config, copy, count, decide, delete, doctor, export,
+        follow, import, import_config, init, invite, prune, query, reindex, restore, role, room, rotate,
+        serve, stats, sync,
     },
-    config::{Config, Sources},
+    config::{Config, Sources, sections::LogFormat},
     context::Context,
     exit::{self, Exit},
     interrupt::Interrupt,
-    logging, package, store,
+    logging, package, program, store,
 };
 
-/// A Nostr relay on SQLite or PostgreSQL, with tools to manage it.
+/// A Nostr relay, an event store and a job queue, on SQLite or PostgreSQL.
 ///
-/// `esker serve` needs no configuration: it stores events in ./esker.db and listens on 127.0.0.1:7447.
+/// `esker serve` needs no configuration: it stores events in ./esker.db and listens on 127.0.0.1:7447. The coordination
+/// commands work on your app's database, which --store names, and need no relay.
 #[derive(Debug, Parser)]
 #[command(version, after_help = exit::HELP, after_long_help = exit::HELP)]
 pub(crate) struct Cli {
@@ -64,7 +66,7 @@ enum Command {
     Serve(serve::Serve),
     /// Write a configuration for a public, personal, family, inbox or community relay
     Init(init::Init),
-    /// Check the relay, its proxy and its machine, and say how to fix each problem
+    /// Check a relay or a job database, and say how to fix each problem
     Doctor(doctor::Doctor),
     /// Print a sign-in link for the relay's admin console
     Admin(admin::Admin),
@@ -98,8 +100,6 @@ enum Command {
     Rotate(rotate::Rotate),
     /// Verify the store's indexes, and optionally repair them
     Check(check::CheckArgs),
-    /// Create or upgrade the tables, or print the SQL that does
-    Migrate(migrate::Migrate),
     /// Reclaim the disk space of deleted events
     Compact(compact::Compact),
     /// Copy all events to another store, even while both are in use
@@ -123,20 +123,8 @@ enum Command {
          If a run is interrupted, the next one resumes it."
     )]
     Reindex,
-    /// Enqueue jobs, inspect queues and handle dead jobs
-    Queue(queue::QueueArgs),
-    /// Publish, read and follow the events of streams
-    Stream(stream::StreamArgs),
-    /// Run a command under a lock, list locks and release them
-    Lock(lock::LockArgs),
-    /// Enqueue jobs at regular intervals
-    Schedule(schedule::ScheduleArgs),
-    /// Serve web pages for queues, jobs, streams, locks and schedules
-    Dashboard(dashboard::Dashboard),
-    /// Run jobs in long-lived processes of any language
-    Worker(worker::Worker),
-    /// Let a program use the store over standard input and output
-    Connect(connect::Connect),
+    #[command(flatten)]
+    Jobs(JobCommand),
     /// Show the effective configuration, including its passwords, and where each value comes from
     Config(config::ConfigArgs),
     /// Convert a strfry or nostr-rs-relay configuration
@@ -186,31 +174,38 @@ impl Cli {
         }
         let config = Config::load(&sources)?;
         let serving = matches!(command, Command::Serve(_));
-        logging::start(&config, serving, matches!(command, Command::Restore(_)));
+        logging::start(
+            &command.log_levels(&config),
+            matches!(config.log.format, LogFormat::Json),
+        )?;
         config.warn_of_deprecated_keys();
         store::warn_of_another(&config);
-        let runtime = tokio::runtime::Builder::new_multi_thread()
-            .enable_all()
-            .build()
-            .context("cannot start the runtime")?;
-        runtime.block_on(async {
+        program::runtime()?.block_on(async {
             let context = Context {
                 config,
                 sources,
                 json: global.json,
                 interrupt: Interrupt::listen(serving)?,
             };
-            trial::run(matches).await?;
-            command.run(context).await
+            command.run(context, matches).await
         })
     }
 }
 
-type Running = Pin<Box<dyn Future<Output = anyhow::Result<Exit>>>>;
-
 impl Command {
+    /// Commands other than `serve` log warnings only, unless the user sets a level.
+    fn log_levels(&self, config: &Config) -> String {
+        let is_chosen = matches!(self, Self::Serve(_)) || config.origins.log_level.is_chosen();
+        let levels = if is_chosen { &config.log.level } else { "warn" };
+        match self {
+            // The command's own report says what is lost.
+            Self::Restore(_) => format!("{levels},esker_db_sqlite::history=off"),
+            _ => levels.to_owned(),
+        }
+    }
+
     /// Each command's future is boxed: the runtime has several loops that poll it, and each would contain all commands.
-    fn run(self, context: Context) -> Running {
+    fn run(self, context: Context, matches: &ArgMatches) -> LocalBoxFuture<'_, anyhow::Result<Exit>> {
         match self {
             Self::Serve(_) => Box::pin(serve::run(context)),
             Self::Init(_) | Self::Completions(_) => unreachable!("it runs before a configuration is loaded"),
@@ -231,7 +226,6 @@ impl Command {
             Self::Restore(args) => Box::pin(restore::run(context, args)),
             Self::Rotate(args) => Box::pin(rotate::run(context, args)),
             Self::Check(args) => Box::pin(check::run(context, args)),
-            Self::Migrate(args) => Box::pin(migrate::run(context, args)),
             Self::Compact(args) => Box::pin(compact::run(context, args)),
             Self::Copy(args) => Box::pin(copy::run(context, args)),
             Self::Query(args) => Box::pin(query::run(context, args)),
@@ -241,13 +235,9 @@ impl Command {
             Self::Prune(args) => Box::pin(prune::run(context, args)),
             Self::Stats => Box::pin(stats::run(context)),
             Self::Reindex => Box::pin(reindex::run(context)),
-            Self::Queue(args) => Box::pin(queue::run(context, args)),
-            Self::Stream(args) => Box::pin(stream::run(context, args)),
-            Self::Lock(args) => Box::pin(lock::run(context, args)),
-            Self::Schedule(args) => Box::pin(schedule::run(context, args)),
-            Self::Dashboard(args) => Box::pin(dashboard::run(context, args)),
-            Self::Worker(args) => Box::pin(worker::run(context, args)),
-            Self::Connect(args) => Box::pin(connect::run(context, args)),
+            Self::Jobs(command) => {
+                Box::pin(async move { command.run(jobs::context(&context)?, matches).await })
+            }
             Self::Config(args) => Box::pin(async move { config::run(&context, &args) }),
             Self::ImportConfig(args) => Box::pin(async move { import_config::run(&args, context.json) }),
             Self::Bench(args) => Box::pin(bench::run(context, args)),

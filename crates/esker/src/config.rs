@@ -35,12 +35,6 @@ use crate::{
     suggestion::{did_you_mean, nearest},
 };
 
-/// The variable with a lock's fence, which `lock run` sets for its command. It is no configuration key.
-pub(crate) const FENCE: &str = "ESKER_FENCE";
-
-/// The same for the program of `queue work`: its job's id, attempt and token.
-pub(crate) const OF_JOB: [&str; 3] = ["ESKER_JOB_ID", "ESKER_ATTEMPT", "ESKER_TOKEN"];
-
 /// The value of a key.
 #[derive(Debug, Clone, PartialEq, Eq, serde::Serialize)]
 #[serde(untagged)]

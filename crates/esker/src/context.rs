@@ -46,11 +46,7 @@ impl Context {
         &self,
         work: impl Future<Output = Result<T, E>>,
     ) -> Result<Option<T>, E> {
-        let mut interrupt = self.interrupt.clone();
-        tokio::select! {
-            result = work => result.map(Some),
-            _ = interrupt.wait() => Ok(None),
-        }
+        self.interrupt.race(Box::pin(work)).await.transpose()
     }
 
     /// Runs a command's work to its end, or until the user interrupts it.

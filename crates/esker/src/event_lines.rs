@@ -6,6 +6,7 @@ use anyhow::{Context as _, bail};
 use bytes::Bytes;
 use esker_events_api::{
     Accepted, Change, Error, EventStore, LogTail, PageLimits, Position, Query, Tailed, admission::position,
+    internal::Pager,
 };
 use esker_nostr::{Canonical, Filter};
 
@@ -32,7 +33,7 @@ pub(crate) struct Written {
 
 /// The pages of a result. If an index is damaged, the change log gives the rest, in the order of arrival.
 enum Pages<'s> {
-    Query(Option<Query>),
+    Query(Pager),
     /// The events up to this position are written already.
     Log(Box<LogTail<&'s dyn EventStore>>, Option<Position>),
 }
@@ -49,7 +50,7 @@ pub(crate) async fn write(
     let failed = || format!("cannot write {}", file.display());
     let mut output = Writer::create(file).with_context(failed)?;
     let (mut events, mut last) = (0, None);
-    let mut pages = Pages::Query(Some(Query::new(filters.clone()).with_limits(PAGE)));
+    let mut pages = Pages::Query(Pager::new(Query::new(filters.clone()).with_limits(PAGE)));
     loop {
         if context.interrupt.is_set() {
             if output.output.is_atomic() {
@@ -64,20 +65,16 @@ pub(crate) async fn write(
             });
         }
         let page = match &mut pages {
-            Pages::Query(next) => {
-                let Some(query) = next.take() else { break };
-                match store.page(query).await {
-                    Err(error) if is_damage(&error) && filters.iter().all(is_plain) => {
-                        eprintln!("warning: an index is damaged, so the rest is in the order of arrival");
-                        pages = Pages::Log(Box::new(LogTail::new(store, None).with_limits(PAGE)), last);
-                        continue;
-                    }
-                    page => page.map(|page| {
-                        *next = page.next;
-                        page.events
-                    })?,
+            Pages::Query(query) => match query.page(store).await {
+                Err(error) if is_damage(&error) && filters.iter().all(is_plain) => {
+                    eprintln!("warning: an index is damaged, so the rest is in the order of arrival");
+                    pages = Pages::Log(Box::new(LogTail::new(store, None).with_limits(PAGE)), last);
+                    continue;
                 }
-            }
+                Err(error) => return Err(error.into()),
+                Ok(Some(page)) => page.events,
+                Ok(None) => break,
+            },
             Pages::Log(tail, _) if tail.is_at_end() => break,
             Pages::Log(tail, written) => rest(tail.read().await?, &filters, *written)?,
         };

@@ -1,23 +1,19 @@
-//! `[media]`: the place of a relay's files, and how they follow its store through backups, restores and copies (RELAY-147).
+//! `[media]`: the place of a relay's files, and their check (RELAY-147).
 
-use std::path::{Path, PathBuf};
-
-use anyhow::{Context as _, anyhow};
-use esker_events_api::{Check, EventStore};
+use anyhow::anyhow;
+use esker_backup::uploads::free_space;
+use esker_events_api::Check;
 use esker_relay::{
     Builder,
     internal::{
-        Administration, Bucket, ByLink, FileCheck, FileMirror, Folder, MediaOptions, Problem, Storage,
-        with_media,
+        Administration, Bucket, ByLink, FileCheck, Folder, MediaOptions, Problem, Storage, with_media,
     },
 };
 
 use crate::{
     config::{Config, sections::Linked},
     exit::Usage,
-    outbound,
-    store::{self, FileCounts, Transfer},
-    system,
+    outbound, store,
 };
 
 /// The configured storage. `None` if the store has no place for files.
@@ -39,10 +35,6 @@ fn storage(config: &Config, first: &Config) -> Result<Option<Storage>, Usage> {
     Ok(config
         .media_folder()
         .map(|path| Storage::Folder(Folder { path, free_space })))
-}
-
-fn free_space(path: &Path) -> Option<u64> {
-    Some(esker_db_sqlite::internal::disk(path).ok()?.free)
 }
 
 /// Lets a relay store files, if it is configured to.
@@ -75,44 +67,6 @@ pub(crate) fn add(builder: Builder, config: &Config, first: &Config) -> Result<B
         },
     };
     Ok(with_media(builder, options, storage))
-}
-
-/// Gives a folder the files of a store. Without sources, it only counts them. If the files must belong to a
-/// `user`, those of others are copied, since a hard link keeps its owner.
-pub(crate) async fn mirror(
-    store: &dyn EventStore,
-    sources: &[PathBuf],
-    folder: &Path,
-    user: Option<u32>,
-    transfer: Transfer,
-) -> anyhow::Result<FileCounts> {
-    let may_link = move |file: &Path| {
-        user.is_none_or(|user| {
-            file.metadata()
-                .is_ok_and(|found| system::file_status(&found).user == user)
-        })
-    };
-    let mirror = FileMirror {
-        folder: Folder {
-            path: folder.to_owned(),
-            free_space: if transfer == Transfer::Merge {
-                free_space
-            } else {
-                |_| None
-            },
-        },
-        sources: sources.to_vec(),
-        verifies: transfer != Transfer::Copy,
-        may_link: Box::new(may_link),
-    };
-    let mirrored = mirror.fill(store).await.map_err(|error| anyhow!(error));
-    let mirrored =
-        mirrored.with_context(|| format!("cannot copy the uploaded files to {}", folder.display()))?;
-    Ok(FileCounts {
-        present: mirrored.present,
-        added: mirrored.added,
-        missing: mirrored.missing,
-    })
 }
 
 /// Another configuration than the relay's would find no file, so the bytes are checked only with `media.enabled`.

@@ -1,21 +1,14 @@
 //! Stands in for `media.rs` in a build without it.
 
-use std::{
-    future::ready,
-    path::{Path, PathBuf},
-};
+use std::future::ready;
 
-use esker_events_api::{Check, EventStore};
+use esker_events_api::Check;
 use esker_relay::{
     Builder,
     internal::{Administration, Problem},
 };
 
-use crate::{
-    config::Config,
-    exit::Usage,
-    store::{FileCounts, Transfer},
-};
+use crate::{config::Config, exit::Usage};
 
 const LACKING: &str = "this build cannot store files; rebuild with `--features media`";
 
@@ -23,21 +16,6 @@ pub(crate) fn add(builder: Builder, config: &Config, _first: &Config) -> Result<
     (!config.media.enabled)
         .then_some(builder)
         .ok_or_else(|| Usage(LACKING.into()))
-}
-
-pub(crate) async fn mirror(
-    store: &dyn EventStore,
-    _sources: &[PathBuf],
-    _folder: &Path,
-    _user: Option<u32>,
-    _transfer: Transfer,
-) -> anyhow::Result<FileCounts> {
-    let files = store
-        .log()
-        .states_after("media.file.".into(), String::new())
-        .await?;
-    anyhow::ensure!(files.is_empty(), "the store has uploaded files, but {LACKING}");
-    Ok(FileCounts::default())
 }
 
 pub(crate) fn check(

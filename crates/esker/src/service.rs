@@ -8,6 +8,7 @@ use std::{
     time::{Duration, Instant},
 };
 
+use esker_db_sqlite::internal::store_files;
 use parking_lot::Mutex;
 
 use crate::{
@@ -29,12 +30,8 @@ pub(crate) fn step(text: &str) {
 
 /// The step of opening a SQLite file. A migration is one transaction, so the write-ahead log grows with it.
 pub(crate) fn opening(file: &Path) {
-    let mut log = file.as_os_str().to_owned();
-    log.push("-wal");
-    *STEP.lock() = (
-        format!("opening or migrating {}", file.display()),
-        Some(log.into()),
-    );
+    let [_, log, _] = store_files(file);
+    *STEP.lock() = (format!("opening or migrating {}", file.display()), Some(log));
 }
 
 /// Reports the steps of a start until it is finished or dropped. It has its own thread, as steps may block.
@@ -81,4 +78,20 @@ fn report(elapsed: Duration) {
     );
     tracing::info!("{status}");
     notify_systemd(ServiceState::Starting(&status));
+}
+
+/// Repeats the opening of a store for as long as its database is unavailable, and reports the wait (RELAY-48).
+pub(crate) async fn when_available<T>(open: impl AsyncFnMut() -> anyhow::Result<T>) -> anyhow::Result<T> {
+    let mut has_waited = false;
+    let on_wait = |reason: &str| {
+        let status = format!("waiting for the database: {reason}");
+        step(&status);
+        notify_systemd(ServiceState::Starting(&status));
+        has_waited = true;
+    };
+    let opened = esker_jobs::store::when_available(open, on_wait).await;
+    if has_waited {
+        notify_systemd(ServiceState::Started);
+    }
+    opened
 }

@@ -2,10 +2,9 @@
 
 pub(crate) mod jobs_only;
 mod memory;
-mod options;
+pub(crate) mod options;
 mod owner;
 mod uploads;
-mod waiting;
 
 use std::{
     path::{Path, PathBuf},
@@ -13,26 +12,23 @@ use std::{
     time::Duration,
 };
 
-use anyhow::{Context as _, bail};
-use esker_coord::{
-    Location, Store,
-    sqlite::{SCHEMA as COORDINATION, Settings, SqliteEngine},
-};
-use esker_db_sqlite::{
-    Database, Error, Schema, Snapshot,
-    internal::{open_for_reading, open_sparing_backup},
-};
+use anyhow::Context as _;
+pub(crate) use esker_backup::uploads::{FileCounts, Transfer, media_folder};
+use esker_coord::{Location, Store, sqlite::SCHEMA as COORDINATION};
+use esker_db_sqlite::{Database, Error, Schema, Snapshot};
 use esker_events::internal;
 use esker_events_api::EventStore;
 use esker_events_memory::MemoryStore;
 use esker_events_sqlite::{SCHEMA as EVENTS, SqliteStore};
+use esker_jobs::store::{self as shared, cannot_open_postgres};
+pub(crate) use esker_jobs::store::{Access, is_unavailable};
 
 use self::jobs_only::JobDatabase;
 pub(crate) use self::{
     owner::{give_media, note as note_owner, restore_owners, unreadable_media, user_of},
-    uploads::{FileCounts, Transfer, fill_media},
-    waiting::{is_unavailable, when_available},
+    uploads::fill_media,
 };
+pub(crate) use crate::service::when_available;
 use crate::{config::Config, exit::Usage, location, package, service, system};
 
 /// The purpose for which a command opens the store.
@@ -46,21 +42,6 @@ pub(crate) enum Purpose {
     Administration,
     /// Queues, streams, locks and schedules.
     Coordination,
-}
-
-/// The way in which a command uses the store.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Access {
-    /// Read a store that exists, also on a read-only file system. An empty answer from a mistyped path would mislead.
-    Read,
-    /// Read a store that exists, with a handle that can take locks and save positions. A backup is opened as a temporary copy.
-    Inspect,
-    /// Change a store that exists.
-    Change,
-    /// Change the store, or create it.
-    Create,
-    /// Change the store, or create it and say so, as the path may be mistyped.
-    Announce,
 }
 
 /// An open store.
@@ -114,7 +95,7 @@ pub(crate) fn is_backup(location: &Location) -> bool {
 
 /// The location of the configured store.
 pub(crate) fn configured(config: &Config) -> Result<Location, Usage> {
-    let mut location = location::parse(&config.store).map_err(Usage)?;
+    let mut location = location::parse(&config.store)?;
     if let Location::Sqlite { path, .. } = &mut location {
         *path = config.locate(&config.origins.store, path.clone());
     }
@@ -129,11 +110,6 @@ pub(crate) fn file(config: &Config) -> Option<PathBuf> {
     }
 }
 
-/// The usual folder for the uploaded files of a SQLite file, which may be a backup.
-pub(crate) fn media_folder(file: &Path) -> PathBuf {
-    esker_db_sqlite::internal::with_suffix(file, "-media")
-}
-
 /// The usual folder for the backups of a SQLite file.
 pub(crate) fn backup_folder(file: &Path) -> PathBuf {
     esker_db_sqlite::internal::with_suffix(file, "-backups")
@@ -141,11 +117,10 @@ pub(crate) fn backup_folder(file: &Path) -> PathBuf {
 
 /// False if the configured store is a SQLite file that has only ever had events.
 pub(crate) fn has_coordination(config: &Config) -> bool {
-    let Ok(Location::Sqlite { path, options }) = configured(config) else {
-        return true;
-    };
-    let opened = open_file(config, (&path, &options), Purpose::Coordination, open_read_only);
-    !opened.is_err_and(|error| matches!(error.downcast_ref(), Some(Error::NoTables(_))))
+    let mut options = options::database(config, Purpose::Coordination);
+    options.read_only = true;
+    let opened = file(config).map(|path| Database::open(&path, options, &[COORDINATION]));
+    !matches!(opened, Some(Err(Error::NoTables(_))))
 }
 
 /// Another store, to which a relative `store` leads from the configuration's own folder (RELAY-81).
@@ -211,11 +186,7 @@ pub(crate) async fn open_at(
     let mut store = open_engine(config, location, purpose, access).await?;
     // The service may start while this command fills a new store.
     restore_owners();
-    if let Some(events) = store
-        .events
-        .as_ref()
-        .filter(|_| matches!(access, Access::Create | Access::Announce))
-    {
+    if let Some(events) = store.events.as_ref().filter(|_| access.creates()) {
         service::step("preparing the indexes");
         events.set_indexes(config.indexes()).await?;
         if purpose == Purpose::Serving {
@@ -247,7 +218,7 @@ pub(crate) async fn open_engine(
     purpose: Purpose,
     access: Access,
 ) -> anyhow::Result<OpenStore> {
-    let creates = matches!(access, Access::Create | Access::Announce);
+    let creates = access.creates();
     match location {
         Location::Memory if purpose == Purpose::Coordination || !creates => {
             Err(Usage(NOT_IN_MEMORY.into()).into())
@@ -262,24 +233,15 @@ pub(crate) async fn open_engine(
         Location::Sqlite { path, options } => {
             let exists = path.exists();
             if !creates {
-                ensure_exists(config, path)?;
+                shared::ensure_exists(path, missing_hint(config))?;
             }
-            let opener: Opener = match access {
-                Access::Read => open_for_reading,
-                Access::Inspect => open_sparing_backup,
-                _ => Database::open,
-            };
-            let opened = open_file(config, (path, options), purpose, opener);
-            let store = opened.with_context(|| format!("cannot open the store at {}", path.display()))?;
+            let store = open_file(config, (path, options), purpose, access)?;
             if let Some(database) = store.database.as_ref().filter(|_| purpose == Purpose::Serving) {
                 check_names(database).await?;
             }
             let preloaded = config.sqlite.preload_mib << 20;
             if exists && purpose == Purpose::Serving && preloaded > 0 {
                 system::preload(path, preloaded)?;
-            }
-            if !exists && access == Access::Announce {
-                eprintln!("created a new store at {}", path.display());
             }
             Ok(store)
         }
@@ -301,19 +263,6 @@ async fn check_names(database: &Database) -> Result<(), Error> {
         return Ok(());
     }
     Err(Error::Damaged(database.path().to_owned()))
-}
-
-/// The start of an error message. It names the servers, which the driver's errors do not.
-#[cfg_attr(
-    not(feature = "postgres"),
-    expect(unused_variables, reason = "only the engine can read the URL")
-)]
-pub(crate) fn cannot_open_postgres(url: &str) -> String {
-    #[cfg(feature = "postgres")]
-    if let Ok(migrator) = esker_db_postgres::internal::Migrator::new(url) {
-        return format!("cannot open the PostgreSQL store at {}", migrator.server_names());
-    }
-    "cannot open the PostgreSQL store".to_owned()
 }
 
 /// Opens the components of a database that the purpose needs, on one handle.
@@ -352,48 +301,19 @@ pub(crate) fn open_whole(config: &Config, location: Location) -> anyhow::Result<
     else {
         return Err(Usage("`backup` only supports SQLite; use `pg_dump` for PostgreSQL".into()).into());
     };
-    ensure_exists(config, &path)?;
-    let mut options = options::database(config, Purpose::Events, true);
-    options.set_from_url(&of_url).map_err(Usage)?;
-    Database::open(&path, options, &[])
-        .with_context(|| format!("cannot open the store at {}", path.display()))
+    shared::ensure_exists(&path, missing_hint(config))?;
+    shared::open_whole(&path, &of_url, options::database(config, Purpose::Events))
 }
 
-fn ensure_exists(config: &Config, path: &Path) -> anyhow::Result<()> {
-    let exists = path.try_exists();
-    if exists.with_context(|| format!("cannot access the store at {}", path.display()))? {
-        return Ok(());
-    }
-    bail!("{}", missing(config, path))
-}
-
-/// Says that a SQLite file does not exist, and where the store may be instead.
-pub(crate) fn missing(config: &Config, path: &Path) -> String {
-    let remedy = if config.origins.store.is_chosen() {
+/// Says where the store may be, at the end of the error for a SQLite file that does not exist.
+pub(crate) fn missing_hint(config: &Config) -> &'static str {
+    if config.origins.store.is_chosen() {
         ""
     } else if config.file().is_none() && package::is_installed() {
         "; specify one with --store, or use sudo for the service's store"
     } else {
-        "; specify one with --store, or change to the relay's folder"
-    };
-    format!("there is no store at {}{remedy}", path.display())
-}
-
-/// A way to open a SQLite file.
-type Opener = fn(&Path, esker_db_sqlite::Options, &[Schema]) -> Result<Database, Error>;
-
-fn open_read_only(
-    path: &Path,
-    mut options: esker_db_sqlite::Options,
-    schemas: &[Schema],
-) -> Result<Database, Error> {
-    options.read_only = true;
-    Database::open(path, options, schemas)
-}
-
-/// Opens a file for reading, and never changes it.
-pub(crate) fn inspect_file(config: &Config, path: &Path, purpose: Purpose) -> anyhow::Result<OpenStore> {
-    open_file(config, (path, ""), purpose, open_read_only)
+        "; specify one with --store, or change to its folder"
+    }
 }
 
 /// Opens a file once, and puts the components that the purpose needs on that handle. The file gets no tables of others: an
@@ -402,17 +322,15 @@ fn open_file(
     config: &Config,
     (path, of_url): (&Path, &str),
     purpose: Purpose,
-    opener: Opener,
+    access: Access,
 ) -> anyhow::Result<OpenStore> {
     let schemas: &[Schema] = match purpose {
         Purpose::Events => &[EVENTS],
         Purpose::Serving | Purpose::Administration => &[COORDINATION, EVENTS],
         Purpose::Coordination => &[COORDINATION],
     };
-    let mut options = options::database(config, purpose, false);
-    let read_budget = options.set_from_url(of_url).map_err(Usage)?;
-    esker_db_sqlite::internal::ensure_migrated(path, of_url, schemas)?;
-    let database = opener(path, options, schemas)?;
+    let options = options::database(config, purpose);
+    let (database, read_budget) = shared::open_file(path, of_url, options, schemas, access)?;
     let mut store = OpenStore {
         database: Some(database.clone()),
         may_lengthen_log: !config.origins.sqlite_wal_bytes.is_chosen()
@@ -424,52 +342,18 @@ fn open_file(
     if purpose != Purpose::Coordination {
         let mut events = options::events(config, purpose);
         events.query_budget = read_budget.unwrap_or(events.query_budget);
-        let sqlite = SqliteStore::on(database.clone(), events, &options::rows(config, purpose))?;
+        let sqlite = SqliteStore::on(database.clone(), events, &options::rows(config, purpose))
+            .with_context(|| shared::cannot_open(path))?;
         store.events = Some(Arc::new(sqlite.clone()));
         store.sqlite = Some(sqlite);
     }
     if purpose != Purpose::Events {
-        let usual = Settings::default();
-        store.coordination = Some(Store::new(SqliteEngine::on(
-            database,
-            usual.clock,
-            read_budget.unwrap_or(usual.read_budget),
-        )));
+        store.coordination = Some(shared::on_file(database, None, read_budget));
     }
     Ok(store)
 }
 
 impl OpenStore {
-    /// Another handle of the coordination store, with a clock of its own.
-    #[cfg_attr(
-        not(feature = "postgres"),
-        expect(clippy::unused_async, reason = "only PostgreSQL opens anew")
-    )]
-    pub(crate) async fn coordination_with(
-        &self,
-        config: &Config,
-        clock: esker_coord::Clock,
-    ) -> anyhow::Result<Store> {
-        match (&self.database, configured(config)?) {
-            (Some(database), _) => Ok(Store::new(SqliteEngine::on(
-                database.clone(),
-                clock,
-                Settings::default().read_budget,
-            ))),
-            #[cfg(feature = "postgres")]
-            (_, Location::Postgres(url)) => {
-                let options = esker_coord::postgres::Options {
-                    clock: Some(clock),
-                    ..Default::default()
-                };
-                Ok(Store::new(
-                    esker_coord::postgres::PostgresEngine::open(&url, options).await?,
-                ))
-            }
-            _ => Err(Usage(NOT_IN_MEMORY.into()).into()),
-        }
-    }
-
     /// The events, if the store was opened for them.
     pub(crate) fn events(&self) -> &Arc<dyn EventStore> {
         self.events

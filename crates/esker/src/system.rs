@@ -12,6 +12,9 @@ mod unix;
 #[cfg(windows)]
 mod windows;
 
+pub(crate) use esker_jobs::system::{Hangups, IS_LINUX};
+pub(crate) use esker_support::files::{FileStatus, file_status};
+
 #[cfg(not(all(target_os = "linux", not(esker_portable))))]
 pub(crate) use self::portable::*;
 #[cfg(unix)]
@@ -21,21 +24,8 @@ pub(crate) use self::windows::*;
 #[cfg(all(target_os = "linux", not(esker_portable)))]
 pub(crate) use self::{linux::*, preload::preload};
 
-/// Whether Linux-only features are available.
-pub(crate) const IS_LINUX: bool = cfg!(all(target_os = "linux", not(esker_portable)));
-
 /// The files that a relay may open beside its connections: readers of the store, and temporary files.
 pub(crate) const RESERVED_FILES: u64 = 32;
-
-/// The identity, owner and permissions of a file. All are 0 on Windows.
-#[derive(Default)]
-pub(crate) struct FileStatus {
-    pub(crate) device: u64,
-    pub(crate) inode: u64,
-    pub(crate) user: u32,
-    pub(crate) group: u32,
-    pub(crate) mode: u32,
-}
 
 /// A state of the process.
 #[derive(Clone, Copy)]
@@ -47,16 +37,4 @@ pub(crate) enum ServiceState<'a> {
     Started,
     Ready,
     Stopping,
-}
-
-/// A closed terminal does not reach the programs, which have groups of their own. Under `nohup`, the worker goes on.
-pub(crate) fn stop_at_hangup(stop: esker_coord::CancellationToken) -> std::io::Result<()> {
-    if !Hangups::are_ignored() {
-        let mut hangups = Hangups::listen()?;
-        tokio::spawn(async move {
-            hangups.recv().await;
-            stop.cancel();
-        });
-    }
-    Ok(())
 }

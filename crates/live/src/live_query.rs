@@ -7,7 +7,8 @@ use std::{
 
 use bytes::Bytes;
 use esker_events_api::{
-    Accepted, Error, EventStore, Filters, PageLimits, Position, Query, admission::position, search::searches,
+    Accepted, Error, EventStore, Filters, Position, Query, admission::position, internal::Pager,
+    search::searches,
 };
 use esker_nostr::{Event, EventId, Filter};
 
@@ -187,14 +188,13 @@ impl LiveQuery {
     }
 
     async fn ask(&self, filter: Filter) -> Result<(Vec<Arc<Event>>, i64), Error> {
-        let mut next = Some(Query::new([filter]).with_limits(PageLimits::default()));
+        let mut pager = Pager::new(Query::new([filter]));
         let (mut events, mut as_of) = (Vec::new(), 0);
-        while let Some(query) = next {
-            let page = self.store.page(query).await?;
+        while let Some(page) = pager.page(&*self.store).await? {
             for json in page.events {
                 events.push(parse(json)?);
             }
-            (next, as_of) = (page.next, page.as_of);
+            as_of = page.as_of;
         }
         Ok((events, as_of))
     }

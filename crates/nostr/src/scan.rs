@@ -2,6 +2,8 @@
 
 use std::{borrow::Cow, collections::HashSet};
 
+pub(crate) use esker_support::text::cut;
+
 use crate::escape::{self, Piece};
 
 /// The deepest nesting of a skipped value.
@@ -348,13 +350,6 @@ pub(crate) fn saturating_i64(integer: &str) -> i64 {
     } else {
         i64::MAX
     })
-}
-
-/// The part of a client's text that an error may quote.
-pub(crate) fn cut(text: &str, characters: usize) -> &str {
-    text.char_indices()
-        .nth(characters)
-        .map_or(text, |(end, _)| &text[..end])
 }
 
 #[cfg(test)]

@@ -3,7 +3,7 @@
 use std::{borrow::Cow, panic::AssertUnwindSafe, sync::Arc, time::Duration};
 
 use esker_db_api::BoxFuture;
-use esker_events_api::{Outcome, Refused};
+use esker_events_api::{Outcome, Refused, internal::Prefix};
 use esker_events_turn::Turn;
 use esker_nostr::{Event, EventFields};
 use futures_util::FutureExt as _;
@@ -170,7 +170,7 @@ impl Handlers {
                 .visibility
                 .admits_answer(node, event, Some(node.clock.now()));
             if let Err(reason) = admitted.await {
-                if reason.starts_with("error:") {
+                if Prefix::of(&reason) == Some(Prefix::Error) {
                     return Err(reason.into());
                 }
                 answers.push((index, Handled::Refused(reason.into())));

@@ -29,6 +29,7 @@ mod counters;
 mod deprecated;
 mod error;
 mod features;
+mod file_counts;
 mod finding;
 mod handlers;
 mod hooks;
@@ -91,6 +92,7 @@ pub mod internal {
             merge, rotate_key,
         },
         community::Invite,
+        file_counts::FileCounts,
         finding::{Finding, Level},
         http::{sign_in_path, sign_in_path_of},
         identity::{RELAY_KEY, new_secret},
@@ -109,7 +111,7 @@ pub mod internal {
     };
     #[cfg(feature = "media")]
     pub use crate::{
-        media::{Bucket, ByLink, FileCheck, FileMirror, Folder, MediaOptions, MirroredFiles, Storage},
+        media::{Bucket, ByLink, FileCheck, FileMirror, Folder, MediaOptions, Storage},
         server::with_media,
     };
     #[cfg(feature = "serve-tls")]

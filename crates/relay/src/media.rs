@@ -30,7 +30,7 @@ use tokio::time::Instant;
 use self::{catalog::Usage, refusal::Refusal};
 pub use self::{
     check::FileCheck,
-    mirror::{FileMirror, MirroredFiles},
+    mirror::FileMirror,
     storage::{Bucket, Folder, Storage},
 };
 pub(crate) use self::{check::check, part::Files};

@@ -5,12 +5,10 @@ mod panel;
 use std::sync::{Arc, Weak};
 
 use esker_events_api::Observing;
-use esker_events_sync::{
-    Direction, Phase, Screen, Seen, Status, Synchronisation,
-    internal::{dialer, redact_url},
-};
+use esker_events_sync::{Direction, Phase, Screen, Seen, Status, Synchronisation, internal::dialer};
 use esker_external::internal::Connector;
 use esker_nostr::{Event, Filter, Keys};
+use esker_support::redact;
 use tokio::sync::watch;
 
 pub(crate) use self::panel::MirrorPanel;
@@ -173,7 +171,7 @@ struct Task {
 fn service(node: &Arc<Node>, task: Task) -> (Service, MirrorHandle) {
     let Mirrored { url, direction, .. } = &task.mirror.mirrored;
     let handle = MirrorHandle {
-        url: redact_url(url),
+        url: redact::url(url),
         status: task.status.subscribe(),
         running: Arc::downgrade(&task.running),
     };
@@ -237,7 +235,7 @@ impl Task {
             let (store, filter) = node.public_view(filter.clone());
             let is_closed = self.mirror.is_closed(&node.settings());
             if is_closed {
-                tracing::warn!("nothing is sent to {}: {MEMBERS_ONLY}", redact_url(url));
+                tracing::warn!("nothing is sent to {}: {MEMBERS_ONLY}", redact::url(url));
             }
             let mut mirror = Synchronisation::with(url, store, *direction)
                 .connecting_with(dialer(self.connector.clone(), url.clone()))

@@ -34,26 +34,3 @@ pub(crate) fn limit_unsent(socket: &Socket, bytes: u32) {
     let _closed = socket.set_tcp_notsent_lowat(bytes);
     let _ = (socket, bytes);
 }
-
-/// Makes the changes of a folder's entries durable. Windows cannot open a folder for that.
-#[cfg(feature = "media")]
-pub(crate) fn flush_folder(folder: &std::path::Path) -> io::Result<()> {
-    if cfg!(unix) {
-        std::fs::File::open(folder)?.sync_all()
-    } else {
-        Ok(())
-    }
-}
-
-/// Creates a folder that only its owner can enter, unless it exists.
-#[cfg(feature = "media")]
-pub(crate) fn create_private_folder(folder: &std::path::Path) -> io::Result<()> {
-    if folder.is_dir() {
-        return Ok(());
-    }
-    let mut builder = std::fs::DirBuilder::new();
-    #[cfg(unix)]
-    std::os::unix::fs::DirBuilderExt::mode(&mut builder, 0o700);
-    builder.recursive(true).create(folder)?;
-    std::path::absolute(folder)?.parent().map_or(Ok(()), flush_folder)
-}

@@ -1,22 +1,19 @@
 //! Texts for clients, kept short.
 
+pub use esker_support::format::duration;
+use esker_support::text::{cut, elide};
+
 /// The longest text that a client is sent, in characters: it may quote what the client wrote.
 const CHARACTERS_MAX: usize = 300;
 
 /// The beginning of a text, in whole characters.
 pub(crate) fn shorten(text: &str) -> &str {
-    text.char_indices()
-        .nth(CHARACTERS_MAX)
-        .map_or(text, |(end, _)| &text[..end])
+    cut(text, CHARACTERS_MAX)
 }
 
 /// The first characters of a text.
 pub(crate) fn excerpt(text: &str, most: usize) -> String {
-    let mut start: String = text.chars().take(most).collect();
-    if start.len() < text.len() {
-        start.push('…');
-    }
-    start
+    elide(text, most, most, 0)
 }
 
 /// True if a text has a word or a phrase, without a letter or a digit directly before or after it. In scripts without spaces, a word
@@ -62,25 +59,8 @@ pub(crate) fn kinds(kinds: &[u16]) -> String {
     runs.map(run).collect::<Vec<_>>().join(", ")
 }
 
-/// A number of seconds for people to read, such as `7 h 39 min`. It is rounded down to two adjacent units.
-pub fn duration(seconds: i64) -> String {
-    let (large, large_unit, small, small_unit) = match seconds {
-        ..60 => return format!("{seconds} s"),
-        60..3600 => (seconds / 60, "min", seconds % 60, "s"),
-        3600..86_400 => (seconds / 3600, "h", seconds % 3600 / 60, "min"),
-        _ => (seconds / 86_400, "d", seconds % 86_400 / 3600, "h"),
-    };
-    if small == 0 {
-        format!("{large} {large_unit}")
-    } else {
-        format!("{large} {large_unit} {small} {small_unit}")
-    }
-}
-
 #[cfg(test)]
 mod tests {
-    use super::duration;
-
     #[test]
     fn relay_68_a_word_is_found_in_scripts_without_spaces() {
         for (text, word, is_found) in [
@@ -100,21 +80,5 @@ mod tests {
     #[test]
     fn runs_of_kinds_are_ranges() {
         assert_eq!(super::kinds(&[0, 1, 3, 5, 6, 7, 65_535]), "0, 1, 3, 5-7, 65535");
-    }
-
-    #[test]
-    fn a_duration_has_at_most_two_units() {
-        assert_eq!(
-            [0, 59, 60, 61, 27_547, 86_400, 90_061].map(duration),
-            [
-                "0 s",
-                "59 s",
-                "1 min",
-                "1 min 1 s",
-                "7 h 39 min",
-                "1 d",
-                "1 d 1 h"
-            ]
-        );
     }
 }

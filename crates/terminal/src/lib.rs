@@ -6,7 +6,6 @@ pub mod content;
 pub mod lines;
 pub mod output;
 pub mod progress;
-mod system;
 pub mod table;
 pub mod text;
 pub mod whole;

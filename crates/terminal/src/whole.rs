@@ -6,10 +6,8 @@ use std::{
     path::{Path, PathBuf},
 };
 
+use esker_support::files;
 use tempfile::{Builder, NamedTempFile};
-
-use crate::system;
-pub use crate::system::copy_access;
 
 /// A file that gets its name when it is [finished](Self::finish). Dropping it leaves nothing, and an older file stays as it is.
 pub struct WholeFile {
@@ -46,7 +44,7 @@ impl WholeFile {
         let mut builder = Builder::new();
         builder.prefix(".esker-").suffix(".unfinished");
         let create = |path: &Path| {
-            system::private(&mut OpenOptions::new())
+            files::private(&mut OpenOptions::new())
                 .read(true)
                 .write(true)
                 .create_new(true)
@@ -97,5 +95,10 @@ impl WholeFile {
 
 /// Makes the name of a new or renamed file durable.
 pub fn flush_name(path: &Path) -> io::Result<()> {
-    system::flush_folder(std::path::absolute(path)?.parent().unwrap_or(path))
+    files::flush_name(path)
+}
+
+/// Gives a file the permissions of another, and its owner if this user may.
+pub fn copy_access(file: &File, other: &fs::Metadata) -> io::Result<()> {
+    files::copy_access(file, other)
 }

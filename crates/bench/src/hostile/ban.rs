@@ -8,7 +8,7 @@ use std::{
 
 use anyhow::{Context as _, ensure};
 use esker_nostr::Keys;
-use esker_terminal::table;
+use esker_support::table;
 use serde_json::json;
 
 use super::{percentiles, publish, times, visit};

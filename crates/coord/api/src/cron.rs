@@ -34,6 +34,11 @@ impl Cron {
             Some(name) if name.starts_with('@') => 1,
             _ => FIELDS.len(),
         };
+        if words.get(FIELDS.len()).is_some_and(|sixth| is_field(sixth)) {
+            return Err(
+                "a cron expression has five fields, without seconds or years; for seconds, use an interval such as \"@every 30s\"",
+            );
+        }
         let (pattern, zone) = match words.len().checked_sub(fields) {
             Some(0) => (&words[..], "UTC"),
             Some(1) => (&words[..fields], words[fields]),
@@ -95,6 +100,12 @@ fn broken_rule(fields: &[&str]) -> &'static str {
         Some(position) if fields.len() == FIELDS.len() => FIELDS[position],
         _ => GRAMMAR,
     }
+}
+
+/// Tells the last field of an expression with seconds or years from the name of a time zone.
+fn is_field(word: &str) -> bool {
+    word.starts_with(|first: char| first.is_ascii_digit() || "*?".contains(first))
+        || parse_fields(&format!("* * * * {word}")).is_some()
 }
 
 /// The fields with numbers, and the time zone.
@@ -283,13 +294,15 @@ mod tests {
             ("0 3 0 * *", "a day of the month"),
             ("0 3 * FOO *", "a month, from 1 to 12"),
             ("0 3 * * 8", "a day of the week"),
-            ("0 0 3 * * *", "a known time zone"),
+            ("0 0 3 * * *", "without seconds"),
+            ("*/30 * * * * ? UTC", "without seconds"),
+            ("0 0 3 * * MON-FRI", "without seconds"),
             ("0 3 * * * Europe/Atlantis", "a known time zone"),
             ("@daily 3", "a known time zone"),
             ("0 3 30 2 *", "no date matches it"),
             ("0 3 * *", "a cron expression such as"),
             ("@reboot", "a cron expression such as"),
-            ("0 0 3 * * * *", "a cron expression such as"),
+            ("0 0 3 * * * *", "without seconds or years"),
             ("", "a cron expression such as"),
         ] {
             match text.parse::<Spec>() {

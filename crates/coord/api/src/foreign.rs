@@ -51,11 +51,6 @@ impl From<ForeignError> for Error {
     }
 }
 
-/// A payload or a key as hexadecimal digits.
-fn hex(bytes: &[u8]) -> String {
-    const_hex::encode(bytes)
-}
-
 #[derive(Serialize)]
 struct JobToStore<'j> {
     payload: String,
@@ -88,7 +83,7 @@ pub fn full_jobs_to_json(jobs: &[FullJob]) -> String {
             Start::At(time) => (None, Some(time)),
         };
         JobToStore {
-            payload: hex(job.payload.as_bytes()),
+            payload: const_hex::encode(job.payload.as_bytes()),
             priority: job.priority,
             delay,
             run_at,
@@ -114,8 +109,8 @@ struct EventToStore {
 /// New events as a JSON array, with keys in hexadecimal digits too. `text` gives the form in which the database has free text.
 pub fn events_to_json(events: &[NewEvent], text: impl Fn(&str) -> Cow<'_, str>) -> String {
     let event = |event: &NewEvent| EventToStore {
-        key: event.key().map(|key| hex(text(key).as_bytes())),
-        payload: hex(event.payload().as_bytes()),
+        key: event.key().map(|key| const_hex::encode(text(key).as_bytes())),
+        payload: const_hex::encode(event.payload().as_bytes()),
     };
     json(&events.iter().map(event).collect::<Vec<_>>())
 }
@@ -132,7 +127,7 @@ pub fn claims_to_json(claims: &[Claim], text: impl Fn(&str) -> Cow<'_, str>) -> 
     let claim = |claim: &Claim| ClaimToEnd {
         id: claim.id,
         token: claim.token,
-        worker: hex(text(claim.worker.as_str()).as_bytes()),
+        worker: const_hex::encode(text(claim.worker.as_str()).as_bytes()),
     };
     json(&claims.iter().map(claim).collect::<Vec<_>>())
 }

@@ -129,7 +129,7 @@ mod tests {
         let (hour, day) = (activity(&minutes, false).0, activity(&minutes, true).0);
         assert!(
             hour.contains("5 done, 2 failed, 59m ago")
-                && hour.contains("at most 1m 30s")
+                && hour.contains("at most 1 min 30 s")
                 && !hour.contains(">1 done"),
             "{hour}"
         );

@@ -2,13 +2,13 @@
 
 use std::{
     collections::BTreeMap,
-    fmt::{Display, Write as _},
     sync::{Arc, Mutex, PoisonError},
     time::Instant,
 };
 
 use axum::{Router, extract::State, http::header::CONTENT_TYPE, response::IntoResponse, routing::get};
 use esker_coord_api::{Job, JobError, Store};
+use esker_support::prometheus::MetricFamily;
 
 use crate::page::Problem;
 
@@ -74,75 +74,38 @@ async fn page(State(Metrics(shared)): State<Metrics>) -> Result<impl IntoRespons
     let mut text = cached.0.clone();
     let runs = shared.runs.lock().unwrap_or_else(PoisonError::into_inner);
     if !runs.is_empty() {
-        let samples = runs
-            .iter()
-            .map(|((queue, result), count)| (format!("{},result=\"{result}\"", label(queue)), count));
-        family(
-            &mut text,
-            "esker_jobs_total",
-            "counter",
-            "Runs of handlers.",
-            samples,
-        );
+        let mut family = MetricFamily::new(&mut text, "esker_jobs_total", "Runs of handlers.");
+        for ((queue, result), count) in runs.iter() {
+            family.sample(&[("queue", queue), ("result", result)], count);
+        }
     }
     Ok(([(CONTENT_TYPE, "text/plain; version=0.0.4; charset=utf-8")], text))
 }
 
 async fn of_store(store: &Store) -> esker_coord_api::Result<String> {
-    let (queues, controls, mut text) = (
-        store.inspect().await?.queues,
-        store.controls().await?,
-        String::new(),
-    );
-    let depths = queues.iter().flat_map(|queue| {
-        let counts = [
+    let queues = store.inspect().await?.queues;
+    let controls = store.controls().await?;
+    let mut text = String::new();
+    let mut depths = MetricFamily::new(&mut text, "esker_queue_jobs", "Jobs by state.");
+    for queue in &queues {
+        for (state, count) in [
             ("ready", queue.ready),
             ("scheduled", queue.scheduled),
             ("running", queue.running),
             ("dead", queue.dead),
-        ];
-        counts.map(|(state, count)| (format!("{},state=\"{state}\"", label(&queue.name)), count))
-    });
-    family(&mut text, "esker_queue_jobs", "gauge", "Jobs by state.", depths);
-    let ages = queues
-        .iter()
-        .map(|queue| (label(&queue.name), queue.oldest_ready_s.unwrap_or(0)));
-    family(
-        &mut text,
-        "esker_queue_oldest_ready_seconds",
-        "gauge",
-        "The age of the oldest ready job.",
-        ages,
-    );
-    let pauses = queues.iter().map(|queue| {
-        (
-            label(&queue.name),
-            u8::from(controls.of_queue(&queue.name).paused),
-        )
-    });
-    family(
-        &mut text,
-        "esker_queue_paused",
-        "gauge",
-        "1 while the queue is paused.",
-        pauses,
-    );
+        ] {
+            depths.sample(&[("queue", &queue.name), ("state", state)], count);
+        }
+    }
+    let help = "The age of the oldest ready job.";
+    let mut ages = MetricFamily::new(&mut text, "esker_queue_oldest_ready_seconds", help);
+    for queue in &queues {
+        ages.sample(&[("queue", &queue.name)], queue.oldest_ready_s.unwrap_or(0));
+    }
+    let mut pauses = MetricFamily::new(&mut text, "esker_queue_paused", "1 while the queue is paused.");
+    for queue in &queues {
+        let is_paused = controls.of_queue(&queue.name).paused;
+        pauses.sample(&[("queue", &queue.name)], u8::from(is_paused));
+    }
     Ok(text)
-}
-
-/// A name has no line breaks, so these are all its escapes.
-fn label(queue: &str) -> String {
-    format!("queue=\"{}\"", queue.replace('\\', "\\\\").replace('"', "\\\""))
-}
-
-fn family(
-    text: &mut String,
-    name: &str,
-    kind: &str,
-    help: &str,
-    mut samples: impl Iterator<Item = (String, impl Display)>,
-) {
-    writeln!(text, "# HELP {name} {help}\n# TYPE {name} {kind}")
-        .and_then(|()| samples.try_for_each(|(labels, value)| writeln!(text, "{name}{{{labels}}} {value}")))
-        .expect("a string takes any text");
 }

@@ -7,6 +7,7 @@ use axum::{
     response::{Html, IntoResponse, Response},
 };
 use esker_coord_api::{Error, Outbox};
+pub(crate) use esker_support::format::{duration, number};
 use maud::{DOCTYPE, Markup, PreEscaped, html};
 
 const POLICY: &str = "default-src 'none'; style-src 'unsafe-inline'; script-src 'self'; connect-src 'self'; img-src data:; \
@@ -182,14 +183,6 @@ pub(crate) fn search_form(text: &str) -> Markup {
     }
 }
 
-/// A number with separators for thousands.
-pub(crate) fn number(count: u64) -> String {
-    match count {
-        ..1000 => count.to_string(),
-        _ => format!("{},{:03}", number(count / 1000), count % 1000),
-    }
-}
-
 /// A table with these headings, or a sentence if it has no rows. Headings that begin with `#` are those of numbers.
 pub(crate) fn table(headings: &[&str], rows: &Markup, none: &str) -> Markup {
     html! {
@@ -207,14 +200,8 @@ pub(crate) fn queue_name(queue: &str) -> String {
 }
 
 pub(crate) fn time(seconds: i64) -> String {
-    jiff::Timestamp::from_second(seconds).map_or_else(
-        |_| "never".to_owned(),
-        |time| time.strftime("%F %T UTC").to_string(),
-    )
-}
-
-pub(crate) fn duration(seconds: i64) -> String {
-    format!("{:#}", jiff::SignedDuration::from_secs(seconds))
+    let zone = if seconds == i64::MAX { "" } else { " UTC" };
+    esker_support::format::time(seconds) + zone
 }
 
 /// The first so many bytes as text.

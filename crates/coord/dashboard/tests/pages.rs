@@ -115,7 +115,7 @@ async fn ci_04_the_pages_show_all_of_a_store_and_its_text_stays_text() {
                 "billing",
                 "3<span class=\"alarm\"> (2 trimmed)",
                 "printer",
-                "1m 30s",
+                "1 min 30 s",
                 "@every 1d",
             ],
         )

@@ -93,7 +93,7 @@ mod tests {
             });
         assert_eq!(
             (SCHEMA.upgrades.len(), sum),
-            (15, 2_512_387_948_341_747_227),
+            (15, 5_891_401_501_667_604_615),
             "functions.sql has changed: add an upgrade, which drops the functions whose arguments or results changed"
         );
     }

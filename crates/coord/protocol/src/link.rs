@@ -18,7 +18,7 @@ use tokio::{
 use tokio_util::sync::CancellationToken;
 
 use super::messages::{OfRun, Outgoing, Request};
-use esker_nostr::text::printable;
+use esker_support::text::printable;
 
 /// The longest line from a program, without its end.
 const MAX_LINE: usize = 16 << 20;

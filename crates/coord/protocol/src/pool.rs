@@ -30,10 +30,10 @@ use super::{
     messages::Hello,
     options::{QueueSpec, duration},
     requests::Session,
-    run::{PROCESS_ENDED, forward},
+    run::{Setback, forward},
 };
 use crate::internal::WORKER;
-use esker_nostr::text::printable;
+use esker_support::text::printable;
 
 /// The time in which a process must say `hello`.
 const START: Duration = Duration::from_mins(2);
@@ -356,13 +356,7 @@ impl Pools<'_> {
     }
 }
 
-/// True for a last attempt that follows the death of a process, or that of a worker, which leaves no error (CJ-21).
+/// True for a last attempt that follows the death of a process or a worker (CJ-21).
 fn may_have_killed(job: &Attempt) -> bool {
-    let has_lost_process = job
-        .last_error
-        .as_deref()
-        .is_some_and(|error| error.starts_with(PROCESS_ENDED));
-    job.attempts >= job.options.max_attempts
-        && job.attempts > 1
-        && (has_lost_process || job.last_error.is_none())
+    job.attempts >= job.options.max_attempts && job.attempts > 1 && Setback::before(job) == Setback::Death
 }

@@ -24,7 +24,23 @@ use super::{
 const MAX_CALLS: usize = 1000;
 
 /// How the error of a job begins whose process has died.
-pub(super) const PROCESS_ENDED: &str = "the worker's process ended";
+const PROCESS_ENDED: &str = "the worker's process ended";
+
+/// How a job's previous attempt ended. The store keeps only the error's text, and a dead worker leaves none.
+#[derive(PartialEq, Eq)]
+pub(super) enum Setback {
+    Failure,
+    Death,
+}
+
+impl Setback {
+    pub(super) fn before(job: &Attempt) -> Self {
+        match job.last_error.as_deref() {
+            Some(error) if !error.starts_with(PROCESS_ENDED) => Self::Failure,
+            _ => Self::Death,
+        }
+    }
+}
 
 /// Lets a program handle a job. `place` is dropped when the program is done with it.
 pub(super) async fn forward(

@@ -10,6 +10,7 @@ use rusqlite::{ErrorCode, ffi};
 use crate::{
     Error,
     error::extended_code,
+    files::store_files,
     filesystem,
     system::{Access, has_access},
 };
@@ -85,12 +86,7 @@ fn explain_reading(file: &Path, has_access: impl Fn(&Path, Access) -> bool) -> E
 
 /// The existing files of a store. Another user may have opened it before and left a log or its index.
 fn existing_files(file: &Path) -> impl Iterator<Item = PathBuf> {
-    let files = ["", "-wal", "-shm"].map(|suffix| {
-        let mut path = file.as_os_str().to_owned();
-        path.push(suffix);
-        PathBuf::from(path)
-    });
-    files.into_iter().filter(|path| path.exists())
+    store_files(file).into_iter().filter(|path| path.exists())
 }
 
 /// Does the work of [`explain`]. `has_access` returns `true` if the user has this access to a path.

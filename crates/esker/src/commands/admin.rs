@@ -1,9 +1,8 @@
 //! `esker admin`: an address that signs an operator in to the pages of a relay.
 
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
-
 use anyhow::{Context as _, ensure};
 use esker_events_api::Clock;
+pub(crate) use esker_jobs::commands::dashboard::reachable;
 use esker_nostr::PublicKey;
 use esker_relay::internal::{Operator, Url, leader_address, sign_in_path_of};
 use serde_json::json;
@@ -74,20 +73,6 @@ pub(crate) async fn run(context: Context, Admin { url, key }: Admin) -> anyhow::
         eprintln!("warning: no relay is running on this store; the link works for ten minutes, once one is");
     }
     let address = format!("{pages}{path}");
-    if context.json {
-        output::line(json!({ "address": address }))?;
-    } else {
-        output::line(address)?;
-    }
+    output::result(context.json, json!({ "address": address }), address)?;
     Ok(Exit::Done)
-}
-
-/// The address at which a browser on this machine reaches a relay that listens on all addresses.
-pub(crate) fn reachable(mut listen: SocketAddr) -> SocketAddr {
-    match listen.ip() {
-        IpAddr::V4(Ipv4Addr::UNSPECIFIED) => listen.set_ip(Ipv4Addr::LOCALHOST.into()),
-        IpAddr::V6(Ipv6Addr::UNSPECIFIED) => listen.set_ip(Ipv6Addr::LOCALHOST.into()),
-        _ => {}
-    }
-    listen
 }

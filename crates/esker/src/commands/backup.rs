@@ -2,9 +2,10 @@
 
 use std::path::PathBuf;
 
+use esker_backup::{is_intact, uploads::add_media};
 use serde_json::json;
 
-use crate::{backups, context::Context, exit::Exit, output, progress, store, table};
+use crate::{context::Context, exit::Exit, output, progress, store, table};
 
 /// Arguments of `backup`.
 #[derive(Debug, clap::Args)]
@@ -44,10 +45,7 @@ pub(crate) async fn run(context: Context, args: BackupArgs) -> anyhow::Result<Ex
         return Ok(Exit::Interrupted);
     }
     // It has every byte of the store, so this is not a failure. A store without events, or of an older version, cannot tell.
-    if backups::is_intact(&args.file)
-        .await
-        .is_ok_and(|is_intact| !is_intact)
-    {
+    if is_intact(&args.file).await.is_ok_and(|is_intact| !is_intact) {
         eprintln!("warning: the store has damaged events; keep your older backups, and run `esker check`");
     }
     let bytes = std::fs::metadata(&args.file)?.len();
@@ -55,7 +53,7 @@ pub(crate) async fn run(context: Context, args: BackupArgs) -> anyhow::Result<Ex
         store::media_folder(&args.file),
         Vec::from_iter(context.config.media_folder()),
     );
-    let counts = backups::add_media(&args.file, &sources, &folder).await?;
+    let counts = add_media(&args.file, &sources, &folder).await?;
     let (files, missing) = (counts.present, counts.missing);
     if context.json {
         output::line(json!({ "backup": args.file, "bytes": bytes, "files": files }))?;

@@ -10,7 +10,7 @@ use futures_util::future::LocalBoxFuture;
 
 use crate::{
     context::Context,
-    exit::{Exit, Usage},
+    exit::Exit,
     location,
     store::{self, Access, Purpose},
     system,
@@ -51,7 +51,7 @@ impl Program for Context {
 
     fn open_coordination<'a>(&'a self, store: &'a str) -> LocalBoxFuture<'a, anyhow::Result<Store>> {
         Box::pin(async move {
-            let location = location::parse(store).map_err(Usage)?;
+            let location = location::parse(store)?;
             let store =
                 store::open_at(&self.config, &location, Purpose::Coordination, Access::Create).await?;
             Ok(store.coordination()?.clone())

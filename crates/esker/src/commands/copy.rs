@@ -3,6 +3,7 @@
 use std::{sync::Arc, time::Duration};
 
 use anyhow::{Context as _, anyhow};
+use esker_backup::uploads::mirror;
 use esker_coord::Location;
 use esker_relay::internal::{StoreCopy, copy_store};
 use serde_json::json;
@@ -14,7 +15,7 @@ use crate::{
     config::Config,
     context::Context,
     exit::{Exit, Usage},
-    location, media,
+    location,
     output::{self, printable},
     progress,
     store::{self, Access, OpenStore, Purpose, Transfer, jobs_only::JobDatabase},
@@ -63,7 +64,7 @@ const SAME_STORE: &str = "the source and destination are the same store, or one 
 
 /// Runs the command.
 pub(crate) async fn run(context: Context, args: Copy) -> anyhow::Result<Exit> {
-    let to = location::parse(&args.to).map_err(Usage)?;
+    let to = location::parse(&args.to)?;
     let from = store::configured(&context.config)?;
     // The epochs cannot tell for a backup or a job database, and opening the destination would change those.
     if store_name(&to).is_some_and(|name| Some(name) == store_name(&from)) {
@@ -190,7 +191,7 @@ async fn copy_media(config: &Config, to: &Location, target: &OpenStore, exit: Ex
         }
         problems
     } else {
-        let files = media::mirror(&**target.events(), &[], &folder, None, Transfer::Copy).await?;
+        let files = mirror(&**target.events(), &[], &folder, None, Transfer::Copy).await?;
         if folder.is_dir() {
             eprintln!(
                 "the uploaded files stay in {}; name it in `media.folder`, or copy its content to a bucket",

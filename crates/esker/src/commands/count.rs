@@ -33,10 +33,6 @@ pub(crate) async fn run(context: Context, args: Count) -> anyhow::Result<Exit> {
         return Ok(Exit::Interrupted);
     };
     store.close().await;
-    if context.json {
-        output::line(json!({ "count": count }))?;
-    } else {
-        output::line(count)?;
-    }
+    output::result(context.json, json!({ "count": count }), count)?;
     Ok(Exit::Done)
 }

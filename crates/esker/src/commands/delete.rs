@@ -3,6 +3,7 @@
 use esker_events_api::{EventStore, Filters, Query};
 use esker_nostr::{EventId, Filter};
 use esker_relay::internal::without_records;
+use esker_support::time::ensure_seconds;
 use serde_json::json;
 
 use crate::{
@@ -16,7 +17,7 @@ use crate::{
 /// Arguments of `delete`.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
-Deleted events can be published again. A filter without conditions is refused. A filter with a limit \
+Deleted events can be published again. A filter without conditions, or with a time in milliseconds, is refused. A filter with a limit \
 deletes only the newest matching events. Other filters, except searches, also delete events that a ban hides. \
 The state of rooms (kind 9029) is never deleted.
 
@@ -40,7 +41,12 @@ pub(crate) struct Delete {
 /// Runs the command.
 pub(crate) async fn run(context: Context, args: Delete) -> anyhow::Result<Exit> {
     let filters = filters_of(&context, &args)?;
-    let store = store::open(&context.config, Purpose::Events, Access::Change).await?;
+    let access = if args.dry_run {
+        Access::Read
+    } else {
+        Access::Change
+    };
+    let store = store::open(&context.config, Purpose::Events, access).await?;
     let outcome = context
         .unless_interrupted(act(store.events().as_ref(), filters, args.dry_run))
         .await?;
@@ -61,6 +67,14 @@ pub(crate) async fn run(context: Context, args: Delete) -> anyhow::Result<Exit> 
 fn filters_of(context: &Context, args: &Delete) -> Result<Filters, Usage> {
     let mut filters = context.filters(&args.filters)?;
     for (filter, text) in filters.iter().zip(&args.filters) {
+        for time in filter.since.into_iter().chain(filter.until) {
+            let refuse = |error| {
+                Usage(format!(
+                    "nothing was deleted, because a filter has the time {time}: {error}"
+                ))
+            };
+            ensure_seconds(time).map_err(refuse)?;
+        }
         if !Query::may_delete(filter) {
             return Err(Usage(format!(
                 "the filter {text} has no condition, so nothing was deleted; add one, such as `kinds`"

@@ -1,30 +1,27 @@
 //! `esker doctor`: checks a set-up, and names the remedy for each problem (RELAY-74 to 78).
 
 mod clock;
-mod finding;
 mod http;
 mod local;
 mod machine;
 mod outbound_proxy;
-#[cfg(feature = "postgres")]
-mod postgres;
 mod programs;
 mod public;
 
 use std::path::Path;
 
 use esker_coord::Location;
+use esker_jobs::commands::doctor::{self as shared, Check, Finding, Status, report};
 use esker_relay::internal::retention_warnings;
-use serde_json::json;
 
-use self::finding::{Check, Finding, Status};
 pub(crate) use self::local::health_report;
 use crate::{
     config::Config,
     context::Context,
     exit::Exit,
     free_space::FreeSpace,
-    hosts, output, package, store,
+    hosts, package,
+    store::{self, jobs_only::JobDatabase},
     system::process::{Process, READ},
 };
 
@@ -35,32 +32,38 @@ Run it on the relay's machine while the relay runs, as root or as the relay's us
 does, to the address in listen, to outbound.proxy, and to PostgreSQL. It changes nothing, and runs no plugin or hook. Run by root without a \
 configuration, it reads the package's /etc/esker.toml.
 
+On an app's job database, it checks the queues and schedules instead.
+
 Each check ends as ok, warning, problem or skipped. The exit code is 1 if there is a problem.
 
 Examples:
   sudo esker doctor
+  esker doctor --store app.db
   esker doctor --json | jq '.checks[] | select(.status != \"ok\")'")]
 pub(crate) struct Doctor {}
 
 /// Runs the command.
 pub(crate) async fn run(context: Context) -> anyhow::Result<Exit> {
+    let jobs = crate::cli::jobs::context(&context)?;
+    if context
+        .interrupt
+        .race(is_job_database(&context.config, &jobs.location))
+        .await
+        == Some(true)
+    {
+        return shared::run(&jobs).await;
+    }
     let Some(findings) = context.unless_interrupted(examine(&context.config)).await? else {
         return Ok(Exit::Interrupted);
     };
-    let count = |status| findings.iter().filter(|finding| finding.status == status).count();
-    let problems = count(Status::Problem);
-    if context.json {
-        output::line(json!({ "checks": findings, "problems": problems }))?;
-    } else {
-        findings.iter().try_for_each(output::line)?;
-        output::line(format_args!(
-            "\nok: {}, warnings: {}, problems: {problems}, skipped: {}",
-            count(Status::Ok),
-            count(Status::Warning),
-            count(Status::Skipped)
-        ))?;
-    }
-    Ok(if problems == 0 { Exit::Done } else { Exit::Failed })
+    report(findings, context.json)
+}
+
+/// A relay that has never started may have no tables for events either, but it has an address.
+async fn is_job_database(config: &Config, location: &Location) -> bool {
+    config.relay.url.is_none()
+        && !config.origins.listen.is_chosen()
+        && matches!(JobDatabase::find(config, location).await, Ok(Some(_)))
 }
 
 async fn examine(config: &Config) -> anyhow::Result<Vec<Finding>> {
@@ -77,7 +80,7 @@ async fn examine(config: &Config) -> anyhow::Result<Vec<Finding>> {
 
     findings.extend(retention(config));
     findings.push(machine::open_files(config, process.as_ref()));
-    findings.push(FreeSpace::of(config, &store).check().into());
+    findings.push(FreeSpace::of(config, &store).check());
     findings.push(clock::check(skew));
     findings.extend(programs::check(config, process.as_ref()));
     match &store {
@@ -88,7 +91,10 @@ async fn examine(config: &Config) -> anyhow::Result<Vec<Finding>> {
                 .remedy("set `store` to a path, such as /var/lib/esker/esker.db"),
         ),
         #[cfg(feature = "postgres")]
-        Location::Postgres(url) => findings.extend(postgres::check(config, url).await),
+        Location::Postgres(url) => {
+            let start = package::start(config.file());
+            findings.extend(shared::postgres::check(url, &config.postgres.read_urls, &start).await);
+        }
         #[cfg(not(feature = "postgres"))]
         Location::Postgres(_) => findings.push(
             Check("store")

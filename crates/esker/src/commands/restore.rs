@@ -1,25 +1,25 @@
 //! `esker restore`: brings back a backup, without undoing bans and deletions (RELAY-104, 105).
 
-mod files;
 mod report;
-mod source;
 
 use std::path::Path;
 
 use anyhow::{Context as _, anyhow, bail};
+use esker_backup::{
+    BackupError,
+    restore::{RestoreReport, Restorer, SourceStore},
+};
 use esker_coord::Location;
-use esker_db_sqlite::internal::other_processes;
-use esker_events_api::{Check, CheckReport, Part};
-use esker_relay::internal::{Carried, carry_over, jump, merge, rotate_sessions};
+use esker_relay::internal::{jump, merge, rotate_sessions};
 
-use self::{files::Staged, report::Report, source::Source};
 use crate::{
     administration::{self, contents, events},
+    commands::serve::policies,
     config::Config,
     context::Context,
     exit::{Exit, Usage},
-    location, media, output,
-    store::{self, Access, FileCounts, OpenStore, Purpose, Transfer},
+    location, output,
+    store::{self, Access, FileCounts, OpenStore, Purpose, Transfer, options},
 };
 
 /// Arguments of `restore`.
@@ -78,13 +78,13 @@ pub(crate) async fn run(context: Context, args: Restore) -> anyhow::Result<Exit>
         let report = match (other, &own) {
             (Some(backup), _) if args.merge => return merge_from(&config, backup, context.json).await,
             (previous, _) if args.in_place => in_place(&config, previous).await?,
-            (Some(backup @ Location::Sqlite { .. }), Location::Sqlite { path, .. }) => replace(&config, backup, path).await?,
+            (Some(Location::Sqlite { path, .. }), Location::Sqlite { .. }) => replace(&config, &path).await?,
             _ => bail!(Usage(
                 "only a SQLite file can replace another; restore PostgreSQL with its own tools, and then run `esker restore --in-place`"
                     .into()
             )),
         };
-        report.print(&config, context.json)
+        report::print(&report, &config, context.json)
     };
     context.interruptible(Box::pin(work)).await
 }
@@ -97,7 +97,7 @@ fn parse(text: &str) -> Result<Location, Usage> {
             options: String::new(),
         });
     }
-    match location::parse(text).map_err(Usage)? {
+    match location::parse(text)? {
         Location::Sqlite { path, .. } if path.is_dir() => Err(Usage(format!(
             "{} is a folder; name one of its files",
             path.display()
@@ -111,9 +111,9 @@ fn parse(text: &str) -> Result<Location, Usage> {
 
 async fn merge_from(config: &Config, backup: Location, in_json: bool) -> anyhow::Result<Exit> {
     let store = store::open(config, Purpose::Administration, Access::Change).await?;
-    let source = Source::open(config, backup.clone()).await?;
+    let source = open_source(config, &backup).await?;
     let merged = merge(&source.relay, &administration::relay(config, &store)?).await;
-    source.close().await;
+    source.relay.close().await;
     let files = merge_files(config, &backup, &store).await;
     store.close().await;
     let merged = merged.map_err(|error| anyhow!(error))?;
@@ -185,7 +185,7 @@ async fn merge_files(
     .await
 }
 
-async fn in_place(config: &Config, previous: Option<Location>) -> anyhow::Result<Report> {
+async fn in_place(config: &Config, previous: Option<Location>) -> anyhow::Result<RestoreReport> {
     let purpose = if previous.is_some() {
         Purpose::Administration
     } else {
@@ -193,103 +193,47 @@ async fn in_place(config: &Config, previous: Option<Location>) -> anyhow::Result
     };
     let store = store::open(config, purpose, Access::Change).await?;
     jump(store.coordination()?).await?;
-    let mut report = Report::default();
+    let mut report = RestoreReport::default();
     if let Some(previous) = previous {
-        report.note(carry(config, previous, &store).await);
+        let previous = open_source(config, &previous).await;
+        let previous = previous.map_err(|error| BackupError::Relay(error.into()));
+        let restored = administration::relay(config, &store)?;
+        report.carry_over(previous, &restored).await;
     }
     rotate_sessions(store.coordination()?).await?;
     store.close().await;
     Ok(report)
 }
 
-async fn carry(config: &Config, previous: Location, restored: &OpenStore) -> anyhow::Result<Carried> {
-    let previous = Source::open(config, previous).await?;
-    let carried = carry_over(&previous.relay, &administration::relay(config, restored)?).await;
-    previous.close().await;
-    carried.map_err(|error| anyhow!(error))
-}
-
-async fn replace(config: &Config, backup: Location, path: &Path) -> anyhow::Result<Report> {
-    let path = &path.canonicalize().unwrap_or_else(|_| path.to_owned());
-    ensure_unused(path)?;
-    let media = match &backup {
-        Location::Sqlite { path, .. } => vec![store::media_folder(path)],
-        _ => Vec::new(),
-    };
-    let staged = Staged::copy(config, backup, path)
-        .await
-        .context("nothing was changed")?;
-    staged.follow(path)?;
-    let has_events = staged.has_events(config)?;
-    let purpose = if has_events {
-        Purpose::Administration
-    } else {
-        Purpose::Coordination
-    };
-    let restored = store::open_at(config, &staged.location(), purpose, Access::Change).await?;
-    let prepare = async {
-        let mut report = Report::default();
-        if has_events {
-            report.problems = verify(&restored).await?;
-            if path.exists() {
-                report.note(carry(config, store::configured(config)?, &restored).await);
-            }
-            if let Some(folder) = config.media_folder() {
-                let files = media::mirror(
-                    &**restored.events(),
-                    &media,
-                    &folder,
-                    store::user_of(path),
-                    Transfer::Restore,
-                )
-                .await?;
-                report.problems.extend(files.problem());
-            }
-            restored.events().check_writable().await?;
-            report.events = Some(restored.events().stats().await?.events);
-        }
-        rotate_sessions(restored.coordination()?).await?;
-        anyhow::Ok(report)
-    };
-    let report = prepare.await;
-    restored.close().await;
-    let mut report = report.context("nothing was changed")?;
-    ensure_unused(path)?;
-    report.aside = staged.swap(path)?;
+async fn replace(config: &Config, backup: &Path) -> anyhow::Result<RestoreReport> {
+    let restorer = restorer(config);
+    let mut report = restorer.replace(backup).await?;
+    store::note_owner(&store::configured(config)?, None);
+    store::restore_owners();
     if let Some(folder) = config.media_folder() {
-        report.problems.extend(store::give_media(&folder, path));
+        report.problems.extend(store::give_media(&folder, &restorer.file));
     }
     Ok(report)
 }
 
-fn ensure_unused(path: &Path) -> anyhow::Result<()> {
-    match other_processes(path) {
-        Some(others) => bail!(
-            "the store is in use by {others}; stop that first, or use --merge to bring back only what is missing"
-        ),
-        None => Ok(()),
+async fn open_source(config: &Config, location: &Location) -> anyhow::Result<SourceStore> {
+    if let Location::Sqlite { path, .. } = location {
+        return Ok(restorer(config).open_source(path).await?);
     }
+    let store = store::open_at(config, location, Purpose::Administration, Access::Read).await?;
+    Ok(administration::relay(config, &store)?.into())
 }
 
-/// Repairs what follows from the events, and returns the other problems.
-async fn verify(store: &OpenStore) -> anyhow::Result<Vec<String>> {
-    let mut findings = Vec::new();
-    let mut note = |report| match report {
-        CheckReport::Found(finding) if !finding.is_mended => findings.push(finding),
-        _ => {}
-    };
-    store
-        .events()
-        .check(
-            Check {
-                repair: true,
-                signatures: false,
-            },
-            &mut note,
-        )
-        .await?;
-    if let Some(finding) = findings.iter().find(|finding| finding.part == Part::File) {
-        bail!("the backup is damaged: {}", finding.text);
+fn restorer(config: &Config) -> Restorer {
+    let file = store::file(config).unwrap_or_else(|| std::env::temp_dir().join("esker.db"));
+    Restorer {
+        database: options::database(config, Purpose::Administration),
+        events: options::events(config, Purpose::Administration),
+        rows: options::rows(config, Purpose::Administration),
+        rules: policies::rules(config),
+        media: config
+            .media_folder()
+            .map(|folder| (folder, store::user_of(&file))),
+        file: file.canonicalize().unwrap_or(file),
     }
-    Ok(findings.into_iter().map(|finding| finding.text).collect())
 }

@@ -153,7 +153,7 @@ pub(crate) async fn run(context: Context, args: Sync) -> anyhow::Result<Exit> {
     let interrupted = matches!(done, Ok(None));
     let status = sync.status();
     report.finish(status, args.dry_run, interrupted, matches!(done, Ok(Some(()))))?;
-    if !has_key && status.to_string().contains("authenticat") {
+    if !has_key && status.needs_key && !status.is_up_to_date() {
         eprintln!("to authenticate, add --auth for this relay's own key, or --key-file FILE for another");
     }
     done?;

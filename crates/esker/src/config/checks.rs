@@ -23,7 +23,7 @@ pub(super) fn public(value: &str) -> Result<(), String> {
 }
 
 pub(super) fn store(value: &str) -> Result<(), String> {
-    location::parse(value).map(|_| ())
+    location::parse(value).map(drop).map_err(|error| error.0)
 }
 
 pub(super) fn postgres_urls(value: &str) -> Result<(), String> {

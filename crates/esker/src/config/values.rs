@@ -1,12 +1,13 @@
 //! The values by the names of their keys, for the code that reads, compares and prints them.
 
+use esker_jobs::{FENCE_VARIABLE, JOB_VARIABLES};
 use esker_nostr::PublicKey;
 use serde_json::json;
 
 use esker_protocol::internal::WORKER;
 
 use super::{
-    FENCE, OF_JOB, Origin, Problems, Value, checks,
+    Origin, Problems, Value, checks,
     keys::{Default, KEYS, Key, Kind, TABLES},
 };
 use crate::{
@@ -142,7 +143,10 @@ impl Values {
         problems: &mut Problems,
     ) {
         let set = variables.filter(|(name, _)| {
-            name.starts_with("ESKER_") && name != FENCE && name != WORKER && !OF_JOB.contains(&name.as_str())
+            name.starts_with("ESKER_")
+                && name != FENCE_VARIABLE
+                && name != WORKER
+                && !JOB_VARIABLES.contains(&name.as_str())
         });
         for (name, value) in set {
             let Some(key) = KEYS.iter().find(|key| key.variable() == name) else {

@@ -166,7 +166,7 @@ pub(crate) async fn compact(
             path,
             options: of_url,
         } => {
-            let mut options = options::database(config, Purpose::Coordination, false);
+            let mut options = options::database(config, Purpose::Coordination);
             options.set_from_url(&of_url).map_err(Usage)?;
             esker_db_sqlite::internal::ensure_migrated(&path, &of_url, &[])?;
             let database = Database::open(&path, options, &[])?;

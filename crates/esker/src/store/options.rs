@@ -16,7 +16,7 @@ const A_YEAR: Duration = Duration::from_hours(365 * 24);
 const PAGE_BYTES: u64 = 4096;
 
 /// The rules of every event store.
-pub(super) fn events(config: &Config, purpose: Purpose) -> Options {
+pub(crate) fn events(config: &Config, purpose: Purpose) -> Options {
     Options {
         relay_url: config.relay.url.clone(),
         hide_expired: config.events.hide_expired,
@@ -34,7 +34,7 @@ pub(super) fn events(config: &Config, purpose: Purpose) -> Options {
 
 /// As [`events`]. A relay on PostgreSQL keeps no pages and no waiting rows, so its caches get the memory, apart from a
 /// fifth for the buffers of its connections and for the gaps that evictions leave in the heap.
-pub(super) fn events_on_postgres(config: &Config, purpose: Purpose) -> Options {
+pub(crate) fn events_on_postgres(config: &Config, purpose: Purpose) -> Options {
     Options {
         cached_bytes: if purpose == Purpose::Serving {
             caches(config) / 5 * 4
@@ -47,7 +47,7 @@ pub(super) fn events_on_postgres(config: &Config, purpose: Purpose) -> Options {
 
 /// The upkeep of the event store's rows on SQLite. A command that ends soon leaves the removal of vanished events to the
 /// relay that may serve the same store.
-pub(super) fn rows(config: &Config, purpose: Purpose) -> Settings {
+pub(crate) fn rows(config: &Config, purpose: Purpose) -> Settings {
     Settings {
         waiting_tag_rows: size(shares(config, purpose).waiting_rows),
         background_removal: purpose == Purpose::Serving,
@@ -56,7 +56,7 @@ pub(super) fn rows(config: &Config, purpose: Purpose) -> Settings {
 }
 
 /// The database handle on SQLite: the section `[sqlite]`.
-pub(super) fn database(config: &Config, purpose: Purpose, read_only: bool) -> sqlite::Options {
+pub(crate) fn database(config: &Config, purpose: Purpose) -> sqlite::Options {
     let shares = shares(config, purpose);
     let kib = |bytes| u32::try_from(bytes >> 10).expect("the table of keys bounds it");
     sqlite::Options {
@@ -71,7 +71,6 @@ pub(super) fn database(config: &Config, purpose: Purpose, read_only: bool) -> sq
         inotify: config.sqlite.inotify,
         accept_missing_log: config.sqlite.accept_missing_log,
         adopt: config.sqlite.adopt,
-        read_only,
         max_pages: config
             .sqlite
             .max_bytes
@@ -117,7 +116,7 @@ mod tests {
                 sets: sets.iter().map(|set| format!("sqlite.{set}")).collect(),
                 ..Sources::default()
             };
-            database(&Config::load(&sources).unwrap(), Purpose::Serving, false)
+            database(&Config::load(&sources).unwrap(), Purpose::Serving)
         };
         let unset = set(&[]);
         // `memory.rs` tests the sizes of the caches.

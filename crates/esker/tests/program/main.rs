@@ -31,6 +31,7 @@ mod init;
 mod jobs;
 mod locking;
 mod media;
+mod mistakes;
 mod moderating;
 mod moving;
 mod nodes;

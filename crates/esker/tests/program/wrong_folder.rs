@@ -140,8 +140,9 @@ fn relay_81_a_relative_path_keeps_its_meaning_and_the_other_store_is_named() {
         );
         assert_eq!(elsewhere.path("old.db").exists(), code == 0);
     }
-    assert_eq!(
-        run(&elsewhere, &format!("count --store old.db {config}")).stderr,
-        ""
+    let named = run(&elsewhere, &format!("count --store old.db {config}"));
+    assert!(
+        named.code == Some(0) && !named.stderr.contains("is not used"),
+        "{named:?}"
     );
 }

@@ -8,7 +8,7 @@ mod answered;
 mod assignment;
 mod half;
 
-use std::{sync::Arc, time::Duration};
+use std::sync::Arc;
 
 use bytes::Bytes;
 use esker_nostr::{
@@ -21,7 +21,9 @@ pub use self::{
     assignment::{Assignment, Moved, assign_stored},
     half::{Half, created_at, indexed_time},
 };
-use crate::{Address, BoxFuture, Detail, Error, EventStore, Outline, Page, Query, Reconcile, Targets};
+use crate::{
+    Address, BoxFuture, Detail, Error, EventStore, Outline, Page, Query, Reconcile, Targets, internal::Pager,
+};
 
 /// The name under which the tag index has audiences. No tag can have it.
 pub const TAG: char = '\u{e001}';
@@ -353,15 +355,11 @@ pub async fn reconcile(store: &dyn Audiences, step: Reconcile) -> Result<Answer,
 }
 
 async fn items(store: &(impl Audiences + ?Sized), filter: Filter, reach: Reach) -> Result<Vec<Item>, Error> {
-    let (mut items, mut next) = (Vec::new(), Some(Query::new([filter])));
-    while let Some(query) = next {
-        // Such a reconciliation may cover any number of events.
-        let (spent, reach) = (Duration::ZERO, [reach.clone()].into());
-        let part = store
-            .outline_within(Query { spent, ..query }, reach, Detail::Positions)
-            .await?;
+    let mut items = Vec::new();
+    let mut pager = Pager::unbudgeted(Query::new([filter]));
+    let outline = |query| store.outline_within(query, [reach.clone()].into(), Detail::Positions);
+    while let Some(part) = pager.read(outline).await? {
         items.extend(part.items());
-        next = part.next;
     }
     Ok(items)
 }

@@ -10,7 +10,7 @@
 //! - Writing: `admission.rs` decides whether an event is stored and what it removes, from the input in
 //!   `facts.rs`. `deletion.rs`, `replacement.rs` and `vanish.rs` have the rules. `turn.rs` is an engine's
 //!   part of a write turn.
-//! - Reading: `query.rs` and `cursor.rs` have paged queries, `selection.rs` the stored events of a
+//! - Reading: `query.rs` and `cursor.rs` have paged queries, `pager.rs` their loop, `selection.rs` the stored events of a
 //!   subscription, and `outline.rs` index-only results. `guard.rs` wraps a store and hides events.
 //! - `audience.rs`: the rooms of events, and the two halves of the indexes.
 //! - Caching: `cache.rs` packs values into a fixed amount of memory, `cache/admission.rs` chooses them, and
@@ -41,6 +41,8 @@ pub mod log;
 mod observing;
 pub mod outcome;
 mod outline;
+mod pager;
+mod prefix;
 pub mod quarantine;
 pub mod query;
 pub mod recent;
@@ -75,3 +77,9 @@ pub use reconciliation::Reconcile;
 pub use selection::Selection;
 pub use store::{BoxFuture, Error, EventStore, KindStats, Options, Stats};
 pub use tail::{LogTail, Tailed};
+
+#[doc(hidden)]
+pub mod internal {
+    pub use crate::pager::{Paged, Pager, count_by_pages};
+    pub use crate::prefix::Prefix;
+}

@@ -10,7 +10,7 @@ use esker_nostr::{
 
 use crate::{
     ChangeLog, Check, Clock, Detail, Filters, Guard, Observer, Outcome, Outline, Page, Position, Quarantine,
-    Query, Reconcile, Refused, Reporter, search::TooManyWords, turn::Begun,
+    Query, Reconcile, Refused, Reporter, internal::Pager, search::TooManyWords, turn::Begun,
 };
 
 /// A boxed future, so that the trait is object safe and needs no runtime.
@@ -147,11 +147,9 @@ pub trait EventStore: Send + Sync + 'static {
     fn query(&self, filters: Filters) -> BoxFuture<'_, Result<Vec<Bytes>, Error>> {
         Box::pin(async move {
             let mut events = Vec::new();
-            let mut next = Some(Query::new(filters));
-            while let Some(query) = next {
-                let page = self.page(query).await?;
+            let mut pager = Pager::new(Query::new(filters));
+            while let Some(page) = pager.page(self).await? {
                 events.extend(page.events);
-                next = page.next;
             }
             Ok(events)
         })

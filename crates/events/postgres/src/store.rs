@@ -11,6 +11,7 @@ use esker_events_api::{
     Outcome, Outline, Page, PageLimits, Position, Progress, Quarantine, Query, Reconcile, Refused, Reporter,
     Stats,
     audience::{self, Audiences, Reach, Reaches},
+    internal::Pager,
     quarantine,
     turn::Begun,
 };
@@ -185,14 +186,13 @@ impl PostgresStore {
         detail: Detail,
         mut each: impl FnMut(Outline) -> bool,
     ) -> Result<(), Error> {
-        let mut next = Some(Query::new(filters).with_limits(PageLimits {
+        let mut pager = Pager::new(Query::new(filters).with_limits(PageLimits {
             events: Wanted::MANY.events,
             bytes: Wanted::MANY.bytes,
             ..PageLimits::default()
         }));
-        while let Some(query) = next {
-            let mut part = self.read_outline(query, Reaches::clone(&reach), detail).await?;
-            next = part.next.take();
+        let outline = |query| self.read_outline(query, Reaches::clone(&reach), detail);
+        while let Some(part) = pager.read(outline).await? {
             if !each(part) {
                 break;
             }

@@ -69,7 +69,7 @@ pub(crate) struct EventIndex {
 impl EventIndex {
     /// Opens the index in a folder, which is created if it is missing. One that cannot be read is removed.
     pub(crate) fn open(folder: &Path) -> Result<Self, Error> {
-        if let Err(error) = crate::system::create_private_folder(folder) {
+        if let Err(error) = esker_support::files::create_private_folder(folder) {
             return Err(failed(error));
         }
         Self::open_files(folder).or_else(|error| match error {

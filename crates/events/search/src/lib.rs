@@ -28,7 +28,6 @@ mod reading;
 mod removal;
 mod schema;
 mod store;
-mod system;
 mod upkeep;
 mod writer;
 

@@ -15,6 +15,7 @@ use esker_events_api::{
     Cursor, Error, EventStore, Filters, Page, PageLimits, Query,
     admission::position,
     audience::Reach,
+    internal::Pager,
     search::{Expression, searches},
 };
 use esker_nostr::{Canonical, EventId, Filter};
@@ -361,18 +362,16 @@ impl Searched {
             ..self.filter.clone()
         };
         let (mut stored, mut bytes) = (HashMap::new(), 0);
-        let mut next = Some(Query {
+        let mut pager = Pager::new(Query {
             as_of: Some(as_of),
             ..Query::new([filter]).with_limits(limits)
         });
-        while let Some(query) = next {
-            let page = store.page(query).await?;
+        while let Some(page) = pager.page(store).await? {
             for (offset, json) in zip(page.offsets, page.events) {
                 bytes += json.len();
                 stored.insert(position(&Canonical::new(&json)).id, (offset, json));
             }
-            next = page.next;
-            if next.is_some() && bytes >= limits.bytes && candidates.len() > 1 {
+            if pager.has_more() && bytes >= limits.bytes && candidates.len() > 1 {
                 return Ok(None);
             }
         }

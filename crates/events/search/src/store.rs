@@ -12,6 +12,7 @@ use esker_events_api::{
     Observer, Outcome, Outline, Page, Position, Quarantine, Query, Reconcile, Refused, Reporter, Stats,
     admission::position,
     audience::{Audiences, Reach},
+    internal::{Pager, count_by_pages},
     search::searches,
     turn::Begun,
 };
@@ -119,11 +120,12 @@ impl SearchStore {
 
     /// The positions of a query's result in its order, `max` at most.
     async fn positions(&self, filters: Filters, max: usize) -> Result<Vec<Position>, Error> {
-        let (mut positions, mut next) = (Vec::new(), Some(Query::new(filters)));
-        while let Some(query) = next.filter(|_| positions.len() < max) {
-            let page = self.page(query).await?;
+        let mut positions = Vec::new();
+        let mut pager = Pager::new(Query::new(filters));
+        while positions.len() < max
+            && let Some(page) = pager.page(self).await?
+        {
             positions.extend(page.events.iter().map(|json| position(&Canonical::new(json))));
-            next = page.next;
         }
         positions.truncate(max);
         Ok(positions)
@@ -181,11 +183,10 @@ impl EventStore for SearchStore {
             return self.store.query(filters);
         }
         Box::pin(async move {
-            let (mut events, mut next) = (Vec::new(), Some(Query::new(filters)));
-            while let Some(query) = next {
-                let page = self.read(None, query).await?;
+            let mut events = Vec::new();
+            let mut pager = Pager::new(Query::new(filters));
+            while let Some(page) = pager.read(|query| self.read(None, query)).await? {
                 events.extend(page.events);
-                next = page.next;
             }
             Ok(events)
         })
@@ -195,15 +196,7 @@ impl EventStore for SearchStore {
         if !is_search(&filters) {
             return self.store.count(filters);
         }
-        Box::pin(async move {
-            let (mut count, mut next) = (0, Some(Query::new(filters)));
-            while let Some(query) = next {
-                let part = self.count_page(query).await?;
-                count += part.0;
-                next = part.1;
-            }
-            Ok(count)
-        })
+        Box::pin(count_by_pages(self, filters))
     }
 
     fn count_page(&self, query: Query) -> BoxFuture<'_, Result<(u64, Option<Query>), Error>> {

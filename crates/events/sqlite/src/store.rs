@@ -17,6 +17,7 @@ use esker_events_api::{
     BoxFuture, Change, ChangeLog, Check, Detail, Error, EventStore, Filters, Indexes, Observer, Options,
     Outcome, Outline, Page, Position, Quarantine, Query, Reason, Reconcile, Refused, Reporter, Stats,
     audience::{self, Audiences, Reaches},
+    internal::count_by_pages,
     recent::Recent,
     turn::Begun,
 };
@@ -338,16 +339,7 @@ impl EventStore for SqliteStore {
     }
 
     fn count(&self, filters: Filters) -> BoxFuture<'_, Result<u64, Error>> {
-        Box::pin(async move {
-            let mut counted = 0;
-            let mut next = Some(Query::new(filters));
-            while let Some(query) = next {
-                let part;
-                (part, next) = self.count_page(query).await?;
-                counted += part;
-            }
-            Ok(counted)
-        })
+        Box::pin(count_by_pages(self, filters))
     }
 
     fn count_page(&self, query: Query) -> BoxFuture<'_, Result<(u64, Option<Query>), Error>> {

@@ -248,4 +248,14 @@ mod tests {
             assert_eq!(Answer::parse(text), answer, "{text}");
         }
     }
+
+    #[test]
+    fn relay_41_a_url_that_the_other_relay_quotes_has_no_secret() {
+        let Answer::Notice(text) =
+            Answer::parse(r#"["NOTICE","not 'wss://r.example?t0ken', see https://r.example/pay"]"#)
+        else {
+            panic!("not a notice");
+        };
+        assert_eq!(text, "not 'wss://r.example?…', see https://r.example/pay");
+    }
 }

@@ -233,6 +233,7 @@ impl Synchronisation<'_> {
             && self.peer.lacks_keys()
             && task.filter.kinds.as_ref().is_some_and(is_private)
         {
+            self.status.needs_key = true;
             self.doubt("the relay asks for authentication, so private events may be missing; give their recipient's key");
         }
         let is_fetching = !self.catch_up.work.needed.is_empty() || !self.catch_up.work.asked.is_empty();

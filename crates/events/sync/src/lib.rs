@@ -28,7 +28,6 @@ mod narrowing;
 mod outbox;
 mod peer;
 mod receiver;
-mod redact;
 mod refusal;
 mod seen;
 mod sender;
@@ -41,6 +40,7 @@ use std::{io, sync::Arc, time::Duration};
 
 use esker_events_api::{BoxFuture, Error as StoreError};
 use esker_nostr::{Event, EventId};
+use esker_support::redact;
 
 #[expect(deprecated, reason = "released items stay")]
 pub use self::deprecated::{Mirror, MirrorState};
@@ -56,10 +56,7 @@ pub use self::{
 /// Parts that the relay and the program `esker` share with this crate. They may change in any release.
 #[doc(hidden)]
 pub mod internal {
-    pub use crate::{
-        connection::dialer,
-        redact::{text as redact_urls, url as redact_url},
-    };
+    pub use crate::connection::dialer;
 }
 
 /// The ways that events take.

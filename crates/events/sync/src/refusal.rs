@@ -156,6 +156,10 @@ impl Refusal {
         words.iter().any(|word| self.words.contains(word))
     }
 
+    pub(crate) fn asks_for_key(&self) -> bool {
+        self.cause == Cause::Auth || self.mentions(&["authenticat"])
+    }
+
     /// Returns `true` if the relay blames itself.
     pub(crate) fn is_error(&self) -> bool {
         self.words.is_empty() || self.words.starts_with("error") || self.words.starts_with("closed")

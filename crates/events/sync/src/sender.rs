@@ -2,7 +2,7 @@
 
 use std::{collections::HashMap, sync::Arc, time::Duration};
 
-use esker_events_api::{Error as StoreError, PageLimits, Query};
+use esker_events_api::{Error as StoreError, PageLimits, Query, internal::Prefix};
 use esker_nostr::{Event, EventFields as _, EventId, Filter, kind};
 use tokio::time::Instant;
 
@@ -132,7 +132,7 @@ impl Synchronisation<'_> {
                 .for_each(|entry| entry.is_screened = true);
             return true;
         };
-        if reason.starts_with("error:") {
+        if Prefix::of(&reason) == Some(Prefix::Error) {
             self.settle(
                 event,
                 &Refusal::own(Cause::Passing, reason),
@@ -213,6 +213,7 @@ impl Synchronisation<'_> {
 
     /// Lets an event wait for another attempt, or counts it as refused. `is_certain` if the refusal names the event.
     fn settle(&mut self, event: &Event, refusal: &Refusal, is_certain: bool, pace: &mut Pace) {
+        self.status.needs_key |= refusal.asks_for_key();
         let (id, reason) = (event.id(), self.peer.explain(refusal));
         let many = if self.following.is_some() {
             MIRROR_ATTEMPTS

@@ -28,6 +28,9 @@ pub struct Status {
     pub doubts: Vec<String>,
     /// True if a single run has continued an interrupted one. Events with an old date that arrived in between are left to the next run.
     pub has_resumed: bool,
+    /// True if the relay has refused or withheld events until the client authenticates.
+    #[doc(hidden)]
+    pub needs_key: bool,
 }
 
 /// The activity of a synchronisation.

@@ -19,6 +19,12 @@ use crate::{
 pub struct Relay(pub Arc<dyn EventStore>, pub Store, pub Rules);
 
 impl Relay {
+    /// Closes both stores.
+    pub async fn close(&self) {
+        self.0.close().await;
+        self.1.close().await;
+    }
+
     async fn node(&self) -> Result<Arc<Node>, ServiceError> {
         let Self(events, coordination, rules) = self.clone();
         let node = super::node(events, coordination, rules);

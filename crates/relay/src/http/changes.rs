@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use axum::{body::Body, response::Response};
+use esker_events_api::internal::Prefix;
 use hyper::{
     StatusCode,
     header::{CACHE_CONTROL, CONTENT_TYPE, HeaderValue},
@@ -29,10 +30,10 @@ pub(super) async fn stream(site: &Site, peer: Peer, request: &Parts) -> Response
     let mut response = match begin(Arc::clone(&site.relay), peer, query, last_record).await {
         Ok(response) => response,
         Err(reason) => {
-            let status = match reason.split(':').next() {
-                Some("invalid" | "unsupported") => StatusCode::BAD_REQUEST,
-                Some("rate-limited") => StatusCode::TOO_MANY_REQUESTS,
-                Some("error") => StatusCode::SERVICE_UNAVAILABLE,
+            let status = match Prefix::of(&reason) {
+                Some(Prefix::BadRequest) => StatusCode::BAD_REQUEST,
+                Some(Prefix::RateLimited) => StatusCode::TOO_MANY_REQUESTS,
+                Some(Prefix::Error) => StatusCode::SERVICE_UNAVAILABLE,
                 // `auth-required:`, `restricted:`, or the words of a read policy.
                 _ => StatusCode::FORBIDDEN,
             };

@@ -4,6 +4,7 @@ use std::fmt::Write as _;
 
 use axum::response::Response;
 use esker_nostr::text::is_direction_mark;
+pub(crate) use esker_support::format::{bytes, counted, number};
 use hyper::{
     StatusCode,
     header::{CACHE_CONTROL, CONTENT_SECURITY_POLICY, HeaderValue, REFERRER_POLICY, VARY},
@@ -135,16 +136,6 @@ pub(crate) fn field(form: &[u8], name: &str) -> String {
     fields(form, name).next().unwrap_or_default()
 }
 
-/// A size, such as `1.2 GB`.
-pub(crate) fn bytes(bytes: u64) -> String {
-    let (unit, name) = if bytes < 1_000_000_000 {
-        (100_000, "MB")
-    } else {
-        (100_000_000, "GB")
-    };
-    format!("{}.{} {name}", number(bytes / unit / 10), bytes / unit % 10)
-}
-
 /// A time in the past, as people say it.
 pub(crate) fn ago(seconds: i64) -> String {
     let (number, unit) = match seconds {
@@ -163,39 +154,12 @@ pub(crate) fn ago(seconds: i64) -> String {
     format!("{} ago", counted(number.unsigned_abs(), unit))
 }
 
-/// A number with its noun, such as `1 event` or `1,200 events`.
-pub(crate) fn counted(count: u64, noun: &str) -> String {
-    let ending = match count {
-        1 => "",
-        _ if noun.ends_with('s') => "es",
-        _ => "s",
-    };
-    format!("{} {noun}{ending}", number(count))
-}
-
-/// A number with its thousands apart.
-pub(crate) fn number(number: u64) -> String {
-    let digits = number.to_string();
-    let mut text = String::new();
-    for (index, digit) in digits.chars().enumerate() {
-        if index > 0 && (digits.len() - index).is_multiple_of(3) {
-            text.push(',');
-        }
-        text.push(digit);
-    }
-    text
-}
-
 #[cfg(test)]
 mod tests {
-    use super::{Info, ago, bytes, foreign, hero, number};
+    use super::{Info, ago, foreign, hero};
 
     #[test]
-    fn numbers_and_times_are_readable() {
-        assert_eq!(
-            [0, 999, 1000, 1_234_567].map(number),
-            ["0", "999", "1,000", "1,234,567"]
-        );
+    fn times_are_readable() {
         assert_eq!(
             [-5, 1, 59, 60, 7200, 86_400].map(ago),
             [
@@ -208,7 +172,6 @@ mod tests {
             ]
         );
         assert_eq!(ago(-7200), "2 h in the future");
-        assert_eq!([1_250_000, 13_400_000_000].map(bytes), ["1.2 MB", "13.4 GB"]);
     }
 
     #[test]

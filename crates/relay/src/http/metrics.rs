@@ -1,15 +1,13 @@
 //! `/metrics`: the counters in the text format of Prometheus (RELAY-24).
 
-use std::{
-    fmt::{self, Display, Write},
-    sync::Arc,
-};
+use std::{fmt::Display, sync::Arc};
 
 use axum::{
     extract::{Extension, State},
     response::Response,
 };
 use esker_db_api::Counter;
+use esker_support::prometheus::MetricFamily;
 use hyper::StatusCode;
 
 use super::{
@@ -43,55 +41,30 @@ pub(super) async fn page(State(site): State<Arc<Site>>, Extension(peer): Extensi
         &site.node.counters,
         &relay.slow_queries.count,
         overflows,
-    )
-    .and_then(|()| levels(&mut text, &findings, peer.is_inside))
-    .and_then(|()| {
-        site.surface
-            .panels
-            .iter()
-            .try_for_each(|panel| panel.metrics(&mut text, peer.is_inside))
-    })
-    .expect("a string takes any text");
+    );
+    levels(&mut text, &findings, peer.is_inside);
+    for panel in &site.surface.panels {
+        panel.metrics(&mut text, peer.is_inside);
+    }
     plain(StatusCode::OK, text)
 }
 
 /// Metrics that strfry has too have its names, so that dashboards go on working.
-fn write(text: &mut String, counters: &Counters, slow_queries: &Counter, overflows: &Counter) -> fmt::Result {
-    let (received, sent) = (counters.received.get(), counters.sent.get());
+fn write(text: &mut String, counters: &Counters, slow_queries: &Counter, overflows: &Counter) {
     let reasons = Refusal::ALL.map(|reason| (reason.name(), counters.refused(reason).get()));
-    family(
-        text,
-        "nostr_client_messages_total",
-        "Messages from clients.",
-        "verb",
-        &received,
-    )?;
-    family(
-        text,
-        "nostr_relay_messages_total",
-        "Messages to clients.",
-        "verb",
-        &sent,
-    )?;
-    family(
-        text,
-        "nostr_events_total",
-        "Accepted events.",
-        "kind",
-        &counters.by_kind.get(),
-    )?;
-    family(
-        text,
-        "esker_events_refused_total",
-        "Refused events.",
-        "reason",
-        &reasons,
-    )?;
-    singles(text, counters, slow_queries, overflows)
+    let received = MetricFamily::new(text, "nostr_client_messages_total", "Messages from clients.");
+    by_label(received, "verb", &counters.received.get());
+    let sent = MetricFamily::new(text, "nostr_relay_messages_total", "Messages to clients.");
+    by_label(sent, "verb", &counters.sent.get());
+    let accepted = MetricFamily::new(text, "nostr_events_total", "Accepted events.");
+    by_label(accepted, "kind", &counters.by_kind.get());
+    let refused = MetricFamily::new(text, "esker_events_refused_total", "Refused events.");
+    by_label(refused, "reason", &reasons);
+    singles(text, counters, slow_queries, overflows);
 }
 
 #[rustfmt::skip]
-fn singles(text: &mut String, counters: &Counters, slow_queries: &Counter, overflows: &Counter) -> fmt::Result {
+fn singles(text: &mut String, counters: &Counters, slow_queries: &Counter, overflows: &Counter) {
     for (name, counter, help) in [
         ("connections_open", &counters.connections_open, "Open connections, both HTTP and WebSocket."),
         ("sessions_open", &counters.sessions_open, "Open WebSocket connections."),
@@ -111,23 +84,14 @@ fn singles(text: &mut String, counters: &Counters, slow_queries: &Counter, overf
         ("clients_disconnected_violation_total", &counters.violations, "Clients that violated the protocol."),
         ("clients_disconnected_memory_total", &counters.over_memory, "Clients that held the most memory when the budget was exceeded."),
     ] {
-        single(text, &format!("esker_{name}"), help, counter.get())?;
+        MetricFamily::new(text, &format!("esker_{name}"), help).sample(&[], counter.get());
     }
-    Ok(())
-}
-
-fn single(text: &mut String, name: &str, help: &str, value: u64) -> fmt::Result {
-    let kind = if name.ends_with("_total") {
-        "counter"
-    } else {
-        "gauge"
-    };
-    writeln!(text, "# HELP {name} {help}\n# TYPE {name} {kind}\n{name} {value}")
 }
 
 /// The level of each check. Strangers do not get the figures behind them.
-fn levels(text: &mut String, findings: &[Finding], is_inside: bool) -> fmt::Result {
-    text.push_str("# HELP esker_health The result of a check: 0 is fine, 1 a warning, 2 a problem.\n# TYPE esker_health gauge\n");
+fn levels(text: &mut String, findings: &[Finding], is_inside: bool) {
+    let help = "The result of a check: 0 is fine, 1 a warning, 2 a problem.";
+    let mut health = MetricFamily::new(text, "esker_health", help);
     for Finding { check, status, .. } in findings {
         let level = match status {
             Level::Ok => 0,
@@ -135,32 +99,19 @@ fn levels(text: &mut String, findings: &[Finding], is_inside: bool) -> fmt::Resu
             Level::Problem => 2,
             Level::Skipped => continue,
         };
-        writeln!(
-            text,
-            "esker_health{{check=\"{}\"}} {level}",
-            check.replace(' ', "_")
-        )?;
+        health.sample(&[("check", &check.replace(' ', "_"))], level);
     }
-    let mut gauges = findings
-        .iter()
-        .filter_map(|finding| finding.gauge)
-        .filter(|_| is_inside);
-    gauges.try_for_each(|(name, help, value)| single(text, name, help, value))
+    let gauges = findings.iter().filter_map(|finding| finding.gauge);
+    for (name, help, value) in gauges.filter(|_| is_inside) {
+        MetricFamily::new(text, name, help).sample(&[], value);
+    }
 }
 
-/// Counters of one meaning, told apart by a label.
-fn family(
-    text: &mut String,
-    name: &str,
-    help: &str,
-    label: &str,
-    counts: &[(impl Display, u64)],
-) -> fmt::Result {
-    writeln!(text, "# HELP {name} {help}\n# TYPE {name} counter")?;
+/// Writes counters of one meaning, told apart by a label.
+fn by_label(mut family: MetricFamily<'_>, label: &str, counts: &[(impl Display, u64)]) {
     for (value, count) in counts {
-        writeln!(text, "{name}{{{label}=\"{value}\"}} {count}")?;
+        family.sample(&[(label, &value.to_string())], count);
     }
-    Ok(())
 }
 
 #[cfg(test)]
@@ -175,8 +126,7 @@ mod tests {
             &Counters::default(),
             &Counter::default(),
             &Counter::default(),
-        )
-        .unwrap();
+        );
         let dashboard = include_str!("../../../../packaging/grafana.json");
         let words = dashboard.split(|character: char| !character.is_ascii_alphanumeric() && character != '_');
         let shown: Vec<_> = words

@@ -7,7 +7,7 @@ mod reports;
 use std::sync::Arc;
 
 use esker_events_api::{
-    Address, Change, Error, EventStore as _, Guard as _, Guarded, PageLimits, Query, Targets,
+    Address, Change, Error, Guard as _, Guarded, PageLimits, Query, Targets, internal::Pager,
     quarantine::Held,
 };
 use esker_nostr::{Canonical, Event, EventId, Filter, PublicKey, kind};
@@ -56,14 +56,13 @@ impl<'r> ConsoleQueries<'r> {
     pub(crate) async fn each(&self, mut filter: Filter, mut look: impl FnMut(Event)) -> Result<(), Error> {
         let share = Share::default();
         self.access.restrict(&mut filter);
-        let mut next = (!filter.matches_nothing()).then(|| Query::new([filter]));
-        while let Some(query) = next {
+        let mut pager = Pager::new((!filter.matches_nothing()).then(|| Query::new([filter])));
+        while pager.has_more() {
             let turn = self.relay.query_turns.next(&share).await;
-            let page = self.store.page(query).await?;
+            let page = pager.page(&self.store).await?;
             turn.complete();
-            let events = page.events.into_iter().map(Event::from_canonical);
-            events.flatten().for_each(&mut look);
-            next = page.next;
+            let events = page.into_iter().flat_map(|page| page.events);
+            events.flat_map(Event::from_canonical).for_each(&mut look);
         }
         Ok(())
     }

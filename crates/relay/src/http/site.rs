@@ -1,6 +1,6 @@
 //! The state that the routes of a relay share, and their view of a connection.
 
-use std::{fmt, sync::Arc};
+use std::sync::Arc;
 
 use axum::{Router, extract::Request, response::Response};
 use esker_coord_api::{Controls, Inspection};
@@ -33,9 +33,7 @@ pub(crate) trait Panel: Send + Sync {
     fn health(&self, statuses: &mut Vec<Status>, inspection: &Inspection) -> Option<Finding>;
 
     /// Appends its metrics. `is_inside` is false for a stranger.
-    fn metrics(&self, _text: &mut String, _is_inside: bool) -> fmt::Result {
-        Ok(())
-    }
+    fn metrics(&self, _text: &mut String, _is_inside: bool) {}
 }
 
 /// A feature that answers some requests before the relay's routes see them.

@@ -24,7 +24,13 @@ use crate::{
 /// The folder for bytes that no file has.
 const UNLISTED: &str = "unlisted";
 
-const MISSING: &str = "is missing from";
+#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+enum Fault {
+    #[error("is missing from")]
+    Missing,
+    #[error("is damaged in")]
+    Damaged,
+}
 
 /// Options for checking files.
 #[derive(Debug, Clone, Copy)]
@@ -51,7 +57,7 @@ struct Expected {
 struct Lost {
     hash: String,
     name: String,
-    fault: &'static str,
+    fault: Fault,
 }
 
 type Result<T> = std::result::Result<T, ServiceError>;
@@ -113,7 +119,7 @@ async fn check_lost(
     files: u64,
     how: FileCheck,
 ) -> Result<Vec<Problem>> {
-    let missing = lost.iter().filter(|lost| lost.fault == MISSING).count() as u64;
+    let missing = lost.iter().filter(|lost| lost.fault == Fault::Missing).count() as u64;
     if how.sets_aside && missing > 0 && missing == files {
         return Ok(vec![Problem::unrepaired(format!(
             "no file was given up, because all are missing from {storage}; check the mount and the configuration. If they cannot be recovered, upload a new file and run this again"
@@ -140,7 +146,7 @@ async fn check_lost(
             edit.loose.remove(&name);
             edit.commit().await?;
             if let Storage::Folder(folder) = storage
-                && fault != MISSING
+                && fault != Fault::Missing
             {
                 set_aside(&folder.path, &name)?;
             }
@@ -173,14 +179,9 @@ impl Expected {
     }
 }
 
-async fn fault_of(
-    storage: &Storage,
-    hash: &str,
-    file: &File,
-    reads: bool,
-) -> io::Result<Option<&'static str>> {
+async fn fault_of(storage: &Storage, hash: &str, file: &File, reads: bool) -> io::Result<Option<Fault>> {
     let Some(size) = storage.size(&file.name).await? else {
-        return Ok(Some(MISSING));
+        return Ok(Some(Fault::Missing));
     };
     let mut is_intact = size == file.size;
     if is_intact && reads {
@@ -190,7 +191,7 @@ async fn fault_of(
             .await?;
         is_intact = hex::encode(&found.finalize()) == hash;
     }
-    Ok((!is_intact).then_some("is damaged in"))
+    Ok((!is_intact).then_some(Fault::Damaged))
 }
 
 /// `usage` is the record from before the files were read. If it has changed, differences mean nothing.

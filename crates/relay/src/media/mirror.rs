@@ -9,6 +9,7 @@ use std::{
 
 use esker_events_api::EventStore;
 use esker_nostr::hex;
+use esker_support::files;
 use sha2::{Digest as _, Sha256};
 use tokio::task::spawn_blocking;
 
@@ -17,7 +18,7 @@ use super::{
     catalog::{FILES, File, Records},
     storage::{CHUNK, is_name},
 };
-use crate::{services::ServiceError, system};
+use crate::{file_counts::FileCounts, services::ServiceError};
 
 /// A folder, and the sources of the files that it lacks.
 pub struct FileMirror {
@@ -31,22 +32,10 @@ pub struct FileMirror {
     pub may_link: Box<dyn Fn(&Path) -> bool + Send + Sync>,
 }
 
-/// The numbers of files after [`FileMirror::fill`].
-#[derive(Debug, Default, Clone, Copy)]
-#[non_exhaustive]
-pub struct MirroredFiles {
-    /// Those that the folder has now.
-    pub present: u64,
-    /// Those of the present files that it lacked before.
-    pub added: u64,
-    /// Those that no source has intact.
-    pub missing: u64,
-}
-
 impl FileMirror {
     /// Gives the folder each file of the store that it lacks.
-    pub async fn fill(self, store: &dyn EventStore) -> Result<MirroredFiles, ServiceError> {
-        let (mut records, mut counts) = (Records::new(store, FILES), MirroredFiles::default());
+    pub async fn fill(self, store: &dyn EventStore) -> Result<FileCounts, ServiceError> {
+        let (mut records, mut counts) = (Records::new(store, FILES), FileCounts::default());
         let mirror = Arc::new(self);
         while let Some(page) = records.next().await? {
             let mirror = Arc::clone(&mirror);
@@ -55,7 +44,7 @@ impl FileMirror {
         Ok(counts)
     }
 
-    fn fill_page(&self, page: &[(String, Vec<u8>)], before: MirroredFiles) -> io::Result<MirroredFiles> {
+    fn fill_page(&self, page: &[(String, Vec<u8>)], before: FileCounts) -> io::Result<FileCounts> {
         let (folder, mut counts) = (&self.folder.path, before);
         for (name, record) in page {
             let hash = &name[FILES.len()..];
@@ -72,7 +61,7 @@ impl FileMirror {
             }
         }
         if counts.added > before.added {
-            system::flush_folder(folder)?;
+            files::flush_folder(folder)?;
         }
         Ok(counts)
     }
@@ -93,7 +82,7 @@ impl FileMirror {
         let Some(first) = copies.first() else {
             return Ok(false);
         };
-        system::create_private_folder(&self.folder.path)?;
+        files::create_private_folder(&self.folder.path)?;
         let path = self.folder.path.join(&file.name);
         let unfinished = path.with_extension("unfinished");
         let _missing = fs::remove_file(&unfinished);

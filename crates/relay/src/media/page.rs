@@ -189,7 +189,7 @@ impl Shown {
         html! {
             div.row {
                 span {
-                    a href={ "/admin/files/" (hash) } { (excerpt(hash, 12)) } " " (foreign(&file.media_type)) ", " (size(file.size)) ", by "
+                    a href={ "/admin/files/" (hash) } { (excerpt(hash, 12)) } " " (foreign(&file.media_type)) ", " (bytes(file.size)) ", by "
                     @for owner in self.owners() { (people.link(owner)) " " }
                     @if is_hidden { span.badge.warn { "hidden" } }
                 }
@@ -202,13 +202,5 @@ impl Shown {
                 @if !reports.is_empty() && console.may(Subject::Event, "", Value::Allowed) { (form(Subject::Event, "allow", &dismissal)) }
             }
         }
-    }
-}
-
-fn size(size: u64) -> String {
-    if size < 1_000_000 {
-        format!("{} KB", size.div_ceil(1000))
-    } else {
-        bytes(size)
     }
 }

@@ -6,6 +6,7 @@ mod folder;
 use std::{fmt, io, ops::Range};
 
 use bytes::Bytes;
+use esker_support::files::unless_missing;
 use futures_util::stream::BoxStream;
 
 pub use self::{bucket::Bucket, folder::Folder};
@@ -96,13 +97,6 @@ impl fmt::Display for Storage {
             Self::Folder(folder) => folder.path.display().fmt(f),
             Self::Bucket(bucket) => bucket.fmt(f),
         }
-    }
-}
-
-fn unless_missing<T>(result: io::Result<T>) -> io::Result<Option<T>> {
-    match result {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
-        other => other.map(Some),
     }
 }
 

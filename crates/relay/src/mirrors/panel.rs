@@ -1,12 +1,10 @@
 //! The mirrors in the console and in the metrics (RELAY-47, 66).
 
-use std::{
-    collections::BTreeMap,
-    fmt::{self, Write as _},
-};
+use std::collections::BTreeMap;
 
 use esker_coord_api::{Controls, Inspection};
 use esker_events_sync::{Status, Tally};
+use esker_support::prometheus::MetricFamily;
 use maud::{Markup, html};
 
 use super::MirrorHandle;
@@ -58,13 +56,13 @@ impl Panel for MirrorPanel {
         )
     }
 
-    fn metrics(&self, text: &mut String, is_inside: bool) -> fmt::Result {
-        mirrors(text, &self.0, is_inside)
+    fn metrics(&self, text: &mut String, is_inside: bool) {
+        mirrors(text, &self.0, is_inside);
     }
 }
 
 /// The metrics of the mirrors that this node runs, numbered as in the configuration. Strangers do not learn their URLs.
-fn mirrors(text: &mut String, mirrors: &[MirrorHandle], shows_urls: bool) -> fmt::Result {
+fn mirrors(text: &mut String, mirrors: &[MirrorHandle], shows_urls: bool) {
     type Values = fn(&Status) -> Vec<(Option<&str>, u64)>;
     fn by_reason(tallies: &BTreeMap<String, Tally>) -> Vec<(Option<&str>, u64)> {
         tallies
@@ -72,83 +70,57 @@ fn mirrors(text: &mut String, mirrors: &[MirrorHandle], shows_urls: bool) -> fmt
             .map(|(reason, tally)| (Some(reason.as_str()), tally.events))
             .collect()
     }
-    let families: [(&str, &str, &str, Values); 8] = [
+    let families: [(&str, &str, Values); 8] = [
         (
             "up_to_date",
-            "gauge",
             "1 if no event waits and none was left out.",
             |status| vec![(None, status.is_up_to_date().into())],
         ),
-        (
-            "received_total",
-            "counter",
-            "New events from the other relay.",
-            |status| vec![(None, status.figures.received)],
-        ),
+        ("received_total", "New events from the other relay.", |status| {
+            vec![(None, status.figures.received)]
+        }),
         (
             "delivered_total",
-            "counter",
             "Events that the other relay accepted.",
             |status| vec![(None, status.figures.sent)],
         ),
-        (
-            "waiting",
-            "gauge",
-            "Events that are yet to be delivered.",
-            |status| vec![(None, status.waiting)],
-        ),
+        ("waiting", "Events that are yet to be delivered.", |status| {
+            vec![(None, status.waiting)]
+        }),
         (
             "refused",
-            "gauge",
             "Events that the other relay refused and lacks.",
             |status| by_reason(&status.refused),
         ),
         (
             "declined_total",
-            "counter",
             "Events that this relay's own rules kept in or out.",
             |status| by_reason(&status.declined),
         ),
         (
             "unavailable",
-            "gauge",
             "Events that the other relay has, but did not send intact.",
             |status| vec![(None, status.figures.unavailable + status.figures.invalid)],
         ),
-        (
-            "doubts",
-            "gauge",
-            "Reasons why further events may be missing.",
-            |status| vec![(None, status.doubts.len() as u64)],
-        ),
+        ("doubts", "Reasons why further events may be missing.", |status| {
+            vec![(None, status.doubts.len() as u64)]
+        }),
     ];
-    let quoted = |value: &str| {
-        value
-            .replace('\\', r"\\")
-            .replace('"', "\\\"")
-            .replace('\n', r"\n")
-    };
     let running: Vec<_> = mirrors
         .iter()
-        .zip(1..)
-        .filter_map(|(mirror, number)| Some((number, &mirror.url, mirror.status()?)))
+        .zip(1_usize..)
+        .filter_map(|(mirror, number)| Some((number.to_string(), &mirror.url, mirror.status()?)))
         .collect();
-    for (name, kind, help, values) in families.into_iter().filter(|_| !running.is_empty()) {
-        writeln!(
-            text,
-            "# HELP esker_mirror_{name} {help}\n# TYPE esker_mirror_{name} {kind}"
-        )?;
+    for (name, help, values) in families.into_iter().filter(|_| !running.is_empty()) {
+        let name = format!("esker_mirror_{name}");
+        let mut family = MetricFamily::new(text, &name, help);
         for (number, url, status) in &running {
             for (reason, value) in values(status) {
-                write!(text, "esker_mirror_{name}{{mirror=\"{number}\"")?;
-                for (label, value) in [("url", shows_urls.then_some(url.as_str())), ("reason", reason)] {
-                    value
-                        .iter()
-                        .try_for_each(|value| write!(text, ",{label}=\"{}\"", quoted(value)))?;
-                }
-                writeln!(text, "}} {value}")?;
+                let mut labels = vec![("mirror", number.as_str())];
+                labels.extend(shows_urls.then_some(("url", url.as_str())));
+                labels.extend(reason.map(|reason| ("reason", reason)));
+                family.sample(&labels, value);
             }
         }
     }
-    Ok(())
 }

@@ -7,7 +7,7 @@ use std::{
 };
 
 use esker_live::{Account, Budget, Charge};
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use crate::{client::subscriber_network, counters::Counters, limits::Limits};
@@ -91,7 +91,7 @@ impl ConnectionLimit {
         let Some(address) = counted_address(address) else {
             return Ok(None);
         };
-        let mut by_address = self.lock();
+        let mut by_address = self.by_address.lock();
         let open = by_address.get(&address).copied().unwrap_or(0);
         if open >= self.per_address {
             drop(by_address);
@@ -122,10 +122,6 @@ impl ConnectionLimit {
     pub(crate) async fn all_ended(&self) {
         // An error is a closed semaphore, and it is never closed.
         let _ = self.free.acquire_many(self.total).await;
-    }
-
-    fn lock(&self) -> MutexGuard<'_, HashMap<IpAddr, u32>> {
-        self.by_address.lock()
     }
 }
 
@@ -163,7 +159,7 @@ impl Drop for ConnectionPermit {
 
 impl Drop for AddressPlace {
     fn drop(&mut self) {
-        let mut by_address = self.limit.lock();
+        let mut by_address = self.limit.by_address.lock();
         if let Some(open) = by_address.get_mut(&self.address) {
             *open -= 1;
             if *open == 0 {
@@ -236,7 +232,7 @@ mod tests {
         let open = ["127.0.0.1", "127.0.0.1", "::1", "::1"].map(|address| acquire(&limit, address).unwrap());
         assert_eq!(acquire(&limit, "127.0.0.1").err(), Some(LimitReached::Total));
         drop(open);
-        assert!(limit.lock().is_empty());
+        assert!(limit.by_address.lock().is_empty());
         assert_eq!(limit.counters.connections_open.get(), 0);
     }
 }

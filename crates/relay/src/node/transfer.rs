@@ -3,7 +3,7 @@
 use std::{collections::BTreeSet, sync::Arc};
 
 use esker_coord_api::internal::{Cell, ObjectKind, Row, Table, Tables, engine};
-use esker_events_api::{Change, LogPage, LogPosition, PageLimits, Query};
+use esker_events_api::{Change, LogPage, LogPosition, PageLimits, Query, internal::Pager};
 use esker_nostr::{EventFields as _, Filter, hex};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
@@ -179,17 +179,12 @@ impl Transfer {
                 Change::Accepted(accepted) => Some(accepted.event.id()),
                 Change::Removed(_) => None,
             });
-            let mut query = Some(Query::new([Filter::default().ids(ids)]));
+            let mut pager = Pager::new(Query::new([Filter::default().ids(ids)]));
             let mut offsets = Vec::new();
-            while let Some(next) = query {
-                let page = self.target.store.page(next).await?;
-                offsets.extend(
-                    page.offsets
-                        .into_iter()
-                        .filter(|offset| *offset > self.first_offset),
-                );
-                query = page.next;
+            while let Some(page) = pager.page(&*self.target.store).await? {
+                offsets.extend(page.offsets);
             }
+            offsets.retain(|offset| *offset > self.first_offset);
             if let Some(first) = offsets.into_iter().min() {
                 return Ok(first - 1);
             }

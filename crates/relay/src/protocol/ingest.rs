@@ -29,7 +29,7 @@ use std::{
 use esker_db_api::BoxFuture;
 use esker_events_api::{Clock, EventStore, Outcome, Rejection, admission, audience};
 use esker_nostr::{Event, EventFields};
-use parking_lot::{Condvar, Mutex, MutexGuard};
+use parking_lot::{Condvar, Mutex};
 use tokio::{runtime::Handle, sync::Semaphore};
 
 pub(crate) use self::offer::{Offer, Publisher};
@@ -167,7 +167,7 @@ impl Ingest {
 
     /// Ends the threads once the queue is empty.
     pub(crate) fn close(&self) {
-        self.shared.lock().closed = true;
+        self.shared.queue.lock().closed = true;
         self.shared.ready.notify_all();
     }
 }
@@ -187,7 +187,7 @@ impl Shared {
     /// Queues an offer for the threads. After the end it is dropped, which answers it.
     fn enqueue(&self, offer: Offer) {
         let publisher = Arc::clone(offer.publisher());
-        let mut queue = self.lock();
+        let mut queue = self.queue.lock();
         if !queue.closed {
             queue.offers.push(publisher.turns(), weight(&offer) as u64, offer);
             drop(queue);
@@ -207,7 +207,7 @@ impl Shared {
 
     /// Takes a fair share of the offers that wait; `None` at the end.
     fn next_chunk(self: &Arc<Self>) -> Option<Chunk> {
-        let mut queue = self.lock();
+        let mut queue = self.queue.lock();
         self.ready.wait_while(&mut queue, |queue| {
             if queue.offers.is_empty() {
                 !queue.closed
@@ -481,10 +481,6 @@ impl Shared {
         self.counters.refused(refusal).increment();
         offer.answer(event.id(), refusal == Refusal::Hidden, reason);
     }
-
-    fn lock(&self) -> MutexGuard<'_, Queue> {
-        self.queue.lock()
-    }
 }
 
 impl Drop for ChunkTurn {
@@ -495,7 +491,7 @@ impl Drop for ChunkTurn {
 
 impl Drop for UnderWay {
     fn drop(&mut self) {
-        self.shared.lock().under_way -= self.offers;
+        self.shared.queue.lock().under_way -= self.offers;
         self.shared.ready.notify_one();
     }
 }

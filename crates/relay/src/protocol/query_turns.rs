@@ -5,7 +5,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use tokio::sync::oneshot;
 
 use crate::protocol::fair_queue::{FairQueue, Share};
@@ -45,7 +45,7 @@ impl QueryTurns {
     /// Waits for a turn of the client with this share.
     pub(crate) async fn next<'a>(self: &Arc<Self>, share: &'a Share) -> QueryTurn<'a> {
         let (sender, receiver) = oneshot::channel();
-        self.lock().waiting.push(share, 0, sender);
+        self.0.lock().waiting.push(share, 0, sender);
         self.give();
         let place = receiver.await.expect("nobody is left in the queue");
         QueryTurn {
@@ -58,7 +58,7 @@ impl QueryTurns {
 
     /// Gives the free places to those who wait.
     fn give(self: &Arc<Self>) {
-        let mut state = self.lock();
+        let mut state = self.0.lock();
         while state.free > 0
             && let Some(next) = state.waiting.pop()
         {
@@ -69,16 +69,12 @@ impl QueryTurns {
             }
         }
     }
-
-    fn lock(&self) -> MutexGuard<'_, State> {
-        self.0.lock()
-    }
 }
 
 impl Drop for Place {
     fn drop(&mut self) {
         if let Some(turns) = self.0.take() {
-            turns.lock().free += 1;
+            turns.0.lock().free += 1;
             turns.give();
         }
     }
@@ -144,6 +140,6 @@ mod tests {
         let share = Share::default();
         let _ = pin!(turns.next(&share)).poll(cx);
         assert!(u128::from(share.used()) >= ABANDONED.as_nanos());
-        assert_eq!(turns.lock().free, 1);
+        assert_eq!(turns.0.lock().free, 1);
     }
 }

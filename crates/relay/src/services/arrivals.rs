@@ -7,6 +7,7 @@ use std::{
 
 use esker_events_api::{
     Accepted, Change, Error, EventStore, Guard as _, LogPage, LogPosition, Observing, PageLimits, Query,
+    internal::Pager,
 };
 use esker_nostr::{Canonical, EventFields, Filter, SortedList, kind};
 use tokio::time::sleep;
@@ -108,16 +109,14 @@ async fn recall(node: &Arc<Node>) -> Result<(), Error> {
 
 /// Returns `true` if the store has no earlier event by this author. It may have later ones, of which this node has not heard yet.
 async fn is_first(store: &dyn EventStore, arrival: &Arrival) -> Result<bool, Error> {
-    let mut next = Some(Query {
+    let mut pager = Pager::new(Query {
         as_of: Some(arrival.offset - 1),
         ..Query::new([Filter::default().authors([arrival.author]).limit(1)])
     });
-    while let Some(query) = next {
-        let earlier = store.page(query).await?;
+    while let Some(earlier) = pager.page(store).await? {
         if !earlier.offsets.is_empty() {
             return Ok(false);
         }
-        next = earlier.next;
     }
     Ok(true)
 }

@@ -6,6 +6,7 @@ use std::{collections::BTreeMap, mem::take, sync::Arc, time::Duration};
 
 use esker_events_api::{
     Change, Filters, Observing, PageLimits, Quarantine, Query,
+    internal::Pager,
     quarantine::{Case, Destination},
 };
 use esker_nostr::{Canonical, EventFields, EventId, Filter};
@@ -259,11 +260,8 @@ impl Moderation<'_> {
     async fn hide(&self, targets: &[Target]) -> Result<Moved> {
         let node = self.0;
         let mut moved = Moved::default();
-        let mut next = Some(Query::new(filters(targets)).with_limits(SLICE));
-        while let Some(query) = next {
-            // The time budget is for the queries of clients.
-            let spent = Duration::ZERO;
-            let page = node.store.page(Query { spent, ..query }).await?;
+        let mut pager = Pager::unbudgeted(Query::new(filters(targets)).with_limits(SLICE));
+        while let Some(page) = pager.page(&*node.store).await? {
             let settings = node.snapshot();
             let mut by_case = BTreeMap::<i64, Vec<EventId>>::new();
             for event in page.events.iter().map(|json| Canonical::new(json)) {
@@ -278,7 +276,6 @@ impl Moderation<'_> {
                 };
                 moved.events += events;
             }
-            next = page.next;
         }
         Ok(moved)
     }

@@ -5,7 +5,7 @@
 
 use std::collections::HashSet;
 
-use esker_events_api::{Error, Query};
+use esker_events_api::{Error, Query, internal::Pager};
 use esker_nostr::{Canonical, Event, EventFields as _, Filter, TagCondition, kind};
 
 use super::vanish::stored_after;
@@ -53,9 +53,8 @@ async fn delete_covered(node: &Node, request: &Event) -> Result<(), Error> {
         name: 'p',
         values: [owner.to_string().into_boxed_str()].into_iter().collect(),
     });
-    let mut next = Some(Query::new([earlier.authors([owner]), wraps]));
-    while let Some(query) = next {
-        let page = node.store.page(query).await?;
+    let mut pager = Pager::new(Query::new([earlier.authors([owner]), wraps]));
+    while let Some(page) = pager.page(&*node.store).await? {
         let events = page.events.iter().map(|json| Canonical::new(json));
         let ids: Vec<_> = events
             .filter(|event| event.owner() == owner && event.id() != request.id())
@@ -64,7 +63,6 @@ async fn delete_covered(node: &Node, request: &Event) -> Result<(), Error> {
         if !ids.is_empty() {
             node.store.delete([Filter::default().ids(ids)].into()).await?;
         }
-        next = page.next;
     }
     Ok(())
 }

@@ -1,9 +1,9 @@
 //! Replaces the secret of the console's sessions, and the relay's own key (RELAY-108).
 
-use std::{sync::Arc, time::Duration};
+use std::sync::Arc;
 
 use esker_coord_api::{Error, Store};
-use esker_events_api::{Query, Refused};
+use esker_events_api::{Query, Refused, internal::Pager};
 use esker_nostr::{Event, EventFields as _, Filter, Keys, PublicKey};
 
 use crate::{
@@ -49,17 +49,10 @@ pub(crate) async fn adopt_key(node: &Node, secret: Vec<u8>) -> Result<(), Servic
         let tags: Vec<_> = event.tags().map(owned).collect();
         Arc::new(keys.sign(event.kind(), event.created_at(), &tags, &event.content()))
     };
-    let mut next = Some(Query::new([Filter::default()
+    let mut pager = Pager::unbudgeted(Query::new([Filter::default()
         .authors([former])
         .kinds(signed_kinds(node))]));
-    while let Some(query) = next {
-        let page = node
-            .store
-            .page(Query {
-                spent: Duration::ZERO,
-                ..query
-            })
-            .await?;
+    while let Some(page) = pager.page(&*node.store).await? {
         let events: Vec<_> = page
             .events
             .into_iter()
@@ -69,7 +62,6 @@ pub(crate) async fn adopt_key(node: &Node, secret: Vec<u8>) -> Result<(), Servic
         node.announce(&events.iter().map(|event| event.id()).collect::<Vec<_>>())
             .await?;
         Refused::check(&node.store.insert_batch(events).await)?;
-        next = page.next;
     }
     node.announce(&[]).await?;
     Ok(replace_secret(&node.coordination, RELAY_KEY, secret).await?)

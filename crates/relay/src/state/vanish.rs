@@ -1,8 +1,8 @@
 //! Lets every part of the state forget the keys that have asked to vanish (RELAY-102).
 
-use std::{mem::take, sync::Arc, time::Duration};
+use std::{mem::take, sync::Arc};
 
-use esker_events_api::{Accepted, Change, Observing, Query};
+use esker_events_api::{Accepted, Change, Observing, Query, internal::Pager};
 use esker_nostr::EventFields as _;
 use esker_nostr::{Event, Filter, kind};
 use parking_lot::Mutex;
@@ -93,11 +93,8 @@ async fn run(node: Arc<Node>) -> Result<(), ServiceError> {
 
 pub(super) async fn stored_after(node: &Node, done: i64) -> Result<Requests, esker_events_api::Error> {
     let mut requests = Requests::new();
-    let mut next = Some(Query::new([Filter::default().kinds([kind::VANISH])]));
-    while let Some(query) = next {
-        // The time budget is for the queries of clients.
-        let spent = Duration::ZERO;
-        let page = node.store.page(Query { spent, ..query }).await?;
+    let mut pager = Pager::unbudgeted(Query::new([Filter::default().kinds([kind::VANISH])]));
+    while let Some(page) = pager.page(&*node.store).await? {
         let found = page
             .offsets
             .into_iter()
@@ -106,7 +103,6 @@ pub(super) async fn stored_after(node: &Node, done: i64) -> Result<Requests, esk
         requests.extend(
             found.filter_map(|(offset, json)| Some((offset, Arc::new(Event::from_canonical(json).ok()?)))),
         );
-        next = page.next;
     }
     Ok(requests)
 }

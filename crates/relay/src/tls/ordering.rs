@@ -15,7 +15,7 @@ use http_body_util::{BodyExt as _, Full};
 use hyper::{Request, StatusCode};
 use instant_acme::{
     Account, AuthorizationStatus, BodyWrapper, BytesResponse, CertificateIdentifier, ChallengeType, Error,
-    HttpClient, Identifier, NewAccount, NewOrder, Order, OrderStatus, RetryPolicy,
+    HttpClient, Identifier, NewAccount, NewOrder, Order, OrderStatus, Problem, RetryPolicy,
 };
 use tokio::time::{Instant, sleep, timeout};
 
@@ -127,13 +127,13 @@ impl Orders {
             }
             Err(error) => {
                 self.entry.postpone(now + self.client.wait.load(Relaxed));
+                if matches!(error.downcast_ref::<Error>(), Some(Error::Api(problem)) if is_account_gone(problem))
+                {
+                    self.entry.account = None;
+                }
                 let error = excerpt(&error.to_string().replace(char::is_control, " "), 400);
                 let next = crate::text::duration((self.entry.due_at() - now).max(0));
                 tracing::error!(error, "cannot get a certificate; trying again in {next}");
-                // The authority may have lost or closed the account.
-                if error.contains("accountDoesNotExist") || error.contains("deactivated") {
-                    self.entry.account = None;
-                }
                 (self.entry.error, self.entry.challenge) = (Some(error), None);
             }
         }
@@ -224,6 +224,13 @@ impl Orders {
         let problem = challenges.iter().find_map(|challenge| challenge.error.clone());
         Err(problem.map_or_else(|| "the authority has refused the order".into(), Into::into))
     }
+}
+
+/// A closed account has the same problem type as a failed challenge, so only the authority's words tell them apart.
+fn is_account_gone(problem: &Problem) -> bool {
+    let detail = problem.detail.as_deref().unwrap_or_default();
+    problem.r#type.as_deref() == Some("urn:ietf:params:acme:error:accountDoesNotExist")
+        || detail.contains("deactivated")
 }
 
 /// Sends requests through the relay's connector.

@@ -5,10 +5,11 @@ use std::{
     fs::{File, Metadata},
     io,
     mem::ManuallyDrop,
-    os::unix::fs::{MetadataExt as _, fchown},
+    os::unix::fs::MetadataExt as _,
     path::Path,
 };
 
+pub(crate) use esker_support::files::{copy_access as share_access, flush_name};
 use rustix::fs::{Access as Mode, CWD, RenameFlags, StatVfsMountFlags, access, renameat_with, statvfs};
 
 use super::{Access, Disk};
@@ -49,16 +50,4 @@ pub(crate) fn open_for_flush(file: &Path) -> io::Result<File> {
 /// Wraps a descriptor of a database file or its `-shm`, which must never be closed: that would drop SQLite's locks.
 pub(crate) fn keep_open(file: File) -> ManuallyDrop<File> {
     ManuallyDrop::new(file)
-}
-
-/// Gives a new file the permissions of another, and its owner if this user may do that.
-pub(crate) fn share_access(file: &File, other: &Metadata) -> io::Result<()> {
-    let _ = fchown(file, Some(other.uid()), Some(other.gid()));
-    file.set_permissions(other.permissions())
-}
-
-/// Makes the name of a new or renamed file durable.
-pub(crate) fn flush_name(file: &Path) -> io::Result<()> {
-    let folder = file.parent().filter(|folder| !folder.as_os_str().is_empty());
-    File::open(folder.unwrap_or(Path::new(".")))?.sync_all()
 }

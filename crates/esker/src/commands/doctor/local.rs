@@ -3,7 +3,6 @@
 use std::net::SocketAddr;
 
 use esker_external::internal::Connector;
-use esker_relay::internal::Finding as Reported;
 use serde_json::Value;
 
 use super::{Check, Finding, Status, http::Server};
@@ -25,7 +24,7 @@ fn server(address: SocketAddr, url: Option<PublicUrl>) -> Server {
 }
 
 /// The health report of the relay on this machine.
-pub(crate) async fn health_report(listen: SocketAddr, url: Option<PublicUrl>) -> Option<Vec<Reported>> {
+pub(crate) async fn health_report(listen: SocketAddr, url: Option<PublicUrl>) -> Option<Vec<Finding>> {
     let answer = server(reachable(listen), url).get("/admin/health").await.ok()?;
     serde_json::from_value(answer.json()["checks"].take()).ok()
 }
@@ -39,10 +38,10 @@ pub(super) async fn add_report(findings: &mut Vec<Finding>, listen: SocketAddr, 
     for reported in report {
         match findings.iter_mut().find(|own| own.check == reported.check) {
             Some(own) if reported.needs_attention() && own.status != Status::Problem => {
-                *own = reported.into();
+                *own = reported;
             }
             Some(_) => {}
-            None => findings.push(reported.into()),
+            None => findings.push(reported),
         }
     }
 }

@@ -12,37 +12,41 @@ use std::{
 };
 
 use anyhow::Context as _;
-use esker_events_api::{Change, Observer};
+use esker_events_api::{Change, Observer, Outcome};
+use esker_events_import::{ImportObserver, Verdict};
 use indicatif::ProgressBar;
 use serde::{Serialize, Serializer};
 use serde_json::json;
 
+use super::Privacy;
 use crate::{lines::Output, output, table};
 
 /// The figures of an import. Refused lines are shown at once.
 #[derive(Serialize)]
 pub(super) struct Report {
     /// Lines read, without blank ones.
-    pub(super) read: u64,
+    read: u64,
     /// Events that were new to the store.
-    pub(super) stored: u64,
+    stored: u64,
     /// Events that left the store, because an event of this import replaced or deleted them. Some were stored by it, too.
     #[serde(serialize_with = "load")]
     removed: Arc<AtomicU64>,
     /// Events of which a newer version is stored.
-    pub(super) replaced: u64,
+    replaced: u64,
     /// Events that were already stored.
-    pub(super) duplicates: u64,
+    duplicates: u64,
     /// Events of ephemeral kinds, which are not stored.
-    pub(super) ephemeral: u64,
+    ephemeral: u64,
     /// Events that the rules of the store refused, by reason.
     rejected: BTreeMap<String, u64>,
     /// Lines without a valid event.
     invalid: u64,
     /// Events that were not stored because of an error.
-    pub(super) failed: u64,
+    failed: u64,
     #[serde(skip)]
     rejects: Option<Output>,
+    #[serde(skip)]
+    privacy: Privacy,
     #[serde(skip)]
     shown: u64,
     #[serde(skip)]
@@ -60,7 +64,7 @@ const SHOWN: u64 = 10;
 
 impl Report {
     /// Begins a report that also writes refused lines to the file `rejects`.
-    pub(super) fn new(rejects: Option<&Path>, bar: ProgressBar) -> anyhow::Result<Self> {
+    pub(super) fn new(rejects: Option<&Path>, privacy: Privacy, bar: ProgressBar) -> anyhow::Result<Self> {
         let rejects = rejects
             .map(|path| {
                 Output::create(path, false).with_context(|| format!("cannot write {}", path.display()))
@@ -77,6 +81,7 @@ impl Report {
             invalid: 0,
             failed: 0,
             rejects,
+            privacy,
             shown: 0,
             bar,
             started: Instant::now(),
@@ -93,23 +98,6 @@ impl Report {
                 .filter(|change| matches!(change, Change::Removed(removal) if removal.event.is_some()));
             removed.fetch_add(count.count() as u64, Relaxed);
         })
-    }
-
-    /// Shows a warning about a source, whatever the level of the log.
-    pub(super) fn warn(&self, source: &str, warning: &str) {
-        self.bar.suspend(|| eprintln!("warning: {source}: {warning}"));
-    }
-
-    /// Reports a line without a valid event.
-    pub(super) fn invalid(&mut self, source: &str, line: u64, reason: &str) -> io::Result<()> {
-        self.invalid += 1;
-        self.refused(source, line, reason)
-    }
-
-    /// Reports an event that the rules of the store refused.
-    pub(super) fn rejected(&mut self, source: &str, line: u64, reason: &str) -> io::Result<()> {
-        *self.rejected.entry(reason.to_owned()).or_default() += 1;
-        self.refused(source, line, reason)
     }
 
     fn refused(&mut self, source: &str, line: u64, reason: &str) -> io::Result<()> {
@@ -136,12 +124,6 @@ impl Report {
     /// Returns `true` if a line had no valid event.
     pub(super) fn has_invalid(&self) -> bool {
         self.invalid > 0
-    }
-
-    /// Updates the progress bar.
-    pub(super) fn show_progress(&self) {
-        self.bar
-            .set_message(format!("{} stored", table::number(self.stored)));
     }
 
     /// Shows that no more events will be stored.
@@ -193,5 +175,43 @@ impl Report {
             output::line("stopped early; stored events are kept")?;
         }
         Ok(())
+    }
+}
+
+impl ImportObserver for Report {
+    fn checked(&mut self, source: &Arc<str>, line: u64, verdict: &Verdict) -> io::Result<()> {
+        let warn = |warning: &String| self.bar.suspend(|| eprintln!("warning: {source}: {warning}"));
+        self.privacy.of_source(source).iter().for_each(warn);
+        self.read += 1;
+        match verdict {
+            Verdict::Valid(event) => self.privacy.of_event(event).iter().for_each(warn),
+            Verdict::Duplicate => self.duplicates += 1,
+            Verdict::Invalid(reason) => {
+                self.invalid += 1;
+                self.refused(source, line, reason)?;
+            }
+        }
+        Ok(())
+    }
+
+    fn inserted(&mut self, source: &str, line: u64, outcome: &Outcome) -> io::Result<()> {
+        match outcome {
+            Outcome::Stored => self.stored += 1,
+            Outcome::Ephemeral => self.ephemeral += 1,
+            Outcome::Duplicate => self.duplicates += 1,
+            Outcome::Replaced => self.replaced += 1,
+            Outcome::Failed(_) => self.failed += 1,
+            Outcome::Rejected(_) => {
+                let (_, reason) = outcome.reply();
+                *self.rejected.entry(reason.clone()).or_default() += 1;
+                self.refused(source, line, &reason)?;
+            }
+        }
+        Ok(())
+    }
+
+    fn committed(&self) {
+        self.bar
+            .set_message(format!("{} stored", table::number(self.stored)));
     }
 }

@@ -36,11 +36,3 @@ pub(super) fn configured(config: &Config) -> Result<Vec<Hook>, Usage> {
     };
     config.hooks.iter().map(hook).collect()
 }
-
-/// True if a configured hook puts its jobs into this queue, which may have had none yet.
-pub(crate) fn has_queue(config: &Config, queue: &str) -> bool {
-    config
-        .hooks
-        .iter()
-        .any(|table| of(config, table).queue_name() == queue)
-}

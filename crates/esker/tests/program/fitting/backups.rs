@@ -4,7 +4,7 @@ use std::fs;
 
 use crate::support::{Done, Folder, tests_folder, words};
 
-const COMMANDS: [&str; 12] = [
+const COMMANDS: [&str; 13] = [
     "count",
     "export",
     r#"query {"search":"a"}"#,
@@ -14,6 +14,7 @@ const COMMANDS: [&str; 12] = [
     "invite list",
     "check --json",
     "prune --dry-run",
+    r#"delete --dry-run {"kinds":[1]}"#,
     "stats",
     "queue list",
     "copy copy.db",

@@ -3,7 +3,7 @@
 use esker_nostr::{Event, EventFields, EventId, Filter, kind};
 
 use super::{Among, Audiences, Reach, Reaches, own, references, targets};
-use crate::{Address, Error, Query, Targets};
+use crate::{Address, Error, Query, Targets, internal::Pager};
 
 /// The kind with which a moderator deletes events of a room.
 const DELETE_EVENT: u16 = 9005;
@@ -169,11 +169,11 @@ pub async fn read(
     reach: &Reach,
 ) -> Result<(Vec<Event>, i64), Error> {
     let (reach, mut events, mut as_of) = (reach.for_each(&filters), Vec::new(), 0);
-    let mut next = (!filters.is_empty()).then(|| Query::new(filters));
-    while let Some(query) = next {
-        let page = store.page_within(query, Reaches::clone(&reach)).await?;
+    let mut pager = Pager::new((!filters.is_empty()).then(|| Query::new(filters)));
+    let within = |query| store.page_within(query, Reaches::clone(&reach));
+    while let Some(page) = pager.read(within).await? {
         events.extend(page.events.into_iter().flat_map(Event::from_canonical));
-        (as_of, next) = (page.as_of, page.next);
+        as_of = page.as_of;
     }
     Ok((events, as_of))
 }

@@ -8,6 +8,7 @@ use super::{Guard, read};
 use crate::{
     Cursor, Detail, Error, EventStore, Outline, Page, PageLimits, Position, Query, Reconcile,
     audience::{Audiences, Half, Reach},
+    internal::Pager,
     search::searches,
 };
 
@@ -131,15 +132,14 @@ impl<'s> Halves<'s> {
 
     /// Answers from the store's sums. `None` if the guard shows more than `most` events of rooms, which each step reads.
     pub(super) async fn reconcile(self, step: Reconcile, most: usize) -> Result<Option<Answer>, Error> {
-        let (mut items, mut next) = (Vec::new(), Some(Query::new([step.filter()])));
-        while let Some(query) = next {
-            let outline = Outline::new(&[], Detail::Positions);
-            let part = outline.with(read(self.store, query, self.guard, false).await?);
-            items.extend(part.items());
+        let mut items = Vec::new();
+        let mut pager = Pager::new(Query::new([step.filter()]));
+        let visible = |query| read(self.store, query, self.guard, false);
+        while let Some(page) = pager.read(visible).await? {
+            items.extend(Outline::new(&[], Detail::Positions).with(page).items());
             if items.len() > most {
                 return Ok(None);
             }
-            next = part.next;
         }
         self.audiences.reconcile_public(step, items).await.map(Some)
     }

@@ -8,6 +8,7 @@ use super::{Guard, halves::Halves};
 use crate::{
     BoxFuture, Change, ChangeLog, Detail, Error, EventStore, Filters, LogPage, LogPosition, Observer,
     Outcome, Outline, Page, PageLimits, Position, Query, Reconcile, Refused, Stats,
+    internal::{Pager, count_by_pages},
 };
 
 /// A store whose results, counts, log and observers lack the events that a guard hides. Counts and reconciliations read every
@@ -73,14 +74,7 @@ impl EventStore for Guarded {
     }
 
     fn count(&self, filters: Filters) -> BoxFuture<'_, Result<u64, Error>> {
-        Box::pin(async move {
-            let (mut counted, mut next) = (0, Some(Query::new(filters)));
-            while let Some(query) = next {
-                let (part, rest) = self.count_page(query).await?;
-                (counted, next) = (counted + part, rest);
-            }
-            Ok(counted)
-        })
+        Box::pin(count_by_pages(self, filters))
     }
 
     fn outline(&self, query: Query, detail: Detail) -> BoxFuture<'_, Result<Outline, Error>> {
@@ -92,11 +86,12 @@ impl EventStore for Guarded {
 
     fn snapshot(&self, filters: Filters, max: usize) -> BoxFuture<'_, Result<Vec<Position>, Error>> {
         Box::pin(async move {
-            let (mut positions, mut next) = (Vec::new(), Some(Query::new(filters)));
-            while let Some(query) = next.filter(|_| positions.len() <= max) {
-                let part = self.outline(query, Detail::Positions).await?;
+            let mut positions = Vec::new();
+            let mut pager = Pager::new(Query::new(filters));
+            while positions.len() <= max
+                && let Some(part) = pager.read(|query| self.outline(query, Detail::Positions)).await?
+            {
                 positions.extend(part.positions.into_iter().flatten());
-                next = part.next;
             }
             positions.truncate(max.saturating_add(1));
             positions.sort_unstable();

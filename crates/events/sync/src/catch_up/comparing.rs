@@ -2,7 +2,7 @@
 
 use std::{collections::HashSet, time::Duration};
 
-use esker_events_api::{Error as StoreError, EventStore, Query, Reconcile};
+use esker_events_api::{Error as StoreError, EventStore, Query, Reconcile, internal::Pager};
 use esker_nostr::{
     Canonical, EventFields as _, EventId, Filter, SortedList, hex,
     negentropy::{self, Item, NegentropyError, Oldest, Role, Set, Step},
@@ -54,9 +54,8 @@ impl Local {
             return Ok(Self::Time(since, until));
         }
         let mut items = Vec::new();
-        let mut next = Some(Query::new([filter.clone()]));
-        while let Some(query) = next {
-            let page = store.page(query).await?;
+        let mut pager = Pager::unbudgeted(Query::new([filter.clone()]));
+        while let Some(page) = pager.page(store).await? {
             let events = page.events.iter().map(|json| Canonical::new(json));
             items.extend(
                 events
@@ -69,11 +68,6 @@ impl Local {
                     ..Reason::default()
                 })));
             }
-            // The time limit is for the queries of clients.
-            next = page.next.map(|query| Query {
-                spent: Duration::ZERO,
-                ..query
-            });
         }
         Ok(Self::Set(Set::of_items(items)))
     }

@@ -46,6 +46,7 @@ impl Synchronisation<'_> {
             return Ok(());
         }
         if page.hints.needs_auth && task.direction.gets() {
+            self.status.needs_key = true;
             self.doubt(
                 "the relay may have more events for a client that authenticates as their author or recipient",
             );

@@ -183,6 +183,7 @@ impl Synchronisation<'_> {
             self.catch_up.not_before = Instant::now() + pause;
             return Ok(());
         }
+        self.status.needs_key |= refusal.asks_for_key();
         refusal.text = self.peer.explain(&refusal);
         self.give_up(task, is_fetching, &refusal);
         Ok(())
@@ -291,13 +292,5 @@ impl Synchronisation<'_> {
 
 /// The beginning and the end of a long filter. The end has its range of time.
 fn excerpt(filter: &str) -> String {
-    let letters: Vec<_> = filter.chars().collect();
-    match letters.len() {
-        0..=160 => filter.to_owned(),
-        length => letters[..100]
-            .iter()
-            .chain(&['…'])
-            .chain(&letters[length - 50..])
-            .collect(),
-    }
+    esker_support::text::elide(filter, 160, 100, 50)
 }

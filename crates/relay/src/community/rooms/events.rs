@@ -1,10 +1,9 @@
 //! Reads stored events together with their audiences.
 
-use std::time::Duration;
-
 use esker_events_api::{
     Error, EventStore, Query,
     audience::{self, Among, Name, Reach, Reaches},
+    internal::Pager,
 };
 use esker_nostr::{Event, Filter};
 
@@ -15,45 +14,43 @@ pub(crate) struct RoomEvents<'s> {
     store: &'s dyn EventStore,
     id: &'s str,
     /// The queries that are left, the next one last.
-    queries: Vec<(Query, Reaches)>,
+    queries: Vec<(Pager, Reaches)>,
 }
 
 impl<'s> RoomEvents<'s> {
     pub(crate) fn new(store: &'s dyn EventStore, id: &'s str) -> Self {
         let tagged = Query::new([Filter::default().tag('h', [id])]);
-        let mut queries = vec![(tagged, [Reach::PUBLIC].into())];
+        let mut queries = vec![(Pager::unbudgeted(tagged), [Reach::PUBLIC].into())];
         if store.audiences().is_some() {
             let own = Among::Named([Name::Room(id).into()].into_iter().collect());
-            queries.push((Query::new([Filter::default()]), [Reach::new(false, own)].into()));
+            let pager = Pager::unbudgeted(Query::new([Filter::default()]));
+            queries.push((pager, [Reach::new(false, own)].into()));
         }
         Self { store, id, queries }
     }
 
     /// `None` at the end.
     pub(crate) async fn next(&mut self) -> Result<Option<Vec<Event>>, Error> {
-        let Some((query, reach)) = self.queries.pop() else {
-            return Ok(None);
-        };
-        // The time budget is for the queries of clients.
-        let spent = Duration::ZERO;
-        let page = audience::page(self.store, Query { spent, ..query }, Reaches::clone(&reach)).await?;
-        self.queries.extend(page.next.map(|next| (next, reach)));
-        let events = page.events.into_iter().flat_map(Event::from_canonical);
-        Ok(Some(
-            events
-                .filter(|event| rooms_of(event).any(|id| id == self.id))
-                .collect(),
-        ))
+        while let Some((pager, reach)) = self.queries.last_mut() {
+            let read = |query| audience::page(self.store, query, Reaches::clone(reach));
+            if let Some(page) = pager.read(read).await? {
+                let events = page.events.into_iter().flat_map(Event::from_canonical);
+                let own = events.filter(|event| rooms_of(event).any(|id| id == self.id));
+                return Ok(Some(own.collect()));
+            }
+            self.queries.pop();
+        }
+        Ok(None)
     }
 }
 
 /// The few events that a filter finds.
 pub(super) async fn with_audiences(store: &dyn EventStore, filter: Filter) -> Result<Vec<Event>, Error> {
-    let (mut events, mut next) = (Vec::new(), Some(Query::new([filter])));
-    while let Some(query) = next {
-        let page = audience::page(store, query, Reaches::default()).await?;
+    let mut events = Vec::new();
+    let mut pager = Pager::new(Query::new([filter]));
+    let read = |query| audience::page(store, query, Reaches::default());
+    while let Some(page) = pager.read(read).await? {
         events.extend(page.events.into_iter().flat_map(Event::from_canonical));
-        next = page.next;
     }
     Ok(events)
 }

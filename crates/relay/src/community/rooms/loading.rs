@@ -5,11 +5,10 @@
 use std::{
     collections::{BTreeMap, HashSet},
     sync::Arc,
-    time::Duration,
 };
 
 use bytes::Bytes;
-use esker_events_api::{Error, EventStore, Query};
+use esker_events_api::{Error, EventStore, Query, internal::Pager};
 use esker_nostr::{Canonical, Event, EventFields, Filter, PublicKey};
 use serde::de::IgnoredAny;
 
@@ -27,13 +26,9 @@ pub(super) fn intact(json: &Bytes) -> Option<Event> {
 
 /// Calls `each` with the JSON of every record, the newest first.
 pub(super) async fn each_record(store: &dyn EventStore, mut each: impl FnMut(Bytes)) -> Result<(), Error> {
-    let mut next = Some(Query::new([Filter::default().kinds([ROOM_RECORD])]));
-    while let Some(query) = next {
-        // The time budget is for the queries of clients.
-        let spent = Duration::ZERO;
-        let page = store.page(Query { spent, ..query }).await?;
+    let mut pager = Pager::unbudgeted(Query::new([Filter::default().kinds([ROOM_RECORD])]));
+    while let Some(page) = pager.page(store).await? {
         page.events.into_iter().for_each(&mut each);
-        next = page.next;
     }
     Ok(())
 }

@@ -2,7 +2,7 @@
 
 use std::{collections::HashSet, fmt, hash::BuildHasher, hash::RandomState, sync::Arc};
 
-use esker_events_api::{Change, Detail, Error, LogPage, LogPosition, PageLimits, Query};
+use esker_events_api::{Change, Detail, Error, LogPage, LogPosition, PageLimits, Query, internal::Pager};
 use esker_nostr::{EventFields, EventId, Filter, PublicKey, hex};
 use parking_lot::Mutex;
 
@@ -76,18 +76,15 @@ impl TimelineReferences {
     ) -> Result<bool, Error> {
         // Most references are to the newest events.
         for limit in [100, SEARCHED] {
-            let (mut next, mut read) = (
-                Some(Query::new([Filter::default().tag('h', [id]).limit(limit)])),
-                0,
-            );
-            while let Some(query) = next {
-                let part = self.node.store.outline(query, Detail::Positions).await?;
+            let mut pager = Pager::new(Query::new([Filter::default().tag('h', [id]).limit(limit)]));
+            let mut read = 0;
+            let outline = |query| self.node.store.outline(query, Detail::Positions);
+            while let Some(part) = pager.read(outline).await? {
                 for position in part.positions.into_iter().flatten() {
                     missing.retain(|missing| *missing != prefix(position.id));
                     self.remember(Some(id), position.id);
                     read += 1;
                 }
-                next = part.next;
             }
             if missing.is_empty() || read == SEARCHED {
                 return Ok(true);
@@ -110,13 +107,12 @@ impl TimelineReferences {
             .filter(|(_, room)| room.rank(&author) > Rank::Stranger)
             .take(OTHERS);
         let filters = own.map(|(id, _)| Filter::default().tag('h', [id]).limit(OTHERS as u64));
-        let mut next = Some(Query::new(filters.collect::<Vec<_>>()));
-        while let Some(query) = next {
-            let part = self.node.store.outline(query, Detail::Positions).await?;
+        let mut pager = Pager::new(Query::new(filters.collect::<Vec<_>>()));
+        let outline = |query| self.node.store.outline(query, Detail::Positions);
+        while let Some(part) = pager.read(outline).await? {
             for position in part.positions.into_iter().flatten() {
                 self.remember(None, position.id);
             }
-            next = part.next;
         }
         Ok(())
     }

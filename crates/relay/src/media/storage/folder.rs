@@ -9,11 +9,11 @@ use std::{
 };
 
 use bytes::Bytes;
+use esker_support::files;
 use futures_util::{StreamExt as _, stream};
 use tokio::sync::Semaphore;
 
 use super::{CHUNK, Chunks, is_name};
-use crate::system;
 
 /// The free space that uploads leave, so that they stop long before events do.
 const RESERVE: u64 = 512 << 20;
@@ -52,7 +52,7 @@ impl Folder {
     pub(super) async fn create(&self, name: &str) -> io::Result<Writer> {
         let (folder, path) = (self.path.clone(), self.path_of(name)?);
         blocking(move || {
-            system::create_private_folder(&folder)?;
+            files::create_private_folder(&folder)?;
             let file = Arc::new(File::create(path)?);
             Ok(Writer {
                 file,
@@ -87,7 +87,7 @@ impl Folder {
 
     pub(super) async fn remove(&self, name: &str) -> io::Result<()> {
         let (folder, path) = (self.path.clone(), self.path_of(name)?);
-        blocking(move || fs::remove_file(path).and_then(|()| system::flush_folder(&folder))).await
+        blocking(move || fs::remove_file(path).and_then(|()| files::flush_folder(&folder))).await
     }
 
     pub(in crate::media) fn room(&self) -> Option<u64> {
@@ -125,7 +125,7 @@ impl Writer {
         blocking(move || {
             self.file
                 .sync_all()
-                .and_then(|()| system::flush_folder(&self.folder))
+                .and_then(|()| files::flush_folder(&self.folder))
         })
         .await
     }

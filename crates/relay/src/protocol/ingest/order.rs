@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use tokio::sync::oneshot;
 
 /// The offers of one connection that have not reached a step yet, by number. It is empty, and costs next to
@@ -13,20 +13,21 @@ pub(super) struct Order(Mutex<BTreeMap<u64, Option<oneshot::Sender<()>>>>);
 impl Order {
     /// `true` while an earlier offer has not passed.
     pub(super) fn is_behind(&self, number: u64) -> bool {
-        self.lock()
+        self.0
+            .lock()
             .first_key_value()
             .is_some_and(|(first, _)| *first < number)
     }
 
     /// Makes later offers wait until this one [passes](Self::pass).
     pub(super) fn enter(&self, number: u64) {
-        self.lock().insert(number, None);
+        self.0.lock().insert(number, None);
     }
 
     /// Returns when all earlier offers have passed. The offer must have entered.
     pub(super) async fn reach(&self, number: u64) {
         let first = {
-            let mut waiting = self.lock();
+            let mut waiting = self.0.lock();
             if waiting
                 .first_key_value()
                 .is_none_or(|(first, _)| *first >= number)
@@ -43,7 +44,7 @@ impl Order {
 
     /// Lets the next offer go on.
     pub(super) fn pass(&self, number: u64) {
-        let mut waiting = self.lock();
+        let mut waiting = self.0.lock();
         waiting.remove(&number);
         if let Some(mut first) = waiting.first_entry()
             && let Some(sender) = first.get_mut().take()
@@ -51,10 +52,6 @@ impl Order {
             // An error is an offer whose task has ended.
             let _ = sender.send(());
         }
-    }
-
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<u64, Option<oneshot::Sender<()>>>> {
-        self.0.lock()
     }
 }
 

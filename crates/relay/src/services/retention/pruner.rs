@@ -1,8 +1,8 @@
 //! One run over a store: the retention rules, and then the size limit (RELAY-28, 95).
 
-use std::{collections::HashMap, time::Duration};
+use std::collections::HashMap;
 
-use esker_events_api::{Error, EventStore, Filters, Page, Query};
+use esker_events_api::{Error, EventStore, Filters, Query, internal::Pager};
 use esker_nostr::{Canonical, EventFields, EventId, Filter, PublicKey, hex, kind, nip19};
 use serde::{Deserialize, Serialize};
 use sha2::{Digest as _, Sha256};
@@ -204,18 +204,6 @@ pub(super) struct Pruner<'r> {
     pub(super) suddenly_cut: u64,
 }
 
-/// Reads the next page of a query without its time budget, which is for the queries of clients.
-pub(super) async fn next_page(
-    store: &dyn EventStore,
-    next: &mut Option<Query>,
-) -> Result<Option<Page>, Error> {
-    let Some(query) = next.take() else { return Ok(None) };
-    let spent = Duration::ZERO;
-    let mut page = store.page(Query { spent, ..query }).await?;
-    *next = page.next.take();
-    Ok(Some(page))
-}
-
 impl<'r> Pruner<'r> {
     pub(super) async fn new(
         store: &'r dyn EventStore,
@@ -307,9 +295,9 @@ impl<'r> Pruner<'r> {
         let stored = self.store.stats().await?.kinds;
         let kinds = stored.iter().map(|stats| stats.kind);
         let kinds = kinds.filter(|kind| self.settings.may_apply(index, *kind));
-        let mut next = Some(Query::new([Filter::default().kinds(kinds).until(until)]));
+        let mut pager = Pager::unbudgeted(Query::new([Filter::default().kinds(kinds).until(until)]));
         let mut removed = 0;
-        while let Some(page) = next_page(self.store, &mut next).await? {
+        while let Some(page) = pager.page(self.store).await? {
             let mut ids = Vec::new();
             for json in &page.events {
                 let event = Canonical::new(json);

@@ -1,9 +1,9 @@
 //! The size limit: removes the oldest events until the others fit (RELAY-28, 95).
 
-use esker_events_api::{Error, EventStore, Query, Stats};
+use esker_events_api::{Error, EventStore, Query, Stats, internal::Pager};
 use esker_nostr::{Canonical, EventFields, EventId, Filter, kind};
 
-use super::pruner::{Pruner, SizeCut, next_page};
+use super::pruner::{Pruner, SizeCut};
 use crate::settings::{Cause, Settings};
 
 /// The events that are read and sorted at once, unless one second has more.
@@ -39,9 +39,9 @@ pub(super) async fn counted_bytes(
     if all <= enough || settings.rules.stranger_daily_bytes == 0 {
         return Ok(all);
     }
-    let mut next = Some(Query::new([counted_kinds(settings, &stats)]));
+    let mut pager = Pager::unbudgeted(Query::new([counted_kinds(settings, &stats)]));
     let mut bytes = 0;
-    while let Some(page) = next_page(store, &mut next).await? {
+    while let Some(page) = pager.page(store).await? {
         let counted = page
             .events
             .iter()
@@ -138,9 +138,9 @@ impl Pruner<'_> {
                 && !is_spared(&self.restorable)
                 && !is_gone
         };
-        let mut next = Some(Query::new([window]));
+        let mut pager = Pager::unbudgeted(Query::new([window]));
         let mut candidates = Vec::new();
-        while let Some(page) = next_page(self.store, &mut next).await? {
+        while let Some(page) = pager.page(self.store).await? {
             for (json, offset) in page.events.iter().zip(page.offsets) {
                 let event = Canonical::new(json);
                 candidates.extend(may_go(event).then(|| Candidate {

@@ -16,7 +16,7 @@ use bytes::Bytes;
 use esker_deflate::{Context, Manner, WINDOW_MAX};
 use esker_live::Frame;
 use flate2::{Decompress, FlushDecompress, Status};
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 
 use super::Violation;
 
@@ -169,7 +169,7 @@ impl DeflatePool {
         is_private: bool,
     ) -> Deflater {
         let pooled = {
-            let idle = &mut lock(&self.deflaters).idle;
+            let idle = &mut self.deflaters.lock().idle;
             let own = ticket.and_then(|_| idle.iter().rposition(|deflater| deflater.ticket == ticket));
             let is_spare = idle.len() == KEPT || idle.front().is_some_and(|first| first.ticket.is_none());
             own.or(is_spare.then_some(0)).and_then(|index| idle.remove(index))
@@ -193,7 +193,7 @@ impl DeflatePool {
     fn give_back(&self, mut deflater: Deflater, is_wanted: bool) -> Option<NonZeroU64> {
         deflater.out.clear();
         deflater.out.shrink_to(WINDOW_MAX);
-        let Deflaters { idle, tickets } = &mut *lock(&self.deflaters);
+        let Deflaters { idle, tickets } = &mut *self.deflaters.lock();
         *tickets += 1;
         let ticket = NonZeroU64::new(*tickets).filter(|_| is_wanted);
         deflater.ticket = ticket;
@@ -235,7 +235,7 @@ impl DeflatePool {
 
     /// The place of a deflated body. The same bytes in memory are the same body.
     fn shared(&self, body: &Bytes) -> Deflated {
-        let Shared { bodies, order, bytes } = &mut *lock(&self.shared);
+        let Shared { bodies, order, bytes } = &mut *self.shared.lock();
         let key = (body.as_ptr() as usize, body.len());
         if let Some((_, deflated)) = bodies.get(&key) {
             return Arc::clone(deflated);
@@ -254,7 +254,7 @@ impl DeflatePool {
     /// Inflates a message of at most `max` bytes. Memory grows with the inflated bytes, up to `max` and one byte,
     /// so a deflate bomb ends there.
     pub(super) fn inflate(&self, message: &[u8], max: usize) -> Result<Vec<u8>, Violation> {
-        let pooled = lock(&self.inflaters).pop();
+        let pooled = self.inflaters.lock().pop();
         let mut state = pooled.unwrap_or_else(|| Decompress::new(false));
         let mut out = Vec::new();
         for part in [message, &TAIL] {
@@ -308,15 +308,10 @@ fn inflate_part(
 }
 
 fn put_back<T>(pool: &Mutex<Vec<T>>, state: T) {
-    let mut pool = lock(pool);
+    let mut pool = pool.lock();
     if pool.len() < KEPT {
         pool.push(state);
     }
-}
-
-/// Locks a pool. Poison is harmless: no state is in the pool while it is used.
-fn lock<T>(pool: &Mutex<T>) -> MutexGuard<'_, T> {
-    pool.lock()
 }
 
 #[cfg(test)]

@@ -8,7 +8,7 @@ use esker_nostr::Keys;
 use esker_testing::{random::Random, thorough::scaled};
 use flate2::{Decompress, FlushDecompress};
 
-use super::{Agreement, DeflatePool, Deflating, KEPT, SHARED_BYTES, Sent, TAIL, lock};
+use super::{Agreement, DeflatePool, Deflating, KEPT, SHARED_BYTES, Sent, TAIL};
 use crate::net::transport::websocket::Violation;
 
 fn deflate(pool: &DeflatePool, parts: &[&[u8]]) -> Vec<u8> {
@@ -42,11 +42,11 @@ fn relay_12_the_body_of_a_live_event_is_deflated_once() {
         );
     }
     assert!(Arc::ptr_eq(&pool.shared(&body), &pool.shared(&body)));
-    assert_eq!(lock(&pool.shared).bodies.len(), 1);
+    assert_eq!(pool.shared.lock().bodies.len(), 1);
     for _ in 0..200 {
         pool.shared(&Bytes::from(vec![b'x'; 100_000]));
     }
-    assert_eq!(lock(&pool.shared).bodies.len(), SHARED_BYTES / 100_000);
+    assert_eq!(pool.shared.lock().bodies.len(), SHARED_BYTES / 100_000);
 }
 
 #[test]
@@ -54,7 +54,7 @@ fn relay_12_nothing_carries_over_to_a_message_that_stands_alone() {
     let pool = DeflatePool::default();
     let first = deflate(&pool, &[b"the same words, the same words"]);
     assert_eq!(deflate(&pool, &[b"the same words, the same words"]), first);
-    assert_eq!(lock(&pool.deflaters).idle.len(), 1);
+    assert_eq!(pool.deflaters.lock().idle.len(), 1);
 }
 
 #[test]
@@ -90,7 +90,7 @@ fn relay_12_garbage_is_refused_and_its_state_not_kept() {
     ] {
         assert!(pool.inflate(garbage, 1 << 16).is_err(), "{garbage:x?}");
     }
-    assert_eq!(lock(&pool.inflaters).len(), 0);
+    assert_eq!(pool.inflaters.lock().len(), 0);
 }
 
 #[test]
@@ -109,7 +109,7 @@ fn relay_12_the_pool_keeps_a_bounded_number_of_states() {
             scope.spawn(|| deflate(&pool, &[b"x"]));
         }
     });
-    assert!(lock(&pool.deflaters).idle.len() <= KEPT);
+    assert!(pool.deflaters.lock().idle.len() <= KEPT);
 }
 
 const BROWSER: Agreement = Agreement {
@@ -277,7 +277,7 @@ fn relay_120_a_burst_shares_its_context_until_others_need_it() {
     };
     assert!(after(&mut client, KEPT - 1) < alone - 100);
     assert_eq!(after(&mut client, KEPT), alone);
-    assert_eq!(lock(&pool.deflaters).idle.len(), KEPT);
+    assert_eq!(pool.deflaters.lock().idle.len(), KEPT);
 
     client.get(&event(2, &[], "", true), false);
     assert_eq!(

@@ -1,0 +1,48 @@
+//! The reasons why a backup or a restore fails.
+
+use std::{io, path::PathBuf};
+
+use esker_relay::ServiceError;
+use esker_support::format::bytes;
+
+pub type Result<T, E = BackupError> = std::result::Result<T, E>;
+
+#[derive(Debug, thiserror::Error)]
+pub enum BackupError {
+    #[error("cannot use {}", .0.display())]
+    Folder(PathBuf, #[source] io::Error),
+    #[error("cannot open {}", .0.display())]
+    Open(PathBuf, #[source] esker_db_sqlite::Error),
+    #[error("it would take {} of the {} that are free, which leaves the store little room to grow", bytes(*.size), bytes(*.free))]
+    NoRoom { size: u64, free: u64 },
+    #[error("cannot copy the uploaded files to {}", .0.display())]
+    Uploads(PathBuf, #[source] ServiceError),
+    #[error(
+        "the store has uploaded files, but this build cannot store files; rebuild with `--features media`"
+    )]
+    UploadsUnsupported,
+    #[error("that is no backup of Esker; for an export, use `esker import`")]
+    NotABackup,
+    #[error("the backup has neither events nor queues")]
+    Empty,
+    #[error("the backup is damaged ({0}); try an older one")]
+    Damaged(String),
+    #[error("cannot copy the backup")]
+    Copy(#[source] esker_db_sqlite::Error),
+    #[error("the restored store could not be written completely, so nothing was changed; is the disk full?")]
+    Incomplete,
+    #[error("the store is in use by {0}; stop that first, or use --merge to bring back only what is missing")]
+    InUse(String),
+    #[error("nothing was changed")]
+    Unchanged(#[source] Box<Self>),
+    #[error(transparent)]
+    Relay(#[from] ServiceError),
+    #[error(transparent)]
+    Database(#[from] esker_db_sqlite::Error),
+    #[error(transparent)]
+    Events(#[from] esker_events_api::Error),
+    #[error(transparent)]
+    Coordination(#[from] esker_coord::Error),
+    #[error(transparent)]
+    Io(#[from] io::Error),
+}

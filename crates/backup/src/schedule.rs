@@ -1,0 +1,312 @@
+//! The backups that a running relay makes of its SQLite store (RELAY-106).
+//!
+//! They are numbered, so that a wrong clock cannot make a good one look like the oldest. Each name has the id of its store, so that
+//! the backups of an empty store cannot replace those of a lost one.
+
+use std::{
+    fs, io,
+    path::{Path, PathBuf},
+    sync::{
+        Arc, OnceLock,
+        atomic::{AtomicBool, Ordering::Relaxed},
+    },
+    time::{Duration, SystemTime},
+};
+
+use esker_coord::{Clock, engine::with_sources};
+use esker_db_sqlite::{
+    Database,
+    internal::{disk, store_id},
+};
+use esker_relay::{
+    Builder, Service,
+    internal::{Finding, Level, with_probe},
+};
+use esker_support::{
+    files::{create_private_folder, flush_name},
+    format::{duration, time},
+};
+use parking_lot::Mutex;
+use tokio::time::sleep;
+
+use crate::{
+    BackupError, Result, is_intact,
+    uploads::{FileCounts, add_media, media_folder},
+};
+
+/// The name of the line in the health report.
+pub const CHECK: &str = "backup";
+
+/// The end of a name until the events are verified, and that of a backup with damaged ones.
+const UNVERIFIED: &str = ".unverified";
+const DAMAGED: &str = "-damaged.db";
+
+/// The longest pause between two looks at the clock, and before another attempt.
+const POLL_INTERVAL: Duration = Duration::from_mins(1);
+const RETRY_INTERVAL: Duration = Duration::from_hours(1);
+
+/// The free space that a backup must leave, unless half the size of the store is more.
+const MIN_FREE_BYTES: u64 = 256 << 20;
+
+pub struct BackupSchedule {
+    pub folder: PathBuf,
+    pub interval: Duration,
+    /// The number of intact backups that are kept.
+    pub keep: usize,
+    /// The folder of the store's uploaded files.
+    pub media: Option<PathBuf>,
+}
+
+struct BackupService {
+    schedule: BackupSchedule,
+    /// The beginning of each name.
+    prefix: String,
+    /// The part of a name that tells the store, once it is read.
+    id: OnceLock<String>,
+    /// The reason why the last attempt has failed.
+    failure: Mutex<Option<String>>,
+    /// True if the last backup of this process lacks uploaded files.
+    lacks_files: AtomicBool,
+}
+
+/// A file with the name of a backup.
+struct NamedFile {
+    number: u64,
+    /// The id of its store.
+    id: String,
+    /// The rest of the name.
+    end: String,
+    path: PathBuf,
+}
+
+struct BackupFile {
+    number: u64,
+    path: PathBuf,
+    made: SystemTime,
+    is_damaged: bool,
+    is_own: bool,
+}
+
+/// Removes a file or a folder, if it exists.
+fn remove(path: &Path) -> io::Result<()> {
+    match path.symlink_metadata() {
+        Ok(found) if found.is_dir() => fs::remove_dir_all(path),
+        Ok(_) => fs::remove_file(path),
+        Err(_) => Ok(()),
+    }
+}
+
+fn has_room(free: u64, size: u64) -> bool {
+    free.saturating_sub(size) >= MIN_FREE_BYTES.max(size / 2)
+}
+
+impl BackupSchedule {
+    /// Gives a relay the service that makes the backups, and its line of the health report.
+    pub fn add_to(self, builder: Builder, database: Database) -> Builder {
+        let name = database.path().file_name().unwrap_or_default().to_string_lossy();
+        let backups = Arc::new(BackupService {
+            schedule: self,
+            prefix: format!("{}-", name.strip_suffix(".db").unwrap_or(&name)),
+            id: OnceLock::new(),
+            failure: Mutex::default(),
+            lacks_files: AtomicBool::default(),
+        });
+        let reported = Arc::clone(&backups);
+        let service = Service::on_leader("backups", move |_| Arc::clone(&backups).run(database.clone()));
+        with_probe(builder.service(service), move || reported.check())
+    }
+}
+
+impl BackupService {
+    fn files(&self) -> io::Result<Vec<NamedFile>> {
+        let parse = |file: fs::DirEntry| {
+            let name = file.file_name().into_string().ok()?;
+            let (number, rest) = name
+                .strip_prefix(&self.prefix)?
+                .split_once('-')
+                .filter(|(number, _)| number.len() >= 6)?;
+            let (id, end) = rest.get("2026-12-29-".len()..)?.split_at_checked(8)?;
+            Some(NamedFile {
+                number: number.parse().ok()?,
+                id: id.to_owned(),
+                end: end.to_owned(),
+                path: file.path(),
+            })
+        };
+        match fs::read_dir(&self.schedule.folder) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(Vec::new()),
+            files => files?.filter_map(|file| file.map(parse).transpose()).collect(),
+        }
+    }
+
+    /// The newest first.
+    fn list(&self) -> io::Result<Vec<BackupFile>> {
+        let mut backups = Vec::new();
+        for NamedFile {
+            number,
+            id,
+            end,
+            path,
+        } in self.files()?
+        {
+            if [".db", DAMAGED].contains(&&*end) {
+                let made = fs::metadata(&path).and_then(|file| file.modified());
+                let (is_damaged, is_own) = (end == DAMAGED, self.id.get().is_none_or(|own| *own == id));
+                backups.extend(made.map(|made| BackupFile {
+                    number,
+                    path,
+                    made,
+                    is_damaged,
+                    is_own,
+                }));
+            }
+        }
+        backups.sort_unstable_by_key(|backup| std::cmp::Reverse(backup.number));
+        Ok(backups)
+    }
+
+    async fn run(self: Arc<Self>, database: Database) -> Result<(), esker_relay::ServiceError> {
+        loop {
+            let done = self.back_up_if_due(&database).await;
+            let failure = done.as_ref().err().map(|error| with_sources(error));
+            if let Some(error) = &failure {
+                tracing::error!(error, "no backup was made");
+            }
+            *self.failure.lock() = failure;
+            sleep(done.unwrap_or(self.schedule.interval.min(RETRY_INTERVAL))).await;
+        }
+    }
+
+    /// Returns the pause until the next call.
+    async fn back_up_if_due(&self, database: &Database) -> Result<Duration> {
+        let failed = |error| BackupError::Folder(self.schedule.folder.clone(), error);
+        let id = store_id(database).await?;
+        let id = self.id.get_or_init(|| format!("{id:08x}"));
+        let newest = self.remove_old().map_err(failed)?;
+        // One that is dated ahead shows that the clock was wrong.
+        let age = newest.as_ref().and_then(|newest| newest.made.elapsed().ok());
+        if let Some(left) = age.and_then(|age| self.schedule.interval.checked_sub(age)) {
+            return Ok(left.min(POLL_INTERVAL));
+        }
+        create_private_folder(&self.schedule.folder).map_err(failed)?;
+        flush_name(&self.schedule.folder)?;
+        let (free, size) = (disk(&self.schedule.folder)?.free, database.disk_bytes());
+        if !has_room(free, size) {
+            return Err(BackupError::NoRoom { size, free });
+        }
+        let number = self.list()?.first().map_or(1, |newest| newest.number + 1);
+        let today = time(Clock::system().now());
+        let named = |end: &str| {
+            self.schedule
+                .folder
+                .join(format!("{}{number:06}-{today:.10}-{id}{end}", self.prefix))
+        };
+        // The copy stops when this future is dropped.
+        let running = Arc::new(());
+        let is_running = Arc::downgrade(&running);
+        database
+            .back_up(&named(UNVERIFIED), move |_| is_running.strong_count() > 0)
+            .await?;
+        let file = named(if is_intact(&named(UNVERIFIED)).await? {
+            ".db"
+        } else {
+            DAMAGED
+        });
+        // On another disk, the files that the last backup has need no room again.
+        let earlier = newest
+            .filter(|_| self.schedule.media.is_some())
+            .map(|newest| media_folder(&newest.path));
+        let sources: Vec<_> = self.schedule.media.iter().cloned().chain(earlier).collect();
+        let unverified = media_folder(&named(UNVERIFIED));
+        let FileCounts { missing, .. } = add_media(&named(UNVERIFIED), &sources, &unverified).await?;
+        self.lacks_files.store(missing > 0, Relaxed);
+        if missing > 0 {
+            tracing::warn!(
+                missing,
+                "the backup lacks some uploaded files; unless they were deleted just now, run `esker check`"
+            );
+        }
+        if unverified.exists() {
+            remove(&media_folder(&file))?;
+            fs::rename(unverified, media_folder(&file))?;
+        }
+        fs::rename(named(UNVERIFIED), &file)?;
+        flush_name(&file)?;
+        tracing::info!(file = %file.display(), "made a backup");
+        self.remove_old().map_err(failed)?;
+        Ok(self.schedule.interval.min(POLL_INTERVAL))
+    }
+
+    /// Removes unfinished backups and those beyond the number, and returns the newest. A damaged one replaces no intact one.
+    fn remove_old(&self) -> io::Result<Option<BackupFile>> {
+        for file in self.files()? {
+            if file.end.starts_with(UNVERIFIED) {
+                remove(&file.path)?;
+            }
+        }
+        let (mut backups, mut intact) = (self.list()?, 0);
+        backups.retain(|backup| backup.is_own);
+        for (index, backup) in backups.iter().enumerate() {
+            intact += usize::from(!backup.is_damaged);
+            if intact > self.schedule.keep || backup.is_damaged && index > 0 {
+                remove(&media_folder(&backup.path))?;
+                remove(&backup.path)?;
+            }
+        }
+        Ok(backups.into_iter().next())
+    }
+
+    fn check(&self) -> Finding {
+        let (own, others): (Vec<_>, Vec<_>) = self
+            .list()
+            .unwrap_or_default()
+            .into_iter()
+            .partition(|backup| backup.is_own);
+        let newest = own.into_iter().next();
+        let age = newest
+            .as_ref()
+            .map(|newest| newest.made.elapsed().unwrap_or_default());
+        let found = format!(
+            "the last one is {} old",
+            duration(age.unwrap_or_default().as_secs().cast_signed())
+        );
+        let finding = match (self.failure.lock().as_ref(), &newest) {
+            (Some(failure), _) => Level::Problem
+                .of(CHECK, format!("none was made: {}", failure.replace('\n', " ")))
+                .remedy("see that `backup.folder` has room and belongs to the relay's user, or run `esker check` for damage; the relay tries again within an hour"),
+            (None, Some(BackupFile { is_damaged: true, .. })) => {
+                Level::Problem.of(CHECK, "the last one has damaged events, so the older ones are kept").remedy("run `esker check`")
+            }
+            (None, _) if !others.is_empty() => Level::Warning
+                .of(CHECK, format!("{} is the backup of another store, which may have been lost", others[0].path.display()))
+                .remedy("bring it back with `esker restore`, or remove that store's backups"),
+            (None, Some(_)) if self.lacks_files.load(Relaxed) => Level::Warning
+                .of(CHECK, "the last one lacks some uploaded files")
+                .remedy("run `esker check`; if it finds nothing, they were deleted during the backup"),
+            (None, Some(_)) if age > Some(self.schedule.interval + RETRY_INTERVAL) => Level::Warning.of(CHECK, found).remedy("the relay's log names the cause"),
+            (None, Some(_)) => Level::Ok.of(CHECK, found),
+            (None, None) => Level::Ok.of(CHECK, "the first one is being made"),
+        };
+        let made = newest.and_then(|newest| newest.made.duration_since(SystemTime::UNIX_EPOCH).ok());
+        finding.gauge(
+            "esker_backup_timestamp_seconds",
+            "The time of the last backup, or 0.",
+            made.unwrap_or_default().as_secs(),
+        )
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{MIN_FREE_BYTES, has_room};
+
+    #[test]
+    fn relay_106_a_backup_leaves_the_store_room_to_grow() {
+        assert!(has_room(MIN_FREE_BYTES + 10, 10) && !has_room(MIN_FREE_BYTES + 9, 10));
+        assert!(
+            has_room(6 * MIN_FREE_BYTES, 4 * MIN_FREE_BYTES)
+                && !has_room(6 * MIN_FREE_BYTES - 1, 4 * MIN_FREE_BYTES)
+        );
+        assert!(!has_room(5, 10));
+    }
+}

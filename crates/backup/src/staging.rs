@@ -1,0 +1,99 @@
+//! The files of a restore. The backup is prepared in a copy, so the store is either the present or the restored one.
+
+use std::{
+    fs::{self, File},
+    io,
+    path::{Path, PathBuf},
+};
+
+use esker_db_sqlite::{
+    Database, Error, Options,
+    internal::{note_path, store_files},
+};
+use esker_support::files::{copy_access, flush_name, unless_missing};
+use tempfile::TempDir;
+
+use crate::{BackupError, Result};
+
+/// A verified copy of a backup. Dropping it removes the copy.
+pub(super) struct StagedCopy {
+    pub(super) file: PathBuf,
+    _folder: TempDir,
+}
+
+impl StagedCopy {
+    /// Copies a backup to the disk of the store.
+    pub(super) async fn copy(backup: &Path, store: &Path, mut options: Options) -> Result<Self> {
+        let store = std::path::absolute(store)?;
+        let parent = store.parent().unwrap_or(&store);
+        let folder = tempfile::Builder::new()
+            .prefix(".esker-restore-")
+            .tempdir_in(parent);
+        let folder = folder.map_err(|error| BackupError::Folder(parent.to_owned(), error))?;
+        options.read_only = true;
+        let database = Database::open(backup, options, &[]).map_err(|error| match error {
+            Error::NotADatabase(_) | Error::ForeignFile { .. } => BackupError::NotABackup,
+            _ => BackupError::Open(backup.to_owned(), error),
+        })?;
+        let file = folder.path().join("esker.db");
+        let copied = database.back_up(&file, |_| true).await;
+        database.close().await;
+        copied.map_err(|error| match error {
+            Error::DamagedCopy(problem) => BackupError::Damaged(problem),
+            Error::NoTables(_) => BackupError::NotABackup,
+            _ => BackupError::Copy(error),
+        })?;
+        Ok(Self {
+            file,
+            _folder: folder,
+        })
+    }
+
+    /// Lets its counters jump beyond those of a store, whatever the clock says.
+    pub(super) fn follow(&self, store: &Path) -> io::Result<()> {
+        unless_missing(fs::copy(note_path(store), note_path(&self.file))).map(drop)
+    }
+
+    /// Makes it the store, and returns the new name of the present one.
+    pub(super) fn swap(self, store: &Path) -> Result<Option<PathBuf>> {
+        let [staged, staged_log, _] = store_files(&self.file);
+        if staged_log.metadata().is_ok_and(|log| log.len() > 0) {
+            return Err(BackupError::Incomplete);
+        }
+        let ([database, log, index], note) = (store_files(store), note_path(&self.file));
+        if let Ok(present) = database.metadata() {
+            for file in [&staged, &note] {
+                unless_missing(
+                    File::options()
+                        .write(true)
+                        .open(file)
+                        .and_then(|file| copy_access(&file, &present)),
+                )?;
+            }
+        }
+        File::options().write(true).open(&staged)?.sync_all()?;
+        let is_free = |name: &PathBuf| {
+            store_files(name)
+                .iter()
+                .all(|file| file.symlink_metadata().is_err())
+        };
+        let aside = (1..=u32::MAX)
+            .map(|number| store.with_added_extension(format!("before-restore-{number}")))
+            .find(is_free);
+        let aside = aside.filter(|_| database.exists() || log.exists());
+        if let Some(aside) = &aside {
+            // With a link, there is a store at every moment.
+            for (file, name) in [&database, &log].into_iter().zip(store_files(aside)) {
+                unless_missing(fs::hard_link(file, &name).or_else(|_| fs::rename(file, &name)))?;
+            }
+            flush_name(aside)?;
+        }
+        unless_missing(fs::remove_file(log))?;
+        unless_missing(fs::remove_file(index))?;
+        flush_name(store)?;
+        fs::rename(staged, &database)?;
+        unless_missing(fs::rename(note, note_path(store)))?;
+        flush_name(store)?;
+        Ok(aside)
+    }
+}

@@ -1,0 +1,94 @@
+//! The uploaded files, which follow their store through backups, restores and copies (RELAY-147).
+
+use std::path::{Path, PathBuf};
+
+use esker_events_api::EventStore;
+pub use esker_relay::internal::FileCounts;
+
+use crate::{BackupError, Result, open_events};
+
+/// The reason for which files go to another folder.
+#[derive(Clone, Copy, PartialEq)]
+pub enum Transfer {
+    /// Backups and copies are made often, so they compare only sizes.
+    Copy,
+    /// Compares hashes too.
+    Restore,
+    /// Also leaves room for the events of the running relay.
+    Merge,
+}
+
+/// The usual folder for the uploaded files of a SQLite file, which may be a backup.
+pub fn media_folder(file: &Path) -> PathBuf {
+    esker_db_sqlite::internal::with_suffix(file, "-media")
+}
+
+pub fn free_space(path: &Path) -> Option<u64> {
+    Some(esker_db_sqlite::internal::disk(path).ok()?.free)
+}
+
+/// Gives a folder the files of a store. Without sources, it only counts them. If the files must belong to a
+/// `user`, those of others are copied, since a hard link keeps its owner.
+#[cfg(feature = "media")]
+pub async fn mirror(
+    store: &dyn EventStore,
+    sources: &[PathBuf],
+    folder: &Path,
+    user: Option<u32>,
+    transfer: Transfer,
+) -> Result<FileCounts> {
+    use esker_relay::internal::{FileMirror, Folder};
+
+    let may_link = move |file: &Path| {
+        user.is_none_or(|user| {
+            file.metadata()
+                .is_ok_and(|found| esker_support::files::file_status(&found).user == user)
+        })
+    };
+    let mirror = FileMirror {
+        folder: Folder {
+            path: folder.to_owned(),
+            free_space: if transfer == Transfer::Merge {
+                free_space
+            } else {
+                |_| None
+            },
+        },
+        sources: sources.to_vec(),
+        verifies: transfer != Transfer::Copy,
+        may_link: Box::new(may_link),
+    };
+    let counts = mirror.fill(store).await;
+    counts.map_err(|error| BackupError::Uploads(folder.to_owned(), error))
+}
+
+#[cfg(not(feature = "media"))]
+pub async fn mirror(
+    store: &dyn EventStore,
+    _sources: &[PathBuf],
+    _folder: &Path,
+    _user: Option<u32>,
+    _transfer: Transfer,
+) -> Result<FileCounts> {
+    let files = store
+        .log()
+        .states_after("media.file.".into(), String::new())
+        .await?;
+    let counts = files.is_empty().then(FileCounts::default);
+    counts.ok_or(BackupError::UploadsUnsupported)
+}
+
+/// Gives a backup's uploaded files a folder. There are no sources if the files are in a bucket.
+pub async fn add_media(backup: &Path, sources: &[PathBuf], folder: &Path) -> Result<FileCounts> {
+    if sources.is_empty() {
+        return Ok(FileCounts::default());
+    }
+    let store = match open_events(backup).await {
+        // A store without events, or of an older version, does not open.
+        Err(_) if !sources.iter().any(|source| source.is_dir()) => return Ok(FileCounts::default()),
+        store => store?,
+    };
+    let mirrored = mirror(&store, sources, folder, None, Transfer::Copy).await;
+    store.close().await;
+    mirrored
+}

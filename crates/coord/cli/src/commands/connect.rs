@@ -1,0 +1,32 @@
+//! `esker connect`: lets a program use the store through the worker protocol, on standard input and output.
+
+use esker_coord::Clock;
+
+use crate::{
+    context::Context,
+    exit::Exit,
+    store::{self, Access},
+};
+
+/// Arguments of `connect`.
+#[derive(Debug, clap::Args)]
+#[command(after_help = "\
+The packages for Python and Node start this command when they need it. It answers requests until its standard input \
+ends; docs/reference/protocol.md has the messages.
+
+Example:
+  echo 'r1 {\"notify\":{\"channel\":\"news\"}}' | esker connect --store app.db")]
+pub struct Connect {
+    /// For tests: the store's clock stands still until the program moves it
+    #[arg(long)]
+    manual_clock: bool,
+}
+
+/// Runs the command.
+pub(crate) async fn run(context: Context, args: Connect) -> anyhow::Result<Exit> {
+    let clock = args.manual_clock.then(|| Clock::manual(Clock::system().now()));
+    let store = store::open(&context, Access::Create, clock.clone()).await?;
+    esker_protocol::internal::serve(&store, clock.as_ref()).await;
+    store.close().await;
+    Ok(Exit::Done)
+}

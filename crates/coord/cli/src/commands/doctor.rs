@@ -1,0 +1,139 @@
+//! `doctor`: checks an app's job database (CI-09). `esker doctor` uses the modules for a relay too.
+
+pub mod clock;
+mod finding;
+#[cfg(feature = "postgres")]
+pub mod postgres;
+
+use esker_coord::{Controls, Inspection, Location, inspection::QueueInspection};
+use esker_db_api::internal::versions::Need;
+
+pub use self::finding::{Check, Finding, Status, report};
+use super::migrate::versions;
+use crate::{
+    context::Context,
+    exit::Exit,
+    format::{counted, duration},
+    program::with_own_name,
+    store::{self, Access},
+};
+
+const TABLES: Check = Check("tables");
+const QUEUES: Check = Check("queues");
+const SCHEDULES: Check = Check("schedules");
+
+/// The seconds for which a ready job may wait without a warning.
+const LONG_WAIT: i64 = 300;
+
+/// Runs the command.
+pub async fn run(context: &Context) -> anyhow::Result<Exit> {
+    let checking = async {
+        let mut findings = match examine(context).await {
+            Ok(findings) => findings,
+            Err(error) => vec![
+                TABLES
+                    .problem(format!("{error:#}"))
+                    .remedy("name your app's database with --store or ESKER_STORE"),
+            ],
+        };
+        #[cfg(feature = "postgres")]
+        if let Location::Postgres(url) = &context.location {
+            findings.extend(postgres::check(url, &[], "esker migrate").await);
+        }
+        for finding in &mut findings {
+            finding.remedy = finding.remedy.as_deref().map(with_own_name);
+        }
+        report(findings, context.json)
+    };
+    context.interruptible(Box::pin(checking)).await
+}
+
+async fn examine(context: &Context) -> anyhow::Result<Vec<Finding>> {
+    if let Location::Sqlite { path, .. } = &context.location {
+        store::ensure_exists(path, "")?;
+    }
+    let upgrades = match &context.location {
+        #[cfg(feature = "postgres")]
+        Location::Postgres(_) => esker_coord::postgres::SCHEMA.upgrades,
+        _ => esker_coord::sqlite::SCHEMA.upgrades,
+    };
+    // Opening the store would create or upgrade its tables.
+    let versions = versions(context).await?;
+    if versions.of("coord") == 0 || matches!(versions.need("coord", upgrades), Need::Upgrade(_)) {
+        let outdated =
+            TABLES.problem("they are missing or from an older release, so the queues were not checked");
+        return Ok(vec![outdated.remedy("run `esker migrate`")]);
+    }
+    let store = store::open(context, Access::Read, None).await?;
+    let read = tokio::try_join!(store.inspect(), store.controls());
+    store.close().await;
+    let (found, controls) = read?;
+    let mut findings = vec![TABLES.ok("they are up to date")];
+    let warnings = |queue: &QueueInspection| queue_warnings(queue, controls.of_queue(&queue.name).paused);
+    findings.extend(found.queues.iter().flat_map(warnings));
+    if !findings.iter().any(Finding::needs_attention) {
+        let queues = counted(found.queues.len() as u64, "queue");
+        findings.push(QUEUES.ok(format!("{queues}, without dead or overdue jobs")));
+    }
+    findings.push(schedules(&found, &controls));
+    Ok(findings)
+}
+
+fn queue_warnings(queue: &QueueInspection, is_paused: bool) -> Vec<Finding> {
+    let name = &queue.name;
+    let mut warnings = Vec::new();
+    if let Some(wait @ LONG_WAIT..) = queue.oldest_ready_s {
+        let remedy = match queue.running {
+            _ if is_paused => "the queue is paused; `esker queue resume QUEUE` resumes it",
+            0 => "none of its jobs is running; start a worker for this queue",
+            _ => "add workers, or raise the queue's limits with `esker queue configure`",
+        };
+        let found = format!("a job in `{name}` has been ready for {}", duration(wait));
+        warnings.push(QUEUES.warning(found).remedy(remedy));
+    }
+    if queue.dead > 0 {
+        let found = format!("`{name}` has {}", counted(queue.dead, "dead job"));
+        let remedy = "`esker queue dead QUEUE` shows the errors, and `esker queue redrive` retries the jobs";
+        warnings.push(QUEUES.warning(found).remedy(remedy));
+    }
+    warnings
+}
+
+fn schedules(found: &Inspection, controls: &Controls) -> Finding {
+    let mut names = found.schedules.iter().map(|schedule| &schedule.name);
+    if names.all(|name| controls.paused_schedules.contains(name)) {
+        SCHEDULES.skipped("no schedule is active")
+    } else if found.scheduler().is_some() {
+        SCHEDULES.ok("a process is running them")
+    } else {
+        SCHEDULES
+            .warning("no process is running them")
+            .remedy("start your app's worker, or `esker schedule run`")
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{QueueInspection, queue_warnings};
+
+    #[test]
+    fn ci_09_a_wait_of_five_minutes_is_reported_with_its_likely_cause() {
+        let remedy = |wait, running, is_paused| {
+            let queue = QueueInspection {
+                name: "mails".into(),
+                ready: 1,
+                scheduled: 0,
+                running,
+                dead: 0,
+                oldest_ready_s: Some(wait),
+            };
+            queue_warnings(&queue, is_paused)
+                .pop()
+                .map(|finding| finding.remedy.unwrap())
+        };
+        assert_eq!(remedy(299, 0, false), None);
+        assert!(remedy(300, 0, false).unwrap().contains("start a worker"));
+        assert!(remedy(300, 1, false).unwrap().contains("add workers"));
+        assert!(remedy(300, 0, true).unwrap().contains("paused"));
+    }
+}

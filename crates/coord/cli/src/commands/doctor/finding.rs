@@ -1,0 +1,72 @@
+//! The result of a check.
+
+pub use esker_support::finding::{Finding, Level as Status};
+use serde_json::json;
+
+use crate::{
+    exit::Exit,
+    output::{self, printable},
+    secrets::hide,
+};
+
+/// A check, by its name.
+#[derive(Debug, Clone, Copy)]
+pub struct Check(pub &'static str);
+
+impl Check {
+    pub fn needs_linux(self) -> Finding {
+        self.skipped("this check needs Linux")
+    }
+
+    pub fn ok(self, found: impl AsRef<str>) -> Finding {
+        self.ends(Status::Ok, found)
+    }
+
+    pub fn warning(self, found: impl AsRef<str>) -> Finding {
+        self.ends(Status::Warning, found)
+    }
+
+    pub fn problem(self, found: impl AsRef<str>) -> Finding {
+        self.ends(Status::Problem, found)
+    }
+
+    pub fn skipped(self, reason: impl AsRef<str>) -> Finding {
+        self.ends(Status::Skipped, reason)
+    }
+
+    pub fn ends(self, status: Status, found: impl AsRef<str>) -> Finding {
+        status.of(self.0, found.as_ref())
+    }
+}
+
+/// Prints the findings without secrets, since people paste them into bug reports.
+pub fn report(mut findings: Vec<Finding>, json: bool) -> anyhow::Result<Exit> {
+    for finding in &mut findings {
+        finding.found = hide(&finding.found);
+        finding.remedy = finding.remedy.as_deref().map(hide);
+    }
+    let count = |status| findings.iter().filter(|finding| finding.status == status).count();
+    let problems = count(Status::Problem);
+    if json {
+        output::line(json!({ "checks": findings, "problems": problems }))?;
+    } else {
+        findings.iter().try_for_each(print)?;
+        output::line(format_args!(
+            "\nok: {}, warnings: {}, problems: {problems}, skipped: {}",
+            count(Status::Ok),
+            count(Status::Warning),
+            count(Status::Skipped)
+        ))?;
+    }
+    Ok(if problems == 0 { Exit::Done } else { Exit::Failed })
+}
+
+fn print(finding: &Finding) -> std::io::Result<()> {
+    let status = format!("{:?}", finding.status).to_lowercase();
+    output::line(printable(&format!(
+        "{status:8} {:15} {}",
+        finding.check, finding.found
+    )))?;
+    let mut remedy = finding.remedy.iter();
+    remedy.try_for_each(|remedy| output::line(format_args!("{:25}-> {}", "", printable(remedy))))
+}

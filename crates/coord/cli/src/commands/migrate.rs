@@ -1,0 +1,181 @@
+//! `esker migrate`: creates or upgrades a store's tables, or prints the SQL that does (DB-29).
+
+use std::time::Duration;
+
+use esker_coord::Location;
+use esker_db_api::internal::versions::Versions;
+use serde_json::{Map, json};
+
+use crate::{
+    context::Context,
+    exit::{Exit, Usage},
+    output,
+    store::{self, Access},
+};
+
+/// Arguments of `migrate`.
+#[derive(Debug, clap::Args)]
+#[command(after_help = "\
+Programs migrate a store when they open it, unless its URL has `migrate=false`. Then run this at each deploy, as a \
+role that may change tables. It covers queues, streams, locks and schedules, and the events if the store has any.
+
+Examples:
+  esker migrate --store 'sqlite:app.db?adopt=true'
+  esker migrate --store postgres://owner@db/app --grant app
+  esker migrate --store postgres://owner@db/app --sql > upgrade.sql
+  esker migrate --store postgres://db/app --sql --fresh > install.sql")]
+pub struct Migrate {
+    /// Print the SQL that the store lacks, and change nothing
+    #[arg(long, conflicts_with = "events")]
+    sql: bool,
+    /// Print the SQL for an empty database, without connecting
+    #[arg(long, requires = "sql")]
+    fresh: bool,
+    /// Let this role use the tables, on PostgreSQL; may be repeated
+    #[arg(long, value_name = "ROLE", value_parser = clap::builder::NonEmptyStringValueParser::new())]
+    grant: Vec<String>,
+    /// Also create the tables of a relay's events
+    #[arg(long)]
+    events: bool,
+}
+
+/// Runs the command.
+pub(crate) async fn run(mut context: Context, args: Migrate) -> anyhow::Result<Exit> {
+    match &mut context.location {
+        Location::Postgres(text) => *text = text.replace("migrate=false", "migrate=true"),
+        Location::Sqlite { options, .. } if args.grant.is_empty() => {
+            *options = options.replace("migrate=false", "migrate=true");
+        }
+        Location::Sqlite { .. } => return Err(Usage("SQLite has no roles; leave out --grant".into()).into()),
+        Location::Memory => {
+            return Err(Usage("a store in memory has no tables; name one with --store".into()).into());
+        }
+    }
+    let location = &context.location;
+    let before = if args.fresh {
+        Versions::default()
+    } else {
+        versions(&context).await?
+    };
+    if args.sql {
+        let script = script(location, &before, &args.grant)?;
+        if before.of("events") > 0 {
+            eprintln!("this leaves out the tables of events; `esker migrate` without --sql upgrades them");
+        }
+        if context.json {
+            output::line(json!({ "sql": script }))?;
+        } else if script.is_empty() {
+            let which = if before.of("events") > 0 {
+                " of coordination"
+            } else {
+                ""
+            };
+            output::line(format_args!("-- Esker's tables{which} are up to date."))?;
+        } else {
+            let is_file = matches!(location, Location::Sqlite { .. });
+            let before = if is_file {
+                ", after `PRAGMA journal_mode = WAL`"
+            } else {
+                ""
+            };
+            output::line(format_args!(
+                "-- Creates or upgrades Esker's tables. Run it in one transaction{before}.\n{script}"
+            ))?;
+        }
+        return Ok(Exit::Done);
+    }
+
+    #[cfg(feature = "postgres")]
+    if let Location::Postgres(url) = location
+        && let Some(role) = esker_db_postgres::internal::Migrator::new(url)?
+            .unknown_role(&args.grant)
+            .await?
+    {
+        return Err(Usage(format!(
+            "there is no role `{}`; nothing was changed",
+            output::printable(&role)
+        ))
+        .into());
+    }
+    let has_events = args.events || before.of("events") > 0;
+    match &context.relay {
+        Some(relay) if has_events => relay.migrate(location.clone()).await?,
+        None if args.events => {
+            anyhow::bail!(Usage("only the program `esker` has the tables of events".into()))
+        }
+        _ => store::open(&context, Access::Announce, None).await?.close().await,
+    }
+    #[cfg(feature = "postgres")]
+    if let Location::Postgres(url) = location {
+        esker_db_postgres::internal::Migrator::new(url)?
+            .finish(&[esker_coord::postgres::SCHEMA], &args.grant)
+            .await?;
+    }
+    report(&before, &versions(&context).await?, &context)?;
+    Ok(Exit::Done)
+}
+
+/// The versions of the store's tables. Reading them changes nothing.
+pub async fn versions(context: &Context) -> anyhow::Result<Versions> {
+    match &context.location {
+        Location::Sqlite { path, options } if path.exists() => {
+            let database = store::open_whole(path, options, context.sqlite.clone())?;
+            let read = |snapshot: &mut esker_db_sqlite::Snapshot<'_>| {
+                Ok::<_, esker_db_sqlite::Error>(esker_db_sqlite::internal::read_versions(
+                    snapshot.connection(),
+                )?)
+            };
+            let versions = database.read(Duration::MAX, read).await;
+            database.close().await;
+            Ok(versions?)
+        }
+        #[cfg(feature = "postgres")]
+        Location::Postgres(url) => {
+            let versions = esker_db_postgres::internal::Migrator::new(url)?.versions().await;
+            versions.map_err(|error| anyhow::Error::new(error).context(store::cannot_open_postgres(url)))
+        }
+        _ => Ok(Versions::default()),
+    }
+}
+
+fn script(location: &Location, found: &Versions, roles: &[String]) -> anyhow::Result<String> {
+    match location {
+        #[cfg(feature = "postgres")]
+        Location::Postgres(url) => {
+            let migrator = esker_db_postgres::internal::Migrator::new(url)?;
+            let mut statements = vec![migrator.script(found, &[esker_coord::postgres::SCHEMA])?];
+            statements.extend(roles.iter().flat_map(|role| migrator.grants(role)));
+            Ok(statements.join("\n"))
+        }
+        Location::Sqlite { .. } if roles.is_empty() => Ok(esker_db_sqlite::internal::script(
+            found,
+            &[esker_coord::sqlite::SCHEMA],
+        )?),
+        _ => anyhow::bail!("this build has no PostgreSQL support"),
+    }
+}
+
+fn report(before: &Versions, after: &Versions, context: &Context) -> anyhow::Result<()> {
+    let json = context.json;
+    let mut all = Map::new();
+    for (component, name) in [
+        ("coord", "queues, streams, locks and schedules"),
+        ("events", "events"),
+    ] {
+        let (from, to) = (before.of(component), after.of(component));
+        match (from, to) {
+            (_, 0) => {}
+            _ if component == "events" && context.relay.is_none() => {
+                eprintln!("the tables of events were left alone; the program `esker` upgrades them");
+            }
+            _ if json => drop(all.insert(component.to_owned(), json!({ "from": from, "to": to }))),
+            (0, _) => output::line(format_args!("{name}: created at version {to}"))?,
+            _ if from == to => output::line(format_args!("{name}: up to date at version {to}"))?,
+            _ => output::line(format_args!("{name}: upgraded from version {from} to {to}"))?,
+        }
+    }
+    if json {
+        output::line(json!(all))?;
+    }
+    Ok(())
+}

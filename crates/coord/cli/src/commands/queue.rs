@@ -1,0 +1,352 @@
+//! `esker queue`: enqueues, shows and works on jobs, and controls their queues.
+
+mod jobs;
+mod repair;
+mod settings;
+mod show;
+mod work;
+
+use esker_coord::{NewJob, Payload, Phase, Queue, Repeat, SettingsChange, Start, Store};
+use esker_coord_api::internal::JobList;
+use esker_db_api::internal::parse_seconds;
+use esker_support::time::parse_time;
+use serde_json::json;
+
+use crate::{
+    context::Context,
+    exit::Exit,
+    job_options::JobOptions,
+    output::{self, printable},
+    payloads::Payloads,
+    store::{self, Access},
+    table, unknown_name,
+};
+
+/// Arguments of `queue`.
+#[derive(Debug, clap::Args)]
+#[command(after_help = "\
+--store selects the SQLite file or PostgreSQL database that holds the queues. An outbox is also a queue; \
+`queue list` shows its name.
+
+Examples:
+  esker queue list
+  esker queue enqueue mails '{\"to\":\"ada@example.com\"}' --delay 60
+  jq -c '.[]' jobs.json | esker queue enqueue mails --lines
+  esker queue work mails --exec ./send.py
+  esker queue configure mails --concurrency 20 --rate 100/1m
+  esker queue pause mails
+  esker queue jobs mails --state running
+  esker queue dead mails
+  esker queue dead __alkstore_outbox:hooks           dead jobs of an outbox
+  esker queue show mails 42
+  esker queue redrive mails 42                       or --all
+  esker queue redrive mails 42 --from charge         repeat from that step
+  esker queue list --store postgres://app@db/app --json | jq '.[].dead'")]
+pub struct QueueArgs {
+    #[command(subcommand)]
+    command: Command,
+}
+
+#[derive(Debug, clap::Subcommand)]
+enum Command {
+    /// List the queues and their job counts by state
+    List,
+    /// Enqueue jobs and print their ids
+    Enqueue(EnqueueArgs),
+    /// Run a program for each job, until Ctrl-C or SIGTERM
+    Work(work::Work),
+    /// Show or change a queue's limits, which bind all workers
+    Configure(settings::Configure),
+    /// Stop giving out jobs; those that run go on
+    Pause(QueueName),
+    /// Give out jobs again
+    Resume(QueueName),
+    /// List the jobs that are not dead, or those in one state
+    Jobs {
+        #[command(flatten)]
+        page: jobs::PageArgs,
+        /// ready, scheduled, running, dead, or done if the queue keeps those
+        #[arg(long, value_parser = jobs::list_named)]
+        state: Option<JobList>,
+    },
+    /// Show one job, its steps, and why it waits
+    Show(JobAddress),
+    /// Send a value to a job that waits for it, or correct one
+    Signal(repair::Signal),
+    /// Send a signal that may be repeated, and that a dead job keeps
+    Send(repair::Signal),
+    /// Start scheduled jobs now, which also ends a sleep
+    RunNow(JobIds),
+    /// List the dead jobs
+    Dead(jobs::PageArgs),
+    /// Make dead jobs pending again and reset their attempts
+    Redrive(repair::Redrive),
+    /// Delete all dead jobs
+    Purge(QueueName),
+    /// Delete jobs that are not dead, even if a worker has claimed them
+    Cancel {
+        #[command(flatten)]
+        jobs: JobIds,
+        /// Also cancel their children, and the children of those
+        #[arg(long)]
+        children: bool,
+    },
+    /// Mark expired jobs as dead, and delete dead jobs past their retention
+    Sweep(QueueName),
+}
+
+#[derive(Debug, clap::Args)]
+struct QueueName {
+    /// The queue
+    queue: String,
+}
+
+#[derive(Debug, clap::Args)]
+struct JobAddress {
+    /// The queue
+    queue: String,
+    /// The job's id
+    id: i64,
+}
+
+#[derive(Debug, clap::Args)]
+struct JobIds {
+    /// The queue
+    queue: String,
+    /// The jobs' ids
+    #[arg(value_name = "ID", required = true)]
+    ids: Vec<i64>,
+}
+
+#[derive(Debug, clap::Args)]
+#[command(override_usage = "esker queue enqueue [OPTIONS] <QUEUE> <PAYLOAD|--lines>")]
+struct EnqueueArgs {
+    /// The queue
+    queue: String,
+    #[command(flatten)]
+    payloads: Payloads,
+    /// The time until the job is ready, such as 90 (seconds) or 5m
+    #[arg(long, value_name = "DURATION", value_parser = parse_seconds::<i64>)]
+    delay: Option<i64>,
+    /// Time at which the job is ready: Unix seconds, or a date such as 2027-03-01T09:00+01:00 (UTC by default)
+    #[arg(long, value_name = "TIME", value_parser = parse_time, conflicts_with = "delay")]
+    run_at: Option<i64>,
+    /// Skip the job if another with this key waits for a worker, and print that job's id
+    #[arg(
+        long,
+        visible_alias = "unique-key",
+        value_name = "KEY",
+        conflicts_with = "lines"
+    )]
+    unique: Option<String>,
+    /// Run jobs with this key in order
+    #[arg(long, value_name = "KEY")]
+    serial: Option<String>,
+    /// The number of jobs with the serial key that may run at the same time [default: 1]
+    #[arg(long, value_name = "N", requires = "serial")]
+    serial_limit: Option<i64>,
+    #[command(flatten)]
+    options: JobOptions,
+}
+
+/// Runs the command.
+pub(crate) async fn run(context: Context, args: QueueArgs) -> anyhow::Result<Exit> {
+    let access = match args.command {
+        Command::Work(args) => return work::run(&context, args).await,
+        Command::Enqueue(_) => Access::Announce,
+        Command::List | Command::Show(_) | Command::Dead(_) | Command::Jobs { .. } => Access::Read,
+        _ => Access::Change,
+    };
+    store::run(&context, access, async |store| {
+        context
+            .interruptible(execute(store, args.command, &context))
+            .await
+    })
+    .await
+}
+
+async fn execute(store: &Store, command: Command, context: &Context) -> anyhow::Result<Exit> {
+    let json = context.json;
+    let queue = |name: &str| store.inspected_queue(name);
+    match command {
+        Command::List => list(store, json).await?,
+        Command::Work(_) => unreachable!("a worker opens the store itself"),
+        Command::Configure(args) => {
+            let (name, change) = args.read()?;
+            settings::change(store, &name, change, context).await?;
+        }
+        Command::Pause(args) => {
+            settings::change(store, &args.queue, SettingsChange::new().paused(true), context).await?;
+        }
+        Command::Resume(args) => {
+            settings::change(store, &args.queue, SettingsChange::new().paused(false), context).await?;
+        }
+        Command::Jobs { page, state } => jobs::list(store, page, state, json).await?,
+        Command::Signal(args) => repair::signal(store, args, false, json).await?,
+        Command::Send(args) => repair::signal(store, args, true, json).await?,
+        Command::RunNow(args) => {
+            let queue = queue(&args.queue)?;
+            let changed = BulkChange::each(&args.ids, async |id| queue.run_now(id).await).await?;
+            changed
+                .report(store, &args.queue, ("started", "scheduled"), json)
+                .await?;
+        }
+        Command::Enqueue(args) => {
+            let start = match (args.delay, args.run_at) {
+                (Some(delay), _) => Start::After(delay),
+                (None, Some(time)) => Start::At(time),
+                (None, None) => Start::Now,
+            };
+            let job = |payload| {
+                let mut job = args.options.job(payload).start(start);
+                if let Some(key) = &args.unique {
+                    job = job.unique(key, Repeat::Skip);
+                }
+                if let Some(key) = &args.serial {
+                    job = job.serial(key, args.serial_limit.unwrap_or(1));
+                }
+                job
+            };
+            enqueue(&queue(&args.queue)?, args.payloads, job).await?;
+        }
+        Command::Show(args) => show::show(store, &args.queue, args.id, json).await?,
+        Command::Dead(args) => jobs::list(store, args, Some(JobList::In(Phase::Dead)), json).await?,
+        Command::Redrive(args) => repair::redrive(store, args, json).await?,
+        Command::Purge(args) => {
+            let deleted = queue(&args.queue)?.purge_dead().await?;
+            report(store, &args.queue, "deleted", deleted, json).await?;
+        }
+        Command::Cancel { jobs: args, children } => {
+            let queue = queue(&args.queue)?;
+            let changed = if children {
+                BulkChange::each(&args.ids, async |id| queue.cancel_with_children(id).await).await?
+            } else {
+                BulkChange::each(&args.ids, async |id| queue.cancel(id).await).await?
+            };
+            let words = ("cancelled", "pending or processing");
+            changed.report(store, &args.queue, words, json).await?;
+        }
+        Command::Sweep(args) => {
+            let moved = queue(&args.queue)?.sweep_expired().await?;
+            report(store, &args.queue, "moved", moved, json).await?;
+        }
+    }
+    Ok(Exit::Done)
+}
+
+async fn enqueue(queue: &Queue, payloads: Payloads, job: impl Fn(Payload) -> NewJob) -> anyhow::Result<()> {
+    let mut batches = payloads.read();
+    while let Some(batch) = batches.recv().await {
+        let jobs = batch?.into_iter().map(&job);
+        for id in queue.enqueue_batch(jobs).await? {
+            output::line(id)?;
+        }
+    }
+    Ok(())
+}
+
+/// Fails if the queue does not exist. Commands that found nothing call it, so that a mistyped name does not look like an
+/// empty queue.
+async fn ensure_queue_exists(store: &Store, queue: &str) -> anyhow::Result<()> {
+    let queues = store.inspect().await?.queues;
+    unknown_name::find("queue", queue, queues, |queue| &queue.name)?;
+    Ok(())
+}
+
+/// Prints the number of jobs that a command changed.
+async fn report(store: &Store, queue: &str, done: &str, count: u64, json: bool) -> anyhow::Result<()> {
+    if count == 0 {
+        ensure_queue_exists(store, queue).await?;
+    }
+    output::result(json, json!({ done: count }), format!("{done} {count}"))?;
+    Ok(())
+}
+
+/// The result of a change to several jobs by their ids.
+#[derive(Default)]
+struct BulkChange {
+    count: u64,
+    missing: Vec<i64>,
+}
+
+impl BulkChange {
+    /// Applies `change` to each job. It returns how many jobs it has changed, which is none if the job is missing.
+    async fn each<T: Into<u64>>(
+        ids: &[i64],
+        change: impl AsyncFn(i64) -> esker_coord::Result<T>,
+    ) -> esker_coord::Result<Self> {
+        let mut changed = Self::default();
+        for &id in ids {
+            match change(id).await?.into() {
+                0 => changed.missing.push(id),
+                count => changed.count += count,
+            }
+        }
+        Ok(changed)
+    }
+
+    fn missing_ids(&self) -> String {
+        let ids: Vec<String> = self.missing.iter().map(i64::to_string).collect();
+        ids.join(", ")
+    }
+
+    /// Prints the number of changed jobs, and fails if some were missing.
+    async fn report(
+        self,
+        store: &Store,
+        queue: &str,
+        (done, state): (&str, &str),
+        json: bool,
+    ) -> anyhow::Result<()> {
+        report(store, queue, done, self.count, json).await?;
+        anyhow::ensure!(
+            self.missing.is_empty(),
+            "no {state} job {} in `{}`",
+            self.missing_ids(),
+            printable(queue)
+        );
+        Ok(())
+    }
+}
+
+async fn list(store: &Store, json: bool) -> anyhow::Result<()> {
+    let (queues, controls) = (store.inspect().await?.queues, store.controls().await?);
+    if json {
+        let mut all = json!(queues);
+        for (index, queue) in queues.iter().enumerate() {
+            all[index]["settings"] = json!(controls.of_queue(&queue.name));
+        }
+        output::line(format_args!("{all:#}"))?;
+        return Ok(());
+    }
+    let settings = if controls.queues.is_empty() {
+        ""
+    } else {
+        "settings"
+    };
+    let mut rows = table::new([
+        "queue",
+        "ready",
+        "scheduled",
+        "running",
+        "dead",
+        "oldest ready",
+        settings,
+    ]);
+    table::left(&mut rows, [6]);
+    for queue in queues {
+        rows.add_row([
+            printable(&queue.name),
+            table::number(queue.ready),
+            table::number(queue.scheduled),
+            table::number(queue.running),
+            table::number(queue.dead),
+            queue
+                .oldest_ready_s
+                .map_or_else(String::new, crate::format::duration),
+            controls.of_queue(&queue.name).to_string(),
+        ]);
+    }
+    output::line(rows.trim_fmt())?;
+    Ok(())
+}

@@ -1,0 +1,132 @@
+//! `esker queue redrive`, `signal` and `send`.
+
+use anyhow::Context as _;
+use esker_coord::{Phase, Store};
+use serde_json::Value;
+
+use super::{BulkChange, JobAddress, ensure_queue_exists, report};
+use crate::output::printable;
+
+#[derive(Debug, clap::Args)]
+#[command(override_usage = "esker queue redrive [OPTIONS] <QUEUE> <ID...|--all>")]
+pub(super) struct Redrive {
+    /// The queue
+    queue: String,
+    #[command(flatten)]
+    which: JobSelection,
+    /// Do this step again, and all after it; later signals are kept
+    #[arg(long, value_name = "STEP", conflicts_with = "all")]
+    from: Option<String>,
+}
+
+#[derive(Debug, clap::Args)]
+#[group(required = true, multiple = false)]
+struct JobSelection {
+    /// The jobs' ids
+    #[arg(value_name = "ID")]
+    ids: Vec<i64>,
+    /// All dead jobs in the queue
+    #[arg(long)]
+    all: bool,
+}
+
+#[derive(Debug, clap::Args)]
+pub(super) struct Signal {
+    #[command(flatten)]
+    job: JobAddress,
+    /// The name of the signal
+    name: String,
+    /// The value, as JSON
+    #[arg(default_value = "null", allow_negative_numbers = true)]
+    value: String,
+}
+
+pub(super) async fn redrive(
+    store: &Store,
+    Redrive {
+        queue: name,
+        which,
+        from,
+    }: Redrive,
+    json: bool,
+) -> anyhow::Result<()> {
+    let queue = store.inspected_queue(&name)?;
+    let changed = if which.all {
+        BulkChange {
+            count: queue.redrive_all().await?,
+            missing: Vec::new(),
+        }
+    } else if let Some(step) = &from {
+        anyhow::ensure!(
+            which.ids.len() == 1,
+            crate::exit::Usage("--from takes one job at a time".into())
+        );
+        BulkChange::each(&which.ids, async |id| queue.redrive_from(id, step).await).await?
+    } else {
+        BulkChange::each(&which.ids, async |id| queue.redrive(id).await).await?
+    };
+    let left = if which.all {
+        queue
+            .jobs(esker_coord::JobPage::default().phase(Phase::Dead).limit(1))
+            .await?
+    } else {
+        Vec::new()
+    };
+    if !left.is_empty() {
+        report(store, &name, "redriven", changed.count, json).await?;
+        anyhow::bail!("some jobs are still dead; a job stays dead while another has its unique key");
+    }
+    for &id in &changed.missing {
+        if queue.get_job(id).await?.is_some_and(|job| job.died_at.is_some()) {
+            report(store, &name, "redriven", changed.count, json).await?;
+            anyhow::bail!(
+                "not redriven: {}; job {id} stays dead, because another job has its unique key",
+                changed.missing_ids()
+            );
+        }
+    }
+    changed.report(store, &name, ("redriven", "dead"), json).await
+}
+
+pub(super) async fn signal(store: &Store, args: Signal, repeats: bool, json: bool) -> anyhow::Result<()> {
+    let Signal {
+        job: JobAddress { queue: name, id },
+        name: step,
+        value,
+    } = args;
+    let value: Value = serde_json::from_str(&value)
+        .context("the value must be JSON; a text needs quotes, as in '\"yes\"'")?;
+    let queue = store.inspected_queue(&name)?;
+    let is_stored = if repeats {
+        queue.send(id, &step, &value).await?
+    } else {
+        queue.signal(id, &step, &value).await?
+    };
+    let is_dead = queue.get_job(id).await?.map(|job| job.died_at.is_some());
+    match (is_stored, is_dead) {
+        (true, Some(true)) => eprintln!("job {id} is dead, and gets the signal after `esker queue redrive`"),
+        (true, _) => {}
+        (false, None) => {
+            ensure_queue_exists(store, &name).await?;
+            anyhow::bail!("no job {id} in `{}`", printable(&name));
+        }
+        (false, Some(true))
+            if queue
+                .steps(id)
+                .await?
+                .iter()
+                .any(|found| found.name == step && found.value.is_some()) =>
+        {
+            anyhow::bail!(
+                "the signal comes too late: this step of job {id} has a value or has timed out; `esker queue redrive --from` makes it wait again"
+            )
+        }
+        (false, Some(true)) => anyhow::bail!(
+            "the signal comes too late: job {id} is dead; `esker queue send` keeps a signal for its redrive"
+        ),
+        (false, Some(false)) => anyhow::bail!(
+            "the signal comes too late: job {id} has a step with this name already, or no longer waits"
+        ),
+    }
+    report(store, &name, "signalled", 1, json).await
+}

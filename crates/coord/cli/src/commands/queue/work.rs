@@ -1,0 +1,230 @@
+//! `esker queue work`: runs a program for each job (CJ-23).
+
+use std::{
+    ffi::OsString,
+    io::{self, Write as _},
+    net::SocketAddr,
+    process::{ExitStatus, Stdio},
+    time::Duration,
+};
+
+use anyhow::Context as _;
+use esker_coord::{Attempt, CancellationToken, JobError, Store, WorkOptions};
+use esker_coord_api::internal::without_isolation;
+use esker_dashboard::internal::Metrics;
+use esker_db_api::internal::parse_seconds;
+use esker_external::internal::{EXIT_FAIL, EXIT_SNOOZE, Exchange, Program, Scope};
+use parking_lot::Mutex;
+use serde_json::json;
+use tokio::{process::Command, time::sleep};
+
+use crate::{
+    JOB_VARIABLES,
+    commands::dashboard::serve_metrics,
+    context::Context,
+    exit::Exit,
+    interrupt::stop_at_hangup,
+    output,
+    store::{self, Access},
+};
+
+/// Arguments of `queue work`.
+#[derive(Debug, clap::Args)]
+#[command(after_help = "\
+The program runs once for each job, without a shell. It reads the payload from standard input, and finds \
+ESKER_JOB_ID, ESKER_ATTEMPT and ESKER_TOKEN in its environment. Esker renews the claim meanwhile.
+
+Its exit code decides about the job:
+  0      done
+  65     dead, without a retry
+  75     runs again after the job's back-off base, without using an attempt
+  other  retried, with the end of standard error as the job's error
+
+On a stop, a cancellation or a timeout, the program and its children get SIGTERM, and SIGKILL after the grace \
+period. A job that a stop interrupts is given back. With --drain, a stop first lets the programs finish.
+
+Examples:
+  esker queue work mails --concurrency 4 --timeout 5m --exec ./send.py
+  esker queue work thumbnails --exec sh -c 'jq -r .path | xargs ./resize'")]
+pub(super) struct Work {
+    /// The queue
+    queue: String,
+    /// The number of programs that this worker runs at the same time
+    #[arg(long, value_name = "N", default_value_t = 1)]
+    concurrency: usize,
+    /// The time after which a program is stopped, and its job retried
+    #[arg(long, value_name = "DURATION", value_parser = timeout)]
+    timeout: Option<u64>,
+    /// The time from SIGTERM to SIGKILL
+    #[arg(long, value_name = "DURATION", value_parser = parse_seconds::<u64>, default_value_t = WorkOptions::default().grace.as_secs())]
+    grace: u64,
+    /// At a stop, give running programs this long to finish before SIGTERM
+    #[arg(long, value_name = "DURATION", value_parser = parse_seconds::<u64>)]
+    drain: Option<u64>,
+    /// Serve Prometheus metrics at /metrics on this address and port
+    #[arg(long, value_name = "ADDRESS")]
+    metrics: Option<SocketAddr>,
+    /// The program acknowledges the job in its own transaction, with `ack_job` in SQL
+    #[arg(long)]
+    ack_in_sql: bool,
+    /// The program and its arguments; this option comes last
+    #[arg(long, value_name = "PROGRAM", required = true, num_args = 1.., allow_hyphen_values = true)]
+    exec: Vec<OsString>,
+}
+
+fn timeout(text: &str) -> Result<u64, &'static str> {
+    match parse_seconds(text)? {
+        0 => Err("the timeout must be at least 1s"),
+        seconds => Ok(seconds),
+    }
+}
+
+/// Runs the command.
+pub(super) async fn run(context: &Context, args: Work) -> anyhow::Result<Exit> {
+    crate::hints::warn_of_swallowed_store(&args.exec);
+    let worker = ExecWorker {
+        args,
+        stop: context.interrupt.token(),
+        cannot_start: Mutex::default(),
+    };
+    stop_at_hangup(worker.stop.clone())?;
+    store::run_when_available(context, Access::Announce, async |store| {
+        worker.run(store, context.json).await
+    })
+    .await?;
+    Ok(Exit::Done)
+}
+
+struct ExecWorker {
+    args: Work,
+    stop: CancellationToken,
+    cannot_start: Mutex<Option<io::Error>>,
+}
+
+impl ExecWorker {
+    async fn run(&self, store: &Store, json: bool) -> anyhow::Result<Exit> {
+        let Work {
+            queue,
+            concurrency,
+            grace,
+            exec,
+            ..
+        } = &self.args;
+        let options = WorkOptions {
+            concurrency: *concurrency,
+            grace: Duration::from_secs(grace.saturating_add(self.args.drain.unwrap_or(0))),
+            ..WorkOptions::default()
+        };
+        let queue = without_isolation(store.inspected_queue(queue)?);
+        let metrics = Metrics::new(store.clone());
+        let _serving = serve_metrics(self.args.metrics, &metrics).await?;
+        let handler = async |job: &Attempt| {
+            let result = self.handle(job).await;
+            metrics.count(job, &result);
+            result
+        };
+        if !json {
+            eprintln!("working on `{}`", output::printable(queue.name()));
+        }
+        let report = queue.work(options, handler, self.stop.clone()).await?;
+        if let Some(error) = self.cannot_start.lock().take() {
+            let program = exec[0].to_string_lossy();
+            let hint = if program.contains(' ') {
+                " (--exec uses no shell here, so leave out the quotes around the program and its arguments)"
+            } else {
+                ""
+            };
+            return Err(error).with_context(|| format!("cannot start `{program}`{hint}"));
+        }
+        if json {
+            output::line(json!(report))?;
+        } else {
+            let esker_coord::WorkReport {
+                acked,
+                retried,
+                failed,
+                released,
+                lost,
+                ..
+            } = report;
+            let _hung_up = writeln!(
+                io::stderr(),
+                "{acked} done, {retried} to be retried, {failed} dead, {released} given back, {lost} lost"
+            );
+        }
+        Ok(Exit::Done)
+    }
+
+    async fn handle(&self, job: &Attempt) -> Result<(), JobError> {
+        let program = self.start(job).map_err(|error| {
+            *self.cannot_start.lock() = Some(error);
+            self.stop.cancel();
+            JobError::release()
+        })?;
+        if self.args.ack_in_sql {
+            job.leave_ack_to_sql();
+        }
+        // The worker's own timeout would replace the job's error, and lose the program's standard error.
+        let limit = self.args.timeout.map_or(Duration::MAX, Duration::from_secs);
+        let stopped = async {
+            job.stopping().cancelled().await;
+            if let Some(seconds) = self.args.drain {
+                sleep(Duration::from_secs(seconds)).await;
+            }
+        };
+        let has_timed_out = async {
+            tokio::select! {
+                () = stopped => false,
+                () = job.cancellation().cancelled() => false,
+                () = sleep(limit) => true,
+            }
+        };
+        let exchange = Exchange {
+            input: job.payload.as_bytes(),
+            echo_errors: true,
+            grace: Duration::from_secs(self.args.grace),
+            ..Exchange::default()
+        };
+        let finished = program.finish(exchange, has_timed_out).await?;
+        let errors = finished.errors;
+        if finished.stopped == Some(true) {
+            let colon = if errors.is_empty() { "" } else { ": " };
+            return Err(JobError::retry(format!("timed out{colon}{errors}")));
+        }
+        // While programs may finish, one that exits by itself has failed.
+        let has_finished =
+            self.args.drain.is_some() && finished.stopped.is_none() && finished.status.code().is_some();
+        verdict(
+            job,
+            finished.status,
+            &errors,
+            job.stopping().is_cancelled() && !has_finished,
+        )
+    }
+
+    fn start(&self, job: &Attempt) -> io::Result<Program> {
+        let values = [job.id, job.attempts, job.token()].map(|number| number.to_string());
+        let mut command = Command::new(&self.args.exec[0]);
+        command
+            .args(&self.args.exec[1..])
+            .envs(JOB_VARIABLES.into_iter().zip(values))
+            .stdin(Stdio::piped())
+            .stderr(Stdio::piped());
+        Program::start(&mut command, Scope::Contained)
+    }
+}
+
+fn verdict(job: &Attempt, status: ExitStatus, errors: &str, is_interrupted: bool) -> Result<(), JobError> {
+    let error = if errors.is_empty() {
+        status.to_string()
+    } else {
+        errors.to_owned()
+    };
+    match status.code() {
+        Some(0) => Ok(()),
+        Some(EXIT_FAIL) => Err(JobError::fail(error)),
+        Some(EXIT_SNOOZE) => Err(JobError::snooze(job.options.backoff_base_s)),
+        _ if is_interrupted => Err(JobError::release()),
+        _ => Err(JobError::retry(error)),
+    }
+}

@@ -1,0 +1,187 @@
+//! `esker schedule`: adds and removes schedules, and runs them.
+
+use esker_coord::{SchedulerOptions, Store};
+use esker_db_api::internal::parse_seconds;
+use serde_json::json;
+
+use crate::{
+    context::Context,
+    exit::Exit,
+    job_options::JobOptions,
+    output::{self, printable},
+    payloads,
+    store::{self, Access},
+    table, unknown_name,
+};
+
+/// Arguments of `schedule`.
+#[derive(Debug, clap::Args)]
+#[command(after_help = "\
+Jobs are enqueued only while `esker schedule run` or a scheduler in your own program is running. You can \
+run several; one becomes the leader. After downtime, each schedule catches up on at most its 64 most recent \
+missed runs.
+
+Examples:
+  esker schedule add tidy '@every 1h' chores '{}'
+  esker schedule add daily '0 3 * * * Europe/Berlin' reports '{\"kind\":\"daily\"}'
+  esker schedule list
+  esker schedule run                                 until Ctrl-C
+  esker schedule pause daily
+  esker schedule remove nightly")]
+pub struct ScheduleArgs {
+    #[command(subcommand)]
+    command: Command,
+}
+
+#[derive(Debug, clap::Subcommand)]
+enum Command {
+    /// List the schedules
+    List,
+    /// Add a schedule, or replace the one with this name
+    Add(AddArgs),
+    /// Remove a schedule
+    Remove {
+        /// The schedule
+        name: String,
+    },
+    /// Stop a schedule from enqueuing jobs, even if it is added again
+    Pause {
+        /// The schedule
+        name: String,
+    },
+    /// Let a paused schedule go on, without the runs that it missed
+    Resume {
+        /// The schedule
+        name: String,
+    },
+    /// Enqueue jobs when they are due, until Ctrl-C or SIGTERM
+    Run {
+        /// The time until another process takes over if the leader dies
+        #[arg(long, value_name = "DURATION", value_parser = parse_seconds::<i64>, default_value_t = SchedulerOptions::default().ttl_s)]
+        ttl: i64,
+    },
+}
+
+#[derive(Debug, clap::Args)]
+struct AddArgs {
+    /// The schedule
+    name: String,
+    /// An interval such as `@every 5m` or `@every 1h30m`, or a cron expression with a time zone, such
+    /// as `0 3 * * * Europe/Berlin`. The default time zone is UTC
+    spec: String,
+    /// The queue for its jobs
+    queue: String,
+    /// The payload of each job; `-` reads it from standard input
+    payload: String,
+    #[command(flatten)]
+    options: JobOptions,
+}
+
+/// Runs the command.
+pub(crate) async fn run(context: Context, args: ScheduleArgs) -> anyhow::Result<Exit> {
+    let access = match args.command {
+        Command::Add(_) => Access::Announce,
+        Command::List => Access::Read,
+        _ => Access::Change,
+    };
+    let is_endless = matches!(args.command, Command::Run { .. });
+    let work = async |store: &Store| match args.command {
+        Command::Run { ttl } => run_schedules(&context, store, SchedulerOptions { ttl_s: ttl }).await,
+        Command::List => context.interruptible(list(store, context.json)).await,
+        Command::Add(args) => context.interruptible(add(store, args, context.json)).await,
+        Command::Remove { name } => change(&context, store, "removed", &name, store.unschedule(&name)).await,
+        Command::Pause { name } => {
+            change(&context, store, "paused", &name, store.pause_schedule(&name)).await
+        }
+        Command::Resume { name } => {
+            change(&context, store, "resumed", &name, store.resume_schedule(&name)).await
+        }
+    };
+    if is_endless {
+        let exit = store::run_when_available(&context, access, work).await?;
+        Ok(if exit == Exit::Interrupted {
+            Exit::Done
+        } else {
+            exit
+        })
+    } else {
+        store::run(&context, access, work).await
+    }
+}
+
+async fn add(store: &Store, args: AddArgs, json: bool) -> anyhow::Result<Exit> {
+    let payload = payloads::argument(args.payload)?;
+    store
+        .schedule(&args.name, &args.spec, &args.queue, args.options.job(payload))
+        .await?;
+    report("scheduled", &args.name, json)
+}
+
+/// Makes a change that returns whether the schedule exists.
+async fn change(
+    context: &Context,
+    store: &Store,
+    done: &str,
+    name: &str,
+    work: impl Future<Output = esker_coord::Result<bool>>,
+) -> anyhow::Result<Exit> {
+    let changing = async {
+        if !work.await? {
+            let schedules = store.inspect().await?.schedules;
+            unknown_name::find("schedule", name, schedules, |schedule| &schedule.name)?;
+            anyhow::bail!(
+                "another process has just added the schedule `{}`; try again",
+                printable(name)
+            );
+        }
+        report(done, name, context.json)
+    };
+    context.interruptible(changing).await
+}
+
+async fn run_schedules(context: &Context, store: &Store, options: SchedulerOptions) -> anyhow::Result<Exit> {
+    if !context.json {
+        eprintln!("running the schedules");
+    }
+    store
+        .run_schedules_with(options, context.interrupt.token())
+        .await?;
+    Ok(Exit::Done)
+}
+
+fn report(done: &str, name: &str, json: bool) -> anyhow::Result<Exit> {
+    output::result(json, json!({ done: name }), format!("{done} {}", printable(name)))?;
+    Ok(Exit::Done)
+}
+
+async fn list(store: &Store, json: bool) -> anyhow::Result<Exit> {
+    let found = store.inspect().await?;
+    let paused = store.controls().await?.paused_schedules;
+    if json {
+        let mut all = json!(found.schedules);
+        for (index, schedule) in found.schedules.iter().enumerate() {
+            all[index]["paused"] = paused.contains(&schedule.name).into();
+        }
+        output::line(format_args!("{all:#}"))?;
+        return Ok(Exit::Done);
+    }
+    let mut rows = table::new(["schedule", "spec", "queue", "next (UTC)"]);
+    table::left(&mut rows, [1, 2]);
+    for schedule in &found.schedules {
+        rows.add_row([
+            printable(&schedule.name),
+            schedule.spec.clone(),
+            printable(&schedule.queue),
+            if paused.contains(&schedule.name) {
+                "paused".to_owned()
+            } else {
+                table::time(schedule.next)
+            },
+        ]);
+    }
+    output::line(rows.trim_fmt())?;
+    if !found.schedules.is_empty() && found.scheduler().is_none() {
+        eprintln!("no process is running these schedules; start one with `esker schedule run`");
+    }
+    Ok(Exit::Done)
+}

@@ -1,0 +1,351 @@
+//! `esker stream`: publishes, prints and trims events, and shows and moves the offsets of consumers.
+
+mod seek;
+
+use std::{
+    io::{self, Write as _},
+    time::Duration,
+};
+
+use esker_coord::{NewEvent, Store, Stream, StreamEvent, inspection::StreamInspection};
+use seek::Seek;
+use serde_json::json;
+
+use crate::{
+    context::Context,
+    exit::{Exit, Usage},
+    output::{self, printable},
+    payloads::{self, Payloads},
+    store::{self, Access, pause_before_retry},
+    table,
+    unknown_name::{self, UnknownName},
+};
+
+/// Arguments of `stream`.
+#[derive(Debug, clap::Args)]
+#[command(after_help = "\
+Prints one event per line: offset, time, key and payload, separated by tabs, or JSON with --json.
+
+Examples:
+  esker stream list
+  esker stream publish orders '{\"item\":\"tea\"}' --key customer-7
+  esker stream read orders --after 1000 --limit 10
+  esker stream tail orders --consumer billing   from the consumer's offset,
+                                                without advancing it
+  esker stream trim orders 5000                 deletes up to offset 5000
+  esker stream seek orders billing --start      lets billing read all events
+                                                again; --end skips them")]
+pub struct StreamArgs {
+    #[command(subcommand)]
+    command: Command,
+}
+
+#[derive(Debug, clap::Subcommand)]
+enum Command {
+    /// List the streams
+    List,
+    /// Publish events and print their offsets
+    Publish(PublishArgs),
+    /// Print events
+    Read(ReadArgs),
+    /// Print new events until Ctrl-C
+    Tail(TailArgs),
+    /// Delete the oldest events
+    Trim(TrimArgs),
+    /// List the consumers of a stream with their saved offsets
+    Offsets(StreamName),
+    /// Move a consumer backward or forward
+    ///
+    /// A running subscription picks up a move backward. After a move forward, restart it. If a consumer
+    /// tracks its own offsets, stop it first.
+    Seek(Seek),
+}
+
+#[derive(Debug, clap::Args)]
+struct StreamName {
+    /// The stream
+    stream: String,
+}
+
+#[derive(Debug, clap::Args)]
+#[command(override_usage = "esker stream publish [OPTIONS] <STREAM> <PAYLOAD|--lines>")]
+struct PublishArgs {
+    /// The stream
+    stream: String,
+    #[command(flatten)]
+    payloads: Payloads,
+    /// The key of the events
+    #[arg(long)]
+    key: Option<String>,
+}
+
+#[derive(Debug, clap::Args)]
+struct ReadArgs {
+    /// The stream
+    stream: String,
+    /// Start after this offset
+    #[arg(long, value_name = "OFFSET", default_value_t = 0)]
+    after: i64,
+    /// Start after this consumer's saved offset
+    #[arg(long, value_name = "NAME", conflicts_with = "after")]
+    consumer: Option<String>,
+    /// Maximum number of events
+    #[arg(long, value_name = "N", default_value_t = 100)]
+    limit: i64,
+}
+
+#[derive(Debug, clap::Args)]
+struct TailArgs {
+    /// The stream
+    stream: String,
+    /// Start after this offset [default: the latest]
+    #[arg(long, value_name = "OFFSET")]
+    after: Option<i64>,
+    /// Start after this consumer's saved offset
+    #[arg(long, value_name = "NAME", conflicts_with = "after")]
+    consumer: Option<String>,
+}
+
+#[derive(Debug, clap::Args)]
+struct TrimArgs {
+    /// The stream
+    stream: String,
+    /// The last offset to delete
+    offset: i64,
+}
+
+/// The stream in which a relay on the same store keeps its settings.
+const SETTINGS_STREAM: &str = "relay.settings";
+
+/// The number of events in one read.
+const PAGE: i64 = 256;
+
+/// The longest time that `tail` waits for a wake before it reads again, as a wake may be lost.
+const WAKE_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// Runs the command.
+pub(crate) async fn run(context: Context, args: StreamArgs) -> anyhow::Result<Exit> {
+    if matches!(&args.command, Command::Trim(trim) if trim.stream == SETTINGS_STREAM) {
+        return Err(Usage(format!(
+            "`{SETTINGS_STREAM}` cannot be trimmed, because the relay would forget its bans, roles and other settings; \
+             `esker undo` takes back one change"
+        ))
+        .into());
+    }
+    let access = match args.command {
+        Command::Publish(_) => Access::Announce,
+        Command::List | Command::Read(_) | Command::Tail(_) | Command::Offsets(_) => Access::Read,
+        Command::Trim(_) | Command::Seek(_) => Access::Change,
+    };
+    let is_endless = matches!(args.command, Command::Tail(_));
+    let work = async |store: &Store| {
+        context
+            .interruptible(execute(store, args.command, context.json))
+            .await
+    };
+    if is_endless {
+        store::run_when_available(&context, access, work).await
+    } else {
+        store::run(&context, access, work).await
+    }
+}
+
+async fn execute(store: &Store, command: Command, json: bool) -> anyhow::Result<Exit> {
+    match command {
+        Command::List => list(&store.inspect().await?.streams, json)?,
+        Command::Publish(args) => publish(store, args).await?,
+        Command::Read(args) => {
+            let stream = store.stream(&args.stream)?;
+            let mut after = match &args.consumer {
+                Some(consumer) => saved_offset(store, &stream, consumer).await?,
+                None => args.after,
+            };
+            let mut left = args.limit;
+            let mut found = false;
+            while left > 0 {
+                let events = stream.read_since(after, left.min(PAGE)).await?;
+                let Some(last) = events.last() else { break };
+                found = true;
+                (after, left) = (last.offset, left - i64::try_from(events.len())?);
+                if !print(&events, json)? {
+                    break;
+                }
+            }
+            if !found {
+                find(store, &args.stream).await?;
+            }
+        }
+        Command::Tail(args) => tokio::select! {
+            ended = tail(store, args, json) => ended?,
+            () = output::closed() => {}
+        },
+        Command::Trim(args) => {
+            let deleted = store.stream(&args.stream)?.trim_to(args.offset).await?;
+            let stream = find(store, &args.stream).await?;
+            for consumer in stream
+                .consumers
+                .iter()
+                .filter(|consumer| deleted > 0 && stream.missed(consumer) > 0)
+            {
+                let (name, missed) = (printable(&consumer.name), stream.missed(consumer));
+                eprintln!(
+                    "warning: the consumer `{name}` had not read all deleted events; it misses {missed}"
+                );
+            }
+            output::result(json, json!({ "deleted": deleted }), format!("deleted {deleted}"))?;
+        }
+        Command::Offsets(args) => {
+            store.stream(&args.stream)?;
+            list_consumers(&find(store, &args.stream).await?, json)?;
+        }
+        Command::Seek(args) => seek::run(store, args, json).await?,
+    }
+    Ok(Exit::Done)
+}
+
+async fn publish(store: &Store, args: PublishArgs) -> anyhow::Result<()> {
+    let stream = store.stream(&args.stream)?;
+    let mut batches = args.payloads.read();
+    while let Some(batch) = batches.recv().await {
+        let events = batch?.into_iter().map(|payload| match &args.key {
+            Some(key) => NewEvent::with_key(key, payload),
+            None => Ok(NewEvent::new(payload)),
+        });
+        for offset in stream
+            .publish_batch(events.collect::<Result<Vec<_>, _>>()?)
+            .await?
+        {
+            output::line(offset)?;
+        }
+    }
+    Ok(())
+}
+
+async fn tail(store: &Store, args: TailArgs, json: bool) -> anyhow::Result<()> {
+    let stream = store.stream(&args.stream)?;
+    // Listens before the first read, so that no event is missed in between.
+    let mut wakes = stream.listen().await?;
+    let last = match find(store, &args.stream).await {
+        Ok(found) => found.last,
+        Err(unknown) if unknown.is::<UnknownName>() => {
+            eprintln!("{unknown}\nwaiting for its first event");
+            0
+        }
+        Err(error) => return Err(error),
+    };
+    let mut after = match (args.after, &args.consumer) {
+        (Some(offset), _) => offset,
+        (None, Some(consumer)) => saved_offset(store, &stream, consumer).await?,
+        (None, None) => last,
+    };
+    loop {
+        let events = match stream.read_since(after, PAGE).await {
+            Ok(events) => events,
+            Err(error) => {
+                pause_before_retry(store, error).await?;
+                continue;
+            }
+        };
+        match events.last() {
+            Some(last) => {
+                after = last.offset;
+                if !print(&events, json)? {
+                    return Ok(());
+                }
+            }
+            None => {
+                wakes.recv_timeout(WAKE_TIMEOUT).await?;
+            }
+        }
+    }
+}
+
+/// The saved offset of a consumer. A consumer without one begins with the first event; its name may be mistyped, so the
+/// user is told.
+async fn saved_offset(store: &Store, stream: &Stream, consumer: &str) -> anyhow::Result<i64> {
+    let offset = stream.get_offset(consumer).await?;
+    if offset == 0
+        && let Ok(found) = find(store, stream.name()).await
+        && let Err(unknown) = unknown_name::find("consumer", consumer, found.consumers, |one| &one.name)
+    {
+        eprintln!("{unknown}\nstarting at the first event");
+    }
+    Ok(offset)
+}
+
+/// The state of a stream. The error is [`UnknownName`] if nothing was ever published to it.
+async fn find(store: &Store, name: &str) -> anyhow::Result<StreamInspection> {
+    let streams = store.inspect().await?.streams;
+    Ok(unknown_name::find("stream", name, streams, |stream| {
+        &stream.name
+    })?)
+}
+
+/// Prints events. Returns `false` when the reader of the output has closed it.
+fn print(events: &[StreamEvent], json: bool) -> io::Result<bool> {
+    let mut text = String::new();
+    for event in events {
+        let line = if json {
+            let fields = json!({
+                "offset": event.offset,
+                "created_at": event.created_at,
+                "key": event.key,
+                "payload": payloads::json(&event.payload),
+            });
+            fields.to_string()
+        } else {
+            format!(
+                "{}\t{}\t{}\t{}",
+                event.offset,
+                table::time(event.created_at),
+                printable(event.key.as_deref().unwrap_or("")),
+                payloads::text(&event.payload),
+            )
+        };
+        text.push_str(&line);
+        text.push('\n');
+    }
+    let mut out = io::stdout().lock();
+    match out.write_all(text.as_bytes()).and_then(|()| out.flush()) {
+        Err(error) if error.kind() == io::ErrorKind::BrokenPipe => Ok(false),
+        written => written.map(|()| true),
+    }
+}
+
+fn list(streams: &[StreamInspection], json: bool) -> anyhow::Result<()> {
+    if json {
+        output::line(format_args!("{:#}", serde_json::to_value(streams)?))?;
+        return Ok(());
+    }
+    let mut rows = table::new(["stream", "first", "last", "consumers", "largest lag"]);
+    for stream in streams {
+        let lag = stream.consumers.iter().map(|consumer| consumer.lag).max();
+        rows.add_row([
+            printable(&stream.name),
+            stream.first.map_or_else(String::new, |first| first.to_string()),
+            stream.last.to_string(),
+            stream.consumers.len().to_string(),
+            lag.map_or_else(String::new, |lag| lag.to_string()),
+        ]);
+    }
+    output::line(rows.trim_fmt())?;
+    Ok(())
+}
+
+fn list_consumers(stream: &StreamInspection, json: bool) -> anyhow::Result<()> {
+    let consumers = &stream.consumers;
+    if json {
+        output::line(format_args!("{:#}", serde_json::to_value(consumers)?))?;
+        return Ok(());
+    }
+    let mut rows = table::new(["consumer", "offset", "lag"]);
+    for consumer in consumers {
+        rows.add_row([
+            printable(&consumer.name),
+            consumer.offset.to_string(),
+            consumer.lag.to_string(),
+        ]);
+    }
+    output::line(rows.trim_fmt())?;
+    Ok(())
+}

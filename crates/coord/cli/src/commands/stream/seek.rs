@@ -1,0 +1,100 @@
+//! `esker stream seek`: moves a consumer, and tells what it reads again or skips.
+
+use esker_coord::{Store, Stream, inspection::StreamInspection};
+use esker_support::time::parse_time;
+use serde_json::json;
+
+use crate::{
+    output::{self, printable},
+    table, unknown_name,
+};
+
+#[derive(Debug, clap::Args)]
+#[command(override_usage = "esker stream seek <STREAM> <CONSUMER> <--after|--start|--end|--time>")]
+pub(super) struct Seek {
+    /// The stream
+    stream: String,
+    /// The consumer
+    consumer: String,
+    #[command(flatten)]
+    to: SeekTarget,
+    /// Allow a consumer without a saved offset
+    #[arg(long)]
+    new: bool,
+}
+
+#[derive(Debug, clap::Args)]
+#[group(required = true, multiple = false)]
+struct SeekTarget {
+    /// Resume after this offset
+    #[arg(long, value_name = "OFFSET")]
+    after: Option<i64>,
+    /// Resume at the first event
+    #[arg(long)]
+    start: bool,
+    /// Skip all existing events
+    #[arg(long)]
+    end: bool,
+    /// Resume at the first event at or after this time: Unix seconds, or a date such as 2027-03-01 (UTC by default)
+    #[arg(long, value_name = "TIME", value_parser = parse_time)]
+    time: Option<i64>,
+}
+
+/// Runs the command.
+pub(super) async fn run(store: &Store, args: Seek, json: bool) -> anyhow::Result<()> {
+    let stream = store.stream(&args.stream)?;
+    let mut found = super::find(store, &args.stream).await?;
+    let consumers = std::mem::take(&mut found.consumers);
+    if !args.new
+        && let Err(unknown) = unknown_name::find("consumer", &args.consumer, consumers, |one| &one.name)
+    {
+        anyhow::bail!("{unknown}\nif this consumer has not saved an offset yet, add --new");
+    }
+    let to = args.to.offset(&stream, &found).await?;
+    let from = stream.seek(&args.consumer, to).await?;
+    let (again, skipped) = (between(&found, to, from), between(&found, from, to));
+    let effect = match (again, skipped) {
+        (0, 0) => "no events are replayed or skipped".to_owned(),
+        (0, skipped) => format!("events skipped: {}", table::number(skipped)),
+        (again, _) => format!("events to replay: {}", table::number(again)),
+    };
+    let consumer = printable(&args.consumer);
+    let text = format!("moved {consumer} from offset {from} to {to}; {effect}");
+    let figures = json!({ "from": from, "to": to, "read_again": again, "skipped": skipped });
+    output::result(json, figures, text)?;
+    Ok(())
+}
+
+impl SeekTarget {
+    /// The offset after which the consumer continues.
+    async fn offset(&self, stream: &Stream, found: &StreamInspection) -> anyhow::Result<i64> {
+        Ok(match *self {
+            Self {
+                after: Some(offset), ..
+            } => offset.max(0),
+            Self { time: Some(time), .. } => last_before(stream, time, found.last).await?,
+            Self { end: true, .. } => found.last,
+            Self { .. } => 0,
+        })
+    }
+}
+
+/// The offset of the last event before a time, found in a few reads because events are almost in the order of their
+/// times. Where a clock was set back, this is one of several possible offsets.
+async fn last_before(stream: &Stream, time: i64, newest: i64) -> anyhow::Result<i64> {
+    let (mut before, mut since) = (0, newest);
+    while before < since {
+        let middle = before + (since - before) / 2;
+        match stream.read_since(middle, 1).await?.first() {
+            Some(event) if event.created_at < time => before = event.offset,
+            _ => since = middle,
+        }
+    }
+    Ok(before)
+}
+
+/// The number of events after one offset and up to another. The only missing events are the oldest, which were trimmed.
+fn between(stream: &StreamInspection, after: i64, to: i64) -> u64 {
+    let oldest = stream.first.unwrap_or(stream.last + 1);
+    u64::try_from(to - after.max(oldest - 1)).unwrap_or(0)
+}

@@ -1,0 +1,80 @@
+//! `esker worker`: feeds jobs to long-lived processes that speak the worker protocol.
+
+use std::{ffi::OsString, net::SocketAddr};
+
+use esker_coord::WorkOptions;
+use esker_db_api::internal::parse_seconds;
+
+use crate::{context::Context, exit::Exit};
+
+/// Arguments of `worker`.
+#[derive(Debug, clap::Args)]
+#[command(after_help = "\
+The packages for Python and Node run this command for you. The program names its queues, and gets their jobs over a \
+socket on its standard input; docs/reference/protocol.md has the messages. Esker claims and renews the jobs, runs the \
+schedules, and replaces processes that die or hang.
+
+Example:
+  esker worker --store app.db --processes 8 --exec ruby jobs.rb")]
+pub struct Worker {
+    /// The number of processes for each kind of queue [default: 4 for blocking queues, 1 for others]
+    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u16).range(1..=1024))]
+    processes: Option<u16>,
+    /// The time in which running jobs may finish at a stop
+    #[arg(long, value_name = "DURATION", value_parser = parse_seconds::<u64>, default_value_t = WorkOptions::default().grace.as_secs())]
+    grace: u64,
+    /// Serve Prometheus metrics at /metrics on this address and port
+    #[arg(long, value_name = "ADDRESS")]
+    metrics: Option<SocketAddr>,
+    /// Stop when standard input ends, for a parent that may be killed
+    #[arg(long)]
+    stop_with_input: bool,
+    /// The program and its arguments; this option comes last
+    #[arg(long, value_name = "PROGRAM", required = true, num_args = 1.., allow_hyphen_values = true)]
+    exec: Vec<OsString>,
+}
+
+/// Runs the command.
+#[cfg(unix)]
+pub(crate) async fn run(context: Context, args: Worker) -> anyhow::Result<Exit> {
+    use std::{io, time::Duration};
+
+    use esker_dashboard::internal::Metrics;
+    use esker_protocol::internal::Pools;
+
+    use crate::{
+        commands::dashboard::serve_metrics,
+        interrupt::stop_at_hangup,
+        store::{self, Access},
+    };
+
+    crate::hints::warn_of_swallowed_store(&args.exec);
+    let stop = context.interrupt.token();
+    stop_at_hangup(stop.clone())?;
+    if args.stop_with_input {
+        let guard = stop.clone().drop_guard();
+        std::thread::spawn(move || (io::copy(&mut io::stdin(), &mut io::sink()), drop(guard)));
+    }
+    store::run_when_available(&context, Access::Announce, async |store| {
+        let metrics = Metrics::new(store.clone());
+        let _serving = serve_metrics(args.metrics, &metrics).await?;
+        let pools = Pools {
+            store,
+            metrics: &metrics,
+            exec: &args.exec,
+            processes: args.processes.map(usize::from),
+            grace: Duration::from_secs(args.grace),
+            stop: &stop,
+        };
+        pools.work().await.map(|()| Exit::Done)
+    })
+    .await?;
+    Ok(Exit::Done)
+}
+
+/// Refuses to run the command.
+#[cfg(not(unix))]
+#[expect(clippy::unused_async, reason = "it stands in for the real one")]
+pub(crate) async fn run(_: Context, _: Worker) -> anyhow::Result<Exit> {
+    anyhow::bail!("`esker worker` needs Linux or macOS; on Windows, use WSL, or `esker queue work`")
+}

@@ -1,0 +1,38 @@
+//! The context of a running command.
+
+use esker_coord::Location;
+use futures_util::future::LocalBoxFuture;
+
+use crate::{exit::Exit, interrupt::Interrupt};
+
+pub struct Context {
+    pub location: Location,
+    /// The options of a SQLite file. Those in its URL override them.
+    pub sqlite: esker_db_sqlite::Options,
+    /// The end of the error for a store that does not exist.
+    pub missing_hint: &'static str,
+    /// Print JSON instead of text.
+    pub json: bool,
+    pub interrupt: Interrupt,
+    pub relay: Option<Box<dyn RelayStore>>,
+}
+
+/// What the program `esker` adds to the commands, because its store may be a relay's.
+pub trait RelayStore {
+    /// Returns `true` if a hook is configured with this queue, which may have had no job yet.
+    fn has_queue(&self, queue: &str) -> bool;
+    /// Is called after the store was opened.
+    fn opened(&self, location: &Location);
+    /// Creates or upgrades all tables, including those of events.
+    fn migrate(&self, location: Location) -> LocalBoxFuture<'_, anyhow::Result<()>>;
+}
+
+impl Context {
+    /// Runs a command's work to its end, or until the user interrupts it.
+    pub(crate) async fn interruptible(
+        &self,
+        work: impl Future<Output = anyhow::Result<Exit>>,
+    ) -> anyhow::Result<Exit> {
+        self.interrupt.race(work).await.unwrap_or(Ok(Exit::Interrupted))
+    }
+}

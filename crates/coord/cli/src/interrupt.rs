@@ -1,0 +1,107 @@
+//! Ctrl-C and SIGTERM. The first signal asks the command to stop cleanly, the second ends the process at once.
+
+use std::{
+    io,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+    },
+};
+
+use esker_coord::CancellationToken;
+use esker_external::internal::{Program, Signal};
+use tokio::sync::watch;
+
+use crate::{
+    exit::Exit,
+    system::{Hangups, StopSignals},
+};
+
+/// The request of the user or the system to stop.
+#[derive(Clone)]
+pub struct Interrupt {
+    received: watch::Receiver<Option<Signal>>,
+    ignores_ctrl_c: Arc<AtomicBool>,
+}
+
+impl Interrupt {
+    /// Starts listening. The first signal prints a line on standard error, unless `silent`: there may be a log.
+    pub fn listen(silent: bool) -> io::Result<Self> {
+        let mut signals = StopSignals::listen()?;
+        let (sender, received) = watch::channel(None);
+        let interrupt = Self {
+            received,
+            ignores_ctrl_c: Arc::default(),
+        };
+        let ignores_ctrl_c = Arc::clone(&interrupt.ignores_ctrl_c);
+        tokio::spawn(async move {
+            let mut next = async || {
+                loop {
+                    let signal = signals.recv().await;
+                    if signal != Signal::Interrupt || !ignores_ctrl_c.load(Ordering::Relaxed) {
+                        break signal;
+                    }
+                }
+            };
+            sender.send_replace(Some(next().await));
+            if !silent {
+                eprintln!("stopping; press Ctrl-C again to exit immediately");
+            }
+            next().await;
+            Program::kill_all::<()>(|| std::process::exit(Exit::Interrupted.code().into()));
+        });
+        Ok(interrupt)
+    }
+
+    /// Returns `true` after the first signal.
+    pub fn is_set(&self) -> bool {
+        self.received.borrow().is_some()
+    }
+
+    /// Waits for the first signal.
+    pub async fn wait(&mut self) -> Signal {
+        // The sender lives as long as the process, as it waits for the second signal.
+        let received = self.received.wait_for(Option::is_some).await;
+        received
+            .ok()
+            .and_then(|signal| *signal)
+            .unwrap_or(Signal::Terminate)
+    }
+
+    /// Runs a future to its end, or returns `None` at the first signal.
+    pub async fn race<T>(&self, work: impl Future<Output = T>) -> Option<T> {
+        let mut interrupt = self.clone();
+        tokio::select! {
+            result = work => Some(result),
+            _ = interrupt.wait() => None,
+        }
+    }
+
+    /// A token that the first signal cancels.
+    pub fn token(&self) -> CancellationToken {
+        let token = CancellationToken::new();
+        let (cancelled, mut interrupt) = (token.clone(), self.clone());
+        tokio::spawn(async move {
+            interrupt.wait().await;
+            cancelled.cancel();
+        });
+        token
+    }
+
+    /// Ignores Ctrl-C from now on. The terminal also sends it to a command that this program runs, which answers it.
+    pub fn ignore_ctrl_c(&self) {
+        self.ignores_ctrl_c.store(true, Ordering::Relaxed);
+    }
+}
+
+/// A closed terminal does not reach the programs, which have groups of their own. Under `nohup`, the worker goes on.
+pub(crate) fn stop_at_hangup(stop: CancellationToken) -> io::Result<()> {
+    if !Hangups::are_ignored() {
+        let mut hangups = Hangups::listen()?;
+        tokio::spawn(async move {
+            hangups.recv().await;
+            stop.cancel();
+        });
+    }
+    Ok(())
+}

@@ -1,0 +1,47 @@
+//! The options of a job, for each command that enqueues one.
+
+use esker_coord::{NewJob, Payload};
+use esker_db_api::internal::parse_seconds;
+
+/// The options of a job, however it is enqueued.
+#[derive(Debug, clap::Args)]
+pub(crate) struct JobOptions {
+    /// Jobs with a higher priority are claimed first
+    #[arg(long, value_name = "N", default_value_t = 0, allow_negative_numbers = true)]
+    priority: i64,
+    /// Maximum attempts before the job is dead [default: 3; queue options set in your programs do not apply]
+    #[arg(long, visible_alias = "max-attempts", value_name = "N")]
+    attempts: Option<i64>,
+    /// The time until a ready job expires if no worker claims it
+    #[arg(long, value_name = "DURATION", value_parser = parse_seconds::<i64>)]
+    expires: Option<i64>,
+    /// Count the attempts for each step that the job saves
+    #[arg(long)]
+    attempts_per_step: bool,
+    /// The customer whose share of the queue the job uses
+    #[arg(long, value_name = "NAME", requires = "tenant_limit")]
+    tenant: Option<String>,
+    /// The number of the tenant's jobs that may run at the same time
+    #[arg(long, value_name = "N", requires = "tenant")]
+    tenant_limit: Option<i64>,
+}
+
+impl JobOptions {
+    /// Creates a job with these options.
+    pub(crate) fn job(&self, payload: Payload) -> NewJob {
+        let mut job = NewJob::new(payload).priority(self.priority);
+        if let Some(attempts) = self.attempts {
+            job = job.max_attempts(attempts);
+        }
+        if let Some(seconds) = self.expires {
+            job = job.expires_after(seconds);
+        }
+        if self.attempts_per_step {
+            job = job.attempts_per_step();
+        }
+        if let Some((tenant, limit)) = self.tenant.as_ref().zip(self.tenant_limit) {
+            job = job.tenant(tenant, limit);
+        }
+        job
+    }
+}

@@ -1,0 +1,23 @@
+//! Logs on standard error, as text or JSON.
+
+use std::io::{self, IsTerminal as _};
+
+use tracing_subscriber::{filter::Targets, fmt, layer::SubscriberExt as _, util::SubscriberInitExt as _};
+
+use crate::{exit::Usage, secrets::Stderr};
+
+/// Starts logging. `levels` is one level, or a list such as `warn,esker_relay=debug`.
+pub fn start(levels: &str, as_json: bool) -> Result<(), Usage> {
+    let invalid = |error| Usage(format!("`{levels}` is not a valid log level: {error}"));
+    let levels: Targets = levels.parse().map_err(invalid)?;
+    let lines = fmt::layer()
+        .with_writer(|| Stderr)
+        .with_ansi(io::stderr().is_terminal());
+    let logs = tracing_subscriber::registry().with(levels);
+    if as_json {
+        logs.with(lines.json()).init();
+    } else {
+        logs.with(lines).init();
+    }
+    Ok(())
+}

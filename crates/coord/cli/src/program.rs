@@ -1,0 +1,68 @@
+//! The start and the end of both programs.
+
+use std::{process::ExitCode, sync::OnceLock};
+
+use anyhow::Context as _;
+use clap::{ArgMatches, Command};
+use tokio::runtime::Runtime;
+
+use crate::{exit::Exit, hints, secrets};
+
+/// The name of the running program, unless it is `esker`.
+static OTHER_NAME: OnceLock<String> = OnceLock::new();
+
+/// The commands that both programs have.
+const SHARED_COMMANDS: &str =
+    "queue stream lock schedule dashboard worker connect migrate doctor completions";
+
+/// Help and advice are written for `esker`. This puts the running program's name into the commands that they quote.
+pub(crate) fn with_own_name(text: &str) -> String {
+    let Some(name) = OTHER_NAME.get() else {
+        return text.to_owned();
+    };
+    SHARED_COMMANDS.split(' ').fold(text.to_owned(), |text, command| {
+        text.replace(&format!("esker {command}"), &format!("{name} {command}"))
+    })
+}
+
+fn rename_in_help(mut command: Command) -> Command {
+    if let Some(help) = command.get_after_help().map(ToString::to_string) {
+        command = command.after_help(with_own_name(&help));
+    }
+    if let Some(usage) = command.get_overridden_usage().map(ToString::to_string) {
+        command = command.override_usage(with_own_name(&usage));
+    }
+    command.mut_subcommands(rename_in_help)
+}
+
+/// Parses the command line. If it is invalid, or asks for help, this prints the answer and exits.
+pub fn parse(mut definition: Command) -> ArgMatches {
+    let has_relay = definition.get_name() == "esker";
+    if !has_relay {
+        OTHER_NAME.get_or_init(|| definition.get_name().to_owned());
+        definition = rename_in_help(definition);
+    }
+    definition.try_get_matches().unwrap_or_else(|mut error| {
+        hints::add(&mut error, has_relay);
+        // The plain form has no colours, so it is used only if there is something to hide.
+        let message = error.render().to_string();
+        if error.use_stderr() && secrets::hide(&message) != message {
+            eprintln!("{}", message.trim_end());
+            std::process::exit(error.exit_code());
+        }
+        error.exit()
+    })
+}
+
+pub fn runtime() -> anyhow::Result<Runtime> {
+    Runtime::new().context("cannot start the runtime")
+}
+
+/// Prints a command's error, if it has failed, and returns its exit code.
+pub fn finish(ended: anyhow::Result<Exit>) -> ExitCode {
+    let exit = ended.unwrap_or_else(|error| {
+        eprintln!("error: {}", esker_coord::engine::with_sources(error.as_ref()));
+        Exit::of(&error)
+    });
+    exit.code().into()
+}

@@ -1,0 +1,52 @@
+//! Runs the commands of `esker-jobs` with the relay's configuration.
+
+use esker_coord::Location;
+use esker_jobs::context::{Context as JobContext, RelayStore};
+use futures_util::future::LocalBoxFuture;
+
+use crate::{
+    commands::serve::hooks,
+    config::Config,
+    context::Context,
+    exit::Usage,
+    store::{self, Access, Purpose},
+};
+
+pub(crate) fn context(context: &Context) -> Result<JobContext, Usage> {
+    let config = &context.config;
+    Ok(JobContext {
+        location: store::configured(config)?,
+        sqlite: store::options::database(config, Purpose::Coordination),
+        missing_hint: store::missing_hint(config),
+        json: context.json,
+        interrupt: context.interrupt.clone(),
+        relay: Some(Box::new(config.clone())),
+    })
+}
+
+impl RelayStore for Config {
+    fn has_queue(&self, queue: &str) -> bool {
+        let mut hooks = self.hooks.iter().map(|table| hooks::of(self, table));
+        hooks.any(|hook| hook.queue_name() == queue)
+    }
+
+    fn opened(&self, location: &Location) {
+        store::note_owner(location, store::search_folder(self, location));
+        store::restore_owners();
+    }
+
+    fn migrate(&self, location: Location) -> LocalBoxFuture<'_, anyhow::Result<()>> {
+        Box::pin(async move {
+            let store =
+                store::open_engine(self, &location, Purpose::Administration, Access::Announce).await?;
+            store.close().await;
+            self.opened(&location);
+            #[cfg(feature = "postgres")]
+            if let Location::Postgres(url) = &location {
+                let migrator = esker_db_postgres::internal::Migrator::new(url)?;
+                migrator.finish(&[esker_events_postgres::SCHEMA], &[]).await?;
+            }
+            Ok(())
+        })
+    }
+}

@@ -1,0 +1,27 @@
+//! The machine-readable prefix of a reason (NIP-01). Policies, plugins and screens give their reasons as text.
+
+/// The prefixes that Esker acts on.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Prefix {
+    /// The client has to authenticate.
+    AuthRequired,
+    /// The check itself failed, so another attempt may pass.
+    Error,
+    /// The request is invalid or unsupported.
+    BadRequest,
+    /// The client has to wait.
+    RateLimited,
+}
+
+impl Prefix {
+    /// Returns `None` for a reason with another prefix, or without one.
+    pub fn of(reason: &str) -> Option<Self> {
+        match reason.split_once(':')?.0 {
+            "auth-required" => Some(Self::AuthRequired),
+            "error" => Some(Self::Error),
+            "invalid" | "unsupported" => Some(Self::BadRequest),
+            "rate-limited" => Some(Self::RateLimited),
+            _ => None,
+        }
+    }
+}

@@ -1,0 +1,128 @@
+//! Checks events on all cores: their form, id and signature. Stored events skip the signature check.
+
+use std::{
+    io,
+    sync::{Arc, mpsc},
+    thread,
+};
+
+use esker_events_api::EventStore;
+use esker_nostr::{Event, EventFields as _, EventId};
+use esker_terminal::text::from_windows_1252;
+use parking_lot::Mutex;
+use tokio::{runtime::Handle, sync::oneshot};
+
+/// One event in this many shows whether a block has duplicates.
+const SAMPLE_INTERVAL: usize = 32;
+
+/// Consecutive entries of one source, from the reading thread to a checking thread.
+pub(super) struct Block {
+    /// The source's name.
+    pub(super) source: Arc<str>,
+    /// The texts of the entries, joined.
+    pub(super) text: Vec<u8>,
+    /// The line of each entry, with its end in `text` or the reason why it is not an event.
+    pub(super) lines: Vec<(u64, Result<usize, String>)>,
+}
+
+/// The verdicts on the lines of a block.
+pub(super) struct CheckedBlock {
+    /// The source's name.
+    pub(super) source: Arc<str>,
+    /// Line numbers and verdicts, in order.
+    pub(super) verdicts: Vec<(u64, Verdict)>,
+}
+
+/// The verdict on a line.
+pub enum Verdict {
+    /// A valid event.
+    Valid(Arc<Event>),
+    /// An event that is already stored.
+    Duplicate,
+    /// No valid event, for this reason.
+    Invalid(String),
+}
+
+/// The queue of the checking threads: blocks, and the channels for their verdicts.
+pub(super) type CheckQueue = mpsc::SyncSender<(Block, oneshot::Sender<CheckedBlock>)>;
+
+/// The number of checking threads.
+pub(super) fn threads() -> usize {
+    thread::available_parallelism().map_or(1, usize::from)
+}
+
+/// Starts a checking thread per core. They end when the returned sender is dropped.
+pub(super) fn start(store: &Arc<dyn EventStore>, verify: bool) -> io::Result<CheckQueue> {
+    let (sender, receiver) = mpsc::sync_channel::<(Block, oneshot::Sender<CheckedBlock>)>(threads());
+    let receiver = Arc::new(Mutex::new(receiver));
+    for _ in 0..threads() {
+        let (receiver, store, runtime) = (Arc::clone(&receiver), Arc::clone(store), Handle::current());
+        thread::Builder::new().name("check".into()).spawn(move || {
+            loop {
+                let next = receiver.lock().recv();
+                let Ok((block, answer)) = next else { break };
+                // The receiver is gone if the import was stopped.
+                let _ = answer.send(check(block, store.as_ref(), verify, &runtime));
+            }
+        })?;
+    }
+    Ok(sender)
+}
+
+fn check(block: Block, store: &dyn EventStore, verify: bool, runtime: &Handle) -> CheckedBlock {
+    let mut start = 0;
+    let mut verdicts: Vec<(u64, Verdict)> = Vec::with_capacity(block.lines.len());
+    for (line, end) in block.lines {
+        let parsed = end.and_then(|end| parse(&block.text[std::mem::replace(&mut start, end)..end]));
+        verdicts.push((
+            line,
+            parsed.map_or_else(Verdict::Invalid, |event| Verdict::Valid(Arc::new(event))),
+        ));
+    }
+    // Stored events need no signature check, so a second import of a file is fast.
+    let ids = verdicts.iter().filter_map(|(_, verdict)| match verdict {
+        Verdict::Valid(event) => Some(event.id()),
+        _ => None,
+    });
+    let mut stored = runtime
+        .block_on(are_stored(store, ids.collect(), verify))
+        .into_iter();
+    for (_, verdict) in &mut verdicts {
+        let Verdict::Valid(event) = verdict else { continue };
+        if stored.next().unwrap_or(false) {
+            *verdict = Verdict::Duplicate;
+        } else if verify && let Err(error) = event.verify() {
+            *verdict = Verdict::Invalid(error.to_string());
+        }
+    }
+    CheckedBlock {
+        source: block.source,
+        verdicts,
+    }
+}
+
+/// Tells which events are stored, or leaves that to the insertion, which also reports a failure of the store.
+async fn are_stored(store: &dyn EventStore, ids: Vec<EventId>, verify: bool) -> Vec<bool> {
+    let contains = async |ids| store.contains(ids).await.unwrap_or_default();
+    // Without signature checks to save, the look-up is worth its time only where there are duplicates.
+    if verify
+        || contains(ids.iter().copied().step_by(SAMPLE_INTERVAL).collect())
+            .await
+            .contains(&true)
+    {
+        contains(ids).await
+    } else {
+        Vec::new()
+    }
+}
+
+/// Parses an event. Text that is not UTF-8 is tried as Windows-1252, and the event's id shows whether that was right.
+fn parse(text: &[u8]) -> Result<Event, String> {
+    Event::parse(text).or_else(|error| match str::from_utf8(text) {
+        Ok(_) => Err(error.to_string()),
+        Err(_) => Event::parse(from_windows_1252(text).as_bytes()).map_err(|_| {
+            "invalid: the text is not UTF-8; if it has another encoding, convert it with `iconv -t UTF-8`"
+                .to_owned()
+        }),
+    })
+}

@@ -1,0 +1,86 @@
+//! Internal to Esker. Stores the events of files in any usual form, in constant memory (STORE-K08).
+//!
+//! One thread unpacks the sources (`source`) and finds their entries (`splitter`). A thread per core verifies them
+//! (`check`), and `batch` commits them in the order of the input.
+#![doc(hidden)]
+
+mod batch;
+mod check;
+mod database;
+mod deadline;
+mod error;
+mod read;
+mod source;
+mod splitter;
+
+use std::{io, sync::Arc};
+
+use esker_events_api::{EventStore, Outcome};
+use indicatif::ProgressBar;
+use tokio::sync::mpsc::error::TryRecvError;
+use tokio_util::sync::CancellationToken;
+
+use crate::{batch::BatchWriter, deadline::BatchDeadline};
+pub use crate::{
+    check::Verdict,
+    error::{ImportError, SourceError},
+    source::ImportSource,
+};
+
+/// Is told what happens to each entry. An error ends the import.
+pub trait ImportObserver {
+    /// An entry was read and verified.
+    fn checked(&mut self, source: &Arc<str>, line: u64, verdict: &Verdict) -> io::Result<()>;
+    /// The store has decided about a valid event.
+    fn inserted(&mut self, source: &str, line: u64, outcome: &Outcome) -> io::Result<()>;
+    /// All outcomes of a batch were reported.
+    fn committed(&self);
+}
+
+/// Imports the sources, and counts their bytes in `bar`. After `stop`, it still commits what it has read.
+pub async fn import(
+    store: &Arc<dyn EventStore>,
+    sources: Vec<ImportSource>,
+    verify_signatures: bool,
+    bar: ProgressBar,
+    stop: CancellationToken,
+    observer: &mut dyn ImportObserver,
+) -> Result<(), ImportError> {
+    let mut blocks = read::start(sources, check::start(store, verify_signatures)?, bar)?;
+    let mut batch = BatchWriter::new(store.as_ref(), observer);
+    let mut deadline = BatchDeadline::new();
+    let result = loop {
+        if stop.is_cancelled() {
+            blocks.close();
+        }
+        let next = match deadline.receive(&mut blocks).await {
+            Err(TryRecvError::Empty) => {
+                // The gathered events have waited long enough for more.
+                batch.commit().await?;
+                deadline = BatchDeadline::new();
+                tokio::select! {
+                    next = blocks.recv() => next,
+                    () = stop.cancelled() => continue,
+                }
+            }
+            next => next.ok(),
+        };
+        let block = match next {
+            None => break Ok(()),
+            Some(Err(error)) => break Err(error),
+            Some(Ok(block)) => block.await.map_err(|_| ImportError::VerifierExited)?,
+        };
+        for (line, verdict) in block.verdicts {
+            batch.observer.checked(&block.source, line, &verdict)?;
+            if let Verdict::Valid(event) = verdict {
+                batch.push(&block.source, line, event);
+            }
+        }
+        if batch.is_full() {
+            batch.send().await?;
+            deadline = BatchDeadline::new();
+        }
+    };
+    batch.commit().await?;
+    result
+}

@@ -1,0 +1,96 @@
+//! Reads the input on a thread of its own, and passes blocks of entries to the checking threads.
+
+use std::{io, mem, sync::Arc, thread};
+
+use indicatif::ProgressBar;
+use tokio::sync::{mpsc, oneshot};
+
+use crate::{
+    ImportError,
+    check::{self, Block, CheckQueue, CheckedBlock},
+    source::{ImportSource, Sink},
+};
+
+/// A block that is being checked, or the reason why the input ends early.
+pub(super) type PendingBlock = Result<oneshot::Receiver<CheckedBlock>, ImportError>;
+
+/// The largest number of lines in a block.
+const BLOCK_LINES: usize = 500;
+/// The size in bytes at which a block is full.
+const BLOCK_BYTES: usize = 1 << 19;
+/// The blocks that are checked while a batch is written. They are more than the next batch needs.
+const BLOCKS_AHEAD: usize = 16;
+
+/// Starts reading the files, one after the other. Closing the receiver ends the thread at its next block.
+pub(super) fn start(
+    sources: Vec<ImportSource>,
+    checkers: CheckQueue,
+    bar: ProgressBar,
+) -> io::Result<mpsc::Receiver<PendingBlock>> {
+    let (sender, receiver) = mpsc::channel(BLOCKS_AHEAD + check::threads());
+    thread::Builder::new().name("read".into()).spawn(move || {
+        let mut blocks = BlockBuilder {
+            checkers,
+            items: sender,
+            block: empty("".into()),
+        };
+        let read = sources
+            .iter()
+            .try_for_each(|source| source.read(&bar, &mut blocks));
+        // A failure to hand over says that the import was stopped, and then nobody waits for the error.
+        if let (Ok(()), Err(error)) = (blocks.flush(), read) {
+            let _ = blocks.items.blocking_send(Err(error));
+        }
+    })?;
+    Ok(receiver)
+}
+
+/// Gathers entries into blocks.
+struct BlockBuilder {
+    checkers: CheckQueue,
+    items: mpsc::Sender<PendingBlock>,
+    block: Block,
+}
+
+fn empty(source: Arc<str>) -> Block {
+    Block {
+        source,
+        text: Vec::new(),
+        lines: Vec::new(),
+    }
+}
+
+impl Sink for BlockBuilder {
+    fn begin(&mut self, source: &str) -> io::Result<()> {
+        self.flush()?;
+        self.block.source = source.into();
+        Ok(())
+    }
+
+    fn add(&mut self, line: u64, entry: Result<&[u8], String>) -> io::Result<()> {
+        let Block { text, lines, .. } = &mut self.block;
+        let end = entry.map(|entry| {
+            text.extend_from_slice(entry);
+            text.len()
+        });
+        lines.push((line, end));
+        if lines.len() >= BLOCK_LINES || text.len() >= BLOCK_BYTES {
+            self.flush()?;
+        }
+        Ok(())
+    }
+
+    /// Sends the block to the checking threads and to the import.
+    fn flush(&mut self) -> io::Result<()> {
+        let next = empty(Arc::clone(&self.block.source));
+        let block = mem::replace(&mut self.block, next);
+        let (answer, checked) = oneshot::channel();
+        let goes_on = !self.items.is_closed()
+            && (block.lines.is_empty()
+                || self.checkers.send((block, answer)).is_ok()
+                    && self.items.blocking_send(Ok(checked)).is_ok());
+        goes_on
+            .then_some(())
+            .ok_or_else(|| io::Error::other("the import was stopped"))
+    }
+}

@@ -1,0 +1,273 @@
+//! Unpacks a source of events, layer by layer, until it is text or a database (STORE-K08).
+
+use std::{
+    cell::Cell,
+    fs::{self, File},
+    io::{self, Read, Seek},
+    path::{Path, PathBuf},
+};
+
+use esker_nostr::text::printable;
+use esker_terminal::{
+    content::{self, Format},
+    lines, text,
+};
+use indicatif::ProgressBar;
+use tempfile::NamedTempFile;
+
+use crate::{ImportError, SourceError, database, splitter};
+
+/// The most compressions and archives within each other.
+pub(crate) const LAYERS_MAX: u32 = 4;
+/// A source may unpack to this many times its size, plus [`UNPACKED_FREE`]. Real events shrink to a tenth at best.
+const RATIO_MAX: u64 = 1_000;
+const UNPACKED_FREE: u64 = 64 << 20;
+
+/// The receiver of the entries of sources. An error stops the reading.
+pub(super) trait Sink {
+    /// Names the source of the next entries.
+    fn begin(&mut self, source: &str) -> io::Result<()>;
+
+    /// Takes the text of what may be an event, or the reason why the entry at this line is none.
+    fn add(&mut self, line: u64, entry: Result<&[u8], String>) -> io::Result<()>;
+
+    /// Passes on the entries so far, because the input may pause.
+    fn flush(&mut self) -> io::Result<()>;
+}
+
+/// A file with events, or `-` for standard input.
+pub struct ImportSource {
+    path: PathBuf,
+    /// The format and the size of a regular file.
+    file: Option<(Format, u64)>,
+}
+
+impl ImportSource {
+    /// Looks at a file, so that a wrong one is an error before any work begins. Call this before the store is opened, because
+    /// closing the store's own file would drop SQLite's locks.
+    pub fn examine(path: PathBuf) -> Result<Self, ImportError> {
+        let file = Self::examine_file(&path)
+            .map_err(|error| ImportError::Source(path.display().to_string(), error))?;
+        Ok(Self { path, file })
+    }
+
+    fn examine_file(path: &Path) -> Result<Option<(Format, u64)>, SourceError> {
+        if lines::is_pipe(path) {
+            return Ok(None);
+        }
+        let data = fs::metadata(path)?;
+        if data.is_dir() && path.join("data.mdb").exists() {
+            return Err(SourceError::Unsupported(
+                "a folder with an LMDB database; for strfry's, run `strfry export | esker import -`",
+            ));
+        } else if data.is_dir() {
+            return Err(SourceError::Folder(path.to_owned()));
+        } else if !data.is_file() {
+            return Ok(None);
+        }
+        let (format, _) = content::recognise(File::open(path)?)?;
+        match format {
+            Format::Sqlite => drop(database::open(path)?),
+            Format::Zip => drop(open_zip(File::open(path)?)?),
+            Format::Unsupported(what) => return Err(SourceError::Unsupported(what)),
+            _ => {}
+        }
+        Ok(Some((format, data.len())))
+    }
+
+    /// The bytes that the progress bar will count, if they are known.
+    pub fn bytes(&self) -> Option<u64> {
+        self.file
+            .filter(|(format, _)| *format != Format::Sqlite)
+            .map(|(_, bytes)| bytes)
+    }
+
+    /// Passes on all its entries.
+    pub(super) fn read(&self, bar: &ProgressBar, sink: &mut impl Sink) -> Result<(), ImportError> {
+        let is_pipe = lines::is_pipe(&self.path);
+        let name = if is_pipe {
+            "standard input".into()
+        } else {
+            self.path.to_string_lossy()
+        };
+        let unpacker = Unpacker {
+            bar,
+            before: bar.position(),
+            unpacked: Cell::new(0),
+        };
+        let mut read = || {
+            sink.begin(&name)?;
+            match self.file {
+                Some((Format::Sqlite, _)) => database::read(&self.path, sink),
+                Some((Format::Zip, _)) => {
+                    unpacker.zip(&name, ProgressFile(File::open(&self.path)?, bar), 0, sink)
+                }
+                _ if is_pipe => unpacker.any(&name, &mut bar.wrap_read(io::stdin()), 0, sink),
+                _ => unpacker.any(&name, &mut bar.wrap_read(File::open(&self.path)?), 0, sink),
+            }
+        };
+        read().map_err(|error| ImportError::Source(name.into_owned(), error))
+    }
+}
+
+/// The unpacking of one source.
+struct Unpacker<'b> {
+    /// Counts the bytes that are read from the source.
+    bar: &'b ProgressBar,
+    before: u64,
+    unpacked: Cell<u64>,
+}
+
+impl Unpacker<'_> {
+    fn any(
+        &self,
+        name: &str,
+        input: &mut dyn Read,
+        layers: u32,
+        sink: &mut impl Sink,
+    ) -> Result<(), SourceError> {
+        if layers > LAYERS_MAX {
+            return Err(SourceError::TooManyLayers);
+        }
+        let (format, input) = content::recognise(LimitedReader {
+            input,
+            unpacker: self,
+        })?;
+        match format {
+            Format::Compressed(compression) => {
+                self.any(name, &mut compression.decoder(input)?, layers + 1, sink)
+            }
+            Format::Tar => {
+                let mut archive = tar::Archive::new(input);
+                for member in archive.entries()? {
+                    let mut member = member?;
+                    if member.header().entry_type().is_file() {
+                        let path = member.path()?.to_string_lossy().into_owned();
+                        self.member(name, &path, &mut member, layers, sink)?;
+                    }
+                }
+                Ok(())
+            }
+            // These two cannot be read from front to back.
+            Format::Zip => self.zip(name, spool(input)?.reopen()?, layers, sink),
+            Format::Sqlite => {
+                let folder = tempfile::tempdir()?;
+                let copy = folder.path().join("copy");
+                spool(input)?.persist(&copy).map_err(io::Error::from)?;
+                database::read(&copy, sink)
+            }
+            Format::Unsupported(what) => Err(SourceError::Unsupported(what)),
+            _ => Ok(splitter::split(text::decoded(input)?, sink)?),
+        }
+    }
+
+    fn zip(
+        &self,
+        name: &str,
+        file: impl Read + Seek,
+        layers: u32,
+        sink: &mut impl Sink,
+    ) -> Result<(), SourceError> {
+        let mut archive = open_zip(file)?;
+        for number in 0..archive.len() {
+            let mut member = archive.by_index(number).map_err(SourceError::UnsupportedZip)?;
+            if !member.is_dir() {
+                let path = String::from_utf8_lossy(member.name_raw()).into_owned();
+                self.member(name, &path, &mut member, layers, sink)?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Reads a file of an archive, unless its name says that it has no events.
+    fn member(
+        &self,
+        archive: &str,
+        path: &str,
+        input: &mut dyn Read,
+        layers: u32,
+        sink: &mut impl Sink,
+    ) -> Result<(), SourceError> {
+        let name = path.rsplit('/').next().unwrap_or(path);
+        if name.starts_with("._") || name == ".DS_Store" {
+            return Ok(());
+        }
+        if is_attachment(name) {
+            self.bar.suspend(|| {
+                tracing::warn!(
+                    "{archive}/{} is not read, as it is no file of events",
+                    printable(path)
+                );
+            });
+            return Ok(());
+        }
+        if name.ends_with("-wal") || name.ends_with("-shm") {
+            return Err(SourceError::DatabaseInUse(printable(path)));
+        }
+        let name = format!("{archive}/{}", printable(path));
+        sink.begin(&name)?;
+        self.any(&name, input, layers + 1, sink)
+            .map_err(|error| SourceError::InArchive(printable(path), Box::new(error)))
+    }
+}
+
+fn open_zip<R: Read + Seek>(file: R) -> Result<zip::ZipArchive<R>, SourceError> {
+    zip::ZipArchive::new(file).map_err(SourceError::DamagedZip)
+}
+
+/// Returns `true` for the notes and the media that backups have beside their events.
+fn is_attachment(name: &str) -> bool {
+    let name = name.to_ascii_lowercase();
+    let (stem, extension) = name.rsplit_once('.').unwrap_or((&name, ""));
+    matches!(stem, "readme" | "license")
+        || matches!(
+            extension,
+            "png" | "jpg" | "jpeg" | "gif" | "webp" | "svg" | "mp3" | "mp4" | "webm" | "mov" | "pdf"
+        )
+}
+
+/// Copies the input to a temporary file.
+fn spool(mut input: impl Read) -> Result<NamedTempFile, SourceError> {
+    let mut file = NamedTempFile::new().map_err(SourceError::TemporaryCopy)?;
+    io::copy(&mut input, &mut file).map_err(SourceError::TemporaryCopy)?;
+    Ok(file)
+}
+
+/// A file whose reads advance a progress bar, wherever they are.
+struct ProgressFile<'b>(File, &'b ProgressBar);
+
+impl Read for ProgressFile<'_> {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        self.0.read(buffer).inspect(|read| self.1.inc(*read as u64))
+    }
+}
+
+impl Seek for ProgressFile<'_> {
+    fn seek(&mut self, place: io::SeekFrom) -> io::Result<u64> {
+        self.0.seek(place)
+    }
+}
+
+/// Fails once a source has unpacked to too much.
+struct LimitedReader<'u, R> {
+    input: R,
+    unpacker: &'u Unpacker<'u>,
+}
+
+impl<R: Read> Read for LimitedReader<'_, R> {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        let Unpacker {
+            bar,
+            before,
+            unpacked,
+        } = self.unpacker;
+        let read = self.input.read(buffer)?;
+        unpacked.set(unpacked.get() + read as u64);
+        if unpacked.get() > UNPACKED_FREE + RATIO_MAX.saturating_mul(bar.position().saturating_sub(*before)) {
+            return Err(io::Error::other(format!(
+                "it unpacks to more than {RATIO_MAX} times its size; if that is right, unpack it first"
+            )));
+        }
+        Ok(read)
+    }
+}

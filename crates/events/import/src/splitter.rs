@@ -1,0 +1,360 @@
+//! Finds the events in a text, however they are laid out or wrapped, in constant memory (STORE-K08).
+//!
+//! An object with the keys of an event is an entry. Any other object or array is a wrapper, and is searched in turn. Whatever
+//! stands where an event is expected, and has none, is reported. After damage the search goes on, so it costs no other event.
+
+#[cfg(test)]
+mod tests;
+mod window;
+
+use std::{
+    io::{self, Read},
+    ops::Range,
+};
+
+use serde::{Deserialize, de::IgnoredAny};
+
+use self::window::{ENTRY_MAX, Parsed, Window};
+use super::source::Sink;
+
+/// The most wrappers within each other.
+const DEPTH_MAX: usize = 32;
+/// The most bytes that are searched in a row without finding an event.
+const GAP_MAX: u64 = 64 << 20;
+/// The bytes that count towards that for each entry that is not an event.
+const INVALID_COST: u64 = 256;
+/// The longest text before the JSON of a line, such as `< ` or `const data = `.
+const PREFIX_MAX: usize = 200;
+
+/// The beginnings of comments, and of the lines that command-line clients and event streams print between messages.
+const CHATTER: &[&str] = &[
+    "#",
+    "//",
+    "Connected",
+    "Disconnected",
+    "connecting to ",
+    "Connection closed",
+    "id:",
+    "event:",
+    "retry:",
+    "export ",
+    "module.exports",
+    ">",
+    "```",
+];
+
+/// The keys that tell an event from a wrapper.
+#[derive(Deserialize)]
+struct EventKeys {
+    pubkey: Option<IgnoredAny>,
+    kind: Option<IgnoredAny>,
+    tags: Option<IgnoredAny>,
+    content: Option<IgnoredAny>,
+    sig: Option<IgnoredAny>,
+}
+
+impl EventKeys {
+    /// An unsigned or incomplete event counts, so that it is reported and the event that it quotes is left alone.
+    fn is_event(&self) -> bool {
+        let keys = [self.pubkey, self.kind, self.tags, self.content];
+        let count = keys.iter().flatten().count();
+        self.sig.is_some() && count >= 2 || self.tags.is_some() && self.content.is_some() && count >= 3
+    }
+}
+
+/// An array or an object that is being searched.
+struct Wrapper {
+    line: u64,
+    role: WrapperKind,
+    /// The number of entries before it.
+    entries: u64,
+    /// The place of its text, if it is an object that fits into the window.
+    text: Option<Range<usize>>,
+    is_empty: bool,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum WrapperKind {
+    /// An array that is no message.
+    Array,
+    Object,
+    /// A message of the protocol, and whether it is an `EVENT`.
+    Message(bool),
+}
+
+struct Splitter<'s, R, S> {
+    window: Window<R>,
+    sink: &'s mut S,
+    wrappers: Vec<Wrapper>,
+    entries: u64,
+    /// The line of the last report.
+    reported: u64,
+    /// The line of the damage, until the next event or the next line that is not indented.
+    damaged: Option<u64>,
+    /// The work of the window at the last event, less the cost of the invalid entries since.
+    gap_start: i128,
+}
+
+/// The line at which a text could not be read further, and the cause.
+#[derive(Debug, thiserror::Error)]
+#[error("line {0}")]
+pub struct SplitError(u64, #[source] io::Error);
+
+/// Passes on the entries of a text.
+pub(super) fn split(input: impl Read, sink: &mut impl Sink) -> Result<(), SplitError> {
+    let window = Window::new(input);
+    let mut splitter = Splitter {
+        window,
+        sink,
+        wrappers: Vec::new(),
+        entries: 0,
+        reported: 0,
+        damaged: None,
+        gap_start: 0,
+    };
+    splitter
+        .run()
+        .map_err(|error| SplitError(splitter.window.line(), error))
+}
+
+/// Returns `true` if the rest of a line begins with an object, or with an array that may hold events. `[INFO]` is neither.
+fn begins_json(text: &[u8]) -> bool {
+    match text {
+        [b'[', rest @ ..] => rest
+            .trim_ascii_start()
+            .first()
+            .is_none_or(|byte| b"{[]\"".contains(byte)),
+        _ => text.starts_with(b"{"),
+    }
+}
+
+impl<R: Read, S: Sink> Splitter<'_, R, S> {
+    fn run(&mut self) -> io::Result<()> {
+        while let Some(byte) = self.window.peek(self.sink)? {
+            if i128::from(self.window.work()) - self.gap_start > GAP_MAX.into() {
+                return Err(io::Error::other(format!(
+                    "there is no event in {} MiB of text, so the rest is not read",
+                    GAP_MAX >> 20
+                )));
+            }
+            if let Some(line) = self.damaged {
+                self.recover(byte, line)?;
+                continue;
+            }
+            match byte {
+                // Also the record separator of RFC 7464.
+                b' ' | b'\t' | b'\r' | b'\n' | b',' | b':' | b';' | 0x1e => self.window.skip(1),
+                b'{' => self.object()?,
+                b'[' if !self.wrappers.is_empty()
+                    || begins_json(self.window.ahead(PREFIX_MAX, self.sink)?) =>
+                {
+                    self.open(WrapperKind::Array, None)?;
+                }
+                b'}' | b']' => self.close()?,
+                b'"' => self.string()?,
+                _ => self.word()?,
+            }
+        }
+        if self.wrappers.is_empty() || self.damaged.is_some() {
+            return Ok(());
+        }
+        self.report(
+            self.window.line(),
+            "the text ends before its brackets are closed, so the file is incomplete",
+        )
+    }
+
+    fn object(&mut self) -> io::Result<()> {
+        match self.window.parse::<EventKeys>(self.sink)? {
+            Parsed::Value(keys, length) if keys.is_event() => self.event(length),
+            Parsed::Value(_, length) => self.open(WrapperKind::Object, Some(self.window.next(length))),
+            Parsed::TooLong if !self.window.begins_like_event() => self.open(WrapperKind::Object, None),
+            Parsed::TooLong => self.damage(&format!("the event is longer than {} MiB", ENTRY_MAX >> 20)),
+            Parsed::Cut => self.damage("the text ends in the middle of an object, so the file is incomplete"),
+            Parsed::Invalid(why) => self.damage(&format!("this is not JSON: {why}")),
+        }
+    }
+
+    fn event(&mut self, length: usize) -> io::Result<()> {
+        self.sink
+            .add(self.window.line(), Ok(self.window.text(self.window.next(length))))?;
+        self.found_event(length);
+        Ok(())
+    }
+
+    fn found_event(&mut self, length: usize) {
+        self.window.skip(length);
+        (self.damaged, self.gap_start) = (None, self.window.work().into());
+        self.entries += 1;
+    }
+
+    fn open(&mut self, role: WrapperKind, text: Option<Range<usize>>) -> io::Result<()> {
+        let is_in_message = self
+            .wrappers
+            .last()
+            .is_some_and(|wrapper| matches!(wrapper.role, WrapperKind::Message(_)));
+        if role == WrapperKind::Array && is_in_message && self.window.is_at_line_start() {
+            // The message on the line before was cut off.
+            self.close_last()?;
+        }
+        if self.wrappers.len() >= DEPTH_MAX {
+            return Err(io::Error::other(format!(
+                "it is nested more than {DEPTH_MAX} levels deep"
+            )));
+        }
+        self.take_first();
+        self.wrappers.push(Wrapper {
+            line: self.window.line(),
+            role,
+            entries: self.entries,
+            text,
+            is_empty: true,
+        });
+        self.window.skip(1);
+        Ok(())
+    }
+
+    /// Notes a value in the current wrapper, and returns that if it is an array without an earlier value.
+    fn take_first(&mut self) -> Option<&mut Wrapper> {
+        let wrapper = self.wrappers.last_mut()?;
+        let is_first = std::mem::take(&mut wrapper.is_empty) && wrapper.entries == self.entries;
+        (is_first && wrapper.role == WrapperKind::Array).then_some(wrapper)
+    }
+
+    fn close(&mut self) -> io::Result<()> {
+        self.close_last()?;
+        self.window.skip(1);
+        Ok(())
+    }
+
+    fn close_last(&mut self) -> io::Result<()> {
+        let Some(wrapper) = self
+            .wrappers
+            .pop()
+            .filter(|wrapper| wrapper.entries == self.entries)
+        else {
+            return Ok(());
+        };
+        let is_in_list = matches!(
+            self.wrappers[..],
+            [Wrapper {
+                role: WrapperKind::Array | WrapperKind::Message(true),
+                ..
+            }]
+        );
+        match (wrapper.role, wrapper.text) {
+            // The parser of events knows best what it lacks.
+            (WrapperKind::Object, Some(text)) if self.wrappers.is_empty() || is_in_list => {
+                self.count_invalid(wrapper.line);
+                Ok(self.sink.add(wrapper.line, Ok(self.window.text(text)))?)
+            }
+            (WrapperKind::Message(false), _) => Ok(()),
+            (WrapperKind::Array, _) if wrapper.is_empty => Ok(()),
+            _ if self.wrappers.is_empty() => self.report(wrapper.line, "there is no event in this JSON"),
+            _ => Ok(()),
+        }
+    }
+
+    /// Reads a string. It may name a message, or be an event that was encoded twice.
+    fn string(&mut self) -> io::Result<()> {
+        let length = match self.window.parse::<IgnoredAny>(self.sink)? {
+            Parsed::Value(_, length) => length,
+            Parsed::TooLong => {
+                return self.damage(&format!("the string is longer than {} MiB", ENTRY_MAX >> 20));
+            }
+            Parsed::Cut | Parsed::Invalid(_) => {
+                return self.damage("this is not JSON: a string is malformed or cut off");
+            }
+        };
+        let text = self.window.text(self.window.next(length));
+        if text.starts_with(b"\"{")
+            && let Ok(json) = serde_json::from_slice::<String>(text)
+            && serde_json::from_str(&json)
+                .as_ref()
+                .is_ok_and(EventKeys::is_event)
+        {
+            self.sink.add(self.window.line(), Ok(json.as_bytes()))?;
+            self.found_event(length);
+            return Ok(());
+        }
+        if self.wrappers.is_empty() {
+            return self.damage("expected an event, which is a JSON object");
+        }
+        let name = &text[1..length - 1];
+        let is_verb = name.len() >= 2 && name.iter().all(|byte| byte.is_ascii_uppercase() || *byte == b'-');
+        let role = WrapperKind::Message(name == b"EVENT");
+        if let Some(wrapper) = self.take_first().filter(|_| is_verb) {
+            wrapper.role = role;
+        }
+        self.window.skip(length);
+        Ok(())
+    }
+
+    /// Reads anything else: a number or a literal in a wrapper, or text around the JSON.
+    fn word(&mut self) -> io::Result<()> {
+        let text = self.window.ahead(PREFIX_MAX, self.sink)?;
+        if text.starts_with("\u{feff}".as_bytes()) {
+            // Files were joined.
+            self.window.skip(3);
+            return Ok(());
+        }
+        let literal = text
+            .iter()
+            .take_while(|byte| byte.is_ascii_alphanumeric() || b"+-.".contains(byte))
+            .count();
+        if !self.wrappers.is_empty() && serde_json::from_slice::<IgnoredAny>(&text[..literal]).is_ok() {
+            self.take_first();
+            self.window.skip(literal);
+            return Ok(());
+        }
+        let is_comment = CHATTER[..2]
+            .iter()
+            .any(|start| text.starts_with(start.as_bytes()));
+        let is_chatter = CHATTER.iter().any(|start| text.starts_with(start.as_bytes()));
+        match (0..text.len()).find(|at| matches!(text[*at], b'"' | 0) || begins_json(&text[*at..])) {
+            Some(json) if begins_json(&text[json..]) && !is_comment => self.window.skip(json),
+            _ if is_chatter => self.window.skip_line(self.sink, ENTRY_MAX)?,
+            _ => self.damage("expected an event, which is a JSON object")?,
+        }
+        Ok(())
+    }
+
+    fn damage(&mut self, reason: &str) -> io::Result<()> {
+        let line = self.window.line();
+        self.damaged = Some(line);
+        self.window.skip(1);
+        self.report(line, reason)
+    }
+
+    /// Takes a step towards the next event, or the next line that is not indented.
+    fn recover(&mut self, byte: u8, line: u64) -> io::Result<()> {
+        if self.window.is_at_line_start() && !matches!(byte, b' ' | b'\t' | b'\r' | b'\n' | b'}' | b']') {
+            self.wrappers.retain(|wrapper| wrapper.line < line);
+            self.damaged = None;
+        } else if byte == b'{'
+            && let Parsed::Value(keys, length) = self.window.parse::<EventKeys>(self.sink)?
+            && keys.is_event()
+        {
+            self.event(length)?;
+        } else {
+            self.window.skip_to(|byte| matches!(byte, b'{' | b'\n'));
+        }
+        Ok(())
+    }
+
+    /// Reports what is not an event, once for each line.
+    fn report(&mut self, line: u64, reason: &str) -> io::Result<()> {
+        let is_new = line != self.reported;
+        self.count_invalid(line);
+        if is_new {
+            self.sink.add(line, Err(format!("invalid: {reason}")))?;
+        }
+        Ok(())
+    }
+
+    fn count_invalid(&mut self, line: u64) {
+        self.reported = line;
+        self.entries += 1;
+        self.gap_start -= i128::from(INVALID_COST);
+    }
+}
