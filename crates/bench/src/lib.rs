@@ -27,6 +27,7 @@ mod wake;
 mod zlib;
 
 use clap::{Args, Subcommand};
+use futures_util::future::LocalBoxFuture;
 
 pub use crate::program::Program;
 
@@ -92,23 +93,30 @@ enum Command {
 impl Bench {
     /// Runs the chosen benchmark and prints its figures.
     pub async fn run(self, program: &dyn Program) -> anyhow::Result<()> {
-        if matches!(self.command, Command::Hostile(_) | Command::Soak(_)) {
-            system::require_usage()?;
-        }
-        match self.command {
-            Command::Corpus(args) => corpus::run(program, &args),
-            Command::Ingest(args) => ingest::run(program, args).await,
-            Command::Query(args) => query::run(program, args).await,
-            Command::App(args) => app::run(program, args).await,
-            Command::Fanout(args) => fanout::run(program, args).await,
-            Command::Broadcast(args) => broadcast::run(program, args).await,
-            Command::Rooms(args) => rooms::run(program, args).await,
-            Command::Hostile(args) => hostile::run(program, args).await,
-            Command::Ban(args) => hostile::ban::run(program, args).await,
-            Command::Soak(args) => soak::run(program, args).await,
-            Command::Queue(args) => queue::run(program, args).await,
-            Command::Stream(args) => stream::run(program, args).await,
-            Command::Wake(args) => wake::run(program, args).await,
-        }
+        self.run_boxed(program).await
+    }
+
+    /// The future is boxed, so that it is compiled in this crate, and not in each caller's.
+    fn run_boxed(self, program: &dyn Program) -> LocalBoxFuture<'_, anyhow::Result<()>> {
+        Box::pin(async move {
+            if matches!(self.command, Command::Hostile(_) | Command::Soak(_)) {
+                system::require_usage()?;
+            }
+            match self.command {
+                Command::Corpus(args) => corpus::run(program, &args),
+                Command::Ingest(args) => ingest::run(program, args).await,
+                Command::Query(args) => query::run(program, args).await,
+                Command::App(args) => app::run(program, args).await,
+                Command::Fanout(args) => fanout::run(program, args).await,
+                Command::Broadcast(args) => broadcast::run(program, args).await,
+                Command::Rooms(args) => rooms::run(program, args).await,
+                Command::Hostile(args) => hostile::run(program, args).await,
+                Command::Ban(args) => hostile::ban::run(program, args).await,
+                Command::Soak(args) => soak::run(program, args).await,
+                Command::Queue(args) => queue::run(program, args).await,
+                Command::Stream(args) => stream::run(program, args).await,
+                Command::Wake(args) => wake::run(program, args).await,
+            }
+        })
     }
 }

@@ -11,6 +11,7 @@ use std::{
 use deadpool::managed::{PoolError, QueueMode};
 use deadpool_postgres::ClientWrapper;
 use esker_db_api::{Backoff, Channel, Clock, Outcome};
+use futures_util::future::BoxFuture;
 use futures_util::future::join3;
 use tokio::{
     runtime::Handle,
@@ -66,20 +67,27 @@ struct SchemaName {
     quoted: String,
 }
 
+/// The methods that other crates reach box their futures, so that the driver is compiled here, and not in each of those crates.
 impl Connections {
     /// Makes the first connection, which tells whether a pooler is in between. If it fails, so do the next.
-    pub(crate) async fn open(target: &Target, options: &Options, stats: Arc<Counters>) -> Self {
-        let direct = Self::new(target, options, stats.clone(), Some(Sessions::default()));
-        let is_refused = match timeout(direct.timeout, direct.pool.get()).await {
-            Ok(Err(PoolError::Backend(Error::Pooler))) => true,
-            Ok(Err(PoolError::Backend(error))) => error.code().is_some() && !error.is_unavailable(),
-            _ => false,
-        };
-        if is_refused {
-            Self::new(target, options, stats, None)
-        } else {
-            direct
-        }
+    pub(crate) fn open<'a>(
+        target: &'a Target,
+        options: &'a Options,
+        stats: Arc<Counters>,
+    ) -> BoxFuture<'a, Self> {
+        Box::pin(async move {
+            let direct = Self::new(target, options, stats.clone(), Some(Sessions::default()));
+            let is_refused = match timeout(direct.timeout, direct.pool.get()).await {
+                Ok(Err(PoolError::Backend(Error::Pooler))) => true,
+                Ok(Err(PoolError::Backend(error))) => error.code().is_some() && !error.is_unavailable(),
+                _ => false,
+            };
+            if is_refused {
+                Self::new(target, options, stats, None)
+            } else {
+                direct
+            }
+        })
     }
 
     fn new(target: &Target, options: &Options, stats: Arc<Counters>, sessions: Option<Sessions>) -> Self {
@@ -149,14 +157,16 @@ impl Connections {
 
     /// Takes a connection out of the pool for good, for a statement without a time limit. The pool makes another in its
     /// place.
-    pub(crate) async fn own_connection(&self) -> Result<ClientWrapper, Error> {
-        let client = Object::take(self.connection().await?).client;
-        if self.sessions.is_some() {
-            let lift = timeouts::lift(Scope::Session);
-            self.in_time(async { Ok(client.batch_execute(&lift).await?) })
-                .await?;
-        }
-        Ok(client)
+    pub(crate) fn own_connection(&self) -> BoxFuture<'_, Result<ClientWrapper, Error>> {
+        Box::pin(async move {
+            let client = Object::take(self.connection().await?).client;
+            if self.sessions.is_some() {
+                let lift = timeouts::lift(Scope::Session);
+                self.in_time(async { Ok(client.batch_execute(&lift).await?) })
+                    .await?;
+            }
+            Ok(client)
+        })
     }
 
     pub(crate) fn switch_over(&self) -> &SwitchOver {
@@ -177,10 +187,12 @@ impl Connections {
     }
 
     /// Runs a statement that no transaction may contain. It takes as long as it takes, on a connection of its own.
-    pub(crate) async fn run_alone(&self, template: &str) -> Result<(), Error> {
-        let client = self.own_connection().await?;
-        let done = client.batch_execute(&self.sql(template)).await;
-        done.map_err(|error| Error::statement(error, Phase::Commit))
+    pub(crate) fn run_alone<'a>(&'a self, template: &'a str) -> BoxFuture<'a, Result<(), Error>> {
+        Box::pin(async move {
+            let client = self.own_connection().await?;
+            let done = client.batch_execute(&self.sql(template)).await;
+            done.map_err(|error| Error::statement(error, Phase::Commit))
+        })
     }
 
     /// Cancels the connection's running statement, and closes the connection.
@@ -202,8 +214,8 @@ impl Connections {
             .unwrap_or_else(|_| Err(self.timed_out(Phase::BeforeCommit)))
     }
 
-    pub(crate) async fn connection_by(&self, deadline: Instant) -> Result<Object, Error> {
-        self.planned(Planner::Usual, deadline).await
+    pub(crate) fn connection_by(&self, deadline: Instant) -> BoxFuture<'_, Result<Object, Error>> {
+        Box::pin(async move { self.planned(Planner::Usual, deadline).await })
     }
 
     async fn planned(&self, planner: Planner, deadline: Instant) -> Result<Object, Error> {
@@ -229,13 +241,19 @@ impl Connections {
     }
 
     /// Runs a statement that only reads. If its connection was dead, it runs once more on another.
-    pub(crate) async fn read(&self, template: &str, parameters: &[Parameter<'_>]) -> Result<Vec<Row>, Error> {
-        match self.run(template, parameters, Phase::BeforeCommit).await {
-            Err(error) if error.is_lost_connection() => {
-                self.run(template, parameters, Phase::BeforeCommit).await
+    pub(crate) fn read<'a>(
+        &'a self,
+        template: &'a str,
+        parameters: &'a [Parameter<'a>],
+    ) -> BoxFuture<'a, Result<Vec<Row>, Error>> {
+        Box::pin(async move {
+            match self.run(template, parameters, Phase::BeforeCommit).await {
+                Err(error) if error.is_lost_connection() => {
+                    self.run(template, parameters, Phase::BeforeCommit).await
+                }
+                other => other,
             }
-            other => other,
-        }
+        })
     }
 
     /// As [`read`](Self::read), in a transaction with settings of its own, and cancelled after `limit`. It takes one round trip.
@@ -268,45 +286,49 @@ impl Connections {
         self.read_with(settings, limit, template, parameters).await
     }
 
-    async fn read_within(
-        &self,
+    fn read_within<'a>(
+        &'a self,
         limit: Duration,
-        (planner, begin): (Planner, Option<&str>),
-        template: &str,
-        parameters: &[Parameter<'_>],
-    ) -> Result<Vec<Row>, Error> {
-        let mut is_second = false;
-        loop {
-            let connection = self.planned(planner, self.deadline()).await?;
-            let deadline = Instant::now() + limit.min(self.timeout);
-            let rows = self.run_on(
-                connection,
-                begin,
-                template,
-                parameters,
-                deadline,
-                Phase::BeforeCommit,
-            );
-            match rows.await {
-                Err(error) if error.is_lost_connection() && !is_second => is_second = true,
-                other => return other,
+        (planner, begin): (Planner, Option<&'a str>),
+        template: &'a str,
+        parameters: &'a [Parameter<'a>],
+    ) -> BoxFuture<'a, Result<Vec<Row>, Error>> {
+        Box::pin(async move {
+            let mut is_second = false;
+            loop {
+                let connection = self.planned(planner, self.deadline()).await?;
+                let deadline = Instant::now() + limit.min(self.timeout);
+                let rows = self.run_on(
+                    connection,
+                    begin,
+                    template,
+                    parameters,
+                    deadline,
+                    Phase::BeforeCommit,
+                );
+                match rows.await {
+                    Err(error) if error.is_lost_connection() && !is_second => is_second = true,
+                    other => return other,
+                }
             }
-        }
+        })
     }
 
     /// Runs a statement that commits by itself. It runs again after a deadlock.
-    pub(crate) async fn write(
-        &self,
-        template: &str,
-        parameters: &[Parameter<'_>],
-    ) -> Result<Vec<Row>, Error> {
-        let deadline = self.deadline();
-        loop {
-            match self.run(template, parameters, Phase::Commit).await {
-                Err(error) if error.is_conflict() && Instant::now() < deadline => {}
-                other => return other,
+    pub(crate) fn write<'a>(
+        &'a self,
+        template: &'a str,
+        parameters: &'a [Parameter<'a>],
+    ) -> BoxFuture<'a, Result<Vec<Row>, Error>> {
+        Box::pin(async move {
+            let deadline = self.deadline();
+            loop {
+                match self.run(template, parameters, Phase::Commit).await {
+                    Err(error) if error.is_conflict() && Instant::now() < deadline => {}
+                    other => return other,
+                }
             }
-        }
+        })
     }
 
     /// As [`write`](Self::write), for a statement that may wait for a held transaction.
@@ -381,18 +403,20 @@ impl Connections {
     }
 
     /// Runs a statement on this connection; `None` if the deadline passes.
-    pub(crate) async fn query(
-        &self,
-        client: &ClientWrapper,
-        template: &str,
-        parameters: &[Parameter<'_>],
+    pub(crate) fn query<'a>(
+        &'a self,
+        client: &'a ClientWrapper,
+        template: &'a str,
+        parameters: &'a [Parameter<'a>],
         deadline: Instant,
-    ) -> Option<Result<Vec<Row>, tokio_postgres::Error>> {
-        let ready = timeout_at(deadline, self.prepare(client, template, parameters)).await;
-        match ready.ok()? {
-            Ok(ready) => self.send(client, &ready, parameters, deadline).await,
-            Err(error) => Some(Err(error)),
-        }
+    ) -> BoxFuture<'a, Option<Result<Vec<Row>, tokio_postgres::Error>>> {
+        Box::pin(async move {
+            let ready = timeout_at(deadline, self.prepare(client, template, parameters)).await;
+            match ready.ok()? {
+                Ok(ready) => self.send(client, &ready, parameters, deadline).await,
+                Err(error) => Some(Err(error)),
+            }
+        })
     }
 
     /// Makes a statement ready to be [sent](Self::send) together with others.

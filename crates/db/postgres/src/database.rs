@@ -7,6 +7,7 @@ use std::{
 };
 
 use esker_db_api::{Channel, WakeReceiver};
+use futures_util::future::BoxFuture;
 use tokio_postgres::Row;
 
 use crate::{
@@ -48,53 +49,64 @@ impl Database {
     ///
     /// Many processes may open one new database at once. Refused (CX-09) are: a server older than Postgres 14, a schema with
     /// tables of another program, tables newer than `schemas` knows.
-    pub async fn open(url: &str, mut options: Options, schemas: &[Schema]) -> Result<Self, Error> {
-        let main = Target::parse(url, &mut options, &process_environment)?;
-        options.check()?;
-        let listener = match options.listener_url.clone() {
-            // Options come from the main URL alone.
-            Some(url) => Target::parse(&url, &mut options.clone(), &process_environment)?,
-            None => main.clone(),
-        };
-        let stats = Arc::new(Counters::default());
-        let connections = Connections::open(&main, &options, stats.clone()).await;
-        if !main.migrates
-            && !schema::pending(
-                &options.schema,
-                &schema::read_versions(&connections).await?,
-                schemas,
-            )?
-            .is_empty()
-        {
-            return Err(Error::NotMigrated(options.schema));
-        }
-        schema::migrate(&connections, schemas, options.create && main.migrates).await?;
-        let shared = Arc::new(Shared::new(connections, options, stats));
-        let listener = Listener::start(&shared, listener).await?;
-        let (runtime, stop) = (&shared.runtime, &shared.stop);
-        let deferred = schemas
-            .iter()
-            .flat_map(|schema| schema.indexes)
-            .copied()
-            .collect();
-        runtime.spawn(indexes::build(
-            shared.connections.clone(),
-            deferred,
-            shared.stats.clone(),
-            stop.clone(),
-        ));
-        let following = switch_over::follow(shared.connections.clone(), main, shared.options.heartbeat);
-        runtime.spawn(stop.clone().run_until_cancelled_owned(following));
-        runtime.spawn(shared.wakes.clone().run(stop.clone()));
-        runtime.spawn(shared.commits.clone().run(stop.clone()));
-        runtime.spawn(vacuum::run(
-            shared.dead_rows.clone(),
-            shared.connections.clone(),
-            shared.stats.clone(),
-            stop.clone(),
-        ));
-        Ok(Self {
-            handle: Arc::new(Handle { shared, listener }),
+    pub async fn open(url: &str, options: Options, schemas: &[Schema]) -> Result<Self, Error> {
+        Self::open_boxed(url, options, schemas).await
+    }
+
+    /// The future is boxed, so that it is compiled in this crate, and not in each caller's.
+    fn open_boxed<'a>(
+        url: &'a str,
+        mut options: Options,
+        schemas: &'a [Schema],
+    ) -> BoxFuture<'a, Result<Self, Error>> {
+        Box::pin(async move {
+            let main = Target::parse(url, &mut options, &process_environment)?;
+            options.check()?;
+            let listener = match options.listener_url.clone() {
+                // Options come from the main URL alone.
+                Some(url) => Target::parse(&url, &mut options.clone(), &process_environment)?,
+                None => main.clone(),
+            };
+            let stats = Arc::new(Counters::default());
+            let connections = Connections::open(&main, &options, stats.clone()).await;
+            if !main.migrates
+                && !schema::pending(
+                    &options.schema,
+                    &schema::read_versions(&connections).await?,
+                    schemas,
+                )?
+                .is_empty()
+            {
+                return Err(Error::NotMigrated(options.schema));
+            }
+            schema::migrate(&connections, schemas, options.create && main.migrates).await?;
+            let shared = Arc::new(Shared::new(connections, options, stats));
+            let listener = Listener::start(&shared, listener).await?;
+            let (runtime, stop) = (&shared.runtime, &shared.stop);
+            let deferred = schemas
+                .iter()
+                .flat_map(|schema| schema.indexes)
+                .copied()
+                .collect();
+            runtime.spawn(indexes::build(
+                shared.connections.clone(),
+                deferred,
+                shared.stats.clone(),
+                stop.clone(),
+            ));
+            let following = switch_over::follow(shared.connections.clone(), main, shared.options.heartbeat);
+            runtime.spawn(stop.clone().run_until_cancelled_owned(following));
+            runtime.spawn(shared.wakes.clone().run(stop.clone()));
+            runtime.spawn(shared.commits.clone().run(stop.clone()));
+            runtime.spawn(vacuum::run(
+                shared.dead_rows.clone(),
+                shared.connections.clone(),
+                shared.stats.clone(),
+                stop.clone(),
+            ));
+            Ok(Self {
+                handle: Arc::new(Handle { shared, listener }),
+            })
         })
     }
 

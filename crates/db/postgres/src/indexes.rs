@@ -5,6 +5,7 @@ use std::{
     time::Duration,
 };
 
+use futures_util::future::BoxFuture;
 use tokio::time::sleep;
 use tokio_postgres::types::Type;
 use tokio_util::sync::CancellationToken;
@@ -47,17 +48,22 @@ pub(crate) async fn build(
 }
 
 /// Resolves when every index is there.
-pub(crate) async fn build_all(connections: &Connections, indexes: &[DeferredIndex]) -> Result<(), Error> {
-    loop {
-        match build_missing(connections, indexes).await {
-            Ok(true) => return Ok(()),
-            // Other processes may build the same indexes. One succeeds, and the others pause for different times.
-            Ok(false) => {}
-            Err(error) if error.is_conflict() => {}
-            Err(error) => return Err(error),
+pub(crate) fn build_all<'a>(
+    connections: &'a Connections,
+    indexes: &'a [DeferredIndex],
+) -> BoxFuture<'a, Result<(), Error>> {
+    Box::pin(async move {
+        loop {
+            match build_missing(connections, indexes).await {
+                Ok(true) => return Ok(()),
+                // Other processes may build the same indexes. One succeeds, and the others pause for different times.
+                Ok(false) => {}
+                Err(error) if error.is_conflict() => {}
+                Err(error) => return Err(error),
+            }
+            sleep(PAUSE * fastrand::u32(1..=8)).await;
         }
-        sleep(PAUSE * fastrand::u32(1..=8)).await;
-    }
+    })
 }
 
 /// Tells whether every index is there afterwards. It is false while another process builds one.

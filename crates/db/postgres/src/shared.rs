@@ -2,9 +2,10 @@
 
 use std::sync::{Arc, atomic::AtomicBool};
 
+use futures_util::{FutureExt as _, future::BoxFuture};
 use tokio::{
     runtime::Handle,
-    sync::{OwnedSemaphorePermit, Semaphore},
+    sync::{OwnedSemaphorePermit, Semaphore, oneshot},
 };
 use tokio_util::sync::CancellationToken;
 
@@ -64,13 +65,17 @@ impl Shared {
         T: Send + 'static,
         E: From<Error> + Send + 'static,
     {
+        let (sender, answer) = oneshot::channel();
+        self.spawn(Box::pin(work.map(|result| drop(sender.send(result)))))
+            .await?;
+        answer.await.unwrap_or_else(|_| Err(Error::Lost.into()))
+    }
+
+    /// The work is boxed, because tokio's task code would be compiled again for each type of future.
+    async fn spawn(&self, work: BoxFuture<'static, ()>) -> Result<(), Error> {
         let operation = self.enter().await?;
-        let task = self.runtime.spawn(async move {
-            let answer = work.await;
-            drop(operation);
-            answer
-        });
-        task.await.unwrap_or_else(|_| Err(Error::Lost.into()))
+        self.runtime.spawn(work.map(|()| drop(operation)));
+        Ok(())
     }
 
     pub(crate) fn check_open(&self) -> Result<(), Error> {

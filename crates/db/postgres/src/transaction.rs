@@ -4,6 +4,7 @@ use std::{collections::BTreeSet, mem, sync::Arc};
 
 use deadpool_postgres::ClientWrapper;
 use esker_db_api::Channel;
+use futures_util::future::BoxFuture;
 use futures_util::future::join;
 use tokio::{sync::OwnedSemaphorePermit, task::JoinHandle, time::timeout_at};
 use tokio_postgres::{Client, Row};
@@ -33,33 +34,35 @@ pub struct HeldTransaction {
 
 impl HeldTransaction {
     /// Begins; `mode` follows BEGIN. A transaction that others may wait for, or that may wait for others, has a permit.
-    pub(crate) async fn begin(
-        shared: &Arc<Shared>,
-        mode: &str,
+    pub(crate) fn begin<'a>(
+        shared: &'a Arc<Shared>,
+        mode: &'a str,
         permit: Option<OwnedSemaphorePermit>,
-    ) -> Result<Self, Error> {
-        let deadline = shared.connections.deadline();
-        let connection = shared.connections.connection_by(deadline).await?;
-        let begin = format!("BEGIN {mode}{}", connection.timeouts);
-        let mut transaction = Self {
-            shared: shared.clone(),
-            connection: Some(connection),
-            permit,
-            wakes: BTreeSet::new(),
-        };
-        // The server ends an idle transaction by itself, even if this process is gone.
-        let idle = shared
-            .options
-            .idle_transaction
-            .as_millis()
-            .clamp(1, i32::MAX as u128);
-        let sql = format!("{begin}; SET LOCAL idle_in_transaction_session_timeout = {idle}");
-        let answer = timeout_at(deadline, transaction.client()?.batch_execute(&sql)).await;
-        match answer {
-            Ok(Ok(())) => Ok(transaction),
-            Ok(Err(error)) => Err(Error::statement(error, Phase::BeforeCommit)),
-            Err(_) => Err(transaction.give_up(Phase::BeforeCommit)),
-        }
+    ) -> BoxFuture<'a, Result<Self, Error>> {
+        Box::pin(async move {
+            let deadline = shared.connections.deadline();
+            let connection = shared.connections.connection_by(deadline).await?;
+            let begin = format!("BEGIN {mode}{}", connection.timeouts);
+            let mut transaction = Self {
+                shared: shared.clone(),
+                connection: Some(connection),
+                permit,
+                wakes: BTreeSet::new(),
+            };
+            // The server ends an idle transaction by itself, even if this process is gone.
+            let idle = shared
+                .options
+                .idle_transaction
+                .as_millis()
+                .clamp(1, i32::MAX as u128);
+            let sql = format!("{begin}; SET LOCAL idle_in_transaction_session_timeout = {idle}");
+            let answer = timeout_at(deadline, transaction.client()?.batch_execute(&sql)).await;
+            match answer {
+                Ok(Ok(())) => Ok(transaction),
+                Ok(Err(error)) => Err(Error::statement(error, Phase::BeforeCommit)),
+                Err(_) => Err(transaction.give_up(Phase::BeforeCommit)),
+            }
+        })
     }
 
     /// Returns `true` if it was begun on this handle, or on a clone of it.

@@ -16,6 +16,7 @@ mod splitter;
 use std::{io, sync::Arc};
 
 use esker_events_api::{EventStore, Outcome};
+use futures_util::future::LocalBoxFuture;
 use indicatif::ProgressBar;
 use tokio::sync::mpsc::error::TryRecvError;
 use tokio_util::sync::CancellationToken;
@@ -38,49 +39,53 @@ pub trait ImportObserver {
 }
 
 /// Imports the sources, and counts their bytes in `bar`. After `stop`, it still commits what it has read.
-pub async fn import(
-    store: &Arc<dyn EventStore>,
+///
+/// The future is boxed, so that its loop is compiled and optimised in this crate.
+pub fn import<'a>(
+    store: &'a Arc<dyn EventStore>,
     sources: Vec<ImportSource>,
     verify_signatures: bool,
     bar: ProgressBar,
     stop: CancellationToken,
-    observer: &mut dyn ImportObserver,
-) -> Result<(), ImportError> {
-    let mut blocks = read::start(sources, check::start(store, verify_signatures)?, bar)?;
-    let mut batch = BatchWriter::new(store.as_ref(), observer);
-    let mut deadline = BatchDeadline::new();
-    let result = loop {
-        if stop.is_cancelled() {
-            blocks.close();
-        }
-        let next = match deadline.receive(&mut blocks).await {
-            Err(TryRecvError::Empty) => {
-                // The gathered events have waited long enough for more.
-                batch.commit().await?;
-                deadline = BatchDeadline::new();
-                tokio::select! {
-                    next = blocks.recv() => next,
-                    () = stop.cancelled() => continue,
+    observer: &'a mut dyn ImportObserver,
+) -> LocalBoxFuture<'a, Result<(), ImportError>> {
+    Box::pin(async move {
+        let mut blocks = read::start(sources, check::start(store, verify_signatures)?, bar)?;
+        let mut batch = BatchWriter::new(store.as_ref(), observer);
+        let mut deadline = BatchDeadline::new();
+        let result = loop {
+            if stop.is_cancelled() {
+                blocks.close();
+            }
+            let next = match deadline.receive(&mut blocks).await {
+                Err(TryRecvError::Empty) => {
+                    // The gathered events have waited long enough for more.
+                    batch.commit().await?;
+                    deadline = BatchDeadline::new();
+                    tokio::select! {
+                        next = blocks.recv() => next,
+                        () = stop.cancelled() => continue,
+                    }
+                }
+                next => next.ok(),
+            };
+            let block = match next {
+                None => break Ok(()),
+                Some(Err(error)) => break Err(error),
+                Some(Ok(block)) => block.await.map_err(|_| ImportError::VerifierExited)?,
+            };
+            for (line, verdict) in block.verdicts {
+                batch.observer.checked(&block.source, line, &verdict)?;
+                if let Verdict::Valid(event) = verdict {
+                    batch.push(&block.source, line, event);
                 }
             }
-            next => next.ok(),
-        };
-        let block = match next {
-            None => break Ok(()),
-            Some(Err(error)) => break Err(error),
-            Some(Ok(block)) => block.await.map_err(|_| ImportError::VerifierExited)?,
-        };
-        for (line, verdict) in block.verdicts {
-            batch.observer.checked(&block.source, line, &verdict)?;
-            if let Verdict::Valid(event) = verdict {
-                batch.push(&block.source, line, event);
+            if batch.is_full() {
+                batch.send().await?;
+                deadline = BatchDeadline::new();
             }
-        }
-        if batch.is_full() {
-            batch.send().await?;
-            deadline = BatchDeadline::new();
-        }
-    };
-    batch.commit().await?;
-    result
+        };
+        batch.commit().await?;
+        result
+    })
 }

@@ -49,22 +49,29 @@ impl PostgresStore {
     ///
     /// [`close`](EventStore::close) closes the handle, for the other components too.
     pub async fn on(database: Database, options: Options) -> Result<Self, Error> {
-        let interval = database.options().safety_interval;
-        // Commits from here on wake the follower.
-        let wakes = database.listen(following::channel()).await.map_err(error)?;
-        let newest_offset = log::end(&database).await.map_err(error)?.offset();
-        let secret = figures::secret(&database).await.map_err(error)?;
-        let is_read_only = figures::is_read_only(&database).await.map_err(error)?;
-        let inserts = Arc::new(Batcher::new(&database));
-        let writer = Arc::new(Writer::new(
-            database,
-            options,
-            secret,
-            newest_offset,
-            is_read_only,
-        ));
-        tokio::spawn(following::follow(Arc::downgrade(&writer), wakes, interval));
-        Ok(Self { writer, inserts })
+        Self::on_boxed(database, options).await
+    }
+
+    /// The future is boxed, so that it is compiled in this crate, and not in each caller's.
+    fn on_boxed(database: Database, options: Options) -> BoxFuture<'static, Result<Self, Error>> {
+        Box::pin(async move {
+            let interval = database.options().safety_interval;
+            // Commits from here on wake the follower.
+            let wakes = database.listen(following::channel()).await.map_err(error)?;
+            let newest_offset = log::end(&database).await.map_err(error)?.offset();
+            let secret = figures::secret(&database).await.map_err(error)?;
+            let is_read_only = figures::is_read_only(&database).await.map_err(error)?;
+            let inserts = Arc::new(Batcher::new(&database));
+            let writer = Arc::new(Writer::new(
+                database,
+                options,
+                secret,
+                newest_offset,
+                is_read_only,
+            ));
+            tokio::spawn(following::follow(Arc::downgrade(&writer), wakes, interval));
+            Ok(Self { writer, inserts })
+        })
     }
 
     /// The database handle that the store is on.

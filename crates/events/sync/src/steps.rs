@@ -4,6 +4,7 @@ use std::{future::pending, time::Duration};
 
 use esker_events_api::Backoff;
 use futures_util::FutureExt as _;
+use futures_util::future::BoxFuture;
 use tokio::time::{Instant, sleep_until};
 
 use crate::{ATTEMPTS, Error, Failure, Phase, Progress, Synchronisation, peer::Session};
@@ -65,7 +66,13 @@ enum Step {
 
 impl Synchronisation<'_> {
     /// Takes steps until a single run has none left, or the store fails.
-    pub(crate) async fn take_steps(&mut self) -> Result<(), Error> {
+    ///
+    /// The future is boxed, so that it is compiled in this crate, and not in each caller's.
+    pub(crate) fn take_steps(&mut self) -> BoxFuture<'_, Result<(), Error>> {
+        Box::pin(self.step_loop())
+    }
+
+    async fn step_loop(&mut self) -> Result<(), Error> {
         self.schedule.progress_at = Instant::now();
         loop {
             self.take_live_events().await?;

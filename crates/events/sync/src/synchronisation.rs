@@ -223,7 +223,7 @@ impl<'a> Synchronisation<'a> {
         }
         self.close_gap();
         self.has_begun = true;
-        Box::pin(self.take_steps()).await?;
+        self.take_steps().await?;
         if let Some(session) = self.peer.session.take() {
             session.close().await;
         }
