@@ -128,13 +128,13 @@ mod tests {
         ];
         let (hour, day) = (activity(&minutes, false).0, activity(&minutes, true).0);
         assert!(
-            hour.contains("5 done, 2 failed, 59m ago")
+            hour.contains("5 done, 2 failed, 59 min ago")
                 && hour.contains("at most 1 min 30 s")
                 && !hour.contains(">1 done"),
             "{hour}"
         );
         assert!(
-            day.contains("1,005 done, 2 failed, this hour") && day.contains("1 done, 0 failed, 1h ago"),
+            day.contains("1,005 done, 2 failed, this hour") && day.contains("1 done, 0 failed, 1 h ago"),
             "{day}"
         );
     }
