@@ -117,10 +117,19 @@ pub(crate) fn backup_folder(file: &Path) -> PathBuf {
 
 /// False if the configured store is a SQLite file that has only ever had events.
 pub(crate) fn has_coordination(config: &Config) -> bool {
+    !matches!(probe(config, &[COORDINATION]), Some(Err(Error::NoTables(_))))
+}
+
+/// True if the configured store is a relay's SQLite file that needs no upgrade.
+pub(crate) fn is_up_to_date(config: &Config) -> bool {
+    matches!(probe(config, &[COORDINATION, EVENTS]), Some(Ok(())))
+}
+
+/// Tries to read these tables, if the configured store is a SQLite file.
+fn probe(config: &Config, schemas: &[Schema]) -> Option<Result<(), Error>> {
     let mut options = options::database(config, Purpose::Coordination);
     options.read_only = true;
-    let opened = file(config).map(|path| Database::open(&path, options, &[COORDINATION]));
-    !matches!(opened, Some(Err(Error::NoTables(_))))
+    Some(Database::open(&file(config)?, options, schemas).map(drop))
 }
 
 /// Another store, to which a relative `store` leads from the configuration's own folder (RELAY-81).

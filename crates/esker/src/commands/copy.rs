@@ -26,7 +26,9 @@ use crate::{
 #[command(after_help = "\
 Copies all events from the configured store (or --store) to a destination store, which is created if it \
 does not exist. It also copies the relay's state: its key, the operators' settings, the rooms, the quarantine, the uploaded files, and the keys, \
-positions and jobs of hooks. Later runs copy only what has changed, including removals, and an interrupted run is resumed.
+positions and jobs of hooks. Later runs copy only what has changed, including removals, and an interrupted run is resumed. \
+For that, the source records the position. The backup of an older release or of a job database is never changed, so each \
+run from it needs a new destination.
 
 The destination keeps any state that it has changed itself, and the command then exits with 3. It is refused if its rooms \
 have changed, or if it holds another state of the same relay.
@@ -70,7 +72,8 @@ pub(crate) async fn run(context: Context, args: Copy) -> anyhow::Result<Exit> {
     if store_name(&to).is_some_and(|name| Some(name) == store_name(&from)) {
         return Err(Usage(SAME_STORE.into()).into());
     }
-    let access = if args.follow {
+    // The source keeps the position from which the next run resumes. That is not worth the upgrade of a backup.
+    let access = if args.follow || store::is_backup(&from) && store::is_up_to_date(&context.config) {
         Access::Change
     } else {
         Access::Inspect

@@ -4,7 +4,7 @@ use std::fs;
 
 use crate::support::{Done, Folder, tests_folder, words};
 
-const COMMANDS: [&str; 13] = [
+const COMMANDS: [&str; 12] = [
     "count",
     "export",
     r#"query {"search":"a"}"#,
@@ -17,7 +17,6 @@ const COMMANDS: [&str; 13] = [
     r#"delete --dry-run {"kinds":[1]}"#,
     "stats",
     "queue list",
-    "copy copy.db",
 ];
 
 /// The answers of so many of the commands depend neither on the time nor on the file's size.
@@ -56,10 +55,6 @@ fn backup_stays_as_it_is(folder: &Folder) {
             assert_eq!(done.stdout, folder.ok(&words(command)), "{command}");
         }
     }
-    assert_eq!(
-        folder.ok(&words("export --store copy.db")),
-        folder.ok(&["export"])
-    );
     folder.ok(&words("ban --kind 4321 --store backups/monday.db"));
     assert!(
         folder
@@ -98,4 +93,23 @@ fn db_30_only_an_outdated_backup_needs_a_temporary_folder() {
     assert_eq!(count("esker.db").code, Some(0));
     folder.ok(&["backup", "new.db"]);
     assert_eq!(count("new.db").code, Some(0));
+}
+
+#[test]
+fn db_30_a_copy_upgrades_no_backup_and_resumes_from_a_current_one() {
+    let folder = released("084b191");
+    folder.ok(&["backup", "old.db"]);
+    let before = folder.read("old.db");
+    folder.ok(&words("copy --store old.db first.db"));
+    assert!(folder.read("old.db") == before);
+    assert_eq!(
+        folder.ok(&words("export --store first.db")),
+        folder.ok(&["export"])
+    );
+
+    folder.ok(&["migrate"]);
+    folder.ok(&["backup", "new.db"]);
+    let copy = words("copy --store new.db second.db");
+    assert_ne!(folder.json(&copy)["copied"], 0);
+    assert_eq!(folder.json(&copy)["copied"], 0);
 }
