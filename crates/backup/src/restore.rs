@@ -124,7 +124,14 @@ impl Restorer {
             let store = coordination(&self.open(copy, &[COORDINATION], false)?);
             let rotated = rotate_sessions(&store).await;
             store.close().await;
-            return Ok(rotated.map(|_| RestoreReport::default())?);
+            rotated?;
+            let mut report = RestoreReport::default();
+            if self.open(&self.file, &[EVENTS], true).is_ok() {
+                report
+                    .problems
+                    .push("the backup is a job database, but the previous store was a relay's".into());
+            }
+            return Ok(report);
         }
         let database = self.open(copy, &[COORDINATION, EVENTS], false)?;
         let restored = self.relay(coordination(&database), database)?;

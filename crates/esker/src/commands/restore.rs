@@ -19,7 +19,7 @@ use crate::{
     context::Context,
     exit::{Exit, Usage},
     location, output,
-    store::{self, Access, FileCounts, OpenStore, Purpose, Transfer, options},
+    store::{self, Access, FileCounts, OpenStore, Purpose, Transfer, jobs_only::JobDatabase, options},
 };
 
 /// Arguments of `restore`.
@@ -110,6 +110,9 @@ fn parse(text: &str) -> Result<Location, Usage> {
 }
 
 async fn merge_from(config: &Config, backup: Location, in_json: bool) -> anyhow::Result<Exit> {
+    if JobDatabase::find(config, &backup).await?.is_some() {
+        bail!(Usage("that is the backup of a job database, and --merge brings back only events and uploaded files; nothing was changed".into()));
+    }
     let store = store::open(config, Purpose::Administration, Access::Change).await?;
     let source = open_source(config, &backup).await?;
     let merged = merge(&source.relay, &administration::relay(config, &store)?).await;

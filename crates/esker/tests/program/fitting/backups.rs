@@ -113,3 +113,20 @@ fn db_30_a_copy_upgrades_no_backup_and_resumes_from_a_current_one() {
     assert_ne!(folder.json(&copy)["copied"], 0);
     assert_eq!(folder.json(&copy)["copied"], 0);
 }
+
+#[test]
+fn relay_150_the_backup_of_a_job_database_is_not_taken_for_a_relays() {
+    let folder = Folder::new();
+    folder.ok(&words("queue enqueue mails hello"));
+    folder.ok(&["backup", "jobs.db"]);
+    assert_eq!(folder.run(&words("restore --merge jobs.db")).code, Some(2));
+    assert!(!folder.ok(&["migrate"]).contains("events"));
+    folder.ok(&["restore", "jobs.db"]);
+
+    folder.ok(&["migrate", "--events"]);
+    let over_relay = folder.run(&["restore", "jobs.db"]);
+    assert!(
+        over_relay.code == Some(3) && over_relay.stderr.contains("was a relay's"),
+        "{over_relay:?}"
+    );
+}
