@@ -41,7 +41,7 @@ fn hint(command: Option<&str>, word: &str, has_relay: bool) -> Option<&'static s
         (None, "start" | "run") => "`esker worker` runs jobs",
         (None, "status") => "`esker doctor` checks the set-up, and `esker queue list` shows the queues",
         (None, "unban") if has_relay => "`esker ban --lift KEY` lifts a ban",
-        (None, "serve" | "backup" | "restore" | "check" | "compact" | "copy") => {
+        (None, "serve" | "backup" | "restore" | "check" | "compact" | "stats" | "copy") => {
             "only the full program, `esker`, has this command"
         }
         (Some("queue"), "retry") => {

@@ -30,11 +30,14 @@ pub async fn run(context: &Context) -> anyhow::Result<Exit> {
     let checking = async {
         let mut findings = match examine(context).await {
             Ok(findings) => findings,
-            Err(error) => vec![
-                TABLES
-                    .problem(format!("{error:#}"))
-                    .remedy("name your app's database with --store or ESKER_STORE"),
-            ],
+            Err(error) => {
+                let remedy =
+                    with_own_name("check --store or ESKER_STORE; for a new database, run `esker migrate`");
+                return report(
+                    vec![TABLES.problem(format!("{error:#}")).remedy(remedy)],
+                    context.json,
+                );
+            }
         };
         #[cfg(feature = "postgres")]
         if let Location::Postgres(url) = &context.location {
