@@ -9,6 +9,7 @@ const LAYERS: [&str; 32] = [
     "client",
     "warning",
     "counters",
+    "file_counts",
     "finding",
     "error",
     "limits",
