@@ -3,7 +3,7 @@
 use std::{fs, path::Path};
 
 /// Each module may use only those before it, so the core, which ends with `http`, uses no feature.
-const LAYERS: [&str; 32] = [
+const LAYERS: [&str; 33] = [
     "system",
     "identity",
     "client",
