@@ -16,7 +16,7 @@ use esker_jobs::{
 /// Name the database with --store or ESKER_STORE. ESKER_LOG_LEVEL=info logs more than warnings, and ESKER_LOG_FORMAT=json
 /// writes the log as JSON.
 #[derive(clap::Parser)]
-#[command(version, max_term_width = 100, after_help = exit::JOBS_HELP)]
+#[command(bin_name = "esker-jobs", version, max_term_width = 100, after_help = exit::JOBS_HELP)]
 #[expect(clippy::doc_markdown, reason = "this text is the help")]
 struct Cli {
     /// The database: a path, sqlite:PATH or postgres://… [default: esker.db]
