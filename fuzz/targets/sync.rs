@@ -4,8 +4,8 @@
 #[allow(dead_code)]
 #[path = "../../crates/events/sync/src/answer.rs"]
 mod answer;
-#[path = "../../crates/events/sync/src/redact.rs"]
-mod redact;
+
+use esker_support::redact;
 
 use serde_json::Value;
 
