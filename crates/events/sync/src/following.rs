@@ -39,6 +39,9 @@ pub(crate) struct Following {
     _observing: Observing,
     /// The latest events of the relay, which are not sent back.
     from_relay: Seen,
+    /// The events that the relay has accepted since the latest pass began. The log and the pass can both find an event, and only
+    /// the first sends it. Each pass starts with an empty set, because the relay may have lost events.
+    pub(crate) delivered: Seen,
     /// True if a whole pass is due, because the two sides may have changed unseen.
     is_stale: bool,
     /// The time at which the events that were left out are tried again.
@@ -86,6 +89,7 @@ impl Following {
             news,
             _observing: Observing::new(store, observe),
             from_relay: Seen::default(),
+            delivered: Seen::default(),
             is_stale: true,
             retry_at: None,
             retry: RETRY,
@@ -254,6 +258,7 @@ impl Synchronisation<'_> {
         }
         let was_interrupted = following.rest.taken() > 0;
         following.is_stale = false;
+        following.delivered = Seen::default();
         if retries {
             following.retry_at = None;
             self.refused.clear();

@@ -45,9 +45,14 @@ pub(crate) struct Refused {
 type Batch = HashMap<EventId, Arc<Event>>;
 
 impl Synchronisation<'_> {
-    /// Puts a stored event into the outbox, unless the relay has refused it for good.
+    /// Puts a stored event into the outbox, unless the relay has just accepted it, or has refused it permanently.
     pub(crate) fn offer(&mut self, id: EventId) {
-        if !self.refused.get(&id).is_some_and(|refused| refused.is_lasting) {
+        let is_delivered = self
+            .following
+            .as_ref()
+            .is_some_and(|following| following.delivered.has(id));
+        let is_refused = self.refused.get(&id).is_some_and(|refused| refused.is_lasting);
+        if !is_delivered && !is_refused {
             self.outbox.add(id);
         }
     }
@@ -195,6 +200,9 @@ impl Synchronisation<'_> {
 
     fn delivered(&mut self, id: EventId) {
         self.outbox.deliver(id);
+        if let Some(following) = &self.following {
+            following.delivered.add(id);
+        }
         self.status.figures.sent += 1;
         self.forget_refusal(id);
         self.made_progress();

@@ -58,6 +58,32 @@ async fn relay_47_a_mirror_is_not_up_to_date_while_a_rate_limit_holds_events_bac
 }
 
 #[tokio::test(start_paused = true)]
+async fn relay_47_events_written_offline_are_delivered_once_unless_the_relay_loses_them() {
+    for direction in [Up, Both] {
+        let pair = Pair::new(script(|_| {}));
+        pair.relay.set_down(true);
+        let mut mirror = pair.mirror(direction, Filter::default());
+        sleep(MINUTE).await;
+        pair.add_here(&[event(1, 1, NOW, "first"), event(1, 1, NOW + 1, "second")])
+            .await;
+        mirror.reaches(|status| status.waiting == 2).await;
+
+        // A new connection sends one note first, so the pass finds that the relay lacks the other.
+        pair.relay.set_down(false);
+        let status = mirror.reaches(Status::is_up_to_date).await;
+        assert_eq!(status.figures.sent, 2);
+        assert_eq!(pair.relay.heard("EVENT").len(), 2);
+
+        pair.relay.set_down(true);
+        mirror.reaches(|status| !status.is_up_to_date()).await;
+        pair.relay.remove(|_| true);
+        pair.relay.set_down(false);
+        mirror.reaches(Status::is_up_to_date).await;
+        assert_eq!(pair.counts().await, (2, 2));
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn relay_46_one_authors_rate_limit_holds_up_no_other_author() {
     let mut rate = Rate::per_minute(5);
     rate.is_per_author = true;
