@@ -58,7 +58,11 @@ const page = await tab(origin, olga);
 const press = (name, on = page) => on.getByRole('button', { name, exact: true }).first().click();
 const follow = (name, on = page) => on.getByRole('link', { name }).first().click();
 const open = (section, on = page) => on.getByRole('navigation', { name: 'Sections' }).getByRole('link', { name: section }).click();
-const shows = (text, on = page) => on.getByText(text).first().waitFor();
+/** Waits for a text, and then for the rest of its page and the script. */
+async function shows(text, on = page) {
+  await on.getByText(text).first().waitFor();
+  await on.waitForLoadState();
+}
 /** Reloads the page until the leader or another node has caught up. */
 async function comesToShow(text) {
   await page.waitForLoadState();
@@ -85,11 +89,23 @@ async function removeAWaveAndUndoIt() {
   await comesToShow('Review 154 new keys');
   await see(page, 'overview');
   assert.match(await page.locator('section', { hasText: 'Busy addresses' }).innerText(), /203\.0\.113\.7\s+150 events by 150 keys/);
+  // The operator is faster than the page's script.
+  let holdScript;
+  const script = new Promise((resolve) => (holdScript = resolve));
+  await page.route('/page.js', holdScript);
   await follow('150 events by 150 keys', page.locator('section', { hasText: 'Repeated content' }));
   // By keyboard.
   await page.getByLabel('Select all 150').focus();
   await page.keyboard.press('Space');
-  assert.equal(await page.locator('input[name=entry]:checked').count(), 150);
+  await (await script).continue();
+  await page.waitForLoadState();
+  await page.unroute('/page.js');
+  const selected = page.locator('input[name=entry]:checked');
+  assert.equal(await selected.count(), 150);
+  for (const expected of [0, 150]) {
+    await page.keyboard.press('Space');
+    assert.equal(await selected.count(), expected);
+  }
   await see(page, 'wave');
   for (const key of ['Tab', 'Tab', 'Enter']) await page.keyboard.press(key);
   await page.getByRole('heading', { name: 'Ban 150 authors?' }).waitFor();
@@ -110,6 +126,7 @@ async function removeAWaveAndUndoIt() {
 
 async function banAWord() {
   await open('Settings');
+  await page.waitForLoadState();
   const words = page.locator('#word');
   await words.getByLabel('New word').fill('Free coins');
   // Pressing Enter too early decides nothing.

@@ -16,6 +16,8 @@ if (tab) tab.parentElement.scrollLeft = tab.offsetLeft - (tab.parentElement.clie
 // The box "Select all" works without a script. With one, the other boxes follow it.
 for (const all of document.querySelectorAll('input[name=all]')) {
   const boxes = [...all.form.querySelectorAll('input[name=entry]')];
+  // On a slow connection, the box can be ticked before this script has loaded.
+  if (all.checked) boxes.forEach((box) => (box.checked = true));
   all.form.addEventListener('change', ({ target }) => {
     if (target === all) boxes.forEach((box) => (box.checked = all.checked));
     all.checked = boxes.every((box) => box.checked);
