@@ -111,7 +111,17 @@ async fn fill(client: &mut Client, event: impl Fn(i64) -> Event) -> u64 {
 
 #[tokio::test]
 async fn relay_98_a_spammer_who_has_filled_the_store_is_hidden_and_purged() {
-    for (community, runs) in [(false, true), (true, true), (true, false)] {
+    Box::pin(purge_a_spammer(&[(true, true)])).await;
+}
+
+#[tokio::test]
+async fn relay_98_a_spammer_is_also_purged_without_rooms_or_a_running_relay() {
+    Box::pin(purge_a_spammer(&[(false, true), (true, false)])).await;
+}
+
+/// Each case says whether the relay has members and rooms, and whether it runs during the ban.
+async fn purge_a_spammer(cases: &[(bool, bool)]) {
+    for &(community, runs) in cases {
         let folder = Folder::new();
         let config = "search.enabled = false\nlog.level = 'error'\nsqlite.max_bytes = '3MB'";
         folder.write(

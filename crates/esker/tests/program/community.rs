@@ -419,13 +419,14 @@ async fn relay_11_a_client_reconciles_a_hundred_favourite_rooms_by_default() {
     let mut client = Client::connect_as(&relay, &keys(1)).await;
     let (mut messages, mut filters) = (Vec::new(), vec![json!({ "kinds": [9] }); 4]);
     filters.extend(vec![json!({ "kinds": [39000] }); 10]);
+    let author = keys(1).public();
     for room in (0..100).map(|number| number.to_string()) {
         let tags = [vec!["h", &room]];
         client
             .offer(&sign(1, 9007, &[&tags[0].join(" "), "private"]))
             .await
             .unwrap();
-        messages.extend((0..100).map(|time| unsigned(keys(1).public(), 9, 1_700_000_000 + time, &tags, "")));
+        messages.extend((0..100).map(|time| unsigned(author, 9, 1_700_000_000 + time, &tags, "")));
         filters.extend([[9], [9007]].map(|kinds| json!({ "kinds": kinds, "#h": [room] })));
     }
     folder.pipe(&["import", "--no-verify", "-"], &lines(&messages));

@@ -17,6 +17,15 @@ struct Postgres<const REMEMBERS: bool> {
     database: Database,
 }
 
+fn database_with_tables() -> Database {
+    let database = Database::from_template("both_stores", async |url: &str| {
+        let schemas = [SCHEMA, esker_coord_postgres::SCHEMA];
+        let handle = esker_events_postgres::Database::open(url, DatabaseOptions::default(), &schemas).await;
+        handle.unwrap().close().await;
+    });
+    database.with_new_event_log()
+}
+
 /// A small pool, because many tests run on one server at a time.
 async fn open(database: &Database, options: &Options) -> PostgresStore {
     let pool = DatabaseOptions {
@@ -79,7 +88,7 @@ impl<const REMEMBERS: bool> Engine for Postgres<REMEMBERS> {
         if !REMEMBERS {
             options.cached_bytes = 0;
         }
-        let database = Database::new();
+        let database = database_with_tables();
         Self {
             store: open(&database, &options).await,
             options,

@@ -95,6 +95,15 @@ impl Postgres {
     }
 }
 
+fn database_with_tables() -> Database {
+    let database = Database::from_template("events", async |url: &str| {
+        let schemas = [esker_events_postgres::SCHEMA];
+        let handle = esker_events_postgres::Database::open(url, DatabaseOptions::default(), &schemas).await;
+        handle.unwrap().close().await;
+    });
+    database.with_new_event_log()
+}
+
 /// A different number at each call.
 fn next_number() -> usize {
     use std::sync::atomic::{AtomicUsize, Ordering};
@@ -104,7 +113,7 @@ fn next_number() -> usize {
 
 impl Engine for Postgres {
     async fn open(options: Options) -> Self {
-        let (database, folder) = (Database::new(), tempfile::tempdir().unwrap());
+        let (database, folder) = (database_with_tables(), tempfile::tempdir().unwrap());
         Self {
             store: Self::handle(&database, &folder, &options).await,
             options,

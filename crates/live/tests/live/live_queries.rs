@@ -109,7 +109,8 @@ async fn live_16_a_live_query_that_lags_begins_again() {
     let mut query = LiveQuery::open(store.clone(), &dispatcher, filters(&["{}"]))
         .await
         .unwrap();
-    let notes = (0..5000).map(|at| Arc::new(Keys::from_seed(1).sign(1, at, &[] as &[Vec<&str>], "")));
+    let author = Keys::from_seed(1);
+    let notes = (0..5000).map(|at| Arc::new(author.unsigned(1, at, &[] as &[Vec<&str>], "")));
     store.insert_batch(notes.collect()).await;
     dispatcher.flush();
     let mut shown = Vec::new();

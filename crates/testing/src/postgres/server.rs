@@ -9,7 +9,7 @@ use std::{
     thread,
 };
 
-use super::Database;
+use super::{Database, template_cluster};
 
 /// A server that the test starts and stops. It flushes its commits, so that it can crash.
 pub struct Server {
@@ -149,9 +149,12 @@ impl Server {
             settings,
         };
         let data = server.data();
-        run(ordinary("initdb")
-            .args("-U postgres -A trust -E UTF8 --locale=C -N -D".split(' '))
-            .arg(&data));
+        match template_cluster() {
+            Some(template) => run(ordinary("cp").arg("-a").arg(template).arg(&data)),
+            None => run(ordinary("initdb")
+                .args("-U postgres -A trust -E UTF8 --locale=C -N -D".split(' '))
+                .arg(&data)),
+        }
         server.start_again();
         server
     }

@@ -41,7 +41,7 @@ impl esker_coord_suite::Engine for Postgres {
     const PAYLOAD_LIMIT: Option<usize> = Some(7999);
 
     async fn open(clock: Clock) -> Self {
-        let database = Database::new();
+        let database = Database::with_tables();
         // `.ci/full` runs the suite with each default level (CX-13).
         if let Ok(level) = std::env::var("ESKER_TEST_ISOLATION") {
             database.default_to(&level).await;

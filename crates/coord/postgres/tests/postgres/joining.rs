@@ -112,7 +112,7 @@ impl esker_coord_suite::Engine for InTheirs {
     const PAYLOAD_LIMIT: Option<usize> = Some(7999);
 
     async fn open(clock: Clock) -> Self {
-        Self::on(Arc::new(Database::new()), clock, |engine, transaction| {
+        Self::on(Arc::new(Database::with_tables()), clock, |engine, transaction| {
             engine.join(transaction)
         })
         .await
@@ -140,7 +140,7 @@ esker_coord_suite::suite!(InTheirs);
 
 #[tokio::test]
 async fn cj_01_effects_commit_with_a_transaction_of_tokio_postgres() {
-    let database = Database::new();
+    let database = Database::with_tables();
     let store = database.open().await;
     let mut client = database.client().await;
     let calls = EveryCall::on(&store).await.unwrap();
@@ -162,7 +162,7 @@ async fn cj_01_effects_commit_with_a_transaction_of_tokio_postgres() {
 
 #[tokio::test]
 async fn cj_02_a_savepoint_undoes_its_effects_alone() {
-    let database = Database::new();
+    let database = Database::with_tables();
     let store = database.open().await;
     let publish = async |transaction: &mut Transaction<'_>, text: &str| {
         let mut effects = store.join(transaction).unwrap();

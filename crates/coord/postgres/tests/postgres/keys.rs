@@ -16,7 +16,7 @@ async fn claim(queue: &Queue) -> Option<i64> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn cj_12_a_job_goes_on_after_the_rollback_of_a_transaction_that_met_it() {
-    let database = Database::new();
+    let database = Database::with_tables();
     let store = database.open().await;
     let queue = store.queue("q", QueueOptions::default()).unwrap();
     let running = queue.enqueue(NewJob::new("x").serial("key", 1)).await.unwrap();
@@ -36,7 +36,7 @@ async fn cj_12_a_job_goes_on_after_the_rollback_of_a_transaction_that_met_it() {
 /// A claim settles a limited number of keys.
 #[tokio::test(flavor = "multi_thread")]
 async fn cj_12_a_worker_does_not_wait_while_keys_are_unsettled() {
-    let database = Database::new();
+    let database = Database::with_tables();
     let store = database.open().await;
     let queue = store.queue("q", QueueOptions::default()).unwrap();
     queue.enqueue(NewJob::new("x").serial("key", 1)).await.unwrap();
@@ -56,7 +56,7 @@ async fn cj_12_a_worker_does_not_wait_while_keys_are_unsettled() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn cj_12_batches_with_the_same_keys_in_another_order_do_not_deadlock() {
-    let database = Database::new();
+    let database = Database::with_tables();
     // Two stores that build indexes at once can deadlock, too.
     let stores = [
         database.open_ready(Options::default()).await,
@@ -86,7 +86,7 @@ async fn cj_12_batches_with_the_same_keys_in_another_order_do_not_deadlock() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn ct_06_a_held_unique_key_delays_no_other_queue() {
-    let database = Database::new();
+    let database = Database::with_tables();
     let store = database
         .open_with(Options {
             operation_timeout: Duration::from_secs(5),
@@ -113,7 +113,7 @@ async fn ct_06_a_held_unique_key_delays_no_other_queue() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn cj_15_a_journal_is_kept_although_an_open_transaction_had_added_the_queue() {
-    let database = Database::new();
+    let database = Database::with_tables();
     let store = database.open().await;
     let queue = store.queue("q", QueueOptions::default()).unwrap();
     let mut transaction = store.begin().await.unwrap();
@@ -126,7 +126,7 @@ async fn cj_15_a_journal_is_kept_although_an_open_transaction_had_added_the_queu
 
 #[tokio::test(flavor = "multi_thread")]
 async fn ct_06_callers_of_many_held_unique_keys_delay_no_free_one() {
-    let database = Database::new();
+    let database = Database::with_tables();
     let store = database.open().await;
     let queue = store.queue("q", QueueOptions::default()).unwrap();
     let job = |key: usize| NewJob::new("x").unique(key.to_string(), Repeat::Skip);
@@ -156,7 +156,7 @@ async fn cj_12_a_commit_that_cannot_see_all_jobs_of_its_key_leaves_the_key_to_cl
         "BEGIN ISOLATION LEVEL REPEATABLE READ",
         "BEGIN; SET CONSTRAINTS ALL IMMEDIATE",
     ] {
-        let database = Database::new();
+        let database = Database::with_tables();
         let (store, client) = (database.open().await, database.client().await);
         let queue = store.queue("q", QueueOptions::default()).unwrap();
         let first = format!("{begin}; SELECT esker.enqueue_job('q', 'x', serial_key => 'key')");
@@ -175,7 +175,7 @@ async fn cj_12_a_commit_that_cannot_see_all_jobs_of_its_key_leaves_the_key_to_cl
 
 #[tokio::test(flavor = "multi_thread")]
 async fn cj_15_a_commit_reads_each_of_its_changes_and_keys_a_few_times() {
-    let database = Database::new();
+    let database = Database::with_tables();
     let (store, client) = (database.open().await, database.client().await);
     let queue = store.queue("q", QueueOptions::default()).unwrap();
     queue.keep_journal(true).await.unwrap();
@@ -191,7 +191,7 @@ async fn cj_15_a_commit_reads_each_of_its_changes_and_keys_a_few_times() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn cj_15_jobs_without_keys_and_journal_call_no_function_of_those() {
-    let database = Database::new();
+    let database = Database::with_tables();
     let (store, client) = (database.open().await, database.client().await);
     store
         .queue("other", QueueOptions::default())
@@ -213,7 +213,7 @@ async fn cj_15_jobs_without_keys_and_journal_call_no_function_of_those() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn cj_12_a_job_that_a_transaction_has_met_neither_loses_its_turn_nor_keeps_that_of_another() {
-    let database = Database::new();
+    let database = Database::with_tables();
     let store = database.open().await;
     for delay in [0, 3600] {
         let queue = store.queue(&delay.to_string(), QueueOptions::default()).unwrap();
@@ -236,7 +236,7 @@ async fn cj_12_a_job_that_a_transaction_has_met_neither_loses_its_turn_nor_keeps
 
 #[tokio::test(flavor = "multi_thread")]
 async fn cj_12_a_commit_settles_its_keys_whatever_its_role() {
-    let database = Database::new();
+    let database = Database::with_tables();
     let (store, client) = (database.open().await, database.client().await);
     let queue = store.queue("q", QueueOptions::default()).unwrap();
     queue.keep_journal(true).await.unwrap();
@@ -252,7 +252,7 @@ async fn cj_12_a_commit_settles_its_keys_whatever_its_role() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn cq_08_a_commit_and_a_claim_settle_a_limited_number_of_keys() {
-    let database = Database::new();
+    let database = Database::with_tables();
     let (_store, client) = (database.open().await, database.client().await);
     let settle = "SELECT esker.settle_keys(0, '4')";
     let enqueue =

@@ -26,7 +26,7 @@ async fn first(client: &Client, sql: &str) -> Option<String> {
 
 #[tokio::test]
 async fn cj_04_the_documented_statements_work_on_postgres() {
-    let database = Database::new();
+    let database = Database::with_tables();
     let store = database.open().await;
     let client = database.client().await;
     for documented::Statement { sql, answer } in documented::statements("PostgreSQL") {
@@ -54,7 +54,7 @@ async fn cj_04_the_documented_statements_work_on_postgres() {
 
 #[tokio::test]
 async fn cj_04_what_the_functions_refuse_changes_nothing() {
-    let database = Database::new();
+    let database = Database::with_tables();
     let store = database.open().await;
     let client = database.client().await;
     let long = format!("'{}'", "é".repeat(101));
@@ -106,7 +106,7 @@ async fn cj_04_what_the_functions_refuse_changes_nothing() {
 
 #[tokio::test]
 async fn cj_04_a_job_ends_with_the_transaction_of_another_program() {
-    let database = Database::new();
+    let database = Database::with_tables();
     let (store, client) = (database.open().await, database.client().await);
     let run = async |sql: &str| {
         client
@@ -119,7 +119,7 @@ async fn cj_04_a_job_ends_with_the_transaction_of_another_program() {
 
 #[tokio::test]
 async fn cj_04_real_numbers_are_accepted_and_seconds_are_rounded_up() {
-    let database = Database::new();
+    let database = Database::with_tables();
     database.open().await.close().await;
     let client = database.client().await;
     let job = async |call: &str| {
@@ -366,7 +366,7 @@ impl esker_coord_suite::Engine for PlainSql {
     const PAYLOAD_LIMIT: Option<usize> = Some(7999);
 
     async fn open(clock: Clock) -> Self {
-        Self(InTheirs::on(Arc::new(Database::new()), clock, join).await)
+        Self(InTheirs::on(Arc::new(Database::with_tables()), clock, join).await)
     }
 
     fn store(&self) -> Store {
@@ -427,7 +427,7 @@ esker_coord_suite::esker_testing::rules! { esker_coord_suite, PlainSql,
 
 #[tokio::test]
 async fn cj_04_another_program_gives_jobs_a_tenant_and_repeats_a_signal() {
-    let database = Database::new();
+    let database = Database::with_tables();
     let (store, client) = (database.open().await, database.client().await);
     let jobs = store.queue("q", QueueOptions::default()).unwrap();
     let enqueue = async |options: &str| {

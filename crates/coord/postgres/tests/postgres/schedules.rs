@@ -51,7 +51,7 @@ async fn open(database: &Database, clock: &Clock) -> Store {
 #[tokio::test(flavor = "multi_thread")]
 async fn cd_03_large_payloads_are_fired_schedule_by_schedule_oldest_first_and_none_twice() {
     const EACH: usize = 1 << 17;
-    let database = Database::new();
+    let database = Database::with_tables();
     let clock = Clock::manual(NOW);
     let store = open(&database, &clock).await;
     for name in ["a", "b"] {
@@ -92,7 +92,7 @@ async fn add_many(client: &Client, schedules: &str, count: i64) {
 #[tokio::test(flavor = "multi_thread")]
 async fn cd_03_a_runner_fires_thousands_of_schedules_without_a_pause() {
     const SCHEDULES: i64 = 2500;
-    let database = Database::new();
+    let database = Database::with_tables();
     let clock = Clock::manual(NOW);
     let store = open(&database, &clock).await;
     let client = database.client().await;
@@ -123,7 +123,7 @@ async fn cd_03_a_runner_fires_thousands_of_schedules_without_a_pause() {
 async fn cj_13_schedules_in_unknown_time_zones_do_not_block_the_others() {
     // More than one transaction fires, and due before the others.
     let unknown = i64::try_from(MAX_FIRED).unwrap() + 10;
-    let database = Database::new();
+    let database = Database::with_tables();
     let clock = Clock::manual(NOW);
     let store = open(&database, &clock).await;
     let client = database.client().await;

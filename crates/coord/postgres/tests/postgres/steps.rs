@@ -41,7 +41,7 @@ async fn save(store: &Store, claim: &Claim, step: &str, value: &'static str) -> 
 
 #[tokio::test]
 async fn cp_08_concurrent_runs_share_their_statements() {
-    let database = Database::new();
+    let database = Database::with_tables();
     let store = database.open_ready(Options::default()).await;
     let (claims, client) = (claims(&store, 60).await, database.client().await);
     let hold = "BEGIN; LOCK TABLE esker.job_steps";
@@ -72,7 +72,7 @@ async fn cp_08_concurrent_runs_share_their_statements() {
 
 #[tokio::test]
 async fn cp_01_each_save_of_a_shared_statement_has_its_own_answer() {
-    let database = Database::new();
+    let database = Database::with_tables();
     let store = database.open_ready(Options::default()).await;
     let claims = claims(&store, 3).await;
     let lost = Claim {
@@ -111,7 +111,7 @@ async fn ct_06_a_held_step_delays_no_other_job_s() {
         "SELECT FROM esker.jobs WHERE id = 1 FOR UPDATE",
         "SELECT esker.signal_job(1, 'a', '0')",
     ] {
-        let database = Database::new();
+        let database = Database::with_tables();
         let store = database.open_ready(Options::default()).await;
         let (claims, client) = (claims(&store, 3).await, database.client().await);
         client.batch_execute(&format!("BEGIN; {hold}")).await.unwrap();

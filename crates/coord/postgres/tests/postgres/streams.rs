@@ -60,7 +60,7 @@ async fn publish(store: Store, publisher: u64) -> u64 {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn cs_04_every_reader_sees_each_committed_event_once_in_offset_order() {
-    let database = Database::new();
+    let database = Database::with_tables();
     let stores = [database.open().await, database.open().await];
     // Another transaction in the database has written, and stays open.
     let idle = database.client().await;
@@ -139,7 +139,7 @@ async fn cs_04_every_reader_sees_each_committed_event_once_in_offset_order() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn cs_04_a_transaction_that_publishes_at_its_commit_blocks_no_publisher() {
-    let database = Database::new();
+    let database = Database::with_tables();
     let store = database.open().await;
     let (a, b) = (store.stream("a").unwrap(), store.stream("b").unwrap());
     let mut held = store.begin().await.unwrap();
@@ -163,7 +163,7 @@ async fn cs_04_a_transaction_that_publishes_at_its_commit_blocks_no_publisher() 
 
 #[tokio::test(flavor = "multi_thread")]
 async fn cs_04_transactions_with_the_same_streams_in_another_order_do_not_deadlock() {
-    let database = Database::new();
+    let database = Database::with_tables();
     let store = database.open().await;
     let transactions = (0..24).map(|number| {
         let store = store.clone();
@@ -187,7 +187,7 @@ async fn cs_04_transactions_with_the_same_streams_in_another_order_do_not_deadlo
 
 #[tokio::test(flavor = "multi_thread")]
 async fn cs_01_publishes_that_wait_together_share_a_commit() {
-    let database = Database::new();
+    let database = Database::with_tables();
     let store = database.open_ready(Options::default()).await;
     let stream = store.stream("shared").unwrap();
     stream.publish("makes the counter").await.unwrap();
@@ -215,7 +215,7 @@ async fn cs_01_publishes_that_wait_together_share_a_commit() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn cs_01_a_failed_publish_does_not_fail_others_in_its_batch() {
-    let database = Database::new();
+    let database = Database::with_tables();
     let store = database.open_ready(Options::default()).await;
     let (full, other) = (store.stream("full").unwrap(), store.stream("other").unwrap());
     full.publish("first").await.unwrap();

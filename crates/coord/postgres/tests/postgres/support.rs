@@ -23,6 +23,17 @@ impl Database {
         Self(postgres::Database::new())
     }
 
+    /// Creates a database that has the store's tables already.
+    pub(crate) fn with_tables() -> Self {
+        Self(postgres::Database::from_template(
+            "coordination",
+            async |url: &str| {
+                let engine = PostgresEngine::open(url, Options::default()).await.unwrap();
+                engine.database().close().await;
+            },
+        ))
+    }
+
     /// Sets the default isolation level of the sessions that begin from now on.
     pub(crate) async fn default_to(&self, level: &str) {
         let alter = format!(

@@ -18,7 +18,7 @@ async fn ask(client: &Client, select: &str) -> Result<Option<String>, SqlState> 
 
 #[tokio::test]
 async fn cj_22_a_worker_in_sql_obeys_the_rules_of_those_in_rust() {
-    let database = Database::new();
+    let database = Database::with_tables();
     let (store, client) = (
         database.open_with(options(&Clock::manual(1000))).await,
         database.client().await,
@@ -115,7 +115,7 @@ async fn cj_22_a_worker_in_sql_obeys_the_rules_of_those_in_rust() {
 
 #[tokio::test]
 async fn cj_22_a_worker_in_sql_finds_its_channel_and_needs_read_committed() {
-    let database = Database::new();
+    let database = Database::with_tables();
     let (store, client) = (database.open().await, database.client().await);
     let name = engine(&store)
         .database()
@@ -137,7 +137,7 @@ async fn cj_22_a_worker_in_sql_finds_its_channel_and_needs_read_committed() {
 
 #[tokio::test]
 async fn cw_05_the_handle_wakes_listeners_after_the_commit_of_a_transaction_that_it_watches() {
-    let database = Database::new();
+    let database = Database::with_tables();
     let (store, other) = (database.open().await, database.open().await);
     let (slow, fast) = (database.client().await, database.client().await);
     let mut wakes = Vec::new();
@@ -161,7 +161,7 @@ async fn cw_05_the_handle_wakes_listeners_after_the_commit_of_a_transaction_that
 
 #[tokio::test]
 async fn cp_06_jobs_that_are_gone_leave_no_steps_on_postgres() {
-    let database = Database::new();
+    let database = Database::with_tables();
     let store = database.open().await;
     let [jobs, parts] = ["q", "parts"].map(|name| store.queue(name, QueueOptions::default()).unwrap());
     let ids = jobs

@@ -132,7 +132,9 @@ impl<'d> Disk<'d> {
 }
 
 fn put(file: &mut Vec<u8>, offset: usize, bytes: &[u8]) {
-    file.resize(file.len().max(offset + bytes.len()), 0);
+    // Without optimisation, `resize` writes one byte at a time.
+    let missing = (offset + bytes.len()).saturating_sub(file.len());
+    file.append(&mut vec![0; missing]);
     file[offset..offset + bytes.len()].copy_from_slice(bytes);
 }
 

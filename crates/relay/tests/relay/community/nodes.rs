@@ -52,7 +52,7 @@ impl Nodes {
             folder: tempfile::tempdir().unwrap(),
             build: Box::new(build),
             memory: None,
-            database: (engine == Engine::Postgres).then(Database::new),
+            database: (engine == Engine::Postgres).then(database_with_tables),
         };
         if engine == Engine::Memory {
             nodes.memory = Some(open("memory:").await);
@@ -150,6 +150,14 @@ impl Nodes {
         let problems = self.commands().await.check(false).await.unwrap();
         assert!(problems.is_empty(), "{problems:?}");
     }
+}
+
+fn database_with_tables() -> Database {
+    let database = Database::from_template("relay", async |url: &str| {
+        let (events, _coordination) = open(url).await;
+        events.close().await;
+    });
+    database.with_new_event_log()
 }
 
 pub(super) async fn open(url: &str) -> (Arc<dyn EventStore>, Store) {
