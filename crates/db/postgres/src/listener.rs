@@ -182,6 +182,7 @@ impl Task {
             self.mode.send_replace(WakeMode::Polling);
             return Ok(None);
         }
+        let mut moves = connections.switch_over().generations();
         // The driver has a time limit for the network, but not for the server's first answer.
         let (client, mut connection) = connections.in_time(Box::pin(self.target.connect())).await?;
         let probed = Arc::new(Notify::new());
@@ -212,7 +213,15 @@ impl Task {
         let limit = self.shared.options.probe_timeout;
         // Sent on another connection: a pooler may deliver a notification to the connection that sent it, and to no other.
         connections.write(PROBE, &[(&self.probe, Type::TEXT)]).await?;
-        if timeout(limit, session.probed.notified()).await.is_err() {
+        let probe = tokio::select! {
+            probe = timeout(limit, session.probed.notified()) => probe,
+            // The probe may have gone to the other server. The same move ends the polling, so the next attempt follows at once.
+            _ = moves.changed() => {
+                self.mode.send_replace(WakeMode::Polling);
+                return Ok(None);
+            }
+        };
+        if probe.is_err() {
             self.mode.send_replace(WakeMode::Polling);
             tracing::warn!(
                 ?limit,

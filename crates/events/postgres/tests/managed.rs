@@ -33,8 +33,7 @@ const NEVER: Duration = Duration::from_hours(1);
 async fn open(url: &str, heartbeat: Duration) -> PostgresStore {
     let options = Options {
         heartbeat,
-        // During a switch-over, a probe can go to the old server. The listener then waits this long before it tries again.
-        probe_timeout: PATIENCE / 6,
+        probe_timeout: PATIENCE,
         ..Options::default()
     };
     let database = Database::open(url, options, SCHEMAS).await.unwrap();
