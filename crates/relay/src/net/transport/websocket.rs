@@ -37,7 +37,7 @@ const STEP_WORK: usize = 2 << 10;
 const COPIES: usize = 8;
 
 /// The bytes that are gathered for one write. A larger frame is written alone.
-const WRITE_CHUNK: usize = 128 << 10;
+const WRITE_CHUNK: usize = 64 << 10;
 
 impl From<Violation> for SourceError {
     fn from(violation: Violation) -> Self {
@@ -188,10 +188,11 @@ impl Sink for WebSocketSink {
         self.out.reserve(bytes.min(WRITE_CHUNK));
         for frame in frames.drain(..) {
             self.turn.pause().await;
-            self.encode(&frame, is_private);
-            if self.out.len() >= WRITE_CHUNK {
+            // Growing the buffer would copy it.
+            if !self.out.is_empty() && self.out.len() + frame.len() + HEADER_MAX > WRITE_CHUNK {
                 self.flush().await?;
             }
+            self.encode(&frame, is_private);
         }
         self.flush().await?;
         // An idle connection has no write buffer.
