@@ -88,10 +88,15 @@ fn integer_at(json: &[u8], start: usize) -> &[u8] {
     &rest[..end]
 }
 
-fn parse_integer<T: std::str::FromStr + Default>(text: &[u8]) -> T {
-    std::str::from_utf8(text)
-        .ok()
-        .and_then(|text| text.parse().ok())
+/// Parses a decimal integer, or returns 0. Queries call this several times for each event, so it skips the UTF-8 check of `str::parse`.
+fn parse_integer<T: TryFrom<i64> + Default>(text: &[u8]) -> T {
+    let (sign, digits) = text.strip_prefix(b"-").map_or((1, text), |digits| (-1, digits));
+    let number = digits.iter().try_fold(0_i64, |number, &digit| {
+        let digit = i64::from(char::from(digit).to_digit(10)?);
+        number.checked_mul(10)?.checked_add(sign * digit)
+    });
+    number
+        .and_then(|number| number.try_into().ok())
         .unwrap_or_default()
 }
 
@@ -254,6 +259,23 @@ mod tests {
             false
         }));
         seen
+    }
+
+    #[test]
+    fn integers_are_parsed_as_by_the_standard_library() {
+        let limits = [0, i64::MIN, i64::MAX, u16::MAX.into()].map(i128::from);
+        let numbers = limits.into_iter().flat_map(|limit| limit - 1..=limit + 1);
+        let malformed = ["", "-", "1x", "1:", "/1", "²"].map(String::from);
+        for text in numbers.map(|number| number.to_string()).chain(malformed) {
+            assert_eq!(
+                parse_integer::<i64>(text.as_bytes()),
+                text.parse::<i64>().unwrap_or(0)
+            );
+            assert_eq!(
+                parse_integer::<u16>(text.as_bytes()),
+                text.parse::<u16>().unwrap_or(0)
+            );
+        }
     }
 
     fn agree(event: &Event) {

@@ -70,6 +70,12 @@ impl Cache {
         }
     }
 
+    /// Returns whether to offer a value that a scan has read. A full cache wants it only at its second reading.
+    pub(crate) fn wants_scanned(&self, key: i64) -> bool {
+        let mut shard = lock(self.shard(key));
+        !shard.is_full() || shard.admission.was_offered(key)
+    }
+
     /// Leaves this many of its bytes to others from now on, but at most half. It shrinks as it takes new values.
     pub fn set_aside(&self, bytes: u64) {
         let share = usize::try_from(bytes).unwrap_or(usize::MAX) / self.shards.len();
@@ -272,6 +278,14 @@ mod tests {
         assert_eq!(cache.read(20, |value| Some(value.len())), Some(3));
         assert_eq!(among_hits(100..1_100), 1_000);
         assert_eq!(among_hits(150..1_100), 0);
+    }
+
+    #[test]
+    fn store_f17_a_full_cache_wants_a_scanned_value_at_its_second_reading() {
+        let cache = Cache::new(BYTES);
+        assert!(cache.wants_scanned(1));
+        misses(&cache, -9_000..0, 1_000);
+        assert_eq!([2, 2].map(|key| cache.wants_scanned(key)), [false, true]);
     }
 
     #[test]

@@ -80,6 +80,12 @@ impl Recent {
         );
     }
 
+    /// Returns whether to [offer](Self::offer) an event that was read together with its neighbours.
+    #[doc(hidden)]
+    pub fn wants_scanned(&self, key: Key) -> bool {
+        self.0.wants_scanned(cache_key(key.id_order))
+    }
+
     /// [Offers](Cache::offer) an event that is cheap to read again.
     pub fn offer(&self, key: Key, Stored { json, expires }: &Stored) {
         self.0.offer(

@@ -77,6 +77,11 @@ impl Cached<'_> {
         self.cache.events.key_of(id).filter(|key| key.seq <= self.last)
     }
 
+    /// Returns whether to keep an event that was read together with its neighbours, which is cheap to repeat.
+    pub(crate) fn wants_scanned(self, key: Key) -> bool {
+        self.cache.events.wants_scanned(key)
+    }
+
     /// Keeps an event that was read from the snapshot, unless it may have been removed since.
     pub(crate) fn keep(self, key: Key, stored: &Stored) {
         let log = self.cache.followed();

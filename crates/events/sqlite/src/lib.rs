@@ -41,6 +41,7 @@ mod indexes;
 mod log;
 mod quarantine;
 mod queries;
+mod read_ahead;
 mod removal;
 mod rows;
 mod schema;

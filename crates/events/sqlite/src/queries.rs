@@ -29,6 +29,7 @@ use crate::{
         sinks::Sink,
         walk::{Cost, Lead},
     },
+    tag_index::slices::Slices,
     view::{EVENT, View},
 };
 
@@ -45,6 +46,20 @@ pub(crate) enum Ended {
     Stale,
 }
 
+/// The index scans of a query that leaves its caller's thread. A reader continues them, unless the store has changed meanwhile.
+pub(crate) struct Suspended {
+    merge: Merge,
+    proofs: Option<bool>,
+    last: i64,
+    slices: Slices,
+}
+
+impl Suspended {
+    fn is_valid(&self, view: &View<'_>, proofs: Option<bool>) -> Result<bool, Error> {
+        Ok(self.proofs == proofs && self.last == view.last && self.slices == *view.slices()?)
+    }
+}
+
 /// The candidates between two looks at the clock, and the most if their rows are enough.
 const TURNS: u32 = 16;
 const STRETCH: u32 = 512;
@@ -56,13 +71,18 @@ const STRETCH: u32 = 512;
 pub(crate) fn execute<S: Sink>(
     view: &View<'_>,
     progress: &mut Progress,
+    suspended: &mut Option<Suspended>,
     time: Duration,
     cost: &mut Cost,
     sink: &mut S,
 ) -> Result<Ended, Error> {
     let began = Instant::now();
     let hidden = if S::TAKES_ROWS { view.hidden()? } else { None };
-    let mut merge = Merge::begin(view, progress, hidden.as_ref().map(|_| sink.needs_ids()), cost)?;
+    let proofs = hidden.as_ref().map(|_| sink.needs_ids());
+    let mut merge = match suspended.take() {
+        Some(suspended) if suspended.is_valid(view, proofs)? => suspended.merge,
+        _ => Merge::begin(view, progress, proofs, cost)?,
+    };
     let may_extend = view.may_run_long && !time.is_zero();
     let time = if may_extend {
         time.max(began.elapsed())
@@ -84,7 +104,7 @@ pub(crate) fn execute<S: Sink>(
     while let Some(key) = merge.next_group(view, giving.progress, &mut group, cost)? {
         let mut taken = match giving.by_row(key, &group)? {
             Some(taken) => taken,
-            None => giving.by_events(key, &group, cost)?,
+            None => giving.by_events(key, &group, &merge, cost)?,
         };
         turns += 1;
         if S::TAKES_ROWS && taken == Take::More {
@@ -103,6 +123,14 @@ pub(crate) fn execute<S: Sink>(
         if turns >= TURNS {
             turns = 0;
             if until.is_some_and(|until| Instant::now() >= until) {
+                if !view.may_run_long {
+                    *suspended = Some(Suspended {
+                        merge,
+                        proofs,
+                        last: view.last,
+                        slices: view.slices()?.clone(),
+                    });
+                }
                 return Ok(Ended::OutOfTime);
             }
         }
@@ -163,7 +191,13 @@ impl<S: Sink> Giving<'_, '_, S> {
         Ok(taken)
     }
 
-    fn by_events(&mut self, key: Key, group: &[Candidate], cost: &mut Cost) -> Result<Take, Error> {
+    fn by_events(
+        &mut self,
+        key: Key,
+        group: &[Candidate],
+        merge: &Merge,
+        cost: &mut Cost,
+    ) -> Result<Take, Error> {
         let Self {
             progress,
             events,
@@ -173,9 +207,13 @@ impl<S: Sink> Giving<'_, '_, S> {
         for candidates in group.chunk_by(|a, b| a.key.seq == b.key.seq) {
             let seq = candidates[0].key.seq;
             if seq <= self.as_of {
-                let json = self
-                    .view
-                    .event(candidates[0].key, &mut self.statement, &mut cost.events)?;
+                let further = progress.remaining[candidates[0].filter].saturating_sub(1);
+                let upcoming = merge
+                    .upcoming(candidates[0])
+                    .take(further.try_into().unwrap_or(usize::MAX));
+                let json =
+                    self.view
+                        .event(candidates[0].key, upcoming, &mut self.statement, &mut cost.events)?;
                 events.extend(json.map(|json| (seq, json)));
             }
         }

@@ -115,7 +115,8 @@ impl SqliteStore {
         let damage = Arc::default();
         let observers = Arc::new(Observers::new(options.clock.clone(), Arc::clone(&damage)));
         block_on(sums::ensure_built(&database)).map_err(error)?;
-        let recent = Recent::new(options.cached_bytes);
+        let cached_bytes = options.cached_bytes;
+        let recent = Recent::new(cached_bytes);
         Ok(Self {
             database,
             writer: EventWriter {
@@ -124,6 +125,7 @@ impl SqliteStore {
                 tag_cache: Arc::new(TagCache::new(
                     secret,
                     recent.cache(),
+                    cached_bytes,
                     settings.waiting_tag_rows,
                     damage,
                 )),

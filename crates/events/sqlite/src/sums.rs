@@ -351,7 +351,15 @@ fn hidden(
             }
             Take::More
         };
-        if execute(&view, &mut progress, Duration::MAX, cost, &mut ((), take))? == Ended::Stale {
+        if execute(
+            &view,
+            &mut progress,
+            &mut None,
+            Duration::MAX,
+            cost,
+            &mut ((), take),
+        )? == Ended::Stale
+        {
             return Ok(None);
         }
     }

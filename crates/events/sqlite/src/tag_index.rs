@@ -93,8 +93,17 @@ struct Rows {
 }
 
 impl TagCache {
-    pub(crate) fn new(secret: Secret, cache: Cache, waiting_rows: usize, damage: Arc<Damage>) -> Self {
-        let directory_bytes = DIRECTORY_BYTES.saturating_mul(waiting_rows as u64);
+    /// `cached_bytes` is the size of `cache`, which lends up to half of it to the directories of runs.
+    pub(crate) fn new(
+        secret: Secret,
+        cache: Cache,
+        cached_bytes: u64,
+        waiting_rows: usize,
+        damage: Arc<Damage>,
+    ) -> Self {
+        let directory_bytes = DIRECTORY_BYTES
+            .saturating_mul(waiting_rows as u64)
+            .max(cached_bytes / 2);
         Self {
             secret,
             damage,

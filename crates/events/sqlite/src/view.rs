@@ -5,7 +5,7 @@ use std::cell::{Cell, OnceCell, RefCell};
 use bytes::Bytes;
 use esker_db_sqlite::{
     Error,
-    rusqlite::{CachedStatement, Connection, OptionalExtension},
+    rusqlite::{CachedStatement, Connection, OptionalExtension, Row},
 };
 use esker_events_api::{
     Options,
@@ -20,6 +20,7 @@ use crate::{
     audiences, damage,
     event_cache::{Cached, EventCache},
     keys::{Key, Secret},
+    read_ahead::ReadAhead,
     tag_index::{Newest, TagCache, heads::Heads, removed::Removed, runs::Runs, slices::Slices},
     upkeep,
     vanishing::Vanishing,
@@ -65,6 +66,7 @@ pub(crate) struct View<'c> {
     /// The number of index rows so far whose event was removed.
     misses: Cell<u32>,
     removed: RefCell<Removed<'c>>,
+    read_ahead: RefCell<ReadAhead>,
 }
 
 impl<'c> View<'c> {
@@ -95,13 +97,16 @@ impl<'c> View<'c> {
             runs: OnceCell::new(),
             misses: Cell::new(0),
             removed: RefCell::new(Removed::new(sql, last)),
+            read_ahead: RefCell::default(),
         })
     }
 
-    /// The JSON of an event that the operation sees. `statement` is [`EVENT`], and `reads` counts its uses.
+    /// The JSON of an event that the operation sees. `statement` is [`EVENT`], and `reads` counts the events that come from the file.
+    /// `upcoming` has the offsets of the events that will probably be needed next.
     pub(crate) fn event(
         &self,
         key: Key,
+        upcoming: impl Iterator<Item = i64>,
         statement: &mut CachedStatement<'_>,
         reads: &mut u64,
     ) -> Result<Option<Bytes>, Error> {
@@ -112,6 +117,29 @@ impl<'c> View<'c> {
             return Ok(None);
         }
         *reads += 1;
+        let scanned = self.read_ahead.borrow_mut().take(self.sql, key.seq, upcoming)?;
+        let is_scanned = scanned.is_some();
+        let stored = if is_scanned {
+            scanned
+        } else {
+            self.read_event(key, statement)?
+        };
+        let Some(stored) = stored else { return Ok(None) };
+        if !self.sees(key, &stored)? {
+            return Ok(None);
+        }
+        if let Some(cached) = self
+            .cached
+            .filter(|cached| !is_scanned || cached.wants_scanned(key))
+        {
+            // The event's own key, which its removal finds even if the index row was damaged.
+            cached.keep(Key::of(&Canonical::new(&stored.json), key.seq), &stored);
+        }
+        Ok(Some(stored.json))
+    }
+
+    /// Reads one event from the file, and notes it if it is damaged or lost.
+    fn read_event(&self, key: Key, statement: &mut CachedStatement<'_>) -> Result<Option<Stored>, Error> {
         let mut rows = statement.query([key.seq])?;
         let row = match rows.next().map_err(Error::from) {
             Ok(Some(row)) => row,
@@ -129,21 +157,7 @@ impl<'c> View<'c> {
             }
             Err(error) => return Err(error),
         };
-        let Some(json) = damage::intact(row, key.seq, self.damage()) else {
-            return Ok(None);
-        };
-        let stored = Stored {
-            json: Bytes::copy_from_slice(json),
-            expires: row.get(2).unwrap_or_else(|_| Canonical::new(json).expiration()),
-        };
-        if !self.sees(key, &stored)? {
-            return Ok(None);
-        }
-        if let Some(cached) = self.cached {
-            // The event's own key, which its removal finds even if the index row was damaged.
-            cached.keep(Key::of(&Canonical::new(&stored.json), key.seq), &stored);
-        }
-        Ok(Some(stored.json))
+        Ok(damage::intact(row, key.seq, self.damage()).map(|json| stored(row, json)))
     }
 
     /// The halves of the indexes that a filter with this reach walks.
@@ -221,6 +235,14 @@ impl<'c> View<'c> {
 
     pub(crate) fn heads(&self) -> &Heads {
         &self.tag_cache.heads
+    }
+}
+
+/// Copies the intact event of a row that begins with the columns of [`EVENT`].
+pub(crate) fn stored(row: &Row<'_>, json: &[u8]) -> Stored {
+    Stored {
+        json: Bytes::copy_from_slice(json),
+        expires: row.get(2).unwrap_or_else(|_| Canonical::new(json).expiration()),
     }
 }
 

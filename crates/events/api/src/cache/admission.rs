@@ -37,12 +37,18 @@ impl Admission {
     pub(super) fn admits(&mut self, key: i64) -> bool {
         let credit = self.credit.get_mut();
         *credit = credit.saturating_sub(HITS_PER_MISS);
+        let takes_all = *credit < u8::MAX / 2;
+        self.was_offered(key) || takes_all
+    }
+
+    /// Notes an offer, and returns whether the key has had one recently.
+    pub(super) fn was_offered(&mut self, key: i64) -> bool {
         // The keys of a shard are alike in their last bits.
         let [bits, place @ .., _, _, _] = key
             .cast_unsigned()
             .wrapping_mul(0x9E37_79B9_7F4A_7C15)
             .to_be_bytes();
         let place = u32::from_be_bytes(place) as usize % self.offered.len();
-        replace(&mut self.offered[place], bits) == bits || *credit < u8::MAX / 2
+        replace(&mut self.offered[place], bits) == bits
     }
 }

@@ -11,7 +11,9 @@ use esker_nostr::Filter;
 
 use crate::{
     SqliteStore, keys,
-    queries::{Ended, counting::fast_count, execute, sinks::Sink, walk::Cost, walks::DIRECT_KINDS},
+    queries::{
+        Ended, Suspended, counting::fast_count, execute, sinks::Sink, walk::Cost, walks::DIRECT_KINDS,
+    },
     store::error,
     view::{Scope, View, newest_offset},
     writing::EventWriter,
@@ -64,6 +66,7 @@ struct Work<S> {
     scope: Scope,
     reach: Reaches,
     progress: Progress,
+    suspended: Option<Suspended>,
     sink: S,
     cost: Cost,
     spent: Duration,
@@ -107,7 +110,14 @@ impl<S: Sink> Work<S> {
         )?;
         view.reach = &self.reach;
         view.may_run_long = thread == Thread::Reader;
-        let ended = execute(&view, &mut self.progress, time, &mut self.cost, &mut self.sink);
+        let ended = execute(
+            &view,
+            &mut self.progress,
+            &mut self.suspended,
+            time,
+            &mut self.cost,
+            &mut self.sink,
+        );
         if self.progress.after.is_some() || ended.as_ref().is_ok_and(|ended| *ended != Ended::Stale) {
             // Later events are not part of the result.
             self.progress.as_of.get_or_insert(view.last);
@@ -173,6 +183,7 @@ impl SqliteStore {
             scope,
             reach,
             progress: Progress::of(&query)?,
+            suspended: None,
             sink,
             cost: Cost::default(),
             spent: Duration::ZERO,
@@ -248,6 +259,60 @@ impl SqliteStore {
         match counted {
             Err(DatabaseError::OverBudget(_)) => Err(Error::over_budget(budget, filters)),
             other => other.map_err(error),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use esker_events_api::{EventStore as _, Options};
+    use esker_nostr::Keys;
+
+    use super::*;
+    use crate::{Settings, queries::Take, tag_index::slices::restamp};
+
+    #[tokio::test]
+    async fn store_k05_a_reader_continues_the_scans_of_a_query_only_in_an_unchanged_store() {
+        let author = Keys::from_seed(1);
+        let note = |time| Arc::new(author.sign::<&str>(1, time, &[], ""));
+        for (change, scans) in [("none", 1), ("event", 2), ("index", 2)] {
+            let folder = tempfile::tempdir().unwrap();
+            let store = SqliteStore::open(
+                &folder.path().join("a.db"),
+                Options::default(),
+                Settings::default(),
+            )
+            .unwrap();
+            store.insert_batch((1..=40).map(note).collect()).await;
+            let collect = |offsets: &mut Vec<i64>, seq: i64, _: bytes::Bytes| {
+                offsets.push(seq);
+                Take::More
+            };
+            let work = Work {
+                writer: store.writer.clone(),
+                scope: Scope::Visible,
+                reach: Reaches::default(),
+                progress: Progress::of(&Query::new([Filter::default()])).unwrap(),
+                suspended: None,
+                sink: (Vec::new(), collect),
+                cost: Cost::default(),
+                spent: Duration::ZERO,
+                ended: Ended::Stale,
+            };
+            let begin = move |snapshot: &mut Snapshot<'_>| work.run(snapshot, Thread::Caller, Duration::ZERO);
+            let work = store.database.read(Duration::MAX, begin).await.unwrap();
+            assert_eq!((work.ended, work.cost.statements), (Ended::OutOfTime, 1));
+            match change {
+                "event" => drop(store.insert(note(0)).await),
+                "index" => store.merge(|_, sql| restamp(sql, 0)).await.unwrap(),
+                _ => {}
+            }
+            let finish = move |snapshot: &mut Snapshot<'_>| work.run(snapshot, Thread::Reader, Duration::MAX);
+            let work = store.database.read(Duration::MAX, finish).await.unwrap();
+            assert!(work.sink.0.into_iter().eq((1..=40).rev()), "{change}");
+            assert_eq!(work.cost.statements, scans, "{change}");
         }
     }
 }

@@ -24,6 +24,7 @@ use crate::{
 pub(super) struct Candidate {
     pub(super) key: Key,
     pub(super) filter: usize,
+    source: usize,
     /// Its row, if that proves the match.
     pub(super) proven: Option<Lead>,
 }
@@ -376,6 +377,7 @@ impl Merge {
             group.push(Candidate {
                 key: lead.key,
                 filter,
+                source,
                 proven: proof.map(|_| lead),
             });
             self.advance(view, progress, source, lead.key, cost)?;
@@ -385,6 +387,15 @@ impl Merge {
         });
         group.dedup_by_key(|candidate| (candidate.key.seq, candidate.filter));
         Ok(group_key.filter(|_| !self.is_stale))
+    }
+
+    /// Returns the offsets of the next events from a candidate's source, as far as they are known.
+    pub(super) fn upcoming(&self, candidate: Candidate) -> impl Iterator<Item = i64> {
+        let keys = match &self.sources[candidate.source].from {
+            From::Walk(walk) => walk.upcoming(),
+            _ => &[],
+        };
+        keys.iter().map(|(key, _)| key.seq)
     }
 
     /// Gives the next rows to `take`, with their filter, while they come from walks, prove their match and have a sort key of their

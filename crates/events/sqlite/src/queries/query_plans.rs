@@ -47,6 +47,7 @@ fn store_f09_each_read_path_is_one_search_of_its_key() {
             "SEARCH esker_events_by_address USING PRIMARY KEY (address=?); SEARCH esker_events USING INTEGER PRIMARY KEY (rowid=?)".into(),
         ),
         (KINDS_BELOW_EPHEMERAL, "SEARCH esker_event_kinds USING INTEGER PRIMARY KEY (rowid<?)".into()),
+        (crate::read_ahead::NEIGHBOURS, "SEARCH esker_events USING INTEGER PRIMARY KEY (rowid>? AND rowid<?)".into()),
         (EVENT, "SEARCH esker_events USING INTEGER PRIMARY KEY (rowid=?)".into()),
         (
             OF_KIND,

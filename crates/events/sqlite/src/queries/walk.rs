@@ -364,6 +364,14 @@ impl Walk {
         pairs.zip(self.next - 1..).map(|(_, place)| self.lead(place))
     }
 
+    /// The keys at hand, from the row that was given last.
+    pub(crate) fn upcoming(&self) -> &[(Key, Mark)] {
+        self.read
+            .keys
+            .get(self.next.saturating_sub(1)..)
+            .unwrap_or_default()
+    }
+
     /// Passes some of the rows that are [ahead](Self::ahead), and gives the next.
     pub(crate) fn pass(&mut self, rows: usize) -> Lead {
         self.next += rows;

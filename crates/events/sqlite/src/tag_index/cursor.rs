@@ -19,7 +19,7 @@ pub(crate) struct MergeIterator<'c> {
     sql: &'c Connection,
     cache: &'c RunCache,
     sources: Vec<Source>,
-    /// The number of the first sources, which were not read yet.
+    /// The number of the first sources, which were not read yet. The last of them has the newest rows.
     unread: usize,
     /// The row that each source gave last, with its number, in ascending order. A source that has ended has none.
     heads: Vec<(Row, usize)>,
@@ -34,6 +34,8 @@ enum Source {
 }
 
 struct Run {
+    /// None of its rows has a later time.
+    newest: i64,
     parts: Parts,
     /// The next block to read is at least this one: a part, and a block within it.
     next: (usize, usize),
@@ -43,16 +45,17 @@ struct Run {
 }
 
 impl<'c> MergeIterator<'c> {
+    /// Each run comes with a time that none of its rows is after, the latest first.
     pub(super) fn new<'r>(
         sql: &'c Connection,
         cache: &'c RunCache,
-        runs: impl IntoIterator<Item = &'r Parts>,
+        runs: impl IntoIterator<Item = (i64, &'r Parts)>,
         has_unpacked: bool,
         first: Row,
         last_tag: i64,
     ) -> Result<Self, Error> {
         let mut sources = Vec::new();
-        for parts in runs {
+        for (newest, parts) in runs {
             // The rows of a tag begin in this part, if there are any.
             let number =
                 parts.partition_point(|part| part.last > FencePointer::of(&Row::first_of(first.tag)));
@@ -60,6 +63,7 @@ impl<'c> MergeIterator<'c> {
             let directory = cache.directory(sql, part)?;
             if first.tag != last_tag || directory.may_have(last_tag) {
                 let run = Run {
+                    newest,
                     parts: Arc::clone(parts),
                     next: (number, 0),
                     directory: Some((number, directory)),
@@ -68,6 +72,7 @@ impl<'c> MergeIterator<'c> {
                 sources.push(Source::Run(run));
             }
         }
+        sources.reverse();
         sources.extend(has_unpacked.then(|| Source::Unpacked(Pages::default())));
         Ok(Self {
             sql,
@@ -86,15 +91,35 @@ impl<'c> MergeIterator<'c> {
     }
 
     pub(crate) fn next(&mut self) -> Result<Option<Row>, Error> {
+        self.next_row(false)
+    }
+
+    /// A key that no row of an unread source is above.
+    fn unread_bound(&self) -> Option<Key> {
+        Some(match self.sources[..self.unread].last()? {
+            Source::Run(run) => Key {
+                time: run.newest,
+                ..Key::TOP
+            },
+            Source::Unpacked(_) => Key::TOP,
+        })
+    }
+
+    /// With `is_lazy`, a run stays unread while another has newer rows of the current tag and kind.
+    fn next_row(&mut self, is_lazy: bool) -> Result<Option<Row>, Error> {
         let Some(most) = self.most.filter(|most| most.tag >= self.last_tag) else {
             return Ok(None);
         };
-        while self.unread > 0 {
-            self.unread -= 1;
-            self.advance(self.unread, &most)?;
-        }
         while let Some((_, number)) = self.heads.pop_if(|(row, _)| *row > most) {
             self.advance(number, &most)?;
+        }
+        while let Some(bound) = self.unread_bound() {
+            let is_newer = |(row, _): &(Row, usize)| row.group() == most.group() && row.key > bound;
+            if is_lazy && self.heads.last().is_some_and(is_newer) {
+                break;
+            }
+            self.unread -= 1;
+            self.advance(self.unread, &most)?;
         }
         let next = self.heads.last().map(|(row, _)| *row);
         self.most = next.and_then(Row::below);
@@ -172,10 +197,11 @@ impl<'c> MergeIterator<'c> {
         let mut wants_more = true;
         while wants_more
             && let Some(row) = self
-                .next()?
+                .next_row(true)?
                 .filter(|row| row.group() == group && row.key >= floor)
             && take(&row)
         {
+            let floor = self.unread_bound().map_or(floor, |bound| floor.max(bound));
             let last = self.streak(|block, second| {
                 let second = second.filter(|second| second.group() == group);
                 block.take_above(second.map_or(floor, |second| floor.max(second.key)), |row| {

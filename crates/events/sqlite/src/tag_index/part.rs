@@ -71,6 +71,8 @@ pub(super) struct Part {
     pub(super) stamp: i64,
     /// The fence of its last block.
     pub(super) last: FencePointer,
+    /// The number of blocks in its whole run.
+    pub(super) run_blocks: u64,
 }
 
 impl Part {
@@ -86,6 +88,8 @@ pub(super) struct BlockIndex {
     pub(super) fences: Box<[FencePointer]>,
     /// Empty if there is no filter.
     filter: Box<[u64]>,
+    /// The number of the filter's words in the file. It is more than in memory if the filter was folded.
+    stored_words: usize,
 }
 
 impl BlockIndex {
@@ -100,12 +104,21 @@ impl BlockIndex {
         Ok(Self {
             fences: fences.filter_map(FencePointer::from_bytes).collect(),
             filter: words.iter().copied().map(u64::from_be_bytes).collect(),
+            stored_words: words.len(),
         })
+    }
+
+    /// Halves a filter that was just read, by joining neighbouring words. One absent tag in eight then passes.
+    pub(super) fn fold(&mut self) {
+        let pairs = self.filter.chunks(2);
+        self.filter = pairs.map(|pair| pair[0] | pair[pair.len() - 1]).collect();
     }
 
     /// Returns `false` only if the part has no row of the tag.
     pub(super) fn may_have(&self, tag: i64) -> bool {
-        let (word, bits) = probe(tag, self.filter.len());
+        let (word, bits) = probe(tag, self.stored_words);
+        let is_folded = self.filter.len() < self.stored_words;
+        let word = if is_folded { word / 2 } else { word };
         self.filter.get(word).is_none_or(|word| word & bits == bits)
     }
 
@@ -128,13 +141,15 @@ fn probe(tag: i64, words: usize) -> (usize, u64) {
 /// The parts of a run, in the order of their rows.
 pub(super) fn list(sql: &Connection, run: i64) -> Result<Vec<Part>, Error> {
     let mut statement = sql.prepare_cached(
-        "SELECT first_block, first_block + blocks, stamp, last FROM esker_tag_parts WHERE run = ?1 ORDER BY first_block",
+        "SELECT first_block, first_block + blocks, stamp, last, \
+         (SELECT max(sum(blocks), 0) FROM esker_tag_parts WHERE run = ?1) FROM esker_tag_parts WHERE run = ?1 ORDER BY first_block",
     )?;
     let part = |row: &rusqlite::Row<'_>| {
         Ok(Part {
             blocks: row.get(0)?..row.get(1)?,
             stamp: row.get(2)?,
             last: FencePointer::from_bytes(blob(row, 3)?).ok_or_else(damaged)?,
+            run_blocks: row.get(4)?,
         })
     };
     statement.query_and_then([run], part)?.collect()
@@ -295,15 +310,21 @@ mod tests {
         let mut random = esker_testing::random::Random::new(1);
         let mut tags =
             |count| -> Vec<i64> { (0..count).map(|_| (random.bits() >> 7).cast_signed()).collect() };
-        let (own, others) = (tags(5_000), tags(10_000));
+        let (own, others) = (tags(5_010), tags(10_000));
         let bytes = filter(&own);
         let words = bytes.as_chunks().0.iter().copied().map(u64::from_be_bytes);
-        let directory = BlockIndex {
+        let mut directory = BlockIndex {
             fences: Box::default(),
+            stored_words: words.len(),
             filter: words.collect(),
         };
         assert!(own.iter().all(|tag| directory.may_have(*tag)));
         let passed = others.iter().filter(|tag| directory.may_have(**tag)).count();
         assert!(passed < 300, "{passed}");
+        directory.fold();
+        assert_eq!((directory.stored_words, directory.filter.len()), (783, 392));
+        assert!(own.iter().all(|tag| directory.may_have(*tag)));
+        let passed = others.iter().filter(|tag| directory.may_have(**tag)).count();
+        assert!(passed < 1_500, "{passed}");
     }
 }

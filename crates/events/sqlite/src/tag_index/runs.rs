@@ -39,6 +39,34 @@ impl Weighter<i64, Arc<BlockIndex>> for Size {
     }
 }
 
+/// The approximate size of a directory for each block, in bytes.
+const BYTES_PER_BLOCK: u64 = 128;
+
+/// The share of a part's Bloom filter that is kept in memory (STORE-F17).
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum FilterSize {
+    Whole,
+    Half,
+    None,
+}
+
+impl FilterSize {
+    /// Fences must fit, while filters only save reads. A filter saves as many reads in a small run as in a large one, so small runs
+    /// always keep theirs. Among large runs, those of ids come first.
+    fn choose(part: &Part, used: u64, capacity: u64) -> Self {
+        let eighth = capacity / 8;
+        let is_small_run = part.run_blocks <= eighth / SLICES as u64 / BYTES_PER_BLOCK;
+        let limit = if part.has_ids() { 7 * eighth } else { 6 * eighth };
+        if is_small_run || used < 2 * eighth {
+            Self::Whole
+        } else if used < limit {
+            Self::Half
+        } else {
+            Self::None
+        }
+    }
+}
+
 /// What a process remembers of the runs. Everything is kept by a stamp, so nothing is ever out of date.
 #[derive(Debug)]
 pub(crate) struct RunCache {
@@ -75,10 +103,12 @@ impl RunCache {
         if let Some(directory) = self.directories.get(&part.stamp) {
             return Ok(directory);
         }
-        // Fences must fit, and filters only save reads. So the filters of a large store get what room there is, those of ids first.
-        let eighths = if part.has_ids() { 7 } else { 5 };
-        let has_room = self.directories.weight() < self.directories.capacity() / 8 * eighths;
-        let directory = Arc::new(BlockIndex::read(sql, part, has_room)?);
+        let size = FilterSize::choose(part, self.directories.weight(), self.directories.capacity());
+        let mut directory = BlockIndex::read(sql, part, size != FilterSize::None)?;
+        if size == FilterSize::Half {
+            directory.fold();
+        }
+        let directory = Arc::new(directory);
         self.directories.insert(part.stamp, Arc::clone(&directory));
         if let Some(lender) = &self.lender {
             lender.set_aside(self.directories.weight());
@@ -120,7 +150,7 @@ impl<'c> Runs<'c> {
         MergeIterator::new(
             self.sql,
             self.cache,
-            runs.map(|(_, parts)| parts),
+            runs.map(|(newest, parts)| (*newest, parts)),
             self.slices.has_unpacked,
             first,
             last_tag,
@@ -158,5 +188,28 @@ impl<'c> Runs<'c> {
         let listing = Arc::new(Listing { stamp, runs });
         *known() = Some(Arc::clone(&listing));
         Ok(listing)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::tag_index::part::FencePointer;
+
+    #[test]
+    fn store_f17_the_filters_of_large_runs_shrink_first() {
+        use FilterSize::{Half, None, Whole};
+        let sizes = |tag, run_blocks| {
+            let part = Part {
+                blocks: 0..1,
+                stamp: 0,
+                last: FencePointer::of(&Row::first_of(tag)),
+                run_blocks,
+            };
+            [7, 8, 23, 24, 27, 28].map(|used_mib| FilterSize::choose(&part, used_mib << 20, 32 << 20))
+        };
+        assert_eq!(sizes(0, 256), [Whole; 6]);
+        assert_eq!(sizes(0, 257), [Whole, Half, Half, None, None, None]);
+        assert_eq!(sizes(i64::MIN, 257), [Whole, Half, Half, Half, Half, None]);
     }
 }

@@ -30,7 +30,7 @@ pub(crate) fn slice_end(slice: usize) -> i64 {
 }
 
 /// The state of all slices.
-#[derive(Debug, Clone)]
+#[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Slices {
     /// The `seq` up to which the file has the rows of each.
     pub(crate) complete_to: Box<[i64]>,

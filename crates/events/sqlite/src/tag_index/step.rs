@@ -60,7 +60,7 @@ impl Compaction {
         let mut cursor = MergeIterator::new(
             sql,
             cache,
-            &self.inputs,
+            self.inputs.iter().map(|parts| (i64::MAX, parts)),
             false,
             self.first,
             slice_start(self.slice),

@@ -202,6 +202,48 @@ fn store_k09_a_cursor_finds_every_row_whatever_the_runs_and_merges() {
 }
 
 #[test]
+fn store_k09_a_scan_reads_an_older_run_only_when_it_reaches_its_time() {
+    let file = File::new(1);
+    let row = |time, seq| {
+        Row::unmarked(
+            i64::MAX,
+            1,
+            Key {
+                time,
+                id_order: 0,
+                seq,
+            },
+        )
+    };
+    let old: Vec<_> = (1..=100).rev().map(|time| row(time, 100 + time)).collect();
+    let new = vec![row(102, 3), row(101, 2), row(100, 1)];
+    for rows in [&old, &new] {
+        Compactor::new(&file.sql, &file.cache, 0)
+            .unwrap()
+            .add(SLICE, rows)
+            .unwrap();
+    }
+    assert_eq!(file.count("esker_tag_runs WHERE state = 'live'"), 2);
+    let first = Row::highest(i64::MAX, 1, Key::TOP);
+    for limit in [1, 2, 3, 4, 200] {
+        file.compare_group(first, limit);
+    }
+    // Reading the old run fails from now on.
+    file.sql
+        .execute("DELETE FROM esker_tag_blocks WHERE block = 1", [])
+        .unwrap();
+    for (limit, is_read) in [(2, false), (3, true)] {
+        let mut cursor = Runs::read(&file.sql, &file.cache).unwrap().of_tag(first).unwrap();
+        let mut taken = 0;
+        let result = cursor.take_down_to(first.group(), row(0, 0).key, |_| {
+            taken += 1;
+            taken < limit
+        });
+        assert_eq!((taken, result.is_err()), (2, is_read));
+    }
+}
+
+#[test]
 fn store_k09_runs_stay_few_and_no_write_rewrites_the_index() {
     let mut file = File::new(1);
     let count = "CREATE TABLE written (block); \
