@@ -1,68 +1,116 @@
 #!/usr/bin/env python3
-"""Measures the relay as a browser sees it, and rewrites that table of docs/reference/performance.md."""
+"""Measures a relay with a million events as a browser sees it, and rewrites those tables and the chart."""
 
 import json
-from contextlib import nullcontext
+import shlex
+import sys
+from contextlib import ExitStack
+from dataclasses import dataclass
+from pathlib import Path
 from typing import Any
 
+import chart
 import harness
 import pages
-import queries
-from harness import Store
+from harness import Relay, Store
 from pages import Table
 
-# The columns, each with its arguments for any benchmark, and for `bench app`.
-SET_UPS = {
-    "default": ([], []),
-    "smallest": (["--set", "relay.compression=smallest"], []),
-    "community": ([], ["--community"]),
-}
-TITLES = {name: title for name, title in queries.TITLES.items() if "COUNT" not in name and "NEG" not in name}
+ROUNDS = 3
+# Esker's columns, each with its arguments for `bench app`.
+SET_UPS = {"Esker": [], "smallest": ["--set", "relay.compression=smallest"], "community": ["--community"]}
 
 
-def add_screens(table: Table, column: str, figures: Any) -> None:
-    table.add("a first screen", column, figures["alone"]["p50_ms"], figures["alone"]["bytes"] / 1000)
-    table.add("the relay's CPU time for it, ms", column, figures["together"]["relay_cpu_ms"])
+@dataclass
+class Comparison:
+    """Esker's store and the running peers, which hold the same corpus."""
 
+    store: Store
+    corpus: Path
+    peers: dict[str, Relay]
 
-def measure(table: Table, store: Store, seconds: float, peer: tuple[str, str, int] | None) -> None:
-    """One round. Each benchmark starts a new relay, whose caches are empty."""
-    common = ["--browser", "--corpus", "corpus.jsonl"]
-    for column, (settings, flags) in SET_UPS.items():
+    def bench(self, relay: Relay, *arguments: object) -> Any:
+        command = [self.store.program, "bench", *arguments, "--url", relay.url, "--json"]
+        return json.loads(harness.run(*command, cwd=self.store.folder))
+
+    def queries(self) -> Table:
+        """Sends filters that no relay has seen before, with and without compression."""
+        command = ["query", "--corpus", self.corpus, *(f"--peer={peer.url}" for peer in self.peers.values())]
+        with harness.serve(self.store) as relay:
+            # This fills the caches with the results of other filters.
+            self.bench(relay, *command, "--fresh=1")
+            compressed = self.bench(relay, *command, "--fresh=2", "--browser")["shapes"]
+            plain = self.bench(relay, *command, "--fresh=3")["shapes"]
+        table = Table("p50 with / without compression, ms")
+        for runs in zip(compressed, plain, strict=True):
+            for index, column in enumerate(["Esker", *self.peers]):
+                for run in runs:
+                    own, other = run["relays"][0]["events"], run["relays"][index]["events"]
+                    # Relays differ in whether hidden events use up the limit.
+                    if abs(own - other) > 0.15 * own:
+                        sys.exit(f"{run['shape']}: {column} returned {other} events, and Esker {own}")
+                table.add(runs[0]["shape"], column, *(run["relays"][index]["p50_ms"] for run in runs))
+        return table
+
+    def add_screens(self, table: Table, seconds: float) -> None:
+        """Measures one round. Each of Esker's columns starts a new relay, whose own caches are empty."""
         # New notes would change the answers of later rounds, and of one relay more than of the other.
-        app = ["bench", "app", *common, *settings, *flags, "--notes=0", f"--seconds={seconds}"]
-        add_screens(table, column, store.run(*app))
-    if peer:
-        app = ["bench", "app", *common, "--notes=0", f"--seconds={seconds}", "--url", peer[1], "--pid", str(peer[2])]
-        add_screens(table, peer[0], json.loads(harness.run(store.program, *app, "--json", cwd=store.folder)))
-    beside = ["--peer", peer[1]] if peer else []
-    shapes = store.run("bench", "query", *common, "--seconds=0.01", "--connections=1", *beside)["shapes"]
-    for name, title in TITLES.items():
-        shape = next(shape for shape in shapes if shape["shape"] == name)
-        for column, figures in [("default", shape), *([(peer[0], shape["peer"])] if peer else [])]:
-            table.add(title, column, figures["first_p50_ms"], figures["wire_kib"] * 1.024)
+        app = ["app", "--browser", "--corpus", self.corpus, "--notes=0", f"--seconds={seconds}"]
+        columns = {name: self.store.run("bench", *app, *flags) for name, flags in SET_UPS.items()}
+        columns |= {name: self.bench(peer, *app, "--pid", peer.pid) for name, peer in self.peers.items()}
+        for column, figures in columns.items():
+            table.add(chart.SCREENS, column, figures["together"]["screens_per_second"])
+            table.add("first screen of one user, p50, ms", column, figures["alone"]["p50_ms"])
+            table.add("the relay's CPU time per screen, ms", column, figures["together"]["relay_cpu_ms"])
+            table.add("KB on the wire per screen", column, figures["alone"]["bytes"] / 1000)
+
+    def add_ingest(self, table: Table, events: int, seed: int) -> None:
+        ingest = ["ingest", f"--events={events}", f"--seed={seed}", "--end=now"]
+        columns = {"Esker": self.store.run("bench", *ingest)}
+        columns |= {name: self.bench(peer, *ingest) for name, peer in self.peers.items()}
+        for column, figures in columns.items():
+            if figures["accepted"] < 0.95 * events:
+                sys.exit(f"{column} refused too many events; raise its limits: {figures['refused']}")
+            table.add(chart.INGEST, column, figures["ok_per_second"])
+
+    def measure(self, root: Path, events: int, seconds: float) -> None:
+        table = Table()
+        with harness.cached(self.store.folder, *(peer.folder for peer in self.peers.values())):
+            queries = self.queries().markdown()
+            print(queries, file=sys.stderr)
+            for _ in range(ROUNDS):
+                self.add_screens(table, seconds)
+            for seed in range(2, 2 + ROUNDS):
+                self.add_ingest(table, max(1000, events // 50), seed)
+        machine = f"Measured on {harness.describe_machine(self.store.folder)}."
+        pages.write_blocks(root, {"browser": f"{table.markdown()}\n\n{machine}", "fresh": queries})
+        chart.write(root)
 
 
 def main() -> None:
     parser = harness.options(__doc__)
-    parser.add_argument("--peer", nargs=3, metavar=("NAME", "URL", "COMMAND"), help="another relay, as for measure.py")
-    parser.add_argument("--events", type=int, default=100_000, help="the size of the corpus")
+    parser.add_argument(
+        "--peer",
+        nargs=3,
+        metavar=("NAME", "URL", "COMMAND"),
+        help="another relay; its shell command runs in an empty folder, imports the file $CORPUS, and ends with `exec`",
+    )
+    parser.add_argument("--events", type=int, default=1_000_000, help="the size of the corpus")
     parser.add_argument("--seconds", type=float, default=3, help="the duration of each measurement of first screens")
     args = parser.parse_args()
-    program, table = harness.build(args.program), Table("p50, ms / KB on the wire")
-    with (
-        harness.new_store(program, args.folder, None) as store,
-        harness.peer(args.folder, *args.peer[1:]) if args.peer else nullcontext(0) as pid,
-    ):
-        corpus = ["bench", "corpus", f"--events={args.events}", "--end=now", "corpus.jsonl"]
-        harness.run(program, *corpus, cwd=store.folder)
-        store.run("import", "corpus.jsonl")
+    program = harness.build(args.program)
+    with ExitStack() as stack:
+        store = stack.enter_context(harness.new_store(program, args.folder, None))
+        corpus = store.folder / "corpus.jsonl"
+        sizes = [f"--events={args.events}", f"--authors={max(400, args.events // 200)}"]
+        harness.run(program, "bench", "corpus", *sizes, "--end=now", corpus, cwd=store.folder)
+        store.run("import", "--no-verify", corpus)
         store.run("reindex")
+        peers = {}
         if args.peer:
-            harness.run(program, "bench", "ingest", "--corpus=corpus.jsonl", "--url", args.peer[1], cwd=store.folder)
-        for _ in range(3):
-            measure(table, store, args.seconds, (args.peer[0], args.peer[1], pid) if args.peer else None)
-    pages.write_blocks(args.root, {"browser": table.markdown()})
+            name, url, command = args.peer
+            command = f"CORPUS={shlex.quote(str(corpus))}; {command}"
+            peers[name] = Relay(url, stack.enter_context(harness.peer(args.folder, url, command, start_seconds=3600)))
+        Comparison(store, corpus, peers).measure(args.root, args.events, args.seconds)
 
 
 if __name__ == "__main__":

@@ -1,7 +1,9 @@
 """Runs the measured programs: Esker, a temporary PostgreSQL server, and another relay."""
 
 import argparse
+import ctypes
 import json
+import mmap
 import os
 import platform
 import re
@@ -14,7 +16,7 @@ import sys
 import tempfile
 import time
 from collections.abc import Iterator
-from contextlib import contextmanager, suppress
+from contextlib import ExitStack, contextmanager, suppress
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
@@ -114,6 +116,51 @@ def new_store(program: Path, parent: Path, server: str | None) -> Iterator[Store
         run(postgres_program("psql"), "-Xqc", f"DROP DATABASE {name} (FORCE)", f"{server}/postgres")
 
 
+@dataclass(frozen=True)
+class Relay:
+    """A running relay."""
+
+    url: str
+    pid: int
+
+    @property
+    def folder(self) -> Path:
+        return Path(f"/proc/{self.pid}/cwd").resolve()
+
+
+@contextmanager
+def serve(store: Store, *settings: str) -> Iterator[Relay]:
+    """Runs `esker serve` on a free port."""
+    options = ["--store", store.url, "--listen", "127.0.0.1:0", "-s", "log.level=error", *settings]
+    command = [str(store.program), "serve", *options]
+    with subprocess.Popen(command, cwd=store.folder, env=ENVIRONMENT, stdout=subprocess.PIPE, text=True) as process:
+        try:
+            assert process.stdout
+            url = re.search(r"ws://[\d.:]+", process.stdout.readline())
+            if not url:
+                sys.exit("the relay did not start")
+            yield Relay(url[0], process.pid)
+        finally:
+            process.terminate()
+
+
+@contextmanager
+def cached(*folders: Path) -> Iterator[None]:
+    """Keeps the stores in these folders in the system's cache. Some virtual machines evict idle pages within minutes."""
+    paths = [path for folder in folders for path in folder.rglob("*") if path.is_file() and path.suffix != ".jsonl"]
+    libc = ctypes.CDLL(None)
+    mcl_current = 1
+    with ExitStack() as stack:
+        for path in paths:
+            # A running store can remove its files, and an empty file cannot be mapped.
+            with suppress(FileNotFoundError, ValueError), path.open("rb") as file:
+                stack.enter_context(mmap.mmap(file.fileno(), 0, mmap.MAP_SHARED | mmap.MAP_POPULATE, mmap.PROT_READ))
+        if libc.mlockall(mcl_current) != 0:
+            print("the stores were read, but may leave the system's cache: `ulimit -l` is too low", file=sys.stderr)
+        stack.callback(libc.munlockall)
+        yield
+
+
 def postgres_program(name: str) -> Path:
     """Finds one of PostgreSQL's programs. Debian keeps most of them out of the PATH."""
     installed = sorted(Path("/usr/lib/postgresql").glob("*/bin/initdb"))
@@ -161,14 +208,14 @@ def is_listening(url: str) -> bool:
 
 
 @contextmanager
-def peer(parent: Path, url: str, command: str) -> Iterator[int]:
+def peer(parent: Path, url: str, command: str, start_seconds: float = 60) -> Iterator[int]:
     """Starts another relay in an empty folder, and yields its process id."""
     if is_listening(url):
         sys.exit(f"{url} is in use already, and would be filled with generated events; choose another port")
     with scratch(parent) as folder, (folder / "log").open("w") as log:
         process = subprocess.Popen(command, shell=True, cwd=folder, stdout=log, stderr=log, start_new_session=True)
         try:
-            deadline = time.monotonic() + 60
+            deadline = time.monotonic() + start_seconds
             while not is_listening(url):
                 if process.poll() is not None or time.monotonic() > deadline:
                     sys.exit(f"{(folder / 'log').read_text()}the peer does not listen on {url}")

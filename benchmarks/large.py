@@ -1,6 +1,7 @@
 #!/usr/bin/env python3
-"""Measures a large store, and rewrites its table in docs/reference/performance.md."""
+"""Measures a large store, and rewrites its tables in docs/reference/performance.md."""
 
+import os
 import subprocess
 import sys
 from collections import deque
@@ -16,6 +17,8 @@ from harness import POSTGRES, SQLITE, Store
 from pages import Table
 
 PARTS = 10
+NEWEST = "newest.jsonl"
+NO_SEARCH = ("-s", "search.enabled=false")
 ENGINES = {"sqlite": SQLITE, "postgres": POSTGRES}
 # As docs/reference/postgres.md advises for ten million events.
 SERVER_SETTINGS = ("shared_buffers=7GB", "max_wal_size=16GB", "checkpoint_timeout=30min")
@@ -36,23 +39,43 @@ def corpus_parts(program: Path, folder: Path, events: int) -> Iterator[Path]:
         sys.exit("cannot generate the corpus")
 
 
-def measure(table: Table, engine: str, store: Store, events: int) -> None:
+def fill(store: Store, events: int) -> list[float]:
+    """Imports a corpus, and keeps its newest events in a file. Returns the rate of each part."""
     rates = []
+    newest: deque[bytes] = deque(maxlen=300_000)
     for part in corpus_parts(store.program, store.folder, events):
-        rates.append(events / PARTS / store.seconds("import", "--no-verify", "-s", "search.enabled=false", part))
-    table.add("import, the first / the last tenth, events/s", engine, rates[0], rates[-1])
+        rates.append(events / PARTS / store.seconds("import", "--no-verify", *NO_SEARCH, part))
+        with part.open("rb") as lines:
+            newest.extend(lines)
+    (store.folder / NEWEST).write_bytes(b"".join(newest))
+    store.vacuum()
+    return rates
+
+
+def compare_screens(table: Table, engine: str, stores: dict[int, Store], seconds: float) -> None:
+    """Measures first screens on stores of these sizes in turns, and on the largest SQLite file without the cache."""
+
+    def add(row: str, store: Store) -> None:
+        figures = store.run("bench", "app", "--corpus", NEWEST, f"--seconds={seconds}", *NO_SEARCH)["together"]
+        table.add(row, engine, figures["screens_per_second"], figures["relay_cpu_ms"])
+
+    with harness.cached(*(store.folder for store in stores.values())):
+        for _ in range(3):
+            for events, store in stores.items():
+                add(f"{events:,} events", store)
+    if engine == SQLITE:
+        largest = stores[max(stores)]
+        with (largest.folder / largest.url).open("rb") as file:
+            os.posix_fadvise(file.fileno(), 0, 0, os.POSIX_FADV_DONTNEED)
+        add("the same, starting with an empty system cache", largest)
+
+
+def measure(table: Table, engine: str, store: Store, events: int) -> None:
     table.add("building the search index, s", engine, store.seconds("reindex"))
     table.add("size without that index, GB", engine, store.run("stats")["disk_bytes"] / 1e9)
-    store.vacuum()
-
-    newest = store.folder / "newest.jsonl"
-    with part.open("rb") as lines, newest.open("wb") as file:
-        file.writelines(deque(lines, maxlen=300_000))
-    shapes = store.run("bench", "query", "--corpus", newest, "--seconds=0.4", "--search")["shapes"]
+    shapes = store.run("bench", "query", "--corpus", NEWEST, "--seconds=0.4", "--search")["shapes"]
     for row, latencies in queries.latencies(shapes, queries.TITLES | queries.SEARCH_TITLES).items():
         table.add(f"{row}, ms", engine, *latencies)
-    screens = store.run("bench", "app", "--corpus", newest, "--seconds=3")["together"]
-    table.add("first screens/s, 16 users", engine, screens["screens_per_second"])
     ingest = store.run("bench", "ingest", f"--events={max(1000, events // 100)}", "--seed=2", "--end=now")
     table.add("ingest, events/s", engine, ingest["ok_per_second"])
 
@@ -61,24 +84,33 @@ def main() -> None:
     parser = harness.options(__doc__)
     parser.add_argument("--events", type=int, default=10_000_000, help="the size of the corpus")
     parser.add_argument("--engine", choices=ENGINES, help="measure only this engine [default: both]")
+    parser.add_argument("--seconds", type=float, default=6, help="the duration of each measurement of first screens")
     args = parser.parse_args()
-    if args.events < 30_000 or args.events % PARTS:
-        parser.error(f"--events must be a multiple of {PARTS}, and at least 30000")
+    if args.events < 30_000 or args.events % 100:
+        parser.error("--events must be a multiple of 100, and at least 30000")
     program = harness.build(args.program)
     engines = [ENGINES[args.engine]] if args.engine else list(ENGINES.values())
     versions = [f"Esker {harness.run(program, '--version').split()[-1]}"]
     if POSTGRES in engines:
         versions.append(f"PostgreSQL {harness.postgres_version()}")
     table = Table()
+    growth = Table("first screens/s / the relay's CPU time for each, ms")
     for engine in engines:
         with (
             harness.postgres(args.folder, *SERVER_SETTINGS) if engine == POSTGRES else nullcontext() as server,
             harness.new_store(program, args.folder, server) as store,
+            harness.new_store(program, args.folder, server) as small,
         ):
+            fill(small, args.events // 10)
+            rates = fill(store, args.events)
+            table.add("import, the first / the last tenth, events/s", engine, rates[0], rates[-1])
+            compare_screens(growth, engine, {args.events // 10: small, args.events: store}, args.seconds)
             measure(table, engine, store, args.events)
         print(table.markdown(), file=sys.stderr)
     method = f"{' and '.join(versions)} ran on {harness.describe_machine(args.folder)}, with {args.events:,} events."
-    pages.write_blocks(args.root, {"large": f"{method}\n\n{table.markdown()}"})
+    machine = f"Measured on {harness.describe_machine(args.folder)}."
+    blocks = {"large": f"{method}\n\n{table.markdown()}", "growth": f"{growth.markdown()}\n\n{machine}"}
+    pages.write_blocks(args.root, blocks)
 
 
 if __name__ == "__main__":

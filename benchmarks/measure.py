@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""Measures Esker on both engines, and rewrites the tables of docs/reference/performance.md and its chart."""
+"""Measures Esker on both engines, and rewrites its tables in performance.md and benchmarks/README.md."""
 
 import json
 import sys
@@ -164,21 +164,11 @@ class Run:
                     sys.exit(f"{column} failed at `{row}`; run benchmarks/compare to see why")
 
     def write(self, root: Path, method: str) -> None:
-        def relays(row: str) -> dict[str, float]:
-            bars = self.relay.bars(row).items()
-            return {f"Esker on {name}" if name in (SQLITE, POSTGRES) else name: value for name, value in bars}
-
-        tables = {"relay": self.relay, "queries": self.queries, "coordination": self.coordination}
-        panels = {
-            "Events verified and stored per second": relays(INGEST),
-            "First screens of an app per second": relays(SCREENS),
-            "Deliveries per second to 10,000 connections": relays(BROADCAST),
-        }
-        if self.libraries.rows:
-            tables["libraries"] = self.libraries
-            panels["Jobs per second on PostgreSQL, 64 workers"] = self.libraries.bars(HANDLERS)
-        (root / pages.CHART).write_text(pages.chart(panels))
-        pages.write_blocks(root, {"machine": method} | {name: table.markdown() for name, table in tables.items()})
+        blocks = {"machine": method, "relay": self.relay.markdown(), "queries": self.queries.markdown()}
+        pages.write_blocks(root, blocks)
+        jobs = {"coordination": self.coordination, "libraries": self.libraries}
+        blocks = {name: table.markdown() for name, table in jobs.items() if table.rows}
+        pages.write_blocks(root, blocks, Path("benchmarks/README.md"))
 
 
 def main() -> None:

@@ -16,6 +16,7 @@ from contextlib import AbstractContextManager, ExitStack, contextmanager
 from dataclasses import dataclass, field, replace
 from pathlib import Path
 
+import chart
 import harness
 import job_cells
 import job_scripts
@@ -25,7 +26,6 @@ from job_cells import BASELINE, BULK_IN, ESKER, Cell
 from job_scripts import Script
 from job_stores import Postgres, Store
 
-PAGE = Path("benchmarks/contenders/README.md")
 ROUNDS = 3
 IDLE_SECONDS = 20
 TIMEOUT_SECONDS = 120
@@ -268,7 +268,8 @@ def main() -> None:
     if not args.cells and args.scale == 1 and args.idle_seconds == IDLE_SECONDS and args.rounds >= ROUNDS:
         machine = f"Measured on {harness.describe_machine(args.folder)}."
         blocks = {name: f"{table.markdown()}\n\n{machine}" for name, table in results.published.items()}
-        pages.write_blocks(args.root, blocks, PAGE)
+        pages.write_blocks(args.root, blocks, chart.JOBS_PAGE)
+        chart.write(args.root)
 
 
 if __name__ == "__main__":

@@ -37,9 +37,6 @@ class Table:
     def medians(self, row: str, column: str) -> list[float]:
         return [statistics.median(values) for values in zip(*self.rows[row].get(column, []), strict=True)]
 
-    def bars(self, row: str) -> dict[str, float]:
-        return {column: self.medians(row, column)[0] for column in self.columns if column in self.rows[row]}
-
     def markdown(self) -> str:
         lines = [[self.corner, *self.columns]]
         for row in self.rows:
@@ -57,6 +54,17 @@ def replace_block(page: str, name: str, text: str) -> str:
     return f"{page[: block.start(1)]}\n\n{text}\n\n{page[block.end(1) :]}"
 
 
+def read_table(page: str, name: str) -> dict[str, dict[str, float]]:
+    """Returns the figures of a block's table by row and column. Each cell must hold one number, or be empty."""
+    block = page.partition(f"<!-- {name} -->")[2].partition("<!-- end -->")[0]
+    lines = [line.split("|")[1:-1] for line in block.splitlines() if line.startswith("| ")]
+    (_, *columns), *rows = ([cell.strip() for cell in line] for line in lines)
+    return {
+        row: {column: float(cell.replace(",", "")) for column, cell in zip(columns, cells, strict=True) if cell}
+        for row, *cells in rows
+    }
+
+
 def write_blocks(root: Path, blocks: dict[str, str], path: Path = PAGE) -> None:
     page = (root / path).read_text()
     for name, text in blocks.items():
@@ -69,7 +77,7 @@ def write_blocks(root: Path, blocks: dict[str, str], path: Path = PAGE) -> None:
 
 def chart(panels: dict[str, dict[str, float]]) -> str:
     """An SVG with two panels of bars in each row. Each panel has its own scale, from zero."""
-    panel_width, label_width, bar_width, line = 430, 150, 200, 24
+    panel_width, label_width, bar_width, line = 440, 160, 200, 24
     parts: list[str] = []
     top = bottom = 12
     for index, (title, bars) in enumerate(panels.items()):

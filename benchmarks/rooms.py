@@ -10,7 +10,6 @@ import random
 import shutil
 import socket
 import statistics
-import subprocess
 import sys
 import time
 from collections import Counter
@@ -69,14 +68,8 @@ class Client:
 
 @contextmanager
 def relay(store: harness.Store, *settings: str) -> Iterator[Client]:
-    options = ["--store", store.url, "--listen", "127.0.0.1:0", "-s", "log.level=error", *settings]
-    command = [str(store.program), "serve", *options]
-    with subprocess.Popen(command, cwd=store.folder, env=harness.ENVIRONMENT, stdout=subprocess.PIPE) as process:
-        try:
-            assert process.stdout
-            yield Client(process.stdout.readline().decode().split("//")[1].strip("/\n"))
-        finally:
-            process.terminate()
+    with harness.serve(store, *settings) as running:
+        yield Client(running.url.removeprefix("ws://"))
 
 
 def write_private(corpus: Path, file: Path, count: int) -> tuple[list[str], list[str]]:
@@ -147,7 +140,7 @@ def measure(plain: harness.Store, rooms: harness.Store, events: int, engine: str
         store.run("reindex")
         store.vacuum()
     worst = 0.0
-    with relay(plain) as without, relay(rooms, *ROOMS_ON) as beside:
+    with harness.cached(plain.folder, rooms.folder), relay(plain) as without, relay(rooms, *ROOMS_ON) as beside:
         for name, (verb, wanted) in shapes(authors, notes).items():
             rounds = [[client.ask(verb, wanted) for client in (without, beside)] for _ in range(ROUNDS)]
             if b'["h","room-' in rounds[0][1][1]:

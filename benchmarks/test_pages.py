@@ -4,6 +4,7 @@ import unittest
 from pathlib import Path
 from xml.etree import ElementTree
 
+import chart
 import pages
 
 
@@ -19,7 +20,19 @@ class Pages(unittest.TestCase):
             table.add("feed", "A", *sample)
         table.add("search", "B", 5)
         self.assertEqual(table.markdown(), "| ms | A | B |\n|---|---|---|\n| feed | 2.0 / 30 | |\n| search | | 5.0 |")
-        self.assertEqual(table.bars("feed"), {"A": 2})
+
+    def test_the_chart_labels_tuned_rates_and_compares_one_language_on_one_database(self):
+        table = pages.Table()
+        table.add("A, Node, PostgreSQL", "defaults", 1200)
+        table.add("B, Node, PostgreSQL", "tuned", 7)
+        table.add("A, Node, SQLite", "defaults", 8)
+        table.add("A, Python, PostgreSQL", "defaults", 9)
+        figures = pages.read_table(f"<!-- x -->\n{table.markdown()}\n<!-- end -->\n| other |", "x")
+        self.assertEqual(chart.job_bars(figures, "Node"), {"A": 1200, "B, tuned": 7})
+
+    def test_the_chart_shows_the_published_figures(self):
+        root = Path(__file__).parent.parent
+        self.assertEqual((root / pages.CHART).read_text(), chart.draw(root))
 
     def test_only_the_named_block_is_replaced(self):
         page = "a <!-- x -->old<!-- end --> b <!-- y -->kept<!-- end -->"
