@@ -23,6 +23,8 @@ const SHARD: usize = 4 << 20;
 const MOST_SHARDS: usize = 256;
 /// The size of a segment. A larger value is not kept.
 const SEGMENT: usize = 256 << 10;
+/// A shard shrinks at once when it has to leave this many more bytes to others.
+const SHRINK_STEP: usize = SEGMENT / 8;
 /// A value outlasts a turn of its segment for each use, up to this many. So one scan does not evict the popular values.
 const MOST_USES: u8 = 3;
 /// The cache remembers one offered key for so many bytes.
@@ -76,10 +78,14 @@ impl Cache {
         !shard.is_full() || shard.admission.was_offered(key)
     }
 
-    /// Leaves this many of its bytes to others from now on, but at most half. It shrinks as it takes new values.
+    /// Leaves this many of its bytes to others from now on, but at most half.
     pub fn set_aside(&self, bytes: u64) {
         let share = usize::try_from(bytes).unwrap_or(usize::MAX) / self.shards.len();
-        self.aside.store(share, Relaxed);
+        let earlier = self.aside.swap(share, Relaxed);
+        // Small steps are left to the next new value, so that most calls take no lock.
+        if share / SHRINK_STEP > earlier / SHRINK_STEP {
+            self.shards.iter().for_each(|shard| lock(shard).shrink());
+        }
     }
 
     /// Drops a value.
@@ -184,6 +190,10 @@ impl Shard {
             segment.extend_from_slice(part);
         }
         // The table of places may have grown.
+        self.shrink();
+    }
+
+    fn shrink(&mut self) {
         while self.bytes() > self.budget && self.take_oldest(false).is_some() {}
     }
 
@@ -286,6 +296,17 @@ mod tests {
         assert!(cache.wants_scanned(1));
         misses(&cache, -9_000..0, 1_000);
         assert_eq!([2, 2].map(|key| cache.wants_scanned(key)), [false, true]);
+    }
+
+    #[test]
+    fn store_f17_a_cache_without_new_values_shrinks_too() {
+        let cache = Cache::new(BYTES);
+        misses(&cache, 0..9_000, 1_000);
+        cache.set_aside(BYTES / 2);
+        assert_eq!(
+            (0..9_000).filter_map(|key| cache.read(key, |_| Some(()))).count() / 1_000,
+            1
+        );
     }
 
     #[test]

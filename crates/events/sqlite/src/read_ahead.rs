@@ -24,8 +24,11 @@ const MAX_BYTES: usize = 256 << 10;
 #[derive(Default)]
 pub(crate) struct ReadAhead {
     events: Vec<(i64, Stored)>,
-    /// The offsets of the latest statement. An event within them starts no further one, so no row is loaded many times.
+    /// The offsets of the latest statement. An event within them starts no further one.
     window: Option<Window>,
+    /// Reading ahead ends once more events were discarded than used, as when scans of distant rows alternate.
+    discarded: usize,
+    used: usize,
 }
 
 /// A set of offsets that are close together.
@@ -71,9 +74,11 @@ impl ReadAhead {
         if self
             .window
             .is_none_or(|window| !(window.first..=window.last).contains(&seq))
+            && self.discarded <= self.used
             && let Some(window) = Window::around(seq, upcoming)
         {
             self.window = Some(window);
+            self.discarded += self.events.len();
             self.events.clear();
             match self.read(sql, window) {
                 Err(error) if !error.is_damage() => return Err(error),
@@ -81,6 +86,7 @@ impl ReadAhead {
             }
         }
         let index = self.events.iter().rposition(|(own, _)| *own == seq);
+        self.used += usize::from(index.is_some());
         Ok(index.map(|index| self.events.swap_remove(index).1))
     }
 
@@ -91,16 +97,10 @@ impl ReadAhead {
         while bytes < MAX_BYTES
             && let Some(row) = rows.next()?
         {
-            let seq = row.get(3)?;
-            if self.events.last().is_some_and(|(previous, _)| *previous <= seq) {
-                // A damaged offset could make one event stand in for another.
-                self.events.clear();
-                break;
-            }
             let (json, is_intact) = damage::read(row);
             bytes += json.len();
             if is_intact {
-                self.events.push((seq, stored(row, json)));
+                self.events.push((row.get(3)?, stored(row, json)));
             }
         }
         Ok(())
@@ -158,6 +158,21 @@ mod tests {
             "UPDATE esker_events SET json = x'07' WHERE seq = 7; DELETE FROM esker_events WHERE seq = 5";
         sql.execute_batch(damage).unwrap();
         assert_eq!(provided(&sql, &[9, 7, 8, 5, 4, 2]), [9, 8, 4, 2]);
+    }
+
+    #[test]
+    fn store_f09_reading_ahead_ends_when_most_of_it_is_wasted() {
+        let sql = file(10);
+        let is_last_provided = |wanted: &[i64]| {
+            let mut read_ahead = ReadAhead::default();
+            let mut is_provided = false;
+            for &seq in wanted {
+                is_provided = read_ahead.take(&sql, seq, seq - 3..seq).unwrap().is_some();
+            }
+            is_provided
+        };
+        assert!(!is_last_provided(&[9, 4, 8]));
+        assert!(is_last_provided(&[9, 4, 3, 8]));
     }
 
     #[test]

@@ -118,6 +118,8 @@ impl<'c> View<'c> {
         }
         *reads += 1;
         let scanned = self.read_ahead.borrow_mut().take(self.sql, key.seq, upcoming)?;
+        // A damaged offset must not make one event stand in for another.
+        let scanned = scanned.filter(|stored| Key::of(&Canonical::new(&stored.json), key.seq) == key);
         let is_scanned = scanned.is_some();
         let stored = if is_scanned {
             scanned
