@@ -16,6 +16,7 @@ from harness import Relay, Store
 from pages import Table
 
 ROUNDS = 3
+TITLES = {f"the same while others write, {count}": f"feed of {count} quiet authors" for count in (100, 300)}
 # Esker's columns, each with its arguments for `bench app`.
 SET_UPS = {"Esker": [], "smallest": ["--set", "relay.compression=smallest"], "community": ["--community"]}
 
@@ -33,7 +34,7 @@ class Comparison:
         return json.loads(harness.run(*command, cwd=self.store.folder))
 
     def queries(self) -> Table:
-        """Sends filters that no relay has seen before, with and without compression."""
+        """Sends newly drawn filters, with and without compression."""
         command = ["query", "--corpus", self.corpus, *(f"--peer={peer.url}" for peer in self.peers.values())]
         with harness.serve(self.store) as relay:
             # This fills the caches with the results of other filters.
@@ -48,7 +49,8 @@ class Comparison:
                     # Relays differ in whether hidden events use up the limit.
                     if abs(own - other) > 0.15 * own:
                         sys.exit(f"{run['shape']}: {column} returned {other} events, and Esker {own}")
-                table.add(runs[0]["shape"], column, *(run["relays"][index]["p50_ms"] for run in runs))
+                title = TITLES.get(runs[0]["shape"], runs[0]["shape"])
+                table.add(title, column, *(run["relays"][index]["p50_ms"] for run in runs))
         return table
 
     def add_screens(self, table: Table, seconds: float) -> None:
