@@ -232,3 +232,53 @@ async fn relay_194_a_deletion_request_takes_effect_but_is_stored_only_if_public(
         assert_eq!(remaining.unwrap(), [false, false, false, true, true]);
     }
 }
+
+/// Downloads events that the other relay hides from strangers, and returns which are stored. Here, only `lake` is a public room.
+async fn stored_of_hidden(here: &[Event], there: &[Event]) -> Vec<bool> {
+    let mut pair = Pair::new(script(|script| script.auth = Auth::OnRefusal));
+    pair.keys = Some(Keys::from_seed(2));
+    pair.add_here(here).await;
+    pair.add_there(there);
+    let is_exposed = |event: &Event| event.room().is_none_or(|room| room == "lake");
+    let criteria = HoldCriteria {
+        is_exposed: Some(Arc::new(is_exposed)),
+        ..HoldCriteria::default()
+    };
+    Box::pin(download_with(
+        &pair,
+        ScriptedRelay::new(Script::default()),
+        criteria,
+    ))
+    .await;
+    pair.store
+        .contains(there.iter().map(Event::id).collect())
+        .await
+        .unwrap()
+}
+
+#[tokio::test(start_paused = true)]
+async fn relay_194_a_hidden_deletion_request_is_stored_only_within_one_private_room() {
+    for (rooms, is_stored) in [
+        (["pond", "pond"], true),
+        (["pond", "well"], false),
+        (["lake", "lake"], false),
+    ] {
+        let targets = [(9, rooms[0]), (11, rooms[1])]
+            .map(|(kind, room)| tagged(kind, &[vec!["h", room]]).with_audience(room, None, false));
+        let ids = targets.each_ref().map(|target| target.id().to_string());
+        let request = tagged(5, &[vec!["e", &ids[0]], vec!["e", &ids[1]]]);
+        assert_eq!(
+            stored_of_hidden(&targets, &[request]).await,
+            [is_stored],
+            "{rooms:?}"
+        );
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn relay_194_a_hidden_deletion_request_applies_to_its_own_batch() {
+    let target = tagged(1, &[]);
+    let request = tagged(5, &[vec!["e", &target.id().to_string()], vec!["h", "pond"]]);
+    let there = [request, target, tagged(1, &[vec!["t", "kept"]])];
+    assert_eq!(stored_of_hidden(&[], &there).await, [false, false, true]);
+}
