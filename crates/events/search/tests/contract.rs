@@ -113,7 +113,8 @@ fn next_number() -> usize {
 
 impl Engine for Postgres {
     async fn open(options: Options) -> Self {
-        let (database, folder) = (database_with_tables(), tempfile::tempdir().unwrap());
+        let database = database_with_tables();
+        let folder = tempfile::tempdir().unwrap();
         Self {
             store: Self::handle(&database, &folder, &options).await,
             options,

@@ -47,14 +47,14 @@ pub(crate) enum Ended {
 }
 
 /// The index scans of a query that leaves its caller's thread. A reader continues them, unless the store has changed meanwhile.
-pub(crate) struct Suspended {
+pub(crate) struct SuspendedMerge {
     merge: Merge,
     proofs: Option<bool>,
     last: i64,
     slices: Slices,
 }
 
-impl Suspended {
+impl SuspendedMerge {
     fn is_valid(&self, view: &View<'_>, proofs: Option<bool>) -> Result<bool, Error> {
         Ok(self.proofs == proofs && self.last == view.last && self.slices == *view.slices()?)
     }
@@ -71,7 +71,7 @@ const STRETCH: u32 = 512;
 pub(crate) fn execute<S: Sink>(
     view: &View<'_>,
     progress: &mut Progress,
-    suspended: &mut Option<Suspended>,
+    suspended: &mut Option<SuspendedMerge>,
     time: Duration,
     cost: &mut Cost,
     sink: &mut S,
@@ -124,7 +124,7 @@ pub(crate) fn execute<S: Sink>(
             turns = 0;
             if until.is_some_and(|until| Instant::now() >= until) {
                 if !view.may_run_long {
-                    *suspended = Some(Suspended {
+                    *suspended = Some(SuspendedMerge {
                         merge,
                         proofs,
                         last: view.last,

@@ -25,7 +25,7 @@ const MAX_BYTES: usize = 256 << 10;
 pub(crate) struct ReadAhead {
     events: Vec<(i64, Stored)>,
     /// The offsets of the latest statement. An event within them starts no further one.
-    window: Option<Window>,
+    window: Option<OffsetWindow>,
     /// Reading ahead ends once more events were discarded than used, as when scans of distant rows alternate.
     discarded: usize,
     used: usize,
@@ -33,14 +33,14 @@ pub(crate) struct ReadAhead {
 
 /// A set of offsets that are close together.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-struct Window {
+struct OffsetWindow {
     first: i64,
     last: i64,
     /// The lowest bit stands for `first`.
     bits: i64,
 }
 
-impl Window {
+impl OffsetWindow {
     /// Collects an offset and the upcoming ones, until one is far away. Returns `None` if they are few or sparse.
     fn around(seq: i64, upcoming: impl Iterator<Item = i64>) -> Option<Self> {
         let mut window = Self {
@@ -75,7 +75,7 @@ impl ReadAhead {
             .window
             .is_none_or(|window| !(window.first..=window.last).contains(&seq))
             && self.discarded <= self.used
-            && let Some(window) = Window::around(seq, upcoming)
+            && let Some(window) = OffsetWindow::around(seq, upcoming)
         {
             self.window = Some(window);
             self.discarded += self.events.len();
@@ -90,7 +90,7 @@ impl ReadAhead {
         Ok(index.map(|index| self.events.swap_remove(index).1))
     }
 
-    fn read(&mut self, sql: &Connection, window: Window) -> Result<(), Error> {
+    fn read(&mut self, sql: &Connection, window: OffsetWindow) -> Result<(), Error> {
         let mut statement = sql.prepare_cached(NEIGHBOURS)?;
         let mut rows = statement.query([window.first, window.last, window.bits])?;
         let mut bytes = 0;
@@ -138,7 +138,7 @@ mod tests {
     #[test]
     fn store_f09_only_several_close_events_are_read_together() {
         let window = |upcoming: &[i64]| {
-            Window::around(100, upcoming.iter().copied())
+            OffsetWindow::around(100, upcoming.iter().copied())
                 .map(|window| (window.first, window.last, window.bits))
         };
         assert_eq!(window(&[99, 98]), None);

@@ -12,7 +12,7 @@ use esker_nostr::Filter;
 use crate::{
     SqliteStore, keys,
     queries::{
-        Ended, Suspended, counting::fast_count, execute, sinks::Sink, walk::Cost, walks::DIRECT_KINDS,
+        Ended, SuspendedMerge, counting::fast_count, execute, sinks::Sink, walk::Cost, walks::DIRECT_KINDS,
     },
     store::error,
     view::{Scope, View, newest_offset},
@@ -66,7 +66,7 @@ struct Work<S> {
     scope: Scope,
     reach: Reaches,
     progress: Progress,
-    suspended: Option<Suspended>,
+    suspended: Option<SuspendedMerge>,
     sink: S,
     cost: Cost,
     spent: Duration,

@@ -310,7 +310,8 @@ mod tests {
         let mut random = esker_testing::random::Random::new(1);
         let mut tags =
             |count| -> Vec<i64> { (0..count).map(|_| (random.bits() >> 7).cast_signed()).collect() };
-        let (own, others) = (tags(5_010), tags(10_000));
+        let own = tags(5_010);
+        let others = tags(10_000);
         let bytes = filter(&own);
         let words = bytes.as_chunks().0.iter().copied().map(u64::from_be_bytes);
         let mut directory = BlockIndex {
