@@ -101,7 +101,7 @@ impl HttpClient {
 
 #[cfg(test)]
 mod tests {
-    use std::sync::Arc;
+    use std::{io::Write as _, net::TcpListener, sync::Arc};
 
     use esker_testing::{
         fault_proxy::{Fault, FaultProxy},
@@ -159,5 +159,35 @@ mod tests {
             );
             poll_while!(Arc::strong_count(&chunk) > 1, yield_now().await);
         }
+    }
+
+    /// Sends an endless body to a server that answers and closes between the client's last read and its next write.
+    async fn put_to_closing_server(answer: &'static str) -> Result<Response<ResponseBody>, HttpError> {
+        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+        let url = format!("http://{}/", listener.local_addr().unwrap());
+        let closing = stream::once(async move {
+            listener.accept().unwrap().0.write_all(answer.as_bytes()).unwrap();
+            stream::repeat(Bytes::from(vec![0; 1 << 16])).map(Ok)
+        });
+        let body = RequestBody::new(1 << 40, closing.flatten().boxed());
+        client(LONG)
+            .send_once(Request::put(url).body(body).unwrap())
+            .await
+    }
+
+    // Other systems may discard the bytes that arrived just before a reset.
+    #[cfg(target_os = "linux")]
+    #[tokio::test]
+    async fn relay_187_a_refusal_is_read_even_if_writing_the_request_fails() {
+        let answer = "HTTP/1.1 403 Forbidden\r\nContent-Length: 6\r\n\r\ndenied";
+        let response = put_to_closing_server(answer).await.unwrap();
+        assert_eq!(response.status(), 403);
+        assert_eq!(response.into_body().read_all(6).await.unwrap(), "denied");
+    }
+
+    #[tokio::test]
+    async fn relay_186_a_connection_that_closes_without_a_response_does_not_stall() {
+        let error = put_to_closing_server("").await.err().unwrap();
+        assert!(matches!(error, HttpError::Broken(_)), "{error}");
     }
 }

@@ -11,7 +11,7 @@ use hyper::{
 };
 use hyper_util::rt::TokioIo;
 
-use crate::connector::Connection;
+use crate::{connector::Connection, early_response::EarlyResponseStream};
 
 pub(crate) const AGENT: &str = concat!("esker/", env!("CARGO_PKG_VERSION"));
 
@@ -26,7 +26,7 @@ pub async fn send(
     body_limit: Option<usize>,
 ) -> Result<Response<Bytes>, Failure> {
     let request = addressed(request.map(|body| Full::new(Bytes::from(body))))?;
-    let (mut sender, driver) = handshake(TokioIo::new(connection.stream)).await?;
+    let (mut sender, driver) = handshake(TokioIo::new(EarlyResponseStream(connection.stream))).await?;
     let mut response = pin!(async {
         let (head, body) = sender.send_request(request).await?.into_parts();
         let body = match body_limit {

@@ -9,6 +9,7 @@
 #[cfg(feature = "client")]
 mod client;
 mod connector;
+mod early_response;
 mod http;
 mod program;
 mod system;

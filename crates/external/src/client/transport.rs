@@ -16,7 +16,10 @@ use tokio_io_timeout::TimeoutWriter;
 use tower_service::Service;
 
 use super::HttpError;
-use crate::connector::{Connector, Stream};
+use crate::{
+    connector::{Connector, Stream},
+    early_response::EarlyResponseStream,
+};
 
 /// Opens connections, and limits the time for connecting and for each write.
 ///
@@ -47,7 +50,7 @@ impl Service<Uri> for Transport {
                 .await
                 .map_err(|_| HttpError::Stalled)?
                 .map_err(HttpError::Connect)?;
-            let mut writer = TimeoutWriter::new(connection.stream);
+            let mut writer = TimeoutWriter::new(EarlyResponseStream(connection.stream));
             writer.set_timeout(Some(stall_timeout));
             let stream: Box<dyn Stream> = Box::new(Box::pin(writer));
             Ok(TokioIo::new(stream))

@@ -98,6 +98,8 @@ async fn relay_186_downloads_reuse_their_connections() {
     assert!(server.proxy.connections() <= 4, "{}", server.proxy.connections());
 }
 
+// The proxy answers early, and then resets the connection. Other systems may discard that answer.
+#[cfg(target_os = "linux")]
 #[tokio::test]
 async fn relay_186_a_request_is_not_retried_sooner_than_the_bucket_asks() {
     let (server, storage, _spools) = start(COUNTING);
