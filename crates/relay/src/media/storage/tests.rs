@@ -98,10 +98,18 @@ async fn relay_186_downloads_reuse_their_connections() {
     assert!(server.proxy.connections() <= 4, "{}", server.proxy.connections());
 }
 
+#[tokio::test]
+async fn relay_186_a_request_is_not_retried_sooner_than_the_bucket_asks() {
+    let (server, storage, _spools) = start(COUNTING);
+    server.proxy.inject(0, Fault::Busy(61));
+    assert!(storage.size(NAME).await.is_err());
+    assert_eq!(server.proxy.requests().len(), 1);
+}
+
 // The proxy answers early, and then resets the connection. Other systems may discard that answer.
 #[cfg(target_os = "linux")]
 #[tokio::test]
-async fn relay_186_a_request_is_not_retried_sooner_than_the_bucket_asks() {
+async fn relay_186_an_upload_is_not_retried_sooner_than_the_bucket_asks() {
     let (server, storage, _spools) = start(COUNTING);
     server.proxy.inject(0, Fault::Busy(61));
     assert!(write(&storage, b"content").await.is_err());
