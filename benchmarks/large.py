@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""Measures a large store, and rewrites its tables in docs/reference/performance.md."""
+"""Measures a large store, and rewrites the tables of each engine."""
 
 import os
 import subprocess
@@ -20,6 +20,8 @@ PARTS = 10
 NEWEST = "newest.jsonl"
 NO_SEARCH = ("-s", "search.enabled=false")
 ENGINES = {"sqlite": SQLITE, "postgres": POSTGRES}
+# A run takes long, so each engine has its own tables and can be measured alone.
+PAGES = {SQLITE: pages.PAGE, POSTGRES: Path("benchmarks/README.md")}
 # As docs/reference/postgres.md advises for ten million events.
 SERVER_SETTINGS = ("shared_buffers=7GB", "max_wal_size=16GB", "checkpoint_timeout=30min")
 
@@ -90,12 +92,9 @@ def main() -> None:
         parser.error("--events must be a multiple of 100, and at least 30000")
     program = harness.build(args.program)
     engines = [ENGINES[args.engine]] if args.engine else list(ENGINES.values())
-    versions = [f"Esker {harness.run(program, '--version').split()[-1]}"]
-    if POSTGRES in engines:
-        versions.append(f"PostgreSQL {harness.postgres_version()}")
-    table = Table()
-    growth = Table("first screens/s / the relay's CPU time for each, ms")
     for engine in engines:
+        table = Table()
+        growth = Table("first screens/s / the relay's CPU time for each, ms")
         with (
             harness.postgres(args.folder, *SERVER_SETTINGS) if engine == POSTGRES else nullcontext() as server,
             harness.new_store(program, args.folder, server) as store,
@@ -106,11 +105,15 @@ def main() -> None:
             table.add("import, the first / the last tenth, events/s", engine, rates[0], rates[-1])
             compare_screens(growth, engine, {args.events // 10: small, args.events: store}, args.seconds)
             measure(table, engine, store, args.events)
-        print(table.markdown(), file=sys.stderr)
-    method = f"{' and '.join(versions)} ran on {harness.describe_machine(args.folder)}, with {args.events:,} events."
-    machine = f"Measured on {harness.describe_machine(args.folder)}."
-    blocks = {"large": f"{method}\n\n{table.markdown()}", "growth": f"{growth.markdown()}\n\n{machine}"}
-    pages.write_blocks(args.root, blocks)
+        versions = f"Esker {harness.run(program, '--version').split()[-1]}"
+        if engine == POSTGRES:
+            versions += f" and PostgreSQL {harness.postgres_version()}"
+        machine = harness.describe_machine(args.folder)
+        blocks = {
+            "large": f"{versions} ran on {machine}, with {args.events:,} events.\n\n{table.markdown()}",
+            "growth": f"{growth.markdown()}\n\nMeasured on {machine}.",
+        }
+        pages.write_blocks(args.root, blocks, PAGES[engine])
 
 
 if __name__ == "__main__":
