@@ -7,7 +7,6 @@ import subprocess
 import time
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
-from pathlib import Path
 from urllib.parse import urlsplit
 
 import harness
@@ -77,7 +76,7 @@ def main() -> None:
                         rounds = [(of_small(query), of_large(query)) for _ in range(ROUNDS)]
                         table.add(name, engine, *map(statistics.median, zip(*rounds, strict=True)))
     print(table.markdown())
-    pages.write_blocks(args.root, {"dashboard": table.markdown()}, Path("benchmarks/README.md"))
+    pages.write_blocks(args.root, {"dashboard": table.markdown()}, pages.BENCHMARKS_PAGE)
 
 
 if __name__ == "__main__":

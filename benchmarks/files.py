@@ -221,7 +221,7 @@ def main() -> None:
                     )
         load = measure_uploads(store.folder, url, ways["Esker"], args.upload_bytes, 3 * args.seconds)
     blocks = {"files": beside.markdown(), "uploads": load.markdown()}
-    pages.write_blocks(args.root, blocks, Path("benchmarks/README.md"))
+    pages.write_blocks(args.root, blocks, pages.BENCHMARKS_PAGE)
 
 
 if __name__ == "__main__":

@@ -21,7 +21,7 @@ NEWEST = "newest.jsonl"
 NO_SEARCH = ("-s", "search.enabled=false")
 ENGINES = {"sqlite": SQLITE, "postgres": POSTGRES}
 # A run takes long, so each engine has its own tables and can be measured alone.
-PAGES = {SQLITE: pages.PAGE, POSTGRES: Path("benchmarks/README.md")}
+PAGES = {SQLITE: pages.PAGE, POSTGRES: pages.BENCHMARKS_PAGE}
 # As docs/reference/postgres.md advises for ten million events.
 SERVER_SETTINGS = ("shared_buffers=7GB", "max_wal_size=16GB", "checkpoint_timeout=30min")
 

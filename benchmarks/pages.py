@@ -8,6 +8,7 @@ from html import escape
 from pathlib import Path
 
 PAGE = Path("docs/reference/performance.md")
+BENCHMARKS_PAGE = Path("benchmarks/README.md")
 CHART = Path("docs/images/speed.svg")
 MAX_PAGE_BYTES = 12_000
 

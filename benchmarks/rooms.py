@@ -167,7 +167,7 @@ def main() -> None:
                 worst = max(worst, measure(plain, rooms, args.events, engine, table))
     print(table.markdown())
     if not args.only:
-        pages.write_blocks(args.root, {"rooms": table.markdown()}, Path("benchmarks/README.md"))
+        pages.write_blocks(args.root, {"rooms": table.markdown()}, pages.BENCHMARKS_PAGE)
     if worst > MOST:
         sys.exit(f"a request takes {worst:.1f} times as long beside rooms")
 
