@@ -29,7 +29,7 @@ the command that does. It gives up a record that cannot be read, so run the chec
 
 Readers skip an event whose bytes are damaged. --set-aside takes it out of the store and keeps its bytes. A damaged request \
 to delete or to vanish still blocks what it named. `esker restore --merge` then brings the event back from a backup. \
-If uploaded files are missing or damaged, merge first: --set-aside removes their records. For a file that version 0.1.1 stored, this cannot be undone.
+If uploaded files are missing or damaged, merge first: --set-aside removes their records.
 
 Examples:
   esker check

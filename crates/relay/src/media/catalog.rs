@@ -5,6 +5,7 @@
 //! | `media.file.HASH` | a [`File`] |
 //! | `media.owner.KEY` | the [`Owned`] files of an author, oldest first |
 //! | `media.deleted.DIGEST` | a [`tombstone`]: the time of an upload that was deleted |
+//! | `media.lost.DIGEST` | a [`loss`]: `true` for an upload that `check --set-aside` gave up |
 //! | `media.usage` | the [`Usage`] |
 //! | `media.loose` | the [`Loose`] bytes |
 //!
@@ -25,6 +26,7 @@ pub(super) const ALL: &str = "media.";
 pub(super) const FILES: &str = "media.file.";
 pub(super) const OWNERS: &str = "media.owner.";
 pub(super) const TOMBSTONES: &str = "media.deleted.";
+const LOSSES: &str = "media.lost.";
 pub(super) const USAGE: &str = "media.usage";
 pub(super) const LOOSE: &str = "media.loose";
 
@@ -81,8 +83,16 @@ pub(super) struct Reservation {
 
 /// The name of the record that an owner's file was deleted. It shows neither, because it outlives a request to vanish.
 pub(super) fn tombstone(hash: &str, owner: &str) -> String {
-    let digest = Sha256::new().chain_update(hash).chain_update(owner).finalize();
-    format!("{TOMBSTONES}{}", hex::encode(&digest[..16]))
+    format!("{TOMBSTONES}{}", digest(hash, owner))
+}
+
+/// The name of the record that an owner's file was lost, and not deleted. The owner is `None` if the file's record was unreadable.
+pub(super) fn loss(hash: &str, owner: Option<&str>) -> String {
+    format!("{LOSSES}{}", digest(hash, owner.unwrap_or_default()))
+}
+
+fn digest(hash: &str, owner: &str) -> String {
+    hex::encode(&Sha256::new().chain_update(hash).chain_update(owner).finalize()[..16])
 }
 
 /// Reads a record. One that is damaged is an error, since its absence would mean something else.
@@ -230,6 +240,8 @@ impl<'n> Edit<'n> {
                 self.owned(owner).await?.retain(|owned| owned.0 != hash);
                 if self.leaves_tombstones {
                     save(&mut self.turn, &tombstone(hash, owner), Some(at)).await?;
+                } else {
+                    save(&mut self.turn, &loss(hash, Some(owner)), Some(&true)).await?;
                 }
             }
         }

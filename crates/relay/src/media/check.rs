@@ -247,7 +247,10 @@ async fn check_records(
     });
     let mut problems: Vec<_> = damaged.collect();
     for name in expected.damaged.iter().filter(|_| how.sets_aside) {
-        node.store.log().save_state(name.clone(), None).await?;
+        let mut turn = node.begin().await?;
+        catalog::save(&mut turn, &catalog::loss(&name[FILES.len()..], None), Some(&true)).await?;
+        turn.save_state(name, None).await?;
+        turn.commit().await?;
     }
     if wrong.is_empty() && is_counted && !is_loose_damaged {
         return Ok(problems);

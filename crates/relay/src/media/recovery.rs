@@ -47,10 +47,16 @@ async fn has_tombstone(node: &Node, hash: &str, owner: &str, at: i64) -> Result<
     Ok(deleted.is_some_and(|deleted| at <= deleted))
 }
 
-/// Older releases left no tombstones. A store that lacks such a file has deleted it if its relay ran at the time of the upload.
-async fn had_untracked(node: &Node, file: &File, at: i64) -> Result<bool> {
+/// Older releases left no tombstones. A store that lacks such a file has deleted it if its relay ran at the time of the upload,
+/// unless it has given the file up as lost.
+async fn seems_deleted(node: &Node, hash: &str, file: &File, owner: &str, at: i64) -> Result<bool> {
     if file.is_tracked || catalog::usage(node).await? == Usage::default() {
         return Ok(false);
+    }
+    for owner in [Some(owner), None] {
+        if node.blob::<bool>(&catalog::loss(hash, owner)).await?.is_some() {
+            return Ok(false);
+        }
     }
     let timeline: Option<Timeline> = node.blob(Timeline::BLOB).await?;
     Ok(timeline.is_some_and(|timeline| timeline.has_witnessed(at)))
@@ -85,7 +91,7 @@ async fn repeat_deletions(restore: &Restore, hash: &str, file: &File, is_merge: 
             // A store that has both the file and the tombstone got the file again within a second.
             is_recorded && !has_tombstone(&restore.node, hash, owner, *at).await?
         } else {
-            is_recorded || had_untracked(previous, file, *at).await?
+            is_recorded || seems_deleted(previous, hash, file, owner, *at).await?
         };
         if !is_deleted {
             continue;
@@ -155,7 +161,7 @@ async fn add_file(restore: &Restore, hash: &str, other: &File, is_merge: bool) -
         if stays_out {
             continue;
         }
-        if is_merge && had_untracked(node, other, *at).await? {
+        if is_merge && seems_deleted(node, hash, other, owner, *at).await? {
             reason = INFERRED;
         } else {
             file.owners.entry(owner.clone()).or_insert(*at);

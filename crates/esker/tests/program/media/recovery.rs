@@ -6,7 +6,7 @@ use esker_db_sqlite::rusqlite::Connection;
 use esker_testing::postgres::Database;
 
 use super::{
-    ANN, configured, delete, serve,
+    ANN, BEN, configured, delete, hash, serve,
     state::{path_of, status},
     stored, upload,
 };
@@ -234,4 +234,47 @@ fn relay_161_a_merge_repeats_a_deletion_and_brings_back_a_file_that_was_given_up
     new.ok(&["restore", "--merge", folder.path("later.db").to_str().unwrap()]);
     let relay = Relay::start(&new, &[]);
     assert_eq!(all.map(|bytes| status(&relay, bytes)), [200, 404]);
+}
+
+#[test]
+fn relay_161_a_file_of_an_older_release_that_was_given_up_does_not_count_as_deleted() {
+    for restore in [
+        &["restore", "backup.db"][..],
+        &["restore", "--merge", "backup.db"],
+    ] {
+        let (folder, relay) = serve("");
+        let sql = |statement: &str| {
+            let connection = Connection::open(folder.path("esker.db")).unwrap();
+            assert_ne!(connection.execute(statement, []).unwrap(), 0);
+        };
+        let all: [&[u8]; 4] = [b"lost bytes", b"damaged record", b"deleted", b"intact"];
+        for bytes in all {
+            upload(&relay, ANN, bytes);
+        }
+        upload(&relay, BEN, all[0]);
+        sql("UPDATE esker_event_reader_states \
+            SET state = CAST(json_remove(CAST(state AS TEXT), '$.is_tracked') AS BLOB) WHERE name GLOB 'media.file.*'");
+        folder.ok(&["backup", "backup.db"]);
+        delete(&relay, BEN, all[0]);
+        delete(&relay, ANN, all[2]);
+        assert!(relay.stop().success());
+        sql("DELETE FROM esker_event_reader_states WHERE name GLOB 'media.deleted.*'");
+
+        fs::remove_file(path_of(&folder, all[0])).unwrap();
+        sql(&format!(
+            "UPDATE esker_event_reader_states SET state = x'00' WHERE name = 'media.file.{}'",
+            hash(all[1])
+        ));
+        folder.ok(&["check", "--set-aside", "--repair"]);
+        folder.ok(restore);
+        let relay = Relay::start(&folder, &[]);
+        assert_eq!(
+            all.map(|bytes| status(&relay, bytes)),
+            [200, 200, 404, 200],
+            "{restore:?}"
+        );
+        // Ben's deletion holds, so Ann is the only owner.
+        delete(&relay, ANN, all[0]);
+        assert_eq!(status(&relay, all[0]), 404, "{restore:?}");
+    }
 }
