@@ -65,14 +65,17 @@ class Comparison:
             table.add("the relay's CPU time per screen, ms", column, figures["together"]["relay_cpu_ms"])
             table.add("KB on the wire per screen", column, figures["alone"]["bytes"] / 1000)
 
-    def add_ingest(self, table: Table, events: int, seed: int) -> None:
-        ingest = ["ingest", f"--events={events}", f"--seed={seed}", "--end=now"]
-        columns = {"Esker": self.store.run("bench", *ingest)}
-        columns |= {name: self.bench(peer, *ingest) for name, peer in self.peers.items()}
-        for column, figures in columns.items():
-            if figures["accepted"] < 0.95 * events:
-                sys.exit(f"{column} refused too many events; raise its limits: {figures['refused']}")
-            table.add(chart.INGEST, column, figures["ok_per_second"])
+    def add_ingest(self, table: Table, events: int) -> None:
+        """Measures all rounds. One more comes first, because the first write merges the newly built search index."""
+        with harness.serve(self.store) as own:
+            for number in range(ROUNDS + 1):
+                for column, relay in {"Esker": own, **self.peers}.items():
+                    figures = self.bench(relay, "ingest", f"--events={events}", f"--seed={2 + number}", "--end=now")
+                    if figures["accepted"] < 0.95 * events:
+                        sys.exit(f"{column} refused too many events; raise its limits: {figures['refused']}")
+                    relay.wait_until_idle()
+                    if number > 0:
+                        table.add(chart.INGEST, column, figures["ok_per_second"])
 
     def measure(self, root: Path, events: int, seconds: float) -> None:
         table = Table()
@@ -81,8 +84,7 @@ class Comparison:
             print(queries, file=sys.stderr)
             for _ in range(ROUNDS):
                 self.add_screens(table, seconds)
-            for seed in range(2, 2 + ROUNDS):
-                self.add_ingest(table, max(1000, events // 50), seed)
+            self.add_ingest(table, max(1000, events // 50))
         machine = f"Measured on {harness.describe_machine(self.store.folder)}."
         pages.write_blocks(root, {"browser": f"{table.markdown()}\n\n{machine}", "fresh": queries})
         chart.write(root)

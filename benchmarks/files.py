@@ -133,18 +133,13 @@ def downloads_per_second(way: Way, path: Path, seconds: int) -> float:
     return float(rate[1])
 
 
-def cpu_ms(pids: list[int]) -> float:
-    times = [Path(f"/proc/{pid}/stat").read_text().rsplit(")", 1)[1].split()[11:13] for pid in pids]
-    return 1000 * sum(int(user) + int(system) for user, system in times) / os.sysconf("SC_CLK_TCK")
-
-
 def screen_cpu_ms(store: Store, way: Way, seconds: int) -> float:
     """The benchmark knows the relay's time for a screen, so the others' follows from their share."""
-    before = cpu_ms(way.pids[:1]), cpu_ms(way.pids)
+    before = harness.cpu_ms(way.pids[:1]), harness.cpu_ms(way.pids)
     app = ["bench", "app", "--browser", "--corpus=corpus.jsonl", "--notes=0", f"--seconds={seconds}", "--json"]
     target = ["--url", f"ws://127.0.0.1:{way.plain_port}", "--pid", way.pids[0]]
     figures = json.loads(harness.run(store.program, *app, *target, cwd=store.folder))
-    share = (cpu_ms(way.pids[:1]) - before[0]) / (cpu_ms(way.pids) - before[1])
+    share = (harness.cpu_ms(way.pids[:1]) - before[0]) / (harness.cpu_ms(way.pids) - before[1])
     return float(figures["together"]["relay_cpu_ms"]) / share
 
 

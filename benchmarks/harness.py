@@ -116,6 +116,11 @@ def new_store(program: Path, parent: Path, server: str | None) -> Iterator[Store
         run(postgres_program("psql"), "-Xqc", f"DROP DATABASE {name} (FORCE)", f"{server}/postgres")
 
 
+def cpu_ms(pids: list[int]) -> float:
+    times = [Path(f"/proc/{pid}/stat").read_text().rsplit(")", 1)[1].split()[11:13] for pid in pids]
+    return 1000 * sum(int(user) + int(system) for user, system in times) / os.sysconf("SC_CLK_TCK")
+
+
 @dataclass(frozen=True)
 class Relay:
     """A running relay."""
@@ -126,6 +131,15 @@ class Relay:
     @property
     def folder(self) -> Path:
         return Path(f"/proc/{self.pid}/cwd").resolve()
+
+    def wait_until_idle(self) -> None:
+        """Waits for the end of work in the background, such as a merge of the search index."""
+        for _ in range(300):
+            before = cpu_ms([self.pid])
+            time.sleep(2)
+            if cpu_ms([self.pid]) - before < 100:
+                return
+        sys.exit(f"the relay at {self.url} is still busy after ten minutes")
 
 
 @contextmanager
