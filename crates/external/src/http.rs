@@ -68,3 +68,34 @@ pub fn retry_after(headers: &HeaderMap, now: i64, most: i64) -> Option<i64> {
     let seconds = text.parse().ok().or_else(until_date)?;
     Some(seconds.min(most.cast_unsigned()).cast_signed()).filter(|seconds| *seconds > 0)
 }
+
+#[cfg(test)]
+mod tests {
+    use std::net::Ipv4Addr;
+
+    use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _, duplex, join};
+
+    use super::*;
+
+    #[tokio::test]
+    async fn relay_112_retry_after_is_read_even_if_writing_the_request_fails() {
+        let (reader, mut responses) = duplex(1024);
+        let (writer, mut requests) = duplex(1);
+        let connection = Connection {
+            stream: Box::new(join(reader, writer)),
+            local_address: Ipv4Addr::LOCALHOST.into(),
+        };
+        let request = Request::post("http://localhost/").body(vec![0; 100]).unwrap();
+        let server = async {
+            requests.read_u8().await.unwrap();
+            drop(requests);
+            // The client is polled first, so its write fails before the answer arrives.
+            tokio::task::yield_now().await;
+            let answer = b"HTTP/1.1 429 Too Many Requests\r\nRetry-After: 7\r\n\r\n";
+            responses.write_all(answer).await
+        };
+        let (response, answered) = tokio::join!(biased; send(connection, request, None), server);
+        assert_eq!(retry_after(response.unwrap().headers(), 0, 60), Some(7));
+        answered.unwrap();
+    }
+}
