@@ -17,7 +17,7 @@ pub struct Figures {
     pub unavailable: u64,
     /// Events that the relay accepted.
     pub sent: u64,
-    /// The others by the beginning of its reasons.
+    /// The others by the beginning of its reasons. A mirror counts an event again in each pass that retries it.
     pub refused: BTreeMap<String, u64>,
 }
 
