@@ -168,7 +168,7 @@ class Run:
         pages.write_blocks(root, blocks)
         jobs = {"coordination": self.coordination, "libraries": self.libraries}
         blocks = {name: table.markdown() for name, table in jobs.items() if table.rows}
-        pages.write_blocks(root, blocks, pages.BENCHMARKS_PAGE)
+        pages.write_blocks(root, {"machine": method, **blocks}, pages.BENCHMARKS_PAGE)
 
 
 def main() -> None:
