@@ -273,6 +273,12 @@ impl Merge {
                 }
                 Unbegun::Tag(tag) => {
                     let (mut walks, kinds) = (Walks::default(), progress.filters[filter].kinds.as_deref());
+                    // A quiet author waits for the time of their newest row, which a feed may never reach.
+                    let own_bound = view.heads().bound(view.slices()?, tag, kinds, range);
+                    if let Some(lower) = own_bound.map(Key::in_order).filter(|own| *own < bound) {
+                        self.unbegun.push((lower, next, start));
+                        continue;
+                    }
                     walks.look_up(view, (tag, bound), kinds, range, cost)?;
                     self.add_of_file(progress, walks, start);
                 }

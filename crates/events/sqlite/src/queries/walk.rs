@@ -14,7 +14,7 @@ use crate::{
     keys::Key,
     tag_index::{
         self,
-        heads::{LONG_HEAD, Listed, Page},
+        heads::{LONG_HEAD, Listed, Page, top_of_rooms},
         rows::{IdRest, Mark, NO_REST, UNMARKED},
     },
     view::View,
@@ -285,17 +285,25 @@ pub(crate) fn overview(
             }
             (kinds, first_of_kind) = (kinds + 1, overview.len());
         }
-        if overview.len() - first_of_kind < RARE {
-            overview.push(Listed {
-                key: row.key,
-                mark: row.mark,
-                kind: row.kind,
-                has_more: false,
+        let listed = Listed {
+            key: row.key,
+            mark: row.mark,
+            kind: row.kind,
+            has_more: false,
+        };
+        overview.push(listed);
+        if overview.len() - first_of_kind > RARE || overview[first_of_kind].has_more {
+            let mut newest = overview.split_off(first_of_kind);
+            newest.dedup_by_key(|row| row.is_public());
+            overview.extend(newest.into_iter().map(|row| Listed {
+                has_more: true,
+                ..row
+            }));
+            rows.seek(if listed.is_public() {
+                Some(tag_index::Row::highest(tag, row.kind, top_of_rooms()))
+            } else {
+                row.below_kind()
             });
-        } else {
-            overview.truncate(first_of_kind + 1);
-            overview[first_of_kind].has_more = true;
-            rows.seek(row.below_kind());
         }
     }
     if kinds <= USUAL_KINDS {
@@ -392,7 +400,8 @@ impl Walk {
             _ => None,
         };
         self.next = 0;
-        if let Some(known) = head.and_then(|(slices, path)| view.heads().page(slices, path, below)) {
+        let wanted = self.page.max(4 * self.read.keys.len());
+        if let Some(known) = head.and_then(|(slices, path)| view.heads().page(slices, path, below, wanted)) {
             self.read = known;
             return Ok(());
         }

@@ -96,7 +96,10 @@ impl Walks {
                 rows[0].key.time,
             );
             if rows[0].has_more {
-                self.paths.push((path, Key { time, ..Key::TOP }));
+                if let Some(newest) = rows.iter().find(|row| !row.is_in_higher_half(range)) {
+                    let time = newest.key.time;
+                    self.paths.push((path, Key { time, ..Key::TOP }));
+                }
             } else if time >= range.since {
                 self.leads
                     .extend(rows.iter().map(|row| path.lead((row.key, row.mark))));

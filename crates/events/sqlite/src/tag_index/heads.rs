@@ -15,7 +15,8 @@ use crate::{
 
 /// A head with this many keys grows no further.
 pub(crate) const LONG_HEAD: usize = 512;
-/// The most keys that a walk copies from a head at a time.
+/// The fewest and the most keys that a walk copies from a head at a time.
+const FEWEST_COPIED: usize = 8;
 const COPIED: usize = 64;
 
 /// A stretch of a walk.
@@ -27,7 +28,7 @@ pub(crate) struct Page {
     pub(crate) floor: Key,
 }
 
-/// A row in the overview of a tag. That has all rows of the kinds that have few, and the newest of each other kind.
+/// A row in the overview of a tag. That has all rows of the kinds that have few, and the newest in each half of each other kind.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Listed {
     pub(crate) key: Key,
@@ -41,6 +42,16 @@ pub(crate) struct Listed {
 type Packed = [[u8; 8]; 4];
 
 impl Listed {
+    /// Returns `true` if the row is in the public half, which is above that of rooms.
+    pub(crate) fn is_public(&self) -> bool {
+        self.key > top_of_rooms()
+    }
+
+    /// Returns `true` for a public row if a range ends in the half of rooms.
+    pub(crate) fn is_in_higher_half(&self, range: Range) -> bool {
+        range.below <= top_of_rooms() && self.is_public()
+    }
+
     fn pack(self) -> Packed {
         let Key { time, id_order, seq } = self.key;
         let ([m0, m1], [k0, k1]) = (self.mark.to_ne_bytes(), self.kind.to_ne_bytes());
@@ -75,15 +86,27 @@ impl Heads {
         Self(cache)
     }
 
-    /// The next keys below a key, if the head in a snapshot with these slices reaches there.
-    pub(crate) fn page(&self, slices: &Slices, (tag, kind): (i64, u16), below: Key) -> Option<Page> {
+    /// About `wanted` keys below a key, if the head in a snapshot with these slices reaches there.
+    pub(crate) fn page(
+        &self,
+        slices: &Slices,
+        (tag, kind): (i64, u16),
+        below: Key,
+        wanted: usize,
+    ) -> Option<Page> {
+        let count = wanted.clamp(FEWEST_COPIED, COPIED);
+        let is_passed = |row: &Packed| Listed::unpack(row).key >= below;
         self.0.read(head_key(tag, kind, below), |value| {
             let (rows, floor) = head(value, slices, tag).filter(|(_, floor)| *floor < below)?;
-            let rows = &rows[rows.partition_point(|row| Listed::unpack(row).key >= below)..];
-            let copied = rows.iter().take(COPIED).map(Listed::unpack);
+            // Most walks begin at the first row, and each step of a binary search would wait for the memory.
+            let rows = match rows.first() {
+                Some(first) if is_passed(first) => &rows[rows.partition_point(is_passed)..],
+                _ => rows,
+            };
+            let copied = rows.iter().take(count).map(Listed::unpack);
             let keys: Vec<_> = copied.map(|row| (row.key, row.mark)).collect();
-            let floor = if rows.len() > COPIED {
-                keys[COPIED - 1].0
+            let floor = if rows.len() > count {
+                keys[count - 1].0
             } else {
                 floor
             };
@@ -93,7 +116,7 @@ impl Heads {
 
     /// Adds the page that was read below a key to the head. Returns `false` if the head does not end there, or is long enough.
     pub(crate) fn extend(&self, slices: &Slices, (tag, kind): (i64, u16), below: Key, page: &Page) -> bool {
-        let known = if below == Key::TOP || below == Range::ALL.within(Half::Rooms).below {
+        let known = if below == Key::TOP || below == top_of_rooms() {
             Some(Vec::new())
         } else {
             self.0.read(head_key(tag, kind, below), |value| {
@@ -122,6 +145,26 @@ impl Heads {
         })
     }
 
+    /// Returns an upper bound for a tag's rows with these sorted kinds in a range, if the tag's overview is known.
+    pub(crate) fn bound(
+        &self,
+        slices: &Slices,
+        tag: i64,
+        kinds: Option<&[u16]>,
+        range: Range,
+    ) -> Option<Key> {
+        let is_asked = |kind: u16| kinds.is_none_or(|kinds| kinds.binary_search(&kind).is_ok());
+        self.0.read(overview_key(tag), |value| {
+            let mut time = i64::MIN;
+            for row in rows(value, slices, tag)?.iter().map(Listed::unpack) {
+                if row.key.time > time && is_asked(row.kind) && !row.is_in_higher_half(range) {
+                    time = row.key.time;
+                }
+            }
+            Some(range.below.min(Key { time, ..Key::TOP }))
+        })
+    }
+
     /// Keeps an overview that was read from a snapshot with these slices.
     pub(crate) fn keep_overview(&self, slices: &Slices, tag: i64, overview: &[Listed]) {
         let rows: Vec<_> = overview.iter().copied().map(Listed::pack).collect();
@@ -132,6 +175,11 @@ impl Heads {
         let rows = rows.as_flattened().as_flattened();
         self.0.offer(key, &[label(slices, tag).as_flattened(), rows]);
     }
+}
+
+/// The key between the two halves of the index.
+pub(crate) fn top_of_rooms() -> Key {
+    Range::ALL.within(Half::Rooms).below
 }
 
 fn overview_key(tag: i64) -> i64 {
@@ -204,9 +252,15 @@ mod tests {
         let extended = [900..980, 400..990, 0..400]
             .map(|times| heads.extend(&slices, PATH, key(times.end), &page(times)));
         assert_eq!(extended, [false, true, false]);
-        assert_eq!(heads.page(&slices, PATH, Key::TOP), Some(page(936..1_000)));
-        assert_eq!(heads.page(&slices, PATH, key(410)), Some(page(400..410)));
-        assert_eq!(heads.page(&slices, PATH, key(400)), None);
+        assert_eq!(
+            heads.page(&slices, PATH, Key::TOP, usize::MAX),
+            Some(page(936..1_000))
+        );
+        assert_eq!(
+            heads.page(&slices, PATH, key(410), usize::MAX),
+            Some(page(400..410))
+        );
+        assert_eq!(heads.page(&slices, PATH, key(400), usize::MAX), None);
     }
 
     #[test]
@@ -223,8 +277,48 @@ mod tests {
                 floor: key(floor),
                 ..page(first..rows)
             };
-            assert_eq!(heads.page(&slices, PATH, Key::TOP), Some(expected), "{rows} rows");
+            assert_eq!(
+                heads.page(&slices, PATH, Key::TOP, usize::MAX),
+                Some(expected),
+                "{rows} rows"
+            );
         }
+    }
+
+    #[test]
+    fn store_f17_a_walk_copies_only_the_keys_that_it_wants() {
+        let (slices, heads) = heads();
+        for (below, wanted, times) in [(1_000, 0, 992..1_000), (1_000, 9, 991..1_000), (999, 8, 991..999)] {
+            assert_eq!(heads.page(&slices, PATH, key(below), wanted), Some(page(times)));
+        }
+    }
+
+    #[test]
+    fn store_f17_an_overview_bounds_the_asked_kinds_in_each_half() {
+        let (slices, heads) = heads();
+        let in_room = |time| Half::Rooms.times(time, time).0;
+        let bound = |kinds: Option<&[u16]>, half, until| {
+            let range = super::Range {
+                below: key(until),
+                since: 0,
+            };
+            heads
+                .bound(&slices, 5, kinds, range.within(half))
+                .map(|key| key.time)
+        };
+        assert_eq!(bound(None, Half::Public, 99), None);
+        let overview = [(7, 20), (7, in_room(40)), (1, 30)].map(|(kind, time)| Listed {
+            key: key(time),
+            mark: UNMARKED,
+            kind,
+            has_more: true,
+        });
+        heads.keep_overview(&slices, 5, &overview);
+        assert_eq!(bound(None, Half::Public, 99), Some(30));
+        assert_eq!(bound(None, Half::Public, 10), Some(10));
+        assert_eq!(bound(Some(&[6, 7]), Half::Public, 99), Some(20));
+        assert_eq!(bound(None, Half::Rooms, 99), Some(in_room(40)));
+        assert_eq!(bound(Some(&[1]), Half::Rooms, 99), Some(i64::MIN));
     }
 
     #[test]
@@ -243,7 +337,7 @@ mod tests {
         assert!(heads.overview(&slices, PATH.0).is_none());
         assert!(heads.overview(&slices, shared).is_none());
         assert_eq!(
-            heads.page(&slices, (head_key(shared, 7, Key::TOP), 7), Key::TOP),
+            heads.page(&slices, (head_key(shared, 7, Key::TOP), 7), Key::TOP, usize::MAX),
             None
         );
     }
