@@ -19,7 +19,7 @@ SUFFIX = {"python": "py", "node": "mjs"}
 ORDER_RESULT = [{"item": "thé", "price": 0.1 + 0.2}, [2, 3], "early"]
 
 
-@pytest.fixture(params=["ed196c27"])
+@pytest.fixture(params=["ed196c27", "43dd9f44"])
 def release(request):
     return FIXTURES / request.param
 
@@ -30,12 +30,19 @@ def released_packages(release, tmp_path):
     return tmp_path / "packages"
 
 
-def install_app(world, language, packages):
+def load_store(world, release):
+    if world.is_postgres:
+        world.sql(gzip.decompress((release / "jobs.sql.gz").read_bytes()).decode())
+    else:
+        Path(world.url).write_bytes(gzip.decompress((release / "jobs.db.gz").read_bytes()))
+
+
+def install_app(world, language, packages, name="jobs"):
     """Installs the fixtures' app with these packages, and returns its command."""
     (world.folder / "node_modules").mkdir()
     (world.folder / "node_modules/esker").symlink_to(packages / "node")
     world.environment["PYTHONPATH"] = str(packages / "python/src")
-    return [INTERPRETER[language], shutil.copy(FIXTURES / f"jobs.{SUFFIX[language]}", world.folder)]
+    return [INTERPRETER[language], shutil.copy(FIXTURES / f"{name}.{SUFFIX[language]}", world.folder)]
 
 
 def api(language, packages):
@@ -59,10 +66,7 @@ def matches(found, expected):
 
 
 def test_rel_03_a_sleeping_job_of_a_release_finishes_without_repeating_a_step(world, language, release):
-    if world.is_postgres:
-        world.sql(gzip.decompress((release / "jobs.sql.gz").read_bytes()).decode())
-    else:
-        Path(world.url).write_bytes(gzip.decompress((release / "jobs.db.gz").read_bytes()))
+    load_store(world, release)
     queue = f"{language}_order"
     [stored] = json.loads(world.esker("queue", "jobs", queue, "--state", "scheduled", "--json"))
     job = world.app.queue(queue).job(stored["id"])
@@ -71,6 +75,30 @@ def test_rel_03_a_sleeping_job_of_a_release_finishes_without_repeating_a_step(wo
     assert job.result(PATIENCE) == ORDER_RESULT
     assert world.read() == ["ship"]
     assert job.status().attempts == 1
+
+
+@pytest.mark.parametrize("release", ["43dd9f44"], indirect=True)
+def test_rel_03_the_workflows_of_a_release_continue_after_their_failed_steps(world, language, release):
+    load_store(world, release)
+    queue = f"{language}_trip"
+
+    def ids(state):
+        return sorted(job["id"] for job in json.loads(world.esker("queue", "jobs", queue, "--state", state, "--json")))
+
+    asleep, retrying = ids("scheduled")
+    [dead] = ids("dead")
+    world.touch("repaired")
+    world.start(*install_app(world, language, PACKAGES, "workflows"), "work")
+
+    for job, command, steps in [
+        (asleep, "run-now", ["confirm"]),
+        (retrying, "run-now", ["hotel", "confirm"]),
+        (dead, "redrive", ["hotel", "confirm"]),
+    ]:
+        before = world.read()
+        world.esker("queue", command, queue, job)
+        assert world.app.queue(queue).job(job).result(PATIENCE) == ["wallet", "confirm"]
+        assert world.read() == before + steps
 
 
 def test_rel_04_a_package_keeps_the_api_of_a_release(language, released_packages):

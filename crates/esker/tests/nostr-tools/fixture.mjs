@@ -22,6 +22,12 @@ async function publish(url) {
   const kept = sign(moderator, 9, [room], 'kept');
   // The reply and the reaction to it are private, although they have no `h` tag.
   const reply = sign(admin, 1111, [['E', kept.id]], 'heron');
+  // The relay lacks these threads, so it holds the replies to them. The tests sign the same threads.
+  const heldReplies = ['arrives', 'lost'].map((content) => {
+    const thread = finalizeEvent({ kind: 11, tags: [], content, created_at: 1_700_000_000 }, admin);
+    return sign(moderator, 1111, [['E', thread.id], ['K', '11'], ['e', thread.id], ['k', '11'], ['t', 'held']], content);
+  });
+  const deletedRoom = ['h', 'marsh'];
   for (const event of [
     sign(admin, 28934, [['claim', 'welcome']]),
     sign(admin, 9007, [room, ['name', 'Pond'], ['private'], ['restricted'], ['closed']]),
@@ -33,6 +39,10 @@ async function publish(url) {
     deleted,
     sign(moderator, 9005, [room, ['e', deleted.id]]),
     sign(moderator, 9001, [room, ['p', getPublicKey(removed)]]),
+    ...heldReplies,
+    sign(admin, 9007, [deletedRoom, ['name', 'Marsh'], ['private']]),
+    sign(admin, 9, [deletedRoom, ['t', 'reeds']], 'reeds'),
+    sign(admin, 9008, [deletedRoom]),
     sign(spammer, 1, [['t', 'offer']], 'note'),
     sign(spammer, 30023, [['t', 'offer'], ['d', 'sale']], 'article'),
     sign(admin, 1, [['t', 'question']], 'answered'),

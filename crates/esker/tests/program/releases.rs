@@ -272,6 +272,7 @@ async fn rel_03_the_sqlite_store_of_7176708_opens_whole() {
 }
 
 #[tokio::test]
+#[ignore = "needs PostgreSQL"]
 async fn rel_03_the_postgres_store_of_7176708_opens_whole() {
     let released = Released::on_postgres("7176708").await;
     released.check_coordination().await.close().await;
@@ -290,6 +291,7 @@ async fn rel_03_the_sqlite_store_of_0cfab71_opens_whole() {
 }
 
 #[tokio::test]
+#[ignore = "needs PostgreSQL"]
 async fn rel_03_the_postgres_store_of_0cfab71_opens_whole() {
     let released = Released::on_postgres("0cfab71").await;
     check_keys_and_journal(released.check_coordination().await).await;
@@ -305,6 +307,7 @@ async fn rel_03_the_sqlite_store_of_084b191_opens_whole() {
 }
 
 #[tokio::test]
+#[ignore = "needs PostgreSQL"]
 async fn rel_03_the_postgres_store_of_084b191_opens_whole() {
     let released = Released::on_postgres("084b191").await;
     released.check_all("084b191", "postgres").await;
@@ -317,6 +320,7 @@ async fn rel_03_the_sqlite_store_of_ed196c27_opens_whole() {
 }
 
 #[tokio::test]
+#[ignore = "needs PostgreSQL"]
 async fn rel_03_the_postgres_store_of_ed196c27_opens_whole() {
     let mut released = Released::on_postgres("ed196c27").await;
     released.offsets_jump = true;
@@ -324,6 +328,23 @@ async fn rel_03_the_postgres_store_of_ed196c27_opens_whole() {
 }
 
 #[tokio::test]
+async fn rel_03_the_sqlite_store_of_43dd9f44_opens_whole() {
+    let released = Released::on_sqlite("43dd9f44");
+    released.check_all("43dd9f44", "sqlite").await;
+    community::check_hidden_events(&released.folder).await;
+}
+
+#[tokio::test]
+#[ignore = "needs PostgreSQL"]
+async fn rel_03_the_postgres_store_of_43dd9f44_opens_whole() {
+    let mut released = Released::on_postgres("43dd9f44").await;
+    released.offsets_jump = true;
+    released.check_all("43dd9f44", "postgres").await;
+    community::check_hidden_events(&released.folder).await;
+}
+
+#[tokio::test]
+#[ignore = "needs PostgreSQL"]
 async fn relay_117_the_answers_in_a_store_of_084b191_join_their_rooms() {
     for released in [
         Released::on_sqlite("084b191"),

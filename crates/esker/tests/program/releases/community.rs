@@ -150,3 +150,29 @@ pub(super) async fn check_private_replies(relay: &Relay) {
         }
     }
 }
+
+/// Held replies and the events of a deleted room stay hidden, and can still come back.
+pub(super) async fn check_hidden_events(folder: &Folder) {
+    let relay = Relay::start(folder, &[]);
+    let visible = async |person, topic: &str| {
+        let mut client = Client::connect_as(&relay, &keys(person)).await;
+        client.count(json!({ "#t": [topic] })).await
+    };
+
+    assert_eq!(visible(MODERATOR, "held").await, 2);
+    assert_eq!(visible(NEWCOMER, "held").await, 0);
+    let no_tags: [Vec<&str>; 0] = [];
+    let thread = keys(ADMIN).sign(11, 1_700_000_000, &no_tags, "arrives");
+    Client::connect(&relay).await.offer(&thread).await.unwrap();
+    until(async || visible(NEWCOMER, "held").await == 1).await;
+    folder.ok(&["room", "release", "--all"]);
+    until(async || visible(NEWCOMER, "held").await == 2).await;
+
+    assert_eq!(visible(ADMIN, "reeds").await, 0);
+    folder.ok(&["room", "undelete", "marsh"]);
+    until(async || visible(ADMIN, "reeds").await == 1).await;
+    assert_eq!(visible(NEWCOMER, "reeds").await, 0);
+
+    assert!(relay.stop().success());
+    folder.ok(&["check"]);
+}
