@@ -1,6 +1,7 @@
 """Stores on both engines, and workers in both languages. `./test --packages` prepares the environment."""
 
 import os
+import re
 import signal
 import sqlite3
 import subprocess
@@ -20,6 +21,14 @@ ROOT = Path(__file__).parents[2]
 PROGRAM = os.environ["ESKER_PROGRAM"]
 # Seconds. Only a test that fails waits so long.
 PATIENCE = int(os.environ.get("ESKER_TEST_PATIENCE", "120"))
+# The tools that ./test could not install.
+MISSING_TOOLS = set(os.environ.get("ESKER_TEST_MISSING", "").split())
+
+
+def pytest_runtest_setup(item):
+    """A test that needs Node has the word `node` or `js` in its name, its file's name or its parameters."""
+    if MISSING_TOOLS & {"Node", "C++"} and {"node", "js"} & set(re.findall("[a-z]+", item.nodeid)):
+        pytest.skip("needs Node and a C++ compiler")
 
 
 def until(condition):
@@ -109,6 +118,8 @@ class World:
 
 @pytest.fixture
 def postgres_url():
+    if "PostgreSQL" in MISSING_TOOLS:
+        pytest.skip("needs PostgreSQL")
     server, name = os.environ["ESKER_TEST_POSTGRES"], f"esker_test_{uuid.uuid4().hex}"
     with psycopg.connect(server, autocommit=True) as admin:
         admin.execute(f"CREATE DATABASE {name}")

@@ -90,7 +90,7 @@ def test_work_08_the_tests_of_the_guide_pass(on_sqlite, language):
     assert done.returncode == 0, done.stdout + done.stderr
 
 
-def test_work_08_the_server_of_the_guide_runs_a_job_and_stops(on_sqlite):
+def test_work_08_the_node_server_of_the_guide_runs_a_job_and_stops(on_sqlite):
     install(on_sqlite)
     [_, code] = blocks("node", "js")
     (on_sqlite.folder / "server.mjs").write_text(code.replace("3000", "0"))

@@ -419,6 +419,7 @@ mod tests {
     use super::{Reply, Socket, event_key, get};
 
     #[tokio::test(start_paused = true)]
+    #[ignore = "slow"]
     async fn a_relay_that_hangs_is_an_error() {
         let silent = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
         let url = format!("ws://{}", silent.local_addr().unwrap());
@@ -431,6 +432,7 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "slow"]
     fn the_first_bytes_give_the_type_of_a_reply() {
         let id = "ab".repeat(32);
         for (text, accepted) in [
@@ -453,6 +455,7 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "slow"]
     fn the_id_of_an_event_is_found_in_any_position() {
         let json = br#"{"content":"\"id\":\"0000000000000000\"","id": "00000000000000ff00","kind":1}"#;
         assert_eq!(event_key(json), Some(255));

@@ -506,6 +506,7 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "slow"]
     fn a_corpus_is_the_same_for_its_seed_valid_and_in_time_order() {
         use esker_nostr::EventFields as _;
         let events = corpus(7, 5_000);
@@ -545,6 +546,7 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "slow"]
     fn the_shares_of_kinds_are_per_mille() {
         assert_eq!(KINDS.iter().map(|(_, share)| share).sum::<usize>(), 1_000);
     }

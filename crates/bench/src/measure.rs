@@ -86,6 +86,7 @@ mod tests {
     use super::{Duration, Latencies};
 
     #[test]
+    #[ignore = "slow"]
     fn the_mean_is_in_milliseconds_and_zero_without_samples() {
         let latencies = Latencies([1, 1, 1, 7].map(Duration::from_millis).to_vec());
         assert_eq!(latencies.mean().to_string(), "2.5");

@@ -69,6 +69,7 @@ impl Process {
     pub fn start(test: &str, store: impl AsRef<OsStr>, number: usize) -> Self {
         let mut child = Command::new(env::current_exe().unwrap())
             .args([&format!("processes::{test}"), "--exact", "--nocapture"])
+            .arg("--include-ignored")
             .env(STORE, store)
             .env(NUMBER, number.to_string())
             .stdin(Stdio::piped())

@@ -8,19 +8,51 @@ pub type Test = Pin<Box<dyn Future<Output = ()>>>;
 /// Longer than any test takes on a busy machine.
 const LONGEST: Duration = Duration::from_mins(5);
 
+/// Makes a `#[test]` of a function that several engines share, with the `#[ignore]` that this engine needs.
+///
+/// The first list describes the engine: it may need `postgres`, and may be a `slow` repeat of another set-up. The second list
+/// describes the test, which may be `slow` or only `slow_on_postgres`.
+#[doc(hidden)]
+#[macro_export]
+macro_rules! marked_test {
+    ([] [$(slow_on_postgres)?] $test:item) => {
+        #[test]
+        $test
+    };
+    ([$(slow)?] [$(slow)? $(slow_on_postgres)?] $test:item) => {
+        #[test]
+        #[ignore = "slow"]
+        $test
+    };
+    ([postgres] [] $test:item) => {
+        #[test]
+        #[ignore = "needs PostgreSQL"]
+        $test
+    };
+    ([postgres $(slow)?] [$(slow)? $(slow_on_postgres)?] $test:item) => {
+        #[test]
+        #[ignore = "needs PostgreSQL; slow"]
+        $test
+    };
+}
+
 /// Makes one `#[test]` of each rule in a suite's list.
 ///
 /// The suite has a function `run::<Engine>` that opens a store and passes its world to the rule, and the functions that
 /// [`compiled!`](crate::compiled) makes. Worlds hide the engine's type, so that the rules are compiled once for all engines.
 #[macro_export]
 macro_rules! rules {
-    ($suite:tt, $engine:ty, $($topic:ident: [$($rule:ident,)*],)*) => {
+    ($suite:tt, $engine:ty, $engine_marks:tt, $($topic:ident: [$($(#[$mark:ident])? $rule:ident,)*],)*) => {
         $($(
-            #[test]
-            fn $rule() {
-                $suite::run::<$engine>($suite::$rule);
+            $crate::marked_test! { $engine_marks [$($mark)?]
+                fn $rule() {
+                    $suite::run::<$engine>($suite::$rule);
+                }
             }
         )*)*
+    };
+    ($suite:tt, $engine:ty, $($topic:ident: $rules:tt,)*) => {
+        $crate::rules! { $suite, $engine, [], $($topic: $rules,)* }
     };
 }
 
@@ -28,7 +60,7 @@ macro_rules! rules {
 /// awaits it, which would be each engine's tests.
 #[macro_export]
 macro_rules! compiled {
-    ($world:ty, $($topic:ident: [$($rule:ident,)*],)*) => {
+    ($world:ty, $($topic:ident: [$($(#[$mark:ident])? $rule:ident,)*],)*) => {
         $($(
             #[doc(hidden)]
             pub fn $rule(world: $world) -> $crate::rules::Test {

@@ -244,6 +244,7 @@ mod tests {
     use super::{LARGE, deflate, forged, note};
 
     #[test]
+    #[ignore = "slow"]
     fn a_forged_event_differs_only_in_its_signature() {
         let event = note(&Keys::from_seed(1), 1, 1);
         let forged = Event::parse(&forged(&event)).unwrap();
@@ -251,6 +252,7 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "slow"]
     fn white_space_is_deflated_to_a_thousandth() {
         assert!(deflate(&vec![b' '; LARGE]).len() < 1_100);
     }

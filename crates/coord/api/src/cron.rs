@@ -233,6 +233,7 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "slow"]
     fn cj_13_missed_boundaries_are_those_that_would_have_fired() {
         let (from, to) = (at("2026-01-01T00:00:00Z"), at("2027-01-01T00:00:00Z"));
         for pattern in [

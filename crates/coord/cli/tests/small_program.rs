@@ -93,6 +93,7 @@ fn ci_09_doctor_follows_the_jobs_on_sqlite() {
 }
 
 #[test]
+#[ignore = "needs PostgreSQL"]
 #[cfg(feature = "postgres")]
 fn ci_09_doctor_follows_the_jobs_on_postgres() {
     works_and_diagnoses(&esker_testing::postgres::Database::new().url());

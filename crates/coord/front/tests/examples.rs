@@ -53,6 +53,7 @@ examples! {
 
 #[cfg(feature = "postgres")]
 #[test]
+#[ignore = "needs PostgreSQL"]
 fn cx_02_the_examples_run_on_postgres_by_the_url_alone() {
     let database = esker_testing::postgres::Database::new();
     for example in ["order", "webhook", "schedule", "projection"] {
@@ -63,6 +64,7 @@ fn cx_02_the_examples_run_on_postgres_by_the_url_alone() {
 
 #[cfg(feature = "postgres")]
 #[tokio::test]
+#[ignore = "needs PostgreSQL"]
 async fn cd_02_the_example_of_the_crates_page_outlasts_a_restart_of_postgres() {
     use esker_testing::{page::Example, postgres::Server};
 

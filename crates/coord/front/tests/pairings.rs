@@ -97,6 +97,7 @@ fn cj_06_the_crate_stands_beside_other_libraries_on_sqlite() {
 }
 
 #[test]
+#[ignore = "needs PostgreSQL; slow"]
 fn cj_06_the_crate_stands_beside_any_library_on_postgres() {
     let features = ", default-features = false, features = [\"postgres\"]";
     let main = "#[tokio::main] async fn main() { esker_coord::open(\"app.db\").await.unwrap_err(); }";

@@ -138,4 +138,4 @@ impl Engine for InTheirs {
     }
 }
 
-esker_coord_suite::suite!(InTheirs);
+esker_coord_suite::suite!(InTheirs, slow);

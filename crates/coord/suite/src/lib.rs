@@ -474,29 +474,35 @@ macro_rules! all_rules {
 all_rules! { esker_testing::compiled; World, }
 
 /// Makes the tests of all rules and the model test for one engine.
+///
+/// Add `postgres` if the engine needs that server, and `slow` if the plain run leaves it out: `suite!(Engine, postgres, slow)`.
 #[macro_export]
 macro_rules! suite {
-    ($engine:ty) => {
-        $crate::all_rules! { $crate::esker_testing::rules; $crate, $engine, }
+    ($engine:ty $(, $mark:ident)*) => {
+        $crate::all_rules! { $crate::esker_testing::rules; $crate, $engine, [$($mark)*], }
 
-        #[test]
-        fn cx_04_generated_histories_agree_with_memory() {
-            $crate::check_model::<$engine>();
+        $crate::esker_testing::marked_test! { [$($mark)*] [slow]
+            fn cx_04_generated_histories_agree_with_memory() {
+                $crate::check_model::<$engine>();
+            }
         }
 
-        #[test]
-        fn cx_04_generated_histories_with_settings_and_steps_agree_with_memory() {
-            $crate::check_controls::<$engine>();
+        $crate::esker_testing::marked_test! { [$($mark)*] []
+            fn cx_04_generated_histories_with_settings_and_steps_agree_with_memory() {
+                $crate::check_controls::<$engine>();
+            }
         }
 
-        #[test]
-        fn cq_18_generated_fleets_neither_hoard_jobs_nor_waste_slots() {
-            $crate::check_fleets::<$engine>();
+        $crate::esker_testing::marked_test! { [$($mark)*] [slow_on_postgres]
+            fn cq_18_generated_fleets_neither_hoard_jobs_nor_waste_slots() {
+                $crate::check_fleets::<$engine>();
+            }
         }
 
-        #[test]
-        fn cp_07_generated_handlers_end_as_an_undisturbed_run_could() {
-            $crate::check_workflows::<$engine>();
+        $crate::esker_testing::marked_test! { [$($mark)*] [slow_on_postgres]
+            fn cp_07_generated_handlers_end_as_an_undisturbed_run_could() {
+                $crate::check_workflows::<$engine>();
+            }
         }
     };
 }

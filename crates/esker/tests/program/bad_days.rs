@@ -115,6 +115,7 @@ async fn relay_98_a_spammer_who_has_filled_the_store_is_hidden_and_purged() {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn relay_98_a_spammer_is_also_purged_without_rooms_or_a_running_relay() {
     Box::pin(purge_a_spammer(&[(false, true), (true, false)])).await;
 }
@@ -221,6 +222,7 @@ async fn relay_95_a_full_store_keeps_a_removal_that_would_free_little() {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn relay_99_each_closed_recipe_limits_strangers_and_no_member() {
     for purpose in ["personal", "family", "inbox", "community"] {
         let folder = Folder::new();

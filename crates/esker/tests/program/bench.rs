@@ -33,6 +33,7 @@ fn corpus_of_few_authors(folder: &Folder) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_corpus_depends_only_on_its_seed_and_all_its_events_are_valid() {
     let folder = Folder::new();
     corpus(&folder);
@@ -47,6 +48,7 @@ fn a_corpus_depends_only_on_its_seed_and_all_its_events_are_valid() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn ingest_publishes_every_event_over_sockets_and_in_process() {
     let folder = Folder::new();
     corpus(&folder);
@@ -86,6 +88,7 @@ fn ingest_publishes_every_event_over_sockets_and_in_process() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn query_gets_events_for_every_kind_of_query() {
     let folder = Folder::new();
     corpus(&folder);
@@ -111,6 +114,7 @@ fn query_gets_events_for_every_kind_of_query() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn query_keeps_the_figures_of_a_peer_apart() {
     let folder = Folder::new();
     corpus_of_few_authors(&folder);
@@ -136,6 +140,7 @@ fn query_keeps_the_figures_of_a_peer_apart() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn query_sends_each_fresh_filter_once_to_every_relay() {
     let folder = Folder::new();
     folder.ok(&["bench", "corpus", "--events=3000", "--authors=7", "corpus.jsonl"]);
@@ -161,6 +166,7 @@ fn query_sends_each_fresh_filter_once_to_every_relay() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn query_names_what_it_leaves_out_for_another_relay_and_measures_it_on_request() {
     let folder = Folder::new();
     corpus_of_few_authors(&folder);
@@ -185,6 +191,7 @@ fn query_names_what_it_leaves_out_for_another_relay_and_measures_it_on_request()
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_corpus_has_the_chosen_authors_and_end() {
     let folder = Folder::new();
     let text = folder.ok(&[
@@ -219,6 +226,7 @@ fn a_corpus_has_the_chosen_authors_and_end() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn app_gets_more_than_the_feed_and_says_when_the_relay_has_nothing() {
     let folder = Folder::new();
     corpus_of_few_authors(&folder);
@@ -260,6 +268,7 @@ fn app_gets_more_than_the_feed_and_says_when_the_relay_has_nothing() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn fanout_and_broadcast_reach_every_subscriber() {
     let folder = Folder::new();
     let fanout = folder.json(&[
@@ -285,6 +294,7 @@ fn fanout_and_broadcast_reach_every_subscriber() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn hostile_measures_a_well_behaved_client_with_and_without_attacks() {
     let folder = Folder::new();
     let small = ["--events", "200", "--seconds", "0.2", "--connections", "2"];
@@ -306,6 +316,7 @@ fn hostile_measures_a_well_behaved_client_with_and_without_attacks() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn ban_measures_a_client_before_and_during_a_ban_and_its_undo() {
     let figures = Folder::new().json(&["bench", "ban", "--events", "300"]);
     let phases = figures["phases"].as_array().unwrap();
@@ -321,6 +332,7 @@ fn ban_measures_a_client_before_and_during_a_ban_and_its_undo() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn queue_measures_writes_claims_and_claims_among_other_jobs() {
     let folder = Folder::new();
     let small = [
@@ -353,6 +365,7 @@ fn queue_measures_writes_claims_and_claims_among_other_jobs() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn stream_measures_writes_reads_and_a_subscriber() {
     let folder = Folder::new();
     let small = [
@@ -377,6 +390,7 @@ fn stream_measures_writes_reads_and_a_subscriber() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn wake_wakes_another_process() {
     let folder = Folder::new();
     let small = ["--messages", "10", "--seconds", "0.1", "--listeners", "3"];
@@ -388,6 +402,7 @@ fn wake_wakes_another_process() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn rooms_measures_chat_beside_notes() {
     let figures = Folder::new().json(&[
         "bench",

@@ -76,16 +76,19 @@ async fn bot_is_killed(store: &str) {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn relay_52_a_killed_bot_answers_each_event_once_on_sqlite() {
     bot_is_killed(Folder::new().path("esker.db").to_str().unwrap()).await;
 }
 
 #[tokio::test]
+#[ignore = "needs PostgreSQL; slow"]
 async fn relay_52_a_killed_bot_answers_each_event_once_on_postgres() {
     bot_is_killed(&Database::new().url()).await;
 }
 
 #[tokio::test]
+#[ignore = "needs Python"]
 async fn relay_52_the_example_bot_greets_an_imported_event() {
     let (folder, bot) = (
         Folder::new(),

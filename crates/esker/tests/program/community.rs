@@ -139,6 +139,7 @@ async fn relay_60_a_room_moves_in_with_its_members_roles_and_deletions() {
 }
 
 #[tokio::test]
+#[ignore = "needs PostgreSQL"]
 async fn relay_57_a_copy_has_the_rooms_and_a_sync_only_what_is_public() {
     let (old, database) = (community(""), Database::new());
     let relay = Relay::start(&old, &[]);
@@ -225,6 +226,7 @@ async fn relay_53_an_operator_invites_on_the_command_line() {
 }
 
 #[tokio::test]
+#[ignore = "needs PostgreSQL"]
 async fn relay_57_the_state_is_neither_deleted_nor_exported() {
     let database = Database::new();
     for folder in [community(""), community(&format!("store = {:?}", database.url()))] {

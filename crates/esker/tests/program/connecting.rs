@@ -79,6 +79,7 @@ fn compare(folder: &Folder, server: &Server, cases: &str) {
 }
 
 #[test]
+#[ignore = "needs PostgreSQL, OpenSSL; slow"]
 fn db_11_variables_files_and_client_certificates_mean_what_they_mean_to_psql() {
     let folder = certificates();
     let server = server(&folder, "localhost");
@@ -134,6 +135,7 @@ fn db_11_a_self_signed_certificate_can_be_its_own_root() {
 }
 
 #[test]
+#[ignore = "needs PostgreSQL"]
 fn db_11_a_demand_for_tls_never_ends_in_plain_text() {
     let (folder, server) = (Folder::new(), Server::start());
     compare(

@@ -502,6 +502,7 @@ fn the_relay_and_its_queues_share_a_file() {
 }
 
 #[test]
+#[ignore = "needs PostgreSQL"]
 fn queues_streams_and_schedules_work_on_postgres() {
     let database = Database::new();
     let url = database.url();

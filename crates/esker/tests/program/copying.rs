@@ -19,6 +19,7 @@ fn export(folder: &Folder, store: &str) -> String {
 }
 
 #[test]
+#[ignore = "needs PostgreSQL; slow"]
 fn a_copy_to_postgres_and_back_has_the_same_events() {
     let (database, folder) = (Database::new(), Folder::new());
     let url = database.url();
@@ -80,6 +81,7 @@ async fn a_relay_can_move_to_another_store_without_losing_an_event() {
 }
 
 #[tokio::test]
+#[ignore = "needs PostgreSQL; slow"]
 async fn relay_14_a_busy_relay_moves_to_postgres_and_back_with_its_events_and_settings() {
     let (database, folder) = (Database::new(), Folder::new());
     let url = database.url();
@@ -125,6 +127,7 @@ async fn relay_14_a_busy_relay_moves_to_postgres_and_back_with_its_events_and_se
 }
 
 #[tokio::test]
+#[ignore = "needs PostgreSQL"]
 async fn relay_14_vanished_events_leave_the_destination_while_a_copy_follows() {
     let database = Database::new();
     for to in ["new.db", &database.url()] {

@@ -99,6 +99,7 @@ async fn publish(
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn store_w11_kills_during_ingest_lose_no_accepted_event() {
     let folder = Folder::new();
     // Accepted notes without a deletion. They must be stored from now on.

@@ -88,6 +88,7 @@ async fn db_29_the_script_upgrades_the_postgres_store_of_a_release() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs PostgreSQL"]
 async fn db_29_a_role_works_with_the_grants_of_the_command_or_of_the_script() {
     let (folder, server) = (Folder::new(), Server::start());
     server.ask(r#"CREATE ROLE "my-app" LOGIN"#);

@@ -126,6 +126,7 @@ async fn rel_01_own_statements_on_sqlite_run_through_sql() {
 }
 
 #[tokio::test]
+#[ignore = "needs PostgreSQL"]
 async fn rel_01_the_engine_on_postgres_has_the_figures_of_its_handle() {
     let server = Database::new();
     let store = esker_coord::open(&server.url()).await.unwrap();

@@ -295,6 +295,7 @@ fn relay_77_programs_are_checked_without_running_them() {
 }
 
 #[tokio::test]
+#[ignore = "needs PostgreSQL"]
 async fn relay_78_postgres_is_checked_without_creating_a_store() {
     let (folder, database) = (Folder::new(), Database::new());
     let (url, client) = (database.url(), database.client().await);
@@ -314,6 +315,7 @@ async fn relay_78_postgres_is_checked_without_creating_a_store() {
 }
 
 #[test]
+#[ignore = "needs PostgreSQL"]
 fn relay_78_missing_rights_are_named_by_the_doctor_and_the_relay() {
     let (server, folder) = (
         esker_testing::postgres::Server::start_with("", &[]),
@@ -347,6 +349,7 @@ fn relay_78_missing_rights_are_named_by_the_doctor_and_the_relay() {
 }
 
 #[test]
+#[ignore = "needs PostgreSQL"]
 fn relay_78_settings_of_postgres_that_can_lose_events_are_named() {
     let server = esker_testing::postgres::Server::start_with(
         "-c fsync=on -c synchronous_commit=on -c full_page_writes=on",

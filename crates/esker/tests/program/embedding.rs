@@ -55,6 +55,7 @@ async fn store_d06_both_presets_search_and_hide_expired_events_and_only_a_relay_
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs PostgreSQL"]
 async fn live_16_a_live_query_follows_every_engine_whoever_changes_it() {
     let (database, folder) = (Database::new(), Folder::new());
     let settings = Settings {

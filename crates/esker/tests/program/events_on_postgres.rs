@@ -15,6 +15,7 @@ fn notes() -> Vec<Event> {
 }
 
 #[test]
+#[ignore = "needs PostgreSQL"]
 fn store_k02_an_import_can_be_queried_deleted_and_exported_on_postgres() {
     let (database, folder) = (Database::new(), Folder::new());
     let url = database.url();
@@ -40,6 +41,7 @@ fn store_k02_an_import_can_be_queried_deleted_and_exported_on_postgres() {
 }
 
 #[tokio::test]
+#[ignore = "needs PostgreSQL"]
 async fn a_published_event_is_stored_and_delivered_on_postgres() {
     let (database, folder) = (Database::new(), Folder::new());
     let relay = Relay::start(&folder, &["--store", &database.url()]);

@@ -50,6 +50,7 @@ async fn is_banned(relay: &Relay, person: u64) -> bool {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs PostgreSQL"]
 async fn store_l05_every_reader_gets_every_event_after_a_fail_over() {
     let primary = Server::start();
     let standby = primary.standby();
@@ -151,6 +152,7 @@ async fn store_l05_every_reader_gets_every_event_after_a_fail_over() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs PostgreSQL; slow"]
 async fn store_l05_a_ban_after_a_fail_over_holds_on_every_node() {
     let (primary, folder) = (Server::start(), Folder::new());
     let standby = primary.standby();
@@ -181,6 +183,7 @@ async fn store_l05_a_ban_after_a_fail_over_holds_on_every_node() {
 }
 
 #[test]
+#[ignore = "needs PostgreSQL; slow"]
 fn db_11_reading_commands_work_on_a_standby() {
     let (primary, folder) = (Server::start(), Folder::new());
     let on = |server: &Server, command: &str| {
@@ -245,6 +248,7 @@ fn db_11_reading_commands_work_on_a_standby() {
 }
 
 #[test]
+#[ignore = "needs PostgreSQL"]
 fn relay_48_long_running_commands_wait_for_a_database_that_starts_late() {
     let (server, folder) = (Server::start(), Folder::new());
     folder.write("esker.toml", format!("store = '{}'", server.admin()));
@@ -285,6 +289,7 @@ fn relay_48_long_running_commands_wait_for_a_database_that_starts_late() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs PostgreSQL"]
 async fn store_k11_a_relay_sends_queries_to_its_read_urls() {
     let (primary, folder) = (Server::start(), Folder::new());
     let standby = primary.standby();

@@ -43,6 +43,7 @@ fn relay_54_no_command_bans_the_relays_own_key() {
 }
 
 #[test]
+#[ignore = "needs PostgreSQL"]
 fn relay_54_no_command_bans_the_relays_own_key_on_postgres() {
     own_key_cannot_be_banned(&Database::new().url());
 }
@@ -86,6 +87,7 @@ fn relay_44_reading_the_settings_adds_no_queues_to_a_file_that_its_url_adopts() 
 }
 
 #[test]
+#[ignore = "needs PostgreSQL"]
 fn db_29_the_error_for_a_missing_store_names_migrate_on_postgres() {
     let database = Database::new();
     let folder = Folder::new();

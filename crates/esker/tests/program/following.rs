@@ -82,6 +82,7 @@ async fn live_13_relays_on_one_file_reach_each_others_subscribers() {
 }
 
 #[tokio::test]
+#[ignore = "needs PostgreSQL"]
 async fn live_13_relays_on_one_postgres_reach_each_others_subscribers() {
     let (database, folder) = (Database::new(), Folder::new());
     relays_reach_each_others_subscribers(&folder, &database.url()).await;

@@ -55,6 +55,7 @@ fn zipped(members: &[(&str, &[u8])]) -> Vec<u8> {
 }
 
 #[test]
+#[ignore = "slow"]
 fn store_k08_export_writes_what_the_name_asks_for_and_import_needs_no_name() {
     for (name, start) in [
         ("a.jsonl", &b"{"[..]),

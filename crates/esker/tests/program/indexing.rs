@@ -5,6 +5,7 @@ use serde_json::json;
 use crate::support::{Client, Folder, Relay, lines};
 
 #[tokio::test]
+#[ignore = "needs PostgreSQL"]
 async fn store_f04_a_relay_serves_stored_and_live_events_by_an_indexed_name() {
     let database = esker_testing::postgres::Database::new();
     for store in ["sqlite:app.db?synchronous=normal", &database.url()] {

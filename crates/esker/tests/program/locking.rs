@@ -226,6 +226,7 @@ fn signals_are_passed_on_and_the_second_one_ends_everything() {
 }
 
 #[test]
+#[ignore = "needs PostgreSQL"]
 fn the_wait_for_the_lock_is_limited_while_the_store_fails_too() {
     let (database, folder) = (Database::new(), Folder::new());
     // Creates the tables.
@@ -254,6 +255,7 @@ fn the_wait_for_the_lock_is_limited_while_the_store_fails_too() {
 }
 
 #[test]
+#[ignore = "needs PostgreSQL"]
 fn the_command_is_stopped_if_the_lock_cannot_be_renewed() {
     let (database, folder) = (Database::new(), Folder::new());
     let wire = Wire::to(&database.url());
@@ -270,6 +272,7 @@ fn the_command_is_stopped_if_the_lock_cannot_be_renewed() {
 }
 
 #[test]
+#[ignore = "needs PostgreSQL"]
 fn a_lock_acquired_after_ctrl_c_is_released_and_the_command_does_not_start() {
     let (database, folder) = (Database::new(), Folder::new());
     let url = database.url();

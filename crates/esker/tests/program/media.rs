@@ -223,6 +223,7 @@ fn relay_140_files_of_any_size_are_uploaded_read_listed_and_deleted() {
 }
 
 #[test]
+#[ignore = "needs PostgreSQL"]
 fn relay_140_nodes_on_postgres_share_their_files_and_must_say_so() {
     let database = Database::new();
     let folder = configured(&format!("store = '{}'\nmedia.folder = 'files'", database.url()));

@@ -27,6 +27,7 @@ fn number(made: &serde_json::Value) -> String {
 }
 
 #[tokio::test]
+#[ignore = "needs PostgreSQL; slow"]
 async fn relay_44_a_ban_is_undone_or_purged_whether_or_not_a_relay_runs() {
     let [first, second] = [Database::new(), Database::new()];
     for (store, runs) in [
@@ -174,6 +175,7 @@ async fn relay_44_commands_close_a_running_relay_and_appoint_its_operators() {
 }
 
 #[test]
+#[ignore = "needs PostgreSQL"]
 fn relay_35_a_ban_can_be_undone_in_a_copy_and_in_a_backup() {
     let ((folder, _), database) = (prepared("esker.db"), Database::new());
     let (url, lifted) = (database.url(), number(&folder.json(&["ban", &npub(2)])));

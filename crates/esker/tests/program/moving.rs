@@ -32,6 +32,7 @@ fn import(folder: &Folder, store: &str, events: &[Event]) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs PostgreSQL; slow"]
 async fn relay_103_a_bot_moves_with_its_key_its_position_and_its_jobs() {
     const BOT: &str = r#"
 search.enabled = false
@@ -102,6 +103,7 @@ echo "{\"kind\":7,\"content\":\"$$\",\"tags\":[[\"e\",\"$id\"]]}"
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs PostgreSQL; slow"]
 async fn relay_103_a_store_that_has_failed_over_is_copied_again_and_again() {
     let (primary, folder) = (Server::start(), Folder::new());
     let standby = primary.standby();
@@ -301,6 +303,7 @@ async fn flow(job: &Attempt) -> Result<(), JobError> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs PostgreSQL"]
 async fn cx_15_an_app_moves_to_postgres_and_back_with_all_that_it_can_observe() {
     let (database, folder) = (Database::new(), Folder::new());
     let url = database.url();

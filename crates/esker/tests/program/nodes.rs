@@ -121,6 +121,7 @@ async fn survive(folder: &Folder, args: &[&str], faults: Vec<BoxFuture<'_, ()>>)
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn live_13_relays_on_one_file_tell_of_each_event_once_after_one_was_killed() {
     for rows in [200_000, 50, 0] {
         let (folder, waiting) = (Folder::new(), format!("sqlite.waiting_tag_rows={rows}"));
@@ -130,6 +131,7 @@ async fn live_13_relays_on_one_file_tell_of_each_event_once_after_one_was_killed
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs PostgreSQL; slow"]
 async fn live_13_relays_on_postgres_tell_of_each_event_once_through_every_outage() {
     let server = Server::start();
     let database = Database::on(&server.admin());
@@ -148,6 +150,7 @@ async fn live_13_relays_on_postgres_tell_of_each_event_once_through_every_outage
 }
 
 #[test]
+#[ignore = "needs PostgreSQL"]
 fn relay_12_a_relay_on_postgres_takes_over_the_port_of_one_with_the_same_store() {
     let (database, folder) = (Database::new(), Folder::new());
     let url = database.url();
@@ -167,6 +170,7 @@ fn relay_12_a_relay_on_postgres_takes_over_the_port_of_one_with_the_same_store()
 }
 
 #[tokio::test]
+#[ignore = "needs PostgreSQL"]
 async fn relay_10_a_ban_through_one_node_on_postgres_holds_on_the_other() {
     let (database, folder) = (Database::new(), Folder::new());
     let url = database.url();
@@ -195,6 +199,7 @@ async fn relay_10_a_ban_through_one_node_on_postgres_holds_on_the_other() {
 }
 
 #[tokio::test]
+#[ignore = "needs PostgreSQL; slow"]
 async fn relay_28_a_node_on_postgres_prunes_sweeps_and_mirrors_after_the_leader_was_killed() {
     let (database, folder) = (Database::new(), Folder::new());
     let source = Relay::start(&folder, &["--store", "memory:"]);

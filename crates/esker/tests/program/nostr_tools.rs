@@ -30,6 +30,7 @@ pub(crate) fn run(script: &str, arguments: &[&str]) -> String {
 }
 
 #[test]
+#[ignore = "needs Node"]
 fn nostr_tools_publishes_queries_subscribes_counts_deletes_and_replaces() {
     let folder = Folder::new();
     let relay = Relay::start(&folder, &[]);
@@ -38,6 +39,7 @@ fn nostr_tools_publishes_queries_subscribes_counts_deletes_and_replaces() {
 }
 
 #[test]
+#[ignore = "needs Node, Chromium; slow"]
 fn relay_120_chromium_inflates_stored_and_live_events() {
     for compression in ["fast", "smallest"] {
         let folder = Folder::new();
@@ -82,11 +84,13 @@ fn operator_works_in_a_browser(store: &str, checks: &str) {
 }
 
 #[test]
+#[ignore = "needs Node, Chromium; slow"]
 fn relay_61_an_operator_does_each_job_in_a_browser_on_sqlite() {
     operator_works_in_a_browser("esker.db", "all");
 }
 
 #[test]
+#[ignore = "needs PostgreSQL, Node, Chromium"]
 fn relay_61_an_operator_does_each_job_in_a_browser_on_postgres() {
     // Layout and accessibility do not depend on the engine.
     operator_works_in_a_browser(&Database::new().url(), scaled("behaviour", "all"));
@@ -101,21 +105,25 @@ fn habit(step: &str) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn relay_61_going_back_after_a_ban_shows_the_page_before_the_question() {
     habit("goBack");
 }
 
 #[test]
+#[ignore = "needs Node, Chromium; slow"]
 fn relay_61_a_double_click_sends_a_form_once() {
     habit("doubleClickAForm");
 }
 
 #[test]
+#[ignore = "needs Node, Chromium; slow"]
 fn relay_65_a_double_click_joins_once() {
     habit("doubleClickJoin");
 }
 
 #[test]
+#[ignore = "needs Node"]
 fn relay_56_three_libraries_drive_a_community_through_its_life() {
     let secret = [7; 32];
     let operator = Keys::from_secret(secret).expect("a secret key").public();

@@ -18,6 +18,7 @@ use crate::support::{Folder, Running, signal, wait_for_line, words};
 const FAILED: &str = "the database failed; retrying";
 
 #[test]
+#[ignore = "needs PostgreSQL"]
 fn after_an_outage_tail_continues_with_the_next_event() {
     let (database, folder) = (Database::new(), Folder::new());
     let publish = |payload| folder.ok(&["stream", "publish", "s", payload, "--store", &database.url()]);
@@ -52,6 +53,7 @@ fn after_an_outage_tail_continues_with_the_next_event() {
 }
 
 #[test]
+#[ignore = "needs PostgreSQL"]
 fn after_an_outage_schedule_run_catches_up_on_every_boundary() {
     let (database, folder) = (Database::new(), Folder::new());
     let url = database.url();
@@ -90,6 +92,7 @@ fn after_an_outage_schedule_run_catches_up_on_every_boundary() {
 }
 
 #[test]
+#[ignore = "needs PostgreSQL"]
 fn ci_13_a_worker_is_always_healthy_and_ready_only_while_it_can_take_jobs() {
     let database = Database::new();
     let folder = Folder::new();

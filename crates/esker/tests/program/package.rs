@@ -15,13 +15,8 @@ pub(crate) const SERVICE: u32 = 61_234;
 pub(crate) struct Machine(pub(crate) Folder);
 
 impl Machine {
-    /// The folders as systemd leaves them, if this user may mount them.
-    pub(crate) fn new() -> Option<Self> {
-        let allowed = Command::new("unshare").args(["--mount", "true"]).output();
-        if !allowed.is_ok_and(|done| done.status.success()) {
-            eprintln!("skipped: this test needs root and `unshare --mount`");
-            return None;
-        }
+    /// The folders as systemd leaves them.
+    pub(crate) fn new() -> Self {
         let folder = Folder::new();
         for name in ["etc", "home", "lib/private/esker"] {
             fs::create_dir_all(folder.path(name)).unwrap();
@@ -30,7 +25,7 @@ impl Machine {
         chown(folder.path("lib/esker"), Some(SERVICE), Some(SERVICE)).unwrap();
         folder.write("etc/esker.toml", include_str!("../../../../packaging/esker.toml"));
         folder.write("home/in.jsonl", lines([&note(1, 1, "hello")]));
-        Some(Self(folder))
+        Self(folder)
     }
 
     /// Runs a script, which must succeed.
@@ -59,8 +54,9 @@ impl Machine {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn relay_82_root_reaches_the_store_of_the_service_and_leaves_it_no_file_of_its_own() {
-    let Some(machine) = Machine::new() else { return };
+    let machine = Machine::new();
     for script in [
         "esker import in.jsonl",
         "esker ban --kind 4",
@@ -86,8 +82,9 @@ fn relay_82_root_reaches_the_store_of_the_service_and_leaves_it_no_file_of_its_o
 }
 
 #[test]
+#[ignore = "needs root"]
 fn relay_82_a_store_or_a_configuration_of_the_user_comes_first() {
-    let Some(machine) = Machine::new() else { return };
+    let machine = Machine::new();
     machine
         .0
         .write("etc/esker.env", "ESKER_STORE=/var/lib/esker/other.db");
@@ -110,8 +107,9 @@ fn relay_82_a_store_or_a_configuration_of_the_user_comes_first() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn relay_82_commands_get_the_variables_and_the_folder_of_the_service() {
-    let Some(machine) = Machine::new() else { return };
+    let machine = Machine::new();
     machine.0.write(
         "etc/esker.env",
         "ESKER_STORE='other.db'\nPGUSER=a$b\nPGPORT=1\nTOKEN=x",
@@ -131,8 +129,9 @@ fn relay_82_commands_get_the_variables_and_the_folder_of_the_service() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn relay_82_the_service_gets_the_folders_of_backups_that_root_has_copied_back() {
-    let Some(machine) = Machine::new() else { return };
+    let machine = Machine::new();
     machine.sh(
         "esker import in.jsonl --store a.db; backups=/var/lib/esker/esker.db-backups; mkdir -p $backups/{a.db-media,notes}; \
          ln -s $PWD $backups/b.db-media; esker backup $backups/a.db --store a.db; esker restore $backups/a.db",
@@ -143,8 +142,9 @@ fn relay_82_the_service_gets_the_folders_of_backups_that_root_has_copied_back() 
 }
 
 #[test]
+#[ignore = "needs root"]
 fn relay_82_only_the_files_of_an_index_change_their_owner() {
-    let Some(machine) = Machine::new() else { return };
+    let machine = Machine::new();
     machine.sh("esker import in.jsonl --store a.db; chown 7 . a.db*; esker reindex --store a.db");
     assert_eq!(machine.owner("home/a.db-search/meta.json"), 7);
     machine
@@ -156,8 +156,9 @@ fn relay_82_only_the_files_of_an_index_change_their_owner() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn relay_136_init_does_not_restart_the_service_on_a_port_that_is_taken() {
-    let Some(machine) = Machine::new() else { return };
+    let machine = Machine::new();
     let port = free_port();
     let taken = TcpListener::bind(("127.0.0.2", port)).unwrap();
     let init = format!(

@@ -110,12 +110,14 @@ async fn cp_10_an_operator_repairs_an_order_in_the_terminal_on_sqlite() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs PostgreSQL"]
 async fn cp_10_an_operator_repairs_an_order_in_the_terminal_on_postgres() {
     repair_in_the_terminal(&Folder::new(), &Database::new().url()).await;
 }
 
 /// `ESKER_TEST_PICTURES` names a folder for screenshots.
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs Node, Chromium; slow"]
 async fn ci_04_an_operator_finds_and_repairs_a_stuck_order_in_a_browser() {
     let folder = Folder::new();
     let (_store, orders, parcels) = open(&folder, folder.path("app.db").to_str().unwrap()).await;

@@ -141,6 +141,7 @@ async fn relay_06_a_search_finds_private_events_only_for_their_parties() {
 }
 
 #[test]
+#[ignore = "needs PostgreSQL"]
 fn store_s07_each_store_on_postgres_has_its_own_index() {
     let (one, two, folder) = (Database::new(), Database::new(), Folder::new());
     folder.write("in.jsonl", lines(&[note(1, 1, "cat")]));

@@ -48,6 +48,7 @@ fn relay_41_no_error_repeats_a_secret_key_or_a_password() {
 }
 
 #[test]
+#[ignore = "needs PostgreSQL"]
 fn relay_41_the_log_has_no_password() {
     let (folder, database) = (Folder::new(), Database::new());
     let url = format!("{}?password=hunter2", database.url());

@@ -29,6 +29,7 @@ fn start(folder: &Folder, line: &str, store: &str) -> (Running, impl Iterator<It
 }
 
 #[test]
+#[ignore = "slow"]
 fn relay_79_a_blocked_start_asks_for_more_time_until_it_is_ready() {
     let folder = Folder::new();
     // Reading this file blocks the starting thread, as a migration does.

@@ -470,6 +470,7 @@ async fn relay_24_each_policy_has_its_own_counter_and_names_what_was_sent() {
 }
 
 #[tokio::test]
+#[ignore = "needs PostgreSQL; slow"]
 async fn live_10_each_event_arrives_once_as_stored_or_live_on_every_engine() {
     const EVENTS: i64 = 100;
     let (database, folder) = (Database::new(), Folder::new());

@@ -86,6 +86,7 @@ fn rel_02_the_json_fields_of_commands_stay() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn rel_02_the_json_fields_of_benchmarks_stay() {
     compare("bench-json", &json::find_in_benchmarks());
 }

@@ -32,6 +32,7 @@ fn count(folder: &Folder) -> u64 {
 }
 
 #[test]
+#[ignore = "slow"]
 fn relay_11_a_long_dry_run_lists_each_event_once() {
     let (keys, there) = (Keys::from_seed(1), Folder::new());
     let all: Vec<_> = (0..50_100)

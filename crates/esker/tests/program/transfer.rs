@@ -337,6 +337,7 @@ fn ctrl_c_ends_an_import_whose_input_does_not_end() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn after_ctrl_c_an_export_ends_with_a_whole_line() {
     let folder = Folder::new();
     let text = "x".repeat(20_000);

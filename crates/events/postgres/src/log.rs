@@ -344,6 +344,7 @@ mod tests {
     use crate::SCHEMA;
 
     #[tokio::test]
+    #[ignore = "needs PostgreSQL"]
     async fn store_l02_a_page_of_the_log_does_not_read_the_rest() {
         let server = postgres::Database::new();
         let database = Database::open(&server.url(), Options::default(), &[SCHEMA])

@@ -106,6 +106,7 @@ mod tests {
     }
 
     #[tokio::test(flavor = "multi_thread")]
+    #[ignore = "needs PostgreSQL"]
     async fn store_k04_a_store_of_version_1_is_brought_up_to_date() {
         assert_eq!(SCHEMA.upgrades.len(), 13);
         let server = postgres::Database::new();
@@ -153,6 +154,7 @@ mod tests {
     }
 
     #[tokio::test(flavor = "multi_thread")]
+    #[ignore = "needs PostgreSQL"]
     async fn store_k04_lists_move_to_their_table_with_all_that_they_knew_and_with_their_rights() {
         let server = postgres::Database::new();
         let store = open(&server).await;

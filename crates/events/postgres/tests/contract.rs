@@ -129,9 +129,9 @@ impl<const REMEMBERS: bool> Engine for Postgres<REMEMBERS> {
 }
 
 mod with_heads {
-    esker_events_suite::suite!(crate::Postgres<true>);
+    esker_events_suite::suite!(crate::Postgres<true>, postgres);
 }
 
 mod without_heads {
-    esker_events_suite::suite!(crate::Postgres<false>);
+    esker_events_suite::suite!(crate::Postgres<false>, postgres, slow);
 }

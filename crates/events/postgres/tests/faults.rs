@@ -21,6 +21,7 @@ async fn open(database: &Database) -> Arc<dyn EventStore> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs PostgreSQL"]
 async fn store_w08_an_event_that_the_database_refuses_does_not_affect_the_others() {
     let database = Database::new();
     let store = open(&database).await;
@@ -69,6 +70,7 @@ async fn store_w08_an_event_that_the_database_refuses_does_not_affect_the_others
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs PostgreSQL"]
 async fn store_w09_after_lost_connections_the_store_goes_on() {
     let database = Database::new();
     let store = open(&database).await;

@@ -67,6 +67,7 @@ fn shapes(notes: &[Arc<Event>]) -> [Filters; 9] {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs PostgreSQL"]
 async fn store_f17_a_repeated_query_reads_no_event_and_no_index() {
     let (database, notes) = (Database::new(), notes());
     let store = relay(&database, MEMORY).await;
@@ -84,6 +85,7 @@ async fn store_f17_a_repeated_query_reads_no_event_and_no_index() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs PostgreSQL"]
 async fn store_f17_beside_rooms_a_repeated_query_searches_no_lists() {
     let database = Database::new();
     let store = relay(&database, MEMORY).await;
@@ -105,6 +107,7 @@ async fn store_f17_beside_rooms_a_repeated_query_searches_no_lists() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs PostgreSQL; slow"]
 async fn store_f17_a_query_shows_each_write_of_another_relay_at_once() {
     let (database, notes) = (Database::new(), notes());
     let writer = relay(&database, 0).await;
@@ -135,6 +138,7 @@ async fn store_f17_a_query_shows_each_write_of_another_relay_at_once() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs PostgreSQL"]
 async fn store_f17_a_relay_learns_of_a_repair_by_another_process() {
     let database = Database::new();
     let store = relay(&database, MEMORY).await;
@@ -160,6 +164,7 @@ async fn store_f17_a_relay_learns_of_a_repair_by_another_process() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs PostgreSQL"]
 async fn store_f17_a_relay_forgets_its_heads_if_it_has_missed_removals() {
     let database = Database::new();
     let store = relay(&database, MEMORY).await;
@@ -172,6 +177,7 @@ async fn store_f17_a_relay_forgets_its_heads_if_it_has_missed_removals() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs PostgreSQL"]
 async fn store_f17_a_relay_forgets_the_commits_that_a_server_has_lost() {
     let server = Server::start();
     let database = Database::on(&server.admin());
@@ -187,6 +193,7 @@ async fn store_f17_a_relay_forgets_the_commits_that_a_server_has_lost() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs PostgreSQL"]
 async fn store_f17_a_relay_forgets_its_heads_after_a_crash_recovery() {
     let database = Database::new();
     let store = relay(&database, MEMORY).await;
@@ -204,6 +211,7 @@ async fn store_f17_a_relay_forgets_its_heads_after_a_crash_recovery() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs PostgreSQL"]
 async fn store_c03_a_count_reads_only_the_events_of_an_older_version() {
     let (database, mut events) = (Database::new(), notes());
     events.extend((0..30).map(|author| event(author, 3, author.cast_signed())));
@@ -237,6 +245,7 @@ async fn store_c03_a_count_reads_only_the_events_of_an_older_version() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs PostgreSQL"]
 async fn store_c03_the_ids_of_an_author_come_from_the_index() {
     let (database, notes) = (Database::new(), notes());
     let store = relay(&database, 0).await;
@@ -249,6 +258,7 @@ async fn store_c03_the_ids_of_an_author_come_from_the_index() {
 }
 
 #[tokio::test]
+#[ignore = "needs PostgreSQL"]
 async fn store_f17_concurrent_queries_share_the_question_for_the_newest_offset() {
     let database = Database::new();
     let store = relay(&database, MEMORY).await;
@@ -264,6 +274,7 @@ async fn store_f17_concurrent_queries_share_the_question_for_the_newest_offset()
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs PostgreSQL"]
 async fn store_f08_long_texts_among_short_ones_keep_their_places() {
     let database = Database::new();
     let store = relay(&database, 0).await;

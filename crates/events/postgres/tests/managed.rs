@@ -52,6 +52,7 @@ fn notes() -> Arc<[Filter]> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs PostgreSQL"]
 async fn db_14_every_table_that_can_be_published_has_a_replica_identity() {
     let database = postgres::Database::new();
     let events = open(&database.url(), NEVER).await;
@@ -71,6 +72,7 @@ async fn db_14_every_table_that_can_be_published_has_a_replica_identity() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs PostgreSQL"]
 async fn db_14_both_stores_work_for_a_role_that_owns_only_its_schema() {
     let server = Server::start_with("-c wal_level=logical -c fsync=off", &[]);
     server.ask(
@@ -108,6 +110,7 @@ async fn db_14_both_stores_work_for_a_role_that_owns_only_its_schema() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs PostgreSQL"]
 async fn db_15_calls_share_the_connections_that_a_role_is_allowed() {
     let server = Server::start_with("-c fsync=off", &[]);
     server.ask("CREATE ROLE guest LOGIN CONNECTION LIMIT 3; CREATE SCHEMA esker AUTHORIZATION guest");
@@ -175,6 +178,7 @@ async fn wait_until_on(server: &Server, database: &Database) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs PostgreSQL"]
 async fn db_16_every_kind_of_caller_leaves_a_primary_that_became_read_only() {
     let old = Server::start_with("-c fsync=off", &[]);
     let name = Name::of(&old);
@@ -217,6 +221,7 @@ async fn db_16_every_kind_of_caller_leaves_a_primary_that_became_read_only() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs PostgreSQL"]
 async fn db_16_a_store_reads_from_a_demoted_primary_until_the_name_moves() {
     let old = Server::start_with("-c fsync=off", &[]);
     let name = Name::of(&old);

@@ -36,12 +36,14 @@ async fn everything(store: &Arc<dyn EventStore>) -> usize {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs PostgreSQL"]
 async fn store_w11_observers_hear_of_the_commits_of_all_relays_once_and_in_order() {
     let database = Database::new();
     two_relays_hear_of_each_other(&database.url()).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs PostgreSQL, PgBouncer"]
 async fn store_w11_a_transaction_pooler_may_stand_before_the_database() {
     let database = Database::new();
     let pooler = Pooler::start(&database);
@@ -74,6 +76,7 @@ async fn two_relays_hear_of_each_other(url: &str) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs PostgreSQL"]
 async fn store_w01_relays_that_race_leave_one_version() {
     let database = Database::new();
     let relays = [
@@ -96,6 +99,7 @@ async fn store_w01_relays_that_race_leave_one_version() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs PostgreSQL"]
 async fn store_d04_a_deletion_and_its_event_race_and_the_event_loses() {
     let database = Database::new();
     let (one, two) = (relay(&database.url()).await.0, relay(&database.url()).await.0);
@@ -113,6 +117,7 @@ async fn store_d04_a_deletion_and_its_event_race_and_the_event_loses() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs PostgreSQL"]
 async fn store_d07_a_request_to_vanish_and_an_event_race_and_the_event_loses() {
     let database = Database::new();
     let (one, two) = (relay(&database.url()).await.0, relay(&database.url()).await.0);
@@ -125,6 +130,7 @@ async fn store_d07_a_request_to_vanish_and_an_event_race_and_the_event_loses() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs PostgreSQL"]
 async fn store_l03_a_position_commits_with_the_callers_transaction_or_not_at_all() {
     let database = Database::new();
     let store = PostgresStore::open(&database.url(), Options::default(), DatabaseOptions::default())

@@ -68,6 +68,7 @@ impl Notes {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs PostgreSQL; slow"]
 async fn store_k11_a_replica_is_used_only_while_it_has_every_commit() {
     let primary = Server::start();
     let (mut notes, standby) = (Notes::new(&primary.admin()).await, primary.standby());
@@ -105,6 +106,7 @@ async fn store_k11_a_replica_is_used_only_while_it_has_every_commit() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs PostgreSQL"]
 async fn store_k11_a_replica_that_lacks_a_repair_is_not_used() {
     let primary = Server::start();
     let (mut notes, standby) = (Notes::new(&primary.admin()).await, primary.standby());
@@ -125,6 +127,7 @@ async fn store_k11_a_replica_that_lacks_a_repair_is_not_used() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs PostgreSQL"]
 async fn store_k11_a_replica_with_the_commits_that_a_fail_over_lost_is_not_used() {
     let primary = Server::start();
     let mut notes = Notes::new(&primary.admin()).await;
@@ -144,6 +147,7 @@ async fn store_k11_a_replica_with_the_commits_that_a_fail_over_lost_is_not_used(
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs PostgreSQL"]
 async fn store_k11_the_server_of_another_store_is_never_used() {
     let (primary, other) = (Server::start(), Server::start());
     let (mut notes, mut others) = (

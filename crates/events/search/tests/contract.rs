@@ -149,5 +149,5 @@ mod sqlite {
 }
 
 mod postgres {
-    esker_events_suite::search_suite!(super::Postgres);
+    esker_events_suite::search_suite!(super::Postgres, postgres);
 }

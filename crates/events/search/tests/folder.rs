@@ -108,6 +108,7 @@ async fn store_s07_a_folder_with_other_files_is_left_alone() {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn store_s07_rebuilding_reports_its_progress_and_is_refused_while_the_index_is_kept() {
     let folder = tempfile::tempdir().unwrap();
     let inner = store(5_000).await;

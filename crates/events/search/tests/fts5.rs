@@ -135,6 +135,7 @@ async fn compare(texts: &[String], searches: &[String]) -> usize {
 }
 
 #[tokio::test]
+#[ignore = "needs Python"]
 async fn store_s04_generated_searches_find_what_fts5_finds() {
     for seed in 0..scaled(1, 20) {
         let mut random = Random::new(seed);
@@ -148,6 +149,7 @@ async fn store_s04_generated_searches_find_what_fts5_finds() {
 }
 
 #[tokio::test]
+#[ignore = "needs Python; slow"]
 async fn store_s04_places_are_compared_in_every_slice_of_a_large_index() {
     let text = |number: usize| match number % 8192 {
         0 | 8191 => format!("cat dog{number}"),

@@ -170,7 +170,7 @@ impl<const WAITING: usize, const BACKGROUND: bool> Engine for Sqlite<WAITING, BA
 }
 
 mod all_rows_wait {
-    esker_events_suite::suite!(super::Sqlite<1_000_000, false>);
+    esker_events_suite::suite!(super::Sqlite<1_000_000, false>, slow);
 }
 
 mod some_rows_wait {
@@ -178,5 +178,5 @@ mod some_rows_wait {
 }
 
 mod no_row_waits {
-    esker_events_suite::suite!(super::Sqlite<0, false>);
+    esker_events_suite::suite!(super::Sqlite<0, false>, slow);
 }

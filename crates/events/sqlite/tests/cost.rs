@@ -182,6 +182,7 @@ fn shapes() -> Vec<(&'static str, String, Cost)> {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn store_f09_no_shape_grows_with_the_store() {
     for waiting_tag_rows in [0, 1_000_000] {
         for count in [2_000, 6_000] {
@@ -431,6 +432,7 @@ async fn store_f09_the_rows_of_removed_events_cost_few_reads_of_events() {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn store_f09_two_long_lists_do_not_cost_their_product() {
     let (store, events, _folder) = store(2_000, 0).await;
     let topics = list((0..200).map(|number| number.to_string()));

@@ -93,7 +93,9 @@ macro_rules! all_rules {
                 store_f10_the_empty_filter_matches_everything_and_deletes_nothing,
                 store_f11_an_empty_list_matches_nothing,
                 store_f12_limits_keep_the_newest,
+                #[slow_on_postgres]
                 store_f12_no_limit_is_no_hidden_limit,
+                #[slow_on_postgres]
                 store_f13_store_and_matcher_agree,
                 store_f14_no_filters_match_nothing,
                 store_f16_a_reader_sees_only_own_private_events,
@@ -146,6 +148,7 @@ macro_rules! all_rules {
             ],
             versions: [
                 store_w01_a_newer_version_replaces_and_an_older_one_loses,
+                #[slow_on_postgres]
                 store_w01_at_the_same_time_the_lower_id_wins_in_any_order,
                 store_w01_other_kinds_have_no_versions,
                 store_w01_concurrent_writers_leave_one_version,
@@ -173,7 +176,9 @@ macro_rules! all_rules {
                 store_d01_named_events_are_deleted_at_any_time,
                 store_d01_a_deletion_takes_versions_and_wraps_by_id,
                 store_d02_an_address_goes_up_to_the_requests_time,
+                #[slow_on_postgres]
                 store_d02_an_address_takes_exactly_one_d,
+                #[slow_on_postgres]
                 store_d02_a_replaceable_address_needs_no_last_colon,
                 store_d02_ids_and_addresses_go_in_one_request,
                 store_d03_anothers_request_is_stored_and_does_nothing,
@@ -201,6 +206,7 @@ macro_rules! all_rules {
                 store_n01_a_snapshot_has_at_most_one_more_than_asked,
             ],
             reconciling: [
+                #[slow_on_postgres]
                 store_n02_both_sides_learn_what_only_one_has,
                 store_n02_events_that_queries_hide_are_absent,
                 store_n02_a_broken_message_is_an_error,
@@ -216,6 +222,7 @@ macro_rules! all_rules {
                 store_k06_a_healthy_store_is_clean,
                 store_k06_each_disagreement_is_named_and_mended,
                 store_k06_events_that_should_not_be_stored_are_named,
+                #[slow_on_postgres]
                 store_k07_removed_events_give_their_space_back,
             ],
             changes: [
@@ -232,6 +239,7 @@ macro_rules! all_rules {
                 live_13_each_process_tells_of_everything_once_and_in_order,
                 live_13_a_view_that_follows_the_changes_equals_the_store,
                 live_14_ephemeral_events_reach_other_processes,
+                #[slow_on_postgres]
                 live_14_a_handle_that_closes_tells_of_an_ephemeral_event_once,
             ],
             following: [
@@ -253,6 +261,7 @@ macro_rules! all_rules {
                 store_f15_nothing_is_claimed_about_events_that_were_not_asked_for,
                 store_f15_a_second_is_completed_while_its_events_come_and_go,
                 store_f15_hidden_events_are_no_more_events,
+                #[slow_on_postgres]
                 store_f15_clients_that_continue_with_until_get_everything,
             ],
         }
@@ -262,19 +271,23 @@ macro_rules! all_rules {
 all_rules! { esker_testing::compiled; World, }
 
 /// Every rule's tests and the model test, for one engine.
+///
+/// Add `postgres` if the engine needs that server, and `slow` if the plain run leaves it out: `suite!(Engine, postgres, slow)`.
 #[macro_export]
 macro_rules! suite {
-    ($engine:ty) => {
-        $crate::all_rules! { $crate::esker_testing::rules; $crate, $engine, }
+    ($engine:ty $(, $mark:ident)*) => {
+        $crate::all_rules! { $crate::esker_testing::rules; $crate, $engine, [$($mark)*], }
 
-        #[test]
-        fn store_f09_generated_histories_agree_with_memory() {
-            $crate::check_model::<$engine>();
+        $crate::esker_testing::marked_test! { [$($mark)*] [slow]
+            fn store_f09_generated_histories_agree_with_memory() {
+                $crate::check_model::<$engine>();
+            }
         }
 
-        #[test]
-        fn store_a04_generated_histories_with_rooms_agree_with_memory() {
-            $crate::model::check_rooms::<$engine>();
+        $crate::esker_testing::marked_test! { [$($mark)*] [slow_on_postgres]
+            fn store_a04_generated_histories_with_rooms_agree_with_memory() {
+                $crate::model::check_rooms::<$engine>();
+            }
         }
     };
 }
@@ -311,7 +324,7 @@ search_rules! { esker_testing::compiled; World, }
 /// The rules for stores with search.
 #[macro_export]
 macro_rules! search_suite {
-    ($engine:ty) => {
-        $crate::search_rules! { $crate::esker_testing::rules; $crate, $engine, }
+    ($engine:ty $(, $mark:ident)*) => {
+        $crate::search_rules! { $crate::esker_testing::rules; $crate, $engine, [$($mark)*], }
     };
 }

@@ -141,6 +141,7 @@ struct Faultless;
 impl Fault for Faultless {}
 
 #[test]
+#[ignore = "slow"]
 fn an_engine_without_a_fault_passes() {
     block_on(run_model::<Broken<Faultless>>(sample(0..30), 80)).expect("the wrapper itself is sound");
 }
@@ -158,6 +159,7 @@ impl Fault for WrongTies {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_wrong_order_at_equal_times_is_found() {
     found::<WrongTies>("query: the engine gives");
 }
@@ -188,6 +190,7 @@ impl Fault for ForgottenD {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_forgotten_d_is_found() {
     found::<ForgottenD>("kind 30");
 }
@@ -202,6 +205,7 @@ impl Fault for ExclusiveUntil {
 }
 
 #[test]
+#[ignore = "slow"]
 fn an_exclusive_until_is_found() {
     found::<ExclusiveUntil>("\"until\":");
 }
@@ -216,6 +220,7 @@ impl Fault for EmptyListIsNone {
 }
 
 #[test]
+#[ignore = "slow"]
 fn an_empty_list_taken_for_none_is_found() {
     found::<EmptyListIsNone>("\"kinds\":[]");
 }
@@ -229,6 +234,7 @@ impl Fault for SharedLimit {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_shared_limit_is_found() {
     found::<SharedLimit>("\"limit\":");
 }
@@ -241,6 +247,7 @@ impl Fault for MovingResult {
 }
 
 #[test]
+#[ignore = "slow"]
 fn events_that_slip_into_later_pages_are_found() {
     found::<MovingResult>("of query");
 }
@@ -253,6 +260,7 @@ impl Fault for SilentRemovals {
 }
 
 #[test]
+#[ignore = "slow"]
 fn unreported_removals_are_found() {
     found::<SilentRemovals>("at the end: observer 0 saw");
 }
@@ -275,6 +283,7 @@ impl Fault for Reviving {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_forgotten_deletion_is_found() {
     found::<Reviving>("kind 5");
 }

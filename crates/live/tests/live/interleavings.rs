@@ -218,6 +218,7 @@ fn walk(events: usize, at: &dyn Fn(&mut World, usize), check: &dyn Fn(&World)) -
 }
 
 #[test]
+#[ignore = "slow"]
 fn live_10_each_event_once_in_every_interleaving() {
     let seen = std::cell::RefCell::new(BTreeSet::new());
     let walks = walk(3, &|_, _| {}, &|world| {

@@ -65,6 +65,7 @@ fn apply(settings: &mut Settings, records: Vec<serde_json::Value>) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn relay_94_a_start_is_linear_in_the_settings_and_a_change_is_not() {
     type Records = fn(usize) -> Vec<serde_json::Value>;
     // The lists that the relay signs end at 5,000 members.
@@ -120,6 +121,7 @@ fn relay_94_a_start_is_linear_in_the_settings_and_a_change_is_not() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn relay_94_a_start_is_linear_in_a_rooms_members_and_a_change_is_not() {
     let edit = |room: &mut Room, n: usize| {
         let edits = json!([

@@ -1,20 +1,27 @@
 //! Handlers, hooks, members and rooms, on two nodes of every engine.
 
 /// Makes a test of each scenario for each engine.
+///
+/// The plain run has those on SQLite. A first line can give the engines other marks, as in `memory [], sqlite [], postgres [slow];`.
 macro_rules! on_every_engine {
-    ($($scenario:ident,)*) => {
-        on_every_engine!(@ memory Memory $($scenario)*);
-        on_every_engine!(@ sqlite Sqlite $($scenario)*);
-        on_every_engine!(@ postgres Postgres $($scenario)*);
+    (memory $memory:tt, sqlite $sqlite:tt, postgres [$($postgres:ident)?]; $($scenario:ident,)*) => {
+        on_every_engine!(@ memory Memory $memory $($scenario)*);
+        on_every_engine!(@ sqlite Sqlite $sqlite $($scenario)*);
+        on_every_engine!(@ postgres Postgres [postgres $($postgres)?] $($scenario)*);
     };
-    (@ $module:ident $engine:ident $($scenario:ident)*) => {
+    ($($scenario:ident,)*) => {
+        on_every_engine!(memory [slow], sqlite [], postgres [slow]; $($scenario,)*);
+    };
+    (@ $module:ident $engine:ident $marks:tt $($scenario:ident)*) => {
         mod $module {
-            $(
-                #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-                async fn $scenario() {
-                    Box::pin(super::$scenario(super::Engine::$engine)).await;
+            use futures_util::FutureExt as _;
+
+            $(esker_testing::marked_test! { $marks []
+                fn $scenario() {
+                    let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build();
+                    runtime.unwrap().block_on(super::$scenario(super::Engine::$engine).boxed_local());
                 }
-            )*
+            })*
         }
     };
 }

@@ -227,6 +227,7 @@ async fn relay_29_a_relay_that_cannot_compare_gives_its_old_and_new_events() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs Node"]
 async fn relay_29_each_direction_has_its_plugin_also_after_a_restart() {
     let folder = tempfile::tempdir().unwrap();
     // Each accepts only the events whose content is its name.

@@ -28,6 +28,7 @@ async fn relay_45_histories_agree_with_the_model_in_memory() {
 }
 
 #[tokio::test]
+#[ignore = "needs PostgreSQL; slow"]
 async fn relay_45_histories_agree_with_the_model_on_sqlite() {
     let database = Database::new();
     compare(seeds(sample(100..120)), STEPS, |history| {
@@ -38,6 +39,7 @@ async fn relay_45_histories_agree_with_the_model_on_sqlite() {
 }
 
 #[tokio::test]
+#[ignore = "needs PostgreSQL; slow"]
 async fn relay_45_histories_agree_with_the_model_on_postgres() {
     let database = Database::new();
     compare(seeds(sample(200..210)), STEPS, |history| {

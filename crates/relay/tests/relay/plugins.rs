@@ -50,6 +50,7 @@ fn relay(command: &str, timeout: Duration) -> TestRelay {
 pub(crate) const PATIENT: Duration = Duration::from_mins(1);
 
 #[tokio::test]
+#[ignore = "needs Node"]
 async fn relay_23_a_program_for_strfry_decides_about_events() {
     let folder = tempfile::tempdir().unwrap();
     let path = folder.path().join("policy");
@@ -76,6 +77,7 @@ async fn relay_23_a_program_for_strfry_decides_about_events() {
 }
 
 #[tokio::test]
+#[ignore = "needs Node"]
 async fn relay_23_many_questions_are_on_their_way_at_once() {
     let folder = tempfile::tempdir().unwrap();
     let path = folder.path().join("policy");
@@ -105,6 +107,7 @@ async fn recovers(relay: &TestRelay, client: &mut Client, author: u64) {
 }
 
 #[tokio::test]
+#[ignore = "needs Node"]
 async fn relay_23_events_are_refused_until_the_program_answers_again() {
     let folder = tempfile::tempdir().unwrap();
     let path = folder.path().join("policy");
@@ -122,6 +125,7 @@ async fn relay_23_events_are_refused_until_the_program_answers_again() {
 }
 
 #[tokio::test]
+#[ignore = "needs Node"]
 async fn relay_23_a_changed_program_is_started_again_and_loses_no_question() {
     let folder = tempfile::tempdir().unwrap();
     let path = folder.path().join("policy");
@@ -164,6 +168,7 @@ rl.on("line", (line) => {
 "#;
 
 #[tokio::test]
+#[ignore = "needs Node"]
 async fn relay_31_a_program_decides_about_reading() {
     let folder = tempfile::tempdir().unwrap();
     let path = folder.path().join("reader");
@@ -196,6 +201,7 @@ require("readline").createInterface({ input: process.stdin }).on("line", (line) 
 "#;
 
 #[tokio::test]
+#[ignore = "needs Node"]
 async fn relay_31_an_answer_holds_for_its_ttl_in_seconds_and_for_one_connection() {
     let folder = tempfile::tempdir().unwrap();
     let path = folder.path().join("counter");
@@ -228,6 +234,7 @@ async fn relay_31_an_answer_holds_for_its_ttl_in_seconds_and_for_one_connection(
 }
 
 #[tokio::test]
+#[ignore = "needs Node"]
 async fn relay_23_the_shell_runs_a_command_without_spaces_too() {
     let folder = tempfile::tempdir().unwrap();
     write(&folder.path().join("policy"), PROGRAM);

@@ -15,6 +15,7 @@ async fn number(client: &Client, sql: &str) -> i64 {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs PostgreSQL"]
 async fn cx_04_every_time_is_the_databases_not_the_hosts() {
     let database = Database::new();
     let store = database.open().await;

@@ -16,6 +16,7 @@ const NOTES: Schema = Schema {
 };
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs PostgreSQL"]
 async fn ct_02_one_transaction_spans_coordination_and_another_component() {
     let server = support::Database::new();
     let schemas = [NOTES, SCHEMA];

@@ -67,4 +67,4 @@ impl esker_coord_suite::Engine for Postgres {
     }
 }
 
-esker_coord_suite::suite!(Postgres);
+esker_coord_suite::suite!(Postgres, postgres);

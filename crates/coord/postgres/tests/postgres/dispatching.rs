@@ -9,6 +9,7 @@ use esker_testing::poll_while;
 use crate::support::{Database, stats};
 
 #[tokio::test]
+#[ignore = "needs PostgreSQL"]
 async fn cq_20_a_job_costs_one_statement_and_a_hundred_queues_cost_few() {
     let database = Database::new();
     let store = database
@@ -46,6 +47,7 @@ async fn cq_20_a_job_costs_one_statement_and_a_hundred_queues_cost_few() {
 }
 
 #[tokio::test]
+#[ignore = "needs PostgreSQL; slow"]
 async fn cq_20_an_idle_store_settles_at_three_connections() {
     let database = Database::new();
     let store = database.open_ready(Options::default()).await;
@@ -68,6 +70,7 @@ async fn cq_20_an_idle_store_settles_at_three_connections() {
 }
 
 #[tokio::test]
+#[ignore = "needs PostgreSQL"]
 async fn cq_19_a_locked_job_does_not_starve_the_jobs_behind_it() {
     let database = Database::new();
     let store = database.open().await;

@@ -32,6 +32,7 @@ async fn fence(store: &Store, name: &str) -> i64 {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs PostgreSQL; slow"]
 async fn db_12_no_offset_or_fence_is_used_again_after_two_fail_overs() {
     let first = Server::start();
     let before = open(&first.admin()).await;
@@ -74,6 +75,7 @@ async fn db_12_no_offset_or_fence_is_used_again_after_two_fail_overs() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs PostgreSQL"]
 async fn cx_12_a_consumer_can_save_a_lost_offset_and_its_lag_counts_only_events() {
     let primary = Server::start();
     let store = open(&primary.admin()).await;

@@ -36,6 +36,7 @@ async fn publish(store: Store, stop: Arc<AtomicBool>, publisher: usize) -> (Vec<
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs PostgreSQL; slow"]
 async fn cs_04_a_server_that_stops_and_crashes_under_load_loses_no_event_and_wakes_listeners() {
     let server = Server::start();
     let database = Database::on(&server.admin());
@@ -122,6 +123,7 @@ async fn through(wire: &Wire, database: &Database) -> Store {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs PostgreSQL"]
 async fn cx_07_a_commit_that_lost_its_answer_may_have_been_done() {
     let database = Database::new();
     let wire = Wire::to(&database.url());
@@ -183,6 +185,7 @@ async fn cx_07_a_commit_that_lost_its_answer_may_have_been_done() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs PostgreSQL"]
 async fn cx_07_a_transaction_that_lost_its_connection_before_the_commit_is_undone() {
     let database = Database::new();
     let store = database.open().await;
@@ -216,6 +219,7 @@ async fn cx_07_a_transaction_that_lost_its_connection_before_the_commit_is_undon
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs PostgreSQL"]
 async fn cx_07_an_operation_out_of_time_is_cancelled_on_the_server() {
     let database = Database::new();
     let options = Options {
@@ -247,6 +251,7 @@ async fn cx_07_an_operation_out_of_time_is_cancelled_on_the_server() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs PostgreSQL"]
 async fn ct_02_the_callers_own_writes_commit_with_their_side_effects() {
     let database = Database::new();
     let store = database.open().await;
@@ -283,6 +288,7 @@ async fn ct_02_the_callers_own_writes_commit_with_their_side_effects() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs PostgreSQL"]
 async fn ct_02_a_transaction_with_a_failed_statement_never_seems_to_commit() {
     let database = Database::new();
     let store = database.open().await;
@@ -313,6 +319,7 @@ async fn ct_02_a_transaction_with_a_failed_statement_never_seems_to_commit() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs PostgreSQL"]
 async fn cx_10_submitted_work_is_done_even_if_its_future_is_dropped() {
     let database = Database::new();
     let store = database.open().await;
@@ -346,6 +353,7 @@ async fn cx_10_submitted_work_is_done_even_if_its_future_is_dropped() {
 }
 
 #[test]
+#[ignore = "needs PostgreSQL"]
 fn cx_10_calls_on_a_store_whose_runtime_has_ended_fail_and_nothing_else() {
     let own = Runtime::new().unwrap();
     let database = Database::new();

@@ -11,6 +11,7 @@ async fn size(store: &Store) -> u64 {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs PostgreSQL"]
 async fn ci_01_the_stores_size_grows_with_its_contents() {
     const EACH: u32 = 1 << 16;
     let database = Database::new();
@@ -36,6 +37,7 @@ async fn ci_01_the_stores_size_grows_with_its_contents() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs PostgreSQL"]
 async fn ci_01_counting_jobs_reads_the_indexes_not_the_jobs() {
     const READY: usize = 20_000;
     let database = Database::new();

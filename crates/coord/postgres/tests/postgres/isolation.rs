@@ -17,6 +17,7 @@ use tokio_postgres::{IsolationLevel, types::Type};
 use crate::support::{Database, engine};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs PostgreSQL, PgBouncer; slow"]
 async fn cx_13_keys_hold_and_workers_go_on_under_any_default_level() {
     let jobs: usize = scaled(32, 120);
     for (level, is_pooled) in [
@@ -102,6 +103,7 @@ async fn cx_13_keys_hold_and_workers_go_on_under_any_default_level() {
 }
 
 #[tokio::test]
+#[ignore = "needs PostgreSQL"]
 async fn cx_13_a_unique_key_that_an_apps_snapshot_lacks_is_a_conflict() {
     let database = Database::new();
     let (store, mut client) = (database.open().await, database.client().await);

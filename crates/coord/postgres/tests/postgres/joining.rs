@@ -136,9 +136,10 @@ impl esker_coord_suite::Engine for InTheirs {
     }
 }
 
-esker_coord_suite::suite!(InTheirs);
+esker_coord_suite::suite!(InTheirs, postgres, slow);
 
 #[tokio::test]
+#[ignore = "needs PostgreSQL"]
 async fn cj_01_effects_commit_with_a_transaction_of_tokio_postgres() {
     let database = Database::with_tables();
     let store = database.open().await;
@@ -161,6 +162,7 @@ async fn cj_01_effects_commit_with_a_transaction_of_tokio_postgres() {
 }
 
 #[tokio::test]
+#[ignore = "needs PostgreSQL"]
 async fn cj_02_a_savepoint_undoes_its_effects_alone() {
     let database = Database::with_tables();
     let store = database.open().await;

@@ -15,6 +15,7 @@ async fn claim(queue: &Queue) -> Option<i64> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs PostgreSQL"]
 async fn cj_12_a_job_goes_on_after_the_rollback_of_a_transaction_that_met_it() {
     let database = Database::with_tables();
     let store = database.open().await;
@@ -35,6 +36,7 @@ async fn cj_12_a_job_goes_on_after_the_rollback_of_a_transaction_that_met_it() {
 
 /// A claim settles a limited number of keys.
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs PostgreSQL"]
 async fn cj_12_a_worker_does_not_wait_while_keys_are_unsettled() {
     let database = Database::with_tables();
     let store = database.open().await;
@@ -55,6 +57,7 @@ async fn cj_12_a_worker_does_not_wait_while_keys_are_unsettled() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs PostgreSQL"]
 async fn cj_12_batches_with_the_same_keys_in_another_order_do_not_deadlock() {
     let database = Database::with_tables();
     // Two stores that build indexes at once can deadlock, too.
@@ -85,6 +88,7 @@ async fn cj_12_batches_with_the_same_keys_in_another_order_do_not_deadlock() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs PostgreSQL"]
 async fn ct_06_a_held_unique_key_delays_no_other_queue() {
     let database = Database::with_tables();
     let store = database
@@ -112,6 +116,7 @@ async fn ct_06_a_held_unique_key_delays_no_other_queue() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs PostgreSQL"]
 async fn cj_15_a_journal_is_kept_although_an_open_transaction_had_added_the_queue() {
     let database = Database::with_tables();
     let store = database.open().await;
@@ -125,6 +130,7 @@ async fn cj_15_a_journal_is_kept_although_an_open_transaction_had_added_the_queu
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs PostgreSQL"]
 async fn ct_06_callers_of_many_held_unique_keys_delay_no_free_one() {
     let database = Database::with_tables();
     let store = database.open().await;
@@ -150,6 +156,7 @@ async fn ct_06_callers_of_many_held_unique_keys_delay_no_free_one() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs PostgreSQL"]
 async fn cj_12_a_commit_that_cannot_see_all_jobs_of_its_key_leaves_the_key_to_claims() {
     // The first misses a later commit. The second holds the key, as a commit under way does.
     for begin in [
@@ -174,6 +181,7 @@ async fn cj_12_a_commit_that_cannot_see_all_jobs_of_its_key_leaves_the_key_to_cl
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs PostgreSQL"]
 async fn cj_15_a_commit_reads_each_of_its_changes_and_keys_a_few_times() {
     let database = Database::with_tables();
     let (store, client) = (database.open().await, database.client().await);
@@ -190,6 +198,7 @@ async fn cj_15_a_commit_reads_each_of_its_changes_and_keys_a_few_times() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs PostgreSQL"]
 async fn cj_15_jobs_without_keys_and_journal_call_no_function_of_those() {
     let database = Database::with_tables();
     let (store, client) = (database.open().await, database.client().await);
@@ -212,6 +221,7 @@ async fn cj_15_jobs_without_keys_and_journal_call_no_function_of_those() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs PostgreSQL"]
 async fn cj_12_a_job_that_a_transaction_has_met_neither_loses_its_turn_nor_keeps_that_of_another() {
     let database = Database::with_tables();
     let store = database.open().await;
@@ -235,6 +245,7 @@ async fn cj_12_a_job_that_a_transaction_has_met_neither_loses_its_turn_nor_keeps
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs PostgreSQL"]
 async fn cj_12_a_commit_settles_its_keys_whatever_its_role() {
     let database = Database::with_tables();
     let (store, client) = (database.open().await, database.client().await);
@@ -251,6 +262,7 @@ async fn cj_12_a_commit_settles_its_keys_whatever_its_role() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs PostgreSQL"]
 async fn cq_08_a_commit_and_a_claim_settle_a_limited_number_of_keys() {
     let database = Database::with_tables();
     let (_store, client) = (database.open().await, database.client().await);

@@ -6,6 +6,7 @@ use esker_coord_postgres::{Options, PostgresEngine};
 use crate::support::Database;
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs PostgreSQL"]
 async fn cx_08_a_store_that_is_opened_again_has_everything_that_was_written() {
     let database = Database::new();
     let store = database.open().await;
@@ -50,6 +51,7 @@ async fn cx_08_a_store_that_is_opened_again_has_everything_that_was_written() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs PostgreSQL"]
 async fn cx_09_many_processes_open_one_new_database_at_once() {
     let database = Database::new();
     let url = database.url();
@@ -71,6 +73,7 @@ async fn cx_09_many_processes_open_one_new_database_at_once() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs PostgreSQL"]
 async fn cx_02_stores_in_two_schemas_of_one_database_do_not_mix() {
     let database = Database::new();
     let one = database.open().await;
@@ -109,6 +112,7 @@ async fn cx_02_stores_in_two_schemas_of_one_database_do_not_mix() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs PostgreSQL"]
 async fn cq_08_deferred_indexes_are_built_while_the_store_works_and_unusable_ones_are_replaced() {
     let database = Database::new();
     let client = database.client().await;
@@ -128,6 +132,7 @@ async fn cq_08_deferred_indexes_are_built_while_the_store_works_and_unusable_one
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs PostgreSQL"]
 async fn cq_08_tables_with_frequent_changes_are_vacuumed_often() {
     let database = Database::new();
     database.open().await;
@@ -168,6 +173,7 @@ async fn cq_08_tables_with_frequent_changes_are_vacuumed_often() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs PostgreSQL"]
 async fn cx_09_a_role_that_may_not_create_schemas_can_open_an_existing_one() {
     let database = Database::new();
     database.open().await.close().await;
@@ -191,6 +197,7 @@ async fn cx_09_a_role_that_may_not_create_schemas_can_open_an_existing_one() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs PostgreSQL"]
 async fn cx_09_a_role_that_may_only_read_can_inspect() {
     let database = Database::new();
     let store = database.open_ready(Options::default()).await;

@@ -25,6 +25,7 @@ async fn first(client: &Client, sql: &str) -> Option<String> {
 }
 
 #[tokio::test]
+#[ignore = "needs PostgreSQL"]
 async fn cj_04_the_documented_statements_work_on_postgres() {
     let database = Database::with_tables();
     let store = database.open().await;
@@ -53,6 +54,7 @@ async fn cj_04_the_documented_statements_work_on_postgres() {
 }
 
 #[tokio::test]
+#[ignore = "needs PostgreSQL"]
 async fn cj_04_what_the_functions_refuse_changes_nothing() {
     let database = Database::with_tables();
     let store = database.open().await;
@@ -105,6 +107,7 @@ async fn cj_04_what_the_functions_refuse_changes_nothing() {
 }
 
 #[tokio::test]
+#[ignore = "needs PostgreSQL"]
 async fn cj_04_a_job_ends_with_the_transaction_of_another_program() {
     let database = Database::with_tables();
     let (store, client) = (database.open().await, database.client().await);
@@ -118,6 +121,7 @@ async fn cj_04_a_job_ends_with_the_transaction_of_another_program() {
 }
 
 #[tokio::test]
+#[ignore = "needs PostgreSQL"]
 async fn cj_04_real_numbers_are_accepted_and_seconds_are_rounded_up() {
     let database = Database::with_tables();
     database.open().await.close().await;
@@ -426,6 +430,7 @@ esker_coord_suite::esker_testing::rules! { esker_coord_suite, PlainSql,
 }
 
 #[tokio::test]
+#[ignore = "needs PostgreSQL"]
 async fn cj_04_another_program_gives_jobs_a_tenant_and_repeats_a_signal() {
     let database = Database::with_tables();
     let (store, client) = (database.open().await, database.client().await);

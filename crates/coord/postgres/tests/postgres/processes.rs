@@ -34,6 +34,7 @@ async fn work(store: &Store, n: i64) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs PostgreSQL"]
 async fn cq_03_killed_workers_lose_no_job_and_end_none_twice() {
     const JOBS: usize = 1000;
     const TEST: &str = "cq_03_killed_workers_lose_no_job_and_end_none_twice";
@@ -79,6 +80,7 @@ async fn cq_03_killed_workers_lose_no_job_and_end_none_twice() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs PostgreSQL"]
 async fn cs_04_killed_publishers_leave_no_gap_that_makes_a_reader_skip_events() {
     const TEST: &str = "cs_04_killed_publishers_leave_no_gap_that_makes_a_reader_skip_events";
     if let Some(store) = child().await {
@@ -139,6 +141,7 @@ async fn cs_04_killed_publishers_leave_no_gap_that_makes_a_reader_skip_events() 
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs PostgreSQL; slow"]
 async fn cs_04_many_readers_and_publishers_of_two_processes_skip_no_event() {
     const TEST: &str = "cs_04_many_readers_and_publishers_of_two_processes_skip_no_event";
     if let Some((url, number)) = processes::child() {
@@ -157,6 +160,7 @@ async fn cs_04_many_readers_and_publishers_of_two_processes_skip_no_event() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs PostgreSQL; slow"]
 async fn cd_02_another_leads_after_a_leaders_kill_and_each_boundary_fires_once() {
     const TEST: &str = "cd_02_another_leads_after_a_leaders_kill_and_each_boundary_fires_once";
     if let Some(store) = child().await {
@@ -195,6 +199,7 @@ async fn cd_02_another_leads_after_a_leaders_kill_and_each_boundary_fires_once()
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs PostgreSQL; slow"]
 async fn cq_12_limits_and_steps_hold_while_eight_workers_are_killed() {
     const TEST: &str = "cq_12_limits_and_steps_hold_while_eight_workers_are_killed";
     if let Some((url, number)) = processes::child() {

@@ -10,7 +10,7 @@ use std::{
 
 use esker_coord_api::{Clock, DeadPage, NewJob, Queue, QueueOptions, Start, last_error};
 use esker_coord_postgres::Options;
-use esker_testing::poll_while;
+use esker_testing::{poll_while, postgres::Server};
 use futures_util::future::join_all;
 use tokio_postgres::{
     Client,
@@ -83,6 +83,7 @@ async fn cost(client: &mut Client, sql: &str) -> (i64, i64) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs PostgreSQL; slow"]
 async fn cq_08_jobs_that_cannot_be_claimed_cost_a_claim_nothing() {
     let database = Database::new();
     let store = database.open_ready(Options::default()).await;
@@ -117,6 +118,7 @@ async fn cq_08_jobs_that_cannot_be_claimed_cost_a_claim_nothing() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs PostgreSQL; slow"]
 async fn cq_08_plans_that_were_made_for_empty_tables_stay_right_when_they_fill() {
     let database = Database::new();
     database.open_ready(Options::default()).await;
@@ -151,6 +153,7 @@ async fn cq_08_plans_that_were_made_for_empty_tables_stay_right_when_they_fill()
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs PostgreSQL"]
 async fn cq_08_expired_claims_cost_a_claim_the_same_at_any_number() {
     let database = Database::new();
     database.open_ready(Options::default()).await;
@@ -172,6 +175,7 @@ async fn cq_08_expired_claims_cost_a_claim_the_same_at_any_number() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs PostgreSQL; slow"]
 async fn ci_02_one_dead_job_of_many_is_redriven_at_its_own_cost() {
     let database = Database::new();
     let _store = database.open_ready(Options::default()).await;
@@ -194,8 +198,11 @@ async fn ci_02_one_dead_job_of_many_is_redriven_at_its_own_cost() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs PostgreSQL"]
 async fn cq_08_earlier_claims_cost_a_claim_nothing() {
-    let database = Database::new();
+    // On a shared server, another test's open transaction could hold back the vacuum.
+    let server = Server::start();
+    let database = Database::on(&server.admin());
     let store = database.open_ready(Options::default()).await;
     let client = database.client().await;
     // The server's own vacuum would hide the store's.
@@ -222,6 +229,7 @@ async fn cq_08_earlier_claims_cost_a_claim_nothing() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs PostgreSQL"]
 async fn cq_08_a_claim_that_finds_nothing_only_reads() {
     let database = Database::new();
     let store = database.open().await;
@@ -245,6 +253,7 @@ async fn cq_08_a_claim_that_finds_nothing_only_reads() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs PostgreSQL"]
 async fn cq_09_enqueues_claims_and_acks_that_wait_together_share_a_commit() {
     let database = Database::new();
     // An index that is still being built would wait for the transaction below, and that one for the index.
@@ -298,6 +307,7 @@ async fn cq_09_enqueues_claims_and_acks_that_wait_together_share_a_commit() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs PostgreSQL"]
 async fn cq_02_concurrent_claims_do_not_wait_for_each_other() {
     let database = Database::new();
     let store = database.open().await;
@@ -318,6 +328,7 @@ async fn cq_02_concurrent_claims_do_not_wait_for_each_other() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs PostgreSQL"]
 async fn cq_02_concurrent_claims_take_urgent_jobs_from_thousands_of_expired_claims() {
     let database = Database::new();
     let store = database.open().await;
@@ -340,6 +351,7 @@ async fn cq_02_concurrent_claims_take_urgent_jobs_from_thousands_of_expired_clai
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs PostgreSQL"]
 async fn cq_01_an_open_transaction_blocks_nobody_from_a_new_queue() {
     let database = Database::new();
     let store = database.open().await;
@@ -355,6 +367,7 @@ async fn cq_01_an_open_transaction_blocks_nobody_from_a_new_queue() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs PostgreSQL"]
 async fn cq_05_the_database_gives_dead_jobs_the_contracts_last_errors() {
     let database = Database::new();
     database.open().await;
@@ -367,6 +380,7 @@ async fn cq_05_the_database_gives_dead_jobs_the_contracts_last_errors() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs PostgreSQL"]
 async fn cq_05_a_worker_and_its_errors_may_be_any_text() {
     let database = Database::new();
     let store = database.open().await;
@@ -384,6 +398,7 @@ async fn cq_05_a_worker_and_its_errors_may_be_any_text() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs PostgreSQL"]
 async fn cq_08_an_idle_worker_is_not_woken_by_other_queues_and_sends_no_statement() {
     let database = Database::new();
     let (one, other) = (
@@ -409,6 +424,7 @@ async fn cq_08_an_idle_worker_is_not_woken_by_other_queues_and_sends_no_statemen
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs PostgreSQL"]
 async fn cq_02_a_database_with_serializable_isolation_fails_no_call() {
     let database = Database::new();
     let client = database.client().await;
@@ -453,6 +469,7 @@ async fn work(queue: &Queue, working: &AtomicUsize, done: &Mutex<BTreeSet<i64>>)
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs PostgreSQL"]
 async fn cq_02_lost_connections_strand_no_job() {
     const JOBS: usize = 200;
     let database = Database::new();

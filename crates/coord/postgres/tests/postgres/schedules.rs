@@ -49,6 +49,7 @@ async fn open(database: &Database, clock: &Clock) -> Store {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs PostgreSQL"]
 async fn cd_03_large_payloads_are_fired_schedule_by_schedule_oldest_first_and_none_twice() {
     const EACH: usize = 1 << 17;
     let database = Database::with_tables();
@@ -90,6 +91,7 @@ async fn add_many(client: &Client, schedules: &str, count: i64) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs PostgreSQL"]
 async fn cd_03_a_runner_fires_thousands_of_schedules_without_a_pause() {
     const SCHEDULES: i64 = 2500;
     let database = Database::with_tables();
@@ -120,6 +122,7 @@ async fn cd_03_a_runner_fires_thousands_of_schedules_without_a_pause() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs PostgreSQL"]
 async fn cj_13_schedules_in_unknown_time_zones_do_not_block_the_others() {
     // More than one transaction fires, and due before the others.
     let unknown = i64::try_from(MAX_FIRED).unwrap() + 10;

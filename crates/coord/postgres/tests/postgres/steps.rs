@@ -40,6 +40,7 @@ async fn save(store: &Store, claim: &Claim, step: &str, value: &'static str) -> 
 }
 
 #[tokio::test]
+#[ignore = "needs PostgreSQL"]
 async fn cp_08_concurrent_runs_share_their_statements() {
     let database = Database::with_tables();
     let store = database.open_ready(Options::default()).await;
@@ -71,6 +72,7 @@ async fn cp_08_concurrent_runs_share_their_statements() {
 }
 
 #[tokio::test]
+#[ignore = "needs PostgreSQL"]
 async fn cp_01_each_save_of_a_shared_statement_has_its_own_answer() {
     let database = Database::with_tables();
     let store = database.open_ready(Options::default()).await;
@@ -106,6 +108,7 @@ async fn cp_01_each_save_of_a_shared_statement_has_its_own_answer() {
 }
 
 #[tokio::test]
+#[ignore = "needs PostgreSQL"]
 async fn ct_06_a_held_step_delays_no_other_job_s() {
     for hold in [
         "SELECT FROM esker.jobs WHERE id = 1 FOR UPDATE",

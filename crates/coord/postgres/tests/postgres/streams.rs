@@ -59,6 +59,7 @@ async fn publish(store: Store, publisher: u64) -> u64 {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs PostgreSQL"]
 async fn cs_04_every_reader_sees_each_committed_event_once_in_offset_order() {
     let database = Database::with_tables();
     let stores = [database.open().await, database.open().await];
@@ -138,6 +139,7 @@ async fn cs_04_every_reader_sees_each_committed_event_once_in_offset_order() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs PostgreSQL"]
 async fn cs_04_a_transaction_that_publishes_at_its_commit_blocks_no_publisher() {
     let database = Database::with_tables();
     let store = database.open().await;
@@ -162,6 +164,7 @@ async fn cs_04_a_transaction_that_publishes_at_its_commit_blocks_no_publisher() 
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs PostgreSQL"]
 async fn cs_04_transactions_with_the_same_streams_in_another_order_do_not_deadlock() {
     let database = Database::with_tables();
     let store = database.open().await;
@@ -186,6 +189,7 @@ async fn cs_04_transactions_with_the_same_streams_in_another_order_do_not_deadlo
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs PostgreSQL"]
 async fn cs_01_publishes_that_wait_together_share_a_commit() {
     let database = Database::with_tables();
     let store = database.open_ready(Options::default()).await;
@@ -214,6 +218,7 @@ async fn cs_01_publishes_that_wait_together_share_a_commit() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs PostgreSQL"]
 async fn cs_01_a_failed_publish_does_not_fail_others_in_its_batch() {
     let database = Database::with_tables();
     let store = database.open_ready(Options::default()).await;

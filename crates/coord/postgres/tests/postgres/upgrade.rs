@@ -61,6 +61,7 @@ async fn open(database: &Database) -> Store {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs PostgreSQL"]
 async fn cx_09_tables_of_version_3_are_upgraded_with_their_rows() {
     let database = Database::new();
     let client = database.client().await;

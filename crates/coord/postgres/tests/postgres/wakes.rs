@@ -39,6 +39,7 @@ async fn plain_client(database: &Database) -> (Client, mpsc::UnboundedReceiver<N
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs PostgreSQL"]
 async fn cw_04_other_programs_listen_and_notify_by_the_name_of_the_channel() {
     let database = Database::new();
     let store = database.open_with(only_wakes()).await;
@@ -71,6 +72,7 @@ async fn cw_04_other_programs_listen_and_notify_by_the_name_of_the_channel() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs PostgreSQL"]
 async fn cw_04_a_channel_name_that_the_encoding_lacks_works_among_stores() {
     let database = Database::new();
     let client = database.client().await;
@@ -89,6 +91,7 @@ async fn cw_04_a_channel_name_that_the_encoding_lacks_works_among_stores() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs PostgreSQL"]
 async fn cw_05_a_commit_wakes_other_processes() {
     let database = Database::new();
     let (one, other) = (
@@ -116,6 +119,7 @@ async fn cw_05_a_commit_wakes_other_processes() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs PostgreSQL"]
 async fn cw_05_one_of_many_joined_enqueues_wakes_other_processes() {
     let database = Database::new();
     let (one, other) = (database.open().await, database.open_with(only_wakes()).await);
@@ -142,6 +146,7 @@ async fn cw_05_one_of_many_joined_enqueues_wakes_other_processes() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs PostgreSQL"]
 async fn cw_05_no_commit_waits_for_the_lock_of_notifications() {
     let server = Server::start();
     let database = Database::on(&server.admin());
@@ -206,6 +211,7 @@ async fn cw_05_no_commit_waits_for_the_lock_of_notifications() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs PostgreSQL"]
 async fn cq_07_a_heartbeat_wakes_listeners_only_if_the_claim_expires_sooner() {
     let database = Database::new();
     let store = database.open_with(only_wakes()).await;
@@ -227,6 +233,7 @@ async fn cq_07_a_heartbeat_wakes_listeners_only_if_the_claim_expires_sooner() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs PostgreSQL"]
 async fn cw_05_a_rollback_wakes_nobody() {
     let database = Database::new();
     let store = database.open_with(only_wakes()).await;
@@ -244,6 +251,7 @@ async fn cw_05_a_rollback_wakes_nobody() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs PostgreSQL"]
 async fn cw_06_wakes_within_one_process_need_no_notifications() {
     let (database, elsewhere) = (Database::new(), Database::new());
     // Notifications do not cross databases, so that this store receives none.
@@ -278,6 +286,7 @@ async fn cw_06_wakes_within_one_process_need_no_notifications() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs PostgreSQL"]
 async fn cw_05_a_lost_wake_costs_latency_and_is_counted() {
     let database = Database::new();
     let options = Options {
@@ -308,6 +317,7 @@ async fn cw_05_a_lost_wake_costs_latency_and_is_counted() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs PostgreSQL"]
 async fn cw_03_after_a_lost_listening_connection_listeners_read_again_and_wakes_arrive_again() {
     let database = Database::new();
     let (one, other) = (
@@ -351,6 +361,7 @@ async fn cw_03_after_a_lost_listening_connection_listeners_read_again_and_wakes_
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs PostgreSQL"]
 async fn cw_03_closing_ends_listeners() {
     let database = Database::new();
     let store = database.open().await;
@@ -375,6 +386,7 @@ async fn cw_03_closing_ends_listeners() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs PostgreSQL, PgBouncer"]
 async fn cw_08_behind_a_pooler_the_store_reports_that_it_polls_and_everything_works() {
     let database = Database::new();
     let pooler = Pooler::start(&database);

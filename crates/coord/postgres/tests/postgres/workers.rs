@@ -17,6 +17,7 @@ async fn ask(client: &Client, select: &str) -> Result<Option<String>, SqlState> 
 }
 
 #[tokio::test]
+#[ignore = "needs PostgreSQL"]
 async fn cj_22_a_worker_in_sql_obeys_the_rules_of_those_in_rust() {
     let database = Database::with_tables();
     let (store, client) = (
@@ -114,6 +115,7 @@ async fn cj_22_a_worker_in_sql_obeys_the_rules_of_those_in_rust() {
 }
 
 #[tokio::test]
+#[ignore = "needs PostgreSQL"]
 async fn cj_22_a_worker_in_sql_finds_its_channel_and_needs_read_committed() {
     let database = Database::with_tables();
     let (store, client) = (database.open().await, database.client().await);
@@ -136,6 +138,7 @@ async fn cj_22_a_worker_in_sql_finds_its_channel_and_needs_read_committed() {
 }
 
 #[tokio::test]
+#[ignore = "needs PostgreSQL"]
 async fn cw_05_the_handle_wakes_listeners_after_the_commit_of_a_transaction_that_it_watches() {
     let database = Database::with_tables();
     let (store, other) = (database.open().await, database.open().await);
@@ -160,6 +163,7 @@ async fn cw_05_the_handle_wakes_listeners_after_the_commit_of_a_transaction_that
 }
 
 #[tokio::test]
+#[ignore = "needs PostgreSQL"]
 async fn cp_06_jobs_that_are_gone_leave_no_steps_on_postgres() {
     let database = Database::with_tables();
     let store = database.open().await;

@@ -87,6 +87,7 @@ async fn cq_02_two_processes_share_a_queue_and_no_job() {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn cq_02_four_processes_share_a_queue_and_no_job() {
     each_job_goes_to_one_process("cq_02_four_processes_share_a_queue_and_no_job", 4).await;
 }
@@ -191,6 +192,7 @@ async fn cs_04_a_reader_misses_no_event_of_two_processes() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn cs_04_many_readers_miss_no_event_of_many_publishers_in_two_processes() {
     const TEST: &str = "cs_04_many_readers_miss_no_event_of_many_publishers_in_two_processes";
     if let Some((folder, number)) = child() {
@@ -321,6 +323,7 @@ async fn cd_02_after_a_leader_is_killed_another_leads_and_each_boundary_fires_on
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn cq_12_limits_and_steps_hold_while_eight_workers_are_killed() {
     const TEST: &str = "cq_12_limits_and_steps_hold_while_eight_workers_are_killed";
     if let Some((folder, number)) = child() {

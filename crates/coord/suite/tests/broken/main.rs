@@ -45,6 +45,7 @@ struct Faultless;
 impl Fault for Faultless {}
 
 #[test]
+#[ignore = "slow"]
 fn an_engine_without_a_fault_passes() {
     block_on(Box::pin(async {
         run_model::<Faulty<Faultless>>(sample(0..20), 60)
@@ -78,6 +79,7 @@ impl Fault for ForgottenToken {
 type Tokens = Arc<Mutex<Vec<(i64, i64)>>>;
 
 #[test]
+#[ignore = "slow"]
 fn a_claim_that_is_known_by_its_worker_alone_is_found() {
     found::<ForgottenToken>("held: the engine gives true, memory false");
     breaks!(
@@ -94,6 +96,7 @@ impl Fault for ForgottenError {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_retry_that_forgets_the_error_is_found() {
     found::<ForgottenError>("last_error: None");
     breaks!(ForgottenError, claims::cq_03_retry_puts_back_and_keeps_the_error);
@@ -107,6 +110,7 @@ impl Fault for ReleaseCounts {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_release_that_counts_is_found() {
     found::<ReleaseCounts>("Release");
     breaks!(ReleaseCounts, claims::cq_03_release_gives_the_attempt_back);
@@ -132,6 +136,7 @@ impl Fault for AdditiveHeartbeat {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_heartbeat_that_adds_is_found() {
     found::<AdditiveHeartbeat>("Heartbeat");
     breaks!(AdditiveHeartbeat, claims::cq_03_a_heartbeat_counts_from_now);
@@ -146,6 +151,7 @@ impl Fault for OrderById {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_batch_in_the_order_of_ids_is_found() {
     found::<OrderById>("claimed");
     breaks!(
@@ -166,6 +172,7 @@ impl Fault for CancelsAnywhere {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_cancel_of_another_queues_job_is_found() {
     found::<CancelsAnywhere>("cancelled: the engine gives true, memory false");
     breaks!(CancelsAnywhere, dying::cq_06_cancel_deletes_a_claimed_job_too);
@@ -179,6 +186,7 @@ impl Fault for SweepsNothing {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_sweep_that_does_nothing_is_found() {
     found::<SweepsNothing>("swept: the engine gives 0");
     breaks!(
@@ -195,6 +203,7 @@ impl Fault for NextIgnoresClaims {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_next_time_that_looks_at_what_is_ready_only_is_found() {
     found::<NextIgnoresClaims>("next ready: the engine gives None");
     breaks!(
@@ -214,6 +223,7 @@ impl Fault for InclusivePage {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_page_that_repeats_is_found() {
     found::<InclusivePage>("dead: ");
     breaks!(InclusivePage, dying::ci_02_dead_jobs_are_listed_in_pages_by_id);
@@ -229,6 +239,7 @@ impl Fault for RewindingOffsets {
 }
 
 #[test]
+#[ignore = "slow"]
 fn an_offset_that_goes_back_is_found() {
     found::<RewindingOffsets>("SaveOffset");
     breaks!(RewindingOffsets, streams::cs_06_saved_offsets_only_grow);
@@ -245,6 +256,7 @@ impl Fault for InclusiveRead {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_read_that_repeats_is_found() {
     found::<InclusiveRead>("events: the engine gives");
     breaks!(
@@ -261,6 +273,7 @@ impl Fault for ShortTrim {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_trim_that_stops_short_is_found() {
     found::<ShortTrim>("trimmed");
     breaks!(ShortTrim, streams::cs_08_trimming_keeps_offsets);
@@ -274,6 +287,7 @@ impl Fault for LostKeys {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_lost_key_is_found() {
     found::<LostKeys>("key: None");
     breaks!(LostKeys, streams::cs_01_a_key_is_carried_and_orders_nothing);
@@ -292,6 +306,7 @@ impl Fault for ExpiryFromNow {
 }
 
 #[test]
+#[ignore = "slow"]
 fn an_expiry_that_counts_from_the_enqueue_is_found() {
     found::<ExpiryFromNow>("expires ");
     breaks!(ExpiryFromNow, queues::cq_01_a_delay_longer_than_the_expiry_works);
@@ -309,6 +324,7 @@ impl Fault for ExtendingLock {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_lock_that_is_extended_by_trying_is_found() {
     found::<ExtendingLock>("TryLock");
     breaks!(
@@ -326,6 +342,7 @@ impl Fault for ResetSchedule {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_schedule_that_begins_anew_unchanged_is_found() {
     found::<ResetSchedule>("Schedule {");
     breaks!(
@@ -356,6 +373,7 @@ impl Fault for UnfencedFiring {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_firing_without_the_lock_is_found() {
     found::<UnfencedFiring>("fired: the engine gives Some");
     breaks!(UnfencedFiring, schedules::cd_02_a_lost_lock_fires_nothing);
@@ -367,6 +385,7 @@ impl Fault for LeakyTransaction {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_transaction_that_writes_before_its_commit_is_found() {
     found::<LeakyTransaction>("Transaction {");
     breaks!(LeakyTransaction, wakes::cw_01_a_rollback_wakes_no_listener);
@@ -390,6 +409,7 @@ impl Fault for Forgetful {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_store_that_forgets_at_its_end_is_found() {
     found::<Forgetful>("Reopen");
     breaks!(Forgetful, basics::cx_08_answered_writes_survive_reopening);

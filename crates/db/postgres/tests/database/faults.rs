@@ -16,6 +16,7 @@ async fn insert(transaction: &mut HeldTransaction, text: &str) -> Result<(), Err
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs PostgreSQL"]
 async fn cx_07_a_server_that_is_not_there_did_nothing() {
     let nowhere = "postgres://postgres@127.0.0.1:1/none";
     let error = Database::open(nowhere, Options::default(), &[NOTES])
@@ -27,6 +28,7 @@ async fn cx_07_a_server_that_is_not_there_did_nothing() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs PostgreSQL"]
 async fn cx_07_an_operation_out_of_time_is_cancelled_on_the_server() {
     let database = postgres::Database::new();
     let options = Options {
@@ -53,6 +55,7 @@ async fn cx_07_an_operation_out_of_time_is_cancelled_on_the_server() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs PostgreSQL"]
 async fn cx_07_only_a_lost_commit_may_have_been_done() {
     let database = postgres::Database::new();
     let wire = Wire::to(&database.url());
@@ -82,6 +85,7 @@ async fn cx_07_only_a_lost_commit_may_have_been_done() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs PostgreSQL"]
 async fn ct_02_a_transaction_with_a_failed_statement_never_seems_to_commit() {
     let database = postgres::Database::new();
     let handle = open(&database, Options::default()).await;
@@ -111,6 +115,7 @@ async fn ct_02_a_transaction_with_a_failed_statement_never_seems_to_commit() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs PostgreSQL"]
 async fn ct_03_a_dropped_transaction_returns_its_connection_rolled_back() {
     let database = postgres::Database::new();
     let options = Options {

@@ -34,6 +34,7 @@ async fn waits(database: &postgres::Database, count: usize) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs PostgreSQL"]
 async fn ct_05_an_idle_transaction_is_rolled_back_and_its_next_call_fails() {
     let database = postgres::Database::new();
     let options = Options {
@@ -66,6 +67,7 @@ async fn ct_05_an_idle_transaction_is_rolled_back_and_its_next_call_fails() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs PostgreSQL"]
 async fn ct_06_work_that_waits_for_a_transaction_leaves_connections_to_others() {
     let database = postgres::Database::new();
     let options = Options {
@@ -104,6 +106,7 @@ async fn ct_06_work_that_waits_for_a_transaction_leaves_connections_to_others() 
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs PostgreSQL"]
 async fn ct_03_a_rollback_is_done_when_it_resolves() {
     let database = postgres::Database::new();
     let handle = open(&database, Options::default()).await;

@@ -13,6 +13,7 @@ fn channel(name: &str) -> Channel {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs PostgreSQL"]
 async fn cw_01_a_notification_with_any_payload_arrives() {
     let database = postgres::Database::new();
     let handles = [
@@ -57,6 +58,7 @@ async fn arrives(handle: &Database, news: &mut WakeReceiver) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs PostgreSQL"]
 async fn cw_08_a_listening_connection_that_does_not_answer_is_replaced() {
     let database = postgres::Database::new();
     let wire = Wire::to(&database.url());
@@ -70,6 +72,7 @@ async fn cw_08_a_listening_connection_that_does_not_answer_is_replaced() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs PostgreSQL"]
 async fn cw_08_the_next_connection_listens_to_channels_requested_before_the_loss() {
     let database = postgres::Database::new();
     let wire = Wire::to(&database.url());
@@ -82,6 +85,7 @@ async fn cw_08_the_next_connection_listens_to_channels_requested_before_the_loss
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs PostgreSQL"]
 async fn cw_08_an_attempt_to_connect_that_hangs_is_given_up() {
     let database = postgres::Database::new();
     let wire = Wire::to(&database.url());
@@ -101,6 +105,7 @@ async fn cw_08_an_attempt_to_connect_that_hangs_is_given_up() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs PostgreSQL"]
 async fn cw_08_opening_gives_up_if_nothing_answers() {
     let database = postgres::Database::new();
     open(&database, Options::default()).await.close().await;
@@ -141,6 +146,7 @@ async fn cw_08_opening_gives_up_if_nothing_answers() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs PostgreSQL"]
 async fn cw_01_channels_without_listeners_are_forgotten() {
     let database = postgres::Database::new();
     let options = Options {
@@ -157,6 +163,7 @@ async fn cw_01_channels_without_listeners_are_forgotten() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs PostgreSQL"]
 async fn cw_05_a_transaction_wakes_other_processes_with_its_commit_and_never_without() {
     let database = postgres::Database::new();
     let (one, other) = (

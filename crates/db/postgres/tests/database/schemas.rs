@@ -39,6 +39,7 @@ async fn versions(database: &postgres::Database) -> Vec<(String, i32)> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs PostgreSQL"]
 async fn cx_09_each_component_has_a_version_and_is_upgraded_with_its_rows() {
     let database = postgres::Database::new();
     let handle = open(&database, Options::default()).await;
@@ -64,6 +65,7 @@ async fn cx_09_each_component_has_a_version_and_is_upgraded_with_its_rows() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs PostgreSQL"]
 async fn cx_09_a_schema_that_is_newer_is_refused() {
     let database = postgres::Database::new();
     open(&database, Options::default()).await.close().await;
@@ -84,6 +86,7 @@ async fn cx_09_a_schema_that_is_newer_is_refused() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs PostgreSQL"]
 async fn cx_09_a_failed_upgrade_changes_nothing() {
     let database = postgres::Database::new();
     open(&database, Options::default()).await.close().await;
@@ -108,6 +111,7 @@ async fn cx_09_a_failed_upgrade_changes_nothing() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs PostgreSQL"]
 async fn cx_09_a_schema_with_tables_of_another_program_is_refused_and_left_alone() {
     let database = postgres::Database::new();
     let client = database.client().await;
@@ -137,6 +141,7 @@ async fn cx_09_a_schema_with_tables_of_another_program_is_refused_and_left_alone
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs PostgreSQL"]
 async fn cx_09_an_upgrade_runs_again_after_a_conflict() {
     let database = postgres::Database::new();
     let client = database.client().await;
@@ -157,6 +162,7 @@ async fn cx_09_an_upgrade_runs_again_after_a_conflict() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs PostgreSQL"]
 async fn cx_09_an_upgrade_may_take_longer_than_an_operation_but_waits_no_longer_for_a_lock() {
     let database = postgres::Database::new();
     open(&database, Options::default()).await.close().await;
@@ -180,6 +186,7 @@ async fn cx_09_an_upgrade_may_take_longer_than_an_operation_but_waits_no_longer_
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs PostgreSQL"]
 async fn cx_02_a_missing_schema_is_created_only_if_that_is_allowed() {
     let database = postgres::Database::new();
     let existing = || Options {
@@ -199,6 +206,7 @@ async fn cx_02_a_missing_schema_is_created_only_if_that_is_allowed() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs PostgreSQL"]
 async fn cx_09_new_tables_are_created_together_with_all_their_indexes() {
     let database = postgres::Database::new();
     let _handle = Database::open(&database.url(), Options::default(), &[NEXT])
@@ -210,6 +218,7 @@ async fn cx_09_new_tables_are_created_together_with_all_their_indexes() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs PostgreSQL"]
 async fn db_28_the_program_before_an_additive_upgrade_keeps_running_and_can_start_again() {
     const ADDS: &str = "-- additive\nALTER TABLE {schema}.notes ADD stars int";
     let database = postgres::Database::new();

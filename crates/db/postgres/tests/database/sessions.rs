@@ -24,6 +24,7 @@ async fn kept_after_reads(url: &str) -> i64 {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs PostgreSQL, PgBouncer"]
 async fn cw_08_the_server_keeps_repeated_statements_unless_a_pooler_is_in_between() {
     let database = postgres::Database::new();
     assert!(kept_after_reads(&database.url()).await > 0);
@@ -32,6 +33,7 @@ async fn cw_08_the_server_keeps_repeated_statements_unless_a_pooler_is_in_betwee
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs PostgreSQL, PgBouncer"]
 async fn cw_08_the_planner_settings_of_a_read_reach_no_other_work() {
     const SETTINGS: &str = "SELECT md5(string_agg(setting, ' ' ORDER BY name)) FROM pg_settings \
         WHERE category LIKE 'Query Tuning%' OR category LIKE 'Resource Usage%'";

@@ -32,6 +32,7 @@ fn text(rows: Result<Vec<Row>, Error>) -> String {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs PostgreSQL, PgBouncer"]
 async fn db_15_shorter_timeouts_are_raised_unless_the_url_sets_them() {
     let database = database_with(&[("statement_timeout", "40001"), ("lock_timeout", "39999")]).await;
     let pooler = Pooler::start(&database);
@@ -57,6 +58,7 @@ async fn db_15_shorter_timeouts_are_raised_unless_the_url_sets_them() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs PostgreSQL"]
 async fn db_15_upgrades_and_maintenance_have_no_statement_timeout() {
     // Each build of the index calls the function.
     const UNLIMITED: Schema = Schema {
@@ -76,6 +78,7 @@ async fn db_15_upgrades_and_maintenance_have_no_statement_timeout() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs PostgreSQL, PgBouncer"]
 async fn db_15_calls_and_idle_sessions_outlast_the_timeouts_of_the_database() {
     let names = ["statement_timeout", "transaction_timeout", "idle_session_timeout"];
     let database = database_with(&names.map(|name| (name, "3s"))).await;
@@ -97,6 +100,7 @@ async fn db_15_calls_and_idle_sessions_outlast_the_timeouts_of_the_database() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs PostgreSQL"]
 async fn db_16_writes_resume_after_a_read_only_period_of_the_database() {
     let database = postgres::Database::new();
     open(&database, Options::default()).await.close().await;

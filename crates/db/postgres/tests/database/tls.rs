@@ -14,6 +14,7 @@ async fn open(url: &str, parameters: &str) -> Result<(), Error> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs PostgreSQL"]
 async fn cx_02_sslmode_checks_the_server_as_libpq_does() {
     let authority = Authority::generate();
     let (certificate, key) = authority.issue(&["localhost"]);
@@ -68,6 +69,7 @@ async fn cx_02_sslmode_checks_the_server_as_libpq_does() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs PostgreSQL"]
 async fn cx_02_a_server_without_tls_is_refused_if_the_url_requires_tls() {
     let database = postgres::Database::new();
     assert!(open(&database.url(), "sslmode=prefer").await.is_ok());

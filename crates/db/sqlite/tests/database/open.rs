@@ -244,6 +244,7 @@ async fn cx_08_a_store_behind_links_flushes_the_log_of_the_real_file() {
 /// Python has the file open, so a breaking upgrade is refused where the system shows that.
 #[cfg(target_os = "linux")]
 #[tokio::test]
+#[ignore = "needs Python"]
 async fn db_28_the_program_before_an_additive_upgrade_keeps_running_and_can_start_again() {
     use std::{
         io::Read as _,

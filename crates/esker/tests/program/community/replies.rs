@@ -49,6 +49,7 @@ async fn relay_119_a_sync_holds_the_replies_of_a_missing_room_until_it_moves_in(
 }
 
 #[test]
+#[ignore = "needs PostgreSQL"]
 fn relay_159_a_reply_stays_held_in_an_import_a_copy_a_merge_and_a_restore() {
     let folder = community("");
     let missing = sign(1, 11, &["h pond"]);

@@ -69,6 +69,7 @@ fn backup_stays_as_it_is(folder: &Folder) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn db_30_reading_never_changes_a_backup_of_an_older_release() {
     for release in ["0cfab71", "084b191"] {
         backup_stays_as_it_is(&released(release));

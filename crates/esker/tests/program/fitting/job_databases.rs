@@ -92,6 +92,7 @@ async fn relay_150_a_job_database_gets_no_tables() {
 }
 
 #[tokio::test]
+#[ignore = "needs PostgreSQL; slow"]
 async fn relay_150_a_job_database_gets_no_tables_on_postgres() {
     let database = Database::new();
     let client = database.client().await;
@@ -140,6 +141,7 @@ fn relay_150_a_job_database_is_compacted_and_checked() {
 }
 
 #[tokio::test]
+#[ignore = "needs PostgreSQL"]
 async fn relay_150_an_outdated_job_database_is_not_taken_for_an_empty_one_on_postgres() {
     let database = database_of("7176708").await;
     let folder = Folder::new();
@@ -157,6 +159,7 @@ async fn relay_150_an_outdated_job_database_is_not_taken_for_an_empty_one_on_pos
 }
 
 #[test]
+#[ignore = "needs PostgreSQL"]
 fn relay_150_a_job_database_is_not_copied_into_itself_by_another_url_on_postgres() {
     let database = Database::new();
     let url = database.url();

@@ -53,6 +53,7 @@ fn relay_151_a_private_relay_shares_no_port_with_an_unconfigured_one() {
 }
 
 #[test]
+#[ignore = "needs PostgreSQL"]
 fn relay_151_a_private_relay_shares_no_port_with_an_unconfigured_one_on_postgres() {
     private_and_unconfigured_do_not_mix(&Folder::new(), &Database::new().url());
 }

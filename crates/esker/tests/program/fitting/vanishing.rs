@@ -48,6 +48,7 @@ fn assert_blocked(folder: &Folder, store: &str) {
 }
 
 #[test]
+#[ignore = "needs PostgreSQL"]
 fn relay_152_a_copy_without_the_url_keeps_blocking_on_postgres_and_back() {
     let database = Database::new();
     let folder = with_files();

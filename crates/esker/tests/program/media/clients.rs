@@ -22,12 +22,14 @@ fn scripted(more: &str) -> Folder {
 }
 
 #[test]
+#[ignore = "needs Node"]
 fn relay_140_libraries_upload_list_read_and_delete() {
     let folder = scripted("policy.readers = 'allowed'");
     run("blossom.mjs", &[Relay::start(&folder, &[]).address()]);
 }
 
 #[test]
+#[ignore = "needs Node, Chromium"]
 fn relay_149_in_a_browser_no_file_runs_a_script_and_an_operator_removes_a_reported_one() {
     let folder = scripted("");
     run("files.mjs", &[Relay::start(&folder, &[]).address()]);

@@ -472,6 +472,7 @@ async fn run(seed: u64, database: Option<Database>) {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn relay_168_recoveries_agree_with_the_model_on_sqlite() {
     for seed in seeds(scaled(0..2, 0..6)) {
         Box::pin(run(seed, None)).await;
@@ -479,6 +480,7 @@ async fn relay_168_recoveries_agree_with_the_model_on_sqlite() {
 }
 
 #[tokio::test]
+#[ignore = "needs PostgreSQL"]
 async fn relay_168_recoveries_agree_with_the_model_on_postgres() {
     for seed in seeds(scaled(102..103, 102..105)) {
         Box::pin(run(seed, Some(Database::new()))).await;

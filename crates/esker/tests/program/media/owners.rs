@@ -4,19 +4,20 @@ use super::{ANN, PICTURE, serve, upload};
 use crate::package::{Machine, SERVICE};
 
 /// A machine with `backup.db` in root's folder, which has two files.
-fn with_backup() -> Option<Machine> {
-    let machine = Machine::new()?;
+fn with_backup() -> Machine {
+    let machine = Machine::new();
     let (folder, relay) = serve("");
     upload(&relay, ANN, PICTURE);
     upload(&relay, ANN, b"another");
     folder.ok(&["backup", machine.0.path("home/backup.db").to_str().unwrap()]);
     machine.sh("chmod -R go= backup.db*");
-    Some(machine)
+    machine
 }
 
 #[test]
+#[ignore = "needs root"]
 fn relay_147_restored_and_copied_files_belong_to_the_service_whoever_has_the_backup() {
-    let Some(machine) = with_backup() else { return };
+    let machine = with_backup();
     // A hard link needs one mount.
     machine.sh("mv backup.db* /var/lib");
     for (user, links) in [(0, 1), (7, 1), (SERVICE, 2)] {
@@ -36,8 +37,9 @@ fn relay_147_restored_and_copied_files_belong_to_the_service_whoever_has_the_bac
 }
 
 #[test]
+#[ignore = "needs root"]
 fn relay_147_a_merge_leaves_512_mib_free_and_a_full_disk_keeps_no_partial_file() {
-    let Some(machine) = with_backup() else { return };
+    let machine = with_backup();
     machine.sh("esker restore backup.db");
     for (option, size, expected) in [
         ("--merge", "512m", "1 0\n"),
@@ -54,8 +56,9 @@ fn relay_147_a_merge_leaves_512_mib_free_and_a_full_disk_keeps_no_partial_file()
 }
 
 #[test]
+#[ignore = "needs root"]
 fn relay_148_files_that_the_service_cannot_read_are_reported_once_with_a_remedy() {
-    let Some(machine) = with_backup() else { return };
+    let machine = with_backup();
     let remedy = format!("chown -R {SERVICE}:{SERVICE} /var/lib/media/");
     machine
         .0

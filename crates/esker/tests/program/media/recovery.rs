@@ -71,6 +71,7 @@ fn relay_147_a_restore_replaces_damaged_bytes_and_takes_none_from_a_backup() {
 }
 
 #[test]
+#[ignore = "needs PostgreSQL"]
 fn relay_147_on_postgres_a_check_and_a_merge_need_the_folder() {
     let ((folder, relay), database) = (serve(""), Database::new());
     let url = database.url();

@@ -43,6 +43,7 @@ fn last_change(folder: &Folder) -> String {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn relay_143_a_kill_leaves_nothing_readable_and_the_bytes_go_later() {
     let (folder, relay) = serve("");
     let bytes = noise(1 << 20);
@@ -195,6 +196,7 @@ async fn relay_147_the_relays_own_backups_have_the_files_and_lose_them_with_age(
 }
 
 #[tokio::test]
+#[ignore = "needs PostgreSQL"]
 async fn relay_147_files_move_with_a_copy() {
     let ((folder, relay), database) = (serve(""), Database::new());
     let url = database.url();
@@ -246,6 +248,7 @@ async fn relay_147_files_move_with_a_copy() {
 }
 
 #[tokio::test]
+#[ignore = "needs PostgreSQL"]
 async fn relay_147_a_lost_folder_is_reported_before_any_client_asks() {
     let (folder, relay) = serve("");
     upload(&relay, ANN, PICTURE);

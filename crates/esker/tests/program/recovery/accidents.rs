@@ -164,6 +164,7 @@ async fn relay_163_a_merge_names_the_members_of_a_missing_room_and_a_restore_mak
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn relay_163_later_members_are_named_and_a_flag_carries_over_those_who_were_not_removed() {
     let folder = folder(COMMUNITY);
     let relay = Relay::start(&folder, &[]);
@@ -305,6 +306,7 @@ async fn relay_166_a_merge_brings_back_the_lists_notices_and_codes_of_rooms() {
 }
 
 #[test]
+#[ignore = "needs PostgreSQL"]
 fn relay_167_a_dry_run_reports_the_result_and_changes_nothing() {
     let database = Database::new();
     let source = folder("search.enabled = false");
@@ -336,6 +338,7 @@ fn relay_167_a_dry_run_reports_the_result_and_changes_nothing() {
 }
 
 #[test]
+#[ignore = "needs PostgreSQL"]
 fn relay_167_a_dry_run_on_postgres_says_that_offsets_may_jump() {
     let database = Database::new();
     for (store, may_jump) in [("esker.db", false), (database.url().as_str(), true)] {

@@ -104,6 +104,7 @@ async fn relay_106_a_new_store_keeps_the_backups_of_a_lost_one_and_warns() {
 }
 
 #[tokio::test]
+#[ignore = "needs PostgreSQL"]
 async fn relay_106_a_backup_that_cannot_be_made_is_reported() {
     let folder = folder(&format!("{OFTEN}folder = 'esker.toml/backups'"));
     let relay = Relay::start(&folder, &[]);

@@ -17,6 +17,7 @@ use super::{COMMUNITY, ask, damage, folder, health, ids, ids_in, key, notes, off
 use crate::support::{Client, Folder, Relay, lines, note, until};
 
 #[tokio::test]
+#[ignore = "needs PostgreSQL; slow"]
 async fn store_k12_a_damaged_event_is_skipped_by_every_reader_and_set_aside_with_what_it_blocks() {
     let database = Database::new();
     for store in ["esker.db", &database.url()] {
@@ -141,6 +142,7 @@ fn pages_of(file: &[u8], root: usize) -> Vec<(usize, bool)> {
 }
 
 #[test]
+#[ignore = "slow"]
 fn store_k12_an_export_saves_nearly_all_events_whichever_page_is_lost() {
     let folder = folder("search.enabled = false");
     let events: Vec<_> = (0..600)
@@ -212,6 +214,7 @@ fn store_k12_an_export_saves_nearly_all_events_whichever_page_is_lost() {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn relay_101_a_missing_or_misplaced_record_of_the_settings_closes_the_relay() {
     let lost = |record| format!("DELETE FROM esker_stream_events WHERE stream_and_offset & 255 = {record}");
     let moved = |by| {
@@ -344,6 +347,7 @@ async fn with_every_feature() -> (Folder, Vec<Event>) {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn relay_101_no_misplaced_row_of_the_events_keeps_a_command_reading_the_rooms() {
     let (folder, _) = with_every_feature().await;
     let pristine = folder.read("esker.db");

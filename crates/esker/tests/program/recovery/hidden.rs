@@ -148,6 +148,7 @@ async fn relay_172_events_without_their_room_are_listed_until_adopted_or_deleted
 }
 
 #[tokio::test]
+#[ignore = "needs PostgreSQL; slow"]
 async fn relay_172_events_without_their_room_are_listed_until_adopted_or_deleted_on_postgres() {
     let database = Database::new();
     adopt_orphans(&database.url()).await;

@@ -10,6 +10,7 @@ use crate::support::{Relay, until};
 const PAGE: &str = include_str!("../../../../../docs/relay/recovery.md");
 
 #[tokio::test]
+#[ignore = "needs PostgreSQL"]
 async fn relay_110_the_commands_of_the_page_on_recovery_work() {
     let (server, program) = (Server::start(), Path::new(env!("CARGO_BIN_EXE_esker")));
     let path = format!(

@@ -138,11 +138,13 @@ async fn db_22_a_power_cut_at_any_flush_loses_nothing_that_was_promised() {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn db_22_with_normal_durability_a_power_cut_loses_events() {
     assert_ne!(losses("normal", "cut", "wal", 3).await, [""; 0]);
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn db_21_after_a_failed_flush_of_the_log_the_relay_exits_and_nothing_is_lost() {
     assert_eq!(losses("full", "fail", "wal", 9).await, [""; 0]);
 }

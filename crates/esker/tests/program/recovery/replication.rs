@@ -9,6 +9,7 @@ use super::{ask, folder, health, notes, offer};
 use crate::support::{Client, Relay, Running, lines, until, wait_for_line};
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs PostgreSQL"]
 async fn db_27_a_repetition_is_not_acknowledged_before_the_standby_has_the_first() {
     let primary = Server::start();
     let standby = primary.standby();
@@ -55,6 +56,7 @@ async fn db_27_a_repetition_is_not_acknowledged_before_the_standby_has_the_first
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs PostgreSQL; slow"]
 async fn store_k11_a_replica_that_is_promoted_beside_its_primary_is_left_out() {
     let primary = Server::start();
     let folder = folder(&format!("store = '{}'\nsearch.enabled = false", primary.admin()));

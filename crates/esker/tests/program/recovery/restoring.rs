@@ -154,6 +154,7 @@ async fn relay_104_a_restore_keeps_later_decisions_and_names_what_is_lost() {
 }
 
 #[tokio::test]
+#[ignore = "needs PostgreSQL; slow"]
 async fn relay_104_a_restore_in_place_carries_decisions_over_from_the_previous_database() {
     let (previous, restored) = (Database::new(), Database::new());
     let folder = folder(&format!("store = '{}'\n{COMMUNITY}", previous.url()));
@@ -428,6 +429,7 @@ async fn relay_108_a_new_secret_ends_the_sessions_and_the_links_of_a_backup() {
 }
 
 #[tokio::test]
+#[ignore = "needs PostgreSQL; slow"]
 async fn relay_108_a_new_key_signs_the_lists_again_and_outlasts_a_restore() {
     let database = Database::new();
     for store in ["esker.db", &database.url()] {
@@ -502,7 +504,7 @@ fn relay_109_an_export_that_fails_leaves_the_older_one_and_no_other_file() {
     let before = names(&folder.path(""));
     // A limit on the size of files stands in for a full disk.
     let limited = format!(
-        "trap '' XFSZ; ulimit -f 600; exec {} export --overwrite out.jsonl",
+        "trap '' XFSZ; ulimit -f 600; exec '{}' export --overwrite out.jsonl",
         env!("CARGO_BIN_EXE_esker")
     );
     let failed = Command::new("sh")

@@ -294,8 +294,9 @@ async fn cross(way: Way, is_running: bool) {
 }
 
 macro_rules! cells {
-    ($(fn $name:ident: $way:ident, $is_running:literal;)*) => {$(
+    ($($(#[$mark:meta])? fn $name:ident: $way:ident, $is_running:literal;)*) => {$(
         #[tokio::test(flavor = "multi_thread")]
+        $(#[$mark])?
         async fn $name() {
             Box::pin(cross(Way::$way, $is_running)).await;
         }
@@ -304,20 +305,35 @@ macro_rules! cells {
 
 cells! {
     fn relay_104_every_reader_goes_on_after_a_restore: Restore, false;
+    #[ignore = "slow"]
     fn db_23_every_reader_goes_on_after_a_backup_is_copied_back: Copy, false;
     fn db_24_every_reader_goes_on_after_a_backup_is_copied_over_a_running_relay: Copy, true;
+    #[ignore = "slow"]
     fn db_23_every_reader_goes_on_after_vacuum_into: VacuumInto, false;
+    #[ignore = "slow"]
     fn db_24_every_reader_goes_on_after_vacuum_into_under_a_running_relay: VacuumInto, true;
+    #[ignore = "slow"]
     fn db_23_every_reader_goes_on_after_the_backup_api: BackupApi, false;
+    #[ignore = "slow"]
     fn db_24_every_reader_goes_on_after_the_backup_api_under_a_running_relay: BackupApi, true;
+    #[ignore = "slow"]
     fn db_23_every_reader_goes_on_after_a_power_cut_has_lost_commits: PowerCut, false;
+    #[ignore = "slow"]
     fn relay_104_every_reader_goes_on_after_a_folder_is_restored_in_place: Folder, false;
+    #[ignore = "needs PostgreSQL"]
     fn db_12_every_reader_goes_on_after_a_dump: Dump, false;
+    #[ignore = "needs PostgreSQL; slow"]
     fn db_12_every_reader_goes_on_after_a_dump_under_a_running_relay: Dump, true;
+    #[ignore = "needs PostgreSQL; slow"]
     fn db_12_every_reader_goes_on_after_point_in_time_recovery: PointInTime, false;
+    #[ignore = "needs PostgreSQL; slow"]
     fn db_12_every_reader_goes_on_after_point_in_time_recovery_under_a_running_relay: PointInTime, true;
+    #[ignore = "needs PostgreSQL; slow"]
     fn db_12_every_reader_goes_on_after_a_promotion: Promotion, false;
+    #[ignore = "needs PostgreSQL; slow"]
     fn db_12_every_reader_goes_on_after_a_promotion_under_a_running_relay: Promotion, true;
+    #[ignore = "needs PostgreSQL; slow"]
     fn relay_104_every_reader_goes_on_after_a_disk_snapshot_is_restored_in_place: DiskSnapshot, false;
+    #[ignore = "needs PostgreSQL; slow"]
     fn db_12_every_reader_goes_on_after_a_disk_snapshot_under_a_running_relay: DiskSnapshot, true;
 }

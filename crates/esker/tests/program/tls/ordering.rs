@@ -157,6 +157,7 @@ fn hurry(folder: &Folder) {
 }
 
 #[tokio::test]
+#[ignore = "needs PostgreSQL, Pebble; slow"]
 async fn relay_132_two_nodes_make_one_order_and_subscriptions_outlive_three_renewals() {
     let (pebble, database) = (Pebble::start(scaled(10, 60)).await, Database::new());
     let folder = pebble.configure(&format!("store = '{}'\nsearch.enabled = false", database.url()));
@@ -194,6 +195,7 @@ async fn relay_132_two_nodes_make_one_order_and_subscriptions_outlive_three_rene
 }
 
 #[tokio::test]
+#[ignore = "needs Pebble"]
 async fn relay_132_a_restart_needs_no_authority_and_a_failed_renewal_keeps_the_certificate() {
     let mut pebble = Pebble::start(86_400).await;
     let folder = pebble.configure("");
@@ -228,6 +230,7 @@ async fn relay_132_a_restart_needs_no_authority_and_a_failed_renewal_keeps_the_c
 }
 
 #[tokio::test]
+#[ignore = "needs Node, Pebble; slow"]
 async fn relay_133_a_busy_authority_is_asked_again_when_it_says() {
     let pebble = Pebble::start(86_400).await.scripted("busy").await;
     let folder = pebble.configure("");
@@ -245,6 +248,7 @@ async fn relay_133_a_busy_authority_is_asked_again_when_it_says() {
 }
 
 #[tokio::test]
+#[ignore = "needs Node, Pebble"]
 async fn relay_133_the_authority_can_ask_for_an_early_renewal() {
     let pebble = Pebble::start(86_400).await.scripted("renews").await;
     let folder = pebble.configure("");

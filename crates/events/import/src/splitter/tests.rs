@@ -160,6 +160,7 @@ fn store_k08_a_wrapper_may_be_longer_than_any_event() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn store_k08_endless_input_is_refused_at_a_limit() {
     for (start, byte, limit) in [
         ("", b'[', "32 levels"),

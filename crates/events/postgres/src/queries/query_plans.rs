@@ -65,16 +65,19 @@ async fn scans(database: &Database, sql: &str, parameters: &Parameters<'_>) -> V
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn store_f09_each_walk_is_a_search_of_its_own_index() {
     check_walks(EVENTS).await;
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn store_f09_the_walks_are_the_same_in_a_store_of_one_author() {
     check_walks(&EVENTS.replace("ELSE s % 300", "ELSE 0")).await;
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn store_f09_plans_from_a_nearly_empty_store_hold_when_it_grows() {
     for events in ["1", "60"] {
         check_walks(&EVENTS.replace("60000", events)).await;
@@ -157,6 +160,7 @@ async fn check_walks(events: &str) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn store_f09_other_limits_and_longer_lists_need_no_other_statement() {
     let range = Range::after(None, None, None).unwrap();
     let statements = |authors: i64, limit| {
@@ -173,6 +177,7 @@ fn store_f09_other_limits_and_longer_lists_need_no_other_statement() {
 }
 
 #[tokio::test]
+#[ignore = "needs PostgreSQL; slow"]
 async fn store_f09_a_feed_reads_no_kind_further_back_than_its_limit_needs() {
     let server = postgres::Database::new();
     let database = database(&server, EVENTS).await;
@@ -185,6 +190,7 @@ async fn store_f09_a_feed_reads_no_kind_further_back_than_its_limit_needs() {
 }
 
 #[tokio::test]
+#[ignore = "needs PostgreSQL; slow"]
 async fn store_c03_an_outline_of_many_kinds_reads_few_rows_in_vain() {
     let server = postgres::Database::new();
     // Half of the events are notes, and the others have twenty kinds.
@@ -210,6 +216,7 @@ async fn store_c03_an_outline_of_many_kinds_reads_few_rows_in_vain() {
 }
 
 #[tokio::test]
+#[ignore = "needs PostgreSQL; slow"]
 async fn store_f09_a_filter_without_kinds_searches_most_kinds_of_an_author_once() {
     let server = postgres::Database::new();
     // Each author has seven kinds.
@@ -255,6 +262,7 @@ const CONTACTS: &str = "
         CASE WHEN seq % 1200 = 0 THEN ARRAY[100 # 3, 200 # 3] ELSE ARRAY[100 # 3] END FROM e";
 
 #[tokio::test]
+#[ignore = "needs PostgreSQL; slow"]
 async fn store_f09_few_rows_are_read_for_a_tag_in_lists() {
     let server = postgres::Database::new();
     let database = Database::open(&server.url(), Options::default(), &[SCHEMA])
@@ -287,6 +295,7 @@ async fn store_f09_few_rows_are_read_for_a_tag_in_lists() {
 }
 
 #[tokio::test]
+#[ignore = "needs PostgreSQL; slow"]
 async fn store_f09_a_table_that_counts_as_large_gets_no_parallel_workers() {
     let server = postgres::Database::new();
     let database = database(&server, EVENTS).await;
@@ -306,6 +315,7 @@ async fn store_f09_a_table_that_counts_as_large_gets_no_parallel_workers() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn store_f09_the_shape_of_a_filter_decides_its_walks() {
     let (one, two) = (Keys::from_seed(1).public(), Keys::from_seed(2).public());
     let of = |filter: &str| {

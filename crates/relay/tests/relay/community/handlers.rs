@@ -12,6 +12,7 @@ use super::{
 };
 
 on_every_engine! {
+    memory [slow], sqlite [], postgres [];
     relay_51_a_handler_decides_once_for_all_nodes_and_commits_with_its_job,
     relay_51_a_handler_that_fails_leaves_nothing_and_hurts_no_other_event,
     relay_51_events_of_a_connection_take_effect_in_order,

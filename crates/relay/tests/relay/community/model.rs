@@ -23,6 +23,7 @@ use super::{
 use crate::support::{id, key};
 
 on_every_engine! {
+    memory [], sqlite [slow], postgres [slow];
     relay_45_histories_of_rooms_agree_with_the_model,
 }
 

@@ -16,6 +16,7 @@ use crate::{
 };
 
 on_every_engine! {
+    memory [slow], sqlite [], postgres [];
     relay_58_the_lists_of_a_hidden_room_cannot_be_rebuilt_from_its_events,
     relay_58_a_stranger_learns_nothing_of_a_private_room_by_any_path,
     relay_58_a_hidden_room_answers_like_none,

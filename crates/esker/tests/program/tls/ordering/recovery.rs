@@ -92,6 +92,7 @@ async fn order_with_fault(pebble: &Pebble, position: usize, fault: Fault) {
 }
 
 #[tokio::test]
+#[ignore = "needs PostgreSQL, Pebble; slow"]
 async fn relay_189_a_reload_of_any_node_retries_a_failed_validation() {
     let pebble = Pebble::start(86_400).await;
     let database = Database::new();
@@ -129,6 +130,7 @@ async fn relay_189_a_reload_of_any_node_retries_a_failed_validation() {
 }
 
 #[tokio::test]
+#[ignore = "needs Pebble; slow"]
 async fn relay_190_twenty_restarts_fail_only_five_validations() {
     let pebble = Pebble::start(86_400).await;
     let folder = pebble.configure(&format!("tls.http_listen = '127.0.0.1:{}'", free_port()));
@@ -149,6 +151,7 @@ async fn relay_190_twenty_restarts_fail_only_five_validations() {
 }
 
 #[tokio::test]
+#[ignore = "needs Pebble"]
 async fn relay_133_http_follows_a_failed_tls_challenge_in_the_same_attempt() {
     let pebble = Pebble::start(86_400).await;
     let proxy = pebble.proxy();
@@ -164,6 +167,7 @@ async fn relay_133_http_follows_a_failed_tls_challenge_in_the_same_attempt() {
 }
 
 #[tokio::test]
+#[ignore = "needs Pebble"]
 async fn relay_191_a_lost_answer_to_the_signing_request_loses_no_certificate() {
     let position = REQUESTS
         .iter()
@@ -173,6 +177,7 @@ async fn relay_191_a_lost_answer_to_the_signing_request_loses_no_certificate() {
 }
 
 #[tokio::test]
+#[ignore = "needs Pebble; slow"]
 async fn relay_191_a_lasting_outage_shows_in_health_and_a_restart_downloads_the_issued_certificate() {
     let pebble = Pebble::start(86_400).await;
     let proxy = pebble.proxy();
@@ -204,6 +209,7 @@ async fn relay_191_a_lasting_outage_shows_in_health_and_a_restart_downloads_the_
 }
 
 #[tokio::test]
+#[ignore = "needs Pebble; slow"]
 async fn relay_191_an_order_survives_a_fault_at_each_request() {
     let all = [&Fault::ALL[..], &[Fault::Busy(1)]].concat();
     let faults = &scaled(vec![Fault::Busy(1)], all);

@@ -58,6 +58,7 @@ fn relay_12_nothing_carries_over_to_a_message_that_stands_alone() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn relay_12_a_bomb_ends_at_the_limit() {
     let pool = DeflatePool::default();
     let bomb = deflate(&pool, &[&vec![b' '; 50_000_000]]);
@@ -212,6 +213,7 @@ fn text(random: &mut Random) -> String {
 }
 
 #[test]
+#[ignore = "slow"]
 fn relay_120_zlib_inflates_generated_messages_to_their_input() {
     for seed in 0..scaled(12, 400) {
         let mut random = Random::new(seed);

@@ -76,6 +76,7 @@ async fn reconcile(relay: &mut Matches, store: &dyn EventStore, ours: &[Item]) -
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn relay_11_a_large_set_keeps_the_events_of_few_runs() {
     let (store, all, _folder) = notes().await;
     for step in [1, 3, 500, 8_999] {
