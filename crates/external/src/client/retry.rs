@@ -71,8 +71,16 @@ impl Retries {
 }
 
 /// Returns `true` for the statuses of a server that is overloaded or briefly unavailable.
+///
+/// Gateways have statuses of their own, such as Cloudflare's 520 to 530, so an unknown server error counts too.
 pub fn is_transient(status: StatusCode) -> bool {
-    matches!(status.as_u16(), 408 | 429 | 500 | 502..=504)
+    match status {
+        StatusCode::REQUEST_TIMEOUT | StatusCode::TOO_MANY_REQUESTS => true,
+        StatusCode::NOT_IMPLEMENTED
+        | StatusCode::HTTP_VERSION_NOT_SUPPORTED
+        | StatusCode::INSUFFICIENT_STORAGE => false,
+        _ => status.is_server_error(),
+    }
 }
 
 /// The pause that a response asks for with `Retry-After`.

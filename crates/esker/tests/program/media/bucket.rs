@@ -68,7 +68,7 @@ fn use_bucket(proxy: &FaultProxy) {
 #[test]
 fn relay_186_uploads_downloads_checks_and_deletions_survive_routine_errors() {
     let bucket = MockBucket::start();
-    let faults = [Fault::Status(503), Fault::Status(500), Fault::ResetInBody];
+    let faults = [Fault::Status(503), Fault::Status(520), Fault::ResetInBody];
     for nth in 1..10 {
         bucket.proxy.inject(2 * nth, faults[nth % 3]);
     }

@@ -162,7 +162,10 @@ async fn relay_187_each_error_of_s3_is_retried_or_explained() {
         (502, "", 4, "502"),
         (503, "SlowDown", 4, "503"),
         (504, "", 4, "504"),
+        (505, "", 1, "505"),
         (507, "", 1, "507"),
+        (520, "", 4, "520"),
+        (530, "", 4, "530"),
     ] {
         server.state().refusal = Some((status, code));
         let before = server.proxy.requests().len();
