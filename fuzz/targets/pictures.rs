@@ -10,8 +10,14 @@ fn check(picture: &[u8]) {
         return;
     };
     assert!(cleaned.bytes.len() <= picture.len());
-    for equivalent in [cleaned.bytes.clone(), picture.repeat(2)] {
-        assert_eq!(strip_metadata(&equivalent.into()).as_ref(), Ok(&cleaned));
+    assert_eq!(
+        strip_metadata(&cleaned.bytes.clone().into()).as_ref(),
+        Ok(&cleaned)
+    );
+
+    // Samsung's trailer is found from the end of the file, so nothing may follow it.
+    if !picture.ends_with(b"SEFT") {
+        assert_eq!(strip_metadata(&picture.repeat(2).into()).as_ref(), Ok(&cleaned));
     }
 }
 

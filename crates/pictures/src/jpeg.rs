@@ -6,7 +6,7 @@ use img_parts::jpeg::markers::{
     SOI, SOS,
 };
 
-use crate::{Error, exif};
+use crate::{Error, exif, samsung};
 
 pub(crate) const SIGNATURE: &[u8] = &[0xff, SOI, 0xff];
 
@@ -14,7 +14,10 @@ pub(crate) const SIGNATURE: &[u8] = &[0xff, SOI, 0xff];
 const FIXED_FIELD_BYTES: usize = 12;
 
 pub(crate) fn strip(picture: &Bytes, output: &mut Vec<u8>) -> Result<(), Error> {
-    let mut rest = &picture[2..];
+    let segments = &picture[2..];
+    let before_trailer = samsung::without_trailer(segments);
+    let mut rest = before_trailer.unwrap_or(segments);
+
     let mut has_exif = false;
     let mut has_frame = false;
     let mut has_scan = false;
@@ -39,7 +42,15 @@ pub(crate) fn strip(picture: &Bytes, output: &mut Vec<u8>) -> Result<(), Error> 
             SOS => {
                 has_scan = true;
                 write_segment(output, marker, &[contents]);
-                output.put_slice(take_until_marker(&mut rest)?);
+                match take_until_marker(&mut rest) {
+                    Ok(scan) => output.put_slice(scan),
+                    // A Samsung panorama has no end marker. Its last scan ends where the trailer begins.
+                    Err(_) if before_trailer.is_some() => {
+                        output.put_slice(rest);
+                        break;
+                    }
+                    Err(error) => return Err(error),
+                }
             }
             // Decoders look for colour and orientation only before the first scan.
             APP0..=APP15 if has_scan => {}

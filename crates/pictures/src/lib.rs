@@ -9,6 +9,7 @@
 mod exif;
 mod jpeg;
 mod png;
+mod samsung;
 mod webp;
 
 use bytes::Bytes;

@@ -6,12 +6,14 @@ mod clients;
 mod histories;
 #[cfg(target_os = "linux")]
 mod owners;
+mod panoramas;
 #[cfg(target_os = "linux")]
 mod power_cuts;
 mod recovery;
 mod rights;
 mod seaweed;
 mod state;
+mod types;
 mod uploads;
 
 use std::{

@@ -138,6 +138,22 @@ impl Upload<'_> {
     }
 }
 
+/// Gives a stored file the type of a repeated upload, if that type describes the file better (RELAY-208).
+fn correct_type(stored: &mut File, upload: &File, uploader: PublicKey) {
+    // This flag decides who may read the file, which a repeated upload must not change.
+    if stored.is_encrypted != upload.is_encrypted {
+        return;
+    }
+
+    // The file's own bytes confirm a type that browsers show. Any other type is only the uploader's claim.
+    let becomes_inline = upload.is_inline && !stored.is_inline;
+    let is_sole_owner = stored.owners.keys().eq([&uploader.to_string()]);
+    if becomes_inline || (is_sole_owner && stored.media_type == types::UNKNOWN) {
+        stored.media_type.clone_from(&upload.media_type);
+        stored.is_inline = upload.is_inline;
+    }
+}
+
 impl Media {
     /// `HEAD /upload` and `HEAD /media`: the answer that an upload would get (BUD-05, 06).
     pub(super) async fn try_upload(
@@ -229,6 +245,7 @@ impl Media {
         if Some(&file.name) == lost.as_ref() {
             file.name.clone_from(&new.name);
         }
+        correct_type(&mut file, &new, owner);
         let uploaded = *file.owners.entry(owner.to_string()).or_insert(node.clock.now());
         edit.set(hash, &file).await?;
         let usage = edit.usage.clone();
