@@ -343,6 +343,11 @@ fn ci_04_the_dashboard_serves_those_who_have_its_link() {
         .split_once(';')
         .unwrap()
         .0;
+    for last_character in ["", "~"] {
+        let altered = |secret: &str| format!("{}{last_character}", &secret[..secret.len() - 1]);
+        assert!(get(&altered(query), "").starts_with("HTTP/1.0 403"));
+        assert!(get("", &altered(cookie)).starts_with("HTTP/1.0 403"));
+    }
     assert!(get("", cookie).contains(">mails</a>"));
     assert!(get("metrics", "").contains("esker_queue_jobs{queue=\"mails\",state=\"ready\"} 1\n"));
     assert_eq!(dashboard.stop(), Some(0));

@@ -98,3 +98,37 @@ async fn relay_10_an_admin_tries_failed_jobs_again() {
         assert_eq!(dead().await, left, "{form}");
     }
 }
+
+#[tokio::test]
+async fn relay_66_only_an_admin_searches_jobs_and_pauses_a_queue() {
+    let coordination = coordination();
+    let relay = node(&coordination, &(Arc::new(memory()) as _));
+    let mails = coordination.queue("mails", QueueOptions::default()).unwrap();
+    mails.enqueue("a private letter").await.unwrap();
+    let moderator = 7;
+    ask(
+        &relay,
+        "assignrole",
+        json!([crate::support::key(moderator), "moderator"]),
+    )
+    .await;
+
+    for (operator, is_admin) in [(moderator, false), (OPERATOR, true)] {
+        let cookie = sign_in(&relay, operator).await;
+        let (_, page) = send(
+            &relay,
+            &format!("GET /admin/work?search=letter HTTP/1.1\r\n{cookie}"),
+            "",
+        )
+        .await;
+        assert_eq!(page.contains("a private letter"), is_admin);
+
+        send(
+            &relay,
+            &format!("POST /admin/work HTTP/1.1\r\n{cookie}"),
+            "action=pause&name=mails",
+        )
+        .await;
+        assert_eq!(mails.settings().await.unwrap().paused, is_admin);
+    }
+}

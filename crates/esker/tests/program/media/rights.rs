@@ -136,3 +136,25 @@ async fn relay_146_a_request_to_vanish_spares_what_was_uploaded_over_five_minute
     assert!(get(&relay, None, PICTURE).body == PICTURE);
     until(async || stored(&folder) == [PICTURE.len() as u64]).await;
 }
+
+#[test]
+fn relay_149_only_a_present_operator_sees_files_in_the_console() {
+    let (folder, relay) = serve("policy.readers = 'allowed'");
+    upload(&relay, ANN, PICTURE);
+    let moderator = super::key(BEN);
+    folder.ok(&["role", "grant", &moderator, "moderator"]);
+    let cookie = format!("\r\nCookie: {}", relay.sign_in(&folder, &["--for", &moderator]));
+
+    let file_request = format!("GET /admin/files/{}", hash(PICTURE));
+    let access = |headers: &str| {
+        let list = ask(&relay, "GET /admin/files", headers, b"").body;
+        let is_listed = String::from_utf8_lossy(&list).contains(&hash(PICTURE));
+        let is_served = ask(&relay, &file_request, headers, b"").body == PICTURE;
+        [is_listed, is_served]
+    };
+    assert_eq!(access(&cookie), [true; 2]);
+    assert_eq!(access(""), [false; 2]);
+
+    folder.ok(&["role", "revoke", &moderator, "moderator"]);
+    assert_eq!(access(&cookie), [false; 2]);
+}
