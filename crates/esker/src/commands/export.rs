@@ -2,7 +2,8 @@
 
 use std::{io, path::PathBuf};
 
-use esker_relay::internal::without_records;
+use esker_events_api::{EventStore, Stats};
+use esker_relay::internal::{ROOM_RECORD, without_records};
 use serde_json::json;
 
 use crate::{
@@ -53,6 +54,13 @@ fn looks_like_filter(name: &str) -> bool {
     inner.is_some_and(|inner| inner.contains('"') || name.ends_with(['}', ']']))
 }
 
+/// Returns `true` if the store has rooms, or is too damaged to rule them out (RELAY-209).
+async fn may_have_rooms(store: &dyn EventStore, stats: Option<&Stats>) -> bool {
+    // A damaged index can lack rows without causing an error, so the statistics count too.
+    let counts_records = stats.is_some_and(|stats| stats.kinds.iter().any(|row| row.kind == ROOM_RECORD));
+    counts_records || has_records(store).await.unwrap_or(true)
+}
+
 /// Runs the command.
 pub(crate) async fn run(context: Context, args: Export) -> anyhow::Result<Exit> {
     if looks_like_filter(&args.file.to_string_lossy()) {
@@ -80,23 +88,19 @@ pub(crate) async fn run(context: Context, args: Export) -> anyhow::Result<Exit> 
     lines::format_of_name(&args.file)
         .map_err(|error| Usage(format!("cannot write {}: {error}", args.file.display())))?;
     let store = store::open(&context.config, Purpose::Events, Access::Read).await?;
-    let has_records = has_records(store.events().as_ref()).await;
-    if matches!(has_records, Ok(true)) {
+
+    // A damaged store may have no readable statistics.
+    let stats = store.events().stats().await.ok();
+    let filters = if may_have_rooms(store.events().as_ref(), stats.as_ref()).await {
         tracing::warn!(
             "an export has the events of rooms, but not their state, so a relay that imports it makes private ones public; to move a relay, use `esker copy` or `esker backup`"
         );
-    }
-    // A damaged store may be unable to answer either question.
-    let filters = if matches!(has_records, Ok(false)) {
-        filters
-    } else {
         filters.into_iter().map(without_records).collect()
-    };
-    let total = if args.filter.is_empty() {
-        store.events().stats().await.ok().map(|stats| stats.events)
     } else {
-        None
+        filters
     };
+
+    let total = stats.filter(|_| args.filter.is_empty()).map(|stats| stats.events);
     // Lines on a terminal are progress enough.
     let silent = context.json || (lines::is_pipe(&args.file) && io::IsTerminal::is_terminal(&io::stdout()));
     let bar = progress::count(total, silent);

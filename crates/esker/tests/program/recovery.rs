@@ -5,6 +5,8 @@ mod backups;
 mod damage;
 #[cfg(target_os = "linux")]
 pub(crate) mod disk;
+mod exports;
+mod grants;
 mod health;
 mod hidden;
 mod manual;

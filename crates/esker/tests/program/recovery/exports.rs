@@ -1,0 +1,54 @@
+//! The export of a store that has rooms (RELAY-209).
+
+use super::{COMMUNITY, folder, offer, root_page, sign, sql};
+use crate::support::{Folder, Relay};
+
+const WARNING: &str = "makes private ones public";
+const PAGE_BYTES: usize = 4096;
+
+fn lose_first_pages(folder: &Folder, tables: &[&str]) {
+    let mut bytes = folder.read("esker.db");
+    for table in tables {
+        let start = (root_page(folder, table) - 1) * PAGE_BYTES;
+        bytes[start..start + PAGE_BYTES].fill(0);
+    }
+    folder.write("esker.db", bytes);
+}
+
+#[tokio::test]
+async fn relay_209_an_export_warns_of_private_rooms_even_if_the_index_by_kind_is_damaged() {
+    let source = folder(COMMUNITY);
+    let relay = Relay::start(&source, &[]);
+    let without_rooms = source.run(&["export"]);
+    assert!(
+        without_rooms.code == Some(0) && !without_rooms.stderr.contains(WARNING),
+        "{without_rooms:?}"
+    );
+
+    offer(
+        &relay,
+        &[
+            sign(1, 9007, &["h pond", "private"], ""),
+            sign(1, 9, &["h pond"], "whisper"),
+        ],
+    )
+    .await;
+    assert!(relay.stop().success());
+
+    let damages: [fn(&Folder); 4] = [
+        |_| {},
+        |copy| lose_first_pages(copy, &["esker_events_by_kind"]),
+        |copy| lose_first_pages(copy, &["esker_events_by_kind", "esker_event_kinds"]),
+        |copy| sql(&copy.path("esker.db"), "DELETE FROM esker_events_by_kind"),
+    ];
+    for (case, damage) in damages.into_iter().enumerate() {
+        let copy = folder("search.enabled = false");
+        copy.write("esker.db", source.read("esker.db"));
+        damage(&copy);
+
+        let export = copy.run(&["export"]);
+        assert!(export.stderr.contains(WARNING), "{case}: {export:?}");
+        assert!(export.stdout.contains("whisper"), "{case}: {export:?}");
+        assert!(!export.stdout.contains(r#""kind":9029"#), "{case}: {export:?}");
+    }
+}
