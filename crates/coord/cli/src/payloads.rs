@@ -1,7 +1,9 @@
 //! Payloads of jobs and events: read from arguments and standard input, printed as text and JSON.
 
+mod lines;
+
 use std::{
-    io::{self, BufRead as _, BufReader, Read as _},
+    io::{self, Read as _},
     thread,
 };
 
@@ -9,6 +11,7 @@ use esker_coord::Payload;
 use serde_json::{Value, json};
 use tokio::sync::mpsc;
 
+use self::lines::LineReader;
 use crate::output::printable;
 
 /// The largest number of payloads in one transaction.
@@ -17,10 +20,20 @@ pub(crate) const BATCH: usize = 1_000;
 /// The longest accepted payload, in bytes.
 const MAX_BYTES: u64 = 64 << 20;
 
+/// The arguments that give a command its payloads.
+#[derive(Debug, clap::Args)]
+pub(crate) struct Payloads {
+    #[command(flatten)]
+    source: Source,
+    /// With --lines, skip lines that are empty or have only white space
+    #[arg(long, conflicts_with = "payload")]
+    skip_blank: bool,
+}
+
 /// The source of payloads on a command line.
 #[derive(Debug, clap::Args)]
 #[group(required = true, multiple = false)]
-pub(crate) struct Payloads {
+struct Source {
     /// The payload; `-` reads it from standard input
     #[arg(value_name = "PAYLOAD")]
     payload: Option<String>,
@@ -34,11 +47,11 @@ impl Payloads {
     pub(crate) fn read(self) -> mpsc::Receiver<io::Result<Vec<Payload>>> {
         let (batches, read) = mpsc::channel(1);
         // Reads of standard input block. The thread ends with the process if the receiver is dropped.
-        thread::spawn(move || match self.payload {
+        thread::spawn(move || match self.source.payload {
             Some(text) => {
                 let _ = batches.blocking_send(argument(text).map(|payload| vec![payload]));
             }
-            None => send_lines(&batches),
+            None => send_lines(&batches, self.skip_blank),
         });
         read
     }
@@ -54,21 +67,43 @@ pub(crate) fn argument(text: String) -> io::Result<Payload> {
     whole(bytes)
 }
 
-fn send_lines(batches: &mpsc::Sender<io::Result<Vec<Payload>>>) {
-    let mut input = BufReader::new(io::stdin().lock());
+fn send_lines(batches: &mpsc::Sender<io::Result<Vec<Payload>>>, skip_blank: bool) {
+    let mut input = LineReader::new(io::stdin().lock());
+    let mut has_warned = false;
+
     loop {
         let mut batch = Vec::new();
         let end = loop {
-            match line(&mut input) {
-                Ok(Some(payload)) => batch.push(payload),
+            let payload = match input.next_payload() {
+                Ok(Some(payload)) => payload,
                 Ok(None) => break Some(Ok(())),
                 Err(error) => break Some(Err(error)),
+            };
+
+            if input.line_number() == 1 && payload.as_bytes().contains(&b'\r') {
+                tracing::warn!(
+                    r"line 1 contains a carriage return, which does not end a line; if it should, convert the input with `tr '\r' '\n'`"
+                );
             }
+
+            let is_blank = payload.as_bytes().trim_ascii().is_empty();
+            if is_blank && !skip_blank && !has_warned {
+                has_warned = true;
+                tracing::warn!(
+                    "line {} is blank, and each blank line becomes a payload; pass --skip-blank to skip them",
+                    input.line_number()
+                );
+            }
+            if !(is_blank && skip_blank) {
+                batch.push(payload);
+            }
+
             // Lines that have arrived are stored without waiting for more.
-            if batch.len() == BATCH || !input.buffer().contains(&b'\n') {
+            if batch.len() == BATCH || !input.has_buffered_line() {
                 break None;
             }
         };
+
         if (!batch.is_empty() && batches.blocking_send(Ok(batch)).is_err()) || end.is_some() {
             if let Some(Err(error)) = end {
                 let _ = batches.blocking_send(Err(error));
@@ -76,17 +111,6 @@ fn send_lines(batches: &mpsc::Sender<io::Result<Vec<Payload>>>) {
             return;
         }
     }
-}
-
-fn line(input: &mut impl io::BufRead) -> io::Result<Option<Payload>> {
-    let mut bytes = Vec::new();
-    if input.take(MAX_BYTES + 1).read_until(b'\n', &mut bytes)? == 0 {
-        return Ok(None);
-    }
-    if bytes.last() == Some(&b'\n') {
-        bytes.pop();
-    }
-    whole(bytes).map(Some)
 }
 
 fn whole(bytes: Vec<u8>) -> io::Result<Payload> {
