@@ -103,8 +103,10 @@ impl Visit {
             Socket::connect(&self.url).await?
         };
         if self.authenticates {
-            // The challenge comes before any answer.
-            socket.send(&[br#"["REQ","first",{"ids":[]}]"#]).await?;
+            // A request for gift wraps needs a key, so the challenge comes before its answer.
+            socket
+                .send(&[br#"["REQ","first",{"ids":[],"kinds":[1059]}]"#])
+                .await?;
             socket.answer("answer").await?;
             socket.authenticate(&self.url, &Keys::from_seed(WRITERS)).await?;
         }

@@ -88,9 +88,16 @@ impl Client {
         hex::encode(self.challenge.get_or_init(random))
     }
 
-    /// Sends the challenge, as at the beginning of the connection.
+    /// Sends the challenge.
     pub(crate) fn ask_for_key(&self, outbound: &Outbound) {
         outbound.push(Frame::Text(RelayMessage::Auth(&self.challenge()).to_json()));
+    }
+
+    /// Sends the challenge, unless this connection already has one.
+    pub(crate) fn ensure_challenged(&self, outbound: &Outbound) {
+        if self.challenge.get().is_none() {
+            self.ask_for_key(outbound);
+        }
     }
 
     /// Sends the challenge before a refusal that asks for a key.

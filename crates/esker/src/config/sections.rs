@@ -65,6 +65,7 @@ pub(crate) struct Policy {
     pub(crate) writers: Audience,
     pub(crate) readers: Audience,
     pub(crate) accept_replies: bool,
+    pub(crate) accept_group_messages: bool,
     #[serde(deserialize_with = "fields::kinds")]
     pub(crate) allowed_kinds: Vec<u16>,
     #[serde(deserialize_with = "fields::kinds")]
@@ -76,6 +77,7 @@ pub(crate) struct Policy {
     pub(crate) read_by_address: bool,
     pub(crate) auth_to_read: bool,
     pub(crate) auth_to_write: bool,
+    pub(crate) auth_on_demand: bool,
     pub(crate) pow_bits: u32,
     #[serde(deserialize_with = "fields::optional")]
     pub(crate) created_at_behind_secs: Option<u32>,

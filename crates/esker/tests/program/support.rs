@@ -194,6 +194,8 @@ pub(crate) struct Relay {
     pub(crate) process: Child,
     pub(crate) url: String,
     pub(crate) stderr: BufReader<ChildStderr>,
+    /// True if the relay's `esker.toml` sets `policy.auth_on_demand`, as some recipes do.
+    defers_challenge: bool,
 }
 
 impl Relay {
@@ -221,7 +223,11 @@ impl Relay {
             process.wait().unwrap();
             return Err(line + &log);
         };
+        let config = command
+            .get_current_dir()
+            .and_then(|folder| std::fs::read_to_string(folder.join("esker.toml")).ok());
         Ok(Self {
+            defers_challenge: config.is_some_and(|config| config.contains("auth_on_demand = true")),
             url: url.to_owned(),
             process,
             stderr,
@@ -305,8 +311,17 @@ impl Client {
     async fn challenged(relay: &Relay) -> (Self, String) {
         let connecting = Box::pin(tokio_tungstenite::connect_async(&relay.url));
         let mut client = Self(connecting.await.unwrap().0);
+        if relay.defers_challenge {
+            client
+                .send(&serde_json::json!(["REQ", "challenge", { "kinds": [kind::GIFT_WRAP] }]))
+                .await;
+        }
+
         let challenge = client.next().await.unwrap();
         assert_eq!(challenge[0], "AUTH");
+
+        // The refusal of that request follows the challenge.
+        while relay.defers_challenge && client.next().await.unwrap()[0] != "CLOSED" {}
         (client, challenge[1].as_str().unwrap().to_owned())
     }
 

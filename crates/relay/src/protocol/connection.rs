@@ -41,7 +41,10 @@ pub(crate) async fn run(
     let outbound = Outbound::new(limits)
         .counting(Arc::clone(relay.dispatcher.counters()))
         .charged_to(account);
-    client.ask_for_key(&outbound);
+    if !relay.node.settings().defers_challenge() {
+        client.ask_for_key(&outbound);
+    }
+
     let address = client.address();
     let session = Session::new(Arc::clone(&relay), client, Arc::new(outbound));
     let is_open = tokio::select! {

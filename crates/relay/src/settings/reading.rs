@@ -59,6 +59,12 @@ impl Settings {
         Ok(())
     }
 
+    /// Returns `true` if a client gets its challenge only when a request needs a key (RELAY-207).
+    pub(crate) fn defers_challenge(&self) -> bool {
+        // Any filter can match the events of a private room, so a relay with rooms cannot tell which requests need a key.
+        self.rules.auth_on_demand && !self.rules.has_rooms
+    }
+
     /// True if anybody may ask for everything. Only then does the relay show how busy it is.
     pub(crate) fn is_public(&self) -> bool {
         !self.fixed.has_read_policies && self.may_read(&[], &[Filter::default()]).is_ok()

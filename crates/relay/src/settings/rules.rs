@@ -27,6 +27,12 @@ pub struct Rules {
     /// Where only allowed authors may write, also accepts events that tag one of them, and what they send under
     /// one-time keys (RELAY-38).
     pub accept_replies: bool,
+    /// Where only allowed authors may write, also accepts Marmot's group messages (kind 445) from a client that has
+    /// authenticated as one of them (RELAY-206).
+    pub accept_group_messages: bool,
+    /// Sends the challenge (NIP-42) only when a request needs a key, instead of when a client connects. It has no effect
+    /// with [`has_rooms`](Self::has_rooms) (RELAY-207).
+    pub auth_on_demand: bool,
     /// Lets any client exchange the messages of remote signers (NIP-46) and wallets (NIP-47), even on a closed relay (RELAY-175).
     pub signers_and_wallets: bool,
     /// The number of those messages per minute from one IP address, or 0 for no limit. No other rate limit counts them. Default 1,200.
@@ -106,6 +112,8 @@ impl Default for Rules {
             retention: Retention::default(),
             only_allowed_read: false,
             accept_replies: false,
+            accept_group_messages: false,
+            auth_on_demand: false,
             signers_and_wallets: false,
             signer_events_per_minute: 1200,
             stranger_events_per_minute: 0,

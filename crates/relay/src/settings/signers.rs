@@ -1,6 +1,6 @@
 //! The exception for remote signers (NIP-46) and wallets (NIP-47), whose apps use keys that no operator knows (RELAY-175).
 
-use esker_nostr::Filter;
+use esker_nostr::{Filter, kind::GROUP_MESSAGE};
 
 use super::Settings;
 
@@ -16,13 +16,13 @@ fn is_signer_kind(kind: u16) -> bool {
     is_message(kind) || kind == WALLET_INFO
 }
 
-/// True if a filter asks only for these kinds, from or to particular keys.
+/// True if a filter asks only for these kinds, from or to particular keys, or in response to particular requests.
 fn is_signer_filter(filter: &Filter) -> bool {
     let kinds = filter.kinds.as_deref().unwrap_or_default();
     !kinds.is_empty()
         && kinds.iter().copied().all(is_signer_kind)
         && filter.search.is_none()
-        && (filter.authors.is_some() || filter.tags.iter().any(|tag| tag.name == 'p'))
+        && (filter.authors.is_some() || filter.tags.iter().any(|tag| matches!(tag.name, 'e' | 'p')))
 }
 
 impl Settings {
@@ -51,6 +51,8 @@ impl Settings {
     pub(crate) fn note_on_allowed_kind(&self, kind: u16) -> Option<String> {
         let remedy = if is_signer_kind(kind) {
             "; to admit remote signers and wallets, set `policy.signers_and_wallets = true` and reload the relay"
+        } else if kind == GROUP_MESSAGE && !self.rules.accept_group_messages && !self.rules.accept_replies {
+            "; to admit their group messages, set `policy.accept_group_messages = true` and reload the relay"
         } else {
             ""
         };

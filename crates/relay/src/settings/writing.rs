@@ -1,4 +1,4 @@
-//! May this client write this event? (RELAY-25, 26, 36, 38, 39)
+//! May this client write this event? (RELAY-25, 26, 36, 38, 39, 206)
 
 use std::borrow::Cow;
 
@@ -23,6 +23,9 @@ type Refused = (Refusal, Cow<'static, str>);
 
 /// The kinds that are signed with a key which is used once.
 const ONE_TIME: [u16; 3] = [kind::GIFT_WRAP, kind::EPHEMERAL_GIFT_WRAP, kind::GROUP_MESSAGE];
+
+/// The refusal of an event of those kinds from a client that has not authenticated.
+const SENDER_UNKNOWN: &str = "auth-required: only an allowed author may send this event here (NIP-42)";
 
 /// The key that an event counts for: the recipient of a gift wrap, and otherwise the author.
 fn writer(event: &Event) -> PublicKey {
@@ -189,6 +192,9 @@ impl Settings {
             Standing::Stranger if self.rules.has_rooms && event.kind() == kinds::ZAP_RECEIPT => {}
             // Nothing removes a withdrawal, so a tag must not be enough to store one.
             Standing::Stranger if self.rules.accept_replies && !is_withdrawal(event.kind()) => {}
+            Standing::Stranger if self.rules.accept_group_messages && event.kind() == kind::GROUP_MESSAGE => {
+                return self.check_group_message_sender(*keys);
+            }
             _ => return blocked(),
         }
         let is_member = |key: PublicKey| self.standing(&key) == Standing::Member;
@@ -199,9 +205,19 @@ impl Settings {
             return Ok(());
         }
         if one_time_keys.is_some_and(<[_]>::is_empty) {
-            return denied("auth-required: only an allowed author may send this event here (NIP-42)");
+            return denied(SENDER_UNKNOWN);
         }
         denied("blocked: this relay accepts only events from allowed authors, and events that tag one")
+    }
+
+    /// Checks that a client has authenticated as an allowed author. The one-time key of a group message identifies nobody.
+    fn check_group_message_sender(&self, keys: Option<&[PublicKey]>) -> Result<(), Refused> {
+        let message = match keys {
+            Some(keys) if keys.iter().any(|key| self.standing(key) == Standing::Member) => return Ok(()),
+            Some([]) => SENDER_UNKNOWN,
+            _ => "blocked: this relay accepts group messages only from authenticated allowed authors",
+        };
+        Err((Refusal::DeniedAuthor, message.into()))
     }
 
     /// Refuses an event that the relay would remove again.

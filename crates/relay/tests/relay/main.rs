@@ -5,12 +5,14 @@
 mod administration;
 mod authentication;
 mod backpressure;
+mod challenges;
 mod changes;
 mod community;
 mod embedding;
 mod eose;
 mod event_stream;
 mod events;
+mod exceptions;
 mod gated;
 mod groups;
 mod hosts;

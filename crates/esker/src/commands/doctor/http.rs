@@ -7,7 +7,7 @@ use std::{
 
 use anyhow::{Context as _, anyhow, bail};
 use esker_external::internal::{ConnectError, Connection, Connector, send};
-use futures_util::StreamExt as _;
+use futures_util::{SinkExt as _, StreamExt as _};
 use hyper::{Request, StatusCode};
 use serde_json::Value;
 
@@ -63,15 +63,19 @@ impl Server {
         self.request(|_| path.to_owned(), "*/*").await
     }
 
-    /// Opens a WebSocket, and waits for the relay's first message.
+    /// Opens a WebSocket, sends a request that matches nothing, and waits for the relay's first message.
     pub(super) async fn websocket(&self) -> anyhow::Result<()> {
         in_time(async {
             let stream = self.connect().await?.stream;
             let opening = Box::pin(tokio_tungstenite::client_async(self.url.to_string(), stream));
             let (mut socket, _) = opening.await.map_err(|error| anyhow!("{error}"))?;
+
+            // With `policy.auth_on_demand`, the relay is silent until it gets a request.
+            socket.send(r#"["REQ","doctor",{"ids":[]}]"#.into()).await?;
             let first = socket.next().await.context("the connection was closed")??;
-            if !first.to_text()?.starts_with("[\"AUTH\"") {
-                bail!("the first message is not the relay's challenge");
+            let message: Value = serde_json::from_str(first.to_text()?).unwrap_or_default();
+            if !matches!(message[0].as_str(), Some("AUTH" | "EOSE" | "CLOSED")) {
+                bail!("the first message is neither a challenge nor the answer to a request");
             }
             Ok(socket.close(None).await?)
         })

@@ -75,6 +75,8 @@ events_per_minute_per_ip = 300
 events_per_minute_per_author = 120
 # Give remote signers (NIP-46) and wallets (NIP-47) a higher limit of their own.
 signers_and_wallets = true
+# Ask clients to authenticate (NIP-42) only when a request needs a key.
+auth_on_demand = true
 
 [events]
 # Remove the oldest events above this size. By default, all are kept.
@@ -84,6 +86,10 @@ signers_and_wallets = true
             Self::Personal => {
                 r#"# Only you may write. Anyone may send you a private message (a gift wrap).
 writers = "allowed"
+# Accept encrypted group messages (Marmot) from allowed authors who have authenticated.
+accept_group_messages = true
+# Ask clients to authenticate (NIP-42) only when a request needs a key.
+auth_on_demand = true
 # Limit what strangers may send: per IP address, and all together.
 stranger_events_per_minute = 30
 stranger_daily_bytes = "20MB"
@@ -98,12 +104,14 @@ stranger_daily_bytes = "20MB"
 # Anyone may send one of you a private message (a gift wrap).
 writers = "allowed"
 readers = "allowed"
+# Accept encrypted group messages (Marmot) from allowed authors who have authenticated.
+accept_group_messages = true
 # Limit what strangers may send: per IP address, and all together.
 stranger_events_per_minute = 30
 stranger_daily_bytes = "20MB"
 # Carry the messages of anyone's remote signer (NIP-46) and wallet (NIP-47).
 # signers_and_wallets = true
-# Also accept strangers' replies, and your group messages under one-time keys.
+# Also accept strangers' replies, reactions and zaps that tag one of you.
 # accept_replies = true
 "#
             }
@@ -112,6 +120,10 @@ stranger_daily_bytes = "20MB"
 writers = "allowed"
 accept_replies = true
 events_per_minute_per_ip = 120
+# Accept encrypted group messages (Marmot) from allowed authors who have authenticated.
+accept_group_messages = true
+# Ask clients to authenticate (NIP-42) only when a request needs a key.
+auth_on_demand = true
 # Limit what strangers may send: per IP address, and all together.
 stranger_events_per_minute = 60
 stranger_daily_bytes = "100MB"
@@ -125,6 +137,8 @@ stranger_daily_bytes = "100MB"
                 r#"# Only members may write and read. Remove `readers` to let anyone read.
 writers = "allowed"
 readers = "allowed"
+# Accept encrypted group messages (Marmot) from allowed authors who have authenticated.
+accept_group_messages = true
 # Limit what strangers may send: per IP address, and all together.
 stranger_events_per_minute = 30
 stranger_daily_bytes = "100MB"

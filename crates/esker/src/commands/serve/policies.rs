@@ -27,6 +27,8 @@ pub(crate) fn rules(config: &Config) -> Rules {
     rules.retention = retention(config);
     rules.only_allowed_read = config.policy.readers == Audience::Allowed;
     rules.accept_replies = config.policy.accept_replies;
+    rules.accept_group_messages = config.policy.accept_group_messages;
+    rules.auth_on_demand = config.policy.auth_on_demand;
     rules.signers_and_wallets = config.policy.signers_and_wallets;
     rules.signer_events_per_minute = config.policy.signer_events_per_minute;
     rules.stranger_events_per_minute = config.policy.stranger_events_per_minute;

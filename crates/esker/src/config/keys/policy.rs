@@ -43,6 +43,13 @@ pub(super) const KEYS: &[Key] = &[
          allowed author sends under one-time keys.",
     )
     .reloaded(),
+    bool(
+        "policy.accept_group_messages",
+        false,
+        "Where only allowed authors may write, also accept Marmot's encrypted group messages (kind 445) from a \
+         client that has authenticated as one of them. Unlike `policy.accept_replies`, this admits no stranger.",
+    )
+    .reloaded(),
     list(
         "policy.allowed_kinds",
         "",
@@ -90,6 +97,13 @@ pub(super) const KEYS: &[Key] = &[
         "policy.auth_to_write",
         false,
         "Accept events only from authenticated clients (NIP-42).",
+    )
+    .reloaded(),
+    bool(
+        "policy.auth_on_demand",
+        false,
+        "Ask a client to authenticate (NIP-42) only when a request needs a key, instead of when it connects. Some \
+         clients load slowly while a challenge is unanswered. This has no effect with `rooms.enabled`.",
     )
     .reloaded(),
     integer(

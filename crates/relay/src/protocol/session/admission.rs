@@ -8,7 +8,7 @@ use futures_util::FutureExt as _;
 use super::{Session, State, filters};
 use crate::{
     policy::{ReadRequest, ReadVerdict},
-    settings::has,
+    settings::{has, may_gain_by_auth},
 };
 
 const BANNED: &str = "restricted: a key of this connection was banned; send the request again";
@@ -33,7 +33,13 @@ impl State {
 impl Session {
     /// Checks the filters of a request, and leaves out what this client may not read. The error is the reason for a refusal.
     pub(super) async fn admit(&self, filters: &mut Vec<Filter>) -> Result<Admitted, String> {
-        self.admit_filters(filters, false).await
+        let admitted = self.admit_filters(filters, false).await?;
+
+        // Unlike a `REQ`, these requests have no `EOSE` that asks for a key (RELAY-207).
+        if filters.iter().any(may_gain_by_auth) {
+            self.client.ensure_challenged(&self.outbound);
+        }
+        Ok(admitted)
     }
 
     /// The same for a `REQ`, with which any client may wait for the messages of a signer or a wallet (RELAY-175).

@@ -77,6 +77,13 @@ impl Session {
         if let Err(reason) = admitted.and_then(|admitted| self.confirm(admitted)) {
             return self.refuse_reconciliation(id, &reason);
         }
+
+        // A sync authenticates only when it is challenged, and would otherwise miss its key's private events (RELAY-207).
+        let covers_private_kinds = filters.iter().any(|filter| filter.reader.is_some());
+        if covers_private_kinds {
+            self.client.ensure_challenged(&self.outbound);
+        }
+
         // The store leaves out private kinds by itself.
         let time_range = match &filters[..] {
             [filter] => Reconcile::time_range(&Filter {

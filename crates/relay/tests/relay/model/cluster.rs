@@ -93,6 +93,7 @@ fn rules(file: &File) -> Rules {
     rules.demands.auth_to_read = file.auth_to_read;
     rules.demands.auth_to_write = file.auth_to_write;
     rules.accept_replies = file.accepts_replies;
+    rules.accept_group_messages = file.accepts_group_messages;
     if let Some(name) = file.group {
         let follows_of = public(&[CENTRE]);
         rules.groups.push(Group {

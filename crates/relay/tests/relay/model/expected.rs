@@ -207,9 +207,12 @@ impl Model {
             .into_iter()
             .chain(senders)
             .any(|key| self.is_member(key));
-        self.standing(owner)
-            .unwrap_or(is_open || self.file.accepts_replies && is_answer)
-            && (!self.file.only_notes || [1, 3].contains(&event.kind()))
+        let is_members_group_message = event.kind() == 445 && keys.iter().any(|key| self.is_member(*key));
+        self.standing(owner).unwrap_or(
+            is_open
+                || self.file.accepts_group_messages && is_members_group_message
+                || self.file.accepts_replies && is_answer,
+        ) && (!self.file.only_notes || [1, 3].contains(&event.kind()))
             && self.hiding(event).is_none()
             && !self.is_outdated(event, &self.stored)
     }

@@ -24,6 +24,7 @@ pub(super) struct File {
     pub(super) auth_to_read: bool,
     pub(super) auth_to_write: bool,
     pub(super) accepts_replies: bool,
+    pub(super) accepts_group_messages: bool,
     /// The name of the group of allowed authors, whose events are kept forever.
     pub(super) group: Option<&'static str>,
     /// The days for which other events are kept: 30, or 5 by mistake.
@@ -106,6 +107,7 @@ fn file(random: &mut Random) -> File {
         auth_to_read: random.once_in(5),
         auth_to_write: random.once_in(8),
         accepts_replies: random.once_in(2),
+        accepts_group_messages: random.once_in(2),
         group: random.pick(&[None, Some("friends"), Some("family")]),
         days: random.pick(&[None, None, Some(30), Some(30), Some(5)]),
     }
