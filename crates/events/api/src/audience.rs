@@ -59,6 +59,11 @@ pub trait Audiences: Send + Sync {
     /// The rooms of those of these events that were removed, as long as the change log remembers that.
     fn of_removed(&self, ids: Vec<EventId>) -> BoxFuture<'_, Result<Vec<(EventId, String)>, Error>>;
 
+    /// Those of these events that were [public](is_public) when they were last removed, as long as the change log remembers that.
+    fn removed_in_public(&self, _ids: Vec<EventId>) -> BoxFuture<'_, Result<Vec<EventId>, Error>> {
+        Box::pin(async { Ok(Vec::new()) })
+    }
+
     /// Like [`EventStore::page`], with the events in their stored form.
     fn page_within(&self, query: Query, reach: Reaches) -> BoxFuture<'_, Result<Page, Error>>;
 
@@ -329,6 +334,11 @@ pub fn remembered(event: &Event) -> Option<&str> {
     event
         .room()
         .filter(|room| *room != held::HELD && !references(event).is_empty())
+}
+
+/// Returns `true` if a stored event is neither in a room nor held. Only a store that gives audiences can tell.
+pub fn is_public(event: &Event) -> bool {
+    event.room().is_none() && own(event).is_none()
 }
 
 /// Reads a page with the events in their stored form, from any store.

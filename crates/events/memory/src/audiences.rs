@@ -32,6 +32,7 @@ impl MemoryStore {
         let is_missing = |id: &&EventId| stored.iter().all(|event| event.id() != **id);
         let missing: Vec<_> = targets.ids.iter().filter(is_missing).copied().collect();
         assignment.found(&stored, rows.rooms_of_removed(&missing));
+        assignment.found_removed_in_public(rows.removed_in_public(&missing));
         let having =
             |test: &dyn Fn(&Event) -> bool| all.iter().filter(|(_, event)| test(event)).cloned().collect();
         assignment.offer(having(&|event| lacking.ids().contains(&event.id())));
@@ -63,6 +64,10 @@ impl Audiences for MemoryStore {
 
     fn of_removed(&self, ids: Vec<EventId>) -> BoxFuture<'_, Result<Vec<(EventId, String)>, Error>> {
         done(self.read(|rows| rows.rooms_of_removed(&ids)))
+    }
+
+    fn removed_in_public(&self, ids: Vec<EventId>) -> BoxFuture<'_, Result<Vec<EventId>, Error>> {
+        done(self.read(|rows| rows.removed_in_public(&ids)))
     }
 
     fn page_within(&self, query: Query, reach: Reaches) -> BoxFuture<'_, Result<Page, Error>> {

@@ -1,7 +1,7 @@
 //! The stored events in the order of results, with the lookups that admission and queries need.
 
 use std::{
-    collections::{BTreeMap, HashMap},
+    collections::{BTreeMap, BTreeSet, HashMap},
     ops::Bound,
     sync::Arc,
 };
@@ -30,6 +30,8 @@ pub(crate) struct Rows {
     last_offset: i64,
     /// The removals in the change log, by offset, each with its time and the event's room.
     removals: BTreeMap<i64, (i64, Removal, Option<String>)>,
+    /// The offsets of the removals whose events were known to be public.
+    public_removals: BTreeSet<i64>,
     /// Removals up to this offset are forgotten.
     forgotten_to: i64,
     pub(crate) consumers: HashMap<String, LogPosition>,
@@ -67,6 +69,18 @@ impl Rows {
         ids.iter().filter_map(room).collect()
     }
 
+    /// Those of these events that were public when they were last removed.
+    pub(crate) fn removed_in_public(&self, ids: &[EventId]) -> Vec<EventId> {
+        let was_public = |id: &EventId| {
+            let last = self
+                .removals
+                .iter()
+                .rfind(|(_, (_, removal, _))| removal.id == *id);
+            last.is_some_and(|(offset, _)| self.public_removals.contains(offset))
+        };
+        ids.iter().copied().filter(was_public).collect()
+    }
+
     /// Stores an event with the next sequence number.
     pub(crate) fn add(&mut self, event: Arc<Event>) -> i64 {
         self.last_offset += 1;
@@ -90,6 +104,9 @@ impl Rows {
             reason,
             event: None,
         };
+        if self.has_audiences && audience::is_public(&event) {
+            self.public_removals.insert(removal.offset);
+        }
         let room = audience::remembered(&event).map(str::to_owned);
         self.removals.insert(removal.offset, (now, removal.clone(), room));
         Some(Removal {
@@ -109,6 +126,7 @@ impl Rows {
     pub(crate) fn forget_removals(&mut self, before: i64) {
         while let Some(entry) = self.removals.first_entry().filter(|entry| entry.get().0 < before) {
             self.forgotten_to = entry.remove().1.offset;
+            self.public_removals.remove(&self.forgotten_to);
         }
     }
 

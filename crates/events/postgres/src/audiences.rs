@@ -31,6 +31,17 @@ pub(crate) fn rooms(rows: &[Row]) -> Vec<(EventId, String)> {
     rows.iter().filter_map(room).collect()
 }
 
+/// Those of the ids `$1` whose events were public when they were last removed.
+pub(crate) const REMOVED_IN_PUBLIC: &str = "SELECT p.id FROM unnest($1) p (id) CROSS JOIN LATERAL (\
+    SELECT was_public FROM {schema}.event_removals x WHERE x.id = p.id AND x.was_public IS NOT NULL \
+    ORDER BY x.seq + 0 DESC LIMIT 1) r WHERE r.was_public";
+
+/// The ids in the first column of some rows.
+pub(crate) fn event_ids(rows: &[Row]) -> Vec<EventId> {
+    let id = |row: &Row| row.get::<_, &[u8]>(0).try_into().ok().map(EventId);
+    rows.iter().filter_map(id).collect()
+}
+
 impl Writer {
     /// Returns `true` once this handle knows that the store has audiences.
     pub(crate) fn knows_audiences(&self) -> bool {
@@ -74,6 +85,17 @@ impl Audiences for PostgresStore {
                 .database()
                 .read_planned(Planner::ByIndex, Duration::MAX, REMOVED, &parameters);
             Ok(rooms(&rows.await.map_err(error)?))
+        })
+    }
+
+    fn removed_in_public(&self, ids: Vec<EventId>) -> BoxFuture<'_, Result<Vec<EventId>, Error>> {
+        Box::pin(async move {
+            let ids: Vec<&[u8]> = ids.iter().map(|id| &id.0[..]).collect();
+            let parameters = [(&ids as _, Type::BYTEA_ARRAY)];
+            let rows =
+                self.database()
+                    .read_planned(Planner::ByIndex, Duration::MAX, REMOVED_IN_PUBLIC, &parameters);
+            Ok(event_ids(&rows.await.map_err(error)?))
         })
     }
 

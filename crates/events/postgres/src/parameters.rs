@@ -31,6 +31,10 @@ impl<'v> Parameters<'v> {
         self.ints(kinds.into_iter().map(i32::from).collect())
     }
 
+    pub(crate) fn booleans(&mut self, values: Vec<bool>) -> String {
+        self.add(values, Type::BOOL_ARRAY)
+    }
+
     pub(crate) fn ints(&mut self, values: Vec<i32>) -> String {
         self.add(values, Type::INT4_ARRAY)
     }

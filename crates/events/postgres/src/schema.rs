@@ -15,7 +15,8 @@ pub const SCHEMA: Schema = Schema {
         include_str!("upgrades/10_to_11.sql"),
         include_str!("upgrades/11_to_12.sql"),
         include_str!("upgrades/12_to_13.sql"),
-        include_str!("upgrades/13_to_14.sql")
+        include_str!("upgrades/13_to_14.sql"),
+        include_str!("upgrades/14_to_15.sql")
     ),
     upgrades: &[
         // It deletes tags, so it needs their replica identity already.
@@ -35,6 +36,7 @@ pub const SCHEMA: Schema = Schema {
         include_str!("upgrades/11_to_12.sql"),
         include_str!("upgrades/12_to_13.sql"),
         include_str!("upgrades/13_to_14.sql"),
+        include_str!("upgrades/14_to_15.sql"),
     ],
     functions: include_str!("functions.sql"),
     indexes: &[],
@@ -93,13 +95,13 @@ mod tests {
             "DROP TABLE {schema}.damaged_events, {schema}.event_lists",
             "ALTER TABLE {schema}.event_log DROP timeline, DROP resumed_at, DROP indexes, DROP has_audiences",
             "ALTER TABLE {schema}.event_kinds DROP room_events",
-            "ALTER TABLE {schema}.event_removals DROP room",
+            "ALTER TABLE {schema}.event_removals DROP room, DROP was_public",
             "ALTER TABLE {schema}.event_sums DROP private_events, DROP private_total",
             "ALTER TABLE {schema}.events RESET (autovacuum_vacuum_insert_scale_factor)",
             "ALTER TABLE {schema}.event_tags RESET (autovacuum_vacuum_insert_scale_factor)",
             "ALTER TABLE {schema}.event_tags REPLICA IDENTITY DEFAULT",
             "CREATE PUBLICATION tags FOR TABLE {schema}.event_tags",
-            "UPDATE {schema}.schema SET version = 1 WHERE component = 'events'",
+            "UPDATE {schema}.schema SET version = 1 WHERE component LIKE 'events%'",
         ] {
             database.write(statement, &[]).await.unwrap();
         }
@@ -108,7 +110,7 @@ mod tests {
     #[tokio::test(flavor = "multi_thread")]
     #[ignore = "needs PostgreSQL"]
     async fn store_k04_a_store_of_version_1_is_brought_up_to_date() {
-        assert_eq!(SCHEMA.upgrades.len(), 13);
+        assert_eq!(SCHEMA.upgrades.len(), 14);
         let server = postgres::Database::new();
         let store = open(&server).await;
         assert_eq!(tables_with_early_vacuum(&store).await, ["event_tags", "events"]);
@@ -184,7 +186,8 @@ mod tests {
             FROM esker.event_lists l WHERE l.seq = e.seq;
             DROP TABLE esker.event_lists;
             GRANT SELECT ON esker.events TO PUBLIC;
-            UPDATE esker.schema SET version = 13 WHERE component = 'events'";
+            ALTER TABLE esker.event_removals DROP was_public;
+            UPDATE esker.schema SET version = 13 WHERE component LIKE 'events%'";
         client.batch_execute(version_13).await.unwrap();
 
         let store = open(&server).await;

@@ -27,6 +27,9 @@ use crate::{
 pub(crate) const REMOVED: &str =
     "SELECT room FROM esker_event_removals WHERE id = ?1 AND room IS NOT NULL ORDER BY seq DESC LIMIT 1";
 
+pub(crate) const WAS_PUBLIC: &str = "SELECT was_public FROM esker_event_removals \
+    WHERE id = ?1 AND was_public IS NOT NULL ORDER BY seq DESC LIMIT 1";
+
 pub(crate) fn are_assigned(sql: &Connection) -> Result<bool, DatabaseError> {
     let mut statement = sql.prepare_cached("SELECT has_audiences FROM esker_event_store")?;
     Ok(statement.query_row([], |row| row.get(0))?)
@@ -47,6 +50,19 @@ pub(crate) fn of_removed(sql: &Connection, ids: &[EventId]) -> Result<Vec<(Event
         rooms.extend(room.map(|room| (*id, room)));
     }
     Ok(rooms)
+}
+
+/// Those of these events that were public when they were last removed.
+pub(crate) fn removed_in_public(sql: &Connection, ids: &[EventId]) -> Result<Vec<EventId>, DatabaseError> {
+    let mut statement = sql.prepare_cached(WAS_PUBLIC)?;
+    let mut public = Vec::new();
+    for id in ids {
+        let was_public: Option<bool> = statement.query_row([id.0], |row| row.get(0)).optional()?;
+        if was_public == Some(true) {
+            public.push(*id);
+        }
+    }
+    Ok(public)
 }
 
 impl SqliteStore {
@@ -98,6 +114,10 @@ impl Audiences for SqliteStore {
 
     fn of_removed(&self, ids: Vec<EventId>) -> BoxFuture<'_, Result<Vec<(EventId, String)>, Error>> {
         self.look(move |sql| of_removed(sql, &ids))
+    }
+
+    fn removed_in_public(&self, ids: Vec<EventId>) -> BoxFuture<'_, Result<Vec<EventId>, Error>> {
+        self.look(move |sql| removed_in_public(sql, &ids))
     }
 
     fn page_within(&self, query: Query, reach: Reaches) -> BoxFuture<'_, Result<Page, Error>> {

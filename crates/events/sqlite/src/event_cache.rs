@@ -119,7 +119,7 @@ mod tests {
         let older = cache.at(&sql, 1).unwrap();
         older.keep(key, &stored);
         assert_eq!(older.key_of(id), Some(key));
-        let removed = add_removal(&sql, (id, None), Reason::Erased, 0).unwrap();
+        let removed = add_removal(&sql, (id, None), true, Reason::Erased, 0).unwrap();
         let newer = cache.at(&sql, removed).unwrap();
         older.keep(key, &stored);
         assert!(newer.get(key).is_none());
@@ -132,9 +132,9 @@ mod tests {
             let cache = EventCache::new(Recent::new(1 << 20));
             cache.at(&sql, 1).unwrap().keep(key, &stored);
             for _ in 0..others {
-                add_removal(&sql, (EventId([7; 32]), None), Reason::Erased, 0).unwrap();
+                add_removal(&sql, (EventId([7; 32]), None), true, Reason::Erased, 0).unwrap();
             }
-            let removed = add_removal(&sql, (id, None), Reason::Erased, 0).unwrap();
+            let removed = add_removal(&sql, (id, None), true, Reason::Erased, 0).unwrap();
             forget_removals(&sql, 1, forgotten).unwrap();
             assert!(cache.at(&sql, removed).unwrap().get(key).is_none());
         }

@@ -22,14 +22,16 @@ const NEXT_OFFSET: &str =
 pub(crate) fn add_removal(
     sql: &Connection,
     (id, room): (EventId, Option<&str>),
+    was_public: bool,
     reason: Reason,
     now: i64,
 ) -> Result<i64, Error> {
     let offset = sql.prepare_cached(NEXT_OFFSET)?.query_one([], |row| row.get(0))?;
     sql.prepare_cached(
-        "INSERT INTO esker_event_removals (seq, id, reason, time, room) VALUES (?1, ?2, ?3, ?4, ?5)",
+        "INSERT INTO esker_event_removals (seq, id, reason, time, room, was_public) \
+         VALUES (?1, ?2, ?3, ?4, ?5, (SELECT ?6 FROM esker_event_store WHERE has_audiences))",
     )?
-    .execute(params![offset, id.0, reason.name(), now, room])?;
+    .execute(params![offset, id.0, reason.name(), now, room, was_public])?;
     Ok(offset)
 }
 

@@ -20,6 +20,7 @@ pub const SCHEMA: Schema = Schema {
         include_str!("tag_index/newest.sql"),
         include_str!("recovery.sql"),
         include_str!("audiences.sql"),
+        include_str!("public_removals.sql"),
     ],
 };
 
@@ -147,7 +148,8 @@ INSERT INTO esker_event_store (one, secret, slices, flushes) VALUES (1, randombl
     include_str!("tag_index/runs.sql"),
     include_str!("tag_index/newest.sql"),
     include_str!("recovery.sql"),
-    include_str!("audiences.sql")
+    include_str!("audiences.sql"),
+    include_str!("public_removals.sql")
 );
 
 /// The tables in memory, with those of the database handle.

@@ -138,6 +138,9 @@ macro_rules! all_rules {
                 store_a04_a_guard_gets_both_halves_in_one_order,
             ],
             replies: [
+                store_a02_a_marked_reply_is_public_only_if_its_removed_parent_was,
+                store_a02_a_removal_before_the_first_audience_proves_nothing,
+                store_a02_a_held_reply_waits_only_for_the_parents_that_were_never_stored,
                 store_a06_a_marked_reply_ends_with_its_parent_in_any_order,
                 store_a06_a_reply_and_its_answers_are_held_until_a_release,
                 store_a06_a_reply_to_an_address_gets_its_room_and_no_release_takes_it_out,

@@ -1,4 +1,4 @@
-//! Rules for held replies: STORE-A06.
+//! Rules for held replies: STORE-A02 and A06.
 
 use std::sync::Arc;
 
@@ -10,7 +10,7 @@ use esker_nostr::{Event, EventFields as _, Filter};
 
 use crate::{
     audiences::assign,
-    events::{ALICE, BOB, event, id, key, note},
+    events::{ALICE, BOB, deletion, event, id, key, note},
     world::World,
 };
 
@@ -101,4 +101,57 @@ pub async fn store_a06_a_reply_to_an_address_gets_its_room_and_no_release_takes_
         .await
         .expect("a release");
     assert_eq!(places(&world, &replies).await, "x");
+}
+
+pub async fn store_a02_a_marked_reply_is_public_only_if_its_removed_parent_was(world: World) {
+    assign(&*world.store).await;
+    let public = note(BOB, 10, "");
+    let in_room = event(BOB, 11, 20, &[["h", "x"]], "");
+    let orphan = held::mark(answer(&note(ALICE, 30, "")));
+    // These two are public until their parents arrive, so the log has two removals for each.
+    let moved_into_room = answer(&in_room);
+    let held_later = answer(&orphan);
+    let parents = [public, moved_into_room, in_room, held_later, orphan];
+    world.put(&parents).await;
+    assert_eq!(places(&world, &parents).await, "-xx??");
+
+    for parent in &parents {
+        world.put([&deletion(BOB, 40, &[parent])]).await;
+        assert!(!world.contains(parent).await);
+    }
+
+    let replies = parents.map(|parent| held::mark(event(ALICE, 1111, 50, &[["e", &id(&parent)]], "")));
+    world.put(&replies).await;
+    assert_eq!(places(&world, &replies).await, "-xx??");
+    assert_eq!(settle(&world).await, 2);
+    assert_eq!(world.check(false).await, []);
+}
+
+pub async fn store_a02_a_removal_before_the_first_audience_proves_nothing(world: World) {
+    let thread = event(ALICE, 11, 10, &[["h", "x"]], "");
+    let comment = answer(&thread);
+    world
+        .put([&thread, &comment, &deletion(BOB, 20, &[&comment])])
+        .await;
+    assign(&*world.store).await;
+
+    let replies = [held::mark(answer(&comment))];
+    world.put(&replies).await;
+    assert_eq!(places(&world, &replies).await, "?");
+}
+
+pub async fn store_a02_a_held_reply_waits_only_for_the_parents_that_were_never_stored(world: World) {
+    assign(&*world.store).await;
+    let thread = note(ALICE, 10, "");
+    let comment = answer(&thread);
+    let tags = [["E", &id(&thread)], ["e", &id(&comment)]];
+    let reply = held::mark(event(ALICE, 1111, 30, &tags, ""));
+    world
+        .put([&comment, &deletion(BOB, 20, &[&comment]), &reply])
+        .await;
+    assert_eq!(settle(&world).await, 1);
+
+    world.put([&thread]).await;
+    assert_eq!(settle(&world).await, 0);
+    assert_eq!(places(&world, &[reply]).await, "-");
 }

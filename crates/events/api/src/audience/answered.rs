@@ -18,7 +18,7 @@ pub struct Answered {
     pub rooms: Vec<String>,
     /// True if they have no room that the store could give, but one was deleted in a room.
     pub is_deleted: bool,
-    /// True if one of them is not stored.
+    /// True if one of them is neither stored nor known to have been public.
     pub is_missing: bool,
     /// True if one of them is a held reply.
     pub is_held: bool,
@@ -42,8 +42,16 @@ impl Answered {
         }
         rooms.sort_unstable();
         rooms.dedup();
+
+        let is_deleted = rooms.is_empty() && is_deleted(store, event, &missing).await?;
+        // The lookup matters only for a reply that a missing parent would hold.
+        if !missing.ids.is_empty() && super::held::names_room_kind(event) {
+            let public = store.removed_in_public(missing.ids.clone()).await?;
+            missing.ids.retain(|id| !public.contains(id));
+        }
+
         Ok(Self {
-            is_deleted: rooms.is_empty() && is_deleted(store, event, &missing).await?,
+            is_deleted,
             is_missing: !missing.ids.is_empty() || !missing.addresses.is_empty(),
             is_held: stored.iter().any(super::held::is_held),
             rooms,

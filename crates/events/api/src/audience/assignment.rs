@@ -127,6 +127,14 @@ impl Assignment {
         }
     }
 
+    /// Takes the missing targets that were public when they were removed. A marked reply does not wait for them (STORE-A02).
+    /// An engine looks them up only if the batch [needs public targets](Self::needs_public_targets).
+    pub fn found_removed_in_public(&mut self, ids: Vec<EventId>) {
+        if let Some(present) = &mut self.present {
+            present.add_removed(ids);
+        }
+    }
+
     /// The tags whose stored events without a room are to be [offered](Self::offer) next. It is empty at the end.
     pub fn answers(&mut self) -> Vec<(char, String)> {
         // Rooms come first, so that a reply is held only if no parent gives it a room.

@@ -68,12 +68,18 @@ pub fn mark_by_kind(event: Arc<Event>) -> Arc<Event> {
 pub(super) struct Parents {
     ids: HashSet<EventId>,
     addresses: HashSet<Address>,
+    /// The events that were public when they were removed.
+    removed: HashSet<EventId>,
 }
 
 impl Parents {
     pub(super) fn add(&mut self, event: &Event) {
         self.ids.insert(event.id());
         self.addresses.extend(Address::of(event));
+    }
+
+    pub(super) fn add_removed(&mut self, ids: Vec<EventId>) {
+        self.removed.extend(ids);
     }
 
     pub(super) fn has(&self, event: &Event) -> bool {
@@ -83,7 +89,8 @@ impl Parents {
     /// Returns `true` if the set has every event that a reply answers.
     pub(super) fn has_all_of(&self, reply: &Event) -> bool {
         let Targets { ids, addresses } = targets([reply]);
-        ids.iter().all(|id| self.ids.contains(id))
+        ids.iter()
+            .all(|id| self.ids.contains(id) || self.removed.contains(id))
             && addresses.iter().all(|address| self.addresses.contains(address))
     }
 }
@@ -167,8 +174,8 @@ pub async fn settle_once(store: &dyn EventStore) -> Result<u64, Error> {
     let mut found = 0;
     while let Some(replies) = pages.next_page().await? {
         found += replies.len() as u64;
-        let parents = stored_parents(audiences, &replies).await?;
-        let moves = due_moves(&replies, &parents);
+        let parents = known_parents(audiences, &replies).await?;
+        let moves = due_moves(&replies, parents);
         if !moves.ids.is_empty() {
             audiences.assign(moves).await?;
         }
@@ -176,9 +183,16 @@ pub async fn settle_once(store: &dyn EventStore) -> Result<u64, Error> {
     Ok(found)
 }
 
-async fn stored_parents(store: &dyn Audiences, replies: &[Event]) -> Result<Vec<Event>, Error> {
+/// What a store knows of the parents of some replies.
+#[derive(Default)]
+struct KnownParents {
+    stored: Vec<Event>,
+    removed_in_public: Vec<EventId>,
+}
+
+async fn known_parents(store: &dyn Audiences, replies: &[Event]) -> Result<KnownParents, Error> {
     let mut rest = targets(replies);
-    let mut parents = Vec::new();
+    let mut parents = KnownParents::default();
     while !rest.ids.is_empty() || !rest.addresses.is_empty() {
         let mut part = Targets {
             ids: rest.ids.split_off(rest.ids.len().saturating_sub(IDS_AT_ONCE)),
@@ -186,17 +200,23 @@ async fn stored_parents(store: &dyn Audiences, replies: &[Event]) -> Result<Vec<
                 .addresses
                 .split_off(rest.addresses.len().saturating_sub(ADDRESSES_AT_ONCE)),
         };
-        parents.extend(take_stored(store, &mut part).await?.0);
+        parents.stored.extend(take_stored(store, &mut part).await?.0);
+        if !part.ids.is_empty() {
+            let removed = store.removed_in_public(part.ids).await?;
+            parents.removed_in_public.extend(removed);
+        }
     }
     Ok(parents)
 }
 
 /// The replies that have a parent in a room, and those whose parents are all public.
-fn due_moves(replies: &[Event], parents: &[Event]) -> Lacking {
+fn due_moves(replies: &[Event], parents: KnownParents) -> Lacking {
     let mut moves = Lacking::default();
     let mut public = Parents::default();
+    public.add_removed(parents.removed_in_public);
+
     let mut in_rooms = HashSet::new();
-    for parent in parents.iter().filter(|parent| parent.room() != Some(HELD)) {
+    for parent in parents.stored.iter().filter(|parent| parent.room() != Some(HELD)) {
         let Some(room) = remembered(parent) else {
             public.add(parent);
             continue;

@@ -13,7 +13,7 @@ use tokio_postgres::types::Type;
 
 use super::{Turn, Writer, stored};
 use crate::{
-    audiences::{REMOVED, rooms},
+    audiences::{REMOVED, REMOVED_IN_PUBLIC, event_ids, rooms},
     parameters::Parameters,
     rows::{AT_ADDRESS, WITH_ID},
 };
@@ -72,6 +72,14 @@ impl<T: BorrowMut<HeldTransaction> + Send> Turn<'_, T> {
         if !missing.is_empty() {
             let parameters = [(&missing as _, Type::BYTEA_ARRAY)];
             removed = rooms(&self.transaction.borrow_mut().query(REMOVED, &parameters).await?);
+            if assignment.needs_public_targets() {
+                let rows = self
+                    .transaction
+                    .borrow_mut()
+                    .query(REMOVED_IN_PUBLIC, &parameters)
+                    .await?;
+                assignment.found_removed_in_public(event_ids(&rows));
+            }
         }
         assignment.found(&found, removed);
 

@@ -41,14 +41,20 @@ pub(super) struct Batch<'w> {
     added: BTreeMap<i64, Arc<Event>>,
     removed: Vec<(i64, Arc<Event>)>,
     removed_seqs: HashSet<i64>,
-    /// Each with the room that the log remembers.
-    removals: Vec<(Removal, Option<String>)>,
+    removals: Vec<RemovalRow>,
     ephemeral: Vec<(i64, Arc<Event>)>,
     /// The events that deletion requests remove from the quarantine, and the owners who vanish from it, up to a time.
     withdrawn: Vec<Withdrawn>,
     vanished: Vec<(PublicKey, i64)>,
     /// The changes in their order, for the observers.
     pub(super) changes: Vec<Change>,
+}
+
+/// A removal, with what the change log remembers of the event's audience.
+struct RemovalRow {
+    removal: Removal,
+    room: Option<String>,
+    was_public: bool,
 }
 
 impl<'w> Batch<'w> {
@@ -128,8 +134,11 @@ impl<'w> Batch<'w> {
             reason,
             event: Some(event.json().clone()),
         };
-        let room = audience::remembered(&event).map(str::to_owned);
-        self.removals.push((removal.clone(), room));
+        self.removals.push(RemovalRow {
+            removal: removal.clone(),
+            room: audience::remembered(&event).map(str::to_owned),
+            was_public: audience::is_public(&event),
+        });
         self.changes.push(Change::Removed(removal));
         if self.added.remove(&seq).is_none() {
             self.removed.push((seq, event));
@@ -203,20 +212,24 @@ impl<'w> Batch<'w> {
     }
 
     fn insert_removals<'b>(&'b self, now: i64, parameters: &mut Parameters<'b>) -> String {
-        let removals = || self.removals.iter().map(|(removal, _)| removal);
+        let removals = || self.removals.iter().map(|row| &row.removal);
         let rooms = self
             .removals
             .iter()
-            .map(|(_, room)| room.clone().map(String::into_bytes));
+            .map(|row| row.room.clone().map(String::into_bytes));
         let columns = [
             parameters.bigints(removals().map(|removal| removal.offset).collect()),
             parameters.byteas(removals().map(|removal| &removal.id.0[..]).collect()),
             parameters.texts(removals().map(|removal| removal.reason.name()).collect()),
             parameters.optional_byteas(rooms.collect()),
+            parameters.booleans(self.removals.iter().map(|row| row.was_public).collect()),
         ];
         let (columns, now) = (columns.join(", "), parameters.bigint(now));
         format!(
-            "INSERT INTO {{schema}}.event_removals (seq, id, reason, room, time) SELECT r.*, {now} FROM unnest({columns}) r"
+            "INSERT INTO {{schema}}.event_removals (seq, id, reason, room, time, was_public) \
+             SELECT r.seq, r.id, r.reason, r.room, {now}, \
+             CASE WHEN (SELECT has_audiences FROM {{schema}}.event_log) THEN r.was_public END \
+             FROM unnest({columns}) r (seq, id, reason, room, was_public)"
         )
     }
 

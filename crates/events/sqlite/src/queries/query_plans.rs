@@ -54,6 +54,7 @@ fn store_f09_each_read_path_is_one_search_of_its_key() {
             "SEARCH k USING PRIMARY KEY (kind=? AND time>? AND time<?); SEARCH t USING PRIMARY KEY (time=? AND id_order=? AND seq=?)".into(),
         ),
         (crate::audiences::REMOVED, "SEARCH esker_event_removals USING INDEX esker_event_removals_of_rooms (id=?)".into()),
+        (crate::audiences::WAS_PUBLIC, "SEARCH esker_event_removals USING INDEX esker_event_removals_by_id (id=?)".into()),
         (ID_REST, "SEARCH esker_events_by_time USING PRIMARY KEY (time=? AND id_order=? AND seq=?)".into()),
         (COUNT_TIME, "SEARCH esker_events_by_time USING PRIMARY KEY (time>? AND time<?)".into()),
         (COUNT_KIND, "SEARCH esker_events_by_kind USING PRIMARY KEY (kind=? AND time>? AND time<?)".into()),

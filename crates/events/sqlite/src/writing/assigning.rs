@@ -53,6 +53,9 @@ impl EventWriter {
             );
         }
         assignment.found(&found, audiences::of_removed(facts.sql, &missing)?);
+        if needs_public {
+            assignment.found_removed_in_public(audiences::removed_in_public(facts.sql, &missing)?);
+        }
 
         let named = lacking.ids().iter().filter_map(|id| facts.find(*id).transpose());
         assignment.offer(read(facts, named.collect::<Result<_, _>>()?, is_unassigned)?);

@@ -27,8 +27,10 @@ pub(crate) fn remove(
     }
     removed::set(sql, seq, true)?;
     tally.removed(event);
+
+    let room = audience::remembered(event);
     changes.push(Change::Removed(Removal {
-        offset: add_removal(sql, (event.id(), audience::remembered(event)), reason, now)?,
+        offset: add_removal(sql, (event.id(), room), audience::is_public(event), reason, now)?,
         id: event.id(),
         reason,
         event: Some(event.json().clone()),
