@@ -71,6 +71,9 @@ pub(crate) trait VisibilityRule: Send + Sync {
     /// True if a missing event may belong to a private room of this relay.
     fn has_private_rooms(&self) -> bool;
 
+    /// True once this node has heard of a held reply.
+    fn has_held_replies(&self) -> bool;
+
     /// The number of private rooms, including deleted ones.
     fn private_room_count(&self) -> usize;
 

@@ -13,6 +13,7 @@
 //! stay behind it ([`order`]); nothing else waits. An offer that a handler wants goes through the [`lane`].
 
 mod answers;
+mod held;
 mod lane;
 mod offer;
 mod order;
@@ -33,7 +34,7 @@ use parking_lot::{Condvar, Mutex};
 use tokio::{runtime::Handle, sync::Semaphore};
 
 pub(crate) use self::offer::{Offer, Publisher};
-use self::{lane::Lane, order::Order};
+use self::{held::HeldOffers, lane::Lane, order::Order};
 use super::fair_queue::FairQueue;
 use crate::{
     counters::{Counters, Refusal},
@@ -451,7 +452,8 @@ impl Shared {
             Poll::Pending => inserting.await,
         };
         if let Some(outcome) = outcomes.first() {
-            answer(&self.counters, &self.arrivals, offer, &event, outcome);
+            let held = HeldOffers::among(&self.node, std::slice::from_ref(&event)).await;
+            held.answer(&self.node, offer, &event, outcome);
         }
     }
 
@@ -501,6 +503,12 @@ impl Drop for UnderWay {
 }
 
 fn answer(counters: &Counters, arrivals: &Arrivals, offer: Offer, event: &Event, outcome: &Outcome) {
+    count_outcome(counters, arrivals, &offer, event, outcome);
+    let (accepted, message) = outcome.reply();
+    offer.answer(event.id(), accepted, &message);
+}
+
+fn count_outcome(counters: &Counters, arrivals: &Arrivals, offer: &Offer, event: &Event, outcome: &Outcome) {
     if *outcome == Outcome::Stored {
         arrivals.sent(event.id(), offer.publisher().client().address());
     }
@@ -524,6 +532,4 @@ fn answer(counters: &Counters, arrivals: &Arrivals, offer: Offer, event: &Event,
         Outcome::Failed(_) => &counters.events_failed,
     }
     .increment();
-    let (accepted, message) = outcome.reply();
-    offer.answer(event.id(), accepted, &message);
 }

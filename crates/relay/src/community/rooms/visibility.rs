@@ -254,6 +254,10 @@ impl VisibilityRule for RoomVisibility {
         })
     }
 
+    fn has_held_replies(&self) -> bool {
+        self.0.held_authors.has_any()
+    }
+
     fn has_private_rooms(&self) -> bool {
         self.0.has_private()
     }

@@ -12,7 +12,7 @@ use esker_events_api::Outcome;
 use esker_nostr::{Event, EventFields};
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 
-use super::{Offer, answer};
+use super::{Offer, held::HeldOffers};
 use crate::{
     counters::Refusal,
     handlers::{Handled, Handlers, Incoming, blamed},
@@ -83,7 +83,8 @@ async fn run(handlers: Arc<Handlers>, mut receiver: UnboundedReceiver<Waiting>) 
             None => {
                 let events = batch.iter().map(|waiting| Arc::clone(&waiting.event));
                 let outcomes = handlers.node.store.insert_batch(events.collect()).await;
-                reply(&handlers, batch, outcomes.into_iter().map(Handled::Inserted));
+                let answers: Vec<_> = outcomes.into_iter().map(Handled::Inserted).collect();
+                reply(&handlers, batch, answers).await;
             }
         }
     }
@@ -122,7 +123,7 @@ async fn handle(handlers: &Handlers, handler: usize, batch: Vec<Waiting>) {
         };
         let events: Vec<_> = part.iter().map(incoming).collect();
         match handlers.commit(handler, &events).await {
-            Ok(answers) => reply(handlers, part, answers),
+            Ok(answers) => reply(handlers, part, answers).await,
             Err(error) => match blamed(&error, part.len()) {
                 // Its outcome may depend on the events before it, which were rolled back too.
                 Some(refused) if refused.index > 0 => {
@@ -131,7 +132,7 @@ async fn handle(handlers: &Handlers, handler: usize, batch: Vec<Waiting>) {
                 }
                 Some(refused) => {
                     parts.extend(Some(part.split_off(1)).filter(|rest| !rest.is_empty()));
-                    reply(handlers, part, [Handled::Inserted(refused.outcome.clone())]);
+                    reply(handlers, part, [Handled::Inserted(refused.outcome.clone())]).await;
                 }
                 None => {
                     let error = esker_coord_api::with_sources(&*error);
@@ -140,18 +141,22 @@ async fn handle(handlers: &Handlers, handler: usize, batch: Vec<Waiting>) {
                         handlers,
                         part,
                         std::iter::repeat(Handled::Inserted(Outcome::Failed(error))),
-                    );
+                    )
+                    .await;
                 }
             },
         }
     }
 }
 
-fn reply(handlers: &Handlers, batch: Vec<Waiting>, answers: impl IntoIterator<Item = Handled>) {
+async fn reply(handlers: &Handlers, batch: Vec<Waiting>, answers: impl IntoIterator<Item = Handled>) {
+    let events: Vec<_> = batch.iter().map(|waiting| Arc::clone(&waiting.event)).collect();
+    let held = HeldOffers::among(&handlers.node, &events).await;
+
     let counters = &handlers.node.counters;
     for (Waiting { offer, event, .. }, handled) in batch.into_iter().zip(answers) {
         match handled {
-            Handled::Inserted(outcome) => answer(counters, &handlers.node.arrivals, offer, &event, &outcome),
+            Handled::Inserted(outcome) => held.answer(&handlers.node, offer, &event, &outcome),
             Handled::Accepted(text) => offer.answer(event.id(), true, &text),
             Handled::Refused(reason) => {
                 counters.refused(Refusal::Policy).increment();

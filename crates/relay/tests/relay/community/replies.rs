@@ -20,6 +20,8 @@ use crate::{
 };
 
 on_every_engine! {
+    relay_154_an_answer_to_a_deleted_comment_is_public_only_in_a_public_thread,
+    relay_197_only_the_ok_of_a_held_reply_says_that_it_is_held,
     relay_154_only_a_reply_to_a_kind_of_rooms_is_held_and_only_beside_a_private_room,
     relay_155_a_mirror_holds_the_replies_that_its_source_hides_from_strangers,
     relay_156_only_its_author_reads_a_held_reply_until_the_parent_arrives,
@@ -237,4 +239,47 @@ async fn relay_154_only_members_of_rooms_add_to_a_thousand_held_replies() {
     comment(&mut bob, &ada.does(11, &[]).await).await;
     ada.does(7, &[&missing, "k 11"]).await;
     assert_eq!(held_count(&nodes).await, 1001);
+}
+
+async fn relay_154_an_answer_to_a_deleted_comment_is_public_only_in_a_public_thread(engine: Engine) {
+    let nodes = Nodes::start(engine, community).await;
+    let mut ada = nodes.person(0, 1).await;
+    ada.does(9007, &["h a", "private"]).await;
+
+    for (thread_tag, seen_by_stranger) in [("t public", 1), ("h a", 0)] {
+        let thread = ada.does(11, &[thread_tag]).await;
+        let deleted = comment(&mut ada, &thread).await;
+        ada.does(5, &[&e(&deleted)]).await;
+
+        let answer = ada.sign(1111, &["K 11", &e(&deleted), "k 1111"]);
+        assert_eq!(ada.send(&answer).await, Ok(String::new()));
+        assert_eq!(seen(&nodes, 3, &[answer]).await, seen_by_stranger);
+    }
+}
+
+async fn relay_197_only_the_ok_of_a_held_reply_says_that_it_is_held(engine: Engine) {
+    let nodes = Nodes::start(engine, community).await;
+    let mut ada = nodes.person(0, 1).await;
+    ada.does(9007, &["h a", "private"]).await;
+    let missing = e(&ada.sign(11, &[]));
+    let public = e(&ada.does(11, &[]).await);
+    let private = e(&ada.does(11, &["h a"]).await);
+    let orphan = ada.sign(1111, &[&missing, "K 11"]);
+
+    for (reply, is_held) in [
+        (orphan.clone(), true),
+        (ada.sign(7, &[&e(&orphan)]), true),
+        (ada.sign(1111, &[&missing, "K 1"]), false),
+        (ada.sign(1111, &[&public, "K 11"]), false),
+        (ada.sign(1111, &[&private, "K 11"]), false),
+    ] {
+        let text = ada.send(&reply).await.unwrap();
+        assert_eq!(text.starts_with("held: "), is_held, "{text:?} for {reply:?}");
+    }
+
+    // A reply may also wait behind an event for a room.
+    let burst = [ada.sign(9, &["h a"]), ada.sign(7, &[&missing, "k 11"])];
+    let texts = ada.send_all(&burst).await;
+    assert_eq!(texts[0], Ok(String::new()));
+    assert!(texts[1].as_ref().unwrap().starts_with("held: "));
 }
