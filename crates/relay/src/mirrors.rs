@@ -7,7 +7,7 @@ use std::sync::{Arc, Weak};
 use esker_events_api::Observing;
 use esker_events_sync::{
     Direction, Phase, Screen, Seen, Status, Synchronisation,
-    internal::{DECLINED_AS_PRIVATE, dialer},
+    internal::{DECLINED_AS_PRIVATE, dialer, document_fetcher},
 };
 use esker_external::internal::Connector;
 use esker_nostr::{Event, Filter, Keys};
@@ -22,6 +22,9 @@ use crate::{
     settings::Settings,
 };
 
+/// What an operator can do about the events that this relay's own rules have declined.
+const RULES_REMEDY: &str = "to copy the declined events, change the rule that declined them \
+    (for a missing room, run `esker room move-in`), and restart the relay";
 const MEMBERS_ONLY: &str = "restricted: only members may read this relay; to send its events anyway, set `for_member = true` for the mirror";
 
 /// Another relay that is kept in sync with this one.
@@ -205,7 +208,14 @@ fn service(node: &Arc<Node>, task: Task) -> (Service, MirrorHandle) {
                     format!("sends nothing ({MEMBERS_ONLY}); {}", *status),
                 );
             }
-            (health(&status), format!("{direction}; {}", *status))
+
+            // An incomplete status names its own remedies.
+            let text = if status.is_up_to_date() && status.declined_events() > 0 {
+                format!("{direction}; {}; {RULES_REMEDY}", *status)
+            } else {
+                format!("{direction}; {}", *status)
+            };
+            (health(&status), text)
         }),
         handle,
     )
@@ -267,6 +277,7 @@ impl Task {
                 .without(node.settings().fixed.private_kinds.clone())
                 .screening(Arc::clone(&self.screens.0), Arc::clone(&self.screens.1))
                 .holding_replies(node.hold_rule(self.mirror.includes_private))
+                .fetching_document_with(document_fetcher(self.connector.clone(), url.clone()))
                 .not_before(move || longest.map(|seconds| clock.now().saturating_sub(seconds)))
                 .sharing(Arc::clone(&self.ephemeral))
                 .with_clock(node.clock.clone())

@@ -7,7 +7,7 @@ use anyhow::Context as _;
 use clap::ValueEnum;
 use esker_events_sync::{
     Status, Synchronisation,
-    internal::{DECLINED_AS_PRIVATE, dialer},
+    internal::{DECLINED_AS_PRIVATE, dialer, document_fetcher},
 };
 use esker_nostr::Keys;
 use esker_relay::internal::{RELAY_KEY, new_secret};
@@ -139,7 +139,8 @@ pub(crate) async fn run(context: Context, args: Sync) -> anyhow::Result<Exit> {
         sync = sync.resumable();
     }
     if let Some(rule) = gates.hold_rule {
-        sync = sync.holding_replies(rule);
+        let fetcher = document_fetcher(outbound::connector(&context.config), args.url.clone());
+        sync = sync.holding_replies(rule).fetching_document_with(fetcher);
     }
     let has_key = keys.is_some();
     if let Some(keys) = keys {

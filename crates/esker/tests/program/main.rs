@@ -37,6 +37,7 @@ mod moving;
 mod nodes;
 mod nostr_tools;
 mod operating;
+mod ordinary_traffic;
 mod outages;
 mod outbound;
 mod package;

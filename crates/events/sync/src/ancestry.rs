@@ -36,6 +36,8 @@ pub(crate) struct Ancestry {
     rooms: HashMap<EventId, String>,
     /// The stored ancestors that strangers can read.
     readable: HashSet<EventId>,
+    /// The direct parents that were public here until they were removed.
+    removed_in_public: HashSet<EventId>,
     /// The events whose ancestors are all known and outside rooms.
     outside_rooms: HashSet<EventId>,
 }
@@ -57,6 +59,7 @@ impl Ancestry {
             ids.extend(parents.ids);
             addresses.extend(parents.addresses);
         }
+        ancestry.removed_in_public = removed_in_public(store, ids.clone()).await?;
         let filters: Vec<Filter> = addresses.iter().map(filter_for).collect();
         for chunk in filters.chunks(ADDRESSES_AT_ONCE) {
             ancestry.read(store, chunk.to_vec(), is_exposed).await?;
@@ -172,14 +175,35 @@ impl Ancestry {
             return true;
         }
         ids.extend(addresses.iter().filter_map(|address| self.versions.get(address)));
-        ids.retain(|id| self.readable.contains(id));
-        let has_parent_in_open_room = ids.iter().any(|id| !self.parents.contains_key(id));
+        let has_parent_in_open_room = ids
+            .iter()
+            .any(|id| self.readable.contains(id) && !self.parents.contains_key(id));
+        // The store holds no reply for the sake of a parent that was removed in public (STORE-A06).
+        ids.retain(|id| self.readable.contains(id) || self.removed_in_public.contains(id));
         has_parent_in_open_room || ids.len() == parent_count
     }
 }
 
+/// Those of these events that the store lacks, and that were public when it removed them (STORE-A02).
+pub(crate) async fn removed_in_public(
+    store: &dyn EventStore,
+    ids: Vec<EventId>,
+) -> Result<HashSet<EventId>, Error> {
+    let Some(audiences) = store.audiences().filter(|_| !ids.is_empty()) else {
+        return Ok(HashSet::new());
+    };
+    let mut removed = audiences.removed_in_public(ids).await?;
+
+    // An event that has moved into a room was removed in public too, but it is still stored.
+    if !removed.is_empty() {
+        let mut are_stored = store.contains(removed.clone()).await?.into_iter();
+        removed.retain(|_| are_stored.next() == Some(false));
+    }
+    Ok(removed.into_iter().collect())
+}
+
 /// Returns `true` for the events and lists of a room (NIP-29), except for requests to vanish, which are meant for everybody.
-fn names_room(event: &Event) -> bool {
+pub(crate) fn names_room(event: &Event) -> bool {
     match event.kind() {
         kind::VANISH | kind::GROUP_MESSAGE => false,
         39_000..=39_009 => true,

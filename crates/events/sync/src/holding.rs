@@ -2,6 +2,7 @@
 //! and the events that it would serve to strangers are declined (RELAY-194).
 //!
 //! A second connection, which never authenticates, shows which events the relay serves to everybody.
+//! Of the others, `source` exempts those that cannot belong to a room.
 
 use std::{collections::HashSet, sync::Arc, time::Duration};
 
@@ -22,23 +23,27 @@ use crate::{
     peer::{Part, Peer, Session},
     receiver::Stored,
     refusal::Cause,
+    source::{SourceInspector, document::DocumentFetcher},
 };
 
 /// The most ids of one request.
 const IDS_AT_ONCE: usize = 200;
 /// The time limit for one request, and for the pause before a retry.
-const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
+pub(crate) const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
 /// The failures in a row after which a check gives up.
-const ATTEMPTS: u32 = 4;
+pub(crate) const ATTEMPTS: u32 = 4;
 /// The pause before the second retry. The first has none, because the relay may only have closed an idle connection.
-const RETRY_PAUSE: Duration = Duration::from_secs(2);
+pub(crate) const RETRY_PAUSE: Duration = Duration::from_secs(2);
 /// The time for which checks fail at once after one has given up, so that they do not delay other events.
 const COOL_DOWN: Duration = Duration::from_mins(1);
 
 /// The key in `Status::declined` of the events that may belong to a private room.
 pub const DECLINED_AS_PRIVATE: &str = "private";
-/// The reason for declining an ephemeral event. It raises no alarm, because it also applies to public rooms.
-const EPHEMERAL_REASON: &str = "ephemeral: cannot check whether a room's ephemeral event is public; a mirror with `auth = false` copies the public ones";
+/// The key in `Status::declined` of the ephemeral events of rooms.
+pub(crate) const DECLINED_AS_EPHEMERAL: &str = "ephemeral";
+/// The reason for declining an ephemeral event, with the remedies. The health report does not warn of it, because it also applies to public rooms.
+const EPHEMERAL_REASON: &str = "ephemeral: cannot check whether a room's ephemeral event is public; \
+    a mirror with `auth = false` and no `key_file` copies the public ones, and one with `include_private = true` copies all";
 /// What the operator of a mirror can do about those events.
 pub const PRIVATE_REMEDY: &str = "to keep them private, make their room private here \
     (if rooms are off, turn them on and run `esker room move-in` for every room, including the public ones), \
@@ -66,6 +71,7 @@ pub type HoldRule = Arc<dyn Fn() -> HoldCriteria + Send + Sync>;
 pub(crate) struct ReplyHoldState {
     rule: HoldRule,
     reader: Option<Arc<Mutex<AnonymousReader>>>,
+    inspector: Option<Arc<Mutex<SourceInspector>>>,
 }
 
 /// Marks the replies of one batch.
@@ -73,6 +79,7 @@ pub(crate) struct ReplyHoldState {
 pub(crate) struct ReplyMarker {
     criteria: HoldCriteria,
     reader: Option<Arc<Mutex<AnonymousReader>>>,
+    inspector: Option<Arc<Mutex<SourceInspector>>>,
 }
 
 impl Synchronisation<'_> {
@@ -80,7 +87,19 @@ impl Synchronisation<'_> {
     #[doc(hidden)]
     #[must_use]
     pub fn holding_replies(mut self, rule: HoldRule) -> Self {
-        self.holding = Some(ReplyHoldState { rule, reader: None });
+        self.holding = Some(ReplyHoldState {
+            rule,
+            reader: None,
+            inspector: None,
+        });
+        self
+    }
+
+    /// Reads the relay's information document with this function. Without one, the relay counts as one with rooms (RELAY-196).
+    #[doc(hidden)]
+    #[must_use]
+    pub fn fetching_document_with(mut self, fetch: DocumentFetcher) -> Self {
+        self.fetch_document = Some(fetch);
         self
     }
 
@@ -91,10 +110,18 @@ impl Synchronisation<'_> {
         let criteria = (holding.rule)();
         if holding.reader.is_none() && self.peer.has_used_keys {
             holding.reader = Some(Arc::new(Mutex::new(AnonymousReader::beside(&self.peer))));
+            holding.inspector = self.fetch_document.clone().map(|fetch| {
+                let inspector = SourceInspector::beside(&self.peer, self.clock.clone(), fetch);
+                Arc::new(Mutex::new(inspector))
+            });
         }
         let needs_reader = criteria.by_source || criteria.is_exposed.is_some();
         let reader = holding.reader.clone().filter(|_| needs_reader);
-        ReplyMarker { criteria, reader }
+        ReplyMarker {
+            criteria,
+            reader,
+            inspector: holding.inspector.clone(),
+        }
     }
 }
 
@@ -139,7 +166,15 @@ impl ReplyMarker {
             }
         }
         unconfirmed.extend(exposed.iter().copied());
-        let checked = reader.lock().await.remove_public(&events, &mut unconfirmed).await;
+
+        let served = reader.lock().await.remove_public(&events, &mut unconfirmed).await;
+        let mut checked = served.map_err(|reason| format!("serves this event anonymously: {reason}"));
+        if let Some(inspector) = self.inspector.filter(|_| !unconfirmed.is_empty()) {
+            let mut inspector = inspector.lock().await;
+            let inspected = Box::pin(inspector.remove_ordinary(store, &events, &mut unconfirmed)).await;
+            checked = checked.and(inspected.map_err(|error| format!("has this event from a room: {error}")));
+        }
+
         let mut kept = Vec::with_capacity(events.len());
         let mut requests = Vec::new();
         for event in events {
@@ -157,8 +192,8 @@ impl ReplyMarker {
                 Ok(()) => result.declined.push(format!(
                     "{DECLINED_AS_PRIVATE}: the other relay hides this event from strangers, and it would be public here"
                 )),
-                Err(reason) => result.declined.push(format!(
-                    "error: cannot check whether the other relay serves this event anonymously: {reason}"
+                Err(failed_check) => result.declined.push(format!(
+                    "error: cannot check whether the other relay {failed_check}"
                 )),
             }
         }

@@ -16,6 +16,7 @@
 //! - `following` and `subscription`: what a mirror adds to a single sync.
 //! - `refusal` classifies a relay's refusal, and `narrowing` finds filters to ask for instead.
 //! - `holding` holds or declines the events that may be private, and `ancestry` finds the replies that may belong to a room.
+//! - `source` exempts the ordinary events of a relay without rooms from that.
 //! - `peer`, `connection` and `answer`: the other relay.
 
 mod ancestry;
@@ -35,6 +36,7 @@ mod receiver;
 mod refusal;
 mod seen;
 mod sender;
+mod source;
 mod status;
 mod steps;
 mod subscription;
@@ -64,6 +66,7 @@ pub mod internal {
         ancestry::ExposureTest,
         connection::dialer,
         holding::{DECLINED_AS_PRIVATE, HoldCriteria, HoldRule, PRIVATE_REMEDY},
+        source::document::{DocumentFetcher, document_fetcher},
     };
 }
 

@@ -219,6 +219,13 @@ impl Peer {
                 .is_some_and(|session| session.challenge.is_some())
     }
 
+    /// Returns `true` if this connection has met a challenge, and the relay has not refused the key.
+    pub(crate) fn is_authenticated(&self) -> bool {
+        self.session
+            .as_ref()
+            .is_some_and(|session| session.has_authenticated && session.key_refusal.is_none())
+    }
+
     /// Meets the relay's challenge, and returns whether there was one to meet (NIP-42).
     pub(crate) async fn authenticate(&mut self, clock: &Clock) -> Result<bool, Failure> {
         let Some(keys) = self.keys.clone() else {

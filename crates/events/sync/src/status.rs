@@ -2,7 +2,10 @@
 
 use std::{collections::BTreeMap, fmt};
 
-use crate::Figures;
+use crate::{
+    Figures,
+    holding::{DECLINED_AS_EPHEMERAL, DECLINED_AS_PRIVATE, PRIVATE_REMEDY},
+};
 
 /// The most reasons of each sort that are told apart. Their texts come from the other relay.
 const REASONS: usize = 20;
@@ -59,7 +62,7 @@ pub struct Tally {
 impl Status {
     /// Returns `true` if it has caught up, no event waits, and none was left out or may have been.
     pub fn is_up_to_date(&self) -> bool {
-        self.phase == Phase::CaughtUp && self.waiting == 0 && !self.has_left_out()
+        self.phase == Phase::CaughtUp && self.waiting == 0 && !self.is_incomplete()
     }
 
     /// The number of events that the relay has refused and lacks.
@@ -72,6 +75,14 @@ impl Status {
         total(&self.declined)
     }
 
+    /// Returns `true` if events are missing that no rule of the operator excludes (RELAY-198).
+    pub(crate) fn is_incomplete(&self) -> bool {
+        self.has_left_out()
+            || self.declined.contains_key(DECLINED_AS_PRIVATE)
+            || self.declined.contains_key(DECLINED_AS_EPHEMERAL)
+    }
+
+    /// Returns `true` if events are missing that another pass may transfer.
     pub(crate) fn has_left_out(&self) -> bool {
         !self.refused.is_empty()
             || !self.doubts.is_empty()
@@ -123,7 +134,7 @@ impl fmt::Display for Status {
         match &self.phase {
             Phase::Interrupted(error) => write!(f, "interrupted: {error}")?,
             Phase::CatchingUp => f.write_str("catching up")?,
-            Phase::CaughtUp if self.has_left_out() => f.write_str("incomplete")?,
+            Phase::CaughtUp if self.is_incomplete() => f.write_str("incomplete")?,
             Phase::CaughtUp if self.waiting > 0 => f.write_str("sending")?,
             Phase::CaughtUp => f.write_str("up to date")?,
         }
@@ -153,6 +164,9 @@ impl fmt::Display for Status {
             if events > 0 {
                 write!(f, ", {events} {what}")?;
             }
+        }
+        if self.declined.contains_key(DECLINED_AS_PRIVATE) {
+            write!(f, "; some events may belong to a private room: {PRIVATE_REMEDY}")?;
         }
         self.doubts.iter().try_for_each(|doubt| write!(f, "; {doubt}"))
     }

@@ -311,7 +311,7 @@ impl Synchronisation<'_> {
     fn report(&mut self) {
         let (status, schedule) = (&self.status, &mut self.schedule);
         let is_amiss =
-            status.phase != Phase::CaughtUp || status.has_left_out() || status.waiting_reason.is_some();
+            status.phase != Phase::CaughtUp || status.is_incomplete() || status.waiting_reason.is_some();
         let has_rested = schedule
             .reported
             .as_ref()

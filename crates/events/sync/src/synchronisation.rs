@@ -16,6 +16,7 @@ use crate::{
     peer::{Peer, Session},
     receiver::Receiver,
     sender::Refused,
+    source::document::DocumentFetcher,
     steps::Schedule,
     subscription::Subscription,
 };
@@ -36,6 +37,7 @@ pub struct Synchronisation<'a> {
     /// Decide about each event from the relay, and for it.
     pub(crate) screens: Option<(Screen, Screen)>,
     pub(crate) holding: Option<ReplyHoldState>,
+    pub(crate) fetch_document: Option<DocumentFetcher>,
     /// The time before which no event takes part.
     pub(crate) horizon: Arc<dyn Fn() -> Option<i64> + Send + Sync>,
     pub(crate) ephemeral: Arc<Seen>,
@@ -87,6 +89,7 @@ impl<'a> Synchronisation<'a> {
             without: SortedList::default(),
             screens: None,
             holding: None,
+            fetch_document: None,
             horizon: Arc::new(|| None),
             ephemeral: Arc::default(),
             clock: Clock::system(),

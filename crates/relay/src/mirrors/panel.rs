@@ -49,16 +49,30 @@ impl Panel for MirrorPanel {
             .map(|status| status.health)
             .collect();
         let count = |health| own.iter().filter(|own| **own == health).count();
-        let has_declined = self
-            .0
+
+        let running: Vec<_> = self.0.iter().filter_map(MirrorHandle::status).collect();
+        let declined: u64 = running.iter().map(Status::declined_events).sum();
+        let private: u64 = running
             .iter()
-            .filter_map(MirrorHandle::status)
-            .any(|status| status.declined.contains_key(DECLINED_AS_PRIVATE));
+            .filter_map(|status| status.declined.get(DECLINED_AS_PRIVATE))
+            .map(|tally| tally.events)
+            .sum();
+
         Some(
             match (count(Health::Failing), count(Health::Working), own.len()) {
-                (0, ..) if has_declined => Level::Warning
-                    .of("mirrors", "events that may belong to a private room are left out")
+                (0, ..) if private > 0 => Level::Warning
+                    .of(
+                        "mirrors",
+                        format!("events that may belong to a private room are left out ({private} so far)"),
+                    )
                     .remedy(PRIVATE_REMEDY),
+                (0, working, all) if declined > 0 => Level::Ok.of(
+                    "mirrors",
+                    format!(
+                        "{working} of {all} are up to date; events were declined here ({declined} so far), \
+                         and the console's Work page names the remedy"
+                    ),
+                ),
                 (0, working, all) => Level::Ok.of("mirrors", format!("{working} of {all} are up to date")),
                 (failing, _, all) => Level::Warning
                     .of("mirrors", format!("{failing} of {all} are interrupted"))

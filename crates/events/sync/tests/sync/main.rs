@@ -6,5 +6,6 @@ mod downloading;
 mod histories;
 mod holding;
 mod mirroring;
+mod sources;
 mod support;
 mod uploading;

@@ -125,11 +125,7 @@ impl Pair {
 
     /// Starts a mirror. Dropping it is a crash.
     pub(crate) fn mirror(&self, direction: Direction, filter: Filter) -> Mirror {
-        let (sender, status) = watch::channel(Status::default());
-        let mut synchronisation = self.synchronisation(direction).reporting_to(sender);
-        let mut task = JoinSet::new();
-        task.spawn(async move { match synchronisation.follow(vec![filter]).await {} });
-        Mirror { status, _task: task }
+        Mirror::start(self.synchronisation(direction), filter)
     }
 }
 
@@ -139,6 +135,14 @@ pub(crate) struct Mirror {
 }
 
 impl Mirror {
+    pub(crate) fn start(synchronisation: Synchronisation<'static>, filter: Filter) -> Self {
+        let (sender, status) = watch::channel(Status::default());
+        let mut synchronisation = synchronisation.reporting_to(sender);
+        let mut task = JoinSet::new();
+        task.spawn(async move { match synchronisation.follow(vec![filter]).await {} });
+        Self { status, _task: task }
+    }
+
     pub(crate) fn status(&self) -> Status {
         self.status.borrow().clone()
     }

@@ -1,0 +1,130 @@
+//! Recognises the ordinary events of a relay without rooms, which need no protection (RELAY-196).
+//!
+//! A closed relay hides all its events from strangers, so the anonymous check in `holding` cannot tell them apart.
+//! If the relay has no rooms, only its copies of other relays' rooms can be private, and `threads` finds those.
+
+pub(crate) mod document;
+mod reader;
+mod threads;
+
+use std::{collections::HashSet, io, sync::Arc, time::Duration};
+
+use esker_events_api::{Clock, Error as StoreError, EventStore};
+use esker_nostr::{Event, EventId, Filter};
+use tokio::time::Instant;
+
+use self::{document::DocumentFetcher, reader::AuthenticatedReader};
+use crate::{peer::Peer, refusal::Refusal};
+
+/// The kind of a room's metadata (NIP-29).
+const ROOM_METADATA: u16 = 39_000;
+/// The time for which an information document, a sign of rooms or a failure is cached.
+const CACHE_TIME: Duration = Duration::from_mins(1);
+
+/// The reason why the relay's events could not be inspected.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum InspectionError {
+    #[error("its information document (NIP-11) is not available: {0}")]
+    Document(#[from] io::Error),
+    #[error("it refused a request: {}", .0.text)]
+    Refused(Refusal),
+    #[error("it did not answer a request: {0}")]
+    Unavailable(String),
+    #[error("a check failed less than a minute ago")]
+    FailedRecently,
+    #[error(transparent)]
+    Store(#[from] StoreError),
+}
+
+/// Asks the other relay whether it has rooms, and for the ancestors of its events.
+pub(crate) struct SourceInspector {
+    fetch_document: DocumentFetcher,
+    reader: AuthenticatedReader,
+    /// The time until which the last document, which listed no rooms, is trusted.
+    document_valid_until: Instant,
+    /// The end of the pause that follows a sign of rooms or a failure.
+    paused_until: Instant,
+    /// True if the last check that succeeded found no rooms.
+    was_without_rooms: bool,
+    has_warned: bool,
+}
+
+impl SourceInspector {
+    pub(crate) fn beside(peer: &Peer, clock: Clock, fetch_document: DocumentFetcher) -> Self {
+        Self {
+            fetch_document,
+            reader: AuthenticatedReader::beside(peer, clock),
+            document_valid_until: Instant::now(),
+            paused_until: Instant::now(),
+            was_without_rooms: false,
+            has_warned: false,
+        }
+    }
+
+    /// Removes the ids of the events that cannot belong to a private room from `suspects`, which are part of `batch`.
+    ///
+    /// A relay that cannot be checked counts as one with rooms. If an earlier check found none, a failure is an error
+    /// instead, so that the events are fetched again later.
+    pub(crate) async fn remove_ordinary(
+        &mut self,
+        store: &dyn EventStore,
+        batch: &[Arc<Event>],
+        suspects: &mut HashSet<EventId>,
+    ) -> Result<(), InspectionError> {
+        let error = if Instant::now() < self.paused_until {
+            InspectionError::FailedRecently
+        } else {
+            let Err(error) = self.inspect(store, batch, suspects).await else {
+                return Ok(());
+            };
+            self.pause();
+            if !self.has_warned {
+                self.has_warned = true;
+                tracing::warn!(%error, "cannot check whether the other relay has rooms, so its hidden replies count as private");
+            }
+            error
+        };
+
+        if self.was_without_rooms {
+            Err(error)
+        } else {
+            Ok(())
+        }
+    }
+
+    async fn inspect(
+        &mut self,
+        store: &dyn EventStore,
+        batch: &[Arc<Event>],
+        suspects: &mut HashSet<EventId>,
+    ) -> Result<(), InspectionError> {
+        self.was_without_rooms = !self.has_rooms().await?;
+        if self.was_without_rooms {
+            threads::remove_ordinary(store, &mut self.reader, batch, suspects).await?;
+        } else {
+            self.pause();
+        }
+        Ok(())
+    }
+
+    /// The metadata is requested after each batch has arrived, so a new room is noticed before its events are stored.
+    async fn has_rooms(&mut self) -> Result<bool, InspectionError> {
+        if self.document_valid_until <= Instant::now() {
+            let json = (self.fetch_document)().await?;
+            if document::lists_rooms(&json)? {
+                return Ok(true);
+            }
+            self.document_valid_until = Instant::now() + CACHE_TIME;
+        }
+
+        let filter = Filter::default().kinds([ROOM_METADATA]).limit(1);
+        let mut has_metadata = false;
+        self.reader.read(&filter, &mut |_| has_metadata = true).await?;
+        Ok(has_metadata)
+    }
+
+    fn pause(&mut self) {
+        self.paused_until = Instant::now() + CACHE_TIME;
+        self.reader.disconnect();
+    }
+}

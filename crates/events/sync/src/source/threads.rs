@@ -1,0 +1,236 @@
+//! Follows events up their threads, through the batch, the store and the other relay (RELAY-196).
+//!
+//! The store alone is not enough. A room's event may arrive after its replies, lie outside the filter, or have been declined.
+
+use std::{
+    collections::{BTreeMap, HashMap, HashSet},
+    mem::take,
+    sync::Arc,
+};
+
+use esker_events_api::{
+    Address, Error as StoreError, EventStore, Query,
+    audience::{self, Reach, held},
+    internal::Pager,
+};
+use esker_nostr::{Event, EventFields as _, EventId, Filter, kind};
+
+use super::{InspectionError, reader::AuthenticatedReader};
+use crate::{
+    ancestry::{names_room, removed_in_public},
+    refusal::Cause,
+};
+
+/// The most levels of ancestors, and the most references, that one batch follows. Whatever lies beyond may be in a room.
+const MAX_DEPTH: usize = 1_000;
+const MAX_REFERENCES: usize = 50_000;
+/// The most ids or addresses of one lookup.
+const LOOKUP_SIZE: usize = 200;
+
+/// The way in which an event names a parent.
+#[derive(Clone, PartialEq, Eq, Hash)]
+enum Reference {
+    Id(EventId),
+    Address(Address),
+}
+
+/// The part of some threads that is known so far.
+#[derive(Default)]
+struct ThreadGraph {
+    /// Each reference that was seen, with the references that are private if it is.
+    dependents: HashMap<Reference, Vec<Reference>>,
+    /// The references that are yet to be looked up.
+    pending: Vec<Reference>,
+    /// The references whose events were found.
+    found: HashSet<Reference>,
+    /// The events of rooms, and the references that could not be looked up.
+    private: HashSet<Reference>,
+    /// Each event that names a kind of rooms, with one of its parents. It is private if that parent is missing.
+    required_parents: Vec<(EventId, Reference)>,
+}
+
+/// Leaves only these among the suspects: a room's events, orphans that name a kind of rooms, and the descendants of both.
+pub(super) async fn remove_ordinary(
+    store: &dyn EventStore,
+    reader: &mut AuthenticatedReader,
+    batch: &[Arc<Event>],
+    suspects: &mut HashSet<EventId>,
+) -> Result<(), InspectionError> {
+    let batch: HashMap<_, _> = batch
+        .iter()
+        .map(|event| (Reference::Id(event.id()), event))
+        .collect();
+    let mut graph = ThreadGraph {
+        pending: suspects.iter().copied().map(Reference::Id).collect(),
+        ..ThreadGraph::default()
+    };
+
+    for _ in 0..=MAX_DEPTH {
+        if graph.pending.is_empty() || graph.dependents.len() > MAX_REFERENCES {
+            break;
+        }
+        let level = take(&mut graph.pending);
+
+        for event in level.iter().filter_map(|reference| batch.get(reference)) {
+            graph.add(event);
+        }
+        for lookup in graph.lookups(&level) {
+            graph.read_store(store, &lookup).await?;
+        }
+        for lookup in graph.lookups(&level) {
+            graph.read_relay(reader, lookup).await?;
+        }
+    }
+
+    let removed = removed_in_public(store, graph.missing_required_parents()).await?;
+    graph.found.extend(removed.into_iter().map(Reference::Id));
+
+    let private = graph.into_private();
+    suspects.retain(|id| private.contains(&Reference::Id(*id)));
+    Ok(())
+}
+
+impl ThreadGraph {
+    fn add(&mut self, event: &Event) {
+        let own = Reference::Id(event.id());
+        if !self.found.insert(own.clone()) {
+            return;
+        }
+        if let Some(address) = Address::of(event).map(Reference::Address) {
+            self.found.insert(address.clone());
+            self.dependents.entry(own.clone()).or_default().push(address);
+        }
+        if names_room(event) {
+            self.private.insert(own);
+            return;
+        }
+
+        let names_room_kind = held::names_room_kind(event);
+        let parents = audience::targets([event]);
+        let by_id = parents.ids.into_iter().map(Reference::Id);
+        let by_address = parents.addresses.into_iter().map(Reference::Address);
+        for parent in by_id.chain(by_address) {
+            if names_room_kind {
+                self.required_parents.push((event.id(), parent.clone()));
+            }
+            if !self.dependents.contains_key(&parent) {
+                self.pending.push(parent.clone());
+            }
+            self.dependents.entry(parent).or_default().push(own.clone());
+        }
+    }
+
+    /// Groups the references that need a lookup, so that one filter matches exactly one group.
+    /// An address always needs one, because the store and the relay may have different versions.
+    fn lookups(&self, references: &[Reference]) -> Vec<Vec<Reference>> {
+        let mut groups: BTreeMap<_, Vec<Reference>> = BTreeMap::new();
+        for reference in references {
+            let group = match reference {
+                Reference::Id(_) if self.found.contains(reference) => continue,
+                Reference::Id(_) => None,
+                Reference::Address(address) => Some((address.kind, address.pubkey)),
+            };
+            groups.entry(group).or_default().push(reference.clone());
+        }
+
+        let chunks = groups.values().flat_map(|group| group.chunks(LOOKUP_SIZE));
+        chunks.map(<[Reference]>::to_vec).collect()
+    }
+
+    async fn read_store(&mut self, store: &dyn EventStore, lookup: &[Reference]) -> Result<(), StoreError> {
+        let read_page = |query| audience::page(store, query, [Reach::ALL].into());
+        let mut pager = Pager::unbudgeted(Query::new([filter_for(lookup)]));
+        while let Some(page) = pager.read(read_page).await? {
+            for event in page.events.into_iter().flat_map(Event::from_canonical) {
+                self.add(&event);
+                if event.room().is_some() {
+                    self.private.insert(Reference::Id(event.id()));
+                }
+            }
+        }
+        Ok(())
+    }
+
+    async fn read_relay(
+        &mut self,
+        reader: &mut AuthenticatedReader,
+        lookup: Vec<Reference>,
+    ) -> Result<(), InspectionError> {
+        let mut requests = vec![lookup];
+        while let Some(mut missing) = requests.pop() {
+            let asked = missing.len();
+            let filter = filter_for(&missing);
+            let mut visit = |event: &Event| {
+                let by_id = Reference::Id(event.id());
+                let by_address = Address::of(event).map(Reference::Address);
+                missing.retain(|reference| *reference != by_id && Some(reference) != by_address.as_ref());
+                self.add(event);
+            };
+
+            match reader.read(&filter, &mut visit).await {
+                // The relay may cap its answers, so only an empty one shows that it lacks the rest.
+                Ok(()) if missing.is_empty() || missing.len() == asked => {}
+                Ok(()) => requests.push(missing),
+                Err(InspectionError::Refused(refusal))
+                    if refusal.cause == Cause::Size && missing.len() > 1 =>
+                {
+                    requests.push(missing.split_off(missing.len() / 2));
+                    requests.push(missing);
+                }
+                Err(InspectionError::Refused(_)) => self.private.extend(missing),
+                Err(error) => return Err(error),
+            }
+        }
+        Ok(())
+    }
+
+    fn missing_required_parents(&self) -> Vec<EventId> {
+        let parents = self.required_parents.iter();
+        parents
+            .filter_map(|(_, parent)| match parent {
+                Reference::Id(id) if !self.found.contains(parent) => Some(*id),
+                _ => None,
+            })
+            .collect()
+    }
+
+    /// Returns all references that may belong to a private room.
+    fn into_private(mut self) -> HashSet<Reference> {
+        let mut unvisited = self.pending;
+        unvisited.extend(self.private);
+        for (id, parent) in self.required_parents {
+            if !self.found.contains(&parent) {
+                unvisited.push(Reference::Id(id));
+            }
+        }
+
+        let mut private = HashSet::new();
+        while let Some(reference) = unvisited.pop() {
+            unvisited.extend(self.dependents.remove(&reference).unwrap_or_default());
+            private.insert(reference);
+        }
+        private
+    }
+}
+
+/// The filter for some ids, or for some addresses of one kind and author.
+fn filter_for(lookup: &[Reference]) -> Filter {
+    let mut ids = Vec::new();
+    let mut identifiers = Vec::new();
+    for reference in lookup {
+        match reference {
+            Reference::Id(id) => ids.push(*id),
+            Reference::Address(address) => identifiers.push(address.identifier.as_str()),
+        }
+    }
+
+    let Some(Reference::Address(address)) = lookup.first() else {
+        return Filter::default().ids(ids);
+    };
+    let filter = Filter::default().kinds([address.kind]).authors([address.pubkey]);
+    if kind::is_addressable(address.kind) {
+        filter.tag('d', identifiers)
+    } else {
+        filter
+    }
+}

@@ -1,0 +1,271 @@
+//! Downloads with a key from a relay that is closed to strangers (RELAY-196, 198).
+
+use std::{
+    io,
+    sync::{
+        Arc,
+        atomic::{AtomicUsize, Ordering::SeqCst},
+    },
+};
+
+use esker_events_api::audience::{Lacking, held};
+use esker_events_sync::{Connection, Direction, Status, Synchronisation, internal::HoldCriteria};
+use esker_nostr::{Event, EventFields as _, Filter, Keys};
+use esker_testing::relay::{Auth, Fault, Script, ScriptedRelay};
+
+use crate::support::{Mirror, NOW, Pair, script};
+
+const NO_ROOMS: Option<&str> = Some(r#"{"supported_nips":[1,28,30,42]}"#);
+
+/// Signs an event. Each tag has its elements between spaces.
+fn sign(kind: u16, tags: &[&str]) -> Event {
+    let tags: Vec<Vec<&str>> = tags.iter().map(|tag| tag.split(' ').collect()).collect();
+    Keys::from_seed(2).sign(kind, NOW - 1, &tags, "")
+}
+
+fn parent_tag(parent: &Event) -> String {
+    format!("e {}", parent.id())
+}
+
+/// A reaction to an event that no relay has.
+fn orphan(tag: &str) -> Event {
+    sign(7, &[&parent_tag(&sign(1, &[tag])), tag])
+}
+
+fn closed_source(mut script: Script) -> Pair {
+    script.auth = Auth::OnRefusal;
+    let mut pair = Pair::new(script);
+    pair.keys = Some(Keys::from_seed(2));
+    pair
+}
+
+/// A download into a store that anybody may read. Without a document, the request for it fails.
+fn download(pair: &Pair, document: Option<&'static str>) -> Synchronisation<'static> {
+    let criteria = HoldCriteria {
+        is_exposed: Some(Arc::new(|_: &Event| true)),
+        ..HoldCriteria::default()
+    };
+    pair.synchronisation(Direction::Down)
+        .holding_replies(Arc::new(move || criteria.clone()))
+        .fetching_document_with(Arc::new(move || {
+            Box::pin(async move {
+                document
+                    .map(Vec::from)
+                    .ok_or_else(|| io::Error::other("no answer"))
+            })
+        }))
+}
+
+/// Leads the connections after the download's own and the anonymous one to another relay.
+fn download_with_checks_at(pair: &Pair, checked: &ScriptedRelay) -> Synchronisation<'static> {
+    let relays = [pair.relay.clone(), pair.relay.clone(), checked.clone()];
+    let connections = AtomicUsize::new(0);
+    let url = pair.url;
+    download(pair, NO_ROOMS).connecting_with(move || {
+        let relay = &relays[connections.fetch_add(1, SeqCst).min(2)];
+        Box::pin(Connection::open_on(url, relay.dial()))
+    })
+}
+
+/// Fetches only reactions, so that their ancestors are in no batch.
+async fn fetch_reactions(sync: &mut Synchronisation<'static>) -> Status {
+    Box::pin(sync.run(vec![Filter::default().kinds([7])]))
+        .await
+        .unwrap();
+    sync.finish().await.unwrap();
+    sync.status().clone()
+}
+
+#[tokio::test(start_paused = true)]
+async fn relay_196_a_source_has_no_rooms_only_if_its_document_and_its_events_say_so() {
+    for (document, other_kind, stored) in [
+        (NO_ROOMS, 38_999, 1),
+        (NO_ROOMS, 39_000, 0),
+        (Some(r#"{"supported_nips":[1,29]}"#), 1, 0),
+        (Some(r#"{"supported_nips":["29"]}"#), 1, 0),
+        (Some(r#"{"error":"try again"}"#), 1, 0),
+        (Some("<html>"), 1, 0),
+        (None, 1, 0),
+    ] {
+        let pair = closed_source(Script::default());
+        pair.add_there(&[orphan("k 1"), sign(other_kind, &["d pond"])]);
+
+        let status = fetch_reactions(&mut download(&pair, document)).await;
+        assert_eq!(status.figures.stored, stored, "{document:?} {other_kind}");
+        assert_eq!(status.declined_events(), 1 - stored);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn relay_196_a_check_that_is_refused_or_anonymous_exempts_nothing() {
+    let closed = |edit: fn(&mut Script)| {
+        let mut script = script(edit);
+        script.auth = Auth::OnRefusal;
+        script
+    };
+    for (checks, stored) in [
+        (closed(|_| {}), 1),
+        (Script::default(), 0),
+        (closed(|script| script.members = vec!["nobody".into()]), 0),
+        (closed(|script| script.demands_kinds = true), 0),
+        (
+            closed(|script| script.random_faults = Some((1, vec![Fault::Disconnect]))),
+            0,
+        ),
+    ] {
+        let pair = closed_source(Script::default());
+        pair.add_there(&[orphan("k 1")]);
+
+        let checked = ScriptedRelay::new(checks.clone());
+        let status = fetch_reactions(&mut download_with_checks_at(&pair, &checked)).await;
+        assert_eq!(status.figures.stored, stored, "{checks:?}");
+    }
+}
+
+/// Adds threads to the source and the store. Returns the ordinary reactions, and the number of those that may be private.
+async fn add_threads(pair: &Pair) -> (Vec<Event>, u64) {
+    let mut ordinary = ["k 1", "k 8", "K 13"].map(orphan).to_vec();
+    let mut private = ["k 9", "k 10", "K 11", "k 12"].map(orphan).to_vec();
+
+    for (reactions, tag) in [(&mut ordinary, "t open"), (&mut private, "h pond")] {
+        let thread = sign(11, &[tag]);
+        let comment = sign(1, &[&parent_tag(&thread)]);
+        let name = &tag[2..];
+        let article = sign(30_023, &[&format!("d {name}"), tag]);
+        let only_here = sign(9, &[tag]);
+        let only_there = sign(1, &[&parent_tag(&only_here)]);
+
+        reactions.push(sign(7, &[&parent_tag(&reactions[0])]));
+        reactions.push(sign(7, &[&parent_tag(&thread), "k 11"]));
+        reactions.push(sign(7, &[&parent_tag(&comment)]));
+        reactions.push(sign(7, &[&parent_tag(&only_there)]));
+        reactions.push(sign(7, &[&format!("a 30023:{}:{name}", article.pubkey())]));
+        pair.add_there(&[thread, comment, article, only_there]);
+        pair.add_there(reactions);
+        pair.add_here(&[only_here]).await;
+    }
+    (ordinary, private.len() as u64)
+}
+
+#[tokio::test(start_paused = true)]
+async fn relay_196_copies_of_rooms_and_their_descendants_are_declined_whatever_the_limits() {
+    for limits in [
+        Script::default(),
+        script(|script| script.cap = Some(1)),
+        script(|script| script.most_values = Some(3)),
+    ] {
+        let pair = closed_source(limits.clone());
+        let (ordinary, private) = add_threads(&pair).await;
+        pair.add_there(&[sign(7, &["h pond"])]);
+
+        let status = fetch_reactions(&mut download(&pair, NO_ROOMS)).await;
+        let stored = pair
+            .store
+            .contains(ordinary.iter().map(Event::id).collect())
+            .await;
+        assert_eq!(stored.unwrap(), vec![true; ordinary.len()], "{limits:?}");
+        assert_eq!(status.declined_events(), private + 1, "{limits:?}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn relay_196_a_store_with_rooms_holds_only_the_replies_that_may_be_private() {
+    let pair = closed_source(Script::default());
+    let audiences = pair.store.audiences().unwrap();
+    audiences.assign(Lacking::default()).await.unwrap();
+    let (ordinary, private) = add_threads(&pair).await;
+
+    let rule = || HoldCriteria {
+        by_source: true,
+        ..HoldCriteria::default()
+    };
+    let status = fetch_reactions(&mut download(&pair, NO_ROOMS).holding_replies(Arc::new(rule))).await;
+    assert_eq!(status.figures.stored, ordinary.len() as u64 + private);
+    assert_eq!(held::count(&*pair.store, 100).await.unwrap(), private);
+}
+
+#[tokio::test(start_paused = true)]
+async fn relay_196_a_thread_is_followed_for_1000_levels() {
+    let mut thread = vec![sign(1, &[])];
+    for parent in 0..1_000 {
+        thread.push(sign(1, &[&parent_tag(&thread[parent])]));
+    }
+
+    for (ancestors, stored) in [(1_000, 1), (1_001, 0)] {
+        let pair = closed_source(Script::default());
+        pair.add_here(&thread).await;
+        pair.add_there(&[sign(7, &[&parent_tag(&thread[ancestors - 1])])]);
+
+        let status = fetch_reactions(&mut download(&pair, NO_ROOMS)).await;
+        assert_eq!(status.figures.stored, stored);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn relay_196_a_mirror_retries_after_a_failed_check_and_notices_the_first_room() {
+    let pair = closed_source(Script::default());
+    let checked = closed_source(Script::default()).relay;
+    pair.add_there(&[orphan("t first")]);
+    let mut mirror = Mirror::start(download_with_checks_at(&pair, &checked), Filter::default());
+    mirror.reaches(Status::is_up_to_date).await;
+
+    checked.set_down(true);
+    pair.add_there(&[orphan("t second")]);
+    let status = mirror.reaches(|status| !status.doubts.is_empty()).await;
+    assert_eq!(status.figures.stored, 1);
+    checked.set_down(false);
+    mirror.reaches(|status| status.figures.stored == 2).await;
+
+    checked.add(sign(39_000, &["d pond"]).json());
+    pair.add_there(&[orphan("t third")]);
+    mirror
+        .reaches(|status| status.declined.contains_key("private"))
+        .await;
+    assert_eq!(pair.here().await.len(), 2);
+}
+
+#[tokio::test(start_paused = true)]
+async fn relay_198_a_status_counts_withheld_events_and_names_the_remedy() {
+    for (kind, reason) in [(9, "private"), (20_001, "ephemeral")] {
+        let pair = closed_source(Script::default());
+        let mut mirror = Mirror::start(download(&pair, NO_ROOMS), Filter::default());
+        mirror.reaches(Status::is_up_to_date).await;
+
+        pair.add_there(&[sign(kind, &["t ordinary"])]);
+        let status = mirror.reaches(|status| status.figures.received == 1).await;
+        assert_eq!(status.to_string(), "up to date; 1 received, 0 delivered");
+
+        pair.add_there(&[sign(kind, &["h pond"]), sign(kind, &["h well"])]);
+        let status = mirror.reaches(|status| status.figures.received == 3).await;
+        let line = status.to_string();
+        assert!(
+            !status.is_up_to_date() && line.starts_with("incomplete; "),
+            "{line}"
+        );
+        assert!(line.contains(&format!("2 declined here ({reason}: ")), "{line}");
+        assert!(line.contains("`include_private = true`"), "{line}");
+    }
+}
+
+/// The comment may have been copied before its room became private, so its removal in public does not clear a hidden answer.
+#[tokio::test(start_paused = true)]
+async fn relay_194_a_hidden_answer_to_a_deleted_comment_is_published_only_from_a_source_without_rooms() {
+    for (document, stored) in [(NO_ROOMS, 1), (Some(r#"{"supported_nips":[29]}"#), 0)] {
+        let pair = closed_source(Script::default());
+        let audiences = pair.store.audiences().unwrap();
+        audiences.assign(Lacking::default()).await.unwrap();
+        let comment = sign(1111, &[&parent_tag(&sign(11, &[]))]);
+        let names_comment = parent_tag(&comment);
+        pair.add_here(&[comment, sign(5, &[&names_comment])]).await;
+        pair.add_there(&[sign(7, &[&names_comment, "K 11"])]);
+
+        let rule = || HoldCriteria {
+            by_source: true,
+            is_exposed: Some(Arc::new(|_: &Event| true)),
+            ..HoldCriteria::default()
+        };
+        let status = fetch_reactions(&mut download(&pair, document).holding_replies(Arc::new(rule))).await;
+        assert_eq!(status.figures.stored, stored, "{document:?}");
+        assert_eq!(held::count(&*pair.store, 100).await.unwrap(), 0);
+    }
+}
