@@ -41,7 +41,13 @@ pub(crate) async fn has_rooms(config: &Config, events: &dyn EventStore) -> anyho
 /// True if the store has the state of rooms.
 pub(crate) async fn has_records(events: &dyn EventStore) -> anyhow::Result<bool> {
     let filter = Filter::default().kinds([ROOM_RECORD]).limit(1);
-    Ok(!events.query([filter].into()).await?.is_empty())
+    if !events.query([filter].into()).await?.is_empty() {
+        return Ok(true);
+    }
+
+    // A damaged index can lack rows without causing an error, so the statistics count too.
+    let stats = events.stats().await;
+    Ok(stats.is_ok_and(|stats| stats.kinds.iter().any(|row| row.kind == ROOM_RECORD)))
 }
 
 /// Opens the store, and reads its settings. The caller closes the store. Reading adds no tables to a file that has only events.

@@ -2,8 +2,7 @@
 
 use std::{io, path::PathBuf};
 
-use esker_events_api::{EventStore, Stats};
-use esker_relay::internal::{ROOM_RECORD, without_records};
+use esker_relay::internal::without_records;
 use serde_json::json;
 
 use crate::{
@@ -54,13 +53,6 @@ fn looks_like_filter(name: &str) -> bool {
     inner.is_some_and(|inner| inner.contains('"') || name.ends_with(['}', ']']))
 }
 
-/// Returns `true` if the store has rooms, or is too damaged to rule them out (RELAY-209).
-async fn may_have_rooms(store: &dyn EventStore, stats: Option<&Stats>) -> bool {
-    // A damaged index can lack rows without causing an error, so the statistics count too.
-    let counts_records = stats.is_some_and(|stats| stats.kinds.iter().any(|row| row.kind == ROOM_RECORD));
-    counts_records || has_records(store).await.unwrap_or(true)
-}
-
 /// Runs the command.
 pub(crate) async fn run(context: Context, args: Export) -> anyhow::Result<Exit> {
     if looks_like_filter(&args.file.to_string_lossy()) {
@@ -89,9 +81,9 @@ pub(crate) async fn run(context: Context, args: Export) -> anyhow::Result<Exit> 
         .map_err(|error| Usage(format!("cannot write {}: {error}", args.file.display())))?;
     let store = store::open(&context.config, Purpose::Events, Access::Read).await?;
 
-    // A damaged store may have no readable statistics.
-    let stats = store.events().stats().await.ok();
-    let filters = if may_have_rooms(store.events().as_ref(), stats.as_ref()).await {
+    // A store that is too damaged to answer may have rooms (RELAY-209).
+    let may_have_rooms = has_records(store.events().as_ref()).await.unwrap_or(true);
+    let filters = if may_have_rooms {
         tracing::warn!(
             "an export has the events of rooms, but not their state, so a relay that imports it makes private ones public; to move a relay, use `esker copy` or `esker backup`"
         );
@@ -100,7 +92,11 @@ pub(crate) async fn run(context: Context, args: Export) -> anyhow::Result<Exit> 
         filters
     };
 
-    let total = stats.filter(|_| args.filter.is_empty()).map(|stats| stats.events);
+    let total = if args.filter.is_empty() {
+        store.events().stats().await.ok().map(|stats| stats.events)
+    } else {
+        None
+    };
     // Lines on a terminal are progress enough.
     let silent = context.json || (lines::is_pipe(&args.file) && io::IsTerminal::is_terminal(&io::stdout()));
     let bar = progress::count(total, silent);

@@ -51,4 +51,10 @@ async fn relay_209_an_export_warns_of_private_rooms_even_if_the_index_by_kind_is
         assert!(export.stdout.contains("whisper"), "{case}: {export:?}");
         assert!(!export.stdout.contains(r#""kind":9029"#), "{case}: {export:?}");
     }
+
+    // A deletion spares the room's state in the same way.
+    let deletable = || source.ok(&["delete", "--dry-run", "--json", r#"{"since":1}"#]);
+    let before = deletable();
+    sql(&source.path("esker.db"), "DELETE FROM esker_events_by_kind");
+    assert_eq!(deletable(), before);
 }
