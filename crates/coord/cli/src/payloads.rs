@@ -80,10 +80,8 @@ fn send_lines(batches: &mpsc::Sender<io::Result<Vec<Payload>>>, skip_blank: bool
                 Err(error) => break Some(Err(error)),
             };
 
-            if input.line_number() == 1 && payload.as_bytes().contains(&b'\r') {
-                tracing::warn!(
-                    r"line 1 contains a carriage return, which does not end a line; if it should, convert the input with `tr '\r' '\n'`"
-                );
+            if input.line_number() == 1 {
+                warn_of_unusual_format(payload.as_bytes());
             }
 
             let is_blank = payload.as_bytes().trim_ascii().is_empty();
@@ -135,6 +133,17 @@ pub(crate) fn text(payload: &Payload) -> String {
     match str::from_utf8(payload.as_bytes()) {
         Ok(text) => printable(text),
         Err(_) => format!("0x{}", const_hex::encode(payload.as_bytes())),
+    }
+}
+
+/// Payloads may be any bytes, so the signs of a text file in another format only cause a warning.
+fn warn_of_unusual_format(first_line: &[u8]) {
+    if first_line.contains(&0) || str::from_utf8(first_line).is_err() {
+        tracing::warn!("line 1 is not UTF-8 text, and is stored as bytes; save a text file as UTF-8");
+    } else if first_line.contains(&b'\r') {
+        tracing::warn!(
+            r"line 1 contains a carriage return, which does not end a line; if it should, convert the input with `tr '\r' '\n'`"
+        );
     }
 }
 

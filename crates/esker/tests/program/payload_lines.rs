@@ -69,6 +69,19 @@ fn ci_14_a_file_with_only_carriage_returns_is_one_payload_with_a_warning() {
 }
 
 #[test]
+fn ci_14_a_file_in_an_unknown_encoding_is_kept_with_a_warning() {
+    for (input, has_warning) in [
+        (&b"th\xe9"[..], true),
+        (b"a\0\r\0", true),
+        ("thé".as_bytes(), false),
+    ] {
+        let (done, payloads) = enqueue("--lines", input);
+        assert_eq!(payloads, [input]);
+        assert_eq!(done.stderr.contains("not UTF-8"), has_warning, "{done:?}");
+    }
+}
+
+#[test]
 fn ci_14_a_line_that_cannot_be_decoded_ends_the_command() {
     for (input, error, stored) in [
         (&b"\xff\xfea\0\n\0b"[..], "line 2: the input begins as UTF-16", 1),
