@@ -23,8 +23,9 @@ use crate::{
 };
 
 /// What an operator can do about the events that this relay's own rules have declined.
-const RULES_REMEDY: &str = "to copy the declined events, change the rule that declined them \
-    (for a missing room, run `esker room move-in`), and restart the relay";
+const RULES_REMEDY: &str = "to copy the declined events, admit their authors with `esker allow`, \
+    fetch a missing room with `esker room move-in`, or change the rule that declined them, and restart the relay; \
+    `esker sync` copies strangers' events once, without admitting their authors";
 const MEMBERS_ONLY: &str = "restricted: only members may read this relay; to send its events anyway, set `for_member = true` for the mirror";
 
 /// Another relay that is kept in sync with this one.

@@ -29,8 +29,8 @@ use report::Report;
 If the other relay supports NIP-77, the two sides compare fingerprints, so little data is sent when they are \
 nearly in sync. Any other relay is read page by page, and an interrupted run continues where it was. The command \
 adapts to the relay's limits, and waits when it is asked to slow down. Every event is verified before it is \
-stored. It also works while a relay is serving the store. Encrypted messages are sent only if a filter \
-lists their kinds, and most relays serve them only with --key-file.
+stored. It also works while a relay is serving the store. Encrypted messages need a filter that \
+lists their kinds, both to send and to fetch them. Most relays serve them only with --key-file.
 
 Only what a stranger may read is sent. An event for a room is stored only if the room takes it from a client, whatever its age. \
 Events of the other relay's private rooms are left out if anybody could read them here, unless you add --include-private.

@@ -437,7 +437,7 @@ fn only_signer(events: &[Event]) -> Result<PublicKey, String> {
     match signers[..] {
         [only] => Ok(only),
         [] => Err(
-            "the relay did not send such a group; if it is hidden, use a member's key with --key-file".into(),
+            "the relay did not send such a group: it has none, or hides it unless --key-file is a member's key".into(),
         ),
         _ => {
             let keys: Vec<_> = signers.into_iter().map(nip19::npub).collect();
