@@ -181,6 +181,7 @@ fn run_blocks(section: &str) -> (usize, usize) {
 }
 
 #[test]
+#[ignore = "needs Python"]
 fn the_quick_starts_of_the_readme_run_in_their_order() {
     let readme = fs::read_to_string(root().join("README.md")).unwrap();
     let section = readme

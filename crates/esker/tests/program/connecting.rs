@@ -120,6 +120,7 @@ fn db_11_variables_files_and_client_certificates_mean_what_they_mean_to_psql() {
 }
 
 #[test]
+#[ignore = "needs PostgreSQL, OpenSSL"]
 fn db_11_a_self_signed_certificate_can_be_its_own_root() {
     let folder = certificates();
     compare(

@@ -65,6 +65,7 @@ fn db_29_an_app_installs_the_tables_in_its_file_with_the_script() {
 }
 
 #[tokio::test]
+#[ignore = "needs PostgreSQL"]
 async fn db_29_the_script_upgrades_the_postgres_store_of_a_release() {
     let (folder, database) = (Folder::new(), database_of("084b191").await);
     let url = format!("{}?migrate=false", database.url());

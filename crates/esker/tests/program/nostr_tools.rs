@@ -105,7 +105,7 @@ fn habit(step: &str) {
 }
 
 #[test]
-#[ignore = "slow"]
+#[ignore = "needs Node, Chromium; slow"]
 fn relay_61_going_back_after_a_ban_shows_the_page_before_the_question() {
     habit("goBack");
 }

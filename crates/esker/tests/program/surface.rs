@@ -97,6 +97,7 @@ async fn rel_02_routes_documents_and_metrics_stay() {
 }
 
 #[tokio::test]
+#[ignore = "needs PostgreSQL"]
 async fn rel_02_sql_functions_and_views_stay() {
     compare("sql", &sql::find(&recorded("sql")).await);
 }

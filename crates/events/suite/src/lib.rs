@@ -87,6 +87,7 @@ macro_rules! all_rules {
                 store_f07_each_filter_has_its_own_limit,
                 store_f08_ties_go_by_id_on_every_path,
                 store_f09_a_merge_over_authors_finds_what_a_scan_finds,
+                #[slow_on_postgres]
                 store_f09_a_feed_is_complete_while_others_write,
                 store_f09_a_merge_over_tag_values_finds_what_a_scan_finds,
                 store_f09_many_rare_tags_and_a_frequent_one_are_found_in_all_kinds,
@@ -223,6 +224,7 @@ macro_rules! all_rules {
             ],
             checking: [
                 store_k06_a_healthy_store_is_clean,
+                #[slow_on_postgres]
                 store_k06_each_disagreement_is_named_and_mended,
                 store_k06_events_that_should_not_be_stored_are_named,
                 #[slow_on_postgres]

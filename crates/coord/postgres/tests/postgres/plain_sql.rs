@@ -387,7 +387,7 @@ impl esker_coord_suite::Engine for PlainSql {
 }
 
 // The rules of new jobs, of events, of notifications and of offsets.
-esker_coord_suite::esker_testing::rules! { esker_coord_suite, PlainSql,
+esker_coord_suite::esker_testing::rules! { esker_coord_suite, PlainSql, [postgres],
     transactions: [
         ct_01_a_transaction_reads_its_own_writes,
         ct_01_a_publish_returns_its_offset_in_the_order_of_the_calls,
@@ -410,6 +410,7 @@ esker_coord_suite::esker_testing::rules! { esker_coord_suite, PlainSql,
         cs_06_concurrent_saves_leave_the_highest,
     ],
     ordering: [
+        #[slow]
         cs_04_every_reader_sees_each_committed_event_once_in_order,
         cs_04_a_reader_that_is_ahead_misses_no_late_commit,
         cs_04_publishers_wait_for_an_offset_that_may_be_undone,

@@ -65,19 +65,19 @@ async fn scans(database: &Database, sql: &str, parameters: &Parameters<'_>) -> V
 }
 
 #[tokio::test]
-#[ignore = "slow"]
+#[ignore = "needs PostgreSQL; slow"]
 async fn store_f09_each_walk_is_a_search_of_its_own_index() {
     check_walks(EVENTS).await;
 }
 
 #[tokio::test]
-#[ignore = "slow"]
+#[ignore = "needs PostgreSQL; slow"]
 async fn store_f09_the_walks_are_the_same_in_a_store_of_one_author() {
     check_walks(&EVENTS.replace("ELSE s % 300", "ELSE 0")).await;
 }
 
 #[tokio::test]
-#[ignore = "slow"]
+#[ignore = "needs PostgreSQL; slow"]
 async fn store_f09_plans_from_a_nearly_empty_store_hold_when_it_grows() {
     for events in ["1", "60"] {
         check_walks(&EVENTS.replace("60000", events)).await;

@@ -84,8 +84,10 @@ async fn order_with_fault(pebble: &Pebble, position: usize, fault: Fault) {
     let most_orders = 1 + usize::from(REQUESTS[position] == "POST /order-plz");
     assert!(pebble.orders() - orders <= most_orders, "{case}");
     for request in proxy.requests() {
+        // Newer versions of pebble offer renewal information, which the relay asks for after the order.
+        let follows_order = request.contains("/renewalInfo/");
         assert!(
-            REQUESTS.iter().any(|known| request.starts_with(known)),
+            follows_order || REQUESTS.iter().any(|known| request.starts_with(known)),
             "{case}: {request}"
         );
     }
