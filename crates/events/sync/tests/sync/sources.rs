@@ -132,17 +132,17 @@ async fn add_threads(pair: &Pair) -> (Vec<Event>, u64) {
         let comment = sign(1, &[&parent_tag(&thread)]);
         let name = &tag[2..];
         let article = sign(30_023, &[&format!("d {name}"), tag]);
-        let only_here = sign(9, &[tag]);
-        let only_there = sign(1, &[&parent_tag(&only_here)]);
+        let local_message = sign(9, &[tag]);
+        let remote_reply = sign(1, &[&parent_tag(&local_message)]);
 
         reactions.push(sign(7, &[&parent_tag(&reactions[0])]));
         reactions.push(sign(7, &[&parent_tag(&thread), "k 11"]));
         reactions.push(sign(7, &[&parent_tag(&comment)]));
-        reactions.push(sign(7, &[&parent_tag(&only_there)]));
+        reactions.push(sign(7, &[&parent_tag(&remote_reply)]));
         reactions.push(sign(7, &[&format!("a 30023:{}:{name}", article.pubkey())]));
-        pair.add_there(&[thread, comment, article, only_there]);
+        pair.add_there(&[thread, comment, article, remote_reply]);
         pair.add_there(reactions);
-        pair.add_here(&[only_here]).await;
+        pair.add_here(&[local_message]).await;
     }
     (ordinary, private.len() as u64)
 }
