@@ -107,11 +107,11 @@ quietly() {
 install_with_apt() {
     local apt_get=(env DEBIAN_FRONTEND=noninteractive apt-get -qy) packages
     command -v apt-get >/dev/null || return 0
+    [ "$(id -u)" -eq 0 ] || command -v sudo >/dev/null || return 0
     # Nobody is asked for a password if apt's lists already show that it has nothing to offer.
     [ -z "$(apt-get indextargets)" ] || [ -n "$(apt_packages)" ] || return 0
 
     if [ "$(id -u)" -ne 0 ]; then
-        command -v sudo >/dev/null || return 0
         if ! sudo -n true 2>/dev/null; then
             [ -t 0 ] && sudo -v -p "The tests need tools from apt. Password for %p, or Ctrl-D to test without them: " || return 0
         fi
