@@ -125,6 +125,24 @@ fn relay_90_a_second_signal_kills_the_command_of_follow() {
 }
 
 #[test]
+#[ignore = "needs root"]
+fn relay_90_a_second_signal_works_if_the_process_group_is_outside_the_pid_namespace() {
+    let folder = Folder::new();
+    folder.pipe(&["import", "-"], &lines([&note(1, 1_700_000_000, "")]));
+    let script = r#"
+        "$0" follow --store esker.db --from start --exec "$1" &
+        until [ -s pid ]; do sleep 0.01; done
+        kill -TERM $!; kill -INT $!; wait $!"#;
+
+    let status = std::process::Command::new("unshare")
+        .args(["--pid", "--fork", "--mount-proc", "timeout", "--foreground", "60"])
+        .args(["sh", "-c", script, env!("CARGO_BIN_EXE_esker"), STUBBORN])
+        .current_dir(folder.path(""))
+        .status();
+    assert_eq!(status.unwrap().code(), Some(130));
+}
+
+#[test]
 fn relay_90_a_command_under_a_lock_may_leave_a_service_running() {
     let folder = Folder::new();
     let service = "(until [ -e go ]; do sleep 0.01; done; touch alive) >/dev/null 2>&1 & echo $! >pid";

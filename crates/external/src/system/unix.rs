@@ -9,7 +9,7 @@ use std::{
 };
 
 use parking_lot::Mutex;
-use rustix::process::{Pid, Signal as Raw, getpgid, getpgrp, kill_process, kill_process_group};
+use rustix::process::{Pid, Signal as Raw, getpid, kill_process, kill_process_group};
 use tokio::process::{Child, Command};
 
 use super::Signal;
@@ -94,42 +94,59 @@ impl ProcessTree {
 /// Adds new descendants, and drops the processes that have exited or left this process's group. The root
 /// stays in any case, because an interactive shell moves to a group of its own.
 fn refresh(members: &mut Vec<Pid>) {
-    let parents = parents();
-    while let Some((child, _)) = parents
-        .iter()
-        .find(|(child, parent)| members.contains(parent) && !members.contains(child))
-    {
-        members.push(*child);
+    let processes = list_processes();
+    while let Some(child) = processes.iter().find(|process| {
+        process.parent.is_some_and(|parent| members.contains(&parent)) && !members.contains(&process.id)
+    }) {
+        members.push(child.id);
     }
+
+    let group_of = |id: Pid| Some(processes.iter().find(|process| process.id == id)?.group);
+    let own_group = group_of(getpid());
     let root = members[0];
-    members.retain(|member| *member == root || getpgid(Some(*member)) == Ok(getpgrp()));
+    members.retain(|member| *member == root || own_group.is_some() && group_of(*member) == own_group);
 }
 
-/// Each process with its parent.
-fn parents() -> Vec<(Pid, Pid)> {
-    let id = |text: &str| Pid::from_raw(text.trim().parse().ok()?);
-    if cfg!(all(target_os = "linux", not(esker_portable))) {
-        let pair = |entry: fs::DirEntry| {
-            let child = id(entry.file_name().to_str()?)?;
-            let status = fs::read_to_string(entry.path().join("status")).ok()?;
-            Some((
-                child,
-                status.lines().find_map(|line| id(line.strip_prefix("PPid:")?))?,
-            ))
-        };
-        return fs::read_dir("/proc")
-            .into_iter()
-            .flatten()
-            .flatten()
-            .filter_map(pair)
-            .collect();
+/// A row of the system's process table.
+struct ProcessEntry {
+    id: Pid,
+    parent: Option<Pid>,
+    /// The process group, or 0 if its leader is outside this PID namespace. rustix's `getpgid` cannot return 0.
+    group: i32,
+}
+
+impl ProcessEntry {
+    /// Reads the ids of the process, its parent and its group.
+    fn parse<'a>(mut fields: impl Iterator<Item = &'a str>) -> Option<Self> {
+        let mut number = || fields.next()?.parse().ok();
+        Some(Self {
+            id: Pid::from_raw(number()?)?,
+            parent: Pid::from_raw(number()?),
+            group: number()?,
+        })
     }
+}
+
+fn list_processes() -> Vec<ProcessEntry> {
+    if cfg!(all(target_os = "linux", not(esker_portable))) {
+        let read = |entry: fs::DirEntry| {
+            let id = entry.file_name().into_string().ok()?;
+            let stat = fs::read(entry.path().join("stat")).ok()?;
+            let stat = String::from_utf8_lossy(&stat);
+
+            // The line is `id (name) state parent group …`, and the name may contain any bytes.
+            let (_, after_name) = stat.rsplit_once(") ")?;
+            ProcessEntry::parse([id.as_str()].into_iter().chain(after_name.split(' ').skip(1)))
+        };
+        let entries = fs::read_dir("/proc").into_iter().flatten().flatten();
+        return entries.filter_map(read).collect();
+    }
+
     let listed = process::Command::new("ps")
-        .args(["-A", "-o", "pid=", "-o", "ppid="])
+        .args(["-A", "-o", "pid=", "-o", "ppid=", "-o", "pgid="])
         .output();
     String::from_utf8_lossy(&listed.map(|listed| listed.stdout).unwrap_or_default())
         .lines()
-        .filter_map(|line| line.trim().split_once(' '))
-        .filter_map(|(child, parent)| id(child).zip(id(parent)))
+        .filter_map(|line| ProcessEntry::parse(line.split_whitespace()))
         .collect()
 }
