@@ -5,7 +5,7 @@ use std::{
     sync::{Arc, Mutex},
 };
 
-use tracing_subscriber::util::SubscriberInitExt;
+use tracing_subscriber::{filter::LevelFilter, util::SubscriberInitExt};
 
 /// The lines that the process has logged.
 #[derive(Clone, Default)]
@@ -22,9 +22,14 @@ impl Log {
 
     /// Collects what this thread logs until the second value is dropped.
     pub fn of_thread() -> (Self, impl Sized) {
+        // While a process has only one subscriber, tracing disables each log statement that another thread reaches first.
+        let second_subscriber = tracing_subscriber::fmt()
+            .with_max_level(LevelFilter::OFF)
+            .set_default();
+
         let log = Self::default();
         let collecting = log.subscriber().set_default();
-        (log, collecting)
+        (log, (collecting, second_subscriber))
     }
 
     fn subscriber(&self) -> impl SubscriberInitExt + use<> {

@@ -360,13 +360,18 @@ fn a_path_that_cannot_be_a_store_is_explained() {
     let folder = Folder::new();
     folder.write("notes", "these are notes, and no database at all\n".repeat(9));
     std::fs::create_dir(folder.path("data")).unwrap();
+    let read_only = if rustix::process::geteuid().is_root() {
+        "/proc/a.db cannot be created or opened"
+    } else {
+        "/proc is not writable by this process's user"
+    };
     for (store, message) in [
         ("data", "data is a folder; specify a file"),
         ("notes", "notes is not a SQLite database and was not changed"),
         ("none/a.db", "none does not exist: create it"),
         ("notes/a.db", "notes is not a folder"),
         ("/dev/null", "/dev/null is not a regular file"),
-        ("/proc/a.db", "/proc/a.db cannot be created or opened"),
+        ("/proc/a.db", read_only),
     ] {
         for command in [
             &["serve", "--listen", "127.0.0.1:0"][..],
