@@ -22,7 +22,7 @@ use crate::{
     settings::Settings,
 };
 
-/// What an operator can do about the events that this relay's own rules have declined.
+/// The advice in a mirror's status for events that this relay's own rules have declined.
 const RULES_REMEDY: &str = "to copy the declined events, admit their authors with `esker allow`, \
     fetch a missing room with `esker room move-in`, or change the rule that declined them, and restart the relay; \
     `esker sync` copies strangers' events once, without admitting their authors";

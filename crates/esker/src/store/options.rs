@@ -116,7 +116,6 @@ mod tests {
     use crate::config::{Config, Sources};
 
     #[test]
-    #[ignore = "needs PostgreSQL"]
     fn a_relay_on_postgres_keeps_no_memory_for_sqlite() {
         let sources = Sources {
             sets: vec!["search.enabled=false".into()],

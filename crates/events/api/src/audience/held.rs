@@ -183,7 +183,7 @@ pub async fn settle_once(store: &dyn EventStore) -> Result<u64, Error> {
     Ok(found)
 }
 
-/// What a store knows of the parents of some replies.
+/// The parents of some replies that are stored, or were removed outside any private room.
 #[derive(Default)]
 struct KnownParents {
     stored: Vec<Event>,
