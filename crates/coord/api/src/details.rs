@@ -1,8 +1,12 @@
 //! What the dashboard and `esker queue show` know about jobs, and why a job waits (CI-04, CI-06).
 
+use std::collections::BTreeMap;
+
 use serde::{Deserialize, Serialize};
 
-use crate::{Engine, Job, JobState, Phase, Queue, Result, Step, Timer, extras::JobExtras};
+use crate::{
+    Engine, Job, JobState, Phase, Queue, Result, Step, Timer, extras::JobExtras, step_attempts::StepHistory,
+};
 
 /// The most jobs that one scan or one quick search reads from a table.
 pub const MAX_SCANNED: usize = 10_000;
@@ -139,6 +143,10 @@ impl Activity {
     }
 }
 
+/// For each queue's name, the minutes in which it was active, oldest first. A minute is given as its
+/// distance from the current one.
+pub type ActivityByQueue = BTreeMap<String, Vec<(i64, Activity)>>;
+
 /// The job that has spawned another.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[non_exhaustive]
@@ -180,6 +188,8 @@ pub struct JobFacts {
     pub parent: Option<Parent>,
     /// Its latest report, as JSON (CJ-26).
     pub progress: Option<String>,
+    /// The crash that was stored when its previous claim ended, if it is live (CJ-21).
+    pub crash: Option<crate::claim_end::Crash>,
 }
 
 impl JobFacts {
@@ -235,14 +245,20 @@ impl Reason {
     }
 
     /// Why a job sleeps on a step, unless the step has its answer.
-    fn of_step(step: &Step) -> Option<Self> {
+    fn of_step(step: &Step, histories: &[StepHistory]) -> Option<Self> {
         let (name, until) = (&step.name, step.deadline.and_then(time));
         let until = until.map(|time| format!(" until {time}")).unwrap_or_default();
         let (kind, text) = match (&step.value, step.children, step.timer) {
             (Some(_), ..) | (_, Some((_, 0)), _) => return None,
             (_, Some((_, 1)), _) => ("children", format!("Waits for 1 child of {name:?}.")),
             (_, Some((_, live)), _) => ("children", format!("Waits for {live} children of {name:?}.")),
-            (.., Some(Timer::Sleep)) => ("sleep", format!("Sleeps in {name:?}{until}.")),
+            (.., Some(Timer::Sleep)) => {
+                let text = backoff_text(step, histories);
+                (
+                    "sleep",
+                    text.unwrap_or_else(|| format!("Sleeps in {name:?}{until}.")),
+                )
+            }
             (.., Some(Timer::Timeout)) => ("timeout", format!("Waits at most{until}.")),
             (.., None) => ("signal", format!("Waits for the signal {name:?}{until}.")),
         };
@@ -251,6 +267,25 @@ impl Reason {
             ..Self::new(kind, text)
         })
     }
+}
+
+/// Describes a sleep if it is the back-off between two attempts of a step.
+fn backoff_text(sleep: &Step, histories: &[StepHistory]) -> Option<String> {
+    let retried = histories.iter().find(|history| {
+        let failure = history.current_failure();
+        failure.is_some_and(|failure| failure.backoff.as_ref() == Some(sleep))
+    })?;
+
+    let name = &retried.name;
+    let times = match retried.failures.len() {
+        1 => "once".to_owned(),
+        count => format!("{count} times"),
+    };
+    let at = sleep.deadline.and_then(time);
+    let at = at.as_deref().unwrap_or("the end of time");
+    Some(format!(
+        "The step {name:?} has failed {times}, and runs again at {at}."
+    ))
 }
 
 impl JobDetails {
@@ -265,6 +300,11 @@ impl JobDetails {
             Some(_) => JobList::Done,
             None => JobList::In(Phase::of(&self.job, self.facts.now)),
         }
+    }
+
+    /// True if the job is neither dead nor done.
+    pub fn is_live(&self) -> bool {
+        self.job.died_at.is_none() && self.facts.done_at.is_none()
     }
 
     /// True if the job sleeps on a step with this name.
@@ -336,8 +376,12 @@ impl JobDetails {
         }
         let awaited: Vec<_> = steps.iter().filter(|step| self.sleeps_on(&step.name)).collect();
         if !awaited.is_empty() {
+            let histories = StepHistory::group(steps.to_vec());
             // On PostgreSQL, only the next claim wakes a job that has an answer.
-            let reasons: Option<Vec<_>> = awaited.into_iter().map(Reason::of_step).collect();
+            let reasons: Option<Vec<_>> = awaited
+                .into_iter()
+                .map(|step| Reason::of_step(step, &histories))
+                .collect();
             return reasons.unwrap_or_default();
         }
         let at = time(job.run_at).unwrap_or_else(|| "the end of time".to_owned());

@@ -6,7 +6,11 @@ use crate::{
     BoxFuture, Channel, CheckedJob, CheckedSchedule, Child, Claim, Claimed, Clock, Controls, DeadPage, Error,
     ForeignTransaction, Inspection, Job, JobPage, LocalName, Name, NewEvent, Outcome, Payload, QueueSettings,
     ReadFrom, Result, SettingsChange, Step, StepCall, StepReply, StreamEvent, WakeReceiver,
-    details::{Activity, FoundJobs, JobDetails, JobFacts, JobList, JobScan, MAX_SCANNED},
+    claim_end::{ClaimEnd, Crash},
+    details::{
+        ACTIVITY_MINUTES, Activity, ActivityByQueue, FoundJobs, JobDetails, JobFacts, JobList, JobScan,
+        MAX_SCANNED,
+    },
     exchange::{Exchange, ExchangeReply, QueuePoll},
     extras::{FullJob, JobExtras},
     owners::{Owners, SettingsEdit},
@@ -24,6 +28,24 @@ fn lacking<T>(what: &str) -> BoxFuture<'static, Result<T>> {
 /// Each operation is atomic, is durable when it resolves (CX-08), reads the clock once (CX-04), and continues if
 /// its future is dropped (CX-10). An error's [`outcome`](crate::Error::outcome) says whether the work was rolled
 /// back.
+///
+/// # Primary calls
+///
+/// Some calls are special cases of a more general one. Esker's engines implement that primary call, and
+/// derive the special cases from it:
+///
+/// | primary call | special cases |
+/// |---|---|
+/// | `enqueue_full` | `enqueue` |
+/// | `exchange` | `claim`, `claim_marked` |
+/// | `end_claim` | `retry`, `fail`, `release`, `snooze` |
+/// | `poll_queues` | `next_work` |
+/// | `redrive_from` | `redrive` |
+/// | `edit_settings` | `configure` |
+/// | `schedule_full` | `schedule` |
+///
+/// The primary calls are hidden, and may change in any release. Your own engine implements the special cases
+/// instead, and the store falls back on them.
 pub trait Engine: Any + Send + Sync {
     /// The engine's name, as in URLs: `sqlite`, `postgres` or `memory`.
     fn kind(&self) -> &'static str;
@@ -191,7 +213,7 @@ pub trait Engine: Any + Send + Sync {
     }
 
     /// Like [`claim`](Self::claim), for a worker. In a queue that [isolates](QueueSettings::isolate), a last attempt that follows an
-    /// expired claim ends the result, and `true` says so (CJ-21).
+    /// expired claim or a crash of its whole worker ends the result, and `true` says so (CJ-21).
     fn claim_marked(
         &self,
         queue: Name,
@@ -366,6 +388,32 @@ pub trait Engine: Any + Send + Sync {
         Box::pin(exchange.run_in_parts(self))
     }
 
+    /// Ends a valid claim without acknowledging its job. A job that stays live keeps `crash` until its next
+    /// claim ends, and every other way to end a claim clears it (CJ-21).
+    #[doc(hidden)]
+    fn end_claim(
+        &self,
+        queue: Name,
+        claim: Claim,
+        end: ClaimEnd,
+        crash: Option<Crash>,
+    ) -> BoxFuture<'_, Result<bool>> {
+        let _ = crash;
+        match end {
+            ClaimEnd::Retry { error, delay } => self.retry(queue, claim, error, delay),
+            ClaimEnd::Fail(error) => self.fail(queue, claim, error),
+            ClaimEnd::Release => self.release(queue, claim),
+            ClaimEnd::Snooze(delay) => self.snooze(queue, claim, delay),
+        }
+    }
+
+    /// Gives the job of a valid claim the option `attempts_per_step`, unless it has it (CP-11).
+    #[doc(hidden)]
+    fn count_attempts_per_step(&self, queue: Name, claim: Claim) -> BoxFuture<'_, Result<()>> {
+        let _ = (queue, claim);
+        Box::pin(async { Ok(()) })
+    }
+
     /// Adds to the queue's activity in this minute.
     #[doc(hidden)]
     fn add_activity(&self, queue: Name, activity: Activity) -> BoxFuture<'_, Result<()>> {
@@ -376,8 +424,15 @@ pub trait Engine: Any + Send + Sync {
     /// The minutes of the last day in which the queue was active, each as its distance from the current one.
     #[doc(hidden)]
     fn activity(&self, queue: Name) -> BoxFuture<'_, Result<Vec<(i64, Activity)>>> {
-        let _ = queue;
-        Box::pin(async { Ok(Vec::new()) })
+        let found = self.recent_activity(vec![queue], ACTIVITY_MINUTES);
+        Box::pin(async { Ok(found.await?.into_values().next().unwrap_or_default()) })
+    }
+
+    /// Reads the last `minutes` of these queues' activity, from 1 up to a day, in one statement (CI-17).
+    #[doc(hidden)]
+    fn recent_activity(&self, queues: Vec<Name>, minutes: i64) -> BoxFuture<'_, Result<ActivityByQueue>> {
+        let _ = (queues, minutes);
+        Box::pin(async { Ok(ActivityByQueue::new()) })
     }
 
     /// Looks up a live, dead or done job (CI-06).

@@ -4,7 +4,10 @@ use std::time::Duration;
 
 use esker_db_api::LONGEST_SLEEP;
 
-use crate::{Claim, Claimed, Engine, Error, Job, LocalName, Name, NextTime, Outcome, Result, is_suspect};
+use crate::{
+    Claim, Claimed, Engine, Error, Job, LocalName, Name, NextTime, Outcome, Result, claim_end::Crash,
+    is_suspect,
+};
 
 /// The result of polling a queue.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -31,9 +34,18 @@ impl QueuePoll {
             later => Self::Idle(later),
         }
     }
+
+    /// Returns the result of [`Engine::next_work`].
+    pub fn next_work(self) -> Option<NextTime> {
+        match self {
+            Self::Ready { now, .. } => Some(NextTime::new(now, now)),
+            Self::Idle(time) => time,
+        }
+    }
 }
 
-/// The jobs that a claim may take. A suspect is a last attempt that follows an expired claim (CJ-21).
+/// The jobs that a claim may take. A suspect is a last attempt that follows an expired claim or a
+/// stored [`Crash::Worker`] (CJ-21).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Admission {
     /// Any job.
@@ -88,23 +100,26 @@ impl ClaimRequest {
         }
     }
 
-    /// Returns how many of the queue's first ready jobs to claim. `isolate` is the queue's setting.
+    /// Returns how many of the queue's first ready jobs to claim. Each comes with its stored crash, and
+    /// `isolate` is the queue's setting.
     pub fn select<'j>(
         &self,
-        ready: impl Iterator<Item = &'j Job>,
+        ready: impl Iterator<Item = (&'j Job, Option<Crash>)>,
         isolate: bool,
     ) -> (usize, Option<RiskyJob>) {
         let mut count = 0;
-        for job in ready.take_while(|job| job.priority >= self.min_priority) {
+        for (job, crash) in ready.take_while(|(job, _)| job.priority >= self.min_priority) {
+            let is_last_attempt = job.attempts + 1 >= job.options.max_attempts;
+            let follows_stored_crash = is_last_attempt && crash == Some(Crash::Worker);
             let risky = RiskyJob {
-                is_suspect: isolate && is_suspect(job),
+                is_suspect: isolate && (is_suspect(job) || follows_stored_crash),
                 is_claimed: self.admission == Admission::UpToSuspect,
                 visibility_timeout_s: job.options.visibility_timeout_s,
             };
             let ends_claim = match self.admission {
                 Admission::All => false,
                 Admission::UpToSuspect | Admission::NoSuspects => risky.is_suspect,
-                Admission::NoLastAttempts => job.attempts + 1 >= job.options.max_attempts,
+                Admission::NoLastAttempts => is_last_attempt,
             };
             if ends_claim {
                 return (count + usize::from(risky.is_claimed), Some(risky));

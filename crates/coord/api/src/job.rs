@@ -126,6 +126,9 @@ pub fn is_claimable(job: &Job, now: i64) -> bool {
 }
 
 /// Returns `true` if this claimable job may have killed its worker: its claim expired, and its next attempt is the last (CJ-21).
+///
+/// Workers also isolate a last attempt after a crash that was stored before the claim expired. A [`Job`]
+/// does not show such a crash, so this function returns `false` for it.
 pub fn is_suspect(job: &Job) -> bool {
     job.state == JobState::Processing && job.attempts + 1 >= job.options.max_attempts
 }

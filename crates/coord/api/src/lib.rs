@@ -12,7 +12,7 @@
 //!
 //! Each mechanism has a file for its handle and values, such as `queue.rs`, `stream.rs` and `lock.rs`.
 //!
-//! - `engine.rs`: the trait that engines implement.
+//! - `engine.rs`: the trait that engines implement. `derived_calls.rs`: the calls that they all share.
 //! - `effects.rs`: changes that commit with a transaction. `foreign.rs`: transactions of other libraries.
 //! - `work.rs`: workers. `lease.rs` renews claims and locks, and `work/presence.rs` lists the live workers.
 //! - `work/dispatcher.rs` runs the jobs of many queues. `work/claim_loop.rs` claims them, in the order that `work/turns.rs` decides, with
@@ -27,10 +27,12 @@
 mod backoff;
 mod budget;
 pub mod channels;
+mod claim_end;
 mod cron;
 mod debug;
 mod declarations;
 mod deprecated;
+mod derived_calls;
 mod details;
 mod effects;
 mod engine;
@@ -54,12 +56,15 @@ mod owners;
 mod payload;
 mod queue;
 mod repair;
+mod retry_warning;
 mod rewind;
 mod schedule;
 mod scheduler;
+mod serialize;
 mod settings;
 mod signals;
 mod spec;
+mod step_attempts;
 mod steps;
 mod store;
 mod stream;
@@ -119,32 +124,41 @@ pub use tokio_util::sync::CancellationToken;
 #[cfg(feature = "tower")]
 pub use tower::serve;
 pub use transaction::Transaction;
-pub use work::{Attempt, JobError, WorkOptions, WorkReport};
+pub use work::{
+    Attempt, JobError, WorkOptions, WorkReport,
+    worker::{FailureCause, JobContext, JobFailure, Next, StepError, StepOptions, Worker, WorkflowContext},
+};
 
 /// Parts that the engines and the relay share with this crate. They may change in any release.
 #[doc(hidden)]
 pub mod internal {
     pub use crate::{
+        claim_end::{ClaimEnd, Crash},
         declarations::{Declarations, QueueDeclaration, Undeclared},
         details::{
-            ACTIVITY_MINUTES, Activity, FoundJobs, JobDetails, JobFacts, JobList, JobScan, MAX_FOUND,
-            MAX_SCANNED, Parent, Reason, engine_of, queue_reasons,
+            ACTIVITY_MINUTES, Activity, ActivityByQueue, FoundJobs, JobDetails, JobFacts, JobList, JobScan,
+            MAX_FOUND, MAX_SCANNED, Parent, Reason, engine_of, queue_reasons,
         },
         exchange::{Admission, ClaimReply, ClaimRequest, Exchange, ExchangeReply, QueuePoll, RiskyJob},
         extras::{FullJob, JobExtras, settings_from_options, settings_to_options},
         owners::{Owners, Setting, SettingOwners, SettingsEdit},
         repair::StepReset,
+        retry_warning::{MAX_CHECKED_JOBS, RetryWarning, RetryWarnings},
         rewind::{CLOCK_TOLERANCE, cut_lease, is_ahead, rewind_schedule},
         scheduler::fire_due_schedules,
         signals::numbered,
+        step_attempts::{AttemptFailure, ErrorRecord, StepHistory, redrive_note},
         steps::Timer,
         tables::{Cell, ColumnType, ObjectKind, PAGE_BYTES, PAGE_ROWS, Row, Table, Tables},
         work::{
-            dispatcher::dispatch,
+            dispatcher::{Execution, Placement, dispatch},
+            executors::{Executor, ExecutorId, ExecutorSlot, Executors},
+            isolation::DispatcherGroup,
             presence::{LiveWorker, WORKER_TTL_S, is_unserved, live_workers},
-            remote::{FailureObserver, RESULT_STEP, Remote, StoredFailure},
-            slots::{SlotControl, Slots, WithheldSlots},
+            remote::{FailureObserver, Remote},
+            result::{RESULT_STEP, store_result},
             upkeep::{MAX_PRUNED, next_pruning},
+            workflow::{StepAttempt, StepOutcome, StepPolicy, WorkflowRun},
         },
     };
 
@@ -153,7 +167,7 @@ pub mod internal {
         &*store.0
     }
 
-    /// Returns the queue for workers whose handlers run in other processes, and so cannot kill the worker (CJ-21).
+    /// Returns the queue for workers that start a process for each job, and isolate nothing (CJ-21).
     pub fn without_isolation(mut queue: crate::Queue) -> crate::Queue {
         queue.isolates = false;
         queue

@@ -1,6 +1,7 @@
 //! Locks, which expire and have fences (CL-*).
 
 use std::{
+    hash::{BuildHasher as _, RandomState},
     sync::{Arc, Mutex, PoisonError},
     time::{Duration, Instant},
 };
@@ -19,6 +20,8 @@ pub struct Lock {
     engine: Arc<dyn Engine>,
     pub(crate) name: Name,
     fence: i64,
+    /// The ttl with which the lock was requested, in seconds.
+    ttl: i64,
     /// The earliest moment at which the lock can expire unless it is renewed, by this process's clock.
     expires: Mutex<Instant>,
 }
@@ -28,6 +31,7 @@ impl Lock {
         engine: Arc<dyn Engine>,
         name: Name,
         fence: i64,
+        ttl: i64,
         asked: Instant,
         left: Duration,
     ) -> Self {
@@ -35,6 +39,7 @@ impl Lock {
             engine,
             name,
             fence,
+            ttl,
             expires: Mutex::new(expiry(asked, left)),
         }
     }
@@ -87,10 +92,22 @@ impl Lock {
         lease.keep(|| self.renew(ttl), failed).await
     }
 
+    /// Like [`keep`](Self::keep), with the ttl for which the lock was acquired (CL-04).
+    pub async fn keep_alive(&self) -> Result<()> {
+        self.keep(self.ttl).await
+    }
+
     /// Releases the lock, and returns whether it was still held.
     pub async fn release(&self) -> Result<bool> {
         self.engine.release_lock(self.name.clone(), self.fence).await
     }
+}
+
+/// Returns an owner that no other call has. The process id helps an operator to find the holder.
+pub(crate) fn unique_owner() -> String {
+    // The operating system seeds this hasher. An app can seed `fastrand`, and its copies would then collide.
+    let random = RandomState::new().hash_one(Instant::now());
+    format!("process-{}-{random:016x}", std::process::id())
 }
 
 fn seconds(ttl: i64) -> Duration {

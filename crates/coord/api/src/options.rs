@@ -68,6 +68,12 @@ pub(crate) fn renewable(option: &'static str, ttl: i64) -> Result<()> {
     Err(Error::option(option, format!("it must be at least 2, not {ttl}")))
 }
 
+/// Rounds a duration up to the whole seconds that a store works with.
+pub(crate) fn ceil_seconds(duration: std::time::Duration) -> i64 {
+    let seconds = i64::try_from(duration.as_secs()).unwrap_or(i64::MAX);
+    seconds.saturating_add((duration.subsec_nanos() > 0).into())
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -1,6 +1,6 @@
 //! What an operator does about a job that is stuck: redrive it from a step, run it now, or cancel it with its children.
 
-use crate::{Error, Queue, Result, Step, Timer};
+use crate::{Error, Queue, Result, Step, Timer, step_attempts::Note};
 
 /// What a redrive from a step does to a job's steps (CP-10).
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
@@ -68,7 +68,25 @@ impl StepReset {
             };
             list.push(step.name.clone());
         }
+        reset.forget_notes(steps);
         reset
+    }
+
+    /// A step that runs again must not find the notes about its forgotten attempts.
+    fn forget_notes(&mut self, steps: &[Step]) {
+        for step in steps {
+            let outdated = match Note::decode(step) {
+                // This very redrive may write that note.
+                Some((Note::Fatal, attempt)) if self.forget.contains(&step.name) => {
+                    Note::Redriven.name(attempt)
+                }
+                Some((Note::Alone(_) | Note::Survived(_), _)) => step.name.clone(),
+                _ => continue,
+            };
+            if !self.forget.contains(&outdated) {
+                self.forget.push(outdated);
+            }
+        }
     }
 }
 

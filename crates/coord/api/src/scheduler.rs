@@ -50,7 +50,7 @@ pub async fn fire_due_schedules(store: &Store) -> Result<()> {
         .await?
     {
         while let Firing::Fired { jobs: 1.., .. } = store.0.fire_schedules(name.clone(), fence).await? {}
-        Lock::new(store.0.clone(), name, fence, asked, until.wait)
+        Lock::new(store.0.clone(), name, fence, options.ttl_s, asked, until.wait)
             .release()
             .await?;
     }
@@ -149,7 +149,8 @@ impl Store {
             // The stop does not interrupt this call. Otherwise the lock could be taken and never released.
             match self.0.try_lock(name.clone(), owner.clone(), ttl).await? {
                 LockAttempt::Held { fence, until } => {
-                    return Ok(Some(Lock::new(self.0.clone(), name, fence, asked, until.wait)));
+                    let lock = Lock::new(self.0.clone(), name, fence, ttl, asked, until.wait);
+                    return Ok(Some(lock));
                 }
                 // The lock is about to expire.
                 LockAttempt::HeldByOther(NextTime {

@@ -65,6 +65,14 @@ impl Queue {
 
 /// The names of the steps that hold repeated signals: `name`, `name#2`, `name#3` and so on.
 pub fn numbered(name: &str) -> impl Iterator<Item = String> {
-    let later = (2_u64..).map(move |number| format!("{name}#{number}"));
-    std::iter::once(name.to_owned()).chain(later)
+    (1..u64::MAX).map(move |number| numbered_name(name, number))
+}
+
+/// One of those names. The numbers start at 1.
+pub(crate) fn numbered_name(name: &str, number: u64) -> String {
+    if number == 1 {
+        name.to_owned()
+    } else {
+        format!("{name}#{number}")
+    }
 }

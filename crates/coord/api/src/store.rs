@@ -13,7 +13,10 @@ use futures_util::future::select;
 use crate::{
     Effects, Engine, Error, ForeignTransaction, Inspection, LocalName, Lock, LockAttempt, Name, NewJob,
     NextTime, Outbox, Payload, Queue, QueueOptions, Result, Schedule, Stream, Transaction, WakeReceiver,
-    channels, effects::Within, options::positive,
+    channels,
+    effects::Within,
+    lock::unique_owner,
+    options::{ceil_seconds, positive},
 };
 
 /// The longest time between two attempts to take a lock that another owner holds. A release wakes nobody.
@@ -134,10 +137,25 @@ impl Store {
         self.0.secret(Name::new(name)?, new.into()).await
     }
 
+    /// Acquires a lock, and waits while it is held (CL-04). Each call is a new owner, so two tasks of one
+    /// process exclude each other too.
+    ///
+    /// The lock expires after `ttl`, unless you [keep it alive](Lock::keep_alive), which needs a `ttl` of two
+    /// seconds or more. The store counts whole seconds: `ttl` is rounded up, and the current second counts.
+    pub async fn acquire_lock(&self, name: &str, ttl: Duration) -> Result<Lock> {
+        self.wait_for_lock(name, &unique_owner(), ceil_seconds(ttl)).await
+    }
+
+    /// Like [`acquire_lock`](Self::acquire_lock), but returns `None` at once if the lock is held.
+    pub async fn try_acquire_lock(&self, name: &str, ttl: Duration) -> Result<Option<Lock>> {
+        self.try_lock(name, &unique_owner(), ceil_seconds(ttl)).await
+    }
+
     /// Acquires a lock for `ttl` seconds, or returns `None` if another owner holds it (CL-01). `ttl` must be
     /// positive.
     ///
-    /// If `owner` already holds the lock, the call succeeds but does not reset the ttl (CL-02).
+    /// If `owner` already holds the lock, the call succeeds but does not reset the ttl (CL-02). Callers that
+    /// share an owner therefore share the lock. [`try_acquire_lock`](Self::try_acquire_lock) avoids that.
     pub async fn try_lock(&self, name: &str, owner: &str, ttl: i64) -> Result<Option<Lock>> {
         Ok(self.lock_or_expiry(name, owner, ttl).await?.ok())
     }
@@ -149,7 +167,7 @@ impl Store {
         let asked = Instant::now();
         Ok(match self.0.try_lock(name.clone(), owner, ttl).await? {
             LockAttempt::Held { fence, until } => {
-                Ok(Lock::new(self.0.clone(), name, fence, asked, until.wait))
+                Ok(Lock::new(self.0.clone(), name, fence, ttl, asked, until.wait))
             }
             LockAttempt::HeldByOther(expiry) => Err(expiry),
         })

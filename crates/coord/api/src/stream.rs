@@ -3,6 +3,7 @@
 use std::{collections::VecDeque, ops::RangeInclusive, sync::Arc};
 
 use esker_db_api::Backoff;
+use futures_util::stream::{FusedStream, StreamExt as _, unfold};
 use serde::de::DeserializeOwned;
 
 use crate::{
@@ -315,6 +316,19 @@ impl EventReceiver {
                 Err(error) => return Some(Err(error)),
             }
         }
+    }
+
+    /// Converts the receiver into a `futures` stream of the results of [`recv`](Self::recv) (CS-11). It
+    /// continues after an error, and ends when the store is closed.
+    ///
+    /// It saves no offset, because an adapter may read ahead. Call [`Stream::save_offset`] for an event that
+    /// you have handled. Unlike this receiver's own call, that can undo a concurrent [seek](Stream::seek).
+    pub fn into_stream(self) -> impl FusedStream<Item = Result<StreamEvent>> + Send + Unpin + 'static {
+        let events = unfold(self, |mut receiver| async move {
+            let event = receiver.recv().await?;
+            Some((event, receiver))
+        });
+        events.boxed().fuse()
     }
 
     /// Returns the next event if one is available, without waiting for new ones.

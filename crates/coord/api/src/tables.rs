@@ -87,6 +87,8 @@ pub enum Table {
     Secrets,
     /// The progress of a queue's jobs. New variants come last, because stored fingerprints of copies have their numbers.
     Reports,
+    /// The stored crashes of a queue's live jobs. A further column of `Jobs` would change those fingerprints.
+    Crashes,
 }
 
 impl Table {
@@ -126,6 +128,7 @@ impl Table {
             Self::Fences => "name fence",
             Self::Secrets => "name secret",
             Self::Reports => "job_id progress",
+            Self::Crashes => "id crash",
         };
         columns.split_whitespace()
     }
@@ -136,7 +139,9 @@ impl Table {
             "payload" | "value" | "secret" | "result" => ColumnType::Bytes,
             "last_error" | "worker" | "key" | "consumer" => ColumnType::Text,
             "unique_key" | "serial_key" | "former_key" | "state" | "trace_context" | "sleeps_on" | "name"
-            | "ended" | "spec" | "queue" | "keys" | "options" | "timer" | "progress" => ColumnType::Name,
+            | "ended" | "spec" | "queue" | "keys" | "options" | "timer" | "progress" | "crash" => {
+                ColumnType::Name
+            }
             _ => ColumnType::Integer,
         })
     }
@@ -186,10 +191,11 @@ impl ObjectKind {
     /// Its tables, in the order in which they are written.
     pub fn tables(self) -> &'static [Table] {
         use Table::{
-            Children, Consumers, DeadJobs, DoneJobs, Events, Jobs, Queue, Reports, Schedule, Steps, Stream,
+            Children, Consumers, Crashes, DeadJobs, DoneJobs, Events, Jobs, Queue, Reports, Schedule, Steps,
+            Stream,
         };
         match self {
-            Self::Queue => &[Queue, Jobs, DeadJobs, DoneJobs, Steps, Children, Reports],
+            Self::Queue => &[Queue, Jobs, DeadJobs, DoneJobs, Steps, Children, Reports, Crashes],
             Self::Stream => &[Stream, Events, Consumers],
             Self::Schedule => &[Schedule],
         }

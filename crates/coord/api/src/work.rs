@@ -6,31 +6,36 @@ mod children;
 mod claim_loop;
 pub(crate) mod dispatcher;
 mod error;
-mod isolation;
+pub(crate) mod executors;
+pub(crate) mod isolation;
 #[cfg(feature = "metrics")]
 mod measured;
 pub(crate) mod presence;
 pub(crate) mod remote;
 mod replay;
+pub(crate) mod result;
 mod run;
 mod sequencer;
-pub(crate) mod slots;
+mod slots;
+mod spawned;
+mod start;
 mod steps;
 mod turns;
 pub(crate) mod upkeep;
+mod verdict;
 mod waits;
+pub(crate) mod worker;
+pub(crate) mod workflow;
 
 use std::{process, time::Duration};
 
 use serde::Serialize;
-use tokio::sync::Semaphore;
 use tokio_util::sync::CancellationToken;
 
 pub use attempt::Attempt;
-use dispatcher::dispatch;
+use dispatcher::{Execution, dispatch};
 pub use error::JobError;
-use run::{Ending, Pace, run};
-use slots::Slots;
+use run::{Ending, RunContext, run};
 
 use crate::{Error, LocalName, Queue, Result, Store};
 
@@ -134,6 +139,7 @@ impl WorkReport {
 
 impl Store {
     /// Works on several queues, which share the worker's [slots](WorkOptions::concurrency) (CQ-18). Otherwise it is like [`Queue::work`].
+    /// A [`Worker`](crate::Worker) does the same with a typed handler for each queue.
     ///
     /// A free slot gets the ready job with the highest priority in any of the queues. Queues with equally urgent jobs take turns, and
     /// none starves (CQ-19). The handler tells the jobs apart by their [queue](crate::Job::queue).
@@ -169,7 +175,7 @@ impl Store {
         for name in queues {
             served.push((self.inspected_queue(name.as_ref())?, options.prefetch));
         }
-        dispatch(served, options, Slots::default(), handler, stop).await
+        dispatch(served, options, Execution::default(), handler, stop).await
     }
 }
 
@@ -189,8 +195,9 @@ impl Queue {
     /// - A last attempt that follows an expired claim runs alone, in case that job kills its process (CJ-21).
     /// - The worker deletes what the queue's [settings](Self::configure) no longer keep (CQ-17).
     ///
-    /// All handlers run inside this one future. Spawn long computations and blocking work separately, or they will
-    /// delay the renewal of every claim. To spawn the future itself, make the handler an `async move` closure.
+    /// All handlers run inside this one future. Spawn long computations and blocking work separately, or use a
+    /// [`Worker`](crate::Worker). Otherwise they delay the renewal of every claim.
+    /// To spawn the future itself, make the handler an `async move` closure.
     /// Dropping the future drops the handlers, and their claims expire.
     ///
     /// If the store is closed, returns [`Error::Closed`] once the running handlers have finished.
@@ -226,7 +233,7 @@ impl Queue {
         dispatch(
             vec![(self.clone(), options.prefetch)],
             options,
-            Slots::default(),
+            Execution::default(),
             handler,
             stop,
         )
@@ -263,18 +270,15 @@ impl Queue {
         let Some(handle) = self.claim_one(worker).await? else {
             return Ok(None);
         };
-        let (never, options) = (CancellationToken::new(), WorkOptions::default());
-        let pace = Pace {
-            heartbeats: options.heartbeats,
-            grace: options.grace,
-            alone: None,
-            slot: None,
-            first_renewals: None,
-            settings: None,
-            handlers: &Semaphore::new(1),
+
+        let never = CancellationToken::new();
+        let options = WorkOptions::default();
+        let context = RunContext {
+            options: &options,
             stopping: &never,
-            over: &never,
+            grace_expired: &never,
+            dispatched: None,
         };
-        run(handle, None, handler, pace).await.map(Some)
+        run(handle, handler, context).await.map(Some)
     }
 }

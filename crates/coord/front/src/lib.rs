@@ -4,59 +4,45 @@
 //! (one process, for tests). [`open()`] takes a path or a URL, and the rest of your code is the same for all three.
 //! Jobs and events can commit in the same transaction as writes to your own tables.
 //!
-//! # A first tour
+//! # A first job
 //!
-//! ```
-//! use esker_coord::{Attempt, CancellationToken, NewJob, QueueOptions, Start, WorkOptions};
-//! # use esker_coord as coord;
-//! #
-//! # #[tokio::main(flavor = "current_thread")]
-//! # async fn main() -> Result<(), Box<dyn std::error::Error>> {
-//! # let folder = tempfile::tempdir()?;
-//! # let path = folder.path().join("app.db").display().to_string();
+//! ```no_run
+//! use esker_coord::{JobContext, JobError, Task, Worker};
 //!
-//! let store = coord::open(&path).await?; // "app.db" or "postgres://app@db/app"
+//! #[derive(serde::Serialize, serde::Deserialize)]
+//! struct SendMail {
+//!     to: String,
+//! }
 //!
-//! // A queue gives each job to one worker.
-//! let mails = store.queue("mails", QueueOptions::default())?;
-//! mails.enqueue("welcome, ada").await?;
-//! mails.enqueue(NewJob::new("any questions, ada?").start(Start::After(86_400))).await?;
+//! impl Task for SendMail {
+//!     const QUEUE: &str = "mails";
+//! }
 //!
-//! // A worker runs a handler for each job, until it is stopped.
-//! let stop = CancellationToken::new();
-//! let stopping = stop.clone();
-//! let send = async move |job: &Attempt| {
-//!     assert_eq!(job.payload.as_bytes(), b"welcome, ada");
-//!     stopping.cancel();
+//! async fn send(mail: SendMail, _: JobContext) -> Result<(), JobError> {
+//!     println!("to {}", mail.to);
 //!     Ok(())
-//! };
-//! let report = mails.work(WorkOptions::default(), send, stop).await?;
-//! assert_eq!(report.acked, 1);
+//! }
 //!
-//! // A stream keeps events in order. Each consumer reads all of them and saves its own offset.
-//! let signups = store.stream("signups")?;
-//! let offset = signups.publish("ada").await?;
-//! assert_eq!(signups.read_from_consumer("billing", 10).await?[0].offset, offset);
-//! signups.save_offset("billing", offset).await?;
-//! assert!(signups.read_from_consumer("billing", 10).await?.is_empty());
-//!
-//! // A lock has one owner at a time. It expires after 30 seconds unless it is renewed.
-//! let lock = store.try_lock("nightly-report", "host-1", 30).await?.expect("the lock is free");
-//! assert!(store.try_lock("nightly-report", "host-2", 30).await?.is_none());
-//! lock.release().await?;
-//! # store.close().await;
-//! # Ok(())
-//! # }
+//! #[tokio::main]
+//! async fn main() -> esker_coord::Result<()> {
+//!     let store = esker_coord::open("app.db").await?; // or "postgres://app@db/app"
+//!     store.tasks::<SendMail>()?.enqueue(SendMail { to: "ada".into() }).await?;
+//!     Worker::new(&store).task(send).run().await?; // until Ctrl-C or SIGTERM
+//!     Ok(())
+//! }
 //! ```
+//!
+//! The guides to retries, schedules and workflows begin at `docs/jobs/rust.md` in the repository.
 //!
 //! # Choosing a mechanism
 //!
 //! | Task | Use |
 //! |---|---|
-//! | Do something once, on any free worker, and retry it after a failure | a [`Queue`] |
+//! | Do something once, on any free worker, and retry it after a failure | a [`Task`] and a [`Worker`], or a plain [`Queue`] |
+//! | Do something in steps that survive crashes, and can wait for days | [`Worker::workflow`] |
 //! | Call another system if and only if a transaction commits | an [`Outbox`] |
 //! | Let several parts of an application follow the same events, each at its own pace | a [`Stream`] |
-//! | Run a job at fixed intervals or times of day, once across all processes | [`Store::schedule`] and [`Store::run_schedules`] |
+//! | Run a job at fixed intervals or times of day, once across all processes | [`Worker::schedule`] |
 //! | Let only one process do something at a time | a [`Lock`] |
 //! | Signal other processes to re-read, when a lost message is harmless | [`Store::notify`] and [`Store::listen`] |
 //!
@@ -222,7 +208,8 @@
 //!
 //! # Workers
 //!
-//! [`Queue::work`] claims jobs and runs an async handler for each:
+//! A [`Task`] is a typed job, which declares its queue and options. A [`Worker`] has a handler for each
+//! task, and runs each job as its own tokio task:
 //!
 //! - Returning `Ok` acknowledges the job, which deletes it.
 //! - Returning an error retries the job after a delay that doubles with each attempt. [`JobError`] offers other
@@ -232,11 +219,22 @@
 //! - When a job is cancelled, its handler is dropped immediately. A handler that needs to clean up first, or to
 //!   stop threads it has started, can request a [token](Attempt::cancellation).
 //!
-//! [`Outbox::run`] does the same for deliveries. Both run until a [`CancellationToken`] is cancelled, and then
-//! release their unfinished jobs back to the queue. To control each step yourself, use [`Queue::claim_batch`] and
-//! [`JobHandle`].
+//! A job whose payload does not decode as its task becomes dead, and the reason is stored with it.
 //!
-//! To spawn a worker, make the handler an `async move` closure that owns its data, for example a clone of an `Arc`.
+//! A job can run twice if its process dies before acknowledging it. To apply its database writes exactly
+//! once, acknowledge it in the same transaction with [`Attempt::ack_in`].
+//!
+//! Handlers share a connection pool through [`Worker::with_state`]. Inside a server, start the worker with
+//! [`Worker::run_until`]. If you have many short jobs, set [`WorkOptions::prefetch`].
+//!
+//! ## Without a `Worker`
+//!
+//! [`Queue::work`] takes payloads that are not JSON, and handlers that borrow or are not `Send`. Its handlers
+//! share one future, so they must not block. [`Store::work`] does the same for several queues, and
+//! [`Outbox::run`] for deliveries. They run until a [`CancellationToken`] is cancelled, and then release
+//! their unfinished jobs. To control each claim yourself, use [`Queue::claim_batch`] and [`JobHandle`].
+//!
+//! To spawn `work`, make the handler an `async move` closure that owns its data, for example a clone of an `Arc`.
 //! If it borrows instead, the compiler reports that an "implementation of `Send` is not general enough".
 //!
 //! ```
@@ -262,52 +260,6 @@
 //! }
 //! # fn main() {}
 //! ```
-//!
-//! A [`Task`] is a typed job. The type declares its queue and options once, and workers receive the decoded value:
-//!
-//! ```
-//! use esker_coord::{QueueOptions, Task};
-//! use serde::{Deserialize, Serialize};
-//!
-//! #[derive(Serialize, Deserialize)]
-//! struct SendMail {
-//!     to: String,
-//! }
-//!
-//! impl Task for SendMail {
-//!     const QUEUE: &'static str = "mails";
-//!
-//!     fn options() -> QueueOptions {
-//!         QueueOptions { max_attempts: 10, ..QueueOptions::default() }
-//!     }
-//! }
-//!
-//! # #[tokio::main(flavor = "current_thread")]
-//! # async fn main() -> Result<(), Box<dyn std::error::Error>> {
-//! # let folder = tempfile::tempdir()?;
-//! # let store = esker_coord::open(&folder.path().join("app.db").display().to_string()).await?;
-//! let mails = store.tasks::<SendMail>()?;
-//! mails.enqueue(SendMail { to: "ada".into() }).await?;
-//!
-//! let send = async |mail: SendMail, _: &_| {
-//!     assert_eq!(mail.to, "ada");
-//!     Ok(())
-//! };
-//! // Or `work`, which waits for more.
-//! mails.work_ready(send).await?;
-//! # store.close().await;
-//! # Ok(())
-//! # }
-//! ```
-//!
-//! A job whose payload does not decode as this type becomes dead, and the reason is stored with it.
-//!
-//! A job can run twice if its process dies before acknowledging it. To apply its database writes exactly once,
-//! acknowledge it in the same transaction with [`Attempt::ack_in`].
-//!
-//! For several queues, use [`Store::work`]. They then share the worker's slots, and the most urgent job goes first.
-//!
-//! If you have many short jobs, set [`WorkOptions::prefetch`].
 //!
 //! ## Outboxes and schedules
 //!
@@ -338,27 +290,21 @@
 //!
 //! ## Around handlers
 //!
-//! Middleware is a plain function that wraps the handler. It can prepare, limit or reject jobs, and workers that
-//! share the function share its rules:
+//! [`Worker::middleware`] wraps each run, to prepare, limit or reject jobs. [`Worker::on_error`] gets each
+//! failed run, including panics and timeouts:
 //!
 //! ```
-//! use esker_coord::{Attempt, JobError, Queue, WorkReport};
-//!
-//! async fn at_most_a_kilobyte(
-//!     job: &Attempt,
-//!     next: impl AsyncFnOnce(&Attempt) -> Result<(), JobError>,
-//! ) -> Result<(), JobError> {
-//!     if job.payload.as_bytes().len() > 1024 {
-//!         return Err(JobError::fail("the mail is too long"));
-//!     }
-//!     next(job).await
-//! }
-//!
-//! # async fn run(mails: Queue) -> esker_coord::Result<WorkReport> {
-//! let send = async |job: &Attempt| Ok(println!("{:?}", job.payload));
-//! mails.work_ready(async |job: &Attempt| at_most_a_kilobyte(job, &send).await).await
+//! # use esker_coord::{JobError, Worker};
+//! # fn wrap(worker: Worker) -> Worker {
+//! worker
+//!     .middleware(async |job, next| {
+//!         if job.payload.as_bytes().len() > 1024 {
+//!             return Err(JobError::fail("the mail is too long"));
+//!         }
+//!         next.run().await
+//!     })
+//!     .on_error(async |failure, job| eprintln!("job {}: {}", job.id, failure.error))
 //! # }
-//! # fn main() {}
 //! ```
 //!
 //! Each handler runs in a [`tracing`](https://docs.rs/tracing) span named `job`, which records the queue, the id
@@ -369,34 +315,59 @@
 //!
 //! # Tests
 //!
-//! With the `memory` feature, tests need no files and can control the clock. [`Queue::work_ready`] runs the jobs
+//! With the `memory` feature, tests need no files and can control the clock. [`Worker::run_ready`] runs the jobs
 //! that are ready, and returns when none are left:
 //!
 //! ```
 //! # use esker_coord_memory as memory;
-//! use esker_coord::{Clock, JobError, NewJob, QueueOptions, Start, Store};
+//! use esker_coord::{Clock, Start, Store, Task, Worker};
+//! # #[derive(serde::Serialize, serde::Deserialize)]
+//! # struct SendMail { to: String }
+//! # impl esker_coord::Task for SendMail { const QUEUE: &str = "mails"; }
 //!
 //! # #[tokio::main(flavor = "current_thread")]
 //! # async fn main() -> esker_coord::Result<()> {
 //! let clock = Clock::manual(0);
 //! // `use esker_coord::memory;`
 //! let store = Store::new(memory::MemoryEngine::open(memory::Options { clock: clock.clone() }));
-//! let mails = store.queue("mails", QueueOptions::default())?;
-//! mails.enqueue(NewJob::new("any questions?").start(Start::After(86_400))).await?;
+//! let worker = Worker::new(&store).task(async |_: SendMail, _| Ok(()));
 //!
-//! assert_eq!(mails.work_ready(async |_| Ok(())).await?.claimed, 0);
+//! let tomorrow = SendMail { to: "ada".into() }.job()?.start(Start::After(86_400));
+//! store.tasks::<SendMail>()?.queue().enqueue(tomorrow).await?;
+//!
+//! assert_eq!(worker.run_ready().await?.claimed, 0);
 //! clock.advance(86_400);
-//! assert_eq!(mails.work_ready(async |_| Err(JobError::retry("no connection"))).await?.retried, 1);
-//! clock.advance(60);
-//! assert_eq!(mails.work_ready(async |_| Ok(())).await?.acked, 1);
+//! assert_eq!(worker.run_ready().await?.acked, 1);
+//! # Ok(())
+//! # }
+//! ```
+//!
+//! # Streams
+//!
+//! A stream keeps events in order. Each consumer reads all of them, and saves its own offset.
+//! [`EventReceiver::into_stream`] turns a subscription into a `futures` stream.
+//!
+//! ```
+//! # #[tokio::main(flavor = "current_thread")]
+//! # async fn main() -> Result<(), Box<dyn std::error::Error>> {
+//! # let folder = tempfile::tempdir()?;
+//! # let store = esker_coord::open(&folder.path().join("app.db").display().to_string()).await?;
+//! let signups = store.stream("signups")?;
+//! signups.publish("ada").await?;
+//!
+//! let mut billing = signups.subscribe("billing").await?;
+//! let event = billing.recv().await.ok_or("the store is closed")??;
+//! assert_eq!(event.payload.as_bytes(), b"ada");
+//! billing.save_offset().await?;
+//! # store.close().await;
 //! # Ok(())
 //! # }
 //! ```
 //!
 //! # Locks
 //!
-//! A lock expires automatically, so it is freed if its owner dies. For longer work, run [`Lock::keep`] concurrently
-//! to renew the lock, and stop the work when `keep` returns. Store the lock's [fence](Lock::fence) with your
+//! A lock expires automatically, so it is freed if its owner dies. For longer work, run [`Lock::keep_alive`]
+//! concurrently, and stop the work when it returns. Store the lock's [fence](Lock::fence) with your
 //! writes. This fencing token increases with each new owner, so you can reject a late write from a previous owner.
 //!
 //! ```
@@ -405,10 +376,10 @@
 //! # let folder = tempfile::tempdir()?;
 //! # let store = esker_coord::open(&folder.path().join("app.db").display().to_string()).await?;
 //! # async fn write_report(fence: i64) -> i64 { fence }
-//! let lock = store.try_lock("report", "host-1", 30).await?.ok_or("another host writes the report")?;
+//! let lock = store.acquire_lock("report", std::time::Duration::from_secs(30)).await?;
 //! tokio::select! {
 //!     written = write_report(lock.fence()) => assert_eq!(written, 1),
-//!     lost = lock.keep(30) => {
+//!     lost = lock.keep_alive() => {
 //!         lost?; // The database has failed for too long.
 //!         return Err("the lock was lost".into());
 //!     }
@@ -477,7 +448,8 @@ pub use esker_coord_api::{
 };
 #[doc(inline)]
 pub use esker_coord_api::{
-    Child, Controls, JobPage, Joined, Phase, QueueSettings, Rate, SettingsChange, Step,
+    Child, Controls, FailureCause, JobContext, JobFailure, JobPage, Joined, Next, Phase, QueueSettings, Rate,
+    SettingsChange, Step, StepError, StepOptions, Worker, WorkflowContext,
 };
 pub use location::Location;
 pub use open::{adopt, open, open_existing};
@@ -553,26 +525,3 @@ pub mod engine {
 #[cfg(doctest)]
 #[doc = include_str!("../README.md")]
 struct Readme;
-
-/// The examples of the guides to jobs.
-#[cfg(doctest)]
-mod guides {
-    #[doc = include_str!("../../../../docs/jobs/jobs.md")]
-    struct Jobs;
-    #[doc = include_str!("../../../../docs/jobs/locks.md")]
-    struct Locks;
-    #[doc = include_str!("../../../../docs/jobs/production.md")]
-    struct Production;
-    #[doc = include_str!("../../../../docs/jobs/retries.md")]
-    struct Retries;
-    #[doc = include_str!("../../../../docs/jobs/schedules.md")]
-    struct Schedules;
-    #[doc = include_str!("../../../../docs/jobs/streams.md")]
-    struct Streams;
-    #[doc = include_str!("../../../../docs/jobs/testing.md")]
-    struct Testing;
-    #[doc = include_str!("../../../../docs/jobs/transactions.md")]
-    struct Transactions;
-    #[doc = include_str!("../../../../docs/jobs/workflows.md")]
-    struct Workflows;
-}

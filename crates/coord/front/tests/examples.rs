@@ -70,7 +70,7 @@ async fn cd_02_the_example_of_the_crates_page_outlasts_a_restart_of_postgres() {
 
     let server = Server::start();
     let mut example = Example::start("page", &env::temp_dir(), &server.admin());
-    example.prints("to ada@");
+    example.prints("to ada");
     server.stop("fast");
     server.start_again();
     let store = esker_coord::open(&server.admin()).await.unwrap();

@@ -3,13 +3,13 @@
 use std::{any::Any, future::ready, ops::RangeInclusive, sync::Arc};
 
 use esker_coord_api::{
-    BoxFuture, ChangedTo, Channel, CheckedJob, CheckedSchedule, Child, Claim, Claimed, Controls, DeadPage,
-    Engine, EngineTransaction, Error, Firing, Inspection, Job, JobChange, JobPage, JobState, LocalName,
-    LockAttempt, Name, NewEvent, NextTime, Payload, QueueSettings, ReadFrom, Result, SavedOffset,
-    SettingsChange, Step, StepCall, StepReply, StreamEvent, WakeHub, WakeReceiver, channels,
+    BoxFuture, ChangedTo, Channel, CheckedSchedule, Child, Claim, Controls, DeadPage, Engine,
+    EngineTransaction, Error, Firing, Inspection, Job, JobChange, JobPage, JobState, LocalName, LockAttempt,
+    Name, NewEvent, NextTime, Payload, QueueSettings, ReadFrom, Result, SavedOffset, Step, StepCall,
+    StepReply, StreamEvent, WakeHub, WakeReceiver, channels,
     internal::{
-        Activity, Admission, Exchange, ExchangeReply, FoundJobs, FullJob, JobDetails, JobExtras, JobList,
-        JobScan, MAX_PRUNED, Owners, QueuePoll, SettingsEdit, StepReset, next_pruning,
+        Activity, ActivityByQueue, ClaimEnd, Crash, Exchange, ExchangeReply, FoundJobs, FullJob, JobDetails,
+        JobExtras, JobList, JobScan, MAX_PRUNED, Owners, QueuePoll, SettingsEdit, StepReset, next_pruning,
     },
 };
 
@@ -19,7 +19,7 @@ use crate::{
     Options,
     holds::{Part, Then},
     inspect::inspect,
-    jobs::{self, Jobs},
+    jobs::Jobs,
     state::{Shared, State},
     steps,
     transaction::{MemoryTransaction, keys},
@@ -121,14 +121,6 @@ impl MemoryEngine {
             sooner.is_some()
         })
     }
-
-    fn redrive_some(&self, queue: &Name, wanted: impl Fn(i64) -> bool) -> BoxFuture<'static, Result<u64>> {
-        self.write(|state, now, wakes| {
-            let redriven = state.jobs.redrive(queue, now, &StepReset::default(), wanted);
-            wakes.extend((redriven > 0).then(|| channels::queue(queue)));
-            redriven
-        })
-    }
 }
 
 /// Removes the job of a valid claim, and returns whether there was one.
@@ -181,6 +173,8 @@ impl Drop for MemoryEngine {
 }
 
 impl Engine for MemoryEngine {
+    esker_coord_api::derived_engine_calls!();
+
     fn kind(&self) -> &'static str {
         "memory"
     }
@@ -237,10 +231,6 @@ impl Engine for MemoryEngine {
         self.write(|state, _, _| state.streams.trim_to(&stream, horizon))
     }
 
-    fn enqueue(&self, queue: Name, jobs: Vec<CheckedJob>) -> BoxFuture<'_, Result<Vec<i64>>> {
-        self.enqueue_full(queue, FullJob::plain(jobs))
-    }
-
     fn enqueue_full(&self, queue: Name, jobs: Vec<FullJob>) -> BoxFuture<'_, Result<Vec<i64>>> {
         self.write_holding(
             keys(&queue, &jobs),
@@ -250,28 +240,6 @@ impl Engine for MemoryEngine {
                 jobs.into_iter().map(enqueue).collect()
             },
         )
-    }
-
-    fn claim(
-        &self,
-        queue: Name,
-        worker: LocalName,
-        token: i64,
-        n: usize,
-    ) -> BoxFuture<'_, Result<Vec<Claimed>>> {
-        let reply = self.exchange(Exchange::claim(queue, worker, token, n, Admission::All));
-        Box::pin(async { Ok(reply.await?.into_marked().0) })
-    }
-
-    fn claim_marked(
-        &self,
-        queue: Name,
-        worker: LocalName,
-        token: i64,
-        n: usize,
-    ) -> BoxFuture<'_, Result<(Vec<Claimed>, bool)>> {
-        let reply = self.exchange(Exchange::claim(queue, worker, token, n, Admission::UpToSuspect));
-        Box::pin(async { Ok(reply.await?.into_marked()) })
     }
 
     fn exchange(&self, exchange: Exchange) -> BoxFuture<'_, Result<ExchangeReply>> {
@@ -302,38 +270,20 @@ impl Engine for MemoryEngine {
         })
     }
 
-    fn retry(
+    fn end_claim(
         &self,
         queue: Name,
         claim: Claim,
-        error: Option<String>,
-        delay: i64,
+        end: ClaimEnd,
+        crash: Option<Crash>,
     ) -> BoxFuture<'_, Result<bool>> {
         self.with_claim(&queue, &claim, |jobs, now| {
-            jobs.retry(claim.id, error, delay, now)
+            jobs.end_claim(claim.id, end, crash, now)
         })
     }
 
-    fn fail(&self, queue: Name, claim: Claim, error: Option<String>) -> BoxFuture<'_, Result<bool>> {
-        self.with_claim(&queue, &claim, |all, now| {
-            all.held(&queue, &claim, now)
-                .map(|job| jobs::fail(job, error, now))
-                .is_none()
-        })
-    }
-
-    fn release(&self, queue: Name, claim: Claim) -> BoxFuture<'_, Result<bool>> {
-        self.with_claim(&queue, &claim, |jobs, _| {
-            jobs.release(claim.id);
-            true
-        })
-    }
-
-    fn snooze(&self, queue: Name, claim: Claim, delay: i64) -> BoxFuture<'_, Result<bool>> {
-        self.with_claim(&queue, &claim, |jobs, now| {
-            jobs.snooze(claim.id, now.saturating_add(delay), String::new());
-            true
-        })
+    fn count_attempts_per_step(&self, queue: Name, claim: Claim) -> BoxFuture<'_, Result<()>> {
+        self.write(|state, now, _| state.jobs.count_attempts_per_step(&queue, &claim, now))
     }
 
     fn heartbeat(&self, queue: Name, claim: Claim, extend: i64) -> BoxFuture<'_, Result<bool>> {
@@ -344,10 +294,6 @@ impl Engine for MemoryEngine {
                 .and_then(|job| job.claim_expires_at.replace(deadline));
             before.is_some_and(|before| deadline < before)
         })
-    }
-
-    fn configure(&self, queue: Name, change: SettingsChange) -> BoxFuture<'_, Result<QueueSettings>> {
-        self.edit_settings(queue, SettingsEdit::Configure(change))
     }
 
     fn edit_settings(&self, queue: Name, edit: SettingsEdit) -> BoxFuture<'_, Result<QueueSettings>> {
@@ -423,10 +369,6 @@ impl Engine for MemoryEngine {
         self.view(|state, _| state.jobs.steps_after(&queue, job, &after))
     }
 
-    fn next_work(&self, queue: Name) -> BoxFuture<'_, Result<Option<NextTime>>> {
-        self.view(|state, now| state.jobs.next_work(&queue, now))
-    }
-
     fn cancel(&self, queue: Name, id: i64) -> BoxFuture<'_, Result<bool>> {
         self.write(|state, _, wakes| cancel(&mut state.jobs, &queue, id, wakes))
     }
@@ -489,8 +431,8 @@ impl Engine for MemoryEngine {
         self.write(|state, now, _| state.jobs.add_activity(queue, activity, now))
     }
 
-    fn activity(&self, queue: Name) -> BoxFuture<'_, Result<Vec<(i64, Activity)>>> {
-        self.view(|state, now| state.jobs.activity(&queue, now))
+    fn recent_activity(&self, queues: Vec<Name>, minutes: i64) -> BoxFuture<'_, Result<ActivityByQueue>> {
+        self.view(|state, now| state.jobs.recent_activity(&queues, minutes, now))
     }
 
     fn job_details(&self, queue: Name, id: i64) -> BoxFuture<'_, Result<Option<JobDetails>>> {
@@ -578,13 +520,12 @@ impl Engine for MemoryEngine {
         self.view(|state, _| state.jobs.dead(&queue, page))
     }
 
-    fn redrive(&self, queue: Name, id: i64) -> BoxFuture<'_, Result<bool>> {
-        let redriven = self.redrive_some(&queue, |dead| dead == id);
-        Box::pin(async move { Ok(redriven.await? == 1) })
-    }
-
     fn redrive_all(&self, queue: Name) -> BoxFuture<'_, Result<u64>> {
-        self.redrive_some(&queue, |_| true)
+        self.write(|state, now, wakes| {
+            let redriven = state.jobs.redrive(&queue, now, &StepReset::default(), |_| true);
+            wakes.extend((redriven > 0).then(|| channels::queue(&queue)));
+            redriven
+        })
     }
 
     fn purge_dead(&self, queue: Name) -> BoxFuture<'_, Result<u64>> {
@@ -617,10 +558,6 @@ impl Engine for MemoryEngine {
             wakes.extend(channels::released(&name).filter(|_| released));
             released
         })
-    }
-
-    fn schedule(&self, schedule: CheckedSchedule) -> BoxFuture<'_, Result<i64>> {
-        self.schedule_full(schedule, JobExtras::default())
     }
 
     fn schedule_full(&self, schedule: CheckedSchedule, extras: JobExtras) -> BoxFuture<'_, Result<i64>> {

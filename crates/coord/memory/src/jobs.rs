@@ -11,7 +11,7 @@ use std::{
 use esker_coord_api::{
     Budget, ChangedTo, Claim, DeadPage, Gate, Job, JobChange, JobPage, JobState, Name, Phase, Repeat,
     clamp_limit, death_reason,
-    internal::{Activity, FullJob, JobExtras, SettingOwners, StepReset},
+    internal::{Activity, ClaimEnd, Crash, FullJob, JobExtras, SettingOwners, StepReset},
     is_claim_expired, last_attempt_error, last_error,
 };
 
@@ -73,6 +73,8 @@ pub(crate) struct Row {
     sleeps_on: Option<String>,
     /// Its latest report, as JSON.
     progress: Option<String>,
+    /// The crash that was stored with the end of its previous claim (CJ-21).
+    crash: Option<Crash>,
 }
 
 /// The fate of a new job with a unique key.
@@ -167,8 +169,28 @@ impl Jobs {
         }
     }
 
+    /// Ends a valid claim, and returns whether the job is pending.
+    pub(crate) fn end_claim(&mut self, id: i64, end: ClaimEnd, crash: Option<Crash>, now: i64) -> bool {
+        match end {
+            ClaimEnd::Retry { error, delay } => self.retry(id, error, delay, now),
+            ClaimEnd::Fail(error) => self.fail(id, error, now),
+            ClaimEnd::Release => self.release(id),
+            ClaimEnd::Snooze(delay) => self.snooze(id, now.saturating_add(delay), String::new()),
+        }
+
+        self.rows.entry(id).and_modify(|row| row.crash = crash);
+        self.state(id) == Some(JobState::Pending)
+    }
+
+    fn fail(&mut self, id: i64, error: Option<String>, now: i64) {
+        let error = error.unwrap_or_else(|| last_error::FAILED.to_owned());
+        self.rows
+            .entry(id)
+            .and_modify(|row| die(&mut row.job, error, now));
+    }
+
     /// Ends a valid claim as if it had not been made.
-    pub(crate) fn release(&mut self, id: i64) {
+    fn release(&mut self, id: i64) {
         let Some(row) = self.rows.get(&id) else { return };
         let is_first = row.job.attempts == 1 && row.sleeps_on.is_none() && !self.steps.has_begun(id);
         let key = row
@@ -192,21 +214,26 @@ impl Jobs {
         }
     }
 
-    /// [`Engine::retry`](esker_coord_api::Engine::retry) for a valid claim. Returns whether the job is pending.
-    pub(crate) fn retry(&mut self, id: i64, error: Option<String>, delay: i64, now: i64) -> bool {
-        let Some(row) = self.rows.get_mut(&id) else {
-            return false;
-        };
+    /// [`Engine::retry`](esker_coord_api::Engine::retry) for a valid claim.
+    fn retry(&mut self, id: i64, error: Option<String>, delay: i64, now: i64) {
+        let Some(row) = self.rows.get_mut(&id) else { return };
         let job = &mut row.job;
         if job.attempts >= job.options.max_attempts {
             let error = last_attempt_error(error, job.last_error.clone());
             die(job, error, now);
-            return false;
+            return;
         }
         job.run_at = now.saturating_add(delay);
         job.last_error = error.or(job.last_error.take());
         row.end_claim(self.steps.has_begun(id));
-        true
+    }
+
+    pub(crate) fn count_attempts_per_step(&mut self, queue: &Name, claim: &Claim, now: i64) {
+        if self.held(queue, claim, now).is_some()
+            && let Some(row) = self.rows.get_mut(&claim.id)
+        {
+            row.extras.attempts_per_step = true;
+        }
     }
 
     /// Gives a job its attempts back after a step, if it has them for each (CP-11).
@@ -447,6 +474,7 @@ impl Jobs {
             }
             let row = self.rows.get_mut(&id).expect("it was just found");
             (row.unique, row.former, row.turn, row.sleeps_on) = (unique, None, 0, None);
+            row.crash = None;
             let job = &mut row.job;
             job.state = JobState::Pending;
             job.run_at = now;
@@ -457,6 +485,7 @@ impl Jobs {
         }
         for id in &redriven {
             self.steps.reset(*id, reset);
+            self.steps.note_redrive(*id, now);
             self.mark_begun(*id);
         }
         redriven.len() as u64
@@ -585,6 +614,7 @@ impl Row {
             turn: 0,
             sleeps_on: None,
             progress: None,
+            crash: None,
         }
     }
 
@@ -601,6 +631,7 @@ impl Row {
     /// Makes the job pending. It gives up the place of its tenant.
     fn end_claim(&mut self, has_begun: bool) {
         pend(&mut self.job);
+        self.crash = None;
         self.sleeps_on = (has_begun || self.sleeps_on.is_some()).then(String::new);
         if self.extras.tenant.is_some() {
             self.turn = 0;
@@ -616,11 +647,6 @@ impl Row {
     fn is_over(&self, now: i64) -> bool {
         death_reason(&self.job, now, false).is_some()
     }
-}
-
-/// [`Engine::fail`](esker_coord_api::Engine::fail) for a valid claim.
-pub(crate) fn fail(job: &mut Job, error: Option<String>, now: i64) {
-    die(job, error.unwrap_or_else(|| last_error::FAILED.to_owned()), now);
 }
 
 fn die(job: &mut Job, error: String, now: i64) {

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use esker_coord_api::{
     Budget, ChangedTo, Child, JobState, Joined, Name, Payload, Step, StepAction, StepCall, StepReply,
-    internal::{StepReset, Timer, numbered},
+    internal::{StepReset, Timer, numbered, redrive_note},
 };
 
 use crate::{holds::Part, jobs::Jobs};
@@ -72,6 +72,27 @@ impl Steps {
         for name in &reset.reopen {
             self.rows.entry((job, name.clone())).and_modify(reopen);
         }
+    }
+
+    /// Notes a redrive for each of the job's fatal errors that has had none (CP-15).
+    pub(crate) fn note_redrive(&mut self, job: i64, now: i64) {
+        let order = self.next_order(job);
+        let names: Vec<String> = self.of(job).filter_map(redrive_note).collect();
+
+        for name in names {
+            let mut note = new_step(&name, now);
+            note.value = Some(Payload::new("true"));
+            note.answered_at = Some(now);
+            note.begin_order = Some(order);
+            self.rows.entry((job, name)).or_insert(note);
+        }
+    }
+
+    fn next_order(&self, job: i64) -> i64 {
+        let orders = self
+            .of(job)
+            .filter_map(|step| step.begin_order.max(step.answer_order));
+        orders.max().unwrap_or(0) + 1
     }
 
     /// Moves the deadlines of the sleeps among these steps up to now.
@@ -145,12 +166,7 @@ impl Jobs {
             .with_children(&key)
             .filter(|_| self.has_steps(&call.queue, call.job));
         let mut step = found.clone().unwrap_or_else(|| new_step(&key.1, now));
-        let last_order = self
-            .steps
-            .of(call.job)
-            .filter_map(|step| step.begin_order.max(step.answer_order))
-            .max();
-        let order = Some(call.order.unwrap_or(last_order.unwrap_or(0) + 1));
+        let order = call.order.or_else(|| Some(self.steps.next_order(call.job)));
         let read = |step: &Step| step.value.clone().map_or(StepReply::Open, StepReply::Value);
         let mut reply = StepReply::Stored(None);
         match (&call.action, &found) {

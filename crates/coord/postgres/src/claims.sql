@@ -177,7 +177,8 @@ BEGIN
         below := 9223372036854775807;
         WHILE picked_count < wanted LOOP
             SELECT f.priority, ARRAY(SELECT ARRAY[j.id, octet_length(j.payload),
-                        CASE WHEN j.attempts + 1 < j.max_attempts THEN 0 WHEN j.token IS NULL OR NOT gate.isolate THEN 1 ELSE 2 END,
+                        CASE WHEN j.attempts + 1 < j.max_attempts THEN 0 WHEN NOT gate.isolate THEN 1
+                            WHEN j.token IS NOT NULL OR j.crash = 'worker' THEN 2 ELSE 1 END,
                         j.priority, j.visibility_timeout_s] FROM {schema}.jobs j
                     WHERE j.queue = queue_name AND j.state IN ('pending', 'expired_claim')
                         AND j.priority = f.priority AND j.run_at <= now_s AND (j.run_at, j.turn, j.id) >= (f.run_at, f.turn, f.id)
@@ -247,8 +248,9 @@ BEGIN
     END LOOP;
 END $$;
 
--- As `claim`, for one job and without lists. It takes the first job of the index, and nothing if that job is not free or the queue has
--- settings, or claims, jobs or keys that `claim` must change first. The job is one value, because the server takes 30 us to make columns of it.
+-- As `claim`, for one job and without lists. It takes the first job of the index, and nothing if that job is not free or has
+-- crashed, or if the queue has settings, or claims, jobs or keys that `claim` must change first.
+-- The job is one value, because the server takes 30 us to make columns of it.
 CREATE OR REPLACE FUNCTION {schema}.claim_first(given_now bigint, queue_name text, claim bigint, claimed_by text)
 RETURNS record LANGUAGE plpgsql
 SET jit = off SET enable_seqscan = off SET enable_bitmapscan = off SET plan_cache_mode = force_generic_plan
@@ -262,7 +264,7 @@ BEGIN
             claim_expires_at = {schema}.after(now_s, j.visibility_timeout_s),
             unique_key = CASE WHEN j.key_until_done THEN j.unique_key END, former_key = coalesce(j.unique_key, j.former_key)
         WHERE NOT EXISTS (SELECT FROM {schema}.overdue(now_s, queue_name)) AND j.ctid = (SELECT c.ctid FROM {schema}.jobs c
-            WHERE c.run_at <= now_s AND c.token IS NULL AND c.ctid = (SELECT f.ctid FROM {schema}.jobs f
+            WHERE c.run_at <= now_s AND c.token IS NULL AND c.crash IS NULL AND c.ctid = (SELECT f.ctid FROM {schema}.jobs f
                 WHERE f.queue = queue_name AND f.state IN ('pending', 'expired_claim')
                 ORDER BY f.priority DESC, f.run_at, f.turn, f.id LIMIT 1)
             FOR UPDATE SKIP LOCKED)
@@ -334,7 +336,8 @@ END $$;
 
 -- Ends a claim by `retry`, `fail`, `release` or `snooze`. Returns whether the job is pending again, and null if the claim had expired.
 CREATE OR REPLACE FUNCTION {schema}.end_claim(
-    given_now bigint, queue_name text, job bigint, claim bigint, claimed_by text, verb text, error text, delay bigint
+    given_now bigint, queue_name text, job bigint, claim bigint, claimed_by text, verb text, error text, delay bigint,
+    new_crash text DEFAULT NULL
 ) RETURNS boolean LANGUAGE plpgsql
 SET jit = off SET enable_seqscan = off SET enable_bitmapscan = off SET plan_cache_mode = force_generic_plan
 AS $$
@@ -361,7 +364,7 @@ BEGIN
         has_begun := has_begun OR EXISTS (SELECT FROM {schema}.job_steps s
             WHERE s.job_id = job AND (s.begin_order IS NOT NULL OR s.signal_order IS NULL));
         UPDATE {schema}.jobs j SET state = 'pending', token = NULL, worker = NULL, claimed_at = NULL,
-            claim_expires_at = NULL,
+            claim_expires_at = NULL, crash = new_crash,
             attempts = CASE verb WHEN 'retry' THEN j.attempts ELSE j.attempts - 1 END,
             sleeps_on = CASE WHEN has_begun THEN '' END, turn = CASE WHEN j.tenant IS NULL THEN j.turn ELSE 0 END,
             run_at = CASE verb WHEN 'release' THEN j.run_at ELSE {schema}.after(now_s, delay) END,

@@ -11,6 +11,7 @@ BEGIN
         || coalesce(
             (SELECT jsonb_build_object('unique_key', coalesce(j.unique_key, j.former_key), 'serial_key', j.serial_key,
                     'serial_limit', j.serial_limit, 'options', j.options::jsonb, 'in_journal', j.in_journal, 'sleeps_on', j.sleeps_on,
+                    'crash', j.crash,
                     'serial_holders', CASE WHEN j.state = 'waiting' THEN (ARRAY(SELECT h.id FROM {schema}.jobs h WHERE h.queue = j.queue
                         AND h.serial_key = j.serial_key AND h.serial_limit = j.serial_limit AND h.state <> 'waiting' ORDER BY h.id + 0))[:10] END,
                     'tenant_holders', CASE WHEN j.state = 'tenant_waiting' THEN (ARRAY(SELECT h.id

@@ -3,13 +3,13 @@
 use std::{any::Any, future::Future, ops::RangeInclusive, time::Duration};
 
 use esker_coord_api::{
-    BoxFuture, Channel, CheckedJob, CheckedSchedule, Child, Claim, Claimed, Controls, DeadPage, Engine,
-    EngineEffects, EngineTransaction, Firing, ForeignTransaction, Inspection, Job, JobPage, LocalName,
-    LockAttempt, Name, NewEvent, NextTime, Payload, QueueSettings, ReadFrom, Result, SavedOffset,
-    SettingsChange, Step, StepAction, StepCall, StepReply, StreamEvent, WakeReceiver, channels,
+    BoxFuture, Channel, CheckedSchedule, Child, Claim, Controls, DeadPage, Engine, EngineEffects,
+    EngineTransaction, Firing, ForeignTransaction, Inspection, Job, JobPage, LocalName, LockAttempt, Name,
+    NewEvent, NextTime, Payload, QueueSettings, ReadFrom, Result, SavedOffset, Step, StepAction, StepCall,
+    StepReply, StreamEvent, WakeReceiver, channels,
     internal::{
-        Activity, Admission, Exchange, ExchangeReply, FoundJobs, FullJob, JobDetails, JobExtras, JobList,
-        JobScan, Owners, QueuePoll, SettingsEdit, StepReset,
+        Activity, ActivityByQueue, ClaimEnd, Crash, Exchange, ExchangeReply, FoundJobs, FullJob, JobDetails,
+        JobExtras, JobList, JobScan, Owners, QueuePoll, SettingsEdit, StepReset,
     },
     sleep,
 };
@@ -22,7 +22,7 @@ use crate::{
     inspect, job,
     joined::Joined,
     locks, presence,
-    queues::{self, Ack, Ending, Enqueue},
+    queues::{self, Ack, Enqueue},
     rewind, schedules, secrets, settings,
     step_batches::{Load, Save},
     steps::{self, Act},
@@ -88,6 +88,8 @@ fn share<C: Call>(batcher: &Batcher<C>, call: C) -> BoxFuture<'_, Result<C::Answ
 }
 
 impl Engine for PostgresEngine {
+    esker_coord_api::derived_engine_calls!();
+
     fn kind(&self) -> &'static str {
         "postgres"
     }
@@ -156,34 +158,8 @@ impl Engine for PostgresEngine {
         self.run(move |database| async move { streams::trim(&database, &stream, horizon).await })
     }
 
-    fn enqueue(&self, queue: Name, jobs: Vec<CheckedJob>) -> BoxFuture<'_, Result<Vec<i64>>> {
-        self.enqueue_full(queue, FullJob::plain(jobs))
-    }
-
     fn enqueue_full(&self, queue: Name, jobs: Vec<FullJob>) -> BoxFuture<'_, Result<Vec<i64>>> {
         share(&self.enqueues, Enqueue { queue, jobs })
-    }
-
-    fn claim(
-        &self,
-        queue: Name,
-        worker: LocalName,
-        token: i64,
-        n: usize,
-    ) -> BoxFuture<'_, Result<Vec<Claimed>>> {
-        let reply = self.exchange(Exchange::claim(queue, worker, token, n, Admission::All));
-        Box::pin(async { Ok(reply.await?.into_marked().0) })
-    }
-
-    fn claim_marked(
-        &self,
-        queue: Name,
-        worker: LocalName,
-        token: i64,
-        n: usize,
-    ) -> BoxFuture<'_, Result<(Vec<Claimed>, bool)>> {
-        let reply = self.exchange(Exchange::claim(queue, worker, token, n, Admission::UpToSuspect));
-        Box::pin(async { Ok(reply.await?.into_marked()) })
     }
 
     fn exchange(&self, exchange: Exchange) -> BoxFuture<'_, Result<ExchangeReply>> {
@@ -198,24 +174,20 @@ impl Engine for PostgresEngine {
         share(&self.acks, Ack { queue, claims })
     }
 
-    fn retry(
+    fn end_claim(
         &self,
         queue: Name,
         claim: Claim,
-        error: Option<String>,
-        delay: i64,
+        end: ClaimEnd,
+        crash: Option<Crash>,
     ) -> BoxFuture<'_, Result<bool>> {
-        let ending = Ending::Retry { error, delay };
-        self.run(move |database| async move { queues::end(&database, &queue, &claim, ending).await })
+        self.run(move |database| async move { queues::end(&database, &queue, &claim, end, crash).await })
     }
 
-    fn fail(&self, queue: Name, claim: Claim, error: Option<String>) -> BoxFuture<'_, Result<bool>> {
-        let ending = Ending::Fail { error };
-        self.run(move |database| async move { queues::end(&database, &queue, &claim, ending).await })
-    }
-
-    fn release(&self, queue: Name, claim: Claim) -> BoxFuture<'_, Result<bool>> {
-        self.run(move |database| async move { queues::end(&database, &queue, &claim, Ending::Release).await })
+    fn count_attempts_per_step(&self, queue: Name, claim: Claim) -> BoxFuture<'_, Result<()>> {
+        self.run(
+            move |database| async move { queues::count_attempts_per_step(&database, &queue, &claim).await },
+        )
     }
 
     fn heartbeat(&self, queue: Name, claim: Claim, extend: i64) -> BoxFuture<'_, Result<bool>> {
@@ -278,21 +250,7 @@ impl Engine for PostgresEngine {
     }
 
     fn next_ready(&self, queue: Name) -> BoxFuture<'_, Result<Option<NextTime>>> {
-        self.run(move |database| async move { queues::next(&database, queues::NEXT_READY, &queue).await })
-    }
-
-    fn next_work(&self, queue: Name) -> BoxFuture<'_, Result<Option<NextTime>>> {
-        self.run(move |database| async move { queues::next(&database, queues::NEXT_WORK, &queue).await })
-    }
-
-    fn snooze(&self, queue: Name, claim: Claim, delay: i64) -> BoxFuture<'_, Result<bool>> {
-        self.run(move |database| async move {
-            queues::end(&database, &queue, &claim, Ending::Snooze { delay }).await
-        })
-    }
-
-    fn configure(&self, queue: Name, change: SettingsChange) -> BoxFuture<'_, Result<QueueSettings>> {
-        self.edit_settings(queue, SettingsEdit::Configure(change))
+        self.run(move |database| async move { queues::next_ready(&database, &queue).await })
     }
 
     fn edit_settings(&self, queue: Name, edit: SettingsEdit) -> BoxFuture<'_, Result<QueueSettings>> {
@@ -341,12 +299,8 @@ impl Engine for PostgresEngine {
         self.run(move |database| async move { queues::dead(&database, &queue, page).await })
     }
 
-    fn redrive(&self, queue: Name, id: i64) -> BoxFuture<'_, Result<bool>> {
-        self.run(move |database| async move { Ok(queues::redrive(&database, &queue, Some(id)).await? > 0) })
-    }
-
     fn redrive_all(&self, queue: Name) -> BoxFuture<'_, Result<u64>> {
-        self.run(move |database| async move { queues::redrive(&database, &queue, None).await })
+        self.run(move |database| async move { queues::redrive_all(&database, &queue).await })
     }
 
     fn purge_dead(&self, queue: Name) -> BoxFuture<'_, Result<u64>> {
@@ -394,8 +348,8 @@ impl Engine for PostgresEngine {
         self.run(move |database| async move { upkeep::add_activity(&database, &queue, activity).await })
     }
 
-    fn activity(&self, queue: Name) -> BoxFuture<'_, Result<Vec<(i64, Activity)>>> {
-        self.run(move |database| async move { upkeep::activity(&database, &queue).await })
+    fn recent_activity(&self, queues: Vec<Name>, minutes: i64) -> BoxFuture<'_, Result<ActivityByQueue>> {
+        self.run(move |database| async move { upkeep::recent_activity(&database, &queues, minutes).await })
     }
 
     fn job_details(&self, queue: Name, id: i64) -> BoxFuture<'_, Result<Option<JobDetails>>> {
@@ -436,10 +390,6 @@ impl Engine for PostgresEngine {
 
     fn release_lock(&self, name: Name, fence: i64) -> BoxFuture<'_, Result<bool>> {
         self.run(move |database| async move { locks::release(&database, &name, fence).await })
-    }
-
-    fn schedule(&self, schedule: CheckedSchedule) -> BoxFuture<'_, Result<i64>> {
-        self.schedule_full(schedule, JobExtras::default())
     }
 
     fn schedule_full(&self, schedule: CheckedSchedule, extras: JobExtras) -> BoxFuture<'_, Result<i64>> {

@@ -352,7 +352,7 @@ AS $$
 DECLARE
     ids bigint[] := {schema}.revive(given_now, queue_name, job);
 BEGIN
-    PERFORM {schema}.mark_begun(ids);
+    PERFORM {schema}.note_redrives({schema}.clock(given_now), ids), {schema}.mark_begun(ids);
     RETURN coalesce(cardinality(ids), 0);
 END $$;
 

@@ -2,7 +2,10 @@
 
 use std::{borrow::Cow, collections::BTreeSet, time::Duration};
 
-use esker_coord_api::{Claim, DeadPage, Job, JobPage, Name, NextTime, Phase, channels, internal::FullJob};
+use esker_coord_api::{
+    Claim, DeadPage, Job, JobPage, Name, NextTime, Phase, channels,
+    internal::{ClaimEnd, Crash, FullJob},
+};
 use esker_db_postgres::{Call, Database, Error as DatabaseError, Parameter};
 use tokio_postgres::{Row, types::Type};
 
@@ -183,34 +186,28 @@ impl<'a> Claims<'a> {
     }
 }
 
-/// The end of a claim without an acknowledgement.
-pub(crate) enum Ending {
-    Retry { error: Option<String>, delay: i64 },
-    Fail { error: Option<String> },
-    Release,
-    Snooze { delay: i64 },
-}
-
-const END: &str = "SELECT {schema}.end_claim($1, $2, $3, $4, $5, $6, $7, $8)";
+const END: &str = "SELECT {schema}.end_claim($1, $2, $3, $4, $5, $6, $7, $8, $9)";
 
 /// Ends a claim that has not expired. The queue's listeners are woken if the job is pending again.
 pub(crate) async fn end(
     database: &Database,
     queue: &Name,
     claim: &Claim,
-    ending: Ending,
+    end: ClaimEnd,
+    crash: Option<Crash>,
 ) -> Result<bool, Error> {
-    let (verb, error, delay) = match ending {
-        Ending::Retry { error, delay } => ("retry", error, Some(delay)),
-        Ending::Fail { error } => ("fail", error, None),
-        Ending::Release => ("release", None, None),
-        Ending::Snooze { delay } => ("snooze", None, Some(delay)),
+    let (verb, error, delay) = match end {
+        ClaimEnd::Retry { error, delay } => ("retry", error, Some(delay)),
+        ClaimEnd::Fail(error) => ("fail", error, None),
+        ClaimEnd::Release => ("release", None, None),
+        ClaimEnd::Snooze(delay) => ("snooze", None, Some(delay)),
     };
     let error = error.as_deref().map(escape);
     let more = [
         (&verb as _, Type::TEXT),
         (&error as _, Type::TEXT),
         (&delay as _, Type::INT8),
+        (&crash.map(Crash::as_str) as _, Type::TEXT),
     ];
     let rows = with_claim(database, END, queue, claim, &more).await?;
     let pending: Option<bool> = one(&rows)?;
@@ -221,6 +218,18 @@ pub(crate) async fn end(
         database.wake([channels::queue(queue)]);
     }
     Ok(pending.is_some())
+}
+
+const COUNT_ATTEMPTS_PER_STEP: &str = "SELECT {schema}.count_attempts_per_step($1, $2, $3, $4, $5)";
+
+/// Gives a claimed job the option `attempts_per_step` (CP-11).
+pub(crate) async fn count_attempts_per_step(
+    database: &Database,
+    queue: &Name,
+    claim: &Claim,
+) -> Result<(), Error> {
+    with_claim(database, COUNT_ATTEMPTS_PER_STEP, queue, claim, &[]).await?;
+    Ok(())
 }
 
 const HEARTBEAT: &str = "SELECT {schema}.heartbeat($1, $2, $3, $4, $5, $6)";
@@ -326,18 +335,13 @@ pub(crate) async fn sweep(database: &Database, queue: &Name) -> Result<u64, Erro
     Ok(died)
 }
 
-pub(crate) const NEXT_READY: &str = "SELECT ready_at, wait_ms FROM {schema}.next_ready($1, $2)";
-pub(crate) const NEXT_WORK: &str = "SELECT ready_at, wait_ms FROM {schema}.next_work($1, $2)";
+const NEXT_READY: &str = "SELECT ready_at, wait_ms FROM {schema}.next_ready($1, $2)";
 
-/// The time at which a claim next finds a job ([`NEXT_READY`]), or has anything to do ([`NEXT_WORK`]).
-pub(crate) async fn next(
-    database: &Database,
-    template: &str,
-    queue: &Name,
-) -> Result<Option<NextTime>, Error> {
+/// The time at which a claim next finds a job.
+pub(crate) async fn next_ready(database: &Database, queue: &Name) -> Result<Option<NextTime>, Error> {
     let rows = database
         .read(
-            template,
+            NEXT_READY,
             &[(&database.now(), Type::INT8), (&queue.as_str(), Type::TEXT)],
         )
         .await?;
@@ -388,14 +392,13 @@ pub(crate) async fn live(database: &Database, queue: &Name, page: JobPage) -> Re
     Ok(rows.iter().map(|row| job::read(row, 0, queue)).collect())
 }
 
-const REDRIVE: &str = "SELECT {schema}.redrive($1, $2, $3)";
+const REDRIVE: &str = "SELECT {schema}.redrive($1, $2, NULL)";
 
-/// Makes a dead job pending again, or all dead jobs of the queue.
-pub(crate) async fn redrive(database: &Database, queue: &Name, id: Option<i64>) -> Result<u64, Error> {
+/// Makes all dead jobs of the queue pending again.
+pub(crate) async fn redrive_all(database: &Database, queue: &Name) -> Result<u64, Error> {
     let parameters = [
         (&database.now() as _, Type::INT8),
         (&queue.as_str() as _, Type::TEXT),
-        (&id as _, Type::INT8),
     ];
     // It waits for a transaction that has enqueued a job with the same unique key.
     let moved = one::<i64>(&database.write_waiting(REDRIVE, &parameters).await?)?.unsigned_abs();

@@ -12,7 +12,8 @@ pub const SCHEMA: Schema = Schema {
         include_str!("upgrades/11_to_12.sql"),
         include_str!("upgrades/12_to_13.sql"),
         include_str!("upgrades/14_to_15.sql"),
-        include_str!("upgrades/16_to_17.sql")
+        include_str!("upgrades/16_to_17.sql"),
+        include_str!("upgrades/17_to_18.sql")
     ),
     upgrades: &[
         include_str!("upgrades/1_to_2.sql"),
@@ -31,6 +32,7 @@ pub const SCHEMA: Schema = Schema {
         include_str!("upgrades/14_to_15.sql"),
         include_str!("upgrades/15_to_16.sql"),
         include_str!("upgrades/16_to_17.sql"),
+        include_str!("upgrades/17_to_18.sql"),
     ],
     functions: concat!(
         include_str!("functions.sql"),
@@ -96,7 +98,7 @@ mod tests {
             });
         assert_eq!(
             (SCHEMA.upgrades.len(), sum),
-            (16, 17_265_595_813_538_771_377),
+            (17, 15_772_105_106_419_274_815),
             "functions.sql has changed: add an upgrade, which drops the functions whose arguments or results changed"
         );
     }

@@ -121,6 +121,34 @@ BEGIN
     RETURN true;
 END $$;
 
+-- Notes a redrive for each fatal error of these jobs that has had none (CP-15). `Note` in Rust has the names.
+CREATE OR REPLACE FUNCTION {schema}.note_redrives(now_s bigint, ids bigint[]) RETURNS void LANGUAGE plpgsql
+SET jit = off SET enable_seqscan = off SET enable_bitmapscan = off SET plan_cache_mode = force_generic_plan
+AS $$
+BEGIN
+    INSERT INTO {schema}.job_steps (job_id, name, created_at, answered_at, value, begin_order)
+        SELECT s.job_id, left(s.name, -length('(fatal)')) || '(redriven)', now_s, now_s, s.value,
+            (SELECT max(greatest(o.begin_order, o.answer_order, 0)) + 1
+                FROM {schema}.job_steps o WHERE o.job_id = s.job_id)
+        FROM {schema}.job_steps s WHERE s.job_id = ANY (ids)
+            AND right(s.name, 8) = ' (fatal)' AND s.value = 'true'
+            AND s.answer_order IS NULL AND s.signal_order IS NULL
+        ON CONFLICT DO NOTHING;
+END $$;
+
+-- Gives the job of a valid claim the option `attempts_per_step` (CP-11).
+CREATE OR REPLACE FUNCTION {schema}.count_attempts_per_step(
+    given_now bigint, queue_name text, job bigint, claim bigint, claimed_by text
+) RETURNS void LANGUAGE plpgsql
+SET jit = off SET enable_seqscan = off SET enable_bitmapscan = off SET plan_cache_mode = force_generic_plan
+AS $$
+BEGIN
+    UPDATE {schema}.jobs j SET options = coalesce(j.options, '{}')::jsonb || '{"attempts_per_step": true}'
+        WHERE j.id = job AND j.queue = queue_name AND j.token = claim AND j.worker = claimed_by
+            AND j.claim_expires_at >= {schema}.clock(given_now)
+            AND (j.options::json ->> 'attempts_per_step')::boolean IS NOT TRUE;
+END $$;
+
 -- Does what `StepAction::Reopen` says.
 CREATE OR REPLACE FUNCTION {schema}.reopen_steps(job bigint, names text[]) RETURNS void LANGUAGE plpgsql
 AS $$

@@ -47,6 +47,7 @@ fn source(table: Table) -> &'static str {
         }
         Table::Children => "{schema}.job_children WHERE child_id > $2 AND {in_queue} ORDER BY child_id",
         Table::Reports => "{schema}.job_reports WHERE job_id > $2 AND {in_queue} ORDER BY job_id",
+        Table::Crashes => "{schema}.jobs WHERE queue = $1 AND id > $2 AND crash IS NOT NULL ORDER BY id",
         Table::Stream => "{schema}.streams WHERE name = $1",
         Table::Events => {
             "{schema}.stream_events WHERE stream = $1 AND event_offset > $2 ORDER BY event_offset"
@@ -80,6 +81,7 @@ fn insert(table: Table) -> &'static str {
         Table::Steps => "INSERT INTO {schema}.job_steps ({columns}) SELECT * FROM r",
         Table::Children => "INSERT INTO {schema}.job_children ({columns}) SELECT * FROM r",
         Table::Reports => "INSERT INTO {schema}.job_reports ({columns}) SELECT * FROM r",
+        Table::Crashes => "UPDATE {schema}.jobs j SET crash = r.crash FROM r WHERE j.id = r.id",
         Table::Stream => {
             "INSERT INTO {schema}.streams (name, last_offset) SELECT $1, * FROM r \
              ON CONFLICT (name) DO UPDATE SET last_offset = excluded.last_offset"

@@ -2,7 +2,7 @@
 
 use esker_coord_api::{
     Name, NextTime,
-    internal::{ACTIVITY_MINUTES, Activity, MAX_PRUNED, StepReset, next_pruning},
+    internal::{ACTIVITY_MINUTES, Activity, ActivityByQueue, MAX_PRUNED, StepReset, next_pruning},
 };
 use esker_db_postgres::Database;
 use tokio_postgres::types::Type;
@@ -44,21 +44,33 @@ pub(crate) async fn add_activity(database: &Database, queue: &Name, activity: Ac
     Ok(())
 }
 
-const ACTIVITY: &str = "SELECT c.minute - a.minute, a.done, a.failed, a.longest_wait_s \
-    FROM {schema}.queue_activity a, (SELECT {schema}.clock($1) / 60 AS minute) c \
-    WHERE a.queue = $2 AND a.minute <= c.minute AND a.minute > c.minute - $3 ORDER BY a.minute";
+/// Names the slots, so that the index can skip the rest of the day.
+const RECENT_ACTIVITY: &str = "WITH c AS (SELECT {schema}.clock($1) / 60 AS minute) \
+    SELECT a.queue, c.minute - a.minute, a.done, a.failed, a.longest_wait_s \
+    FROM {schema}.queue_activity a, c WHERE a.queue = ANY($2) \
+    AND a.slot = ANY(ARRAY(SELECT (minute - ago) % $3 FROM c, generate_series(0, $4 - 1) ago)) \
+    AND a.minute <= c.minute AND a.minute > c.minute - $4 ORDER BY a.minute";
 
-pub(crate) async fn activity(database: &Database, queue: &Name) -> Result<Vec<(i64, Activity)>, Error> {
+pub(crate) async fn recent_activity(
+    database: &Database,
+    queues: &[Name],
+    minutes: i64,
+) -> Result<ActivityByQueue, Error> {
+    let queues: Vec<&str> = queues.iter().map(Name::as_str).collect();
     let parameters = [
         (&database.now() as _, Type::INT8),
-        (&queue.as_str() as _, Type::TEXT),
+        (&queues as _, Type::TEXT_ARRAY),
         (&ACTIVITY_MINUTES as _, Type::INT8),
+        (&minutes as _, Type::INT8),
     ];
-    let rows = database.read(ACTIVITY, &parameters).await?;
-    Ok(rows
-        .iter()
-        .map(|row| (row.get(0), Activity::new(row.get(1), row.get(2), row.get(3))))
-        .collect())
+    let rows = database.read(RECENT_ACTIVITY, &parameters).await?;
+
+    let mut found = ActivityByQueue::new();
+    for row in &rows {
+        let activity = Activity::new(row.get(2), row.get(3), row.get(4));
+        found.entry(row.get(0)).or_default().push((row.get(1), activity));
+    }
+    Ok(found)
 }
 
 const REDRIVE_FROM: &str = "SELECT {schema}.redrive_from($1, $2, $3, $4, $5)";

@@ -48,7 +48,7 @@ BEGIN
     DELETE FROM {schema}.job_steps s WHERE s.job_id = job AND s.name = ANY (forget);
     DELETE FROM {schema}.job_children c WHERE c.job_id = job AND c.name = ANY (forget);
     PERFORM {schema}.reopen_steps(job, reopen), {schema}.wake_own('queue:' || queue_name);
-    PERFORM {schema}.mark_begun(ARRAY[job]);
+    PERFORM {schema}.note_redrives({schema}.clock(given_now), ARRAY[job]), {schema}.mark_begun(ARRAY[job]);
     RETURN true;
 END $$;
 

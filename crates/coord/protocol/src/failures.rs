@@ -6,8 +6,8 @@ use std::{
 };
 
 use esker_coord_api::{
-    Attempt, Name,
-    internal::{FailureObserver, Remote, StoredFailure},
+    Attempt, FailureCause, JobFailure, Name,
+    internal::{FailureObserver, Remote},
 };
 use serde::Serialize;
 use tokio::{sync::mpsc, time::timeout};
@@ -59,7 +59,7 @@ pub(super) struct RunObserver {
     /// The cause and the error, if the program has failed the run or died.
     seen: OnceLock<(Cause, String)>,
     stack: OnceLock<String>,
-    stored: OnceLock<StoredFailure>,
+    stored: OnceLock<JobFailure>,
 }
 
 impl RunObserver {
@@ -91,7 +91,7 @@ impl RunObserver {
 }
 
 impl FailureObserver for RunObserver {
-    fn on_stored(&self, failure: StoredFailure) {
+    fn on_stored(&self, _: &Attempt, failure: JobFailure) {
         self.stored.get_or_init(|| failure);
     }
 }
@@ -103,7 +103,7 @@ impl Drop for RunObserver {
             (None, Some((cause, error))) => ("lost", self.attempt, cause, error),
             (Some(stored), seen) => {
                 let cause = match seen {
-                    _ if stored.has_timed_out => Cause::Timeout,
+                    _ if stored.cause == FailureCause::Timeout => Cause::Timeout,
                     Some((cause, _)) => cause,
                     None => Cause::Esker,
                 };

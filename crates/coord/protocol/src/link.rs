@@ -7,6 +7,7 @@ use std::{
     time::Duration,
 };
 
+use esker_coord_api::internal::Executor;
 use parking_lot::Mutex;
 use tokio::{
     io::{
@@ -42,6 +43,8 @@ pub(crate) struct Link {
     unsent: Mutex<Vec<u8>>,
     has_unsent: Notify,
     runs: Mutex<Runs>,
+    /// The program's registration with its dispatcher, while it takes jobs.
+    executor: Mutex<Option<Executor>>,
     /// Cancelled when the program has not ended a cancelled run in time.
     pub(super) is_stuck: CancellationToken,
     /// Cancelled when the program has asked to be replaced.
@@ -88,6 +91,15 @@ impl Link {
         self.users.closed().await;
     }
 
+    pub(super) fn take_jobs_as(&self, executor: Executor) {
+        *self.executor.lock() = Some(executor);
+    }
+
+    /// Call this before the end of a run frees a slot, so that the slot gets no further job.
+    pub(super) fn stop_taking_jobs(&self) {
+        *self.executor.lock() = None;
+    }
+
     pub(super) fn takes_jobs(&self) -> bool {
         self.ending().is_none() && !self.is_stuck.is_cancelled() && !self.is_retiring.is_cancelled()
     }
@@ -126,6 +138,7 @@ impl Link {
     /// Tells all runs that the program has ended.
     pub(super) fn end(&self, how: String) {
         let _has_ended = self.ending.set(how);
+        self.stop_taking_jobs();
         self.runs.lock().open.clear();
     }
 
@@ -153,8 +166,11 @@ impl Link {
             match split(&line) {
                 Some((RUN, run, body)) => self.deliver(run, parse(&line, body)),
                 Some((REQUEST, request, body)) => match parse(&line, body) {
-                    // It must take effect before the end of a run that follows it frees a slot.
-                    Ok(Request::Retire {}) => self.is_retiring.cancel(),
+                    // Handle `retire` immediately, so that this process gets no further job.
+                    Ok(Request::Retire {}) => {
+                        self.stop_taking_jobs();
+                        self.is_retiring.cancel();
+                    }
                     parsed => drop(requests.send((request, parsed)).await),
                 },
                 _ => self.blame(&line),

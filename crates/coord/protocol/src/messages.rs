@@ -36,6 +36,8 @@ pub(super) enum OfRun {
         name: String,
         max_attempts: Option<i64>,
         backoff_base_s: Option<f64>,
+        #[serde(default)]
+        fail_on_crash: bool,
     },
     StepFailed {
         call: u64,
@@ -127,21 +129,6 @@ pub(super) enum OfRun {
 }
 
 impl OfRun {
-    /// True if it begins something that is saved with the job, or asks for such a thing.
-    pub(super) fn is_progress(&self) -> bool {
-        matches!(
-            self,
-            Self::Step { .. }
-                | Self::Saved { .. }
-                | Self::Sleep { .. }
-                | Self::Wait { .. }
-                | Self::Receive { .. }
-                | Self::Spawn { .. }
-                | Self::Join { .. }
-                | Self::SaveInSql {}
-        )
-    }
-
     /// True if it is the last message of its run.
     pub(super) fn is_end(&self) -> bool {
         matches!(
@@ -286,7 +273,7 @@ impl Hello {
 
 /// One attempt of a workflow's step.
 #[derive(Serialize)]
-pub(super) struct StepAttempt<'a> {
+pub(super) struct AttemptFields<'a> {
     pub(super) attempt: i64,
     pub(super) max_attempts: i64,
     /// The name under which its value is saved.
@@ -319,7 +306,7 @@ pub(super) enum Outgoing<'a> {
     Run {
         call: u64,
         #[serde(flatten)]
-        attempt: Option<StepAttempt<'a>>,
+        attempt: Option<AttemptFields<'a>>,
     },
     Answer {
         call: u64,

@@ -152,13 +152,6 @@ pub(super) enum QueueKind {
     Threaded,
 }
 
-/// A queue that is ready for work.
-pub(super) struct Served {
-    pub(super) queue: Queue,
-    pub(super) keeps_results: bool,
-    pub(super) is_workflow: bool,
-}
-
 impl QueueSpec {
     /// The settings that it names, and its schedules.
     pub(super) fn declaration(&self, store: &Store) -> anyhow::Result<QueueDeclaration> {

@@ -203,7 +203,7 @@ impl Session<'_> {
             Request::Notify { channel } => to_json(&store.notify(&channel, "").await?),
             Request::Listen { channel } => self.listen(tag, &channel, closed).await?,
             Request::Lock { name, ttl, seconds } => {
-                self.hold(tag, &name, whole(ttl), seconds, closed).await?
+                self.hold(tag, &name, duration(ttl), seconds, closed).await?
             }
             Request::RemoveUndeclared { app, queues } => {
                 to_json(&remove_undeclared(store, app.as_deref(), &queues).await?)
@@ -242,16 +242,15 @@ impl Session<'_> {
         &self,
         tag: u64,
         name: &str,
-        ttl: i64,
+        ttl: Duration,
         seconds: Option<f64>,
         closed: &CancellationToken,
     ) -> anyhow::Result<Json> {
-        let owner = format!("process-{}-{:08x}", std::process::id(), fastrand::u32(..));
-        let mut lock = self.store.try_lock(name, &owner, ttl).await?;
+        let mut lock = self.store.try_acquire_lock(name, ttl).await?;
         if lock.is_none() && seconds.is_none_or(|seconds| seconds > 0.0) {
             let waiting = timeout(
                 seconds.map_or(Duration::MAX, duration),
-                self.store.wait_for_lock(name, &owner, ttl),
+                self.store.acquire_lock(name, ttl),
             );
             lock = closed
                 .run_until_cancelled(waiting)
@@ -261,7 +260,7 @@ impl Session<'_> {
         }
         let Some(lock) = lock else { return Ok(to_json(&())) };
         self.reply(tag, Ok(to_json(&lock.fence())));
-        let is_lost = closed.run_until_cancelled(lock.keep(ttl)).await.is_some();
+        let is_lost = closed.run_until_cancelled(lock.keep_alive()).await.is_some();
         Ok(to_json(&(!is_lost && lock.release().await?)))
     }
 
@@ -283,9 +282,9 @@ impl Session<'_> {
         fire_due_schedules(self.store).await?;
         loop {
             let before = runs;
-            for (_, served) in &queues {
-                let handler = async |job: &Attempt| forwarder.forward(served, job, self.link, ()).await;
-                runs += served.queue.work_ready(handler).await?.claimed;
+            for (spec, queue) in &queues {
+                let handler = async |job: &Attempt| forwarder.forward(spec, job, self.link).await;
+                runs += queue.work_ready(handler).await?.claimed;
                 while let Ok(report) = reports.try_recv() {
                     report.deliver(async { None }).await;
                 }

@@ -8,7 +8,7 @@ use std::{
     task::{Context, Poll},
 };
 
-use esker_coord_api::internal::Remote;
+use esker_coord_api::internal::{Remote, StepAttempt, StepOutcome, StepPolicy, WorkflowRun, store_result};
 use esker_coord_api::{Attempt, JobError, Store};
 use futures_util::{FutureExt as _, future::LocalBoxFuture};
 use serde::Serialize;
@@ -17,26 +17,15 @@ use tokio::sync::{mpsc, oneshot};
 use super::{
     failures::{Cause, ReportSender, RunObserver},
     link::{Line, Link, OnHang, Parsed},
-    messages::{CancelReason, Json, OfRun, Outgoing, StepAttempt, json_of, to_json},
-    options::{Served, duration, whole},
-    workflow::{RetryPolicy, WorkError, Workflow},
+    messages::{AttemptFields, CancelReason, Json, OfRun, Outgoing, json_of, to_json},
+    options::{QueueSpec, duration, whole},
 };
 
 /// The most calls that one run may have open. Each poll goes through all of them.
 const MAX_CALLS: usize = 1000;
 
-/// How the error of a job begins whose process has died.
+/// The start of the error of a job whose process has died. Workers of 0.1.2 recognise a crash by this text.
 const PROCESS_ENDED: &str = "the worker's process ended";
-
-/// True for a last attempt that follows the death of a process or a worker (CJ-21). The store keeps only the text of a job's error, and a
-/// dead worker leaves none.
-pub(super) fn may_have_killed(job: &Attempt) -> bool {
-    let follows_death = job
-        .last_error
-        .as_deref()
-        .is_none_or(|error| error.starts_with(PROCESS_ENDED));
-    job.attempts >= job.options.max_attempts && job.attempts > 1 && follows_death
-}
 
 /// Gives jobs to programs.
 pub(super) struct Forwarder<'a> {
@@ -47,15 +36,14 @@ pub(super) struct Forwarder<'a> {
 }
 
 impl Forwarder<'_> {
-    /// Lets a program handle a job. `place` is dropped when the program is done with it.
+    /// Lets a program handle a job. The job's slot stays taken until the program has ended the run.
     pub(super) async fn forward(
         &self,
-        served: &Served,
+        queue: &QueueSpec,
         job: &Attempt,
         program: &Arc<Link>,
-        place: impl Send + 'static,
     ) -> Result<(), JobError> {
-        let (line, mut inbox) = program.open((place, program.keep_in_use()), self.on_hang);
+        let (line, mut inbox) = program.open((Remote::slot(job), program.keep_in_use()), self.on_hang);
         let observer = self
             .reports
             .map(|reports| RunObserver::attach(job, &line, reports));
@@ -75,12 +63,16 @@ impl Forwarder<'_> {
             trace_context: job.trace_context.as_deref(),
             payload,
         });
+        if queue.workflow {
+            Remote::await_recorded_order(job);
+        }
+
         let run = Run {
             store: self.store,
             job,
             line,
             observer,
-            workflow: served.is_workflow.then(|| Workflow::new(job)),
+            workflow: queue.workflow.then(WorkflowRun::default),
             answers: Cell::new(0),
             is_busy: Cell::new(false),
             works: RefCell::default(),
@@ -118,17 +110,12 @@ impl Forwarder<'_> {
             OfRun::Done {
                 result_error: Some(error),
                 ..
-            } if served.keeps_results || remote.has_parent().await? => Err(JobError::fail(error)),
+            } => store_result(job, Err(error)).await,
             OfRun::Done {
                 result: Some(result), ..
-            } => {
-                if served.keeps_results {
-                    remote.save_result(&result).await?;
-                }
-                remote.report_result(result.get()).await
-            }
+            } => store_result(job, Ok(result)).await,
             OfRun::Done { .. } => Ok(()),
-            end => Err(Box::pin(run.error_of(end, served)).await?),
+            end => Err(Box::pin(run.error_of(end)).await),
         }
     }
 }
@@ -141,13 +128,13 @@ struct Run<'a> {
     job: &'a Attempt,
     line: Line,
     observer: Option<Arc<RunObserver>>,
-    workflow: Option<Workflow<'a>>,
+    workflow: Option<WorkflowRun>,
     /// The number of answers that were sent.
     answers: Cell<u64>,
     /// True from a call or an answer until the program has dealt with it.
     is_busy: Cell<bool>,
     /// The steps whose work runs in the program.
-    works: RefCell<HashMap<u64, oneshot::Sender<Result<Json, WorkError>>>>,
+    works: RefCell<HashMap<u64, oneshot::Sender<StepOutcome>>>,
 }
 
 impl Run<'_> {
@@ -184,26 +171,12 @@ impl Run<'_> {
         }
         let error = format!("{PROCESS_ENDED}: {}", link.ending().unwrap_or_default());
         self.note_error(Cause::Crash, &error);
-        JobError::retry(error)
+        Remote::crash(&error)
     }
 
     /// Returns the error that a run's last message asks for.
-    async fn error_of(&self, mut end: OfRun, served: &Served) -> Result<JobError, JobError> {
-        if let OfRun::Retry { error, .. } | OfRun::Fail { error, .. } = &end {
-            self.note_error(Cause::Handler, error);
-        }
-        // A workflow that dies of its last attempt needs the same preparation for a redrive. A step may have reset the attempts.
-        if let OfRun::Retry { error, step, .. } = &end
-            && self.workflow.as_ref().is_some_and(Workflow::has_unhandled_error)
-            && let Some(stored) = served.queue.get_job(self.job.id).await?
-            && stored.attempts >= stored.options.max_attempts
-        {
-            end = OfRun::Fail {
-                error: error.clone(),
-                step: step.clone(),
-            };
-        }
-        let (error, step) = match end {
+    async fn error_of(&self, end: OfRun) -> JobError {
+        let (mut error, step) = match end {
             OfRun::Retry {
                 error,
                 delay: None,
@@ -214,19 +187,29 @@ impl Run<'_> {
                 delay: Some(delay),
                 step,
             } => (JobError::retry_after(error, whole(delay)), step),
-            OfRun::Fail { error, step } => match &self.workflow {
-                Some(workflow) if workflow.prepare_redrive(step.as_deref()).await? => {
-                    (JobError::fail(error), None)
-                }
-                _ => (JobError::fail(error), step),
-            },
+            OfRun::Fail { error, step } => (JobError::fail(error), step),
             OfRun::Snooze { delay } => (JobError::snooze(whole(delay)), None),
             _ => (JobError::release(), None),
         };
-        Ok(match step {
-            Some(step) => Remote::about(error, &step),
-            None => error,
-        })
+
+        if let Some(step) = step {
+            error = Remote::about(error, &step);
+        }
+        if let Some(workflow) = &self.workflow {
+            let has_failed = error.text().is_some();
+            error = workflow.conclude(self.job, error).await;
+
+            // The job runs again instead, and the program must not keep its error for a report (CP-15).
+            if has_failed && error.text().is_none() && self.observer.is_some() {
+                self.line.send(&Outgoing::Cancel {
+                    reason: CancelReason::Ended,
+                });
+            }
+        }
+        if let Some(text) = error.text() {
+            self.note_error(Cause::Handler, text);
+        }
+        error
     }
 
     fn cancel(&self) {
@@ -255,9 +238,6 @@ impl Run<'_> {
 
     /// Deals with a message, or gives it back if it ends the run.
     fn take<'r>(&'r self, message: OfRun, calls: &mut Calls<'r>) -> Result<Option<OfRun>, JobError> {
-        if let Some(workflow) = self.workflow.as_ref().filter(|_| message.is_progress()) {
-            workflow.note_progress();
-        }
         match message {
             OfRun::Idle { seen, awake } => {
                 self.is_busy.set(seen != self.answers.get());
@@ -267,14 +247,14 @@ impl Run<'_> {
             OfRun::Timeout { seconds } => self.job.set_timeout(duration(seconds)),
             OfRun::AckInSql {} => Remote::leave_ack_to_process(self.job),
             OfRun::SaveInSql {} => Remote::note_save_in(self.job),
-            OfRun::Save { call, value } => self.end_work(call, Ok(value))?,
+            OfRun::Save { call, value } => self.end_work(call, StepOutcome::Value(value))?,
             OfRun::Abandon { call } => self.end_work(
                 call,
-                Err(WorkError {
+                StepOutcome::Failed {
                     error: to_json(&()),
                     delay: None,
                     is_permanent: false,
-                }),
+                },
             )?,
             OfRun::StepFailed {
                 call,
@@ -283,11 +263,11 @@ impl Run<'_> {
                 permanent,
             } => self.end_work(
                 call,
-                Err(WorkError {
+                StepOutcome::Failed {
                     error,
-                    delay,
+                    delay: delay.map(whole),
                     is_permanent: permanent,
-                }),
+                },
             )?,
             OfRun::Drop { call } => {
                 self.works.borrow_mut().remove(&call);
@@ -330,24 +310,22 @@ impl Run<'_> {
                     name,
                     max_attempts,
                     backoff_base_s,
+                    fail_on_crash,
                     ..
                 },
             ) => {
-                let policy = RetryPolicy {
+                let policy = StepPolicy {
                     max_attempts,
-                    backoff_base_s,
+                    backoff_base_s: backoff_base_s.map(whole),
+                    fails_on_crash: fail_on_crash,
                 };
-                match workflow
-                    .step(&name, policy, async |attempt| {
-                        self.work(call, Some(attempt)).await
-                    })
-                    .await?
-                {
+                let work = |attempt| self.work(call, Some(attempt)).map(Ok);
+                match workflow.step(self.job, &name, policy, work).await? {
                     Ok(value) => Some(value),
                     Err(error) => return Ok(Outgoing::StepError { call, error }),
                 }
             }
-            (Some(workflow), OfRun::Saved { name, .. }) => workflow.saved(&name).await?,
+            (Some(_), OfRun::Saved { name, .. }) => WorkflowRun::saved(self.job, &name).await?,
             (_, message) => self.call(message).await?,
         };
         Ok(Outgoing::Answer { call, value })
@@ -361,6 +339,7 @@ impl Run<'_> {
                 name,
                 max_attempts: None,
                 backoff_base_s: None,
+                fail_on_crash: false,
             } => self.step(call, &name).await?,
             OfRun::Step { .. } => return Err(broken("only the steps of a workflow have their own attempts")),
             OfRun::Saved { name, .. } => job.saved(&name).await?,
@@ -404,10 +383,12 @@ impl Run<'_> {
     /// `None` if the work has failed. The program then raises its own error.
     async fn step(&self, call: u64, name: &str) -> Result<Option<Json>, JobError> {
         let has_failed = Cell::new(false);
-        let work = async || {
-            let value = self.work(call, None).await.ok();
-            has_failed.set(value.is_none());
-            value.ok_or_else(|| JobError::retry("the step has failed"))
+        let work = async || match self.work(call, None).await {
+            StepOutcome::Value(value) => Ok(value),
+            StepOutcome::Failed { .. } => {
+                has_failed.set(true);
+                Err(JobError::retry("the step has failed"))
+            }
         };
         match self.job.step(name, work).await {
             Err(_) if has_failed.get() => Ok(None),
@@ -416,14 +397,20 @@ impl Run<'_> {
     }
 
     /// Lets the program do the work of a step.
-    async fn work(&self, call: u64, attempt: Option<StepAttempt<'_>>) -> Result<Json, WorkError> {
+    async fn work(&self, call: u64, attempt: Option<StepAttempt>) -> StepOutcome {
         let (sender, result) = oneshot::channel();
         self.works.borrow_mut().insert(call, sender);
+
+        let attempt = attempt.as_ref().map(|attempt| AttemptFields {
+            attempt: attempt.number,
+            max_attempts: attempt.max_attempts,
+            name: &attempt.stored_name,
+        });
         self.answer(&Outgoing::Run { call, attempt });
         result.await.expect("the sender is dropped only with its call")
     }
 
-    fn end_work(&self, call: u64, value: Result<Json, WorkError>) -> Result<(), JobError> {
+    fn end_work(&self, call: u64, value: StepOutcome) -> Result<(), JobError> {
         let work = self.works.borrow_mut().remove(&call);
         let _dropped = work
             .ok_or_else(|| broken(format!("the call {call} is no step that runs")))?

@@ -2,33 +2,28 @@
 
 use anyhow::Context as _;
 use esker_coord_api::{
-    QueueOptions, Store,
+    Queue, QueueOptions, Store,
     internal::{Declarations, QueueDeclaration},
 };
 use esker_support::text::printable;
 
-use super::options::{QueueSpec, Served};
+use super::options::QueueSpec;
 
 /// Stores the settings and schedules of all of an app's queues, and warns of entries that are left from its earlier code.
 pub(super) async fn declare<'s>(
     store: &Store,
     app: Option<&str>,
     specs: &'s [QueueSpec],
-) -> anyhow::Result<Vec<(&'s QueueSpec, Served)>> {
+) -> anyhow::Result<Vec<(&'s QueueSpec, Queue)>> {
     let code = declarations(store, specs)?;
     let stored = Declarations::read(store, app).await?;
     let mut queues = Vec::new();
     for (spec, declared) in specs.iter().zip(&code) {
-        let settings = stored
+        stored
             .declare(declared)
             .await
             .with_context(|| cannot_set_up(spec))?;
-        let served = Served {
-            queue: store.queue(&spec.name, QueueOptions::default())?,
-            keeps_results: settings.keep_done_s.is_some(),
-            is_workflow: spec.workflow,
-        };
-        queues.push((spec, served));
+        queues.push((spec, store.queue(&spec.name, QueueOptions::default())?));
     }
     let advice = if app.is_some() {
         "run the app's deploy step `remove_undeclared` to remove it"

@@ -4,13 +4,13 @@ use std::{cmp::Reverse, collections::BinaryHeap};
 
 use esker_coord_api::{
     Budget, Claimed, Job, JobState, LocalName, MAX_EXPIRED_PER_CLAIM, Name, NextTime,
-    internal::{ClaimReply, ClaimRequest, QueuePoll, is_ahead},
+    internal::{ClaimReply, ClaimRequest, Crash, QueuePoll, is_ahead},
 };
 use rusqlite::{Connection, OptionalExtension, params};
 
 use crate::{
     Error,
-    jobs::{self, find_queue, live_jobs, live_jobs_without_payload, payload_bytes, read_live},
+    jobs::{self, find_queue, live_jobs, live_jobs_without_payload, payload_bytes, read_crash, read_live},
     rewind, settings,
     state::{State, claimable, state, unclaimed},
 };
@@ -157,8 +157,8 @@ pub(crate) fn claim(
     if n > 0 && gate.settings.fair {
         settings::give_turns(conn, id, &gate, now)?;
     }
-    let mut claimed = due(conn, id, queue, n, now)?;
-    let (count, risky) = request.select(claimed.iter(), gate.settings.isolate);
+    let (mut claimed, crashes) = due(conn, id, queue, n, now)?;
+    let (count, risky) = request.select(claimed.iter().zip(crashes), gate.settings.isolate);
     claimed.truncate(count);
     if !claimed.is_empty() && gate.counts_claims() {
         gate.spend(claimed.len(), now);
@@ -257,12 +257,23 @@ fn first_expired(conn: &Connection, queue: i64, n: usize, now: i64) -> rusqlite:
 
 /// The first `n` jobs that are due, or fewer if they are large. The index has the due jobs of a priority before the others,
 /// so this reads only jobs that it returns. Each further priority costs one search.
-fn due(conn: &Connection, queue: i64, name: &Name, n: usize, now: i64) -> Result<Vec<Job>, Error> {
+/// The second list has their stored crashes.
+fn due(
+    conn: &Connection,
+    queue: i64,
+    name: &Name,
+    n: usize,
+    now: i64,
+) -> Result<(Vec<Job>, Vec<Option<Crash>>), Error> {
+    let mut crashes = Vec::new();
     let (mut found, mut budget) = (Vec::new(), Budget::new(n));
     let mut due = conn.prepare_cached(DUE)?;
     let mut next = first_priority(conn, queue)?;
     while let Some(priority) = next {
-        let jobs = due.query_map([queue, priority, now], |row| read_live(row, name))?;
+        let jobs = due.query_map([queue, priority, now], |row| {
+            crashes.push(read_crash(row)?);
+            read_live(row, name)
+        })?;
         for job in budget.take(jobs, payload_bytes) {
             found.push(job?);
         }
@@ -271,7 +282,7 @@ fn due(conn: &Connection, queue: i64, name: &Name, n: usize, now: i64) -> Result
         }
         next = next_priority(conn, queue, priority)?;
     }
-    Ok(found)
+    Ok((found, crashes))
 }
 
 /// Returns `true` if a claim would change anything. This needs no write lock.
@@ -332,7 +343,7 @@ fn next_claim(conn: &Connection, id: i64, now: i64) -> Result<Option<i64>, Error
 }
 
 /// The same, but no later than the time at which a claim marks a job as dead.
-pub(crate) fn next_work(conn: &Connection, queue: &Name, now: i64) -> Result<Option<i64>, Error> {
+fn next_work(conn: &Connection, queue: &Name, now: i64) -> Result<Option<i64>, Error> {
     let Some(id) = find_queue(conn, queue)? else {
         return Ok(None);
     };

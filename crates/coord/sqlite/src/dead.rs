@@ -126,17 +126,20 @@ pub(crate) fn redrive(
         .optional()?
     {
         let is_free = take_key(conn, id, &key, None, now)?.is_none();
-        redriven += revive(conn, id, &(first..=if is_free { job } else { job - 1 }), now)?;
+        redriven += revive(
+            conn,
+            id,
+            &(first..=if is_free { job } else { job - 1 }),
+            reset,
+            now,
+        )?;
         if is_free {
             with_keys.push(job);
         }
         first = job + 1;
     }
     drop(find);
-    redriven += revive(conn, id, &(first..=last), now)?;
-    if let Some(reset) = reset.filter(|_| redriven > 0) {
-        steps::reset(conn, last, reset)?;
-    }
+    redriven += revive(conn, id, &(first..=last), reset, now)?;
     for job in with_keys {
         let has_begun: bool = conn
             .prepare_cached(HAS_BEGUN)?
@@ -154,17 +157,29 @@ pub(crate) fn redrive(
 }
 
 /// Makes dead jobs pending whose unique keys are free.
-fn revive(conn: &Connection, id: i64, ids: &RangeInclusive<i64>, now: i64) -> rusqlite::Result<u64> {
+fn revive(
+    conn: &Connection,
+    id: i64,
+    ids: &RangeInclusive<i64>,
+    reset: Option<&StepReset>,
+    now: i64,
+) -> rusqlite::Result<u64> {
     let (first, last) = (ids.start(), ids.end());
     conn.prepare_cached(REDRIVE_PAYLOADS)?
         .execute(params![id, first, last, MOST_INLINE])?;
-    conn.prepare_cached(REDRIVE)?
+    let revived = conn
+        .prepare_cached(REDRIVE)?
         .execute(params![id, first, last, now, MOST_INLINE])?;
     conn.prepare_cached(REDRIVE_KEYS)?
         .execute([id, *first, *last, now])?;
     for settle in [SETTLE, SETTLE_TENANTS] {
         conn.prepare_cached(settle)?.execute([id, *first, *last])?;
     }
+    if let Some(reset) = reset.filter(|_| revived > 0) {
+        steps::reset(conn, *last, reset)?;
+    }
+
+    // A trigger on this deletion notes the redrive among the steps that are left (CP-15).
     delete(conn, id, ids)
 }
 

@@ -3,13 +3,13 @@
 use std::{any::Any, ops::RangeInclusive, path::Path, time::Duration};
 
 use esker_coord_api::{
-    BoxFuture, Channel, CheckedJob, CheckedSchedule, Child, Claim, Claimed, Clock, Controls, DeadPage,
-    Engine, EngineEffects, EngineTransaction, Firing, ForeignTransaction, Inspection, Job, JobPage,
-    LocalName, LockAttempt, Name, NewEvent, NextTime, Payload, QueueSettings, ReadFrom, Result, SavedOffset,
-    SettingsChange, Step, StepAction, StepCall, StepReply, StreamEvent, WakeReceiver, channels,
+    BoxFuture, Channel, CheckedSchedule, Child, Claim, Clock, Controls, DeadPage, Engine, EngineEffects,
+    EngineTransaction, Firing, ForeignTransaction, Inspection, Job, JobPage, LocalName, LockAttempt, Name,
+    NewEvent, NextTime, Payload, QueueSettings, ReadFrom, Result, SavedOffset, Step, StepAction, StepCall,
+    StepReply, StreamEvent, WakeReceiver, channels,
     internal::{
-        Activity, Admission, Exchange, ExchangeReply, FoundJobs, FullJob, JobDetails, JobExtras, JobList,
-        JobScan, Owners, QueuePoll, SettingsEdit, StepReset,
+        Activity, ActivityByQueue, ClaimEnd, Crash, Exchange, ExchangeReply, FoundJobs, FullJob, JobDetails,
+        JobExtras, JobList, JobScan, Owners, QueuePoll, SettingsEdit, StepReset,
     },
 };
 use esker_db_sqlite::{
@@ -164,6 +164,8 @@ impl SqliteEngine {
 }
 
 impl Engine for SqliteEngine {
+    esker_coord_api::derived_engine_calls!();
+
     fn kind(&self) -> &'static str {
         "sqlite"
     }
@@ -222,34 +224,8 @@ impl Engine for SqliteEngine {
         self.write_at(move |tx, _| streams::trim_to(tx.connection(), &stream, horizon))
     }
 
-    fn enqueue(&self, queue: Name, jobs: Vec<CheckedJob>) -> BoxFuture<'_, Result<Vec<i64>>> {
-        self.enqueue_full(queue, FullJob::plain(jobs))
-    }
-
     fn enqueue_full(&self, queue: Name, jobs: Vec<FullJob>) -> BoxFuture<'_, Result<Vec<i64>>> {
         self.write_at(move |tx, now| queues::enqueue(tx, &queue, &jobs, now))
-    }
-
-    fn claim(
-        &self,
-        queue: Name,
-        worker: LocalName,
-        token: i64,
-        n: usize,
-    ) -> BoxFuture<'_, Result<Vec<Claimed>>> {
-        let reply = self.exchange(Exchange::claim(queue, worker, token, n, Admission::All));
-        Box::pin(async { Ok(reply.await?.into_marked().0) })
-    }
-
-    fn claim_marked(
-        &self,
-        queue: Name,
-        worker: LocalName,
-        token: i64,
-        n: usize,
-    ) -> BoxFuture<'_, Result<(Vec<Claimed>, bool)>> {
-        let reply = self.exchange(Exchange::claim(queue, worker, token, n, Admission::UpToSuspect));
-        Box::pin(async { Ok(reply.await?.into_marked()) })
     }
 
     fn exchange(&self, exchange: Exchange) -> BoxFuture<'_, Result<ExchangeReply>> {
@@ -274,22 +250,18 @@ impl Engine for SqliteEngine {
         self.write_at(move |tx, now| queues::ack(tx, &queue, &claims, now))
     }
 
-    fn retry(
+    fn end_claim(
         &self,
         queue: Name,
         claim: Claim,
-        error: Option<String>,
-        delay: i64,
+        end: ClaimEnd,
+        crash: Option<Crash>,
     ) -> BoxFuture<'_, Result<bool>> {
-        self.write_at(move |tx, now| queues::retry(tx, &queue, &claim, error.as_deref(), delay, now))
+        self.write_at(move |tx, now| queues::end_claim(tx, &queue, &claim, end, crash, now))
     }
 
-    fn fail(&self, queue: Name, claim: Claim, error: Option<String>) -> BoxFuture<'_, Result<bool>> {
-        self.write_at(move |tx, now| queues::fail(tx, &queue, &claim, error.as_deref(), now))
-    }
-
-    fn release(&self, queue: Name, claim: Claim) -> BoxFuture<'_, Result<bool>> {
-        self.write_at(move |tx, now| queues::release(tx, &queue, &claim, now))
+    fn count_attempts_per_step(&self, queue: Name, claim: Claim) -> BoxFuture<'_, Result<()>> {
+        self.write_at(move |tx, now| queues::count_attempts_per_step(tx, &queue, &claim, now))
     }
 
     fn heartbeat(&self, queue: Name, claim: Claim, extend: i64) -> BoxFuture<'_, Result<bool>> {
@@ -363,20 +335,6 @@ impl Engine for SqliteEngine {
         })
     }
 
-    fn next_work(&self, queue: Name) -> BoxFuture<'_, Result<Option<NextTime>>> {
-        self.read_at(move |snapshot, now| {
-            Ok(claims::next_work(snapshot.connection(), &queue, now)?.map(|at| NextTime::new(at, now)))
-        })
-    }
-
-    fn snooze(&self, queue: Name, claim: Claim, delay: i64) -> BoxFuture<'_, Result<bool>> {
-        self.write_at(move |tx, now| queues::snooze(tx, &queue, &claim, delay, now))
-    }
-
-    fn configure(&self, queue: Name, change: SettingsChange) -> BoxFuture<'_, Result<QueueSettings>> {
-        self.edit_settings(queue, SettingsEdit::Configure(change))
-    }
-
     fn edit_settings(&self, queue: Name, edit: SettingsEdit) -> BoxFuture<'_, Result<QueueSettings>> {
         self.write_at(move |tx, _| settings::edit(tx, &queue, &edit))
     }
@@ -419,10 +377,6 @@ impl Engine for SqliteEngine {
 
     fn dead_jobs(&self, queue: Name, page: DeadPage) -> BoxFuture<'_, Result<Vec<Job>>> {
         self.read_at(move |snapshot, _| dead::page(snapshot.connection(), &queue, page))
-    }
-
-    fn redrive(&self, queue: Name, id: i64) -> BoxFuture<'_, Result<bool>> {
-        self.write_at(move |tx, now| Ok(dead::redrive(tx, &queue, &(id..=id), None, now)? > 0))
     }
 
     fn redrive_all(&self, queue: Name) -> BoxFuture<'_, Result<u64>> {
@@ -482,8 +436,10 @@ impl Engine for SqliteEngine {
         self.write_at(move |tx, now| upkeep::add_activity(tx.connection(), &queue, activity, now))
     }
 
-    fn activity(&self, queue: Name) -> BoxFuture<'_, Result<Vec<(i64, Activity)>>> {
-        self.read_at(move |snapshot, now| upkeep::activity(snapshot.connection(), &queue, now))
+    fn recent_activity(&self, queues: Vec<Name>, minutes: i64) -> BoxFuture<'_, Result<ActivityByQueue>> {
+        self.read_at(move |snapshot, now| {
+            upkeep::recent_activity(snapshot.connection(), &queues, minutes, now)
+        })
     }
 
     fn job_details(&self, queue: Name, id: i64) -> BoxFuture<'_, Result<Option<JobDetails>>> {
@@ -542,10 +498,6 @@ impl Engine for SqliteEngine {
 
     fn release_lock(&self, name: Name, fence: i64) -> BoxFuture<'_, Result<bool>> {
         self.write_at(move |tx, now| locks::release(tx, &name, fence, now))
-    }
-
-    fn schedule(&self, schedule: CheckedSchedule) -> BoxFuture<'_, Result<i64>> {
-        self.schedule_full(schedule, JobExtras::default())
     }
 
     fn schedule_full(&self, schedule: CheckedSchedule, extras: JobExtras) -> BoxFuture<'_, Result<i64>> {

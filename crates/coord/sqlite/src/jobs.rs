@@ -4,7 +4,8 @@ use std::collections::BTreeSet;
 
 use esker_coord_api::{
     CheckedJob, Claim, Job, JobState, LocalName, Name, Payload, QueueOptions, death_reason,
-    internal::FullJob, is_claimable, last_attempt_error, last_error,
+    internal::{Crash, FullJob},
+    is_claimable, last_attempt_error, last_error,
 };
 use rusqlite::{Connection, OptionalExtension, Row, params};
 
@@ -44,7 +45,7 @@ macro_rules! select_live {
             "SELECT id, priority, run_at, attempts, max_attempts, visibility_timeout_s, backoff_base_s, \
              dead_letter_retention_s, created_at, expires_at, boundary, last_error, ",
             $payload,
-            ", worker, claimed_at, claim_expires_at, trace_context FROM esker_jobs ",
+            ", worker, claimed_at, claim_expires_at, trace_context, crash FROM esker_jobs ",
             $($rest)+
         )
     };
@@ -408,6 +409,11 @@ pub(crate) fn read_live(row: &Row<'_>, queue: &Name) -> rusqlite::Result<Job> {
         trace_context: row.get(16)?,
         ..common(row, queue)?
     })
+}
+
+/// Reads the stored crash from a row for [`read_live`].
+pub(crate) fn read_crash(row: &Row<'_>) -> rusqlite::Result<Option<Crash>> {
+    Ok(row.get_ref(17)?.as_str_or_null()?.and_then(Crash::named))
 }
 
 pub(crate) fn read_dead(row: &Row<'_>, queue: &Name) -> rusqlite::Result<Job> {

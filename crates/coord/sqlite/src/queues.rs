@@ -1,8 +1,9 @@
 //! Queues: new jobs, and the operations on claimed ones (CQ-*).
 
 use esker_coord_api::{
-    Budget, Claim, Job, JobPage, Name, Phase, channels, clamp_limit, internal::FullJob, last_attempt_error,
-    last_error,
+    Budget, Claim, Job, JobPage, Name, Phase, channels, clamp_limit,
+    internal::{ClaimEnd, Crash, FullJob},
+    last_attempt_error, last_error,
 };
 use rusqlite::{Connection, OptionalExtension, params};
 
@@ -32,8 +33,11 @@ pub(crate) const MAKE_PENDING: &str = concat!(
     "UPDATE esker_jobs SET state = ",
     state!(Pending),
     ", run_at = ?2, attempts = ?3, last_error = ?4, sleeps_on = iif(?5 OR sleeps_on IS NOT NULL, '', NULL), \
-     claim_expires_at = NULL, claimed_at = NULL, token = NULL, worker = NULL WHERE id = ?1"
+     claim_expires_at = NULL, claimed_at = NULL, token = NULL, worker = NULL, crash = ?6 WHERE id = ?1"
 );
+const COUNT_ATTEMPTS_PER_STEP: &str = "UPDATE esker_jobs \
+     SET options = json_set(ifnull(options, '{}'), '$.attempts_per_step', json('true')) \
+     WHERE id = ?1 AND options ->> 'attempts_per_step' IS NOT TRUE";
 /// True if a handler has written a step of a job.
 pub(crate) const HAS_BEGUN: &str = "SELECT EXISTS (SELECT 1 FROM esker_job_steps WHERE job_id = ?1 AND (begin_order IS NOT NULL OR signal_order IS NULL))";
 const KEEP_DONE: &str = "INSERT INTO esker_keep_done SELECT id, ?5 FROM esker_jobs \
@@ -123,82 +127,55 @@ pub(crate) fn delete_claimed(
     Ok((acked, lets_go))
 }
 
-/// Makes a claimed job pending again, or moves it to the dead ones if no attempt is left (CQ-03).
-pub(crate) fn retry(
+/// Makes a claimed job pending again, or moves it to the dead ones (CQ-03, CQ-15).
+pub(crate) fn end_claim(
     tx: &mut Savepoint<'_>,
     queue: &Name,
     claim: &Claim,
-    error: Option<&str>,
-    delay: i64,
+    end: ClaimEnd,
+    crash: Option<Crash>,
     now: i64,
 ) -> Result<bool, Error> {
-    with_claimed(tx, queue, claim, now, |tx, id, job| {
-        if job.attempts >= job.options.max_attempts {
-            let error = last_attempt_error(error.map(str::to_owned), job.last_error.clone());
-            move_to_dead(tx.connection(), id, &job, &error, now)?;
-            return wake_next_of_key(tx, queue);
+    with_claimed(tx, queue, claim, now, |tx, queue_id, mut job| {
+        let snoozes = matches!(end, ClaimEnd::Snooze(_));
+        let mut die = |job: &Job, error: &str| {
+            move_to_dead(tx.connection(), queue_id, job, error, now)?;
+            wake_next_of_key(tx, queue)
+        };
+
+        match end {
+            ClaimEnd::Fail(error) => return die(&job, error.as_deref().unwrap_or(last_error::FAILED)),
+            ClaimEnd::Retry { error, .. } if job.attempts >= job.options.max_attempts => {
+                return die(&job, &last_attempt_error(error, job.last_error.clone()));
+            }
+            ClaimEnd::Retry { error, delay } => {
+                job.last_error = error.or(job.last_error);
+                job.run_at = now.saturating_add(delay);
+            }
+            ClaimEnd::Release => job.attempts -= 1,
+            ClaimEnd::Snooze(delay) => {
+                job.attempts -= 1;
+                job.run_at = now.saturating_add(delay);
+            }
         }
-        let last_error = error.map(str::to_owned).or(job.last_error.clone());
-        make_pending(
-            tx,
-            &Job {
-                run_at: now.saturating_add(delay),
-                last_error,
-                ..job
-            },
-            false,
-        )
+        make_pending(tx, &job, snoozes, crash)
     })
 }
 
-/// Moves a claimed job to the dead ones, because it can never succeed (CQ-03).
-pub(crate) fn fail(
+/// Gives a claimed job the option `attempts_per_step` (CP-11).
+pub(crate) fn count_attempts_per_step(
     tx: &mut Savepoint<'_>,
     queue: &Name,
     claim: &Claim,
-    error: Option<&str>,
     now: i64,
-) -> Result<bool, Error> {
-    with_claimed(tx, queue, claim, now, |tx, id, job| {
-        let error = error.unwrap_or(last_error::FAILED);
-        move_to_dead(tx.connection(), id, &job, error, now)?;
-        wake_next_of_key(tx, queue)
-    })
-}
-
-/// Makes a claimed job pending again and gives the attempt back.
-pub(crate) fn release(tx: &mut Savepoint<'_>, queue: &Name, claim: &Claim, now: i64) -> Result<bool, Error> {
+) -> Result<(), Error> {
     with_claimed(tx, queue, claim, now, |tx, _, job| {
-        make_pending(
-            tx,
-            &Job {
-                attempts: job.attempts - 1,
-                ..job
-            },
-            false,
-        )
+        tx.connection()
+            .prepare_cached(COUNT_ATTEMPTS_PER_STEP)?
+            .execute([job.id])?;
+        Ok(())
     })
-}
-
-/// The same for a later time (CQ-15).
-pub(crate) fn snooze(
-    tx: &mut Savepoint<'_>,
-    queue: &Name,
-    claim: &Claim,
-    delay: i64,
-    now: i64,
-) -> Result<bool, Error> {
-    with_claimed(tx, queue, claim, now, |tx, _, job| {
-        make_pending(
-            tx,
-            &Job {
-                attempts: job.attempts - 1,
-                run_at: now.saturating_add(delay),
-                ..job
-            },
-            true,
-        )
-    })
+    .map(drop)
 }
 
 /// Moves the deadline of a claim to `extend` seconds from now (CQ-03).
@@ -310,7 +287,7 @@ pub(crate) fn with_claimed(
 }
 
 /// Makes a job pending and wakes the workers, because it may be ready before the job that they wait for.
-fn make_pending(tx: &mut Savepoint<'_>, job: &Job, snoozes: bool) -> Result<(), Error> {
+fn make_pending(tx: &mut Savepoint<'_>, job: &Job, snoozes: bool, crash: Option<Crash>) -> Result<(), Error> {
     let conn = tx.connection();
     let has_begun = snoozes
         || conn
@@ -321,7 +298,8 @@ fn make_pending(tx: &mut Savepoint<'_>, job: &Job, snoozes: bool) -> Result<(), 
         job.run_at,
         job.attempts,
         job.last_error,
-        has_begun
+        has_begun,
+        crash.map(Crash::as_str)
     ])?;
     rejoin_tenant(conn, job.id)?;
     if job.attempts == 0 {

@@ -37,6 +37,7 @@ pub const SCHEMA: Schema = Schema {
         to_version_12!(),
         include_str!("upgrades/12_to_13.sql"),
         include_str!("upgrades/13_to_14.sql"),
+        include_str!("upgrades/14_to_15.sql"),
     ],
 };
 
@@ -180,7 +181,8 @@ const TABLES: &str = concat!(
     include_str!("upgrades/10_to_11.sql"),
     to_version_12!(),
     include_str!("upgrades/12_to_13.sql"),
-    include_str!("upgrades/13_to_14.sql")
+    include_str!("upgrades/13_to_14.sql"),
+    include_str!("upgrades/14_to_15.sql")
 );
 
 /// The tables in memory, with those of the database handle.

@@ -115,7 +115,8 @@ const SLEEP: &str = concat!(
     "UPDATE esker_jobs SET state = ",
     crate::state::state!(Pending),
     ", attempts = attempts - 1, sleeps_on = ?1 ->> 'sleeps_on', claim_expires_at = NULL, \
-     claimed_at = NULL, token = NULL, worker = NULL, run_at = max(?1 ->> 'now', ifnull((SELECT min(deadline) FROM ",
+     claimed_at = NULL, token = NULL, worker = NULL, crash = NULL, \
+     run_at = max(?1 ->> 'now', ifnull((SELECT min(deadline) FROM ",
     awaited_steps!(),
     "), ?1 ->> 'now')) WHERE id = ?1 ->> 'job'"
 );
@@ -276,7 +277,7 @@ pub(crate) fn reset(conn: &Connection, job: i64, reset: &StepReset) -> rusqlite:
         .into_iter()
         .zip([&reset.forget, &reset.forget, &reset.reopen])
     {
-        let mut statement = conn.prepare(sql)?;
+        let mut statement = conn.prepare_cached(sql)?;
         for name in names {
             statement.execute(params![job, name])?;
         }

@@ -58,6 +58,10 @@ fn select(table: Table) -> &'static str {
         Table::Reports => {
             "SELECT {columns} FROM esker_job_reports WHERE job_id > :first AND {in_queue} ORDER BY job_id"
         }
+        Table::Crashes => {
+            "SELECT {columns} FROM esker_jobs WHERE id > :first AND +queue_id = {queue} AND crash IS NOT NULL \
+             ORDER BY id"
+        }
         Table::Stream => "SELECT last_offset FROM esker_streams WHERE name = :object",
         Table::Events => {
             "SELECT stream_and_offset & {mask}, created_at, key, payload, job_id FROM esker_stream_events \
@@ -111,6 +115,7 @@ fn inserts(table: Table) -> &'static [&'static str] {
         Table::Steps => &["INSERT INTO esker_job_steps ({columns}) VALUES ({:columns})"],
         Table::Children => &["INSERT INTO esker_job_children ({columns}) VALUES ({:columns})"],
         Table::Reports => &["INSERT INTO esker_job_reports VALUES (:job_id, random(), :progress)"],
+        Table::Crashes => &["UPDATE esker_jobs SET crash = :crash WHERE id = :id"],
         Table::Stream => &[
             "INSERT INTO esker_streams (name, last_offset) VALUES (:object, :last_offset) \
             ON CONFLICT DO UPDATE SET last_offset = excluded.last_offset",

@@ -1,8 +1,10 @@
 //! What workers do besides their jobs: they delete what a queue no longer keeps, and note their activity (CQ-17).
 
+use std::collections::BTreeSet;
+
 use esker_coord_api::{
     Name, NextTime,
-    internal::{ACTIVITY_MINUTES, Activity, MAX_PRUNED, next_pruning},
+    internal::{ACTIVITY_MINUTES, Activity, ActivityByQueue, MAX_PRUNED, next_pruning},
 };
 use rusqlite::{Connection, params};
 
@@ -28,8 +30,12 @@ const DELETE_CHANGE: &str = "DELETE FROM esker_stream_events WHERE stream_and_of
 const ADD_ACTIVITY: &str = "INSERT INTO esker_queue_activity SELECT id, ?2 % ?3, ?2, ?4, ?5, ?6 FROM esker_queues WHERE name = ?1 \
      ON CONFLICT DO UPDATE SET minute = ?2, done = iif(minute = ?2, done, 0) + ?4, failed = iif(minute = ?2, failed, 0) + ?5, \
      longest_wait_s = max(iif(minute = ?2, longest_wait_s, 0), ?6)";
-const ACTIVITY: &str = "SELECT ?2 - minute, done, failed, longest_wait_s FROM esker_queue_activity \
-     WHERE queue_id = ?1 AND minute <= ?2 AND minute > ?2 - ?3 ORDER BY minute";
+/// Looks up each minute by its slot, so that an hour does not cost as much as a day.
+const RECENT_ACTIVITY: &str = "WITH RECURSIVE minutes (ago) AS \
+     (SELECT 0 UNION ALL SELECT ago + 1 FROM minutes WHERE ago + 1 < ?1) \
+     SELECT q.name, ago, a.done, a.failed, a.longest_wait_s FROM esker_queues q CROSS JOIN minutes \
+     CROSS JOIN esker_queue_activity a ON a.queue_id = q.id AND a.slot = (?2 - ago) % ?3 \
+     WHERE q.name BETWEEN ?4 AND ?5 AND a.minute = ?2 - ago ORDER BY a.minute";
 
 /// Up to `most` keys of each kind that the queue no longer keeps, with the statement that deletes one.
 fn find_old(
@@ -120,11 +126,31 @@ pub(crate) fn add_activity(
     Ok(())
 }
 
-pub(crate) fn activity(conn: &Connection, queue: &Name, now: i64) -> Result<Vec<(i64, Activity)>, Error> {
-    let mut find = conn.prepare_cached(ACTIVITY)?;
-    let minutes = find.query_map(
-        (find_queue(conn, queue)?, now.div_euclid(60), ACTIVITY_MINUTES),
-        |row| Ok((row.get(0)?, Activity::new(row.get(1)?, row.get(2)?, row.get(3)?))),
-    )?;
-    Ok(minutes.collect::<Result<_, _>>()?)
+pub(crate) fn recent_activity(
+    conn: &Connection,
+    queues: &[Name],
+    minutes: i64,
+    now: i64,
+) -> Result<ActivityByQueue, Error> {
+    // Callers ask for one queue or for all, so the range of their names has few others.
+    let wanted: BTreeSet<&str> = queues.iter().map(Name::as_str).collect();
+    let mut statement = conn.prepare_cached(RECENT_ACTIVITY)?;
+    let mut rows = statement.query((
+        minutes,
+        now.div_euclid(60),
+        ACTIVITY_MINUTES,
+        wanted.first(),
+        wanted.last(),
+    ))?;
+
+    let mut found = ActivityByQueue::new();
+    while let Some(row) = rows.next()? {
+        let activity = Activity::new(row.get(2)?, row.get(3)?, row.get(4)?);
+        found
+            .entry(row.get(0)?)
+            .or_default()
+            .push((row.get(1)?, activity));
+    }
+    found.retain(|queue, _| wanted.contains(queue.as_str()));
+    Ok(found)
 }

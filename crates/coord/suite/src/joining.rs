@@ -10,8 +10,8 @@ use esker_coord_api::{
     QueueSettings, ReadFrom, Result, SavedOffset, SettingsChange, Step, StepCall, StepReply, Store,
     StreamEvent, WakeReceiver,
     internal::{
-        Activity, Exchange, ExchangeReply, FoundJobs, FullJob, JobDetails, JobExtras, JobList, JobScan,
-        Owners, QueuePoll, SettingsEdit, StepReset,
+        Activity, ActivityByQueue, ClaimEnd, Crash, Exchange, ExchangeReply, FoundJobs, FullJob, JobDetails,
+        JobExtras, JobList, JobScan, Owners, QueuePoll, SettingsEdit, StepReset,
     },
 };
 use tokio::sync::{Mutex, RwLock, Semaphore};
@@ -274,6 +274,8 @@ impl<E: Engine> Engine for Joining<E> {
         fire_schedules(lock: Name, fence: i64) -> Firing;
         inspect() -> Inspection;
         claim_marked(queue: Name, worker: LocalName, token: i64, n: usize) -> (Vec<Claimed>, bool);
+        end_claim(queue: Name, claim: Claim, end: ClaimEnd, crash: Option<Crash>) -> bool;
+        count_attempts_per_step(queue: Name, claim: Claim) -> ();
         exchange(exchange: Exchange) -> ExchangeReply;
         poll_queues(queues: Vec<Name>) -> Vec<QueuePoll>;
         next_work(queue: Name) -> Option<NextTime>;
@@ -293,7 +295,7 @@ impl<E: Engine> Engine for Joining<E> {
         cancel_with_children(queue: Name, id: i64) -> u64;
         prune(queue: Name) -> NextTime;
         add_activity(queue: Name, activity: Activity) -> ();
-        activity(queue: Name) -> Vec<(i64, Activity)>;
+        recent_activity(queues: Vec<Name>, minutes: i64) -> ActivityByQueue;
         job_details(queue: Name, id: i64) -> Option<JobDetails>;
         scan_jobs(queue: Name, list: JobList) -> JobScan;
         search_jobs(text: String, is_thorough: bool) -> FoundJobs;

@@ -68,6 +68,7 @@ pub mod naming;
 pub mod operating;
 pub mod ordering;
 pub mod queues;
+pub mod recovering;
 pub mod repairing;
 pub mod reviving;
 pub mod schedules;
@@ -315,6 +316,15 @@ macro_rules! all_rules {
                 cd_04_a_paused_schedule_fires_nothing_and_resumes_without_catching_up,
                 ci_03_jobs_are_listed_by_phase_in_pages,
             ],
+            recovering: [
+                cj_21_a_crash_is_stored_until_the_next_claim_ends,
+                cj_21_only_a_last_attempt_after_a_crash_of_the_worker_is_a_suspect,
+                cx_15_a_crash_is_among_the_rows_of_its_queue,
+                cp_11_a_valid_claim_can_begin_to_count_attempts_per_step,
+                cp_15_a_redrive_notes_each_fatal_error_once,
+                cp_15_a_redrive_from_a_step_notes_only_the_errors_that_stay,
+                cp_15_a_step_that_only_looks_like_a_fatal_error_gets_no_note,
+            ],
             reviving: [
                 cj_12_a_job_that_is_over_keeps_no_other_out,
                 cj_12_a_job_that_is_given_back_unstarted_has_its_key_again,
@@ -388,6 +398,7 @@ macro_rules! all_rules {
                 cq_17_each_retention_counts_from_the_end_of_a_job,
                 cq_17_a_running_worker_trims_the_journal_and_an_outcome_outlasts_that,
                 ci_04_workers_note_their_activity_for_a_day,
+                ci_17_one_call_reads_the_recent_activity_of_several_queues,
                 ci_06_each_job_that_waits_has_its_reasons,
                 ci_01_a_job_that_has_its_answer_counts_as_ready_without_a_worker,
                 ci_04_a_search_finds_live_dead_and_done_jobs,

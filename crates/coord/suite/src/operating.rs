@@ -1,8 +1,8 @@
 //! CI-12 and CJ-26: what operators see of workers, and of the progress of jobs.
 
 use esker_coord_api::{
-    Attempt, CancellationToken, SettingsChange, WorkOptions,
-    internal::{Remote, WORKER_TTL_S, is_unserved, live_workers},
+    Attempt, CancellationToken, Payload, SettingsChange, WorkOptions,
+    internal::{WORKER_TTL_S, is_unserved, live_workers, store_result},
 };
 
 use crate::{
@@ -28,6 +28,7 @@ pub async fn ci_12_a_worker_is_listed_while_it_runs(world: World) {
             live = live_workers(world.store()).await.unwrap();
         }
         assert_eq!(live.len(), 2);
+        assert!(live[0].host.as_ref().is_some_and(|host| !host.is_empty()));
         assert_eq!(
             (live[0].name.as_str(), live[0].slots, live[0].started_at),
             ("twin", 3, NOW)
@@ -83,7 +84,7 @@ pub async fn cj_26_the_latest_report_stays_with_its_job(world: World) {
         assert_eq!(progress(id).await.unwrap(), "[2]");
 
         assert!(jobs.redrive(id).await.unwrap());
-        let handler = async |job: &Attempt| Remote::new(job).report_result("4").await;
+        let handler = async |job: &Attempt| store_result(job, Ok(Payload::new("4").decode()?)).await;
         assert_eq!(jobs.work_ready(handler).await.unwrap().acked, 1);
         assert_eq!(progress(id).await.unwrap(), "[2]");
         let history = jobs.history(id).await.unwrap();

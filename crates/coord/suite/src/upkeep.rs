@@ -233,6 +233,31 @@ pub async fn ci_04_workers_note_their_activity_for_a_day(world: World) {
     );
 }
 
+pub async fn ci_17_one_call_reads_the_recent_activity_of_several_queues(world: World) {
+    let activity = |done| Activity::new(done, 1, 2);
+    for (queue, done, seconds) in [
+        ("a", 1, 60),
+        ("a", 2, 59 * 60),
+        ("a", 3, 0),
+        ("b", 4, 0),
+        ("c", 5, 0),
+    ] {
+        world.queue(queue).enqueue("x").await.unwrap();
+        world
+            .inner()
+            .add_activity(name(queue), activity(done))
+            .await
+            .unwrap();
+        world.advance(seconds).await;
+    }
+
+    let queues = vec![name("a"), name("b"), name("idle")];
+    let found = world.inner().recent_activity(queues, 60).await.unwrap();
+    assert_eq!(found.len(), 2);
+    assert_eq!(found["a"], [(59, activity(2)), (0, activity(3))]);
+    assert_eq!(found["b"], [(0, activity(4))]);
+}
+
 /// The kinds of the reasons why a job waits, each followed by the jobs that it names.
 async fn why(world: &World, jobs: &Queue, id: i64) -> String {
     let details = world

@@ -246,6 +246,15 @@ impl WakeReceiver {
     }
 }
 
+/// Yields the same wakes as [`recv`](WakeReceiver::recv), and ends with their source (CW-09).
+impl futures_util::Stream for WakeReceiver {
+    type Item = Wake;
+
+    fn poll_next(self: std::pin::Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Wake>> {
+        self.get_mut().poll(cx)
+    }
+}
+
 impl Drop for WakeReceiver {
     fn drop(&mut self) {
         let mut hub = lock(&self.hub.0);

@@ -5,8 +5,8 @@ use std::{
     ops::Deref,
     pin::{Pin, pin},
     sync::{
-        Arc, Mutex, OnceLock, PoisonError,
-        atomic::{AtomicBool, Ordering::Relaxed},
+        Arc, Mutex, OnceLock, PoisonError, Weak,
+        atomic::{AtomicBool, AtomicU64, Ordering::Relaxed},
     },
     time::{Duration, Instant},
 };
@@ -18,11 +18,17 @@ use tokio::sync::Notify;
 use tokio_util::sync::CancellationToken;
 
 use super::{
+    dispatcher::ServedQueue,
+    executors::ExecutorSlot,
     remote::FailureObserver,
     replay::Replay,
     sequencer::{Driver, Sequencer},
+    spawned::HandlerTask,
 };
-use crate::{Effects, Error, Job, JobError, JobHandle, Name, Result, StepAction, StepCall};
+use crate::{
+    Effects, Error, Job, JobError, JobHandle, Name, QueueSettings, Result, StepAction, StepCall,
+    claim_end::Crash,
+};
 
 /// The timeout for a call that may be blocked by the handler's own open transaction.
 const OWN_LOCK_WAIT: Duration = Duration::from_secs(10);
@@ -55,6 +61,18 @@ pub struct Attempt {
     changed: Notify,
     pub(super) has_timed_out: AtomicBool,
     pub(super) observer: OnceLock<Arc<dyn FailureObserver>>,
+    this: Weak<Self>,
+    /// The job's queue, if a dispatcher has claimed it.
+    served_queue: Option<Arc<ServedQueue>>,
+    /// The handler's slot. A job that gets an extra process has none.
+    pub(super) slot: OnceLock<Weak<ExecutorSlot>>,
+    /// The crash because of which this attempt is isolated (CJ-21).
+    pub(super) previous_crash: OnceLock<Crash>,
+    /// True if that has succeeded, so that another crash would be this job's own.
+    pub(super) runs_alone: AtomicBool,
+    pub(super) aborted_task: Mutex<Option<HandlerTask>>,
+    /// The number of steps, waits and the like that the handler has asked for.
+    pub(super) calls: AtomicU64,
 }
 
 /// The reason to end a handler whose claim is valid.
@@ -64,8 +82,12 @@ pub(super) enum Interruption {
 }
 
 impl Attempt {
-    pub(crate) fn new(handle: JobHandle, stopping: CancellationToken) -> Self {
-        Self {
+    pub(super) fn new(
+        handle: JobHandle,
+        stopping: CancellationToken,
+        served_queue: Option<Arc<ServedQueue>>,
+    ) -> Arc<Self> {
+        Arc::new_cyclic(|this| Self {
             handle,
             cancellation: OnceLock::new(),
             in_transaction: AtomicBool::new(false),
@@ -81,7 +103,21 @@ impl Attempt {
             changed: Notify::new(),
             has_timed_out: AtomicBool::new(false),
             observer: OnceLock::new(),
-        }
+            this: this.clone(),
+            served_queue,
+            slot: OnceLock::new(),
+            previous_crash: OnceLock::new(),
+            runs_alone: AtomicBool::new(false),
+            aborted_task: Mutex::default(),
+            calls: AtomicU64::new(0),
+        })
+    }
+
+    /// Returns a reference that another task can own.
+    pub(super) fn shared(&self) -> Arc<Self> {
+        self.this
+            .upgrade()
+            .expect("an attempt exists only inside its `Arc`")
     }
 
     /// Ends the handler after this time from now, and retries the job with the error `timed out` (CJ-19). A later call replaces the
@@ -222,6 +258,39 @@ impl Attempt {
             );
             backoff.wait().await;
         }
+    }
+
+    /// Returns the current settings of the job's queue. Its dispatcher usually knows them.
+    pub(super) async fn queue_settings(&self) -> Result<QueueSettings> {
+        if let Some(settings) = self
+            .served_queue
+            .as_ref()
+            .and_then(|queue| queue.current_settings())
+        {
+            return Ok(settings);
+        }
+        let controls = Box::pin(self.retrying(|| self.handle.engine.controls())).await?;
+        Ok(controls.of_queue(self.queue.as_str()))
+    }
+
+    /// Returns the number of this attempt, which a saved step may have reset (CP-11).
+    pub(super) async fn counted_attempts(&self) -> i64 {
+        if self.attempts == 1 || !self.replay().has_progressed {
+            return self.attempts;
+        }
+        let stored = self.handle.engine.get_job(self.handle.queue(), self.id).await;
+        stored.ok().flatten().map_or(self.attempts, |job| job.attempts)
+    }
+
+    /// Lets each further step give the job its attempts back (CP-11).
+    pub(super) async fn count_attempts_per_step(&self) -> Result<()> {
+        let handle = &self.handle;
+        let write = || {
+            handle
+                .engine
+                .count_attempts_per_step(handle.queue(), handle.claim.clone())
+        };
+        Box::pin(self.retrying(write)).await
     }
 
     /// After the claim has ended, returns whether the handler's own transaction may have ended it.

@@ -24,7 +24,7 @@ impl Attempt {
         queue: &Queue,
         jobs: impl IntoIterator<Item = impl Into<NewJob>>,
     ) -> Result<(), JobError> {
-        let (call, name) = (self.sequencer.enter(), step_name(name)?);
+        let (call, name) = self.begin_call(name)?;
         let (reserved, jobs) = (self.reserve(&name)?, checked(queue, jobs)?);
         let body = async {
             match self.find(&call, &name).await? {
@@ -63,7 +63,7 @@ impl Attempt {
         queue: &Queue,
         jobs: impl IntoIterator<Item = impl Into<NewJob>>,
     ) -> Result<(), JobError> {
-        let (call, name) = (self.sequencer.enter(), step_name(name)?);
+        let (call, name) = self.begin_call(name)?;
         let jobs = checked(queue, jobs)?;
         let mut hash = DefaultHasher::new();
         for job in &jobs {
@@ -123,7 +123,7 @@ impl Attempt {
     ///
     /// The counts are saved. If a dead child is redriven before this job has begun another step, its next run joins again.
     pub async fn join(&self, name: &str) -> Result<Joined, JobError> {
-        let (call, name) = (self.sequencer.enter(), step_name(name)?);
+        let (call, name) = self.begin_call(name)?;
         let body = async {
             let found = self
                 .find(&call, &name)

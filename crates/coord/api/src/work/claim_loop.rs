@@ -4,6 +4,7 @@ use std::{
     future::poll_fn,
     mem::{replace, take},
     pin::pin,
+    sync::Arc,
     task::{Context, Poll},
     time::{Duration, Instant},
 };
@@ -15,7 +16,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::{
     alarms::{self, Alarm, Alarms},
-    dispatcher::{ClaimedJob, Dispatcher, ServedQueue},
+    dispatcher::{Assignment, ClaimedJob, Dispatcher},
     isolation::{self, Permits},
     slots::Slots,
     turns::{Readiness, Turn, Turns},
@@ -84,7 +85,7 @@ async fn prepare(dispatcher: &Dispatcher) -> Result<Alarms> {
         .map(|queue| channels::queue(&queue.name))
         .collect();
     let wakes = alarms::listen(&*dispatcher.engine, channels).await?;
-    if dispatcher.queues.iter().any(ServedQueue::may_prefetch) {
+    if dispatcher.queues.iter().any(|queue| queue.may_prefetch()) {
         upkeep::read_settings(dispatcher).await?;
     }
     Ok(Alarms::new(dispatcher.engine.clone(), wakes))
@@ -216,8 +217,7 @@ impl ClaimLoop<'_> {
 
     /// The number of jobs that may be claimed from a queue.
     fn room(&self, queue: usize) -> usize {
-        let most = self.dispatcher.options.concurrency + self.dispatcher.queues[queue].prefetch();
-        self.slots.room(most)
+        self.slots.room(self.dispatcher.queues[queue].prefetch())
     }
 
     async fn poll_queues(&mut self) -> Result<()> {
@@ -297,7 +297,7 @@ impl ClaimLoop<'_> {
             engine,
             queues,
             worker,
-            over,
+            grace_expired,
             ..
         } = self.dispatcher;
         let mut exchange = Exchange {
@@ -322,7 +322,7 @@ impl ClaimLoop<'_> {
         }
         let asked = Instant::now();
         // The stop does not interrupt a claim. Otherwise jobs could be claimed that nobody works on.
-        let Some(reply) = over.run_until_cancelled(engine.exchange(exchange)).await else {
+        let Some(reply) = grace_expired.run_until_cancelled(engine.exchange(exchange)).await else {
             return Ok(None);
         };
         let reply = reply.inspect_err(|error| self.slots.fail_acks(error))?;
@@ -332,6 +332,8 @@ impl ClaimLoop<'_> {
             self.turns.resize(turns[0].count, reply.claims[0].jobs.len());
         }
         self.note_claims(turns, &reply.claims);
+
+        let first_renewals = Arc::default();
         let mut suspect = None;
         let mut jobs = Vec::new();
         for ((turn, reply), (taken, settings)) in turns.iter().zip(reply.claims).zip(receivers) {
@@ -339,20 +341,24 @@ impl ClaimLoop<'_> {
                 let is_last = claimed.job.attempts >= claimed.job.options.max_attempts;
                 jobs.push(ClaimedJob {
                     handle: JobHandle::new(engine.clone(), claimed, worker.clone(), asked),
-                    slot: self.slots.occupy(turn.queue),
                     last_attempt: permits
                         .as_mut()
                         .filter(|_| is_last)
                         .and_then(|permits| permits.split(1)),
-                    taken: taken.clone(),
-                    settings: settings.clone(),
-                    alone: None,
+                    assignment: Assignment {
+                        queue: Arc::clone(&queues[turn.queue]),
+                        slot: self.slots.occupy(turn.queue),
+                        first_renewals: Arc::clone(&first_renewals),
+                        taken: taken.clone(),
+                        settings: settings.clone(),
+                        alone: None,
+                    },
                 });
             }
             if let Some(job) = reply.risky.filter(|job| job.is_suspect && suspect.is_none()) {
                 let start = CancellationToken::new();
                 if let Some(claimed) = jobs.last_mut().filter(|_| job.is_claimed) {
-                    claimed.alone = Some(start.clone());
+                    claimed.assignment.alone = Some(start.clone());
                     // A suspect that has yet to wait for all permits must not hold one of them.
                     claimed
                         .last_attempt

@@ -1,6 +1,14 @@
-//! The dispatcher, which runs the jobs of any number of queues in shared slots (CQ-18). Every worker is one.
+//! The dispatcher, which runs the jobs of any number of queues in shared slots (CQ-18). Every worker is one,
+//! in any language: it alone owns the slots, the isolation after crashes, and the queues' current settings.
 
-use std::{future::pending, pin::pin, sync::Arc};
+use std::{
+    future::pending,
+    pin::pin,
+    sync::{
+        Arc,
+        atomic::{AtomicU64, Ordering::SeqCst},
+    },
+};
 
 use esker_db_api::sleep;
 use futures_util::{
@@ -9,19 +17,21 @@ use futures_util::{
     select_biased,
     stream::{self, FuturesUnordered},
 };
-use tokio::sync::{Semaphore, mpsc, watch};
+use tokio::sync::{mpsc, watch};
 use tokio_util::sync::CancellationToken;
 
 use super::{
     Attempt, JobError, WorkOptions, WorkReport, check_prefetch, claim_loop,
-    isolation::Permits,
+    executors::Executors,
+    isolation::{DispatcherGroup, Permits},
     presence::Presence,
-    run::{Ending, Pace, run},
+    run::{Ending, RunContext, run},
     slots::{Slot, Slots},
     upkeep::{self, Upkeep},
 };
 use crate::{
-    BoxFuture, Engine, Error, JobHandle, LocalName, Name, Queue, QueueSettings, Result, lease::FirstRenewals,
+    BoxFuture, Engine, Error, JobHandle, LocalName, Name, Queue, QueueSettings, Result, claim_end::Crash,
+    lease::FirstRenewals,
 };
 
 /// A queue of a dispatcher.
@@ -32,9 +42,17 @@ pub(super) struct ServedQueue {
     pub(super) taken: watch::Sender<()>,
     /// `None` until they are read.
     pub(super) settings: watch::Sender<Option<QueueSettings>>,
+    /// The number of wakes that may have announced newer settings than those.
+    pub(super) unread_changes: AtomicU64,
 }
 
 impl ServedQueue {
+    /// Returns the queue's settings, unless they are about to be read again.
+    pub(super) fn current_settings(&self) -> Option<QueueSettings> {
+        let is_current = self.unread_changes.load(SeqCst) == 0;
+        self.settings.borrow().filter(|_| is_current)
+    }
+
     pub(super) fn may_prefetch(&self) -> bool {
         self.prefetch > 0
     }
@@ -50,50 +68,115 @@ impl ServedQueue {
     }
 }
 
-/// A claimed job. Its receivers are older than the claim.
+/// The place in which a dispatcher's handlers run.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub enum Placement {
+    /// Inside the dispatcher's own future.
+    #[default]
+    Inline,
+    /// In a tokio task for each job.
+    Tasks,
+    /// In the process that has started the worker. The worker ends with it.
+    ParentProcess,
+    /// In supervised processes that run several jobs at a time.
+    SharedProcesses,
+    /// In supervised processes that run one job at a time.
+    SingleJobProcesses,
+}
+
+impl Placement {
+    /// Returns how much is lost if a handler kills its process.
+    pub(super) fn crash_extent(self) -> Crash {
+        match self {
+            Self::Inline | Self::Tasks | Self::ParentProcess => Crash::Worker,
+            Self::SharedProcesses | Self::SingleJobProcesses => Crash::Process,
+        }
+    }
+}
+
+/// The way in which a dispatcher runs its handlers. By default, they run inside its own future.
+#[derive(Default)]
+pub struct Execution {
+    pub(super) placement: Placement,
+    pub(super) slots: Slots,
+    pub(super) group: Arc<DispatcherGroup>,
+    /// Cancelling this ends the grace period early.
+    pub(super) grace_expired: CancellationToken,
+}
+
+impl Execution {
+    /// Runs handlers in other processes, which the caller adds to the [`executors`](Self::executors).
+    pub fn in_processes(placement: Placement, group: Arc<DispatcherGroup>) -> Self {
+        Self {
+            placement,
+            group,
+            ..Self::default()
+        }
+    }
+
+    /// Returns the dispatcher's executors.
+    pub fn executors(&self) -> Arc<Executors> {
+        Arc::clone(&self.slots.executors)
+    }
+}
+
+/// A job on its way from the claim loop to its handler.
 pub(super) struct ClaimedJob {
     pub(super) handle: JobHandle,
-    pub(super) slot: Slot,
     pub(super) last_attempt: Option<Permits>,
+    pub(super) assignment: Assignment,
+}
+
+/// The ties between a claimed job and its dispatcher. The receivers are older than the claim.
+pub(super) struct Assignment {
+    pub(super) queue: Arc<ServedQueue>,
+    pub(super) slot: Slot,
+    /// The timers that the job shares with those that were claimed together with it.
+    pub(super) first_renewals: Arc<FirstRenewals>,
+    /// Changes when the job may have been cancelled, so that its claim is checked at once.
     pub(super) taken: watch::Receiver<()>,
-    /// See [`Pace::settings`].
+    /// For a job that may be prefetched: changes with the queue's settings.
     pub(super) settings: Option<watch::Receiver<Option<QueueSettings>>>,
-    /// See [`Pace::alone`].
+    /// For a suspect: cancelled when the dispatcher's other jobs have ended (CJ-21).
     pub(super) alone: Option<CancellationToken>,
 }
 
 /// The state that a dispatcher's claim loop, handlers and upkeep share.
 pub(super) struct Dispatcher {
     pub(super) engine: Arc<dyn Engine>,
-    pub(super) queues: Vec<ServedQueue>,
+    pub(super) queues: Vec<Arc<ServedQueue>>,
     pub(super) options: WorkOptions,
     pub(super) worker: LocalName,
-    /// False if the handlers cannot kill this process (CJ-21).
+    /// False if last attempts never run alone (CJ-21).
     pub(super) isolates: bool,
     /// Cancelled at the stop: nothing more is claimed.
     pub(super) stopping: CancellationToken,
     /// Cancelled after the grace period: handlers are dropped.
-    pub(super) over: CancellationToken,
+    pub(super) grace_expired: CancellationToken,
     pub(super) upkeep: Upkeep,
     presence: Presence,
-    /// One permit for each handler that may run.
-    handlers: Semaphore,
+    pub(super) placement: Placement,
+    pub(super) executors: Arc<Executors>,
+    pub(super) group: Arc<DispatcherGroup>,
 }
 
 /// Works on queues of one store until the stop. Each queue comes with its [prefetch](WorkOptions::prefetch).
 pub async fn dispatch(
     queues: Vec<(Queue, usize)>,
     options: WorkOptions,
-    slots: Slots,
+    execution: Execution,
     handler: impl AsyncFn(&Attempt) -> Result<(), JobError>,
     stop: CancellationToken,
 ) -> Result<WorkReport> {
-    let dispatcher = Dispatcher::new(queues, options, &stop)?;
+    let dispatcher = Dispatcher::new(queues, options, &execution, &stop)?;
+    let _this_process = matches!(execution.placement, Placement::Inline | Placement::Tasks)
+        .then(|| dispatcher.executors.add(dispatcher.options.concurrency));
+
     let (sender, claimed) = mpsc::unbounded_channel();
     // Handlers are polled first, so that all jobs that have finished share the next claim's commit.
     let work = join(
         dispatcher.run_jobs(&handler, claimed),
-        claim_loop::run(&dispatcher, slots, sender),
+        claim_loop::run(&dispatcher, execution.slots, sender),
     );
     let Either::Right(((report, claiming), _)) = select(dispatcher.background(), pin!(work)).await else {
         unreachable!("the background work never ends")
@@ -103,32 +186,40 @@ pub async fn dispatch(
 }
 
 impl Dispatcher {
-    fn new(queues: Vec<(Queue, usize)>, options: WorkOptions, stop: &CancellationToken) -> Result<Self> {
+    fn new(
+        queues: Vec<(Queue, usize)>,
+        options: WorkOptions,
+        execution: &Execution,
+        stop: &CancellationToken,
+    ) -> Result<Self> {
         options.check()?;
         let (first, _) = queues
             .first()
             .ok_or_else(|| Error::option("queues", "a worker needs at least one"))?;
         let engine = first.engine.clone();
         let isolates = first.isolates;
-        let mut served: Vec<ServedQueue> = Vec::new();
+        let mut served: Vec<Arc<ServedQueue>> = Vec::new();
         for (queue, prefetch) in queues {
             check_prefetch(prefetch)?;
             if served.iter().all(|other| other.name != queue.name) {
-                served.push(ServedQueue {
+                served.push(Arc::new(ServedQueue {
                     name: queue.name,
                     prefetch,
                     taken: watch::Sender::new(()),
                     settings: watch::Sender::new(None),
-                });
+                    unread_changes: AtomicU64::new(0),
+                }));
             }
         }
         let names = served.iter().map(|queue| queue.name.clone()).collect();
         Ok(Self {
             presence: Presence::new(engine.clone(), &options.worker, names, options.concurrency),
             worker: LocalName::new(&options.worker)?,
-            handlers: Semaphore::new(options.concurrency),
+            placement: execution.placement,
+            executors: execution.executors(),
+            group: Arc::clone(&execution.group),
             stopping: stop.child_token(),
-            over: CancellationToken::new(),
+            grace_expired: execution.grace_expired.clone(),
             upkeep: Upkeep::default(),
             queues: served,
             engine,
@@ -142,7 +233,7 @@ impl Dispatcher {
         let grace = async {
             self.stopping.cancelled().await;
             sleep(self.options.grace).await;
-            self.over.cancel();
+            self.grace_expired.cancel();
             pending::<()>().await;
         };
         let all = join3(upkeep::run(self), self.presence.keep(), grace).map(drop);
@@ -168,9 +259,8 @@ impl Dispatcher {
         loop {
             select_biased! {
                 jobs = claimed.select_next_some() => {
-                    let first_renewals = Arc::<FirstRenewals>::default();
                     for job in jobs {
-                        running.push(self.run_job(job, first_renewals.clone(), handler));
+                        running.push(self.run_job(job, handler));
                     }
                 }
                 ending = running.select_next_some() => report.count(ending),
@@ -182,34 +272,26 @@ impl Dispatcher {
     async fn run_job(
         &self,
         job: ClaimedJob,
-        first_renewals: Arc<FirstRenewals>,
         handler: &impl AsyncFn(&Attempt) -> Result<(), JobError>,
     ) -> Ending {
-        let pace = Pace {
-            heartbeats: self.options.heartbeats,
-            handlers: &self.handlers,
+        let context = RunContext {
+            options: &self.options,
             stopping: &self.stopping,
-            over: &self.over,
-            grace: self.options.grace,
-            alone: job.alone.as_ref(),
-            slot: Some(&job.slot),
-            first_renewals: Some(&first_renewals),
-            settings: job.settings.as_ref(),
+            grace_expired: &self.grace_expired,
+            dispatched: Some((self, &job.assignment)),
         };
         let id = job.handle.job().id;
         let queue = job.handle.queue();
         let waited_s = upkeep::waited(job.handle.job());
-        let ending = run(job.handle, Some(job.taken), handler, pace)
-            .await
-            .unwrap_or_else(|error| {
-                tracing::error!(
-                    queue = queue.as_str(),
-                    job = id,
-                    error = error.report(),
-                    "could not store the result of a job; it can be claimed again after its deadline"
-                );
-                Ending::Lost
-            });
+        let ending = run(job.handle, handler, context).await.unwrap_or_else(|error| {
+            tracing::error!(
+                queue = queue.as_str(),
+                job = id,
+                error = error.report(),
+                "could not store the result of a job; it can be claimed again after its deadline"
+            );
+            Ending::Lost
+        });
         drop(job.last_attempt);
         self.upkeep.count(queue, ending, waited_s);
         ending

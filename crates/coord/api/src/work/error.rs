@@ -1,34 +1,44 @@
 //! The error of a handler, which decides about its job.
 
-use std::{error::Error as StdError, fmt::Display};
+use std::{
+    error::Error as StdError,
+    fmt::{self, Display},
+    iter::successors,
+};
 
+use super::worker::SavedError;
 use crate::{Error, Name, error::with_sources};
 
 /// An error from a handler. It says why the job was not done, and what happens to the job next.
 ///
-/// `?` converts any error into one that retries the job with the default back-off (CQ-04). The exception is a
-/// payload that cannot be decoded: that job becomes dead, because a retry would fail too (CQ-10).
+/// `?` converts any error into one that retries the job with the default back-off (CQ-04). The exceptions are a
+/// payload that cannot be decoded (CQ-10) and a [`StepError`](crate::StepError): that job becomes dead, because a
+/// retry would fail too.
 #[derive(Debug)]
 pub struct JobError {
     pub(super) text: Option<String>,
-    pub(super) fate: Fate,
-    /// The step whose value could not be decoded.
-    pub(super) unreadable: Option<Name>,
+    pub(super) action: FailureAction,
+    /// The step that has failed, or whose value could not be decoded.
+    pub(super) step: Option<Name>,
     /// True while a step returns it that has waited for its turn already.
     pub(super) has_had_turn: bool,
 }
 
 /// The next state of a job that was not done.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Fate {
+pub(super) enum FailureAction {
     /// Pending again after this many seconds, or after the usual back-off.
     Retry(Option<i64>),
+    /// The same after the death of the handler's process, which the store remembers (CJ-21).
+    Crash,
     /// Dead.
     Fail,
     /// Pending at once, without counting the attempt.
     Release,
     /// The same after this many seconds.
     Snooze(i64),
+    /// Pending at once, because a workflow's next replay gets further (CP-15).
+    Replay,
 }
 
 impl JobError {
@@ -41,19 +51,19 @@ impl JobError {
     ///
     /// The message does not include the error's sources. For an [`Error`], pass its [`report`](Error::report).
     pub fn retry(error: impl Display) -> Self {
-        Self::new(error, Fate::Retry(None))
+        Self::new(error, FailureAction::Retry(None))
     }
 
     /// Retries the job after `delay` seconds. For an [`Error`], pass its [`report`](Error::report), which includes
     /// the cause.
     pub fn retry_after(error: impl Display, delay: i64) -> Self {
-        Self::new(error, Fate::Retry(Some(delay)))
+        Self::new(error, FailureAction::Retry(Some(delay)))
     }
 
     /// Fails the job permanently, which makes it dead. For an [`Error`], pass its [`report`](Error::report), which
     /// includes the cause.
     pub fn fail(error: impl Display) -> Self {
-        Self::new(error, Fate::Fail)
+        Self::new(error, FailureAction::Fail)
     }
 
     /// Releases the job back to the queue without counting the attempt.
@@ -61,23 +71,27 @@ impl JobError {
     /// The job can be claimed again immediately, even by the same worker. To wait for something, use
     /// [`snooze`](Self::snooze).
     pub fn release() -> Self {
-        Self::with(None, Fate::Release)
+        Self::with(None, FailureAction::Release)
     }
 
     /// Runs the job again after `delay` seconds, at least one, without counting the attempt (CQ-15).
     pub fn snooze(delay: i64) -> Self {
-        Self::with(None, Fate::Snooze(delay))
+        Self::with(None, FailureAction::Snooze(delay))
     }
 
-    fn new(error: impl Display, fate: Fate) -> Self {
-        Self::with(Some(error.to_string()), fate)
+    pub(super) fn replay() -> Self {
+        Self::with(None, FailureAction::Replay)
     }
 
-    fn with(text: Option<String>, fate: Fate) -> Self {
+    pub(super) fn new(error: impl Display, action: FailureAction) -> Self {
+        Self::with(Some(error.to_string()), action)
+    }
+
+    fn with(text: Option<String>, action: FailureAction) -> Self {
         Self {
             text,
-            fate,
-            unreadable: None,
+            action,
+            step: None,
             has_had_turn: false,
         }
     }
@@ -85,16 +99,18 @@ impl JobError {
     /// The label in `esker_jobs_total` for a run that ends with this error.
     #[doc(hidden)]
     pub fn result(&self, job: &crate::Job) -> &'static str {
-        match self.fate {
-            Fate::Retry(_) if job.attempts < job.options.max_attempts => "retried",
-            Fate::Retry(_) | Fate::Fail => "dead",
-            Fate::Release | Fate::Snooze(_) => "released",
+        match self.action {
+            FailureAction::Retry(_) | FailureAction::Crash if job.attempts < job.options.max_attempts => {
+                "retried"
+            }
+            FailureAction::Retry(_) | FailureAction::Crash | FailureAction::Fail => "dead",
+            FailureAction::Release | FailureAction::Snooze(_) | FailureAction::Replay => "released",
         }
     }
 
     pub(super) fn about(self, step: Name) -> Self {
         Self {
-            unreadable: Some(step),
+            step: Some(step),
             ..self
         }
     }
@@ -107,14 +123,33 @@ impl JobError {
     }
 }
 
+/// `JobError` does not implement `std::error::Error`, because `?` could then not convert every error into it.
+impl Display for JobError {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match (&self.text, self.action) {
+            (Some(text), _) => f.write_str(text),
+            (None, FailureAction::Snooze(delay)) => write!(f, "the job snoozes for {} s", delay.max(1)),
+            (None, _) => f.write_str("the job is released"),
+        }
+    }
+}
+
 impl<E: Into<Box<dyn StdError + Send + Sync>>> From<E> for JobError {
     fn from(error: E) -> Self {
         let error = error.into();
-        let fate = match error.downcast_ref() {
-            Some(Error::Codec(_)) => Fate::Fail,
-            _ => Fate::Retry(None),
+
+        let mut chain = successors(Some(&*error as &(dyn StdError + 'static)), |&error| {
+            error.source()
+        });
+        if let Some(saved) = chain.find_map(|error| error.downcast_ref::<SavedError>()) {
+            return Self::fail(with_sources(&*error)).about(saved.step.clone());
+        }
+
+        let action = match error.downcast_ref() {
+            Some(Error::Codec(_)) => FailureAction::Fail,
+            _ => FailureAction::Retry(None),
         };
-        Self::new(with_sources(&*error), fate)
+        Self::new(with_sources(&*error), action)
     }
 }
 
@@ -131,7 +166,7 @@ mod tests {
     #[test]
     fn cq_07_any_error_retries_the_job_and_keeps_its_causes() {
         let error = JobError::from(Shipping(io::Error::other("no route")));
-        assert_eq!(error.fate, Fate::Retry(None));
+        assert_eq!(error.action, FailureAction::Retry(None));
         assert_eq!(
             error.text.as_deref(),
             Some("the order could not be shipped: no route")
@@ -147,6 +182,6 @@ mod tests {
     #[test]
     fn cq_10_a_payload_that_cannot_be_decoded_is_not_retried() {
         let error = crate::Payload::new("{").decode::<u32>().unwrap_err();
-        assert_eq!(JobError::from(error).fate, Fate::Fail);
+        assert_eq!(JobError::from(error).action, FailureAction::Fail);
     }
 }

@@ -1,6 +1,11 @@
-//! Keeps a job that may kill its process apart from the last attempts of all dispatchers in that process (CJ-21).
+//! Keeps a job that may have caused a crash from using up the last attempts of others (CJ-21).
 //!
-//! Permits are taken before a claim, because a last attempt is lost with its process even if it has not started.
+//! Nobody knows which job has caused a crash, so each job that was running gets its last attempt alone:
+//!
+//! - If the whole worker has died, the job is a *suspect*, and the worker runs nothing beside it. The
+//!   claim loop waits for its own jobs, a [`DispatcherGroup`] for those of the worker's other dispatchers,
+//!   and the permits of this module for the last attempts of other workers in the process.
+//! - If only one of the worker's processes has died, the job gets a process of its own.
 
 use std::{pin::pin, time::Duration};
 
@@ -8,9 +13,13 @@ use esker_db_api::sleep;
 use futures_util::{FutureExt as _, select_biased};
 use tokio::sync::{Semaphore, SemaphorePermit};
 
+/// The most processes that a worker runs for isolated jobs, in addition to its usual ones.
+const MAX_EXTRA_PROCESSES: usize = 2;
+
 const ALL: u32 = 1 << 28;
 
-/// A last attempt takes one permit, and a suspect takes all.
+/// A last attempt takes one permit, and a suspect takes all. They are taken before the claim, because a
+/// last attempt is lost with its process even if it has not started.
 static LAST_ATTEMPTS: Semaphore = Semaphore::const_new(ALL as usize);
 
 pub(super) type Permits = SemaphorePermit<'static>;
@@ -22,8 +31,51 @@ pub(super) fn try_reserve(jobs: usize) -> Option<Permits> {
 
 /// Waits until a suspect may be claimed, but no longer than this.
 pub(super) async fn reserve_all(longest: Duration) -> Option<Permits> {
+    acquire_within(&LAST_ATTEMPTS, ALL, longest).await
+}
+
+/// The dispatchers of one worker. A supervisor has one dispatcher for each kind of process.
+pub struct DispatcherGroup {
+    /// A running job takes one permit, and a suspect takes all.
+    running: Semaphore,
+    extra_processes: Semaphore,
+}
+
+impl Default for DispatcherGroup {
+    fn default() -> Self {
+        Self {
+            running: Semaphore::new(ALL as usize),
+            extra_processes: Semaphore::new(MAX_EXTRA_PROCESSES),
+        }
+    }
+}
+
+impl DispatcherGroup {
+    /// Lets an ordinary job start, unless a suspect runs or waits.
+    pub(super) fn try_enter(&self) -> Option<SemaphorePermit<'_>> {
+        self.running.try_acquire().ok()
+    }
+
+    /// Waits until no suspect runs. A suspect waits until nothing runs.
+    pub(super) async fn enter(&self, is_suspect: bool, longest: Duration) -> Option<SemaphorePermit<'_>> {
+        let permits = if is_suspect { ALL } else { 1 };
+        acquire_within(&self.running, permits, longest).await
+    }
+
+    /// Waits until another process may be started.
+    pub(super) async fn reserve_extra_process(&self) -> Option<SemaphorePermit<'_>> {
+        self.extra_processes.acquire().await.ok()
+    }
+}
+
+/// The wait has a limit, because a running handler may itself wait for the job that wants the permits.
+async fn acquire_within(
+    semaphore: &Semaphore,
+    permits: u32,
+    longest: Duration,
+) -> Option<SemaphorePermit<'_>> {
     select_biased! {
-        permits = pin!(LAST_ATTEMPTS.acquire_many(ALL).fuse()) => permits.ok(),
+        permits = pin!(semaphore.acquire_many(permits).fuse()) => permits.ok(),
         () = pin!(sleep(longest).fuse()) => None,
     }
 }

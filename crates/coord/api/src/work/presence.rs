@@ -29,6 +29,8 @@ const LEAVE_TIMEOUT: Duration = Duration::from_secs(2);
 pub struct LiveWorker {
     /// Its name, which need not be unique.
     pub name: String,
+    /// The name of its machine or container. Workers of earlier releases register none.
+    pub host: Option<String>,
     /// The queues that it serves.
     pub queues: Vec<String>,
     /// The number of jobs that it can run at a time.
@@ -80,6 +82,7 @@ impl Presence {
             id: fastrand::i64(1..),
             worker: LiveWorker {
                 name: worker.to_owned(),
+                host: whoami::hostname().ok(),
                 queues: queues.filter(|queue| is_tracked(queue)).collect(),
                 slots,
                 started_at: 0,

@@ -5,34 +5,15 @@ use std::{
     task::{Context, Waker},
 };
 
-use serde::Serialize;
-
 use super::{
-    Attempt, JobError,
-    sequencer::Call,
-    steps::{lasting, step_name},
+    Attempt, JobError, error::FailureAction, executors::ExecutorSlot, sequencer::Call, steps::step_name,
 };
-use crate::{Name, StepAction, steps::encode};
-
-/// The step in which a done job keeps its result. The SQL of `job_status` has this name too.
-pub const RESULT_STEP: &str = "(result)";
-
-/// A failed run, as it was stored.
-pub struct StoredFailure {
-    /// The job's last error.
-    pub error: String,
-    /// The number of the attempt, which a saved step may have reset (CP-11).
-    pub attempt: i64,
-    /// False if the job is retried.
-    pub is_dead: bool,
-    /// True if its timeout has ended the run.
-    pub has_timed_out: bool,
-}
+use crate::JobFailure;
 
 /// Watches one run, and is dropped after its outcome is stored.
 pub trait FailureObserver: Send + Sync {
     /// Is called if the run has failed.
-    fn on_stored(&self, failure: StoredFailure);
+    fn on_stored(&self, job: &Attempt, failure: JobFailure);
 }
 
 /// Stands for the other process among the calls of a run.
@@ -95,31 +76,20 @@ impl<'a> Remote<'a> {
         attempt.has_timed_out.load(Relaxed)
     }
 
-    /// Saves a step that no call answers, even if the worker is stopping. The run must have read its steps.
-    pub async fn save_note(attempt: &Attempt, name: &str) -> Result<(), JobError> {
-        let save = StepAction::Save(attempt.handle.claim.clone(), encode(&true).map_err(lasting)?);
-        let mut save = attempt.step_call(&step_name(name)?, save);
-        save.order = Some(attempt.replay().next_order());
-        attempt.sequencer.enter().run(attempt.write(save)).await.map(drop)
+    /// Returns the slot that the process must hold until it has ended the run. A dispatched job without
+    /// one must get a new process for itself (CJ-21).
+    pub fn slot(attempt: &Attempt) -> Option<Arc<ExecutorSlot>> {
+        attempt.slot.get()?.upgrade()
     }
 
-    /// True if an earlier run has saved this note.
-    pub fn has_note(attempt: &Attempt, name: &str) -> bool {
-        attempt.replay().get(&Name::trusted(name)).is_some()
-    }
-
-    /// True if the job is a child, and its parent is still stored.
-    pub async fn has_parent(&self) -> Result<bool, JobError> {
-        let handle = &self.attempt.handle;
-        let details = self
-            .attempt
-            .retrying(|| handle.engine.job_details(handle.queue(), self.attempt.id))
-            .await?;
-        Ok(details.is_some_and(|details| details.facts.parent.is_some()))
+    /// The error of a run whose process has died.
+    pub fn crash(text: &str) -> JobError {
+        JobError::new(text, FailureAction::Crash)
     }
 
     /// Notes that the process saves a step in a transaction of its own (CP-02).
     pub fn note_save_in(attempt: &Attempt) {
+        attempt.count_call();
         attempt.has_saved_in.store(true, Relaxed);
     }
 
@@ -129,7 +99,7 @@ impl<'a> Remote<'a> {
         attempt.leave_ack_to_sql();
     }
 
-    /// An error about the value of a step, which a signal may then correct (CP-10).
+    /// An error about a step that has failed, or whose value a signal may then correct (CP-10).
     pub fn about(error: JobError, step: &str) -> JobError {
         step_name(step).map_or_else(|invalid| invalid, |step| error.about(step))
     }
@@ -143,27 +113,5 @@ impl<'a> Remote<'a> {
                 .report(handle.queue(), handle.claim.clone(), progress.to_owned())
         };
         Ok(attempt.retrying(report).await?)
-    }
-
-    /// Gives the job's result, as JSON, to its parent and its journal.
-    pub async fn report_result(&self, result: &str) -> Result<(), JobError> {
-        let handle = &self.attempt.handle;
-        let report = || {
-            handle
-                .engine
-                .report_result(handle.queue(), handle.claim.clone(), result.to_owned())
-        };
-        Ok(self.attempt.retrying(report).await?)
-    }
-
-    /// Saves the job's result, even if the worker is stopping. That of an earlier attempt stays. A job that its own transaction has
-    /// acknowledged takes none.
-    pub async fn save_result(&self, value: &impl Serialize) -> Result<(), JobError> {
-        if self.attempt.in_transaction.load(Relaxed) {
-            return Ok(());
-        }
-        let save = StepAction::Save(self.attempt.handle.claim.clone(), encode(value).map_err(lasting)?);
-        let call = self.attempt.step_call(&Name::trusted(RESULT_STEP), save);
-        self.attempt.act(call).await.map(drop)
     }
 }

@@ -1,9 +1,9 @@
 //! What one run knows about the steps of its job, which it reads once (CP-08).
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, btree_map::Entry};
 
 use super::JobError;
-use crate::{Name, Step, signals::numbered};
+use crate::{Name, Step, signals::numbered_name};
 
 #[derive(Default)]
 pub(super) struct Replay {
@@ -20,6 +20,10 @@ pub(super) struct Replay {
     last_order: i64,
     /// The names that calls of this run have reserved.
     used: BTreeMap<Name, User>,
+    /// For each numbered name, a number up to which all are reserved. It keeps a replay linear.
+    reserved_up_to: BTreeMap<String, u64>,
+    /// The step attempts that this run has begun alone, each with the note that shows its survival (CP-16).
+    pub(super) survival_notes: BTreeMap<String, String>,
 }
 
 /// The call that has reserved a name.
@@ -105,14 +109,17 @@ impl Replay {
         Ok(())
     }
 
-    /// Reserves the first [numbered] name that is free.
+    /// Reserves the first [numbered](numbered_name) name that is free.
     pub(super) fn reserve_next(&mut self, name: &str) -> Name {
-        let free = numbered(name)
-            .map(Name::trusted)
-            .find(|name| !self.used.contains_key(name));
-        let free = free.expect("the numbers do not end");
-        self.used.insert(free.clone(), User::Step);
-        free
+        let number = self.reserved_up_to.entry(name.to_owned()).or_default();
+        loop {
+            *number += 1;
+            let candidate = Name::trusted(numbered_name(name, *number));
+            if let Entry::Vacant(free) = self.used.entry(candidate.clone()) {
+                free.insert(User::Step);
+                return candidate;
+            }
+        }
     }
 
     /// Reserves a name for `spawn_in`, which repeats it when its transaction is retried. `replayed` is the hash of its children, if the
@@ -132,6 +139,14 @@ impl Replay {
 
     pub(super) fn free(&mut self, name: &Name) {
         self.used.remove(name);
+
+        self.reserved_up_to.remove(name.as_str());
+        if let Some((base, number)) = name.as_str().rsplit_once('#')
+            && let Ok(number) = number.parse::<u64>()
+            && let Some(reserved) = self.reserved_up_to.get_mut(base)
+        {
+            *reserved = number.saturating_sub(1).min(*reserved);
+        }
     }
 }
 
@@ -140,4 +155,26 @@ fn clash(name: &Name) -> JobError {
         "two steps have the name {:?}; in a loop, number them",
         name.as_str()
     ))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn cp_09_the_next_name_is_found_without_passing_the_earlier_ones() {
+        let mut replay = Replay::default();
+        replay.reserve(&Name::trusted("m#3")).unwrap();
+        let names = [(); 3].map(|()| replay.reserve_next("m"));
+        assert_eq!(names.each_ref().map(Name::as_str), ["m", "m#2", "m#4"]);
+
+        for name in &names {
+            replay.free(name);
+            assert_eq!(replay.reserve_next("m"), *name);
+        }
+
+        // A search from the start would now find `m`.
+        replay.used.clear();
+        assert_eq!(replay.reserve_next("m").as_str(), "m#5");
+    }
 }

@@ -131,6 +131,11 @@ impl Sequencer {
         self.calls().expected = orders.collect();
     }
 
+    /// Returns `true` if the caller is part of a step's work.
+    pub(super) fn is_inside_call(&self) -> bool {
+        self.calls().current.is_some()
+    }
+
     pub(super) fn expect_hidden_work(&self) {
         self.has_hidden_work.store(true, SeqCst);
     }

@@ -3,7 +3,10 @@
 use std::{
     future::poll_fn,
     pin::pin,
-    sync::atomic::{AtomicBool, Ordering::Relaxed},
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering::Relaxed},
+    },
     task::{Context, Poll},
     time::{Duration, Instant},
 };
@@ -11,6 +14,7 @@ use std::{
 use esker_db_api::sleep;
 use tokio::sync::{mpsc, oneshot};
 
+use super::executors::Executors;
 use crate::{Claim, Error, JobHandle, Name, Result};
 
 /// Up to this number of jobs, a claim costs little more than its commit.
@@ -19,17 +23,16 @@ const SMALL_CLAIM: usize = 16;
 /// The longest time for which finished jobs wait for others to share their commit.
 const MAX_GATHERING: Duration = Duration::from_millis(5);
 
-enum Message {
+pub(super) enum Message {
     Ack(PendingAck),
     /// A job has ended its claim by itself.
     Ended,
-    /// The number of withheld slots changes.
-    Withhold(usize),
-    Restore(usize),
+    /// The executors can run another number of jobs.
+    CapacityChanged,
 }
 
 /// An acknowledgement that waits for the next claim. If it is dropped, its job acknowledges itself.
-struct PendingAck {
+pub(super) struct PendingAck {
     queue: Name,
     /// The queue's position in the dispatcher.
     position: usize,
@@ -41,7 +44,7 @@ struct PendingAck {
 }
 
 /// The slot of a claimed job. Dropping it frees the slot.
-pub(crate) struct Slot {
+pub(super) struct Slot {
     /// The position of the job's queue in the dispatcher.
     position: usize,
     /// The start of its [`Batch`].
@@ -85,35 +88,6 @@ impl Drop for Slot {
     }
 }
 
-/// Tells a dispatcher of slots in which no job could start, such as those of a process that is being replaced.
-#[derive(Debug, Clone)]
-pub struct SlotControl(mpsc::UnboundedSender<Message>);
-
-impl SlotControl {
-    /// No jobs are claimed for so many slots until the result is dropped.
-    pub fn withhold(&self, count: usize) -> WithheldSlots {
-        let _stopped = self.0.send(Message::Withhold(count));
-        WithheldSlots {
-            control: self.clone(),
-            count,
-        }
-    }
-}
-
-/// See [`SlotControl::withhold`].
-#[derive(Debug)]
-#[must_use]
-pub struct WithheldSlots {
-    control: SlotControl,
-    count: usize,
-}
-
-impl Drop for WithheldSlots {
-    fn drop(&mut self) {
-        let _stopped = self.control.0.send(Message::Restore(self.count));
-    }
-}
-
 /// The jobs of one claim.
 struct Batch {
     began: Instant,
@@ -133,32 +107,27 @@ impl Batch {
 }
 
 /// The dispatcher's side of its slots.
-pub struct Slots {
-    control: SlotControl,
+pub(super) struct Slots {
+    pub(super) executors: Arc<Executors>,
+    sender: mpsc::UnboundedSender<Message>,
     messages: mpsc::UnboundedReceiver<Message>,
     /// The claims that have not ended, which includes those of `acks`.
     held: usize,
-    withheld: usize,
+    /// The capacity of the executors, as of their last message.
+    capacity: usize,
     acks: Vec<PendingAck>,
     latest: Batch,
-}
-
-impl std::fmt::Debug for Slots {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Slots")
-            .field("held", &self.held)
-            .finish_non_exhaustive()
-    }
 }
 
 impl Default for Slots {
     fn default() -> Self {
         let (sender, messages) = mpsc::unbounded_channel();
         Self {
-            control: SlotControl(sender),
+            executors: Executors::new(sender.clone()),
+            sender,
             messages,
             held: 0,
-            withheld: 0,
+            capacity: 0,
             acks: Vec::new(),
             latest: Batch::new(Duration::ZERO),
         }
@@ -166,11 +135,6 @@ impl Default for Slots {
 }
 
 impl Slots {
-    /// Returns the means to withhold slots.
-    pub fn control(&self) -> SlotControl {
-        self.control.clone()
-    }
-
     /// Notes the end of a claim that has taken so long. Its jobs then occupy their slots.
     pub(super) fn begin_batch(&mut self, cost: Duration) {
         self.latest = Batch::new(cost);
@@ -182,7 +146,7 @@ impl Slots {
         Slot {
             position,
             began: self.latest.began,
-            messages: self.control.0.clone(),
+            messages: self.sender.clone(),
             was_offered: AtomicBool::new(false),
             is_freed: AtomicBool::new(false),
         }
@@ -208,9 +172,10 @@ impl Slots {
         .await;
     }
 
-    /// The number of jobs that the next claim may take, if the dispatcher may hold `most`.
-    pub(super) fn room(&self, most: usize) -> usize {
-        let free = most.saturating_sub(self.held - self.acks.len() + self.withheld);
+    /// The number of jobs that the next claim may take from a queue with this prefetch.
+    pub(super) fn room(&self, prefetch: usize) -> usize {
+        let most = self.capacity + prefetch;
+        let free = most.saturating_sub(self.held - self.acks.len());
         // Unless handlers take hardly any time, one half of many slots runs while the other half is exchanged.
         let overlaps = self
             .acks
@@ -271,8 +236,7 @@ impl Slots {
                     self.acks.push(ack);
                 }
                 Message::Ended => self.held -= 1,
-                Message::Withhold(count) => self.withheld += count,
-                Message::Restore(count) => self.withheld -= count,
+                Message::CapacityChanged => self.capacity = self.executors.capacity(),
             }
         }
         has_any

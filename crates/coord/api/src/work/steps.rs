@@ -40,7 +40,18 @@ impl Attempt {
         T: Serialize + DeserializeOwned,
         F: Future<Output = Result<T, JobError>>,
     {
-        let (call, name) = (self.sequencer.enter(), step_name(name)?);
+        self.count_call();
+        self.run_step(name, work).await
+    }
+
+    /// Like [`step`](Self::step), but does not count as a call of the handler.
+    pub(super) async fn run_step<T, F>(&self, name: &str, work: impl FnOnce() -> F) -> Result<T, JobError>
+    where
+        T: Serialize + DeserializeOwned,
+        F: Future<Output = Result<T, JobError>>,
+    {
+        let call = self.sequencer.enter();
+        let name = step_name(name)?;
         let reserved = self.reserve(&name)?;
         let body = async {
             let value = match self.find(&call, &name).await? {
@@ -104,7 +115,7 @@ impl Attempt {
 
     /// Returns the value that is saved under a name, if there is one. That includes a signal with this name (CP-14).
     pub async fn saved<T: DeserializeOwned>(&self, name: &str) -> Result<Option<T>, JobError> {
-        let (call, name) = (self.sequencer.enter(), step_name(name)?);
+        let (call, name) = self.begin_call(name)?;
         let body = async {
             let was_loaded = self.replay().is_loaded();
             match self.find(&call, &name).await?.and_then(|step| step.value) {
@@ -138,7 +149,7 @@ impl Attempt {
         name: &str,
         value: &T,
     ) -> Result<(), JobError> {
-        let (call, name) = (self.sequencer.enter(), step_name(name)?);
+        let (call, name) = self.begin_call(name)?;
         let save = StepAction::Save(self.handle.claim.clone(), encode(value).map_err(lasting)?);
         match call.run(self.write_in(effects, &name, save)).await? {
             StepReply::Stored(_) => {
@@ -150,6 +161,37 @@ impl Attempt {
                 name.as_str()
             ))),
         }
+    }
+
+    /// Begins a call of the handler about the step with this name.
+    pub(super) fn begin_call(&self, name: &str) -> Result<(Call<'_>, Name), JobError> {
+        self.count_call();
+        Ok((self.sequencer.enter(), step_name(name)?))
+    }
+
+    /// Returns the number of a new call of the handler.
+    pub(super) fn count_call(&self) -> u64 {
+        self.calls.fetch_add(1, Relaxed) + 1
+    }
+
+    /// Returns the number of the handler's latest call.
+    pub(super) fn latest_call(&self) -> u64 {
+        self.calls.load(Relaxed)
+    }
+
+    /// Saves a step that no call asks for, even if the worker is stopping. Without an `order`, it comes
+    /// after all others. The run must have read its steps.
+    pub(super) async fn save_note(&self, name: &str, order: Option<i64>) -> Result<(), JobError> {
+        let action = StepAction::Save(self.handle.claim.clone(), Payload::new("true"));
+        let mut save = self.step_call(&step_name(name)?, action);
+        save.order = order.or_else(|| Some(self.replay().next_order()));
+        self.sequencer.enter().run(self.write(save)).await.map(drop)
+    }
+
+    /// Returns a step's place in the order of the job's steps, if this run knows the step.
+    pub(super) fn saved_order(&self, name: &str) -> Option<i64> {
+        let step = self.replay().get(&Name::trusted(name))?;
+        Some(step.begin_order.unwrap_or(0))
     }
 
     /// Returns a step as this run knows it. The first call reads all steps.

@@ -5,7 +5,7 @@ use std::{
     future::pending,
     mem::take,
     pin::pin,
-    sync::{Mutex, MutexGuard, PoisonError},
+    sync::{Mutex, MutexGuard, PoisonError, atomic::Ordering::SeqCst},
     time::Duration,
 };
 
@@ -111,8 +111,13 @@ pub(super) async fn read_settings(
         ..
     }: &Dispatcher,
 ) -> Result<()> {
+    let changes: Vec<u64> = queues
+        .iter()
+        .map(|queue| queue.unread_changes.load(SeqCst))
+        .collect();
     let controls = engine.controls().await?;
-    for queue in queues {
+
+    for (queue, changes) in queues.iter().zip(changes) {
         let read = controls.of_queue(queue.name.as_str());
         let prefetch = queue.prefetch();
         if queue
@@ -122,6 +127,7 @@ pub(super) async fn read_settings(
             lock(&upkeep.configured).insert(queue.name.clone());
             upkeep.has_configured.notify_one();
         }
+        let _changed_again = queue.unread_changes.compare_exchange(changes, 0, SeqCst, SeqCst);
         if queue.prefetch() > prefetch {
             engine.wake_here(&channels::queue(&queue.name));
         }
@@ -152,6 +158,7 @@ async fn watch_taken(
         }
     };
     let doubt = |queue: usize| {
+        queues[queue].unread_changes.fetch_add(1, SeqCst);
         queues[queue].taken.send_replace(());
         upkeep.settings_are_stale.notify_one();
     };

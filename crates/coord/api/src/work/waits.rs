@@ -16,6 +16,12 @@ impl Attempt {
     /// Continues after so many seconds, counted from the first call (CP-03). Once no other step runs, the handler is dropped, and the job
     /// holds no worker and uses no attempt. Later it runs again from the top.
     pub async fn sleep(&self, name: &str, seconds: i64) -> Result<(), JobError> {
+        self.count_call();
+        self.run_sleep(name, seconds).await
+    }
+
+    /// Like [`sleep`](Self::sleep), but does not count as a call of the handler.
+    pub(super) async fn run_sleep(&self, name: &str, seconds: i64) -> Result<(), JobError> {
         let name = step_name(name)?;
         let reserved = self.reserve(&name)?;
         self.awaited(&name, Some(reserved), seconds, Some(Timer::Sleep), |_| Ok(()))
@@ -25,6 +31,7 @@ impl Attempt {
     /// Returns the value of the [signal](crate::Queue::signal) with this name, or `None` if none has come within so many seconds of the
     /// first call (CP-04). Meanwhile the job [sleeps](Self::sleep).
     pub async fn wait<T: DeserializeOwned>(&self, name: &str, seconds: i64) -> Result<Option<T>, JobError> {
+        self.count_call();
         let name = step_name(name)?;
         let reserved = self.reserve(&name)?;
         self.awaited(&name, Some(reserved), seconds, None, |value| {
@@ -54,6 +61,7 @@ impl Attempt {
         name: &str,
         seconds: i64,
     ) -> Result<Option<T>, JobError> {
+        self.count_call();
         let (slot, reserved) = self.reserve_next(step_name(name)?.as_str());
         let timer = self.next_timeout(name);
         let call = self.sequencer.enter();

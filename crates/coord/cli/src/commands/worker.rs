@@ -57,7 +57,7 @@ pub(crate) async fn run(context: Context, args: Worker) -> anyhow::Result<Exit> 
 
     use esker_coord::Store;
     use esker_dashboard::internal::Metrics;
-    use esker_protocol::internal::{Launch, Pools, QueueFilter};
+    use esker_protocol::internal::{Launch, QueueFilter, Supervisor};
 
     use crate::{interrupt::stop_at_hangup, worker_service::WorkerService};
 
@@ -70,7 +70,7 @@ pub(crate) async fn run(context: Context, args: Worker) -> anyhow::Result<Exit> 
     }
     let service = WorkerService::new(stop.clone());
     let work = async |store: &Store, metrics: &Metrics| {
-        let pools = Pools {
+        let supervisor = Supervisor {
             store,
             metrics,
             launch: if args.parent {
@@ -91,7 +91,7 @@ pub(crate) async fn run(context: Context, args: Worker) -> anyhow::Result<Exit> 
             stop: &stop,
             on_working: &|| service.set_working(),
         };
-        pools.work().await.map(|()| Exit::Done)
+        supervisor.work().await.map(|()| Exit::Done)
     };
     service.run(&context, args.metrics, work).await
 }

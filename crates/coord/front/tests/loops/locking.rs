@@ -1,10 +1,12 @@
 //! Locks that are renewed while work runs.
 
+use std::time::Duration;
+
 use esker_coord::{CancellationToken, Error, Lock, Outcome};
 
 use crate::{
     scripted::Fault,
-    world::{World, run},
+    world::{World, run, run_ready_tasks},
 };
 
 /// The shortest ttl that can be kept: renewed every third of a second, and given up after two thirds.
@@ -96,5 +98,75 @@ fn cl_02_keep_respects_a_current_ttl_that_is_shorter_than_the_new_one() {
             .expect("its own lock");
         assert_eq!(again.fence(), brief.fence());
         assert!(matches!(again.keep(LONG).await, Err(Error::Database { .. })));
+    });
+}
+
+const MINUTE: Duration = Duration::from_mins(1);
+
+async fn try_acquire(world: &World) -> Option<Lock> {
+    world.store.try_acquire_lock("l", MINUTE).await.unwrap()
+}
+
+#[test]
+fn cl_04_two_calls_in_one_process_never_share_a_lock() {
+    run(async {
+        let world = World::new();
+        let first = try_acquire(&world).await.unwrap();
+        assert!(try_acquire(&world).await.is_none());
+
+        let expiring = async {
+            world.script.called("try_lock", 3).await;
+            world.clock.advance(60);
+        };
+        let (second, ()) = tokio::join!(world.store.acquire_lock("l", MINUTE), expiring);
+        assert!(second.unwrap().fence() > first.fence());
+        assert!(!first.release().await.unwrap());
+        assert!(try_acquire(&world).await.is_none());
+    });
+}
+
+#[test]
+fn cl_04_a_ttl_is_rounded_up_and_zero_is_refused() {
+    run(async {
+        for (milliseconds, seconds) in [(1, 1), (2000, 2), (2001, 3)] {
+            let world = World::new();
+            let ttl = Duration::from_millis(milliseconds);
+            world.store.acquire_lock("l", ttl).await.unwrap();
+
+            world.clock.advance(seconds - 1);
+            assert!(try_acquire(&world).await.is_none(), "{ttl:?}");
+            world.clock.advance(1);
+            assert!(try_acquire(&world).await.is_some(), "{ttl:?}");
+        }
+
+        let world = World::new();
+        let refused = world.store.try_acquire_lock("l", Duration::ZERO).await;
+        assert!(matches!(refused, Err(Error::InvalidOption { option: "ttl", .. })));
+
+        world.store.acquire_lock("l", Duration::MAX).await.unwrap();
+        assert!(try_acquire(&world).await.is_none());
+    });
+}
+
+#[test]
+fn cl_04_keep_alive_renews_for_the_ttl_of_the_acquisition() {
+    run(async {
+        let world = World::new();
+        let lock = try_acquire(&world).await.unwrap();
+        world.clock.advance(10);
+
+        let renewed = async {
+            world.script.called("renew_lock", 1).await;
+            run_ready_tasks().await;
+        };
+        tokio::select! {
+            kept = lock.keep_alive() => panic!("{kept:?}"),
+            () = renewed => {}
+        }
+
+        world.clock.advance(59);
+        assert!(try_acquire(&world).await.is_none());
+        world.clock.advance(1);
+        assert!(try_acquire(&world).await.is_some());
     });
 }

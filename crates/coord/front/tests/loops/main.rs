@@ -10,5 +10,8 @@ mod scripted;
 mod stepping;
 mod stopping;
 mod storage;
+mod traits;
+mod worker;
+mod workflows;
 mod working;
 mod world;

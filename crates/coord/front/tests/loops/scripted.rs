@@ -130,6 +130,9 @@ impl<E: Engine> Engine for Scripted<E> {
         fn retry(queue: Name, claim: Claim, error: Option<String>, delay: i64) -> bool;
         fn fail(queue: Name, claim: Claim, error: Option<String>) -> bool;
         fn release(queue: Name, claim: Claim) -> bool;
+        fn snooze(queue: Name, claim: Claim, delay: i64) -> bool;
+        fn configure(queue: Name, change: esker_coord::SettingsChange) -> esker_coord::QueueSettings;
+        fn controls() -> esker_coord::Controls;
         fn heartbeat(queue: Name, claim: Claim, extend: i64) -> bool;
         fn cancel(queue: Name, id: i64) -> bool;
         fn get_job(queue: Name, id: i64) -> Option<Job>;

@@ -48,7 +48,7 @@ impl Jobs {
             (priority, run_at, row.turn, id)
         });
         let ready = Budget::new(n)
-            .take(claimable.iter().map(|row| &row.job), |job| {
+            .take(claimable.iter().map(|row| (&row.job, row.crash)), |(job, _)| {
                 job.payload.as_bytes().len()
             })
             .collect::<Vec<_>>();
@@ -92,7 +92,7 @@ impl Jobs {
         )
     }
 
-    pub(crate) fn next_work(&self, queue: &Name, now: i64) -> Option<NextTime> {
+    fn next_work(&self, queue: &Name, now: i64) -> Option<NextTime> {
         let times = [self.next_ready(queue, now), self.next_death(queue, now)];
         times.into_iter().flatten().min().map(|at| NextTime::new(at, now))
     }

@@ -5,8 +5,8 @@ use std::cmp::Reverse;
 use esker_coord_api::{
     JobState, Name, Phase,
     internal::{
-        ACTIVITY_MINUTES, Activity, FoundJobs, JobDetails, JobFacts, JobList, JobScan, MAX_FOUND, MAX_PRUNED,
-        Parent,
+        ACTIVITY_MINUTES, Activity, ActivityByQueue, FoundJobs, JobDetails, JobFacts, JobList, JobScan,
+        MAX_FOUND, MAX_PRUNED, Parent,
     },
 };
 
@@ -81,12 +81,15 @@ impl Jobs {
         self.activity.entry((queue, minute)).or_default().add(activity);
     }
 
-    pub(crate) fn activity(&self, queue: &Name, now: i64) -> Vec<(i64, Activity)> {
-        let of_queue = self.activity.iter().filter(|(key, _)| key.0 == *queue);
-        let minutes = of_queue.map(|(key, activity)| (now.div_euclid(60) - key.1, *activity));
-        minutes
-            .filter(|(ago, _)| (0..ACTIVITY_MINUTES).contains(ago))
-            .collect()
+    pub(crate) fn recent_activity(&self, queues: &[Name], minutes: i64, now: i64) -> ActivityByQueue {
+        let mut found = ActivityByQueue::new();
+        for ((queue, minute), activity) in &self.activity {
+            let ago = now.div_euclid(60) - minute;
+            if (0..minutes).contains(&ago) && queues.contains(queue) {
+                found.entry(queue.to_string()).or_default().push((ago, *activity));
+            }
+        }
+        found
     }
 
     pub(crate) fn details(&self, queue: &Name, id: i64, now: i64) -> Option<JobDetails> {
@@ -100,6 +103,7 @@ impl Jobs {
         facts.in_journal = row.in_journal && facts.done_at.is_none();
         facts.sleeps_on.clone_from(&row.sleeps_on);
         facts.progress.clone_from(&row.progress);
+        facts.crash = row.crash.filter(|_| row.job.state != JobState::Dead);
         let behind_key = self.behind_serial_key(queue);
         let behind_tenant = self.behind_tenant(queue, &behind_key);
         let holders = |is_holder: &dyn Fn(&Row) -> bool| {

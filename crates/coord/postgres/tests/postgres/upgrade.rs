@@ -1,7 +1,7 @@
 //! The upgrade of older coordination tables.
 
 use esker_coord_api::{Clock, DeadPage, JobState, QueueOptions, Store};
-use esker_coord_postgres::Options;
+use esker_coord_postgres::{Options, SCHEMA};
 use tokio_postgres::Client;
 
 use crate::support::Database;
@@ -123,4 +123,40 @@ async fn cx_09_tables_of_version_3_are_upgraded_with_their_rows() {
     let fresh = Database::new();
     open(&fresh).await;
     assert_eq!(definition(&client).await, definition(&fresh.client().await).await);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs PostgreSQL"]
+async fn cp_15_an_upgrade_notes_the_redrives_that_were_not_replayed_yet() {
+    let database = Database::new();
+    let client = database.client().await;
+    client.batch_execute(include_str!("version_3.sql")).await.unwrap();
+    let mut version_17 = SCHEMA;
+    version_17.upgrades = &SCHEMA.upgrades[..16];
+    version_17.indexes = &[];
+    let older_program =
+        esker_coord_postgres::Database::open(&database.url(), Options::default(), &[version_17])
+            .await
+            .unwrap();
+
+    let rows = "WITH jobs (id, state, attempts, token, last_error) AS (VALUES
+            (101, 'pending', 0, NULL, 'redriven'), (102, 'processing', 1, 7, 'redriven and claimed'),
+            (103, 'pending', 1, NULL, 'retried'), (104, 'processing', 2, 7, 'retried and claimed'),
+            (105, 'pending', 0, NULL, NULL))
+        INSERT INTO esker.jobs (id, state, attempts, token, last_error, queue, priority, run_at,
+                max_attempts, visibility_timeout_s, backoff_base_s, created_at, payload)
+            SELECT *, 'jobs', 0, 0, 3, 60, 5, 0, '' FROM jobs;
+        INSERT INTO esker.job_steps (job_id, name, created_at, value, begin_order)
+            SELECT id, 'pay (fatal)', 0, 'true', 2 FROM esker.jobs";
+    client.batch_execute(rows).await.unwrap();
+
+    let store = open(&database).await;
+    older_program.close().await;
+    let jobs = store.queue("jobs", QueueOptions::default()).unwrap();
+    for (id, order) in (101..).zip([Some(3), Some(3), None, None, None]) {
+        let steps = jobs.steps(id).await.unwrap();
+        let note = steps.iter().find(|step| step.name == "pay (redriven)");
+        assert_eq!(note.and_then(|note| note.begin_order), order, "job {id}");
+    }
+    store.close().await;
 }

@@ -226,3 +226,41 @@ async fn store_k04_an_upgrade_keeps_an_apps_own_rows_that_refer_to_jobs() {
     let indexes: i64 = conn.query_row(index, [], |row| row.get(0)).unwrap();
     assert_eq!(indexes, 1);
 }
+
+#[tokio::test]
+async fn cp_15_an_upgrade_notes_the_redrives_that_were_not_replayed_yet() {
+    let folder = tempfile::tempdir().unwrap();
+    let path = folder.path().join("old.db");
+    old_file(&path);
+    let mut version_14 = SCHEMA;
+    version_14.upgrades = &SCHEMA.upgrades[..13];
+    let older_program = Database::open(&path, Options::default(), &[version_14]).unwrap();
+
+    let rows = "DELETE FROM esker_jobs;
+        WITH jobs (id, state, attempts, token, last_error) AS (VALUES
+            (101, 'pending', 0, NULL, 'redriven'), (102, 'processing', 1, 7, 'redriven and claimed'),
+            (103, 'pending', 1, NULL, 'retried'), (104, 'processing', 2, 7, 'retried and claimed'),
+            (105, 'pending', 0, NULL, NULL))
+        INSERT INTO esker_jobs (id, state, attempts, token, last_error, queue_id, priority, run_at,
+                max_attempts, visibility_timeout_s, backoff_base_s, created_at, payload)
+            SELECT *, (SELECT id FROM esker_queues WHERE name = 'jobs'), 0, 0, 3, 60, 5, 0, x'' FROM jobs;
+        INSERT INTO esker_job_steps (job_id, name, created_at, value, begin_order)
+            SELECT id, 'pay (fatal)', 0, CAST('true' AS BLOB), 2 FROM esker_jobs";
+    Connection::open(&path).unwrap().execute_batch(rows).unwrap();
+
+    let (_, store) = open(&path);
+    older_program.close().await;
+    let jobs = store.queue("jobs", QueueOptions::default()).unwrap();
+    for (id, order) in (101..).zip([Some(3), Some(3), None, None, None]) {
+        let steps = jobs.steps(id).await.unwrap();
+        let note = steps.iter().find(|step| step.name == "pay (redriven)");
+        assert_eq!(note.and_then(|note| note.begin_order), order, "job {id}");
+    }
+
+    // An older program ends a redrive from a step like this.
+    let forget = "DELETE FROM esker_job_steps WHERE job_id = 101 AND name = 'pay (fatal)'";
+    Connection::open(&path).unwrap().execute_batch(forget).unwrap();
+    assert_eq!(jobs.steps(101).await.unwrap(), []);
+    assert_eq!(jobs.steps(102).await.unwrap().len(), 2);
+    store.close().await;
+}

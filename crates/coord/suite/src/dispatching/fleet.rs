@@ -11,7 +11,7 @@ use std::{
 
 use esker_coord_api::{
     Attempt, CancellationToken, Job, JobError, JobPage, Queue, SettingsChange, Start, WorkOptions,
-    internal::{Slots, dispatch, without_isolation},
+    internal::{Execution, dispatch, without_isolation},
 };
 use esker_testing::{histories, poll_while, random::Random, thorough::sample};
 use tokio::{
@@ -174,7 +174,7 @@ impl Fleet {
             let stop = CancellationToken::new();
             let stopped = stop.clone();
             let task = tokio::spawn(async move {
-                dispatch(served, options, Slots::default(), handler, stopped)
+                dispatch(served, options, Execution::default(), handler, stopped)
                     .await
                     .unwrap();
             });

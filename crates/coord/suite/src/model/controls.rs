@@ -2,7 +2,7 @@
 
 use esker_coord_api::{
     Claim, Engine, JobPage, Name, Phase, Result, SettingsChange, StepAction, StepCall, StepReply,
-    internal::Timer,
+    internal::{ClaimEnd, Crash, Timer},
 };
 use esker_testing::random::Random;
 
@@ -25,6 +25,11 @@ pub(crate) enum Control {
 #[derive(Clone, Debug)]
 pub(crate) enum Act {
     Snooze(i64),
+    /// Ends the claim with a crash, after which the job is ready at once.
+    Crash(Crash),
+    CountAttemptsPerStep,
+    /// Notes that the step's error is fatal, fails the job and redrives it.
+    DieAndRedrive,
     Read,
     Save(u8),
     Signal(u8),
@@ -42,7 +47,7 @@ pub(crate) enum Act {
 impl Control {
     pub(crate) fn generate(random: &mut Random) -> Self {
         let (queue, change) = (random.pick(&QUEUES), SettingsChange::new());
-        let act = match random.below(25) {
+        let act = match random.below(30) {
             0..5 => {
                 let limits = [
                     change.concurrency(2),
@@ -84,6 +89,9 @@ impl Control {
             19 => Act::RunNow,
             20 => Act::CancelWithChildren,
             21 => Act::Prune,
+            22..25 => Act::Crash(random.pick(&[Crash::Worker, Crash::Worker, Crash::Process])),
+            25 => Act::CountAttemptsPerStep,
+            26 => Act::DieAndRedrive,
             _ => {
                 let mut children: Vec<_> = (0..random.below(3))
                     .map(|_| NewJobStep::generate(random))
@@ -177,6 +185,27 @@ async fn run(
             StepReply::Stored(None)
         }
         Act::Snooze(_) => StepReply::Refused,
+        Act::Crash(crash) => {
+            let end = ClaimEnd::Retry {
+                error: None,
+                delay: 0,
+            };
+            let ending = engine.end_claim(queue.clone(), claim.clone(), end, Some(*crash));
+            told(ending.await?)
+        }
+        Act::CountAttemptsPerStep => {
+            engine
+                .count_attempts_per_step(queue.clone(), claim.clone())
+                .await?;
+            StepReply::Stored(None)
+        }
+        Act::DieAndRedrive => {
+            let mut note = call(StepAction::Save(claim.clone(), "true".into()));
+            note.name = name(&format!("{step} (fatal)"));
+            engine.step(note).await?;
+            engine.fail(queue.clone(), claim.clone(), None).await?;
+            told(engine.redrive(queue.clone(), claim.id).await?)
+        }
         Act::Read => engine.step(call(StepAction::Read)).await?,
         Act::Save(value) => {
             engine

@@ -2,8 +2,8 @@
 
 use std::{collections::HashMap, sync::Arc, time::Duration};
 
-use esker_coord_api::internal::{dispatch, without_isolation};
-use esker_coord_api::{Attempt, JobError, Store, WorkOptions};
+use esker_coord_api::internal::{DispatcherGroup, Execution, Placement, Remote, dispatch};
+use esker_coord_api::{Attempt, JobError, Queue, Store, WorkOptions};
 use esker_dashboard::internal::Metrics;
 use esker_support::text::printable;
 use futures_util::{
@@ -19,11 +19,11 @@ use super::{
     filter::QueueFilter,
     link::{Link, OnHang},
     messages::Hello,
-    options::{QueueKind, QueueSpec, Served, duration},
+    options::{QueueKind, QueueSpec, duration},
     process::{Launch, Process},
-    run::{Forwarder, may_have_killed},
+    process_pool::ProcessPool,
+    run::Forwarder,
     setup::declare,
-    slots::{Pool, ProcessSlot},
 };
 
 /// The starts in a row that may fail before the worker gives up.
@@ -35,8 +35,8 @@ const BLOCKING_PROCESSES: usize = 4;
 /// The time in which the last failures must be reported at a stop.
 const LAST_REPORTS: Duration = Duration::from_secs(5);
 
-/// The processes of a worker.
-pub struct Pools<'a> {
+/// Keeps the processes of a worker running, and passes on the jobs that the dispatchers give them.
+pub struct Supervisor<'a> {
     /// The store of the queues.
     pub store: &'a Store,
     /// Counts the runs.
@@ -57,7 +57,7 @@ pub struct Pools<'a> {
     pub on_working: &'a dyn Fn(),
 }
 
-impl Pools<'_> {
+impl Supervisor<'_> {
     /// Works on the queues that the program names, until the stop. The box lets this crate's optimisation apply to the future.
     #[inline(never)]
     pub fn work(&self) -> LocalBoxFuture<'_, anyhow::Result<()>> {
@@ -108,7 +108,7 @@ impl Pools<'_> {
     }
 
     /// Returns a pool for each kind of queue that is served.
-    fn pools_for(&self, hello: &Hello, specs: &[&QueueSpec]) -> anyhow::Result<Vec<Pool>> {
+    fn pools_for(&self, hello: &Hello, specs: &[&QueueSpec]) -> anyhow::Result<Vec<ProcessPool>> {
         if let Some(spec) = specs
             .iter()
             .find(|spec| self.is_in_parent() && spec.kind() != QueueKind::Shared)
@@ -127,11 +127,24 @@ impl Pools<'_> {
                 hello.threads.map_or(hello.capacity, u16::from),
             ),
         ];
+
+        let group = Arc::<DispatcherGroup>::default();
         Ok(kinds
             .into_iter()
             .filter(|(kind, ..)| specs.iter().any(|spec| spec.kind() == *kind))
             .map(|(kind, processes, capacity)| {
-                Pool::new(kind, self.processes.unwrap_or(processes), capacity.into())
+                let placement = match capacity {
+                    _ if self.is_in_parent() => Placement::ParentProcess,
+                    1 => Placement::SingleJobProcesses,
+                    _ => Placement::SharedProcesses,
+                };
+                let execution = Execution::in_processes(placement, Arc::clone(&group));
+                ProcessPool::new(
+                    kind,
+                    self.processes.unwrap_or(processes),
+                    capacity.into(),
+                    execution,
+                )
             })
             .collect())
     }
@@ -139,8 +152,8 @@ impl Pools<'_> {
     async fn work_on(
         &self,
         hello: &Hello,
-        queues: &[(&QueueSpec, Served)],
-        pools: &[Pool],
+        queues: &[(&QueueSpec, Queue)],
+        pools: &[ProcessPool],
         reports: ReportSender,
     ) -> anyhow::Result<()> {
         let names: Vec<_> = queues
@@ -171,14 +184,14 @@ impl Pools<'_> {
     /// Runs the jobs of one kind of queue in the slots of its pool (WORK-11).
     async fn dispatch(
         &self,
-        pool: &Pool,
-        queues: &[(&QueueSpec, Served)],
+        pool: &ProcessPool,
+        queues: &[(&QueueSpec, Queue)],
         reports: Option<&ReportSender>,
     ) -> esker_coord_api::Result<()> {
         let queues = queues.iter().filter(|(spec, _)| spec.kind() == pool.kind);
-        let by_name: HashMap<&str, _> = queues
+        let specs: HashMap<&str, _> = queues
             .clone()
-            .map(|queue| (queue.0.name.as_str(), queue))
+            .map(|(spec, _)| (spec.name.as_str(), *spec))
             .collect();
         let on_hang = if self.is_in_parent() || pool.kind == QueueKind::Threaded {
             OnHang::Wait
@@ -190,41 +203,26 @@ impl Pools<'_> {
             reports,
             on_hang,
         };
+
         let handler = async |job: &Attempt| {
-            let (spec, served) = by_name[job.queue.as_str()];
-            let forward = async |link: &Arc<Link>, slot: Option<Arc<ProcessSlot>>| {
+            let spec = specs[job.queue.as_str()];
+            let forward = async |link: &Arc<Link>| {
                 if let Some(seconds) = spec.timeout {
                     job.set_timeout(duration(seconds));
                 }
-                forwarder.forward(served, job, link, slot).await
+                let result = forwarder.forward(spec, job, link).await;
+                self.metrics.count(job, &result);
+                result
             };
-            let slot = job
-                .stopping()
-                .run_until_cancelled(pool.take())
-                .await
-                .ok_or_else(JobError::release)?;
-            let result = if pool.kind != QueueKind::Blocking && !self.is_in_parent() && may_have_killed(job) {
-                Box::pin(self.alone(async |link| forward(link, None).await)).await
-            } else {
-                let _watch = pool.watch(&slot);
-                forward(&Arc::clone(&slot.link), Some(slot)).await
-            };
-            self.metrics.count(job, &result);
-            result
+            match Remote::slot(job).map(|slot| slot.executor()) {
+                Some(executor) => forward(&pool.process(executor).ok_or_else(JobError::release)?).await,
+                None => Box::pin(self.run_in_extra_process(forward)).await,
+            }
         };
+
         let _stop = self.stop.drop_guard_ref();
-        // Without further processes, only the dispatcher can run a job alone.
-        let served = queues.map(|(spec, served)| {
-            let queue = served.queue.clone();
-            (
-                if self.is_in_parent() {
-                    queue
-                } else {
-                    without_isolation(queue)
-                },
-                spec.prefetch,
-            )
-        });
+        self.stop.run_until_cancelled(pool.wait_for_processes()).await;
+        let served = queues.map(|(spec, queue)| (queue.clone(), spec.prefetch));
         let options = WorkOptions {
             concurrency: pool.size(),
             grace: self.grace,
@@ -233,7 +231,7 @@ impl Pools<'_> {
         let dispatching = dispatch(
             served.collect(),
             options,
-            pool.slots.take(),
+            pool.execution.take(),
             handler,
             self.stop.clone(),
         );
@@ -243,11 +241,20 @@ impl Pools<'_> {
     }
 
     /// Runs a job in a process of its own.
-    async fn alone(&self, run: impl AsyncFnOnce(&Arc<Link>) -> Result<(), JobError>) -> Result<(), JobError> {
+    async fn run_in_extra_process(
+        &self,
+        run: impl AsyncFnOnce(&Arc<Link>) -> Result<(), JobError>,
+    ) -> Result<(), JobError> {
         let over = CancellationToken::new();
-        let (mut process, _) = Process::start(self.launch, self.store, &over)
-            .await
-            .map_err(|_| JobError::snooze(1))?;
+        let mut process = match Process::start(self.launch, self.store, &over).await {
+            Ok((process, _)) => process,
+            Err(error) => {
+                self.note(&format!("{error:#}"), &over);
+                sleep(Duration::from_secs(1)).await;
+                return Err(JobError::release());
+            }
+        };
+
         let link = Arc::clone(&process.link);
         let result = process.during(run(&link)).await;
         over.cancel();
@@ -258,7 +265,7 @@ impl Pools<'_> {
     /// Keeps one process of a pool running. A process that retires is replaced at once, and finishes its runs through `retire`.
     async fn keep<'s>(
         &'s self,
-        pool: &Pool,
+        pool: &ProcessPool,
         mut next: Option<Process<'s>>,
         retire: mpsc::UnboundedSender<Process<'s>>,
         over: &'s CancellationToken,
@@ -298,7 +305,7 @@ impl Pools<'_> {
     }
 
     /// Waits for a process that takes jobs. After the stop, no further one starts.
-    async fn any_process(&self, pools: &[Pool]) -> Option<Arc<Link>> {
+    async fn any_process(&self, pools: &[ProcessPool]) -> Option<Arc<Link>> {
         tokio::select! {
             biased;
             (link, ..) = select_all(pools.iter().map(|pool| Box::pin(pool.any_process()))) => Some(link),

@@ -1,0 +1,43 @@
+//! The value that a handler returns. It goes to the job's parent, its journal, and a done job that is kept.
+
+use std::sync::atomic::Ordering::Relaxed;
+
+use serde_json::value::RawValue;
+
+use super::{Attempt, JobError, steps::lasting};
+use crate::{Name, StepAction, steps::encode};
+
+/// The step in which a done job keeps its result. The SQL of `job_status` has this name too.
+pub const RESULT_STEP: &str = "(result)";
+
+/// Stores a job's result, even if the worker is stopping. The kept result of an earlier attempt stays.
+///
+/// An `Err` says why the result could not be encoded. That fails the job only if it has a reader (WORK-16).
+pub async fn store_result(job: &Attempt, result: Result<Box<RawValue>, String>) -> Result<(), JobError> {
+    let handle = &job.handle;
+    let is_kept = job.queue_settings().await?.keep_done_s.is_some();
+    let result = match result {
+        Ok(result) => result,
+        Err(reason) if is_kept || has_parent(job).await? => return Err(JobError::fail(reason)),
+        Err(_) => return Ok(()),
+    };
+
+    // A job that its own transaction has acknowledged takes no further step.
+    if is_kept && !job.in_transaction.load(Relaxed) {
+        let save = StepAction::Save(handle.claim.clone(), encode(&result).map_err(lasting)?);
+        job.act(job.step_call(&Name::trusted(RESULT_STEP), save)).await?;
+    }
+
+    let report = || {
+        handle
+            .engine
+            .report_result(handle.queue(), handle.claim.clone(), result.get().to_owned())
+    };
+    Ok(job.retrying(report).await?)
+}
+
+async fn has_parent(job: &Attempt) -> Result<bool, JobError> {
+    let read = || job.handle.engine.job_details(job.queue.clone(), job.id);
+    let details = job.retrying(read).await?;
+    Ok(details.is_some_and(|details| details.facts.parent.is_some()))
+}

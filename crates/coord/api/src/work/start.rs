@@ -1,0 +1,105 @@
+//! Decides when and where a claimed job starts: in a free slot (CJ-18), or alone after a crash (CJ-21).
+
+use std::{future::pending, pin::pin, sync::atomic::Ordering::Relaxed, time::Duration};
+
+use futures_util::{FutureExt as _, select_biased};
+use tokio::sync::SemaphorePermit;
+
+use super::{
+    Attempt,
+    dispatcher::{Assignment, Dispatcher, Placement},
+    executors::SlotGuard,
+};
+use crate::{Result, claim_end::Crash};
+
+/// The capacity that a job takes while its handler runs.
+#[derive(Default)]
+pub(super) struct StartPermits<'d> {
+    slot: Option<SlotGuard>,
+    extra_process: Option<SemaphorePermit<'d>>,
+    group: Option<SemaphorePermit<'d>>,
+}
+
+impl Dispatcher {
+    /// Waits until a job may start. Returns `None` if it must be released instead, because the worker
+    /// stops, or because it was cancelled or its queue's settings have changed while it waited.
+    pub(super) async fn wait_for_start(
+        &self,
+        job: &Attempt,
+        assignment: &Assignment,
+    ) -> Option<StartPermits<'_>> {
+        let stopping = &self.stopping;
+        let is_suspect = assignment.alone.is_some();
+        let mut permits = StartPermits::default();
+
+        if let Some(others_have_ended) = &assignment.alone {
+            job.previous_crash.get_or_init(|| Crash::Worker);
+            stopping
+                .run_until_cancelled(others_have_ended.cancelled())
+                .await?;
+        } else if self.follows_process_crash(job).await.ok()? {
+            job.previous_crash.get_or_init(|| Crash::Process);
+            if self.placement == Placement::SharedProcesses {
+                let reserving = self.group.reserve_extra_process();
+                permits.extra_process = stopping.run_until_cancelled(reserving).await?;
+            }
+        }
+        let follows_crash = job.previous_crash.get().is_some();
+        let mut has_waited = follows_crash;
+
+        if permits.extra_process.is_none() {
+            let slot = match self.executors.acquire() {
+                Ok(slot) => slot,
+                Err(next_slot) => {
+                    has_waited = true;
+                    select_biased! {
+                        () = pin!(stopping.cancelled().fuse()) => return None,
+                        () = pin!(prefetch_is_outdated(assignment).fuse()) => return None,
+                        slot = next_slot.fuse() => slot.ok()?,
+                    }
+                }
+            };
+            let slot = permits.slot.insert(SlotGuard::new(slot));
+            job.slot.get_or_init(|| slot.downgrade());
+        }
+
+        permits.group = self.group.try_enter().filter(|_| !is_suspect);
+        let timeout_s = job.options.visibility_timeout_s;
+        if permits.group.is_none() {
+            has_waited = true;
+            let entering = self
+                .group
+                .enter(is_suspect, Duration::from_secs(timeout_s.unsigned_abs()));
+            permits.group = stopping.run_until_cancelled(Box::pin(entering)).await?;
+        }
+        job.runs_alone
+            .store(follows_crash && permits.group.is_some(), Relaxed);
+
+        let may_be_cancelled = has_waited && assignment.taken.has_changed().unwrap_or(false);
+        if may_be_cancelled && !job.handle.heartbeat(timeout_s).await.ok()? {
+            return None;
+        }
+        (!stopping.is_cancelled()).then_some(permits)
+    }
+
+    /// Returns whether the job needs a process of its own. Only a last attempt pays for this read.
+    async fn follows_process_crash(&self, job: &Attempt) -> Result<bool> {
+        let is_last_retry = job.attempts > 1 && job.attempts >= job.options.max_attempts;
+        if !is_last_retry || self.placement.crash_extent() != Crash::Process {
+            return Ok(false);
+        }
+
+        let read = || self.engine.job_details(job.queue.clone(), job.id);
+        let details = Box::pin(job.retrying(read)).await?;
+        let has_crashed = details.is_some_and(|details| details.facts.crash.is_some());
+        Ok(has_crashed && job.queue_settings().await?.isolate)
+    }
+}
+
+/// Resolves when the settings under which a job was prefetched have changed.
+async fn prefetch_is_outdated(assignment: &Assignment) {
+    match assignment.settings.clone().filter(|_| assignment.alone.is_none()) {
+        Some(mut settings) => drop(settings.changed().await),
+        None => pending().await,
+    }
+}

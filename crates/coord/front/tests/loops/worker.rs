@@ -1,0 +1,377 @@
+//! The typed worker: its handlers, middleware, error hooks and schedules.
+
+use std::{
+    collections::BTreeMap,
+    future::pending,
+    sync::{Arc, Mutex},
+    time::Duration,
+};
+
+use esker_coord::{
+    CancellationToken, Error, FailureCause, JobContext, JobError, JobState, SettingsChange, Task,
+    WorkOptions, Worker,
+};
+use serde::{Deserialize, Serialize};
+use tokio::sync::mpsc;
+
+use crate::world::{World, job_gone, job_in, job_when, quick, run};
+
+#[derive(Serialize, Deserialize)]
+struct Mail(String);
+
+impl Task for Mail {
+    const QUEUE: &'static str = "q";
+}
+
+#[derive(Serialize, Deserialize)]
+struct Resize(u32);
+
+impl Task for Resize {
+    const QUEUE: &'static str = "pictures";
+}
+
+/// The lines that handlers write, in order.
+#[derive(Clone, Default)]
+pub(crate) struct Log(Arc<Mutex<Vec<String>>>);
+
+impl Log {
+    pub(crate) fn add(&self, line: impl Into<String>) {
+        self.0.lock().unwrap().push(line.into());
+    }
+
+    pub(crate) fn take(&self) -> Vec<String> {
+        std::mem::take(&mut self.0.lock().unwrap())
+    }
+}
+
+async fn enqueue_mail(world: &World, text: &str) -> i64 {
+    let mails = world.store.tasks::<Mail>().unwrap();
+    mails.enqueue(Mail(text.into())).await.unwrap()
+}
+
+fn logging_worker(world: &World, log: &Log) -> Worker<Log> {
+    Worker::with_state(&world.store, log.clone()).task(async |Mail(text), job| {
+        job.state().add(text);
+        Ok(())
+    })
+}
+
+#[test]
+fn cj_27_each_task_reaches_its_handler_and_a_bad_payload_only_kills_its_job() {
+    run(async {
+        let world = World::new();
+        let log = Log::default();
+        let broken = world.queue().enqueue("{").await.unwrap();
+        let pictures = world.store.tasks::<Resize>().unwrap();
+        let picture = pictures.enqueue(Resize(64)).await.unwrap();
+
+        let worker = logging_worker(&world, &log).task(async |Resize(width), job| {
+            job.store()
+                .tasks::<Mail>()?
+                .enqueue(Mail(format!("resized to {width}")))
+                .await?;
+            Ok(())
+        });
+        let stop = CancellationToken::new();
+        let working = tokio::spawn(worker.run_until(stop.clone().cancelled_owned()));
+        job_gone(pictures.queue(), picture).await;
+        job_gone(&world.queue(), picture + 1).await;
+        job_in(&world.queue(), broken, JobState::Dead).await;
+        stop.cancel();
+
+        let report = working.await.unwrap().unwrap();
+        assert_eq!((report.acked, report.failed), (2, 1));
+        assert_eq!(log.take(), ["resized to 64"]);
+    });
+}
+
+#[test]
+fn cj_27_a_wrong_setup_is_refused_before_any_job_is_claimed() {
+    run(async {
+        let world = World::new();
+        let log = Log::default();
+        enqueue_mail(&world, "waits").await;
+        let worker = || logging_worker(&world, &log);
+        let hourly = |worker: Worker<Log>| worker.schedule("s", "0 * * * *", Resize(1));
+
+        for (worker, reason) in [
+            (Worker::with_state(&world.store, log.clone()), "at least one task"),
+            (worker().task(async |_: Mail, _| Ok(())), "two handlers"),
+            (hourly(hourly(worker())), "two schedules"),
+            (worker().schedule("s", "at tea time", Resize(1)), "at tea time"),
+        ] {
+            let error = worker.run_until(pending()).await.unwrap_err();
+            assert!(error.report().contains(reason), "{}", error.report());
+        }
+        assert!(log.take().is_empty());
+
+        let closing = async {
+            job_gone(&world.queue(), 1).await;
+            world.store.close().await;
+            pending().await
+        };
+        assert!(matches!(
+            hourly(worker()).run_until(closing).await,
+            Err(Error::Closed)
+        ));
+    });
+}
+
+#[test]
+fn cj_27_a_stop_lets_handlers_finish_and_drops_the_others_before_their_release() {
+    run(async {
+        let world = World::new();
+        enqueue_mail(&world, "finishes").await;
+        let stuck = enqueue_mail(&world, "hangs").await;
+
+        let (started, mut starts) = mpsc::unbounded_channel();
+        let options = WorkOptions {
+            grace: Duration::from_millis(200),
+            ..WorkOptions::default()
+        };
+        let worker = Worker::with_state(&world.store, started).options(options);
+        let worker = worker.task(async |Mail(text), job| {
+            job.state().send(())?;
+            job.stopping().cancelled().await;
+            if text == "hangs" {
+                pending::<()>().await;
+            }
+            Ok(())
+        });
+        let both_have_started = async {
+            starts.recv().await;
+            starts.recv().await;
+        };
+        let report = worker.run_until(both_have_started).await.unwrap();
+
+        assert_eq!((report.acked, report.released), (1, 1));
+        assert!(starts.is_closed(), "no task still has the worker's state");
+        assert_eq!(job_in(&world.queue(), stuck, JobState::Pending).await.attempts, 0);
+    });
+}
+
+#[test]
+fn cj_27_a_result_is_kept_under_the_settings_that_hold_when_its_job_ends() {
+    run(async {
+        let world = World::new();
+        let pictures = world.store.tasks::<Resize>().unwrap();
+        let worker = Worker::new(&world.store)
+            .task(async |Mail(text), _| Ok(text.len()))
+            // JSON has no such keys.
+            .task(async |_: Resize, _| Ok(BTreeMap::from([((1, 2), 3)])));
+
+        let scenario = async {
+            job_gone(&world.queue(), enqueue_mail(&world, "first").await).await;
+            job_gone(pictures.queue(), pictures.enqueue(Resize(1)).await.unwrap()).await;
+            assert_eq!(world.script.calls("step"), 0);
+
+            for queue in [&world.queue(), pictures.queue()] {
+                queue
+                    .configure(SettingsChange::new().keep_done_for(60))
+                    .await
+                    .unwrap();
+            }
+            let mail = enqueue_mail(&world, "second").await;
+            job_gone(&world.queue(), mail).await;
+            let steps = world.queue().steps(mail).await.unwrap();
+            assert_eq!(steps[0].value, Some("6".into()));
+
+            let picture = pictures.enqueue(Resize(1)).await.unwrap();
+            let dead = job_in(pictures.queue(), picture, JobState::Dead).await;
+            assert!(dead.last_error.unwrap().contains("is not JSON"));
+        };
+        worker.run_until(scenario).await.unwrap();
+    });
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn cj_28_a_blocked_handler_keeps_its_claim_and_stalls_no_other() {
+    let world = World::new();
+    let queue = world.queue();
+    let blocked = enqueue_mail(&world, "blocks").await;
+    let gate = Arc::new(tokio::sync::Mutex::new(()));
+    let closed = gate.lock().await;
+
+    let worker = Worker::with_state(&world.store, Arc::clone(&gate)).options(quick());
+    let worker = worker.task(async |Mail(text), job| {
+        if text == "blocks" {
+            tokio::task::block_in_place(|| drop(job.state().blocking_lock()));
+        }
+        Ok(())
+    });
+    let scenario = async {
+        let deadline = job_in(&queue, blocked, JobState::Processing)
+            .await
+            .claim_expires_at;
+        job_gone(&queue, enqueue_mail(&world, "passes").await).await;
+
+        world.clock.advance(10);
+        job_when(&queue, blocked, |job| job.unwrap().claim_expires_at > deadline).await;
+        drop(closed);
+    };
+    assert_eq!(worker.run_until(scenario).await.unwrap().acked, 2);
+}
+
+#[cfg(feature = "sqlite")]
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn cj_28_open_transactions_and_blocking_writers_share_one_sqlite_file() {
+    use esker_coord::sqlite::rusqlite::Connection;
+
+    let folder = tempfile::tempdir().unwrap();
+    let path = folder.path().join("app.db").display().to_string();
+    let store = esker_coord::open(&path).await.unwrap();
+    let connection = Connection::open(&path).unwrap();
+    connection.execute_batch("CREATE TABLE sizes (width)").unwrap();
+    let pictures = store.tasks::<Resize>().unwrap();
+    let ids = pictures
+        .queue()
+        .enqueue_batch((0..100).map(|width| Resize(width).job().unwrap()))
+        .await
+        .unwrap();
+
+    let worker = Worker::with_state(&store, path).task(async |Resize(width), job| {
+        tokio::task::block_in_place(|| {
+            let connection = Connection::open(job.state())?;
+            connection.busy_timeout(Duration::from_mins(1))?;
+            connection.execute("INSERT INTO sizes VALUES (?1)", [width])
+        })?;
+
+        let mut transaction = job.store().begin().await?;
+        job.ack_in(&mut transaction).await?;
+        Ok(transaction.commit().await?)
+    });
+    let all_are_done = async {
+        for id in ids {
+            job_gone(pictures.queue(), id).await;
+        }
+    };
+    let report = worker.run_until(all_are_done).await.unwrap();
+
+    let rows: i64 = connection
+        .query_one("SELECT count(*) FROM sizes", [], |row| row.get(0))
+        .unwrap();
+    assert_eq!((report.claimed, report.acked, rows), (100, 100, 100));
+    store.close().await;
+}
+
+#[test]
+fn cj_29_the_first_middleware_is_the_outermost_and_can_refuse_a_job() {
+    run(async {
+        let world = World::new();
+        let log = Log::default();
+        let worker = logging_worker(&world, &log)
+            .middleware(async |job, next| {
+                job.state().add("before");
+                let result = next.run().await;
+                job.state().add(
+                    result
+                        .as_ref()
+                        .map_or_else(JobError::to_string, |()| "after".into()),
+                );
+                result
+            })
+            .middleware(async |job, next| match job.payload.as_bytes().len() {
+                ..10 => next.run().await,
+                _ => Err(JobError::fail("too long")),
+            });
+        enqueue_mail(&world, "short").await;
+        enqueue_mail(&world, "a rather long mail").await;
+
+        assert_eq!(worker.run_ready().await.unwrap().failed, 1);
+        assert_eq!(log.take(), ["before", "short", "after", "before", "too long"]);
+    });
+}
+
+async fn misbehave<S>(Mail(how): Mail, job: JobContext<S>) -> Result<(), JobError> {
+    match how.as_str() {
+        "retry" => Err("down".into()),
+        "fail" => Err(JobError::fail("no address")),
+        "snooze" => Err(JobError::snooze(60)),
+        "panic" => panic!("a bug"),
+        "hang" => {
+            job.set_timeout(Duration::ZERO);
+            pending().await
+        }
+        _ => Ok(()),
+    }
+}
+
+#[test]
+fn cj_29_hooks_get_each_stored_failure_and_nothing_else_even_if_one_panics() {
+    run(async {
+        let world = World::new();
+        let (sender, mut failures) = mpsc::unbounded_channel();
+        let worker = Worker::with_state(&world.store, sender)
+            .task(misbehave)
+            .on_error(async |_, _| panic!("a bug in a hook"))
+            .on_error(async |failure, job| job.state().send((job.id, failure)).unwrap());
+        enqueue_mail(&world, "succeed").await;
+        enqueue_mail(&world, "snooze").await;
+
+        let scenario = async {
+            for (how, cause, error, is_dead) in [
+                ("retry", FailureCause::Error, "down", false),
+                ("fail", FailureCause::Error, "no address", true),
+                ("panic", FailureCause::Panic, "panicked: a bug", false),
+                ("hang", FailureCause::Timeout, "timed out", false),
+            ] {
+                let id = enqueue_mail(&world, how).await;
+                let (failed_job, failure) = failures.recv().await.unwrap();
+                assert_eq!(
+                    (failed_job, failure.cause, &*failure.error, failure.is_dead),
+                    (id, cause, error, is_dead)
+                );
+
+                let stored = world.queue().get_job(id).await.unwrap().unwrap();
+                assert_eq!(stored.last_error, Some(failure.error));
+            }
+        };
+        assert_eq!(worker.run_until(scenario).await.unwrap().claimed, 6);
+        assert_eq!(failures.recv().await, None);
+    });
+}
+
+#[test]
+fn cj_30_a_test_runs_due_schedules_and_a_running_worker_fires_them_too() {
+    run(async {
+        let world = World::new();
+        let log = Log::default();
+        let worker = logging_worker(&world, &log).schedule("digest", "0 * * * *", Mail("digest".into()));
+        assert_eq!(worker.run_ready().await.unwrap().claimed, 0);
+
+        world.clock.advance(3599 - world.clock.now());
+        assert_eq!(worker.run_ready().await.unwrap().claimed, 0);
+        world.clock.advance(1);
+        assert_eq!(worker.run_ready().await.unwrap().acked, 1);
+        assert_eq!(log.take(), ["digest"]);
+
+        world.clock.advance(3600);
+        let has_fired = async {
+            while log.take().is_empty() {
+                tokio::task::yield_now().await;
+            }
+        };
+        assert_eq!(worker.run_until(has_fired).await.unwrap().acked, 1);
+    });
+}
+
+#[test]
+fn cj_30_a_released_job_ends_only_the_run_of_its_own_queue() {
+    run(async {
+        let world = World::new();
+        let worker = logging_worker(&world, &Log::default())
+            .task(async |_: Resize, _| Err::<(), _>(JobError::release()));
+        world
+            .store
+            .tasks::<Resize>()
+            .unwrap()
+            .enqueue(Resize(1))
+            .await
+            .unwrap();
+        enqueue_mail(&world, "one").await;
+        enqueue_mail(&world, "two").await;
+
+        let report = worker.run_ready().await.unwrap();
+        assert_eq!((report.released, report.acked), (1, 2));
+    });
+}

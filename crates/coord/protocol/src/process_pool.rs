@@ -1,0 +1,95 @@
+//! The running processes for one kind of queue. Each is an executor of that kind's dispatcher (WORK-11).
+
+use std::{
+    cell::{Cell, RefCell},
+    collections::BTreeMap,
+    sync::Arc,
+    time::Duration,
+};
+
+use esker_coord_api::internal::{Execution, ExecutorId, Executors};
+use tokio::{sync::Notify, time::timeout};
+
+use super::{link::Link, options::QueueKind};
+
+/// The longest time for which a new worker's first process waits for the others.
+const START_TOGETHER_TIMEOUT: Duration = Duration::from_secs(10);
+
+pub(super) struct ProcessPool {
+    pub(super) kind: QueueKind,
+    pub(super) processes: usize,
+    /// The number of jobs that each process takes at a time.
+    capacity: usize,
+    /// The dispatcher takes this when it starts.
+    pub(super) execution: Cell<Execution>,
+    executors: Arc<Executors>,
+    /// The processes that have started. Some may no longer take jobs.
+    started: RefCell<BTreeMap<ExecutorId, Arc<Link>>>,
+    has_started: Notify,
+}
+
+impl ProcessPool {
+    pub(super) fn new(kind: QueueKind, processes: usize, capacity: usize, execution: Execution) -> Self {
+        Self {
+            kind,
+            processes,
+            capacity: capacity.min(usize::from(u16::MAX) / processes),
+            executors: execution.executors(),
+            execution: Cell::new(execution),
+            started: RefCell::default(),
+            has_started: Notify::new(),
+        }
+    }
+
+    /// The number of jobs that all processes take together.
+    pub(super) fn size(&self) -> usize {
+        self.processes * self.capacity
+    }
+
+    /// Offers a process to the dispatcher until it ends, hangs or retires.
+    pub(super) async fn serve(&self, link: &Arc<Link>) {
+        let executor = self.executors.add(self.capacity);
+        let id = executor.id();
+        link.take_jobs_as(executor);
+        self.started.borrow_mut().insert(id, Arc::clone(link));
+        self.has_started.notify_waiters();
+
+        tokio::select! {
+            _ = link.ended() => {}
+            () = link.is_stuck.cancelled() => {}
+            () = link.is_retiring.cancelled() => {}
+        }
+
+        link.stop_taking_jobs();
+        self.started.borrow_mut().remove(&id);
+    }
+
+    /// Returns the process that the dispatcher has chosen, unless it no longer takes jobs.
+    pub(super) fn process(&self, id: ExecutorId) -> Option<Arc<Link>> {
+        self.started
+            .borrow()
+            .get(&id)
+            .filter(|link| link.takes_jobs())
+            .cloned()
+    }
+
+    /// Waits until a process takes jobs, and returns it.
+    pub(super) async fn any_process(&self) -> Arc<Link> {
+        loop {
+            if let Some(link) = self.started.borrow().values().find(|link| link.takes_jobs()) {
+                return Arc::clone(link);
+            }
+            self.has_started.notified().await;
+        }
+    }
+
+    /// Waits for the processes of a new worker. Otherwise the first would get the whole backlog.
+    pub(super) async fn wait_for_processes(&self) {
+        let all_have_started = async {
+            while self.capacity > 1 && self.started.borrow().len() < self.processes {
+                self.has_started.notified().await;
+            }
+        };
+        let _some_are_late = timeout(START_TOGETHER_TIMEOUT, all_have_started).await;
+    }
+}

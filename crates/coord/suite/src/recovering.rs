@@ -1,0 +1,284 @@
+//! CJ-21, CP-11 and CP-15: what a store remembers of crashes and redrives.
+
+use esker_coord_api::{
+    Claim, JobState, NewJob, SettingsChange, Step, StepAction, StepCall, StepReply,
+    internal::{Admission, ClaimEnd, ClaimReply, Crash, Exchange, JobFacts, ObjectKind},
+};
+
+use crate::{
+    World,
+    world::{job, local, name, options},
+};
+
+const RETRY: ClaimEnd = ClaimEnd::Retry {
+    error: None,
+    delay: 0,
+};
+
+async fn try_claim(world: &World, count: usize, admission: Admission) -> ClaimReply {
+    let exchange = Exchange::claim(name("q"), local("w"), 1, count, admission);
+    world.inner().exchange(exchange).await.unwrap().claims.remove(0)
+}
+
+async fn claim(world: &World) -> Claim {
+    let claimed = try_claim(world, 1, Admission::All).await.jobs.remove(0);
+    Claim {
+        id: claimed.job.id,
+        worker: local("w"),
+        token: claimed.token,
+    }
+}
+
+async fn end_claim(world: &World, claim: Claim, end: ClaimEnd, crash: Option<Crash>) -> bool {
+    world
+        .inner()
+        .end_claim(name("q"), claim, end, crash)
+        .await
+        .unwrap()
+}
+
+/// Claims the next job, and ends that claim.
+async fn attempt(world: &World, end: ClaimEnd, crash: Option<Crash>) {
+    assert!(end_claim(world, claim(world).await, end, crash).await);
+}
+
+async fn facts(world: &World, id: i64) -> JobFacts {
+    world
+        .inner()
+        .job_details(name("q"), id)
+        .await
+        .unwrap()
+        .unwrap()
+        .facts
+}
+
+/// Returns a call that saves a step which is no answer to the handler, as a note is.
+fn unasked(claim: &Claim, step: &str, value: &'static str) -> StepCall {
+    let action = StepAction::Save(claim.clone(), value.into());
+    StepCall::new(name("q"), claim.id, name(step), action)
+}
+
+async fn store(world: &World, call: StepCall) {
+    assert_eq!(world.inner().step(call).await.unwrap(), StepReply::Stored(None));
+}
+
+/// Lets the next job save these steps with the value `true`, and die.
+async fn die_after(world: &World, steps: &[&str]) {
+    let claim = claim(world).await;
+    for step in steps {
+        store(world, unasked(&claim, step, "true")).await;
+    }
+    assert!(end_claim(world, claim, ClaimEnd::Fail(None), None).await);
+}
+
+async fn redrive_notes(world: &World, id: i64) -> Vec<Step> {
+    let mut steps = world.inner().steps(name("q"), id, String::new()).await.unwrap();
+    steps.retain(|step| step.name.ends_with("(redriven)"));
+    steps
+}
+
+fn redrive_note(attempt: &str, order: i64, time: i64) -> Step {
+    let mut note = Step::default();
+    note.name = format!("{attempt} (redriven)");
+    note.value = Some("true".into());
+    note.begin_order = Some(order);
+    note.created_at = time;
+    note.answered_at = Some(time);
+    note
+}
+
+pub async fn cj_21_a_crash_is_stored_until_the_next_claim_ends(world: World) {
+    let jobs = world.queue_with("q", options(10, 99));
+    let id = jobs.enqueue("x").await.unwrap();
+
+    for (end, crash) in [
+        (RETRY, Crash::Worker),
+        (ClaimEnd::Release, Crash::Process),
+        (ClaimEnd::Snooze(1), Crash::Worker),
+    ] {
+        attempt(&world, end.clone(), Some(crash)).await;
+        world.advance(1).await;
+        let next = claim(&world).await;
+        let invalid = Claim {
+            token: 2,
+            ..next.clone()
+        };
+        assert!(!end_claim(&world, invalid, end.clone(), None).await);
+        assert_eq!(facts(&world, id).await.crash, Some(crash), "{end:?}");
+
+        assert!(end_claim(&world, next, end.clone(), None).await);
+        assert_eq!(facts(&world, id).await.crash, None, "{end:?}");
+        world.advance(1).await;
+    }
+
+    attempt(&world, RETRY, Some(Crash::Worker)).await;
+    let sleep = StepAction::Sleep(claim(&world).await);
+    store(&world, StepCall::new(name("q"), id, name("nap"), sleep)).await;
+    assert_eq!(facts(&world, id).await.crash, None);
+
+    attempt(&world, RETRY, Some(Crash::Worker)).await;
+    attempt(&world, ClaimEnd::Fail(None), Some(Crash::Worker)).await;
+    assert_eq!(facts(&world, id).await.crash, None);
+    assert!(jobs.redrive(id).await.unwrap());
+    assert_eq!(facts(&world, id).await.crash, None);
+}
+
+pub async fn cj_21_only_a_last_attempt_after_a_crash_of_the_worker_is_a_suspect(world: World) {
+    for (crash, max_attempts, isolate, is_suspect) in [
+        (Some(Crash::Worker), 2, true, true),
+        (Some(Crash::Worker), 3, true, false),
+        (Some(Crash::Process), 2, true, false),
+        (None, 2, true, false),
+        (Some(Crash::Worker), 2, false, false),
+    ] {
+        let jobs = world.queue_with("q", options(10, max_attempts));
+        jobs.configure(SettingsChange::new().isolate(isolate))
+            .await
+            .unwrap();
+
+        // PostgreSQL has a faster statement for a single job.
+        for count in [1, 9] {
+            let id = jobs.enqueue("x").await.unwrap();
+            attempt(&world, RETRY, crash).await;
+
+            let reply = try_claim(&world, count, Admission::NoSuspects).await;
+            let case = format!("{crash:?}, {max_attempts} attempts, isolate {isolate}, count {count}");
+            assert_eq!(reply.jobs.is_empty(), is_suspect, "{case}");
+            assert_eq!(
+                reply.risky.is_some_and(|job| job.is_suspect),
+                is_suspect,
+                "{case}"
+            );
+
+            let (claimed, is_marked) = world
+                .inner()
+                .claim_marked(name("q"), local("w"), 2, count)
+                .await
+                .unwrap();
+            assert_eq!(
+                (claimed.len(), is_marked),
+                (usize::from(is_suspect), is_suspect),
+                "{case}"
+            );
+            assert!(jobs.cancel(id).await.unwrap());
+        }
+    }
+}
+
+pub async fn cx_15_a_crash_is_among_the_rows_of_its_queue(world: World) {
+    let Some(tables) = world.inner().tables() else {
+        return;
+    };
+    let ids = world
+        .queue("q")
+        .enqueue_batch(["crashes", "waits"])
+        .await
+        .unwrap();
+    attempt(&world, RETRY, Some(Crash::Worker)).await;
+
+    let mut copy = Vec::new();
+    for &table in ObjectKind::Queue.tables() {
+        let rows = tables.read(table, "q".to_owned(), table.cursor(None));
+        copy.push((table, rows.await.unwrap()));
+    }
+    tables.clear(ObjectKind::Queue, "q".to_owned()).await.unwrap();
+    for (table, rows) in copy {
+        tables.write(table, "q".to_owned(), rows).await.unwrap();
+    }
+
+    assert_eq!(facts(&world, ids[0]).await.crash, Some(Crash::Worker));
+    assert_eq!(facts(&world, ids[1]).await.crash, None);
+}
+
+pub async fn cp_11_a_valid_claim_can_begin_to_count_attempts_per_step(world: World) {
+    let jobs = world.queue_with("q", options(10, 2));
+    for (new, token, state) in [
+        (NewJob::new("x"), 1, JobState::Processing),
+        (NewJob::new("x").tenant("ann", 3), 1, JobState::Processing),
+        (NewJob::new("x"), 2, JobState::Dead),
+    ] {
+        let id = jobs.enqueue(new).await.unwrap();
+        let mut expected = facts(&world, id).await.options.unwrap_or_default();
+        attempt(&world, RETRY, None).await;
+        let last = claim(&world).await;
+
+        let given = Claim {
+            token,
+            ..last.clone()
+        };
+        expected.attempts_per_step = given == last;
+        world
+            .inner()
+            .count_attempts_per_step(name("q"), given)
+            .await
+            .unwrap();
+        assert_eq!(facts(&world, id).await.options.unwrap_or_default(), expected);
+
+        store(&world, unasked(&last, "pay", "1")).await;
+        world.advance(11).await;
+        try_claim(&world, 1, Admission::All).await;
+        let found = job(&jobs, id).await;
+        assert_eq!((found.state, found.attempts), (state, 2));
+        jobs.cancel(id).await.unwrap();
+    }
+}
+
+pub async fn cp_15_a_redrive_notes_each_fatal_error_once(world: World) {
+    let jobs = world.queue("q");
+    let ids = jobs.enqueue_batch(["first", "second"]).await.unwrap();
+    die_after(&world, &["a (fatal)", "b (fatal) ü (fatal)", "refund"]).await;
+    die_after(&world, &["a (fatal)"]).await;
+
+    world.advance(5).await;
+    assert!(jobs.redrive(ids[0]).await.unwrap());
+    let mut expected = vec![
+        redrive_note("a", 4, world.now()),
+        redrive_note("b (fatal) ü", 4, world.now()),
+    ];
+    assert_eq!(redrive_notes(&world, ids[0]).await, expected);
+    assert_eq!(redrive_notes(&world, ids[1]).await, []);
+
+    die_after(&world, &["c (attempt 2) (fatal)"]).await;
+    world.advance(5).await;
+    assert_eq!(jobs.redrive_all().await.unwrap(), 2);
+    expected.push(redrive_note("c (attempt 2)", 6, world.now()));
+    assert_eq!(redrive_notes(&world, ids[0]).await, expected);
+    assert_eq!(
+        redrive_notes(&world, ids[1]).await,
+        [redrive_note("a", 2, world.now())]
+    );
+}
+
+pub async fn cp_15_a_redrive_from_a_step_notes_only_the_errors_that_stay(world: World) {
+    let jobs = world.queue("q");
+    let id = jobs.enqueue("x").await.unwrap();
+    die_after(&world, &["a (fatal)", "b", "b (fatal)"]).await;
+    assert!(jobs.redrive_from(id, "b").await.unwrap());
+    assert_eq!(
+        redrive_notes(&world, id).await,
+        [redrive_note("a", 2, world.now())]
+    );
+}
+
+pub async fn cp_15_a_step_that_only_looks_like_a_fatal_error_gets_no_note(world: World) {
+    let jobs = world.queue("q");
+    let id = jobs.enqueue("x").await.unwrap();
+    let claim = claim(&world).await;
+
+    let mut answer = unasked(&claim, "answer (fatal)", "true");
+    answer.is_answer = true;
+    let signal = StepCall::new(
+        name("q"),
+        id,
+        name("signal (fatal)"),
+        StepAction::Signal("true".into()),
+    );
+    for call in [answer, signal, unasked(&claim, "value (fatal)", "1")] {
+        store(&world, call).await;
+    }
+    assert!(end_claim(&world, claim, ClaimEnd::Release, None).await);
+    die_after(&world, &["case (FATAL)", "space(fatal)", "not (fatal) at all"]).await;
+
+    assert!(jobs.redrive(id).await.unwrap());
+    assert_eq!(redrive_notes(&world, id).await, []);
+}
