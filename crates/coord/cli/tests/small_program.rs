@@ -2,8 +2,10 @@
 #![cfg(test)]
 #![cfg(unix)]
 
-use std::process::Command;
+use std::{process::Command, time::Duration};
 
+use esker_coord::{JobError, StepOptions, Task, Worker, WorkflowContext};
+use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use tempfile::{TempDir, tempdir};
 
@@ -145,4 +147,93 @@ fn ci_08_the_flag_overrides_the_variable() {
     run(&folder, Some("variable.db"), &["migrate", "--store", "flag.db"]);
     let exists = ["flag.db", "variable.db"].map(|name| folder.path().join(name).exists());
     assert_eq!(exists, [true, false]);
+}
+
+#[derive(Serialize, Deserialize)]
+struct Order {
+    refunds: bool,
+}
+
+impl Task for Order {
+    const QUEUE: &'static str = "orders";
+}
+
+async fn fulfil(order: Order, job: WorkflowContext<()>) -> Result<(), JobError> {
+    let options = StepOptions::new().max_attempts(3).backoff_base(Duration::ZERO);
+    let ship = || async { Err::<(), _>(JobError::retry("no\ntruck")) };
+    let shipped = job.step_with("ship", options, ship).await;
+    if order.refunds {
+        job.step("refund", || async { Ok(()) }).await?;
+    }
+    Ok(shipped?)
+}
+
+/// Returns a function that runs a command on a store with four dead orders. All but the first have a refund.
+async fn with_dead_orders() -> impl Fn(&str) -> String {
+    let folder = tempdir().unwrap();
+    let file = folder.path().join("esker.db");
+    let store = esker_coord::open(file.to_str().unwrap()).await.unwrap();
+    let orders = store.tasks::<Order>().unwrap();
+    for refunds in [false, true, true, true] {
+        orders.enqueue(Order { refunds }).await.unwrap();
+    }
+    Worker::new(&store).workflow(fulfil).run_ready().await.unwrap();
+
+    move |line| {
+        let (code, output) = run(&folder, None, &line.split(' ').collect::<Vec<_>>());
+        assert_eq!(code, 0, "{output}");
+        output
+    }
+}
+
+#[tokio::test]
+async fn ci_15_show_groups_attempts_except_in_json() {
+    let ok = with_dead_orders().await;
+
+    let text = ok("queue show orders 1");
+    let steps: Vec<_> = text
+        .lines()
+        .skip_while(|line| !line.starts_with("step"))
+        .collect();
+    assert_eq!(steps.len(), 4, "{text}");
+    assert_eq!(steps[0], "step          ship: failed after 3 attempts");
+    assert!(
+        steps[3].contains("attempt 3 at") && steps[3].ends_with("truck"),
+        "{text}"
+    );
+
+    let job: Value = serde_json::from_str(&ok("queue show orders 1 --json")).unwrap();
+    let names: Vec<_> = job["steps"]
+        .as_array()
+        .unwrap()
+        .iter()
+        .map(|step| &step["name"])
+        .collect();
+    assert_eq!(
+        names,
+        [
+            "ship",
+            "ship (attempt 2)",
+            "ship (attempt 3)",
+            "ship (attempt 3) (fatal)"
+        ]
+    );
+}
+
+#[tokio::test]
+async fn ci_16_show_and_redrive_warn_of_later_steps() {
+    let ok = with_dead_orders().await;
+    for (line, warnings) in [
+        ("queue show orders 1", 0),
+        ("queue show orders 2", 1),
+        ("queue redrive orders 2", 1),
+        ("queue show orders 2", 0),
+        ("queue redrive orders 3 --from ship", 1),
+        ("queue redrive orders --all", 1),
+    ] {
+        let output = ok(line);
+        let found = output.matches(r#"The step "refund" finished after "ship" had failed."#);
+        assert_eq!(found.count(), warnings, "{line}: {output}");
+    }
+    assert_eq!(ok("queue dead orders --json").trim(), "[]");
 }

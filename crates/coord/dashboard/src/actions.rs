@@ -10,7 +10,7 @@ use esker_coord_api::{Queue, Store};
 
 use crate::{
     page::{Problem, Query, link},
-    settings,
+    retry, settings,
 };
 
 /// Does the action of a form, and sends the browser back to its page.
@@ -44,16 +44,22 @@ pub async fn act(store: &Store, form: &[u8], page: &str) -> Result<String, Probl
             .ok_or_else(|| Problem(StatusCode::CONFLICT, reason.to_owned()))
     };
     let (job, step) = (form.number("job")?, form.get("step").unwrap_or_default());
+    if action == "retry_or_ask"
+        && let Some(question) = retry::question_link(&store.inspected_queue(name)?, job).await?
+    {
+        return Ok(question);
+    }
+
     match (action, job) {
         ("pause", None) => store.inspected_queue(name)?.pause().await?,
         ("resume", None) => store.inspected_queue(name)?.resume().await?,
         ("pause_schedule", None) => unless(store.pause_schedule(name).await?, "The schedule was removed.")?,
         ("resume_schedule", None) => unless(store.resume_schedule(name).await?, "The schedule was removed.")?,
-        ("retry", None) => unless(
+        ("retry" | "retry_or_ask", None) => unless(
             store.inspected_queue(name)?.redrive_all().await? > 0,
             "No job is dead, or others have their unique keys.",
         )?,
-        ("retry", Some(job)) => unless(
+        ("retry" | "retry_or_ask", Some(job)) => unless(
             store.inspected_queue(name)?.redrive(job).await?,
             "The job is not dead, or another has its unique key.",
         )?,
@@ -95,7 +101,7 @@ pub async fn act(store: &Store, form: &[u8], page: &str) -> Result<String, Probl
     // A cancelled job has no page any more.
     let is_asked = Query::new(page.as_bytes()).get("ask").is_some();
     Ok(match job {
-        Some(job) if action == "retry_from" => link(name, &[("job", &job)]),
+        Some(job) if action == "retry_from" || action == "retry" && is_asked => link(name, &[("job", &job)]),
         _ if is_asked || action.starts_with("cancel") && Query::new(page.as_bytes()).get("job").is_some() => {
             link(name, &[])
         }

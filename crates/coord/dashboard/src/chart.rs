@@ -1,9 +1,15 @@
 //! Bar charts, and those of a queue's activity.
 
+use std::ops::Range;
+
 use esker_coord_api::internal::Activity;
 use maud::{Markup, html};
 
 use crate::page::{duration, number};
+
+/// The minutes that a sparkline covers, and those of each of its bars.
+pub(crate) const SPARKLINE_MINUTES: i64 = 60;
+const SPARKLINE_BAR_MINUTES: i64 = 2;
 
 /// One bar of a chart.
 #[derive(Debug)]
@@ -58,6 +64,57 @@ fn round_up(most: u64) -> u64 {
     most.max(1).next_multiple_of(step)
 }
 
+/// Sums the activity of the minutes that are so long ago.
+pub(crate) fn total(minutes: &[(i64, Activity)], ago: Range<i64>) -> Activity {
+    let mut sum = Activity::default();
+    for (_, activity) in minutes.iter().filter(|(minute, _)| ago.contains(minute)) {
+        sum.add(*activity);
+    }
+    sum
+}
+
+fn outcomes(activity: &Activity) -> String {
+    let done = number(activity.done.unsigned_abs());
+    let failed = number(activity.failed.unsigned_abs());
+    format!("{done} done, {failed} failed")
+}
+
+/// A small chart of the last hour's throughput and failures. The totals beside it stand in for a scale.
+pub(crate) fn sparkline(minutes: &[(i64, Activity)]) -> Markup {
+    const BAR_WIDTH: usize = 5;
+    const HEIGHT: u64 = 26;
+
+    let bars: Vec<_> = (0..SPARKLINE_MINUTES / SPARKLINE_BAR_MINUTES)
+        .rev()
+        .map(|back| back * SPARKLINE_BAR_MINUTES)
+        .map(|ago| total(minutes, ago..ago + SPARKLINE_BAR_MINUTES))
+        .collect();
+    let top = bars.iter().map(|bar| bar.done + bar.failed).fold(1, i64::max);
+    // Both parts of a bar are rounded up, so that a single failure is visible. That needs a spare pixel.
+    let scaled = |runs: i64| (runs.unsigned_abs() * (HEIGHT - 1)).div_ceil(top.unsigned_abs());
+    let hour = total(minutes, 0..SPARKLINE_MINUTES);
+
+    html! {
+        div.sparkline role="img" aria-label=(outcomes(&hour)) {
+            svg width=(BAR_WIDTH * bars.len()) height=(HEIGHT) {
+                @for (index, bar) in bars.iter().enumerate() {
+                    @let x = BAR_WIDTH * index;
+                    @let done = scaled(bar.done);
+                    @let failed = scaled(bar.failed);
+                    @if done > 0 { rect x=(x) y=(HEIGHT - done) width=(BAR_WIDTH - 1) height=(done) {} }
+                    @if failed > 0 {
+                        rect.failed x=(x) y=(HEIGHT - done - failed) width=(BAR_WIDTH - 1) height=(failed) {}
+                    }
+                }
+            }
+            div {
+                div { (number(hour.done.unsigned_abs())) " done" }
+                @if hour.failed > 0 { div.alarm { (number(hour.failed.unsigned_abs())) " failed" } }
+            }
+        }
+    }
+}
+
 /// The throughput and the waits of the last hour by minute, or of the last day by hour.
 pub(crate) fn activity(minutes: &[(i64, Activity)], is_day: bool) -> Markup {
     let (count, length, unit, times) = if is_day {
@@ -65,38 +122,21 @@ pub(crate) fn activity(minutes: &[(i64, Activity)], is_day: bool) -> Markup {
     } else {
         (60, 1, "minute", ["60 min ago", "30 min", "now"])
     };
-    let sum = |back: i64| {
-        let mut sum = Activity::default();
-        minutes
-            .iter()
-            .filter(|(ago, _)| ago / length == back)
-            .for_each(|(_, activity)| sum.add(*activity));
-        (
-            if back == 0 {
-                format!("this {unit}")
-            } else {
-                format!("{} ago", duration(back * length * 60))
-            },
-            sum,
-        )
+    let period = |back: i64| {
+        let when = if back == 0 {
+            format!("this {unit}")
+        } else {
+            format!("{} ago", duration(back * length * 60))
+        };
+        (when, total(minutes, back * length..(back + 1) * length))
     };
-    let periods: Vec<_> = (0..count).rev().map(sum).collect();
-    let mut all = Activity::default();
-    for (_, activity) in &periods {
-        all.add(*activity);
-    }
-    let jobs = |of: &Activity| {
-        format!(
-            "{} done, {} failed",
-            number(of.done.unsigned_abs()),
-            number(of.failed.unsigned_abs())
-        )
-    };
+    let periods: Vec<_> = (0..count).rev().map(period).collect();
+    let all = total(minutes, 0..count * length);
     let ends = periods.iter().map(|(when, of)| {
         Bar::new(
             of.done.unsigned_abs(),
             of.failed.unsigned_abs(),
-            format!("{}, {when}", jobs(of)),
+            format!("{}, {when}", outcomes(of)),
         )
     });
     let waits = periods.iter().map(|(when, of)| {
@@ -108,7 +148,7 @@ pub(crate) fn activity(minutes: &[(i64, Activity)], is_day: bool) -> Markup {
     });
     html! {
         div.pair {
-            (bar_chart(&format!("Done and failed per {unit}"), &jobs(&all), &ends.collect::<Vec<_>>(), &times))
+            (bar_chart(&format!("Done and failed per {unit}"), &outcomes(&all), &ends.collect::<Vec<_>>(), &times))
             (bar_chart("Longest wait for a worker, in seconds", &format!("at most {}", duration(all.longest_wait_s)), &waits.collect::<Vec<_>>(), &times))
         }
     }

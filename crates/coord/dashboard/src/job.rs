@@ -3,14 +3,15 @@
 use axum::http::StatusCode;
 use esker_coord_api::{
     JobChange, Phase, Queue,
-    internal::{JobDetails, JobList, Reason, engine_of, queue_reasons},
+    internal::{JobDetails, JobList, Reason, RetryWarning, StepHistory, engine_of, queue_reasons},
 };
 use maud::{Markup, html};
 
 use crate::{
     django,
-    page::{LONG, Problem, Query, SHORT, View, action_form, button, excerpt, link, queue_name, table, time},
+    page::{LONG, Problem, Query, SHORT, View, button, excerpt, link, question, queue_name, table, time},
     queue::count,
+    retry,
     timeline::timeline,
 };
 
@@ -32,6 +33,10 @@ pub(crate) async fn show(queue: &Queue, id: i64) -> Result<View, Problem> {
         @if let Some(details) = &details {
             @let steps = queue.steps(id).await?;
             @let reasons = details.reasons(&steps, &queue_reasons(queue).await?);
+            @let steps = StepHistory::group(steps);
+            @if details.job.died_at.is_some() {
+                (retry::notice(RetryWarning::of_steps(&steps, None).as_ref()))
+            }
             @if !reasons.is_empty() {
                 div.notice {
                     h2.unseen { "Why it waits" }
@@ -41,7 +46,9 @@ pub(crate) async fn show(queue: &Queue, id: i64) -> Result<View, Problem> {
                     }
                 }
             }
-            @if let (Some(error), Some(_)) = (&details.job.last_error, details.job.died_at) { pre.notice.problem { (excerpt(error.as_bytes(), LONG)) } }
+            @if let (Some(error), Some(_)) = (&details.job.last_error, details.job.died_at) {
+                (fatal_error(error, &steps))
+            }
             @if let Some(progress) = &details.facts.progress { h2 { "Progress" } pre { (excerpt(progress.as_bytes(), LONG)) } }
             h2 { "Steps" } (timeline(queue, details, steps).await?)
             h2 { "Payload" } pre { (excerpt(details.job.payload.as_bytes(), LONG)) }
@@ -52,10 +59,27 @@ pub(crate) async fn show(queue: &Queue, id: i64) -> Result<View, Problem> {
     Ok(View::refreshing(format!("Job {id}"), &body))
 }
 
-/// The question before a job is cancelled or loses steps, or before all dead jobs are deleted.
+/// The error of a dead job. If a step has caused it, the stack trace is folded to keep the steps in view.
+fn fatal_error(error: &str, steps: &[StepHistory]) -> Markup {
+    let error = excerpt(error.as_bytes(), LONG);
+    let is_from_step = steps.iter().any(StepHistory::is_retried_by_redrive);
+    match error.split_once('\n') {
+        Some((headline, trace)) if is_from_step => {
+            html! { details.notice.problem { summary { (headline) } pre { (trace) } } }
+        }
+        _ => html! { pre.notice.problem { (error) } },
+    }
+}
+
+/// The question before a job is cancelled or retried, or before all dead jobs are deleted or retried.
 pub(crate) async fn ask(queue: &Queue, job: Option<i64>, query: &Query) -> Result<View, Problem> {
     let name = queue.name();
+    let from = query.get("step");
+    let is_retry = query.get("ask") == Some("retry");
     let Some(id) = job else {
+        if is_retry {
+            return retry::ask_about_all(queue).await;
+        }
         let (engine, of) = engine_of(queue);
         let dead = count(&engine.scan_jobs(of, JobList::In(Phase::Dead)).await?);
         let what = html! { p { "Dead jobs in " (queue_name(name)) ": " b { (dead) } } };
@@ -70,24 +94,14 @@ pub(crate) async fn ask(queue: &Queue, job: Option<i64>, query: &Query) -> Resul
         .get_job(id)
         .await?
         .ok_or_else(|| Problem(StatusCode::NOT_FOUND, "The job has already ended.".to_owned()))?;
+    if is_retry || from.is_some() {
+        return retry::ask_about_job(queue, &found, from).await;
+    }
+
     let (payload, back) = (
         html! { pre { (excerpt(found.payload.as_bytes(), 10 * SHORT)) } },
         link(name, &[("job", &id)]),
     );
-    if let Some(step) = query.get("step") {
-        let what = html! { (payload) p { "The job does this step again, and all that came after it. Their saved results are deleted. Later signals are kept." } };
-        let form = action_form(
-            name,
-            Some(id),
-            &html! { input type="hidden" name="step" value=(step); button.main.danger name="action" value="retry_from" { "Retry from this step" } },
-        );
-        return Ok(question(
-            &format!("Retry job {id} from {step:?}?"),
-            &what,
-            &form,
-            &back,
-        ));
-    }
     let has_children = queue
         .steps(id)
         .await?
@@ -98,13 +112,6 @@ pub(crate) async fn ask(queue: &Queue, job: Option<i64>, query: &Query) -> Resul
         @if has_children { (button("Cancel it with its children", "cancel_with_children", name, Some(id))) }
     };
     Ok(question(&format!("Cancel job {id}?"), &payload, &buttons, &back))
-}
-
-fn question(title: &str, what: &Markup, buttons: &Markup, back: &str) -> View {
-    View::new(
-        title,
-        html! { (what) p { "This cannot be undone." } div.bar { (buttons) a href=(back) { "Back" } } },
-    )
 }
 
 /// A reason why a job of a queue waits, with links to the jobs that it names.
@@ -121,7 +128,7 @@ pub(crate) fn job_button(details: &JobDetails) -> Markup {
     let (queue, id) = (details.job.queue.as_str(), details.job.id);
     match details.list() {
         JobList::Done => html! {},
-        JobList::In(Phase::Dead) => button("Retry", "retry", queue, Some(id)),
+        JobList::In(Phase::Dead) => button("Retry", "retry_or_ask", queue, Some(id)),
         _ => html! { a href=(link(queue, &[("job", &id), ("ask", &"cancel")])) { "Cancel…" } },
     }
 }

@@ -8,6 +8,8 @@ mod metrics;
 mod overview;
 mod page;
 mod queue;
+mod queue_table;
+mod retry;
 mod settings;
 mod sign_in;
 mod timeline;

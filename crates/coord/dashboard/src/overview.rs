@@ -1,14 +1,14 @@
 //! The first page: queues, workers, schedules, streams and locks.
 
 use esker_coord_api::{
-    Controls, Inspection, Phase, QueueSettings, Store,
-    internal::{JobList, JobScan, LiveWorker, is_unserved, live_workers},
+    Controls, Inspection, Store,
+    internal::{LiveWorker, live_workers},
 };
 use maud::{Markup, html};
 
 use crate::{
-    page::{Problem, View, button, duration, link, queue_name, search_form, table, time},
-    queue::{count, scan_all},
+    page::{Problem, View, button, duration, queue_name, search_form, table, time},
+    queue_table::queue_table,
 };
 
 /// The first page. The numbers of jobs in `found` are not used.
@@ -16,7 +16,8 @@ pub async fn show(store: &Store, found: &Inspection) -> Result<View, Problem> {
     let controls = store.controls().await?;
     let live = live_workers(store).await?;
     let body = html! {
-        h2 { "Queues" } (queues(store, found, &controls, &live).await?) (search_form(""))
+        (search_form(""))
+        h2 { "Queues" } (queue_table(store, found, &controls, &live).await?)
         h2 { "Workers" } (workers(&live))
         h2 { "Schedules" } (schedules(found, &controls))
         h2 { "Streams" } (streams(found))
@@ -25,78 +26,20 @@ pub async fn show(store: &Store, found: &Inspection) -> Result<View, Problem> {
     Ok(View::refreshing("Overview", &body))
 }
 
-pub(crate) fn pause_button(queue: &str, settings: QueueSettings) -> Markup {
-    if settings.paused {
-        button("Resume", "resume", queue, None)
-    } else {
-        button("Pause", "pause", queue, None)
-    }
-}
-
-async fn queues(
-    store: &Store,
-    found: &Inspection,
-    controls: &Controls,
-    live: &[LiveWorker],
-) -> Result<Markup, Problem> {
-    let rows = html! {
-        @for queue in &found.queues {
-            @let settings = controls.of_queue(&queue.name);
-            @let scans = scan_all(&store.inspected_queue(&queue.name)?).await?;
-            tr {
-                td { a href=(link(&queue.name, &[])) { (queue_name(&queue.name)) } (unserved_warning(&queue.name, settings, &scans[0].1, live)) }
-                @for (list, scan) in &scans {
-                    td.number.alarm[*list == JobList::In(Phase::Dead) && !scan.ids.is_empty()] {
-                        @if *list != JobList::Done || settings.keep_done_s.is_some() { a href=(link(&queue.name, &[("state", &list.as_str())])) { (count(scan)) } }
-                    }
-                }
-                td.number { (scans[0].1.oldest_ready_s.map(duration).unwrap_or_default()) }
-                td.alarm[settings.paused] { (settings) }
-                td { (pause_button(&queue.name, settings)) }
-            }
-        }
-    };
-    Ok(table(
-        &[
-            "Queue",
-            "#Ready",
-            "#Scheduled",
-            "#Running",
-            "#Dead",
-            "#Done",
-            "#Oldest ready",
-            "Settings",
-            "",
-        ],
-        &rows,
-        "No queues.",
-    ))
-}
-
-/// A warning if a queue has ready jobs and no worker (CI-12).
-pub(crate) fn unserved_warning(
-    queue: &str,
-    settings: QueueSettings,
-    ready: &JobScan,
-    live: &[LiveWorker],
-) -> Markup {
-    let is_stuck = !settings.paused && !ready.ids.is_empty() && is_unserved(queue, live);
-    html! { @if is_stuck { div.alarm { "No known worker serves this queue." } } }
-}
-
 fn workers(live: &[LiveWorker]) -> Markup {
     let rows = html! {
         @for worker in live {
             tr {
-                td { (worker.name) }
-                td { (worker.queues.join(", ")) }
+                td.time { (worker.name) }
+                @if let Some(host) = &worker.host { td.time { (host) } } @else { td.none { "unknown" } }
+                td.wide { (worker.queues.join(", ")) }
                 td.number { (worker.slots) }
-                td { (time(worker.started_at)) }
+                td.time { (time(worker.started_at)) }
             }
         }
     };
     table(
-        &["Worker", "Queues", "#Slots", "Started"],
+        &["Worker", "Host", "Queues", "#Slots", "Started"],
         &rows,
         "No workers are known.",
     )

@@ -174,6 +174,14 @@ pub(crate) fn action_form(name: &str, job: Option<i64>, fields: &Markup) -> Mark
     }
 }
 
+/// A page that asks before an action that cannot be undone.
+pub(crate) fn question(title: &str, what: &Markup, buttons: &Markup, back: &str) -> View {
+    View::new(
+        title,
+        html! { (what) p { "This cannot be undone." } div.bar { (buttons) a href=(back) { "Back" } } },
+    )
+}
+
 pub(crate) fn search_form(text: &str) -> Markup {
     html! {
         form.line role="search" aria-label="Jobs" {

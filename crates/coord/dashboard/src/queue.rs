@@ -2,7 +2,7 @@
 
 use axum::http::StatusCode;
 use esker_coord_api::{
-    DeadPage, Phase, Queue, Store,
+    DeadPage, Phase, Queue, QueueSettings, Store,
     internal::{
         JobDetails, JobList, JobScan, MAX_FOUND, MAX_SCANNED, Reason, engine, engine_of, live_workers,
         queue_reasons,
@@ -13,11 +13,11 @@ use maud::{Markup, html};
 use crate::{
     chart, django,
     job::{job_button, reason},
-    overview::{pause_button, unserved_warning},
     page::{
         Problem, Query, SHORT, View, button, duration, excerpt, link, number, queue_name, search_form, table,
         time,
     },
+    queue_table::{NO_WORKER, lacks_worker},
     settings,
 };
 
@@ -35,6 +35,14 @@ pub(crate) async fn scan_all(queue: &Queue) -> Result<Vec<(JobList, JobScan)>, P
 /// The number of jobs in a list, with a plus if there may be more.
 pub(crate) fn count(scan: &JobScan) -> String {
     number(scan.ids.len() as u64) + if scan.is_cut { "+" } else { "" }
+}
+
+pub(crate) fn pause_button(queue: &str, settings: QueueSettings) -> Markup {
+    if settings.paused {
+        button("Resume", "resume", queue, None)
+    } else {
+        button("Pause", "pause", queue, None)
+    }
 }
 
 /// A page of a queue's jobs in one state, by default the first that has any.
@@ -105,12 +113,12 @@ pub(crate) async fn show(store: &Store, name: &str, query: &Query) -> Result<Vie
                 @for (own, label) in [("hour", "Hour"), ("day", "Day")] { a href=(page(*shown, own)) aria-current=[(own == charted).then_some("page")] { (label) } }
             }
         }
-        (unserved_warning(name, settings, &scans[0].1, &workers))
+        @if lacks_worker(name, settings, &scans[0].1, &workers) { p.notice.problem { (NO_WORKER) } }
         (chart::activity(&engine.activity(of).await?, is_day))
         (settings::form(name, settings))
         nav.bar aria-label="States" {
             @for (list, scan) in &scans { a href=(page(*list, charted)) aria-current=[(list == shown).then_some("page")] { (count(scan)) " " (list.as_str()) } }
-            @if is_dead && !ids.is_empty() { (button("Retry all", "retry", name, None)) a href=(link(name, &[("ask", &"delete")])) { "Delete all…" } }
+            @if is_dead && !ids.is_empty() { (button("Retry all", "retry_or_ask", name, None)) a href=(link(name, &[("ask", &"delete")])) { "Delete all…" } }
         }
         (jobs_table(&rows, none))
         @if ids.len() > PER_PAGE { div.bar { a href={ (page(*shown, charted)) "&after=" (ids[PER_PAGE - 1]) } { "Next page" } } }

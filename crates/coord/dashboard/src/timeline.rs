@@ -2,7 +2,7 @@
 
 use esker_coord_api::{
     ChangedTo, Child, Name, Queue, Step,
-    internal::{JobDetails, Timer, engine_of},
+    internal::{AttemptFailure, JobDetails, StepHistory, Timer, engine_of},
 };
 use maud::{Markup, html};
 
@@ -11,6 +11,12 @@ use crate::page::{Problem, SHORT, action_form, duration, excerpt, link, number, 
 /// The newest steps that are shown.
 const SHOWN_STEPS: usize = 200;
 
+/// The newest failed attempts of a step that are shown.
+const SHOWN_ATTEMPTS: usize = 10;
+
+/// The bytes of an attempt's stack trace that are shown.
+const SHOWN_STACK_BYTES: usize = 8 << 10;
+
 /// The children of a step among which the dead and the live ones are looked for, and those that are shown.
 const READ_CHILDREN: usize = 10_000;
 const SHOWN_CHILDREN: usize = 20;
@@ -18,10 +24,11 @@ const SHOWN_CHILDREN: usize = 20;
 pub(crate) async fn timeline(
     queue: &Queue,
     details: &JobDetails,
-    mut steps: Vec<Step>,
+    mut steps: Vec<StepHistory>,
 ) -> Result<Markup, Problem> {
     // A signal that the handler has not asked for yet comes last.
-    steps.sort_by_key(|step| {
+    steps.sort_by_key(|history| {
+        let step = history.first();
         (
             step.begin_order.is_none() && step.signal_order.is_some(),
             step.begin_order,
@@ -33,13 +40,82 @@ pub(crate) async fn timeline(
         @if steps.is_empty() { p.none { "No steps." } } @else {
             div.card {
                 @if hidden > 0 { p.small { (number(hidden as u64)) " earlier steps are left out. `esker queue show` lists all." } }
-                ol.timeline { @for step in &steps[hidden..] { (entry(details, step, &children(queue, details.job.id, step).await?)) } }
+                ol.timeline {
+                    @for history in &steps[hidden..] {
+                        @if let Some(step) = &history.outcome {
+                            (entry(details, history, step, &children(queue, details.job.id, step).await?))
+                        } @else {
+                            (failed_entry(details, history))
+                        }
+                    }
+                }
             }
         }
     })
 }
 
-fn entry(details: &JobDetails, step: &Step, children: &Markup) -> Markup {
+/// A step whose attempts have all failed so far (CI-15).
+fn failed_entry(details: &JobDetails, history: &StepHistory) -> Markup {
+    let is_retrying = details.is_live() && !history.is_exhausted();
+    let is_dead = details.job.died_at.is_some();
+    html! {
+        li.bad[!is_retrying].warn[is_retrying] {
+            div.row {
+                div.grow {
+                    strong { (history.name) } " "
+                    span.small.alarm[!is_retrying] { (history.state(details.is_live())) }
+                }
+                span.small { (time(history.first().created_at)) }
+                (retry_link(details, history))
+            }
+            (failed_attempts(&history.failures))
+            @if is_dead && history.is_exhausted() && !history.is_retried_by_redrive() {
+                p.small { "This error did not end the job, so a plain retry may skip the step." }
+            }
+        }
+    }
+}
+
+fn failed_attempts(failures: &[AttemptFailure]) -> Markup {
+    let hidden = failures.len().saturating_sub(SHOWN_ATTEMPTS);
+    html! {
+        @if hidden > 0 { p.small { "These are the latest attempts. `esker queue show` lists all." } }
+        @if !failures.is_empty() {
+            ol.attempts {
+                @for (index, failure) in failures.iter().enumerate().skip(hidden) {
+                    li {
+                        span.small { "Attempt " (index + 1) }
+                        div.attempt-error { (attempt_error(failure)) }
+                        span.small { (time(failure.step.created_at)) }
+                    }
+                    @if failure.was_redriven { li.small { "The job died, and was retried." } }
+                }
+            }
+        }
+    }
+}
+
+fn attempt_error(failure: &AttemptFailure) -> Markup {
+    let summary = excerpt(failure.summary().as_bytes(), 10 * SHORT);
+    let stack = &failure.error.stack;
+    html! {
+        @if stack.is_empty() { (summary) } @else {
+            details { summary { (summary) } pre { (excerpt(stack.as_bytes(), SHOWN_STACK_BYTES)) } }
+        }
+    }
+}
+
+fn retry_link(details: &JobDetails, history: &StepHistory) -> Markup {
+    let job = &details.job;
+    let question = link(
+        job.queue.as_str(),
+        &[("job", &job.id), ("ask", &"retry"), ("step", &history.name)],
+    );
+    html! { @if job.died_at.is_some() { a href=(question) { "Retry from here…" } } }
+}
+
+/// A result, a wait, a signal or a spawn. `step` is the outcome of `history`.
+fn entry(details: &JobDetails, history: &StepHistory, step: &Step, children: &Markup) -> Markup {
     let (job, is_awaited) = (&details.job, details.sleeps_on(&step.name));
     let (is_dead, is_open) = (job.died_at.is_some(), step.value.is_none());
     let has_failed = step.is_unreadable || step.children.is_some_and(|(ended, _)| ended.dead > 0);
@@ -52,7 +128,7 @@ fn entry(details: &JobDetails, step: &Step, children: &Markup) -> Markup {
     let signal = html! {
         input type="hidden" name="step" value=(step.name);
         div.line {
-            label { span { "Value for " (step.name) ", as JSON" } input name="value" required placeholder="true, 7 or \"text\""; }
+            label { span { "Value for " (history.name) ", as JSON" } input name="value" required placeholder="true, 7 or \"text\""; }
             button.main name="action" value="signal" { @if step.is_unreadable { "Correct" } @else { "Signal" } }
         }
     };
@@ -60,12 +136,12 @@ fn entry(details: &JobDetails, step: &Step, children: &Markup) -> Markup {
         li.bad[has_failed].warn[is_open && !is_past && !has_failed].good[!is_open && !has_failed] {
             div.row {
                 div.grow {
-                    strong { (step.name) } " "
+                    strong { (history.name) } " "
                     span.small {
                         @if is_past && step.children.is_none() { "no longer awaited" }
                         @else if is_open && step.timer == Some(Timer::Sleep) { "sleeping" }
                         @else if step.is_signal() && !step.is_unreadable { "signalled" }
-                        @else { (step.state()) }
+                        @else { (history.state(details.is_live())) }
                     }
                 }
                 span.small {
@@ -73,8 +149,9 @@ fn entry(details: &JobDetails, step: &Step, children: &Markup) -> Markup {
                     @if let Some(took @ 1..) = step.answered_at.map(|at| at - step.created_at) { ", took " (duration(took)) }
                     @if let (true, None, Some(until)) = (is_open && !is_past, step.children, step.deadline.filter(|at| *at < i64::MAX)) { ", until " (time(until)) }
                 }
-                @if is_dead { a href=(link(job.queue.as_str(), &[("job", &job.id), ("ask", &"retry"), ("step", &step.name)])) { "Retry from here…" } }
+                (retry_link(details, history))
             }
+            (failed_attempts(&history.failures))
             @if let Some(value) = step.value.as_ref().filter(|value| step.children.is_none() && !value.as_bytes().is_empty()) {
                 code { (excerpt(value.as_bytes(), 10 * SHORT)) }
             }

@@ -1,15 +1,20 @@
 //! The pages as a browser sees them, mounted in an app.
 
+use std::time::Duration;
+
 use axum::{
     Router,
     body::{Body, to_bytes},
     http::Request,
 };
 use esker_coord_api::{
-    Clock, JobError, NewJob, Queue, QueueOptions, SettingsChange, Start, Store, internal::engine,
+    Clock, JobError, Name, NewJob, Queue, QueueOptions, SettingsChange, Start, StepOptions, Store, Task,
+    Worker, WorkflowContext,
+    internal::{Activity, engine},
 };
 use esker_coord_memory::{MemoryEngine, Options};
 use esker_dashboard::{SignIn, pages};
+use serde::{Deserialize, Serialize};
 use tower_service::Service as _;
 
 const ODD: &str = "<b>a&b/\"?";
@@ -324,8 +329,14 @@ async fn ci_12_the_pages_list_workers_and_warn_of_a_queue_without_one() {
     queue.resume().await.unwrap();
     let worker = r#"{"name":"<b>one","queues":["mails","sms"],"slots":4}"#;
     engine(&store).register_worker(1, worker.into()).await.unwrap();
-    let page = browser.sees("", &["&lt;b&gt;one", "mails, sms"]).await;
+    let page = browser
+        .sees("", &["&lt;b&gt;one", "mails, sms", ">unknown<"])
+        .await;
     assert!(!page.contains(WARNING));
+
+    let worker = r#"{"name":"two","host":"<b>web-2","queues":["sms"],"slots":4}"#;
+    engine(&store).register_worker(2, worker.into()).await.unwrap();
+    browser.sees("", &["&lt;b&gt;web-2"]).await;
 }
 
 #[tokio::test]
@@ -354,4 +365,237 @@ async fn work_22_a_job_of_django_links_to_the_jobs_of_its_task() {
     let same_task = browser.sees("?search=%22shop.mail%22", &[link]).await;
     assert!(!same_task.contains("mail_all"));
     browser.sees(&format!("?queue=default&job={id}"), &[link]).await;
+}
+
+/// A workflow whose step `ship` fails. The variant says how the handler reacts.
+#[derive(Serialize, Deserialize)]
+enum Order {
+    GiveUp,
+    Refund,
+    SleepAndGiveUp,
+    UseCourier,
+}
+
+impl Task for Order {
+    const QUEUE: &'static str = "orders";
+}
+
+/// The state says whether `ship` has been repaired.
+async fn fulfil(order: Order, job: WorkflowContext<bool>) -> Result<(), JobError> {
+    job.step("charge", || async { Ok(()) }).await?;
+
+    let is_repaired = *job.state();
+    let ship = || async move { is_repaired.then_some(()).ok_or(JobError::retry("<b>no truck")) };
+    let options = StepOptions::new()
+        .max_attempts(3)
+        .backoff_base(Duration::from_secs(60));
+    let Err(error) = job.step_with("ship", options, ship).await else {
+        return Err(JobError::fail("a later bug"));
+    };
+
+    match order {
+        Order::GiveUp => {}
+        Order::Refund => job.step("<b>refund", || async { Ok(()) }).await?,
+        Order::SleepAndGiveUp => job.sleep("rest", Duration::from_secs(60)).await?,
+        Order::UseCourier => {
+            job.step("courier", || async { Ok(()) }).await?;
+            return Err(JobError::fail("a later bug"));
+        }
+    }
+    Err(error.into())
+}
+
+async fn run_until_dead(store: &Store, id: i64, is_repaired: bool) {
+    let worker = Worker::with_state(store, is_repaired).workflow(fulfil);
+    let queue = store.inspected_queue("orders").expect("a queue");
+    loop {
+        worker.run_ready().await.expect("a run");
+        if !queue.run_now(id).await.expect("an answer") {
+            break;
+        }
+    }
+}
+
+async fn dead_order(store: &Store, order: Order) -> i64 {
+    let orders = store.tasks::<Order>().expect("a queue");
+    let id = orders.enqueue(order).await.expect("an id");
+    run_until_dead(store, id, false).await;
+    id
+}
+
+async fn count_dead(store: &Store) -> u64 {
+    store.inspect().await.expect("an inspection").queues[0].dead
+}
+
+/// The colours of a timeline's entries.
+fn tones(page: &str) -> Vec<&str> {
+    let classes = page
+        .split("<li class=\"")
+        .skip(1)
+        .filter_map(|rest| rest.split('"').next());
+    classes.map(str::trim).filter(|class| *class != "small").collect()
+}
+
+#[tokio::test]
+async fn ci_15_a_step_is_one_entry_with_its_attempts() {
+    const PAGE: &str = "?queue=orders&job=1";
+    let (store, queue, mut browser) = open("orders").await;
+    let id = store
+        .tasks::<Order>()
+        .unwrap()
+        .enqueue(Order::GiveUp)
+        .await
+        .unwrap();
+    Worker::with_state(&store, false)
+        .workflow(fulfil)
+        .run_ready()
+        .await
+        .unwrap();
+
+    let reason = "The step &quot;ship&quot; has failed once, and runs again at";
+    browser.sees("?queue=orders", &[reason]).await;
+    let page = browser
+        .sees(PAGE, &[reason, "retrying after 1 failed attempt<", "Run now"])
+        .await;
+    assert_eq!(tones(&page), ["good", "warn"]);
+
+    run_until_dead(&store, id, false).await;
+    let page = browser
+        .sees(PAGE, &["failed after 3 attempts", "Attempt 3"])
+        .await;
+    assert_eq!(tones(&page), ["good", "bad"]);
+    assert_eq!(page.matches("&lt;b&gt;no truck</div>").count(), 3);
+    for encoding in ["(attempt", "(back-off", "(failed)", "(fatal)"] {
+        assert!(!page.contains(encoding), "{encoding} in {page}");
+    }
+
+    assert!(queue.redrive(id).await.unwrap());
+    browser.sees(PAGE, &["retrying after 3 failed attempts"]).await;
+    run_until_dead(&store, id, true).await;
+    let page = browser
+        .sees(PAGE, &["saved after 3 failed attempts", "died, and was retried"])
+        .await;
+    assert_eq!(tones(&page), ["good", "good"]);
+}
+
+#[tokio::test]
+async fn ci_16_each_retry_asks_first_if_a_step_ran_after_the_failed_one() {
+    const WARNING: &str = "The step &quot;&lt;b&gt;refund&quot; finished after &quot;ship&quot; had failed.";
+    let (store, _queue, mut browser) = open("orders").await;
+    let id = dead_order(&store, Order::Refund).await;
+
+    for query in ["?queue=orders", "?queue=orders&job=1", "?search=Refund"] {
+        let page = browser.sees(query, &["value=\"retry_or_ask\""]).await;
+        assert!(!page.contains("value=\"retry\""), "{page}");
+    }
+    for query in ["?queue=orders&job=1", "?queue=orders&job=1&ask=retry&step=ship"] {
+        browser.sees(query, &[WARNING]).await;
+    }
+
+    // In the second round, the refund is older than the step's latest attempts.
+    for job in ["&job=1", ""] {
+        let press = format!("action=retry_or_ask&name=orders{job}");
+        let (_, question) = browser.send("", Some(&press), &[]).await;
+        browser.sees(&question, &[WARNING, "value=\"retry\""]).await;
+        assert_eq!(count_dead(&store).await, 1);
+
+        let confirm = format!("action=retry&name=orders{job}");
+        let answer = browser.send(&question, Some(&confirm), &[]).await;
+        assert_eq!(answer, (303, format!("?queue=orders{job}")));
+        assert_eq!(count_dead(&store).await, 0);
+        run_until_dead(&store, id, false).await;
+    }
+}
+
+#[tokio::test]
+async fn ci_16_other_retries_need_no_question() {
+    for order in [Order::GiveUp, Order::SleepAndGiveUp, Order::UseCourier] {
+        let (store, _queue, mut browser) = open("orders").await;
+        let is_handled = matches!(order, Order::UseCourier);
+        dead_order(&store, order).await;
+
+        // Only a retry from a handled step runs it again.
+        let question = browser.sees("?queue=orders&job=1&ask=retry&step=ship", &[]).await;
+        assert_eq!(question.contains("finished after"), is_handled);
+
+        assert_eq!(
+            browser.presses("action=retry_or_ask&name=orders&job=1").await,
+            303
+        );
+        assert_eq!(count_dead(&store).await, 0);
+    }
+}
+
+#[tokio::test]
+async fn ci_16_retry_all_says_if_it_has_not_checked_every_job() {
+    for (dead, left) in [(1000, 0), (1001, 1001)] {
+        let (store, queue, mut browser) = open("mails").await;
+        for _ in 0..dead {
+            add_dead_job(&queue).await;
+        }
+
+        let (_, next) = browser
+            .send("", Some("action=retry_or_ask&name=mails"), &[])
+            .await;
+        assert_eq!(count_dead(&store).await, left);
+        assert_eq!(browser.sees(&next, &[]).await.contains("Only 1,000"), left > 0);
+    }
+}
+
+async fn add_dead_job(queue: &Queue) {
+    queue.enqueue("x").await.expect("an id");
+    let job = queue.claim_one("w").await.expect("a claim").expect("a job");
+    assert!(job.fail(Some("down")).await.expect("an answer"));
+}
+
+#[tokio::test]
+async fn ci_17_the_overview_has_charts_and_puts_queues_that_need_attention_first() {
+    let (store, _queue, mut browser) = open("a-fine").await;
+    let queue = |name| store.queue(name, QueueOptions::default()).unwrap();
+    for (name, waited) in [
+        ("a-fine", 299),
+        ("b-paused", 300),
+        ("c-behind", 300),
+        ("e-failing", 0),
+        ("f-unserved", 0),
+    ] {
+        let job = NewJob::new("x").start(Start::At(1000 - waited));
+        queue(name).enqueue(job).await.unwrap();
+    }
+    queue("b-paused").pause().await.unwrap();
+    add_dead_job(&queue("d-dead")).await;
+    for (name, done) in [("a-fine", 10), ("e-failing", 9)] {
+        let activity = Activity::new(done, 1, 0);
+        engine(&store)
+            .add_activity(Name::trusted(name), activity)
+            .await
+            .unwrap();
+    }
+    let worker = r#"{"name":"w","queues":["a-fine","c-behind","e-failing"],"slots":1}"#;
+    engine(&store).register_worker(1, worker.into()).await.unwrap();
+
+    let page = browser.sees("", &[]).await;
+    let rows: Vec<_> = page.split("<td class=\"queue-name\">").skip(1).collect();
+    let expected = [
+        ("f-unserved", ">no worker<"),
+        ("e-failing", "9 done, 1 failed"),
+        ("d-dead", ">dead jobs<"),
+        ("c-behind", ">behind<"),
+        ("b-paused", ">paused<"),
+        ("a-fine", "10 done, 1 failed"),
+    ];
+    assert_eq!(rows.len(), expected.len());
+    for (row, (name, text)) in rows.into_iter().zip(expected) {
+        assert!(row.contains(name) && row.contains(text), "{name} in {row}");
+        assert_eq!(
+            row.matches("badge").count(),
+            usize::from(name != "a-fine"),
+            "{row}"
+        );
+        assert_eq!(
+            row.contains("<rect class=\"failed\""),
+            text.contains("1 failed"),
+            "{row}"
+        );
+    }
 }

@@ -1,11 +1,12 @@
 //! `esker queue redrive`, `signal` and `send`.
 
 use anyhow::Context as _;
-use esker_coord::{Phase, Store};
+use esker_coord::{Phase, Queue, Store};
+use esker_coord_api::internal::{MAX_CHECKED_JOBS, RetryWarning, RetryWarnings};
 use serde_json::Value;
 
 use super::{BulkChange, JobAddress, ensure_queue_exists, report};
-use crate::output::printable;
+use crate::{output::printable, table};
 
 #[derive(Debug, clap::Args)]
 #[command(override_usage = "esker queue redrive [OPTIONS] <QUEUE> <ID...|--all>")]
@@ -53,7 +54,7 @@ pub(super) async fn redrive(
     let queue = store.inspected_queue(&name)?;
     let changed = if which.all {
         BulkChange {
-            count: queue.redrive_all().await?,
+            count: redrive_all(&queue).await?,
             missing: Vec::new(),
         }
     } else if let Some(step) = &from {
@@ -61,9 +62,9 @@ pub(super) async fn redrive(
             which.ids.len() == 1,
             crate::exit::Usage("--from takes one job at a time".into())
         );
-        BulkChange::each(&which.ids, async |id| queue.redrive_from(id, step).await).await?
+        BulkChange::each(&which.ids, async |id| redrive_one(&queue, id, Some(step)).await).await?
     } else {
-        BulkChange::each(&which.ids, async |id| queue.redrive(id).await).await?
+        BulkChange::each(&which.ids, async |id| redrive_one(&queue, id, None).await).await?
     };
     let left = if which.all {
         queue
@@ -86,6 +87,37 @@ pub(super) async fn redrive(
         }
     }
     changed.report(store, &name, ("redriven", "dead"), json).await
+}
+
+/// Scripts rely on the redrive, so a warning does not prevent it (CI-16).
+async fn redrive_one(queue: &Queue, id: i64, from: Option<&str>) -> esker_coord::Result<bool> {
+    let warning = RetryWarning::of_job(queue, id, from).await?;
+    let is_redriven = match from {
+        Some(step) => queue.redrive_from(id, step).await?,
+        None => queue.redrive(id).await?,
+    };
+
+    if is_redriven && let Some(warning) = warning {
+        warn(id, &warning);
+    }
+    Ok(is_redriven)
+}
+
+async fn redrive_all(queue: &Queue) -> esker_coord::Result<u64> {
+    let warnings = RetryWarnings::of_queue(queue).await?;
+    for (id, warning) in &warnings.jobs {
+        warn(*id, warning);
+    }
+    if warnings.has_unchecked_jobs {
+        let checked = table::number(MAX_CHECKED_JOBS as u64);
+        eprintln!("warning: only {checked} dead jobs were checked for steps that ran after a failed one");
+    }
+
+    queue.redrive_all().await
+}
+
+fn warn(id: i64, warning: &RetryWarning) {
+    eprintln!("warning: job {id}: {warning} The redrive does not undo that.");
 }
 
 pub(super) async fn signal(store: &Store, args: Signal, repeats: bool, json: bool) -> anyhow::Result<()> {

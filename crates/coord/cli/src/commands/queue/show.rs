@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use esker_coord::{ChangedTo, Child, Step, Store};
-use esker_coord_api::internal::{JobDetails, Reason, engine_of, queue_reasons};
+use esker_coord_api::internal::{JobDetails, Reason, RetryWarning, StepHistory, engine_of, queue_reasons};
 use serde_json::{Value, json};
 
 use super::{
@@ -25,7 +25,7 @@ pub(super) async fn show(store: &Store, name: &str, id: i64, json: bool) -> anyh
         ensure_queue_exists(store, name).await?;
         anyhow::bail!("no job {id} in `{}`", printable(name));
     };
-    let mut steps = queue.steps(id).await?;
+    let steps = queue.steps(id).await?;
     let reasons = details.reasons(&steps, &queue_reasons(&queue).await?);
     let mut children = BTreeMap::new();
     for step in steps.iter().filter(|step| step.children.is_some()) {
@@ -41,9 +41,21 @@ pub(super) async fn show(store: &Store, name: &str, id: i64, json: bool) -> anyh
         return Ok(output::line(format_args!("{all:#}"))?);
     }
     print_fields(&details, &reasons)?;
-    steps.sort_by_key(|step| (step.created_at, step.begin_order));
+
+    let mut steps = StepHistory::group(steps);
+    steps.sort_by_key(|step| (step.first().created_at, step.first().begin_order));
     for step in &steps {
-        print_step(step, children.get(&step.name).map_or(&[], Vec::as_slice))?;
+        print_step(step, details.is_live())?;
+        print_children(children.get(&step.name).map_or(&[], Vec::as_slice))?;
+    }
+
+    if details.job.died_at.is_some()
+        && let Some(warning) = RetryWarning::of_steps(&steps, None)
+    {
+        output::line(format_args!(
+            "{:<14}{warning} A redrive does not undo that.",
+            "warning"
+        ))?;
     }
     Ok(())
 }
@@ -113,17 +125,40 @@ fn print_fields(details: &JobDetails, reasons: &[Reason]) -> anyhow::Result<()> 
     Ok(())
 }
 
-fn print_step(step: &Step, children: &[Child]) -> anyhow::Result<()> {
-    let detail = match (&step.value, step.deadline) {
+/// Prints a step with its failed attempts (CI-15).
+fn print_step(step: &StepHistory, is_job_live: bool) -> anyhow::Result<()> {
+    let detail = step.outcome.as_ref().map(value_or_deadline).unwrap_or_default();
+    let separator = if step.failures.is_empty() || detail.is_empty() {
+        " "
+    } else {
+        ": "
+    };
+    let line = format!("{}: {}{separator}{detail}", step.name, step.state(is_job_live));
+    output::line(format_args!("{:<14}{}", "step", printable(line.trim_end())))?;
+
+    for (number, failure) in (1..).zip(&step.failures) {
+        let time = table::time(failure.step.created_at);
+        let error = printable(&failure.summary());
+        output::line(format_args!("{:<16}attempt {number} at {time}: {error}", ""))?;
+        if failure.was_redriven {
+            output::line(format_args!("{:<16}the job died, and was redriven", ""))?;
+        }
+    }
+    Ok(())
+}
+
+fn value_or_deadline(step: &Step) -> String {
+    match (&step.value, step.deadline) {
         _ if step.children.is_some() => String::new(),
         (Some(value), _) => payloads::text(value),
         (None, deadline) => deadline
             .filter(|until| *until < i64::MAX)
             .map(|until| format!("until {}", table::time(until)))
             .unwrap_or_default(),
-    };
-    let line = format!("{}: {} {detail}", step.name, step.state());
-    output::line(format_args!("{:<14}{}", "step", printable(line.trim_end())))?;
+    }
+}
+
+fn print_children(children: &[Child]) -> anyhow::Result<()> {
     let unfinished: Vec<_> = children
         .iter()
         .filter(|child| matches!(child.ended, None | Some(ChangedTo::Dead)))

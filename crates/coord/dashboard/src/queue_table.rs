@@ -1,0 +1,166 @@
+//! The overview's table of queues, with those that need attention first (CI-17).
+
+use esker_coord_api::{
+    Controls, Inspection, Name, Phase, QueueSettings, Store,
+    internal::{Activity, JobList, JobScan, LiveWorker, engine, is_unserved},
+};
+use maud::{Markup, html};
+
+use crate::{
+    chart::{SPARKLINE_MINUTES, sparkline, total},
+    page::{Problem, duration, link, queue_name, table},
+    queue::{count, pause_button, scan_all},
+};
+
+/// A queue is behind once a job has been ready for this long. `doctor` warns at the same age.
+const LONG_WAIT_S: i64 = 300;
+
+/// A queue is failing if this share of its runs has failed in the last [`FAILING_MINUTES`].
+const FAILING_PERCENT: i64 = 10;
+const FAILING_MINUTES: i64 = 10;
+
+const HEADINGS: [&str; 9] = [
+    "Queue",
+    "Last hour",
+    "#Ready",
+    "#Scheduled",
+    "#Running",
+    "#Dead",
+    "#Done",
+    "#Oldest ready",
+    "",
+];
+
+/// A reason why a queue needs attention. The most urgent comes first.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Concern {
+    NoWorker,
+    Failing,
+    DeadJobs,
+    Behind,
+    Paused,
+}
+
+impl Concern {
+    fn badge(self) -> Markup {
+        let (tone, label, explanation) = match self {
+            Self::NoWorker => ("bad", "no worker", NO_WORKER),
+            Self::Failing => ("bad", "failing", "Many of its recent runs have failed."),
+            Self::DeadJobs => ("bad", "dead jobs", "Some jobs have failed permanently."),
+            Self::Behind => ("warn", "behind", "A ready job has waited for a long time."),
+            Self::Paused => ("warn", "paused", "No job starts until the queue is resumed."),
+        };
+        html! { span.badge.(tone) title=(explanation) { (label) } }
+    }
+}
+
+pub(crate) const NO_WORKER: &str = "No known worker serves this queue.";
+
+/// True if a queue has ready jobs and no worker (CI-12).
+pub(crate) fn lacks_worker(
+    queue: &str,
+    settings: QueueSettings,
+    ready: &JobScan,
+    workers: &[LiveWorker],
+) -> bool {
+    !settings.paused && !ready.ids.is_empty() && is_unserved(queue, workers)
+}
+
+pub(crate) async fn queue_table(
+    store: &Store,
+    found: &Inspection,
+    controls: &Controls,
+    workers: &[LiveWorker],
+) -> Result<Markup, Problem> {
+    let names = found
+        .queues
+        .iter()
+        .map(|queue| Name::trusted(queue.name.as_str()))
+        .collect();
+    let mut activity = engine(store).recent_activity(names, SPARKLINE_MINUTES).await?;
+
+    let mut rows = Vec::new();
+    for queue in &found.queues {
+        let summary = QueueSummary {
+            name: &queue.name,
+            settings: controls.of_queue(&queue.name),
+            scans: scan_all(&store.inspected_queue(&queue.name)?).await?,
+            activity: activity.remove(&queue.name).unwrap_or_default(),
+        };
+        let concerns = summary.concerns(workers);
+        rows.push((concerns.first().copied(), summary.row(&concerns)));
+    }
+
+    // No count takes part in the order, so that the rows stay in place while the page refreshes.
+    rows.sort_by_key(|(worst, _)| (worst.is_none(), *worst));
+    let rows = html! { @for (_, row) in &rows { (row) } };
+    Ok(html! { div.queues { (table(&HEADINGS, &rows, "No queues.")) } })
+}
+
+struct QueueSummary<'a> {
+    name: &'a str,
+    settings: QueueSettings,
+    scans: Vec<(JobList, JobScan)>,
+    activity: Vec<(i64, Activity)>,
+}
+
+impl QueueSummary<'_> {
+    fn jobs(&self, phase: Phase) -> &JobScan {
+        let found = self.scans.iter().find(|(list, _)| *list == JobList::In(phase));
+        &found.expect("each list was scanned").1
+    }
+
+    fn concerns(&self, workers: &[LiveWorker]) -> Vec<Concern> {
+        let ready = self.jobs(Phase::Ready);
+        let has_no_worker = lacks_worker(self.name, self.settings, ready, workers);
+        let is_behind = ready.oldest_ready_s >= Some(LONG_WAIT_S) && !has_no_worker && !self.settings.paused;
+
+        let Activity { done, failed, .. } = total(&self.activity, 0..FAILING_MINUTES);
+        let is_failing = failed > 0 && 100 * failed >= FAILING_PERCENT * (done + failed);
+
+        let checks = [
+            (Concern::NoWorker, has_no_worker),
+            (Concern::Failing, is_failing),
+            (Concern::DeadJobs, !self.jobs(Phase::Dead).ids.is_empty()),
+            (Concern::Behind, is_behind),
+            (Concern::Paused, self.settings.paused),
+        ];
+        checks
+            .into_iter()
+            .filter_map(|(concern, applies)| applies.then_some(concern))
+            .collect()
+    }
+
+    fn row(&self, concerns: &[Concern]) -> Markup {
+        // The pause has a badge.
+        let mut other_settings = self.settings;
+        other_settings.paused = false;
+        let oldest_ready = self.jobs(Phase::Ready).oldest_ready_s.map(duration);
+
+        html! {
+            tr {
+                td.queue-name {
+                    a href=(link(self.name, &[])) { (queue_name(self.name)) }
+                    @for concern in concerns { " " (concern.badge()) }
+                    div.small { (other_settings) }
+                }
+                td.queue-chart { (sparkline(&self.activity)) }
+                @for (list, scan) in &self.scans { (self.count_cell(*list, scan)) }
+                td.number.time data-label="oldest" { (oldest_ready.unwrap_or_default()) }
+                td.queue-button { (pause_button(self.name, self.settings)) }
+            }
+        }
+    }
+
+    fn count_cell(&self, list: JobList, scan: &JobScan) -> Markup {
+        let is_zero = scan.ids.is_empty() && !scan.is_cut;
+        let is_alarming = list == JobList::In(Phase::Dead) && !is_zero;
+        html! {
+            td.number.zero[is_zero].alarm[is_alarming] data-label=(list.as_str()) {
+                @if list != JobList::Done || self.settings.keep_done_s.is_some() {
+                    a href=(link(self.name, &[("state", &list.as_str())])) { (count(scan)) }
+                }
+            }
+        }
+    }
+}

@@ -1,0 +1,110 @@
+//! The questions before a retry that may do harm (CI-16).
+
+use esker_coord_api::{
+    Job, Queue,
+    internal::{MAX_CHECKED_JOBS, RetryWarning, RetryWarnings},
+};
+use maud::{Markup, html};
+
+use crate::page::{Problem, SHORT, View, action_form, excerpt, link, number, question, queue_name};
+
+/// The most jobs that the question about all dead jobs lists.
+const SHOWN_JOBS: usize = 20;
+
+const ADVICE: &str = "A retry does not undo later steps. If one of them has reversed an earlier step, as a \
+    refund reverses a payment, retry from that earlier step or leave the job dead.";
+
+/// Returns the link to the question, if retrying this job or all dead jobs needs one.
+pub(crate) async fn question_link(queue: &Queue, job: Option<i64>) -> Result<Option<String>, Problem> {
+    if let Some(id) = job {
+        let warning = RetryWarning::of_job(queue, id, None).await?;
+        return Ok(warning.map(|_| link(queue.name(), &[("job", &id), ("ask", &"retry")])));
+    }
+
+    let warnings = RetryWarnings::of_queue(queue).await?;
+    let needs_question = !warnings.jobs.is_empty() || warnings.has_unchecked_jobs;
+    Ok(needs_question.then(|| link(queue.name(), &[("ask", &"retry")])))
+}
+
+pub(crate) fn notice(warning: Option<&RetryWarning>) -> Markup {
+    html! {
+        @if let Some(warning) = warning {
+            div.notice.warning { strong { (warning) } div { (ADVICE) } }
+        }
+    }
+}
+
+/// The question before a job is retried, from a step or from where it has failed.
+pub(crate) async fn ask_about_job(queue: &Queue, job: &Job, from: Option<&str>) -> Result<View, Problem> {
+    let id = job.id;
+    let warning = RetryWarning::of_job(queue, id, from).await?;
+    let explanation = html! {
+        (notice(warning.as_ref()))
+        pre { (excerpt(job.payload.as_bytes(), 10 * SHORT)) }
+        p {
+            @if from.is_some() {
+                "The job does this step again, and all that came after it. "
+                "Their saved results are deleted. Later signals are kept."
+            } @else {
+                "The job keeps its saved results, and does the failed step again."
+            }
+        }
+    };
+    let fields = html! {
+        @if let Some(step) = from {
+            input type="hidden" name="step" value=(step);
+            button.main.danger name="action" value="retry_from" { "Retry from this step" }
+        } @else {
+            button.main.danger name="action" value="retry" { "Retry anyway" }
+        }
+    };
+
+    let title = match from {
+        Some(step) => format!("Retry job {id} from {step:?}?"),
+        None => format!("Retry job {id}?"),
+    };
+    let form = action_form(queue.name(), Some(id), &fields);
+    Ok(question(
+        &title,
+        &explanation,
+        &form,
+        &link(queue.name(), &[("job", &id)]),
+    ))
+}
+
+/// The question before all dead jobs are retried.
+pub(crate) async fn ask_about_all(queue: &Queue) -> Result<View, Problem> {
+    let name = queue.name();
+    let warnings = RetryWarnings::of_queue(queue).await?;
+    let unlisted = warnings.jobs.len().saturating_sub(SHOWN_JOBS);
+    let explanation = html! {
+        @if !warnings.jobs.is_empty() {
+            div.notice.warning {
+                strong { "In these jobs, steps have run after the failed one." }
+                ul {
+                    @for (id, warning) in warnings.jobs.iter().take(SHOWN_JOBS) {
+                        li { a href=(link(name, &[("job", id)])) { "Job " (id) } ": " (warning) }
+                    }
+                    @if unlisted > 0 { li { "and " (number(unlisted as u64)) " more" } }
+                }
+                (ADVICE)
+            }
+        }
+        @if warnings.has_unchecked_jobs {
+            p.notice.warning {
+                "Only " (number(MAX_CHECKED_JOBS as u64)) " of the dead jobs were checked "
+                "for steps that ran after a failed one, such as a refund."
+            }
+        }
+    };
+
+    let title = format!("Retry all dead jobs in {}?", queue_name(name));
+    let button = html! { button.main.danger name="action" value="retry" { "Retry all anyway" } };
+    let form = action_form(name, None, &button);
+    Ok(question(
+        &title,
+        &explanation,
+        &form,
+        &link(name, &[("state", &"dead")]),
+    ))
+}
