@@ -112,3 +112,8 @@ struct Readme;
 #[cfg(all(doctest, feature = "search", feature = "sync"))]
 #[doc = include_str!("../../../../docs/event-store/library.md")]
 struct Guide;
+
+/// The examples of the guide to sync.
+#[cfg(all(doctest, feature = "sync"))]
+#[doc = include_str!("../../../../docs/event-store/sync.md")]
+struct SyncGuide;
