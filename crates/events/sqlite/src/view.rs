@@ -1,6 +1,9 @@
 //! A reader's snapshot of the store, and the events in it that an operation sees.
 
-use std::cell::{Cell, OnceCell, RefCell};
+use std::{
+    cell::{Cell, OnceCell, RefCell},
+    collections::BTreeMap,
+};
 
 use bytes::Bytes;
 use esker_db_sqlite::{
@@ -14,7 +17,7 @@ use esker_events_api::{
     damage::Damage,
     recent::Stored,
 };
-use esker_nostr::{Canonical, EventId};
+use esker_nostr::{Canonical, EventFields as _, EventId};
 
 use crate::{
     audiences, damage,
@@ -33,6 +36,9 @@ const MISSES: u32 = 8;
 
 /// While more expired events than this wait for the sweep, only an event tells whether it is hidden.
 const MOST_EXPIRED: usize = 10_000;
+
+/// The most bytes of events that an operation keeps from its planning. Further events are read again.
+const MAX_PREFETCHED_BYTES: usize = 1 << 20;
 
 /// The events that an operation sees.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -67,6 +73,9 @@ pub(crate) struct View<'c> {
     misses: Cell<u32>,
     removed: RefCell<Removed<'c>>,
     read_ahead: RefCell<ReadAhead>,
+    /// The events that the planner had to read, by their `seq`.
+    prefetched: RefCell<BTreeMap<i64, Stored>>,
+    prefetched_bytes: Cell<usize>,
 }
 
 impl<'c> View<'c> {
@@ -98,7 +107,20 @@ impl<'c> View<'c> {
             misses: Cell::new(0),
             removed: RefCell::new(Removed::new(sql, last)),
             read_ahead: RefCell::default(),
+            prefetched: RefCell::default(),
+            prefetched_bytes: Cell::new(0),
         })
+    }
+
+    /// Keeps the intact event of a row that begins with the columns of [`EVENT`], so that
+    /// [`event`](Self::event) need not read it again.
+    pub(crate) fn keep_prefetched(&self, seq: i64, row: &Row<'_>, json: &[u8]) {
+        let bytes = self.prefetched_bytes.get() + json.len();
+        let is_cached = self.known_key(Canonical::new(json).id()).is_some();
+        if bytes <= MAX_PREFETCHED_BYTES && !is_cached {
+            self.prefetched_bytes.set(bytes);
+            self.prefetched.borrow_mut().insert(seq, stored(row, json));
+        }
     }
 
     /// The JSON of an event that the operation sees. `statement` is [`EVENT`], and `reads` counts the events that come from the file.
@@ -116,16 +138,20 @@ impl<'c> View<'c> {
         if self.is_known_as_removed(key)? {
             return Ok(None);
         }
-        *reads += 1;
-        let scanned = self.read_ahead.borrow_mut().take(self.sql, key.seq, upcoming)?;
-        // A damaged offset must not make one event stand in for another.
-        let scanned = scanned.filter(|stored| Key::of(&Canonical::new(&stored.json), key.seq) == key);
-        let is_scanned = scanned.is_some();
-        let stored = if is_scanned {
-            scanned
-        } else {
-            self.read_event(key, statement)?
-        };
+
+        let mut stored = self.prefetched.borrow_mut().remove(&key.seq);
+        let mut is_scanned = false;
+        if stored.is_none() {
+            *reads += 1;
+            let scanned = self.read_ahead.borrow_mut().take(self.sql, key.seq, upcoming)?;
+            // A damaged offset must not make one event stand in for another.
+            stored = scanned.filter(|stored| Key::of(&Canonical::new(&stored.json), key.seq) == key);
+            is_scanned = stored.is_some();
+        }
+        if stored.is_none() {
+            stored = self.read_event(key, statement)?;
+        }
+
         let Some(stored) = stored else { return Ok(None) };
         if !self.sees(key, &stored)? {
             return Ok(None);

@@ -9,8 +9,8 @@
 use std::{sync::Arc, time::Duration};
 
 use esker_events_api::{
-    BoxFuture, Detail, Error, EventStore, Guard, Guarded, Indexes, Options, Outcome, PageLimits, Query,
-    Selection,
+    BoxFuture, Clock, Detail, Error, EventStore, Guard, Guarded, Indexes, Options, Outcome, PageLimits,
+    Query, Selection,
     audience::{self, Reach},
 };
 use esker_events_sqlite::{Cost, Settings, SqliteStore};
@@ -602,6 +602,54 @@ async fn store_c03_private_events_are_counted_from_the_index_for_their_author_an
             .unwrap();
         // The few rows that still wait in memory do lead to their events.
         assert_eq!((count, fresh.last_cost().events > 5), (expected, is_read));
+    }
+}
+
+#[tokio::test]
+async fn store_f09_events_by_address_are_read_once_up_to_a_mebibyte() {
+    let author = Keys::from_seed(1);
+    let names = || (0..20).map(|name| name.to_string());
+    let filter = Filter::default()
+        .kinds([30_023])
+        .authors([author.public()])
+        .tag('d', names())
+        .to_string();
+
+    // Only 19 of the longer articles fit into a mebibyte.
+    for (length, reads) in [(52_000, 20), (53_000, 21)] {
+        let (store, mut events, folder) = store(0, 0).await;
+        let content = "x".repeat(length);
+        let articles = names().map(|name| author.sign(30_023, 1, &[vec!["d", &name]], &content));
+        add(&store, &mut events, articles.collect()).await;
+
+        let fresh = handle(&folder, 0);
+        assert_eq!(cost(&fresh, &events, &filter).await, at_most(20, 20, reads));
+    }
+}
+
+#[tokio::test]
+async fn store_w05_an_event_by_address_is_hidden_once_it_expires() {
+    let folder = tempfile::tempdir().unwrap();
+    let clock = Clock::manual(99);
+    let options = Options {
+        clock: clock.clone(),
+        hide_expired: true,
+        cached_bytes: 0,
+        ..Options::default()
+    };
+    let store = SqliteStore::open(&folder.path().join("cost.db"), options, Settings::default()).unwrap();
+
+    let article = Keys::from_seed(1).sign(30_023, 1, &[vec!["d", "a"], vec!["expiration", "100"]], "");
+    let filter = Filter::default()
+        .kinds([30_023])
+        .authors([article.pubkey()])
+        .tag('d', ["a"]);
+    store.insert(Arc::new(article)).await;
+
+    for (now, expected) in [(99, 1), (100, 0)] {
+        clock.set(now);
+        let found = store.query([filter.clone()].into()).await.unwrap();
+        assert_eq!(found.len(), expected);
     }
 }
 

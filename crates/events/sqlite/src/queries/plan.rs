@@ -119,7 +119,7 @@ fn is_feed(authors: &[PublicKey], kinds: &[u16], wanted: u64) -> bool {
 pub(crate) const KINDS_BELOW_EPHEMERAL: &str =
     "SELECT kind FROM esker_event_kinds WHERE events > 0 AND kind < 20000";
 pub(crate) const ADDRESSES: &str = "
-    SELECT json, checksum, esker_events.seq FROM esker_events_by_address JOIN esker_events USING (seq)
+    SELECT json, checksum, expires, esker_events.seq FROM esker_events_by_address JOIN esker_events USING (seq)
     WHERE address = ?1";
 
 /// The rows of a filter that names its events by id or by address, at any time. `None` for another filter.
@@ -168,9 +168,14 @@ fn by_addresses(view: &View<'_>, addresses: &[Address], cost: &mut Cost) -> Resu
         let mut rows = statement.query(params![view.secret.address(address)])?;
         while let Some(row) = rows.next()? {
             cost.rows += 1;
-            let seq = row.get(2)?;
-            let key = damage::intact(row, seq, view.damage()).map(|json| Key::of(&Canonical::new(json), seq));
-            found.extend(key.map(Lead::from));
+            cost.events += 1;
+
+            // The index of addresses has neither time nor id, so the key comes from the event.
+            let seq = row.get(3)?;
+            if let Some(json) = damage::intact(row, seq, view.damage()) {
+                found.push(Key::of(&Canonical::new(json), seq).into());
+                view.keep_prefetched(seq, row, json);
+            }
         }
     }
     Ok(found)
