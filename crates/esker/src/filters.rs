@@ -42,13 +42,14 @@ fn parse_one(text: &str) -> Result<Filter, Usage> {
 
 /// Parses the id of an event.
 pub(crate) fn event_id(text: &str) -> Result<EventId, String> {
-    EventId::from_hex(&hex_of(text, Entity::Event)?)
-        .ok_or_else(|| nip19::explain_invalid(text, Entity::Event))
+    text.parse()
+        .map_err(|_| nip19::explain_invalid(text, Entity::Event))
 }
 
 /// Parses a public key.
 pub(crate) fn public_key(text: &str) -> Result<PublicKey, String> {
-    PublicKey::from_hex(&hex_of(text, Entity::Key)?).ok_or_else(|| nip19::explain_invalid(text, Entity::Key))
+    text.parse()
+        .map_err(|_| nip19::explain_invalid(text, Entity::Key))
 }
 
 /// Replaces the ids and keys of NIP-19 by their hexadecimal digits. Returns whether there were any.
@@ -74,12 +75,9 @@ fn decode_ids(fields: &mut Value) -> Result<bool, String> {
 
 /// The 64 hexadecimal digits of an id or a key.
 fn hex_of(text: &str, entity: Entity) -> Result<String, String> {
-    if text.len() == 64 && text.bytes().all(|byte| byte.is_ascii_hexdigit()) {
-        return Ok(text.to_ascii_lowercase());
-    }
-    match nip19::decode(text) {
-        Some((found, id)) if found == entity => Ok(const_hex::encode(id)),
-        _ => Err(nip19::explain_invalid(text, entity)),
+    match entity {
+        Entity::Event => Ok(event_id(text)?.to_string()),
+        Entity::Key => Ok(public_key(text)?.to_string()),
     }
 }
 

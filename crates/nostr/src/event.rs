@@ -1,6 +1,10 @@
 //! An event. It is parsed once, and its canonical JSON is kept as one shared slice.
 
-use std::{borrow::Cow, fmt};
+use std::{
+    borrow::Cow,
+    fmt,
+    hash::{Hash, Hasher},
+};
 
 use bytes::Bytes;
 use secp256k1::{XOnlyPublicKey, schnorr};
@@ -260,6 +264,13 @@ impl PartialEq for Event {
 }
 
 impl Eq for Event {}
+
+/// Hashes only the id, which equal events share.
+impl Hash for Event {
+    fn hash<H: Hasher>(&self, state: &mut H) {
+        self.id.hash(state);
+    }
+}
 
 impl fmt::Debug for Event {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {

@@ -8,9 +8,13 @@ use sha2::{Digest, Sha256};
 use crate::{
     event::{Event, PublicKey},
     layout::Draft,
+    nip19,
 };
 
-/// A key pair.
+/// A key pair. [Generate](Self::generate) one, or read a secret key with [`str::parse`].
+///
+/// Only [`reveal_nsec`](Self::reveal_nsec) returns the secret key. `Debug` shows the public key, and there is
+/// no `Display` or `Serialize`.
 #[derive(Clone)]
 pub struct Keys {
     pair: Keypair,
@@ -18,6 +22,26 @@ pub struct Keys {
 }
 
 impl Keys {
+    /// Generates a key pair from the operating system's random numbers.
+    ///
+    /// # Panics
+    ///
+    /// Panics if the system cannot provide random numbers.
+    pub fn generate() -> Self {
+        loop {
+            let mut secret = [0; 32];
+            getrandom::fill(&mut secret).expect("the system has random numbers");
+            if let Some(keys) = Self::from_secret(secret) {
+                return keys;
+            }
+        }
+    }
+
+    /// Returns the secret key as `nsec1…`, to save in a keychain. Anyone who sees it can sign as its owner.
+    pub fn reveal_nsec(&self) -> String {
+        nip19::encode("nsec", &self.pair.to_secret_bytes())
+    }
+
     /// Creates a key pair from a secret key. Returns `None` if the secret is zero or not below the group order.
     pub fn from_secret(secret: [u8; 32]) -> Option<Self> {
         let pair = Keypair::from_secret_bytes(secret).ok()?;

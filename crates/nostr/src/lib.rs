@@ -7,7 +7,8 @@
 //! - `event.rs`: a parsed event. `canonical.rs`: an event that is read in place.
 //! - `filter.rs`: the one matcher for both.
 //! - `message.rs`: the protocol's messages.
-//! - `scan.rs`: the strict JSON scanner.
+//! - `scan.rs`: the strict JSON scanner. `serialization.rs`: serde, on top of the same parsers.
+//! - `keys.rs`: key pairs. `nip19.rs`: ids and keys as text.
 //! - `negentropy/`: both sides of a reconciliation (NIP-77).
 
 pub mod canonical;
@@ -24,6 +25,8 @@ pub mod message;
 pub mod negentropy;
 pub mod nip19;
 mod scan;
+#[cfg(feature = "serde")]
+mod serialization;
 #[cfg(any(test, feature = "testing"))]
 pub mod testing;
 pub mod text;

@@ -1,5 +1,7 @@
 //! Ids and keys as people copy them from clients: `note1…`, `npub1…`, `nevent1…`, `nprofile1…` (NIP-19).
 
+use std::str::FromStr;
+
 use bech32::{Bech32, Checksum, Fe32, Hrp, primitives::decode::CheckedHrpstring};
 
 use crate::{EventId, Keys, PublicKey, text::without_secret_keys};
@@ -11,6 +13,77 @@ pub enum Entity {
     Event,
     /// A public key.
     Key,
+}
+
+/// Why a text is not an event id or a key. The message never quotes the text, which may be a secret key.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[error("not a valid {expected}: {cause}")]
+pub struct ParseError {
+    expected: &'static str,
+    cause: String,
+}
+
+impl ParseError {
+    fn new(text: &str, entity: Entity) -> Self {
+        let (expected, forms) = match entity {
+            Entity::Event => ("event id", "`note1…` or `nevent1…`"),
+            Entity::Key => ("public key", "`npub1…` or `nprofile1…`"),
+        };
+        let cause = cause(text, entity).unwrap_or_else(|| format!("expected 64 hexadecimal digits, {forms}"));
+        Self { expected, cause }
+    }
+}
+
+/// Parses 64 hexadecimal digits, `note1…` or `nevent1…`, with or without `nostr:` in front.
+impl FromStr for EventId {
+    type Err = ParseError;
+
+    fn from_str(text: &str) -> Result<Self, ParseError> {
+        parse(text, Entity::Event).map(Self)
+    }
+}
+
+/// Parses 64 hexadecimal digits, `npub1…` or `nprofile1…`, with or without `nostr:` in front.
+impl FromStr for PublicKey {
+    type Err = ParseError;
+
+    fn from_str(text: &str) -> Result<Self, ParseError> {
+        parse(text, Entity::Key).map(Self)
+    }
+}
+
+/// Parses a secret key: `nsec1…`, or 64 hexadecimal digits.
+impl FromStr for Keys {
+    type Err = ParseError;
+
+    fn from_str(text: &str) -> Result<Self, ParseError> {
+        secret_key(text).ok_or_else(|| {
+            let cause = match decode(text) {
+                Some((Entity::Key, _)) => "it is a public key",
+                Some((Entity::Event, _)) => "it is an event id",
+                None if text.starts_with("nsec1") => "check for a typo or a missing character",
+                None if decode_hex(text).is_some() => "it is zero or too large",
+                None => "expected `nsec1…` or 64 hexadecimal digits",
+            };
+            ParseError {
+                expected: "secret key",
+                cause: cause.to_owned(),
+            }
+        })
+    }
+}
+
+fn parse(text: &str, entity: Entity) -> Result<[u8; 32], ParseError> {
+    let text = text.strip_prefix("nostr:").unwrap_or(text);
+    match decode(text) {
+        Some((found, bytes)) if found == entity => Ok(bytes),
+        _ => decode_hex(text).ok_or_else(|| ParseError::new(text, entity)),
+    }
+}
+
+/// Decodes 64 hexadecimal digits in either case.
+fn decode_hex(text: &str) -> Option<[u8; 32]> {
+    crate::hex::decode(text.to_ascii_lowercase().as_bytes())
 }
 
 /// Bech32 without its limit of length, which an `nevent1…` with many relays exceeds.
@@ -43,7 +116,7 @@ pub fn note(id: EventId) -> String {
     encode("note", &id.0)
 }
 
-fn encode(prefix: &str, bytes: &[u8; 32]) -> String {
+pub(crate) fn encode(prefix: &str, bytes: &[u8; 32]) -> String {
     bech32::encode::<Bech32>(Hrp::parse_unchecked(prefix), bytes).expect("32 bytes are not too long")
 }
 
@@ -66,12 +139,8 @@ pub fn decode(text: &str) -> Option<(Entity, [u8; 32])> {
 
 /// The error message for a text that is neither the hexadecimal nor the NIP-19 form of `entity`.
 pub fn explain_invalid(text: &str, entity: Entity) -> String {
-    let (name, forms) = match entity {
-        Entity::Event => ("event id", "`note1…` or `nevent1…`"),
-        Entity::Key => ("public key", "`npub1…` or `nprofile1…`"),
-    };
-    let cause = cause(text, entity).unwrap_or_else(|| format!("expected 64 hexadecimal digits, {forms}"));
-    format!("`{}` is not a valid {name}: {cause}", without_secret_keys(text))
+    let error = ParseError::new(text, entity);
+    format!("`{}` is {error}", without_secret_keys(text))
 }
 
 /// What is wrong with a text, if it is close enough to a known form to tell.

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use esker_nostr::{Event, EventId};
 
 /// An accepted event with its offset.
-#[derive(Clone)]
+#[derive(Debug, Clone)]
 pub struct Accepted {
     /// The event's offset, also called its sequence number. Offsets increase in commit order and are never reused.
     /// This is `None` for an ephemeral event, which is not stored and never appears in a query's result.
@@ -74,7 +74,7 @@ impl Reason {
 /// The removals that an event causes come before that event, in no particular order, so an observer never holds two
 /// versions of one address. Only the removals caused by a vanish request may follow in later commits, and they
 /// still come before any event that reuses the id or address of a removed event.
-#[derive(Clone)]
+#[derive(Debug, Clone)]
 pub enum Change {
     /// An event was accepted.
     Accepted(Accepted),

@@ -129,7 +129,7 @@ impl FromStr for LogPosition {
 }
 
 /// One page of the change log.
-#[derive(Clone)]
+#[derive(Debug, Clone)]
 pub enum LogPage {
     /// The next changes.
     Changes {

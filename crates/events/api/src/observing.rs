@@ -1,6 +1,6 @@
 //! An observer that is removed when its owner ends.
 
-use std::sync::Arc;
+use std::{fmt, sync::Arc};
 
 use crate::{Change, EventStore, Observer};
 
@@ -17,6 +17,12 @@ impl Observing {
         let (store, observer): (_, Observer) = (Arc::clone(store), Arc::new(observer));
         store.observe(Arc::clone(&observer));
         Self { store, observer }
+    }
+}
+
+impl fmt::Debug for Observing {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Observing").finish_non_exhaustive()
     }
 }
 

@@ -30,6 +30,12 @@ pub enum Error {
     /// The store's URL or path is malformed.
     #[error("the location of the store is invalid: {0}")]
     Location(String),
+    /// The JSON is not a valid filter.
+    #[error("the filter is invalid: {0}")]
+    Filter(#[from] crate::FilterError),
+    /// The text is not a valid key or event id.
+    #[error(transparent)]
+    Parse(#[from] crate::nip19::ParseError),
 }
 
 /// A handle to an app's event store. Clones share the same store.

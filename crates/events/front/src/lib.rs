@@ -52,6 +52,8 @@
 //! - `sqlite` (default): keeps the store in a file.
 //! - `postgres`, plus `tls` for encrypted connections: lets several machines share a store.
 //! - `search`: full-text search for filters with a `search` field (NIP-50). It takes minutes to compile.
+//! - `serde`: `Serialize` and `Deserialize` for events, filters, ids and public keys, and `Deserialize` for
+//!   [`Keys`].
 //! - `coord`: `Events::begin` commits events together with jobs, stream events and your own state.
 //! - `sync`: `Events::sync` compares the store with a relay, and transfers the events that only one side has
 //!   (NIP-77). `Events::mirror` keeps the two in sync in the background.
@@ -71,6 +73,7 @@ mod preset;
 #[cfg(feature = "coord")]
 mod together;
 
+pub use bytes::Bytes;
 #[expect(deprecated, reason = "older programs import these")]
 pub use deprecated::{
     SEARCH_MEMORY, check_search, open_postgres, postgres_name, rebuild_search, with_search,
@@ -79,7 +82,10 @@ pub use esker_events_api::{EventStore, Indexes, Options, Outcome, Refused, Rejec
 #[cfg(feature = "sync")]
 pub use esker_events_sync::{Direction, Figures, Phase, Status, Synchronisation, Tally};
 pub use esker_live::{FilterIndex, LiveQuery, Update};
-pub use esker_nostr::{Event, EventFields, EventId, Filter, Keys, PublicKey};
+pub use esker_nostr::{
+    Event, EventError, EventFields, EventId, Filter, FilterError, Keys, PublicKey, Reader, SortedList, Tag,
+    TagCondition,
+};
 pub use events::{Error, Events};
 #[cfg(feature = "sync")]
 pub use mirror::Mirror;
@@ -92,9 +98,26 @@ pub use {
     together::open_with_coordination,
 };
 
-/// Keys in the forms that users see: `npub1…` and `nsec1…` (NIP-19).
+/// The types in the methods of [`Synchronisation`].
+#[cfg(feature = "sync")]
+pub mod sync {
+    pub use esker_events_sync::{Connection, Error, Gate, Progress, Screen, Seen};
+}
+
+/// Keys and ids in the forms that users see: `npub1…`, `nsec1…` and `note1…` (NIP-19).
+///
+/// [`str::parse`] reads these forms into a [`PublicKey`], [`Keys`] or an [`EventId`].
+/// [`Keys`] can be neither displayed nor serialised:
+///
+/// ```compile_fail,E0277
+/// println!("{}", esker_events::Keys::generate());
+/// ```
+///
+/// ```compile_fail,E0277
+/// serde_json::to_string(&esker_events::Keys::generate());
+/// ```
 pub mod nip19 {
-    pub use esker_nostr::nip19::{npub, secret_key};
+    pub use esker_nostr::nip19::{ParseError, note, npub, secret_key};
 }
 
 /// An empty list of tags, for [`Keys::sign`].
@@ -109,7 +132,7 @@ pub const HAS_SEARCH: bool = cfg!(feature = "search");
 struct Readme;
 
 /// The examples of the guide.
-#[cfg(all(doctest, feature = "search", feature = "sync"))]
+#[cfg(all(doctest, feature = "search", feature = "serde", feature = "sync"))]
 #[doc = include_str!("../../../../docs/event-store/library.md")]
 struct Guide;
 

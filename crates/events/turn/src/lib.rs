@@ -2,7 +2,7 @@
 //!
 //! The write turn: one transaction over the event store and the coordination store (STORE-T01 to T03).
 
-use std::{collections::HashMap, sync::Arc};
+use std::{collections::HashMap, fmt, sync::Arc};
 
 use esker_coord_api::{Effects, Store, Transaction};
 use esker_events_api::{Error as StoreError, EventStore, Outcome, turn::EngineTurn};
@@ -44,6 +44,12 @@ pub struct Turn<'s> {
     saved: HashMap<String, Option<Vec<u8>>>,
     /// True during a write, and after one that did not end well.
     is_broken: bool,
+}
+
+impl fmt::Debug for Turn<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Turn").finish_non_exhaustive()
+    }
 }
 
 impl<'s> Turn<'s> {

@@ -6,7 +6,7 @@ use std::{
 };
 
 use esker_nostr::{
-    EventId, PublicKey, hex,
+    EventId, PublicKey,
     nip19::{self, Entity},
     text::has_secret_key,
 };
@@ -222,29 +222,16 @@ impl Change {
     }
 }
 
-/// The 32 bytes that a text in hexadecimal or of NIP-19 means.
-fn bytes(text: &str, entity: Entity) -> Option<[u8; 32]> {
-    let text = text.strip_prefix("nostr:").unwrap_or(text);
-    let in_hex = hex::decode(text.to_ascii_lowercase().as_bytes());
-    in_hex.or_else(|| {
-        nip19::decode(text)
-            .filter(|(found, _)| *found == entity)
-            .map(|(_, id)| id)
-    })
-}
-
 /// The public key that a text means.
 pub fn author(text: &str) -> Result<PublicKey, String> {
-    bytes(text, Entity::Key)
-        .map(PublicKey)
-        .ok_or_else(|| nip19::explain_invalid(text, Entity::Key))
+    text.parse()
+        .map_err(|_| nip19::explain_invalid(text, Entity::Key))
 }
 
 /// The id that a text means.
 pub fn event(text: &str) -> Result<EventId, String> {
-    bytes(text, Entity::Event)
-        .map(EventId)
-        .ok_or_else(|| nip19::explain_invalid(text, Entity::Event))
+    text.parse()
+        .map_err(|_| nip19::explain_invalid(text, Entity::Event))
 }
 
 pub(crate) fn kind(text: &str) -> Result<u16, String> {

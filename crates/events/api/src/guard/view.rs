@@ -1,6 +1,9 @@
 //! A store as a reader with a guard sees it.
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::{
+    fmt,
+    sync::{Arc, Mutex, PoisonError},
+};
 
 use esker_nostr::{Canonical, Event, EventId, PublicKey, negentropy::Answer};
 
@@ -18,6 +21,12 @@ pub struct Guarded {
     guard: Arc<dyn Guard>,
     /// Each observer, with the one that stands for it in the store.
     observers: Mutex<Vec<(Observer, Observer)>>,
+}
+
+impl fmt::Debug for Guarded {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Guarded").finish_non_exhaustive()
+    }
 }
 
 impl Guarded {
