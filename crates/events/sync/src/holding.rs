@@ -11,29 +11,21 @@ use esker_events_api::{
     audience::{self, held},
 };
 use esker_nostr::{Event, EventFields as _, EventId, Filter, kind};
-use tokio::{
-    sync::Mutex,
-    time::{Instant, sleep, timeout},
-};
+use tokio::{sync::Mutex, time::Instant};
 
 use crate::{
-    Failure, Synchronisation,
+    Synchronisation,
     ancestry::{Ancestry, ExposureTest},
     deletions,
-    peer::{Part, Peer, Session},
+    peer::Peer,
     receiver::Stored,
-    refusal::Cause,
+    refusal::{Cause, Refusal},
+    side_reader::{ReadError, SideReader},
     source::{SourceInspector, document::DocumentFetcher},
 };
 
 /// The most ids of one request.
 const IDS_AT_ONCE: usize = 200;
-/// The time limit for one request, and for the pause before a retry.
-pub(crate) const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
-/// The failures in a row after which a check gives up.
-pub(crate) const ATTEMPTS: u32 = 4;
-/// The pause before the second retry. The first has none, because the relay may only have closed an idle connection.
-pub(crate) const RETRY_PAUSE: Duration = Duration::from_secs(2);
 /// The time for which checks fail at once after one has given up, so that they do not delay other events.
 const COOL_DOWN: Duration = Duration::from_mins(1);
 
@@ -232,7 +224,7 @@ async fn orphans(store: &dyn EventStore, events: &[Arc<Event>]) -> Result<HashSe
 
 /// The relay as a client without a key sees it.
 struct AnonymousReader {
-    peer: Peer,
+    reader: SideReader,
     ids_at_once: usize,
     /// The time at which a check last gave up, and the reason.
     failure: Option<(Instant, String)>,
@@ -240,10 +232,8 @@ struct AnonymousReader {
 
 impl AnonymousReader {
     fn beside(authenticated: &Peer) -> Self {
-        let mut peer = Peer::new(&authenticated.url);
-        peer.connect = Arc::clone(&authenticated.connect);
         Self {
-            peer,
+            reader: SideReader::anonymous(authenticated),
             ids_at_once: IDS_AT_ONCE,
             failure: None,
         }
@@ -263,7 +253,6 @@ impl AnonymousReader {
         let mut open = events.to_vec();
         open.sort_by_key(|event| event.kind());
         let mut separates_kinds = false;
-        let mut failures = 0;
         loop {
             open.retain(|event| ids.contains(&event.id()));
             if open.is_empty() {
@@ -277,63 +266,35 @@ impl AnonymousReader {
             };
             let asked = candidates.min(self.ids_at_once);
             let before = ids.len();
-            let answer = timeout(REQUEST_TIMEOUT, self.request(&open[..asked], ids)).await;
-            let (reason, wait) = match answer {
-                Ok(Ok(())) => {
+
+            // Some relays refuse a filter without kinds.
+            let filter = Filter::default()
+                .ids(open[..asked].iter().map(|event| event.id()))
+                .kinds(open[..asked].iter().map(|event| event.kind()));
+            let mut confirm = |event: &Event| {
+                ids.remove(&event.id());
+            };
+            match self.reader.read(&filter, &mut confirm).await {
+                Ok(()) => {
                     // The relay may cap its answers, so only an empty one shows that the rest is hidden.
                     if ids.len() == before {
                         open.drain(..asked);
                     }
-                    failures = 0;
-                    continue;
                 }
-                Ok(Err(Failure::Refused(refusal))) => match refusal.cause {
-                    // One restricted kind can make a relay refuse a whole request.
-                    Cause::Auth | Cause::Lasting => {
-                        if asked <= of_first_kind {
-                            open.drain(..asked);
-                        }
-                        separates_kinds = true;
-                        failures = 0;
-                        continue;
+                // One restricted kind can make a relay refuse a whole request.
+                Err(ReadError::Refused(refusal)) if refusal.cause != Cause::Size => {
+                    if asked <= of_first_kind {
+                        open.drain(..asked);
                     }
-                    Cause::Size if asked > 1 => {
-                        self.ids_at_once = asked / 2;
-                        continue;
-                    }
-                    Cause::Rate => (refusal.text, refusal.wait.or(Some(REQUEST_TIMEOUT))),
-                    _ => (refusal.text, refusal.wait),
-                },
-                Ok(Err(Failure::Lost(reason))) => (reason, None),
-                Ok(Err(Failure::Final(error))) => (error.to_string(), None),
-                Ok(Err(Failure::Challenged)) | Err(_) => ("it did not answer in time".to_owned(), None),
-            };
-            self.peer.session = None;
-            let pause = wait.unwrap_or(RETRY_PAUSE * failures);
-            failures += 1;
-            if failures == ATTEMPTS {
-                self.failure = Some((Instant::now(), reason.clone()));
-                return Err(reason);
-            }
-            sleep(pause.min(REQUEST_TIMEOUT)).await;
-        }
-    }
-
-    async fn request(&mut self, events: &[Arc<Event>], ids: &mut HashSet<EventId>) -> Result<(), Failure> {
-        if self.peer.session.is_none() {
-            let connection = (self.peer.connect)().await?;
-            self.peer.session = Some(Session::new(connection));
-        }
-        // Some relays refuse a filter without kinds.
-        let filter = Filter::default()
-            .ids(events.iter().map(|event| event.id()))
-            .kinds(events.iter().map(|event| event.kind()));
-        let mut request = self.peer.request(&filter).await?;
-        while let Part::Event(json) = self.peer.next(&mut request).await? {
-            if let Ok(event) = Event::parse(&json) {
-                ids.remove(&event.id());
+                    separates_kinds = true;
+                }
+                Err(ReadError::Refused(_)) if asked > 1 => self.ids_at_once = asked / 2,
+                Err(ReadError::Refused(Refusal { text: reason, .. }) | ReadError::Unavailable(reason)) => {
+                    self.reader.disconnect();
+                    self.failure = Some((Instant::now(), reason.clone()));
+                    return Err(reason);
+                }
             }
         }
-        Ok(())
     }
 }

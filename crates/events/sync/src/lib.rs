@@ -16,7 +16,7 @@
 //! - `following` and `subscription`: what a mirror adds to a single sync.
 //! - `refusal` classifies a relay's refusal, and `narrowing` finds filters to ask for instead.
 //! - `holding` holds or declines the events that may be private, and `ancestry` finds the replies that may belong to a room.
-//! - `source` exempts the ordinary events of a relay without rooms from that.
+//! - `source` exempts the ordinary events of a relay without rooms from that. Both checks use a `side_reader`.
 //! - `peer`, `connection` and `answer`: the other relay.
 
 mod ancestry;
@@ -36,6 +36,7 @@ mod receiver;
 mod refusal;
 mod seen;
 mod sender;
+mod side_reader;
 mod source;
 mod status;
 mod steps;

@@ -4,7 +4,6 @@
 //! If the relay has no rooms, only its copies of other relays' rooms can be private, and `threads` finds those.
 
 pub(crate) mod document;
-mod reader;
 mod threads;
 
 use std::{collections::HashSet, io, sync::Arc, time::Duration};
@@ -13,8 +12,11 @@ use esker_events_api::{Clock, Error as StoreError, EventStore};
 use esker_nostr::{Event, EventId, Filter};
 use tokio::time::Instant;
 
-use self::{document::DocumentFetcher, reader::AuthenticatedReader};
-use crate::{peer::Peer, refusal::Refusal};
+use self::document::DocumentFetcher;
+use crate::{
+    peer::Peer,
+    side_reader::{ReadError, SideReader},
+};
 
 /// The kind of a room's metadata (NIP-29).
 const ROOM_METADATA: u16 = 39_000;
@@ -26,10 +28,8 @@ const CACHE_TIME: Duration = Duration::from_mins(1);
 pub(crate) enum InspectionError {
     #[error("its information document (NIP-11) is not available: {0}")]
     Document(#[from] io::Error),
-    #[error("it refused a request: {}", .0.text)]
-    Refused(Refusal),
-    #[error("it did not answer a request: {0}")]
-    Unavailable(String),
+    #[error(transparent)]
+    Read(#[from] ReadError),
     #[error("a check failed less than a minute ago")]
     FailedRecently,
     #[error(transparent)]
@@ -39,7 +39,7 @@ pub(crate) enum InspectionError {
 /// Asks the other relay whether it has rooms, and for the ancestors of its events.
 pub(crate) struct SourceInspector {
     fetch_document: DocumentFetcher,
-    reader: AuthenticatedReader,
+    reader: SideReader,
     /// The time until which the last document, which listed no rooms, is trusted.
     document_valid_until: Instant,
     /// The end of the pause that follows a sign of rooms or a failure.
@@ -53,7 +53,7 @@ impl SourceInspector {
     pub(crate) fn beside(peer: &Peer, clock: Clock, fetch_document: DocumentFetcher) -> Self {
         Self {
             fetch_document,
-            reader: AuthenticatedReader::beside(peer, clock),
+            reader: SideReader::authenticated(peer, clock),
             document_valid_until: Instant::now(),
             paused_until: Instant::now(),
             was_without_rooms: false,

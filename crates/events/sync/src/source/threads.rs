@@ -15,10 +15,11 @@ use esker_events_api::{
 };
 use esker_nostr::{Event, EventFields as _, EventId, Filter, kind};
 
-use super::{InspectionError, reader::AuthenticatedReader};
+use super::InspectionError;
 use crate::{
     ancestry::{names_room, removed_in_public},
     refusal::Cause,
+    side_reader::{ReadError, SideReader},
 };
 
 /// The most levels of ancestors, and the most references, that one batch follows. Whatever lies beyond may be in a room.
@@ -52,7 +53,7 @@ struct ThreadGraph {
 /// Leaves only these among the suspects: a room's events, orphans that name a kind of rooms, and the descendants of both.
 pub(super) async fn remove_ordinary(
     store: &dyn EventStore,
-    reader: &mut AuthenticatedReader,
+    reader: &mut SideReader,
     batch: &[Arc<Event>],
     suspects: &mut HashSet<EventId>,
 ) -> Result<(), InspectionError> {
@@ -153,7 +154,7 @@ impl ThreadGraph {
 
     async fn read_relay(
         &mut self,
-        reader: &mut AuthenticatedReader,
+        reader: &mut SideReader,
         lookup: Vec<Reference>,
     ) -> Result<(), InspectionError> {
         let mut requests = vec![lookup];
@@ -171,14 +172,12 @@ impl ThreadGraph {
                 // The relay may cap its answers, so only an empty one shows that it lacks the rest.
                 Ok(()) if missing.is_empty() || missing.len() == asked => {}
                 Ok(()) => requests.push(missing),
-                Err(InspectionError::Refused(refusal))
-                    if refusal.cause == Cause::Size && missing.len() > 1 =>
-                {
+                Err(ReadError::Refused(refusal)) if refusal.cause == Cause::Size && missing.len() > 1 => {
                     requests.push(missing.split_off(missing.len() / 2));
                     requests.push(missing);
                 }
-                Err(InspectionError::Refused(_)) => self.private.extend(missing),
-                Err(error) => return Err(error),
+                Err(ReadError::Refused(_)) => self.private.extend(missing),
+                Err(error) => return Err(error.into()),
             }
         }
         Ok(())

@@ -1,0 +1,159 @@
+//! A further connection to the relay, for checking a batch while the first connection is busy.
+
+use std::{collections::HashSet, sync::Arc, time::Duration};
+
+use esker_events_api::Clock;
+use esker_nostr::{Event, EventFields as _, Filter};
+use tokio::time::{sleep, timeout};
+
+use crate::{
+    Failure,
+    peer::{Part, Peer, Session},
+    refusal::{Cause, Refusal},
+};
+
+/// The time limit for one request, and for the pause before a retry.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
+/// The failures in a row after which a read gives up.
+const ATTEMPTS: u32 = 4;
+/// The pause before the second retry. The first has none, because the relay may only have closed an idle
+/// connection.
+const RETRY_PAUSE: Duration = Duration::from_secs(2);
+
+/// The reason why a read failed.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum ReadError {
+    /// The relay refused the request, and would refuse it again.
+    #[error("it refused a request: {}", .0.text)]
+    Refused(Refusal),
+    /// Every attempt failed, the last one for this reason.
+    #[error("it did not answer a request: {0}")]
+    Unavailable(String),
+}
+
+/// Connects on demand, and retries after temporary failures.
+pub(crate) struct SideReader {
+    peer: Peer,
+    /// Dates the `AUTH` events. An anonymous reader has none.
+    auth_clock: Option<Clock>,
+}
+
+impl SideReader {
+    /// A reader that never authenticates.
+    pub(crate) fn anonymous(first: &Peer) -> Self {
+        let mut peer = Peer::new(&first.url);
+        peer.connect = Arc::clone(&first.connect);
+        Self {
+            peer,
+            auth_clock: None,
+        }
+    }
+
+    /// A reader with the key of the first connection. It fails rather than miss an event.
+    pub(crate) fn authenticated(first: &Peer, clock: Clock) -> Self {
+        let mut reader = Self::anonymous(first);
+        reader.peer.keys.clone_from(&first.keys);
+        reader.auth_clock = Some(clock);
+        reader
+    }
+
+    pub(crate) fn disconnect(&mut self) {
+        self.peer.session = None;
+    }
+
+    /// Passes each event that the relay sends for a filter to `visit`. A retry may pass an event again.
+    pub(crate) async fn read(
+        &mut self,
+        filter: &Filter,
+        visit: &mut (dyn FnMut(&Event) + Send),
+    ) -> Result<(), ReadError> {
+        let mut filter = filter.clone();
+        let mut missing: HashSet<_> = filter.ids.iter().flat_map(|ids| ids.iter().copied()).collect();
+        let mut failures = 0;
+        loop {
+            let mut receive = |event: &Event| {
+                missing.remove(&event.id());
+                visit(event);
+            };
+            let answer = timeout(REQUEST_TIMEOUT, Box::pin(self.read_once(&filter, &mut receive))).await;
+            let mut pause = RETRY_PAUSE * failures;
+            let reason = match answer {
+                Ok(Ok(())) => return Ok(()),
+                Ok(Err(Failure::Refused(refusal))) => {
+                    pause = match refusal.cause {
+                        Cause::Rate => refusal.wait.unwrap_or(REQUEST_TIMEOUT),
+                        Cause::Passing => refusal.wait.unwrap_or(pause),
+                        Cause::Auth | Cause::Size | Cause::Lasting => {
+                            return Err(ReadError::Refused(refusal));
+                        }
+                    };
+                    refusal.text
+                }
+                Ok(Err(Failure::Lost(reason))) => reason,
+                Ok(Err(Failure::Final(error))) => error.to_string(),
+                Ok(Err(Failure::Challenged)) | Err(_) => "it did not answer in time".to_owned(),
+            };
+            self.disconnect();
+
+            // A request by ids continues with the events that have not arrived.
+            if filter.ids.is_some() {
+                if missing.is_empty() {
+                    return Ok(());
+                }
+                filter = filter.ids(missing.iter().copied());
+            }
+
+            failures += 1;
+            if failures == ATTEMPTS {
+                return Err(ReadError::Unavailable(reason));
+            }
+            sleep(pause.min(REQUEST_TIMEOUT)).await;
+        }
+    }
+
+    async fn read_once(
+        &mut self,
+        filter: &Filter,
+        visit: &mut (dyn FnMut(&Event) + Send),
+    ) -> Result<(), Failure> {
+        if self.peer.session.is_none() {
+            let connection = (self.peer.connect)().await?;
+            self.peer.session = Some(Session::new(connection));
+
+            if let Some(clock) = self.auth_clock.clone() {
+                // Some relays send their challenge only after a request.
+                if let Err(lost @ Failure::Lost(_)) = self.request(filter, &mut |_| {}).await {
+                    return Err(lost);
+                }
+                self.peer.authenticate(&clock).await?;
+            }
+        }
+
+        // An empty answer to a stranger would prove nothing.
+        if self.auth_clock.is_some() && !self.peer.is_authenticated() {
+            let refusal = Refusal::own(Cause::Auth, "a further connection could not authenticate");
+            return Err(Failure::Refused(refusal));
+        }
+        self.request(filter, visit).await
+    }
+
+    async fn request(
+        &mut self,
+        filter: &Filter,
+        visit: &mut (dyn FnMut(&Event) + Send),
+    ) -> Result<(), Failure> {
+        let mut request = self.peer.request(filter).await?;
+        while let Part::Event(json) = self.peer.next(&mut request).await? {
+            match Event::parse(&json) {
+                Ok(event) => visit(&event),
+                // An event that an anonymous reader misses counts as private, which is safe.
+                Err(_) if self.auth_clock.is_none() => {}
+                Err(_) => {
+                    let refusal = Refusal::own(Cause::Lasting, "it sent a broken event");
+                    return Err(Failure::Refused(refusal));
+                }
+            }
+        }
+        Ok(())
+    }
+}
