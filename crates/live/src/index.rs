@@ -2,6 +2,7 @@
 
 use std::{
     collections::{HashMap, HashSet, hash_map},
+    fmt,
     hash::{BuildHasher, BuildHasherDefault, Hash, Hasher, RandomState},
 };
 
@@ -73,6 +74,12 @@ enum Dimension {
     Tag(char),
     Kind,
     Unindexed,
+}
+
+impl<S> fmt::Debug for FilterIndex<S> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("FilterIndex").finish_non_exhaustive()
+    }
 }
 
 impl<S: Copy + Eq + Hash> Default for FilterIndex<S> {
