@@ -315,6 +315,14 @@ impl Database {
         let _ended = closing.await;
     }
 
+    /// Resolves when the handle is closed and its work is done. The future does not keep the handle open.
+    pub fn closed(&self) -> impl Future<Output = ()> + Send + use<> {
+        // All receivers end with the handle. The server is not asked to listen to this channel.
+        let channel = Channel::new(format!("{}closed", esker_db_api::RESERVED));
+        let mut receiver = self.shared().wakes.hub.listen(channel);
+        async move { while receiver.recv().await.is_some() {} }
+    }
+
     /// Tells whether the handle was closed.
     pub fn is_closed(&self) -> bool {
         self.shared().check_open().is_err()

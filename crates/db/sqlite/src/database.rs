@@ -130,7 +130,14 @@ impl Database {
         let newest = self.read(READ_ROW, |snapshot| {
             Ok::<_, Error>(wakes::newest(snapshot.connection())?)
         });
-        Ok(shared.hub.listen_after(channel, newest.await?))
+        let newest = newest.await?;
+
+        if !shared.hub.has_listeners() {
+            shared.watcher.skip_to(newest);
+        }
+        let receiver = shared.hub.listen_after(channel, newest);
+        shared.watcher.resume();
+        Ok(receiver)
     }
 
     /// The number that tells this store from its [backups](Self::back_up). An offset of one means nothing in another. A backup
@@ -206,6 +213,11 @@ impl Database {
         self.handle.close().await;
     }
 
+    /// Resolves when the handle is closed and its work is done. The future does not keep the handle open.
+    pub fn closed(&self) -> impl Future<Output = ()> + Send + use<> {
+        self.handle.closed()
+    }
+
     /// Returns `true` if all later work will be refused: the handle was closed, its files were replaced or could not be
     /// flushed, or this process is a fork of the one that opened the file.
     pub fn is_closed(&self) -> bool {
@@ -246,6 +258,11 @@ impl Database {
     pub(crate) fn shared(&self) -> &Arc<Shared> {
         &self.handle.shared
     }
+}
+
+/// Returns `true` if writes are waiting for a held transaction or for another process.
+pub fn is_writer_blocked(database: &Database) -> bool {
+    database.shared().is_writer_blocked()
 }
 
 impl fmt::Debug for Database {

@@ -29,8 +29,8 @@ const MOST_WAITING: usize = 64;
 /// Called with the result of the flush.
 type Callback = Box<dyn FnOnce(Result<(), Error>) + Send>;
 
-/// The readers' access to the flusher's thread. Each commit and each request takes a ticket, and a flush covers the tickets
-/// that were taken before it began.
+/// The readers' access to the flusher's thread. Each request, and each commit that needs a flush, takes a
+/// ticket. A flush covers the tickets that were taken before it began.
 #[derive(Default)]
 pub(crate) struct Flushes {
     tickets: AtomicU64,
@@ -41,7 +41,7 @@ pub(crate) struct Flushes {
 }
 
 impl Flushes {
-    /// Call this for each commit, before anybody is told of it.
+    /// Call this for each commit that needs a flush, before anybody is told of it.
     pub(crate) fn take_ticket(&self) -> u64 {
         self.tickets.fetch_add(1, SeqCst) + 1
     }
@@ -86,6 +86,10 @@ impl Flusher {
         let (confirming, queue) = (shared.clone(), shared.clone());
         let flush = move || {
             let tickets = confirming.flushes.tickets.load(SeqCst);
+            if *confirming.flushes.covered.borrow() >= tickets {
+                return confirming.confirm_commits();
+            }
+
             let flushed = match file.sync_data() {
                 // Nobody can have written a log on a read-only file system.
                 Err(_) if confirming.options.read_only && filesystem::is_read_only(&log) => Ok(()),

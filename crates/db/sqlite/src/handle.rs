@@ -95,13 +95,18 @@ impl Handle {
             return;
         }
         self.shared.close();
-        let mut ended = self.ended.clone();
-        while ended.changed().await.is_ok() {}
+        self.closed().await;
         if let Some(writer) = self.set_writer(None) {
             // The writer's work is done, so its thread ends at once.
             drop(writer.join());
         }
         self.set_copy(None);
+    }
+
+    /// Resolves when the writer has ended.
+    pub(crate) fn closed(&self) -> impl Future<Output = ()> + Send + use<> {
+        let mut ended = self.ended.clone();
+        async move { while ended.changed().await.is_ok() {} }
     }
 
     pub(crate) fn set_copy(&self, copy: Option<Arc<TemporaryCopy>>) {

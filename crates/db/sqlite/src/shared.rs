@@ -44,6 +44,8 @@ pub(crate) struct Shared {
     pub(crate) wakes: Watermark,
     /// The last commit failed, or a write in it found the disk full.
     pub(crate) is_failing: AtomicBool,
+    /// The writer is asking for the file's write lock.
+    pub(crate) awaits_lock: AtomicBool,
     /// The next restart of the log comes early.
     pub(crate) wants_short_log: AtomicBool,
     /// The log may grow beyond its limit.
@@ -70,6 +72,7 @@ impl Shared {
             flushes: Flushes::default(),
             wakes: Watermark::default(),
             is_failing: AtomicBool::new(false),
+            awaits_lock: AtomicBool::new(false),
             wants_short_log: AtomicBool::new(false),
             wants_long_log: AtomicBool::new(false),
             is_damaged: AtomicBool::new(false),
@@ -106,6 +109,10 @@ impl Shared {
     /// Notes that no held transaction occupies the writer.
     pub(crate) fn release(&self) {
         *self.held() = None;
+    }
+
+    pub(crate) fn is_writer_blocked(&self) -> bool {
+        self.awaits_lock.load(Relaxed) || self.held().is_some()
     }
 
     /// Fails if a file of the store was found replaced or removed, or could not be flushed.

@@ -2,13 +2,17 @@
 //!
 //! One thread per handle waits for a change of the write-ahead log. `PRAGMA data_version` then confirms that there was
 //! a commit, and the new rows of `esker_wakes` name the channels. An idle watcher reads the file only once per
-//! [`Options::safety_poll`](crate::Options::safety_poll).
+//! [`Options::safety_poll`](crate::Options::safety_poll), and not at all while nobody listens.
 //!
 //! SQLite writes the log first and makes the commit visible later, after a flush if the other process asked for one. A
 //! notification can therefore come too early, so the watcher checks a few more times after each, at growing intervals. This
 //! handle's own commits cause notifications too. If there was one, the last of these checks is enough.
 
-use std::{sync::Arc, thread::sleep, time::Duration};
+use std::{
+    sync::Arc,
+    thread::{park, sleep},
+    time::Duration,
+};
 
 use rusqlite::Connection;
 
@@ -114,6 +118,11 @@ impl Watcher {
         // The number of checks since the last notification.
         let mut checks = INTERVALS.len();
         while !self.shared.watcher.is_stopped() {
+            if !self.shared.hub.has_listeners() {
+                park();
+                continue;
+            }
+
             let interval = INTERVALS.get(checks).copied();
             let change = self.changes.wait(interval.unwrap_or(idle_interval));
             let change = change.map_err(|error| Error::io(&self.shared.location.path, error))?;
@@ -152,7 +161,8 @@ impl Watcher {
             return Ok(());
         }
         self.shared.counters.watcher_reads.increment();
-        let news = wakes::since(&self.conn, self.newest, self.shared.origin)?;
+        let after = self.newest.max(self.shared.watcher.skipped());
+        let news = wakes::since(&self.conn, after, self.shared.origin)?;
         (self.newest, self.data_version) = (news.newest, data_version);
         if news.incomplete {
             self.shared.hub.wake_all();

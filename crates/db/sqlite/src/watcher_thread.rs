@@ -3,9 +3,9 @@
 use std::{
     sync::{
         Arc, Mutex, MutexGuard, OnceLock, PoisonError,
-        atomic::{AtomicBool, Ordering::SeqCst},
+        atomic::{AtomicBool, AtomicI64, Ordering::SeqCst},
     },
-    thread::JoinHandle,
+    thread::{self, JoinHandle},
 };
 
 use tokio::sync::watch;
@@ -18,6 +18,10 @@ pub(crate) struct WatcherThread {
     /// The notifications that the thread waits for.
     changes: OnceLock<Arc<FileChanges>>,
     thread: Mutex<Option<Thread>>,
+    /// The running thread, which parks while nobody listens.
+    running: OnceLock<thread::Thread>,
+    /// No listener needs the wakes up to this id.
+    skipped: AtomicI64,
 }
 
 struct Thread {
@@ -70,9 +74,27 @@ impl WatcherThread {
         Ok(started)
     }
 
-    /// Lets [`stop`](Self::stop) interrupt the thread's wait for these notifications.
+    /// Lets [`stop`](Self::stop) interrupt the calling thread's wait for these notifications.
     pub(crate) fn waits_for(&self, changes: &Arc<FileChanges>) {
         drop(self.changes.set(changes.clone()));
+        drop(self.running.set(thread::current()));
+    }
+
+    /// Wakes the thread if it is parked.
+    pub(crate) fn resume(&self) {
+        if let Some(thread) = self.running.get() {
+            thread.unpark();
+        }
+    }
+
+    /// Notes that no listener needs the wakes up to this id, so that those that were pruned while the thread
+    /// was parked do not count as lost.
+    pub(crate) fn skip_to(&self, id: i64) {
+        self.skipped.fetch_max(id, SeqCst);
+    }
+
+    pub(crate) fn skipped(&self) -> i64 {
+        self.skipped.load(SeqCst)
     }
 
     /// Asks the thread to end.
@@ -81,6 +103,7 @@ impl WatcherThread {
         if let Some(changes) = self.changes.get() {
             changes.stop();
         }
+        self.resume();
     }
 
     pub(crate) fn is_stopped(&self) -> bool {

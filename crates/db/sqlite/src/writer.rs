@@ -52,6 +52,8 @@ pub(crate) struct Writer {
     flusher: Option<Flusher>,
     /// SQLite's counter of other connections' commits.
     data_version: i64,
+    /// The data version and SQLite's counter of changed rows at the last commit.
+    last_commit: Option<(i64, u64)>,
     log_mark: LogMark,
     history: History,
     /// Other processes count as writing until then.
@@ -87,6 +89,7 @@ impl Writer {
             growth,
             flusher,
             data_version: 0,
+            last_commit: None,
             log_mark: LogMark::default(),
             history,
             contended_until: None,
@@ -281,7 +284,12 @@ impl Writer {
         roll_back(conn);
         self.log_mark
             .before_begin(conn, &self.shared, self.checkpoints.is_copying());
-        execute(conn, "BEGIN IMMEDIATE")?;
+
+        self.shared.awaits_lock.store(true, Relaxed);
+        let locked = execute(conn, "BEGIN IMMEDIATE");
+        self.shared.awaits_lock.store(false, Relaxed);
+        locked?;
+
         let begun = data_version(conn).map_err(Error::from).and_then(|version| {
             if version != self.data_version {
                 self.history.update(conn, &self.shared)?;
@@ -313,7 +321,13 @@ impl Writer {
                     None => Error::of_commit(cause),
                 }
             })?;
-            self.shared.flushes.take_ticket();
+
+            // A transaction that wrote nothing still needs a flush if it may have read another process's
+            // unflushed commit (DB-31).
+            let state = (self.data_version, conn.total_changes());
+            if self.last_commit.replace(state) != Some(state) || self.db.logged.load(Relaxed) {
+                self.shared.flushes.take_ticket();
+            }
             self.shared.wakes.commit(wake);
             Ok(())
         });

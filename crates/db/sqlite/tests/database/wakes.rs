@@ -264,3 +264,31 @@ async fn cw_06_the_safety_poll_checks_without_a_notification() {
     assert_eq!(fx.db.stats().watcher_reads, 0);
     assert_eq!(receiver.try_recv().unwrap(), None);
 }
+
+#[tokio::test]
+async fn cw_06_the_watcher_rests_without_listeners_and_resumes_without_the_wakes_in_between() {
+    for inotify in [true, false] {
+        let fx = Fixture::with(Options { inotify, ..no_poll() });
+        let second = second(&fx);
+        drop(fx.db.listen(channel("a")).await.unwrap());
+        let checks = fx.db.stats().watcher_checks;
+
+        // These are more wakes than the table keeps.
+        for _ in 0..20 {
+            let many = second.write(|savepoint| {
+                for n in 0..100 {
+                    savepoint.wake(&channel(&n.to_string()));
+                }
+                Ok::<_, Error>(())
+            });
+            many.await.unwrap();
+        }
+        assert!(fx.db.stats().watcher_checks <= checks + 1);
+
+        let mut quiet = fx.db.listen(channel("7")).await.unwrap();
+        let mut last = fx.db.listen(channel("last")).await.unwrap();
+        wake(&second, "last").await.unwrap();
+        assert_eq!(last.recv().await.unwrap().channel, "last");
+        assert_eq!(quiet.try_recv().unwrap(), None);
+    }
+}

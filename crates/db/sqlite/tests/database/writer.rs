@@ -502,3 +502,21 @@ async fn foundation_dropping_the_last_handle_finishes_submitted_writes() {
     ended.recv().unwrap();
     assert_eq!(crate::support::notes(&folder.path().join("notes.db")), [1]);
 }
+
+#[tokio::test]
+async fn db_31_only_a_commit_that_writes_is_flushed() {
+    let fx = Fixture::new();
+    for (sql, flushes) in [
+        ("INSERT INTO note (n) VALUES (1)", 1),
+        ("INSERT OR IGNORE INTO note (n) VALUES (1)", 1),
+        ("CREATE TABLE without_rows (n)", 2),
+        ("DELETE FROM note WHERE n = 2", 2),
+        ("DELETE FROM note WHERE n = 1", 3),
+    ] {
+        let write = fx
+            .db
+            .write(move |tx| Ok::<_, Error>(tx.connection().execute_batch(sql)?));
+        write.await.unwrap();
+        assert_eq!(fx.db.stats().flushes, flushes, "{sql}");
+    }
+}
