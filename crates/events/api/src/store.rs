@@ -279,6 +279,12 @@ pub trait EventStore: Send + Sync + 'static {
     /// Closes the store once all earlier calls have completed, been reported and returned their results. Later
     /// calls return [`Error::Closed`].
     fn close(&self) -> BoxFuture<'_, ()>;
+
+    /// Resolves once the store is closed and its observers have received the last commit. Live queries end
+    /// then (LIVE-20). The default never resolves.
+    fn closed(&self) -> BoxFuture<'static, ()> {
+        Box::pin(std::future::pending())
+    }
 }
 
 /// Statistics for a store.

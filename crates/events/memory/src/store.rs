@@ -34,6 +34,8 @@ pub struct MemoryStore {
     observers: Mutex<Vec<Observer>>,
     /// One permit, which a turn holds, and every other change for a moment.
     pub(crate) turns: Semaphore,
+    /// It has no permits, so a wait for one ends when it is closed together with the store.
+    open: Arc<Semaphore>,
 }
 
 impl MemoryStore {
@@ -46,6 +48,7 @@ impl MemoryStore {
             writing: Mutex::new(()),
             observers: Mutex::new(Vec::new()),
             turns: Semaphore::new(1),
+            open: Arc::new(Semaphore::new(0)),
         }
     }
 
@@ -340,9 +343,15 @@ impl EventStore for MemoryStore {
         self
     }
 
+    fn closed(&self) -> BoxFuture<'static, ()> {
+        let open = Arc::clone(&self.open);
+        Box::pin(async move { drop(open.acquire().await) })
+    }
+
     fn close(&self) -> BoxFuture<'_, ()> {
         let _writing = lock(&self.writing);
         *lock(&self.rows) = None;
+        self.open.close();
         done(())
     }
 }

@@ -427,6 +427,10 @@ impl EventStore for PostgresStore {
         self
     }
 
+    fn closed(&self) -> BoxFuture<'static, ()> {
+        Box::pin(self.database().closed())
+    }
+
     fn close(&self) -> BoxFuture<'_, ()> {
         Box::pin(async move {
             // If the server cannot be reached, the observers end without them.

@@ -26,6 +26,7 @@ mod query;
 mod ranking;
 mod reading;
 mod removal;
+mod runtime;
 mod schema;
 mod store;
 mod upkeep;
@@ -46,5 +47,6 @@ fn failed(error: impl std::error::Error + Send + Sync + 'static) -> Error {
 async fn blocking<T: Send + 'static>(
     work: impl FnOnce() -> Result<T, Error> + Send + 'static,
 ) -> Result<T, Error> {
-    tokio::task::spawn_blocking(work).await.map_err(failed)?
+    let runtime = runtime::current()?;
+    runtime.spawn_blocking(work).await.map_err(failed)?
 }

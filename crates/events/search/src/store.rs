@@ -1,6 +1,7 @@
 //! An event store with search.
 
 use std::{
+    fmt, mem,
     path::PathBuf,
     sync::{Arc, Mutex, PoisonError},
     time::Duration,
@@ -17,23 +18,23 @@ use esker_events_api::{
     turn::Begun,
 };
 use esker_nostr::{Canonical, Event, EventId, Filter, PublicKey, negentropy::Answer};
-use tokio::{sync::OnceCell, task::JoinSet, time::timeout};
+use tokio::{runtime::Handle, sync::OnceCell, task::JoinSet, time::timeout};
 
 use crate::{
     reading::Reading,
-    upkeep::{Snapshot, Upkeep},
+    runtime,
+    upkeep::{Mode, Snapshot, Upkeep},
 };
 
 /// The number of events that one step of a deletion removes.
 const DELETED_AT_ONCE: usize = 5_000;
 
 /// An event store that answers searches. Everything else goes to the store that it wraps.
-///
-/// It is used on a tokio runtime.
 pub struct SearchStore {
     store: Arc<dyn EventStore>,
     folder: Option<PathBuf>,
     budget: Duration,
+    mode: Mode,
     running: OnceCell<Running>,
 }
 
@@ -51,8 +52,31 @@ impl SearchStore {
             store,
             folder,
             budget,
+            mode: Mode::Server,
             running: OnceCell::new(),
         }
+    }
+
+    /// Adds search to an app's store, and starts indexing in the background (STORE-S09). The store must
+    /// implement [`EventStore::closed`].
+    #[doc(hidden)]
+    pub fn for_client(
+        store: Arc<dyn EventStore>,
+        folder: Option<PathBuf>,
+        budget: Duration,
+    ) -> Result<Arc<Self>, Error> {
+        let store = Arc::new(Self {
+            mode: Mode::Client,
+            ..Self::new(store, folder, budget)
+        });
+
+        let starting = Arc::clone(&store);
+        runtime::background()?.spawn(async move {
+            if let Err(error) = starting.start().await {
+                tracing::warn!(%error, "the search index could not be opened; the next search tries again");
+            }
+        });
+        Ok(store)
     }
 
     /// Opens the index, and keeps it up to date from now on.
@@ -66,13 +90,42 @@ impl SearchStore {
     }
 
     async fn run(&self) -> Result<Running, Error> {
-        let (upkeep, writer) = Upkeep::open(Arc::clone(&self.store), self.folder.clone()).await?;
+        let (upkeep, writer) = Upkeep::open(Arc::clone(&self.store), self.folder.clone(), self.mode).await?;
+        let runtime = self.runtime()?;
         let mut tasks = JoinSet::new();
-        tasks.spawn(Arc::clone(&upkeep).keep_folder(writer));
-        tasks.spawn(Arc::clone(&upkeep).keep_newest());
+        tasks.spawn_on(Arc::clone(&upkeep).keep_folder(writer), &runtime);
+        tasks.spawn_on(Arc::clone(&upkeep).keep_newest(), &runtime);
         Ok(Running {
             upkeep,
             tasks: Mutex::new(tasks),
+        })
+    }
+
+    fn runtime(&self) -> Result<Handle, Error> {
+        match self.mode {
+            Mode::Server => runtime::current(),
+            // An app may stop driving the runtime on which it has opened the store.
+            Mode::Client => runtime::background(),
+        }
+    }
+
+    /// Wakes a client's index after a write, because it does not observe the store.
+    fn then_index<'a, T: 'a>(&'a self, write: BoxFuture<'a, T>) -> BoxFuture<'a, T> {
+        if self.mode == Mode::Server {
+            return write;
+        }
+        Box::pin(async move {
+            let result = write.await;
+            if let Some(running) = self.running.get() {
+                running.upkeep.news.notify_one();
+            }
+            result
+        })
+    }
+
+    fn take_tasks(&self) -> JoinSet<()> {
+        self.running.get().map_or_else(JoinSet::new, |running| {
+            mem::take(&mut *running.tasks.lock().unwrap_or_else(PoisonError::into_inner))
         })
     }
 
@@ -84,7 +137,13 @@ impl SearchStore {
         if !is_enough(&newest.borrow()) {
             upkeep.wanted.notify_one();
         }
-        match timeout(self.budget, newest.wait_for(is_enough)).await {
+
+        let runtime = self.runtime()?;
+        let indexed = {
+            let _context = runtime.enter();
+            timeout(self.budget, newest.wait_for(is_enough))
+        };
+        match indexed.await {
             Ok(Ok(snapshot)) => Ok(snapshot.clone().expect("it covers the log")),
             Ok(Err(_)) => Err(Error::Closed),
             Err(_) => Err(Error::Engine(
@@ -148,6 +207,14 @@ impl SearchStore {
             deleted += self.store.delete([named].into()).await?;
         }
         Ok(deleted)
+    }
+}
+
+impl fmt::Debug for SearchStore {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("SearchStore")
+            .field("folder", &self.folder)
+            .finish_non_exhaustive()
     }
 }
 
@@ -240,29 +307,36 @@ impl EventStore for SearchStore {
         true
     }
 
+    fn closed(&self) -> BoxFuture<'static, ()> {
+        self.store.closed()
+    }
+
     fn close(&self) -> BoxFuture<'_, ()> {
         Box::pin(async {
-            if let Some(running) = self.running.get() {
-                running
-                    .tasks
-                    .lock()
-                    .unwrap_or_else(PoisonError::into_inner)
-                    .abort_all();
+            if self.mode == Mode::Server {
+                self.take_tasks().abort_all();
+                return self.store.close().await;
             }
+
+            // The app may reopen or remove the folder next, so wait until the tasks have released it. They
+            // may not have started yet.
             self.store.close().await;
+            drop(self.start().await);
+            let mut tasks = self.take_tasks();
+            while tasks.join_next().await.is_some() {}
         })
     }
 
     fn insert_batch(&self, events: Vec<Arc<Event>>) -> BoxFuture<'_, Vec<Outcome>> {
-        self.store.insert_batch(events)
+        self.then_index(self.store.insert_batch(events))
     }
 
     fn insert_together(&self, events: Vec<Arc<Event>>) -> BoxFuture<'_, Result<(), Refused>> {
-        self.store.insert_together(events)
+        self.then_index(self.store.insert_together(events))
     }
 
     fn insert(&self, event: Arc<Event>) -> BoxFuture<'_, Outcome> {
-        self.store.insert(event)
+        self.then_index(self.store.insert(event))
     }
 
     fn contains(&self, ids: Vec<EventId>) -> BoxFuture<'_, Result<Vec<bool>, Error>> {

@@ -13,7 +13,7 @@ use esker_events_api::{Error, EventStore, LogPosition, LogTail};
 use tantivy::{Searcher, Term};
 use tokio::{
     sync::{Notify, watch},
-    time::sleep,
+    time::{sleep, timeout},
 };
 
 use crate::{
@@ -31,6 +31,9 @@ const RETRY: Duration = Duration::from_secs(1);
 /// The time between two looks at a folder that somebody else is writing.
 const POLL: Duration = Duration::from_millis(20);
 
+/// The time after which an idle client's index looks for the commits of other processes.
+const IDLE_POLL: Duration = Duration::from_secs(30);
+
 /// The number of changes after which a long reading commits.
 const COMMIT_AFTER: usize = 200_000;
 
@@ -43,6 +46,15 @@ const NEWEST_MEMORY: usize = 15_000_000;
 
 /// The memory that the writers of an index take at most, in bytes.
 pub const MEMORY: u64 = (FOLDER_MEMORY + NEWEST_MEMORY) as u64;
+
+/// The way in which the index learns of commits.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Mode {
+    /// It observes the store.
+    Server,
+    /// Inserts and searches wake it. An observer would make an idle store poll (STORE-I04).
+    Client,
+}
 
 /// A state of the whole index.
 pub(crate) struct Snapshot {
@@ -71,8 +83,9 @@ pub(crate) struct Upkeep {
     /// `None` if the index is in memory.
     path: Option<PathBuf>,
     folder: RwLock<EventIndex>,
-    /// Notified when a search finds the folder behind the log, or damaged.
-    news: Notify,
+    /// Notified when a search finds the folder behind the log, or damaged, and after a client's inserts.
+    pub(crate) news: Notify,
+    mode: Mode,
     /// Notified when a search needs the newest events.
     pub(crate) wanted: Notify,
     pub(crate) newest: watch::Sender<Option<Arc<Snapshot>>>,
@@ -91,6 +104,7 @@ impl Upkeep {
     pub(crate) async fn open(
         store: Arc<dyn EventStore>,
         path: Option<PathBuf>,
+        mode: Mode,
     ) -> Result<(Arc<Self>, Option<Writer>), Error> {
         let opened = match path.clone() {
             None => None,
@@ -125,6 +139,7 @@ impl Upkeep {
             path,
             folder: RwLock::new(folder),
             news: Notify::new(),
+            mode,
             wanted: Notify::new(),
             newest: watch::Sender::new(None),
         };
@@ -146,12 +161,35 @@ impl Upkeep {
                     }
                 }
             }
-            sleep(RETRY).await;
+
+            let retry = async {
+                if self.mode == Mode::Client {
+                    self.idle().await;
+                }
+                sleep(RETRY).await;
+            };
+            if self.while_open(retry).await.is_err() {
+                return;
+            }
             match self.open_again().await {
                 // Another process may keep the folder. This one goes on when that has ended.
                 Ok(opened) => writer = opened,
                 Err(error) => tracing::warn!(%error, "the search index could not be opened"),
             }
+        }
+    }
+
+    /// Waits until a client's index may have work.
+    async fn idle(&self) {
+        let _ = timeout(IDLE_POLL, self.news.notified()).await;
+    }
+
+    /// Waits for a future, and fails if the store is closed first.
+    async fn while_open(&self, wait: impl Future<Output = ()>) -> Result<(), Error> {
+        tokio::select! {
+            biased;
+            () = self.store.closed() => Err(Error::Closed),
+            () = wait => Ok(()),
         }
     }
 
@@ -171,12 +209,19 @@ impl Upkeep {
     async fn write_folder(&self, mut writer: Writer) -> Result<Infallible, Error> {
         let mut tail = tail(Arc::clone(&self.store));
         loop {
+            let before = writer.at();
             writer = catch_up(writer, &mut tail, |_| ()).await?;
-            tokio::select! {
-                () = tail.wait() => {}
-                () = self.news.notified() => {}
+
+            match self.mode {
+                Mode::Server => tokio::select! {
+                    () = tail.wait() => {}
+                    () = self.news.notified() => {}
+                },
+                Mode::Client if writer.at() == before => self.while_open(self.idle()).await?,
+                // Another process may still be writing.
+                Mode::Client => {}
             }
-            sleep(PAUSE).await;
+            self.while_open(sleep(PAUSE)).await?;
             if self.folder().state()? != writer.committed() {
                 return Err(Error::Engine("the search index was replaced externally".into()));
             }
@@ -186,8 +231,7 @@ impl Upkeep {
     /// Reads the newest events when they are wanted, until the store is closed.
     pub(crate) async fn keep_newest(self: Arc<Self>) {
         let mut newest = None;
-        loop {
-            self.wanted.notified().await;
+        while self.while_open(self.wanted.notified()).await.is_ok() {
             match self.read_newest(newest.take()).await {
                 Ok((kept, snapshot)) => {
                     newest = Some(kept);

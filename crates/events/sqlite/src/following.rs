@@ -2,13 +2,16 @@
 //!
 //! A store tells its observers of its own commits directly, unless other processes have committed before. It then leaves the
 //! stored events and removals to a thread that reads them from the change log, and so does that thread after a wake.
+//! The thread runs only while the store has observers (STORE-I04).
 //!
 //! Ephemeral events are not in the log. While other processes follow it, they pass through a small table (LIVE-14).
 
 use std::{
     hash::{BuildHasher, RandomState},
-    mem,
-    sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock},
+    sync::{
+        Arc, Mutex, MutexGuard, PoisonError, RwLock,
+        mpsc::{self, RecvTimeoutError},
+    },
     thread,
     time::Duration,
 };
@@ -16,7 +19,7 @@ use std::{
 use bytes::Bytes;
 use esker_db_sqlite::{
     Channel, Database, Error, RESERVED, Savepoint, Snapshot, WakeReceiver, WeakDatabase, block_on,
-    internal::Watermark,
+    internal::{Watermark, is_writer_blocked},
     rusqlite::{Connection, OptionalExtension},
 };
 use esker_events_api::{
@@ -35,6 +38,12 @@ use crate::{
 /// The time for which other processes believe that a follower runs. It renews its row after half of it.
 const FOLLOWS: Duration = Duration::from_hours(1);
 
+/// The time between two checks whether the row must be renewed. One long timer would ignore a suspend.
+const RENEWAL_CHECK: Duration = Duration::from_secs(5);
+
+/// The time for which the first observer waits for its row while another transaction has the write lock.
+const LOCK_TIMEOUT: Duration = Duration::from_millis(50);
+
 /// The seconds for which an ephemeral event stays in its table. Followers read it within milliseconds.
 const EPHEMERAL_KEPT: i64 = 10;
 
@@ -44,6 +53,8 @@ pub(crate) struct Observers {
     /// The number by which the handles on a file tell each other's rows apart.
     follower: i64,
     list: RwLock<Vec<Observer>>,
+    /// Locked while an observer is added or removed, which may start or stop the thread.
+    changing: Mutex<()>,
     /// Locked while they are told of changes, so that they hear of them in order.
     known: Mutex<Known>,
     /// The offsets that may be given to readers who save them (STORE-L08).
@@ -60,8 +71,11 @@ struct Known {
     committed: i64,
     /// The newest ephemeral event of another process.
     ephemeral: i64,
-    /// True once a thread follows the log.
-    has_thread: bool,
+    /// Grows when the last observer leaves, which ends the thread.
+    generation: u64,
+    /// The time at which this handle last wrote its row of followers. The row outlives the observers, so that
+    /// short-lived ones do not cost a write each.
+    registered_at: Option<i64>,
 }
 
 fn channel() -> Channel {
@@ -80,45 +94,24 @@ impl Observers {
             clock,
             follower: RandomState::new().hash_one(()).cast_signed(),
             list: RwLock::default(),
+            changing: Mutex::default(),
             known: Mutex::default(),
             durable: Watermark::default(),
             damage,
         }
     }
 
-    /// Adds an observer between two commits. With the first one, this handle begins to follow the log.
+    /// Adds an observer. With the first one, this handle begins to follow the log.
     pub(crate) fn add(self: &Arc<Self>, database: &Database, observer: Observer) {
-        if self.known().has_thread {
-            return self.push(observer);
+        let _changing = self.changing.lock().unwrap_or_else(PoisonError::into_inner);
+        let is_following = self.known().offset.is_some();
+        if !is_following
+            && let Err(error) = self.start_following(database)
+            && !matches!(error.downcast_ref(), Some(Error::Closed))
+        {
+            tracing::warn!(%error, "live subscribers get only the events that this process stores");
         }
-        let observers = Arc::clone(self);
-        let added = observer.clone();
-        let begin = move |savepoint: &mut Savepoint<'_>| {
-            let sql = savepoint.connection();
-            observers.register(sql)?;
-            let (offset, ephemeral) = (newest_offset(sql)?, newest_ephemeral(sql)?);
-            savepoint.after_commit(move || {
-                let mut known = observers.known();
-                if known.offset.is_none() {
-                    (known.offset, known.ephemeral) = (Some(offset), ephemeral);
-                }
-                observers.push(added);
-            });
-            Ok::<_, Error>(())
-        };
-        let followed = block_on(async {
-            // The wakes of later commits are heard, so the observers miss none after the offset that is read here.
-            let wakes = database.listen(channel()).await?;
-            database.write(begin).await?;
-            self.follow(database, wakes);
-            Ok::<_, Error>(())
-        });
-        if let Err(error) = followed {
-            if !matches!(error, Error::Closed | Error::ReadOnly) {
-                tracing::warn!(%error, "live subscribers get only the events that this process stores");
-            }
-            self.push(observer);
-        }
+        self.push(observer);
     }
 
     fn push(&self, observer: Observer) {
@@ -128,9 +121,18 @@ impl Observers {
             .push(observer);
     }
 
-    pub(crate) fn remove(&self, observer: &Observer) {
+    /// Removes an observer. With the last one, this handle stops following the log.
+    pub(crate) fn remove(&self, database: &Database, observer: &Observer) {
+        let _changing = self.changing.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut known = self.known();
         let mut list = self.list.write().unwrap_or_else(PoisonError::into_inner);
         list.retain(|other| !Arc::ptr_eq(other, observer));
+
+        if list.is_empty() {
+            known.offset = None;
+            known.generation += 1;
+            database.wake_here(&channel());
+        }
     }
 
     fn known(&self) -> MutexGuard<'_, Known> {
@@ -188,40 +190,74 @@ impl Observers {
         self.call(&ephemeral.cloned().collect::<Vec<_>>());
     }
 
-    /// Follows the log on a thread of its own, until the handle is closed or dropped.
-    fn follow(self: &Arc<Self>, database: &Database, wakes: WakeReceiver) {
-        if mem::replace(&mut self.known().has_thread, true) {
-            return;
+    /// Follows the log on a thread of its own, until the last observer leaves or the handle is closed.
+    fn start_following(self: &Arc<Self>, database: &Database) -> Result<(), Box<dyn std::error::Error>> {
+        // Listening comes first, so that no wake after the offset is missed.
+        let wakes = block_on(database.listen(channel()))?;
+        let read_ends = |snapshot: &mut Snapshot<'_>| {
+            let sql = snapshot.connection();
+            Ok::<_, Error>((newest_offset(sql)?, newest_ephemeral(sql)?))
+        };
+        let (offset, ephemeral) = block_on(database.read(Duration::MAX, read_ends))?;
+
+        let mut known = self.known();
+        let generation = known.generation;
+        let observers = Arc::clone(self);
+        let weak = database.downgrade();
+        let (starting, started) = mpsc::channel::<()>();
+        thread::Builder::new()
+            .name("esker-follower".to_owned())
+            .spawn(move || {
+                block_on(observers.catch_up(&weak));
+                drop(starting);
+                block_on(observers.follow_wakes(&weak, wakes, generation));
+            })?;
+        known.offset = Some(offset);
+        known.ephemeral = ephemeral;
+        drop(known);
+
+        // Other processes hand over their ephemeral events only once the row is written. Stored events are in
+        // the log, so the row is not worth waiting for a long transaction.
+        while started.recv_timeout(LOCK_TIMEOUT) == Err(RecvTimeoutError::Timeout) {
+            if is_writer_blocked(database) {
+                break;
+            }
         }
-        let (observers, database) = (Arc::clone(self), database.downgrade());
-        let thread = thread::Builder::new().name("esker-follower".to_owned());
-        if let Err(error) = thread.spawn(move || block_on(observers.follow_wakes(&database, wakes))) {
-            tracing::warn!(
-                %error,
-                "cannot start a thread; live subscribers get only the events that this process stores"
-            );
+        Ok(())
+    }
+
+    async fn follow_wakes(&self, database: &WeakDatabase, mut wakes: WakeReceiver, generation: u64) {
+        while let Ok(wake) = wakes.recv_timeout(RENEWAL_CHECK).await {
+            if self.known().generation != generation {
+                return;
+            }
+            if wake.is_some() || self.must_register() {
+                self.catch_up(database).await;
+            }
+        }
+
+        // Readers that wait for changes then read again, and get the error (DB-24).
+        if database.upgrade().is_some_and(|database| has_failed(&database)) {
+            self.call_with(&[]);
         }
     }
 
-    async fn follow_wakes(self: &Arc<Self>, database: &WeakDatabase, mut wakes: WakeReceiver) {
-        loop {
-            match wakes.recv_timeout(FOLLOWS / 2).await {
-                Ok(Some(_)) => {}
-                Ok(None) => self.stay_registered(database).await,
-                // Readers that wait for changes then read again, and get the error (DB-24).
-                Err(_) if database.upgrade().is_some_and(|database| has_failed(&database)) => {
-                    return self.call_with(&[]);
-                }
-                Err(_) => return,
-            }
-            if let Some(database) = database.upgrade()
-                && let Err(error) = self.tell_next(&database).await
-            {
-                if matches!(error, Error::Closed) {
-                    return;
-                }
-                tracing::warn!(%error, "events from other processes will reach live subscribers late");
-            }
+    /// Renews this handle's row if that is due, and then reads the log. Commits before the row send no wake.
+    async fn catch_up(&self, database: &WeakDatabase) {
+        let Some(database) = database.upgrade() else {
+            return;
+        };
+        if self.must_register()
+            && let Err(error) = self.register(&database).await
+            && !matches!(error, Error::Closed | Error::ReadOnly)
+        {
+            tracing::warn!(%error, "live subscribers may miss ephemeral events of other processes");
+        }
+
+        if let Err(error) = self.tell_next(&database).await
+            && !matches!(error, Error::Closed)
+        {
+            tracing::warn!(%error, "events from other processes will reach live subscribers late");
         }
     }
 
@@ -263,35 +299,39 @@ impl Observers {
         }
     }
 
-    async fn stay_registered(self: &Arc<Self>, database: &WeakDatabase) {
-        let Some(database) = database.upgrade() else {
-            return;
-        };
-        let observers = Arc::clone(self);
-        let register = move |savepoint: &mut Savepoint<'_>| observers.register(savepoint.connection());
-        if let Err(error) = database.write(register).await {
-            tracing::warn!(%error, "live subscribers may miss ephemeral events of other processes");
-        }
+    fn must_register(&self) -> bool {
+        let registered_at = self.known().registered_at;
+        let lifetime = FOLLOWS.as_secs().cast_signed();
+        registered_at.is_none_or(|time| self.clock.now().saturating_sub(time) >= lifetime / 2)
     }
 
     /// Tells other processes that this handle follows the log.
-    fn register(&self, sql: &Connection) -> Result<(), Error> {
+    async fn register(&self, database: &Database) -> Result<(), Error> {
+        let follower = self.follower;
         let now = self.clock.now();
         let until = now.saturating_add(FOLLOWS.as_secs().cast_signed());
-        sql.execute("DELETE FROM esker_event_followers WHERE until <= ?1", [now])?;
-        let register = "INSERT OR REPLACE INTO esker_event_followers (follower, until) VALUES (?1, ?2)";
-        sql.execute(register, [self.follower, until])?;
+        let write_row = move |savepoint: &mut Savepoint<'_>| {
+            let sql = savepoint.connection();
+            sql.execute("DELETE FROM esker_event_followers WHERE until <= ?1", [now])?;
+            let register = "INSERT OR REPLACE INTO esker_event_followers (follower, until) VALUES (?1, ?2)";
+            sql.execute(register, [follower, until])?;
+            Ok::<_, Error>(())
+        };
+
+        database.write(write_row).await?;
+        self.known().registered_at = Some(now);
         Ok(())
     }
 
     /// Tells the observers of everything that was committed, and other processes that this handle follows no more. If that
     /// fails, its row expires.
     pub(crate) async fn end(&self, database: &Database) {
-        if !self.known().has_thread {
-            return;
-        }
         // The handle may be closed already.
         let _ = self.tell_next(database).await;
+        if self.known().registered_at.is_none() {
+            return;
+        }
+
         let follower = self.follower;
         let unregister = move |savepoint: &mut Savepoint<'_>| {
             let forget = "DELETE FROM esker_event_followers WHERE follower = ?1";

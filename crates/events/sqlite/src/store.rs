@@ -460,7 +460,7 @@ impl EventStore for SqliteStore {
     }
 
     fn unobserve(&self, observer: &Observer) {
-        self.observers.remove(observer);
+        self.observers.remove(&self.database, observer);
     }
 
     fn set_indexes(&self, wanted: Indexes) -> BoxFuture<'_, Result<(), Error>> {
@@ -481,6 +481,10 @@ impl EventStore for SqliteStore {
 
     fn log(&self) -> &dyn ChangeLog {
         self
+    }
+
+    fn closed(&self) -> BoxFuture<'static, ()> {
+        Box::pin(self.database.closed())
     }
 
     fn close(&self) -> BoxFuture<'_, ()> {

@@ -179,6 +179,10 @@ impl EventStore for Guarded {
         self.store.stats()
     }
 
+    fn closed(&self) -> BoxFuture<'static, ()> {
+        self.store.closed()
+    }
+
     fn close(&self) -> BoxFuture<'_, ()> {
         self.store.close()
     }
