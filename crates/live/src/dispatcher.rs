@@ -15,7 +15,9 @@ use esker_events_api::{
 use esker_nostr::{Canonical, Filter};
 
 use crate::{
-    Budget, Counters, FilterIndex, Observation, Observed,
+    Budget, Counters, FilterIndex, Observation,
+    batch::BatchEnd,
+    observer::Delivery,
     queue::{Command, Queue, Target},
 };
 #[doc(no_inline)]
@@ -54,7 +56,7 @@ impl Default for Options {
 /// The thread takes the whole queue at once, and holds no lock while it looks up, matches and delivers. When the
 /// dispatcher is dropped, the thread dispatches the rest of the queue and ends. Later commits are ignored.
 pub struct Dispatcher {
-    queue: Arc<Queue>,
+    pub(crate) queue: Arc<Queue>,
     thread: Option<JoinHandle<()>>,
 }
 
@@ -97,7 +99,7 @@ impl Dispatcher {
     /// Streams matching inserts and removals, from now on. The stream buffers at most `capacity` changes, and ends
     /// if its reader does not keep up (LIVE-15).
     pub fn observe(&self, filters: Filters, capacity: usize) -> Observation {
-        Observation::begin(Arc::clone(&self.queue), filters, capacity)
+        Observation::begin(Arc::clone(&self.queue), filters, capacity, Delivery::Changes)
     }
 
     /// Waits until everything that is queued now is dispatched.
@@ -180,6 +182,7 @@ struct Dispatch<'a> {
     forgotten: Vec<u32>,
     // The last offset that was dispatched.
     last: Option<i64>,
+    batch_end: BatchEnd,
 }
 
 struct Entry {
@@ -201,6 +204,7 @@ impl<'a> Dispatch<'a> {
             failed: Vec::new(),
             forgotten: Vec::new(),
             last: None,
+            batch_end: BatchEnd::default(),
         }
     }
 
@@ -214,6 +218,7 @@ impl<'a> Dispatch<'a> {
                         Change::Removed(removal) => self.removed(removal),
                     }
                 }
+                self.end_batch(&changes);
             }
             Command::Register {
                 slot,
@@ -323,7 +328,7 @@ impl<'a> Dispatch<'a> {
                         true
                     }
                     Target::Observer(observer) => {
-                        let sent = observer.send(Observed::Inserted(accepted.clone()));
+                        let sent = observer.send(Change::Accepted(accepted.clone()));
                         counters.lagged.add(u64::from(!sent));
                         sent
                     }
@@ -373,7 +378,7 @@ impl<'a> Dispatch<'a> {
             if !event.is_none_or(concerns) {
                 return;
             }
-            if observer.send(Observed::Removed(removal.clone())) {
+            if observer.send(Change::Removed(removal.clone())) {
                 queue.counters.deliveries.add(1);
             } else {
                 queue.counters.lagged.add(1);
@@ -383,6 +388,20 @@ impl<'a> Dispatch<'a> {
         match &event {
             Some(event) => index.for_each_candidate(event, tell),
             None => observers.iter().for_each(|slot| tell(*slot)),
+        }
+        self.forget_failed();
+    }
+
+    fn end_batch(&mut self, changes: &[Change]) {
+        self.batch_end.advance(changes);
+        for &slot in &self.observers {
+            if let Some(entry) = &self.entries[slot as usize]
+                && let Target::Observer(observer) = &entry.target
+                && !observer.end_batch(self.batch_end)
+            {
+                self.queue.counters.lagged.add(1);
+                self.failed.push(slot);
+            }
         }
         self.forget_failed();
     }

@@ -6,7 +6,8 @@
 //! - [`Dispatcher`] is a thread with such an index. It gets each commit in order and delivers its events to the
 //!   matching [`Sink`]s and [`Observation`]s.
 //! - [`Subscription`] is the sink of one `REQ`. It joins stored and live events so that each arrives once.
-//! - [`LiveQuery`] is a sorted result that follows the store.
+//! - [`LiveQuery`] is a sorted result that follows the store, and [`LiveResults`] is its stream.
+//! - [`Subscriber`] is an app's stream of matching changes.
 //! - [`Outbound`] is a connection's outgoing buffer. It is bounded, so a client that stops reading harms only itself.
 //! - [`Budget`] bounds the memory that all connections hold together.
 //!
@@ -20,10 +21,16 @@
 //!
 //! Rule ids (`LIVE-…`) name the contract in `docs/contracts/live.md`.
 
+mod batch;
+mod change_feed;
+mod future_slot;
+mod live_results;
+mod live_store;
 mod observer;
 mod queue;
 mod registration;
 mod sink;
+mod subscriber;
 mod unanswered;
 
 pub mod counters;
@@ -41,10 +48,18 @@ pub use dispatcher::{Dispatcher, Options};
 pub use frame::Frame;
 pub use index::FilterIndex;
 pub use live_query::{LiveQuery, Update};
+pub use live_results::LiveResults;
 pub use memory::{Account, Budget, Charge};
 pub use observation::{Ended, Observation};
 pub use observer::Observed;
 pub use outbound::{Closing, Outbound, OutboundLimits, Room};
 pub use registration::Registration;
 pub use sink::Sink;
+pub use subscriber::{Lagged, Subscriber};
 pub use subscription::Subscription;
+
+/// Parts that `esker-events` shares with this crate. They may change in any release.
+#[doc(hidden)]
+pub mod internal {
+    pub use crate::live_store::LiveStore;
+}

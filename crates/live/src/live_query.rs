@@ -1,21 +1,32 @@
 //! Live queries: a sorted result that stays true while events come and go (LIVE-16).
+//!
+//! Changes are applied to a draft, which is published only when it equals a state of the store. That holds
+//! after a whole commit. It may not hold after a page of the change log or a query, because both omit events
+//! that are removed meanwhile. The live query then reads the log to its end, which brings the draft to the
+//! newest commit.
+
+mod draft;
+mod reads;
 
 use std::{
-    collections::{BTreeSet, HashMap},
+    fmt,
+    future::poll_fn,
     sync::Arc,
+    task::{Context, Poll, ready},
 };
 
-use bytes::Bytes;
 use esker_events_api::{
-    Accepted, Error, EventStore, Filters, Position, Query, admission::position, internal::Pager,
-    search::searches,
+    BoxFuture, Clock, Error, EventStore, Filters, LogPage, LogPosition, search::searches,
 };
-use esker_nostr::{Event, EventId, Filter};
+use esker_nostr::Event;
 
-use crate::{Dispatcher, Ended, Observation, Observed};
-
-/// The changes that may wait for a live query. Beyond that, it asks the store again.
-const CAPACITY: usize = 4096;
+use self::{draft::Draft, reads::Answer};
+use crate::{
+    Dispatcher, Ended, LiveResults,
+    change_feed::ChangeFeed,
+    future_slot::FutureSlot,
+    observer::{Delivery, Message},
+};
 
 /// A query result, newest first, that stays up to date as the store changes. The filters' limits still apply: when
 /// an event is removed from a limited result, the next one moves up.
@@ -42,12 +53,19 @@ const CAPACITY: usize = 4096;
 /// ```
 pub struct LiveQuery {
     store: Arc<dyn EventStore>,
-    observation: Observation,
-    filters: Filters,
-    lists: Vec<List>,
-    /// The number of lists that have each event.
-    listed: HashMap<EventId, (Position, usize)>,
+    clock: Clock,
+    feed: ChangeFeed,
+    /// The published result.
     events: Vec<Arc<Event>>,
+    draft: Draft,
+    /// The draft has the changes up to here. `None` at the start of a load.
+    position: Option<LogPosition>,
+    /// The draft may be in a state that the store never was in.
+    must_read_log: bool,
+    /// The draft has only a part of the feed's current batch.
+    is_inside_batch: bool,
+    /// The read of the store that is under way.
+    read: FutureSlot<Result<Answer, Error>>,
 }
 
 /// One change to a live query's events. Indexes refer to the list at the time of the change.
@@ -61,22 +79,11 @@ pub enum Update {
     Reset,
 }
 
-/// The events of one filter.
-struct List {
-    filter: Filter,
-    found: BTreeSet<Position>,
-    /// The store's newest offset when it was asked. Earlier changes are known.
-    as_of: i64,
-    /// True if the store may have an event for the place that became free.
-    has_room: bool,
-}
-
-impl List {
-    fn limit(&self) -> usize {
-        self.filter
-            .limit
-            .map_or(usize::MAX, |limit| usize::try_from(limit).unwrap_or(usize::MAX))
-    }
+/// The changes that one result should include.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Step {
+    OneBatch,
+    AllWaiting,
 }
 
 impl LiveQuery {
@@ -87,20 +94,32 @@ impl LiveQuery {
         dispatcher: &Dispatcher,
         filters: impl Into<Filters>,
     ) -> Result<Self, Error> {
-        let filters = filters.into();
-        if filters.iter().any(searches) {
+        let feed = ChangeFeed::new(&*store, dispatcher, filters.into(), Delivery::Batches);
+        Self::on(store, feed, Clock::system()).await
+    }
+
+    /// Loads the first result. The feed has begun before, so no change falls between the two.
+    pub(crate) async fn on(
+        store: Arc<dyn EventStore>,
+        feed: ChangeFeed,
+        clock: Clock,
+    ) -> Result<Self, Error> {
+        if feed.filters.iter().any(searches) {
             return Err(Error::Engine("live queries do not support search".into()));
         }
+
         let mut query = Self {
             store,
-            // The observation begins before the query, so that no change falls between the two.
-            observation: dispatcher.observe(filters.clone(), CAPACITY),
-            filters,
-            lists: Vec::new(),
-            listed: HashMap::new(),
+            clock,
+            draft: Draft::new(&feed.filters),
+            feed,
             events: Vec::new(),
+            position: None,
+            must_read_log: false,
+            is_inside_batch: false,
+            read: FutureSlot::new(None),
         };
-        query.read().await?;
+        poll_fn(|cx| query.poll_publish(cx)).await?;
         Ok(query)
     }
 
@@ -109,165 +128,123 @@ impl LiveQuery {
         &self.events
     }
 
-    /// Waits for the next change, applies it to [`events`](Self::events), and returns the updates. An empty result
-    /// means that the dispatcher has stopped. This method is cancel safe: dropping the future loses no updates.
+    /// Waits for the next change, applies it to [`events`](Self::events), and returns the updates. The
+    /// changes of one commit arrive together. An empty result means that the store is closed or the
+    /// dispatcher has stopped. After an error, the next call tries again.
+    ///
+    /// This method is cancel safe: dropping the future loses no updates, and the next call continues its
+    /// work.
     pub async fn next(&mut self) -> Result<Vec<Update>, Error> {
+        poll_fn(|cx| self.poll_updates(cx, Step::OneBatch)).await
+    }
+
+    /// Turns the query into a stream of whole results, which merges waiting changes and drops expired events.
+    pub fn into_stream(self) -> LiveResults {
+        let clock = self.clock.clone();
+        LiveResults::new(self, clock)
+    }
+
+    /// Leaves the events that have expired by `now` out of all later results.
+    pub(crate) fn remove_expired(&mut self, now: i64) {
+        self.draft.remove_expired(now);
+    }
+
+    pub(crate) fn poll_updates(
+        &mut self,
+        cx: &mut Context<'_>,
+        step: Step,
+    ) -> Poll<Result<Vec<Update>, Error>> {
         loop {
-            let mut updates = Vec::new();
-            while let Some(list) = self.lists.iter().position(|list| list.has_room) {
-                let found = self.following(list).await?;
-                self.lists[list].has_room = false;
-                for event in found {
-                    self.add(list, &event, &mut updates);
-                }
-                if !updates.is_empty() {
-                    return Ok(updates);
+            let takes_more = self.is_inside_batch || step == Step::AllWaiting && self.feed.has_waiting();
+            if !self.read.is_empty() || self.draft.has_changed() && !takes_more {
+                match ready!(self.poll_publish(cx)) {
+                    Ok(updates) if updates.is_empty() => {}
+                    Err(Error::Closed) => return Poll::Ready(Ok(Vec::new())),
+                    result => return Poll::Ready(result),
                 }
             }
-            match self.observation.recv().await {
-                Some(Observed::Inserted(accepted)) => self.inserted(&accepted, &mut updates),
-                Some(Observed::Removed(removal)) => self.removed(removal.id, removal.offset, &mut updates),
-                None if self.observation.ended() == Some(Ended::Lagged) => {
-                    self.observation = self.observation.again(self.filters.clone(), CAPACITY);
-                    self.read().await?;
-                    return Ok(vec![Update::Reset]);
+
+            match ready!(self.feed.poll(cx)) {
+                Ok(message) => self.apply_message(message),
+                Err(Ended::Lagged) => self.reload(),
+                Err(Ended::Stopped) => return Poll::Ready(Ok(Vec::new())),
+            }
+        }
+    }
+
+    /// Applies a message of the feed, unless the draft has it from the store or is about to be loaded.
+    fn apply_message(&mut self, message: Message) {
+        self.is_inside_batch = matches!(message, Message::Change(_));
+        let Some(position) = self.position else { return };
+
+        match message {
+            // Ephemeral events have no offset, and are in no result.
+            Message::Change(change) if change.offset() > Some(position.offset()) => self.draft.apply(&change),
+            Message::BatchEnd(end) if end.offset > position.offset() => {
+                self.must_read_log |= end.whole_after > position.offset();
+                self.position = Some(position.at(end.offset));
+            }
+            _ => {}
+        }
+    }
+
+    fn reload(&mut self) {
+        self.draft.clear();
+        self.position = None;
+        self.is_inside_batch = false;
+    }
+
+    /// Reads from the store until the draft equals one of its states, and then publishes the draft.
+    fn poll_publish(&mut self, cx: &mut Context<'_>) -> Poll<Result<Vec<Update>, Error>> {
+        loop {
+            if self.read.is_empty() {
+                let Some(read) = self.next_read() else {
+                    return Poll::Ready(Ok(self.draft.publish(&mut self.events)));
+                };
+                self.read = FutureSlot::new(Some(read));
+            }
+            let answer = ready!(self.read.poll(cx))?;
+            self.apply_answer(answer);
+        }
+    }
+
+    fn next_read(&self) -> Option<BoxFuture<'static, Result<Answer, Error>>> {
+        let store = Arc::clone(&self.store);
+        match (self.position, self.draft.next_refill()) {
+            (None, _) => Some(reads::log_end(store)),
+            (Some(_), Some(refill)) => Some(reads::refill(store, refill)),
+            (Some(position), None) => self.must_read_log.then(|| reads::log_page(store, position)),
+        }
+    }
+
+    fn apply_answer(&mut self, answer: Answer) {
+        match answer {
+            Answer::LogEnd(position) => self.position = Some(position),
+            Answer::Refill(refill, events) => {
+                self.draft.refill(&refill, &events);
+                self.must_read_log = true;
+            }
+            Answer::LogPage(LogPage::Changes {
+                changes,
+                next,
+                is_end,
+            }) => {
+                for change in &changes {
+                    self.draft.apply(change);
                 }
-                None => return Ok(updates),
+                self.position = Some(next);
+                self.must_read_log = !is_end;
             }
-            if !updates.is_empty() {
-                return Ok(updates);
-            }
+            Answer::LogPage(LogPage::StartAgain(_)) => self.reload(),
         }
-    }
-
-    /// Reads the whole result.
-    async fn read(&mut self) -> Result<(), Error> {
-        let (mut lists, mut events) = (Vec::new(), Vec::new());
-        for filter in self.filters.iter() {
-            let (found, as_of) = self.ask(filter.clone()).await?;
-            lists.push(List {
-                filter: filter.clone(),
-                found: BTreeSet::new(),
-                as_of,
-                has_room: false,
-            });
-            events.push(found);
-        }
-        (self.lists, self.listed, self.events) = (lists, HashMap::new(), Vec::new());
-        for (list, found) in events.iter().enumerate() {
-            for event in found {
-                self.add(list, event, &mut Vec::new());
-            }
-        }
-        Ok(())
-    }
-
-    /// The events that take the places that became free in a list: those that follow its last one.
-    async fn following(&self, list: usize) -> Result<Vec<Arc<Event>>, Error> {
-        let list = &self.lists[list];
-        let Some(oldest) = list.found.last() else {
-            return Ok(self.ask(list.filter.clone()).await?.0);
-        };
-        // Events of the same second come first, and are known.
-        let known = list
-            .found
-            .iter()
-            .rev()
-            .take_while(|found| found.created_at == oldest.created_at);
-        let wanted = known.count() + list.limit().saturating_sub(list.found.len());
-        let rest = Filter {
-            until: Some(
-                list.filter
-                    .until
-                    .map_or(oldest.created_at, |until| until.min(oldest.created_at)),
-            ),
-            limit: Some(wanted as u64),
-            ..list.filter.clone()
-        };
-        Ok(self.ask(rest).await?.0)
-    }
-
-    async fn ask(&self, filter: Filter) -> Result<(Vec<Arc<Event>>, i64), Error> {
-        let mut pager = Pager::new(Query::new([filter]));
-        let (mut events, mut as_of) = (Vec::new(), 0);
-        while let Some(page) = pager.page(&*self.store).await? {
-            for json in page.events {
-                events.push(parse(json)?);
-            }
-            as_of = page.as_of;
-        }
-        Ok((events, as_of))
-    }
-
-    fn inserted(&mut self, accepted: &Accepted, updates: &mut Vec<Update>) {
-        // Ephemeral events are in no result.
-        let Some(offset) = accepted.offset else { return };
-        for list in 0..self.lists.len() {
-            if offset > self.lists[list].as_of && self.lists[list].filter.matches(&*accepted.event) {
-                self.add(list, &accepted.event, updates);
-            }
-        }
-    }
-
-    fn removed(&mut self, id: EventId, offset: i64, updates: &mut Vec<Update>) {
-        let Some((position, _)) = self.listed.get(&id).copied() else {
-            return;
-        };
-        for list in 0..self.lists.len() {
-            let List { found, as_of, .. } = &self.lists[list];
-            if offset > *as_of && found.contains(&position) {
-                let was_full = found.len() >= self.lists[list].limit();
-                self.lists[list].has_room |= was_full;
-                self.drop_from(list, position, updates);
-            }
-        }
-    }
-
-    /// Adds an event to a list, unless others have all its places.
-    fn add(&mut self, list: usize, event: &Arc<Event>, updates: &mut Vec<Update>) {
-        let (position, limit) = (position(&**event), self.lists[list].limit());
-        let found = &mut self.lists[list].found;
-        if found.contains(&position)
-            || found.len() >= limit && found.last().is_none_or(|last| *last < position)
-        {
-            return;
-        }
-        found.insert(position);
-        let surplus = (found.len() > limit).then(|| *found.last().expect("it has an event"));
-        let (_, lists) = self.listed.entry(position.id).or_insert((position, 0));
-        *lists += 1;
-        if *lists == 1 {
-            let index = self.index(position);
-            self.events.insert(index, Arc::clone(event));
-            updates.push(Update::Inserted(index));
-        }
-        if let Some(surplus) = surplus {
-            self.drop_from(list, surplus, updates);
-        }
-    }
-
-    /// Drops an event from a list, and from the result if no other list has it.
-    fn drop_from(&mut self, list: usize, position: Position, updates: &mut Vec<Update>) {
-        self.lists[list].found.remove(&position);
-        if let Some((_, lists)) = self.listed.get_mut(&position.id) {
-            *lists -= 1;
-            if *lists == 0 {
-                self.listed.remove(&position.id);
-                let index = self.index(position);
-                self.events.remove(index);
-                updates.push(Update::Removed(index));
-            }
-        }
-    }
-
-    /// The place of an event in the result.
-    fn index(&self, of: Position) -> usize {
-        self.events.partition_point(|event| position(&**event) < of)
     }
 }
 
-fn parse(json: Bytes) -> Result<Arc<Event>, Error> {
-    Event::from_canonical(json)
-        .map(Arc::new)
-        .map_err(|error| Error::Engine(Box::new(error)))
+impl fmt::Debug for LiveQuery {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("LiveQuery")
+            .field("filters", &self.feed.filters)
+            .field("events", &self.events.len())
+            .finish_non_exhaustive()
+    }
 }

@@ -1,18 +1,22 @@
 //! Observations: streams of matching inserts and removals, so that code in the process can keep a view up to date
 //! (LIVE-15).
 
-use std::sync::{
-    Arc,
-    atomic::{AtomicBool, Ordering},
+use std::{
+    future::poll_fn,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+    },
+    task::{Context, Poll, ready},
 };
 
-use esker_events_api::Filters;
+use esker_events_api::{Change, Filters};
 use tokio::sync::mpsc;
 
 #[doc(no_inline)]
 pub use crate::observer::Observed;
 use crate::{
-    observer::ObservationSender,
+    observer::{Delivery, Message, ObservationSender},
     queue::{Queue, Target},
     registration::Registration,
 };
@@ -32,43 +36,58 @@ pub enum Ended {
 /// To keep a view, first observe, then query, then apply every change in order, including inserts that the query
 /// returned already. Each change is idempotent, and the last change of an event counts.
 pub struct Observation {
-    receiver: mpsc::Receiver<Observed>,
+    receiver: mpsc::Receiver<Message>,
     lagged: Arc<AtomicBool>,
     ended: Option<Ended>,
     queue: Arc<Queue>,
-    _registration: Registration,
+    registration: Option<Registration>,
 }
 
 impl Observation {
     /// Begins to observe. The stream buffers at most `capacity` changes.
-    pub(crate) fn begin(queue: Arc<Queue>, filters: Filters, capacity: usize) -> Self {
+    pub(crate) fn begin(queue: Arc<Queue>, filters: Filters, capacity: usize, delivery: Delivery) -> Self {
         let (sender, receiver) = mpsc::channel(capacity.max(1));
         let lagged = Arc::new(AtomicBool::new(false));
-        let target = Target::Observer(ObservationSender::new(sender, Arc::clone(&lagged)));
+        let target = Target::Observer(ObservationSender::new(sender, Arc::clone(&lagged), delivery));
         let registration = Registration::new(queue.register(filters, target, None), Arc::clone(&queue));
         Self {
             receiver,
             lagged,
             ended: None,
             queue,
-            _registration: registration,
+            registration: Some(registration),
         }
     }
 
-    /// Another observation of the same dispatcher.
-    pub(crate) fn again(&self, filters: Filters, capacity: usize) -> Self {
-        Self::begin(Arc::clone(&self.queue), filters, capacity)
+    /// Ends the observation after the changes that are committed by now.
+    pub(crate) fn finish(&mut self) {
+        self.registration = None;
+    }
+
+    pub(crate) fn has_waiting(&self) -> bool {
+        !self.receiver.is_empty()
+    }
+
+    pub(crate) fn poll_message(&mut self, cx: &mut Context<'_>) -> Poll<Result<Message, Ended>> {
+        let message = ready!(self.receiver.poll_recv(cx));
+        Poll::Ready(message.ok_or_else(|| {
+            let lagged = self.lagged.load(Ordering::SeqCst);
+            *self
+                .ended
+                .insert(if lagged { Ended::Lagged } else { Ended::Stopped })
+        }))
     }
 
     /// The next change. `None` after the end, for the reason that [`Observation::ended`] gives. Dropping the future
     /// loses nothing.
     pub async fn recv(&mut self) -> Option<Observed> {
-        let observed = self.receiver.recv().await;
-        if observed.is_none() {
-            let lagged = self.lagged.load(Ordering::SeqCst);
-            self.ended = Some(if lagged { Ended::Lagged } else { Ended::Stopped });
+        loop {
+            match poll_fn(|cx| self.poll_message(cx)).await.ok()? {
+                Message::Change(Change::Accepted(accepted)) => return Some(Observed::Inserted(accepted)),
+                Message::Change(Change::Removed(removal)) => return Some(Observed::Removed(removal)),
+                Message::BatchEnd(_) => {}
+            }
         }
-        observed
     }
 
     /// The reason of the end, once [`Observation::recv`] has returned `None`.

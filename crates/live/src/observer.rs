@@ -1,15 +1,20 @@
 //! The dispatcher's end of an observation, and the changes that it sends.
 
-use std::sync::{
-    Arc,
-    atomic::{AtomicBool, Ordering},
+use std::{
+    cell::Cell,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+    },
 };
 
-use esker_events_api::{Accepted, Removal};
+use esker_events_api::{Accepted, Change, Removal};
 use tokio::sync::mpsc;
 
+use crate::batch::BatchEnd;
+
 /// One change among the events that an observer's filters match.
-#[derive(Clone)]
+#[derive(Debug, Clone)]
 pub enum Observed {
     /// An event was accepted.
     Inserted(Accepted),
@@ -17,16 +22,37 @@ pub enum Observed {
     Removed(Removal),
 }
 
+/// An item in an observation's buffer.
+pub(crate) enum Message {
+    Change(Change),
+    /// It follows the last matching change of each batch, if the observer has asked for that.
+    BatchEnd(BatchEnd),
+}
+
+/// The messages that an observer receives.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Delivery {
+    Changes,
+    Batches,
+}
+
 /// The dispatcher's end of an observation.
 pub(crate) struct ObservationSender {
-    sender: mpsc::Sender<Observed>,
+    sender: mpsc::Sender<Message>,
     lagged: Arc<AtomicBool>,
+    delivery: Delivery,
+    owes_batch_end: Cell<bool>,
 }
 
 impl ObservationSender {
     /// `lagged` is set when the buffer of the channel is full.
-    pub(crate) fn new(sender: mpsc::Sender<Observed>, lagged: Arc<AtomicBool>) -> Self {
-        Self { sender, lagged }
+    pub(crate) fn new(sender: mpsc::Sender<Message>, lagged: Arc<AtomicBool>, delivery: Delivery) -> Self {
+        Self {
+            sender,
+            lagged,
+            delivery,
+            owes_batch_end: Cell::new(false),
+        }
     }
 
     /// Tells the observer, once this sender is dropped, that its view is no longer complete.
@@ -35,8 +61,18 @@ impl ObservationSender {
     }
 
     /// Sends a change to the observer. `false` if its buffer is full, which ends the observation.
-    pub(crate) fn send(&self, observed: Observed) -> bool {
-        match self.sender.try_send(observed) {
+    pub(crate) fn send(&self, change: Change) -> bool {
+        self.owes_batch_end.set(self.delivery == Delivery::Batches);
+        self.send_message(Message::Change(change))
+    }
+
+    /// Ends the batch, if the observer has received a part of it. `false` if its buffer is full.
+    pub(crate) fn end_batch(&self, end: BatchEnd) -> bool {
+        !self.owes_batch_end.take() || self.send_message(Message::BatchEnd(end))
+    }
+
+    fn send_message(&self, message: Message) -> bool {
+        match self.sender.try_send(message) {
             Err(mpsc::error::TrySendError::Full(_)) => {
                 self.mark_lagged();
                 false

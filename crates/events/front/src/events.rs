@@ -1,11 +1,13 @@
 //! The handle of an app on its events.
 
-use std::sync::Arc;
+use std::{fmt, sync::Arc};
 
 use bytes::Bytes;
-use esker_events_api::{Error as StoreError, EventStore, Filters, Indexes, Outcome, Refused};
-use esker_live::{Dispatcher, LiveQuery};
+use esker_events_api::{Clock, Error as StoreError, EventStore, Filters, Indexes, Outcome, Refused};
+use esker_live::{LiveQuery, Subscriber, internal::LiveStore};
 use esker_nostr::{Event, EventError, Filter};
+
+use crate::verify::verify_all;
 
 /// An error from an operation on the event store.
 #[derive(Debug, thiserror::Error)]
@@ -42,28 +44,31 @@ pub enum Error {
 #[derive(Clone)]
 pub struct Events {
     store: Arc<dyn EventStore>,
-    dispatcher: Arc<Dispatcher>,
-    indexes: Indexes,
+    live: Arc<LiveStore>,
+    pub(crate) indexes: Indexes,
+}
+
+impl fmt::Debug for Events {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Events")
+            .field("indexes", &self.indexes)
+            .field("has_search", &self.store.has_search())
+            .finish_non_exhaustive()
+    }
 }
 
 impl Events {
     /// Creates a handle to a store that is already open.
     pub fn on(store: Arc<dyn EventStore>) -> Result<Self, Error> {
-        Self::with_indexes(store, Indexes::default())
+        Ok(Self::new(store, Indexes::default(), Clock::system()))
     }
 
-    pub(crate) fn with_indexes(store: Arc<dyn EventStore>, indexes: Indexes) -> Result<Self, Error> {
-        let options = esker_live::Options {
-            search: store.has_search(),
-            ..esker_live::Options::default()
-        };
-        let dispatcher = Dispatcher::start(&options).map_err(|error| StoreError::Engine(Box::new(error)))?;
-        store.observe(dispatcher.observer());
-        Ok(Self {
+    pub(crate) fn new(store: Arc<dyn EventStore>, indexes: Indexes, clock: Clock) -> Self {
+        Self {
+            live: Arc::new(LiveStore::new(Arc::clone(&store), clock)),
             store,
-            dispatcher: Arc::new(dispatcher),
             indexes,
-        })
+        }
     }
 
     /// The filters, which can match the tags that the store was asked to index.
@@ -79,6 +84,10 @@ impl Events {
     pub(crate) fn sync_filters(&self, filters: impl IntoIterator<Item = Filter>) -> Vec<Filter> {
         let mut filters: Vec<_> = self.filters(filters);
         if filters.is_empty() {
+            tracing::warn!(
+                "a sync without filters transfers all events, including drafts and private messages; pass \
+                 `Filter::default()` if you intend that, or use `Events::client_mirror`"
+            );
             filters.push(Filter::default());
         }
         filters
@@ -93,6 +102,26 @@ impl Events {
     /// Parses an event from JSON, verifies its id and signature, and stores it.
     pub async fn insert_json(&self, json: impl AsRef<[u8]>) -> Result<Outcome, Error> {
         self.insert(Event::parse(json.as_ref())?).await
+    }
+
+    /// Verifies the events' signatures on all cores, and stores the valid events in one commit. Returns a
+    /// result for each event, in input order. An invalid or refused event does not affect the others.
+    ///
+    /// If the future is dropped while it verifies, nothing is stored.
+    pub async fn insert_batch(
+        &self,
+        events: impl IntoIterator<Item = Event>,
+    ) -> Vec<Result<Outcome, EventError>> {
+        let events: Vec<_> = events.into_iter().map(Arc::new).collect();
+        let verified = verify_all(&events).await;
+
+        let valid = verified.iter().flatten().cloned().collect();
+        let mut outcomes = self.store.insert_batch(valid).await.into_iter();
+        let missing = || Outcome::Failed("the store returned no outcome".into());
+        verified
+            .into_iter()
+            .map(|event| event.map(|_| outcomes.next().unwrap_or_else(missing)))
+            .collect()
     }
 
     /// Verifies the events' signatures, then stores either all of the events or none.
@@ -131,13 +160,26 @@ impl Events {
     }
 
     /// Returns a sorted list of events that stays up to date, no matter which process changes the store.
+    /// To draw it, use [`LiveQuery::into_stream`].
     pub async fn live(&self, filters: impl IntoIterator<Item = Filter>) -> Result<LiveQuery, Error> {
         let filters: Filters = self.filters(filters);
-        Ok(LiveQuery::open(Arc::clone(&self.store), &self.dispatcher, filters).await?)
+        Ok(self.live.query(filters).await?)
+    }
+
+    /// Returns a stream of the matching events that any process inserts or removes from now on, including
+    /// ephemeral events. The filters' limits do not apply.
+    #[expect(
+        clippy::unused_async,
+        reason = "like `live`, it may have to wait for the store"
+    )]
+    pub async fn subscribe(&self, filters: impl IntoIterator<Item = Filter>) -> Result<Subscriber, Error> {
+        Ok(self.live.subscribe(self.filters(filters))?)
     }
 
     /// Compares the events that match each filter with those on a relay, and transfers the events that only one
-    /// side has. With no filters, it compares all events. It fails if the relay may have withheld events, or if some still
+    /// side has. With no filters, it compares all events, even private ones, and logs a warning.
+    ///
+    /// It fails if the relay may have withheld events, or if some still
     /// wait for it. Those that were transferred are kept. [`synchronisation`](Self::synchronisation) has more options.
     #[cfg(feature = "sync")]
     pub async fn sync(
@@ -173,8 +215,9 @@ impl Events {
         &self.store
     }
 
-    /// Waits for all earlier calls to complete, then closes the store. Later calls fail.
+    /// Waits for all earlier calls to complete, then closes the store. Later calls fail, and live queries and
+    /// subscribers end.
     pub async fn close(&self) {
-        self.store.close().await;
+        self.live.close().await;
     }
 }

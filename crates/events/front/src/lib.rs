@@ -72,6 +72,7 @@ mod open;
 mod preset;
 #[cfg(feature = "coord")]
 mod together;
+mod verify;
 
 pub use bytes::Bytes;
 #[expect(deprecated, reason = "older programs import these")]
@@ -81,7 +82,7 @@ pub use deprecated::{
 pub use esker_events_api::{EventStore, Indexes, Options, Outcome, Refused, Rejection};
 #[cfg(feature = "sync")]
 pub use esker_events_sync::{Direction, Figures, Phase, Status, Synchronisation, Tally};
-pub use esker_live::{FilterIndex, LiveQuery, Update};
+pub use esker_live::{FilterIndex, Lagged, LiveQuery, LiveResults, Subscriber, Update};
 pub use esker_nostr::{
     Event, EventError, EventFields, EventId, Filter, FilterError, Keys, PublicKey, Reader, SortedList, Tag,
     TagCondition,

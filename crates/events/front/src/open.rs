@@ -2,6 +2,7 @@
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::time::Duration;
 
 use esker_db_api::location::Location;
 use esker_events_api::{Error as StoreError, EventStore};
@@ -49,10 +50,39 @@ impl Preset {
         events.set_indexes(self.indexes.clone()).await?;
         build_indexes(Arc::clone(&events));
         if self.settings.search {
-            events = with_search(events, folder, self.settings.options.query_budget, false).await?;
+            let budget = self.settings.options.query_budget;
+            events = if self.is_small {
+                with_client_search(events, folder, budget)?
+            } else {
+                with_search(events, folder, budget, false).await?
+            };
         }
-        Events::with_indexes(events, self.indexes)
+        Ok(Events::new(events, self.indexes, self.settings.options.clock))
     }
+}
+
+#[cfg(feature = "search")]
+fn with_client_search(
+    store: Arc<dyn EventStore>,
+    folder: Option<PathBuf>,
+    budget: Duration,
+) -> Result<Arc<dyn EventStore>, StoreError> {
+    Ok(esker_events_search::SearchStore::for_client(
+        store, folder, budget,
+    )?)
+}
+
+#[cfg(not(feature = "search"))]
+#[expect(
+    clippy::unnecessary_wraps,
+    reason = "the signature is the same in every build"
+)]
+fn with_client_search(
+    store: Arc<dyn EventStore>,
+    _: Option<PathBuf>,
+    _: Duration,
+) -> Result<Arc<dyn EventStore>, StoreError> {
+    Ok(store)
 }
 
 pub(crate) fn locate(store: &str) -> Result<Location, Error> {

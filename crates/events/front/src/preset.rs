@@ -56,10 +56,6 @@ impl Default for Settings {
 pub struct Preset {
     pub(crate) settings: Settings,
     pub(crate) indexes: Indexes,
-    #[cfg_attr(
-        not(feature = "sqlite"),
-        expect(dead_code, reason = "only SQLite has threads and page caches")
-    )]
     pub(crate) is_small: bool,
 }
 

@@ -2,13 +2,13 @@
 
 use std::sync::Arc;
 
-use esker_events_api::{EventStore, Filters, Options as StoreOptions};
+use esker_events_api::{EventStore, Filters, LogPage, Options as StoreOptions, PageLimits};
 use esker_events_memory::MemoryStore;
 use esker_live::{Dispatcher, LiveQuery, Options, Update};
 use esker_nostr::{Event, EventFields, EventId, Filter, Keys};
 use esker_testing::random::Random;
 
-use crate::support::now;
+use crate::support::{all, event, kind_event, now};
 
 /// A store whose dispatcher observes it.
 fn observed() -> (Arc<dyn EventStore>, Dispatcher) {
@@ -30,11 +30,9 @@ fn ids(events: &[Arc<Event>]) -> Vec<EventId> {
 }
 
 /// Applies everything that waits, and checks each update against the events.
-async fn catch_up(query: &mut LiveQuery, shown: &mut Vec<Option<EventId>>) {
-    loop {
-        // Otherwise the runtime pretends that nothing waits after a number of answers.
-        tokio::task::yield_now().await;
-        let Some(updates) = now(query.next()) else { return };
+fn catch_up(query: &mut LiveQuery, shown: &mut Vec<Option<EventId>>) {
+    // With its budget, the runtime would pretend that nothing waits after a number of changes.
+    while let Some(updates) = now(tokio::task::coop::unconstrained(query.next())) {
         for update in updates.unwrap() {
             match update {
                 Update::Inserted(index) => shown.insert(index, None),
@@ -94,7 +92,7 @@ async fn live_16_a_live_query_gives_what_the_store_would() {
             change(number).await;
             if number % 3 == 0 {
                 dispatcher.flush();
-                catch_up(&mut query, &mut shown).await;
+                catch_up(&mut query, &mut shown);
                 let stored = store.query(wanted.clone()).await.unwrap();
                 let found: Vec<_> = query.events().iter().map(|event| event.json().clone()).collect();
                 assert_eq!(found, stored, "{texts:?} after change {number}");
@@ -114,7 +112,7 @@ async fn live_16_a_live_query_that_lags_begins_again() {
     store.insert_batch(notes.collect()).await;
     dispatcher.flush();
     let mut shown = Vec::new();
-    catch_up(&mut query, &mut shown).await;
+    catch_up(&mut query, &mut shown);
     assert_eq!(query.events().len(), 5000);
     drop(dispatcher);
     assert_eq!(query.next().await.unwrap(), [], "nothing follows");
@@ -131,4 +129,90 @@ async fn live_16_a_live_query_cannot_search() {
             .to_string()
             .contains("do not support search")
     );
+}
+
+#[tokio::test]
+async fn live_16_each_commit_is_one_step_with_its_removals_and_the_events_that_move_up() {
+    let (store, dispatcher) = observed();
+    store.insert_batch(vec![event(1), kind_event(0, 2)]).await;
+    let newest = filters(&[r#"{"limit":1}"#]);
+    let mut query = LiveQuery::open(store.clone(), &dispatcher, newest).await.unwrap();
+
+    store.insert(kind_event(0, 3)).await;
+    store.insert(event(4)).await;
+    store.delete(filters(&[r#"{"since":2}"#])).await.unwrap();
+    dispatcher.flush();
+    for (updates, shown) in [
+        ([Update::Removed(0), Update::Inserted(0)], kind_event(0, 3)),
+        ([Update::Inserted(0), Update::Removed(1)], event(4)),
+        ([Update::Removed(0), Update::Inserted(0)], event(1)),
+    ] {
+        assert_eq!(query.next().await.unwrap(), updates);
+        assert_eq!(query.events(), [shown]);
+    }
+}
+
+#[tokio::test]
+async fn live_16_a_page_of_the_log_that_is_no_whole_commit_is_not_shown() {
+    let full_page = PageLimits::default().events;
+    let ends_after_a_removal = (vec![kind_event(0, 2)], 1);
+    let omits_an_event = (vec![kind_event(3, 1), event(1), kind_event(3, 2)], 1);
+    let is_full = ((0..=full_page).map(event).collect(), full_page);
+
+    for (commit, events) in [ends_after_a_removal, omits_an_event, is_full] {
+        // The test feeds the dispatcher from the log, as a store does with the commits of another process.
+        let store: Arc<dyn EventStore> = Arc::new(MemoryStore::open(StoreOptions::default()));
+        let dispatcher = Dispatcher::start(&Options::default()).unwrap();
+        store.insert(kind_event(0, 1)).await;
+        let mut query = LiveQuery::open(store.clone(), &dispatcher, all()).await.unwrap();
+
+        let before = store.log().end().await.unwrap();
+        store.insert_batch(commit).await;
+        let limits = PageLimits {
+            events,
+            ..PageLimits::default()
+        };
+        let Ok(LogPage::Changes { changes, .. }) = store.log().changes(Some(before), limits).await else {
+            panic!("the log cannot be read");
+        };
+        dispatcher.observer()(&changes);
+
+        query.next().await.unwrap();
+        let shown: Vec<_> = query.events().iter().map(|event| event.json().clone()).collect();
+        assert_eq!(shown, store.query(all()).await.unwrap());
+    }
+}
+
+#[tokio::test]
+async fn live_21_the_stream_begins_with_the_current_result_and_merges_waiting_changes() {
+    fn shareable<T: Send + Sync + Unpin + std::fmt::Debug>(handle: T) -> T {
+        handle
+    }
+    let (store, dispatcher) = observed();
+    let query = LiveQuery::open(store.clone(), &dispatcher, all()).await.unwrap();
+    let mut results = shareable(shareable(query).into_stream());
+    assert_eq!(results.next().await.unwrap().unwrap(), []);
+    assert!(now(results.next()).is_none());
+
+    for number in 0..200 {
+        store.insert(event(number)).await;
+    }
+    store.close().await;
+    dispatcher.flush();
+    assert_eq!(results.next().await.unwrap().unwrap().len(), 200);
+    assert!(results.next().await.is_none());
+}
+
+#[tokio::test]
+async fn live_16_a_gap_is_not_filled_from_a_later_state_than_the_rest_of_the_result() {
+    let (store, dispatcher) = observed();
+    store.insert_batch((0..4).map(event).collect()).await;
+    let newest = filters(&[r#"{"limit":2}"#]);
+    let mut query = LiveQuery::open(store.clone(), &dispatcher, newest).await.unwrap();
+
+    // The query for the first gap finds event 0, which never was next to event 2.
+    store.delete(filters(&[r#"{"since":3}"#])).await.unwrap();
+    store.delete(filters(&[r#"{"since":1}"#])).await.unwrap();
+    query.next().await.unwrap();
+    assert_eq!(query.events(), [event(0)]);
 }

@@ -1,6 +1,4 @@
 //! Presets, optional indexes and URLs, as an app uses them.
-#![cfg(feature = "sqlite")]
-#![allow(clippy::unwrap_used)]
 
 use esker_events::{Filter, Keys, Preset, Update};
 

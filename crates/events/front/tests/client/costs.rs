@@ -1,0 +1,155 @@
+//! What an app pays for opening a store, for inserts, and for its first search.
+
+use std::sync::Arc;
+
+use esker_db_sqlite::rusqlite::Connection;
+use esker_events::{
+    Event, EventFields as _, Events, Filter, Keys, NO_TAGS, Options, Outcome, Rejection, Update,
+};
+use esker_events_sqlite::{Settings, SqliteStore};
+
+use crate::support::{TempStore, note, open};
+
+/// A handle, and its engine for the counters.
+fn open_counting(store: &TempStore) -> (Events, SqliteStore) {
+    let engine = SqliteStore::open(&store.path, Options::default(), Settings::small()).unwrap();
+    (Events::on(Arc::new(engine.clone())).unwrap(), engine)
+}
+
+#[tokio::test]
+async fn db_31_a_duplicate_is_flushed_only_if_the_stored_event_may_not_be_durable() {
+    let store = TempStore::new();
+    let (events, engine) = open_counting(&store);
+    let other = open(&format!("{}&synchronous=normal", store.url)).await;
+    let flushes = || engine.database().stats().flushes;
+
+    for (time, writer, expected) in [(1, &events, 1), (2, &other, 2), (3, &events, 3)] {
+        assert_eq!(writer.insert(note(time)).await.unwrap(), Outcome::Stored);
+        for _ in 0..10 {
+            assert_eq!(events.insert(note(time)).await.unwrap(), Outcome::Duplicate);
+            assert_eq!(flushes(), expected);
+        }
+    }
+}
+
+#[tokio::test]
+async fn store_w14_a_batch_has_one_commit_and_a_result_for_each_event() {
+    let store = TempStore::new();
+    let (events, engine) = open_counting(&store);
+    let author = Keys::from_seed(1);
+
+    // Only the second batch is verified on other threads.
+    for times in [0..4, 100..170] {
+        let first = times.start;
+        let deletion = author.sign(5, 200, &[vec!["e", &note(first).id().to_string()]], "");
+        events.insert_together([deletion, note(first + 1)]).await.unwrap();
+
+        let is_forged = |time: i64| time % 10 == 2;
+        let batch: Vec<Event> = times
+            .clone()
+            .map(|time| {
+                if is_forged(time) {
+                    author.unsigned(1, time, NO_TAGS, "")
+                } else {
+                    note(time)
+                }
+            })
+            .collect();
+        let commits = engine.database().stats().commits;
+        let results = events.insert_batch(batch).await;
+        assert_eq!(engine.database().stats().commits, commits + 1);
+
+        let mut expected: Vec<_> = times
+            .map(|time| (!is_forged(time)).then_some(Outcome::Stored))
+            .collect();
+        expected[0] = Some(Outcome::Rejected(Rejection::Deleted));
+        expected[1] = Some(Outcome::Duplicate);
+        assert_eq!(results.into_iter().map(Result::ok).collect::<Vec<_>>(), expected);
+    }
+    assert_eq!(
+        events.count([Filter::default().kinds([1])]).await.unwrap(),
+        2 + 62
+    );
+}
+
+#[tokio::test]
+async fn store_i03_opening_and_reading_neither_write_nor_wait_for_a_writer() {
+    let store = TempStore::new();
+    let earlier = open(&store.url).await;
+    earlier.insert(note(1)).await.unwrap();
+    earlier.close().await;
+
+    // Any write would wait for this lock for a day.
+    let writer = Connection::open(&store.path).unwrap();
+    writer.execute_batch("BEGIN IMMEDIATE").unwrap();
+    let url = format!("{}&busy_timeout_ms=86400000", store.url);
+    let events = esker_events::open(&url).await.unwrap();
+    assert_eq!(events.query([Filter::default()]).await.unwrap(), [note(1)]);
+    events.close().await;
+
+    let events = open(&url).await;
+    let mut list = events.live([Filter::default()]).await.unwrap();
+    assert_eq!(list.events().len(), 1);
+
+    writer.execute_batch("ROLLBACK").unwrap();
+    open(&url).await.insert(note(2)).await.unwrap();
+    assert_eq!(list.next().await.unwrap(), [Update::Inserted(0)]);
+}
+
+#[tokio::test]
+async fn store_i04_short_lived_live_queries_share_one_write() {
+    let store = TempStore::new();
+    let (events, engine) = open_counting(&store);
+    let other = open(&store.url).await;
+    assert_eq!(engine.database().stats().writes, 0);
+
+    for time in 0..5 {
+        let mut list = events.live([Filter::default()]).await.unwrap();
+        other.insert(note(time)).await.unwrap();
+        assert_eq!(list.next().await.unwrap(), [Update::Inserted(0)]);
+    }
+    assert_eq!(engine.database().stats().writes, 1);
+}
+
+#[cfg(feature = "search")]
+#[tokio::test]
+async fn store_s09_a_client_indexes_old_and_new_events_before_its_first_search() {
+    let store = TempStore::new();
+    open(&store.url).await.insert(note(1)).await.unwrap();
+    let events = esker_events::open(&store.url).await.unwrap();
+
+    let folder = esker_events::search_folder(&store.path);
+    let index_state = || std::fs::read_to_string(folder.join("meta.json")).unwrap_or_default();
+    for time in [2, 3] {
+        let complete = format!("complete {}", events.store().log().end().await.unwrap());
+        esker_testing::poll_while!(!index_state().contains(&complete));
+        events.insert(note(time)).await.unwrap();
+    }
+    assert_eq!(
+        events.count([Filter::default().search("glacier")]).await.unwrap(),
+        3
+    );
+    events.close().await;
+}
+
+#[cfg(feature = "search")]
+#[test]
+fn store_s09_a_search_needs_no_runtime() {
+    use esker_events::Preset;
+
+    for preset in [Preset::client(), Preset::relay("wss://relay.example")] {
+        let store = TempStore::new();
+        let runtime = tokio::runtime::Builder::new_current_thread().build().unwrap();
+        let events = runtime.block_on(preset.open(&store.url)).unwrap();
+        drop(runtime);
+
+        esker_db_api::block_on(async {
+            events.insert(note(1)).await.unwrap();
+            assert_eq!(
+                events.query([Filter::default().search("glacier")]).await.unwrap(),
+                [note(1)]
+            );
+            events.close().await;
+        });
+    }
+}

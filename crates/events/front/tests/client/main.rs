@@ -1,0 +1,12 @@
+//! The library as an app uses it.
+#![cfg(feature = "sqlite")]
+#![allow(clippy::unwrap_used)]
+
+mod conventions;
+mod costs;
+mod live;
+mod presets;
+mod processes;
+#[cfg(feature = "serde")]
+mod serialization;
+mod support;

@@ -1,0 +1,39 @@
+//! Decides whether a batch of changes ends in a state that the store was in.
+//!
+//! A store passes each of its own commits to its observers as one batch. The commits of other processes come
+//! as pages of the change log. A page can end inside a commit, and omits events that were removed since.
+
+use esker_events_api::{Change, PageLimits};
+
+/// The state of the stream of changes after a batch.
+#[derive(Debug, Clone, Copy, Default)]
+pub(crate) struct BatchEnd {
+    /// The offset of the last change.
+    pub(crate) offset: i64,
+    /// The changes after this offset were whole commits. A reader that relies on earlier ones must read the
+    /// log to its end before it shows a result.
+    pub(crate) whole_after: i64,
+}
+
+impl BatchEnd {
+    /// Moves to the end of the next batch.
+    pub(crate) fn advance(&mut self, changes: &[Change]) {
+        for offset in changes.iter().filter_map(Change::offset) {
+            let previous = offset.saturating_sub(1);
+            if previous != self.offset {
+                self.whole_after = previous;
+            }
+            self.offset = offset;
+        }
+
+        let page = PageLimits::default();
+        let bytes: usize = changes.iter().map(Change::json_bytes).sum();
+        let fills_page = changes.len() >= page.events || bytes >= page.bytes;
+        // The event that caused such a removal may be omitted at the end, where it leaves no gap.
+        let is_from_log =
+            |change: &Change| matches!(change, Change::Removed(removal) if removal.event.is_none());
+        if fills_page || changes.iter().any(is_from_log) {
+            self.whole_after = self.offset;
+        }
+    }
+}

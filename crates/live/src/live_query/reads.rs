@@ -1,0 +1,57 @@
+//! A live query's reads of the store. They own their inputs, so that they can outlive a cancelled call.
+
+use std::sync::Arc;
+
+use esker_events_api::{BoxFuture, Error, EventStore, LogPage, LogPosition, PageLimits};
+use esker_nostr::{Event, Filter};
+use futures_util::FutureExt as _;
+use tokio::{runtime::Handle, sync::oneshot};
+
+use super::draft::Refill;
+
+pub(super) enum Answer {
+    LogEnd(LogPosition),
+    LogPage(LogPage),
+    Refill(Refill, Vec<Arc<Event>>),
+}
+
+type Read = BoxFuture<'static, Result<Answer, Error>>;
+
+pub(super) fn log_end(store: Arc<dyn EventStore>) -> Read {
+    start(async move { store.log().end().await.map(Answer::LogEnd) })
+}
+
+pub(super) fn log_page(store: Arc<dyn EventStore>, after: LogPosition) -> Read {
+    start(async move {
+        let page = store.log().changes(Some(after), PageLimits::default()).await?;
+        Ok(Answer::LogPage(page))
+    })
+}
+
+pub(super) fn refill(store: Arc<dyn EventStore>, refill: Refill) -> Read {
+    start(async move {
+        let mut events = Vec::new();
+        for json in store.query([Filter::clone(&refill.filter)].into()).await? {
+            let event = Event::from_canonical(json).map_err(|error| Error::Engine(Box::new(error)))?;
+            events.push(Arc::new(event));
+        }
+        Ok(Answer::Refill(refill, events))
+    })
+}
+
+/// Starts a read that both the caller and its runtime, if it has one, can complete. Otherwise, a read that
+/// the app stops polling would keep its connection to PostgreSQL from other calls.
+fn start(read: impl Future<Output = Result<Answer, Error>> + Send + 'static) -> Read {
+    let (sender, answer) = oneshot::channel();
+    let read = read.map(|answer| drop(sender.send(answer))).boxed().shared();
+
+    if read.clone().now_or_never().is_none()
+        && let Ok(runtime) = Handle::try_current()
+    {
+        runtime.spawn(read.clone());
+    }
+    Box::pin(async move {
+        read.await;
+        answer.await.expect("the completed read has sent its answer")
+    })
+}
