@@ -39,6 +39,8 @@ struct State {
     recent: HashMap<String, VecDeque<Instant>>,
     /// The messages that clients have sent.
     heard: Vec<Value>,
+    /// The stored events that were sent in answer to a `REQ`.
+    served: Vec<Arc<Value>>,
 }
 
 impl ScriptedRelay {
@@ -51,6 +53,7 @@ impl ScriptedRelay {
             is_down: false,
             recent: HashMap::new(),
             heard: Vec::new(),
+            served: Vec::new(),
         };
         Self(Arc::new(Shared {
             state: Mutex::new(state),
@@ -100,6 +103,11 @@ impl ScriptedRelay {
             .filter(|message| message[0] == verb)
             .cloned()
             .collect()
+    }
+
+    /// The stored events that were sent in answer to a `REQ` since the last call, with repetitions.
+    pub fn take_served(&self) -> Vec<Arc<Value>> {
+        std::mem::take(&mut self.state().served)
     }
 
     /// Ends all connections, and refuses new ones while it is down.

@@ -6,7 +6,7 @@ mod example;
 
 use std::{io, time::Duration};
 
-use esker_events::{Direction, Event, Events, Filter, Keys};
+use esker_events::{Direction, Event, EventFields as _, Events, Filter, Keys};
 use esker_testing::relay::{Script, ScriptedRelay};
 use tokio::{
     sync::{mpsc, watch},
@@ -89,7 +89,50 @@ async fn the_timeline_works_offline_catches_up_and_updates_live() {
 }
 
 #[tokio::test]
-async fn a_mirror_without_filters_transfers_everything_until_it_is_dropped() {
+async fn sync_03_the_timeline_drops_a_deleted_note_and_republishes_no_stranger() {
+    let granite = note("geology", "granite");
+    let first = ScriptedRelay::new(Script::default());
+    first.add(granite.json());
+    first.add(note("geology", "marble").json());
+    let events = esker_events::open("memory:").await.unwrap();
+
+    use_timeline(&events, &first.listen(), async |mut terminal: Terminal| {
+        terminal.shows(&["granite", "marble", "[up to date"]).await;
+        let id = granite.id().to_string();
+        let deletion = Keys::from_seed(2).sign(5, 1_700_000_001, &[vec!["e", &id]], "");
+        first.add(deletion.json());
+        terminal.wait_until(|screen| !screen.contains("granite")).await;
+    })
+    .await;
+
+    let second = ScriptedRelay::new(Script::default());
+    use_timeline(&events, &second.listen(), async |mut terminal: Terminal| {
+        terminal.shows(&["marble", "[up to date"]).await;
+    })
+    .await;
+    assert_eq!(second.ids().len(), 0);
+    events.close().await;
+}
+
+#[tokio::test]
+async fn sync_08_a_sync_without_filters_transfers_everything_and_warns() {
+    let (log, _collecting) = esker_testing::log::Log::of_thread();
+    let events = esker_events::open("memory:").await.unwrap();
+    events.insert(note("cooking", "soup")).await.unwrap();
+
+    for (filters, warnings) in [(vec![Filter::default()], 0), (Vec::new(), 1)] {
+        let relay = ScriptedRelay::new(Script::default());
+        Box::pin(events.sync(&relay.listen(), Direction::Both, filters))
+            .await
+            .unwrap();
+        assert_eq!(relay.ids().len(), 1);
+        assert_eq!(log.text().matches("a sync without filters").count(), warnings);
+    }
+    events.close().await;
+}
+
+#[tokio::test]
+async fn sync_08_a_mirror_without_filters_transfers_everything_until_it_is_dropped() {
     let relay = ScriptedRelay::new(Script::default());
     relay.add(note("cooking", "soup").json());
     let events = esker_events::open("memory:").await.unwrap();

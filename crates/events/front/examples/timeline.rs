@@ -3,9 +3,9 @@
 //! The screen reads only from the local store, and posts go only into the local store. A mirror exchanges notes with the
 //! relay whenever it can connect. `docs/event-store/library.md` shows how to run this program.
 
-use std::{env, error::Error, io, thread};
+use std::{env, error::Error, io, sync::Arc, thread};
 
-use esker_events::{Direction, EventFields as _, Events, Filter, Keys, LiveQuery, Status, api::Clock, nip19};
+use esker_events::{Event, EventFields as _, Events, Filter, Keys, Status, api::Clock, nip19};
 use tokio::sync::mpsc;
 
 const NOTE: u16 = 1;
@@ -46,13 +46,23 @@ pub(crate) async fn run(
     mut draw: impl FnMut(String),
 ) -> Result<(), Box<dyn Error>> {
     let notes = Filter::default().kinds([NOTE]).tag('t', [hashtag]);
-    let mut timeline = events.live([notes.clone().limit(VISIBLE_NOTES)]).await?;
-    let mut mirror = events.mirror(relay, Direction::Both, [notes]);
+    let newest = events.live([notes.clone().limit(VISIBLE_NOTES)]).await?;
+    let mut results = newest.into_stream();
+    let mut timeline = results.next().await.ok_or("the store is closed")??;
+
+    // The mirror downloads everybody's notes and their deletions, but publishes only what the user wrote.
+    let own_notes = notes.clone().authors([keys.public()]);
+    let mut mirror = events
+        .client_mirror(relay)
+        .download([notes])
+        .upload([own_notes])
+        .start();
+
     loop {
         draw(render(&timeline, &mirror.status()));
         tokio::select! {
-            updates = timeline.next() => {
-                updates?;
+            result = results.next() => {
+                timeline = result.ok_or("the store is closed")??;
             }
             status = mirror.next_status() => {
                 status.ok_or("the mirror has stopped")?;
@@ -72,8 +82,8 @@ pub(crate) async fn run(
 }
 
 /// One line for each note, oldest first, and a status line.
-fn render(timeline: &LiveQuery, status: &Status) -> String {
-    let notes = timeline.events().iter().rev();
+fn render(timeline: &[Arc<Event>], status: &Status) -> String {
+    let notes = timeline.iter().rev();
     let lines: Vec<String> = notes
         .map(|note| format!("{:.12}  {}", nip19::npub(note.pubkey()), note.content()))
         .chain([format!("[{status}]")])

@@ -4,7 +4,7 @@ use std::convert::Infallible;
 
 use tokio::{sync::watch, task::JoinSet};
 
-use crate::{Direction, Events, Filter, Status, Synchronisation};
+use crate::{ClientMirrorBuilder, Direction, Events, Filter, Status, Synchronisation};
 
 /// A background task that keeps a store in sync with one relay. See [`Events::mirror`].
 #[derive(Debug)]
@@ -16,8 +16,28 @@ pub struct Mirror {
 }
 
 impl Events {
+    /// Prepares a mirror with separate filters for downloads and uploads, which can change while it runs.
+    /// An empty list of filters transfers nothing.
+    ///
+    /// ```no_run
+    /// # use esker_events::{Events, Filter, PublicKey};
+    /// # fn example(events: &Events, user: PublicKey) {
+    /// let mirror = events
+    ///     .client_mirror("wss://relay.example")
+    ///     .download([Filter::default().kinds([1]).tag('t', ["geology"])])
+    ///     .upload([Filter::default().kinds([1, 5]).authors([user])])
+    ///     .start();
+    /// # }
+    /// ```
+    pub fn client_mirror(&self, relay: &str) -> ClientMirrorBuilder {
+        let synchronisation = self.synchronisation(relay, Direction::Both);
+        esker_events_sync::internal::client_mirror(synchronisation, self.indexes.clone())
+    }
+
     /// Starts to transfer the events that match the filters: first those that only one side has, and then each new one.
-    /// With no filters, it transfers all events.
+    /// With no filters, it transfers all events, even private ones, and logs a warning.
+    ///
+    /// This suits a backup. An app should use [`client_mirror`](Self::client_mirror).
     ///
     /// The call returns at once, even without a network. The mirror reconnects after any failure, and shows the error in
     /// its [`status`](Mirror::status).

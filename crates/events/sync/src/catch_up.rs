@@ -17,6 +17,7 @@ use std::{
 
 use esker_events_api::{Backoff, Query, sums::PRIVATE};
 use esker_nostr::{Canonical, EventFields as _, EventId, Filter, SortedList};
+use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
 use self::{comparing::Comparison, refusals::Learnt};
@@ -27,6 +28,7 @@ use crate::{Direction, Error, Failure, Progress, Seen, Synchronisation, outbox::
 pub(crate) struct Task {
     pub(crate) filter: Filter,
     pub(crate) direction: Direction,
+    pub(crate) purpose: Purpose,
     /// Set where reconciliation has failed.
     by_pages: bool,
     /// True if the relay is known to have an event in the last second.
@@ -35,20 +37,38 @@ pub(crate) struct Task {
     page: Option<u64>,
 }
 
+/// What a task does with its filter. Only a client's mirror has tasks for deletions.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub(crate) enum Purpose {
+    /// Transfers the events that match.
+    Events,
+    /// Reads the deletion requests that match, and keeps those whose targets are stored.
+    Deletions,
+    /// Asks for the deletion requests that name the matching events of the store.
+    DeletionLookup,
+}
+
 impl Task {
     pub(crate) fn new(filter: Filter, direction: Direction) -> Self {
         Self {
             filter,
             direction,
+            purpose: Purpose::Events,
             by_pages: false,
             has_last_second: false,
             page: None,
         }
     }
 
+    pub(crate) fn with_purpose(self, purpose: Purpose) -> Self {
+        Self { purpose, ..self }
+    }
+
     /// The same task with another filter.
-    fn with(&self, filter: Filter) -> Self {
+    pub(crate) fn with(&self, filter: Filter) -> Self {
         Self {
+            purpose: self.purpose,
             by_pages: self.by_pages,
             ..Self::new(filter, self.direction)
         }
@@ -143,6 +163,11 @@ impl CatchUp {
         self.tasks.is_empty() && !self.owes_upload
     }
 
+    /// Removes the current task if its last step has failed.
+    pub(crate) fn take_failing_task(&mut self) -> Option<Task> {
+        self.tasks.pop_if(|_| self.attempts.taken() > 0)
+    }
+
     /// The number of events that are known to be missing at the relay, and are not in the outbox yet.
     pub(crate) fn offered(&self) -> usize {
         self.work.offered.len()
@@ -186,7 +211,11 @@ impl Synchronisation<'_> {
         if !self.catch_up.tasks.last().is_some_and(covers) {
             self.catch_up.tasks.push(Task::new(filter, direction));
         }
-        // What is dropped here is found again, because its task stays.
+        self.restart_task();
+    }
+
+    /// Drops the work on the current task, so that the stack can change. The task stays, and finds it again.
+    pub(crate) fn restart_task(&mut self) {
         self.end_comparison();
         (self.catch_up.work, self.catch_up.handled) = (Work::default(), Seen::default());
     }
@@ -194,7 +223,12 @@ impl Synchronisation<'_> {
     /// Begins a pass through all events of the filters.
     pub(crate) fn begin_pass(&mut self, direction: Direction) {
         let mut tasks = Vec::new();
-        for filter in self.filters.iter().rev() {
+        let filters = if direction == Direction::Up {
+            self.upload_filters()
+        } else {
+            &self.filters
+        };
+        for filter in filters.iter().rev() {
             // With a limit, each side has its own newest events.
             let splits = filter.limit.is_some() && direction == Direction::Both;
             let directions = if splits {
@@ -276,6 +310,10 @@ impl Synchronisation<'_> {
             || task.filter.limit == Some(0)
         {
             self.replace_task(Vec::new());
+            Ok(())
+        } else if task.purpose == Purpose::DeletionLookup {
+            let next = self.expand_lookup(&task.filter).await?;
+            self.replace_task(next);
             Ok(())
         } else if task.filter.limit.is_some() && !task.direction.gets() {
             self.list_stored(task, task.filter.clone(), HashSet::new());

@@ -8,7 +8,7 @@ use esker_events_api::{
     deletion::{blocks, may_reach},
     internal::Pager,
 };
-use esker_nostr::{Event, EventFields as _, Filter};
+use esker_nostr::{Event, EventFields as _, EventId, Filter};
 
 use crate::ancestry::{ADDRESSES_AT_ONCE, IDS_AT_ONCE, filter_for};
 
@@ -20,27 +20,41 @@ pub(crate) async fn apply(
 ) -> Result<(), Error> {
     let targets = Targets::of(request);
     batch.retain(|event| !deletes(request, &targets, event));
+
+    let ids = stored_targets(store, request, &targets).await?;
+    for chunk in ids.chunks(IDS_AT_ONCE) {
+        store
+            .delete([Filter::default().ids(chunk.to_vec())].into())
+            .await?;
+    }
+    Ok(())
+}
+
+/// The ids of the stored events that a request deletes.
+pub(crate) async fn stored_targets(
+    store: &dyn EventStore,
+    request: &Event,
+    targets: &Targets,
+) -> Result<Vec<EventId>, Error> {
     let mut filters: Vec<Filter> = targets.addresses.iter().map(filter_for).collect();
     for ids in targets.ids.chunks(IDS_AT_ONCE) {
         filters.push(Filter::default().ids(ids.to_vec()));
     }
+
+    let mut ids = Vec::new();
     for chunk in filters.chunks(ADDRESSES_AT_ONCE) {
         let reach = Reach::ALL.for_each(chunk);
         let read_page = |query| audience::page(store, query, Arc::clone(&reach));
         let mut pager = Pager::unbudgeted(Query::new(chunk.to_vec()));
-        let mut ids = Vec::new();
         while let Some(page) = pager.read(read_page).await? {
             for event in page.events.into_iter().flat_map(Event::from_canonical) {
-                if deletes(request, &targets, &event) {
+                if deletes(request, targets, &event) {
                     ids.push(event.id());
                 }
             }
         }
-        if !ids.is_empty() {
-            store.delete([Filter::default().ids(ids)].into()).await?;
-        }
     }
-    Ok(())
+    Ok(ids)
 }
 
 /// Returns `true` if storing the request would delete the event (STORE-D01, D02).

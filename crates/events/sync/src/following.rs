@@ -15,9 +15,9 @@ use crate::{Direction, Error, Seen, Synchronisation};
 
 /// The seconds before the last contact from which the relay's events are read first after a gap. Clocks differ, and a dead
 /// connection is noticed late.
-const OVERLAP: i64 = 600;
+pub(crate) const OVERLAP: i64 = 600;
 /// The precision of the time of the last contact, in seconds, so that an idle mirror seldom writes.
-const CONTACT_STEP: i64 = 300;
+pub(crate) const CONTACT_STEP: i64 = 300;
 /// The rest between two passes is this many times as long as their pages took, so that a large relay without NIP-77 is not read
 /// again after every short interruption.
 const REST: u32 = 100;
@@ -43,7 +43,7 @@ pub(crate) struct Following {
     /// the first sends it. Each pass starts with an empty set, because the relay may have lost events.
     pub(crate) delivered: Seen,
     /// True if a whole pass is due, because the two sides may have changed unseen.
-    is_stale: bool,
+    pub(crate) is_stale: bool,
     /// The time at which the events that were left out are tried again.
     retry_at: Option<Instant>,
     retry: Backoff,
@@ -64,7 +64,7 @@ fn lock(news: &Mutex<News>) -> MutexGuard<'_, News> {
 }
 
 impl Following {
-    pub(crate) fn new(store: &Arc<dyn EventStore>, ephemeral: Arc<Seen>) -> Self {
+    pub(crate) fn new(store: &Arc<dyn EventStore>, ephemeral: Arc<Seen>, begins_with_pass: bool) -> Self {
         let news = Arc::<(Mutex<News>, Notify)>::default();
         let told = Arc::clone(&news);
         let observe = move |changes: &[Change]| {
@@ -90,7 +90,7 @@ impl Following {
             _observing: Observing::new(store, observe),
             from_relay: Seen::default(),
             delivered: Seen::default(),
-            is_stale: true,
+            is_stale: begins_with_pass,
             retry_at: None,
             retry: RETRY,
             rest_until: Instant::now(),
@@ -103,6 +103,10 @@ impl Following {
             Some(LogTail::new(Arc::clone(store), Some(after)).only(filters)),
             true,
         );
+    }
+
+    pub(crate) fn ignore_log(&mut self) {
+        self.tail = None;
     }
 
     pub(crate) fn position(&self) -> Option<LogPosition> {
@@ -187,7 +191,7 @@ impl Synchronisation<'_> {
     fn is_for_relay(&self, event: &Event) -> bool {
         let is_meant =
             |filter: &Filter| filter.matches(event) && !self.left_out(filter).contains(&event.kind());
-        self.filters.iter().any(is_meant)
+        self.upload_filters().iter().any(is_meant)
             && !self
                 .following
                 .as_ref()
@@ -196,6 +200,10 @@ impl Synchronisation<'_> {
 
     /// Plans to find what the relay got while nobody listened: its recent events at once, and those with an older date in the next pass.
     pub(crate) fn close_gap(&mut self) {
+        if self.client.is_some() {
+            self.close_client_gap();
+            return;
+        }
         let now = self.clock.now();
         let has_rested =
             |following: &Following| following.rest_until <= Instant::now() && now >= self.next_pass;
@@ -228,6 +236,10 @@ impl Synchronisation<'_> {
 
     /// Begins a pass if one is due. Otherwise returns the time at which that may change.
     pub(crate) fn plan_pass(&mut self) -> Option<Instant> {
+        if self.client.is_some() {
+            self.plan_client_pass();
+            return None;
+        }
         let following = self.following.as_mut()?;
         let now = self.clock.now();
         let is_listening = self.subscription.is_open() || self.subscription.refusal.is_some();
@@ -298,6 +310,8 @@ impl Synchronisation<'_> {
             .refusal
             .iter()
             .map(|reason| format!("the relay refuses a subscription, so it is polled ({reason})"));
-        polling.chain(is_resting.then(|| resting.to_owned()))
+        polling
+            .chain(is_resting.then(|| resting.to_owned()))
+            .chain(self.client.iter().flat_map(|client| client.doubts()))
     }
 }

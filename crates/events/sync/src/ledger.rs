@@ -6,7 +6,11 @@ use serde::{Deserialize, Serialize};
 use sha2::{Digest as _, Sha256};
 
 use crate::{
-    Direction, Error, Synchronisation, catch_up::Task, following::Following, holding::DECLINED_AS_PRIVATE,
+    Direction, Error, Synchronisation,
+    catch_up::{Purpose, Task},
+    client::{Checkpoint, sets},
+    following::Following,
+    holding::DECLINED_AS_PRIVATE,
 };
 
 /// The saved form. Its parts are saved together, so they agree after a crash or a fail-over.
@@ -23,24 +27,40 @@ struct Ledger {
     position: Option<String>,
     contact: Option<i64>,
     next_pass: i64,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    client: Option<ClientLedger>,
+}
+
+/// The part that only a client's mirror has.
+#[derive(Debug, Default, Serialize, Deserialize)]
+struct ClientLedger {
+    checkpoint: Checkpoint,
+    /// The purpose of each task.
+    purposes: Vec<Purpose>,
+}
+
+/// Reads a saved filter.
+pub(crate) fn parse_filter(text: &str) -> Option<Filter> {
+    let filter = Filter::parse(text.as_bytes()).ok()?;
+    Some(filter.with_indexed_tags(|_| true))
 }
 
 impl Synchronisation<'_> {
     /// The name of the ledger. It differs for every other relay, direction, filter and key. The URL may hold a secret.
+    ///
+    /// A client's filters change, so its mirror has a name instead (SYNC-04).
     fn ledger_name(&self) -> String {
         let filters: Vec<_> = self.filters.iter().map(ToString::to_string).collect();
         let key = self.peer.keys.as_ref().map(|keys| keys.public().to_string());
         let direction = [self.direction.gets(), self.direction.sends()];
-        let identity = serde_json::json!([self.peer.url, direction, filters, key]);
+        let (prefix, selection) = match &self.client {
+            Some(client) => ("client", vec![client.name.clone()]),
+            None if self.following.is_some() => ("mirror", filters),
+            None => ("sync", filters),
+        };
+        let identity = serde_json::json!([self.peer.url, direction, selection, key]);
         let digest = esker_nostr::hex::encode(&Sha256::digest(identity.to_string())[..16]);
-        format!(
-            "{} {digest}",
-            if self.following.is_some() {
-                "mirror"
-            } else {
-                "sync"
-            }
-        )
+        format!("{prefix} {digest}")
     }
 
     /// Takes over the saved work, and returns the saved position in the log. A ledger that cannot be read counts as none.
@@ -59,17 +79,29 @@ impl Synchronisation<'_> {
         let task = |(filter, only_uploads): &(String, bool)| {
             let direction = if *only_uploads {
                 Direction::Up
+            } else if self.client.is_some() {
+                Direction::Down
             } else {
                 self.direction
             };
-            Some(Task::new(
-                Filter::parse(filter.as_bytes()).ok()?.with_indexed_tags(|_| true),
-                direction,
-            ))
+            Some(Task::new(parse_filter(filter)?, direction))
         };
-        let Some(tasks) = ledger.tasks.iter().map(task).collect() else {
+        let Some(mut tasks) = ledger.tasks.iter().map(task).collect::<Option<Vec<_>>>() else {
+            if self.client.is_some() {
+                // This makes the next contact the first, which compares everything.
+                self.contact = None;
+            }
             return Ok(None);
         };
+        if let Some(client) = &mut self.client {
+            let saved = ledger.client.unwrap_or_default();
+            client.checkpoint = saved.checkpoint;
+            client.saved_position.clone_from(&ledger.position);
+            for (task, purpose) in tasks.iter_mut().zip(saved.purposes) {
+                task.purpose = purpose;
+                task.filter = sets::normalise(task.filter.clone());
+            }
+        }
         self.catch_up.resume(tasks, ledger.owes_upload, ledger.doubts);
         for id in ledger.waiting.iter().filter_map(|id| EventId::from_hex(id)) {
             self.outbox.add(id);
@@ -93,10 +125,11 @@ impl Synchronisation<'_> {
             self.status.refused_events() + self.status.figures.unavailable + self.status.figures.invalid;
         // A mirror finds these again in its next pass, but a single run has only one.
         let has_declined = !is_mirror && self.status.declined.contains_key(DECLINED_AS_PRIVATE);
-        if (left_out > 0 || has_declined) && !self.catch_up.is_done() {
+        let restarts_without_pass = self.client.is_some() || !self.catch_up.is_done();
+        if (left_out > 0 || has_declined) && restarts_without_pass {
             crate::status::add_doubt(&mut doubts, "some events were left out before the last restart");
         }
-        let ledger = Ledger {
+        let mut ledger = Ledger {
             tasks: self
                 .catch_up
                 .tasks
@@ -113,7 +146,24 @@ impl Synchronisation<'_> {
                 .map(|position| position.to_string()),
             contact: self.contact,
             next_pass: self.next_pass,
+            client: self.client.as_ref().map(|client| ClientLedger {
+                checkpoint: client.checkpoint.clone(),
+                purposes: self.catch_up.tasks.iter().map(|task| task.purpose).collect(),
+            }),
         };
+
+        // Every download moves the position. That alone is no reason to write a client's long filters again.
+        if let Some(client) = &mut self.client {
+            let position = std::mem::replace(&mut ledger.position, client.saved_position.clone());
+            let has_delivered = client.saved_deliveries != self.status.figures.sent;
+            if !has_delivered && serde_json::to_vec(&ledger).ok() == self.saved {
+                return Ok(());
+            }
+            client.saved_deliveries = self.status.figures.sent;
+            client.saved_position.clone_from(&position);
+            ledger.position = position;
+        }
+
         let ledger = serde_json::to_vec(&ledger)
             .ok()
             .filter(|_| is_mirror || !self.catch_up.is_done());

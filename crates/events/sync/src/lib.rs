@@ -14,6 +14,7 @@
 //! The other modules:
 //!
 //! - `following` and `subscription`: what a mirror adds to a single sync.
+//! - `client` plans the tasks of an app's mirror, whose filters differ by direction and can change.
 //! - `refusal` classifies a relay's refusal, and `narrowing` finds filters to ask for instead.
 //! - `holding` holds or declines the events that may be private, and `ancestry` finds the replies that may belong to a room.
 //! - `source` exempts the ordinary events of a relay without rooms from that. Both checks use a `side_reader`.
@@ -22,6 +23,7 @@
 mod ancestry;
 mod answer;
 mod catch_up;
+mod client;
 mod connection;
 mod deletions;
 mod deprecated;
@@ -53,6 +55,7 @@ use esker_support::redact;
 pub use self::deprecated::{Mirror, MirrorState};
 use self::refusal::Refusal;
 pub use self::{
+    client::handle::{ClientMirror, ClientMirrorBuilder},
     connection::Connection,
     figures::Figures,
     seen::Seen,
@@ -65,6 +68,7 @@ pub use self::{
 pub mod internal {
     pub use crate::{
         ancestry::ExposureTest,
+        client::handle::client_mirror,
         connection::dialer,
         holding::{DECLINED_AS_PRIVATE, HoldCriteria, HoldRule, PRIVATE_REMEDY},
         source::document::{DocumentFetcher, document_fetcher},

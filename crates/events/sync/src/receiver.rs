@@ -66,6 +66,9 @@ impl Synchronisation<'_> {
         if kind::is_ephemeral(event.kind()) && (event.verify().is_err() || !self.ephemeral.add(event.id())) {
             return Ok(());
         }
+        if self.is_unrelated_deletion(&event).await? {
+            return Ok(());
+        }
         if let Some(following) = &self.following {
             following.came_from_relay(event.id());
         }

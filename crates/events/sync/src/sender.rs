@@ -106,6 +106,10 @@ impl Synchronisation<'_> {
         let mut found: Batch = ephemeral.map(|event| (event.id(), event)).collect();
         let query = Query::new([Filter::default().ids(ids.iter().copied())]).with_limits(SENT);
         let page = self.store.page(query).await?;
+        if self.has_new_settings() {
+            // The new upload filters decide, once the next step has applied them.
+            return Ok(Vec::new());
+        }
         for json in page.events {
             let event = Event::from_canonical(json).map_err(|error| StoreError::Engine(Box::new(error)))?;
             found.insert(event.id(), Arc::new(event));
@@ -118,7 +122,10 @@ impl Synchronisation<'_> {
                 }
                 continue;
             };
-            if !self.outbox.holds_back(&event) && self.passes_screen(&event).await {
+            // A client's filters may have changed while the event waited.
+            if self.client.is_some() && !self.upload_filters().iter().any(|filter| filter.matches(&*event)) {
+                self.outbox.remove(id);
+            } else if !self.outbox.holds_back(&event) && self.passes_screen(&event).await {
                 events.push(event);
             }
         }

@@ -7,7 +7,9 @@ use futures_util::FutureExt as _;
 use futures_util::future::BoxFuture;
 use tokio::time::{Instant, sleep_until};
 
-use crate::{ATTEMPTS, Error, Failure, Phase, Progress, Synchronisation, peer::Session};
+use crate::{
+    ATTEMPTS, Error, Failure, Phase, Progress, Synchronisation, client::settings_changed, peer::Session,
+};
 
 /// The time without progress after which a single run ends, and reports what is left.
 const PATIENCE: Duration = Duration::from_mins(5);
@@ -76,10 +78,16 @@ impl Synchronisation<'_> {
         self.schedule.progress_at = Instant::now();
         loop {
             self.take_live_events().await?;
+            let applied = self.follow_settings().await;
+            self.handle(applied).await?;
             self.follow_store().await?;
             if self.is_passing && self.catch_up.is_done() {
                 self.store_arrived().await?;
                 self.end_pass();
+                if self.client.is_some() {
+                    // An app may exit as soon as it is up to date.
+                    self.save_ledger().await?;
+                }
             }
             self.is_passing &= !self.catch_up.is_done();
             let pass_due = self.plan_pass();
@@ -180,6 +188,7 @@ impl Synchronisation<'_> {
         tokio::select! {
             () = sleep_until(until) => {}
             () = news => {}
+            () = settings_changed(self.client.as_deref()) => {}
             stored = self.receiver.next_stored() => self.count_stored(stored?)?,
             message = self.peer.receive(), if is_connected => {
                 message?;
@@ -301,9 +310,14 @@ impl Synchronisation<'_> {
             };
         }
         let Some(watchers) = &self.watchers else { return };
-        if *watchers.borrow() != *status {
-            watchers.send_replace(status.clone());
-        }
+        watchers.send_if_modified(|published| {
+            let is_outdated = self.status.phase == Phase::CaughtUp && self.has_new_settings();
+            let is_news = *published != self.status && !is_outdated;
+            if is_news {
+                published.clone_from(&self.status);
+            }
+            is_news
+        });
         self.report();
     }
 

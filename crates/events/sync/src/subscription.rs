@@ -79,12 +79,7 @@ impl Synchronisation<'_> {
         }
         let (refusal, result) = match self.peer.subscribe(&filter).await {
             Ok(()) => {
-                self.subscription.unopened.pop();
-                self.subscription.losses = 0;
-                if self.subscription.is_open() {
-                    (self.subscription.refusal, self.subscription.opened) = (None, Instant::now());
-                    self.close_gap();
-                }
+                self.finish_subscribing();
                 return Ok(());
             }
             Err(Failure::Refused(refusal)) => (refusal, Ok(())),
@@ -120,6 +115,16 @@ impl Synchronisation<'_> {
                     self.close_gap();
                 }
             }
+            // A client's feeds stay live even if the relay does not serve everybody's deletion requests.
+            None if let Some(client) = &mut self.client
+                && client.deletion_filter.as_ref() == Some(&filter)
+                && !self.filters.contains(&filter)
+                && matches!(refusal.cause, Cause::Auth | Cause::Size | Cause::Lasting) =>
+            {
+                client.deletion_refusal = Some(refusal.text);
+                subscription.filters.retain(|other| *other != filter);
+                self.finish_subscribing();
+            }
             None => {
                 self.lose_subscription(&refusal);
                 // A poll would only use up more of the rate.
@@ -129,6 +134,17 @@ impl Synchronisation<'_> {
             }
         }
         result
+    }
+
+    /// Moves on to the next filter, or closes the gap after the last one.
+    fn finish_subscribing(&mut self) {
+        self.subscription.unopened.pop();
+        self.subscription.losses = 0;
+        if self.subscription.is_open() {
+            self.subscription.refusal = None;
+            self.subscription.opened = Instant::now();
+            self.close_gap();
+        }
     }
 
     fn lose_subscription(&mut self, refusal: &Refusal) {
@@ -175,7 +191,15 @@ impl Synchronisation<'_> {
     }
 
     fn wants(&self, event: &Event) -> bool {
+        let deletions = self
+            .client
+            .as_ref()
+            .and_then(|client| client.deletion_filter.as_ref());
         (self.horizon)() <= Some(event.created_at())
-            && self.filters.iter().any(|filter| filter.matches(event))
+            && self
+                .filters
+                .iter()
+                .chain(deletions)
+                .any(|filter| filter.matches(event))
     }
 }

@@ -1,6 +1,6 @@
 //! A synchronisation with one relay: its options and its state.
 
-use std::{collections::HashMap, convert::Infallible, io, sync::Arc};
+use std::{collections::HashMap, convert::Infallible, fmt, io, sync::Arc};
 
 use esker_events_api::{BoxFuture, Clock, EventStore};
 use esker_nostr::{EventId, Filter, Keys, SortedList};
@@ -10,6 +10,7 @@ use tracing::Instrument as _;
 use crate::{
     Connection, Direction, Error, Figures, Gate, Progress, Screen, Seen, Status,
     catch_up::CatchUp,
+    client::Client,
     following::Following,
     holding::ReplyHoldState,
     outbox::{Outbox, RATE},
@@ -53,6 +54,8 @@ pub struct Synchronisation<'a> {
     pub(crate) receiver: Receiver,
     /// `None` in a single run.
     pub(crate) following: Option<Following>,
+    /// Set in a client's mirror.
+    pub(crate) client: Option<Box<Client>>,
     pub(crate) status: Status,
     pub(crate) refused: HashMap<EventId, Refused>,
     /// The last reason for which the catch-up had to wait.
@@ -68,6 +71,17 @@ pub struct Synchronisation<'a> {
     /// True from the first task of a catch-up until its last event is stored, and if it covers all time.
     pub(crate) is_passing: bool,
     pub(crate) is_whole_pass: bool,
+}
+
+/// Leaves out the keys, and the parts of the URL that may hold a secret.
+impl fmt::Debug for Synchronisation<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Synchronisation")
+            .field("relay", &crate::redact::url(&self.peer.url))
+            .field("direction", &self.direction)
+            .field("status", &self.status)
+            .finish_non_exhaustive()
+    }
 }
 
 impl<'a> Synchronisation<'a> {
@@ -102,6 +116,7 @@ impl<'a> Synchronisation<'a> {
             outbox: Outbox::new(),
             receiver: Receiver::default(),
             following: None,
+            client: None,
             status: Status::default(),
             refused: HashMap::new(),
             last_refusal: None,
@@ -263,7 +278,11 @@ impl<'a> Synchronisation<'a> {
             Vec::new()
         });
         (self.filters, self.resumes) = (filters, true);
-        self.following = Some(Following::new(&self.store, Arc::clone(&self.ephemeral)));
+        self.following = Some(Following::new(
+            &self.store,
+            Arc::clone(&self.ephemeral),
+            self.client.is_none(),
+        ));
         self.watchers.get_or_insert_default();
         let span = tracing::warn_span!("mirror", relay = crate::redact::url(&self.peer.url));
         let mut backoff = RATE;
@@ -285,7 +304,9 @@ impl<'a> Synchronisation<'a> {
     async fn follow_until_failure(&mut self) -> Result<(), Error> {
         let saved = self.load_ledger().await?;
         let end = self.store.log().end().await?;
-        if let Some(following) = self.following.as_mut().filter(|_| self.direction.sends()) {
+        if self.client.is_some() {
+            self.apply_settings(saved).await?;
+        } else if let Some(following) = self.following.as_mut().filter(|_| self.direction.sends()) {
             following.follow_log(&self.store, saved.unwrap_or(end), &self.filters);
         }
         self.has_begun = true;

@@ -275,6 +275,7 @@ impl Session {
             .map_or(usize::MAX, |limit| usize::try_from(limit).unwrap());
         for event in self.find(filter, limit.min(self.script.cap.unwrap_or(usize::MAX))) {
             self.say(&json!(["EVENT", id, *event]));
+            self.relay.state().served.push(event);
         }
         self.out.extend(self.script.nonsense.clone());
         self.say(&json!(["EOSE", id]));

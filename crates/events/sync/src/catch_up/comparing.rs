@@ -8,7 +8,7 @@ use esker_nostr::{
     negentropy::{self, Item, NegentropyError, Oldest, Role, Set, Step},
 };
 
-use super::{CatchUp, Task, crowded::Method};
+use super::{CatchUp, Purpose, Task, crowded::Method};
 use crate::{
     Direction, Failure, Synchronisation,
     answer::{Answer, Reason},
@@ -103,6 +103,7 @@ impl CatchUp {
     pub(super) fn reconciles(&self, task: &Task) -> bool {
         self.learnt.reconciles != Some(false)
             && !task.by_pages
+            && task.purpose == Purpose::Events
             && task.filter.limit.is_none()
             && task.filter.search.is_none()
     }

@@ -136,7 +136,11 @@ impl Synchronisation<'_> {
                     .await?)
         {
             match by_list(&crowded) {
-                Some(halves) => next.extend(halves.map(|half| Task { by_pages: true, ..Task::new(half, Direction::Down) })),
+                Some(halves) => next.extend(halves.map(|half| Task {
+                    by_pages: true,
+                    direction: Direction::Down,
+                    ..task.with(half)
+                })),
                 None => self.doubt(&format!(
                     "the relay returns at most {events} events at once, so some with created_at {second} may be missing; \
                      filters with lists of authors or kinds can reach them"

@@ -2,6 +2,7 @@
 // An unexpected error fails the test.
 #![allow(clippy::unwrap_used)]
 
+mod client;
 mod downloading;
 mod histories;
 mod holding;

@@ -1,0 +1,199 @@
+//! What a client's mirror does differently from a relay's (SYNC-01 to 07).
+//!
+//! Both take the same steps, but plan different tasks. A relay's mirror goes through all events after every
+//! gap. A client is interrupted all the time and changes its filters, so it asks only for what its
+//! `checkpoint` lacks.
+
+mod checkpoint;
+mod deletions;
+pub(crate) mod handle;
+mod planning;
+pub(crate) mod sets;
+
+use std::{future::pending, mem, time::Duration};
+
+use esker_events_api::LogPosition;
+use esker_nostr::Filter;
+use tokio::sync::watch;
+
+pub(crate) use self::checkpoint::Checkpoint;
+use crate::{
+    Direction, Error, Failure, Synchronisation, catch_up::Purpose, following::Following,
+    subscription::Subscription,
+};
+
+/// The options that an app can change while its mirror runs.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+struct Settings {
+    downloads: Vec<Filter>,
+    uploads: Vec<Filter>,
+    /// The number of full comparisons that the app has asked for.
+    comparisons: u64,
+}
+
+/// The state of a client's mirror. Its download filters are the synchronisation's own filters.
+pub(crate) struct Client {
+    pub(crate) name: String,
+    interval: Duration,
+    settings: watch::Receiver<Settings>,
+    uploads: Vec<Filter>,
+    comparisons: u64,
+    has_search: bool,
+    /// The filter of the subscription for deletion requests, and the relay's reason for refusing it.
+    pub(crate) deletion_filter: Option<Filter>,
+    pub(crate) deletion_refusal: Option<String>,
+    pub(crate) checkpoint: Checkpoint,
+    /// The position in the log, and the number of delivered events, when the ledger was last saved.
+    pub(crate) saved_position: Option<String>,
+    pub(crate) saved_deliveries: u64,
+}
+
+impl Client {
+    fn new(name: String, interval: Duration, settings: watch::Receiver<Settings>) -> Self {
+        Self {
+            name,
+            interval,
+            settings,
+            uploads: Vec::new(),
+            comparisons: 0,
+            has_search: false,
+            deletion_filter: None,
+            deletion_refusal: None,
+            checkpoint: Checkpoint::default(),
+            saved_position: None,
+            saved_deliveries: 0,
+        }
+    }
+
+    /// The reasons why events may be missing that no comparison can remove.
+    pub(crate) fn doubts(&self) -> impl Iterator<Item = String> {
+        let search = self
+            .has_search
+            .then(|| "a filter with a search cannot be mirrored, and is ignored".to_owned());
+        let deletions = self.deletion_refusal.iter().map(|reason| {
+            format!("the relay refuses a subscription for deletions, so they arrive late ({reason})")
+        });
+        deletions.chain(search)
+    }
+}
+
+/// Returns when the app has changed the settings. This is cancel safe.
+pub(crate) async fn settings_changed(client: Option<&Client>) {
+    // Waiting on a clone leaves the change unseen, so that the next step applies it.
+    if let Some(client) = client
+        && client.settings.clone().changed().await.is_ok()
+    {
+        return;
+    }
+    pending::<()>().await;
+}
+
+impl Synchronisation<'_> {
+    pub(crate) fn upload_filters(&self) -> &[Filter] {
+        self.client
+            .as_ref()
+            .map_or(&self.filters, |client| &client.uploads)
+    }
+
+    /// Returns `true` if the app has changed settings that are not in force yet.
+    pub(crate) fn has_new_settings(&self) -> bool {
+        self.client
+            .as_ref()
+            .is_some_and(|client| client.settings.has_changed().unwrap_or(false))
+    }
+
+    /// Puts changed settings into force.
+    pub(crate) async fn follow_settings(&mut self) -> Result<(), Failure> {
+        if !self.has_new_settings() {
+            return Ok(());
+        }
+        let position = self.following.as_ref().and_then(Following::position);
+        self.apply_settings(position).await?;
+
+        if self.peer.session.is_some() {
+            // This closes the old subscriptions, even if no request follows.
+            self.peer.send(Vec::new()).await?;
+        }
+        Ok(())
+    }
+
+    /// Adapts the tasks, the subscriptions and the log reader to the settings. The checkpoint's uploads
+    /// are complete up to `position`.
+    pub(crate) async fn apply_settings(&mut self, position: Option<LogPosition>) -> Result<(), Error> {
+        let position = match position {
+            Some(position) => position,
+            None => self.store.log().end().await?,
+        };
+        let (Some(client), Some(following)) = (&mut self.client, &mut self.following) else {
+            return Ok(());
+        };
+
+        let mut settings = client.settings.borrow_and_update().clone();
+        if mem::replace(&mut client.comparisons, settings.comparisons) != settings.comparisons {
+            client.checkpoint.compared_at = None;
+        }
+
+        // Matching ignores a search, so such a filter would upload far more than it says.
+        client.has_search = false;
+        for filters in [&mut settings.downloads, &mut settings.uploads] {
+            client.has_search |= filters.iter().any(|filter| filter.search.is_some());
+            filters.retain(|filter| filter.search.is_none());
+        }
+
+        client.uploads = settings.uploads;
+        if client.uploads.is_empty() {
+            following.ignore_log();
+        } else {
+            following.follow_log(&self.store, position, &client.uploads);
+        }
+
+        let has_new_downloads = self.filters != settings.downloads;
+        if has_new_downloads {
+            self.filters = settings.downloads;
+            client.deletion_filter = deletions::requests_for(&self.filters);
+            client.deletion_refusal = None;
+            let filters = client.deletion_filter.iter().chain(&self.filters);
+            self.subscription = Subscription::new(filters.cloned().collect());
+            self.peer.unsubscribe();
+        }
+
+        self.cancel_unwanted_tasks();
+        self.plan_uploads();
+        // Other downloads are planned when their subscriptions are open.
+        if has_new_downloads && self.filters.is_empty() && self.peer.session.is_some() {
+            self.plan_downloads();
+        }
+        Ok(())
+    }
+
+    /// Narrows the unfinished tasks to the current filters, and takes the rest out of the checkpoint.
+    fn cancel_unwanted_tasks(&mut self) {
+        self.restart_task();
+        let Some(client) = &mut self.client else { return };
+
+        for task in mem::take(&mut self.catch_up.tasks) {
+            let is_upload = task.direction == Direction::Up;
+            let wanted = if is_upload { &client.uploads } else { &self.filters };
+            let is_wanted = match task.purpose {
+                Purpose::Deletions => !wanted.is_empty(),
+                Purpose::Events | Purpose::DeletionLookup => {
+                    sets::difference(&task.filter, wanted).is_empty()
+                }
+            };
+            if is_wanted {
+                self.catch_up.tasks.push(task);
+                continue;
+            }
+
+            if is_upload {
+                client.checkpoint.restrict_uploads(wanted);
+            } else {
+                client.checkpoint.restrict_downloads(wanted);
+            }
+            let pieces = sets::restrict(&task.filter, wanted);
+            self.catch_up
+                .tasks
+                .extend(pieces.into_iter().map(|piece| task.with(piece)));
+        }
+    }
+}

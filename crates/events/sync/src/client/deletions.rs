@@ -1,0 +1,110 @@
+//! Finds the deletion requests for downloaded events (SYNC-03).
+//!
+//! A request has neither the kind nor the hashtags of its target, so the download filters miss it. The mirror
+//! listens to the relay's new requests, and looks up older ones by the ids and addresses of stored events.
+
+use esker_events_api::{Address, Targets};
+use esker_nostr::{Canonical, Event, EventFields as _, Filter, kind};
+
+use crate::{
+    Direction, Error, Synchronisation,
+    catch_up::{Purpose, Task},
+    deletions::stored_targets,
+};
+
+/// The most ids, and the most addresses, that one lookup names.
+const IDS_PER_LOOKUP: usize = 250;
+const ADDRESSES_PER_LOOKUP: usize = 100;
+
+/// The filter for all deletion requests that may concern the events of some filters.
+pub(super) fn requests_for(downloads: &[Filter]) -> Option<Filter> {
+    let requests = Filter::default().kinds([kind::DELETION]);
+    let mut authors = Vec::new();
+    for filter in downloads {
+        if filter
+            .kinds
+            .as_ref()
+            .is_none_or(|kinds| kinds.iter().copied().any(is_deletable))
+        {
+            match &filter.authors {
+                Some(more) => authors.extend_from_slice(more),
+                None => return Some(requests),
+            }
+        }
+    }
+    (!authors.is_empty()).then(|| requests.authors(authors))
+}
+
+fn is_deletable(kind: u16) -> bool {
+    !kind::is_ephemeral(kind) && !matches!(kind, kind::DELETION | kind::VANISH)
+}
+
+/// The task that looks up the deletion requests for the stored events of a filter.
+pub(super) fn lookup_task(filter: &Filter) -> Task {
+    let unlimited = Filter {
+        limit: None,
+        ..filter.clone()
+    };
+    Task::new(unlimited, Direction::Down).with_purpose(Purpose::DeletionLookup)
+}
+
+/// The task that reads the deletion requests that match a filter.
+pub(super) fn request_task(filter: Filter) -> Task {
+    Task::new(filter, Direction::Down).with_purpose(Purpose::Deletions)
+}
+
+impl Synchronisation<'_> {
+    /// The tasks that replace a lookup: requests for its newest stored events, and a lookup for the rest.
+    pub(crate) async fn expand_lookup(&mut self, filter: &Filter) -> Result<Vec<Task>, Error> {
+        self.store_arrived().await?;
+        let newest = filter.clone().limit(IDS_PER_LOOKUP as u64);
+        let mut events = self.store.query([newest].into()).await?;
+
+        let mut tasks = Vec::new();
+        if let Some(oldest) = events.get(IDS_PER_LOOKUP - 1) {
+            // The limit may have cut through the oldest second.
+            let second = Canonical::new(oldest).created_at();
+            events = self.store.query([filter.clone().since(second)].into()).await?;
+            tasks.push(lookup_task(&filter.clone().until(second - 1)));
+        }
+
+        let mut ids = Vec::new();
+        let mut addresses = Vec::new();
+        let events = events.into_iter().flat_map(Event::from_canonical);
+        for event in events.filter(|event| is_deletable(event.kind())) {
+            ids.push(event.id().to_string());
+            addresses.extend(Address::of(&event).map(|address| address.to_string()));
+            if kind::is_replaceable(event.kind()) {
+                // The last colon of such an address is optional (STORE-D02).
+                addresses.push(format!("{}:{}", event.kind(), event.pubkey()));
+            }
+        }
+
+        for (tag, values, most) in [('e', ids, IDS_PER_LOOKUP), ('a', addresses, ADDRESSES_PER_LOOKUP)] {
+            for chunk in values.chunks(most) {
+                let requests = Filter::default().kinds([kind::DELETION]);
+                tasks.push(request_task(requests.tag(tag, chunk.iter().map(String::as_str))));
+            }
+        }
+        Ok(tasks)
+    }
+
+    /// Returns `true` for a deletion request that a client has not asked for, and that deletes no event here.
+    pub(crate) async fn is_unrelated_deletion(&mut self, event: &Event) -> Result<bool, Error> {
+        if self.client.is_none()
+            || event.kind() != kind::DELETION
+            || self.filters.iter().any(|filter| filter.matches(event))
+        {
+            return Ok(false);
+        }
+
+        let targets = Targets::of(event);
+        let mut stored = stored_targets(&*self.store, event, &targets).await?;
+        if stored.is_empty() && !self.receiver.is_idle() {
+            // The target may be among the events that have just arrived.
+            self.store_arrived().await?;
+            stored = stored_targets(&*self.store, event, &targets).await?;
+        }
+        Ok(stored.is_empty())
+    }
+}

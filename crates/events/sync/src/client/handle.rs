@@ -1,0 +1,197 @@
+//! The handle through which an app starts and controls its mirror.
+
+use std::{
+    fmt,
+    sync::{Arc, Weak},
+    time::Duration,
+};
+
+use esker_events_api::Indexes;
+use esker_nostr::{Filter, Keys};
+use tokio::{sync::watch, task::JoinSet};
+
+use super::{Client, Settings, sets};
+use crate::{Direction, Phase, Status, Synchronisation};
+
+const DEFAULT_INTERVAL: Duration = Duration::from_hours(24);
+const MIN_INTERVAL: Duration = Duration::from_mins(1);
+
+/// The options of a [`ClientMirror`]. By default, it transfers nothing.
+#[derive(Debug)]
+#[must_use = "a mirror does nothing until you call `start`"]
+pub struct ClientMirrorBuilder {
+    synchronisation: Synchronisation<'static>,
+    indexes: Indexes,
+    settings: Settings,
+    name: String,
+    interval: Duration,
+}
+
+/// Prepares a client's mirror with the relay, store, clock and keys of a synchronisation.
+pub fn client_mirror(mut synchronisation: Synchronisation<'static>, indexes: Indexes) -> ClientMirrorBuilder {
+    synchronisation.direction = Direction::Both;
+    ClientMirrorBuilder {
+        synchronisation,
+        indexes,
+        settings: Settings::default(),
+        name: String::new(),
+        interval: DEFAULT_INTERVAL,
+    }
+}
+
+impl ClientMirrorBuilder {
+    /// Adds filters for the events to download. The mirror also fetches the requests that delete them.
+    pub fn download(mut self, filters: impl IntoIterator<Item = Filter>) -> Self {
+        self.settings.downloads.extend(prepare(filters, &self.indexes));
+        self
+    }
+
+    /// Adds filters for the events to upload. Name both authors and kinds, because the mirror publishes every
+    /// stored event that matches.
+    pub fn upload(mut self, filters: impl IntoIterator<Item = Filter>) -> Self {
+        self.settings.uploads.extend(prepare(filters, &self.indexes));
+        self
+    }
+
+    /// Authenticates with these keys when the relay sends a challenge (NIP-42).
+    pub fn authenticating(mut self, keys: Keys) -> Self {
+        self.synchronisation = self.synchronisation.authenticating(keys);
+        self
+    }
+
+    /// Sets the interval between full comparisons, which find backdated events. The default is 24 hours, and
+    /// the minimum is one minute. The interval continues across restarts.
+    pub fn compare_every(mut self, interval: Duration) -> Self {
+        self.interval = interval.max(MIN_INTERVAL);
+        self
+    }
+
+    /// Gives the mirror its own checkpoint. Mirrors with the same relay, key and name overwrite each other's
+    /// checkpoint, which loses no events but repeats downloads.
+    pub fn named(mut self, name: impl Into<String>) -> Self {
+        self.name = name.into();
+        self
+    }
+
+    /// Starts the mirror in a background task. The call returns at once, even without a network.
+    ///
+    /// # Panics
+    ///
+    /// Panics outside a tokio runtime.
+    pub fn start(self) -> ClientMirror {
+        let (settings, changes) = watch::channel(self.settings);
+        let (reporter, status) = watch::channel(Status::default());
+        let mut synchronisation = self.synchronisation.reporting_to(reporter.clone());
+        synchronisation.client = Some(Box::new(Client::new(self.name, self.interval, changes)));
+
+        let reporter = Arc::new(reporter);
+        let mut mirror = ClientMirror {
+            settings,
+            indexes: self.indexes,
+            status,
+            reporter: Arc::downgrade(&reporter),
+            task: JoinSet::new(),
+        };
+        mirror.task.spawn(async move {
+            let _reporter = reporter;
+            let closed = synchronisation.store.closed();
+            tokio::select! {
+                biased;
+                () = closed => {}
+                _ = Box::pin(synchronisation.follow(Vec::new())) => {}
+            }
+        });
+        mirror
+    }
+}
+
+/// A background task that downloads some events from a relay, and uploads others.
+///
+/// The mirror reconnects after any failure, and shows the error in its [`status`](Self::status). It keeps a
+/// checkpoint in the store, from which it resumes after a restart or a change of filters.
+#[must_use = "dropping a mirror stops it"]
+pub struct ClientMirror {
+    settings: watch::Sender<Settings>,
+    indexes: Indexes,
+    status: watch::Receiver<Status>,
+    /// The task owns the sender, so that the channel closes when the task ends.
+    reporter: Weak<watch::Sender<Status>>,
+    /// A set aborts its tasks when it is dropped.
+    task: JoinSet<()>,
+}
+
+impl ClientMirror {
+    /// Replaces the download filters, and fetches the history of what they add. An empty list downloads
+    /// nothing. Stored events stay in the store.
+    pub fn set_downloads(&self, filters: impl IntoIterator<Item = Filter>) {
+        let filters = prepare(filters, &self.indexes);
+        self.change(|settings| settings.downloads = filters);
+    }
+
+    /// Replaces the upload filters. An empty list uploads nothing. Waiting events that no longer match are
+    /// not sent, but a batch that is already on its way may still arrive.
+    pub fn set_uploads(&self, filters: impl IntoIterator<Item = Filter>) {
+        let filters = prepare(filters, &self.indexes);
+        self.change(|settings| settings.uploads = filters);
+    }
+
+    /// Compares all events as soon as the mirror has caught up, without waiting for the interval.
+    pub fn compare_now(&self) {
+        self.change(|settings| settings.comparisons += 1);
+    }
+
+    /// Changes the settings under the lock of the status, so that "up to date" never refers to older ones.
+    fn change(&self, edit: impl FnOnce(&mut Settings)) {
+        let Some(reporter) = self.reporter.upgrade() else {
+            return;
+        };
+        reporter.send_if_modified(|status| {
+            let has_changed = self.settings.send_if_modified(|settings| {
+                let before = settings.clone();
+                edit(settings);
+                *settings != before
+            });
+
+            let is_outdated = has_changed && status.phase == Phase::CaughtUp;
+            if is_outdated {
+                status.phase = Phase::CatchingUp;
+            }
+            is_outdated
+        });
+    }
+
+    /// Returns the latest status. It may not yet count an event that was just inserted.
+    pub fn status(&self) -> Status {
+        self.status.borrow().clone()
+    }
+
+    /// Waits until the status changes, and returns the latest one. Returns `None` once the task has ended,
+    /// as it does when the store closes. This method is cancel safe.
+    pub async fn next_status(&mut self) -> Option<Status> {
+        self.status.changed().await.ok()?;
+        Some(self.status.borrow_and_update().clone())
+    }
+
+    /// Stops the mirror, and waits for its task to end. Unsent events stay in the store, where the next
+    /// mirror finds them.
+    pub async fn stop(mut self) {
+        self.task.shutdown().await;
+    }
+}
+
+impl fmt::Debug for ClientMirror {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("ClientMirror")
+            .field("status", &self.status())
+            .finish_non_exhaustive()
+    }
+}
+
+/// Leaves out the filters that match nothing, because a relay may read an empty list as no condition.
+fn prepare(filters: impl IntoIterator<Item = Filter>, indexes: &Indexes) -> Vec<Filter> {
+    filters
+        .into_iter()
+        .map(|filter| sets::normalise(indexes.apply(filter)))
+        .filter(|filter| !filter.matches_nothing())
+        .collect()
+}

@@ -1,0 +1,188 @@
+//! Plans the tasks of a client's mirror: after a gap, for added filters, and for a full comparison.
+
+use std::{mem, slice};
+
+use esker_nostr::{Filter, kind};
+
+use super::{Checkpoint, deletions, sets};
+use crate::{
+    Direction, Seen, Synchronisation,
+    catch_up::{Purpose, Task},
+    following::{CONTACT_STEP, OVERLAP},
+};
+
+const HOUR: i64 = 3_600;
+/// The seconds by which senders backdate gift wraps, to hide when they were sent (NIP-17).
+const GIFT_WRAP_BACKDATING: i64 = 48 * HOUR;
+/// The longest gap, in seconds, for which the deletion requests of all authors are read. After a longer one,
+/// they are looked up by their targets, so that the cost does not depend on the size of the relay.
+const SHORT_GAP: i64 = HOUR;
+/// The seconds by which the loop may be late in noting a contact. It wakes every minute, so a longer delay
+/// suggests that the machine was suspended, and that the connection only seems to be open.
+const MAX_DELAY: i64 = 120;
+/// The most times that the pause before a retry doubles, from one hour.
+const MAX_DOUBLINGS: u32 = 5;
+
+impl Synchronisation<'_> {
+    /// Plans to fetch what the relay got while nobody listened.
+    pub(crate) fn close_client_gap(&mut self) {
+        if self.is_comparison_due() {
+            self.begin_full_comparison();
+        } else {
+            self.plan_downloads();
+        }
+    }
+
+    /// Notes the time of contact, and begins a full comparison if one is due.
+    pub(crate) fn plan_client_pass(&mut self) {
+        let now = self.clock.now();
+        let has_left_out = self.has_left_out_events();
+        let (Some(client), Some(following)) = (&mut self.client, &mut self.following) else {
+            return;
+        };
+
+        let checkpoint = &mut client.checkpoint;
+        if mem::take(&mut following.is_stale) {
+            checkpoint.compared_at = None;
+        }
+        if has_left_out && self.catch_up.is_done() {
+            let pause = HOUR << checkpoint.retries.min(MAX_DOUBLINGS);
+            checkpoint.retry_at.get_or_insert(now + pause);
+        }
+
+        let is_subscribed = self.subscription.is_open();
+        if self.peer.session.is_none() || !is_subscribed && self.subscription.refusal.is_none() {
+            return;
+        }
+        let elapsed = now - self.contact.unwrap_or(now);
+        if self.is_comparison_due() {
+            self.begin_full_comparison();
+        } else if is_subscribed && !(0..=CONTACT_STEP + MAX_DELAY).contains(&elapsed) {
+            self.plan_downloads();
+        } else if is_subscribed && elapsed >= CONTACT_STEP {
+            self.contact = Some(now);
+        }
+    }
+
+    fn has_left_out_events(&self) -> bool {
+        let figures = &self.status.figures;
+        !self.catch_up.doubts.is_empty()
+            || !self.status.refused.is_empty()
+            || figures.unavailable + figures.invalid > 0
+    }
+
+    /// A comparison waits for unfinished tasks. An app that runs only briefly might otherwise never finish.
+    fn is_comparison_due(&self) -> bool {
+        let Some(client) = &self.client else { return false };
+        let now = self.clock.now();
+        let interval = i64::try_from(client.interval.as_secs()).unwrap_or(i64::MAX);
+
+        // A comparison in the future means that the clock was wrong, and so were the times of contact.
+        let is_recent = |time: i64| (-OVERLAP..interval).contains(&(now - time));
+        let is_due = !client.checkpoint.compared_at.is_some_and(is_recent)
+            || client.checkpoint.retry_at.is_some_and(|time| time <= now);
+        let is_first_contact = self.contact.is_none();
+        is_first_contact || is_due && self.catch_up.is_done()
+    }
+
+    fn begin_full_comparison(&mut self) {
+        self.restart_task();
+        let has_left_out = self.has_left_out_events();
+        let (Some(client), Some(following)) = (&mut self.client, &mut self.following) else {
+            return;
+        };
+
+        let retries = if has_left_out {
+            client.checkpoint.retries + 1
+        } else {
+            0
+        };
+        client.checkpoint = Checkpoint::for_comparison(self.clock.now(), retries);
+        following.delivered = Seen::default();
+        self.refused.clear();
+        self.status.refused.clear();
+        self.status.figures.unavailable = 0;
+        self.status.figures.invalid = 0;
+        self.catch_up.start_over(false);
+
+        self.plan_uploads();
+        self.plan_downloads();
+    }
+
+    /// Adds tasks for the stored events that only the new upload filters match. The log has the others.
+    pub(super) fn plan_uploads(&mut self) {
+        let Some(client) = &mut self.client else { return };
+        for filter in client.checkpoint.cover_uploads(&client.uploads) {
+            self.add_task(Task::new(filter, Direction::Up));
+        }
+    }
+
+    /// Adds tasks for what the download filters lack, which makes the present the time of the last contact.
+    pub(super) fn plan_downloads(&mut self) {
+        self.restart_task();
+        let Some(client) = &mut self.client else { return };
+        let now = self.clock.now();
+        let contact = self.contact.replace(now).unwrap_or(now).min(now);
+        let plan = client.checkpoint.cover_downloads(&self.filters, contact);
+        let serves_all_deletions = client.deletion_refusal.is_none();
+
+        // The current task may be why the relay hung up. It stays first, because the progress of other tasks
+        // would reset its count of attempts, and it would never be narrowed.
+        let failing = self.catch_up.take_failing_task();
+
+        for filter in plan.added.into_iter().rev() {
+            self.add_task(deletions::lookup_task(&filter));
+            self.add_task(Task::new(filter, Direction::Down));
+        }
+
+        for (filter, contact) in plan.resumed.into_iter().rev() {
+            let since = contact - OVERLAP;
+            if let Some(requests) = deletions::requests_for(slice::from_ref(&filter)) {
+                let are_few = requests.authors.is_some() || now - contact <= SHORT_GAP;
+                self.add_task(if are_few && serves_all_deletions {
+                    deletions::request_task(not_before(requests, since))
+                } else {
+                    deletions::lookup_task(&filter)
+                });
+            }
+            if let Some(gift_wraps) = gift_wraps_of(&filter) {
+                let gift_wraps = not_before(gift_wraps, since - GIFT_WRAP_BACKDATING);
+                self.add_task(Task::new(gift_wraps, Direction::Down));
+            }
+            self.add_task(Task::new(not_before(filter, since), Direction::Down));
+        }
+        self.catch_up.tasks.extend(failing);
+    }
+
+    /// Adds a task, unless an unfinished one contains it. It runs first, but deletion requests come last,
+    /// because they are kept only if their targets are stored.
+    fn add_task(&mut self, task: Task) {
+        let tasks = &mut self.catch_up.tasks;
+        let is_planned = tasks.iter().any(|other| {
+            other.direction == task.direction
+                && other.purpose == task.purpose
+                && sets::contains(&other.filter, &task.filter)
+        });
+        match task.purpose {
+            _ if is_planned => {}
+            Purpose::Events => tasks.push(task),
+            Purpose::Deletions | Purpose::DeletionLookup => tasks.insert(0, task),
+        }
+    }
+}
+
+fn not_before(filter: Filter, time: i64) -> Filter {
+    let since = filter.since.unwrap_or(0).max(time);
+    filter.since(since)
+}
+
+/// The part of a filter that can match gift wraps.
+fn gift_wraps_of(filter: &Filter) -> Option<Filter> {
+    match &filter.kinds {
+        Some(kinds) => kinds
+            .contains(&kind::GIFT_WRAP)
+            .then(|| filter.clone().kinds([kind::GIFT_WRAP])),
+        // Gift wraps have random authors. Naming their kind could make the relay demand authentication.
+        None => filter.authors.is_none().then(|| filter.clone()),
+    }
+}

@@ -1,0 +1,148 @@
+//! Intersections and differences of filters.
+//!
+//! A plain filter is a product of sets: of ids, authors, kinds, seconds, and the values of each tag. Where no
+//! filters can express a result, a difference is too large and an intersection too small. Either way, a
+//! mirror fetches an event twice rather than never.
+
+use esker_nostr::{Filter, SortedList};
+
+/// The most filters into which a difference is divided. Each costs at least one request.
+const MAX_PIECES: usize = 64;
+
+/// Sorts the tag conditions, so that equivalent filters compare equal.
+pub(crate) fn normalise(mut filter: Filter) -> Filter {
+    for conditions in [&mut filter.tags, &mut filter.tags_all] {
+        conditions.sort_by(|a, b| (a.name, &*a.values).cmp(&(b.name, &*b.values)));
+    }
+    filter
+}
+
+/// Returns `true` if a normalised filter is a product of sets. Others can only be compared as a whole.
+pub(super) fn is_plain(filter: &Filter) -> bool {
+    filter.limit.is_none()
+        && filter.reader.is_none()
+        && filter.tags_all.is_empty()
+        && filter.long_names().next().is_none()
+        && filter.tags.is_sorted_by(|a, b| a.name < b.name)
+}
+
+/// The filter for the events that both filters ask for, if there are any.
+pub(super) fn intersection(a: &Filter, b: &Filter) -> Option<Filter> {
+    let since = a.since.max(b.since);
+    let mut common = Filter { since, ..a.clone() };
+    if !is_plain(a) || !is_plain(b) {
+        let other = Filter { since, ..b.clone() };
+        return (common == other).then_some(common);
+    }
+
+    common.until = a.until.into_iter().chain(b.until).min();
+    common.ids = common_values(a.ids.as_ref(), b.ids.as_ref());
+    common.authors = common_values(a.authors.as_ref(), b.authors.as_ref());
+    common.kinds = common_values(a.kinds.as_ref(), b.kinds.as_ref());
+    for condition in &b.tags {
+        match common.tags.iter_mut().find(|own| own.name == condition.name) {
+            Some(own) => own.values = common_values(Some(&own.values), Some(&condition.values))?,
+            None => common.tags.push(condition.clone()),
+        }
+    }
+    (!common.matches_nothing()).then(|| normalise(common))
+}
+
+/// The filters for the events that `filter` asks for and none of the `others` does.
+pub(super) fn difference(filter: &Filter, others: &[Filter]) -> Vec<Filter> {
+    if filter.matches_nothing() || others.iter().any(|other| contains(other, filter)) {
+        return Vec::new();
+    }
+
+    let mut pieces = vec![filter.clone()];
+    for other in others {
+        let smaller: Vec<_> = pieces
+            .iter()
+            .flat_map(|piece| subtract(piece, other).unwrap_or_else(|| vec![piece.clone()]))
+            .collect();
+        if smaller.len() <= MAX_PIECES {
+            pieces = smaller;
+        }
+    }
+    pieces
+}
+
+/// The filters for the events that `filter` and one of the `allowed` filters ask for.
+pub(super) fn restrict(filter: &Filter, allowed: &[Filter]) -> Vec<Filter> {
+    if difference(filter, allowed).is_empty() {
+        return vec![filter.clone()];
+    }
+    allowed
+        .iter()
+        .filter_map(|other| intersection(filter, other))
+        .collect()
+}
+
+/// Returns `true` if `outer` asks for every event that `inner` does.
+pub(super) fn contains(outer: &Filter, inner: &Filter) -> bool {
+    intersection(inner, outer).as_ref() == Some(inner)
+}
+
+/// Cuts off one piece for each condition in which `other` is narrower. Returns `None` if the two have nothing
+/// in common, or if a piece would have to say "all values except these".
+fn subtract(filter: &Filter, other: &Filter) -> Option<Vec<Filter>> {
+    let common = intersection(filter, other)?;
+    if common.tags.len() != filter.tags.len() {
+        return None;
+    }
+
+    let mut pieces = Vec::new();
+    let mut rest = filter.clone();
+    if let Some(ids) = common.ids {
+        pieces.push(rest.clone().ids(other_values(rest.ids.as_ref()?, &ids)));
+        rest.ids = Some(ids);
+    }
+    if let Some(authors) = common.authors {
+        pieces.push(
+            rest.clone()
+                .authors(other_values(rest.authors.as_ref()?, &authors)),
+        );
+        rest.authors = Some(authors);
+    }
+    if let Some(kinds) = common.kinds {
+        pieces.push(rest.clone().kinds(other_values(rest.kinds.as_ref()?, &kinds)));
+        rest.kinds = Some(kinds);
+    }
+    for (index, condition) in common.tags.into_iter().enumerate() {
+        let mut piece = rest.clone();
+        piece.tags[index].values = other_values(&rest.tags[index].values, &condition.values).collect();
+        pieces.push(piece);
+        rest.tags[index] = condition;
+    }
+    if let Some(since) = common.since.filter(|since| *since > 0) {
+        pieces.push(rest.clone().until(since - 1));
+    }
+    if let Some(after) = common.until.and_then(|until| until.checked_add(1)) {
+        pieces.push(rest.since(after));
+    }
+
+    pieces.retain(|piece| !piece.matches_nothing());
+    Some(pieces)
+}
+
+/// `None` stands for all values.
+fn common_values<T: Ord + Clone>(
+    a: Option<&SortedList<T>>,
+    b: Option<&SortedList<T>>,
+) -> Option<SortedList<T>> {
+    match (a, b) {
+        (Some(a), Some(b)) => Some(
+            a.iter()
+                .filter(|value| b.binary_search(value).is_ok())
+                .cloned()
+                .collect(),
+        ),
+        _ => a.or(b).cloned(),
+    }
+}
+
+fn other_values<T: Ord + Clone>(all: &[T], except: &[T]) -> impl Iterator<Item = T> {
+    all.iter()
+        .filter(|value| except.binary_search(value).is_err())
+        .cloned()
+}
