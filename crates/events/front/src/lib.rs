@@ -24,7 +24,7 @@
 //! let tagged = Filter::default().kinds([1]).tag('t', ["nostr"]).limit(20);
 //! assert_eq!(events.query([tagged]).await?, [hello]);
 //!
-//! // A list that stays up to date: draw `notes.events()`, and draw it again after each update.
+//! // A list that stays up to date: `next` says which rows have changed. See also `into_stream`.
 //! let newest = Filter::default().kinds([1]).limit(20);
 //! let mut notes = events.live([newest]).await?;
 //! events.insert(ada.sign(1, 1_700_000_060, NO_TAGS, "how are you?")).await?;
@@ -56,7 +56,7 @@
 //!   [`Keys`].
 //! - `coord`: `Events::begin` commits events together with jobs, stream events and your own state.
 //! - `sync`: `Events::sync` compares the store with a relay, and transfers the events that only one side has
-//!   (NIP-77). `Events::mirror` keeps the two in sync in the background.
+//!   (NIP-77). `Events::client_mirror` keeps the two in sync in the background.
 //!
 //! Asking for a feature that was not compiled in is reported at run time, so your program needs no conditional
 //! compilation of its own.
@@ -81,7 +81,9 @@ pub use deprecated::{
 };
 pub use esker_events_api::{EventStore, Indexes, Options, Outcome, Refused, Rejection};
 #[cfg(feature = "sync")]
-pub use esker_events_sync::{Direction, Figures, Phase, Status, Synchronisation, Tally};
+pub use esker_events_sync::{
+    ClientMirror, ClientMirrorBuilder, Direction, Figures, Phase, Status, Synchronisation, Tally,
+};
 pub use esker_live::{FilterIndex, Lagged, LiveQuery, LiveResults, Subscriber, Update};
 pub use esker_nostr::{
     Event, EventError, EventFields, EventId, Filter, FilterError, Keys, PublicKey, Reader, SortedList, Tag,
