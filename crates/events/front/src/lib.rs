@@ -24,7 +24,7 @@
 //! let tagged = Filter::default().kinds([1]).tag('t', ["nostr"]).limit(20);
 //! assert_eq!(events.query([tagged]).await?, [hello]);
 //!
-//! // A list that stays up to date: draw `notes.events()`, and draw it again after each update.
+//! // A list that stays up to date: `next` says which rows have changed. See also `into_stream`.
 //! let newest = Filter::default().kinds([1]).limit(20);
 //! let mut notes = events.live([newest]).await?;
 //! events.insert(ada.sign(1, 1_700_000_060, NO_TAGS, "how are you?")).await?;
@@ -52,9 +52,11 @@
 //! - `sqlite` (default): keeps the store in a file.
 //! - `postgres`, plus `tls` for encrypted connections: lets several machines share a store.
 //! - `search`: full-text search for filters with a `search` field (NIP-50). It takes minutes to compile.
+//! - `serde`: `Serialize` and `Deserialize` for events, filters, ids and public keys, and `Deserialize` for
+//!   [`Keys`].
 //! - `coord`: `Events::begin` commits events together with jobs, stream events and your own state.
 //! - `sync`: `Events::sync` compares the store with a relay, and transfers the events that only one side has
-//!   (NIP-77). `Events::mirror` keeps the two in sync in the background.
+//!   (NIP-77). `Events::client_mirror` keeps the two in sync in the background.
 //!
 //! Asking for a feature that was not compiled in is reported at run time, so your program needs no conditional
 //! compilation of its own.
@@ -70,16 +72,23 @@ mod open;
 mod preset;
 #[cfg(feature = "coord")]
 mod together;
+mod verify;
 
+pub use bytes::Bytes;
 #[expect(deprecated, reason = "older programs import these")]
 pub use deprecated::{
     SEARCH_MEMORY, check_search, open_postgres, postgres_name, rebuild_search, with_search,
 };
 pub use esker_events_api::{EventStore, Indexes, Options, Outcome, Refused, Rejection};
 #[cfg(feature = "sync")]
-pub use esker_events_sync::{Direction, Figures, Phase, Status, Synchronisation, Tally};
-pub use esker_live::{FilterIndex, LiveQuery, Update};
-pub use esker_nostr::{Event, EventFields, EventId, Filter, Keys, PublicKey};
+pub use esker_events_sync::{
+    ClientMirror, ClientMirrorBuilder, Direction, Figures, Phase, Status, Synchronisation, Tally,
+};
+pub use esker_live::{FilterIndex, Lagged, LiveQuery, LiveResults, Subscriber, Update};
+pub use esker_nostr::{
+    Event, EventError, EventFields, EventId, Filter, FilterError, Keys, PublicKey, Reader, SortedList, Tag,
+    TagCondition,
+};
 pub use events::{Error, Events};
 #[cfg(feature = "sync")]
 pub use mirror::Mirror;
@@ -92,9 +101,26 @@ pub use {
     together::open_with_coordination,
 };
 
-/// Keys in the forms that users see: `npub1…` and `nsec1…` (NIP-19).
+/// The types in the methods of [`Synchronisation`].
+#[cfg(feature = "sync")]
+pub mod sync {
+    pub use esker_events_sync::{Connection, Error, Gate, Progress, Screen, Seen};
+}
+
+/// Keys and ids in the forms that users see: `npub1…`, `nsec1…` and `note1…` (NIP-19).
+///
+/// [`str::parse`] reads these forms into a [`PublicKey`], [`Keys`] or an [`EventId`].
+/// [`Keys`] can be neither displayed nor serialised:
+///
+/// ```compile_fail,E0277
+/// println!("{}", esker_events::Keys::generate());
+/// ```
+///
+/// ```compile_fail,E0277
+/// serde_json::to_string(&esker_events::Keys::generate());
+/// ```
 pub mod nip19 {
-    pub use esker_nostr::nip19::{npub, secret_key};
+    pub use esker_nostr::nip19::{ParseError, note, npub, secret_key};
 }
 
 /// An empty list of tags, for [`Keys::sign`].
@@ -109,6 +135,11 @@ pub const HAS_SEARCH: bool = cfg!(feature = "search");
 struct Readme;
 
 /// The examples of the guide.
-#[cfg(all(doctest, feature = "search", feature = "sync"))]
+#[cfg(all(doctest, feature = "search", feature = "serde", feature = "sync"))]
 #[doc = include_str!("../../../../docs/event-store/library.md")]
 struct Guide;
+
+/// The examples of the guide to sync.
+#[cfg(all(doctest, feature = "sync"))]
+#[doc = include_str!("../../../../docs/event-store/sync.md")]
+struct SyncGuide;
