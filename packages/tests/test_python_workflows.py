@@ -1,7 +1,9 @@
 """Workflows and races in Python."""
 
 import asyncio
+import gc
 import sqlite3
+import weakref
 from contextlib import closing, suppress
 
 import esker
@@ -258,3 +260,44 @@ def test_work_15_only_work_that_is_cut_off_is_reported(app, jobs):
     ids = app.workflow(flow).enqueue_many({"way": way} for way in ways)
     assert jobs.run_ready() == 1 + len(ways)
     assert [(each.job_id, each.cause, each.dead) for each in failures] == [(ids[-1], "suspended", False)]
+
+
+def test_cp_15_a_run_that_a_redrive_covers_is_not_logged_and_its_error_is_freed(app, jobs, on_sqlite, caplog):
+    broken = {"flight", "hotel"}
+    raised = []
+
+    def book(name):
+        if name in broken:
+            raise esker.Fail("sold out")
+
+    @app.workflow(**KEPT)
+    async def flow():
+        job = esker.async_job()
+        steps = [job.step(name, book, name) for name in ("flight", "hotel")]
+        errors = await asyncio.gather(*steps, return_exceptions=True)
+        await job.step("clean up", lambda: None)
+        for error in filter(None, errors):
+            raised.append(weakref.ref(error))
+            raise error
+
+    job = flow.enqueue()
+    jobs.run_ready()
+    broken.clear()
+    caplog.clear()
+    on_sqlite.esker("queue", "redrive", "flow", job.id)
+    finish(jobs)
+
+    gc.collect()
+    assert (job.status().state, len(raised), caplog.records) == ("done", 2, [])
+    assert raised[1]() is None
+
+
+@pytest.mark.parametrize("value", [1, "yes"])
+def test_cp_16_fail_on_crash_must_be_a_boolean(app, jobs, value):
+    @app.workflow(max_attempts=1, **KEPT)
+    def flow():
+        esker.job().using(fail_on_crash=value)
+
+    job = flow.enqueue()
+    jobs.run_ready()
+    assert "fail_on_crash must be True or False" in job.status().last_error

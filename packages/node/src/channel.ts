@@ -15,6 +15,8 @@ export type Body = Fields | string;
 export interface Acceptor {
   acceptJob(channel: Channel, tag: string, job: Fields): void;
   acceptFailure(channel: Channel, tag: string, report: Fields): void;
+  /** Takes the `cancel` of a run that has ended. */
+  acceptLateCancel(channel: Channel, tag: string): void;
 }
 
 const ENDED = 'the connection to the program `esker` has ended';
@@ -127,7 +129,7 @@ export class Channel {
       if (kind === 'job') this.acceptor?.acceptJob(this, tag, body);
       else if (kind === 'failed') this.acceptor?.acceptFailure(this, tag, body);
       else if (receiver) receiver(kind, body);
-      else if (kind === 'cancel') this.send(tag, 'release');
+      else if (kind === 'cancel') this.acceptor?.acceptLateCancel(this, tag);
     }
   }
 }

@@ -57,7 +57,7 @@ export class StepError extends Error {
   override name = 'StepError';
   /** The name of the step. */
   readonly step: string;
-  /** The name of the original error, or of its class. */
+  /** The name of the original error, or of its class. It is `OutcomeUnknown` for `failOnCrash`. */
   readonly type: string;
 
   /** @internal */

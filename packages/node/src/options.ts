@@ -1,3 +1,5 @@
+import type { StepOptions } from './workflow.js';
+
 /** Durations are in seconds. docs/reference/sql.md explains each option. */
 export interface JobOptions {
   priority?: number;
@@ -90,10 +92,13 @@ export function translate(options: TaskOptions, forQueue = false): { job: Fields
 }
 
 /** The options of a workflow's step, with Esker's names. */
-export function translateForStep(options: JobOptions): Fields {
+export function translateForStep({ failOnCrash, ...options }: StepOptions): Fields {
   const unknown = Object.keys(options).find((name) => name !== 'maxAttempts' && name !== 'backoffBase');
   if (unknown !== undefined) throw new TypeError(`a step has no option ${unknown}`);
-  return translate(options).job;
+  if (typeof (failOnCrash ?? false) !== 'boolean') {
+    throw new TypeError('the option failOnCrash is not a boolean');
+  }
+  return { ...translate(options).job, ...(failOnCrash && { fail_on_crash: true }) };
 }
 
 /** JSON has no `Infinity`. */

@@ -37,7 +37,7 @@ type Report = {
   run: string | null;
 };
 
-/** A run that fails just as it is cancelled gets no report, so its error would be kept forever. */
+/** Limits the errors that wait for Esker's report, in case some never get one. */
 const MAX_KEPT_ERRORS = 10_000;
 
 const UNKNOWN_TASK: Definition = {
@@ -70,6 +70,12 @@ export class Runner implements Acceptor {
     const what = `has failed in attempt ${attempt} of ${maxAttempts}${dead ? ', and is dead' : ''}`;
     const failure = { jobId, queue, attempt, maxAttempts, dead, cause, error };
     void this.report(dead ? 'error' : 'warn', what, failure, report.trace_context).then(() => channel.send(tag, 'done'));
+  }
+
+  acceptLateCancel(channel: Channel, tag: string): void {
+    // No report will ask for the run's error.
+    this.#errors.delete(tag);
+    channel.send(tag, 'release');
   }
 
   report(level: keyof Logger, what: string, failure: Failure, traceparent: string | null): Promise<void> {

@@ -10,6 +10,11 @@ export interface StepOptions {
   maxAttempts?: number;
   /** The seconds before the second attempt. Later delays grow exponentially. */
   backoffBase?: number;
+  /**
+   * If the process crashes during the step while its job runs alone, the step throws a `StepError` of the
+   * type `OutcomeUnknown`. By default, that crash makes the job dead, so no compensation can run.
+   */
+  failOnCrash?: boolean;
 }
 
 /** What the work of a step receives. */

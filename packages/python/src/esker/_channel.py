@@ -176,6 +176,8 @@ class Channel:
             self._on_job(self, tag, kind, body)
         elif receiver := self.receivers.get(tag):
             receiver((kind, body))
+        elif kind == "cancel":
+            self._on_job(self, tag, kind, body)
         elif tag.startswith("j") and kind != "stopping":
             self.send(tag, ("fail", {"error": body["text"]}) if kind == "error" else ("release", {}))
 

@@ -22,6 +22,8 @@ class StepError(Exception):
 
     `type` is the class name of the original exception, and `causes` has a line for each of its causes. If this error
     leaves the handler, or one that was raised `from` it, the job is dead, and a redrive retries the step.
+
+    With `fail_on_crash`, the type `OutcomeUnknown` means that the step's work may or may not have happened.
     """
 
     def __init__(self, step: str, type: str, message: str, stack: str = "", causes: Sequence[str] = ()) -> None:

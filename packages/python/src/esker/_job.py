@@ -132,6 +132,8 @@ class _Base:
         if not self._step_options:
             return ("step", f'{{"call":{call},"name":{to_json(name)}}}')
         options = {option: value for option, value in self._step_options.items() if option != "retry_on"}
+        if options.get("fail_on_crash") is False:
+            del options["fail_on_crash"]
         return ("step", {"call": call, "name": name, **options})
 
     def _attempt_outcome(

@@ -53,6 +53,9 @@ class StepOptions(TypedDict, total=False):
     max_attempts: int
     backoff_base_s: Duration
     retry_on: RetryOn
+    fail_on_crash: bool
+    """If the process crashes during the step while its job runs alone, the step raises a `StepError` of the type
+    `OutcomeUnknown`. By default, that crash makes the job dead, so no compensation can run."""
 
 
 TEXTS = {"unique_key", "on_repeat", "serial_key", "tenant", "name", "schedule", "trace_context", "pool"}
@@ -85,6 +88,8 @@ def checked(options: Mapping[str, Any], known: Any) -> dict[str, Any]:
             given[name] = _exception_types(value)
         elif name == "pool" and value not in ("processes", "threads"):
             raise ValueError(f"the option pool must be 'processes' or 'threads', not {value!r}")
+        elif name == "fail_on_crash" and not isinstance(value, bool):
+            raise TypeError(f"the option fail_on_crash must be True or False, not {options[name]!r}")
         elif not isinstance(value, str if name in TEXTS else list if name == "rate" else int | float):
             expected = "a text" if name in TEXTS else "(starts, seconds)" if name == "rate" else "a number"
             raise TypeError(f"the option {name} must be {expected}, not {options[name]!r}")

@@ -60,9 +60,13 @@ class Runner:
         self._is_reporting = False
 
     def accept(self, channel: Channel, tag: str, kind: str, body: Body) -> None:
-        """Takes the messages `job` and `failed`."""
+        """Takes the messages `job` and `failed`, and the `cancel` of a run that has ended."""
         if kind == "failed":
             self.hand_over_report(functools.partial(self._report, body, lambda: channel.send(tag, ("done", "{}"))))
+        elif kind == "cancel":
+            # No report will ask for the run's exception.
+            self._errors.pop(tag, None)
+            channel.send(tag, ("release", {}))
         elif task := self.app._tasks.get(body["queue"]):
             self.hand_over(Run(self, task, channel, tag, body))
         else:

@@ -4,6 +4,8 @@ import { once } from 'node:events';
 import { test } from 'node:test';
 import { setTimeout as sleep } from 'node:timers/promises';
 import { inspect } from 'node:util';
+import { setFlagsFromString } from 'node:v8';
+import { runInNewContext } from 'node:vm';
 import { Fail, Retry, Snooze, StepError } from '../../../node/dist/index.js';
 import { DAY, KEPT, connect, errorWithSecrets, gate, outcome, testApp, url } from './support.mjs';
 
@@ -53,6 +55,7 @@ test('WORK-13 a step obeys its back-off, Retry, Snooze and Fail', async (context
   const work = ({ attempt }) => Promise.reject(errors[attempts.push(attempt) - 1]);
   const handle = await app.workflow('obeys', (_, job) => {
     assert.throws(() => job.step('typo', work, { priority: 1 }), /no option priority/);
+    assert.throws(() => job.step('typo', work, { failOnCrash: 'yes' }), /failOnCrash is not a boolean/);
     return job.step('try', work, { maxAttempts: 9, backoffBase: 1000 }).catch((error) => error.type);
   }, KEPT).enqueue();
   for (const [seconds, count] of [[0, 1], [400, 1], [1600, 2], [499, 2], [1, 3], [99, 3], [1, 4]]) {
@@ -215,3 +218,29 @@ for (const kind of ['task', 'workflow']) {
     }
   });
 }
+
+test('CP-15 a run that a redrive covers is not logged, and its error is freed', async (context) => {
+  const { app, logged, runDays, jobs } = await testApp(context);
+  const thrown = [];
+  let isBroken = true;
+  const book = () => isBroken && Promise.reject(new Fail('sold out'));
+  const handle = await app.workflow('covered', async (_, job) => {
+    const outcomes = await Promise.allSettled([job.step('flight', book), job.step('hotel', book)]);
+    await job.step('clean up', () => null);
+    const error = outcomes.find(({ reason }) => reason)?.reason;
+    if (!error) return 'booked';
+    thrown.push(new WeakRef(error));
+    throw error;
+  }, KEPT).enqueue();
+
+  await jobs.runReady();
+  isBroken = false;
+  logged.length = 0;
+  execFileSync(process.env.ESKER_PROGRAM, ['--store', url, 'queue', 'redrive', 'covered', `${handle.id}`]);
+  await runDays(2);
+  assert.deepEqual([await outcome(handle), thrown.length, logged], ['booked', 2, []]);
+
+  setFlagsFromString('--expose-gc');
+  runInNewContext('gc')();
+  assert.equal(thrown[1].deref(), undefined);
+});
