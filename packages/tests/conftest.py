@@ -25,6 +25,10 @@ PATIENCE = int(os.environ.get("ESKER_TEST_PATIENCE", "120"))
 MISSING_TOOLS = set(os.environ.get("ESKER_TEST_MISSING", "").split())
 
 
+def pytest_configure(config):
+    config.addinivalue_line("markers", "full_matrix: runs with `./test --rest`, and not in the plain run")
+
+
 def pytest_runtest_setup(item):
     """A test that needs Node has the word `node` or `js` in its name, its file's name or its parameters."""
     if MISSING_TOOLS & {"Node", "C++"} and {"node", "js"} & set(re.findall("[a-z]+", item.nodeid)):
@@ -105,14 +109,18 @@ class World:
                     found[int(folder.name)] = (folder / "cmdline").read_text().split("\0")
         return found
 
-    def close(self):
-        self.app.close()
+    def kill_processes(self):
+        """Kills Esker first, so that it cannot react to the end of the others."""
         while found := self.processes():
-            for process in found:
+            for process in sorted(found, key=lambda process: found[process][0] != PROGRAM):
                 with suppress(ProcessLookupError):
                     os.kill(process, signal.SIGKILL)
         for worker in self.workers:
             worker.wait()
+
+    def close(self):
+        self.app.close()
+        self.kill_processes()
         print(*self.read("stderr"), *self.read(), sep="\n")
 
 
