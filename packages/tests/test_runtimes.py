@@ -343,7 +343,9 @@ def test_work_04_last_attempts_after_a_crash_take_at_most_two_extra_processes(wo
         return count
 
     service.wait_for_beginnings(32 + 2)
-    until(lambda: count_processes() == 1 + 2 and all(job.status().attempts == 3 for job in jobs))
+    until(lambda: count_processes() == 1 + 2 and all(job.status().state == "running" for job in jobs))
+    # The waiting jobs would survive the death of the whole worker.
+    until(lambda: sorted(job.status().attempts for job in jobs) == [2] * 14 + [3] * 2)
     world.touch("go")
     until(lambda: count_processes() == 1 and all(job.status() is None for job in jobs))
 

@@ -407,6 +407,13 @@ pub trait Engine: Any + Send + Sync {
         }
     }
 
+    /// Sets the number of attempts that the job of a valid claim has used (CJ-21).
+    #[doc(hidden)]
+    fn set_attempts(&self, queue: Name, claim: Claim, attempts: i64) -> BoxFuture<'_, Result<()>> {
+        let _ = (queue, claim, attempts);
+        Box::pin(async { Ok(()) })
+    }
+
     /// Gives the job of a valid claim the option `attempts_per_step`, unless it has it (CP-11).
     #[doc(hidden)]
     fn count_attempts_per_step(&self, queue: Name, claim: Claim) -> BoxFuture<'_, Result<()>> {

@@ -282,6 +282,14 @@ impl Engine for MemoryEngine {
         })
     }
 
+    fn set_attempts(&self, queue: Name, claim: Claim, attempts: i64) -> BoxFuture<'_, Result<()>> {
+        self.write(|state, now, _| {
+            if let Some(job) = state.jobs.held(&queue, &claim, now) {
+                job.attempts = attempts;
+            }
+        })
+    }
+
     fn count_attempts_per_step(&self, queue: Name, claim: Claim) -> BoxFuture<'_, Result<()>> {
         self.write(|state, now, _| state.jobs.count_attempts_per_step(&queue, &claim, now))
     }

@@ -184,6 +184,12 @@ impl Engine for PostgresEngine {
         self.run(move |database| async move { queues::end(&database, &queue, &claim, end, crash).await })
     }
 
+    fn set_attempts(&self, queue: Name, claim: Claim, attempts: i64) -> BoxFuture<'_, Result<()>> {
+        self.run(
+            move |database| async move { queues::set_attempts(&database, &queue, &claim, attempts).await },
+        )
+    }
+
     fn count_attempts_per_step(&self, queue: Name, claim: Claim) -> BoxFuture<'_, Result<()>> {
         self.run(
             move |database| async move { queues::count_attempts_per_step(&database, &queue, &claim).await },

@@ -220,6 +220,21 @@ pub(crate) async fn end(
     Ok(pending.is_some())
 }
 
+const SET_ATTEMPTS: &str = "UPDATE {schema}.jobs \
+    SET attempts = $6, state = CASE WHEN $6 < max_attempts THEN 'processing' ELSE 'final_attempt' END \
+    WHERE queue = $2 AND id = $3 AND token = $4 AND worker = $5 AND claim_expires_at >= {schema}.clock($1)";
+
+/// Sets the number of attempts that a claimed job has used (CJ-21).
+pub(crate) async fn set_attempts(
+    database: &Database,
+    queue: &Name,
+    claim: &Claim,
+    attempts: i64,
+) -> Result<(), Error> {
+    with_claim(database, SET_ATTEMPTS, queue, claim, &[(&attempts, Type::INT8)]).await?;
+    Ok(())
+}
+
 const COUNT_ATTEMPTS_PER_STEP: &str = "SELECT {schema}.count_attempts_per_step($1, $2, $3, $4, $5)";
 
 /// Gives a claimed job the option `attempts_per_step` (CP-11).

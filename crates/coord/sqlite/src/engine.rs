@@ -260,6 +260,10 @@ impl Engine for SqliteEngine {
         self.write_at(move |tx, now| queues::end_claim(tx, &queue, &claim, end, crash, now))
     }
 
+    fn set_attempts(&self, queue: Name, claim: Claim, attempts: i64) -> BoxFuture<'_, Result<()>> {
+        self.write_at(move |tx, now| queues::set_attempts(tx, &queue, &claim, attempts, now))
+    }
+
     fn count_attempts_per_step(&self, queue: Name, claim: Claim) -> BoxFuture<'_, Result<()>> {
         self.write_at(move |tx, now| queues::count_attempts_per_step(tx, &queue, &claim, now))
     }

@@ -35,6 +35,7 @@ pub(crate) const MAKE_PENDING: &str = concat!(
     ", run_at = ?2, attempts = ?3, last_error = ?4, sleeps_on = iif(?5 OR sleeps_on IS NOT NULL, '', NULL), \
      claim_expires_at = NULL, claimed_at = NULL, token = NULL, worker = NULL, crash = ?6 WHERE id = ?1"
 );
+const SET_ATTEMPTS: &str = "UPDATE esker_jobs SET attempts = ?2, state = ?3 WHERE id = ?1";
 const COUNT_ATTEMPTS_PER_STEP: &str = "UPDATE esker_jobs \
      SET options = json_set(ifnull(options, '{}'), '$.attempts_per_step', json('true')) \
      WHERE id = ?1 AND options ->> 'attempts_per_step' IS NOT TRUE";
@@ -160,6 +161,23 @@ pub(crate) fn end_claim(
         }
         make_pending(tx, &job, snoozes, crash)
     })
+}
+
+/// Sets the number of attempts that a claimed job has used (CJ-21).
+pub(crate) fn set_attempts(
+    tx: &mut Savepoint<'_>,
+    queue: &Name,
+    claim: &Claim,
+    attempts: i64,
+    now: i64,
+) -> Result<(), Error> {
+    with_claimed(tx, queue, claim, now, |tx, _, job| {
+        let state = claimed_state(&Job { attempts, ..job });
+        tx.connection()
+            .execute(SET_ATTEMPTS, params![claim.id, attempts, state.text()])?;
+        Ok(())
+    })
+    .map(drop)
 }
 
 /// Gives a claimed job the option `attempts_per_step` (CP-11).

@@ -268,11 +268,17 @@ pub async fn cj_21_a_suspect_holds_up_only_one_busy_worker(world: World) {
     let during = async |number| {
         if number == 1 {
             jobs.enqueue(important("urgent", 1)).await.unwrap();
+            // The suspect is claimed early, but a crash of this handler must not cost it its last attempt.
+            let is_waiting =
+                |job: esker_coord_api::Job| job.claimed_at == Some(world.now()) && job.attempts == 1;
             poll_while!(
-                job(&jobs, suspect).await.attempts == 1,
+                !is_waiting(job(&jobs, suspect).await),
                 tokio::time::sleep(Duration::from_millis(50)).await
             );
             long_has_ended.cancel();
+        }
+        if number == 3 {
+            assert_eq!(job(&jobs, suspect).await.attempts, 2);
         }
         assert!(number == 2 || long_has_ended.is_cancelled());
     };

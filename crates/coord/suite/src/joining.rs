@@ -275,6 +275,7 @@ impl<E: Engine> Engine for Joining<E> {
         inspect() -> Inspection;
         claim_marked(queue: Name, worker: LocalName, token: i64, n: usize) -> (Vec<Claimed>, bool);
         end_claim(queue: Name, claim: Claim, end: ClaimEnd, crash: Option<Crash>) -> bool;
+        set_attempts(queue: Name, claim: Claim, attempts: i64) -> ();
         count_attempts_per_step(queue: Name, claim: Claim) -> ();
         exchange(exchange: Exchange) -> ExchangeReply;
         poll_queues(queues: Vec<Name>) -> Vec<QueuePoll>;

@@ -320,6 +320,7 @@ macro_rules! all_rules {
                 cj_21_a_crash_is_stored_until_the_next_claim_ends,
                 cj_21_only_a_last_attempt_after_a_crash_of_the_worker_is_a_suspect,
                 cx_15_a_crash_is_among_the_rows_of_its_queue,
+                cj_21_an_attempt_that_is_taken_back_outlives_its_claim,
                 cp_11_a_valid_claim_can_begin_to_count_attempts_per_step,
                 cp_15_a_redrive_notes_each_fatal_error_once,
                 cp_15_a_redrive_from_a_step_notes_only_the_errors_that_stay,

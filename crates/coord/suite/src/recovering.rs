@@ -190,6 +190,35 @@ pub async fn cx_15_a_crash_is_among_the_rows_of_its_queue(world: World) {
     assert_eq!(facts(&world, ids[1]).await.crash, None);
 }
 
+pub async fn cj_21_an_attempt_that_is_taken_back_outlives_its_claim(world: World) {
+    let jobs = world.queue_with("q", options(10, 2));
+    for (counts, token, state) in [
+        (&[1][..], 1, JobState::Processing),
+        (&[1, 2], 1, JobState::Dead),
+        (&[1], 2, JobState::Dead),
+    ] {
+        let id = jobs.enqueue("x").await.unwrap();
+        attempt(&world, RETRY, None).await;
+        let given = Claim {
+            token,
+            ..claim(&world).await
+        };
+        for count in counts {
+            world
+                .inner()
+                .set_attempts(name("q"), given.clone(), *count)
+                .await
+                .unwrap();
+        }
+
+        world.advance(11).await;
+        try_claim(&world, 1, Admission::All).await;
+        let found = job(&jobs, id).await;
+        assert_eq!((found.state, found.attempts), (state, 2));
+        jobs.cancel(id).await.unwrap();
+    }
+}
+
 pub async fn cp_11_a_valid_claim_can_begin_to_count_attempts_per_step(world: World) {
     let jobs = world.queue_with("q", options(10, 2));
     for (new, token, state) in [

@@ -22,6 +22,7 @@ use super::{
     executors::ExecutorSlot,
     remote::FailureObserver,
     replay::Replay,
+    result::EncodedResult,
     sequencer::{Driver, Sequencer},
     spawned::HandlerTask,
 };
@@ -70,6 +71,10 @@ pub struct Attempt {
     pub(super) previous_crash: OnceLock<Crash>,
     /// True if that has succeeded, so that another crash would be this job's own.
     pub(super) runs_alone: AtomicBool,
+    /// True while the attempt waits for its isolation, and the store does not count it.
+    pub(super) is_deferred: AtomicBool,
+    /// The value of a typed handler, until its middleware has succeeded too.
+    pub(super) result: Mutex<Option<EncodedResult>>,
     pub(super) aborted_task: Mutex<Option<HandlerTask>>,
     /// The number of steps, waits and the like that the handler has asked for.
     pub(super) calls: AtomicU64,
@@ -108,6 +113,8 @@ impl Attempt {
             slot: OnceLock::new(),
             previous_crash: OnceLock::new(),
             runs_alone: AtomicBool::new(false),
+            is_deferred: AtomicBool::new(false),
+            result: Mutex::default(),
             aborted_task: Mutex::default(),
             calls: AtomicU64::new(0),
         })

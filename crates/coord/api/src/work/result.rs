@@ -1,8 +1,9 @@
 //! The value that a handler returns. It goes to the job's parent, its journal, and a done job that is kept.
 
-use std::sync::atomic::Ordering::Relaxed;
+use std::sync::{PoisonError, atomic::Ordering::Relaxed};
 
-use serde_json::value::RawValue;
+use serde::Serialize;
+use serde_json::value::{RawValue, to_raw_value};
 
 use super::{Attempt, JobError, steps::lasting};
 use crate::{Name, StepAction, steps::encode};
@@ -10,10 +11,13 @@ use crate::{Name, StepAction, steps::encode};
 /// The step in which a done job keeps its result. The SQL of `job_status` has this name too.
 pub const RESULT_STEP: &str = "(result)";
 
+/// A handler's value as JSON, or the reason why it could not be encoded.
+pub(super) type EncodedResult = Result<Box<RawValue>, String>;
+
 /// Stores a job's result, even if the worker is stopping. The kept result of an earlier attempt stays.
 ///
-/// An `Err` says why the result could not be encoded. That fails the job only if it has a reader (WORK-16).
-pub async fn store_result(job: &Attempt, result: Result<Box<RawValue>, String>) -> Result<(), JobError> {
+/// A result that could not be encoded fails the job only if it has a reader (WORK-16).
+pub async fn store_result(job: &Attempt, result: EncodedResult) -> Result<(), JobError> {
     let handle = &job.handle;
     let is_kept = job.queue_settings().await?.keep_done_s.is_some();
     let result = match result {
@@ -34,6 +38,26 @@ pub async fn store_result(job: &Attempt, result: Result<Box<RawValue>, String>) 
             .report_result(handle.queue(), handle.claim.clone(), result.get().to_owned())
     };
     Ok(job.retrying(report).await?)
+}
+
+impl Attempt {
+    /// Holds the value of a typed handler. `()` and other values that are `null` cost no further call.
+    pub(super) fn hold_result(&self, result: &impl Serialize) {
+        let encoded = match to_raw_value(result) {
+            Ok(json) if json.get() == "null" => return,
+            encoded => encoded.map_err(|error| format!("the task's result is not JSON: {error}")),
+        };
+        *self.result.lock().unwrap_or_else(PoisonError::into_inner) = Some(encoded);
+    }
+
+    /// Stores that value, once the whole run has succeeded.
+    pub(super) async fn store_held_result(&self) -> Result<(), JobError> {
+        let result = self.result.lock().unwrap_or_else(PoisonError::into_inner).take();
+        match result {
+            Some(result) if !self.has_timed_out.load(Relaxed) => Box::pin(store_result(self, result)).await,
+            _ => Ok(()),
+        }
+    }
 }
 
 async fn has_parent(job: &Attempt) -> Result<bool, JobError> {

@@ -189,9 +189,10 @@ async fn call_handler(
     let handler = pin!(async { handler(job).await }.instrument(span));
     match context.placement() {
         // The task drives its steps itself.
-        Placement::Tasks => handler.await,
-        _ => job.drive(handler).await,
+        Placement::Tasks => handler.await?,
+        _ => job.drive(handler).await?,
     }
+    job.store_held_result().await
 }
 
 /// Renews the claim until it is lost. A job that has ended with the handler's transaction is not.

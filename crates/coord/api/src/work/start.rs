@@ -33,12 +33,12 @@ impl Dispatcher {
         let mut permits = StartPermits::default();
 
         if let Some(others_have_ended) = &assignment.alone {
-            job.previous_crash.get_or_init(|| Crash::Worker);
+            job.begin_isolation(Crash::Worker).await.ok()?;
             stopping
                 .run_until_cancelled(others_have_ended.cancelled())
                 .await?;
         } else if self.follows_process_crash(job).await.ok()? {
-            job.previous_crash.get_or_init(|| Crash::Process);
+            job.begin_isolation(Crash::Process).await.ok()?;
             if self.placement == Placement::SharedProcesses {
                 let reserving = self.group.reserve_extra_process();
                 permits.extra_process = stopping.run_until_cancelled(reserving).await?;
@@ -75,6 +75,7 @@ impl Dispatcher {
         job.runs_alone
             .store(follows_crash && permits.group.is_some(), Relaxed);
 
+        job.count_deferred_attempt().await.ok()?;
         let may_be_cancelled = has_waited && assignment.taken.has_changed().unwrap_or(false);
         if may_be_cancelled && !job.handle.heartbeat(timeout_s).await.ok()? {
             return None;
@@ -93,6 +94,40 @@ impl Dispatcher {
         let details = Box::pin(job.retrying(read)).await?;
         let has_crashed = details.is_some_and(|details| details.facts.crash.is_some());
         Ok(has_crashed && job.queue_settings().await?.isolate)
+    }
+}
+
+impl Attempt {
+    /// Takes the job's last attempt back while it waits, so that another job's crash does not use it up.
+    async fn begin_isolation(&self, crash: Crash) -> Result<()> {
+        let plan = match crash {
+            Crash::Process => "it gets a process of its own",
+            Crash::Worker => "this worker starts no other job until it has run alone",
+        };
+        tracing::warn!(queue = %self.queue, job = self.id, "a job's last attempt follows a crash; {plan}");
+
+        self.previous_crash.get_or_init(|| crash);
+        self.is_deferred.store(true, Relaxed);
+        self.set_attempts(self.attempts - 1).await
+    }
+
+    /// Counts that attempt again, before the job starts or is released.
+    pub(super) async fn count_deferred_attempt(&self) -> Result<()> {
+        if self.is_deferred.load(Relaxed) {
+            self.set_attempts(self.attempts).await?;
+            self.is_deferred.store(false, Relaxed);
+        }
+        Ok(())
+    }
+
+    async fn set_attempts(&self, attempts: i64) -> Result<()> {
+        let handle = &self.handle;
+        let write = || {
+            handle
+                .engine
+                .set_attempts(handle.queue(), handle.claim.clone(), attempts)
+        };
+        Box::pin(self.retrying(write)).await
     }
 }
 

@@ -1,8 +1,9 @@
 //! The end of a run: the job's next state, and the way in which that is stored.
 
-use std::{any::Any, sync::atomic::Ordering::Relaxed};
+use std::{any::Any, pin::pin, sync::atomic::Ordering::Relaxed, time::Duration};
 
-use esker_db_api::{Backoff, panic_message};
+use esker_db_api::{Backoff, panic_message, sleep};
+use futures_util::future::select;
 
 use super::{
     Attempt, JobError,
@@ -15,6 +16,8 @@ use crate::{
     FailureCause, JobFailure, Name, Outcome, Result, StepAction, StepCall, StepReply, backoff,
     claim_end::ClaimEnd, last_error, lease::Lease,
 };
+
+const LAST_WRITES_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The next state that a run asks for.
 pub(super) enum Verdict {
@@ -98,7 +101,7 @@ impl VerdictWriter<'_> {
     }
 
     async fn sleep(&self, call: &StepCall) -> Result<Ending> {
-        note_survival(self.job).await;
+        self.prepare().await;
 
         let engine = &self.job.handle.engine;
         let sleep = || async move { Ok(engine.step(call.clone()).await? != StepReply::Refused) };
@@ -109,7 +112,7 @@ impl VerdictWriter<'_> {
         let job = self.job;
         let action = error.action;
         if action != FailureAction::Crash {
-            note_survival(job).await;
+            self.prepare().await;
         }
 
         let attempt = job.counted_attempts().await;
@@ -160,6 +163,20 @@ impl VerdictWriter<'_> {
             observer.on_stored(job, failure);
         }
         Ok(ending)
+    }
+
+    /// Makes the writes that an isolated run owes before its claim ends. A stop does not wait long for them.
+    async fn prepare(&self) {
+        let writing = async {
+            // If this fails, the job only gains an attempt.
+            let _not_counted = self.job.count_deferred_attempt().await;
+            note_survival(self.job).await;
+        };
+        let time_is_over = async {
+            self.context.grace_expired.cancelled().await;
+            sleep(LAST_WRITES_TIMEOUT).await;
+        };
+        select(pin!(writing), pin!(time_is_over)).await;
     }
 
     /// Lets a signal correct the value that the job dies of (CP-10).

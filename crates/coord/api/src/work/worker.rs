@@ -12,7 +12,6 @@ use futures_util::{
     future::{Either, join, select},
 };
 use serde::Serialize;
-use serde_json::value::{RawValue, to_raw_value};
 use tokio_util::sync::CancellationToken;
 
 use context::Shared;
@@ -26,7 +25,6 @@ pub use workflow::{StepError, StepOptions, WorkflowContext};
 use super::{
     Attempt, JobError, WorkOptions, WorkReport,
     dispatcher::{Execution, Placement, dispatch},
-    result::store_result,
     run::Ending,
 };
 use crate::{
@@ -128,11 +126,8 @@ impl<S: Send + Sync + 'static> Worker<S> {
             let handler = Arc::clone(&handler);
             async move {
                 let running = handler(job.task()?, job.clone());
-                let result = encode_result(&running.await?);
-                match result {
-                    Some(result) => Box::pin(store_result(&job, result)).await,
-                    None => Ok(()),
-                }
+                job.hold_result(&running.await?);
+                Ok(())
             }
             .boxed()
         };
@@ -414,15 +409,6 @@ impl<S> fmt::Debug for Worker<S> {
             .field("queues", &self.handlers.keys())
             .field("options", &self.options)
             .finish_non_exhaustive()
-    }
-}
-
-/// Returns `None` for `()` and other values that are `null`, so that such a job costs no further call.
-fn encode_result(result: &impl Serialize) -> Option<Result<Box<RawValue>, String>> {
-    match to_raw_value(result) {
-        Ok(json) if json.get() == "null" => None,
-        Ok(json) => Some(Ok(json)),
-        Err(error) => Some(Err(format!("the task's result is not JSON: {error}"))),
     }
 }
 

@@ -184,6 +184,42 @@ fn cj_27_a_result_is_kept_under_the_settings_that_hold_when_its_job_ends() {
     });
 }
 
+#[test]
+fn cj_27_a_run_that_times_out_or_fails_in_its_middleware_leaves_no_result() {
+    run(async {
+        let world = World::new();
+        let queue = world.queue();
+        queue
+            .configure(SettingsChange::new().keep_done_for(3600))
+            .await
+            .unwrap();
+        let id = enqueue_mail(&world, "x").await;
+
+        let worker = Worker::new(&world.store)
+            .task(async |_: Mail, job| {
+                if job.attempts == 1 {
+                    job.set_timeout(Duration::ZERO);
+                    job.cancellation().cancelled().await;
+                }
+                Ok(job.attempts)
+            })
+            .middleware(async |job, next| {
+                next.run().await?;
+                if job.attempts == 2 {
+                    Err("not yet".into())
+                } else {
+                    Ok(())
+                }
+            });
+        for _ in 0..3 {
+            assert_eq!(worker.run_ready().await.unwrap().claimed, 1);
+            world.clock.advance(60);
+        }
+
+        assert_eq!(queue.steps(id).await.unwrap()[0].value, Some("3".into()));
+    });
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn cj_28_a_blocked_handler_keeps_its_claim_and_stalls_no_other() {
     let world = World::new();
