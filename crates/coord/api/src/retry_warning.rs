@@ -59,8 +59,8 @@ impl RetryWarning {
 
 impl fmt::Display for RetryWarning {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let named = self.later_steps.iter().take(MAX_NAMED_STEPS);
-        let names: Vec<_> = named.map(|name| format!("{name:?}")).collect();
+        let shown = self.later_steps.iter().take(MAX_NAMED_STEPS);
+        let names: Vec<_> = shown.map(|name| format!("{name:?}")).collect();
         let noun = if names.len() == 1 { "step" } else { "steps" };
 
         write!(f, "The {noun} {}", names.join(", "))?;

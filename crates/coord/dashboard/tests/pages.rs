@@ -388,7 +388,7 @@ async fn fulfil(order: Order, job: WorkflowContext<bool>) -> Result<(), JobError
     let ship = || async move { is_repaired.then_some(()).ok_or(JobError::retry("<b>no truck")) };
     let options = StepOptions::new()
         .max_attempts(3)
-        .backoff_base(Duration::from_secs(60));
+        .backoff_base(Duration::from_mins(1));
     let Err(error) = job.step_with("ship", options, ship).await else {
         return Err(JobError::fail("a later bug"));
     };
@@ -396,7 +396,7 @@ async fn fulfil(order: Order, job: WorkflowContext<bool>) -> Result<(), JobError
     match order {
         Order::GiveUp => {}
         Order::Refund => job.step("<b>refund", || async { Ok(()) }).await?,
-        Order::SleepAndGiveUp => job.sleep("rest", Duration::from_secs(60)).await?,
+        Order::SleepAndGiveUp => job.sleep("rest", Duration::from_mins(1)).await?,
         Order::UseCourier => {
             job.step("courier", || async { Ok(()) }).await?;
             return Err(JobError::fail("a later bug"));

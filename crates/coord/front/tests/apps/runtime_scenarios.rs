@@ -65,7 +65,7 @@ async fn main() -> Result<(), Box<dyn Error>> {
         .task(plain)
         .workflow(saga)
         .workflow(parallel)
-        .on_error(|failure, job| async move { log("failed", &job.id.to_string()) })
+        .on_error(|_, job| async move { log("failed", &job.id.to_string()) })
         .run()
         .await?;
     Ok(())

@@ -108,7 +108,7 @@ fn cj_27_a_wrong_setup_is_refused_before_any_job_is_claimed() {
         let closing = async {
             job_gone(&world.queue(), 1).await;
             world.store.close().await;
-            pending().await
+            pending::<()>().await;
         };
         assert!(matches!(
             hourly(worker()).run_until(closing).await,
