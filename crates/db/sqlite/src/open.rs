@@ -185,6 +185,11 @@ pub(crate) fn open(
 /// Refuses a log that belongs to another file, and a file whose log is elsewhere, because a process has opened it by another
 /// name (DB-08). SQLite would mix their pages.
 fn check_log(path: &Path, options: &Options) -> Result<(), Error> {
+    // Linux takes 10 ms or more to list its locks, which is longer than the rest of an open.
+    if lock_holders::ARE_KNOWN && !options.read_only && matches!(is_closed_everywhere(path), Ok(true)) {
+        return Ok(());
+    }
+
     let began = Instant::now();
     while let Some(holders) = lock_holders::with_another_log(path) {
         // Another process may be opening the file at this moment.
@@ -198,6 +203,22 @@ fn check_log(path: &Path, options: &Options) -> Result<(), Error> {
         return Err(Error::ForeignLog(path.to_owned()));
     }
     Ok(())
+}
+
+/// Returns `true` only if the file was closed cleanly, and no connection has it open by any name.
+///
+/// In WAL mode, every connection holds a shared lock on the file. In exclusive locking mode, SQLite locks
+/// the file before it creates the log, so it fails without a trace if there is another connection.
+fn is_closed_everywhere(path: &Path) -> rusqlite::Result<bool> {
+    let size = log_mark::size(path);
+    if size == 0 || log_mark::is_in(size) || log_mark::is_of_backup(size) || log_path(path).exists() {
+        return Ok(false);
+    }
+
+    let probe = Connection::open_with_flags(path, OpenFlags::SQLITE_OPEN_READ_WRITE)?;
+    probe.busy_timeout(Duration::ZERO)?;
+    probe.query_row("PRAGMA locking_mode = exclusive", [], |_| Ok(()))?;
+    has_wal_mode(&probe)
 }
 
 fn prepare(

@@ -168,3 +168,24 @@ async fn cj_05_connections_of_the_same_library_in_one_process_keep_each_others_l
     assert!(!locked_for_others());
     held.rollback().await.unwrap();
 }
+
+#[cfg(all(target_os = "linux", not(esker_portable)))]
+#[tokio::test]
+async fn db_08_an_open_store_without_writes_is_refused_under_another_name() {
+    if let Some((folder, _)) = child() {
+        let folder = Path::new(&folder);
+        let opened = Database::open(&folder.join("other.db"), Options::default(), &[NOTES]);
+        assert!(matches!(opened, Err(Error::OtherName { .. })), "{opened:?}");
+        assert!(!folder.join("other.db-wal").exists());
+        return;
+    }
+
+    let folder = tempfile::tempdir().unwrap();
+    open(folder.path()).close().await;
+    std::fs::hard_link(folder.path().join("notes.db"), folder.path().join("other.db")).unwrap();
+
+    let db = open(folder.path());
+    let test = "db_08_an_open_store_without_writes_is_refused_under_another_name";
+    Process::start(test, folder.path(), 0).finish();
+    db.close().await;
+}
