@@ -260,6 +260,18 @@ impl Database {
     }
 }
 
+/// Reads a few rows on this thread. Returns `None` instead of waiting if no reader is free.
+pub fn try_read<T: Send + 'static>(
+    database: &Database,
+    work: impl FnOnce(&mut Snapshot<'_>) -> Result<T, Error> + Send + 'static,
+) -> Option<Result<T, Error>> {
+    database.handle.check_process().ok()?;
+    let shared = database.shared();
+    let (read, mut answer) = read(READ_ROW, work);
+    shared.readers.run_here(shared, read).ok()?;
+    answer.try_recv().ok()
+}
+
 /// Returns `true` if writes are waiting for a held transaction or for another process.
 pub fn is_writer_blocked(database: &Database) -> bool {
     database.shared().is_writer_blocked()

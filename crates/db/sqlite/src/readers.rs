@@ -4,7 +4,10 @@
 use std::{
     mem::take,
     panic::{AssertUnwindSafe, catch_unwind},
-    sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError},
+    sync::{
+        Arc, Condvar, Mutex, MutexGuard, PoisonError,
+        atomic::{AtomicUsize, Ordering::Relaxed},
+    },
     time::{Duration, Instant},
 };
 
@@ -31,6 +34,8 @@ const FILE_CHECK: Duration = Duration::from_millis(100);
 pub(crate) struct Readers {
     idle: Mutex<Vec<Reader>>,
     returned: Condvar,
+    /// The number of threads that wait for `returned`. It changes only while `idle` is locked.
+    waiting: AtomicUsize,
 }
 
 /// A connection for reads. One thread uses it at a time.
@@ -44,14 +49,24 @@ impl Readers {
     /// Adds a new reader, or one that was in use.
     pub(crate) fn add(&self, reader: Reader) {
         self.lock().push(reader);
-        self.returned.notify_one();
+        // A notification is a system call, even if nobody waits.
+        if self.waiting.load(Relaxed) > 0 {
+            self.returned.notify_one();
+        }
+    }
+
+    fn wait_for_idle(&self, count: usize) -> MutexGuard<'_, Vec<Reader>> {
+        let idle = self.lock();
+        self.waiting.fetch_add(1, Relaxed);
+        let idle = self.returned.wait_while(idle, |idle| idle.len() < count);
+        self.waiting.fetch_sub(1, Relaxed);
+        idle.unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Runs reads on this thread until the queue is closed and empty.
     pub(crate) fn run_queue(&self, shared: &Shared) {
         while let Some(read) = shared.reads.pop() {
-            let idle = self.returned.wait_while(self.lock(), |idle| idle.is_empty());
-            let reader = idle.unwrap_or_else(PoisonError::into_inner).pop();
+            let reader = self.wait_for_idle(1).pop();
             self.run(reader.expect("one came back"), shared, read);
         }
     }
@@ -72,8 +87,7 @@ impl Readers {
 
     /// Waits until this many readers are idle, and closes them.
     pub(crate) fn close(&self, count: usize) {
-        let idle = self.returned.wait_while(self.lock(), |idle| idle.len() < count);
-        let all = take(&mut *idle.unwrap_or_else(PoisonError::into_inner));
+        let all = take(&mut *self.wait_for_idle(count));
         drop(all);
     }
 

@@ -127,6 +127,12 @@ pub trait EventStore: Send + Sync + 'static {
         })
     }
 
+    /// Returns `true` only if this exact event, including its signature, is durably stored, and inserting it
+    /// now would give [`Outcome::Duplicate`] (STORE-W15). It never waits, so `false` proves nothing.
+    fn is_known_duplicate(&self, _event: &Event) -> bool {
+        false
+    }
+
     /// Begins a write turn, once all other writes have ended (STORE-T01). Apps use `Events::begin`.
     fn begin_turn(&self) -> BoxFuture<'_, Result<Begun<'_>, Error>> {
         Box::pin(async { Err(Error::Engine("this store has no write turns".into())) })

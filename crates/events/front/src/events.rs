@@ -94,7 +94,14 @@ impl Events {
     }
 
     /// Verifies an event's signature and stores the event. The outcome says whether it was stored and, if not, why.
+    /// An exact copy of a stored event may skip the verification.
     pub async fn insert(&self, event: Event) -> Result<Outcome, Error> {
+        if self.store.is_known_duplicate(&event) {
+            // A long run of duplicates must not starve other tasks.
+            tokio::task::coop::consume_budget().await;
+            return Ok(Outcome::Duplicate);
+        }
+
         event.verify()?;
         Ok(self.store.insert(Arc::new(event)).await)
     }

@@ -339,6 +339,10 @@ impl EventStore for SearchStore {
         self.then_index(self.store.insert(event))
     }
 
+    fn is_known_duplicate(&self, event: &Event) -> bool {
+        self.store.is_known_duplicate(event)
+    }
+
     fn contains(&self, ids: Vec<EventId>) -> BoxFuture<'_, Result<Vec<bool>, Error>> {
         self.store.contains(ids)
     }

@@ -5,6 +5,7 @@
 //! # Code map
 //!
 //! - `writing/`: inserts and removals. `rows.rs`: the index rows of an event.
+//! - `duplicates.rs` recognises a copy of a stored event without the writer.
 //! - `removal.rs` removes many events in short transactions. `vanishing.rs`: vanished events that still have
 //!   rows.
 //! - `log.rs`: the change log. `following.rs`: observers, and the commits of other processes.
@@ -35,6 +36,7 @@ mod change_log;
 mod check;
 mod columns;
 mod damage;
+mod duplicates;
 mod event_cache;
 mod following;
 mod indexes;

@@ -25,6 +25,7 @@ use esker_nostr::{Canonical, Event, EventFields, EventId, Filter, PublicKey, neg
 
 use crate::{
     background::Background,
+    duplicates::Inserts,
     event_cache::EventCache,
     following::Observers,
     queries::{Take, sinks::Outlining, walk::Cost},
@@ -90,6 +91,7 @@ pub struct SqliteStore {
     pub(crate) database: Database,
     pub(crate) writer: EventWriter,
     pub(crate) observers: Arc<Observers>,
+    pub(crate) inserts: Arc<Inserts>,
     pub(crate) last_cost: Arc<Mutex<Cost>>,
     /// Fills the tag cache.
     catching_up: Background,
@@ -133,6 +135,7 @@ impl SqliteStore {
                 waiting_tag_rows: settings.waiting_tag_rows,
             },
             observers,
+            inserts: Arc::default(),
             last_cost: Arc::default(),
             catching_up: Background::default(),
             removing: Background::default(),
@@ -291,8 +294,7 @@ impl EventStore for SqliteStore {
         Box::pin(async move {
             let count = events.len();
             let store = self.clone();
-            self.database
-                .write(move |savepoint: &mut Savepoint<'_>| store.insert_in(savepoint, &events))
+            self.write_inserts(move |savepoint: &mut Savepoint<'_>| store.insert_in(savepoint, &events))
                 .await
                 .unwrap_or_else(|error: DatabaseError| vec![Outcome::Failed(error.to_string()); count])
         })
@@ -315,11 +317,15 @@ impl EventStore for SqliteStore {
                 let outcomes = store.insert_in(savepoint, &events)?;
                 Refused::check(&outcomes).map_err(Undone::Refused)
             };
-            self.database.write(write).await.map_err(|undone| match undone {
+            self.write_inserts(write).await.map_err(|undone| match undone {
                 Undone::Refused(refused) => refused,
                 Undone::Failed(error) => Refused::failed(&error),
             })
         })
+    }
+
+    fn is_known_duplicate(&self, event: &Event) -> bool {
+        self.has_durable_copy(event)
     }
 
     fn begin_turn(&self) -> BoxFuture<'_, Result<Begun<'_>, Error>> {

@@ -116,3 +116,17 @@ const _: () = {
     #[cfg(feature = "sync")]
     is_debug::<(esker_events::Synchronisation<'_>, esker_events::sync::Error)>();
 };
+
+#[test]
+fn store_w10_stored_bytes_with_a_foreign_character_in_any_field_are_refused() {
+    let event = Keys::from_seed(1).sign::<&str>(1, 1, &[], "");
+    assert_eq!(Event::from_canonical(event.json().clone()).unwrap(), event);
+
+    for at in 0..event.json().len() {
+        for foreign in ["A", "\\", "\u{e9}"] {
+            let mut json = event.json().to_vec();
+            json.splice(at..json.len().min(at + foreign.len()), foreign.bytes());
+            assert!(Event::from_canonical(json.into()).is_err(), "{foreign} at {at}");
+        }
+    }
+}

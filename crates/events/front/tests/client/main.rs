@@ -4,6 +4,7 @@
 
 mod conventions;
 mod costs;
+mod duplicates;
 mod live;
 mod presets;
 mod processes;
