@@ -108,7 +108,16 @@ impl<'a> Scanner<'a> {
     }
 
     /// The next byte that is not white space, without reading it.
+    #[inline]
     pub(crate) fn peek(&mut self) -> Option<u8> {
+        match self.byte() {
+            Some(..=b' ') => self.peek_after_space(),
+            byte => byte,
+        }
+    }
+
+    #[cold]
+    fn peek_after_space(&mut self) -> Option<u8> {
         let mut run = 0;
         while self.byte().is_some_and(is_space) {
             self.at += 1;
@@ -129,6 +138,7 @@ impl<'a> Scanner<'a> {
     }
 
     /// Reads `byte`, or fails with the expected text.
+    #[inline]
     pub(crate) fn take(&mut self, byte: u8, expected: &'static str) -> Result<()> {
         if self.peek() != Some(byte) {
             return self.error(expected);
@@ -138,6 +148,7 @@ impl<'a> Scanner<'a> {
     }
 
     /// True if the list or object has another member. Reads the comma before it, or the closing bracket.
+    #[inline]
     pub(crate) fn more(&mut self, close: u8, first: &mut bool) -> Result<bool> {
         let next = self.peek();
         if next == Some(close) {
@@ -306,12 +317,25 @@ impl<'a> Scanner<'a> {
     }
 
     /// Reads exactly these characters, without white space before them.
+    #[inline]
     pub(crate) fn literal(&mut self, literal: &'static str) -> Result<()> {
         if !self.rest().starts_with(literal) {
             return self.error("a value");
         }
         self.at += literal.len();
         Ok(())
+    }
+
+    /// Reads a string of exactly `length` bytes. The caller must check that they need no escapes.
+    pub(crate) fn fixed_string(&mut self, length: usize) -> Option<&'a [u8]> {
+        self.take(b'"', "a string").ok()?;
+        let bytes = self
+            .text
+            .as_bytes()
+            .get(self.at..=self.at + length)?
+            .strip_suffix(b"\"")?;
+        self.at += length + 1;
+        Some(bytes)
     }
 
     /// Checks that nothing follows.

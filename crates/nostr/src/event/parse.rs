@@ -94,9 +94,9 @@ impl Event {
         u32::try_from(json.len()).ok()?;
         let mut scanner = Scanner::new(scan::text(&json).ok()?);
         scanner.literal("{\"id\":").ok()?;
-        let id = hex::decode(scanner.string().ok()?.raw.as_bytes())?;
+        let id = hex::decode(scanner.fixed_string(64)?)?;
         scanner.literal(",\"pubkey\":").ok()?;
-        let pubkey = hex::decode(scanner.string().ok()?.raw.as_bytes())?;
+        let pubkey = hex::decode(scanner.fixed_string(64)?)?;
         scanner.literal(",\"created_at\":").ok()?;
         let created_at = scanner.integer().ok()?.parse().ok()?;
         scanner.literal(layout::BEFORE_KIND).ok()?;
@@ -107,8 +107,7 @@ impl Event {
         let content_start = scanner.position();
         scanner.string().ok()?;
         scanner.literal(",\"sig\":").ok()?;
-        hex::decode::<64>(scanner.string().ok()?.raw.as_bytes())?;
-        if scanner.rest() != "}" {
+        if !hex::is_lowercase(scanner.fixed_string(128)?) || scanner.rest() != "}" {
             return None;
         }
         let (id, pubkey) = (EventId(id), PublicKey(pubkey));
@@ -256,10 +255,11 @@ fn tags<'a>(scanner: &mut Scanner<'a>) -> Result<Tags<'a>, ScanError> {
     }
     let source = scanner.since(start);
     Ok(Tags {
+        // Copying is cheaper than shrinking, and lets the allocator reuse the buffers for the next event.
         texts: TagTexts {
-            text: text.into(),
-            elements: elements.into(),
-            tags: tags.into(),
+            text: text.as_str().into(),
+            elements: elements.as_slice().into(),
+            tags: tags.as_slice().into(),
         },
         canonical: Some(source).filter(|source| !escaped && source.len() == compact),
     })
