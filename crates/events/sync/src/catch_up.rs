@@ -45,8 +45,8 @@ pub(crate) enum Purpose {
     Events,
     /// Reads the deletion requests that match, and keeps those whose targets are stored.
     Deletions,
-    /// Asks for the deletion requests that name the matching events of the store.
-    DeletionLookup,
+    /// Asks for the deletion requests that name the matching events of the store, from `since` on.
+    DeletionLookup { since: i64 },
 }
 
 impl Task {
@@ -311,8 +311,8 @@ impl Synchronisation<'_> {
         {
             self.replace_task(Vec::new());
             Ok(())
-        } else if task.purpose == Purpose::DeletionLookup {
-            let next = self.expand_lookup(&task.filter).await?;
+        } else if let Purpose::DeletionLookup { since } = task.purpose {
+            let next = self.expand_lookup(&task.filter, since).await?;
             self.replace_task(next);
             Ok(())
         } else if task.filter.limit.is_some() && !task.direction.gets() {
@@ -323,6 +323,9 @@ impl Synchronisation<'_> {
                 .iter_mut()
                 .for_each(|listing| listing.asks = true);
             self.catch_up.work.next = Some(Vec::new());
+            Ok(())
+        } else if let Some(halves) = self.catch_up.learnt.split_if_too_long(&task.filter) {
+            self.replace_task(halves.map(|half| task.with(half)).into());
             Ok(())
         } else if self.catch_up.reconciles(task) {
             self.begin_comparison(task).await

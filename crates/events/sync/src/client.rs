@@ -10,7 +10,12 @@ pub(crate) mod handle;
 mod planning;
 pub(crate) mod sets;
 
-use std::{future::pending, mem, time::Duration};
+use std::{
+    future::pending,
+    mem,
+    sync::{Arc, Mutex, PoisonError},
+    time::Duration,
+};
 
 use esker_events_api::LogPosition;
 use esker_nostr::Filter;
@@ -18,9 +23,16 @@ use tokio::sync::watch;
 
 pub(crate) use self::checkpoint::Checkpoint;
 use crate::{
-    Direction, Error, Failure, Synchronisation, catch_up::Purpose, following::Following,
+    Direction, Error, Failure, Seen, Synchronisation, catch_up::Purpose, following::Following,
     subscription::Subscription,
 };
+
+/// The most short connections in a row on which refused work is retried. It may be why the relay hangs up.
+const MAX_HASTY_RETRIES: u32 = 3;
+
+/// The lists of download filters that the app has replaced since the last step. The channel of the settings
+/// keeps only the latest list, which hides a filter that was dropped and added again.
+type ReplacedDownloads = Arc<Mutex<Vec<Vec<Filter>>>>;
 
 /// The options that an app can change while its mirror runs.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -36,6 +48,13 @@ pub(crate) struct Client {
     pub(crate) name: String,
     interval: Duration,
     settings: watch::Receiver<Settings>,
+    replaced_downloads: ReplacedDownloads,
+    /// The connections since the last one that lasted.
+    pub(crate) short_connections: u32,
+    /// The time from which the mirror sees all deletion requests for its filters.
+    listening_since: Option<i64>,
+    /// The authors of the deletion requests that were discarded because they deleted nothing.
+    discarded_authors: Seen,
     uploads: Vec<Filter>,
     comparisons: u64,
     has_search: bool,
@@ -54,6 +73,10 @@ impl Client {
             name,
             interval,
             settings,
+            replaced_downloads: Arc::default(),
+            short_connections: 0,
+            listening_since: None,
+            discarded_authors: Seen::default(),
             uploads: Vec::new(),
             comparisons: 0,
             has_search: false,
@@ -63,6 +86,16 @@ impl Client {
             saved_position: None,
             saved_deliveries: 0,
         }
+    }
+
+    /// Prepares the subscriptions for some download filters and their deletions.
+    fn subscribe_to(&mut self, downloads: &[Filter]) -> Subscription {
+        if self.deletion_refusal.take().is_some() {
+            self.checkpoint.unchecked = Some((0, i64::MAX));
+        }
+        self.listening_since = None;
+        self.deletion_filter = deletions::requests_for(downloads);
+        Subscription::new(self.deletion_filter.iter().chain(downloads).cloned().collect())
     }
 
     /// The reasons why events may be missing that no comparison can remove.
@@ -102,6 +135,22 @@ impl Synchronisation<'_> {
             .is_some_and(|client| client.settings.has_changed().unwrap_or(false))
     }
 
+    /// Tries again what the relay has refused on earlier connections, since its rules may have changed.
+    pub(crate) fn retry_refused(&mut self) {
+        let Some(client) = &mut self.client else { return };
+        client.short_connections = client.short_connections.saturating_add(1);
+        if client.short_connections > MAX_HASTY_RETRIES {
+            return;
+        }
+
+        if client.deletion_refusal.is_some() {
+            self.subscription = client.subscribe_to(&self.filters);
+        }
+        for id in self.uploads_to_retry() {
+            self.outbox.add(id);
+        }
+    }
+
     /// Puts changed settings into force.
     pub(crate) async fn follow_settings(&mut self) -> Result<(), Failure> {
         if !self.has_new_settings() {
@@ -128,7 +177,14 @@ impl Synchronisation<'_> {
             return Ok(());
         };
 
-        let mut settings = client.settings.borrow_and_update().clone();
+        let (mut settings, replaced) = {
+            let settings = client.settings.borrow_and_update();
+            let mut replaced = client
+                .replaced_downloads
+                .lock()
+                .unwrap_or_else(PoisonError::into_inner);
+            (settings.clone(), mem::take(&mut *replaced))
+        };
         if mem::replace(&mut client.comparisons, settings.comparisons) != settings.comparisons {
             client.checkpoint.compared_at = None;
         }
@@ -141,19 +197,20 @@ impl Synchronisation<'_> {
         }
 
         client.uploads = settings.uploads;
-        if client.uploads.is_empty() {
+        let followed = [client.uploads.as_slice(), &settings.downloads].concat();
+        if followed.is_empty() {
             following.ignore_log();
         } else {
-            following.follow_log(&self.store, position, &client.uploads);
+            following.follow_log(&self.store, position, &followed);
         }
 
-        let has_new_downloads = self.filters != settings.downloads;
+        for downloads in replaced.iter().chain([&settings.downloads]) {
+            client.checkpoint.forget_dropped(downloads);
+        }
+        let has_new_downloads = !replaced.is_empty() || self.filters != settings.downloads;
         if has_new_downloads {
             self.filters = settings.downloads;
-            client.deletion_filter = deletions::requests_for(&self.filters);
-            client.deletion_refusal = None;
-            let filters = client.deletion_filter.iter().chain(&self.filters);
-            self.subscription = Subscription::new(filters.cloned().collect());
+            self.subscription = client.subscribe_to(&self.filters);
             self.peer.unsubscribe();
         }
 
@@ -176,7 +233,7 @@ impl Synchronisation<'_> {
             let wanted = if is_upload { &client.uploads } else { &self.filters };
             let is_wanted = match task.purpose {
                 Purpose::Deletions => !wanted.is_empty(),
-                Purpose::Events | Purpose::DeletionLookup => {
+                Purpose::Events | Purpose::DeletionLookup { .. } => {
                     sets::difference(&task.filter, wanted).is_empty()
                 }
             };

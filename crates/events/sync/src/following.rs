@@ -32,7 +32,7 @@ const EPHEMERAL: usize = 1_000;
 const PAGES: usize = 16;
 
 pub(crate) struct Following {
-    /// The store's log, for a mirror that sends.
+    /// The store's log, for a mirror that sends, and for a client's.
     tail: Option<LogTail>,
     is_tail_due: bool,
     news: Arc<(Mutex<News>, Notify)>,
@@ -170,9 +170,11 @@ impl Synchronisation<'_> {
             match tailed {
                 Tailed::Changes(changes) => {
                     for change in changes {
-                        if let Change::Accepted(accepted) = change
-                            && self.is_for_relay(&accepted.event)
-                        {
+                        let Change::Accepted(accepted) = change else {
+                            continue;
+                        };
+                        self.note_arrival(&accepted.event);
+                        if self.is_for_relay(&accepted.event) {
                             self.offer(accepted.event.id());
                         }
                     }
@@ -191,11 +193,14 @@ impl Synchronisation<'_> {
     fn is_for_relay(&self, event: &Event) -> bool {
         let is_meant =
             |filter: &Filter| filter.matches(event) && !self.left_out(filter).contains(&event.kind());
-        self.upload_filters().iter().any(is_meant)
-            && !self
-                .following
-                .as_ref()
-                .is_some_and(|following| following.from_relay.has(event.id()))
+        self.upload_filters().iter().any(is_meant) && !self.is_from_relay(event.id())
+    }
+
+    /// Returns `true` for the latest events that the relay has sent since the mirror started.
+    pub(crate) fn is_from_relay(&self, id: EventId) -> bool {
+        self.following
+            .as_ref()
+            .is_some_and(|following| following.from_relay.has(id))
     }
 
     /// Plans to find what the relay got while nobody listened: its recent events at once, and those with an older date in the next pass.
@@ -305,11 +310,15 @@ impl Synchronisation<'_> {
             following.is_stale && (self.clock.now() < self.next_pass || Instant::now() < following.rest_until)
         });
         let resting = "events with an old date from the last interruption are found by a later pass";
-        let polling = self
-            .subscription
-            .refusal
-            .iter()
-            .map(|reason| format!("the relay refuses a subscription, so it is polled ({reason})"));
+        let polling = self.subscription.refusal.iter().map(|reason| {
+            let polled = "the relay refuses a subscription, so it is polled";
+            let is_repeated = self.catch_up.doubts.iter().any(|doubt| doubt.ends_with(reason));
+            if self.client.is_some() && is_repeated {
+                polled.to_owned()
+            } else {
+                format!("{polled} ({reason})")
+            }
+        });
         polling
             .chain(is_resting.then(|| resting.to_owned()))
             .chain(self.client.iter().flat_map(|client| client.doubts()))

@@ -21,7 +21,7 @@ struct Ledger {
     tasks: Vec<(String, bool)>,
     owes_upload: bool,
     doubts: Vec<String>,
-    /// The ids in the outbox.
+    /// The ids in the outbox, and those of a client's refused events.
     waiting: Vec<String>,
     /// The position in the store's log up to which each event is delivered, refused or waiting.
     position: Option<String>,
@@ -121,13 +121,19 @@ impl Synchronisation<'_> {
         }
         self.store_arrived().await?;
         let mut doubts = self.catch_up.doubts.clone();
-        let left_out =
-            self.status.refused_events() + self.status.figures.unavailable + self.status.figures.invalid;
+        let retried = self.uploads_to_retry();
+        let refused = self.status.refused_events().saturating_sub(retried.len() as u64);
+        let left_out = refused + self.status.figures.unavailable + self.status.figures.invalid;
         // A mirror finds these again in its next pass, but a single run has only one.
         let has_declined = !is_mirror && self.status.declined.contains_key(DECLINED_AS_PRIVATE);
         let restarts_without_pass = self.client.is_some() || !self.catch_up.is_done();
         if (left_out > 0 || has_declined) && restarts_without_pass {
-            crate::status::add_doubt(&mut doubts, "some events were left out before the last restart");
+            let doubt = if self.client.is_some() {
+                "some events were left out before the last restart, and the next full comparison retries them"
+            } else {
+                "some events were left out before the last restart"
+            };
+            crate::status::add_doubt(&mut doubts, doubt);
         }
         let mut ledger = Ledger {
             tasks: self
@@ -138,7 +144,12 @@ impl Synchronisation<'_> {
                 .collect(),
             owes_upload: self.catch_up.owes_upload,
             doubts,
-            waiting: self.outbox.stored_ids().map(|id| id.to_string()).collect(),
+            waiting: self
+                .outbox
+                .stored_ids()
+                .chain(retried)
+                .map(|id| id.to_string())
+                .collect(),
             position: self
                 .following
                 .as_ref()

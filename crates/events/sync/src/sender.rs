@@ -33,6 +33,8 @@ const FEW_ATTEMPTS: u32 = 3;
 
 /// The most refused events that are remembered, so that they are not sent and counted again.
 const REMEMBERED: usize = 100_000;
+/// The most refused events that a client sends again on a new connection. A full comparison finds the rest.
+const RETRIED: usize = 1_000;
 
 /// An event that the relay has refused.
 pub(crate) struct Refused {
@@ -54,6 +56,23 @@ impl Synchronisation<'_> {
         let is_refused = self.refused.get(&id).is_some_and(|refused| refused.is_lasting);
         if !is_delivered && !is_refused {
             self.outbox.add(id);
+        }
+    }
+
+    /// The refused events that a client's mirror sends again after a reconnection or a restart (SYNC-09).
+    pub(crate) fn uploads_to_retry(&self) -> Vec<EventId> {
+        if self.client.is_none() {
+            return Vec::new();
+        }
+        let missing = self.refused.iter().filter(|(_, refused)| refused.key.is_some());
+        missing.map(|(id, _)| *id).take(RETRIED).collect()
+    }
+
+    /// Gives up an event that is gone, or that no longer matches.
+    fn withdraw(&mut self, id: EventId) {
+        self.outbox.remove(id);
+        if self.client.is_some() {
+            self.forget_refusal(id);
         }
     }
 
@@ -118,13 +137,13 @@ impl Synchronisation<'_> {
         for id in ids {
             let Some(event) = found.remove(&id) else {
                 if page.next.is_none() {
-                    self.outbox.remove(id);
+                    self.withdraw(id);
                 }
                 continue;
             };
             // A client's filters may have changed while the event waited.
             if self.client.is_some() && !self.upload_filters().iter().any(|filter| filter.matches(&*event)) {
-                self.outbox.remove(id);
+                self.withdraw(id);
             } else if !self.outbox.holds_back(&event) && self.passes_screen(&event).await {
                 events.push(event);
             }

@@ -230,6 +230,7 @@ impl Synchronisation<'_> {
                 self.peer.session = Some(Session::new(connection));
                 (self.schedule.connected_at, self.schedule.failed_connects) = (Instant::now(), 0);
                 self.status.phase = Phase::CatchingUp;
+                self.retry_refused();
                 if self.following.is_some() && self.subscription.is_open() {
                     self.close_gap();
                 }
@@ -262,6 +263,9 @@ impl Synchronisation<'_> {
         let has_helped = self.following.is_none() && schedule.progress_at >= schedule.connected_at;
         if self.peer.session.take().is_some() && (has_held || has_helped) {
             schedule.reconnect.reset();
+            if let Some(client) = &mut self.client {
+                client.short_connections = 0;
+            }
         }
         let pause = schedule.reconnect.pause();
         schedule.connect_at = Instant::now() + pause;

@@ -139,8 +139,9 @@ impl Synchronisation<'_> {
     /// Moves on to the next filter, or closes the gap after the last one.
     fn finish_subscribing(&mut self) {
         self.subscription.unopened.pop();
-        self.subscription.losses = 0;
         if self.subscription.is_open() {
+            // Each connection begins with the filters that work, so only the last one resets the count.
+            self.subscription.losses = 0;
             self.subscription.refusal = None;
             self.subscription.opened = Instant::now();
             self.close_gap();

@@ -45,7 +45,7 @@ pub(super) enum Local {
 }
 
 impl Local {
-    pub(super) async fn read(
+    async fn read(
         store: &dyn EventStore,
         filter: &Filter,
         without: &SortedList<u16>,
@@ -161,7 +161,7 @@ impl Synchronisation<'_> {
             }
         }
         let step = self.reconcile_step(task, None);
-        let local = Local::read(&*self.store, &range, &step.without).await?;
+        let local = self.local_set(task, &range).await?;
         match local.answer(&*self.store, step).await?.message {
             Some(message) => {
                 self.catch_up.work.comparison = Some(Comparison {
@@ -175,6 +175,15 @@ impl Synchronisation<'_> {
             None => self.catch_up.work.next = Some(next),
         }
         Ok(())
+    }
+
+    /// The stored events that a reconciliation shows to the relay. A client's download shows none, because
+    /// they may be private (SYNC-10). The relay then lists all its ids, and the missing events are fetched.
+    pub(super) async fn local_set(&self, task: &Task, range: &Filter) -> Result<Local, Failure> {
+        if self.client.is_some() && !task.direction.sends() {
+            return Ok(Local::Set(Set::of_items(Vec::new())));
+        }
+        Local::read(&*self.store, range, &self.left_out(&task.filter)).await
     }
 
     /// The time of the oldest event in the relay's set, if it can be known.

@@ -7,7 +7,7 @@ use std::{collections::HashSet, mem::take};
 
 use esker_nostr::EventId;
 
-use super::{Task, comparing::Local};
+use super::Task;
 use crate::{Failure, Synchronisation};
 
 /// The most events of a task that are checked.
@@ -43,7 +43,7 @@ impl Synchronisation<'_> {
         };
         self.store_arrived().await?;
         let mut step = self.reconcile_step(task, None);
-        let local = Local::read(&*self.store, &task.filter.clone().since(time), &step.without).await?;
+        let local = self.local_set(task, &task.filter.clone().since(time)).await?;
         for _ in 0..MESSAGES {
             let answer = local.answer(&*self.store, step).await?;
             for listed in &answer.need {

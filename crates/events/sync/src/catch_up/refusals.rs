@@ -2,13 +2,13 @@
 
 use std::collections::HashSet;
 
-use esker_nostr::negentropy::MESSAGE_MIN;
+use esker_nostr::{Filter, negentropy::MESSAGE_MIN};
 use tokio::time::Instant;
 
 use super::{CatchUp, Task, Work, crowded::Method, paging::PAGE_MAX};
 use crate::{
     Failure, Seen, Synchronisation,
-    narrowing::narrow,
+    narrowing::{by_list, narrow},
     refusal::{Cause, Refusal},
 };
 
@@ -18,6 +18,9 @@ const ATTEMPTS: u32 = 8;
 const RECONCILIATION_ATTEMPTS: u32 = 3;
 /// The refusals in a row after which filters are no longer narrowed. Half as many lead from all time to one second.
 const NARROWINGS: u32 = 80;
+/// The lost connections after which a mirror blames a long filter, and the bytes that count as long.
+const HANG_UPS: u32 = 3;
+const LONG_FILTER: usize = 512;
 
 /// The events that a page asks for. Most relays give fewer.
 const PAGE: u64 = 5_000;
@@ -38,6 +41,11 @@ pub(super) struct Learnt {
     pub(super) is_unordered: bool,
     /// The most events in one answer, for each method.
     largest: [usize; 2],
+    /// The connections that were lost over long filters. Progress does not reset this count, because a mirror
+    /// begins each connection with new tasks for the recent events.
+    hang_ups: u32,
+    /// The length from which a filter makes the relay hang up.
+    fatal_length: Option<usize>,
 }
 
 impl Default for Learnt {
@@ -52,11 +60,30 @@ impl Default for Learnt {
             excludes_edges: None,
             is_unordered: false,
             largest: [0; 2],
+            hang_ups: 0,
+            fatal_length: None,
         }
     }
 }
 
 impl Learnt {
+    fn note_hang_up(&mut self, filter: &Filter) {
+        let length = filter.to_string().len();
+        self.hang_ups += u32::from(length >= LONG_FILTER);
+        if self.hang_ups >= HANG_UPS {
+            self.hang_ups = 0;
+            self.fatal_length = Some(self.fatal_length.unwrap_or(length).min(length));
+        }
+    }
+
+    pub(super) fn split_if_too_long(&self, filter: &Filter) -> Option<[Filter; 2]> {
+        if self.fatal_length? <= filter.to_string().len() {
+            by_list(filter)
+        } else {
+            None
+        }
+    }
+
     pub(super) fn largest(&self, method: Method) -> usize {
         self.largest[method as usize]
     }
@@ -82,6 +109,7 @@ impl CatchUp {
             not_before: self.not_before,
             learnt: Learnt {
                 reconciles,
+                fatal_length: self.learnt.fatal_length,
                 ..Learnt::default()
             },
             ..Self::new()
@@ -207,6 +235,10 @@ impl Synchronisation<'_> {
 
     fn recover_from_loss(&mut self, task: &Task, is_fetching: bool, most: u32, reason: &str) {
         let is_too_large = self.peer.may_be_too_large();
+        if is_too_large && self.following.is_some() && !is_fetching && self.catch_up.work.comparison.is_none()
+        {
+            self.catch_up.learnt.note_hang_up(&task.filter);
+        }
         let is_paging = !is_fetching && !self.catch_up.reconciles(task);
         if is_too_large || is_paging {
             self.catch_up.shrink(task, is_fetching, false);
@@ -269,7 +301,11 @@ impl Synchronisation<'_> {
                 ..task.with(task.filter.clone())
             }]);
         } else {
-            if task.direction.gets() {
+            if let Some(client) = self.client.as_mut().filter(|_| task.direction.gets()) {
+                client.checkpoint.was_locked_out |= self.subscription.refusal.is_some();
+                tracing::debug!(filter = %task.filter, reason, "the relay did not serve a filter");
+                self.doubt(&format!("the relay did not serve some events: {reason}"));
+            } else if task.direction.gets() {
                 self.doubt(&format!(
                     "the relay did not serve `{}`: {reason}",
                     excerpt(&task.filter.to_string())

@@ -7,17 +7,12 @@ use serde::{Deserialize, Serialize};
 
 use super::sets;
 
-/// The most dropped filters that are remembered, in case the app asks for them again.
-const MAX_DROPPED: usize = 32;
-
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub(crate) struct Checkpoint {
     /// The filters whose events, up to the last contact, are stored or have a task.
     #[serde(with = "filters_as_text")]
     downloaded: Vec<Filter>,
-    /// The same for filters that are no longer in use, latest first.
-    dropped: Vec<Dropped>,
     /// The filters whose events, up to the position in the log, have been offered or have a task.
     #[serde(with = "filters_as_text")]
     uploaded: Vec<Filter>,
@@ -27,13 +22,10 @@ pub(crate) struct Checkpoint {
     pub(super) retry_at: Option<i64>,
     /// The comparisons in a row that have left out events.
     pub(super) retries: u32,
-}
-
-#[derive(Debug, Clone, Serialize, Deserialize)]
-struct Dropped {
-    #[serde(with = "filters_as_text")]
-    filters: Vec<Filter>,
-    contact: i64,
+    /// The oldest and newest date of the events from elsewhere whose deletions are yet to be looked up.
+    pub(super) unchecked: Option<(i64, i64)>,
+    /// True if a download was given up while the relay also refused to subscribe.
+    pub(crate) was_locked_out: bool,
 }
 
 /// The requests that bring some download filters up to date.
@@ -41,8 +33,8 @@ struct Dropped {
 pub(super) struct DownloadPlan {
     /// Filters that need their whole history.
     pub(super) added: Vec<Filter>,
-    /// Filters that were complete at a time of contact.
-    pub(super) resumed: Vec<(Filter, i64)>,
+    /// Filters that were complete at the last contact.
+    pub(super) resumed: Vec<Filter>,
 }
 
 impl Checkpoint {
@@ -56,45 +48,26 @@ impl Checkpoint {
     }
 
     /// Records the download filters, and returns what they lack. The caller must add tasks for that.
-    pub(super) fn cover_downloads(&mut self, wanted: &[Filter], contact: i64) -> DownloadPlan {
+    pub(super) fn cover_downloads(&mut self, wanted: &[Filter]) -> DownloadPlan {
+        let before = mem::replace(&mut self.downloaded, wanted.to_vec());
         let mut plan = DownloadPlan::default();
         for filter in wanted {
-            let mut missing = plan.resume(filter, &self.downloaded, contact);
-            for dropped in &self.dropped {
-                missing = missing
-                    .iter()
-                    .flat_map(|piece| plan.resume(piece, &dropped.filters, dropped.contact))
-                    .collect();
+            let missing = sets::difference(filter, &before);
+            if missing != slice::from_ref(filter) {
+                plan.resumed.push(filter.clone());
             }
             plan.added.extend(missing);
         }
-
-        let filters = mem::replace(&mut self.downloaded, wanted.to_vec());
-        self.dropped.insert(0, Dropped { filters, contact });
-        self.trim_dropped();
         plan
     }
 
-    /// Forgets what is in use again. Ranges of time are ignored, since an app that moves its `since` forward
-    /// may also delete the older events.
-    fn trim_dropped(&mut self) {
-        let timeless = |filter: &Filter| Filter {
-            since: None,
-            until: None,
-            ..filter.clone()
-        };
-        let in_use: Vec<_> = self.downloaded.iter().map(timeless).collect();
-
-        let mut room = MAX_DROPPED;
-        self.dropped.retain_mut(|dropped| {
-            let plain = dropped.filters.iter().filter(|filter| sets::is_plain(filter));
-            dropped.filters = plain
-                .flat_map(|filter| sets::difference(filter, &in_use))
-                .take(room)
-                .collect();
-            room -= dropped.filters.len();
-            !dropped.filters.is_empty()
-        });
+    /// Forgets the downloads that the app has dropped, because it may also delete their events.
+    pub(super) fn forget_dropped(&mut self, wanted: &[Filter]) {
+        let kept = self
+            .downloaded
+            .iter()
+            .flat_map(|filter| sets::restrict(filter, wanted));
+        self.downloaded = kept.collect();
     }
 
     /// Records the upload filters, and returns what they add. The caller must add tasks for that.
@@ -109,7 +82,6 @@ impl Checkpoint {
     /// Forgets all downloads outside these filters, because their tasks were cancelled.
     pub(super) fn restrict_downloads(&mut self, wanted: &[Filter]) {
         self.downloaded = restrict_all(&self.downloaded, wanted);
-        self.dropped.clear();
     }
 
     /// Forgets all uploads outside these filters, because their tasks were cancelled.
@@ -122,17 +94,6 @@ impl Checkpoint {
 fn restrict_all(filters: &[Filter], wanted: &[Filter]) -> Vec<Filter> {
     let plain = filters.iter().filter(|filter| sets::is_plain(filter));
     plain.flat_map(|filter| sets::restrict(filter, wanted)).collect()
-}
-
-impl DownloadPlan {
-    /// Resumes a filter if a part of it is `covered`, and returns the rest.
-    fn resume(&mut self, filter: &Filter, covered: &[Filter], contact: i64) -> Vec<Filter> {
-        let rest = sets::difference(filter, covered);
-        if rest != slice::from_ref(filter) {
-            self.resumed.push((filter.clone(), contact));
-        }
-        rest
-    }
 }
 
 mod filters_as_text {

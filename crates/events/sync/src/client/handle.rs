@@ -1,8 +1,8 @@
 //! The handle through which an app starts and controls its mirror.
 
 use std::{
-    fmt,
-    sync::{Arc, Weak},
+    fmt, mem,
+    sync::{Arc, PoisonError, Weak},
     time::Duration,
 };
 
@@ -10,7 +10,7 @@ use esker_events_api::Indexes;
 use esker_nostr::{Filter, Keys};
 use tokio::{sync::watch, task::JoinSet};
 
-use super::{Client, Settings, sets};
+use super::{Client, ReplacedDownloads, Settings, sets};
 use crate::{Direction, Phase, Status, Synchronisation};
 
 const DEFAULT_INTERVAL: Duration = Duration::from_hours(24);
@@ -82,11 +82,14 @@ impl ClientMirrorBuilder {
         let (settings, changes) = watch::channel(self.settings);
         let (reporter, status) = watch::channel(Status::default());
         let mut synchronisation = self.synchronisation.reporting_to(reporter.clone());
-        synchronisation.client = Some(Box::new(Client::new(self.name, self.interval, changes)));
+        let client = Client::new(self.name, self.interval, changes);
+        let replaced_downloads = Arc::clone(&client.replaced_downloads);
+        synchronisation.client = Some(Box::new(client));
 
         let reporter = Arc::new(reporter);
         let mut mirror = ClientMirror {
             settings,
+            replaced_downloads,
             indexes: self.indexes,
             status,
             reporter: Arc::downgrade(&reporter),
@@ -112,6 +115,7 @@ impl ClientMirrorBuilder {
 #[must_use = "dropping a mirror stops it"]
 pub struct ClientMirror {
     settings: watch::Sender<Settings>,
+    replaced_downloads: ReplacedDownloads,
     indexes: Indexes,
     status: watch::Receiver<Status>,
     /// The task owns the sender, so that the channel closes when the task ends.
@@ -125,7 +129,15 @@ impl ClientMirror {
     /// nothing. Stored events stay in the store.
     pub fn set_downloads(&self, filters: impl IntoIterator<Item = Filter>) {
         let filters = prepare(filters, &self.indexes);
-        self.change(|settings| settings.downloads = filters);
+        self.change(|settings| {
+            if settings.downloads != filters {
+                let mut replaced = self
+                    .replaced_downloads
+                    .lock()
+                    .unwrap_or_else(PoisonError::into_inner);
+                replaced.push(mem::replace(&mut settings.downloads, filters));
+            }
+        });
     }
 
     /// Replaces the upload filters. An empty list uploads nothing. Waiting events that no longer match are

@@ -26,6 +26,13 @@ const MAX_DOUBLINGS: u32 = 5;
 impl Synchronisation<'_> {
     /// Plans to fetch what the relay got while nobody listened.
     pub(crate) fn close_client_gap(&mut self) {
+        if let Some(client) = &mut self.client
+            && client.checkpoint.was_locked_out
+            && self.subscription.is_open()
+        {
+            client.checkpoint.compared_at = None;
+        }
+
         if self.is_comparison_due() {
             self.begin_full_comparison();
         } else {
@@ -48,6 +55,8 @@ impl Synchronisation<'_> {
         if has_left_out && self.catch_up.is_done() {
             let pause = HOUR << checkpoint.retries.min(MAX_DOUBLINGS);
             checkpoint.retry_at.get_or_insert(now + pause);
+        } else if !has_left_out && self.outbox.len() == 0 {
+            checkpoint.retry_at = None;
         }
 
         let is_subscribed = self.subscription.is_open();
@@ -61,6 +70,25 @@ impl Synchronisation<'_> {
             self.plan_downloads();
         } else if is_subscribed && elapsed >= CONTACT_STEP {
             self.contact = Some(now);
+        }
+        self.plan_lookups();
+    }
+
+    /// Adds tasks that look up the deletions of the events from elsewhere, once other work is done.
+    fn plan_lookups(&mut self) {
+        let Some(client) = &mut self.client else { return };
+        let Some((oldest, newest)) = client.checkpoint.unchecked.take_if(|_| self.catch_up.is_done()) else {
+            return;
+        };
+
+        // A request that was discarded earlier must not count as handled.
+        self.restart_task();
+        for filter in self.filters.clone() {
+            let until = filter.until.unwrap_or(newest).min(newest);
+            self.add_task(deletions::lookup_task(
+                &not_before(filter, oldest).until(until),
+                0,
+            ));
         }
     }
 
@@ -123,7 +151,8 @@ impl Synchronisation<'_> {
         let Some(client) = &mut self.client else { return };
         let now = self.clock.now();
         let contact = self.contact.replace(now).unwrap_or(now).min(now);
-        let plan = client.checkpoint.cover_downloads(&self.filters, contact);
+        let plan = client.checkpoint.cover_downloads(&self.filters);
+        client.listening_since.get_or_insert(now);
         let serves_all_deletions = client.deletion_refusal.is_none();
 
         // The current task may be why the relay hung up. It stays first, because the progress of other tasks
@@ -131,18 +160,20 @@ impl Synchronisation<'_> {
         let failing = self.catch_up.take_failing_task();
 
         for filter in plan.added.into_iter().rev() {
-            self.add_task(deletions::lookup_task(&filter));
+            self.add_task(deletions::lookup_task(&filter, 0));
             self.add_task(Task::new(filter, Direction::Down));
         }
 
-        for (filter, contact) in plan.resumed.into_iter().rev() {
+        for filter in plan.resumed.into_iter().rev() {
             let since = contact - OVERLAP;
             if let Some(requests) = deletions::requests_for(slice::from_ref(&filter)) {
                 let are_few = requests.authors.is_some() || now - contact <= SHORT_GAP;
-                self.add_task(if are_few && serves_all_deletions {
+                self.add_task(if !serves_all_deletions {
+                    deletions::lookup_task(&filter, 0)
+                } else if are_few {
                     deletions::request_task(not_before(requests, since))
                 } else {
-                    deletions::lookup_task(&filter)
+                    deletions::lookup_task(&filter, since)
                 });
             }
             if let Some(gift_wraps) = gift_wraps_of(&filter) {
@@ -166,7 +197,7 @@ impl Synchronisation<'_> {
         match task.purpose {
             _ if is_planned => {}
             Purpose::Events => tasks.push(task),
-            Purpose::Deletions | Purpose::DeletionLookup => tasks.insert(0, task),
+            Purpose::Deletions | Purpose::DeletionLookup { .. } => tasks.insert(0, task),
         }
     }
 }

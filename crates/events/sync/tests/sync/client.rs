@@ -401,8 +401,7 @@ async fn sync_04_checkpoints_neither_pile_up_nor_grow() {
         assert_eq!(saved.len(), 1);
         sizes.push(saved[0].1.len());
     }
-    assert!(sizes[31] < sizes[32]);
-    assert_eq!(sizes[32], sizes[39]);
+    assert_eq!(sizes[0], sizes[39]);
 
     let _mirror = up_to_date(builder(&pair).named("second").download([geology()])).await;
     assert_eq!(checkpoints(&pair).await.len(), 2);
@@ -436,8 +435,8 @@ async fn sync_05_only_what_was_added_gets_its_history() {
         (notes_by([1]), 11),
         (notes_by([1, 2]), 1),
         (notes_by([1, 2]).kinds([1, 7]), 1),
-        (notes_by([2]), 0),
-        (notes_by([1, 2]), 0),
+        (notes_by([1]), 0),
+        (notes_by([1, 2]), 1),
     ] {
         mirror.set_downloads([filter]);
         reaches(&mut mirror, Status::is_up_to_date).await;
@@ -446,10 +445,7 @@ async fn sync_05_only_what_was_added_gets_its_history() {
     assert_eq!(pair.counts().await, (1_002, 1_002));
     mirror.stop().await;
 
-    // The app starts its mirror before it has loaded the follow list.
-    let mut mirror = up_to_date(builder(&pair)).await;
-    mirror.set_downloads([notes_by([1, 2])]);
-    reaches(&mut mirror, Status::is_up_to_date).await;
+    download_once(&pair, notes_by([1, 2])).await;
     assert_eq!(served(&pair), 1);
 }
 
@@ -590,18 +586,17 @@ async fn sync_07_a_running_mirror_compares_both_directions_at_its_interval_and_o
 }
 
 #[tokio::test(start_paused = true)]
-async fn sync_07_a_refusal_survives_a_restart_and_is_retried_after_an_hour() {
+async fn sync_07_a_refusal_is_retried_after_an_hour() {
     let pair = Pair::new(script(|script| {
         script.refusals = [("0".into(), "blocked: no".into())].into()
     }));
     pair.add_here(&notes(0..1)).await;
+    let mirror = builder(&pair).upload([notes_by([1])]).start();
     for (pause, is_delivered) in [(0, false), (HOUR - 300, false), (300, true)] {
         pair.clock.advance(pause);
-        let mirror = builder(&pair).upload([notes_by([1])]).start();
         sleep(MINUTE).await;
         assert_eq!(mirror.status().is_up_to_date(), is_delivered, "{mirror:?}");
         assert_eq!(pair.there().len(), usize::from(is_delivered));
-        mirror.stop().await;
         pair.relay.change(|script| script.refusals.clear());
     }
 }
@@ -664,4 +659,159 @@ async fn sync_06_an_interrupted_upload_with_an_indivisible_filter_is_completed()
 
     let _mirror = up_to_date(builder(&pair).upload([filter])).await;
     assert_eq!(pair.counts().await, (40, 40));
+}
+
+/// Ends the connection, and lets the mirror or a new one connect again.
+async fn interrupt(pair: &Pair, mirror: &mut ClientMirror, restart: Option<ClientMirrorBuilder>) {
+    pair.relay.set_down(true);
+    pair.relay.set_down(false);
+    if let Some(builder) = restart {
+        *mirror = builder.start();
+    }
+    sleep(3 * MINUTE).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn sync_03_a_note_from_another_relay_gets_its_deletion() {
+    for (time, is_stopped) in [(NOW - DAY, false), (NOW - DAY, true), (NOW + 30, false)] {
+        let pair = without_nip_77();
+        let note = tagged(1, time, "deleted");
+        let request = deletion(2, time + 1, &note);
+        pair.add_there(&[request.clone(), deletion(3, NOW, &note)]);
+        let mirror = up_to_date(builder(&pair).download([geology()])).await;
+        if is_stopped {
+            mirror.stop().await;
+        }
+
+        let mut other = without_nip_77();
+        other.store = std::sync::Arc::clone(&pair.store);
+        other.url = "ws://other.test";
+        other.add_there(&[note]);
+        download_once(&other, geology()).await;
+        if is_stopped {
+            download_once(&pair, geology()).await;
+        }
+        sleep(MINUTE).await;
+        assert_eq!(pair.here().await, ids([&request]), "{time}, {is_stopped}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn sync_05_an_author_who_is_followed_again_gets_the_whole_history() {
+    for (remaining, waits) in [(vec![], true), (vec![2], true), (vec![2], false)] {
+        let pair = without_nip_77();
+        pair.add_there(&notes(0..3));
+        let mut mirror = up_to_date(builder(&pair).download([notes_by([1, 2])])).await;
+        pair.store.delete([notes_by([1])].into()).await.unwrap();
+        mirror.set_downloads([notes_by(remaining)]);
+        if waits {
+            sleep(MINUTE).await;
+        }
+
+        pair.add_there(&notes(3..6));
+        mirror.set_downloads([notes_by([1, 2])]);
+        reaches(&mut mirror, Status::is_up_to_date).await;
+        assert_eq!(pair.counts().await, (6, 6));
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn sync_10_a_download_names_no_local_event() {
+    for pair in both_sorts_of_relay() {
+        let tags = [vec!["t", "geology"], vec!["d", "secret-title"]];
+        let draft = Keys::from_seed(1).sign(30_024, NOW - HOUR, &tags, "");
+        let article = tagged(30_023, NOW - HOUR, "secret-title");
+        let public = tagged(1, NOW - DAY, "public");
+        pair.add_here(&[draft.clone(), article.clone()]).await;
+        pair.add_there(slice::from_ref(&public));
+        download_once(&pair, Filter::default().tag('t', ["geology"])).await;
+
+        let heard = ["REQ", "COUNT", "EVENT", "NEG-OPEN", "NEG-MSG"].map(|verb| pair.relay.heard(verb));
+        let heard = format!("{heard:?}");
+        assert!(heard.contains(&public.id().to_string()));
+        assert!(!heard.contains("secret-title"));
+        assert!(!heard.contains(&draft.pubkey().to_string()));
+        for id in ids([&draft, &article]) {
+            assert!(!heard.contains(&id), "{heard}");
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn sync_09_a_refused_upload_is_retried_on_each_connection() {
+    for restarts in [false, true] {
+        let pair = without_nip_77();
+        pair.relay
+            .change(|script| script.refusals = [("0".into(), "blocked: no".into())].into());
+        pair.add_here(&notes(0..1)).await;
+        let app = || builder(&pair).upload([notes_by([1])]);
+        let mut mirror = app().start();
+        sleep(2 * MINUTE).await;
+
+        for attempts in 2..7 {
+            interrupt(&pair, &mut mirror, restarts.then(app)).await;
+            assert_eq!(pair.relay.heard("EVENT").len(), attempts);
+            assert!(
+                mirror
+                    .status()
+                    .to_string()
+                    .ends_with("1 refused there (blocked: no)")
+            );
+        }
+
+        pair.relay.change(|script| script.refusals.clear());
+        interrupt(&pair, &mut mirror, restarts.then(app)).await;
+        assert_eq!(pair.counts().await, (1, 1));
+        assert!(mirror.status().is_up_to_date(), "{mirror:?}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn sync_09_an_upload_that_costs_the_connection_is_not_retried_endlessly() {
+    let pair = Pair::new(script(|script| {
+        script.most_bytes = Some((2_000, Oversize::Disconnect))
+    }));
+    pair.add_here(&[event(1, 1, NOW, &"x".repeat(3_000))]).await;
+    let mut mirror = builder(&pair).upload([notes_by([1])]).start();
+    sleep(10 * MINUTE).await;
+    assert_eq!(mirror.next_status().await.unwrap().refused_events(), 1);
+    assert!(timeout(10 * MINUTE, mirror.next_status()).await.is_err());
+}
+
+#[tokio::test(start_paused = true)]
+async fn sync_09_a_demand_for_authentication_is_shown_once_and_ends_with_it() {
+    for restarts in [false, true] {
+        let pair = Pair::new(script(|script| script.auth = Auth::OnRefusal));
+        pair.add_there(&notes(0..3));
+        let app = || builder(&pair).download([notes_by([1])]);
+        let mut mirror = app().start();
+        sleep(3 * MINUTE).await;
+        let line = mirror.status().to_string();
+        assert_eq!(line.matches("auth-required").count(), 1, "{line}");
+        assert!(!line.contains('{') && line.len() < 250, "{line}");
+
+        pair.relay.change(|script| script.auth = Auth::Never);
+        interrupt(&pair, &mut mirror, restarts.then(app)).await;
+        assert_eq!(pair.counts().await, (3, 3));
+        assert!(mirror.status().is_up_to_date(), "{mirror:?}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn relay_46_both_mirrors_split_a_filter_over_which_the_relay_hangs_up() {
+    for is_client in [false, true] {
+        for pair in both_sorts_of_relay() {
+            pair.relay
+                .change(|script| script.most_bytes = Some((2_000, Oversize::Disconnect)));
+            pair.add_there(&notes(0..5));
+            if is_client {
+                download_once(&pair, notes_by(1..70)).await;
+            } else {
+                let mirror = pair.mirror(Direction::Down, notes_by(1..70));
+                sleep(50 * MINUTE).await;
+                assert!(mirror.status().is_up_to_date(), "{}", mirror.status());
+            }
+            assert_eq!(pair.counts().await, (5, 5));
+        }
+    }
 }
