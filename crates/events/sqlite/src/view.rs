@@ -227,6 +227,11 @@ impl<'c> View<'c> {
         self.cached?.key_of(id)
     }
 
+    /// Returns `true` if the tag index lacks its newest rows, as after an open or another process's write.
+    pub(crate) fn is_memtable_behind(&self) -> bool {
+        self.tag_cache.is_behind(self.last)
+    }
+
     /// Gathers the rows with these tags and kinds that are not in the file yet. Returns `false` if the snapshot is too old for the rows
     /// in memory, or if rows are missing there that this thread may not derive.
     pub(crate) fn gather(
@@ -235,7 +240,7 @@ impl<'c> View<'c> {
         kinds: Option<&[u16]>,
         newest: &mut Newest,
     ) -> Result<bool, Error> {
-        if !self.may_run_long && self.tag_cache.is_behind(self.last) {
+        if !self.may_run_long && self.is_memtable_behind() {
             return Ok(false);
         }
         self.tag_cache.derive(self.sql, self.last)?;

@@ -97,6 +97,26 @@ async fn store_i03_opening_and_reading_neither_write_nor_wait_for_a_writer() {
 }
 
 #[tokio::test]
+async fn store_f09_a_few_profiles_are_read_without_filling_the_memtable() {
+    let store = TempStore::new();
+    let profile = |time| Keys::from_seed(1).sign(0, time, &[vec!["d", "ignored"]], "{}");
+    let earlier = open(&store.url).await;
+    earlier
+        .insert_together([profile(1), profile(2), note(3)])
+        .await
+        .unwrap();
+
+    let (events, engine) = open_counting(&store);
+    for (authors, is_filled) in [(8, false), (9, true)] {
+        let authors = (0..authors).map(|seed| Keys::from_seed(seed).public());
+        let filter = Filter::default().kinds([0]).authors(authors);
+        assert_eq!(events.query([filter.clone()]).await.unwrap(), [profile(2)]);
+        assert_eq!(events.count([filter]).await.unwrap(), 1);
+        assert_eq!(engine.waiting_tag_rows() > 0, is_filled);
+    }
+}
+
+#[tokio::test]
 async fn store_i04_short_lived_live_queries_share_one_write() {
     let store = TempStore::new();
     let (events, engine) = open_counting(&store);

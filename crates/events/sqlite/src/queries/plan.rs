@@ -4,6 +4,7 @@
 //! |---|---|
 //! | ids | one lookup per id |
 //! | authors, replaceable or addressable kinds, `#d` | one lookup per address, if they are few |
+//! | a few authors and replaceable kinds | the same, until the memtable is filled |
 //! | authors, regular kinds, a tag | a walk per author, value and kind together |
 //! | tags | a walk per value and kind, of the condition with the fewest rows; for an empty `#d` also one per replaceable kind |
 //! | many authors, kinds, a limit | a walk per kind that picks the authors out, while that pays (see `feed.rs`) |
@@ -48,6 +49,8 @@ const FEED_AUTHORS: usize = 8;
 const FEED_LIMIT: u64 = 5001;
 /// More combined keys than this are not looked up one by one.
 const COMBINED: usize = 1024;
+/// A filter with more addresses fills the memtable, which makes repeated queries cheaper.
+const ADDRESSES_WITHOUT_MEMTABLE: usize = 8;
 /// The numbers of rows up to which alternatives are counted, until the smallest is known.
 const PROBES: [usize; 3] = [32, 256, 2048];
 /// The number of events that take as long to read as a tag's rows, which are in several runs.
@@ -131,10 +134,25 @@ pub(crate) fn look_up(
     if let Some(ids) = &filter.ids {
         return by_ids(view, ids, cost).map(Some);
     }
-    let addresses = Address::named_by(filter, most_addresses(filter));
+    let addresses = Address::named_by(filter, most_addresses(filter))
+        .or_else(|| addresses_without_memtable(view, filter));
     addresses
         .map(|addresses| by_addresses(view, &addresses, cost).map(Ok))
         .transpose()
+}
+
+/// The addresses of a few profiles or other replaceable events, while the memtable is incomplete. An app
+/// reads these first, and filling the memtable takes much longer than opening the store.
+fn addresses_without_memtable(view: &View<'_>, filter: &Filter) -> Option<Vec<Address>> {
+    let is_replaceable = filter
+        .kinds
+        .as_ref()?
+        .iter()
+        .all(|kind| kind::is_replaceable(*kind));
+    if !is_replaceable || has_tags(filter) || !view.is_memtable_behind() {
+        return None;
+    }
+    Address::named_by(&filter.clone().tag('d', [""]), ADDRESSES_WITHOUT_MEMTABLE)
 }
 
 fn by_ids(view: &View<'_>, ids: &[EventId], cost: &mut Cost) -> Result<Result<Vec<Lead>, Stale>, Error> {
