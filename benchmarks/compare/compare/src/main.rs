@@ -16,9 +16,9 @@ use anyhow::{Context as _, Result, ensure};
 use clap::Parser as _;
 use serde_json::json;
 
-use plan::{TABLES, Table};
+use plan::{FILL, TABLES, Table};
 
-/// Compare Esker's coordination store with honker, alkstore, plain statements and job libraries
+/// Compare Esker with other coordination stores, job libraries and Nostr event stores
 #[derive(Debug, clap::Parser)]
 struct Args {
     /// Measure on Postgres, too: the URL of a server whose user may create databases
@@ -33,10 +33,13 @@ struct Args {
     /// Seconds for a rate
     #[arg(long, default_value_t = 2.0)]
     seconds: f64,
+    /// Number of events in an event store before the first round
+    #[arg(long, default_value_t = 100_000)]
+    events: usize,
     /// Run only measurements whose name begins with this; may be repeated
     #[arg(long, value_name = "NAME")]
     only: Vec<String>,
-    /// Folder for SQLite files, on the disk to measure [default: the temporary folder]
+    /// Folder for the stores, on the disk to measure [default: the temporary folder]
     #[arg(long)]
     folder: Option<PathBuf>,
     /// Write each single value to this file, as JSON lines
@@ -55,6 +58,7 @@ fn main() -> Result<()> {
     build(root, &args)?;
     let mut out = args.out.as_ref().map(File::create).transpose()?;
     let (mut values, mut units) = (Values::new(), BTreeMap::new());
+    let event_stores = run::new_folder(&args)?;
     for round in 0..args.rounds {
         for (table, plan) in TABLES
             .iter()
@@ -66,7 +70,7 @@ fn main() -> Result<()> {
                     // Each round begins with another contender.
                     let number = (turn + round) % plan.columns.len();
                     let column = &plan.columns[number];
-                    if !column.measures(measure) {
+                    if !column.measures(measure) || (*measure == FILL && round > 0) {
                         continue;
                     }
                     eprintln!(
@@ -76,7 +80,20 @@ fn main() -> Result<()> {
                         column.title
                     );
                     let server = args.postgres.as_deref().filter(|_| plan.postgres);
-                    let figures = match run::once(root, column, measure, &args, server) {
+                    let measured = if plan.measures.contains(&FILL) {
+                        // A wrong result ends the comparison, and later rounds depend on this one.
+                        Ok(run::on_event_store(
+                            root,
+                            column,
+                            measure,
+                            &args,
+                            event_stores.path(),
+                            round,
+                        )?)
+                    } else {
+                        run::once(root, column, measure, &args, server)
+                    };
+                    let figures = match measured {
                         Ok(figures) => figures,
                         Err(error) => {
                             eprintln!("  skipped: {error:#}");
@@ -111,7 +128,7 @@ fn main() -> Result<()> {
 
 impl Args {
     fn wants(&self, measure: &str) -> bool {
-        begins_with_any(measure, &self.only)
+        begins_with_any(measure, &self.only) || (measure == FILL && self.wants("client"))
     }
 
     fn wants_table(&self, table: &Table) -> bool {
@@ -135,8 +152,12 @@ fn build(root: &Path, args: &Args) -> Result<()> {
         ("Cargo.toml", "target"),
         ("peers/Cargo.toml", "target/peers"),
         ("jobs/Cargo.toml", "target/jobs"),
+        ("events/Cargo.toml", "target/events"),
     ] {
-        if !columns.iter().any(|column| column.folder.starts_with(target)) {
+        if !columns
+            .iter()
+            .any(|column| column.folder.strip_suffix("/release") == Some(target))
+        {
             continue;
         }
         // Runs in the repository, whose `.cargo/config.toml` sets the same options of SQLite for all.

@@ -34,6 +34,9 @@ const LIBRARIES: &[&str] = &[
     "idle",
 ];
 
+/// The measurement that creates an event store. It runs once, and all rounds use that store.
+pub(crate) const FILL: &str = "fill";
+
 /// The figures, with their descriptions.
 pub(crate) const FIGURES: &[(&str, &str)] = &[
     ("enqueue-1", "enqueue, 1 caller"),
@@ -64,6 +67,19 @@ pub(crate) const FIGURES: &[(&str, &str)] = &[
     ("start-p90", "from enqueue to handler in another process, p90"),
     ("idle-processor", "8 idle workers, processor"),
     ("idle-transactions", "8 idle workers, transactions"),
+    ("insert-batch", "insert, batch of 2,000"),
+    ("insert-1", "insert alone"),
+    ("duplicate", "duplicate"),
+    ("open", "open, read a profile"),
+    ("feed-first", "feed"),
+    ("feed-again", "feed, again"),
+    ("profile-first", "profile"),
+    ("profile-again", "profile, again"),
+    ("id-first", "by id"),
+    ("id-again", "by id, again"),
+    ("thread-first", "thread"),
+    ("thread-again", "thread, again"),
+    ("disk", "on disk"),
 ];
 
 /// Contenders with the same durability.
@@ -104,6 +120,10 @@ const APALIS: (&str, &str) = ("target/jobs/release", "contender-apalis");
 const AWA: (&str, &str) = ("target/jobs/release", "contender-awa");
 const GRAPHILE: (&str, &str) = ("target/jobs/release", "contender-graphile");
 const UNDERWAY: (&str, &str) = ("target/jobs/release", "contender-underway");
+
+const ESKER_EVENTS: (&str, &str) = ("target/events/release", "contender-esker-events");
+const NOSTRDB: (&str, &str) = ("target/events/release", "contender-nostrdb");
+const NOSTR_LMDB: (&str, &str) = ("target/events/release", "contender-nostr-lmdb");
 
 const fn column(
     title: &'static str,
@@ -183,6 +203,16 @@ pub(crate) const TABLES: &[Table] = &[
             column("awa", AWA, "default"),
             column("graphile_worker", GRAPHILE, "default"),
             column("underway", UNDERWAY, "default"),
+        ],
+    },
+    Table {
+        title: "Event stores, each insert verified and flushed",
+        postgres: false,
+        measures: &[FILL, "client"],
+        columns: &[
+            column("Esker", ESKER_EVENTS, "default"),
+            column("nostrdb", NOSTRDB, "default"),
+            column("nostr-lmdb", NOSTR_LMDB, "default"),
         ],
     },
 ];

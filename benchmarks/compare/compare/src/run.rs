@@ -1,4 +1,4 @@
-//! One measurement of one contender, in a new process and on a new store.
+//! One measurement of one contender, in a new process.
 
 use std::{
     io::Read as _,
@@ -10,6 +10,7 @@ use std::{
 
 use anyhow::{Context as _, Result, ensure};
 use serde_json::Value;
+use tempfile::TempDir;
 use tokio_postgres::{Config, NoTls};
 
 use crate::{Args, plan::Column};
@@ -35,15 +36,13 @@ pub(crate) fn once(
     server: Option<&str>,
 ) -> Result<Vec<Figure>> {
     // Deleted after the measurement.
-    let folder = match &args.folder {
-        Some(folder) => tempfile::tempdir_in(folder)?,
-        None => tempfile::tempdir()?,
-    };
+    let folder = new_folder(args)?;
     let store = match server {
         Some(server) => new_database(server)?,
         None => folder.path().join("store.db").display().to_string(),
     };
-    let mut process = Command::new(root.join(column.folder).join(column.program))
+    let mut command = Command::new(root.join(column.folder).join(column.program));
+    command
         .args([
             "--measure",
             measure,
@@ -52,7 +51,42 @@ pub(crate) fn once(
             "--store",
             &store,
         ])
-        .args(["--seconds", &args.seconds.to_string()])
+        .args(["--seconds", &args.seconds.to_string()]);
+    figures_of(command, column)
+}
+
+/// Runs a measurement on the contender's event store in `folder`, which outlasts the round.
+pub(crate) fn on_event_store(
+    root: &Path,
+    column: &Column,
+    measure: &str,
+    args: &Args,
+    folder: &Path,
+    round: usize,
+) -> Result<Vec<Figure>> {
+    let mut command = Command::new(root.join(column.folder).join(column.program));
+    command
+        .args(["--measure", measure, "--store"])
+        .arg(folder.join(column.program))
+        .args([
+            "--events",
+            &args.events.to_string(),
+            "--round",
+            &round.to_string(),
+        ]);
+    figures_of(command, column)
+}
+
+/// Creates a folder on the measured disk. Dropping it deletes the folder.
+pub(crate) fn new_folder(args: &Args) -> Result<TempDir> {
+    Ok(match &args.folder {
+        Some(folder) => tempfile::tempdir_in(folder)?,
+        None => tempfile::tempdir()?,
+    })
+}
+
+fn figures_of(mut command: Command, column: &Column) -> Result<Vec<Figure>> {
+    let mut process = command
         .stdout(Stdio::piped())
         .spawn()
         .with_context(|| format!("cannot start {}", column.program))?;

@@ -26,6 +26,9 @@ pub(crate) fn print(values: &Values, units: &BTreeMap<String, String>) {
                         .map(|values| median(values))
                 })
                 .collect();
+            if medians.iter().all(Option::is_none) {
+                continue;
+            }
             let cells: Vec<String> = medians
                 .iter()
                 .map(|median| median.map_or_else(String::new, number_of))
@@ -49,7 +52,9 @@ fn advantage(medians: &[Option<f64>], unit: &str) -> String {
     } else {
         others.reduce(f64::min).map(|best| best / esker)
     };
-    ratio.map_or_else(String::new, |ratio| format!("{ratio:.1}"))
+    ratio.map_or_else(String::new, |ratio| {
+        format!("{ratio:.*}", if ratio < 1.0 { 2 } else { 1 })
+    })
 }
 
 fn median(values: &[f64]) -> f64 {
