@@ -279,12 +279,12 @@ async fn sync_02_generated_changes_and_crashes_lose_nothing_and_leak_nothing() {
                 mirror.set_downloads(downloads.clone());
                 mirror.set_uploads(uploads.clone());
 
-                let new_there = random_event(&mut random, pair.clock.now(), "theirs");
-                let new_here = random_event(&mut random, pair.clock.now(), "ours");
-                pair.add_there(slice::from_ref(&new_there));
-                pair.add_here(slice::from_ref(&new_here)).await;
-                theirs.push(new_there);
-                ours.push(new_here.clone());
+                let remote_event = random_event(&mut random, pair.clock.now(), "theirs");
+                let local_event = random_event(&mut random, pair.clock.now(), "ours");
+                pair.add_there(slice::from_ref(&remote_event));
+                pair.add_here(slice::from_ref(&local_event)).await;
+                theirs.push(remote_event);
+                ours.push(local_event.clone());
 
                 sleep(MINUTE / 3).await;
                 let context = format!("seed {seed}, step {step}");
@@ -296,8 +296,8 @@ async fn sync_02_generated_changes_and_crashes_lose_nothing_and_leak_nothing() {
                     );
                     assert!(pair.there().is_superset(&matching(&ours, &uploads)), "{context}");
                 }
-                if !uploads.iter().any(|filter| filter.matches(&new_here)) {
-                    assert!(!pair.there().contains(&new_here.id().to_string()), "{context}");
+                if !uploads.iter().any(|filter| filter.matches(&local_event)) {
+                    assert!(!pair.there().contains(&local_event.id().to_string()), "{context}");
                 }
             }
         }
@@ -588,7 +588,7 @@ async fn sync_07_a_running_mirror_compares_both_directions_at_its_interval_and_o
 #[tokio::test(start_paused = true)]
 async fn sync_07_a_refusal_is_retried_after_an_hour() {
     let pair = Pair::new(script(|script| {
-        script.refusals = [("0".into(), "blocked: no".into())].into()
+        script.refusals = [("0".into(), "blocked: no".into())].into();
     }));
     pair.add_here(&notes(0..1)).await;
     let mirror = builder(&pair).upload([notes_by([1])]).start();
