@@ -17,8 +17,11 @@ use crate::{
 };
 
 /// The acknowledgements run first, so that the claims find their places free. Each valid one has a row for request -1.
+///
+/// The subquery hides an empty list from the planner. Otherwise a plan without that branch looks cheaper than
+/// the generic one, and the server plans each claim of an idle worker again.
 const EXCHANGE: &str = "SELECT -1, a, NULL, NULL, NULL, NULL, NULL, NULL, NULL, NULL, NULL, NULL, NULL, NULL, NULL, NULL, NULL, NULL, NULL, NULL, NULL \
-    FROM {schema}.ack($1, $2, $3, $4, $5) a WHERE cardinality($3) > 0 \
+    FROM {schema}.ack($1, $2, $3, $4, $5) a WHERE (SELECT cardinality($3) > 0) \
     UNION ALL SELECT * FROM {schema}.claim($1, $6, $7, $8, $9, $10, $11, $12, $13, $14)";
 
 /// The columns of its rows that precede a job's, and two of those.
