@@ -42,13 +42,14 @@ impl workload::Store for Nostrdb {
 
         let mut missing = events.len();
         while missing > 0 {
-            self.commits
-                .recv_timeout(Duration::from_mins(1))
-                .context("an event was not stored")?;
-            missing -= self
-                .ndb
-                .poll_for_notes(self.all_events, missing.try_into()?)
-                .len();
+            // A poll stops at the end of the subscription's ring buffer, so only an empty one means to wait.
+            let stored = self.ndb.poll_for_notes(self.all_events, missing.try_into()?);
+            missing -= stored.len();
+            if stored.is_empty() {
+                self.commits
+                    .recv_timeout(Duration::from_mins(1))
+                    .context("an event was not stored")?;
+            }
         }
         Ok(())
     }
