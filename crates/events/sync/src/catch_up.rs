@@ -37,7 +37,7 @@ pub(crate) struct Task {
     page: Option<u64>,
 }
 
-/// What a task does with its filter. Only a client's mirror has tasks for deletions.
+/// The use that a task makes of its filter. Only a client's mirror has tasks for deletions.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub(crate) enum Purpose {

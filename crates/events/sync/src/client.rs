@@ -1,4 +1,4 @@
-//! What a client's mirror does differently from a relay's (SYNC-01 to 07).
+//! The parts in which a client's mirror differs from a relay's (SYNC-*).
 //!
 //! Both take the same steps, but plan different tasks. A relay's mirror goes through all events after every
 //! gap. A client is interrupted all the time and changes its filters, so it asks only for what its

@@ -1,4 +1,4 @@
-//! What a client's mirror has already transferred. The ledger saves it together with the unfinished tasks.
+//! The filters that a client's mirror has already transferred. The ledger saves them with the unfinished tasks.
 
 use std::{mem, slice};
 
