@@ -769,7 +769,7 @@ async fn sync_09_a_refused_upload_is_retried_on_each_connection() {
 #[tokio::test(start_paused = true)]
 async fn sync_09_an_upload_that_costs_the_connection_is_not_retried_endlessly() {
     let pair = Pair::new(script(|script| {
-        script.most_bytes = Some((2_000, Oversize::Disconnect))
+        script.most_bytes = Some((2_000, Oversize::Disconnect));
     }));
     pair.add_here(&[event(1, 1, NOW, &"x".repeat(3_000))]).await;
     let mut mirror = builder(&pair).upload([notes_by([1])]).start();
