@@ -47,24 +47,15 @@ AS $$
 DECLARE
     now_s bigint := {schema}.clock(given_now);
     ids bigint[];
+    job record;
+    queue_name text;
     start_s bigint;
     standing bigint;
     keeps_journal boolean;
     journals boolean[];
 BEGIN
     IF unique_keys IS NOT NULL THEN
-        PERFORM pg_advisory_xact_lock(l) FROM {schema}.key_locks(queue_names, job_queues, unique_keys) l;
-    END IF;
-    IF unique_keys IS NOT NULL AND cardinality(job_queues) > 1 THEN
-        -- One by one, because each may have the key of the one before.
-        FOR i IN 1 .. cardinality(job_queues) LOOP
-            ids := ids || {schema}.enqueue(now_s, ARRAY[queue_names[job_queues[i]]], ARRAY[1], ARRAY[delays[i]],
-                ARRAY[run_ats[i]], ARRAY[priorities[i]], ARRAY[expiries[i]], ARRAY[attempts_allowed[i]],
-                ARRAY[visibilities[i]], ARRAY[backoffs[i]], ARRAY[retentions[i]], ARRAY[boundaries[i]], ARRAY[payloads[i]],
-                ARRAY[unique_keys[i]], ARRAY[repeats[i]], ARRAY[serial_keys[i]], ARRAY[serial_limits[i]],
-                ARRAY[trace_contexts[i]], CASE WHEN job_options[i] IS NOT NULL THEN ARRAY[job_options[i]] END);
-        END LOOP;
-        RETURN ids;
+        PERFORM {schema}.lock_keys(queue_names, job_queues, unique_keys, true);
     END IF;
     FOR i IN 1 .. cardinality(queue_names) LOOP
         -- Transactions that were open at the same time may each have added the queue. The null rows say nothing of a journal.
@@ -76,36 +67,59 @@ BEGIN
         journals[i] := keeps_journal;
     END LOOP;
     IF unique_keys IS NOT NULL THEN
-        start_s := coalesce({schema}.after(now_s, delays[1]), run_ats[1], now_s);
+        -- One by one, because each job may have the key of an earlier one. The arrays are unnested, because a
+        -- subscript reads an array with texts or nulls from its start.
+        FOR job IN SELECT unnest(job_queues) AS queue, unnest(delays) AS delay, unnest(run_ats) AS run_at,
+            unnest(priorities) AS priority, unnest(expiries) AS expires, unnest(attempts_allowed) AS attempts,
+            unnest(visibilities) AS visibility, unnest(backoffs) AS backoff, unnest(retentions) AS retention,
+            unnest(boundaries) AS boundary, unnest(payloads) AS payload, unnest(unique_keys) AS unique_key,
+            unnest(repeats) AS repeat, unnest(serial_keys) AS serial_key,
+            unnest(serial_limits) AS serial_limit, unnest(trace_contexts) AS trace_context,
+            unnest(job_options) AS options
+        LOOP
+            queue_name := queue_names[job.queue];
+            start_s := coalesce({schema}.after(now_s, job.delay), job.run_at, now_s);
+
+            -- The key may belong to a job that the transaction does not see. With a strict isolation level,
+            -- that is a conflict.
+            LOOP
+                standing := {schema}.take_key(now_s, queue_name, job.unique_key, job.repeat, start_s,
+                    {schema}.after(start_s, job.expires));
+                IF standing IS NOT NULL THEN
+                    IF {schema}.waits_for_standby() THEN
+                        PERFORM FROM {schema}.queues q WHERE q.name = queue_name FOR KEY SHARE;
+                    END IF;
+                    EXIT;
+                END IF;
+
+                INSERT INTO {schema}.jobs AS j (id, queue, state, run_at, expires_at, priority, max_attempts,
+                        visibility_timeout_s, backoff_base_s, dead_letter_retention_s, created_at, boundary,
+                        payload, unique_key, key_until_done, serial_key, serial_limit, in_journal,
+                        trace_context, options, tenant, tenant_limit)
+                    VALUES (nextval('{schema}.job_id'), queue_name,
+                        {schema}.first_state(job.serial_key, job.options), start_s,
+                        {schema}.after(start_s, job.expires), job.priority, job.attempts, job.visibility,
+                        job.backoff, job.retention, now_s, job.boundary, job.payload, job.unique_key,
+                        CASE WHEN job.unique_key IS NOT NULL THEN job.repeat = 'skip_until_done' END,
+                        job.serial_key, job.serial_limit, journals[job.queue], job.trace_context,
+                        job.options, {schema}.tenant(job.options), {schema}.tenant_limit(job.options))
+                    ON CONFLICT (queue, unique_key) WHERE unique_key IS NOT NULL DO NOTHING
+                    RETURNING {schema}.changed(j) INTO standing;
+                CONTINUE WHEN NOT FOUND;
+
+                IF job.serial_key IS NOT NULL THEN
+                    INSERT INTO {schema}.changed_keys (queue, serial_key, serial_limit)
+                        VALUES (queue_name, job.serial_key, job.serial_limit);
+                END IF;
+                IF job.options IS NOT NULL THEN
+                    PERFORM {schema}.note_tenant(queue_name, {schema}.tenant(job.options));
+                END IF;
+                EXIT;
+            END LOOP;
+            ids := array_append(ids, standing);
+        END LOOP;
+        RETURN ids;
     END IF;
-    -- The key may belong to a job that the transaction does not see. With a strict isolation level, that is a conflict.
-    WHILE unique_keys[1] IS NOT NULL LOOP
-        standing := {schema}.take_key(now_s, queue_names[1], unique_keys[1], repeats[1], start_s, {schema}.after(start_s, expiries[1]));
-        IF standing IS NOT NULL THEN
-            IF {schema}.waits_for_standby() THEN
-                PERFORM FROM {schema}.queues q WHERE q.name = queue_names[1] FOR KEY SHARE;
-            END IF;
-            RETURN ARRAY[standing];
-        END IF;
-        INSERT INTO {schema}.jobs AS j (id, queue, state, run_at, expires_at, priority, max_attempts, visibility_timeout_s,
-                backoff_base_s, dead_letter_retention_s, created_at, boundary, payload, unique_key, key_until_done,
-                serial_key, serial_limit, in_journal, trace_context, options, tenant, tenant_limit)
-            VALUES (nextval('{schema}.job_id'), queue_names[1], {schema}.first_state(serial_keys[1], job_options[1]),
-                start_s, {schema}.after(start_s, expiries[1]), priorities[1], attempts_allowed[1], visibilities[1], backoffs[1],
-                retentions[1], now_s, boundaries[1], payloads[1], unique_keys[1], repeats[1] = 'skip_until_done',
-                serial_keys[1], serial_limits[1], journals[1], trace_contexts[1],
-                job_options[1], {schema}.tenant(job_options[1]), {schema}.tenant_limit(job_options[1]))
-            ON CONFLICT (queue, unique_key) WHERE unique_key IS NOT NULL DO NOTHING RETURNING {schema}.changed(j) INTO standing;
-        IF FOUND THEN
-            IF serial_keys[1] IS NOT NULL THEN
-                INSERT INTO {schema}.changed_keys (queue, serial_key, serial_limit) VALUES (queue_names[1], serial_keys[1], serial_limits[1]);
-            END IF;
-            IF job_options IS NOT NULL THEN
-                PERFORM {schema}.note_tenant(queue_names[1], {schema}.tenant(job_options[1]));
-            END IF;
-            RETURN ARRAY[standing];
-        END IF;
-    END LOOP;
     FOR i IN 1 .. cardinality(job_queues) LOOP
         ids[i] := nextval('{schema}.job_id');
     END LOOP;

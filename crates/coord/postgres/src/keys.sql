@@ -1,18 +1,5 @@
 -- The keys of jobs (CJ-12). The rows of the jobs decide who may run, so there is no counter that could be wrong.
 
--- The numbers of the advisory locks for unique keys. All callers lock them in this order, so they do not deadlock.
-CREATE OR REPLACE FUNCTION {schema}.key_locks(queue_names text[], job_queues int[], keys text[]) RETURNS SETOF bigint LANGUAGE sql
-AS $$ SELECT DISTINCT hashtextextended('{schema}' || E'\n' || queue_names[k.queue] || E'\n' || k.key, 1) AS number
-    FROM unnest(job_queues, keys) AS k (queue, key) WHERE k.key IS NOT NULL ORDER BY number $$;
-
--- Locks unique keys until the end of the transaction, if no other transaction has locked any of them.
-CREATE OR REPLACE FUNCTION {schema}.try_keys(queue_names text[], job_queues int[], keys text[]) RETURNS boolean LANGUAGE plpgsql
-AS $$
-BEGIN
-    RETURN (SELECT coalesce(bool_and(pg_try_advisory_xact_lock(l)), true)
-        FROM {schema}.key_locks(queue_names, job_queues, keys) l);
-END $$;
-
 -- Takes a unique key from a job that the next claim marks as dead.
 CREATE OR REPLACE FUNCTION {schema}.free_key(now_s bigint, queue_name text, key text) RETURNS boolean LANGUAGE plpgsql
 SET jit = off SET enable_seqscan = off SET enable_bitmapscan = off SET plan_cache_mode = force_generic_plan
@@ -190,12 +177,18 @@ CREATE CONSTRAINT TRIGGER changed_keys_settle AFTER INSERT ON {schema}.changed_k
 ALTER TABLE {schema}.changed_keys ENABLE ALWAYS TRIGGER changed_keys_settle;
 
 -- Settles the keys and steps of a queue that commits have left, at most 250 at a time, so that no claim pays for many.
+-- Each key may take an advisory lock, so a transaction that claims from many queues stops after 1,000 keys.
 CREATE OR REPLACE FUNCTION {schema}.settle_keys(now_s bigint, queue_name text) RETURNS void LANGUAGE plpgsql
 SET jit = off SET enable_seqscan = off SET enable_bitmapscan = off SET plan_cache_mode = force_generic_plan
 AS $$
 DECLARE
+    settled bigint := {schema}.remembered('esker.settled_keys');
     changed record;
 BEGIN
+    IF settled >= 1000 THEN
+        RETURN;
+    END IF;
+
     FOR changed IN WITH taken AS (DELETE FROM {schema}.unsettled_keys u
                 WHERE u.ctid = ANY (ARRAY(SELECT k.ctid FROM {schema}.unsettled_keys k WHERE k.queue = queue_name
                     ORDER BY k.id LIMIT 250 FOR UPDATE SKIP LOCKED))
@@ -204,6 +197,7 @@ BEGIN
     LOOP
         IF changed.job_id IS NULL THEN
             PERFORM {schema}.settle_key(queue_name, changed.serial_key, changed.serial_limit);
+            settled := set_config('esker.settled_keys', (settled + 1)::text, true);
         ELSE
             PERFORM {schema}.settle_steps(now_s, queue_name, changed.job_id);
         END IF;

@@ -13,7 +13,8 @@ pub const SCHEMA: Schema = Schema {
         include_str!("upgrades/12_to_13.sql"),
         include_str!("upgrades/14_to_15.sql"),
         include_str!("upgrades/16_to_17.sql"),
-        include_str!("upgrades/17_to_18.sql")
+        include_str!("upgrades/17_to_18.sql"),
+        include_str!("upgrades/17_to_18_key_locks.sql")
     ),
     upgrades: &[
         include_str!("upgrades/1_to_2.sql"),
@@ -32,12 +33,16 @@ pub const SCHEMA: Schema = Schema {
         include_str!("upgrades/14_to_15.sql"),
         include_str!("upgrades/15_to_16.sql"),
         include_str!("upgrades/16_to_17.sql"),
-        include_str!("upgrades/17_to_18.sql"),
+        concat!(
+            include_str!("upgrades/17_to_18.sql"),
+            include_str!("upgrades/17_to_18_key_locks.sql")
+        ),
     ],
     functions: concat!(
         include_str!("functions.sql"),
         include_str!("claims.sql"),
         include_str!("streams.sql"),
+        include_str!("key_locks.sql"),
         include_str!("keys.sql"),
         include_str!("plain.sql"),
         include_str!("bulk.sql"),

@@ -14,6 +14,7 @@ mod faults;
 mod inspect;
 mod isolation;
 mod joining;
+mod key_locks;
 mod keys;
 mod open;
 mod plain_sql;

@@ -1,0 +1,194 @@
+//! Transactions with more keys than the server has locks (CJ-37, CJ-38).
+
+use std::ops::RangeInclusive;
+
+use esker_coord_api::{NewJob, QueueOptions, Repeat};
+use esker_testing::{poll_while, postgres::Server};
+use tokio_postgres::{Client, error::SqlState};
+
+use crate::support::{Database, pages};
+
+const OWN_LOCKS: &str =
+    "SELECT count(*) FROM pg_locks WHERE locktype = 'advisory' AND pid = pg_backend_pid()";
+
+const WAITING_SESSIONS: &str = "SELECT count(*) FROM pg_stat_activity \
+    WHERE datname = current_database() AND wait_event IN ('advisory', 'transactionid')";
+
+fn job(key: i32) -> NewJob {
+    NewJob::new("x").unique(key.to_string(), Repeat::Skip)
+}
+
+/// The statement that enqueues the keys from `first` to `last`, which may count down.
+fn batch(first: i32, last: i32) -> String {
+    let step = if first <= last { 1 } else { -1 };
+    format!(
+        "SELECT esker.enqueue_jobs('q', array_agg('x'::text), \
+            jsonb_agg(jsonb_build_object('unique_key', n::text))) \
+        FROM generate_series({first}, {last}, {step}) n"
+    )
+}
+
+async fn count(client: &Client, sql: &str) -> i64 {
+    client.query_one(sql, &[]).await.unwrap().get(0)
+}
+
+/// Opens a transaction that has run these statements.
+async fn begin(database: &Database, sql: &str) -> Client {
+    let client = database.client().await;
+    client.batch_execute(&format!("BEGIN; {sql}")).await.unwrap();
+    client
+}
+
+/// Asks what every version of the library asks before it enqueues in a shared commit.
+async fn are_free(client: &Client, keys: RangeInclusive<i32>) -> bool {
+    let sql = "SELECT esker.try_keys('{q}', array_agg(1), array_agg(n::text)) \
+        FROM generate_series($1::int, $2::int) n";
+    client
+        .query_one(sql, &[keys.start(), keys.end()])
+        .await
+        .unwrap()
+        .get(0)
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs PostgreSQL"]
+async fn cj_37_a_transaction_holds_exactly_its_keys_with_few_advisory_locks() {
+    let database = Database::with_tables();
+    let other = database.client().await;
+    let one_by_one =
+        "SELECT esker.enqueue_job('q', 'x', unique_key => n::text) FROM generate_series(1, 200) n";
+
+    for (sql, last, locks) in [
+        (batch(1, 64), 64, 64),
+        (batch(1, 65), 65, 1),
+        (one_by_one.to_owned(), 200, 65),
+    ] {
+        let holder = begin(&database, &sql).await;
+        assert_eq!(count(&holder, OWN_LOCKS).await, locks);
+
+        for held in [1..=1, last..=last, last..=last + 100] {
+            assert!(!are_free(&other, held).await, "{sql}");
+        }
+        assert!(are_free(&other, 0..=0).await);
+        assert!(are_free(&other, last + 1..=last + 100).await);
+
+        holder.batch_execute("ROLLBACK").await.unwrap();
+        assert!(are_free(&other, 1..=last).await);
+    }
+    assert_eq!(count(&other, OWN_LOCKS).await, 0);
+    assert_eq!(count(&other, "SELECT count(*) FROM esker.locked_keys").await, 0);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs PostgreSQL"]
+async fn ct_06_callers_that_wait_for_a_large_batch_delay_no_other_key() {
+    let database = Database::with_tables();
+    let store = database.open().await;
+    let observer = database.client().await;
+    let queue = store.queue("q", QueueOptions::default()).unwrap();
+    let holder = begin(&database, &batch(1, 100)).await;
+
+    let callers = [1, 2, 3, 4].map(|key| {
+        let queue = queue.clone();
+        tokio::spawn(async move { queue.enqueue(job(key)).await.unwrap() })
+    });
+    poll_while!(count(&observer, WAITING_SESSIONS).await < 4);
+    assert_eq!(queue.enqueue(job(101)).await.unwrap(), 101);
+
+    // The holder can repeat a key for which another caller waits.
+    holder.batch_execute(&batch(1, 4)).await.unwrap();
+    holder.batch_execute("COMMIT").await.unwrap();
+    for (id, caller) in (1..).zip(callers) {
+        assert_eq!(caller.await.unwrap(), id);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs PostgreSQL"]
+async fn cj_37_large_and_small_batches_in_opposite_orders_do_not_deadlock() {
+    let database = Database::with_tables();
+    let observer = database.client().await;
+    // Without key locks, each batch would store half of its jobs before it waits for this key.
+    let holder = begin(&database, &batch(50, 50)).await;
+
+    let mut callers = Vec::new();
+    for sql in [batch(1, 100), batch(100, 1), batch(40, 60), batch(60, 40)] {
+        let client = database.client().await;
+        callers.push(tokio::spawn(async move { client.batch_execute(&sql).await }));
+    }
+    poll_while!(count(&observer, WAITING_SESSIONS).await < 4);
+    holder.batch_execute("COMMIT").await.unwrap();
+
+    for caller in callers {
+        caller.await.unwrap().unwrap();
+    }
+    assert_eq!(count(&observer, "SELECT count(*) FROM esker.jobs").await, 100);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs PostgreSQL"]
+async fn cx_13_a_large_batch_conflicts_only_with_a_job_outside_its_snapshot() {
+    let database = Database::with_tables();
+    let strict = begin(
+        &database,
+        "SET TRANSACTION ISOLATION LEVEL REPEATABLE READ; SELECT",
+    )
+    .await;
+    let other = database.client().await;
+    other.batch_execute(&batch(1, 100)).await.unwrap();
+    other
+        .batch_execute("DELETE FROM esker.jobs WHERE id < 100")
+        .await
+        .unwrap();
+
+    strict.batch_execute(&batch(1, 99)).await.unwrap();
+    let error = strict.batch_execute(&batch(100, 200)).await.unwrap_err();
+    assert_eq!(error.code(), Some(&SqlState::T_R_SERIALIZATION_FAILURE));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs PostgreSQL"]
+async fn cj_37_a_batch_reads_a_few_pages_for_each_key() {
+    let database = Database::with_tables();
+    let read = pages(&database.client().await, &batch(1, 2000)).await;
+    assert!(read < 2000 * 30, "{read} pages");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs PostgreSQL; slow"]
+async fn cj_37_one_call_enqueues_100_000_keys_on_a_server_with_the_default_lock_table() {
+    let server = Server::start();
+    let database = Database::on(&server.admin());
+    let mut options = esker_coord_postgres::Options::default();
+    options.operation_timeout *= 10;
+    let store = database.open_with(options).await;
+    let queue = store.queue("q", QueueOptions::default()).unwrap();
+
+    let ids = queue.enqueue_batch((1..=100_000).map(job)).await.unwrap();
+    assert!(ids.into_iter().eq(1..=100_000));
+
+    let app = begin(&database, &batch(50_001, 150_000)).await;
+    assert_eq!(queue.enqueue(job(0)).await.unwrap(), 150_001);
+    app.batch_execute("COMMIT").await.unwrap();
+    assert_eq!(count(&app, "SELECT count(*) FROM esker.jobs").await, 150_001);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs PostgreSQL"]
+async fn cj_38_a_transaction_settles_a_limited_number_of_keys_in_all_queues_together() {
+    let database = Database::with_tables();
+    let client = database.client().await;
+    // A limit of 0 stands for a tenant.
+    let unsettled = "INSERT INTO esker.unsettled_keys (queue, serial_key, serial_limit) \
+        SELECT queue, key, key % 2 FROM generate_series(1, 6) queue, generate_series(1, 250) key";
+    client.batch_execute(unsettled).await.unwrap();
+
+    let settle = "SELECT esker.settle_keys(0, queue::text) FROM generate_series(1, 6) queue";
+    for left in [500, 0] {
+        client.batch_execute(settle).await.unwrap();
+        assert_eq!(
+            count(&client, "SELECT count(*) FROM esker.unsettled_keys").await,
+            left
+        );
+    }
+}
